@@ -445,7 +445,7 @@ fn failed(lease: &Lease, task: u32) -> Kind {
     if lease.unproven {
         let (job, attempt) = (lease.job.clone(), lease.attempt);
         let (reason, detail) = ("program".to_owned(), format!("task {task} exited with 127"));
-        return Kind::TaskFailed(v1::TaskFailed { job, attempt, reason, detail, block: Some(task) });
+        return Kind::TaskFailed(v1::TaskFailed { job, attempt, reason, detail, block: Some(task), false_delta: None });
     }
     ended(lease, task..task + 1, 1)
 }

@@ -2,11 +2,19 @@
 #![allow(clippy::unwrap_used)]
 
 use crate::{
-    harness::{Cluster, minor},
+    cheating::status,
+    harness::{
+        Cluster,
+        machine::{Habit, Machine, SALT},
+        minor,
+    },
     proofs,
 };
+use matrixai_language::rounds::delta;
+use matrixai_proto::v1::{TaskDone, TaskFailed, assignment::Task, command::Kind};
 use serde_json::Value;
 use std::fs;
+use tokio::runtime::Builder;
 
 const JOB: &str = r#"
 [language]
@@ -30,10 +38,10 @@ fn buyer(cluster: &Cluster, line: &str) -> Result<Value, (i32, String)> {
     cluster.attempt(&line.split(' ').chain(["--key", "buyer.key"]).collect::<Vec<_>>())
 }
 
-#[test]
-fn strangers_train_a_model_that_counts_and_then_an_adapter_for_it() {
-    let mut cluster = Cluster::found_without_measuring();
-    let home = cluster.home.path().to_owned();
+/// A cluster without workers, and a buyer who has money, examples and the job's file.
+fn with_buyer() -> Cluster {
+    let cluster = Cluster::found_without_measuring();
+    let home = cluster.home.path();
     let line = |first: usize| {
         let words: Vec<&str> = WORDS.iter().cycle().skip(first).take(12).copied().collect();
         format!("{{\"text\": \"{}\"}}\n", words.join(" "))
@@ -42,6 +50,13 @@ fn strangers_train_a_model_that_counts_and_then_an_adapter_for_it() {
     fs::write(home.join("job.toml"), JOB).unwrap();
     buyer(&cluster, "account new").unwrap();
     buyer(&cluster, "faucet 100").unwrap();
+    cluster
+}
+
+#[test]
+fn strangers_train_a_model_that_counts_and_then_an_adapter_for_it() {
+    let mut cluster = with_buyer();
+    let home = cluster.home.path().to_owned();
     let (code, said) = buyer(&cluster, "job plan job.toml").unwrap_err();
     assert!(code == 1 && said.contains("has 0 measured machines"), "{said}");
     cluster.add_workers(&["0.3", "0.3", "0.3"]);
@@ -81,4 +96,54 @@ fn strangers_train_a_model_that_counts_and_then_an_adapter_for_it() {
     cluster.workers.iter_mut().chain(&mut cluster.coordinators).for_each(|process| process.kill());
     cluster.run(&["proof", "verify", "adapter", "--all"]);
     proofs::holds_and_forgeries_do_not(&home.join("counter"));
+}
+
+/// Computes no segment, and keeps out of reductions, where that would show.
+struct Spoiler {
+    /// What it stores as its delta; without one it names a delta that nobody has.
+    delta: Option<Vec<u8>>,
+}
+
+impl Habit for Spoiler {
+    async fn says(&self, machine: &Machine, task: Task) -> Option<Kind> {
+        match task {
+            Task::Train(train) => Some(Kind::TaskDone(TaskDone {
+                job: train.context?.job,
+                round: train.round,
+                virtual_worker: *train.virtual_workers.first()?,
+                attempt: train.attempt,
+                delta: match &self.delta {
+                    Some(delta) => machine.store(delta.clone()).await,
+                    None => vec![7; 32],
+                },
+                sealed_trace: SALT.to_vec(),
+                ..TaskDone::default()
+            })),
+            Task::Reduce(reduce) => {
+                let (job, reason) = (reduce.context?.job, "internal".to_owned());
+                Some(Kind::TaskFailed(TaskFailed { job, reason, ..TaskFailed::default() }))
+            }
+            _ => None,
+        }
+    }
+}
+
+#[test]
+fn who_withholds_a_delta_or_feigns_a_divergence_is_named_and_the_model_is_made() {
+    let mut cluster = with_buyer();
+    cluster.add_workers(&["0.3"; 4]);
+    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    for (worker, delta) in [(2, None), (3, Some(delta::diverged(3)))] {
+        Machine::taken_over(&mut cluster, worker).serve(&runtime, Spoiler { delta });
+    }
+    let train = "train --data counting.jsonl --layers 1 --width 32 --steps 80 --machines 4 --rounds 2 --out counter";
+    let receipt = buyer(&cluster, train).unwrap();
+    assert!(receipt["rounds"] == 2 && receipt["proof"]["verdict"] == "accepted", "{receipt}");
+    for (worker, lied) in cluster.workers.iter().zip([false, false, true, true]) {
+        let machine = worker.text("machine");
+        let share = receipt["shares"].as_array().unwrap().iter().find(|share| share["machine"] == machine).unwrap();
+        assert_eq!((status(&cluster, &machine) == "suspended", minor(&share["paid"]) == 0), (lied, lied), "{share}");
+    }
+    cluster.run(&["proof", "verify", "counter", "--all"]);
+    cluster.assert_conserved();
 }

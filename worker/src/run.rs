@@ -125,10 +125,15 @@ async fn perform(job: &Job, task: &Task) -> Result<(), Failure> {
 
 /// What the agent is told. A drill that fails is forfeited by silence: nobody is to learn what would have come out.
 fn end(assignment: &Assignment, result: Result<(), Failure>) -> End {
+    let mut false_delta = None;
     let (reason, detail) = match result {
         Ok(()) => return End::Done,
         Err(Failure::Stopped) => return End::Stopped,
         Err(Failure::BadData(detail)) => ("bad_data", detail),
+        Err(Failure::FalseDelta(virtual_worker, delta)) => {
+            false_delta = Some(v1::FalseDelta { virtual_worker, delta: delta.to_vec() });
+            ("bad_data", format!("the delta of virtual worker {virtual_worker} is not what computing gives"))
+        }
         Err(Failure::LostInput(error)) => ("lost_input", error.to_string()),
         Err(Failure::Internal(detail)) => ("internal", detail),
         Err(Failure::Program(detail)) => (PROGRAM, detail),
@@ -152,6 +157,7 @@ fn end(assignment: &Assignment, result: Result<(), Failure>) -> End {
         reason: reason.to_owned(),
         detail: cut(&detail, DETAIL_BYTES_MAX).to_owned(),
         block: None,
+        false_delta,
     };
     let report = convert::report(&assignment.key, FAILED_PART, Kind::TaskFailed(failed));
     End::Failed { report: Some(report), retry: reduction && reason != "bad_data" }

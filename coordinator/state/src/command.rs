@@ -456,6 +456,8 @@ pub struct TaskFailed {
     pub detail: String,
     /// The block of an array that is given back, where the lease goes on.
     pub block: Option<u32>,
+    /// The virtual worker and the hash of the delta that spoils a language model's reduction.
+    pub false_delta: Option<(u32, Hash)>,
 }
 
 /// Puts an action up for approval.

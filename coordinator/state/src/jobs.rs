@@ -16,6 +16,7 @@ pub(crate) mod close;
 pub(crate) mod deadlines;
 mod early;
 pub(crate) mod failures;
+mod false_deltas;
 pub(crate) mod language;
 pub(crate) mod members;
 pub(crate) mod reduce;

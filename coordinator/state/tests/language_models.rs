@@ -1,7 +1,7 @@
 //! What the ledger does differently where a language model is trained.
 #![allow(clippy::unwrap_used)]
 
-use crate::sim::{Sim, jobs::*};
+use crate::sim::{Sim, jobs::*, reports};
 use matrixai_proto::v1;
 use matrixai_protocol::{
     language::{AdamW, Decline, Decoder, E12, Family, LanguageSpec, RateSchedule, spot_checks},
@@ -11,7 +11,7 @@ use matrixai_state::{
     Task,
     closing::CloseReason,
     ids::{Hash, JobId},
-    jobs::{JobState, Standing},
+    jobs::{JobState, Standing, TaskRow},
     money::Money,
 };
 
@@ -107,6 +107,49 @@ fn a_lie_is_named_with_the_steps_in_which_it_begins() {
     assert!(said(&sim, "job.parted", "in steps 11 to 15"), "{:?}", sim.events);
     assert_eq!(sim.standing(job, "m2"), Standing::Guilty);
     check_refunded(&sim, job, CloseReason::ProofRejected);
+}
+
+#[test]
+fn who_withholds_a_false_delta_is_convicted_and_the_others_finish() {
+    let mut sim = market(&[256_000_000; 5], 5);
+    for name in ["m1", "m3", "m4"] {
+        sim.habits(name).computes_deltas = true;
+    }
+    let job = start(&mut sim, 5, spec(5, 3, 0), JobState::Training);
+    computing(&mut sim, job, 1);
+    sim.habits("m2").lie_delta = true;
+    settled(&mut sim, job);
+    assert_eq!(sim.count("job.false_delta"), 1);
+    let standings = ["m1", "m2", "m5"].map(|name| sim.standing(job, name));
+    assert_eq!(standings, [Standing::Active, Standing::Guilty, Standing::Active], "m5 had used the false delta");
+    for member in &sim.job(job).members {
+        let suspended = sim.world.state.machines().any(|row| row.id == member.machine && row.suspended);
+        let lied = member.standing == Standing::Guilty;
+        assert_eq!((suspended, member.paid() == Money::ZERO, member.tasks == 1), (lied, lied, lied));
+    }
+    for (round, weights) in (0..3).zip(models(&sim, job)) {
+        let right = |(worker, task): (u32, &TaskRow)| task.delta == reports::delta(round, worker, &weights);
+        assert!(sim.world.state.tasks_of(job, round).all(right), "round {round}");
+    }
+}
+
+#[test]
+fn one_members_word_convicts_nobody() {
+    // The accused answers, or is so late that the accuser is the majority.
+    for is_late in [false, true] {
+        let mut sim = market(&ALIKE, 3);
+        sim.step_ms = 200;
+        let job = start(&mut sim, 2, spec(2, 2, 0), JobState::Training);
+        computing(&mut sim, job, 0);
+        let [accuser, accused] = [0, 1].map(|at| sim.name_of(sim.job(job).members[at].machine));
+        sim.habits(&accuser).slanders = Some(1);
+        sim.habits(&accused).mute_reduce = is_late;
+        sim.until("a round is being reduced", |sim| sim.job(job).round == 1);
+        let of_another_delta = sim.say(&accuser, reports::accusation(job, 1, &[9; 32]));
+        assert_eq!(name(of_another_delta), "stale_attempt");
+        assert_eq!(sim.until_closed(job), JobState::Failed);
+        assert!(sim.world.state.machines().all(|row| !row.suspended));
+    }
 }
 
 #[test]

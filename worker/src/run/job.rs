@@ -65,6 +65,8 @@ pub(super) enum Failure {
     Stopped,
     /// The input is wrong: the job's fault.
     BadData(String),
+    /// Another member of a language model's training lied about this delta: its virtual worker and hash.
+    FalseDelta(u32, Hash),
     /// An artifact could not be had.
     LostInput(ArtifactError),
     /// This machine's fault.

@@ -54,6 +54,9 @@ pub(super) async fn train(job: &Job, task: &Train) -> Result<(), Failure> {
 pub(super) async fn reduce(job: &Job, task: &Reduce) -> Result<(), Failure> {
     let learner = Learner::of(job, &task.context).await?;
     let Reduced { weights, momentum, reading, excerpt } = reduced(&learner, task).await?;
+    if let Some(before) = task.before.filter(|_| reading.diverged_at.is_some()) {
+        recovery::confirm_divergence(&learner, task.round - 1, &before, &task.deltas).await?;
+    }
     job.store(&reading.excerpt, excerpt).await?;
     let report = v1::RoundReduced {
         job: task.context.job.to_vec(),
@@ -77,7 +80,7 @@ pub(super) async fn replay(job: &Job, task: &Replay) -> Result<(), Failure> {
     for reduce in &task.remake {
         remade.push(match reduced(&learner, reduce).await {
             Ok(made) => sha256(&[&made.weights, &made.reading.bound_to(&made.momentum)]).to_vec(),
-            Err(Failure::BadData(_)) => UNMADE.to_vec(),
+            Err(Failure::BadData(_) | Failure::FalseDelta(..)) => UNMADE.to_vec(),
             Err(failure) => return Err(failure),
         });
     }

@@ -178,7 +178,7 @@ impl People {
                 attempt: number,
                 reason: (*self.rng.pick(&["internal", "lost_input", "program", "boredom"])).into(),
                 detail: "d".repeat((number % 300) as usize),
-                block: None,
+                ..Default::default()
             }),
             20 => {
                 let number = state.beacon().0 + u64::from(number % 3);

@@ -220,6 +220,6 @@ fn failed(job: [u8; 20], attempt: u32) -> Kind {
         attempt,
         reason: "internal".into(),
         detail: "It broke".into(),
-        block: None,
+        ..Default::default()
     })
 }

@@ -148,6 +148,10 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
             },
             detail: c.detail,
             block: c.block,
+            false_delta: match c.false_delta {
+                Some(named) => Some((named.virtual_worker, array("false_delta", &named.delta)?)),
+                None => None,
+            },
         }),
         Kind::Propose(c) => Command::Propose(Propose {
             action: action(c.action.and_then(|action| action.kind).ok_or_else(|| malformed("the action is missing"))?)?,

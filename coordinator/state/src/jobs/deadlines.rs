@@ -1,6 +1,6 @@
 //! Tasks of trainings that fail, or are not done in time.
 
-use super::{DETAIL_BYTES_MAX, FAILURES_MAX, close, early, failures, language, reduce};
+use super::{DETAIL_BYTES_MAX, FAILURES_MAX, close, early, failures, false_deltas, language, reduce};
 use crate::{
     closing::CloseReason,
     command::{FailureReason, TaskFailed},
@@ -107,13 +107,17 @@ fn reduction_failed(state: &mut State, ctx: &mut Context, machine: MachineId, cm
             Outcome::DONE
         }
         FailureReason::BadData => {
+            let vote = match false_deltas::complaint(state, cmd) {
+                Ok(vote) => vote,
+                Err(refusal) => return refusal.into(),
+            };
             let Some(member) = state.jobs.rows.get_mut(&cmd.job).and_then(|row| row.member_mut(machine)) else {
                 return Refusal::NotAMember.into();
             };
             match &member.vote {
-                Some(Vote::BadData(_)) => return Outcome::DONE,
+                Some(Vote::BadData(_) | Vote::FalseDelta(..)) => return Outcome::DONE,
                 Some(Vote::Made(_) | Vote::Read(..)) => return Refusal::AlreadyDone.into(),
-                None => member.vote = Some(Vote::BadData(cmd.detail.clone())),
+                None => member.vote = Some(vote),
             }
             ctx.owed(machine);
             ctx.look_for_work(machine);

@@ -14,7 +14,6 @@ use crate::{
     state::State,
     verdicts::draw,
 };
-use std::collections::BTreeMap;
 
 impl JobRow {
     /// Whether its last round is computed and only the model is to be made of it.
@@ -46,15 +45,7 @@ pub(super) fn end(state: &mut State, ctx: &mut Context, job: JobId, to: JobState
 
 /// Takes the open round away: its leases, and what was done of it, which is no part of the chain.
 fn drop_round(state: &mut State, ctx: &mut Context, job: JobId, round: u32) {
-    let dropped: Vec<(u32, MachineId, u64)> =
-        state.tasks_of(job, round).map(|(worker, task)| (worker, task.machine, task.billed_ms)).collect();
-    let mut unproven: BTreeMap<MachineId, (u32, u64)> = BTreeMap::new();
-    for (worker, machine, billed_ms) in dropped {
-        state.jobs.tasks.remove(&(job, round, worker));
-        state.jobs.marks.remove(&(job, round, worker));
-        let (tasks, ms) = unproven.entry(machine).or_default();
-        (*tasks, *ms) = (tasks.saturating_add(1), ms.saturating_add(billed_ms));
-    }
+    state.jobs.strike(job, round, |_| true);
     if let Some(last) = state.jobs.rounds.get_mut(&(job, round)) {
         last.shares.clear();
     }
@@ -62,9 +53,6 @@ fn drop_round(state: &mut State, ctx: &mut Context, job: JobId, round: u32) {
     row.tasks_done = 0;
     let mut due = Vec::new();
     for member in &mut row.members {
-        let (tasks, ms) = unproven.get(&member.machine).copied().unwrap_or_default();
-        member.tasks = member.tasks.saturating_sub(tasks);
-        member.trained_ms = member.trained_ms.saturating_sub(ms);
         due.extend(member.leases.drain(..).map(|lease| (lease.deadline_ms, lease.attempt)));
     }
     let members: Vec<MachineId> = row.members.iter().map(|member| member.machine).collect();

@@ -2,8 +2,8 @@
 //! nobody aggregates unchecked for others.
 
 use super::{
-    JobRow, JobState, Made, Member, REDUCE_MS_MAX, RoundRow, Stage, Standing, Vote, close::close, failures, language,
-    rounds, standing,
+    JobRow, JobState, Made, REDUCE_MS_MAX, RoundRow, Stage, Standing, Vote, close::close, failures, false_deltas,
+    language, rounds, standing,
 };
 use crate::{
     closing::CloseReason,
@@ -96,6 +96,9 @@ pub(crate) fn owes_reduction(state: &State, machine: &MachineRow) -> bool {
 /// guilty; bad data as soon as a strict majority says so.
 pub(super) fn decide(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(row) = state.jobs.rows.get(&job) else { return };
+    if let Some(exposure) = false_deltas::exposure(state, row) {
+        return rounds::reopen(state, ctx, job, exposure);
+    }
     let members = row.active().count();
     let is_majority = |votes: usize| votes.saturating_mul(2) > members;
     let complaints: Vec<&String> = row.active().filter_map(|member| complaint(&member.vote)).collect();
@@ -113,11 +116,7 @@ pub(super) fn decide(state: &mut State, ctx: &mut Context, job: JobId) {
         return close(state, ctx, job, JobState::Failed, CloseReason::Undecided, text);
     };
     let (makers, dissenters): (Vec<_>, Vec<_>) = row.active().partition(|member| member.vote.as_ref() == winner);
-    // The few machines of a language model may well be one owner's, and then they do not check each other.
-    let is_one_party = |first: &&&Member| {
-        makers.len() == 1 || reading.is_some() && makers.iter().all(|maker| maker.owner == first.owner)
-    };
-    let alone = makers.first().filter(is_one_party).map(|first| first.machine);
+    let alone = makers.first().filter(|_| makers.len() == 1).map(|only| only.machine);
     // A language model's inputs are not on a quorum: whose hub lacks the base model, or who was denied a delta, has not lied.
     let (excused, dissenters): (Vec<_>, Vec<_>) =
         dissenters.into_iter().partition(|member| reading.is_some() && complaint(&member.vote).is_some());
@@ -137,7 +136,7 @@ pub(super) fn decide(state: &mut State, ctx: &mut Context, job: JobId) {
 
 fn complaint(vote: &Option<Vote>) -> Option<&String> {
     match vote {
-        Some(Vote::BadData(detail)) => Some(detail),
+        Some(Vote::BadData(detail) | Vote::FalseDelta(_, detail)) => Some(detail),
         Some(Vote::Made(_) | Vote::Read(..)) | None => None,
     }
 }

@@ -1,6 +1,9 @@
 //! Rounds: a model is there, its round's virtual workers are split over the members by speed, leased, computed, reported.
 
-use super::{JobRow, JobState, RoundShare, Stage, Standing, TaskRow, TrainLease, failures, language, reduce};
+use super::{
+    JobRow, JobState, RoundShare, Stage, Standing, TaskRow, TrainLease, failures, false_deltas::Exposure, language,
+    reduce, standing,
+};
 use crate::{
     command::TaskDone,
     context::Context,
@@ -44,6 +47,25 @@ pub(super) fn open(state: &mut State, ctx: &mut Context, job: JobId, round: u32)
     if let Some(figure) = state.jobs.rounds.get_mut(&(job, round)) {
         figure.shares = shares;
     }
+    failures::advance(state, ctx, job);
+}
+
+/// Opens a round again that was being reduced: convicts whoever gave a false delta, and leases all its segments to those who found out.
+pub(super) fn reopen(state: &mut State, ctx: &mut Context, job: JobId, exposure: Exposure) {
+    let Exposure { round, liar, bystanders } = exposure;
+    // They may yet report a checkpoint made of the false delta, which must not count against them. They are back for the next round.
+    for machine in bystanders {
+        failures::set_aside(state, ctx, job, machine, Standing::Lost);
+    }
+    standing::mark_guilty(state, job, liar);
+    let struck = state.jobs.strike(job, round, |machine| machine == liar);
+    count_share(state, job, round, liar, |share| share.saturating_sub(struck));
+    let Some(row) = state.jobs.rows.get_mut(&job) else { return };
+    (row.stage, row.round, row.tasks_done) = (Stage::Computing, round, row.spec.virtual_workers.saturating_sub(struck));
+    let text =
+        format!("Machine {liar} gave a false delta in round {round} of job {job}; others compute its part again.");
+    ctx.event("job.false_delta", job, text);
+    failures::convict(state, ctx, job, liar, "its delta of a round is not what two other owners' machines compute");
     failures::advance(state, ctx, job);
 }
 

@@ -1,7 +1,7 @@
 //! The tables of trainings. Their rows are big: short pages keep the copy on a write small.
 
 use crate::{
-    ids::JobId,
+    ids::{JobId, MachineId},
     part::room,
     rows::jobs::{JobRow, RoundRow, TaskRow},
     table::Table,
@@ -50,6 +50,24 @@ impl Jobs {
     /// For the verdicts on what a job's machines did.
     pub(crate) fn judged(&mut self, job: &JobId) -> Option<&mut JobRow> {
         self.rows.get_mut(job)
+    }
+
+    /// Takes some machines' segments out of a round that is no part of the chain, with the time billed for them; answers how many.
+    pub(super) fn strike(&mut self, job: JobId, round: u32, of: impl Fn(MachineId) -> bool) -> u32 {
+        let tasks = self.tasks.range((job, round, 0)..=(job, round, u32::MAX));
+        let struck: Vec<_> = tasks
+            .filter(|(_, task)| of(task.machine))
+            .map(|(key, task)| (*key, task.machine, task.billed_ms))
+            .collect();
+        for (key, machine, billed_ms) in &struck {
+            self.tasks.remove(key);
+            self.marks.remove(key);
+            if let Some(member) = self.rows.get_mut(&job).and_then(|row| row.member_mut(*machine)) {
+                member.tasks = member.tasks.saturating_sub(1);
+                member.trained_ms = member.trained_ms.saturating_sub(*billed_ms);
+            }
+        }
+        struck.len() as u32
     }
 
     /// A job of any kind was submitted with the entry of this index.

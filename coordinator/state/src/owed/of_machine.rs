@@ -112,7 +112,11 @@ impl State {
         }
         let Reduction { round, before, deltas } = self.reduction(job.id, job.round);
         let task = Task::Reduce { context: owed::context(job)?, round, before, deltas };
-        let key = format!("reduce/{}/{}", job.id, job.round);
+        // A language model's round is reduced anew when a false delta was replaced.
+        let behind = job.spec.language().and(job.round.checked_sub(1));
+        let newest = behind.and_then(|round| self.tasks_of(job.id, round).map(|(_, task)| task.attempt).max());
+        let attempt = newest.map(|attempt| format!("/{attempt}")).unwrap_or_default();
+        let key = format!("reduce/{}/{}{attempt}", job.id, job.round);
         Some(Assignment { key, deadline_ms: job.due_ms, task })
     }
 

@@ -122,6 +122,8 @@ pub enum Vote {
     BadData(String),
     /// The checkpoint of a language model that it made, and what it read off that.
     Read(Made, CheckpointReading),
+    /// It cannot be made: the delta of this virtual worker is false.
+    FalseDelta(u32, String),
 }
 
 impl Vote {
@@ -130,7 +132,7 @@ impl Vote {
         match self {
             Vote::Made(made) => Some((made, None)),
             Vote::Read(made, reading) => Some((made, Some(reading))),
-            Vote::BadData(_) => None,
+            Vote::BadData(_) | Vote::FalseDelta(..) => None,
         }
     }
 }

@@ -57,6 +57,10 @@ pub struct Habits {
     /// Of a language model: sees a condition fail; sees the second round diverge.
     pub condition_fails: bool,
     pub diverges: bool,
+    /// Computes the other members' segments while it reduces them, as it does where their deltas are withheld.
+    pub computes_deltas: bool,
+    /// Calls this virtual worker's delta false, whatever it is.
+    pub slanders: Option<u32>,
 }
 
 /// A simulated machine with its worker.

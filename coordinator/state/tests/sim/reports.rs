@@ -39,8 +39,17 @@ pub fn report(state: &State, worker: &Worker, assignment: &Assignment) -> Option
         (Task::Train { context, .. }, Kind::TaskDone(done)) if context.spec.language().is_some() => {
             done.marks = marks(habits.lie_delta);
         }
-        (Task::Reduce { context, round, .. }, Kind::RoundReduced(made)) if context.spec.language().is_some() => {
+        (Task::Reduce { context, round, before, deltas }, Kind::RoundReduced(made))
+            if context.spec.language().is_some() =>
+        {
             made.reading = Some(reading(*round).into());
+            let is_false = |(worker, given): &(u32, &Hash)| {
+                let differs = before.is_some_and(|(weights, _)| **given != delta(round - 1, *worker, &weights));
+                habits.computes_deltas && differs || habits.slanders == Some(*worker)
+            };
+            if let Some((worker, given)) = (0..).zip(deltas).find(is_false) {
+                return Some(accusation(context.job, worker, given));
+            }
         }
         (Task::Replay { context, remake, .. }, Kind::SegmentReplayed(told)) if context.spec.language().is_some() => {
             (told.first_correct, told.last_correct, told.validation_total) = (0, 0, 0);
@@ -221,7 +230,17 @@ pub fn failure(job: JobId, attempt: u32, reason: &str) -> Kind {
         attempt,
         reason: reason.into(),
         detail: "It broke".into(),
-        block: None,
+        ..Default::default()
+    })
+}
+
+pub fn accusation(job: JobId, virtual_worker: u32, delta: &Hash) -> Kind {
+    let false_delta = Some(v1::FalseDelta { virtual_worker, delta: delta.to_vec() });
+    Kind::TaskFailed(v1::TaskFailed {
+        job: job.0.to_vec(),
+        reason: "bad_data".into(),
+        false_delta,
+        ..Default::default()
     })
 }
 

@@ -34,6 +34,11 @@ pub fn diverged(steps: u32) -> Vec<u8> {
     [DIVERGED].into_iter().chain(steps.to_le_bytes()).collect()
 }
 
+#[must_use]
+pub fn is_divergence(delta: &[u8]) -> bool {
+    delta.first() == Some(&DIVERGED)
+}
+
 /// The delta from a checkpoint's weights to a segment's, both finite.
 #[must_use]
 pub fn between(spec: &LanguageSpec, start: &[f32], end: &[f32]) -> Vec<u8> {
@@ -59,22 +64,28 @@ pub fn between(spec: &LanguageSpec, start: &[f32], end: &[f32]) -> Vec<u8> {
 /// Adds a delta to a sum; of a segment that diverged nothing, and answers its steps.
 ///
 /// # Errors
-/// Another kind or length than the training's.
+/// Another kind or length than the training's, or a number that is not finite; the sum is then of no use.
 pub fn add(spec: &LanguageSpec, delta: &[u8], sum: &mut [f32]) -> Result<Option<u32>, BadDelta> {
     let fits = delta.len() as u64 == bytes(spec);
     match delta {
         &[DIVERGED, a, b, c, d] => return Ok(Some(u32::from_le_bytes([a, b, c, d]))),
         [WHOLE, numbers @ ..] if fits && spec.lora.is_some() => {
-            sum.iter_mut().zip(numbers.as_chunks().0).for_each(|(sum, number)| *sum += f32::from_le_bytes(*number));
+            for (sum, number) in sum.iter_mut().zip(numbers.as_chunks().0) {
+                *sum += finite(number)?;
+            }
         }
         [ROUNDED, groups @ ..] if fits && spec.lora.is_none() => {
             for (sums, group) in sum.chunks_mut(GROUP).zip(groups.chunks(4 + GROUP)) {
                 let (scale, numbers) = group.split_first_chunk().ok_or(BadDelta)?;
-                let scale = f32::from_le_bytes(*scale);
+                let scale = finite(scale)?;
                 sums.iter_mut().zip(numbers).for_each(|(sum, number)| *sum += f32::from(number.cast_signed()) * scale);
             }
         }
         _ => return Err(BadDelta),
     }
     Ok(None)
+}
+
+fn finite(bytes: &[u8; 4]) -> Result<f32, BadDelta> {
+    Some(f32::from_le_bytes(*bytes)).filter(|number| number.is_finite()).ok_or(BadDelta)
 }

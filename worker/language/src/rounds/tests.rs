@@ -154,6 +154,8 @@ fn deltas_are_rounded_to_half_a_step_and_excerpts_lead_to_the_root() {
         assert!(weights.iter().zip(sum).all(|(weight, rounded)| (weight - rounded).abs() <= 0.501 * step));
     }
     assert!(delta::add(course.language, &bytes[..bytes.len() - 1], &mut sum).is_err());
+    let poisoned = [&bytes[..1], &f32::NAN.to_le_bytes(), &bytes[5..]].concat();
+    assert!(delta::add(course.language, &poisoned, &mut sum).is_err());
 
     let mut bytes = Excerpt::bytes_of(&course, &weights, &mut Unpaced).unwrap();
     let root = tree::root(&weights, &mut Unpaced).unwrap();

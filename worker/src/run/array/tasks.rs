@@ -444,6 +444,7 @@ impl<'a> Tasks<'a> {
             reason: PROGRAM.to_owned(),
             detail,
             block: Some(block),
+            false_delta: None,
         };
         let report = convert::report(&self.job.key, GIVEN_BACK_FROM | block, Kind::TaskFailed(failed));
         self.job.mailbox.tell(Event::Declared { report }).await;

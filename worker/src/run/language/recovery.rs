@@ -5,7 +5,7 @@ use super::learner::Learner;
 use crate::{agent::State, run::Failure};
 use matrixai_language::rounds::{
     checkpoint::{DeltaSum, LanguageCheckpoint},
-    delta,
+    delta::{self, BadDelta},
 };
 use matrixai_proto::v1;
 use matrixai_protocol::Hash;
@@ -53,27 +53,47 @@ pub(super) async fn next(
 ) -> Result<LanguageCheckpoint, Failure> {
     let mut sum = DeltaSum::new(&learner.course());
     for (virtual_worker, hash) in (0..).zip(deltas) {
-        let delta = match found(learner, hash, delta::bytes(learner.course().language)).await? {
-            Some(delta) => delta,
-            None => computed(learner, &before, (round, virtual_worker), hash).await?,
+        let delta = match found(learner, hash, delta::bytes(learner.course().language)).await {
+            Ok(Some(delta)) => delta,
+            Ok(None) => {
+                tracing::warn!(round, virtual_worker, "a delta is lost: it is computed again");
+                computed(learner, before.weights.clone(), (round, virtual_worker), hash).await?
+            }
+            // It is longer than a delta.
+            Err(Failure::BadData(_)) => return Err(Failure::FalseDelta(virtual_worker, *hash)),
+            Err(failure) => return Err(failure),
         };
         let added = learner.compute(move |course, _, _| Some(sum.add(course, &delta).map(|()| sum)));
-        sum = added.await?.map_err(Failure::bad_data)?;
+        sum = added.await?.map_err(|BadDelta| Failure::FalseDelta(virtual_worker, *hash))?;
     }
     learner.compute(move |course, _, _| Some(before.next(course, &sum))).await
 }
 
+/// Computes the first segment of a round (from 0) that is said to have diverged. That claim takes five bytes and ends the training.
+pub(super) async fn confirm_divergence(
+    learner: &Learner<'_>,
+    round: u32,
+    before: &State,
+    deltas: &[Hash],
+) -> Result<(), Failure> {
+    for (virtual_worker, hash) in (0..).zip(deltas) {
+        if learner.kept(hash).await.is_some_and(|delta| delta::is_divergence(&delta)) {
+            let start = weights(learner, round, &before.weights).await?;
+            return computed(learner, start, (round, virtual_worker), hash).await.map(drop);
+        }
+    }
+    Ok(())
+}
+
 async fn computed(
     learner: &Learner<'_>,
-    before: &LanguageCheckpoint,
+    start: Weights,
     (round, virtual_worker): (u32, u32),
     hash: &Hash,
 ) -> Result<Arc<[u8]>, Failure> {
-    tracing::warn!(round, virtual_worker, "a delta is lost: it is computed again");
-    let segment = learner.segment(Arc::new(before.weights.clone()), round, virtual_worker).await?;
+    let segment = learner.segment(Arc::new(start), round, virtual_worker).await?;
     if segment.delta_hash != *hash {
-        let what = format!("the delta of virtual worker {virtual_worker} in round {round}");
-        return Err(Failure::BadData(format!("{what} is nowhere, and is not what computing gives")));
+        return Err(Failure::FalseDelta(virtual_worker, *hash));
     }
     let delta: Arc<[u8]> = segment.delta.into();
     learner.keep(Arc::clone(&delta)).await?;
@@ -98,9 +118,14 @@ async fn rebuilt(learner: &Learner<'_>, round: u32) -> Result<LanguageCheckpoint
     }
     for (before, figure) in (from..).zip(&chain[from as usize + 1..]) {
         let deltas: Vec<Hash> = figure.deltas.iter().map(|delta| hash(delta)).collect::<Result<_, _>>()?;
-        made = next(learner, made, before, &deltas).await?;
+        let unmade = || Failure::BadData(format!("checkpoint {} is not what its deltas give", figure.round));
+        made = match next(learner, made, before, &deltas).await {
+            // The ledger takes an accusation only for the round that is open.
+            Err(Failure::FalseDelta(..)) => return Err(unmade()),
+            made => made?,
+        };
         if learner.keep_checkpoint(&made).await? != (hash(&figure.weights)?, hash(&figure.momentum)?) {
-            return Err(Failure::BadData(format!("checkpoint {} is not what its deltas give", figure.round)));
+            return Err(unmade());
         }
     }
     Ok(made)

@@ -177,7 +177,7 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
             let attempt = lease(world, signer, &job).0;
             // `reason=program block=3`: one of its tasks failed, and only that block is given back.
             let (detail, block) = ("d".to_owned(), args.get("block").map(|block| block.parse().unwrap()));
-            Kind::TaskFailed(v1::TaskFailed { job: job.to_vec(), attempt, reason, detail, block })
+            Kind::TaskFailed(v1::TaskFailed { job: job.to_vec(), attempt, reason, detail, block, false_delta: None })
         }
         "capacity" => Kind::DeclareCapacity(v1::DeclareCapacity {
             cores: args.number("cores", 4) as u32,

@@ -147,7 +147,7 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
             attempt: args.number("attempt", 1) as u32,
             reason: args.get("reason").unwrap_or("internal").to_owned(),
             detail: "d".repeat(args.number("detail_bytes", 3) as usize),
-            block: None,
+            ..Default::default()
         }),
         "propose" => Kind::Propose(v1::Propose {
             action: args.get("no_action").is_none().then(|| v1::AdminAction { kind: Some(admin::action(world, args)) }),
