@@ -51,11 +51,12 @@ impl Crew {
         crews.min_by(|a, b| burden(a).total_cmp(&burden(b)))
     }
 
-    /// The cheapest of at least this speed, as the market takes them.
+    /// The cheapest of at least this speed, one of an owner, as the market takes them.
     fn above(offered: &[Candidate], machines: usize, speed: u64) -> Option<Self> {
-        let (mut members, mut others) = (Vec::new(), Vec::new());
+        let (mut members, mut others) = (Vec::<&Candidate>::new(), Vec::new());
         for candidate in offered {
-            let takes_part = candidate.speed >= speed && members.len() < machines;
+            let is_new = members.iter().all(|member| member.owner != candidate.owner);
+            let takes_part = is_new && candidate.speed >= speed && members.len() < machines;
             if takes_part { &mut members } else { &mut others }.push(candidate);
         }
         let dearest = *members.last().filter(|_| members.len() == machines)?;
@@ -94,6 +95,13 @@ mod tests {
             chosen(&[(1, 10, 100), (2, 11, 90), (3, 1, 5), (4, 12, 95), (5, 900, 110)], None),
             Some((3, 90, 12))
         );
+    }
+
+    #[test]
+    fn an_owner_has_one_machine_in_a_crew() {
+        let offered = [(1, 10, 100), (1, 10, 100), (1, 10, 100), (2, 30, 100)];
+        assert_eq!(chosen(&offered, None), Some((2, 100, 30)));
+        assert_eq!(chosen(&offered, Some(3)), None);
     }
 
     #[test]
