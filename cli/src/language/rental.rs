@@ -28,9 +28,6 @@ const STEPS_MIN: u32 = 32;
 const STEPS_APART: u32 = 500;
 /// From so many segments on ten are replayed, so more rounds only cost traffic.
 const SEGMENTS_ENOUGH: u32 = 100;
-/// Rounds from which on the outer step has momentum, and its rate and momentum then.
-const MOMENTUM_FROM: u32 = 4;
-const OUTER_STEP: (f64, f64) = (0.8, 0.5);
 /// One example is watched for so many of a segment, within these bounds: both losses then take under two hundredths of its time.
 const EXAMPLES_PER_WATCHED: u32 = 50;
 const WATCHED: (u32, u32) = (4, 256);
@@ -152,6 +149,17 @@ fn rounded_up(units: u128) -> String {
     mai(units.next_multiple_of(parse_mai("0.01").unwrap_or(1)))
 }
 
+/// Rate and momentum. Each machine takes only its part of the steps, so with enough rounds rate / (1 − momentum) makes up for two or three
+/// machines; with few, so much momentum overshoots. Measured by `cli/texts/examples/rounds.rs`.
+const fn outer_step(machines: u32, rounds: u32) -> (f64, f64) {
+    match (machines, rounds) {
+        (..=1, _) | (_, ..=3) => (1.0, 0.0),
+        (_, ..=8) => (0.8, 0.5),
+        (2, _) => (1.0, 0.5),
+        _ => (1.0, 0.7),
+    }
+}
+
 /// `shortest` is the least number of steps that is worth a round.
 fn in_rounds(
     alone: &TrainingSpec,
@@ -174,7 +182,7 @@ fn in_rounds(
     language.schedule.warmup_steps = language.schedule.warmup_steps.div_ceil(machines);
     language.schedule.round_warmup_steps = steps_per_round.div_ceil(10);
     language.watched = (steps_per_round.saturating_mul(alone.batch) / EXAMPLES_PER_WATCHED).clamp(WATCHED.0, WATCHED.1);
-    let (rate, momentum) = if machines > 1 && rounds >= MOMENTUM_FROM { OUTER_STEP } else { (1.0, 0.0) };
+    let (rate, momentum) = outer_step(machines, rounds);
     Ok(TrainingSpec {
         model: Model::Language(Box::new(language)),
         virtual_workers: machines,

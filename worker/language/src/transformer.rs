@@ -126,8 +126,17 @@ impl Transformer {
     /// # Panics
     /// They are not as many as it trains.
     pub fn restart(&mut self, trained: &[f32]) {
-        self.store.trained_mut().copy_from_slice(trained);
+        self.move_to(trained);
         self.optimiser.restart();
+    }
+
+    /// Sets the trained numbers and keeps the moments, which no round of a cluster does: `examples/rounds.rs` of the texts measures
+    /// what that would gain.
+    ///
+    /// # Panics
+    /// They are not as many as it trains.
+    pub fn move_to(&mut self, trained: &[f32]) {
+        self.store.trained_mut().copy_from_slice(trained);
     }
 
     /// One step of AdamW on the mean loss of the batch's counted tokens.
