@@ -38,22 +38,15 @@ impl Plant {
     }
 }
 
-#[cfg(feature = "plants")]
 static PLANTED: std::sync::OnceLock<Plant> = std::sync::OnceLock::new();
 
-/// Plants a bug for the rest of the process. The first stays.
-#[cfg(feature = "plants")]
+/// Plants a bug for the rest of the process, in a build with the feature. The first stays.
 pub fn plant(plant: Plant) {
     PLANTED.get_or_init(|| plant);
 }
 
-#[cfg(feature = "plants")]
+/// Whether a bug is planted: never without the feature, and then the compiler drops what would follow.
+#[inline]
 pub(crate) fn planted(plant: Plant) -> bool {
-    PLANTED.get() == Some(&plant)
-}
-
-/// Whether a bug is planted.
-#[cfg(not(feature = "plants"))]
-pub(crate) const fn planted(_: Plant) -> bool {
-    false
+    cfg!(feature = "plants") && PLANTED.get() == Some(&plant)
 }

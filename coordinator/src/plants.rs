@@ -62,7 +62,6 @@ impl Plant {
     }
 }
 
-#[cfg(feature = "plants")]
 static PLANTED: std::sync::OnceLock<Plant> = std::sync::OnceLock::new();
 
 /// Names of everything that can be planted in this build.
@@ -76,10 +75,12 @@ pub fn names() -> Vec<&'static str> {
 }
 
 /// Plants a bug for the rest of the process; answers whether there is one of this name. The first stays.
-#[cfg(feature = "plants")]
 pub fn plant(name: &str) -> bool {
     use matrixai_consensus::plants as consensus;
     use matrixai_state::plants as state;
+    if !POSSIBLE {
+        return false;
+    }
     if let Some(plant) = consensus::Plant::ALL.into_iter().find(|plant| plant.name() == name) {
         consensus::plant(plant);
     } else if let Some(plant) = state::Plant::ALL.into_iter().find(|plant| plant.name() == name) {
@@ -92,19 +93,8 @@ pub fn plant(name: &str) -> bool {
     true
 }
 
-/// Plants nothing: this build has no bugs to plant.
-#[cfg(not(feature = "plants"))]
-pub fn plant(_: &str) -> bool {
-    false
-}
-
-#[cfg(feature = "plants")]
+/// Whether a bug is planted: never without the feature, and then the compiler drops what would follow.
+#[inline]
 pub(crate) fn planted(plant: Plant) -> bool {
-    PLANTED.get() == Some(&plant)
-}
-
-/// Whether a bug is planted.
-#[cfg(not(feature = "plants"))]
-pub(crate) const fn planted(_: Plant) -> bool {
-    false
+    cfg!(feature = "plants") && PLANTED.get() == Some(&plant)
 }
