@@ -243,7 +243,7 @@ pub(crate) fn of_renters(query: &str) -> String {
     if query.is_empty() { asks } else { format!("({query}) && {asks}") }
 }
 
-/// Whether a job file is one of arrays: only those have a command, or several jobs.
+/// Whether a job file is one of arrays: only those have a key that names a kind of work, or several jobs.
 pub(crate) fn is_array(text: &str) -> bool {
     const KEYS: [&str; 3] = ["command", "drill", "job"];
     match toml::from_str::<toml::Table>(text) {
@@ -354,7 +354,7 @@ pub(crate) fn assemble(file: &ArrayFile, base: &Path, places: &BTreeMap<&str, u3
     let wanted = wanted.map(|wanted| text_of(&wanted));
     let indices = wanted.as_ref().map(|text| sha256(&[text]).to_vec()).unwrap_or_default();
     artifacts.extend(wanted);
-    let program = v1::Program {
+    let mut program = v1::Program {
         argv: file.command.clone(),
         drill: file.drill.as_deref().map(drilling).transpose()?,
         env: file.env.iter().map(|(name, value)| v1::Variable { name: name.clone(), value: value.clone() }).collect(),
@@ -363,8 +363,13 @@ pub(crate) fn assemble(file: &ArrayFile, base: &Path, places: &BTreeMap<&str, u3
         indices,
         outputs: file.outputs.iter().map(|path| plain(path)).collect(),
         checkpoint: file.checkpoint.clone(),
-        ..v1::Program::default()
+        // Each is named, so that a new field of the message leads here.
+        files_of: Vec::new(),
+        more_lines: Vec::new(),
+        each_of: None,
+        kind: String::new(),
     };
+    program.kind = program.work().map(|work| work.kind().to_owned()).unwrap_or_default();
     let rent = file.rent.as_ref().map(|rent| {
         let money = |text: &str| parse_mai(text).map(|money| money.to_string());
         let price_limit = if rent.price == MARKET { MARKET.to_owned() } else { money(&rent.price)? };

@@ -33,6 +33,9 @@ pub enum BadMessage {
     /// A training is of a perceptron and of a language model.
     #[error("a language model has no `hidden`")]
     TwoModels,
+    /// The fields of a program do not come to the one kind of work that it names.
+    #[error("its tasks do several kinds of work, or one that this version does not know")]
+    Work,
     /// No such kernel, or not with these parameters.
     #[error(transparent)]
     Workload(#[from] WorkloadError),

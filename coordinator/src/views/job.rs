@@ -60,6 +60,7 @@ fn tasks(job: &v1::Job) -> Value {
         "failed": array.failed,
         "leased": array.leased,
         "checkpoint": checkpoint(&array),
+        "work": array.program.as_ref().map(|program| &program.kind),
         "command": array.program.unwrap_or_default().argv,
         "machines": list(&array.members, member),
         "ran_s": array.ran_us as f64 / 1e6,

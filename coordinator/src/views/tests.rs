@@ -27,7 +27,7 @@ fn has(value: &Value, expected: &str) {
 }
 
 const ANY_JOB: &str = "id job owner name state reason closed fault submitted_ms matched_ms closed_ms seconds array";
-const ARRAY: &str = "array.tasks array.done array.failed array.leased held tasks done failed leased command ran_s \
+const ARRAY: &str = "array.tasks array.done array.failed array.leased held tasks done failed leased work command ran_s \
      checkpoint checkpoint.saved_ms checkpoint.age_s checkpoint.tasks checkpoint.bytes machines machines.machine \
      machines.tasks machines.busy_ms machines.leased machines.failures machines.lost";
 const TRAINING: &str = "rounds_done rounds_wanted tasks_done virtual_workers steps_per_round target_e6 dataset order \

@@ -334,7 +334,7 @@ impl From<BadMessage> for Refusal {
     fn from(error: BadMessage) -> Self {
         match error {
             BadMessage::Workload(WorkloadError::Kernel) => Self::UnknownKernel,
-            BadMessage::Workload(_) | BadMessage::Array(_) => Self::BadArray(Detail::new(error)),
+            BadMessage::Workload(_) | BadMessage::Array(_) | BadMessage::Work => Self::BadArray(Detail::new(error)),
             BadMessage::Length { .. } | BadMessage::Twice | BadMessage::Unknown(_) | BadMessage::TwoModels => {
                 malformed(error)
             }

@@ -111,6 +111,7 @@ impl TryFrom<v1::Program> for Program {
             more_lines,
             each_of,
             checkpoint: _,
+            kind,
         } = wire;
         let input = |input: v1::InputFile| {
             let sha256 = bytes("sha256", &input.sha256)?;
@@ -119,7 +120,9 @@ impl TryFrom<v1::Program> for Program {
         let of = |of: v1::FilesOf| Ok(FilesOf { job: bytes("files_of", &of.job)?, tasks: of.tasks });
         let more = |more: v1::MoreLines| Ok((more.first, bytes("more_lines", &more.lines)?));
         Ok(Self {
-            work: work(argv, drill)?,
+            work: Some(work(argv, drill)?)
+                .filter(|work| kind.is_empty() || kind == work.kind())
+                .ok_or(BadMessage::Work)?,
             env: env.into_iter().map(|variable| (variable.name, variable.value)).collect(),
             inputs: inputs.into_iter().map(input).collect::<Result<_, BadMessage>>()?,
             lines: optional("lines", &lines)?,
@@ -129,6 +132,14 @@ impl TryFrom<v1::Program> for Program {
             files_of: files_of.into_iter().map(of).collect::<Result<_, BadMessage>>()?,
             each_of: each_of.map(of).transpose()?,
         })
+    }
+}
+
+impl v1::Program {
+    /// What its tasks do; none where it cannot be read.
+    #[must_use]
+    pub fn work(&self) -> Option<Work> {
+        Program::try_from(self.clone()).ok().map(|program| program.work)
     }
 }
 
@@ -174,6 +185,7 @@ impl From<&Program> for v1::Program {
                 .collect(),
             each_of: each_of.as_ref().map(of),
             checkpoint: String::new(),
+            kind: work.kind().to_owned(),
         }
     }
 }
@@ -230,6 +242,8 @@ mod tests {
         let kernel = v1::DrillRange { kernel: "igemm".to_owned(), params: vec![64, 64, 64, 1] };
         let both = v1::Program { argv: vec!["echo".to_owned()], drill: Some(kernel), ..v1::Program::default() };
         assert_eq!(Program::try_from(both), Err(ArrayError::Both.into()));
+        let later = v1::Program { kind: "container".to_owned(), ..v1::Program::default() };
+        assert_eq!(Program::try_from(later), Err(BadMessage::Work));
         let short = v1::Program { lines: vec![1; 31], ..v1::Program::default() };
         assert_eq!(Program::try_from(short).unwrap_err().to_string(), "lines has 31 bytes, must have 32");
         let radio = v1::Resource { name: "radio".to_owned(), amount: 1 };

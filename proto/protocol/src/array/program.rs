@@ -8,7 +8,8 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// What a task does. Another kind of job is another variant: whatever decides by this then no longer compiles.
+/// What a task does. Another kind of job is another variant: whatever decides by this then no longer compiles. Variants are
+/// stored by their place, so a new one goes last.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Work {
     /// Nothing: what comes of it is its line, if it has one.
@@ -78,6 +79,16 @@ pub struct InputFile {
 }
 
 impl Work {
+    /// The name of its kind: on the wire, in JSON, and as the key of a job file.
+    #[must_use]
+    pub const fn kind(&self) -> &'static str {
+        match self {
+            Self::Nothing => "nothing",
+            Self::Command(_) => "command",
+            Self::Drill(_) => "drill",
+        }
+    }
+
     /// Whether it is a program of the submitter's, which the owner of a machine has to allow.
     #[must_use]
     pub const fn runs_program(&self) -> bool {

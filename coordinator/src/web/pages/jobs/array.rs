@@ -6,7 +6,7 @@ use crate::web::{
     units,
 };
 use matrixai_proto::v1;
-use matrixai_protocol::array::{Program, Work};
+use matrixai_protocol::array::Work;
 
 /// The array's page.
 pub(super) fn page(job: &v1::Job, array: &v1::Array) -> Html {
@@ -85,10 +85,10 @@ fn members(array: &v1::Array) -> Html {
 
 fn terms(array: &v1::Array) -> Html {
     let program = array.program.clone().unwrap_or_default();
-    let command = match Program::try_from(program.clone()).map(|program| program.work) {
-        Ok(Work::Command(argv)) => argv.join(" "),
-        Ok(Work::Drill(workload)) => format!("the kernel {}", workload.kernel()),
-        Ok(Work::Nothing) | Err(_) => "nothing".to_owned(),
+    let command = match program.work() {
+        Some(Work::Command(argv)) => argv.join(" "),
+        Some(Work::Drill(workload)) => format!("the kernel {}", workload.kernel()),
+        Some(Work::Nothing) | None => "nothing".to_owned(),
     };
     let inputs: Vec<&str> = program.inputs.iter().map(|input| input.path.as_str()).collect();
     let limit = match array.time_limit_s {
