@@ -70,7 +70,7 @@ pub(crate) struct Cli {
 pub(crate) enum Verb {
     /// Start a whole cluster on this machine and train a model on it.
     Up(UpArgs),
-    /// Train a language model on your texts or chats: on rented machines, or here.
+    /// Train a language model on your texts or chats, or learn a column of a table.
     Train(Box<TrainArgs>),
     /// Let a language model answer or continue a prompt, on this machine.
     Generate(GenerateArgs),

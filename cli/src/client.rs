@@ -74,7 +74,10 @@ impl Client {
         client.cluster_id = status.cluster_id.try_into().map_err(|_| {
             CliError::new(
                 Code::Unreachable,
-                format!("{} is not part of a cluster yet: run `matrixai cluster init`", client.addresses.join(", ")),
+                format!(
+                    "{} is not part of a cluster yet: run `matrixai cluster init` (--test gives it a faucet)",
+                    client.addresses.join(", ")
+                ),
             )
             .named("no_cluster")
         })?;
@@ -135,6 +138,21 @@ impl Client {
             Ok(reply)
         });
         Ok(status.await?.now_ms)
+    }
+
+    /// Calls a read on each coordinator at most once; none if it is refused, or nobody answers.
+    pub(crate) async fn read_once<T, Fut>(&self, call: impl Fn(Channel) -> Fut) -> Option<T>
+    where
+        Fut: Future<Output = std::result::Result<tonic::Response<T>, Status>>,
+    {
+        for channel in &self.channels {
+            match tokio::time::timeout(CALL_TIMEOUT, call(channel.clone())).await {
+                Ok(Ok(reply)) => return Some(reply.into_inner()),
+                Ok(Err(status)) if !transient(&status) => return None,
+                Ok(Err(_)) | Err(_) => {}
+            }
+        }
+        None
     }
 
     /// Calls a read on one coordinator after the other until one answers.

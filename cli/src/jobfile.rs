@@ -23,6 +23,9 @@ pub(crate) const DIGITS_TOML: &str = include_str!("../../deploy/examples/digits.
 /// The digits data set (UCI Optical Recognition of Handwritten Digits, CC BY 4.0).
 pub(crate) const DIGITS_CSV_GZ: &[u8] = include_bytes!("../../deploy/examples/digits.csv.gz");
 
+/// Most that a table's training costs unless somebody names another limit, MAI.
+pub(crate) const USUAL_TOTAL: &str = "1";
+
 /// Longest job file.
 const JOB_FILE_BYTES_MAX: u64 = 16 << 20;
 const MILLIONTHS: f64 = 1_000_000.0;
@@ -101,14 +104,21 @@ fn of_csv_asking(path: &Path, label: Option<&str>, ask: Ask) -> Result<Job> {
         file.data.file = path.to_owned();
         return assemble(&file, data);
     }
-    let written = |text: &str| toml::Value::from(text).to_string();
-    let label = match label {
-        Some(label) if label.parse::<usize>().is_ok() => format!("label = {label}\n"),
-        Some(label) => format!("label = {}\n", written(label)),
-        None => String::new(),
-    };
-    let text = format!("[data]\nfile = {}\n{label}[order]\ntotal_limit = \"1\"\n", written(&path.to_string_lossy()));
-    read_asking(Path::new(""), &text, ask)
+    let order = toml::Table::from_iter([("total_limit".to_owned(), USUAL_TOTAL.into())]);
+    with_table(path, label, toml::Table::from_iter([("order".to_owned(), order.into())]), ask)
+}
+
+/// The same with a label, and with the parts of a job file beside `[data]`.
+pub(crate) fn of_label(path: &Path, label: &str, settings: toml::Table) -> Result<Job> {
+    with_table(path, Some(label), settings, ask)
+}
+
+fn with_table(path: &Path, label: Option<&str>, mut settings: toml::Table, ask: Ask) -> Result<Job> {
+    let mut data = toml::Table::from_iter([("file".to_owned(), path.to_string_lossy().as_ref().into())]);
+    let column = |label: &str| label.parse::<u32>().map_or_else(|_| label.into(), toml::Value::from);
+    data.extend(label.map(|label| ("label".to_owned(), column(label))));
+    settings.insert("data".to_owned(), data.into());
+    read_asking(Path::new(""), &settings.to_string(), ask)
 }
 
 pub(crate) fn parse(text: &str) -> Result<JobFile> {

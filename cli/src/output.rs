@@ -3,7 +3,7 @@
 
 mod table;
 
-pub(crate) use table::{set_wide, table, table_by};
+pub(crate) use table::{is_fitted, set_wide, table, table_by};
 
 use clap::ValueEnum;
 use serde_json::Value;

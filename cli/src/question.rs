@@ -23,6 +23,18 @@ pub(crate) fn ask(consequences: &str) -> Result<()> {
     if is_yes(io::stdin().lock()) { Ok(()) } else { Err(CliError::refused("nothing was done")) }
 }
 
+/// Says what a verb is about to do in any case, and asks where a question is due.
+///
+/// # Errors
+/// As [`ask`].
+pub(crate) fn announce(consequences: &str, yes: bool) -> Result<()> {
+    if is_due(yes) {
+        return ask(consequences);
+    }
+    output::note(consequences);
+    Ok(())
+}
+
 fn is_yes(mut from: impl BufRead) -> bool {
     let mut line = String::new();
     from.read_line(&mut line).is_ok() && YES.contains(&line.trim().to_ascii_lowercase().as_str())

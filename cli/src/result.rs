@@ -27,10 +27,8 @@ fn split_speed(share: &v1::Share) -> u64 {
     speeds.iter().sum::<u64>().checked_div(speeds.len() as u64).unwrap_or(share.speed_matched)
 }
 
-/// The receipt for people.
+/// The receipt for people; on a terminal what fits one screen.
 pub(crate) fn page(job: &v1::Job) -> String {
-    let escrow = job.escrow.clone().unwrap_or_default();
-    let proof = job.proof.clone().unwrap_or_default();
     let rows: Vec<Vec<String>> = job.shares.iter().map(share_row).collect();
     let head = [
         "machine",
@@ -50,7 +48,28 @@ pub(crate) fn page(job: &v1::Job) -> String {
         text.push_str(&format!(" ({})", job.reason));
     }
     text.push_str("\n\nWho did which share (virtual workers are split by measured fgemm speed)\n");
-    text.push_str(&output::table(&head, &rows));
+    let first = ["machine", "speed (fgemm)", "tasks", "share", "MAI/h", "paid MAI", "standing"];
+    text.push_str(&output::table_by(&head, &rows, &first.map(|head| (head, head))));
+    text + &if output::is_fitted() { gist(job) } else { particulars(job) }
+}
+
+fn gist(job: &v1::Job) -> String {
+    let (escrow, proof) = (job.escrow.clone().unwrap_or_default(), job.proof.clone().unwrap_or_default());
+    let [held, paid, fees, refunded] =
+        [escrow.held, escrow.paid, escrow.fees, escrow.refunded].map(|units| wire_mai(&units));
+    let equal = proof.replayed.iter().filter(|replay| replay.state == "equal").count();
+    let replayed = output::count(proof.replayed.len() as u64, "segment");
+    format!(
+        "\nCost      {paid} MAI and a fee of {fees}\n          {refunded} of {held} MAI that were set aside came back\n{}\
+         Proof     {}: other machines replayed {replayed}, {equal} with equal bits\n",
+        losses(job).unwrap_or_else(|| accuracy(job)),
+        if proof.verdict.is_empty() { "–" } else { &proof.verdict },
+    )
+}
+
+fn particulars(job: &v1::Job) -> String {
+    let (escrow, proof) = (job.escrow.clone().unwrap_or_default(), job.proof.clone().unwrap_or_default());
+    let mut text = String::new();
     text.push_str(&format!(
         "\nEscrow    held {} = paid {} + fees {} + refunded {} MAI\n",
         wire_mai(&escrow.held),

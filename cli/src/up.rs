@@ -46,12 +46,15 @@ pub(crate) async fn run(args: UpArgs, format: Format) -> Result<()> {
     };
     let outcome = match outcome {
         Some(Ok(receipt)) => {
-            let signpost = signpost.and_then(|signpost| signpost.pointing_at(&receipt.nearby));
             report(&receipt, format);
             if !args.exit {
+                if let Err(error) = add_own_machine(&home, &mut children, &receipt.nearby).await {
+                    output::note(&format!("`matrixai run` has no machine: {error}"));
+                }
+                let signpost = signpost.and_then(|signpost| signpost.pointing_at(&receipt.nearby));
                 output::note("The cluster stays up; Ctrl-C ends it.");
                 if signpost.is_some() {
-                    output::note("Verbs in another terminal find it by themselves, and sign as its buyer.");
+                    output::note("In another terminal verbs find it and sign as its buyer: try `matrixai`.");
                 }
                 tokio::select! {
                     () = children.watch() => output::note("Nothing of the cluster is left."),
@@ -63,9 +66,17 @@ pub(crate) async fn run(args: UpArgs, format: Format) -> Result<()> {
         Some(Err(error)) => Err(error),
         None => Err(CliError::refused("ended by Ctrl-C before the job was done")),
     };
+    if !args.exit {
+        output::hint("Stopping the cluster.");
+    }
     children.end().await;
     home.close(outcome.is_err());
     outcome
+}
+
+async fn add_own_machine(home: &Home, children: &mut Children, nearby: &NearbyCluster) -> Result<()> {
+    let client = Client::connect(&nearby.cluster, Dialer::default()).await?;
+    measuring::online(&client, &[children.start_own_worker(&home.path, &client).await?]).await
 }
 
 /// The folder of this cluster.
@@ -195,10 +206,15 @@ async fn write_up(
     if !unmet.is_empty() {
         value["unmet"] = json!(unmet);
     }
-    page.push_str(&format!("Web       {}\n", quorum.web().join("  ")));
-    page.push_str(&format!("Cluster   export MATRIXAI_CLUSTER={}\n", quorum.grpc().join(",")));
+    // One coordinator's address is enough for people, and fits a line.
+    let shown = if output::is_fitted() { 1 } else { quorum.grpc().len() };
+    page.push_str(&format!("Web       {}\n", quorum.web()[..shown].join("  ")));
+    page.push_str(&format!("Cluster   export MATRIXAI_CLUSTER={}\n", quorum.grpc()[..shown].join(",")));
     page.push_str(&format!("Folder    {}\n", home.path.display()));
     page.push_str(&format!("Seconds   {seconds:.1} from start to receipt\n"));
+    if matches!(training, FirstTraining::Perceptron(job) if job.summary.is_some()) && unmet.is_empty() {
+        page.push_str(&format!("Next      matrixai predict {} FILE.csv\n", model.display()));
+    }
     if let FirstTraining::Language(file, _) = training
         && unmet.is_empty()
     {

@@ -71,7 +71,12 @@ impl Desk {
     }
 
     pub(crate) fn signer(&self) -> Result<Signer> {
-        keys::read(&self.key)
+        keys::read(&self.key).map_err(|mut error| {
+            if !self.key.exists() {
+                error.message.push_str("; `matrixai account new` makes one, and --key names another");
+            }
+            error
+        })
     }
 
     /// Submits one command of the signing account and says what became of it.

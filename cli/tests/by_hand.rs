@@ -40,12 +40,35 @@ fn a_job_by_hand_and_what_is_refused() {
     cluster.run(&["artifact", "get", &hash, "--to", "again.txt"]);
     assert_eq!(std::fs::read(cluster.home.path().join("again.txt")).unwrap(), b"some bytes");
 
+    table_without_job_file(&cluster);
     two_phases(&cluster);
     payments(&cluster);
     renting(&cluster);
     refusals(&cluster);
     strangers(&cluster);
     cluster.assert_conserved();
+}
+
+fn table_without_job_file(cluster: &Cluster) {
+    let rows = (0..60)
+        .map(|row| format!("{},{},{}\n", row * 7 % 60, row % 5, if row * 7 % 60 < 30 { "small" } else { "large" }));
+    std::fs::write(cluster.home.path().join("sizes.csv"), format!("length,noise,kind\n{}", rows.collect::<String>()))
+        .unwrap();
+    std::fs::write(cluster.home.path().join("new.csv"), "length,noise\n2,1\n57,1\n").unwrap();
+    let train = ["train", "--data", "sizes.csv", "--key", "buyer.key"];
+    for (args, way_out) in [
+        (&train[..], "--label"),
+        (&["job", "submit", "sizes.csv"], "train --data sizes.csv --label"),
+        (&[&train[..], &["--label", "kind", "--layers", "2"]].concat(), "job file"),
+    ] {
+        let (code, said) = cluster.attempt(args).unwrap_err();
+        assert!(code == 2 && said.contains(way_out), "{said}");
+    }
+    let receipt =
+        cluster.run(&[&train[..], &["--label", "kind", "--total", "2", "--machines", "2", "--for", "20min"]].concat());
+    assert!(receipt["proof"]["verdict"] == "accepted" && receipt["order"]["machines"] == 2, "{receipt}");
+    let answers = cluster.run(&["predict", "sizes-model/model.safetensors", "new.csv"]);
+    assert_eq!(answers["predictions"], serde_json::json!(["small", "large"]));
 }
 
 /// Money held for another account, which takes a part and lets the next go.

@@ -46,6 +46,7 @@ pub(crate) enum JobVerb {
     Fetch(FetchArgs),
     /// Upload a job's data and submit it: a training, an array, or several that follow each other.
     Submit {
+        /// A job file (TOML). `matrixai train` takes a table or texts without one.
         file: PathBuf,
         /// What each machine must be, e.g. 'cores >= 8 && speed.fgemm > 40e9', instead of what the file says.
         #[arg(long = "where", value_name = "QUERY")]

@@ -63,7 +63,10 @@ pub(crate) enum OfferVerb {
         reserve: Option<String>,
     },
     /// Withdraw an offer.
-    Withdraw { offer: String },
+    Withdraw {
+        /// Its id, or that of a machine with one offer.
+        offer: String,
+    },
     /// What machines like one cost: what is asked and what was agreed on, for its speed.
     Suggest {
         /// Machine id.

@@ -23,6 +23,9 @@ pub(crate) struct TrainArgs {
     /// Threads of --here; by default one a core. They change no bit.
     #[arg(long, value_name = "N", requires = "here", value_parser = value_parser!(u16).range(1..=1024))]
     pub(crate) threads: Option<u16>,
+    /// Learn this column, by its name or number, of the table that --data is: CSV, Parquet or a spreadsheet.
+    #[arg(long, value_name = "COLUMN", requires = "data", conflicts_with_all = ["here", "link"], help_heading = DATA)]
+    pub(crate) label: Option<String>,
     #[command(flatten)]
     pub(crate) wishes: TrainWishes,
     #[command(flatten)]
@@ -44,7 +47,7 @@ pub(crate) enum Schedule {
     Cosine,
 }
 
-#[derive(Debug, Clone, Default, Args, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Args, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct TrainWishes {
     /// What it learns: .txt, .jsonl (messages, prompt and completion, or text) or .csv, also as .gz; or example:stories.

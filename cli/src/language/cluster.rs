@@ -56,22 +56,22 @@ pub(crate) async fn run(
     }
     let folder = (!wishes.detach).then(|| out_folder(out, &prepared.name)).transpose()?;
     folder.iter().try_for_each(|folder| prepared.papers.check(folder))?;
-    if question::is_due(wishes.yes) {
-        question::ask(&summary)?;
-    } else {
-        output::note(&summary);
-    }
-    let id = submit(client, signer, prepared, &rental).await?;
-    let (whole, short) = (hex::encode(&id), output::short(&id));
+    question::announce(&summary, wishes.yes)?;
+    attend(desk, client, &submit(client, signer, prepared, &rental).await?, folder.as_deref()).await
+}
+
+/// Follows a training that was submitted, and writes its folder; without a folder it only names the job.
+pub(crate) async fn attend(desk: &Desk, client: &Client, id: &[u8], folder: Option<&Path>) -> Result<()> {
+    let (whole, short) = (hex::encode(id), output::short(id));
     let Some(folder) = folder else {
         output::show(desk.format, &json!({ "job": whole }), || format!("submitted job {whole}"));
         return Ok(());
     };
     output::note(&format!(
-        "Job {short} goes on without this terminal. `matrixai stop {short}` ends it, and\n`matrixai job result {short} --model {}` fetches its model.",
+        "Job {short} goes on without this terminal. `matrixai stop {short}` ends it, and\n`matrixai proof make {} --job {short}` fetches its model once it is done.",
         folder.display()
     ));
-    deliver(desk, client, &progress::watched(client, &id).await?, &folder).await
+    deliver(desk, client, &progress::watched(client, id).await?, folder).await
 }
 
 /// Writes the model of a closed training with its proof, and prints the receipt.
@@ -86,8 +86,13 @@ pub(crate) async fn deliver(desk: &Desk, client: &Client, job: &v1::Job, folder:
         let text = format!("it diverged at step {step}, and the model is the checkpoint before: lower --learning-rate");
         CliError::refused(text).named("diverged")
     });
+    let next = match job.spec.as_ref().is_some_and(|spec| spec.language.is_some()) {
+        true => format!("generate {folder:?} \"PROMPT\""),
+        false => format!("predict {:?} FILE.csv", folder.join("model.safetensors")),
+    };
     desk.conclude(proven.value, diverged.map_or(Ok(()), Err), || {
-        format!("{}{}\nModel     {}", result::page(job), proven.conditions.trim_end(), folder.display())
+        let (page, conditions) = (result::page(job), proven.conditions.trim_end());
+        format!("{page}{conditions}\nModel     {}\nNext      matrixai {next}", folder.display())
     })
 }
 

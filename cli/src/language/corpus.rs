@@ -89,7 +89,10 @@ fn unpacked(path: &Path) -> &Path {
 
 fn records(path: &Path, bytes: Vec<u8>) -> std::result::Result<Content, String> {
     let records = match unpacked(path).extension().unwrap_or_default().to_string_lossy().to_lowercase().as_str() {
-        "csv" | "tsv" => records::of_table(&bytes),
+        "csv" | "tsv" => {
+            let or_table = |fault| format!("{fault}; to learn a column of a table, name it with --label");
+            return records::of_table(&bytes).map(Content::Records).map_err(or_table);
+        }
         "jsonl" | "ndjson" | "json" => records::of_json(&plain(bytes)?),
         ending => match plain(bytes)? {
             // A pipe has no ending.

@@ -37,6 +37,11 @@ fn room() -> Option<usize> {
     terminal::size().ok().map(|(columns, _)| usize::from(columns)).filter(|columns| *columns > 0)
 }
 
+/// Whether a person reads what is printed on a terminal, and has not asked for all of it with `--wide`.
+pub(crate) fn is_fitted() -> bool {
+    room().is_some()
+}
+
 /// Rows in aligned columns under a head; columns whose cells are all numbers are aligned right. On a terminal those on the right are
 /// left out for which there is no room.
 pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> String {

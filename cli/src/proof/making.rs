@@ -62,7 +62,15 @@ pub(crate) async fn make(client: &Client, job: &v1::Job, folder: &Path) -> Resul
     });
     let value = receipt::of(job, &writing.await.map_err(|error| CliError::local("write the model", error))??);
     folder.write(RECEIPT, format!("{value:#}\n").as_bytes())?;
-    Ok(ProvenReceipt { conditions: format!("\n{}\n", receipt::conditions_text(&value)), value })
+    let conditions = match output::is_fitted() {
+        true => format!(
+            "Checks    {}\n          `matrixai proof show {}`\n",
+            receipt::conditions_gist(&value),
+            folder.0.display()
+        ),
+        false => format!("\n{}\n", receipt::conditions_text(&value)),
+    };
+    Ok(ProvenReceipt { conditions, value })
 }
 
 async fn fetch(client: &Client, folder: &ModelFolder, exhibit: &Exhibit) -> Result<()> {

@@ -81,6 +81,23 @@ pub(super) fn conditions_text(receipt: &Value) -> String {
     table
 }
 
+/// The same in a line. Conditions that cannot be judged say nothing against a training.
+pub(super) fn conditions_gist(receipt: &Value) -> String {
+    let named = |verdicts: &[&str]| {
+        let conditions = list(&receipt["conditions"]).iter();
+        let of_these = conditions.filter(|condition| verdicts.iter().any(|verdict| condition["verdict"] == *verdict));
+        of_these.filter_map(|condition| condition["name"].as_str()).collect::<Vec<_>>().join(" ")
+    };
+    let groups = [
+        ("failed", named(&["failed"])),
+        ("hold", named(&["holds"])),
+        ("do not apply", named(&["too few", "not applicable"])),
+    ];
+    let said =
+        groups.iter().filter(|(_, names)| !names.is_empty()).map(|(verdict, names)| format!("{verdict}: {names}"));
+    said.collect::<Vec<_>>().join("; ")
+}
+
 /// A statistic in about four digits.
 pub(super) fn figure(value: f64) -> String {
     let decimals = match value.abs() {

@@ -3,22 +3,25 @@
 //! A child's standard input is a pipe that this process holds open. When this process ends, however it ends, the
 //! pipe closes and the child ends too, so nothing is left running.
 
-use super::people::People;
+use super::people::{self, People};
 use crate::{
     client::Client,
     error::{CliError, Result},
-    output,
+    keys, output,
 };
 use serde::Deserialize;
 use std::{fs, path::Path, process::Stdio, time::Duration};
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader},
     process::{Child, ChildStdin, Command},
-    time::timeout,
+    time::{Instant, timeout, timeout_at},
 };
 
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 const END_TIMEOUT: Duration = Duration::from_secs(5);
+const OWN_WORKER: &str = "worker-own";
+/// Cores on which it drills, which are taken from the trainers. Programs are not held to that.
+const OWN_CPU_LIMIT: &str = "0.25";
 
 /// What a child prints when it serves.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -109,23 +112,26 @@ impl Children {
         let mut machines = Vec::new();
         for (number, limit) in limits.iter().enumerate() {
             let name = format!("worker-{}", number + 1);
-            let folder = home.join(&name);
-            people.give_owner_key(number, &folder)?;
-            let args = [
-                "worker",
-                "--join",
-                &client.addresses().join(","),
-                "--data",
-                "data",
-                "--owner",
-                "owner.key",
-                "--cpu-limit",
-                &limit.to_string(),
-            ];
-            let ready = self.start(&name, &folder, &args.map(str::to_owned)).await?;
-            machines.push(ready.machine);
+            people.give_owner_key(number, &home.join(&name))?;
+            machines.push(self.start_worker(home, &name, client, &["--cpu-limit", &limit.to_string()]).await?);
         }
         Ok(machines)
+    }
+
+    /// Makes this computer a machine of the buyer, so that `run` works; answers its id. The trainers' workers run no programs: any user of
+    /// this computer could rent them with money from the faucet.
+    pub(super) async fn start_own_worker(&mut self, home: &Path, client: &Client) -> Result<String> {
+        let flags = ["--programs", "owner", "--cpu-limit", OWN_CPU_LIMIT];
+        people::give_key(&keys::read(&home.join("keys").join("buyer.key"))?, &home.join(OWN_WORKER))?;
+        self.start_worker(home, OWN_WORKER, client, &flags).await
+    }
+
+    /// Of a folder that has its owner's key.
+    async fn start_worker(&mut self, home: &Path, name: &str, client: &Client, flags: &[&str]) -> Result<String> {
+        let join = client.addresses().join(",");
+        let args = ["worker", "--join", &join, "--data", "data", "--owner", "owner.key"];
+        let args: Vec<String> = args.iter().chain(flags).map(|arg| (*arg).to_owned()).collect();
+        Ok(self.start(name, &home.join(name), &args).await?.machine)
     }
 
     /// Says which children end, while others go on, until none is left.
@@ -142,8 +148,9 @@ impl Children {
         for running in self.running.iter_mut().rev() {
             drop(running.input.take());
         }
+        let deadline = Instant::now() + END_TIMEOUT;
         for running in self.running.iter_mut().rev() {
-            if timeout(END_TIMEOUT, running.child.wait()).await.is_err() {
+            if timeout_at(deadline, running.child.wait()).await.is_err() {
                 let _ = running.child.kill().await;
             }
         }

@@ -27,7 +27,7 @@ const PAUSE: Duration = Duration::from_millis(150);
 
 /// Publishes drilling and waits until every machine's speed is measured.
 pub(super) async fn measure(client: &Client, people: &People, machines: &[String], progress: &Progress) -> Result<()> {
-    wait(client, machines, "come online", |machine| machine.status != "offline").await?;
+    online(client, machines).await?;
     let known = mine(client, machines).await?;
     for (kernel, params, wanted) in FIRST_UNITS {
         let missing = known.iter().map(|machine| wanted.saturating_sub(samples(machine, kernel))).max().unwrap_or(0);
@@ -60,6 +60,10 @@ pub(super) async fn measure(client: &Client, people: &People, machines: &[String
         }
         tokio::time::sleep(PAUSE).await;
     }
+}
+
+pub(super) async fn online(client: &Client, machines: &[String]) -> Result<()> {
+    wait(client, machines, "come online", |machine| machine.status != "offline").await
 }
 
 /// Publishes the units that follow the speeds while jobs run, unless they are there already.

@@ -55,12 +55,17 @@ async fn open(client: &Client, signer: &Signer) -> Result<()> {
     }
 }
 
+/// Puts an owner's key into a worker's own folder, where the worker signs its enrolment with it.
+pub(super) fn give_key(owner: &Signer, folder: &Path) -> Result<()> {
+    let path = folder.join("owner.key");
+    if path.exists() { Ok(()) } else { keys::write(&path, owner) }
+}
+
 impl People {
-    /// Puts a trainer's key into its worker's own folder, where the worker signs its enrolment with it.
+    /// The same of a trainer, from 0.
     pub(super) fn give_owner_key(&self, number: usize, folder: &Path) -> Result<()> {
         let (_, signer) = self.trainers.get(number).ok_or_else(|| CliError::usage("more workers than trainers"))?;
-        let path = folder.join("owner.key");
-        if path.exists() { Ok(()) } else { keys::write(&path, signer) }
+        give_key(signer, folder)
     }
 
     /// Every trainer offers its machine, at a price of its own.

@@ -62,7 +62,7 @@ impl Progress {
                 )
             })
             .collect();
-        self.figure(format!("drilling: fgemm {}", speeds.join(", ")));
+        self.figure(format!("measuring the machines' speeds: {}", speeds.join(", ")));
     }
 
     pub(super) fn job(&self, id: &[u8]) {

@@ -72,7 +72,7 @@ async fn show(desk: &Desk, account: Option<String>) -> Result<()> {
     output::show(desk.format, &views::account(&account), || {
         let or = |bytes: &[u8], none: &str| if bytes.is_empty() { none.to_owned() } else { hex::encode(bytes) };
         format!(
-            "account  {}\nrole     {}\nbalance  {} MAI\nheld     {} MAI\nlocked   {} MAI that its machines have earned, paid once the time for disputes is over\nkey      {}\nrecovery {}\nearnings {}",
+            "account  {}\nrole     {}\nbalance  {} MAI\nheld     {} MAI for orders, deposits and what is locked\nlocked   {} MAI that its machines have earned, paid once the time for disputes is over\nkey      {}\nrecovery {}\nearnings {}",
             hex::encode(&account.id),
             account.role,
             wire_mai(&account.balance),

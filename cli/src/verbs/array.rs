@@ -16,6 +16,7 @@ use crate::{
         lines::{self, Room},
     },
     client::{Client, LINKED_REFUSED, refusal},
+    duration,
     error::{CliError, Result},
     follow::is_open,
     money::wire_mai,
@@ -27,12 +28,14 @@ use matrixai_proto::{
     envelope::Signer,
     v1::{self, command::Kind},
 };
-use matrixai_protocol::sha256;
+use matrixai_protocol::{array::Work, sha256};
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, path::Path};
 
 /// The refusal of what is to follow a job that has failed.
 const JOB_CLOSED: &str = "job_closed";
+/// What a buyer who ends a rent pays in full once it has begun, seconds.
+const HOUR_S: u64 = 3_600;
 /// How long the order of an array waits for machines.
 pub(super) const RENT_MINUTES: u64 = 24 * 60;
 
@@ -56,6 +59,7 @@ pub(super) async fn of_options(desk: &Desk, args: RunArgs) -> Result<Array> {
         each_of = whole(desk, std::slice::from_ref(job)).await?.pop();
     }
     let (after, files_of) = (whole(desk, &args.after).await?, whole(desk, &args.files_of).await?);
+    let is_named = args.name.is_some() || !args.command.is_empty();
     let name = args.name.unwrap_or_else(|| name_of(args.command.first().map_or("", String::as_str)));
     let file = ArrayFile {
         name,
@@ -104,7 +108,11 @@ pub(super) async fn of_options(desk: &Desk, args: RunArgs) -> Result<Array> {
         within: args.within.unwrap_or_default(),
         crash_limit: args.crash_limit,
     };
-    arrayfile::assemble(&file, Path::new(""), &BTreeMap::new())
+    let mut array = arrayfile::assemble(&file, Path::new(""), &BTreeMap::new())?;
+    if let Some(work) = array.command.program.as_ref().and_then(v1::Program::work).filter(|_| !is_named) {
+        work.kind().clone_into(&mut array.command.name);
+    }
+    Ok(array)
 }
 
 /// Ids of jobs of which the first digits were given.
@@ -182,7 +190,7 @@ pub(crate) async fn submit(desk: &Desk, mut arrays: Vec<Array>, wait: bool) -> R
     for job in &jobs {
         print(desk, job);
         let array = job.array.as_ref();
-        if array.is_none_or(|array| array.program.as_ref().is_none_or(|of| of.argv.is_empty())) {
+        if array.and_then(|array| array.program.as_ref()?.work()).is_none_or(|work| work == Work::Nothing) {
             continue;
         }
         if jobs.len() == 1 && array.is_some_and(|array| array.tasks == 1) {
@@ -198,7 +206,10 @@ pub(crate) async fn submit(desk: &Desk, mut arrays: Vec<Array>, wait: bool) -> R
 /// Says what the machines cost that were rented for an array, whose order has its id.
 pub(super) async fn say_rented(client: &Client, signer: &Signer, id: &[u8]) -> Result<()> {
     let (machines, earned) = order::rented(client, signer, id).await?;
-    output::note(&format!("rented {machines} machines for {earned} MAI and the fee on that"));
+    output::note(&match machines {
+        0 => "no machine had to be rented, so it cost nothing".to_owned(),
+        _ => format!("rented {} for {earned} MAI and the fee on that", output::count(machines as u64, "machine")),
+    });
     Ok(())
 }
 
@@ -232,11 +243,13 @@ pub(super) fn all_values(jobs: &[v1::Job]) -> Value {
 }
 
 /// What the machines that are rented for an array may cost.
-fn rents(order: &v1::PlaceOrder) -> String {
+pub(super) fn rents(order: &v1::PlaceOrder) -> String {
     let (price, total) = (wire_mai(&order.price_limit), wire_mai(&order.total_limit));
-    let machines = order.machines;
+    let (machines, least) =
+        (output::count(order.machines.into(), "machine"), duration::written(order.duration_s.min(HOUR_S)));
     format!(
-        "\nit rents up to {machines} machines at up to {price} MAI an hour, {total} MAI in all: `matrixai order list`"
+        "\nit rents up to {machines} at up to {price} MAI an hour, {total} MAI in all: `matrixai order list`\n\
+         each {least} that has begun is paid in full; --for 1min rents for less"
     )
 }
 

@@ -40,7 +40,8 @@ pub(crate) async fn run(desk: &Desk, args: ForegroundArgs) -> Result<ExitCode> {
         patience::say_obstacle(&client, id).await;
         return Ok(ExitCode::SUCCESS);
     }
-    output::hint(&format!("job {}; Ctrl-C leaves it running", short(id)));
+    let rents = arrays[0].command.rent.as_ref().map(array::rents).unwrap_or_default();
+    output::hint(&format!("job {}; Ctrl-C leaves it running{rents}", short(id)));
     let written = async {
         match desk.format {
             Format::Table => live(&client, id, None, &[Stream::Output, Stream::ErrorBeside]).await,

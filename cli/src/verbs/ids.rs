@@ -11,7 +11,7 @@ use crate::{
 use matrixai_proto::v1;
 
 /// Fewer digits say too little.
-const DIGITS_MIN: usize = 4;
+pub(super) const DIGITS_MIN: usize = 4;
 const DIGITS: usize = 40;
 /// The newest jobs among which one is looked for.
 const JOBS: u32 = 1_000;

@@ -26,6 +26,8 @@ use matrixai_proto::{
 use serde_json::{Value, json};
 use std::path::Path;
 
+const TABLE_ENDINGS: [&str; 6] = ["csv", "tsv", "parquet", "xlsx", "xls", "ods"];
+
 pub(crate) async fn run(desk: &Desk, verb: JobVerb) -> Result<()> {
     match verb {
         JobVerb::Run(args) => array::run(desk, *args).await,
@@ -35,6 +37,15 @@ pub(crate) async fn run(desk: &Desk, verb: JobVerb) -> Result<()> {
         JobVerb::Output(args) => outputs::run(desk, &args).await,
         JobVerb::Fetch(args) => fetch::run(desk, &args).await,
         JobVerb::Submit { file, query, wait } => {
+            if file
+                .extension()
+                .is_some_and(|ending| TABLE_ENDINGS.iter().any(|table| ending.eq_ignore_ascii_case(table)))
+            {
+                let table = file.display();
+                return Err(CliError::usage(format!(
+                    "{table} is a table, not a job file: `matrixai train --data {table} --label COLUMN`"
+                )));
+            }
             let text = jobfile::text(&file)?;
             if arrayfile::is_array(&text) {
                 let mut arrays = arrayfile::read(&file, &text)?;

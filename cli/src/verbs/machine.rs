@@ -49,6 +49,9 @@ async fn own(desk: &Desk) -> Result<()> {
     let request = v1::ListMachinesRequest { owner: own_account(&client, &desk.signer()?).await? };
     let machines = ask!(client, market_client::MarketClient.list_machines, request.clone())?.machines;
     list::show(desk, &machines, &lists::offers(&client, false).await?);
+    if machines.is_empty() {
+        output::hint("This account has no machine. `matrixai market list` shows those of others.");
+    }
     Ok(())
 }
 

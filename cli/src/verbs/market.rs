@@ -5,7 +5,11 @@ pub(super) mod list;
 mod outlook;
 pub(crate) mod shown;
 
-use super::{Desk, ids::Of, lists, order, own_account, revoke};
+use super::{
+    Desk,
+    ids::{self, Of},
+    lists, order, own_account, revoke,
+};
 use crate::{
     args::{MarketVerb, OfferVerb},
     client::ask,
@@ -73,18 +77,28 @@ pub(crate) async fn offer(desk: &Desk, verb: OfferVerb) -> Result<()> {
             };
             desk.submit(Kind::AmendOffer(amend), "amended").await
         }
-        OfferVerb::Withdraw { offer } => {
-            desk.submit(
-                Kind::WithdrawOffer(v1::WithdrawOffer { offer: desk.id(Of::Offer, &offer).await? }),
-                "withdrawn",
-            )
-            .await
-        }
+        OfferVerb::Withdraw { offer } => withdraw(desk, &offer).await,
         OfferVerb::Revoke(args) => revoke::run(desk, args).await,
         OfferVerb::Suggest { machine } => suggest(desk, &machine).await,
         OfferVerb::Explain { offer } => outlook::explain(desk, &offer).await,
         OfferVerb::List { mine, all } => offers(desk, mine, all).await,
     }
+}
+
+/// Withdraws an offer, named by its own id or by that of its machine, and says what goes on.
+async fn withdraw(desk: &Desk, named: &str) -> Result<()> {
+    let (offers, digits) = (own_offers(desk, false).await?, named.to_ascii_lowercase());
+    let of_machine: Vec<_> = offers.iter().filter(|offer| hex::encode(&offer.machine).starts_with(&digits)).collect();
+    let id = match (desk.id(Of::Offer, named).await, of_machine.as_slice()) {
+        (Ok(id), _) if offers.iter().any(|offer| offer.id == id) => id,
+        (_, [only]) if named.len() >= ids::DIGITS_MIN => only.id.clone(),
+        (id, _) => id?,
+    };
+    let done = match offers.iter().any(|offer| offer.id == id && offer.status == "rented") {
+        true => "withdrawn; the rent that runs goes on until its time is over, or `matrixai order end` ends it",
+        false => "withdrawn",
+    };
+    desk.submit(Kind::WithdrawOffer(v1::WithdrawOffer { offer: id }), done).await
 }
 
 /// Offers a machine, and says what of its owner's money is locked as its deposit now.

@@ -2,10 +2,11 @@
 
 use super::{Desk, array, lists, own_account, plan};
 use crate::{
+    arrayfile::RENTERS,
     client::{Client, ask},
     error::{Code, Result},
     follow::is_open,
-    money::{units, wire_mai},
+    money::{mai, units},
     output::{self, short},
 };
 use matrixai_proto::v1;
@@ -21,6 +22,10 @@ struct Here {
     join: String,
     /// Minor units.
     balance: u128,
+    /// What its machines have earned and is not paid yet, minor units.
+    locked: u128,
+    /// What is to be done with the first of its machines that needs something: the verb, and what it does.
+    machine: Option<(String, &'static str)>,
     /// Why no machine would run a program now; nothing if one would.
     obstacle: Option<String>,
     /// A job that waits, and why.
@@ -67,7 +72,30 @@ async fn here(client: &Client, account: &v1::Account) -> Result<Here> {
         };
         waits = Some((short(&job.id), reason));
     }
-    Ok(Here { join: String::new(), balance: units(&account.balance), obstacle, waits })
+    let request = v1::ListMachinesRequest { owner: account.id.clone() };
+    let mut machines = ask!(client, market_client::MarketClient.list_machines, request.clone())?.machines;
+    machines.retain(|machine| !matches!(machine.status.as_str(), "revoked" | "offline"));
+    let request = v1::ListOffersRequest { all: false, owner: account.id.clone() };
+    let offers = ask!(client, market_client::MarketClient.list_offers, request.clone())?.offers;
+    let machine =
+        machines.iter().find_map(|machine| need(machine, offers.iter().any(|offer| offer.machine == machine.id)));
+    let (balance, locked) = (units(&account.balance), units(&account.locked));
+    Ok(Here { join: String::new(), balance, locked, machine, obstacle, waits })
+}
+
+/// What the owner of a machine may want to do with it now.
+fn need(machine: &v1::Machine, is_offered: bool) -> Option<(String, &'static str)> {
+    let id = short(&machine.id);
+    match machine.status.as_str() {
+        "rented" => Some(("order list".to_owned(), "shows who rents your machine, until when")),
+        "resting" | "draining" | "silent" | "suspended" => {
+            Some((format!("machine explain {id}"), "says why it gets no work, and the way out"))
+        }
+        _ if !is_offered && machine.programs == RENTERS => {
+            Some((format!("offer make {id} --price MAI"), "lets others rent it"))
+        }
+        _ => None,
+    }
 }
 
 fn no_account(key: &str) -> Vec<String> {
@@ -80,11 +108,17 @@ fn no_account(key: &str) -> Vec<String> {
 
 /// At most ten lines.
 fn advice(here: &Here) -> Vec<String> {
-    let mut lines = vec![format!("You have {} MAI.", wire_mai(&here.balance.to_string()))];
+    let mut lines = vec![format!("You have {} MAI.", mai(here.balance))];
+    if here.locked > 0 {
+        lines.push(format!("Your machines have earned {} MAI more, paid once disputes are over.", mai(here.locked)));
+    }
+    lines.extend(here.machine.iter().map(|(verb, effect)| format!("  matrixai {verb:<29} {effect}")));
     if here.balance == 0 {
         lines.push("  matrixai faucet                        draws some where money is for tests".to_owned());
     }
-    if let Some(why) = &here.obstacle {
+    if here.obstacle.is_some() && here.machine.is_some() {
+        lines.push("  matrixai market list                   shows what you can rent yourself".to_owned());
+    } else if let Some(why) = &here.obstacle {
         lines.push(format!("No machine runs programs for you now. {why}"));
         lines.push(format!("  {}", here.join));
         lines.push("                                         makes this computer one".to_owned());
@@ -93,6 +127,9 @@ fn advice(here: &Here) -> Vec<String> {
         );
     } else {
         lines.push("  matrixai run -- PROGRAM                runs it on a machine of yours".to_owned());
+    }
+    if here.balance > 0 {
+        lines.push("  matrixai train --data FILE             learns texts, or a table's --label".to_owned());
     }
     if let Some((job, why)) = &here.waits {
         lines.push(format!("Job {job} waits: {why}"));
@@ -114,6 +151,8 @@ mod tests {
             balance: 0,
             obstacle: Some("You have no machine.".to_owned()),
             waits: Some(("4745abcdef".to_owned(), "It is held.".to_owned())),
+            locked: 5,
+            machine: None,
         };
         let lines = advice(&stuck);
         let text = lines.join("\n");
@@ -123,5 +162,20 @@ mod tests {
         }
         let ready = advice(&Here { balance: 1_500_000_000, ..Here::default() }).join("\n");
         assert!(ready.contains("1.5 MAI") && ready.contains("matrixai run --") && !ready.contains("faucet"), "{ready}");
+    }
+
+    #[test]
+    fn who_shares_a_machine_is_told_what_it_needs() {
+        let verb = |status: &str, is_offered| {
+            let machine =
+                v1::Machine { id: vec![7; 20], status: status.into(), programs: RENTERS.into(), ..Default::default() };
+            need(&machine, is_offered).map(|(verb, _)| verb).unwrap_or_default()
+        };
+        assert_eq!([verb("idle", false), verb("idle", true)], ["offer make 0707070707 --price MAI", ""]);
+        assert_eq!([verb("rented", false), verb("draining", true)], ["order list", "machine explain 0707070707"]);
+        let machine = Some(("order list".to_owned(), ""));
+        let rented =
+            advice(&Here { machine, obstacle: Some("None.".to_owned()), join: "worker".to_owned(), ..Here::default() });
+        assert!(!rented.join("\n").contains("worker"), "{rented:?}");
     }
 }

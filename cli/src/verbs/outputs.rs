@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     args::{LogsArgs, OutputArgs},
-    client::{Client, ask},
+    client::Client,
     error::Result,
     follow::{follow, is_open},
     output::{self, Format},
@@ -218,7 +218,12 @@ impl Reader<'_> {
     /// What a task that runs has written; none if it does not run, or has written nothing.
     async fn look(&self, place: u64, part: OutputPart) -> Option<Seen> {
         let request = v1::LookAtTaskRequest { job: self.job.to_vec(), task: place, part: Some(part) };
-        let mut task = ask!(self.client, jobs_client::JobsClient.look_at_task, request.clone()).ok()?;
+        // Only the coordinator that its machine speaks to knows, and none while that is away: nobody is waited for.
+        let look = |channel| {
+            let request = self.client.asking(request.clone());
+            async move { v1::jobs_client::JobsClient::new(channel).look_at_task(request).await }
+        };
+        let mut task = self.client.read_once(look).await?;
         Some(match self.stream.is_error() {
             true => {
                 let (bytes, from, total) = (std::mem::take(&mut task.stderr), task.stderr_from, task.stderr_bytes);

@@ -183,9 +183,17 @@ pub(super) async fn at_market(client: &Client, buyer: &[u8], order: &mut v1::Pla
     }
     let offered = Rent::of(client, buyer, order).await?.offered;
     let dearest = offered.iter().map(|(_, price)| *price).max();
-    let none = "no machine that fits is offered now, so nobody knows what one costs: give a price that you would pay";
-    order.price_limit = dearest.ok_or_else(|| CliError::refused(none))?.to_string();
-    Ok(())
+    if let Some(dearest) = dearest {
+        order.price_limit = dearest.to_string();
+        return Ok(());
+    }
+    let why = match Rent::of(client, buyer, &v1::PlaceOrder { query: String::new(), ..order.clone() }).await?.all {
+        0 => "no machine is offered now".to_owned(),
+        all => format!("none of the {} on the market is `{}`", output::count(all.into(), "machine"), order.query),
+    };
+    Err(CliError::refused(format!(
+        "{why}: run it on a machine of yours without --rent, or give a --price and wait for one"
+    )))
 }
 
 impl Rent {

@@ -1,4 +1,6 @@
-//! `train`: a language model, on this machine or on a cluster.
+//! `train`: a language model, on this machine or on a cluster; or with `--label` a table.
+
+mod table;
 
 use super::Desk;
 use crate::{
@@ -8,6 +10,9 @@ use crate::{
 };
 
 pub(crate) async fn run(desk: &Desk, args: TrainArgs) -> Result<()> {
+    if let Some(label) = &args.label {
+        return table::train(desk, &args, label).await;
+    }
     if !args.here {
         return cluster::train(desk, args).await;
     }

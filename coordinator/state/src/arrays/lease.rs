@@ -215,8 +215,17 @@ pub(super) fn begins(state: &mut State, job: JobId, machine: MachineId) {
     lending::waited(state, machine, owner, cores, ms);
 }
 
-/// Whether machines are rented for an array.
+/// Whether machines are or were rented for an array.
 pub(super) fn has_rented(state: &State, job: JobId) -> bool {
+    rents(state, job).next().is_some()
+}
+
+/// Whether one of those rents is not over.
+pub(super) fn still_rents(state: &State, job: JobId) -> bool {
+    rents(state, job).any(|agreement| state.agreements.get(&agreement).is_some_and(|row| row.closed.is_none()))
+}
+
+fn rents(state: &State, job: JobId) -> impl Iterator<Item = AgreementId> {
     let range = (job, AgreementId([0; 20]))..=(job, AgreementId([0xff; 20]));
-    state.arrays.rents.range(range).next().is_some()
+    state.arrays.rents.range(range).map(|((_, agreement), ())| *agreement)
 }

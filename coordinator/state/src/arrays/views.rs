@@ -223,13 +223,18 @@ impl State {
 
     fn obstacle(&self, row: &ArrayRow, outlook: &Outlook) -> Option<String> {
         Some(match (outlook.machines, outlook.allowed, outlook.large, outlook.wanted, outlook.fit) {
-            (0, ..) if arrays::lease::has_rented(self, row.id) => {
-                "The machines that are rented for it have not begun yet.".to_owned()
+            (0, ..) if arrays::lease::still_rents(self, row.id) => {
+                "The machines that are rented for it have not begun yet, or are away; that time is not paid.".to_owned()
             }
             (0, ..) => match renting::waiting_order(self, row) {
                 Some(order) => format!(
                     "It waits for machines that are ordered for it: `order explain {order}` says what keeps them."
                 ),
+                None if arrays::lease::has_rented(self, row.id) => {
+                    "The rent of its machines has ended, and nothing more is paid (`order list --all` says why). It goes on once you \
+                     rent another with `order place`; `stop` ends it."
+                        .to_owned()
+                }
                 None => absent::say(self, &row.needs()).unwrap_or_else(|| {
                     "You have no machine that is there, takes arrays and is not at rest: start one with `worker`, let one \
                      go on that rests (`worker resume`, `machine resume`), or rent one with `order place`."
