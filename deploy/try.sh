@@ -1,40 +1,42 @@
 #!/usr/bin/env bash
-# Installs a package into a Debian of its own and has it do its main job there: deploy/try.sh PACKAGE.deb [FOLDER]
+# Installs a package into a Debian of its own, has it do its main job there, and then boots that Debian to try the services:
+#     deploy/try.sh PACKAGE.deb [FOLDER]
 #
-# A Debian in the folder is used again; without a folder a new one is made and removed. Needs root, debootstrap and iproute2. That Debian has a network
-# and process numbers of its own, so nothing of it is left running.
+# A Debian in the folder is used again; without a folder a new one is made and removed. Needs root, debootstrap, iproute2, e2fsprogs and
+# qemu-system-x86. That Debian has no network but its own loopback, and nothing of it is left running.
 set -euo pipefail
+home=$(cd "$(dirname "$0")" && pwd)
 package=$(realpath "$1")
-if [ $# -gt 1 ]; then
-    mkdir -p "$2"
-    root=$(realpath "$2")
-else
-    root=$(mktemp -d)
-    trap 'rm -rf --one-file-system "$root"' EXIT
-fi
+work=$(mktemp -d)
+trap 'rm -rf --one-file-system "$work"' EXIT
+root=$(realpath -m "${2:-$work/debian}")
 if [ ! -e "$root/etc/debian_version" ]; then
-    debootstrap --variant=minbase --include=systemd bookworm "$root"
+    debootstrap --variant=minbase --include=systemd,udev,linux-image-cloud-amd64 bookworm "$root"
 fi
 cp "$package" "$root/root/matrixai.deb"
-cat > "$root/root/try.sh" <<'END'
-set -euo pipefail
-mount -t proc proc /proc
-dpkg --install --force-confnew /root/matrixai.deb
-systemd-analyze verify --man=no /usr/lib/systemd/system/matrixai-{coordinator,worker}.service
+cp "$home/package/services.sh" "$root/root/"
 
-echo "== a coordinator with the settings of the package"
-install -d -o matrixai -g matrixai -m 700 /var/lib/matrixai/coordinator
-as_service=(setpriv --reuid matrixai --regid matrixai --clear-groups --bounding-set -all --no-new-privs)
-coproc "${as_service[@]}" matrixai coordinator --config /etc/matrixai/coordinator.toml --exit-with-parent 2> /root/coordinator.log
-service=$COPROC_PID
-read -r ready <&"${COPROC[0]}" || { cat /root/coordinator.log; exit 1; }
-echo "$ready"
-kill "$service"
-wait "$service" || true
-
-echo "== the main job"
-matrixai up --exit
-END
+echo "== the package and its main job"
 export root
 # For what runs in it, its folder is the whole disk.
-unshare --mount --net --pid --fork bash -euc 'ip link set lo up; mount --bind "$root" "$root"; exec chroot "$root" bash /root/try.sh'
+unshare --mount --net --pid --fork bash -euc 'ip link set lo up; mount --bind "$root" "$root"; exec chroot "$root" bash -euc "
+    mount -t proc proc /proc
+    dpkg --install --force-confnew /root/matrixai.deb
+    systemd-analyze verify --man=no /usr/lib/systemd/system/matrixai-{coordinator,worker}.service
+    matrixai up --exit"'
+
+echo "== the services"
+cat > "$root/etc/systemd/system/try.service" <<'END'
+[Unit]
+SuccessAction=poweroff-force
+FailureAction=poweroff-force
+[Service]
+Type=oneshot
+ExecStart=bash /root/services.sh
+StandardOutput=tty
+END
+mkfs.ext4 -q -d "$root" "$work/disk" 4G
+timeout 300 qemu-system-x86_64 -accel tcg -cpu max -smp 2 -m 3G -nographic -no-reboot -nic none \
+    -drive "file=$work/disk,format=raw,if=virtio,cache=unsafe" -kernel "$root/vmlinuz" -initrd "$root/initrd.img" \
+    -append "root=/dev/vda rw init=/lib/systemd/systemd console=ttyS0 quiet panic=-1 systemd.unit=try.service" < /dev/null | tee "$work/console"
+grep -q 'the services work' "$work/console"
