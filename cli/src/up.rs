@@ -165,7 +165,7 @@ async fn main_job(
     measuring::measure(&client, &people, &machines, &progress).await?;
     people.offer(&client, &machines, workers).await?;
     people.fund(&client).await?;
-    measuring::keep_measuring(&client, &people).await?;
+    measuring::keep_measuring(&client, &people, &machines).await?;
     progress.say("storing the data on a quorum and submitting the job");
     let id = job.submit(&client, &people.buyer).await?;
     progress.job(&id);

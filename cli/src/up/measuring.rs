@@ -17,8 +17,12 @@ const FIRST_UNITS: [(&str, &[u32], u32); 4] = [
     ("qmlp", &[64, 1024, 90, 10], 1),
     ("memwalk", &[22, 10, 3], 1),
 ];
-/// Smaller units (0.06 s) that keep the speeds true while a job runs, and the least time between two of them.
-const STANDING_UNIT: &[u32] = &[512, 512, 512, 4, 0];
+/// Smaller units keep the speeds true while a job runs: products of this side, as many as the fastest machine does in this time, within
+/// these bounds. Shorter ones would measure how long messages take.
+const STANDING_SIDE: u32 = 512;
+const STANDING_MS: u64 = 100;
+const STANDING_PRODUCTS: (u64, u64) = (4, 34);
+/// The least time between two of them.
 const STANDING_INTERVAL_MS: u64 = 2_500;
 const STANDING_UNITS: u32 = 10_000;
 const REDUNDANCY: u32 = 3;
@@ -67,13 +71,18 @@ pub(super) async fn online(client: &Client, machines: &[String]) -> Result<()> {
 }
 
 /// Publishes the units that follow the speeds while jobs run, unless they are there already.
-pub(super) async fn keep_measuring(client: &Client, people: &People) -> Result<()> {
+pub(super) async fn keep_measuring(client: &Client, people: &People, machines: &[String]) -> Result<()> {
     let request = v1::GetDrillingRequest { units: 1 };
     let reply = crate::client::ask!(client, drilling_client::DrillingClient.get_drilling, request)?;
     if reply.campaigns.iter().any(|campaign| campaign.interval_ms > 0 && campaign.drawn < campaign.units) {
         return Ok(());
     }
-    publish(client, people, "fgemm", STANDING_UNIT, STANDING_UNITS, STANDING_INTERVAL_MS).await
+    let known = mine(client, machines).await?;
+    let fastest = known.iter().filter_map(market::shown::split_speed).map(|speed| speed.ops_per_s).max().unwrap_or(0);
+    let products = (fastest / 1_000 * STANDING_MS / (2 * u64::from(STANDING_SIDE).pow(3)))
+        .clamp(STANDING_PRODUCTS.0, STANDING_PRODUCTS.1);
+    let unit = [STANDING_SIDE, STANDING_SIDE, STANDING_SIDE, products as u32, 0];
+    publish(client, people, "fgemm", &unit, STANDING_UNITS, STANDING_INTERVAL_MS).await
 }
 
 /// Units so that each of the machines is expected to draw `wanted`, each unit going to `REDUNDANCY` of them.
