@@ -62,6 +62,12 @@ fn strangers_train_a_model_that_counts_and_then_an_adapter_for_it() {
     cluster.add_workers(&["0.3", "0.3", "0.3"]);
     let plan = buyer(&cluster, "job plan job.toml").unwrap();
     assert!(plan["steps_per_round"] == 150 && plan["replayed"] == 4, "{plan}");
+    // Of 190 examples, three times each, every machine takes a third: in small steps where nobody has named any.
+    for (options, batch, steps) in [("", 1, 191), (" --batch 4", 4, 48)] {
+        let short = "train --data counting.jsonl --epochs 3 --machines 3 --rounds 1 --plan";
+        let plan = buyer(&cluster, &format!("{short}{options}")).unwrap();
+        assert!(plan["batch"] == batch && plan["steps_per_round"] == steps, "{plan}");
+    }
 
     // Every machine loses its disk, and the coordinators what passes through them: all is computed again.
     let job = buyer(&cluster, "job submit job.toml").unwrap()["job"].as_str().unwrap().to_owned();

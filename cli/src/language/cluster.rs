@@ -4,7 +4,7 @@ use super::{
     Prepared,
     crew::{Candidate, Crew},
     out_folder, prepare,
-    rental::Rental,
+    rental::{Rental, with_shared_batch},
 };
 use crate::{
     args::{MarketWishes, TrainArgs},
@@ -68,7 +68,7 @@ pub(crate) async fn attend(desk: &Desk, client: &Client, id: &[u8], folder: Opti
         return Ok(());
     };
     output::note(&format!(
-        "Job {short} goes on without this terminal. `matrixai stop {short}` ends it, and\n`matrixai proof make {} --job {short}` fetches its model once it is done.",
+        "Job {short} goes on without this terminal.\n  matrixai stop {short}\n  matrixai proof make {} --job {short}   # once it is done",
         folder.display()
     ));
     deliver(desk, client, &progress::watched(client, id).await?, folder).await
@@ -127,7 +127,11 @@ pub(crate) async fn plan(
     })?;
     let wishes = MarketWishes { query: Some(needs), ..wishes.clone() };
     let policy = ask!(client, cluster_client::ClusterClient.get_policy, v1::GetPolicyRequest {})?;
-    Rental::of(&prepared.spec, crew, &wishes, policy.fee_bp)
+    let alone = match prepared.are_steps_ours {
+        true => with_shared_batch(&prepared.spec, crew.machines),
+        false => prepared.spec.clone(),
+    };
+    Rental::of(&alone, crew, &wishes, policy.fee_bp)
 }
 
 /// Stores data, papers and what no hub has, then submits; answers the job's id.

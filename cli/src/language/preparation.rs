@@ -30,6 +30,8 @@ pub(crate) struct Prepared {
     pub(crate) name: String,
     /// With all steps as one round of one machine. A cluster's limits have not been checked.
     pub(crate) spec: TrainingSpec,
+    /// Whether nobody has named steps or batch, so that they may be fitted to the machines.
+    pub(super) are_steps_ours: bool,
     pub(crate) tokens: TokenSet,
     /// Those of the spec's `buyers_files`, in their order.
     pub(crate) files: Vec<PathBuf>,
@@ -110,6 +112,7 @@ pub(super) fn prepare_if(wishes: &TrainWishes, admit: &dyn Fn(&LanguageSpec) -> 
         files: start.base.iter().filter(|_| private).chain(&start.adapter).cloned().collect(),
         papers: Papers::new(texts, model.zip(language.lora.as_ref()).filter(|_| !wishes.merge))?,
         spec: TrainingSpec::of_language(language, &tokens.to_bytes(), batch, seed),
+        are_steps_ours: wishes.steps.or(wishes.batch).or(wishes.accumulate).is_none(),
         tokens,
         start,
         summary,

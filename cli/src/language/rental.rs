@@ -26,6 +26,8 @@ const SEGMENT_OVER_TRAVEL: f64 = 9.0;
 /// Steps of a round: AdamW begins anew in each and needs some to settle; and machines drift apart in more than so many.
 const STEPS_MIN: u32 = 32;
 const STEPS_APART: u32 = 500;
+/// A machine that would take fewer steps than this shares the batch instead, where nobody has named either.
+const STEPS_FEW: u32 = 200;
 /// From so many segments on ten are replayed, so more rounds only cost traffic.
 const SEGMENTS_ENOUGH: u32 = 100;
 /// One example is watched for so many of a segment, within these bounds: both losses then take under two hundredths of its time.
@@ -108,16 +110,17 @@ impl Rental {
         let (rounds, steps) = (count(spec.rounds.into(), "round"), count(spec.steps_per_round.into(), "step"));
         vec![
             format!(
-                "Machines  {} of {} or more; each takes {rounds} of {steps}",
+                "Machines  {} of {} or more; each: {rounds} of {steps} of {}",
                 crew.machines,
-                output::speed(crew.slowest)
+                output::speed(crew.slowest),
+                count(spec.batch.into(), "example")
             ),
             format!(
                 "Proof     other owners' machines replay {} of {}",
                 replayed(spec),
                 count(spec.segments(), "segment")
             ),
-            format!("Time      about {time}; after {rent} it ends with the rounds that are complete"),
+            format!("Time      about {time}; after {rent} it ends with its complete rounds"),
             format!("Cost      about {cost} MAI, at most {held} MAI; what is not used comes back"),
             "Readers   the data and the model are not secret: the machines' owners, the".to_owned(),
             "          coordinators' operators and anybody who reaches the cluster can read".to_owned(),
@@ -130,6 +133,7 @@ impl Rental {
         json!({
             "machines": self.crew.machines,
             "rounds": self.spec.rounds,
+            "batch": self.spec.batch,
             "steps_per_round": self.spec.steps_per_round,
             "replayed": replayed(&self.spec),
             "expected_s": self.expected_s,
@@ -138,6 +142,20 @@ impl Rental {
             "total_limit": mai(self.held),
         })
     }
+}
+
+/// The same examples in smaller batches, if sharing out the steps would leave each machine few. AdamW moves a weight by about the rate in a
+/// step whatever the batch, so a third of a short training's steps learns a third as much.
+pub(super) fn with_shared_batch(alone: &TrainingSpec, machines: u32) -> TrainingSpec {
+    let mut language = alone.language().expect("a language model's training").clone();
+    if language.schedule.steps / machines >= STEPS_FEW {
+        return alone.clone();
+    }
+    let batch = (alone.batch / machines).max(1);
+    for steps in [&mut language.schedule.steps, &mut language.schedule.warmup_steps] {
+        *steps = (*steps * alone.batch).div_ceil(batch);
+    }
+    TrainingSpec { batch, model: Model::Language(Box::new(language)), ..alone.clone() }
 }
 
 fn replayed(spec: &TrainingSpec) -> u64 {

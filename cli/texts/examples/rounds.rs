@@ -1,6 +1,7 @@
-//! What rounds cost a language model: the story model's held-back loss after the same steps, shared out in several ways.
+//! What rounds cost a language model: the story model's held-back loss after the same number of examples, shared out in several ways.
 //!
-//! `cargo run --release -p matrixai-texts --example rounds -- STEPS CASE…`, where a case is `MACHINES,ROUNDS,OUTER_RATE,OUTER_MOMENTUM`.
+//! `cargo run --release -p matrixai-texts --example rounds -- STEPS CASE…` takes the examples of so many steps of four. A case is
+//! `MACHINES,BATCH,ROUNDS,OUTER_RATE,OUTER_MOMENTUM`, with the batch of one machine.
 //! With `,carried` behind it each machine keeps AdamW's moments and warms up only once, which no cluster can, since nobody else could
 //! replay its segment. All else is as `train` has it. Each case takes one thread; `SEED` in the environment gives other draws.
 #![allow(clippy::print_stdout, clippy::unwrap_used)]
@@ -59,15 +60,17 @@ fn main() {
 fn ordered(case: &str, steps: u32, decoder: &Decoder, tokens: &TokenSet, seed: u64) -> (Context, bool) {
     let (figures, carried) = case.strip_suffix(",carried").map_or((case, false), |figures| (figures, true));
     let figures: Vec<f64> = figures.split(',').map(|figure| figure.parse().expect("a number")).collect();
-    let [machines, rounds, outer_rate, outer_momentum] = figures[..] else { panic!("{case} has not four numbers") };
-    let (machines, rounds) = (machines as u32, rounds as u32);
-    let steps_per_round = steps.div_ceil(machines * rounds);
+    let [machines, batch, rounds, outer_rate, outer_momentum] = figures[..] else {
+        panic!("{case} has not five numbers")
+    };
+    let (machines, batch, rounds) = (machines as u32, batch as u32, rounds as u32);
+    let steps_per_round = (steps * BATCH).div_ceil(machines * batch * rounds);
     let schedule = RateSchedule {
         peak_e12: 3 * E12 / 1000,
         floor_e12: 0,
         decline: Decline::Cosine,
         steps: steps_per_round * rounds,
-        warmup_steps: (steps / 20).div_ceil(machines),
+        warmup_steps: steps_per_round * rounds / 20,
         round_warmup_steps: if carried { 0 } else { steps_per_round.div_ceil(10) },
     };
     let language = LanguageSpec {
@@ -88,7 +91,7 @@ fn ordered(case: &str, steps: u32, decoder: &Decoder, tokens: &TokenSet, seed: u
         steps_per_round,
         outer_rate_e6: (outer_rate * 1e6).round() as u32,
         outer_momentum_e6: (outer_momentum * 1e6).round() as u32,
-        ..TrainingSpec::of_language(language, &tokens.to_bytes(), BATCH, seed)
+        ..TrainingSpec::of_language(language, &tokens.to_bytes(), batch, seed)
     };
     (Context { spec, job: [0; 20], beacon: [0; 32] }, carried)
 }
