@@ -134,9 +134,7 @@ fn advice(here: &Here) -> Vec<String> {
     if let Some((job, why)) = &here.waits {
         lines.push(format!("Job {job} waits: {why}"));
     }
-    lines.push(
-        "  matrixai ps                            lists your jobs; `matrixai --help` lists every verb".to_owned(),
-    );
+    lines.push("  matrixai ps                            lists your jobs (--help: every verb)".to_owned());
     lines
 }
 

@@ -13,7 +13,14 @@ const MACHINES_SHOWN: usize = 12;
 /// Follows a job until it is closed, and shows how far it is.
 pub(crate) async fn watched(client: &Client, id: &[u8]) -> Result<v1::Job> {
     if !std::io::stderr().is_terminal() {
-        return follow(client, id, |job| output::note(&progress(job))).await;
+        let mut said = String::new();
+        let say = |job: &v1::Job| {
+            let before = std::mem::replace(&mut said, progress(job));
+            if said != before {
+                output::note(&said);
+            }
+        };
+        return follow(client, id, say).await;
     }
     let line =
         ProgressStyle::with_template("{wide_msg}\n{prefix}").unwrap_or_else(|_| ProgressStyle::default_spinner());
