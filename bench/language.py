@@ -4,7 +4,8 @@
     python3 bench/language.py BINARY [STEPS]
 
 The story model takes STEPS steps on one worker, and as many on three, with the rounds that `train` chooses; then 102 short segments
-show what verification costs. The last line is one JSON object.
+show what verification costs. Last comes the time from `train` to the first step with SmolLM2-135M-Instruct, which is fetched into the
+user's cache before. The last line is one JSON object.
 """
 
 import asyncio
@@ -20,6 +21,8 @@ from typing import Any
 LINK_BYTES_PER_S = 50e6 / 8
 PATIENCE_S = 180
 BATCH = 4
+BASE = "HuggingFaceTB/SmolLM2-135M-Instruct"
+CACHE = os.environ.get("HF_HUB_CACHE") or os.path.join(os.environ.get("HF_HOME") or os.path.expanduser("~/.cache/huggingface"), "hub")
 MODEL = "--data example:stories --layers 3 --width 128 --heads 4 --inner 344 --sequence 64 --learning-rate 0.003"
 
 
@@ -73,7 +76,8 @@ class SlowCluster:
     def start(self, line: str) -> Any:
         command = [self.binary, *line.split(), "--exit-with-parent"]
         pipe, nowhere = subprocess.PIPE, subprocess.DEVNULL
-        child = subprocess.Popen(command, cwd=self.home, stdin=pipe, stdout=pipe, stderr=nowhere, text=True)
+        shared = {**os.environ, "MATRIXAI__MODELS__FOLDER": CACHE} if line.startswith("worker") else None
+        child = subprocess.Popen(command, cwd=self.home, env=shared, stdin=pipe, stdout=pipe, stderr=nowhere, text=True)
         self.children.append(child)
         assert child.stdout
         return json.loads(child.stdout.readline())
@@ -114,6 +118,18 @@ class SlowCluster:
             "verification": round(float(receipt["escrow"]["paid"]) / training - 1, 3),
         }
 
+    def seconds_to_first_step(self) -> float:
+        """From the command until the members have made and read checkpoint 0, with which the first round opens."""
+        line = f"train --model {BASE} --data example:stories --sequence 64 --steps 300 --machines 3"
+        self.run(f"{line} --plan")
+        began = time.monotonic()
+        job = self.run(f"{line} --detach")["job"]
+        while not self.run(f"job status {job}")["checkpoints_ms"]:
+            if time.monotonic() - began > PATIENCE_S:
+                sys.exit("the training does not begin")
+            time.sleep(0.3)
+        return round(time.monotonic() - began, 1)
+
 
 def main() -> None:
     steps = int(sys.argv[2]) if len(sys.argv) > 2 else 1800
@@ -121,6 +137,7 @@ def main() -> None:
         cluster = SlowCluster(sys.argv[1], home)
         one, three = (cluster.train(f"--steps {steps} --machines {machines}") for machines in (1, 3))
         many = cluster.train(f"--steps {102 * 20} --machines 3 --rounds 34")
+        first_step_s = cluster.seconds_to_first_step()
         for child in reversed(cluster.children):
             child.terminate()
             child.wait()
@@ -132,6 +149,7 @@ def main() -> None:
         "same_loss": loss,
         "seconds_to_it": [next(at for at, reached in run["curve"] if reached <= loss) for run in (one, three)],
         "many": {**many, "curve": many["curve"][-1:]},
+        "seconds_to_first_step": first_step_s,
         "bytes_up_and_down": [link.carried for link in cluster.links],
     }
     print(json.dumps(figures))
