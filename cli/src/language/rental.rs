@@ -17,8 +17,8 @@ use matrixai_protocol::{
 };
 use serde_json::{Value, json};
 
-/// Share of its measured `fgemm` that a machine reaches in a whole step.
-const REACHED: f64 = 0.7;
+/// A machine trains at about its measured `fgemm`, and at most so many times that: it is measured without fused multiply-add.
+const FUSING_GAIN_MAX: f64 = 2.0;
 const LINK_MBIT: u32 = 50;
 /// A segment takes at least so many seconds, and so many times as long as its round's deltas travel.
 const SEGMENT_S_MIN: f64 = 10.0;
@@ -59,10 +59,11 @@ impl Rental {
     /// Shares out the steps of a training on one machine. `fee_bp` is the cluster's fee, basis points.
     pub(super) fn of(alone: &TrainingSpec, crew: Crew, wishes: &MarketWishes, fee_bp: u32) -> Result<Self> {
         let language = alone.language().expect("a language model's training");
-        let step_s = |speed: u64| language.example_ops() as f64 * f64::from(alone.batch) / (REACHED * speed as f64);
+        let step_s = |speed: u64| language.example_ops() as f64 * f64::from(alone.batch) / speed as f64;
         let link_s = |bytes: u64| bytes as f64 * 8e-6 / f64::from(wishes.link.unwrap_or(LINK_MBIT).max(1));
         let travel_s = link_s(delta::bytes(language) * u64::from(crew.machines));
-        let shortest = (SEGMENT_S_MIN.max(SEGMENT_OVER_TRAVEL * travel_s) / step_s(crew.slowest)).ceil() as u32;
+        let shortest_s = SEGMENT_S_MIN.max(SEGMENT_OVER_TRAVEL * travel_s);
+        let shortest = (FUSING_GAIN_MAX * shortest_s / step_s(crew.slowest)).ceil() as u32;
         let spec = in_rounds(alone, language, crew.machines, shortest, wishes)?;
         spec.validate().map_err(|error| CliError::usage(format!("a cluster cannot run this training: {error}")))?;
 
