@@ -207,7 +207,7 @@ pub(crate) struct OrderArgs {
     /// Take at least so many at once, and the others as they come; otherwise all or none.
     #[arg(long, default_value_t = 0)]
     pub(crate) least: u32,
-    /// Highest price of a machine, MAI per hour. What is offered already costs what it asks; an order that waits pays this to whoever comes later.
+    /// Highest price of a machine, MAI per hour, or "market": what as many as are wanted cost now. What is offered already costs what it asks; an order that waits pays this to whoever comes later.
     #[arg(long, allow_hyphen_values = true)]
     pub(crate) price: String,
     /// Highest cost of everything, fees included, MAI.

@@ -57,7 +57,7 @@ pub(super) fn run(verb: &WorkerVerb, ca: Option<&PathBuf>, format: Format) -> Re
             data,
             Told::Pause,
             "pause",
-            "gives what it runs 30 s to end (--now: none), and is paused until `worker resume`",
+            "tells what it runs to end, kills it after 30 s (--now: at once), and is paused until `worker resume`; what is cut off begins again later",
             PAUSED_LATER,
         ),
         WorkerVerb::Drain { data } => (

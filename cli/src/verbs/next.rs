@@ -11,6 +11,7 @@ use crate::{
 };
 use matrixai_proto::v1;
 use serde_json::json;
+use std::collections::BTreeSet;
 
 /// The newest jobs among which one is looked for that waits.
 const JOBS: u32 = 100;
@@ -26,8 +27,10 @@ struct Here {
     locked: u128,
     /// What is to be done with the first of its machines that needs something: the verb, and what it does.
     machine: Option<(String, &'static str)>,
-    /// Why no machine would run a program now; nothing if one would.
-    obstacle: Option<String>,
+    /// Whether no machine would run a program now.
+    lacks_machine: bool,
+    /// Whether the market has what a training needs: machines of two other owners.
+    can_train: bool,
     /// A job that waits, and why.
     waits: Option<(String, String)>,
 }
@@ -61,7 +64,7 @@ async fn here(client: &Client, account: &v1::Account) -> Result<Here> {
     let trial =
         v1::SubmitArray { name: "true".to_owned(), tasks: 1, program: Some(program), ..v1::SubmitArray::default() };
     let plans = plan::would(client, &account.id, vec![trial]).await.unwrap_or_default();
-    let obstacle = plans.into_iter().next().filter(|plan| plan.fit == 0).map(|plan| plan.reason);
+    let lacks_machine = plans.first().is_some_and(|plan| plan.fit == 0);
     let request = v1::ListJobsRequest { owner: account.id.clone(), limit: JOBS };
     let jobs = ask!(client, jobs_client::JobsClient.list_jobs, request.clone())?.jobs;
     let mut waits = None;
@@ -73,23 +76,25 @@ async fn here(client: &Client, account: &v1::Account) -> Result<Here> {
         waits = Some((short(&job.id), reason));
     }
     let request = v1::ListMachinesRequest { owner: account.id.clone() };
-    let mut machines = ask!(client, market_client::MarketClient.list_machines, request.clone())?.machines;
-    machines.retain(|machine| !matches!(machine.status.as_str(), "revoked" | "offline"));
-    let request = v1::ListOffersRequest { all: false, owner: account.id.clone() };
-    let offers = ask!(client, market_client::MarketClient.list_offers, request.clone())?.offers;
+    let machines = ask!(client, market_client::MarketClient.list_machines, request.clone())?.machines;
+    let offers = lists::offers(client, false).await?;
+    let sellers: BTreeSet<_> = offers.iter().map(|offer| &offer.owner).filter(|owner| **owner != account.id).collect();
+    let can_train = sellers.len() >= 2;
     let machine =
         machines.iter().find_map(|machine| need(machine, offers.iter().any(|offer| offer.machine == machine.id)));
     let (balance, locked) = (units(&account.balance), units(&account.locked));
-    Ok(Here { join: String::new(), balance, locked, machine, obstacle, waits })
+    Ok(Here { join: String::new(), balance, locked, machine, lacks_machine, can_train, waits })
 }
 
 /// What the owner of a machine may want to do with it now.
 fn need(machine: &v1::Machine, is_offered: bool) -> Option<(String, &'static str)> {
     let id = short(&machine.id);
     match machine.status.as_str() {
-        "rented" => Some(("order list".to_owned(), "shows who rents your machine, until when")),
+        "rented" => Some(("order list".to_owned(), "shows who rents your machine, how long")),
+        "revoked" => None,
+        "offline" => Some(("worker resume --data FOLDER".to_owned(), "if your machine is paused; or start it")),
         "resting" | "draining" | "silent" | "suspended" => {
-            Some((format!("machine explain {id}"), "says why it gets no work, and the way out"))
+            Some((format!("machine explain {id}"), "says why it gets no work"))
         }
         _ if !is_offered && machine.programs == RENTERS => {
             Some((format!("offer make {id} --price MAI"), "lets others rent it"))
@@ -116,19 +121,15 @@ fn advice(here: &Here) -> Vec<String> {
     if here.balance == 0 {
         lines.push("  matrixai faucet                        draws some where money is for tests".to_owned());
     }
-    if here.obstacle.is_some() && here.machine.is_some() {
-        lines.push("  matrixai market list                   shows what you can rent yourself".to_owned());
-    } else if let Some(why) = &here.obstacle {
-        lines.push(format!("No machine runs programs for you now. {why}"));
+    if here.lacks_machine && here.machine.is_none() {
+        lines.push("No machine runs programs for you now. Make this computer one, or rent one:".to_owned());
         lines.push(format!("  {}", here.join));
-        lines.push("                                         makes this computer one".to_owned());
-        lines.push(
-            "  matrixai market list                   shows what you can rent (`matrixai order place`)".to_owned(),
-        );
-    } else {
-        lines.push("  matrixai run -- PROGRAM                runs it on a machine of yours".to_owned());
     }
-    if here.balance > 0 {
+    lines.push(match here.lacks_machine {
+        true => "  matrixai run --rent 1 --price market --for 5min --total 1 -- PROGRAM".to_owned(),
+        false => "  matrixai run -- PROGRAM                runs it on a machine of yours".to_owned(),
+    });
+    if here.can_train {
         lines.push("  matrixai train --data FILE             learns texts, or a table's --label".to_owned());
     }
     if let Some((job, why)) = &here.waits {
@@ -147,7 +148,8 @@ mod tests {
         let stuck = Here {
             join: "matrixai worker --join 127.0.0.1:7600".to_owned(),
             balance: 0,
-            obstacle: Some("You have no machine.".to_owned()),
+            lacks_machine: true,
+            can_train: true,
             waits: Some(("4745abcdef".to_owned(), "It is held.".to_owned())),
             locked: 5,
             machine: None,
@@ -155,11 +157,17 @@ mod tests {
         let lines = advice(&stuck);
         let text = lines.join("\n");
         assert!(lines.len() <= 10, "{text}");
-        for word in ["faucet", "You have no machine.", "worker --join", "4745abcdef waits: It is held."] {
+        for word in ["faucet", "run --rent", "train", "worker --join", "4745abcdef waits: It is held."] {
             assert!(text.contains(word), "{word} in {text}");
         }
         let ready = advice(&Here { balance: 1_500_000_000, ..Here::default() }).join("\n");
-        assert!(ready.contains("1.5 MAI") && ready.contains("matrixai run --") && !ready.contains("faucet"), "{ready}");
+        assert!(
+            ready.contains("1.5 MAI")
+                && ready.contains("matrixai run --")
+                && !ready.contains("faucet")
+                && !ready.contains("train"),
+            "{ready}"
+        );
     }
 
     #[test]
@@ -172,8 +180,7 @@ mod tests {
         assert_eq!([verb("idle", false), verb("idle", true)], ["offer make 0707070707 --price MAI", ""]);
         assert_eq!([verb("rented", false), verb("draining", true)], ["order list", "machine explain 0707070707"]);
         let machine = Some(("order list".to_owned(), ""));
-        let rented =
-            advice(&Here { machine, obstacle: Some("None.".to_owned()), join: "worker".to_owned(), ..Here::default() });
+        let rented = advice(&Here { machine, lacks_machine: true, join: "worker".to_owned(), ..Here::default() });
         assert!(!rented.join("\n").contains("worker"), "{rented:?}");
     }
 }

@@ -2,10 +2,10 @@
 
 mod ending;
 
-use super::{Desk, ids::Of, lists, own_account};
+use super::{Desk, ids::Of, lists, own_account, plan};
 use crate::{
     args::{OrderArgs, OrderVerb},
-    arrayfile::{RENTERS, of_renters},
+    arrayfile::{MARKET, RENTERS, of_renters},
     client::{Client, ask},
     duration,
     error::{CliError, Code, Result},
@@ -66,7 +66,7 @@ pub(crate) async fn run(desk: &Desk, verb: OrderVerb) -> Result<()> {
                     }
                 };
                 format!(
-                    "ended: it costs {earned} MAI and the fee on that; what is left of {held} MAI that were set aside is the buyer's again{fee}"
+                    "ended: it costs the buyer {earned} MAI, which the seller earns, and the fee on that; what is left of {held} MAI that were set aside is the buyer's again{fee}"
                 )
             })
             .await
@@ -94,10 +94,10 @@ async fn place(desk: &Desk, args: OrderArgs) -> Result<()> {
         Some(offer) => desk.id(Of::Offer, offer).await?,
         None => Vec::new(),
     };
-    let order = v1::PlaceOrder {
+    let mut order = v1::PlaceOrder {
         machines: args.machines,
         least: args.least,
-        price_limit: mai(&args.price)?,
+        price_limit: if args.price == MARKET { args.price.clone() } else { mai(&args.price)? },
         total_limit: mai(&args.total)?,
         duration_s: args.for_s,
         expires_ms: if at_once { 0 } else { after(desk, args.minutes.unwrap_or(args.waits)).await? },
@@ -110,6 +110,9 @@ async fn place(desk: &Desk, args: OrderArgs) -> Result<()> {
         prefer: args.prefer,
     };
     let (client, signer) = (desk.client().await?, desk.signer()?);
+    if order.price_limit == MARKET {
+        plan::at_market(&client, &own_account(&client, &signer).await?, &mut order).await?;
+    }
     let options = [
         ("bad_duration", args.for_s, "--for"),
         ("zero_duration", args.for_s, "--for"),

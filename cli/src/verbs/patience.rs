@@ -37,10 +37,14 @@ pub(super) async fn explained<T>(client: &Client, job: &[u8], work: impl Future<
         let mut said = say_obstacle(client, job).await;
         loop {
             time::sleep(LOOK_EVERY).await;
-            let reason = outlook(client, job).await.reason;
-            if !reason.is_empty() && reason != said {
-                say(job, &reason);
-                said = reason;
+            let reply = outlook(client, job).await;
+            if reply.reason.is_empty() && !said.is_empty() && !reply.leases.is_empty() {
+                // What was said last must not stand there while the job runs, and is paid for.
+                output::note(&format!("job {} runs", short(job)));
+                said.clear();
+            } else if !reply.reason.is_empty() && reply.reason != said {
+                say(job, &reply.reason);
+                said = reply.reason;
             }
         }
     };

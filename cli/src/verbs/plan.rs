@@ -191,9 +191,7 @@ pub(super) async fn at_market(client: &Client, buyer: &[u8], order: &mut v1::Pla
         0 => "no machine is offered now".to_owned(),
         all => format!("none of the {} on the market is `{}`", output::count(all.into(), "machine"), order.query),
     };
-    Err(CliError::refused(format!(
-        "{why}: run it on a machine of yours without --rent, or give a --price and wait for one"
-    )))
+    Err(CliError::refused(format!("{why}: give a --price and wait for one, or use a machine of yours")))
 }
 
 impl Rent {

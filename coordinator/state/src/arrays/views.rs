@@ -232,7 +232,7 @@ impl State {
                 ),
                 None if arrays::lease::has_rented(self, row.id) => {
                     "The rent of its machines has ended, and nothing more is paid (`order list --all` says why). It goes on once you \
-                     rent another with `order place`; `stop` ends it."
+                     rent another with `order place --price market --for 1h --total MAI`; `stop` ends it."
                         .to_owned()
                 }
                 None => absent::say(self, &row.needs()).unwrap_or_else(|| {
