@@ -55,12 +55,11 @@ pub(super) async fn next(
     for (virtual_worker, hash) in (0..).zip(deltas) {
         let delta = match found(learner, hash, delta::bytes(learner.course().language)).await {
             Ok(Some(delta)) => delta,
-            Ok(None) => {
+            // That it is too long is a coordinator's word, on which nobody is accused.
+            Ok(None) | Err(Failure::BadData(_)) => {
                 tracing::warn!(round, virtual_worker, "a delta is lost: it is computed again");
                 computed(learner, before.weights.clone(), (round, virtual_worker), hash).await?
             }
-            // It is longer than a delta.
-            Err(Failure::BadData(_)) => return Err(Failure::FalseDelta(virtual_worker, *hash)),
             Err(failure) => return Err(failure),
         };
         let added = learner.compute(move |course, _, _| Some(sum.add(course, &delta).map(|()| sum)));
