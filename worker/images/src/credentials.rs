@@ -1,0 +1,119 @@
+//! What `docker login` and `podman login` have stored for a repository (containers-auth.json(5), docker-credential-helpers).
+
+use crate::{
+    error::{ImageError, fail, quoted},
+    name::{DOCKER_HUB, Repository, registry_name},
+};
+use base64::{Engine, engine::general_purpose::STANDARD};
+use serde_json::Value;
+use std::{
+    env,
+    fs::File,
+    io::{Read, Write},
+    path::PathBuf,
+    process::{Command, Stdio},
+    sync::mpsc,
+    thread,
+    time::Duration,
+};
+
+const FILE_BYTES_MAX: u64 = 1 << 20;
+/// A helper may ask a person to unlock a key ring.
+const HELPER_WAIT: Duration = Duration::from_secs(60);
+/// Docker keeps its hub's credentials under this name.
+const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
+
+/// Without `Debug`, so that nothing prints it.
+pub(crate) enum Credentials {
+    /// `user:password` in Base64.
+    Basic(String),
+    /// An OAuth 2 refresh token, which Docker calls an identity token.
+    Refresh(String),
+}
+
+/// The files to look in, in order.
+pub(crate) fn files() -> Vec<PathBuf> {
+    let variable = |name| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let files = [
+        variable("DOCKER_CONFIG").map(|folder| folder.join("config.json")),
+        variable("HOME").map(|folder| folder.join(".docker/config.json")),
+        variable("REGISTRY_AUTH_FILE"),
+        variable("XDG_RUNTIME_DIR").map(|folder| folder.join("containers/auth.json")),
+    ];
+    files.into_iter().flatten().collect()
+}
+
+/// The first that a file has. A broken file or helper is an error only if no other has any.
+pub(crate) fn find(files: &[PathBuf], repository: &Repository) -> Result<Option<Credentials>, ImageError> {
+    let mut failure = None;
+    for path in files {
+        let Ok(file) = File::open(path) else { continue };
+        // The parser's own message could quote a secret.
+        let found = serde_json::from_reader(std::io::BufReader::new(file.take(FILE_BYTES_MAX)))
+            .map_err(|_| ImageError(format!("{} is not JSON: repair or remove it", path.display())))
+            .and_then(|settings| in_settings(&settings, repository));
+        match found {
+            Ok(None) => {}
+            Ok(found) => return Ok(found),
+            Err(error) => failure = failure.or(Some(error)),
+        }
+    }
+    failure.map_or(Ok(None), Err)
+}
+
+fn in_settings(settings: &Value, repository: &Repository) -> Result<Option<Credentials>, ImageError> {
+    let whole = format!("{}/{}/", repository.registry, repository.name);
+    // Podman's keys may name a part of a registry; the longest wins.
+    let entry = |table: &str| {
+        let entries = settings[table].as_object()?.iter().map(|(key, value)| (registry_name(key) + "/", value));
+        entries.filter(|(key, _)| whole.starts_with(key)).max_by_key(|(key, _)| key.len()).map(|(_, value)| value)
+    };
+    let stored = entry("auths").and_then(|auth| {
+        let refresh = word(&auth["identitytoken"]).map(|token| Credentials::Refresh(token.to_owned()));
+        refresh
+            .or_else(|| word(&auth["auth"]).map(|encoded| Credentials::Basic(encoded.to_owned())))
+            .or_else(|| Some(basic(word(&auth["username"])?, word(&auth["password"])?)))
+    });
+    let helper = entry("credHelpers").and_then(word).or_else(|| word(&settings["credsStore"]));
+    match helper.map(|helper| ask_helper(helper, &repository.registry)) {
+        Some(Ok(Some(found))) => Ok(Some(found)),
+        Some(Err(error)) if stored.is_none() => Err(error),
+        _ => Ok(stored),
+    }
+}
+
+fn ask_helper(helper: &str, registry: &str) -> Result<Option<Credentials>, ImageError> {
+    let program = format!("docker-credential-{helper}");
+    let started =
+        Command::new(&program).arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
+    let mut child = match started {
+        Ok(child) => child,
+        Err(error) => fail!("the credential helper {} does not start ({error}): install it", quoted(&program)),
+    };
+    if let Some(mut input) = child.stdin.take() {
+        // A helper that does not listen says so by its answer.
+        let _ = input.write_all(if registry == DOCKER_HUB { DOCKER_HUB_KEY } else { registry }.as_bytes());
+    }
+    let output = child.stdout.take().expect("it was piped");
+    let (sender, receiver) = mpsc::channel();
+    thread::spawn(move || sender.send(serde_json::from_reader::<_, Value>(output.take(FILE_BYTES_MAX)).ok()));
+    let answer = receiver.recv_timeout(HELPER_WAIT);
+    let _ = child.kill();
+    let _ = child.wait();
+    let Ok(answer) = answer else {
+        fail!("the credential helper {} does not answer: unlock its key ring", quoted(&program));
+    };
+    // One that has nothing answers in plain words.
+    Ok(answer.and_then(|answer| match (word(&answer["Username"])?, word(&answer["Secret"])?) {
+        ("<token>", token) => Some(Credentials::Refresh(token.to_owned())),
+        (user, password) => Some(basic(user, password)),
+    }))
+}
+
+fn basic(user: &str, password: &str) -> Credentials {
+    Credentials::Basic(STANDARD.encode(format!("{user}:{password}")))
+}
+
+fn word(value: &Value) -> Option<&str> {
+    value.as_str().filter(|word| !word.is_empty())
+}

@@ -1,0 +1,192 @@
+//! Where requests may go. Redirects are followed here, so that each is checked and so that a token stays with its own origin.
+
+use crate::{
+    error::{ImageError, fail, quoted},
+    name::is_loopback,
+    network::{Network, closed_networks},
+};
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
+use ureq::{
+    Agent, Body, Proxy,
+    config::Config,
+    http::{Response, Uri},
+    tls::{Certificate, RootCerts, TlsConfig},
+    unversioned::{
+        resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver},
+        transport::{DefaultConnector, NextTimeout, time},
+    },
+};
+
+const REDIRECTS_MAX: usize = 5;
+const CONNECT: Duration = Duration::from_secs(10);
+const SILENCE: Duration = Duration::from_secs(30);
+
+static TLS: LazyLock<TlsConfig> = LazyLock::new(|| {
+    let system = rustls_native_certs::load_native_certs().certs;
+    let roots: Vec<_> = system.iter().map(|root| Certificate::from_der(root).to_owned()).collect();
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange, and is our only crypto library")]
+    let tls = TlsConfig::builder()
+        .root_certs(RootCerts::new_with_certs(&roots))
+        .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    tls.build()
+});
+
+/// Without `Debug`: a proxy's address may hold a password.
+pub(crate) struct Http {
+    direct: Agent,
+    /// For all but loopback.
+    outward: Agent,
+}
+
+/// A resolver that answers only addresses which a stranger may reach. What it answers is what is dialled, so a name that changes
+/// its address between two look-ups gains nothing.
+#[derive(Debug, Clone)]
+pub(crate) struct Guard {
+    pub(crate) open: Vec<Network>,
+    /// Hosts and ports that are not checked.
+    pub(crate) exempt: Vec<(String, u16)>,
+}
+
+pub(crate) struct Answer {
+    pub(crate) response: Response<Body>,
+    /// It comes from the origin that was asked, and not from one that this redirected to.
+    pub(crate) own: bool,
+}
+
+impl Http {
+    /// For a user's own requests, with the environment's proxy.
+    pub(crate) fn free() -> Self {
+        Self { direct: config(None).into(), outward: config(Proxy::try_from_env()).into() }
+    }
+
+    /// Without a proxy, which would look names up by itself.
+    pub(crate) fn guarded(guard: Guard) -> Self {
+        let agent = Agent::with_parts(config(None), DefaultConnector::default(), guard);
+        Self { direct: agent.clone(), outward: agent }
+    }
+
+    pub(crate) fn get(
+        &self,
+        first: &Uri,
+        authorization: Option<&str>,
+        headers: &[(&str, &str)],
+    ) -> Result<Answer, ImageError> {
+        let mut url = first.clone();
+        for _ in 0..=REDIRECTS_MAX {
+            let own = url.scheme() == first.scheme() && endpoint(&url) == endpoint(first);
+            let mut call = self.agent(&url).get(&url);
+            for (name, value) in headers.iter().copied().chain(Some("authorization").zip(authorization.filter(|_| own)))
+            {
+                call = call.header(name, value);
+            }
+            let response = call.call().map_err(|error| unreachable(&url, &error))?;
+            match (response.status().as_u16(), header(&response, "location")) {
+                (301..=303 | 307 | 308, Some(location)) => url = follow(&url, location)?,
+                _ => return Ok(Answer { response, own }),
+            }
+        }
+        fail!("{} redirects more than {REDIRECTS_MAX} times: tell its operator", host(first))
+    }
+
+    pub(crate) fn post(&self, url: &Uri, form: &[(&str, &str)]) -> Result<Response<Body>, ImageError> {
+        self.agent(url).post(url).send_form(form.iter().copied()).map_err(|error| unreachable(url, &error))
+    }
+
+    fn agent(&self, url: &Uri) -> &Agent {
+        if is_loopback(host(url)) { &self.direct } else { &self.outward }
+    }
+}
+
+impl Guard {
+    fn allows(&self, closed: &[Network], address: &SocketAddr) -> bool {
+        let within = |networks: &[Network]| networks.iter().any(|network| network.contains(address.ip()));
+        within(&self.open) || !within(closed)
+    }
+}
+
+impl Resolver for Guard {
+    fn resolve(&self, url: &Uri, config: &Config, timeout: NextTimeout) -> Result<ResolvedSocketAddrs, ureq::Error> {
+        let all = DefaultResolver::default().resolve(url, config, timeout)?;
+        if self.exempt.contains(&endpoint(url)) {
+            return Ok(all);
+        }
+        let closed = closed_networks();
+        let mut allowed = self.empty();
+        all.iter().filter(|address| self.allows(&closed, address)).for_each(|address| allowed.push(*address));
+        if allowed.is_empty() {
+            let why = "its address is in a network that is closed to jobs, unless the machine's owner opens it";
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, why).into());
+        }
+        Ok(allowed)
+    }
+}
+
+/// Whether a host's addresses are the internet's. It is looked up, and not dialled.
+pub(crate) fn is_public(url: &Uri) -> bool {
+    let timeout = NextTimeout { after: time::Duration::Exact(CONNECT), ..NextTimeout::default() };
+    Guard { open: Vec::new(), exempt: Vec::new() }.resolve(url, &config(None), timeout).is_ok()
+}
+
+/// Where a server at `from` sends us. Plain HTTP leads only from loopback to loopback.
+pub(crate) fn follow(from: &Uri, location: &str) -> Result<Uri, ImageError> {
+    let scheme = from.scheme_str().unwrap_or_default();
+    let authority = from.authority().map_or("", |authority| authority.as_str());
+    let whole = if location.starts_with("//") {
+        format!("{scheme}:{location}")
+    } else if location.starts_with('/') {
+        format!("{scheme}://{authority}{location}")
+    } else if location.split(['/', '?']).next().is_some_and(|first| first.ends_with(':')) {
+        location.to_owned()
+    } else {
+        format!("{scheme}://{authority}{}/{location}", from.path().rsplit_once('/').map_or("", |(folder, _)| folder))
+    };
+    // The location is not repeated: it is often signed.
+    match whole.parse::<Uri>() {
+        Ok(url) if url.scheme_str() == Some("https") => Ok(url),
+        Ok(url) if url.scheme_str() == Some("http") && is_loopback(host(from)) && is_loopback(host(&url)) => Ok(url),
+        _ => fail!("{} refers to an address that is not https, which only loopback may do without", host(from)),
+    }
+}
+
+pub(crate) fn header<'a>(response: &'a Response<Body>, name: &str) -> Option<&'a str> {
+    response.headers().get(name)?.to_str().ok()
+}
+
+pub(crate) fn endpoint(url: &Uri) -> (String, u16) {
+    let usual = if url.scheme_str() == Some("http") { 80 } else { 443 };
+    (host(url).to_ascii_lowercase(), url.port_u16().unwrap_or(usual))
+}
+
+fn host(url: &Uri) -> &str {
+    url.host().unwrap_or_default()
+}
+
+fn config(proxy: Option<Proxy>) -> Config {
+    Agent::config_builder()
+        .tls_config(TLS.clone())
+        .proxy(proxy)
+        .user_agent(concat!("matrixai/", env!("CARGO_PKG_VERSION")))
+        .accept_encoding("identity")
+        .http_status_as_error(false)
+        .max_redirects(0)
+        .timeout_resolve(Some(CONNECT))
+        .timeout_connect(Some(CONNECT))
+        .timeout_send_request(Some(SILENCE))
+        .timeout_per_read(Some(SILENCE))
+        .build()
+}
+
+fn unreachable(url: &Uri, error: &ureq::Error) -> ImageError {
+    let (host, port) = endpoint(url);
+    let why = match error {
+        ureq::Error::Io(error) if error.kind() == io::ErrorKind::PermissionDenied => error.to_string(),
+        ureq::Error::BadUri(_) | ureq::Error::Http(_) => "its address or the credentials are malformed".to_owned(),
+        error => format!("{error}; check the image's name and the network"),
+    };
+    ImageError(format!("{} cannot be reached: {why}", quoted(format!("{host}:{port}"))))
+}

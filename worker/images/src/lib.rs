@@ -1,0 +1,27 @@
+//! Container images without a daemon: finding them in registries and archives, pulling their layers for strangers, and unpacking
+//! those for overlayfs. Synchronous, and for Linux 5.8 or newer.
+
+mod archive;
+mod credentials;
+mod digest;
+mod error;
+mod files;
+mod found;
+mod http;
+mod manifest;
+mod name;
+mod network;
+mod puller;
+mod registry;
+mod stream;
+mod tree;
+mod unpack;
+
+pub use digest::Digest;
+pub use error::ImageError;
+pub use found::FoundImage;
+pub use manifest::{Defaults, LayerName};
+pub use name::Repository;
+pub use network::{Network, closed_networks};
+pub use puller::Puller;
+pub use unpack::{Unpacking, unpack};

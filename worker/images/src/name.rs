@@ -1,0 +1,114 @@
+//! Names of images in registries, as Docker reads them (the grammar of `distribution/reference`).
+
+use crate::{
+    digest::{self, Digest},
+    error::{ImageError, fail, quoted},
+};
+use std::net::{IpAddr, Ipv6Addr};
+
+pub(crate) const DOCKER_HUB: &str = "docker.io";
+const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
+const NAME_BYTES_MAX: usize = 255;
+const TAG_BYTES_MAX: usize = 128;
+
+/// Where a registry keeps the versions of an image.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Repository {
+    /// `docker.io`, `ghcr.io`, `127.0.0.1:5000`.
+    pub registry: String,
+    /// `library/python`.
+    pub name: String,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ImageName {
+    pub(crate) repository: Repository,
+    pub(crate) tag: String,
+    /// It wins over the tag.
+    pub(crate) digest: Option<Digest>,
+}
+
+impl ImageName {
+    pub(crate) fn parse(text: &str) -> Result<Self, ImageError> {
+        let (rest, digest) = match text.split_once('@') {
+            // What precedes an @ may be a password, so it is not repeated.
+            Some((_, host)) if !host.starts_with("sha") || host.contains('/') => {
+                fail!("in an image's name, @ is followed by sha256: and 64 digits; for credentials, use `docker login`")
+            }
+            Some((rest, digest)) => (rest, Some(digest::parse(digest)?)),
+            None => (text, None),
+        };
+        let (rest, tag) = rest.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).unwrap_or((rest, "latest"));
+        let (registry, name) = match rest.split_once('/') {
+            Some((host, name)) if host.contains(['.', ':']) || host == "localhost" => (registry_name(host), name),
+            _ => (DOCKER_HUB.to_owned(), rest),
+        };
+        let library = if registry == DOCKER_HUB && !name.contains('/') { "library/" } else { "" };
+        let repository = Repository { registry, name: format!("{library}{name}") };
+        repository.check()?;
+        let letters = tag.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte));
+        if !letters || !(1..=TAG_BYTES_MAX).contains(&tag.len()) || tag.starts_with(['.', '-']) {
+            fail!("{} is no tag: use up to {TAG_BYTES_MAX} letters, digits, dots, dashes and underscores", quoted(tag));
+        }
+        Ok(Self { repository, tag: tag.to_owned(), digest })
+    }
+}
+
+impl Repository {
+    /// After this, both parts can stand in a URL as they are.
+    pub(crate) fn check(&self) -> Result<(), ImageError> {
+        if self.registry.len() > NAME_BYTES_MAX || host_and_port(&self.registry).is_none() {
+            fail!("{} is no registry: write a host, and a port if it needs one", quoted(&self.registry));
+        }
+        let letter = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit();
+        let joint = |joint: &str| matches!(joint, "." | "_" | "__") || joint.bytes().all(|byte| byte == b'-');
+        let part = |part: &str| part.starts_with(letter) && part.ends_with(letter) && part.split(letter).all(joint);
+        if self.name.len() > NAME_BYTES_MAX || !self.name.split('/').all(part) {
+            fail!(
+                "{} is no image's name: use small letters and digits, joined by dots, dashes, underscores or slashes",
+                quoted(&self.name)
+            );
+        }
+        Ok(())
+    }
+
+    /// Scheme, host and port.
+    pub(crate) fn origin(&self) -> String {
+        match host_and_port(&self.registry) {
+            Some((DOCKER_HUB, None)) => format!("https://{DOCKER_HUB_HOST}"),
+            Some((host, _)) if is_loopback(host) => format!("http://{}", self.registry),
+            _ => format!("https://{}", self.registry),
+        }
+    }
+}
+
+/// The one name of a registry that people and files write in several ways, such as `https://index.docker.io/v1/`.
+pub(crate) fn registry_name(text: &str) -> String {
+    let bare = text.split_once("://").map_or(text, |(_, bare)| bare);
+    let host = ["/v1/", "/v2/", "/v1", "/v2", "/"].iter().find_map(|end| bare.strip_suffix(end)).unwrap_or(bare);
+    match host.to_ascii_lowercase().as_str() {
+        "index.docker.io" | DOCKER_HUB_HOST => DOCKER_HUB.to_owned(),
+        host => host.to_owned(),
+    }
+}
+
+pub(crate) fn host_and_port(registry: &str) -> Option<(&str, Option<u16>)> {
+    let (host, port) = match registry.rsplit_once(':').filter(|_| !registry.ends_with(']')) {
+        Some((host, port)) if !port.starts_with('+') => (host, Some(port.parse().ok()?)),
+        _ => (registry, None),
+    };
+    let named = !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte));
+    (named || address(host).is_some()).then_some((host, port))
+}
+
+/// Of a host that is written as one.
+pub(crate) fn address(host: &str) -> Option<IpAddr> {
+    match host.strip_prefix('[') {
+        Some(rest) => rest.strip_suffix(']')?.parse::<Ipv6Addr>().ok().map(IpAddr::V6),
+        None => host.parse().ok().map(IpAddr::V4),
+    }
+}
+
+pub(crate) fn is_loopback(host: &str) -> bool {
+    host == "localhost" || address(host).is_some_and(|address| address.to_canonical().is_loopback())
+}

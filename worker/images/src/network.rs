@@ -1,0 +1,127 @@
+//! The addresses that a stranger must not reach through this host: the fixed ones (RFC 6890), and those that it has routes to.
+
+use crate::error::{ImageError, quoted};
+use std::{
+    fmt, fs,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    str::FromStr,
+};
+
+const ALWAYS_CLOSED: [&str; 22] = [
+    "0.0.0.0/8",
+    "10.0.0.0/8",
+    "100.64.0.0/10",
+    "127.0.0.0/8",
+    "168.63.129.16", // Azure's platform services.
+    "169.254.0.0/16",
+    "172.16.0.0/12",
+    "192.0.0.0/24",
+    "192.168.0.0/16",
+    "198.18.0.0/15",
+    "224.0.0.0/4",
+    "240.0.0.0/4",
+    "::/96", // Unspecified, loopback, and IPv4 in its deprecated form.
+    "64:ff9b::/96",
+    "64:ff9b:1::/48",
+    "100::/64",
+    "2001::/32", // Teredo and 6to4 carry IPv4 addresses, as NAT64 does.
+    "2002::/16",
+    "fc00::/7",
+    "fe80::/10",
+    "fec0::/10",
+    "ff00::/8",
+];
+/// Shorter prefixes are the way to the internet: the default route, or the two halves with which a VPN overrides it.
+const OWN_PREFIX_BITS_MIN: u8 = 2;
+/// What precedes an IPv4 address that is mapped into IPv6.
+const MAPPED_BITS: u8 = 96;
+
+/// A range of addresses, written as `10.0.0.0/8` or as one address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Network {
+    address: IpAddr,
+    prefix_bits: u8,
+}
+
+/// What jobs must not reach, sorted and without duplicates: all that is not the internet, and every address and network that this
+/// host has now, in any routing table. Networks may lie within each other.
+pub fn closed_networks() -> Vec<Network> {
+    // A kernel without IPv6 lacks its files.
+    let read = |name| fs::read_to_string(format!("/proc/net/{name}")).unwrap_or_default();
+    let mut closed = own_networks(&read("fib_trie"), &read("ipv6_route"), &read("if_inet6"));
+    closed.extend(ALWAYS_CLOSED.iter().map(|text| text.parse::<Network>().expect("the list is well written")));
+    closed.sort();
+    closed.dedup();
+    closed
+}
+
+impl Network {
+    /// An IPv4 address that is mapped into IPv6 counts as IPv4.
+    pub fn contains(&self, address: IpAddr) -> bool {
+        Self::new(address.to_canonical(), self.prefix_bits) == Some(*self)
+    }
+
+    pub fn is_ipv4(&self) -> bool {
+        self.address.is_ipv4()
+    }
+
+    fn new(address: IpAddr, prefix_bits: u8) -> Option<Self> {
+        let address = match address {
+            IpAddr::V6(_) if prefix_bits >= MAPPED_BITS && address.to_canonical().is_ipv4() => {
+                return Self::new(address.to_canonical(), prefix_bits - MAPPED_BITS);
+            }
+            IpAddr::V4(address) => {
+                let mask = u32::MAX.checked_shl(32u8.checked_sub(prefix_bits)?.into()).unwrap_or(0);
+                Ipv4Addr::from_bits(address.to_bits() & mask).into()
+            }
+            IpAddr::V6(address) => {
+                let mask = u128::MAX.checked_shl(128u8.checked_sub(prefix_bits)?.into()).unwrap_or(0);
+                Ipv6Addr::from_bits(address.to_bits() & mask).into()
+            }
+        };
+        Some(Self { address, prefix_bits })
+    }
+}
+
+impl FromStr for Network {
+    type Err = ImageError;
+
+    fn from_str(text: &str) -> Result<Self, ImageError> {
+        let network = match text.split_once('/') {
+            Some((address, bits)) => address.parse().ok().zip(bits.parse().ok()),
+            None => text.parse().ok().map(|address: IpAddr| (address, if address.is_ipv4() { 32 } else { 128 })),
+        };
+        network.and_then(|(address, bits)| Self::new(address, bits)).ok_or_else(|| {
+            ImageError(format!("{} is no network: write one address, or a range like 10.0.0.0/8", quoted(text)))
+        })
+    }
+}
+
+impl fmt::Display for Network {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.address, self.prefix_bits)
+    }
+}
+
+/// From the files of these names in `/proc/net`. The first has a line for an address, and below it one for each of its prefixes.
+fn own_networks(fib_trie: &str, ipv6_route: &str, if_inet6: &str) -> Vec<Network> {
+    let mut own = Vec::new();
+    let mut leaf: Option<IpAddr> = None;
+    for line in fib_trie.lines().map(str::trim) {
+        if let Some(address) = line.strip_prefix("|-- ") {
+            leaf = address.parse().ok();
+        } else if let Some(route) = line.strip_prefix('/') {
+            let bits = route.split(' ').next().and_then(|bits| bits.parse().ok());
+            own.extend(leaf.zip(bits).and_then(|(address, bits)| Network::new(address, bits)));
+        }
+    }
+    let ipv6 = |line: &str, prefix_column: Option<usize>| {
+        let column = |index| line.split_whitespace().nth(index);
+        let bits = prefix_column.map_or(Some(128), |index| u8::from_str_radix(column(index)?, 16).ok())?;
+        Network::new(Ipv6Addr::from_bits(u128::from_str_radix(column(0)?, 16).ok()?).into(), bits)
+    };
+    own.extend(ipv6_route.lines().filter_map(|line| ipv6(line, Some(1))));
+    own.extend(if_inet6.lines().flat_map(|line| [ipv6(line, None), ipv6(line, Some(2))]).flatten());
+    own.retain(|network| network.prefix_bits >= OWN_PREFIX_BITS_MIN);
+    own
+}
