@@ -25,3 +25,10 @@ pub use name::Repository;
 pub use network::{Network, closed_networks};
 pub use puller::Puller;
 pub use unpack::{Unpacking, unpack};
+
+/// The same cases in every run.
+#[cfg(test)]
+fn seeded() -> proptest::test_runner::Config {
+    use proptest::test_runner::{Config, RngSeed};
+    Config { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Config::default() }
+}

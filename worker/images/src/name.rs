@@ -112,3 +112,36 @@ pub(crate) fn address(host: &str) -> Option<IpAddr> {
 pub(crate) fn is_loopback(host: &str) -> bool {
     host == "localhost" || address(host).is_some_and(|address| address.to_canonical().is_loopback())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_read_as_docker_does() {
+        let pinned = format!("ghcr.io/a/b__c:1@sha256:{}", "0".repeat(64));
+        for (text, origin, name, tag) in [
+            ("python", "https://registry-1.docker.io", "library/python", "latest"),
+            ("index.docker.io/python:3.12-slim", "https://registry-1.docker.io", "library/python", "3.12-slim"),
+            ("team/tool:V1", "https://registry-1.docker.io", "team/tool", "V1"),
+            ("localhost/a", "http://localhost", "a", "latest"),
+            ("[::1]:5000/a:1", "http://[::1]:5000", "a", "1"),
+            ("192.0.2.1:5000/a", "https://192.0.2.1:5000", "a", "latest"),
+            (&pinned, "https://ghcr.io", "a/b__c", "1"),
+        ] {
+            let read = ImageName::parse(text).unwrap();
+            assert_eq!((&*read.repository.origin(), &*read.repository.name, &*read.tag), (origin, name, tag));
+        }
+        for text in ["", "Python", "a/../b", "a:", "a b", "a@sha256:1", "a.io:x/b", "a?b", "me:secret@a.io/b"] {
+            assert!(!ImageName::parse(text).unwrap_err().0.contains("secret"));
+        }
+    }
+
+    proptest::proptest! {
+        #![proptest_config(crate::seeded())]
+        #[test]
+        fn no_name_panics(text in "([a-c1]{1,3}|[-_./:@\\[\\]é]|sha256:|::1){0,10}") {
+            let _ = ImageName::parse(&text).map(|name| name.repository.origin());
+        }
+    }
+}

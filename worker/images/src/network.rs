@@ -125,3 +125,50 @@ fn own_networks(fib_trie: &str, ipv6_route: &str, if_inet6: &str) -> Vec<Network
     own.retain(|network| network.prefix_bits >= OWN_PREFIX_BITS_MIN);
     own
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hosts_routes_are_closed_but_not_the_way_to_the_internet() {
+        let trie = "Main:\n +-- 0.0.0.0/0 3 0 5\n |-- 0.0.0.0\n /1 universe UNICAST\n /0 universe UNICAST\n\
+            |-- 203.0.113.0\n /24 link UNICAST\nId 7:\n |-- 198.51.100.7\n /32 host LOCAL\n";
+        let routes = "20010db8000100000000000000000000 30 0 00\n00000000000000000000000000000000 00 0 00\n";
+        let addresses = "20010db8000200000000000000000005 04 40 00 82 eth0\n";
+        let own: Vec<_> = own_networks(trie, routes, addresses).iter().map(Network::to_string).collect();
+        assert_eq!(
+            own,
+            ["203.0.113.0/24", "198.51.100.7/32", "2001:db8:1::/48", "2001:db8:2::5/128", "2001:db8:2::/64"]
+        );
+    }
+
+    #[test]
+    fn networks_are_read_and_compared() {
+        let network = |text: &str| text.parse::<Network>();
+        let ten = network("10.1.2.3/8").unwrap();
+        assert_eq!((ten.to_string(), network("::ffff:10.0.0.0/104")), ("10.0.0.0/8".to_owned(), Ok(ten)));
+        for (address, within) in
+            [("10.255.0.1", true), ("::ffff:10.0.0.1", true), ("11.0.0.0", false), ("a00::", false)]
+        {
+            assert_eq!(ten.contains(address.parse().unwrap()), within, "{address}");
+        }
+        assert!(["", "10.0.0.0/33", "::/129", "host", "10.0.0.0/"].iter().all(|text| network(text).is_err()));
+        let closed = closed_networks();
+        assert!(closed.is_sorted_by(|a, b| a < b));
+        for address in ["127.0.0.2", "::", "::1", "::ffff:192.168.0.1", "100.64.0.1", "fd12::1", "64:ff9b::a00:1"] {
+            assert!(closed.iter().any(|network| network.contains(address.parse().unwrap())), "{address}");
+        }
+    }
+
+    proptest::proptest! {
+        #![proptest_config(crate::seeded())]
+        #[test]
+        fn no_text_panics(text in "(\\|-- |/|::|ffff:|[0-9a-f]{1,3}|1\\.2\\.3\\.4|[ \né.]){0,12}") {
+            own_networks(&text, &text, &text);
+            if let Ok(network) = text.parse::<Network>() {
+                assert_eq!(network.to_string().parse(), Ok(network));
+            }
+        }
+    }
+}

@@ -243,3 +243,33 @@ fn escaped(text: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
     text.bytes().map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn challenges_are_read() {
+        let read = bearer(r#"bearer Realm="https://a.example/t?x=1", scope="a:pull,push",service=b"#).unwrap();
+        assert_eq!([&read["realm"], &read["scope"], &read["service"]], ["https://a.example/t?x=1", "a:pull,push", "b"]);
+        assert_eq!(bearer(r#"Basic realm="a""#), None);
+    }
+
+    #[test]
+    fn locations_are_followed_but_never_down_to_plain_http() {
+        let from = "https://a.example/v2/x".parse().unwrap();
+        let follow = |location| http::follow(&from, location).ok().map(|url| url.to_string());
+        assert_eq!(follow("y?z").unwrap(), "https://a.example/v2/y?z");
+        assert_eq!(follow("//b.example/y").unwrap(), "https://b.example/y");
+        assert_eq!(["http://b.example/", "http://localhost/", "file:///y"].map(follow), [None, None, None]);
+    }
+
+    proptest::proptest! {
+        #![proptest_config(crate::seeded())]
+        #[test]
+        fn no_header_panics(text in "(realm|https:|[=,\"\\\\ é/?@:a]){0,16}") {
+            bearer(&format!("Bearer {text}"));
+            let _ = http::follow(&"https://a.example/b".parse().unwrap(), &text);
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! A mock of a registry on loopback: as much HTTP as the tests need, one request for each connection.
+
+use crate::made::Blobs;
+use std::{
+    io::{BufRead, BufReader, Write},
+    net::{SocketAddr, TcpListener, TcpStream},
+    sync::{Arc, Mutex},
+    thread::{self, JoinHandle},
+};
+
+pub(crate) struct Mock {
+    pub(crate) address: SocketAddr,
+    requests: Arc<Mutex<Vec<Request>>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Request(Vec<String>);
+
+impl Mock {
+    pub(crate) fn start(answer: impl Fn(&Request) -> Vec<u8> + Send + 'static) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let seen = requests.clone();
+        let thread = thread::spawn(move || {
+            for mut stream in listener.incoming().map(Result::unwrap) {
+                let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+                let request = Request(lines.take_while(|line| !line.is_empty()).collect());
+                if request.0 == ["END"] {
+                    return;
+                }
+                seen.lock().unwrap().push(request.clone());
+                let _ = stream.write_all(&answer(&request));
+            }
+        });
+        Self { address, requests, thread: Some(thread) }
+    }
+
+    pub(crate) fn requests(&self) -> Vec<Request> {
+        self.requests.lock().unwrap().clone()
+    }
+}
+
+impl Drop for Mock {
+    fn drop(&mut self) {
+        let _ = TcpStream::connect(self.address).and_then(|mut stream| stream.write_all(b"END\r\n\r\n"));
+        let _ = self.thread.take().unwrap().join();
+    }
+}
+
+impl Request {
+    pub(crate) fn path(&self) -> &str {
+        self.0[0].split(' ').nth(1).unwrap()
+    }
+
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+        self.0.iter().filter_map(|line| line.split_once(": ")).find(|it| it.0.eq_ignore_ascii_case(name)).map(|it| it.1)
+    }
+}
+
+/// Each of `headers` ends with CR LF.
+pub(crate) fn reply(status: u16, headers: &str, body: &[u8]) -> Vec<u8> {
+    let head =
+        format!("HTTP/1.1 {status} Mock\r\nserver: mock\r\nconnection: close\r\ncontent-length: {}\r\n", body.len());
+    [head.as_bytes(), headers.as_bytes(), b"\r\n", body].concat()
+}
+
+/// Serves an index under the tag `latest`, and its parts by digest, in any repository.
+pub(crate) fn registry() -> impl Fn(&Request) -> Vec<u8> + Send {
+    let mut blobs = Blobs::default();
+    let latest = blobs.index()["digest"].as_str().unwrap().to_owned();
+    move |request| {
+        let version = request.path().rsplit('/').next().unwrap().replace("latest", &latest);
+        match blobs.0.get(version.trim_start_matches("sha256:")) {
+            Some(bytes) => reply(200, "", bytes),
+            None => reply(404, "", b""),
+        }
+    }
+}
+
+/// Asks for a token, and gives one to who sends `password`.
+pub(crate) fn with_tokens(
+    password: Option<&'static str>,
+    inner: impl Fn(&Request) -> Vec<u8> + Send,
+) -> impl Fn(&Request) -> Vec<u8> + Send {
+    move |request| match request.header("authorization") {
+        sent if request.path() == "/token?scope=repository%3Ateam%2Ftool%3Apull&service=mock" => {
+            reply(200, "", if sent == password { br#"{"token": "secret"}"# } else { br#"{"token": "weak"}"# })
+        }
+        Some("Bearer secret") => inner(request),
+        _ => {
+            let host = request.header("host").unwrap();
+            reply(401, &format!("www-authenticate: Bearer realm=\"http://{host}/token\",service=\"mock\"\r\n"), b"")
+        }
+    }
+}
