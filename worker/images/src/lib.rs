@@ -1,5 +1,6 @@
 //! Container images without a daemon: finding them in registries and archives, pulling their layers for strangers, and unpacking
 //! those for overlayfs. Synchronous, and for Linux 5.8 or newer.
+#![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests may unwrap"))]
 
 mod archive;
 mod credentials;

@@ -209,7 +209,8 @@ fn attributes(entry: &mut Entry<'_, impl Read>, owners: bool) -> io::Result<(Att
         modified: Timespec { tv_sec: header.mtime().unwrap_or(0).try_into().unwrap_or(0), tv_nsec: 0 },
     };
     let mut capability = None;
-    for record in entry.pax_extensions()?.into_iter().flatten().map_while(Result::ok) {
+    // The `tar` crate cannot read a value that holds a line feed. Such a record is lost, but not those after it.
+    for record in entry.pax_extensions()?.into_iter().flatten().flatten() {
         match record.key_bytes() {
             b"SCHILY.xattr.security.capability" if owners => capability = Some(record.value_bytes().to_vec()),
             b"mtime" => attributes.modified = record.value().ok().and_then(time).unwrap_or(attributes.modified),
