@@ -3,7 +3,7 @@
 use prost::Message as _;
 use std::{env, error::Error, fs, path::PathBuf};
 
-const FILES: [&str; 12] = [
+const FILES: [&str; 13] = [
     "matrixai/v1/language.proto",
     "matrixai/v1/types.proto",
     "matrixai/v1/admin.proto",
@@ -14,6 +14,7 @@ const FILES: [&str; 12] = [
     "matrixai/v1/jobs.proto",
     "matrixai/v1/drilling.proto",
     "matrixai/v1/artifacts.proto",
+    "matrixai/v1/bundles.proto",
     "matrixai/v1/cluster.proto",
     "matrixai/v1/agent.proto",
 ];
@@ -30,6 +31,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let submit = ".matrixai.v1.Command.kind.submit_array";
     let code = tonic_prost_build::configure().build_client(grpc).build_server(grpc).boxed(submit);
     let code = code.boxed(".matrixai.v1.TrainingSpec.language");
+    let code = code.boxed(".matrixai.v1.DeclareCapacity.features");
     code.codec_path("crate::codec::Codec").compile_fds(descriptors)?;
     Ok(())
 }

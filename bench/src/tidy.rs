@@ -203,7 +203,7 @@ const CIRCLES: [(&str, usize); 10] = [
     ("coordinator/state/src", 4),
     ("coordinator/src", 2),
     ("cli/src", 4),
-    ("worker/src", 24),
+    ("worker/src", 20),
     ("worker/language/src", 0),
     ("worker/training/src", 0),
     ("consensus/src", 6),

@@ -288,9 +288,15 @@ pub(crate) struct WorkerArgs {
     /// Under which name or address others reach this machine, for gangs; the one that coordinators see if absent.
     #[arg(long)]
     pub(crate) host: Option<String>,
-    /// Whose programs it runs: none, owner (the account that owns it) or renters (who rents it, or is lent it, too).
+    /// Whose programs it runs: none, owner (the account that owns it) or renters (who rents it, or is lent it, too); none if absent.
     #[arg(long, value_parser = ["none", "owner", "renters"])]
     pub(crate) programs: Option<String>,
+    /// Whose containers it runs: none, owner or renters; as --programs if absent.
+    #[arg(long, value_parser = ["none", "owner", "renters"])]
+    pub(crate) containers: Option<String>,
+    /// Whose containers may reach the internet; the owner's if absent.
+    #[arg(long, value_parser = ["none", "owner", "renters"])]
+    pub(crate) internet: Option<String>,
     /// Where the machine stands, e.g. europe, for orders that ask for it; told at the enrolment.
     #[arg(long)]
     pub(crate) region: Option<String>,

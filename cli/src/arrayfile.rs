@@ -1,17 +1,21 @@
 //! An array as a person writes it: a TOML file, or the flags of `job run`.
 
+mod bundling;
+mod environment;
 mod every;
+pub(crate) mod folder;
 mod indices;
 pub(crate) mod lines;
+mod needs;
 
+pub(crate) use bundling::{Layers, Unsent};
 pub(crate) use indices::text_of;
+pub(crate) use needs::{Rent, is_budget};
 
 use crate::{
     convert,
     duration::{short_time, some_time, time},
     error::{CliError, Result},
-    money::parse_mai,
-    text,
 };
 use lines::Room;
 use matrixai_proto::v1;
@@ -19,11 +23,10 @@ use matrixai_protocol::{
     array::{DISK_GIB, GPU_E2, GPUS_MAX, Resources},
     sha256,
 };
+use needs::Needs;
 use serde::Deserialize;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
-    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
 };
 
@@ -47,11 +50,34 @@ pub(crate) struct ArrayFile {
     pub(crate) drill: Option<String>,
     #[serde(default)]
     pub(crate) env: BTreeMap<String, String>,
-    /// Files that each task finds in its folder, relative to this file; or what another job of this file has among its `outputs`.
+    /// Variables whose values are taken from the submitter's environment, and given only to machines that work for it.
+    #[serde(default)]
+    pub(crate) secrets: Vec<String>,
+    /// Everybody reads what it is given and makes, but for its secrets.
+    #[serde(default)]
+    pub(crate) public: bool,
+    /// A container image: its name in a registry, or an archive or OCI folder relative to this file.
+    pub(crate) image: Option<String>,
+    pub(crate) layers: Option<Layers>,
+    /// Which of the image's platforms, `linux/arm64`.
+    pub(crate) platform: Option<String>,
+    /// Instead of the image's working folder.
+    pub(crate) workdir: Option<String>,
+    /// Python packages that machines install: those of a requirements file, or of the project of `pyproject.toml`.
+    pub(crate) requirements: Option<PathBuf>,
+    #[serde(default)]
+    pub(crate) uv: bool,
+    /// Its tasks reach the internet from their containers.
+    #[serde(default)]
+    pub(crate) internet: bool,
+    /// The folder of this file does not go along with an image or packages.
+    #[serde(default)]
+    pub(crate) no_folder: bool,
+    /// Files and folders that each task finds in its folder, relative to this file; or what another job of this file has among its `outputs`.
     #[serde(default)]
     pub(crate) inputs: Vec<PathBuf>,
     /// Files that are kept of each task's folder.
-    #[serde(default)]
+    #[serde(default, alias = "keep")]
     pub(crate) outputs: Vec<String>,
     /// A folder in each task's folder whose files the task finds again if it has to run again.
     #[serde(default)]
@@ -66,6 +92,8 @@ pub(crate) struct ArrayFile {
     /// GPUs that a task takes: a part of one, or whole ones.
     #[serde(default)]
     pub(crate) gpus: f64,
+    /// Memory of each, `24GB..`; a task takes one then, unless `gpus` says more.
+    pub(crate) gpu_memory: Option<String>,
     /// What else a task takes, by its name.
     #[serde(default)]
     pub(crate) resources: Resources,
@@ -138,6 +166,16 @@ pub(crate) struct ArrayFile {
     pub(crate) grace: u64,
 }
 
+impl ArrayFile {
+    const fn runs_program(&self) -> bool {
+        !self.command.is_empty() || self.image.is_some()
+    }
+
+    const fn has_environment(&self) -> bool {
+        self.uv || self.requirements.is_some()
+    }
+}
+
 /// What a task may take of its machine instead.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -174,19 +212,6 @@ pub(crate) fn other(text: &str) -> std::result::Result<Other, String> {
     Ok(other)
 }
 
-/// An order for machines.
-#[derive(Debug, Clone, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Rent {
-    pub(crate) machines: u32,
-    /// Highest price of one, MAI an hour (`market`: what they cost now), and highest cost of all.
-    pub(crate) price: String,
-    pub(crate) total: String,
-    /// Longest time for which each is rented, seconds; written `2h`.
-    #[serde(rename = "for", default = "an_hour", deserialize_with = "time")]
-    pub(crate) for_s: u64,
-}
-
 /// Several in one file.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -212,25 +237,31 @@ const fn half_a_minute() -> u64 {
     30
 }
 
-const fn an_hour() -> u64 {
-    3_600
-}
-
 /// An array with the files that it needs, ready to be submitted.
 #[derive(Debug, Clone)]
 pub(crate) struct Array {
     pub(crate) command: v1::SubmitArray,
     /// To be stored first.
     pub(crate) artifacts: Vec<Vec<u8>>,
+    /// Its bundle, unless that is stored already or it has none.
+    pub(crate) unsent: Option<Unsent>,
+    needs: Needs,
 }
 
 impl Array {
+    /// One whose query is whole, and whose bundle is stored.
+    pub(crate) fn again(command: v1::SubmitArray, artifacts: Vec<Vec<u8>>) -> Self {
+        Self { command, artifacts, unsent: None, needs: Needs::default() }
+    }
+
     /// Wants other machines.
     pub(crate) fn ask(&mut self, query: &str) {
-        query.clone_into(&mut self.command.query);
-        if let Some(order) = &mut self.command.rent {
-            order.query = of_renters(query);
-        }
+        self.needs.ask(&mut self.command, query);
+    }
+
+    /// What is uploaded for it at most.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.artifacts.iter().map(|artifact| artifact.len() as u64).chain(self.unsent.iter().map(Unsent::bytes)).sum()
     }
 }
 
@@ -245,7 +276,7 @@ pub(crate) fn of_renters(query: &str) -> String {
 
 /// Whether a job file is one of arrays: only those have a key that names a kind of work, or several jobs.
 pub(crate) fn is_array(text: &str) -> bool {
-    const KEYS: [&str; 3] = ["command", "drill", "job"];
+    const KEYS: [&str; 4] = ["command", "drill", "image", "job"];
     match toml::from_str::<toml::Table>(text) {
         Ok(table) => KEYS.iter().any(|key| table.contains_key(*key)),
         // Whoever reads it says what is wrong with it.
@@ -320,21 +351,11 @@ pub(crate) fn assemble(file: &ArrayFile, base: &Path, places: &BTreeMap<&str, u3
     let (files_of, files_of_commands) = jobs(&file.files_of, places)?;
     let (each_of, each_of_commands) = jobs(file.each_of.as_slice(), places)?;
     let mut artifacts = Vec::new();
-    let mut inputs = Vec::new();
-    for path in &file.inputs {
-        let name =
-            path.file_name().ok_or_else(|| CliError::usage(format!("the input {} has no name", path.display())))?;
-        let name = name.to_str().ok_or_else(|| {
-            CliError::usage(format!("the name of the input {} is not UTF-8: give the file another one", path.display()))
-        })?;
-        let (bytes, executable) = contents(&base.join(path))?;
-        inputs.push(v1::InputFile { path: name.to_owned(), sha256: sha256(&[&bytes]).to_vec(), executable });
-        artifacts.push(bytes);
-    }
     let mut lines = None;
     if let Some(text) = each_line(file, base)? {
-        lines = Some((sha256(&[text.as_bytes()]).to_vec(), lines::count(&text)));
-        artifacts.push(text.into_bytes());
+        let (count, text) = (lines::count(&text), lines::stored(text.into_bytes(), !file.public)?);
+        lines = Some((sha256(&[&text]).to_vec(), count));
+        artifacts.push(text);
     }
     let wanted = file.indices.as_deref().map(indices::read).transpose()?;
     // As many lines as there are tasks, or as the last index needs.
@@ -351,14 +372,14 @@ pub(crate) fn assemble(file: &ArrayFile, base: &Path, places: &BTreeMap<&str, u3
         (None, None, Some((_, lines))) => *lines,
         (None, None, None) => 1,
     };
-    let wanted = wanted.map(|wanted| text_of(&wanted));
+    let wanted = wanted.map(|wanted| lines::stored(text_of(&wanted), !file.public)).transpose()?;
     let indices = wanted.as_ref().map(|text| sha256(&[text]).to_vec()).unwrap_or_default();
     artifacts.extend(wanted);
     let mut program = v1::Program {
         argv: file.command.clone(),
         drill: file.drill.as_deref().map(drilling).transpose()?,
         env: file.env.iter().map(|(name, value)| v1::Variable { name: name.clone(), value: value.clone() }).collect(),
-        inputs,
+        inputs: Vec::new(),
         lines: lines.map(|(hash, _)| hash).unwrap_or_default(),
         indices,
         outputs: file.outputs.iter().map(|path| plain(path)).collect(),
@@ -370,29 +391,16 @@ pub(crate) fn assemble(file: &ArrayFile, base: &Path, places: &BTreeMap<&str, u3
         kind: String::new(),
     };
     program.kind = program.work().map(|work| work.kind().to_owned()).unwrap_or_default();
-    let rent = file.rent.as_ref().map(|rent| {
-        let money = |text: &str| parse_mai(text).map(|money| money.to_string());
-        let price_limit = if rent.price == MARKET { MARKET.to_owned() } else { money(&rent.price)? };
-        let (total_limit, query) = (money(&rent.total)?, of_renters(&file.query));
-        // Tasks need not wait for all of them.
-        let (machines, least, duration_s) = (rent.machines, 1, rent.for_s);
-        Ok::<_, CliError>(v1::PlaceOrder {
-            machines,
-            least,
-            price_limit,
-            total_limit,
-            duration_s,
-            query,
-            ..v1::PlaceOrder::default()
-        })
-    });
+    let rent = file.rent.as_ref().map(Rent::order).transpose()?;
+    let gpus = if file.gpus == 0.0 && file.gpu_memory.is_some() { 1.0 } else { file.gpus };
+    let (custody, unsent) = bundling::divide(file, base, &mut program, &mut artifacts)?;
     let command = v1::SubmitArray {
         name: file.name.clone(),
         tasks,
         program: Some(program),
         cores: file.cores,
-        gpus_e2: gpus_e2(file.gpus)?,
-        query: file.query.clone(),
+        gpus_e2: gpus_e2(gpus)?,
+        custody,
         memory_bytes: file.memory_mib.saturating_mul(1 << 20),
         time_limit_s: file.time_limit_s,
         retries: file.retries,
@@ -405,7 +413,7 @@ pub(crate) fn assemble(file: &ArrayFile, base: &Path, places: &BTreeMap<&str, u3
         files_of_commands,
         each_of: each_of.into_iter().next().unwrap_or_default(),
         each_of_command: each_of_commands.first().copied(),
-        rent: rent.transpose()?,
+        rent,
         held: file.held,
         no_copies: file.no_copies,
         every: every::in_numbers(&file.every)?,
@@ -424,7 +432,9 @@ pub(crate) fn assemble(file: &ArrayFile, base: &Path, places: &BTreeMap<&str, u3
         prefer: file.prefer.clone(),
         ..v1::SubmitArray::default()
     };
-    Ok(Array { command, artifacts })
+    let mut array = Array { needs: Needs::of(file, &command)?, command, artifacts, unsent };
+    array.ask(&file.query);
+    Ok(array)
 }
 
 /// `./out/` is `out`, and `.` whatever is in the folder. A path from the root stays one, and is refused.
@@ -485,7 +495,8 @@ fn gpus_e2(gpus: f64) -> Result<u32> {
 
 /// The text whose lines tasks are given.
 fn each_line(file: &ArrayFile, base: &Path) -> Result<Option<String>> {
-    let room = Room::of(&file.command, file.env.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+    let env = file.env.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let room = if file.runs_program() { Room::of(&file.command, env) } else { Room::ANY };
     // The standard input lies in no folder.
     let at = |path: &Path| if path == Path::new("-") { path.to_owned() } else { base.join(path) };
     let text = match (&file.each_line, &file.from_json) {
@@ -498,13 +509,6 @@ fn each_line(file: &ArrayFile, base: &Path) -> Result<Option<String>> {
         return Err(CliError::usage(lines::EMPTY));
     }
     Ok(Some(text))
-}
-
-/// A file's bytes, and whether it is a program.
-fn contents(path: &Path) -> Result<(Vec<u8>, bool)> {
-    let bytes = text::bytes(path)?;
-    let found = fs::metadata(path).map_err(|error| CliError::local(&format!("read {}", path.display()), error))?;
-    Ok((bytes, found.permissions().mode() & 0o111 != 0))
 }
 
 #[cfg(test)]

@@ -3,10 +3,13 @@
 //! A submission is signed once and repeated with the same command id until it is answered: the cluster decides it
 //! once, however often it arrives. Reads go to any coordinator that answers.
 
+mod claims;
+
 use crate::{
     error::{CliError, Code, Result},
     output,
 };
+use claims::KnownTime;
 use matrixai_proto::{
     envelope::{self, Signer},
     v1::{self, command::Kind},
@@ -18,6 +21,7 @@ use std::{
     future::Future,
     io,
     path::Path,
+    sync::Arc,
     time::{Duration, Instant},
 };
 use tonic::{Status, metadata::AsciiMetadataValue, transport::Channel};
@@ -57,6 +61,11 @@ pub(crate) struct Client {
     /// How new the answers of reads have to be.
     consistency: AsciiMetadataValue,
     dialer: Dialer,
+    /// Whether the cluster knew private jobs when it connected.
+    keeps_private: bool,
+    /// Who reads what is private.
+    reader: Option<Arc<Signer>>,
+    time: KnownTime,
 }
 
 impl Client {
@@ -65,12 +74,15 @@ impl Client {
         let consistency = AsciiMetadataValue::from_static("linearizable");
         let addresses = addresses.to_vec();
         let (channels, cluster_id) = (Vec::new(), [0; 32]);
-        let mut client = Self { addresses, channels, cluster_id, met: false, consistency, dialer };
+        let (keeps_private, reader, time) = (false, None, KnownTime::default());
+        let mut client =
+            Self { addresses, channels, cluster_id, met: false, consistency, dialer, keeps_private, reader, time };
         for address in &client.addresses {
             client.channels.push(client.channel(address)?);
         }
         let status = client.status().await?;
-        client.met = true;
+        (client.met, client.keeps_private) = (true, status.keeps_private);
+        client.time.set((!status.behind).then_some(status.now_ms));
         client.cluster_id = status.cluster_id.try_into().map_err(|_| {
             CliError::new(
                 Code::Unreachable,
@@ -137,22 +149,28 @@ impl Client {
             }
             Ok(reply)
         });
-        Ok(status.await?.now_ms)
+        let status = status.await?;
+        self.time.set((!status.behind).then_some(status.now_ms));
+        Ok(status.now_ms)
     }
 
     /// Calls a read on each coordinator at most once; none if it is refused, or nobody answers.
-    pub(crate) async fn read_once<T, Fut>(&self, call: impl Fn(Channel) -> Fut) -> Option<T>
+    ///
+    /// # Errors
+    /// Only when it is private: asking later would not help.
+    pub(crate) async fn read_once<T, Fut>(&self, call: impl Fn(Channel) -> Fut) -> Result<Option<T>>
     where
         Fut: Future<Output = std::result::Result<tonic::Response<T>, Status>>,
     {
         for channel in &self.channels {
             match tokio::time::timeout(CALL_TIMEOUT, call(channel.clone())).await {
-                Ok(Ok(reply)) => return Some(reply.into_inner()),
-                Ok(Err(status)) if !transient(&status) => return None,
+                Ok(Ok(reply)) => return Ok(Some(reply.into_inner())),
+                Ok(Err(status)) if status.code() == tonic::Code::PermissionDenied => return Err(self.denial(&status)),
+                Ok(Err(status)) if !transient(&status) => return Ok(None),
                 Ok(Err(_)) | Err(_) => {}
             }
         }
-        None
+        Ok(None)
     }
 
     /// Calls a read on one coordinator after the other until one answers.
@@ -219,6 +237,7 @@ impl Client {
             if !late || begun.elapsed() > PATIENCE {
                 return Ok(outcomes);
             }
+            self.forget_time();
             tokio::time::sleep(PAUSE).await;
         }
     }
@@ -229,13 +248,6 @@ impl Client {
         let outcome =
             outcomes.into_iter().next().ok_or_else(|| CliError::refused("the cluster answered no outcome"))?;
         if outcome.code == 0 { Ok(outcome.id) } else { Err(refusal(&outcome)) }
-    }
-
-    /// A signed envelope that expires a few minutes after the cluster's own time.
-    pub(crate) async fn seal(&self, signer: &Signer, method: &str, payload: Vec<u8>) -> Result<v1::Envelope> {
-        let now_ms = self.ledger_ms().await?;
-        let id = envelope::random().map_err(|error| CliError::local("draw a command id", error))?;
-        Ok(signer.seal(self.cluster_id, method, id, now_ms.saturating_add(EXPIRY_MS), payload))
     }
 
     /// Submits a signed envelope, following the leader, until it is answered.

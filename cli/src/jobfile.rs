@@ -43,6 +43,7 @@ const ROUND_S: u64 = 2;
 #[derive(Debug, Clone)]
 pub(crate) struct Job {
     pub(crate) name: String,
+    pub(crate) public: bool,
     pub(crate) data: Vec<u8>,
     pub(crate) spec: v1::TrainingSpec,
     pub(crate) order: v1::OrderTerms,
@@ -100,7 +101,8 @@ fn of_csv_asking(path: &Path, label: Option<&str>, ask: Ask) -> Result<Job> {
     {
         let mut file = parse(DIGITS_TOML)?;
         (file.data.features, file.data.classes, file.data.scale) = (Some(features), Some(classes), Some(scale));
-        file.name = None;
+        // The example is public, and this is somebody's own data.
+        (file.name, file.public) = (None, false);
         file.data.file = path.to_owned();
         return assemble(&file, data);
     }
@@ -172,7 +174,7 @@ pub(crate) fn assemble(file: &JobFile, data: Vec<u8>) -> Result<Job> {
     let spec = spec(file, base)?;
     check(&spec, &data)?;
     let order = order(file, expected_s(&spec, file.order.machines.unwrap_or(MACHINES))?)?;
-    Ok(Job { name: name(file), data, spec, order, summary: None })
+    Ok(Job { name: name(file), public: file.public, data, spec, order, summary: None })
 }
 
 /// The same for a data set that was made of a table.
@@ -184,7 +186,7 @@ fn of_table(file: &JobFile, lesson: TableLesson) -> Result<Job> {
     let order = order(file, expected_s)?;
     let table = file.data.file.file_name().unwrap_or_default().to_string_lossy();
     let summary = summary::text(&printable(&table), &lesson, &spec, &order, expected_s);
-    Ok(Job { name: name(file), data: lesson.bytes, spec, order, summary: Some(summary) })
+    Ok(Job { name: name(file), public: file.public, data: lesson.bytes, spec, order, summary: Some(summary) })
 }
 
 fn name(file: &JobFile) -> String {

@@ -29,7 +29,6 @@ mod verbs;
 use args::{Cli, Verb};
 use clap::CommandFactory as _;
 use error::{CliError, Code, Result};
-use matrixai_worker::launcher;
 use output::Format;
 use serde_json::json;
 use std::{ffi::OsString, io::IsTerminal as _, process::ExitCode};
@@ -44,8 +43,11 @@ const _: () = assert!(!matrixai_coordinator::plants::POSSIBLE, "bugs for the sim
 
 fn main() -> ExitCode {
     // Workers start this program again for each of their cores, and want it to be there at once.
-    if std::env::args_os().nth(1).is_some_and(|verb| verb == launcher::VERB) {
-        return launched();
+    if let Some(ended) = matrixai_worker::assist() {
+        return ended.unwrap_or_else(|error| {
+            output::note(&format!("matrixai: {error}"));
+            ExitCode::FAILURE
+        });
     }
     if std::env::args_os().nth(1).is_some_and(|verb| verb == tablefile::VERB) {
         return tablefile::serve();
@@ -78,17 +80,6 @@ fn misread(error: &clap::Error, json: bool) -> ExitCode {
     // Nobody may read it any more.
     let _ = error.print();
     if error.use_stderr() { ExitCode::from(Code::Usage as u8) } else { ExitCode::SUCCESS }
-}
-
-/// Starts programs for a worker until that has no more.
-fn launched() -> ExitCode {
-    match launcher::run() {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            output::note(&format!("matrixai: start programs: {error}"));
-            ExitCode::FAILURE
-        }
-    }
 }
 
 fn run(cli: Cli) -> Result<ExitCode> {

@@ -110,6 +110,8 @@ pub(crate) fn worker(args: &WorkerArgs, ca: Option<&PathBuf>, format: Format) ->
     push(&mut flags, "resources", args.resources.clone());
     push(&mut flags, "host", args.host.clone());
     push(&mut flags, "programs", args.programs.clone());
+    push(&mut flags, "containers.whose", args.containers.clone());
+    push(&mut flags, "containers.internet", args.internet.clone());
     if !args.join.is_empty() {
         push(&mut flags, "join", Some(args.join.join(",")));
     }

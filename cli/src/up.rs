@@ -160,6 +160,7 @@ async fn main_job(
     let quorum = founding::start(&home.path, children).await?;
     let client = Client::connect(&quorum.grpc(), Dialer::default()).await?;
     let people = people::prepare(&home.path, &client, workers.len()).await?;
+    let client = client.reading_as(&people.buyer);
     progress.say(&format!("starting {} workers", workers.len()));
     let machines = children.start_workers(&home.path, workers, &client, &people).await?;
     measuring::measure(&client, &people, &machines, &progress).await?;

@@ -6,6 +6,8 @@ pub(crate) mod again;
 pub(crate) mod array;
 pub(crate) mod artifact;
 pub(crate) mod audit;
+mod budget;
+mod bundle;
 pub(crate) mod certs;
 mod checkpoint;
 pub(crate) mod cluster;
@@ -67,7 +69,12 @@ pub(crate) struct Desk {
 
 impl Desk {
     pub(crate) async fn client(&self) -> Result<Client> {
-        Client::connect(&self.cluster, self.dialer.clone()).await?.reading(&self.read)
+        let client = Client::connect(&self.cluster, self.dialer.clone()).await?.reading(&self.read)?;
+        // Without a key one reads what is public.
+        Ok(match keys::read(&self.key) {
+            Ok(signer) => client.reading_as(&signer),
+            Err(_) => client,
+        })
     }
 
     pub(crate) fn signer(&self) -> Result<Signer> {

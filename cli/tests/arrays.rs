@@ -16,6 +16,8 @@ pub(crate) fn own_workers(cluster: &mut Cluster, count: usize) -> String {
 /// The same with so many cores each.
 fn workers_with(cluster: &mut Cluster, count: usize, cores: u32) -> String {
     let account = cluster.run(&["account", "new", "--key", KEY])["account"].as_str().unwrap().to_owned();
+    // Jobs are private: verbs that name no key read them as their owner.
+    fs::copy(cluster.home.path().join(KEY), cluster.home.path().join("account.key")).unwrap();
     let join = cluster.addresses().join(",");
     for number in 1..=count {
         let folder = cluster.home.path().join(format!("worker-{number}"));
@@ -194,7 +196,12 @@ fn programs_run_where_their_account_has_machines() {
     cluster.until("the last has ended", |cluster| output_of(cluster, long, &["--task", "3"]) == "3 begins\nends\n");
     let seen = cluster.home.path().join("seen");
     let flags = ["--cluster", &cluster.addresses().join(","), "job", "output", long, "--follow"];
-    let mut following = Command::new(PROGRAM).args(flags).stdout(fs::File::create(&seen).unwrap()).spawn().unwrap();
+    let mut following = Command::new(PROGRAM)
+        .current_dir(cluster.home.path())
+        .args(flags)
+        .stdout(fs::File::create(&seen).unwrap())
+        .spawn()
+        .unwrap();
     cluster.until("it follows the first", |_| fs::read_to_string(&seen).unwrap() == "0 begins\n");
     fs::write(go, "").unwrap();
     assert!(following.wait().unwrap().success());
@@ -444,7 +451,7 @@ fn what_guests_put_aside_goes_with_them() {
     );
     let flags = ["job", "run", "--key", "guest.key", "--within", "100s", "--wait", "--keep", "here", "--"];
     let done = cluster.attempt(&[&flags[..], &["sh", "-c", &writes]].concat());
-    let said = output_of(&cluster, cluster.run(&["job", "list"])[0]["job"].as_str().unwrap(), &[]);
+    let said = output_of(&cluster, cluster.run(&["job", "list"])[0]["job"].as_str().unwrap(), &["--key", "guest.key"]);
     assert!(said.starts_with("x\ny\n"), "{said} {done:?}");
     if said.contains("apart") {
         done.unwrap();
@@ -474,10 +481,9 @@ fn machines_that_run_nothing_are_to_blame() {
 
 /// What `job output` prints.
 fn output_of(cluster: &Cluster, job: &str, flags: &[&str]) -> String {
-    let cluster = cluster.addresses().join(",");
-    let output =
-        Command::new(PROGRAM).args(["--cluster", &cluster, "job", "output", job]).args(flags).output().unwrap();
-    String::from_utf8(output.stdout).unwrap()
+    let mut command = Command::new(PROGRAM);
+    command.current_dir(cluster.home.path()).args(["--cluster", &cluster.addresses().join(","), "job", "output", job]);
+    String::from_utf8(command.args(flags).output().unwrap().stdout).unwrap()
 }
 
 /// Processes that this test's long tasks started.

@@ -38,7 +38,7 @@ fn a_machine_that_lacks_the_program_costs_nothing() {
 
     // The second machine lacks the program. Nothing fails for that, and whoever asks learns it.
     let command = ["sh", "-c", "case $HOME in */worker-2/*) echo no licence >&2; exit 126;; esac; sleep 0.1; echo ok"];
-    let lacks = run(&cluster, &["--tasks", "30"], &command).unwrap()["job"].as_str().unwrap().to_owned();
+    let lacks = run(&cluster, &["--tasks", "30", "--public"], &command).unwrap()["job"].as_str().unwrap().to_owned();
     cluster.until("the machine is known", |cluster| {
         let failed = &cluster.run(&["job", "explain", &lacks])["failed"][0];
         failed["reason"].as_str().is_some_and(|reason| reason.ends_with("exited with 126: no licence"))

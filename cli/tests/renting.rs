@@ -111,7 +111,7 @@ fn with_its_job(cluster: &Cluster) {
     let rents = ["job", "run", "--rent", "1", "--price", "0.7", "--total", "1", "--for", "600s", "--key", RIVAL];
     let job = cluster.run(&[&rents[..], &["--wait", "--", "echo", "hired"]].concat())["job"].clone();
     let job = job.as_str().unwrap();
-    assert_eq!(cluster.run(&["job", "tasks", job])[0]["stdout"], "hired\n");
+    assert_eq!(cluster.run(&["job", "tasks", job, "--key", RIVAL])[0]["stdout"], "hired\n");
     let rented = closed(cluster, job);
     assert_eq!((&rented["closed"], &rented["earned"]), (&"buyer".into(), &"0.083333333".into()), "{rented}");
     both_say(cluster, &rented);

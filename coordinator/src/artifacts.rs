@@ -4,6 +4,7 @@
 //! [`disk`] is the folder of this coordinator, [`peers`] the way to the others. File work is blocking and runs on the
 //! runtime's blocking threads, never on those that carry connections.
 
+pub(crate) mod audiences;
 mod checkpoints;
 pub(crate) mod disk;
 mod passing;
@@ -12,6 +13,7 @@ pub(crate) mod quota;
 pub(crate) mod retention;
 mod upload;
 
+use audiences::{Audience, Audiences};
 use disk::{Disk, DiskError, Held};
 use futures::{Stream, StreamExt as _, stream::FuturesUnordered};
 use matrixai_proto::v1;
@@ -55,6 +57,8 @@ const PLACE_WAIT: Duration = Duration::from_secs(5);
 
 /// File under the store's folder with the bytes taken from each account.
 const TAKEN: &str = "taken";
+/// File there that says who may read what.
+const AUDIENCES: &str = "audiences";
 /// Folder there of what is only on its way between machines, which may take half as many bytes again.
 const PASSING: &str = "passing";
 /// Fetches from peers at once.
@@ -102,6 +106,17 @@ pub(crate) enum ArtifactError {
     Stopping,
 }
 
+/// Who sends an artifact.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Sender {
+    /// For whom.
+    pub(crate) audience: Audience,
+    /// Whether it is here, and he may read it.
+    pub(crate) reads: bool,
+    /// See [`disk::own_name`].
+    pub(crate) own_name: Hash,
+}
+
 /// The artifacts of this coordinator and its way to those of the others. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Artifacts {
@@ -109,6 +124,7 @@ pub(crate) struct Artifacts {
     /// See `artifacts/passing.rs`.
     passing: Arc<Disk>,
     quota: Arc<Quota>,
+    audiences: Arc<Audiences>,
     peers: Arc<dyn Peers>,
     metrics: Arc<Metrics>,
     uploads: Arc<Semaphore>,
@@ -132,9 +148,12 @@ impl Artifacts {
     ) -> Result<Self, DiskError> {
         let disk = Disk::open(root, bytes_max)?;
         let quota = Quota::open(&root.join(TAKEN), |hash| matches!(disk.held(hash), Ok(Held::Whole(_))));
+        let passing = Disk::open(&root.join(PASSING), bytes_max / 2)?;
+        let audiences = Audiences::open(&root.join(AUDIENCES), |hash| is_on(&[&disk, &passing], hash).unwrap_or(true));
         let artifacts = Self {
             disk,
-            passing: Disk::open(&root.join(PASSING), bytes_max / 2)?,
+            passing,
+            audiences: Arc::new(audiences.map_err(DiskError::io("read", &root.join(AUDIENCES)))?),
             quota: quota.map_err(DiskError::io("read", &root.join(TAKEN)))?,
             peers,
             metrics,
@@ -162,31 +181,54 @@ impl Artifacts {
         &self.quota
     }
 
+    /// Who may read what.
+    pub(crate) fn audiences(&self) -> &Audiences {
+        &self.audiences
+    }
+
     /// Takes an upload that starts at `offset` and answers the number of coordinators that hold the bytes on disk, once
-    /// that is a quorum. An artifact that is here already is not written again, whatever the stream brings.
+    /// that is a quorum. An artifact that is here already is not written again; whoever may not read it has to bring all its bytes,
+    /// since he may afterwards.
     ///
     /// # Errors
     /// [`ArtifactError`]; what came before a failure is kept for going on, unless it was the wrong bytes.
     #[tracing::instrument(name = "artifacts.put", skip_all, fields(artifact = %hex::encode(hash), size))]
-    pub(crate) async fn put<S>(&self, hash: Hash, size: u64, offset: u64, chunks: S) -> Result<u32, ArtifactError>
+    pub(crate) async fn put<S>(
+        &self,
+        hash: Hash,
+        size: u64,
+        offset: u64,
+        from: Sender,
+        chunks: S,
+    ) -> Result<u32, ArtifactError>
     where
         S: Stream<Item = Result<Vec<u8>, ArtifactError>> + Send,
     {
         let permit = admitted(&self.uploads, "uploads")?;
+        let audiences = [from.audience];
         match self.stat(hash).await? {
-            Held::Whole(held) if held == size => self.renew(hash, chunks, size).await?,
+            Held::Whole(_) if !from.reads => {
+                prove(chunks, hash, size).await?;
+                self.renew(hash, &audiences).await?;
+            }
+            Held::Whole(held) if held == size => {
+                drain(chunks, size, |_| ()).await?;
+                self.renew(hash, &audiences).await?;
+            }
             Held::Whole(_) => {
                 return Err(ArtifactError::Protocol("the size is not that of the artifact with this hash"));
             }
             Held::Part(_) => {
                 let disk = Arc::clone(&self.disk);
-                let upload = blocking(move || disk.upload(hash, size, offset)).await?;
-                self.take(upload, chunks).await?;
+                let public = from.audience == Audience::Everybody;
+                let names = if public { [hash, from.own_name] } else { [from.own_name, hash] };
+                let upload = blocking(move || disk.upload_as(names, hash, size, offset)).await?;
+                self.take(upload, chunks, &audiences).await?;
             }
         }
         // The disk is done with; waiting for the others needs no place among the uploads.
         drop(permit);
-        self.replicate(hash, size).await
+        self.replicate(hash, size, from.audience).await
     }
 
     /// The receiving half of `Peer.Store`: a copy from another coordinator. The caller has checked the claim in the
@@ -194,7 +236,13 @@ impl Artifacts {
     ///
     /// # Errors
     /// [`ArtifactError`], as [`Artifacts::put`].
-    pub(crate) async fn receive<S>(&self, hash: Hash, size: u64, chunks: S) -> Result<(), ArtifactError>
+    pub(crate) async fn receive<S>(
+        &self,
+        hash: Hash,
+        size: u64,
+        audience: Audience,
+        chunks: S,
+    ) -> Result<(), ArtifactError>
     where
         S: Stream<Item = Result<Vec<u8>, ArtifactError>> + Send,
     {
@@ -203,11 +251,12 @@ impl Artifacts {
             if held != size {
                 return Err(ArtifactError::Protocol("the size is not that of the artifact with this hash"));
             }
-            return self.renew(hash, chunks, size).await;
+            drain(chunks, size, |_| ()).await?;
+            return self.renew(hash, &[audience]).await;
         }
         let disk = Arc::clone(&self.disk);
         let upload = blocking(move || disk.private(hash, size)).await?;
-        self.take(upload, chunks).await
+        self.take(upload, chunks, &[audience]).await
     }
 
     /// The bytes from `offset` on, in chunks, and the size of the whole. Where `fetch` is set, an artifact that is not
@@ -243,17 +292,24 @@ impl Artifacts {
         (self.disk.bytes(), self.disk.bytes_max())
     }
 
-    /// Takes an upload of what is here already: it counts as stored now.
-    async fn renew<S>(&self, hash: Hash, chunks: S, size: u64) -> Result<(), ArtifactError>
-    where
-        S: Stream<Item = Result<Vec<u8>, ArtifactError>> + Send,
-    {
-        let disk = Arc::clone(&self.disk);
-        blocking(move || disk.renew(&hash)).await?;
-        drain(chunks, size).await
+    /// Learns who else may read an artifact that is here: this coordinator may have been away when it was stored for them.
+    pub(crate) async fn catch_up(&self, hash: Hash) -> Result<(), ArtifactError> {
+        let asked: FuturesUnordered<_> =
+            self.peers.others().into_iter().map(|peer| peers::audiences(self, peer, hash)).collect();
+        // Whoever stored it did so with a majority, of which one is among any majority.
+        let answers = asked.filter_map(|answer| std::future::ready(answer.ok()));
+        let learnt: Vec<Audience> = answers.take(self.peers.quorum().saturating_sub(1) as usize).concat().await;
+        let this = self.clone();
+        blocking(move || this.audiences.add(&hash, &learnt, || Ok(true), || Ok(()))).await
     }
 
-    async fn take<S>(&self, upload: Upload, chunks: S) -> Result<(), ArtifactError>
+    /// What is here already counts as stored now, and has these readers too.
+    async fn renew(&self, hash: Hash, audiences: &[Audience]) -> Result<(), ArtifactError> {
+        let (this, audiences) = (self.clone(), audiences.to_vec());
+        blocking(move || this.audiences.add(&hash, &audiences, || Ok(true), || this.disk.renew(&hash))).await
+    }
+
+    async fn take<S>(&self, upload: Upload, chunks: S, audiences: &[Audience]) -> Result<(), ArtifactError>
     where
         S: Stream<Item = Result<Vec<u8>, ArtifactError>> + Send,
     {
@@ -262,7 +318,13 @@ impl Artifacts {
         while let Some(chunk) = next(&mut chunks).await? {
             upload = blocking(move || upload.write(&chunk).map(|()| upload)).await?;
         }
-        blocking(move || upload.commit()).await?;
+        let (this, audiences) = (self.clone(), audiences.to_vec());
+        blocking(move || {
+            upload.commit_within(|hash, place| {
+                this.audiences.add(hash, &audiences, || is_on(&[&this.disk, &this.passing], hash), place)
+            })
+        })
+        .await?;
         self.gauge();
         Ok(())
     }
@@ -270,7 +332,7 @@ impl Artifacts {
     /// Copies to the peers and returns as soon as a quorum (this coordinator included) holds it; the others are served
     /// in the background.
     #[tracing::instrument(name = "artifacts.replicate", skip_all)]
-    async fn replicate(&self, hash: Hash, size: u64) -> Result<u32, ArtifactError> {
+    async fn replicate(&self, hash: Hash, size: u64, audience: Audience) -> Result<u32, ArtifactError> {
         let quorum = self.peers.quorum();
         let mut replicas = 1;
         let mut why = String::from("no other coordinator answers");
@@ -281,7 +343,7 @@ impl Artifacts {
             .map(|peer| {
                 let this = self.clone();
                 // A task of its own, so that a copy goes on after the quorum is there and the client has its answer.
-                tokio::spawn(async move { peers::store(&this, peer, hash, size).await })
+                tokio::spawn(async move { peers::store(&this, peer, hash, size, audience).await })
             })
             .collect();
         let all = async {
@@ -466,7 +528,7 @@ where
 
 /// Reads a stream to its end without keeping it: answering before a client has finished sending looks like a broken
 /// connection to some of them.
-async fn drain<S>(chunks: S, size: u64) -> Result<(), ArtifactError>
+async fn drain<S>(chunks: S, size: u64, mut see: impl FnMut(&[u8]) + Send) -> Result<(), ArtifactError>
 where
     S: Stream<Item = Result<Vec<u8>, ArtifactError>> + Send,
 {
@@ -477,8 +539,32 @@ where
         if seen > size {
             return Err(DiskError::TooMuch { size }.into());
         }
+        see(&chunk);
     }
     Ok(())
+}
+
+/// Reads a stream that must bring an artifact's bytes, all of them.
+async fn prove<S>(chunks: S, hash: Hash, size: u64) -> Result<(), ArtifactError>
+where
+    S: Stream<Item = Result<Vec<u8>, ArtifactError>> + Send,
+{
+    let (mut hasher, mut received) = (Sha256::new(), 0);
+    drain(chunks, size, |chunk| {
+        hasher.update(chunk);
+        received += chunk.len() as u64;
+    })
+    .await?;
+    match hasher.finish() {
+        _ if received < size => Err(DiskError::Short { received, size }.into()),
+        got if got != hash => Err(DiskError::WrongHash { wanted: hex::encode(hash), got: hex::encode(got) }.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Whether one of these folders has a whole artifact.
+fn is_on(disks: &[&Disk], hash: &Hash) -> Result<bool, DiskError> {
+    disks.iter().try_fold(false, |found, disk| Ok(found || matches!(disk.held(hash)?, Held::Whole(_))))
 }
 
 fn admitted(places: &Arc<Semaphore>, what: &'static str) -> Result<OwnedSemaphorePermit, ArtifactError> {

@@ -14,6 +14,7 @@ pub(crate) mod ledger;
 pub(crate) mod market;
 pub(crate) mod power;
 pub(crate) mod raft;
+mod readers;
 mod routes;
 mod segments;
 pub(crate) mod snapshots;

@@ -8,6 +8,8 @@ pub const COMMANDS: &str = "commands";
 pub const SESSION: &str = "session";
 /// Method of an envelope that carries a [`crate::v1::PutClaim`].
 pub const ARTIFACT_PUT: &str = "artifact.put";
+/// Method of an envelope that carries a [`crate::v1::ReadClaim`].
+pub const READ: &str = "read";
 /// Method of an envelope that carries a [`crate::v1::PeerClaim`].
 pub const PEER: &str = "peer";
 /// Method of an envelope that carries a [`crate::v1::TransferClaim`].

@@ -23,6 +23,16 @@ impl v1::TaskRecords {
     }
 }
 
+impl v1::Bundle {
+    /// The hashes of all artifacts that it names.
+    pub fn artifacts(&self) -> impl Iterator<Item = &[u8]> {
+        let image = self.container.iter().flat_map(|container| &container.image);
+        let layers = image.flat_map(|image| &image.layers).flat_map(|layer| &layer.parts);
+        let parts = self.files.iter().flat_map(|pack| &pack.parts).chain(layers);
+        parts.map(|part| part.sha256.as_slice()).chain(Some(self.secrets.as_slice()).filter(|hash| !hash.is_empty()))
+    }
+}
+
 impl v1::Resource {
     /// What a machine has, or a task takes, by name.
     pub fn all<'a>(resources: impl IntoIterator<Item = (&'a String, &'a u32)>) -> Vec<Self> {

@@ -10,15 +10,22 @@ pub(crate) use cache::Cache;
 use crate::coordinators::{Backoff, Coordinators};
 use crate::identity::IdentityError;
 use crate::sealer::Sealer;
+use crate::turns::Turns;
+use cache::Named;
 use matrixai_proto::{
     envelope::SignatureError,
     v1::{
-        GetReply, GetRequest, PutHeader, PutRequest, StatRequest, artifacts_client::ArtifactsClient, put_request::Part,
+        Envelope, GetReply, GetRequest, PutHeader, PutRequest, StatRequest, artifacts_client::ArtifactsClient,
+        put_request::Part,
     },
 };
 use matrixai_protocol::{ARTIFACT_BYTES_MAX, Hash, sha256};
 use std::{path::Path, sync::Arc, time::Duration};
-use tokio::{fs::OpenOptions, io::AsyncWriteExt as _, time::timeout};
+use tokio::{
+    fs::OpenOptions,
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    time::timeout,
+};
 use tonic::{Code, Status, transport::Channel};
 
 /// Bytes in one message of an upload; at most 1 MiB is allowed.
@@ -42,13 +49,17 @@ pub(crate) enum ArtifactError {
     TooLarge { artifact: String, found: u64, limit: u64 },
     #[error(transparent)]
     Disk(#[from] IdentityError),
-    #[error("sign an upload: {0}")]
+    #[error("sign a request: {0}")]
     Signature(#[from] SignatureError),
 }
 
 /// The cache and the way to the coordinators.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Artifacts {
+    /// The job for which it reads and stores, and whose the cached files are; none for what is everybody's.
+    client: Option<([u8; 20], [u8; 20])>,
+    /// One download of each at a time: they would write to the same file.
+    downloads: Arc<Turns<Hash, ()>>,
     cache: Arc<Cache>,
     coordinators: Arc<Coordinators>,
     sealer: Arc<Sealer>,
@@ -102,24 +113,56 @@ impl From<IdentityError> for Failed {
 }
 
 impl Artifacts {
-    pub(crate) fn new(cache: Cache, coordinators: Arc<Coordinators>, sealer: Arc<Sealer>, timeout: Duration) -> Self {
-        Self { cache: Arc::new(cache), coordinators, sealer, timeout }
+    pub(crate) fn new(
+        cache: Arc<Cache>,
+        coordinators: Arc<Coordinators>,
+        sealer: Arc<Sealer>,
+        timeout: Duration,
+    ) -> Self {
+        Self { client: None, downloads: Arc::default(), cache, coordinators, sealer, timeout }
+    }
+
+    /// The same for a job of a tenant: it reads what that job may, and what it stores is as private as the job.
+    pub(crate) fn of_job(&self, job: [u8; 20], tenant: [u8; 20]) -> Self {
+        Self { client: Some((job, tenant)), ..self.clone() }
+    }
+
+    fn job(&self) -> Vec<u8> {
+        self.client.map(|(job, _)| job.to_vec()).unwrap_or_default()
+    }
+
+    fn named(&self, hash: &Hash) -> Named {
+        Named::new(*hash, self.client.as_ref().map(|(_, tenant)| tenant))
     }
 
     /// The artifact's bytes, from this disk or a coordinator; at most `bytes_max` of them.
     pub(crate) async fn get(&self, hash: &Hash, bytes_max: u64) -> Result<Arc<[u8]>, ArtifactError> {
-        let (cache, wanted) = (Arc::clone(&self.cache), *hash);
-        let limit = bytes_max.min(ARTIFACT_BYTES_MAX);
-        if let Some(bytes) = blocking(move || cache.read(&wanted)).await? {
+        let (cache, named) = (Arc::clone(&self.cache), self.named(hash));
+        let turn = self.downloads.of(named.name);
+        let _turn = turn.lock().await;
+        if let Some(bytes) = blocking(move || cache.read(&named)).await? {
             return Ok(bytes);
         }
+        let bytes = self.download(hash, bytes_max, Some(&self.cache.partial(&named))).await?;
+        let cache = Arc::clone(&self.cache);
+        Ok(blocking(move || cache.adopt(&named, bytes.len() as u64).map(|()| bytes.into())).await?)
+    }
+
+    /// The same from a coordinator, and nothing of it touches this disk.
+    pub(crate) async fn get_unkept(&self, hash: &Hash, bytes_max: u64) -> Result<Vec<u8>, ArtifactError> {
+        self.download(hash, bytes_max, None).await
+    }
+
+    /// `partial`: the file that outlives this worker with what has come so far.
+    async fn download(&self, hash: &Hash, bytes_max: u64, partial: Option<&Path>) -> Result<Vec<u8>, ArtifactError> {
+        let limit = bytes_max.min(ARTIFACT_BYTES_MAX);
         let mut last = None;
         let mut refused = 0;
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         while refused < REFUSED_ROUNDS_MAX {
             let mut answered = false;
             for coordinator in self.coordinators.around() {
-                match self.get_from(coordinator.channel.clone(), hash, limit).await {
+                match self.get_from(coordinator.channel.clone(), hash, limit, partial).await {
                     Ok(bytes) => return Ok(bytes),
                     Err(Failed::Fatal(error)) => return Err(error),
                     Err(Failed::Unreachable(status)) => last = Some(status),
@@ -133,58 +176,68 @@ impl Artifacts {
         Err(ArtifactError::Unavailable { artifact: hex::encode(hash), last })
     }
 
-    /// Goes on with the download on disk at one coordinator.
-    async fn get_from(&self, channel: Channel, hash: &Hash, limit: u64) -> Result<Arc<[u8]>, Failed> {
-        let path = self.cache.partial(hash);
-        let io = |doing: &'static str| IdentityError::io(doing, &path);
-        let mut file = OpenOptions::new().create(true).append(true).open(&path).await.map_err(io("open"))?;
-        let mut offset = file.metadata().await.map_err(io("look at"))?.len();
+    /// Goes on with a download at one coordinator.
+    async fn get_from(
+        &self,
+        channel: Channel,
+        hash: &Hash,
+        limit: u64,
+        partial: Option<&Path>,
+    ) -> Result<Vec<u8>, Failed> {
+        let (mut bytes, mut file) = (Vec::new(), None);
+        if let Some(path) = partial {
+            let opened = OpenOptions::new().create(true).read(true).append(true).open(path).await;
+            let opened = file.insert(opened.map_err(IdentityError::io("open", path))?);
+            opened.read_to_end(&mut bytes).await.map_err(IdentityError::io("read", path))?;
+        }
         let mut client = ArtifactsClient::new(channel);
-        let request = GetRequest { sha256: hash.to_vec(), offset };
+        let request = GetRequest { sha256: hash.to_vec(), offset: bytes.len() as u64, claim: self.read_claim(hash)? };
         let mut replies = match self.timed(client.get(request)).await {
             Ok(replies) => replies.into_inner(),
             // The end of what we have may lie behind the end of the artifact: begin anew next time.
             Err(status) => {
                 if matches!(status.code(), Code::OutOfRange | Code::InvalidArgument) {
-                    discard(&path).await?;
+                    discard(partial).await?;
                 }
                 return Err(status.into());
             }
         };
-        let size = loop {
-            let Some(GetReply { data, size }) = self.timed(replies.message()).await? else {
+        loop {
+            let Some(GetReply { data, size, .. }) = self.timed(replies.message()).await? else {
                 return Err(Failed::Unreachable(Status::unavailable("the download ended early")));
             };
             if size > limit {
-                discard(&path).await?;
+                discard(partial).await?;
                 return Err(Failed::Fatal(ArtifactError::TooLarge { artifact: hex::encode(hash), found: size, limit }));
             }
-            file.write_all(&data).await.map_err(io("write"))?;
-            offset += data.len() as u64;
-            if offset >= size {
-                break size;
+            if let Some((file, path)) = file.as_mut().zip(partial) {
+                file.write_all(&data).await.map_err(IdentityError::io("write", path))?;
+                file.flush().await.map_err(IdentityError::io("write", path))?;
             }
-        };
-        file.flush().await.map_err(io("write"))?;
-        drop(file);
-        let bytes = tokio::fs::read(&path).await.map_err(io("read"))?;
-        let right = bytes.len() as u64 == size && sha256(&[&bytes]) == *hash;
-        if right {
-            let (cache, hash, bytes) = (Arc::clone(&self.cache), *hash, Arc::<[u8]>::from(bytes));
-            let kept = Arc::clone(&bytes);
-            blocking(move || cache.write(&hash, &kept)).await?;
-            discard(&path).await?;
+            bytes.reserve_exact(usize::try_from(size).unwrap_or(0).saturating_sub(bytes.len()));
+            bytes.extend_from_slice(&data);
+            if bytes.len() as u64 >= size {
+                break;
+            }
+        }
+        let (found, bytes) = blocking(move || (sha256(&[&bytes]), bytes)).await;
+        if found == *hash {
             return Ok(bytes);
         }
-        discard(&path).await?;
+        discard(partial).await?;
         Err(Failed::Answered(Status::data_loss("the bytes are not what their hash says")))
+    }
+
+    fn read_claim(&self, hash: &Hash) -> Result<Option<Envelope>, Failed> {
+        let claim = self.client.map(|(job, _)| self.sealer.read(hash, job));
+        claim.transpose().map_err(|error| Failed::Fatal(error.into()))
     }
 
     /// Stores bytes under their hash with a quorum of coordinators; returns once they have them on disk.
     pub(crate) async fn put(&self, hash: &Hash, bytes: Arc<[u8]>) -> Result<(), ArtifactError> {
-        let (cache, hash, kept) = (Arc::clone(&self.cache), *hash, Arc::clone(&bytes));
-        blocking(move || cache.write(&hash, &kept)).await?;
-        self.send(&hash, bytes).await
+        let (cache, named, kept) = (Arc::clone(&self.cache), self.named(hash), Arc::clone(&bytes));
+        blocking(move || cache.write(&named, &kept)).await?;
+        self.send(hash, bytes).await
     }
 
     /// The same without keeping it here: also where the disk is full.
@@ -235,7 +288,10 @@ impl Artifacts {
 
     async fn put_at(&self, channel: Channel, hash: &Hash, bytes: &Arc<[u8]>, purpose: Purpose) -> Result<(), Failed> {
         let mut client = ArtifactsClient::new(channel);
-        let stat = self.timed(client.stat(StatRequest { sha256: hash.to_vec() })).await?.into_inner();
+        let stat = self
+            .timed(client.stat(StatRequest { sha256: hash.to_vec(), claim: self.read_claim(hash)? }))
+            .await?
+            .into_inner();
         // Also a whole artifact is put again: one coordinator's copy is not a quorum's.
         let received = match purpose {
             Purpose::Delivering if stat.complete => bytes.len() as u64,
@@ -260,8 +316,15 @@ impl Artifacts {
         let size = bytes.len() as u64;
         let lease = if let Purpose::Storing(lease) = purpose { lease } else { None };
         let claim = self.sealer.put(hash, size, lease).map_err(|error| Failed::Fatal(error.into()))?;
-        let header =
-            PutHeader { sha256: hash.to_vec(), size, offset, claim: Some(claim), passing: purpose == Purpose::Passing };
+        let header = PutHeader {
+            sha256: hash.to_vec(),
+            size,
+            offset,
+            claim: Some(claim),
+            passing: purpose == Purpose::Passing,
+            made_for: self.job(),
+            renews: false,
+        };
         let bytes = Arc::clone(bytes);
         let start = usize::try_from(offset).unwrap_or(bytes.len());
         let chunks = (start..bytes.len()).step_by(CHUNK_BYTES).map(move |at| {
@@ -281,7 +344,8 @@ impl Artifacts {
     }
 }
 
-async fn discard(path: &Path) -> Result<(), IdentityError> {
+async fn discard(partial: Option<&Path>) -> Result<(), IdentityError> {
+    let Some(path) = partial else { return Ok(()) };
     match tokio::fs::remove_file(path).await {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(IdentityError::io("remove", path)(error)),
         _ => Ok(()),

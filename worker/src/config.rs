@@ -1,6 +1,10 @@
 //! Settings of a worker, in layers: the shipped `default.toml`, the user's file, `MATRIXAI__` environment variables,
 //! flags. A key nobody knows is an error, since a misspelt limit that is silently ignored uses somebody's whole core.
 
+mod containers;
+
+pub use containers::Containers;
+
 use crate::{
     coordinators::{COORDINATORS_MAX, remembered},
     hardware::Cards,
@@ -31,7 +35,7 @@ pub struct Config {
     /// Folder that holds everything this worker keeps.
     pub data: PathBuf,
     /// `host:port` of coordinators, at least one.
-    #[serde(deserialize_with = "addresses")]
+    #[serde(deserialize_with = "listed")]
     pub join: Vec<String>,
     /// Cluster id in hex that the worker insists on; empty for the first that answers.
     pub cluster: String,
@@ -72,6 +76,8 @@ pub struct Config {
     pub artifacts: Artifacts,
     /// Base models of language models.
     pub models: Models,
+    /// Containers.
+    pub containers: Containers,
 }
 
 /// What a machine has besides cores, memory and GPUs, such as `licence=2`.
@@ -79,7 +85,7 @@ pub struct Config {
 pub struct TaskResources(pub(crate) Resources);
 
 /// Whose programs a worker runs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Programs {
     /// Nobody's.
@@ -91,6 +97,11 @@ pub enum Programs {
 }
 
 impl Programs {
+    /// Whether they include those of a guest, or else of the machine's owner.
+    pub(crate) fn admit(self, guest: bool) -> bool {
+        self >= if guest { Self::Renters } else { Self::Owner }
+    }
+
     /// The wire's name.
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
@@ -321,7 +332,7 @@ impl Config {
         if !(1..=UPLOADS_MAX).contains(&self.artifacts.uploads_max) {
             return wrong("artifacts.uploads_max", format!("must be 1 to {UPLOADS_MAX}"));
         }
-        Ok(())
+        self.containers.validate()
     }
 }
 
@@ -379,7 +390,7 @@ pub fn parse_resources(text: &str) -> Result<Resources, String> {
 }
 
 /// A list, or one string with commas: variables and flags cannot hold lists.
-fn addresses<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+fn listed<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
     enum Either {

@@ -12,7 +12,7 @@ use matrixai_proto::{
     v1::{self, assignment::Task as Wire, command::Kind},
 };
 use matrixai_protocol::{
-    array::{ArrayError, Program, within},
+    array::{ArrayError, Custody, Program, within},
     drilling::{Workload, WorkloadError},
     spec::{SpecError, TrainingSpec},
 };
@@ -164,6 +164,8 @@ fn array_task(wire: v1::ArrayTask) -> Result<Array, BadAssignment> {
         return Err(BadAssignment::Range("a block"));
     }
     let (job, owner) = (bytes("job", &wire.job)?, bytes("owner", &wire.owner)?);
+    let custody = wire.custody.map(Custody::try_from).transpose()?.map(Box::new);
+    let agreement = optional("agreement", &wire.agreement)?;
     let v1::ArrayTask { attempt, first, end, any_order, unproven, copy, hosts, since_ms, guest, .. } = wire;
     let reported = wire.reported.iter().map(|run| run.first..run.first.saturating_add(run.count)).collect();
     let part = |part: &v1::BlockPart| {
@@ -188,6 +190,8 @@ fn array_task(wire: v1::ArrayTask) -> Result<Array, BadAssignment> {
         guest,
         since_ms,
         checkpoint,
+        custody,
+        agreement,
     })
 }
 

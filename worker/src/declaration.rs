@@ -5,7 +5,7 @@
 //! down first.
 
 use crate::{agent::Report, clock::Clock, convert, hardware::free_bytes, identity::write_atomically, rest::Standing};
-use matrixai_proto::v1::{DeclareCapacity, command::Kind};
+use matrixai_proto::v1::{DeclareCapacity, Features, command::Kind};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -31,6 +31,11 @@ impl Declaration {
         let file = data.join(FILE);
         let said_ms = fs::read_to_string(&file).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
         Self { settled, clock, file, said_ms }
+    }
+
+    /// What it can do beside programs on its own system; none where the cluster would not understand that.
+    pub(crate) fn set_features(&mut self, features: Option<Features>) {
+        self.settled.features = features.map(Box::new);
     }
 
     /// That this machine works, or finishes what it has.

@@ -7,7 +7,7 @@ mod disk;
 mod gpu;
 mod group;
 
-pub(crate) use cards::{BY_BUS, Cards};
+pub(crate) use cards::{BY_BUS, Cards, uuids, with_gpus};
 
 use matrixai_kernels::gpu::Gpus;
 use matrixai_proto::v1::{Gpu, Inventory};

@@ -6,8 +6,11 @@
 //! gone, it ends with everything that its programs started.
 
 pub(crate) mod apart;
+mod contained;
 pub(crate) mod family;
 mod files;
+mod gang;
+mod masking;
 pub(crate) mod nobody;
 mod notice;
 mod orders;
@@ -16,6 +19,7 @@ mod task;
 mod wanted;
 pub(crate) mod wire;
 
+use contained::Container;
 use matrixai_proto::v1::TaskRecord;
 use orders::Orders;
 use output::Output;
@@ -32,17 +36,23 @@ use std::{
 };
 use task::Place;
 
-pub(crate) use files::{left_at, open};
+pub(crate) use contained::MADE;
+pub(crate) use files::{ALL_MADE, left_at, open};
 pub(crate) use task::{
-    BEHIND, ENDS, EXITED, IN_VAIN, INCOMPLETE, NOT_STARTED, SIGNALLED, TIMED_OUT, UNABLE, fill, not_started, record_of,
+    BEHIND, ENDS, EXITED, IN_VAIN, INCOMPLETE, NOT_STARTED, SIGNALLED, SPENT, TIMED_OUT, UNABLE, fill, not_started,
+    record_of,
 };
 pub(crate) use wanted::{KEPT_MAX, fits};
 
-/// The first argument that makes a process a launcher. Whatever embeds a worker calls [`run`] when it is started with it.
-pub const VERB: &str = "launch-programs";
+/// The first argument that makes a process a launcher.
+pub(crate) const VERB: &str = "launch-programs";
 
 /// The second argument of one that starts programs of somebody else than the machine's owner.
 pub(crate) const GUEST: &str = "guest";
+
+/// The second argument of one that is the first process of a container of crun, and of an engine's.
+pub(crate) const CONTAINED: &str = "contained";
+pub(crate) const IN_ENGINE: &str = "in-engine";
 
 /// Whom programs run as where the worker may choose: nobody.
 pub(crate) const NOBODY: u32 = 65_534;
@@ -55,14 +65,26 @@ const SEND_BYTES: usize = 64 << 10;
 ///
 /// # Errors
 /// When it may not change what it must before programs of others run, or the worker is gone.
-pub fn run() -> io::Result<()> {
-    let channel = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+pub(crate) fn run() -> io::Result<()> {
+    let container = match std::env::args().nth(2).as_deref() {
+        Some(CONTAINED) => Some(Container::of_crun()),
+        Some(IN_ENGINE) => Some(Container::of_engine()),
+        _ => None,
+    };
+    let channel = match &container {
+        Some(Container::Engine { .. }) => UnixStream::connect(matrixai_container::CHANNEL)?,
+        Some(Container::Crun { .. }) | None => UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?),
+    };
     let (mut orders, mut records) = (Orders::new(&channel), Records::new(&channel));
     // Its programs inherit the pipes that it writes to. Their other ends are the worker's until it has given up its user.
-    let outputs = Output::of(1).and_then(|stdout| Ok((stdout, Output::of(2)?)));
-    let outputs = outputs.and_then(|outputs| confine().map(|()| outputs));
+    let outputs = if container.is_some() {
+        contained::enter()
+    } else {
+        let outputs = Output::of(1).and_then(|stdout| Ok((stdout, Output::of(2)?)));
+        outputs.and_then(|outputs| confine().map(|()| outputs))
+    };
     records.say_ready(outputs.as_ref().err())?;
-    let mut place = Place::new(outputs?);
+    let mut place = Place::new(outputs?, container);
     loop {
         if !orders.wait() && !is_readable(&channel) {
             // Nothing else is to be done.
@@ -70,7 +92,11 @@ pub fn run() -> io::Result<()> {
         }
         let Some(mut order) = orders.next()? else { return Ok(()) };
         if let Some(setup) = order.setup.take() {
-            place.setup = *setup;
+            place.set_up(*setup);
+        }
+        if place.spent {
+            records.push(&TaskRecord { end: SPENT.to_owned(), ..record_of(&order) })?;
+            return records.send();
         }
         let record = place.run(&order, &mut orders, &mut records)?;
         records.push(&record)?;
@@ -90,6 +116,7 @@ fn confine() -> io::Result<()> {
             if std::env::args_os().nth(2).is_some_and(|whose| whose == GUEST) {
                 apart::have_own_places()?;
             }
+            apart::open_way_home()?;
         }
         let (user, group) = (rustix::fs::Uid::from_raw(NOBODY), rustix::fs::Gid::from_raw(NOBODY));
         set_thread_groups(&[])?;

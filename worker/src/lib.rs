@@ -19,11 +19,10 @@ mod enrolment;
 mod hardware;
 mod identity;
 mod journal;
-pub mod launcher;
+mod launcher;
 mod mailbox;
 mod pace;
 mod parting;
-mod remove;
 mod rest;
 mod run;
 mod sealer;
@@ -33,6 +32,7 @@ mod submit;
 #[cfg(test)]
 mod tests;
 mod text;
+mod turns;
 
 pub use config::{Config, DEFAULTS};
 pub use hardware::free_bytes;
@@ -54,13 +54,14 @@ use matrixai_protocol::{Hash, drilling::Kernel};
 use matrixai_transport::{Certificates, Dialer};
 use parting::Notice;
 use rest::{Standing, Watch};
-use run::{Env, KeptRows, Leases, Recorder, Runners, Workplace};
+use run::{ContainerHost, Env, KeptRows, Leases, Recorder, Runners, Tenants, Workplace};
 use sealer::Sealer;
 use serde::Serialize;
 use session::{Session, SessionError, cluster_of};
 use shell::{Outlet, Shell};
 use std::{
     io::{self, IsTerminal as _, Write as _},
+    process::ExitCode,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -117,6 +118,16 @@ pub struct Ready {
     pub machine: String,
     /// The machine's public key, in hex.
     pub machine_key: String,
+}
+
+/// Workers start their own program again as launchers and as keepers of containers. Whatever embeds one calls this first, and ends with
+/// what it answers; none if this process is neither.
+pub fn assist() -> Option<io::Result<ExitCode>> {
+    match std::env::args_os().nth(1)?.to_str()? {
+        launcher::VERB => Some(launcher::run().map(|()| ExitCode::SUCCESS)),
+        matrixai_container::VERB => Some(matrixai_container::run()),
+        _ => None,
+    }
 }
 
 /// Runs a worker in this process until SIGTERM or ctrl-C, and then as long as its tasks have notice, or until the next of them: logs to the
@@ -182,7 +193,8 @@ async fn work(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>, stop
     let (journal, mut journal_closed) = Journal::open(&data.join("journal"))?;
     journal.prune()?;
     let journal = Arc::new(journal);
-    let cache = Cache::open(&data.join("artifacts"), config.artifacts.bytes_max)?;
+    let cache = Arc::new(Cache::open(&data.join("artifacts"), config.artifacts.bytes_max)?);
+    let tenants = Tenants::open(&data.join("tenants"), Arc::clone(&cache))?;
     let inventory = hardware::inventory(&data, &config.region, &gpus, !folder.enrolled());
     let patience = Duration::from_millis(config.session.timeout_ms);
     let certificates = config.certificates().map(Certificates::read).transpose()?;
@@ -208,9 +220,15 @@ async fn work(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>, stop
     let trainings = run::TrainingStock::open(&data, &config.models)?;
     // Ends with the runtime.
     tokio::spawn(Arc::clone(&trainings).tidy(Arc::clone(&coordinators)));
+    tokio::spawn(Arc::clone(&tenants).tidy(Arc::clone(&coordinators), machine_id(&cluster, &machine_key)));
+    let workplace = Workplace::open(data.join("programs"), (cores, inventory.ram_bytes), &cards, &resources)?;
+    let containers = ContainerHost::open(&config, &data, &workplace, !cards.is_empty()).await;
+    let features = hardware::with_gpus(containers.features(&workplace), &cards, &gpus);
     let env = Arc::new(Env {
         trainings,
-        workplace: Workplace::open(data.join("programs"), (cores, inventory.ram_bytes), &cards, &resources)?,
+        tenants,
+        workplace,
+        containers,
         leases: Leases::default(),
         recorder: Recorder::default(),
         compute: Compute::new(&data, hardware::cores()),
@@ -253,7 +271,7 @@ async fn work(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>, stop
     };
     let mut declaration = Declaration::new(settled, Arc::clone(&clock), &data);
     let mut standing = Watch::start(data, config.rest);
-    let (welcomed, mut welcomes) = watch::channel(());
+    let (welcomed, mut welcomes) = watch::channel(false);
     let pruning = tokio::spawn(prune_now_and_then(Arc::clone(&journal)));
     // As long as it is paused there is neither an agent nor a session: to the coordinators it is away.
     while stopped.guard(rest::until(&mut standing, Standing::may_run)).await.is_some() {
@@ -291,6 +309,7 @@ async fn work(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>, stop
                 }
                 // Without a session nobody hears it, nor does this machine know the ledger's time. The next welcome brings it here again.
                 if outlet.is_open() {
+                    declaration.set_features(welcomes.borrow().then(|| features.clone()));
                     handle.mailbox.tell(agent::Event::Declared { report: declaration.of(now) }).await;
                 }
                 let news = async {

@@ -9,12 +9,14 @@ mod language;
 mod reduce;
 mod replay;
 mod rows;
+mod tenants;
 mod train;
 
-pub(crate) use array::{Leases, Present, Recorder, Workplace};
+pub(crate) use array::{ContainerHost, Leases, Present, Recorder, Workplace};
 pub(crate) use job::Env;
 pub(crate) use language::TrainingStock;
 pub(crate) use rows::KeptRows;
+pub(crate) use tenants::Tenants;
 
 use crate::agent::{Assignment, End, Event, FAILED_PART, Report, Task};
 use crate::cancel::Cancel;
@@ -22,7 +24,7 @@ use crate::clock::Clock;
 use crate::convert;
 use crate::journal::{Journal, Secret, Subject};
 use crate::mailbox::Mailbox;
-use crate::text::cut;
+use crate::text::{cut, without_quotations};
 use job::{ALL_E6, Birth, Failure, Job, PROGRAM, hash, weights_bytes};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::spec::Model;
@@ -59,12 +61,19 @@ impl Runners {
         self.running.insert(assignment.key.clone(), cancel.clone());
         let (ms, after_crash) = (self.clock.ledger_at(self.since_ms), self.after_crash);
         let birth = *self.birth.get_or_insert(Birth { ms, after_crash });
+        let (artifacts, tenant) = match self.env.tenants.of(&assignment.task) {
+            Some((job, tenant)) => (self.env.artifacts.of_job(job, tenant.id), Some(tenant)),
+            None => (self.env.artifacts.clone(), None),
+        };
         let job = Job {
             env: Arc::clone(&self.env),
+            artifacts,
+            tenant,
             mailbox: self.mailbox.clone(),
             key: assignment.key.as_str().into(),
             cancel,
             birth,
+            apart: self.env.workplace.apart(),
         };
         tokio::spawn(async move {
             let result = job.cancel.guard(perform(&job, &assignment.task)).await.unwrap_or(Err(Failure::Stopped));
@@ -139,6 +148,9 @@ fn end(assignment: &Assignment, result: Result<(), Failure>) -> End {
         Err(Failure::Program(detail)) => (PROGRAM, detail),
         Err(Failure::Crashed) => ("crashed", "its worker ended while it ran this".to_owned()),
     };
+    // Everybody reads the ledger. Whether a training is private a worker is not told.
+    let public = matches!(&assignment.task, Task::Array(array) if array.private_vault().is_none());
+    let detail = if public { detail } else { without_quotations(&detail) };
     tracing::warn!(key = assignment.key, reason, detail, "a task failed");
     let (of, attempt, reduction) = match &assignment.task {
         Task::Train(train) => (train.context.job, train.attempt, false),

@@ -3,8 +3,8 @@
 use crate::artifacts::Lease;
 use crate::clock::Clock;
 use matrixai_proto::{
-    envelope::{ARTIFACT_PUT, COMMANDS, SESSION, SignatureError, Signer, random},
-    v1::{Envelope, PutClaim, SessionClaim},
+    envelope::{ARTIFACT_PUT, COMMANDS, READ, SESSION, SignatureError, Signer, random},
+    v1::{Envelope, PutClaim, ReadClaim, SessionClaim},
 };
 use matrixai_protocol::Hash;
 use prost::Message as _;
@@ -57,8 +57,14 @@ impl Sealer {
     /// The claim that an upload of this artifact is ours, or of the array whose lease this is.
     pub(crate) fn put(&self, hash: &Hash, size: u64, lease: Option<Lease>) -> Result<Envelope, SignatureError> {
         let (job, attempt) = lease.map(|(job, attempt)| (job.to_vec(), attempt)).unwrap_or_default();
-        let claim = PutClaim { sha256: hash.to_vec(), size, job, attempt };
+        let claim = PutClaim { sha256: hash.to_vec(), size, job, attempt, ..PutClaim::default() };
         Ok(self.signer.seal(self.cluster_id, ARTIFACT_PUT, random()?, self.expires_ms(), claim.encode_to_vec()))
+    }
+
+    /// The claim that this machine reads an artifact for a job.
+    pub(crate) fn read(&self, hash: &Hash, job: [u8; 20]) -> Result<Envelope, SignatureError> {
+        let claim = ReadClaim { subject: hash.to_vec(), job: job.to_vec() };
+        Ok(self.signer.seal(self.cluster_id, READ, random()?, self.expires_ms(), claim.encode_to_vec()))
     }
 
     /// Proof for the owner's enrolment that this machine holds its key.

@@ -75,8 +75,8 @@ pub(crate) struct Session<'a> {
     /// What tasks have written that run now.
     pub(crate) present: Present,
     pub(crate) settings: crate::config::Session,
-    /// Told of each welcome.
-    pub(crate) welcomed: &'a watch::Sender<()>,
+    /// Told of each welcome, and whether it asks for this machine's features.
+    pub(crate) welcomed: &'a watch::Sender<bool>,
 }
 
 impl Session<'_> {
@@ -166,7 +166,7 @@ impl Session<'_> {
         self.outlet.set(Some(outgoing.clone()));
         tracing::info!(address = coordinator.address, machine = hex::encode(machine), "in session");
         self.mailbox.tell(Event::Connected { ledger_ms: welcome.now_ms }).await;
-        self.welcomed.send_replace(());
+        self.welcomed.send_replace(welcome.takes_features);
         Ok((outgoing, incoming, Duration::from_millis(welcome.silence_ms).max(SILENCE_MIN)))
     }
 

@@ -6,9 +6,26 @@ pub(crate) fn cut(text: &str, max: usize) -> &str {
     &text[..end]
 }
 
+/// A message without what it quotes of a user's files.
+pub(crate) fn without_quotations(message: &str) -> String {
+    match message.split_once('"') {
+        Some((before, rest)) => format!("{before}…{}", rest.rsplit_once('"').map_or("", |(_, behind)| behind)),
+        None => message.to_owned(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nothing_quoted_is_left() {
+        assert_eq!(
+            without_quotations(&format!("line 2 is {:?} and no index", "a \"b\" c")),
+            "line 2 is … and no index"
+        );
+        assert_eq!([without_quotations("cut \"sho"), without_quotations("plain")], ["cut …", "plain"]);
+    }
 
     #[test]
     fn details_are_cut_between_characters() {

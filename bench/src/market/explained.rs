@@ -331,6 +331,7 @@ fn order(all: &mut Population, rng: &mut Rng) -> Option<Asked> {
             name: "book".into(),
             spec: Some(furniture::spec()),
             order: Some(order),
+            vault: Vec::new(),
         })
     } else {
         Kind::PlaceOrder(v1::PlaceOrder {

@@ -70,6 +70,8 @@ const COMMANDS: &[&str] = &[
     "DeclareRoom",
     "BlockPart",
     "SaveCheckpoint",
+    "ShareJob",
+    "ReportFetching",
 ];
 
 /// Everything that can be proposed, as [`Action`] names it.

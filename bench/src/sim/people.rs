@@ -138,6 +138,7 @@ impl People {
             reserve_price: if interruptible { (price * 2).to_string() } else { String::new() },
             grace_min: if interruptible { 1 } else { 0 },
             buyers: if machine % 4 == 3 { "age >= 5s".to_owned() } else { String::new() },
+            by_second: machine % 3 != 2,
         })
     }
 
@@ -272,8 +273,16 @@ impl People {
                 ..v1::AppendTasks::default()
             });
         }
+        if let Some(job) = newest.filter(|_| self.rng.one_in(6)) {
+            let reader = found::key("buyer", self.rng.below(BUYERS));
+            let account = self.account(&reader).0.to_vec();
+            return Kind::ShareJob(v1::ShareJob { job: job.0.to_vec(), account, ends: self.rng.one_in(4) });
+        }
         let after = newest.filter(|_| self.rng.one_in(4)).map(|job| job.0.to_vec()).into_iter().collect();
         let argv = if self.rng.one_in(3) { Vec::new() } else { vec!["true".to_owned()] };
+        // Nothing here makes bundles, and a private job has no command line beside one.
+        let custody = argv.is_empty().then(|| v1::Custody { vault: self.vault(), ..v1::Custody::default() });
+        let custody = custody.filter(|custody| !custody.vault.is_empty());
         // Of too many tasks, or without a program, it is refused.
         let checkpoint = if self.rng.one_in(4) { "kept".to_owned() } else { String::new() };
         let checkpoints_of = newest.filter(|_| self.rng.one_in(4)).map(|job| job.0.to_vec()).unwrap_or_default();
@@ -299,6 +308,7 @@ impl People {
             gang: self.rng.one_in(6),
             retries: self.rng.below(2) as u32,
             after,
+            custody,
             ..v1::SubmitArray::default()
         }))
     }
@@ -332,7 +342,14 @@ impl People {
             start_deadline_s: self.rng.between(0, 40),
             query: Default::default(),
         };
-        Kind::SubmitTraining(v1::SubmitTraining { name: "digits".into(), spec: Some(spec), order: Some(order) })
+        let vault = self.vault();
+        Kind::SubmitTraining(v1::SubmitTraining { name: "digits".into(), spec: Some(spec), order: Some(order), vault })
+    }
+
+    /// One of a few, so that jobs share them; or none.
+    fn vault(&mut self) -> Vec<u8> {
+        let number = self.rng.below(4) as u8;
+        if number == 0 { Vec::new() } else { vec![number; 16] }
     }
 
     fn amount(&mut self) -> String {

@@ -348,6 +348,9 @@ impl Worker {
 
 /// What a worker takes of arrays, which it says each time that it starts.
 fn capacity(start: u64) -> Report {
-    let declared = v1::DeclareCapacity { cores: 4, programs: "renters".to_owned(), ..v1::DeclareCapacity::default() };
+    let (containers, internet) = ("renters".to_owned(), "none".to_owned());
+    let features = Some(Box::new(v1::Features { containers, internet, ..v1::Features::default() }));
+    let declared =
+        v1::DeclareCapacity { cores: 4, programs: "renters".to_owned(), features, ..v1::DeclareCapacity::default() };
     convert::report(&format!("capacity/{start}"), 0, Kind::DeclareCapacity(declared))
 }

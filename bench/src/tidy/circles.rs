@@ -79,6 +79,8 @@ impl Module {
                     }
                     at = behind.saturating_sub(1).max(at);
                 }
+                // `pub(in …)` says who may take a name, and takes none.
+                TokenTree::Group(_) if at > 0 && is(tokens.get(at - 1), "pub") => {}
                 TokenTree::Group(group) => self.read(group.stream()),
                 TokenTree::Punct(_) | TokenTree::Literal(_) => {}
             }

@@ -1,17 +1,18 @@
 //! What `job` takes.
 
 use crate::{
-    arrayfile::{self, CRASHES, Other},
+    arrayfile::{self, CRASHES, Layers, Other},
     duration::{seconds, short_seconds, some_seconds},
     sizes::mebibytes,
 };
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use matrixai_protocol::array::Resources;
 use matrixai_worker::config::parse_resources;
 use std::path::PathBuf;
 
 /// Under what the options of `run` stand.
 const WHAT: &str = "What runs";
+const CONTAINER: &str = "Image and packages";
 const WHERE: &str = "Where";
 const MONEY: &str = "Money";
 const FILES: &str = "Files";
@@ -54,6 +55,17 @@ pub(crate) enum JobVerb {
         /// Wait until it is closed and print its receipt.
         #[arg(long)]
         wait: bool,
+        /// Do not ask before machines are rented.
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Let another account read what a private job of yours is given and makes, but for its secrets; also of its retries.
+    Share {
+        job: String,
+        account: String,
+        /// Not any more.
+        #[arg(long)]
+        end: bool,
     },
     /// Where a job is, and why.
     #[command(visible_alias = "progress")]
@@ -111,8 +123,10 @@ pub(crate) enum JobVerb {
 }
 
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("rents").multiple(true)), group(ArgGroup::new("limit")))]
+#[command(group(ArgGroup::new("program").multiple(true).args(["command", "image"])))]
 pub(crate) struct RunArgs {
-    /// Shown to people; the program's name if absent.
+    /// Shown to everybody; the program's name if absent.
     #[arg(long, help_heading = WHAT)]
     pub(crate) name: Option<String>,
     /// How often it runs, with an index from 0 each: {index} in arguments, MATRIXAI_INDEX in the environment. ({{index}} leaves {index} to the
@@ -133,6 +147,13 @@ pub(crate) struct RunArgs {
     /// A variable of its environment; may be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = variable, help_heading = WHAT)]
     pub(crate) env: Vec<(String, String)>,
+    /// A variable whose value is taken from your environment, and given only to machines that run it; outputs have *** in its place. May be
+    /// repeated.
+    #[arg(long, value_name = "NAME", help_heading = WHAT)]
+    pub(crate) secret: Vec<String>,
+    /// Let everybody read its command line, its files and what it writes. Otherwise only you do, and whom you name (`job share`).
+    #[arg(long, help_heading = WHAT)]
+    pub(crate) public: bool,
     /// Run all its tasks at once or not at all; they find each other with MATRIXAI_HOSTS. If one fails or loses its machine, all begin anew.
     #[arg(long, conflicts_with_all = ["open", "indices"], help_heading = WHAT)]
     pub(crate) gang: bool,
@@ -151,12 +172,40 @@ pub(crate) struct RunArgs {
     /// Compute a kernel of drilling for each index instead of a program, and print its seed and digest; e.g. fgemm:512,512,512,34.
     #[arg(long, value_name = "KERNEL:PARAMS", conflicts_with = "command", help_heading = WHAT)]
     pub(crate) drill: Option<String>,
+    /// Run it in a container image: a name such as python:3.12, an archive of `docker save`, or an OCI folder. With a command this folder goes
+    /// along, without what .gitignore lists.
+    #[arg(long, value_name = "IMAGE", conflicts_with = "drill", value_parser = clap::builder::NonEmptyStringValueParser::new(), help_heading = CONTAINER)]
+    pub(crate) image: Option<String>,
+    /// Whether machines pull the image's layers from its registry, or get a copy with the job; by default they pull public ones of Docker Hub.
+    #[arg(long, value_name = "HOW", requires = "image", help_heading = CONTAINER)]
+    pub(crate) layers: Option<Layers>,
+    /// Which of the image's platforms: linux/amd64 (the default) or linux/arm64.
+    #[arg(long, requires = "image", help_heading = CONTAINER)]
+    pub(crate) platform: Option<String>,
+    /// The working folder, instead of the image's.
+    #[arg(long, value_name = "PATH", requires = "image", help_heading = CONTAINER)]
+    pub(crate) workdir: Option<String>,
+    /// Python packages that each machine installs once, with or without an image. This folder goes along.
+    #[arg(long, value_name = "FILE", help_heading = CONTAINER)]
+    pub(crate) requirements: Option<PathBuf>,
+    /// The same with those of pyproject.toml and uv.lock.
+    #[arg(long, conflicts_with = "requirements", help_heading = CONTAINER)]
+    pub(crate) uv: bool,
+    /// Run it in a container that reaches the internet, on machines that allow that.
+    #[arg(long, help_heading = CONTAINER)]
+    pub(crate) internet: bool,
+    /// Do not take this folder along.
+    #[arg(long, help_heading = CONTAINER)]
+    pub(crate) no_folder: bool,
     /// Cores that a task takes.
     #[arg(long, visible_alias = "cpus", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..), help_heading = WHERE)]
     pub(crate) cores: u32,
     /// GPUs that a task takes, e.g. 2, or 0.25 for a quarter of one. It sees no others (CUDA_VISIBLE_DEVICES).
     #[arg(long, default_value_t = 0.0, help_heading = WHERE)]
     pub(crate) gpus: f64,
+    /// Memory of each GPU: 24GB.. or 24GB for at least so much, or 16GB..48GB. Without --gpus a task takes one.
+    #[arg(long, value_name = "RANGE", help_heading = WHERE)]
+    pub(crate) gpu_memory: Option<String>,
     /// What else a task takes, of machines that have it (`worker --resources`), e.g. licence=1.
     #[arg(long, value_name = "NAME=AMOUNT", default_value = "", value_parser = parse_resources, help_heading = WHERE)]
     pub(crate) resources: Resources,
@@ -182,35 +231,41 @@ pub(crate) struct RunArgs {
     /// gets no more.
     #[arg(long, visible_alias = "memory", value_name = "SIZE", default_value = "0", value_parser = mebibytes, help_heading = WHERE)]
     pub(crate) memory_mib: u64,
-    /// Free disk that a task needs, GiB: counted, and not enforced.
+    /// Free disk that a task needs, GiB; only in a container it can write no more.
     #[arg(long, value_name = "GIB", default_value_t = 0, help_heading = WHERE)]
     pub(crate) disk_gib: u32,
     /// Never run a task on two machines at once, also where the last ones are late; after its machine was lost it runs again all the same.
     #[arg(long, help_heading = WHERE)]
     pub(crate) no_copies: bool,
-    /// Rent so many machines for it, and let them go when it is closed; an hour that has begun is paid.
-    #[arg(long, value_name = "MACHINES", requires_all = ["price", "total"], help_heading = MONEY)]
+    /// Rent the best machine for the money, by the second, until the job ends or so many MAI are spent, fees included.
+    #[arg(long, value_name = "MAI", groups = ["rents", "limit"], help_heading = MONEY)]
+    pub(crate) budget: Option<String>,
+    /// Rent so many machines for it, and let them go when it is closed: with --budget, or with --price and --total.
+    #[arg(long, value_name = "MACHINES", group = "rents", requires = "limit", help_heading = MONEY)]
     pub(crate) rent: Option<u32>,
     /// Highest price of such a machine, MAI per hour; "market": what as many as are wanted cost now.
-    #[arg(long, requires = "rent", help_heading = MONEY)]
+    #[arg(long, requires = "rents", help_heading = MONEY)]
     pub(crate) price: Option<String>,
     /// Highest cost of all of them, fees included, MAI.
-    #[arg(long, requires = "rent", help_heading = MONEY)]
+    #[arg(long, group = "limit", requires_all = ["rent", "price"], help_heading = MONEY)]
     pub(crate) total: Option<String>,
-    /// Longest time for which each is rented, e.g. 90s, 30min or 2h.
-    #[arg(long = "for", value_name = "TIME", default_value = "1h", value_parser = seconds, help_heading = MONEY)]
-    pub(crate) for_s: u64,
-    /// A file that each task finds in its folder, of at most 1 GiB; may be repeated. All tasks of a machine share it, so it is read-only: a
-    /// program that changes it copies it first (`cp data.db own.db`).
-    #[arg(long, value_name = "FILE", help_heading = FILES)]
+    /// Longest time for which each is rented, e.g. 90s, 30min or 2h [default: 1h, or what the budget lasts].
+    #[arg(long = "for", value_name = "TIME", value_parser = seconds, help_heading = MONEY)]
+    pub(crate) for_s: Option<u64>,
+    /// Do not ask before machines are rented.
+    #[arg(long, short, help_heading = MONEY)]
+    pub(crate) yes: bool,
+    /// A file or a folder that each task finds in its folder; may be repeated. All tasks of a machine share it, so outside containers it is
+    /// read-only: a program that changes it copies it first (`cp data.db own.db`).
+    #[arg(long, value_name = "PATH", help_heading = FILES)]
     pub(crate) input: Vec<PathBuf>,
-    /// What is kept of each task's folder: a file, e.g. 'out/{index}.png', a folder with all that is in it, or a pattern such as '*.png'; may
-    /// be repeated. A task that leaves nothing there has failed, also if a file has more than 1 GiB: `split` that.
+    /// What is kept of each task's folder: a file, e.g. 'out/{index}.png', a folder with all that is in it, or a pattern such as '**/*.png'; may
+    /// be repeated. A task that leaves nothing there has failed.
     #[arg(long, value_name = "PATH", help_heading = FILES)]
     pub(crate) keep: Vec<String>,
     /// A folder in each task's folder whose files are stored while it runs. If the task has to run again, on whatever machine, they are there again:
     /// in $MATRIXAI_CHECKPOINT.
-    #[arg(long, value_name = "FOLDER", requires = "command", help_heading = FILES)]
+    #[arg(long, value_name = "FOLDER", requires = "program", help_heading = FILES)]
     pub(crate) checkpoint: Option<String>,
     /// A job that must be completed before it begins, and whose tasks' files are in each task's folder; may be repeated.
     #[arg(long, value_name = "JOB", help_heading = FILES)]
@@ -250,7 +305,8 @@ pub(crate) struct RunArgs {
     /// Wait until it is closed; status 0 only when every task succeeded.
     #[arg(long, help_heading = WHEN)]
     pub(crate) wait: bool,
-    /// The program and its arguments; none: tasks write their lines, or do nothing, which measures the scheduler.
+    /// The program and its arguments; in an image they follow its entrypoint. None: the image's own, or else tasks write their lines, or do
+    /// nothing, which measures the scheduler.
     #[arg(last = true)]
     pub(crate) command: Vec<String>,
 }

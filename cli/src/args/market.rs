@@ -17,7 +17,7 @@ pub(crate) enum OfferVerb {
         /// MAI per hour.
         #[arg(long, allow_hyphen_values = true)]
         price: String,
-        /// Shortest rent that an order may ask for, e.g. 10min. (Who ends a rent early pays the hour that has begun.)
+        /// Shortest rent that an order may ask for, e.g. 10min.
         #[arg(long = "min", alias = "min-s", value_name = "TIME", default_value = "1s", value_parser = seconds)]
         min_s: u64,
         /// Longest rent, e.g. 12h or 7d.
@@ -44,6 +44,9 @@ pub(crate) enum OfferVerb {
         /// What a buyer must be, e.g. 'age > 24h && reliability > 0.9' (docs/use/queries.md).
         #[arg(long, value_name = "QUERY", default_value = "")]
         buyers: String,
+        /// Who ends a rent early pays the hour that has begun, instead of the seconds that it lasted (at least 60).
+        #[arg(long)]
+        by_hour: bool,
     },
     /// Give an offer a new price or more time; it goes to the end of those at its price.
     #[command(group(clap::ArgGroup::new("new").required(true).multiple(true).args(["price", "valid", "hours", "reserve"])))]
@@ -172,7 +175,7 @@ pub(crate) enum OrderVerb {
     /// Take a waiting order back; what it has led to goes on.
     Cancel { order: String },
     /// End an agreement, as its buyer or its seller: what was earned is paid once the time for disputes is over (`cluster economy`), the rest goes back now. The buyer also pays for what
-    /// is left of the hour that has begun; a seller who ends one is less reliable for it.
+    /// is left of the first minute, or under an offer by the hour of the hour that has begun; a seller who ends one is less reliable for it.
     End {
         agreement: String,
         /// Do not ask.

@@ -38,6 +38,10 @@ pub(crate) struct MarketWishes {
     /// Momentum of that step.
     #[arg(long, value_name = "SHARE")]
     pub(crate) outer_momentum: Option<f64>,
+    /// Let everybody read its data and its models. Otherwise only you do, and whom you name (`job share`).
+    #[arg(long)]
+    #[serde(skip)]
+    pub(crate) public: bool,
     /// Only say what it would do and cost.
     #[arg(long)]
     #[serde(skip)]

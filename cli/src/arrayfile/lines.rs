@@ -2,7 +2,7 @@
 
 use crate::{
     error::{CliError, Result},
-    text,
+    text, transfer,
 };
 use matrixai_protocol::ARTIFACT_BYTES_MAX;
 use serde_json::value::RawValue;
@@ -22,12 +22,11 @@ pub(crate) const EMPTY: &str = "the list is empty: there is nothing to run for";
 pub(crate) struct Room(usize);
 
 impl Room {
+    /// Tasks without a program write their lines, whatever their length.
+    pub(crate) const ANY: Self = Self(usize::MAX);
+
     /// By the program's arguments and its variables.
     pub(crate) fn of<'a>(argv: &'a [String], env: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
-        if argv.is_empty() {
-            // Such tasks write their lines, whatever their length.
-            return Self(usize::MAX);
-        }
         let variables = env.map(|(name, value)| (name.len() + 1 + value.len(), value.matches(PLACE).count()));
         let arguments = argv.iter().map(|text| (text.len(), text.matches(PLACE).count()));
         let own = (VARIABLE.len(), 1);
@@ -104,6 +103,15 @@ pub(crate) fn count(text: &str) -> u64 {
     text.lines().count() as u64
 }
 
+/// A list as it is stored. A private one ends with a line that is no task's, so that nobody confirms a guess by its hash in the ledger.
+pub(crate) fn stored(mut text: Vec<u8>, private: bool) -> Result<Vec<u8>> {
+    if private {
+        text.extend(text.last().is_some_and(|last| *last != b'\n').then_some(b'\n'));
+        text.extend(format!("#{}\n", hex::encode(transfer::random()?)).bytes());
+    }
+    Ok(text)
+}
+
 fn wrong(path: &Path, why: &str) -> CliError {
     CliError::usage(format!("{}: {why}", path.display()))
 }
@@ -114,7 +122,7 @@ mod tests {
     use super::*;
     use std::fs;
 
-    const ANY: Room = Room(usize::MAX);
+    const ANY: Room = Room::ANY;
 
     fn of(
         read: fn(&Path, Room) -> Result<String>,
@@ -166,6 +174,6 @@ mod tests {
             room(&["cat"], &[("A_NAME_THAT_IS_LONGER", "{line}")]),
             131_072 - "A_NAME_THAT_IS_LONGER=".len() - 1
         );
-        assert_eq!(room(&[], &[]), usize::MAX);
+        assert_eq!(room(&[], &[]), room(&["cat"], &[]), "an image's own program");
     }
 }

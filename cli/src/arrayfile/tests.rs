@@ -1,16 +1,19 @@
 //! Files of arrays as people write them: what is read, and what is refused.
 #![allow(clippy::unwrap_used)]
 use super::*;
+use std::fs;
 
 #[test]
 fn files_and_lines_are_read_beside_the_array() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("names.txt"), "ada\ngrace\nbarbara").unwrap();
     fs::write(folder.path().join("run.sh"), "#!/bin/sh\n").unwrap();
-    let text = "name = 'n'\ncommand = ['./run.sh', '{line}']\neach_line = 'names.txt'\ninputs = ['run.sh']\n";
+    let text =
+        "name = 'n'\npublic = true\ncommand = ['./run.sh', '{line}']\neach_line = 'names.txt'\ninputs = ['run.sh']\n";
     assert!(is_array(text) && !is_array("name = 'n'"));
     let array = read(&folder.path().join("a.toml"), text).unwrap().remove(0);
     assert_eq!((array.command.tasks, array.command.cores, array.artifacts.len()), (3, 1, 2));
+    assert!(array.command.custody.is_none() && array.unsent.is_none(), "earlier clusters take it");
     let program = array.command.program.unwrap();
     assert_eq!((program.inputs[0].path.as_str(), program.inputs[0].executable), ("run.sh", false));
     assert_eq!(program.lines, sha256(&[b"ada\ngrace\nbarbara"]));
@@ -25,7 +28,7 @@ fn files_and_lines_are_read_beside_the_array() {
 fn tasks_may_be_some_indices_or_elements() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("a.json"), "[\"ada lovelace\", {\"x\": 1}, 7]").unwrap();
-    let head = "name = 'n'\ncommand = ['echo', '{line}']\n";
+    let head = "name = 'n'\npublic = true\ncommand = ['echo', '{line}']\n";
     let assembled = |rest: &str| read(&folder.path().join("a.toml"), &format!("{head}{rest}"));
     let array = assembled("from_json = 'a.json'\nindices = '2, 0-1'\n").unwrap().remove(0);
     assert_eq!((array.command.tasks, array.artifacts.len()), (3, 2));
@@ -58,7 +61,7 @@ fn what_another_job_makes_is_fetched_from_it() {
     let rents = "rent = { machines = 2, price = '0.5', total = '3', for = '2h' }\nwhere = 'cores > 3'";
     let order = read(Path::new("a.toml"), &job("a", rents)).unwrap().remove(0).command.rent.unwrap();
     assert_eq!((order.machines, order.duration_s, order.price_limit.as_str()), (2, 7_200, "500000000"));
-    assert_eq!(order.query, "(cores > 3) && programs == \"renters\"");
+    assert_eq!(order.query, "(cores > 3) && programs == \"renters\" && privacy == \"yes\"");
 }
 
 #[test]
@@ -91,4 +94,51 @@ fn jobs_of_a_file_stand_behind_those_that_they_follow() {
 fn what_is_kept_may_be_written_as_in_a_shell() {
     let plain = ["./a.txt", "out/", "a//b", ".", "/etc/passwd", "../a"].map(plain);
     assert_eq!(plain, ["a.txt", "out", "a/b", "*", "/etc/passwd", "../a"]);
+}
+
+#[test]
+fn the_ledger_gets_nothing_that_a_private_job_is_given() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("hidden.txt"), "ada\ngrace").unwrap();
+    let text = "name = 'n'\ncommand = ['hidden']\nenv = { A = 'hidden' }\ninputs = ['hidden.txt']\noutputs = ['hidden']\n\
+                checkpoint = 'hidden'\neach_line = 'hidden.txt'\nsecrets = ['PATH']\n";
+    let assembled = |text: &str| read(&folder.path().join("a.toml"), text).map(|mut arrays| arrays.remove(0));
+    let (array, again) = (assembled(text).unwrap(), assembled(text).unwrap());
+    let shown = format!("{array:?}");
+    assert!(!shown.contains("hidden") && !shown.contains(&std::env::var("PATH").unwrap()), "{shown}");
+    assert!(array.command.tasks == 2 && array.artifacts[0].starts_with(b"ada\ngrace\n#"));
+    assert!(array.artifacts != again.artifacts && array.command.custody != again.command.custody);
+    let (program, unsent) = (array.command.program.unwrap(), array.unsent.unwrap());
+    assert_eq!([program.kind, program.checkpoint, unsent.bundle.checkpoint], ["bundle", "checkpoint", "hidden"]);
+    assert!(unsent.files.len() == 1 && unsent.bundle.container.is_none() && !unsent.secrets.is_empty());
+    for (from, to, why) in [
+        ("'PATH'", "'A=word'", "not NAME=VALUE"),
+        ("'PATH'", "'hf_word'", "no value"),
+        ("outputs = ['hidden']", "outputs = ['../a']", "../a"),
+        ("checkpoint = 'hidden'", "checkpoint = '/a'", "/a"),
+        ("['hidden.txt']", "['hidden.txt', './hidden.txt']", "hidden.txt"),
+        ("name = 'n'", "name = 'n'\nworkdir = '/a'", "--image"),
+    ] {
+        let error = assembled(&text.replace(from, to)).unwrap_err().message;
+        assert!(error.contains(why) && !error.contains("word"), "{error}");
+    }
+}
+
+#[test]
+fn a_rent_asks_for_what_its_job_needs() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("needs.txt"), "torch\n").unwrap();
+    fs::write(folder.path().join("train.py"), "").unwrap();
+    let text =
+        "name = 'n'\ncommand = ['python']\nrequirements = 'needs.txt'\ngpu_memory = '24GB..'\nrent = { budget = '2' }";
+    let mut array = read(&folder.path().join("a.toml"), text).unwrap().remove(0);
+    array.ask("cores > 3");
+    assert_eq!((array.command.query.as_str(), array.command.gpus_e2), ("(cores > 3) && gpu_ram >= 24", 100));
+    assert_eq!(
+        array.command.rent.unwrap().query.replace('"', "'"),
+        "(cores > 3) && gpu_ram >= 24 && containers == 'renters' && billing == 'second' && privacy == 'yes' && \
+         internet == 'renters' && gpus >= 1"
+    );
+    let files = array.unsent.unwrap().files;
+    assert_eq!(files.iter().map(|file| &file.path).collect::<Vec<_>>(), ["needs.txt", "train.py"]);
 }

@@ -9,6 +9,9 @@ use std::path::PathBuf;
 #[serde(deny_unknown_fields)]
 pub(crate) struct JobFile {
     pub(crate) name: Option<String>,
+    /// Everybody reads its data and its models.
+    #[serde(default)]
+    pub(crate) public: bool,
     pub(crate) data: DataPart,
     #[serde(default)]
     pub(crate) model: ModelPart,

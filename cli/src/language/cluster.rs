@@ -45,7 +45,7 @@ pub(crate) async fn run(
     out: Option<&Path>,
 ) -> Result<()> {
     let rental = plan(client, signer, prepared, wishes).await?;
-    let summary = [prepared.summary.clone(), rental.lines()].concat().join("\n");
+    let summary = [prepared.summary.clone(), rental.lines(wishes.public)].concat().join("\n");
     if wishes.plan {
         let mut value = rental.value();
         value["name"] = json!(prepared.name);
@@ -57,7 +57,7 @@ pub(crate) async fn run(
     let folder = (!wishes.detach).then(|| out_folder(out, &prepared.name)).transpose()?;
     folder.iter().try_for_each(|folder| prepared.papers.check(folder))?;
     question::announce(&summary, wishes.yes)?;
-    attend(desk, client, &submit(client, signer, prepared, &rental).await?, folder.as_deref()).await
+    attend(desk, client, &submit(client, signer, prepared, &rental, wishes.public).await?, folder.as_deref()).await
 }
 
 /// Follows a training that was submitted, and writes its folder; without a folder it only names the job.
@@ -135,17 +135,28 @@ pub(crate) async fn plan(
 }
 
 /// Stores data, papers and what no hub has, then submits; answers the job's id.
-pub(crate) async fn submit(client: &Client, buyer: &Signer, prepared: &Prepared, rental: &Rental) -> Result<Vec<u8>> {
-    transfer::put(client, buyer, &prepared.tokens.to_bytes()).await?;
+pub(crate) async fn submit(
+    client: &Client,
+    buyer: &Signer,
+    prepared: &Prepared,
+    rental: &Rental,
+    public: bool,
+) -> Result<Vec<u8>> {
+    let readers = transfer::Readers::of_training(client, public).await?;
+    let store = transfer::Store { client, signer: buyer, readers };
+    store.put(&prepared.tokens.to_bytes()).await?;
     for path in &prepared.files {
         let bytes = std::fs::read(path).map_err(|error| CliError::local(&format!("read {}", path.display()), error))?;
-        transfer::put(client, buyer, &bytes).await?;
+        store.put(&bytes).await?;
     }
     let mut spec = v1::TrainingSpec::from(&rental.spec);
-    spec.language.get_or_insert_default().papers =
-        transfer::put(client, buyer, &prepared.papers.to_bytes()).await?.into();
-    let command =
-        v1::SubmitTraining { name: prepared.name.clone(), spec: Some(spec), order: Some(rental.order.clone()) };
+    spec.language.get_or_insert_default().papers = store.put(&prepared.papers.to_bytes()).await?.into();
+    let command = v1::SubmitTraining {
+        name: prepared.name.clone(),
+        spec: Some(spec),
+        order: Some(rental.order.clone()),
+        vault: readers.vault(),
+    };
     client.submit_one(buyer, Kind::SubmitTraining(command)).await
 }
 

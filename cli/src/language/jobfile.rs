@@ -13,6 +13,9 @@ use std::path::Path;
 #[serde(deny_unknown_fields)]
 pub(crate) struct LanguageFile {
     name: Option<String>,
+    /// Everybody reads its data and its models.
+    #[serde(default)]
+    public: bool,
     /// What `up` has the trained model go on from.
     #[serde(default)]
     pub(crate) prompt: String,
@@ -27,8 +30,9 @@ impl LanguageFile {
         if !text.parse::<toml::Table>().is_ok_and(|table| table.contains_key("language")) {
             return Ok(None);
         }
-        let file: Self =
+        let mut file: Self =
             toml::from_str(text).map_err(|error| CliError::usage(format!("{}: {error}", path.display())))?;
+        file.order.public = file.public;
         Ok(Some(Self { language: file.language.relative_to(path.parent().unwrap_or(Path::new(""))), ..file }))
     }
 

@@ -104,7 +104,7 @@ impl Rental {
     }
 
     /// What a person should know before money is set aside.
-    pub(crate) fn lines(&self) -> Vec<String> {
+    pub(crate) fn lines(&self, public: bool) -> Vec<String> {
         let Self { spec, crew, .. } = self;
         let (time, rent) = (duration::about(self.expected_s), duration::about(self.order.duration_s));
         let (cost, held) = (rounded_up(self.expected_cost), rounded_up(self.held));
@@ -123,9 +123,15 @@ impl Rental {
             ),
             format!("Time      about {time}; after {rent} it ends with its complete rounds"),
             format!("Cost      about {cost} MAI, at most {held} MAI; what is not used comes back"),
-            "Readers   the data and the model are not secret: the machines' owners, the".to_owned(),
-            "          coordinators' operators and anybody who reaches the cluster can read".to_owned(),
-            "          them. `train --here` keeps both on this machine".to_owned(),
+            format!(
+                "Readers   {}",
+                if public {
+                    "everybody who reaches the cluster;"
+                } else {
+                    "you, the machines' owners and the coordinators' operators;"
+                }
+            ),
+            "          `train --here` keeps data and model on this machine".to_owned(),
         ]
     }
 

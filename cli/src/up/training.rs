@@ -62,7 +62,7 @@ impl FirstTraining {
             Self::Perceptron(perceptron) => job::submit(client, buyer, perceptron).await,
             Self::Language(file, prepared) => {
                 let rental = cluster::plan(client, buyer, prepared, &file.order).await?;
-                cluster::submit(client, buyer, prepared, &rental).await
+                cluster::submit(client, buyer, prepared, &rental, file.order.public).await
             }
         }
     }

@@ -1,6 +1,6 @@
 //! `job verify` of programs: a few tasks, drawn by chance, run once more on machines of others, and what comes of them is compared.
 
-use super::{Desk, array, lists, own_account, plan, progress::watched, records, retry};
+use super::{Desk, array, bundle, lists, own_account, plan, progress::watched, records, retry};
 use crate::{
     client::{Client, ask},
     error::{CliError, Code, Result},
@@ -30,6 +30,8 @@ pub(super) async fn verify(desk: &Desk, job: &v1::Job, sample: u32) -> Result<()
         let why = if array.gang { "a gang's tasks cannot run by themselves" } else { "the job still runs" };
         return Err(CliError::usage(format!("{why}: there is nothing to compare")));
     }
+    let account = own_account(&client, &signer).await?;
+    bundle::check_repeatable(&client, job, &account).await?;
     let mut by_machine: BTreeMap<Vec<u8>, Vec<Drawn>> = BTreeMap::new();
     for first in draw(&client, &job.id, array.tasks, sample).await? {
         by_machine.entry(first.machine.clone()).or_default().push(Drawn { first, again: None });
@@ -37,7 +39,7 @@ pub(super) async fn verify(desk: &Desk, job: &v1::Job, sample: u32) -> Result<()
     if by_machine.is_empty() {
         return Err(CliError::refused("none of the tasks that were drawn has been reported"));
     }
-    let (machines, account) = (lists::machines(&client).await?, own_account(&client, &signer).await?);
+    let machines = lists::machines(&client).await?;
     let mut arrays = Vec::new();
     for (machine, drawn) in &by_machine {
         let owner = machines.iter().find(|row| row.id == *machine).map(|row| &row.owner).filter(|of| **of != job.owner);
@@ -61,7 +63,7 @@ pub(super) async fn verify(desk: &Desk, job: &v1::Job, sample: u32) -> Result<()
         }
         arrays.push(part);
     }
-    let outcomes = array::hand_in(&client, &signer, &arrays).await?;
+    let outcomes = array::hand_in(&client, &signer, &mut arrays).await?;
     output::hint("Others run a few of its tasks again. Ctrl-C ends the waiting only.");
     for (outcome, drawn) in outcomes.iter().zip(by_machine.values_mut()) {
         watched(&client, &outcome.id).await?;

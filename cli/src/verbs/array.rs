@@ -1,7 +1,7 @@
 //! Arrays: one program for many indices, what came of its tasks, and what they wrote.
 
 use super::{
-    Desk, checkpoint,
+    Desk, budget, bundle, checkpoint,
     ids::Of,
     order::{self, in_minutes},
     outputs, own_account, patience, plan,
@@ -21,34 +21,35 @@ use crate::{
     follow::is_open,
     money::wire_mai,
     output::{self, Format},
-    text, transfer,
+    question, text,
+    transfer::{self, Readers, Store},
 };
 use matrixai_coordinator::views;
 use matrixai_proto::{
     envelope::Signer,
     v1::{self, command::Kind},
 };
-use matrixai_protocol::{array::Work, sha256};
+use matrixai_protocol::array::Work;
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, path::Path};
 
 /// The refusal of what is to follow a job that has failed.
 const JOB_CLOSED: &str = "job_closed";
-/// What a buyer who ends a rent pays in full once it has begun, seconds.
-const HOUR_S: u64 = 3_600;
+/// The name of a job that has none of its own, and whose program cannot give it one.
+const UNNAMED: &str = "job";
 /// How long the order of an array waits for machines.
-pub(super) const RENT_MINUTES: u64 = 24 * 60;
+const RENT_MINUTES: u64 = 24 * 60;
 
 /// `job run … -- PROGRAM ARGUMENTS`
 pub(crate) async fn run(desk: &Desk, args: RunArgs) -> Result<()> {
-    let wait = args.wait;
-    submit(desk, vec![of_options(desk, args).await?], wait).await
+    let (wait, yes) = (args.wait, args.yes);
+    submit(desk, vec![of_options(desk, args).await?], wait, yes).await
 }
 
 /// The array that the options of `run` describe.
 pub(super) async fn of_options(desk: &Desk, args: RunArgs) -> Result<Array> {
-    let lists = args.each_line.is_some() || args.from_json.is_some();
-    if args.command.is_empty() && !lists && std::env::args_os().next_back().is_some_and(|last| last == "--") {
+    let does_something = args.each_line.is_some() || args.from_json.is_some() || args.image.is_some();
+    if args.command.is_empty() && !does_something && std::env::args_os().next_back().is_some_and(|last| last == "--") {
         return Err(CliError::usage("there is no program behind --: a variable that is empty?"));
     }
     if args.command.first().is_some_and(String::is_empty) {
@@ -59,7 +60,7 @@ pub(super) async fn of_options(desk: &Desk, args: RunArgs) -> Result<Array> {
         each_of = whole(desk, std::slice::from_ref(job)).await?.pop();
     }
     let (after, files_of) = (whole(desk, &args.after).await?, whole(desk, &args.files_of).await?);
-    let is_named = args.name.is_some() || !args.command.is_empty();
+    let is_named = args.name.is_some() || !args.command.is_empty() || args.image.is_some();
     let name = args.name.unwrap_or_else(|| name_of(args.command.first().map_or("", String::as_str)));
     let file = ArrayFile {
         name,
@@ -70,6 +71,17 @@ pub(super) async fn of_options(desk: &Desk, args: RunArgs) -> Result<Array> {
         command: args.command,
         drill: args.drill,
         env: args.env.into_iter().collect(),
+        secrets: args.secret,
+        public: args.public,
+        image: args.image,
+        layers: args.layers,
+        platform: args.platform,
+        workdir: args.workdir,
+        requirements: args.requirements,
+        uv: args.uv,
+        internet: args.internet,
+        no_folder: args.no_folder,
+        gpu_memory: args.gpu_memory,
         inputs: args.input,
         outputs: args.keep,
         checkpoint: args.checkpoint.unwrap_or_default(),
@@ -78,10 +90,11 @@ pub(super) async fn of_options(desk: &Desk, args: RunArgs) -> Result<Array> {
         cores: args.cores,
         gpus: args.gpus,
         query: args.query.unwrap_or_default(),
-        rent: args.rent.map(|machines| Rent {
-            machines,
-            price: args.price.unwrap_or_default(),
-            total: args.total.unwrap_or_default(),
+        rent: (args.rent.is_some() || args.budget.is_some()).then(|| Rent {
+            machines: args.rent.unwrap_or(1),
+            price: args.price,
+            total: args.total,
+            budget: args.budget,
             for_s: args.for_s,
         }),
         memory_mib: args.memory_mib,
@@ -125,13 +138,13 @@ async fn whole(desk: &Desk, jobs: &[String]) -> Result<Vec<String>> {
 }
 
 /// Stores the files of arrays and submits them, all or none; answers an outcome with an id for each.
-pub(super) async fn hand_in(client: &Client, signer: &Signer, arrays: &[Array]) -> Result<Vec<v1::Outcome>> {
-    for artifact in arrays.iter().flat_map(|array| &array.artifacts) {
-        transfer::put(client, signer, artifact).await?;
+pub(super) async fn hand_in(client: &Client, signer: &Signer, arrays: &mut [Array]) -> Result<Vec<v1::Outcome>> {
+    for array in arrays.iter_mut() {
+        bundle::send(client, signer, array).await?;
     }
     let commands = arrays.iter().map(|array| Kind::SubmitArray(Box::new(array.command.clone()))).collect();
     let outcomes = client.submit_linked(signer, commands).await?;
-    let mut all = outcomes.iter().zip(arrays);
+    let mut all = outcomes.iter().zip(arrays.iter());
     match all.find(|(outcome, _)| outcome.code != 0 && outcome.name != LINKED_REFUSED) {
         Some((refused, array)) => Err(self::refused(refused, &array.command)),
         None => Ok(outcomes),
@@ -149,19 +162,41 @@ pub(super) fn refused(outcome: &v1::Outcome, array: &v1::SubmitArray) -> CliErro
     error
 }
 
-/// Submits arrays, all or none; those that rent at the market's price get a limit from it. Answers their ids.
-pub(super) async fn place(desk: &Desk, client: &Client, signer: &Signer, arrays: &mut [Array]) -> Result<Vec<Vec<u8>>> {
-    for order in arrays.iter_mut().filter_map(|array| array.command.rent.as_mut()) {
-        order.expires_ms = in_minutes(desk, RENT_MINUTES).await?;
-        plan::at_market(client, &own_account(client, signer).await?, order).await?;
+/// Gives the order of an array its time to wait, and what it leaves to the market.
+pub(super) async fn price(desk: &Desk, client: &Client, buyer: &[u8], order: &mut v1::PlaceOrder) -> Result<()> {
+    order.expires_ms = in_minutes(desk, RENT_MINUTES).await?;
+    if arrayfile::is_budget(order) {
+        budget::spend(client, buyer, order).await
+    } else {
+        plan::at_market(client, buyer, order).await
+    }
+}
+
+/// Submits arrays, all or none, once it is said what their machines may cost. Answers their ids.
+pub(super) async fn place(
+    desk: &Desk,
+    client: &Client,
+    signer: &Signer,
+    arrays: &mut [Array],
+    yes: bool,
+) -> Result<Vec<Vec<u8>>> {
+    bundle::check_cluster(client, arrays).await?;
+    let mut costs = Vec::new();
+    for v1::SubmitArray { name, rent, .. } in arrays.iter_mut().map(|array| &mut array.command) {
+        let Some(order) = rent else { continue };
+        price(desk, client, &own_account(client, signer).await?, order).await?;
+        costs.push(format!("{name} {}", rents(order)));
+    }
+    if !costs.is_empty() {
+        question::announce(&costs.join("\n"), yes)?;
     }
     Ok(hand_in(client, signer, arrays).await?.into_iter().map(|outcome| outcome.id).collect())
 }
 
 /// Submits arrays, all or none, and follows them if that is wanted.
-pub(crate) async fn submit(desk: &Desk, mut arrays: Vec<Array>, wait: bool) -> Result<()> {
+pub(crate) async fn submit(desk: &Desk, mut arrays: Vec<Array>, wait: bool, yes: bool) -> Result<()> {
     let (client, signer) = (desk.client().await?, desk.signer()?);
-    let ids = place(desk, &client, &signer, &mut arrays).await?;
+    let ids = place(desk, &client, &signer, &mut arrays, yes).await?;
     if !wait {
         show_submitted(desk, &arrays, &ids);
         // Who has given many knows that they wait for each other.
@@ -190,7 +225,8 @@ pub(crate) async fn submit(desk: &Desk, mut arrays: Vec<Array>, wait: bool) -> R
     for job in &jobs {
         print(desk, job);
         let array = job.array.as_ref();
-        if array.and_then(|array| array.program.as_ref()?.work()).is_none_or(|work| work == Work::Nothing) {
+        let work = array.and_then(|array| array.program.as_ref()?.work());
+        if array.and_then(bundle::hash_of).is_none() && work.is_none_or(|work| work == Work::Nothing) {
             continue;
         }
         if jobs.len() == 1 && array.is_some_and(|array| array.tasks == 1) {
@@ -218,7 +254,7 @@ fn show_submitted(desk: &Desk, arrays: &[Array], ids: &[Vec<u8>]) {
     let made: Vec<(&str, String)> = names.zip(ids.iter().map(hex::encode)).collect();
     output::show(desk.format, &submitted(arrays, ids), || {
         let lines = made.iter().zip(arrays).map(|((name, id), array)| {
-            let rents = array.command.rent.as_ref().map(rents).unwrap_or_default();
+            let rents = if array.command.rent.is_some() { "\nit rents machines: `matrixai order list`" } else { "" };
             format!("submitted job {id} ({name}){rents}")
         });
         lines.collect::<Vec<_>>().join("\n")
@@ -243,14 +279,21 @@ pub(super) fn all_values(jobs: &[v1::Job]) -> Value {
 }
 
 /// What the machines that are rented for an array may cost.
-pub(super) fn rents(order: &v1::PlaceOrder) -> String {
+fn rents(order: &v1::PlaceOrder) -> String {
     let (price, total) = (wire_mai(&order.price_limit), wire_mai(&order.total_limit));
-    let (machines, least) =
-        (output::count(order.machines.into(), "machine"), duration::written(order.duration_s.min(HOUR_S)));
+    let (machines, time) = (output::count(order.machines.into(), "machine"), duration::about(order.duration_s));
     format!(
-        "\nit rents up to {machines} at up to {price} MAI an hour, {total} MAI in all: `matrixai order list`\n\
-         each {least} that has begun is paid in full; --for 1min rents for less"
+        "rents up to {machines} at up to {price} MAI an hour for up to {time}: at most {total} MAI in all, fees included; {}",
+        billing(order)
     )
+}
+
+/// What is paid of machines that are given back early.
+pub(super) fn billing(order: &v1::PlaceOrder) -> &'static str {
+    match arrayfile::is_budget(order) {
+        true => "paid by the second, at least a minute",
+        false => "paid by the second or by the hour that has begun, as each offer says",
+    }
 }
 
 /// `job append JOB`
@@ -260,9 +303,11 @@ pub(crate) async fn append(desk: &Desk, args: &AppendArgs) -> Result<()> {
     let mut tasks = args.tasks.map(u64::from);
     if let Some(path) = &args.each_line {
         let client = desk.client().await?;
-        let program = transfer::job(&client, &id).await?.array.and_then(|array| array.program).unwrap_or_default();
+        let array = transfer::job(&client, &id).await?.array.unwrap_or_default();
+        let program = bundle::of(&client, &array).await?;
         let env = program.env.iter().map(|variable| (variable.name.as_str(), variable.value.as_str()));
-        let text = lines::of_text(path, Room::of(&program.argv, env))?;
+        let runs = !program.argv.is_empty() || program.container.is_some();
+        let text = lines::of_text(path, if runs { Room::of(&program.argv, env) } else { Room::ANY })?;
         let lines = lines::count(&text);
         if lines == 0 && !args.last {
             return Err(CliError::usage(lines::EMPTY));
@@ -271,8 +316,9 @@ pub(crate) async fn append(desk: &Desk, args: &AppendArgs) -> Result<()> {
             return Err(CliError::usage(format!("there are only {lines} lines")));
         }
         tasks = tasks.or(Some(lines));
-        append.lines = sha256(&[text.as_bytes()]).to_vec();
-        transfer::put(&client, &desk.signer()?, text.as_bytes()).await?;
+        let readers = Readers::of_job(array.custody.as_ref())?;
+        let text = lines::stored(text.into_bytes(), readers != Readers::Everybody)?;
+        append.lines = Store { client: &client, signer: &desk.signer()?, readers }.put(&text).await?.to_vec();
     }
     append.tasks = match tasks {
         Some(tasks) => u32::try_from(tasks).map_err(|_| CliError::usage(format!("{tasks} tasks are too many")))?,
@@ -393,8 +439,11 @@ pub(crate) async fn tasks(desk: &Desk, id: &str, failed: bool, running: bool) ->
     Ok(())
 }
 
+/// Everybody reads a job's name. What is more than a plain word may be a whole script for an image's shell, with tokens in it.
 fn name_of(program: &str) -> String {
-    text::job_name(program.trim_end_matches('/').rsplit('/').next().unwrap_or_default(), "nothing")
+    let plain = program.chars().all(|letter| letter.is_alphanumeric() || "._-+/".contains(letter));
+    let name = program.trim_end_matches('/').rsplit('/').next().filter(|_| plain);
+    text::job_name(name.unwrap_or_default(), UNNAMED)
 }
 
 #[cfg(test)]
@@ -403,7 +452,8 @@ mod tests {
 
     #[test]
     fn a_job_without_a_name_has_its_programs() {
-        assert_eq!(["./bin/render", "", "a/", "/", "a\nb"].map(name_of), ["render", "nothing", "a", "nothing", "ab"]);
+        assert_eq!(["./bin/render", "", "a/", "/", "a\nb"].map(name_of), ["render", "job", "a", "job", "job"]);
+        assert_eq!(["curl -u me:word host/path", "TOKEN=word", "https://host/word"].map(name_of), ["job"; 3]);
         assert_eq!(name_of(&"\u{448}".repeat(40)), "\u{448}".repeat(32));
         assert_eq!(name_of(&format!("a{}", "\u{448}".repeat(40))).len(), 63);
     }

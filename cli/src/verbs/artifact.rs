@@ -6,7 +6,8 @@ use crate::{
     convert,
     error::{CliError, Result},
     output::{self, Format},
-    text, transfer,
+    text,
+    transfer::{self, Readers, Store},
 };
 use serde_json::json;
 
@@ -15,7 +16,9 @@ pub(crate) async fn run(desk: &Desk, verb: ArtifactVerb) -> Result<()> {
     match verb {
         ArtifactVerb::Put { file } => {
             let bytes = text::bytes(&file)?;
-            let hash = hex::encode(transfer::put(&client, &desk.signer()?, &bytes).await?);
+            // Storing a private file anew must not publish it.
+            let store = Store { client: &client, signer: &desk.signer()?, readers: Readers::AsBefore };
+            let hash = hex::encode(store.put(&bytes).await?);
             output::show(desk.format, &json!({ "sha256": hash, "bytes": bytes.len() }), || hash.clone());
         }
         ArtifactVerb::Get { sha256, to } => {

@@ -1,7 +1,7 @@
 //! `run`: a program on whatever machine takes it, as if it ran here. It writes to this program's outputs, and gives it its status.
 
 use super::{
-    Desk, array,
+    Desk, array, bundle, fetch,
     outputs::live,
     patience::{self, explained, interruptible},
     progress::closed,
@@ -31,17 +31,28 @@ pub(crate) async fn run(desk: &Desk, args: ForegroundArgs) -> Result<ExitCode> {
     if run.every.is_some() && !detach {
         return Err(CliError::usage("--every submits it again and again, and never ends: add --detach"));
     }
+    let yes = run.yes;
     let mut arrays = [array::of_options(desk, run).await?];
+    let (mut brings_back, mut is_prepared) = (false, false);
+    if let Some(unsent) = &mut arrays[0].unsent
+        && let Some(container) = &mut unsent.bundle.container
+    {
+        container.keeps_all = unsent.has_folder && unsent.bundle.outputs.is_empty();
+        is_prepared = container.image.is_some() || container.environment.is_some();
+        brings_back = fetch::keeps_files(&unsent.bundle);
+    }
     let (client, signer) = (desk.client().await?, desk.signer()?);
-    let ids = array::place(desk, &client, &signer, &mut arrays).await?;
+    let ids = array::place(desk, &client, &signer, &mut arrays, yes).await?;
     let id = ids.first().ok_or_else(|| CliError::refused("the cluster answered no id"))?;
     if detach {
         output::show(desk.format, &array::submitted(&arrays, &ids), || hex::encode(id));
         patience::say_obstacle(&client, id).await;
         return Ok(ExitCode::SUCCESS);
     }
-    let rents = arrays[0].command.rent.as_ref().map(array::rents).unwrap_or_default();
-    output::hint(&format!("job {}; Ctrl-C leaves it running{rents}", short(id)));
+    output::hint(&format!("job {}; Ctrl-C leaves it running", short(id)));
+    if is_prepared {
+        output::hint("A machine that lacks the image or the packages gets them first, which can take minutes.");
+    }
     let written = async {
         match desk.format {
             Format::Table => live(&client, id, None, &[Stream::Output, Stream::ErrorBeside]).await,
@@ -55,10 +66,14 @@ pub(crate) async fn run(desk: &Desk, args: ForegroundArgs) -> Result<ExitCode> {
     if arrays.iter().any(|array| array.command.rent.is_some()) {
         array::say_rented(&client, &signer, id).await?;
     }
+    let fetched = if brings_back { Some(fetch::bring_back(desk, &client, &job).await?) } else { None };
     let failed = first_failed(&client, &job).await?;
     let status = status_of(&job, failed.as_ref());
     if desk.format == Format::Json {
-        let mut value = array::all_values(std::slice::from_ref(&job));
+        let mut value = array::all_values(&[bundle::opened(&client, job.clone()).await]);
+        if let Some(fetched) = fetched {
+            value["fetched"] = fetched;
+        }
         value["status"] = status.into();
         value["results"] = records::results(&client, id).await?;
         output::json(&value);

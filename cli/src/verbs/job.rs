@@ -1,7 +1,7 @@
 //! Jobs: submit, follow, receipt.
 
 use super::{
-    Desk, again, array, artifact, cluster, fetch,
+    Desk, again, array, artifact, bundle, cluster, fetch,
     ids::Of,
     listing, outputs, plan,
     progress::{closed, progress, watched},
@@ -16,7 +16,8 @@ use crate::{
     follow::is_open,
     jobfile::{self, Job},
     language::{self, jobfile::LanguageFile},
-    output, result, transfer,
+    output, result,
+    transfer::{self, Readers, Store},
 };
 use matrixai_coordinator::views;
 use matrixai_proto::{
@@ -36,7 +37,13 @@ pub(crate) async fn run(desk: &Desk, verb: JobVerb) -> Result<()> {
         JobVerb::Append(args) => array::append(desk, &args).await,
         JobVerb::Output(args) => outputs::run(desk, &args).await,
         JobVerb::Fetch(args) => fetch::run(desk, &args).await,
-        JobVerb::Submit { file, query, wait } => {
+        JobVerb::Share { job, account, end } => {
+            let (job, account) = (desk.id(Of::Job, &job).await?, desk.id(Of::Account, &account).await?);
+            let done =
+                format!("account {} {}", output::short(&account), if end { "reads it no more" } else { "reads it" });
+            desk.submit(Kind::ShareJob(v1::ShareJob { job, account, ends: end }), &done).await
+        }
+        JobVerb::Submit { file, query, wait, yes } => {
             if file
                 .extension()
                 .is_some_and(|ending| TABLE_ENDINGS.iter().any(|table| ending.eq_ignore_ascii_case(table)))
@@ -52,13 +59,13 @@ pub(crate) async fn run(desk: &Desk, verb: JobVerb) -> Result<()> {
                 if let Some(query) = query {
                     arrays.iter_mut().for_each(|array| array.ask(&query));
                 }
-                return array::submit(desk, arrays, wait).await;
+                return array::submit(desk, arrays, wait, yes).await;
             }
             if let Some(mut file) = LanguageFile::read(&file, &text)? {
                 file.order.query = query.or(file.order.query);
                 file.order.detach = !wait;
                 // A file that names what it may cost has answered the question.
-                file.order.yes = file.order.total_limit.is_some();
+                file.order.yes = yes || file.order.total_limit.is_some();
                 return file.run(desk).await;
             }
             let mut job = jobfile::read(&file, &text)?;
@@ -78,8 +85,10 @@ pub(crate) async fn run(desk: &Desk, verb: JobVerb) -> Result<()> {
             settled(desk, &job)
         }
         JobVerb::Status { job } => {
-            let job = transfer::job(&desk.client().await?, &desk.id(Of::Job, &job).await?).await?;
+            let client = desk.client().await?;
+            let job = transfer::job(&client, &desk.id(Of::Job, &job).await?).await?;
             if job.array.is_some() {
+                let job = bundle::opened(&client, job).await;
                 output::show(desk.format, &views::array(&job), || array::progress(&job));
                 return Ok(());
             }
@@ -128,7 +137,7 @@ pub(crate) async fn run(desk: &Desk, verb: JobVerb) -> Result<()> {
                 });
                 return Ok(());
             }
-            settled(desk, &job)
+            settled(desk, &bundle::opened(&client, job).await)
         }
         JobVerb::Verify { job, sample } => verify(desk, &job, sample).await,
         JobVerb::List { mine, state, limit } => listing::list(desk, mine, state.as_deref(), limit).await,
@@ -167,9 +176,14 @@ async fn each(desk: &Desk, jobs: &[String], done: &str, command: impl Fn(Vec<u8>
 
 /// Uploads a job's data, then submits it; answers the job's id.
 pub(crate) async fn submit(client: &Client, signer: &Signer, job: &Job) -> Result<Vec<u8>> {
-    transfer::put(client, signer, &job.data).await?;
-    let command =
-        v1::SubmitTraining { name: job.name.clone(), spec: Some(job.spec.clone()), order: Some(job.order.clone()) };
+    let readers = Readers::of_training(client, job.public).await?;
+    Store { client, signer, readers }.put(&job.data).await?;
+    let command = v1::SubmitTraining {
+        name: job.name.clone(),
+        spec: Some(job.spec.clone()),
+        order: Some(job.order.clone()),
+        vault: readers.vault(),
+    };
     client.submit_one(signer, Kind::SubmitTraining(command)).await
 }
 

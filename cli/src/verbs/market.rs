@@ -45,7 +45,20 @@ pub(crate) async fn run(desk: &Desk, verb: MarketVerb) -> Result<()> {
 
 pub(crate) async fn offer(desk: &Desk, verb: OfferVerb) -> Result<()> {
     match verb {
-        OfferVerb::Make { machine, price, min_s, max_s, valid, hours, disk, reserve, grace, grace_min, buyers } => {
+        OfferVerb::Make {
+            machine,
+            price,
+            min_s,
+            max_s,
+            valid,
+            hours,
+            disk,
+            reserve,
+            grace,
+            grace_min,
+            buyers,
+            by_hour,
+        } => {
             let offer = v1::MakeOffer {
                 machine: desk.id(Of::Machine, &machine).await?,
                 price_per_hour: parse_mai(&price)?.to_string(),
@@ -56,6 +69,7 @@ pub(crate) async fn offer(desk: &Desk, verb: OfferVerb) -> Result<()> {
                 reserve_price: optional_mai(reserve)?,
                 grace_min: notice_min(grace.or(grace_min).unwrap_or(0))?,
                 buyers,
+                by_second: !by_hour,
             };
             make(desk, offer).await
         }

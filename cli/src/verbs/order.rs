@@ -325,6 +325,7 @@ fn agreement_row(agreement: &v1::Agreement, away: bool) -> Vec<String> {
             ("", _) if agreement.waits => "waits for the notice".to_owned(),
             ("", 0) => "has not begun".to_owned(),
             ("", _) if away => "away, and not paid meanwhile".to_owned(),
+            ("", _) if agreement.by_second => "runs, by the second".to_owned(),
             ("", _) => "runs".to_owned(),
             (closed, _) if !agreement.again.is_empty() => {
                 format!("{}; order {} is for the rest", ended(closed), short(&agreement.again))

@@ -137,7 +137,7 @@ async fn show_running(readers: &[Reader<'_>], paper: &mut Paper, job: &v1::Job, 
         let mut index = place;
         for reader in readers {
             let part = OutputPart { stderr: reader.stream.is_error(), from: 0, newest: NEWEST_BYTES };
-            let Some(Seen { task, mut bytes, from, total }) = reader.look(place, part).await else { continue };
+            let Some(Seen { task, mut bytes, from, total }) = reader.look(place, part).await? else { continue };
             index = shown(&task);
             if named && !std::mem::replace(&mut said, true) {
                 output::note(&format!("task {index} runs and has written so far:"));
@@ -216,15 +216,16 @@ impl Reader<'_> {
     }
 
     /// What a task that runs has written; none if it does not run, or has written nothing.
-    async fn look(&self, place: u64, part: OutputPart) -> Option<Seen> {
-        let request = v1::LookAtTaskRequest { job: self.job.to_vec(), task: place, part: Some(part) };
+    async fn look(&self, place: u64, part: OutputPart) -> Result<Option<Seen>> {
+        let claim = self.client.read_claim(self.job).await?;
+        let request = v1::LookAtTaskRequest { job: self.job.to_vec(), task: place, part: Some(part), claim };
         // Only the coordinator that its machine speaks to knows, and none while that is away: nobody is waited for.
         let look = |channel| {
             let request = self.client.asking(request.clone());
             async move { v1::jobs_client::JobsClient::new(channel).look_at_task(request).await }
         };
-        let mut task = self.client.read_once(look).await?;
-        Some(match self.stream.is_error() {
+        let Some(mut task) = self.client.read_once(look).await? else { return Ok(None) };
+        Ok(Some(match self.stream.is_error() {
             true => {
                 let (bytes, from, total) = (std::mem::take(&mut task.stderr), task.stderr_from, task.stderr_bytes);
                 Seen { task, bytes, from, total }
@@ -233,6 +234,6 @@ impl Reader<'_> {
                 let (bytes, from, total) = (std::mem::take(&mut task.stdout), task.stdout_from, task.stdout_bytes);
                 Seen { task, bytes, from, total }
             }
-        })
+        }))
     }
 }

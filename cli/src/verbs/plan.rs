@@ -1,6 +1,6 @@
 //! Where arrays run, or would run, and why one waits.
 
-use super::{Desk, array, ids::Of, lists, order, own_account, progress::progress};
+use super::{Desk, array, bundle, ids::Of, lists, order, own_account, progress::progress};
 use crate::{
     arrayfile::{self, MARKET},
     client::{Client, ask},
@@ -31,7 +31,7 @@ pub(crate) async fn explain(desk: &Desk, job: &str) -> Result<()> {
     }
     let reply = lists::outlook(&client, &request).await?;
     if !is_open(&job) {
-        array::print(desk, &job);
+        array::print(desk, &bundle::opened(&client, job).await);
         failed(&reply).iter().for_each(|line| output::note(line));
         return Ok(());
     }
@@ -113,19 +113,25 @@ pub(crate) async fn plan(desk: &Desk, file: &Path, text: &str) -> Result<()> {
             "only arrays and trainings on tables are planned: what this one can rent is in `market list`, and once it is submitted `job explain` says what keeps it",
         ));
     }
-    let arrays = arrayfile::read(file, text)?;
+    let mut arrays = arrayfile::read(file, text)?;
     let (client, signer) = (desk.client().await?, desk.signer()?);
     let account = own_account(&client, &signer).await?;
     let request = v1::ListJobsRequest { owner: account.clone(), limit: JOBS };
     let earlier = ask!(client, jobs_client::JobsClient.list_jobs, request.clone())?.jobs;
-    let mut tried: Vec<v1::SubmitArray> = arrays.iter().map(|array| array.command.clone()).collect();
-    for array in &mut tried {
-        let Some(order) = &mut array.rent else { continue };
-        order.expires_ms = order::in_minutes(desk, array::RENT_MINUTES).await?;
-        if at_market(&client, &account, order).await.is_err() {
+    bundle::check_cluster(&client, &arrays).await?;
+    let mut tried = Vec::new();
+    for command in arrays.iter_mut().map(|array| &mut array.command) {
+        let mut rent = command.rent.clone();
+        if let Some(order) = &mut rent
+            && array::price(desk, &client, &account, order).await.is_err()
+        {
             // Nothing is offered that would fit: that is said below.
-            array.rent = None;
+            rent = None;
         }
+        if rent.as_ref().is_some_and(arrayfile::is_budget) {
+            command.rent.clone_from(&rent);
+        }
+        tried.push(v1::SubmitArray { rent, ..command.clone() });
     }
     let (mut values, mut rows, mut notes): (Vec<Value>, Vec<Vec<String>>, Vec<String>) = Default::default();
     for (array, reply) in arrays.iter().zip(would(&client, &account, tried).await?) {
@@ -133,7 +139,7 @@ pub(crate) async fn plan(desk: &Desk, file: &Path, text: &str) -> Result<()> {
         let here = command.after_commands.len() + command.files_of_commands.len();
         let each = usize::from(command.each_of_command.is_some() || !command.each_of.is_empty());
         let after = here + each + command.after.len() + command.files_of.len();
-        let bytes: usize = array.artifacts.iter().map(Vec::len).sum();
+        let bytes = array.bytes();
         let rent = match &command.rent {
             Some(order) => Some(Rent::of(&client, &account, order).await?),
             None => None,
@@ -199,7 +205,7 @@ impl Rent {
         let request = v1::SearchOffersRequest {
             buyer: buyer.to_vec(),
             query: order.query.clone(),
-            sort: "price".to_owned(),
+            sort: if arrayfile::is_budget(order) { "price-per-speed" } else { "price" }.to_owned(),
             page: 1,
             per_page: order.machines.clamp(1, LISTED_MAX),
             ..v1::SearchOffersRequest::default()
@@ -245,10 +251,10 @@ impl Rent {
         }
         let hour = wire_mai(&self.hour().to_string());
         format!(
-            " It would rent {} of up to {} machines now, for {hour} MAI an hour and the fee on that, at most {total} MAI in all; an hour that \
-             has begun is paid.",
+            " It would rent {} of up to {} machines now, for {hour} MAI an hour and the fee on that, at most {total} MAI in all; {}.",
             offered.len(),
-            order.machines
+            order.machines,
+            array::billing(order)
         )
     }
 }

@@ -20,7 +20,7 @@ pub(crate) async fn watched(client: &Client, id: &[u8]) -> Result<v1::Job> {
                 output::note(&said);
             }
         };
-        return follow(client, id, say).await;
+        return Ok(super::bundle::opened(client, follow(client, id, say).await?).await);
     }
     let line =
         ProgressStyle::with_template("{wide_msg}\n{prefix}").unwrap_or_else(|_| ProgressStyle::default_spinner());
@@ -31,7 +31,8 @@ pub(crate) async fn watched(client: &Client, id: &[u8]) -> Result<v1::Job> {
     })
     .await;
     bar.finish_and_clear();
-    job.inspect(|job| output::note(&progress(job)))
+    let job = job.inspect(|job| output::note(&progress(job)))?;
+    Ok(super::bundle::opened(client, job).await)
 }
 
 /// A line for each machine of a training, below its progress.

@@ -1,8 +1,8 @@
 //! `job retry`: those tasks of an array that did not succeed, as an array of their own.
 
-use super::{Desk, array, ids::Of, lists, plan, records};
+use super::{Desk, array, bundle, ids::Of, lists, own_account, plan, records};
 use crate::{
-    arrayfile::{self, Array},
+    arrayfile::{self, Array, lines},
     client::{Client, ask},
     error::{CliError, Result},
     follow::is_open,
@@ -23,6 +23,7 @@ pub(crate) async fn run(desk: &Desk, job: &str, wait: bool) -> Result<()> {
             "only arrays have tasks that can be tried again; submit the training's file again",
         ));
     };
+    bundle::check_repeatable(&client, &job, &own_account(&client, &desk.signer()?).await?).await?;
     let places = unsuccessful(&client, &job, array.tasks).await?;
     if places.is_empty() {
         let yet = if is_open(&job) { " so far" } else { "" };
@@ -39,7 +40,7 @@ pub(crate) async fn run(desk: &Desk, job: &str, wait: bool) -> Result<()> {
     // Others go first where there are any.
     let known = lists::outlook(&client, &v1::ExplainArrayRequest { job: job.id }).await?;
     plan::failed(&known).iter().for_each(|line| output::note(line));
-    array::submit(desk, vec![part], wait).await
+    array::submit(desk, vec![part], wait, false).await
 }
 
 /// The tasks at these places of an array, as an array of their own; all of a gang, whose tasks run all or not at all.
@@ -50,22 +51,23 @@ pub(super) async fn part(client: &Client, name: String, array: v1::Array, places
     };
     command.name = name;
     if array.gang {
-        return Ok(Array { command, artifacts: Vec::new() });
+        return Ok(Array::again(command, Vec::new()));
     }
     let mut program = command.program.take().unwrap_or_default();
-    let indices = arrayfile::text_of(&indices_of(client, &program, places).await?);
+    let private = command.custody.as_ref().is_some_and(|custody| !custody.public);
+    command.tasks = places.len() as u64;
+    let indices = lines::stored(arrayfile::text_of(&indices_of(client, &program, places).await?), private)?;
     let mut artifacts = vec![indices.clone()];
     if !program.more_lines.is_empty() {
         // Those of tasks that were appended, in one text with the others.
-        let text = all_lines(client, &program).await?;
+        let text = lines::stored(all_lines(client, &program).await?, private)?;
         program.lines = sha256(&[&text]).to_vec();
         program.more_lines.clear();
         artifacts.push(text);
     }
     program.indices = sha256(&[&indices]).to_vec();
-    command.tasks = indices.iter().filter(|byte| **byte == b'\n').count() as u64;
     command.program = Some(program);
-    Ok(Array { command, artifacts })
+    Ok(Array::again(command, artifacts))
 }
 
 /// The command that submits an array once more, from what coordinators of earlier versions show of it.

@@ -102,7 +102,7 @@ impl Machine {
         let (sha256, size) = (sha256(&[&bytes]).to_vec(), bytes.len() as u64);
         let claim = PutClaim { sha256: sha256.clone(), size, ..PutClaim::default() }.encode_to_vec();
         let claim = Some(self.signer.seal(self.cluster_id, ARTIFACT_PUT, random().unwrap(), expires_ms(), claim));
-        let header = PutHeader { sha256: sha256.clone(), size, offset: 0, claim, passing: false };
+        let header = PutHeader { sha256: sha256.clone(), size, claim, ..PutHeader::default() };
         let parts = [Part::Header(header), Part::Data(bytes)].map(|part| PutRequest { part: Some(part) });
         let mut client = ArtifactsClient::connect(format!("http://{}", self.address)).await.unwrap();
         client.put(futures::stream::iter(parts)).await.unwrap();

@@ -2,7 +2,9 @@
 #![allow(clippy::unwrap_used, dead_code, unreachable_pub)]
 
 pub mod client;
+pub mod images;
 pub mod machine;
+pub mod person;
 pub mod trainings;
 
 use matrixai_proto::v1::{self, jobs_client::JobsClient};
@@ -355,6 +357,15 @@ impl Cluster {
             args.extend(self.ca.iter().flat_map(|ca| ["--tls-ca", ca]));
             self.workers.push(Process::start(&folder, &args));
         }
+        self.measure_workers();
+        for (number, worker) in self.workers.iter().enumerate() {
+            let (key, price) = (format!("trainer-{}.key", number + 1), format!("0.{}", 5 + number));
+            self.run(&["offer", "make", &worker.text("machine"), "--price", &price, "--by-hour", "--key", &key]);
+        }
+    }
+
+    /// Drills until all workers are online and measured.
+    pub fn measure_workers(&self) {
         let count = self.workers.len();
         self.until("every machine is online", |cluster| {
             let machines = cluster.run(&["market", "list", "--all"]);
@@ -367,10 +378,6 @@ impl Cluster {
         self.drill(["fgemm", "384,384,384,4,0"], 2 * count, "every machine is measured", |cluster| {
             cluster.run(&["market", "list", "--all"]).as_array().unwrap().iter().all(measured)
         });
-        for (number, worker) in self.workers.iter().enumerate() {
-            let (key, price) = (format!("trainer-{}.key", number + 1), format!("0.{}", 5 + number));
-            self.run(&["offer", "make", &worker.text("machine"), "--price", &price, "--key", &key]);
-        }
     }
 
     /// Publishes units of a kernel with its parameters, and more where those are used up, until a view of the cluster holds. Who is

@@ -51,7 +51,7 @@ impl Trainings {
             ..OrderTerms::default()
         };
         change(&mut spec, &mut order);
-        let job = SubmitTraining { name: "a moment".into(), spec: Some(spec), order: Some(order) };
+        let job = SubmitTraining { name: "a moment".into(), spec: Some(spec), order: Some(order), vault: Vec::new() };
         self.runtime.block_on(self.client.done(vec![Kind::SubmitTraining(job)])).outcomes[0].id.clone()
     }
 

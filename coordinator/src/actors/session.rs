@@ -307,6 +307,7 @@ impl Actor for SessionActor {
             machine: self.machine.0.to_vec(),
             now_ms: state.now_ms(),
             silence_ms: millis(self.patience),
+            takes_features: !state.is_former(),
         };
         self.send(Down::Welcome(welcome), ctx);
         self.shared.live().connected(self.machine, &self.down);

@@ -224,14 +224,27 @@ impl Disk {
     /// # Errors
     /// [`DiskError::TooLarge`], [`DiskError::Full`], [`DiskError::Busy`], [`DiskError::WrongOffset`] or
     /// [`DiskError::Io`]; nothing has changed then, except that unfinished uploads that nobody writes may have made room.
-    pub(crate) fn upload(self: &Arc<Self>, hash: Hash, size: u64, offset: u64) -> Result<Upload, DiskError> {
+    ///
+    /// What breaks off is kept under the first of `names`; an upload that goes on from what is under the second moves that there.
+    pub(crate) fn upload_as(
+        self: &Arc<Self>,
+        names: [Hash; 2],
+        hash: Hash,
+        size: u64,
+        offset: u64,
+    ) -> Result<Upload, DiskError> {
         self.admit(size)?;
-        let path = self.root.join(PARTIAL).join(format!("{}.{size}", hex::encode(hash)));
+        let [path, other] = names.map(|name| self.root.join(PARTIAL).join(format!("{}.{size}", hex::encode(name))));
         {
             let mut inner = self.lock();
             if inner.busy.contains(&path) {
                 drop(inner);
                 return if offset == 0 { self.private(hash, size) } else { Err(DiskError::Busy) };
+            }
+            if inner.idle.get(&other) == Some(&offset) && inner.idle.get(&path) != Some(&offset) {
+                fs::rename(&other, &path).map_err(DiskError::io("rename", &other))?;
+                inner.idle.remove(&other);
+                inner.bytes -= inner.idle.insert(path.clone(), offset).unwrap_or(0);
             }
             let received = inner.idle.get(&path).copied().unwrap_or(0);
             if offset != 0 && offset != received {
@@ -252,10 +265,16 @@ impl Disk {
         Upload::open(Arc::clone(self), path, true, hash, size, offset)
     }
 
+    /// The same for everybody.
+    #[cfg(test)]
+    pub(crate) fn upload(self: &Arc<Self>, hash: Hash, size: u64, offset: u64) -> Result<Upload, DiskError> {
+        self.upload_as([hash; 2], hash, size, offset)
+    }
+
     /// Starts an upload that nobody resumes: from a peer, whose sender begins anew anyhow.
     ///
     /// # Errors
-    /// As [`Disk::upload`].
+    /// As [`Disk::upload_as`].
     pub(crate) fn private(self: &Arc<Self>, hash: Hash, size: u64) -> Result<Upload, DiskError> {
         self.admit(size)?;
         let path = {
@@ -427,6 +446,12 @@ pub(super) enum Kept {
     Nothing,
     Part(u64),
     Whole,
+}
+
+/// The name under which a key's private upload is kept when it breaks off. Under the artifact's own, anybody could finish it with the
+/// last byte or none, and would have proven all of them.
+pub(crate) fn own_name(hash: &Hash, key: &[u8]) -> Hash {
+    matrixai_protocol::sha256(&[b"MatrixAI/upload/v1", hash, key])
 }
 
 fn entries(folder: &Path) -> Result<Vec<PathBuf>, DiskError> {

@@ -1,7 +1,7 @@
 //! Artifacts that are only on their way from one machine to others: the deltas and checkpoints of language models, which machines can make
 //! again. They lie with the one coordinator that took them, in a folder of their own, so that nothing that counts as stored can go with them.
 
-use super::{ArtifactError, Artifacts, admitted, blocking, disk::Held};
+use super::{ArtifactError, Artifacts, admitted, audiences::Audience, blocking, disk::Held};
 use futures::Stream;
 use matrixai_protocol::Hash;
 use matrixai_state::{State, jobs::JobState};
@@ -17,14 +17,20 @@ impl Artifacts {
     ///
     /// # Errors
     /// As [`Artifacts::put`].
-    pub(crate) async fn pass<S>(&self, hash: Hash, size: u64, chunks: S) -> Result<(), ArtifactError>
+    pub(crate) async fn pass<S>(
+        &self,
+        hash: Hash,
+        size: u64,
+        audience: Audience,
+        chunks: S,
+    ) -> Result<(), ArtifactError>
     where
         S: Stream<Item = Result<Vec<u8>, ArtifactError>> + Send,
     {
         let _permit = admitted(&self.uploads, "uploads")?;
         let disk = Arc::clone(&self.passing);
         let upload = blocking(move || disk.renew(&hash).and_then(|()| disk.private(hash, size))).await?;
-        self.take(upload, chunks).await
+        self.take(upload, chunks, &[audience]).await
     }
 
     pub(super) async fn is_passing(&self, hash: Hash) -> Result<bool, ArtifactError> {

@@ -1,6 +1,6 @@
 //! Copies to and from the other coordinators. What comes from a peer is believed only when its bytes hash to its name.
 
-use super::{ArtifactError, Artifacts, blocking, disk::DiskError};
+use super::{ArtifactError, Artifacts, audiences::Audience, blocking, disk::DiskError};
 use futures::StreamExt as _;
 use matrixai_proto::v1::{
     self, GetReply, GetRequest, StatRequest, StoreRequest, artifacts_client::ArtifactsClient, peer_client::PeerClient,
@@ -64,18 +64,29 @@ impl From<Status> for PeerError {
 }
 
 /// Makes sure that a peer holds an artifact of ours on its disk, and counts it as stored now.
-pub(super) async fn store(artifacts: &Artifacts, peer: PeerLink, hash: Hash, size: u64) -> Result<(), PeerError> {
-    let mut client = ArtifactsClient::new(peer.channel.clone());
-    let known = client.stat(local_only(StatRequest { sha256: hash.to_vec() }));
-    let known = tokio::time::timeout(STAT_WAIT, known).await.map_err(|_| PeerError::Slow)??.into_inner();
+pub(super) async fn store(
+    artifacts: &Artifacts,
+    peer: PeerLink,
+    hash: Hash,
+    size: u64,
+    audience: Audience,
+) -> Result<(), PeerError> {
+    let known = stat(artifacts, &peer, hash).await?;
+    // What is everybody's here is so there, for whomever it was sent again.
+    let audience = Some(audience).filter(|_| !artifacts.audiences.admit(&hash, |_| false)).map(Audience::wire);
     // Of one that it has it is told again, without the bytes.
     let chunks = if known.complete && known.size == size {
         mpsc::channel(1).1
     } else {
         Artifacts::chunks(&artifacts.disk, hash, 0, None).await?.1
     };
-    let header =
-        StoreRequest { claim: Some(artifacts.peers.claim(peer.id)), sha256: hash.to_vec(), size, data: Vec::new() };
+    let header = StoreRequest {
+        claim: Some(artifacts.peers.claim(peer.id)),
+        sha256: hash.to_vec(),
+        size,
+        data: Vec::new(),
+        audience,
+    };
     // A chunk that cannot be read ends the stream early; the peer then sees too few bytes and keeps nothing.
     let rest = ReceiverStream::new(chunks)
         .take_while(|chunk| futures::future::ready(chunk.is_ok()))
@@ -87,9 +98,32 @@ pub(super) async fn store(artifacts: &Artifacts, peer: PeerLink, hash: Hash, siz
     Ok(())
 }
 
+/// Who may read an artifact, as far as a peer knows; nobody if it does not have it.
+pub(super) async fn audiences(artifacts: &Artifacts, peer: PeerLink, hash: Hash) -> Result<Vec<Audience>, PeerError> {
+    let known = stat(artifacts, &peer, hash).await?;
+    Ok(if known.complete { read(&known.audiences)? } else { Vec::new() })
+}
+
+async fn stat(artifacts: &Artifacts, peer: &PeerLink, hash: Hash) -> Result<v1::StatReply, PeerError> {
+    let mut client = ArtifactsClient::new(peer.channel.clone());
+    let known =
+        client.stat(local_only(StatRequest { sha256: hash.to_vec(), claim: Some(artifacts.peers.claim(peer.id)) }));
+    Ok(tokio::time::timeout(STAT_WAIT, known).await.map_err(|_| PeerError::Slow)??.into_inner())
+}
+
+/// What a peer has told of an artifact's readers, the oldest first.
+fn read(told: &[v1::Audience]) -> Result<Vec<Audience>, ArtifactError> {
+    if told.is_empty() {
+        return Ok(vec![Audience::Everybody]);
+    }
+    let all: Option<Vec<Audience>> = told.iter().rev().map(Audience::read).collect();
+    all.ok_or(ArtifactError::Protocol("the peer names readers that this version does not know"))
+}
+
 /// Fetches an artifact that is not here from one peer, and commits it if it is what its name says.
 pub(super) async fn fetch(artifacts: &Artifacts, peer: PeerLink, hash: Hash) -> Result<(), PeerError> {
-    let request = local_only(GetRequest { sha256: hash.to_vec(), offset: 0 });
+    let request =
+        local_only(GetRequest { sha256: hash.to_vec(), offset: 0, claim: Some(artifacts.peers.claim(peer.id)) });
     let mut client = ArtifactsClient::new(peer.channel);
     let asking = async {
         let mut replies = client.get(request).await?.into_inner();
@@ -116,14 +150,14 @@ async fn take(
     if first.size > ARTIFACT_BYTES_MAX {
         return Err(PeerError::Size);
     }
-    let disk = Arc::clone(&artifacts.disk);
+    let (disk, audiences) = (Arc::clone(&artifacts.disk), read(&first.audiences)?);
     let upload = blocking(move || disk.private(hash, first.size)).await?;
     let rest = replies.map(|reply| match reply {
         Ok(reply) => Ok(reply.data),
         Err(status) => Err(ArtifactError::Broken(status.message().to_owned())),
     });
     let chunks = futures::stream::once(futures::future::ready(Ok(first.data))).chain(rest);
-    artifacts.take(upload, chunks).await.map_err(|error| match error {
+    artifacts.take(upload, chunks, &audiences).await.map_err(|error| match error {
         ArtifactError::Disk(DiskError::WrongHash { .. }) => {
             tracing::error!(peer, artifact = %hex::encode(hash), "a peer sent other bytes than it was asked for");
             PeerError::Here(error)

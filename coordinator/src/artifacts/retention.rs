@@ -10,9 +10,12 @@
 use super::{
     Artifacts, blocking,
     checkpoints::{self, Kept, Seen},
+    disk::Disk,
+    is_on,
 };
 use crate::shared::Shared;
-use matrixai_protocol::Hash;
+use matrixai_proto::v1::Bundle;
+use matrixai_protocol::{Hash, array::BUNDLE_BYTES_MAX};
 use matrixai_state::{
     State,
     admin::Action,
@@ -20,7 +23,8 @@ use matrixai_state::{
     drilling::CampaignRow,
     jobs::{JobRow, Vote},
 };
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use prost::Message as _;
+use std::{collections::BTreeSet, io::Read as _, sync::Arc, time::Duration};
 
 /// How often the store is gone through.
 const EVERY: Duration = Duration::from_secs(3_600);
@@ -55,8 +59,21 @@ pub(crate) async fn run(shared: Shared, keep_days: u32) {
             Ok((seen, _)) => sets = seen,
             Err(error) => tracing::warn!(%error, "parts of earlier checkpoints could not be removed"),
         }
-        if keep_days != 0 && rounds.is_multiple_of(EVERY.as_secs() / TIME_EVERY.as_secs()) {
+        let hourly = rounds.is_multiple_of(EVERY.as_secs() / TIME_EVERY.as_secs());
+        if hourly {
+            let Artifacts { audiences, disk, passing, .. } = shared.artifacts().clone();
+            let tidy = move || audiences.tidy(|hash| is_on(&[&disk, &passing], hash).unwrap_or(true));
+            tokio::task::spawn_blocking(tidy).await.ok();
+        }
+        if keep_days != 0 && hourly {
+            let disk = Arc::clone(&shared.artifacts().disk);
+            let bundles = bundles(&state, before_ms);
+            let all_here = shared.artifacts().fetch_bundles(&bundles).await;
             let named = move |old: &mut BTreeSet<Hash>| {
+                if !all_here {
+                    return old.clear();
+                }
+                bundles.iter().for_each(|bundle| take_bundle(&disk, bundle, old));
                 state.jobs().for_each(|row| take_named(&state, row, before_ms, old));
                 let arrays = state.newest_job_ids().filter_map(|id| state.array(id));
                 arrays.for_each(|row| take_named_by_array(&state, row, before_ms, old));
@@ -72,6 +89,20 @@ pub(crate) async fn run(shared: Shared, keep_days: u32) {
 }
 
 impl Artifacts {
+    /// Fetches those that this coordinator has missed: it may hold their parts all the same. Answers whether each is here now, or nowhere.
+    async fn fetch_bundles(&self, bundles: &BTreeSet<Hash>) -> bool {
+        for bundle in bundles {
+            match self.fetch(*bundle).await {
+                Ok(()) | Err(super::ArtifactError::Unknown(_)) => {}
+                Err(error) => {
+                    tracing::warn!(%error, "a bundle could not be had: no artifacts are removed this time");
+                    return false;
+                }
+            }
+        }
+        true
+    }
+
     /// Removes what was stored before this ledger time, ms, less what `named` takes out; answers its bytes.
     ///
     /// # Errors
@@ -148,6 +179,25 @@ fn take_named_by_array(state: &State, row: &ArrayRow, before_ms: u64, from: &mut
     }
 }
 
+/// The bundles of arrays that have not closed before this ledger time, ms. Repetitions and further tries share theirs.
+fn bundles(state: &State, before_ms: u64) -> BTreeSet<Hash> {
+    let arrays = state.newest_job_ids().filter_map(|id| state.array(id));
+    let kept = arrays.filter(|row| !row.state.closed() || row.closed_ms >= before_ms);
+    kept.filter_map(|row| state.custody(row.id)?.bundle).collect()
+}
+
+/// Takes a bundle and all that it names out of a set.
+fn take_bundle(disk: &Disk, hash: &Hash, from: &mut BTreeSet<Hash>) {
+    from.remove(hash);
+    let Ok(Some((file, _))) = disk.read(hash) else { return };
+    let mut bytes = Vec::new();
+    let bundle =
+        file.take(BUNDLE_BYTES_MAX).read_to_end(&mut bytes).ok().and_then(|_| Bundle::decode(bytes.as_slice()).ok());
+    for named in bundle.iter().flat_map(Bundle::artifacts) {
+        from.remove(named);
+    }
+}
+
 /// The same for the programs of drilling units: of campaigns, and of proposals for them.
 fn take_programs(state: &State, before_ms: u64, from: &mut BTreeSet<Hash>) {
     let open = |row: &&CampaignRow| row.drawn < row.units || row.drawn_ms >= before_ms;
@@ -168,7 +218,7 @@ mod tests {
     use crate::{artifacts::disk::Held, grpc::convert::tests as rows, links::Links};
     use matrixai_proto::{
         envelope::Signer,
-        v1::{AdminAction, CreateAccount, FaucetDraw, Propose, PublishCampaign, admin_action, command::Kind},
+        v1::{self, AdminAction, CreateAccount, FaucetDraw, Propose, PublishCampaign, admin_action, command::Kind},
     };
     use matrixai_protocol::{drilling::Workload, sha256};
     use matrixai_state::{
@@ -203,6 +253,42 @@ mod tests {
         assert_eq!(artifacts.quota().reserve(alice, 984, 1_000).unwrap_err(), 17, "bytes of the two that are left");
         assert_eq!(artifacts.prune(BEFORE_MS, |_| {}).await.unwrap(), 5);
         assert_eq!(artifacts.usage().0, 12);
+    }
+
+    #[test]
+    fn a_job_that_waits_or_is_repeated_keeps_its_bundle_and_all_parts() {
+        let folder = tempfile::tempdir().unwrap();
+        let disk = Disk::open(folder.path(), 1_000).unwrap();
+        for (held, every) in [(true, ""), (false, "0 3 * * *")] {
+            let parts = |name: u8| vec![v1::PackPart { sha256: vec![name; 32], bytes: 1 }];
+            let layers = vec![v1::ImageLayer { parts: parts(2), ..v1::ImageLayer::default() }];
+            let image = Some(v1::Image { layers, name: every.to_owned(), ..v1::Image::default() });
+            let bundle = Bundle {
+                files: Some(v1::Pack { files: Vec::new(), parts: parts(1) }),
+                container: Some(v1::Container { image, ..v1::Container::default() }),
+                secrets: vec![3; 32],
+                ..Bundle::default()
+            };
+            let bytes = bundle.encode_to_vec();
+            let hash = sha256(&[&bytes]);
+            let mut upload = disk.upload(hash, bytes.len() as u64, 0).unwrap();
+            upload.write(&bytes).unwrap();
+            upload.commit().unwrap();
+            let array = v1::SubmitArray {
+                name: "a".to_owned(),
+                tasks: 1,
+                program: Some(v1::Program { kind: "bundle".to_owned(), ..v1::Program::default() }),
+                custody: Some(v1::Custody { vault: vec![7; 16], bundle: hash.to_vec(), ..v1::Custody::default() }),
+                held,
+                every: every.to_owned(),
+                ..v1::SubmitArray::default()
+            };
+            let state =
+                rows::state(vec![Kind::CreateAccount(CreateAccount::default()), Kind::SubmitArray(Box::new(array))]);
+            let mut old = BTreeSet::from([hash, [1; 32], [2; 32], [3; 32], [4; 32]]);
+            bundles(&state, u64::MAX).iter().for_each(|bundle| take_bundle(&disk, bundle, &mut old));
+            assert_eq!(old, BTreeSet::from([[4; 32]]), "{every:?}");
+        }
     }
 
     #[test]

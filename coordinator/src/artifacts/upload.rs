@@ -13,7 +13,7 @@ use std::{
 /// Bytes read at once when the beginning of a broken upload is hashed again.
 const READ_BYTES: usize = 256 << 10;
 
-/// A running upload. Dropping it before [`Upload::commit`] keeps what came if it can be resumed, and removes it if not.
+/// A running upload. Dropping it before [`Upload::commit_within`] keeps what came if it can be resumed, and removes it if not.
 #[derive(Debug)]
 pub(crate) struct Upload {
     disk: Arc<Disk>,
@@ -71,11 +71,15 @@ impl Upload {
     }
 
     /// Syncs, compares the hash and puts the artifact in its place. On return the bytes and the name are on disk.
+    /// `around` is called once they are known to be right, and calls what gives them their name.
     ///
     /// # Errors
     /// [`DiskError::Short`] keeps what came; [`DiskError::WrongHash`] throws it away; [`DiskError::Full`] and
     /// [`DiskError::Io`] are the disk's.
-    pub(crate) fn commit(mut self) -> Result<(), DiskError> {
+    pub(super) fn commit_within(
+        mut self,
+        around: impl FnOnce(&Hash, &dyn Fn() -> Result<Kept, DiskError>) -> Result<Kept, DiskError>,
+    ) -> Result<(), DiskError> {
         let Some(open) = self.open.as_ref() else { return Err(DiskError::Short { received: 0, size: self.size }) };
         if open.written < self.size {
             return Err(DiskError::Short { received: open.written, size: self.size });
@@ -93,9 +97,15 @@ impl Upload {
             return Err(error);
         }
         let target = self.disk.path(&self.hash);
-        let kept = self.disk.place(&self.path, &target)?;
+        let kept = around(&self.hash, &|| self.disk.place(&self.path, &target))?;
         self.settle(kept);
         self.disk.placed(&target)
+    }
+
+    /// The same for everybody.
+    #[cfg(test)]
+    pub(crate) fn commit(self) -> Result<(), DiskError> {
+        self.commit_within(|_, place| place())
     }
 
     /// Decides what stays; tells the store once.

@@ -78,6 +78,8 @@ fn wire_task(task: Task) -> Wire {
             since_ms,
             checkpoint,
             checkpoints,
+            custody,
+            agreement,
         } => Wire::Array(v1::ArrayTask {
             job: job.0.to_vec(),
             attempt,
@@ -91,6 +93,8 @@ fn wire_task(task: Task) -> Wire {
             hosts,
             since_ms,
             grace_s: spec.notice_s(),
+            custody: custody.as_ref().map(Into::into),
+            agreement: agreement.map(|agreement| agreement.0.to_vec()).unwrap_or_default(),
             any_order: true,
             unproven,
             parts: parts.into_iter().map(|(block, part)| convert::part(job, attempt, block, &part)).collect(),

@@ -14,6 +14,7 @@ pub(super) fn signed(shared: &Shared, mut job: v1::Job) -> Result<v1::Envelope, 
         return Err(Status::failed_precondition("only a training that is closed is attested"));
     }
     (job.digest, job.drilling_units, job.drilling_accepted) = (Vec::new(), 0, 0);
+    job.readers.clear();
     for share in &mut job.shares {
         (share.speed, share.micro_ut) = (0, String::new());
     }

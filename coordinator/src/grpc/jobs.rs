@@ -3,6 +3,7 @@
 use super::{
     attestation,
     convert::{self, Found},
+    readers,
     stopping::Stopping,
 };
 use crate::shared::Shared;
@@ -74,9 +75,10 @@ impl Jobs for JobsService {
 
     async fn look_at_task(&self, request: Request<LookAtTaskRequest>) -> Result<Response<TaskRecord>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
-        let LookAtTaskRequest { job, task, part } = request.into_inner();
+        let LookAtTaskRequest { job, task, part, claim } = request.into_inner();
         let id = JobId(convert::id("job", &job)?);
         let row = state.array(id).ok_or_else(|| convert::unknown("array", &id))?;
+        readers::check_job(&state, claim.as_ref(), id)?;
         let nothing = || Status::not_found("this task does not run now, or has written nothing yet");
         let machine = state.machine_of(row, task).ok_or_else(nothing)?;
         let answer = self.shared.live().look(machine, id, task, part);

@@ -46,6 +46,8 @@ fn any(job: &v1::Job) -> Value {
         "matched_ms": job.matched_ms,
         "closed_ms": job.closed_ms,
         "seconds": seconds(job),
+        "private": job.private,
+        "readers": job.readers.iter().map(hex::encode).collect::<Vec<_>>(),
         "array": array,
     })
 }

@@ -17,6 +17,10 @@ pub fn machine(machine: &v1::Machine, price_per_hour: Option<&str>) -> Value {
         "price_per_hour": price_per_hour.map(mai),
         "stake": mai(&machine.stake),
         "programs": machine.programs,
+        "features": machine.features.as_ref().map(|of| json!({
+            "containers": of.containers, "internet": of.internet, "arch": of.arch, "limits": of.limits, "gpus": of.gpus,
+            "gpu_model": of.gpu_model, "gpu_ram_bytes": of.gpu_ram_bytes, "provenance": "claimed",
+        })),
         "measured": list(&machine.speeds, speed),
         "class": machine.class,
         "qualities": list(&machine.qualities, |of| {

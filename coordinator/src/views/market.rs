@@ -22,6 +22,7 @@ pub fn offer(offer: &v1::Offer) -> Value {
         "reserve_price": known_mai(&offer.reserve_price),
         "grace_min": offer.grace_min,
         "buyers": offer.buyers,
+        "by_second": offer.by_second,
         "reliability": reliability(offer.reliability),
         "expires_ms": offer.expires_ms,
         "status": offer.status,
@@ -81,5 +82,6 @@ pub fn agreement(agreement: &v1::Agreement) -> Value {
         "again": hex::encode(&agreement.again),
         "notice_ms": agreement.notice_ms,
         "waits": agreement.waits,
+        "by_second": agreement.by_second,
     })
 }

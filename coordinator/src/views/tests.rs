@@ -26,7 +26,8 @@ fn has(value: &Value, expected: &str) {
     assert_eq!(fields(value), expected.split_whitespace().map(str::to_owned).collect());
 }
 
-const ANY_JOB: &str = "id job owner name state reason closed fault submitted_ms matched_ms closed_ms seconds array";
+const ANY_JOB: &str = "id job owner name state reason closed fault submitted_ms matched_ms closed_ms seconds \
+     private readers array";
 const ARRAY: &str = "array.tasks array.done array.failed array.leased held tasks done failed leased work command ran_s \
      checkpoint checkpoint.saved_ms checkpoint.age_s checkpoint.tasks checkpoint.bytes machines machines.machine \
      machines.tasks machines.busy_ms machines.leased machines.failures machines.lost";
@@ -68,6 +69,7 @@ fn machines_keep_their_fields() {
         inventory: Some(inventory),
         speeds: vec![v1::Speed::default()],
         qualities: vec![v1::Quality::default()],
+        features: Some(v1::Features::default()),
         ..v1::Machine::default()
     };
     has(
@@ -79,7 +81,8 @@ fn machines_keep_their_fields() {
          claimed.gpus.ram_bytes claimed.os claimed.region drilling_micro_ut training_micro_ut ut power_micro_ut \
          ut_a_day cps units_accepted units_lost round_trip_us reliability reliability.completed reliability.failed \
          reliability.share owner_reliability owner_reliability.completed owner_reliability.failed \
-         owner_reliability.share enrolled_ms",
+         owner_reliability.share enrolled_ms features features.containers features.internet features.arch \
+         features.limits features.gpus features.gpu_model features.gpu_ram_bytes features.provenance",
     );
 }
 
@@ -90,13 +93,13 @@ fn accounts_and_the_market_keep_their_fields() {
         &offer(&v1::Offer::default()),
         "id offer machine owner price_per_hour duration_min_s min_s duration_max_s max_s disk_gib reserve_price \
          grace_min buyers reliability reliability.completed reliability.failed reliability.share expires_ms status \
-         made_ms",
+         made_ms by_second",
     );
     has(&trade(&v1::Trade::default()), "order job offer machine buyer seller price_per_hour matched_ms");
     has(
         &agreement(&v1::Agreement::default()),
         "agreement order offer machine buyer seller price_per_hour held earned fees paid locked returned pay_ms \
-         matched_ms end_ms closed_ms closed fault online_ms seconds started_ms again notice_ms waits",
+         matched_ms end_ms closed_ms closed fault online_ms seconds started_ms again notice_ms waits by_second",
     );
 }
 

@@ -15,6 +15,7 @@ pub(crate) mod lasting;
 mod notice;
 mod pay;
 pub(crate) mod periods;
+pub(crate) mod seconds;
 pub(crate) mod tables;
 
 pub(crate) use crate::rows::agreements::MS_PER_S;

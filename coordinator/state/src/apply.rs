@@ -209,6 +209,8 @@ impl State {
             Command::DeclareRoom(c) => arrays::capacity::declare_room(self, ctx, machine()?, &c),
             Command::BlockPart(c) => arrays::reports::block_part(self, ctx, machine()?, &c),
             Command::SaveCheckpoint(c) => arrays::checkpoints::save(self, ctx, machine()?, &c),
+            Command::ShareJob(c) => crate::custody::share(self, account()?, c),
+            Command::ReportFetching(c) => agreements::seconds::fetched(self, ctx, machine()?, c),
         })
     }
 }

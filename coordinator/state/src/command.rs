@@ -8,23 +8,22 @@ mod keys;
 pub(crate) mod market;
 
 pub use arrays::{
-    AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines, DeclareCapacity, DeclareRoom, Ending, HoldJob,
-    LendMachines, Programs, SaveCheckpoint, SubmitArray,
+    AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines, DeclareCapacity, DeclareRoom, Ending, Features,
+    HoldJob, LendMachines, Programs, SaveCheckpoint, ShareJob, SubmitArray,
 };
 pub use keys::{RecoverAccount, RotateKey, SetPayout};
 pub use market::{
     AgreementStarted, AmendOffer, AmendOrder, CancelOrder, EndAgreement, MakeOffer, PlaceOrder, RenewAgreement,
-    WithdrawOffer,
+    ReportFetching, SubmitTraining, WithdrawOffer,
 };
 
 use crate::{
     admin::Action,
     ids::{AccountId, Hash, HoldId, JobId, Key, MachineId, NodeId, ProposalId, UnitId},
     machines::{Inventory, Quality},
-    market::OrderTerms,
     money::Money,
 };
-use matrixai_protocol::{drilling::Kernel, spec::TrainingSpec};
+use matrixai_protocol::drilling::Kernel;
 use serde::{Deserialize, Serialize};
 
 /// A change of the replicated state.
@@ -140,6 +139,10 @@ pub enum Command {
     BlockPart(BlockPart),
     /// 110.
     SaveCheckpoint(SaveCheckpoint),
+    /// 111.
+    ShareJob(ShareJob),
+    /// 112.
+    ReportFetching(ReportFetching),
 }
 
 impl Command {
@@ -201,6 +204,8 @@ impl Command {
             Command::DeclareRoom(_) => 108,
             Command::BlockPart(_) => 109,
             Command::SaveCheckpoint(_) => 110,
+            Command::ShareJob(_) => 111,
+            Command::ReportFetching(_) => 112,
         }
     }
 }
@@ -324,17 +329,6 @@ pub struct ReportFinding {
     pub wrong: Vec<u32>,
     /// The first row that is.
     pub row: Option<u64>,
-}
-
-/// Submits a training with its order.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SubmitTraining {
-    /// Shown to people; at most 64 bytes.
-    pub name: String,
-    /// What to train; not yet validated.
-    pub spec: TrainingSpec,
-    /// What may be rented for it; not yet validated.
-    pub order: OrderTerms,
 }
 
 /// The owner ends a job.

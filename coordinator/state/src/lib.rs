@@ -30,6 +30,7 @@ mod canonical;
 pub mod closing;
 pub mod command;
 mod context;
+pub mod custody;
 pub mod decode;
 pub mod drilling;
 mod earning;

@@ -14,6 +14,7 @@ pub mod class;
 pub(crate) mod deadlines;
 pub mod engine;
 pub mod explain;
+pub mod gpus;
 pub mod listing;
 pub(crate) mod live;
 pub(crate) mod matching;

@@ -184,6 +184,10 @@ pub enum Task {
         checkpoint: String,
         /// The sets of files that tasks of these blocks go on from.
         checkpoints: Vec<(u64, Hash)>,
+        /// Who reads it, and its bundle.
+        custody: Option<matrixai_protocol::array::Custody>,
+        /// The agreement under which its owner has the machine, if he rents it.
+        agreement: Option<AgreementId>,
     },
     /// Give back the blocks of an array's lease, from one on, that have not begun.
     ReturnBlocks {

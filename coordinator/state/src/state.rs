@@ -11,6 +11,7 @@ use crate::{
     agreements::tables::Agreements,
     arrays::tables::Arrays,
     beacon::tables::Beats,
+    custody::tables::Custodies,
     drilling::tables::Drilling,
     earning::tables::Earnings,
     genesis::Genesis,
@@ -50,7 +51,7 @@ pub enum Signer {
 
 /// The stored names of all parts, in the order in which they stand in the root and in snapshots: figures first, then tables.
 #[rustfmt::skip]
-const ORDER: [&str; 84] = [
+const ORDER: [&str; 88] = [
     "head", "beacon", "policy", "rewards", "accounts", "keys", "holds", "faucet", "nodes", "staff",
     "proposals", "limits", "machines", "online", "by_memory", "offers", "book", "machine_offers", "rented",
     "orders", "backlog", "agreements", "trades", "conduct", "earning", "windows", "rates", "rate_expiry",
@@ -61,7 +62,7 @@ const ORDER: [&str; 84] = [
     "array_leases", "array_ends", "array_members", "array_reports", "array_crashes", "array_parts",
     "array_gaps", "array_trials", "capacities", "array_rents", "crews", "idle", "roomy", "loans", "borrowed",
     "schedules", "checkpoint_folders", "checkpoints", "stakes", "drilled", "reward_epochs",
-    "readings", "marks",
+    "readings", "marks", "custodies", "readers", "features", "by_second",
 ];
 /// Parts that every root has. The tables behind them count once they have a row, so a state without any keeps the root that was attested
 /// before there were such tables.
@@ -165,6 +166,7 @@ state! {
         jobs: Jobs,
         verdicts: Verdicts,
         arrays: Arrays,
+        custodies: Custodies,
         timers: Timers,
     }
     parts {

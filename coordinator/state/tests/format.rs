@@ -70,6 +70,8 @@ const COMMANDS: &[&str] = &[
     "room cores=6 gpus=1 ram=4096 resources=licence:1",
     "part job=j attempt=2 block=3 tasks=4 failed=1",
     "save job=j attempt=2 task=3 set=a bytes=4000 from=9 until=1",
+    "unshare job=j with=bob",
+    "fetched bytes=1000 took=3s",
 ];
 
 /// One of each action, in order of number.

@@ -125,6 +125,14 @@ const SHAPES: &[&str] = &[
     "capacity",
     "capacity cores=N programs=owner",
     "room cores=N",
+    "capacity containers=renters",
+    "capacity containers=owner gpus=N model=T4",
+    "array tasks=N vault=R bundle=b",
+    "array tasks=N vault=R bundle=b container=1 limit=N",
+    "share job=X with=A",
+    "unshare job=X with=A",
+    "offer machine=M price=P by_second=1",
+    "fetched bytes=N took=90s",
 ];
 
 /// What happens next.

@@ -342,7 +342,7 @@ fn submissions_are_checked() {
             start_deadline_s: 0,
             query: Default::default(),
         };
-        Kind::SubmitTraining(v1::SubmitTraining { name: name.into(), spec, order: Some(order) })
+        Kind::SubmitTraining(v1::SubmitTraining { name: name.into(), spec, order: Some(order), vault: Vec::new() })
     };
     assert_eq!(name(sim.say("buyer", submit("", Some(spec(4, 1, 1)), 1))), "bad_name");
     assert_eq!(name(sim.say("buyer", submit(&"x".repeat(65), Some(spec(4, 1, 1)), 1))), "bad_name");

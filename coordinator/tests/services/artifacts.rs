@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 
 const CHUNK: usize = 200_000;
 
-fn sha256(bytes: &[u8]) -> Vec<u8> {
+pub(crate) fn sha256(bytes: &[u8]) -> Vec<u8> {
     Sha256::digest(bytes).to_vec()
 }
 
@@ -46,8 +46,11 @@ async fn put_at(
     offset: usize,
     sent: &[u8],
 ) -> Result<u32, Status> {
-    let header =
-        PutHeader { sha256: sha256(whole), size: whole.len() as u64, offset: offset as u64, claim, passing: false };
+    let (size, offset) = (whole.len() as u64, offset as u64);
+    send(cluster, at, PutHeader { sha256: sha256(whole), size, offset, claim, ..PutHeader::default() }, sent).await
+}
+
+pub(crate) async fn send(cluster: &Cluster, at: usize, header: PutHeader, sent: &[u8]) -> Result<u32, Status> {
     let parts: Vec<Part> = std::iter::once(Part::Header(header))
         .chain(sent.chunks(CHUNK).map(|chunk| Part::Data(chunk.to_vec())))
         .collect();
@@ -61,8 +64,12 @@ async fn put(cluster: &Cluster, at: usize, signer: &Signer, bytes: &[u8]) -> Res
 }
 
 async fn get(cluster: &Cluster, at: usize, sha256: Vec<u8>, offset: u64) -> Result<Vec<u8>, Status> {
+    download(cluster, at, GetRequest { sha256, offset, claim: None }).await
+}
+
+pub(crate) async fn download(cluster: &Cluster, at: usize, request: GetRequest) -> Result<Vec<u8>, Status> {
     let mut client = ArtifactsClient::new(cluster.channel(at));
-    let mut replies = client.get(GetRequest { sha256, offset }).await?.into_inner();
+    let mut replies = client.get(request).await?.into_inner();
     let mut got = Vec::new();
     while let Some(reply) = replies.message().await? {
         got.extend(reply.data);
@@ -71,7 +78,7 @@ async fn get(cluster: &Cluster, at: usize, sha256: Vec<u8>, offset: u64) -> Resu
 }
 
 async fn stat(cluster: &Cluster, at: usize, sha256: Vec<u8>) -> StatReply {
-    ArtifactsClient::new(cluster.channel(at)).stat(StatRequest { sha256 }).await.unwrap().into_inner()
+    ArtifactsClient::new(cluster.channel(at)).stat(StatRequest { sha256, claim: None }).await.unwrap().into_inner()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -90,7 +97,7 @@ async fn stored_on_a_quorum_then_on_all_and_had_from_any() {
         let mut all = true;
         for at in 0..3 {
             let held = stat(&cluster, at, sha256(&whole)).await;
-            all &= held == StatReply { complete: true, size: 3_000_000, received: 0 };
+            all &= held == StatReply { complete: true, size: 3_000_000, ..StatReply::default() };
         }
         all
     })
@@ -116,7 +123,7 @@ async fn a_torn_upload_goes_on_where_it_broke_off() {
     let torn = send(0, 300_000).await.unwrap_err();
     assert_eq!(torn.code(), Code::Aborted, "{torn}");
     let held = stat(&cluster, 0, sha256(&whole)).await;
-    assert_eq!(held, StatReply { complete: false, size: 0, received: 300_000 });
+    assert_eq!(held, StatReply { received: 300_000, ..StatReply::default() });
     assert_eq!(send(200_000, 700_000).await.unwrap_err().code(), Code::OutOfRange);
     send(300_000, 700_000).await.unwrap();
     assert_eq!(get(&cluster, 1, sha256(&whole), 0).await.unwrap(), whole);

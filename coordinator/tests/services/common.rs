@@ -263,6 +263,9 @@ pub(crate) async fn get_account(address: &str, account: &[u8]) -> Result<v1::Acc
 
 /// Has a coordinator write a snapshot of now, and keeps it here.
 pub(crate) async fn save(address: &str, file: &Path) {
+    // A process makes one backup at a time, and all tests' coordinators are in this one.
+    static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let _turn = TURN.lock().await;
     let mut client = ClusterClient::connect(format!("http://{address}")).await.unwrap();
     let mut pieces = client.save_snapshot(SaveSnapshotRequest {}).await.unwrap().into_inner();
     let mut bytes = Vec::new();

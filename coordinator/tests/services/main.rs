@@ -9,6 +9,7 @@ mod common;
 mod founded;
 mod founding;
 mod membership;
+mod private;
 mod reads;
 mod sessions;
 mod site;

@@ -194,7 +194,12 @@ fn training(name: &str) -> Kind {
         start_deadline_s: 0,
         query: Default::default(),
     };
-    Kind::SubmitTraining(SubmitTraining { name: name.to_owned(), spec: Some(spec), order: Some(order) })
+    Kind::SubmitTraining(SubmitTraining {
+        name: name.to_owned(),
+        spec: Some(spec),
+        order: Some(order),
+        vault: Vec::new(),
+    })
 }
 
 #[tokio::test(flavor = "multi_thread")]

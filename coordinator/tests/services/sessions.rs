@@ -15,13 +15,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 /// A worker's end of a session.
-struct Session {
+pub(crate) struct Session {
     up: mpsc::Sender<WorkerMessage>,
     down: Streaming<CoordinatorMessage>,
 }
 
 impl Session {
-    async fn open(address: &str, claim: Envelope, enrolment: Option<Envelope>) -> Result<Self, Status> {
+    pub(crate) async fn open(address: &str, claim: Envelope, enrolment: Option<Envelope>) -> Result<Self, Status> {
         let mut client = AgentClient::connect(format!("http://{address}")).await.unwrap();
         let (up, messages) = mpsc::channel(16);
         let hello = Hello { claim: Some(claim), enrolment };
@@ -35,7 +35,7 @@ impl Session {
     }
 
     /// The next message that is no ping; pings are answered. None when the session has ended.
-    async fn next(&mut self) -> Option<Down> {
+    pub(crate) async fn next(&mut self) -> Option<Down> {
         loop {
             match self.down.message().await {
                 Ok(Some(CoordinatorMessage { kind: Some(Down::Ping(ping)) })) => {
@@ -86,6 +86,7 @@ fn a_worker_is_online_while_it_answers_at_whichever_coordinator() {
         let mut session = Session::open(&follower, claim(&cluster, &machine), Some(enrolment)).await.unwrap();
         let welcome = session.welcomed().await;
         assert_eq!(welcome.cluster_id, cluster.cluster_id);
+        assert!(welcome.takes_features);
         // What the worker says it holds and is not owed is withdrawn.
         assert!(matches!(session.next().await, Some(Down::Withdraw(withdraw)) if withdraw.key == "drill/old/1"));
 

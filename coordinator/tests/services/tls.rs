@@ -189,12 +189,20 @@ fn money_and_artifacts_move_through_tls() {
         let (sha256, size) = (Sha256::digest(&bytes).to_vec(), bytes.len() as u64);
         let payload = PutClaim { sha256: sha256.clone(), size, ..PutClaim::default() }.encode_to_vec();
         let claim = alice.seal(cluster.id, ARTIFACT_PUT, random().unwrap(), now_ms() + 60_000, payload);
-        let header = PutHeader { sha256: sha256.clone(), size, offset: 0, claim: Some(claim), passing: false };
+        let header = PutHeader {
+            sha256: sha256.clone(),
+            size,
+            offset: 0,
+            claim: Some(claim),
+            passing: false,
+            made_for: Vec::new(),
+            renews: false,
+        };
         let parts = [Part::Header(header), Part::Data(bytes.clone())].map(|part| PutRequest { part: Some(part) });
         let put = ArtifactsClient::new(cluster.channel(0, &dialer)).put(tokio_stream::iter(parts)).await.unwrap();
         assert!(put.into_inner().replicas >= 2);
         for at in 0..3 {
-            let request = GetRequest { sha256: sha256.clone(), offset: 0 };
+            let request = GetRequest { sha256: sha256.clone(), offset: 0, claim: None };
             let mut parts = ArtifactsClient::new(cluster.channel(at, &dialer)).get(request).await.unwrap().into_inner();
             let mut got = Vec::new();
             while let Some(part) = parts.message().await.unwrap() {

@@ -3,8 +3,11 @@
 //! A million tasks are never a million records: the ledger knows blocks, at most [`BLOCKS_MAX`] of them, and of each report a
 //! Merkle root over the hashes of its blocks' results. What a task printed and how long it took is in an artifact.
 
+mod custody;
 mod form;
 mod program;
+
+pub use custody::{BUNDLE_BYTES_MAX, Custody, PACK_FILES_MAX, PACK_PART_BYTES_MAX, SECRETS_BYTES_MAX, Vault};
 
 pub use form::{
     CORES_MAX, DISK_GIB, FORMS_MAX, Form, GPU_E2, GPUS_MAX, RESOURCE_MAX, RESOURCE_NAME_BYTES_MAX, RESOURCES_MAX,
@@ -42,7 +45,9 @@ pub const RETRIES_MAX: u32 = 100;
 pub const PRIORITY_MAX: u32 = 1_000;
 /// Longest path of a file, bytes.
 pub const PATH_BYTES_MAX: usize = 255;
-/// Largest file that is kept of a task, bytes.
+/// All files that are kept of a task, bytes.
+pub const KEPT_BYTES_MAX: u64 = 256 << 30;
+/// What is kept of each of its outputs, and the largest kept file that is a single artifact, bytes.
 pub const OUTPUT_BYTES_MAX: u64 = ARTIFACT_BYTES_MAX;
 
 /// Everything that is fixed when an array is submitted.

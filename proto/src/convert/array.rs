@@ -3,7 +3,7 @@
 use super::{BadMessage, bytes, optional};
 use crate::v1;
 use matrixai_protocol::{
-    array::{ArrayError, ArraySpec, FilesOf, Form, InputFile, Program, Resources, Work},
+    array::{ArrayError, ArraySpec, Custody, FilesOf, Form, InputFile, Program, Resources, Work},
     drilling::Workload,
 };
 
@@ -120,7 +120,7 @@ impl TryFrom<v1::Program> for Program {
         let of = |of: v1::FilesOf| Ok(FilesOf { job: bytes("files_of", &of.job)?, tasks: of.tasks });
         let more = |more: v1::MoreLines| Ok((more.first, bytes("more_lines", &more.lines)?));
         Ok(Self {
-            work: Some(work(argv, drill)?)
+            work: Some(work(argv, drill, &kind)?)
                 .filter(|work| kind.is_empty() || kind == work.kind())
                 .ok_or(BadMessage::Work)?,
             env: env.into_iter().map(|variable| (variable.name, variable.value)).collect(),
@@ -144,8 +144,9 @@ impl v1::Program {
 }
 
 /// What the fields of a program say that tasks do.
-fn work(argv: Vec<String>, drill: Option<v1::DrillRange>) -> Result<Work, BadMessage> {
+fn work(argv: Vec<String>, drill: Option<v1::DrillRange>, kind: &str) -> Result<Work, BadMessage> {
     match drill {
+        None if argv.is_empty() && kind == Work::Bundle.kind() => Ok(Work::Bundle),
         None if argv.is_empty() => Ok(Work::Nothing),
         None => Ok(Work::Command(argv)),
         Some(drill) if argv.is_empty() => Ok(Work::Drill(Workload::named(&drill.kernel, &drill.params)?)),
@@ -163,7 +164,7 @@ impl From<&Program> for v1::Program {
         };
         let of = |of: &FilesOf| v1::FilesOf { job: of.job.to_vec(), tasks: of.tasks };
         let (argv, drill) = match work {
-            Work::Nothing => (Vec::new(), None),
+            Work::Nothing | Work::Bundle => (Vec::new(), None),
             Work::Command(argv) => (argv.clone(), None),
             Work::Drill(workload) => {
                 let (kernel, params) = (workload.kernel().as_str().to_owned(), workload.params().to_vec());
@@ -186,6 +187,36 @@ impl From<&Program> for v1::Program {
             each_of: each_of.as_ref().map(of),
             checkpoint: String::new(),
             kind: work.kind().to_owned(),
+        }
+    }
+}
+
+impl TryFrom<v1::Custody> for Custody {
+    type Error = BadMessage;
+
+    fn try_from(wire: v1::Custody) -> Result<Self, BadMessage> {
+        let v1::Custody { vault, public, bundle, container, arch, internet } = wire;
+        Ok(Self {
+            vault: bytes("vault", &vault)?,
+            public,
+            bundle: optional("bundle", &bundle)?,
+            container,
+            arch,
+            internet,
+        })
+    }
+}
+
+impl From<&Custody> for v1::Custody {
+    fn from(custody: &Custody) -> Self {
+        let Custody { vault, public, bundle, container, arch, internet } = custody.clone();
+        Self {
+            vault: vault.to_vec(),
+            public,
+            bundle: bundle.map(Vec::from).unwrap_or_default(),
+            container,
+            arch,
+            internet,
         }
     }
 }
@@ -231,7 +262,9 @@ mod tests {
             each_of: Some(of(6)),
         };
         let drill = Workload::named("igemm", &[64, 64, 64, 1]).unwrap();
-        for work in [Work::Nothing, Work::Command(vec!["echo".to_owned(), String::new()]), Work::Drill(drill)] {
+        for work in
+            [Work::Nothing, Work::Command(vec!["echo".to_owned(), String::new()]), Work::Drill(drill), Work::Bundle]
+        {
             let program = program(work);
             assert_eq!(Program::try_from(v1::Program::from(&program)).unwrap(), program);
         }

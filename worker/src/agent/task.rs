@@ -2,7 +2,7 @@
 
 use matrixai_protocol::{
     Hash,
-    array::{ArraySpec, Program},
+    array::{ArraySpec, Custody, Program, Vault},
     drilling::Workload,
 };
 use matrixai_training::Context;
@@ -162,6 +162,10 @@ pub struct Array {
     pub since_ms: u64,
     /// The folder whose files outlive this machine, if it has one.
     pub checkpoint: Option<Checkpoint>,
+    /// Who reads its files, and its bundle; none for a public one whose program is in the ledger.
+    pub custody: Option<Box<Custody>>,
+    /// Under which its owner rents this machine, if he does.
+    pub agreement: Option<[u8; 20]>,
 }
 
 /// Where tasks leave files that their next attempts find, and the sets that some begin with.
@@ -198,6 +202,11 @@ pub struct Return {
 }
 
 impl Array {
+    /// Its vault, if it is private.
+    pub(crate) fn private_vault(&self) -> Option<Vault> {
+        self.custody.as_ref().filter(|custody| !custody.public).map(|custody| custody.vault)
+    }
+
     /// Runs of blocks that are still to be reported.
     pub fn left(&self) -> Vec<Range<u32>> {
         let mut reported = self.reported.clone();

@@ -65,6 +65,8 @@ fn array(key: &str) -> Assignment {
         guest: false,
         since_ms: 0,
         checkpoint: None,
+        custody: None,
+        agreement: None,
     };
     task(key, Task::Array(array))
 }

@@ -1,5 +1,7 @@
 //! Artifacts on this disk, by hash. Everything here can be fetched again, so nothing is synced and the least recently used
 //! makes room; what is read is hashed first, so a damaged file is as good as none.
+//!
+//! What was fetched or made for a tenant has a name of his, since hashes are no secrets: another one's job could name them.
 
 use crate::identity::{IdentityError, parse_hash, private_folder};
 use matrixai_protocol::{Hash, sha256};
@@ -19,6 +21,26 @@ use std::{
 const PARTIAL: &str = "partial";
 /// A download that nobody went on with for this long is given up.
 const PARTIAL_KEPT: Duration = Duration::from_secs(24 * 3600);
+
+/// Bytes of a name that say whose it is.
+const TENANT_BYTES: usize = 8;
+
+/// An artifact, and the name under which it is kept.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Named {
+    pub(super) hash: Hash,
+    pub(super) name: Hash,
+}
+
+impl Named {
+    /// `tenant`: an account, or a training; none for what everybody may have.
+    pub(super) fn new(hash: Hash, tenant: Option<&[u8; 20]>) -> Self {
+        let Some(tenant) = tenant else { return Self { hash, name: hash } };
+        let mut name = sha256(&[tenant, &hash]);
+        name[..TENANT_BYTES].copy_from_slice(&tenant[..TENANT_BYTES]);
+        Self { hash, name }
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct Cache {
@@ -70,8 +92,8 @@ impl Cache {
     }
 
     /// The artifact's bytes, if they are here and are what their name says.
-    pub(crate) fn read(&self, hash: &Hash) -> Result<Option<Arc<[u8]>>, IdentityError> {
-        let path = self.path(hash);
+    pub(super) fn read(&self, Named { hash, name }: &Named) -> Result<Option<Arc<[u8]>>, IdentityError> {
+        let path = self.path(name);
         let bytes = match fs::read(&path) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -79,10 +101,10 @@ impl Cache {
         };
         if sha256(&[&bytes]) != *hash {
             tracing::warn!(path = %path.display(), "an artifact changed on disk: it is fetched again");
-            self.remove(hash)?;
+            self.remove(name)?;
             return Ok(None);
         }
-        self.book(*hash, bytes.len() as u64);
+        self.book(*name, bytes.len() as u64);
         // Only so that a restart knows the order of use.
         if let Ok(file) = OpenOptions::new().write(true).open(&path) {
             file.set_modified(SystemTime::now()).ok();
@@ -91,8 +113,8 @@ impl Cache {
     }
 
     /// Keeps bytes under their hash, which the caller has computed.
-    pub(crate) fn write(&self, hash: &Hash, bytes: &[u8]) -> Result<(), IdentityError> {
-        let path = self.path(hash);
+    pub(super) fn write(&self, Named { name, .. }: &Named, bytes: &[u8]) -> Result<(), IdentityError> {
+        let path = self.path(name);
         if path.exists() {
             return Ok(());
         }
@@ -104,13 +126,37 @@ impl Cache {
             fs::rename(temp, &path)
         };
         write(&temp).map_err(IdentityError::io("write", &path))?;
-        self.book(*hash, bytes.len() as u64);
-        self.make_room(Some(hash))
+        self.book(*name, bytes.len() as u64);
+        self.make_room(Some(name))
+    }
+
+    /// Keeps a download that is whole and right.
+    pub(super) fn adopt(&self, named: &Named, size: u64) -> Result<(), IdentityError> {
+        let path = self.path(&named.name);
+        let moved =
+            fs::create_dir_all(path.parent().unwrap_or(&path)).and_then(|()| fs::rename(self.partial(named), &path));
+        moved.map_err(IdentityError::io("write", &path))?;
+        self.book(named.name, size);
+        self.make_room(Some(&named.name))
+    }
+
+    /// Removes all that is kept for a tenant.
+    pub(crate) fn forget(&self, tenant: &[u8; 20]) -> Result<(), IdentityError> {
+        let is_his = |name: &Hash| name[..TENANT_BYTES] == tenant[..TENANT_BYTES];
+        let his: Vec<Hash> =
+            self.index.lock().unwrap_or_else(PoisonError::into_inner).files.keys().copied().filter(is_his).collect();
+        his.iter().try_for_each(|name| self.remove(name))?;
+        for path in entries(&self.root.join(PARTIAL))? {
+            if path.file_name().and_then(|name| parse_hash(name.to_str()?)).is_some_and(|name| is_his(&name)) {
+                fs::remove_file(&path).map_err(IdentityError::io("remove", &path))?;
+            }
+        }
+        Ok(())
     }
 
     /// Where a download of the artifact is written.
-    pub(super) fn partial(&self, hash: &Hash) -> PathBuf {
-        self.root.join(PARTIAL).join(hex::encode(hash))
+    pub(super) fn partial(&self, named: &Named) -> PathBuf {
+        self.root.join(PARTIAL).join(hex::encode(named.name))
     }
 
     fn path(&self, hash: &Hash) -> PathBuf {
@@ -178,8 +224,8 @@ fn drop_stale(partial: &Path) -> Result<(), IdentityError> {
 mod tests {
     use super::*;
 
-    fn keep(cache: &Cache, bytes: &[u8]) -> Hash {
-        let hash = sha256(&[bytes]);
+    fn keep(cache: &Cache, bytes: &[u8]) -> Named {
+        let hash = Named::new(sha256(&[bytes]), None);
         cache.write(&hash, bytes).unwrap();
         hash
     }
@@ -206,7 +252,7 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let cache = Cache::open(temp.path(), 100).unwrap();
         let (a, b) = (keep(&cache, &[1; 10]), keep(&cache, &[2; 10]));
-        let old = File::options().write(true).open(cache.path(&b)).unwrap();
+        let old = File::options().write(true).open(cache.path(&b.name)).unwrap();
         old.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(1)).unwrap();
         drop(cache);
         let cache = Cache::open(temp.path(), 15).unwrap();
@@ -215,13 +261,29 @@ mod tests {
     }
 
     #[test]
+    fn what_is_kept_for_a_tenant_is_his_alone_and_goes_with_him() {
+        let temp = tempfile::tempdir().unwrap();
+        let cache = Cache::open(temp.path(), 100).unwrap();
+        let [one, other, anybody] =
+            [Some(&[1; 20]), Some(&[2; 20]), None].map(|tenant| Named::new(sha256(&[b"model"]), tenant));
+        cache.write(&one, b"model").unwrap();
+        let has = |cache: &Cache| [one, other, anybody].map(|named| cache.read(&named).unwrap().is_some());
+        assert_eq!(has(&cache), [true, false, false]);
+        cache.write(&other, b"model").unwrap();
+        fs::write(cache.partial(&one), "mo").unwrap();
+        let cache = Cache::open(temp.path(), 100).unwrap();
+        cache.forget(&[1; 20]).unwrap();
+        assert_eq!((has(&cache), cache.partial(&one).exists()), ([false, true, false], false));
+    }
+
+    #[test]
     fn damage_is_noticed() {
         let temp = tempfile::tempdir().unwrap();
         let cache = Cache::open(temp.path(), 100).unwrap();
         let hash = keep(&cache, &[1; 10]);
-        fs::write(cache.path(&hash), [9; 10]).unwrap();
+        fs::write(cache.path(&hash.name), [9; 10]).unwrap();
         assert_eq!(cache.read(&hash).unwrap(), None);
-        assert!(!cache.path(&hash).exists());
+        assert!(!cache.path(&hash.name).exists());
         cache.write(&hash, &[1; 10]).unwrap();
         assert!(cache.read(&hash).unwrap().is_some());
     }

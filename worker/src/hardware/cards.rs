@@ -2,6 +2,7 @@
 //! by bus, CUDA by speed unless CUDA_DEVICE_ORDER says otherwise, which tasks are told (`launcher/task.rs`).
 
 use matrixai_kernels::gpu::Gpus;
+use matrixai_proto::v1::Features;
 use std::{collections::BTreeSet, env, fs, path::Path};
 
 /// Where the driver lists them, each in a folder that is named by its place on the bus.
@@ -45,6 +46,35 @@ impl Cards {
             );
             BTreeSet::new()
         }))
+    }
+}
+
+/// The UUIDs of this machine's GPUs by their numbers, as far as the driver lists them.
+pub(crate) fn uuids() -> Vec<Option<String>> {
+    listed(Path::new(LISTED)).into_iter().map(|card| Some(card.uuid).filter(|uuid| uuid.starts_with("GPU-"))).collect()
+}
+
+/// Adds what the driver says of the GPUs that tasks may use.
+pub(crate) fn with_gpus(features: Features, numbers: &[u32], gpus: &Gpus) -> Features {
+    let all = listed(Path::new(LISTED));
+    // Where the driver lists none, its library's are all that there are.
+    let model_of = |number: &u32| {
+        let at = *number as usize;
+        all.get(at)
+            .map(|card| card.model.as_str())
+            .or_else(|| gpus.all().get(at).map(|gpu| gpu.name()))
+            .unwrap_or_default()
+    };
+    let models: BTreeSet<&str> = numbers.iter().map(model_of).collect();
+    let memory = |model: &&str| {
+        gpus.all().iter().filter(|gpu| gpu.name() == *model).map(|gpu| gpu.memory_bytes()).min().unwrap_or(0)
+    };
+    let common = models.first().filter(|_| models.len() == 1).copied().unwrap_or_default();
+    Features {
+        gpus: u32::try_from(numbers.len()).unwrap_or(u32::MAX),
+        gpu_model: crate::text::cut(common, super::TEXT_BYTES_MAX).to_owned(),
+        gpu_ram_bytes: models.iter().map(memory).min().unwrap_or(0),
+        ..features
     }
 }
 

@@ -2,6 +2,7 @@
 //! program sees and reaches no process but those of its launcher, and the system ends whatever is left of them when the launcher ends,
 //! however that came about.
 
+use super::NOBODY;
 use rustix::{
     mount::{MountFlags, MountPropagationFlags, mount, mount_bind, mount_change},
     thread::{UnshareFlags, unshare_unsafe},
@@ -10,7 +11,7 @@ use std::{
     ffi::CStr,
     fs::{self, Permissions},
     io,
-    os::unix::fs::PermissionsExt as _,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     path::Path,
     process::{Child, Command},
     thread,
@@ -63,6 +64,24 @@ pub(super) fn have_own_places() -> io::Result<()> {
         mount("tmpfs", memory, "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, Some(c"mode=1777"))?;
     }
     Ok(())
+}
+
+/// Makes this folder one that others reach by its path, as Python does with its scripts. A folder above it that is closed to them anyway is
+/// covered by an empty one.
+pub(super) fn open_way_home() -> io::Result<()> {
+    let home = std::env::current_dir()?;
+    let above: Vec<&Path> = home.ancestors().skip(1).collect();
+    let is_closed = |folder: &&Path| fs::metadata(folder).is_ok_and(|found| found.permissions().mode() & 0o001 == 0);
+    // For `nobody` only what everybody may do counts, unless he has a share in the folder.
+    let is_others =
+        |folder: &&Path| fs::metadata(folder).is_ok_and(|found| ![found.uid(), found.gid()].contains(&NOBODY));
+    let Some(closed) = above.iter().copied().filter(is_closed).rfind(is_others) else { return Ok(()) };
+    mount("tmpfs", closed, "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, Some(c"mode=711"))?;
+    fs::create_dir_all(&home)?;
+    let mut made = above.iter().filter(|folder| folder.starts_with(closed));
+    made.try_for_each(|folder| fs::set_permissions(folder, Permissions::from_mode(0o711)))?;
+    mount_bind(".", &home)?;
+    std::env::set_current_dir(&home)
 }
 
 /// Leaves what this thread has in common with others.

@@ -3,11 +3,11 @@
 
 use super::{
     task::fill,
-    wanted::{self, KEPT_MAX},
+    wanted::{self, Folder, KEPT_MAX},
     wire::Order,
 };
 use matrixai_proto::v1::OutputFile;
-use matrixai_protocol::array::{OUTPUT_BYTES_MAX, within};
+use matrixai_protocol::array::{KEPT_BYTES_MAX, within};
 use rustix::fs::OFlags;
 use std::{
     collections::BTreeSet,
@@ -20,8 +20,8 @@ use std::{
 /// Files that go with a record, bytes: each, and together.
 const SMALL_BYTES_MAX: u64 = 64 << 10;
 const ALL_SMALL_BYTES_MAX: u64 = 256 << 10;
-/// All files of a task, bytes.
-const ALL_BYTES_MAX: u64 = 16 << 30;
+/// The name that stands for all that a task has made.
+pub(crate) const ALL_MADE: &str = "*";
 const ANY_MAY_RUN: u32 = 0o111;
 
 /// Where a task's file is left that does not go with its record: relative to its launcher's folder.
@@ -30,59 +30,88 @@ pub(crate) fn left_at(order: &Order, place: impl std::fmt::Display) -> String {
 }
 
 /// Takes what these names stand for out of a task's folder.
-pub(super) fn keep(names: &[String], order: &Order, folder: &str) -> Vec<OutputFile> {
-    let mut room = Room { small: ALL_SMALL_BYTES_MAX, all: ALL_BYTES_MAX };
-    let (mut kept, mut paths) = (Vec::with_capacity(names.len()), BTreeSet::new());
+pub(super) fn keep(names: &[String], order: &Order, folder: Folder<'_>) -> Vec<OutputFile> {
+    let mut kept = Kept::new(order, folder);
     for name in names {
         let name = fill(name, order);
-        let (found, problem) = match wanted::files(&name, Path::new(folder)) {
-            Ok(found) => (found, String::new()),
-            Err(problem) => (vec![name], problem.to_string()),
-        };
-        for path in found {
-            // Two names may stand for one file.
-            if kept.len() >= KEPT_MAX || !paths.insert(path.clone()) {
-                continue;
+        match wanted::files(&name, folder) {
+            Ok(found) => found.into_iter().for_each(|path| kept.add(path, None)),
+            Err(_) if within(&name) && folder.shown.is_some_and(|shown| shown.join(&name).is_file()) => {
+                kept.add(name, None)
             }
-            let mut file = OutputFile { path, problem: problem.clone(), ..OutputFile::default() };
-            if problem.is_empty()
-                && let Err(problem) = take(&mut file, Path::new(folder), &left_at(order, kept.len()), &mut room)
-            {
-                file.problem = problem.to_string();
-            }
-            kept.push(file);
+            Err(problem) => kept.add(name, Some(problem)),
         }
     }
-    kept
+    kept.files
 }
 
-/// Bytes that may still be kept: with the record, and in all.
-struct Room {
+/// The same of whatever a task has made in a container.
+pub(super) fn keep_all(order: &Order, folder: Folder<'_>) -> Vec<OutputFile> {
+    let mut kept = Kept::new(order, folder);
+    let (found, more) = wanted::made(folder);
+    found.into_iter().for_each(|path| kept.add(path, None));
+    if more {
+        let why =
+            format!("at most {KEPT_MAX} files are kept: name those that are wanted (--keep), or pack them (`tar`)");
+        kept.add(ALL_MADE.to_owned(), Some(io::Error::other(why)));
+    }
+    kept.files
+}
+
+/// What is kept of a task so far.
+struct Kept<'a> {
+    order: &'a Order,
+    folder: Folder<'a>,
+    files: Vec<OutputFile>,
+    paths: BTreeSet<String>,
+    /// Bytes that may still be kept: with the record, and in all.
     small: u64,
     all: u64,
 }
 
-fn take(file: &mut OutputFile, folder: &Path, left_at: &str, room: &mut Room) -> io::Result<()> {
-    if !within(&file.path) {
-        return Err(io::Error::other("this is no path that can be kept: it is too long, or has strange characters"));
+impl<'a> Kept<'a> {
+    fn new(order: &'a Order, folder: Folder<'a>) -> Self {
+        let (files, paths) = Default::default();
+        Self { order, folder, files, paths, small: ALL_SMALL_BYTES_MAX, all: KEPT_BYTES_MAX }
     }
-    let path = folder.join(&file.path);
-    let found = fs::symlink_metadata(&path)?;
-    if !found.is_file() {
-        return Err(io::Error::other("this is no file"));
+
+    fn add(&mut self, path: String, problem: Option<io::Error>) {
+        // Two names may stand for one file.
+        if self.files.len() < KEPT_MAX && self.paths.insert(path.clone()) {
+            let mut file = OutputFile { path, ..OutputFile::default() };
+            let problem = problem.or_else(|| self.take(&mut file).err());
+            self.files
+                .push(OutputFile { problem: problem.map(|problem| problem.to_string()).unwrap_or_default(), ..file });
+        }
     }
-    if found.len() > OUTPUT_BYTES_MAX {
-        return Err(io::Error::other(format!("it has {} bytes, at most {OUTPUT_BYTES_MAX} are kept", found.len())));
+
+    fn take(&mut self, file: &mut OutputFile) -> io::Result<()> {
+        if !within(&file.path) {
+            return Err(io::Error::other(
+                "this is no path that can be kept: it is too long, or has strange characters",
+            ));
+        }
+        let path = self.folder.shown.unwrap_or(self.folder.made).join(&file.path);
+        let found = fs::symlink_metadata(&path)?;
+        if !found.is_file() {
+            return Err(io::Error::other("this is no file"));
+        }
+        let left = self.all.checked_sub(found.len());
+        self.all = left.ok_or_else(|| io::Error::other(format!("all files have more than {KEPT_BYTES_MAX} bytes")))?;
+        (file.bytes, file.executable) = (found.len(), found.permissions().mode() & ANY_MAY_RUN != 0);
+        if found.len() > SMALL_BYTES_MAX.min(self.small) {
+            let left_at = left_at(self.order, self.files.len());
+            return match self.folder.shown {
+                // Nothing may be taken from under an overlay. What the task has not made is only seen through that.
+                Some(_) => fs::hard_link(self.folder.made.join(&file.path), &left_at)
+                    .or_else(|_| fs::copy(path, left_at).map(drop)),
+                None => fs::rename(path, left_at),
+            };
+        }
+        open(&path)?.take(found.len()).read_to_end(&mut file.data)?;
+        self.small -= found.len();
+        Ok(())
     }
-    let left = room.all.checked_sub(found.len());
-    room.all = left.ok_or_else(|| io::Error::other(format!("all files have more than {ALL_BYTES_MAX} bytes")))?;
-    (file.bytes, file.executable) = (found.len(), found.permissions().mode() & ANY_MAY_RUN != 0);
-    if found.len() > SMALL_BYTES_MAX.min(room.small) {
-        return fs::rename(path, left_at);
-    }
-    open(&path)?.take(found.len()).read_to_end(&mut file.data)?;
-    room.small -= found.len();
-    Ok(())
 }
 
 /// Opens what should be a file that a program has left: not a link to somebody else's, nor a pipe that nobody writes to.
@@ -106,11 +135,11 @@ mod tests {
         std::os::unix::fs::symlink("/etc/passwd", home.join("link")).unwrap();
         let names = ["{index}.txt", "sub", "link", "gone", "{line}"].map(str::to_owned);
         let order = Order { index: 7, line: Some("../7.txt".to_owned()), ..Order::default() };
-        let kept = keep(&names, &order, home.to_str().unwrap());
+        let kept = keep(&names, &order, Folder::plain(&home));
         assert_eq!((kept[0].path.as_str(), kept[0].data.as_slice(), kept[0].bytes), ("7.txt", &b"seven"[..], 5));
         assert!(kept[0].problem.is_empty() && !kept[0].executable);
         let problems: Vec<&str> = kept[1..].iter().map(|file| file.problem.as_str()).collect();
-        assert_eq!(problems[..2], ["there is no file in it", "this is no file"]);
+        assert_eq!(problems[..2], ["the task has made no file there", "this is no file"]);
         // A pipe that nobody writes to is not waited for.
         let pipe = home.join("pipe");
         assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
@@ -124,7 +153,7 @@ mod tests {
         fs::create_dir(folder.path().join("out")).unwrap();
         ["1", "2"].iter().for_each(|name| fs::write(folder.path().join("out").join(name), name).unwrap());
         let names = ["out/2", "out"].map(str::to_owned);
-        let kept = keep(&names, &Order::default(), folder.path().to_str().unwrap());
+        let kept = keep(&names, &Order::default(), Folder::plain(folder.path()));
         let kept: Vec<(&str, &[u8])> = kept.iter().map(|file| (file.path.as_str(), file.data.as_slice())).collect();
         assert_eq!(kept, [("out/2", &b"2"[..]), ("out/1", &b"1"[..])]);
     }

@@ -1,5 +1,6 @@
 //! What a task writes: its beginning goes with its record, and all of it into a file once that is more.
 
+use super::masking::Masking;
 use matrixai_proto::v1::OutputFile;
 use matrixai_protocol::array::OUTPUT_BYTES_MAX;
 use rustix::fs::OFlags;
@@ -20,6 +21,7 @@ const LAST_READS_MAX: usize = 32;
 pub(super) struct Output {
     pub(super) reader: File,
     chunk: Vec<u8>,
+    pub(super) masking: Masking,
     pub(super) beginning: Vec<u8>,
     pub(super) bytes: u64,
     /// Where all of it goes once that is more.
@@ -35,15 +37,34 @@ impl Output {
         let flags = i32::try_from(OFlags::NONBLOCK.bits()).unwrap_or(0);
         let path = format!("/proc/self/fd/{descriptor}");
         let reader = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
-        Ok(Self { reader, chunk: vec![0; 64 << 10], beginning: Vec::new(), bytes: 0, all: None, file: None })
+        Ok(Self {
+            reader,
+            chunk: vec![0; 64 << 10],
+            masking: Masking::default(),
+            beginning: Vec::new(),
+            bytes: 0,
+            all: None,
+            file: None,
+        })
     }
 
     /// Reads some of what is there; false if there is nothing.
     pub(super) fn read(&mut self) -> bool {
         let Ok(count) = self.reader.read(&mut self.chunk) else { return false };
-        let new = &self.chunk[..count];
-        self.bytes += count as u64;
-        if self.file.is_none() && self.beginning.len() + count > BEGINNING_BYTES {
+        let chunk = std::mem::take(&mut self.chunk);
+        if self.masking.is_idle() {
+            self.add(&chunk[..count]);
+        } else {
+            let shown = self.masking.pass(&chunk[..count], false);
+            self.add(&shown);
+        }
+        self.chunk = chunk;
+        count > 0
+    }
+
+    fn add(&mut self, new: &[u8]) {
+        self.bytes += new.len() as u64;
+        if self.file.is_none() && self.beginning.len() + new.len() > BEGINNING_BYTES {
             let all = self.all.take();
             self.file = all.map(|path| {
                 // Programs can write to the folder: nothing that they put there is written through.
@@ -63,7 +84,6 @@ impl Output {
         }
         let room = BEGINNING_BYTES - self.beginning.len();
         self.beginning.extend(new.iter().take(room));
-        count > 0
     }
 
     pub(super) fn read_rest(&mut self) {
@@ -72,6 +92,8 @@ impl Output {
                 break;
             }
         }
+        let held = self.masking.pass(&[], true);
+        self.add(&held);
     }
 
     /// Its beginning, how much there was, and where all of it is left if that is more.

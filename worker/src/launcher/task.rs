@@ -2,16 +2,21 @@
 //! that it started when it takes too long, or is not wanted any more (`notice.rs`).
 
 use super::{
-    Records, family,
+    Records,
+    contained::{self, Container, MADE},
+    family,
     files::{self, left_at},
-    is_machines,
+    gang, is_machines,
+    masking::Masking,
     notice::Notice,
     orders::Orders,
     output::Output,
+    wanted::Folder,
     wire::{Order, Setup},
 };
-use crate::{hardware::BY_BUS, remove::remove};
-use matrixai_proto::v1::TaskRecord;
+use crate::hardware::BY_BUS;
+use matrixai_container::remove;
+use matrixai_proto::v1::{TaskRecord, Variable};
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     fs::{Access, OFlags, access, fcntl_setfl},
@@ -38,6 +43,8 @@ pub(crate) const UNABLE: &str = "unable";
 pub(crate) const IN_VAIN: &str = "in_vain";
 /// It waited behind one that takes long. No task ends so: another launcher has it.
 pub(crate) const BEHIND: &str = "behind";
+/// Its container cannot be used again. No task ends so: a new one has it.
+pub(crate) const SPENT: &str = "spent";
 /// It exited with 0 and lacks a file that was to be kept.
 pub(crate) const INCOMPLETE: &str = "incomplete";
 
@@ -47,7 +54,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 const LOOK_FIRST: Duration = Duration::from_millis(10);
 /// The same where the system does not tell when a process ends.
 const LOOK_BLINDLY_EVERY: Duration = Duration::from_millis(1);
-/// How often a task that goes on writing is told of.
+/// How often a task that goes on writing is told of; in its first second sooner, for whoever waits for its first line.
+const TELL_FIRST: Duration = Duration::from_millis(20);
 const TELL_EVERY: Duration = Duration::from_secs(1);
 /// Where programs are looked for, unless their environment says something else.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -55,7 +63,10 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 /// Where tasks run one after the other: what each needs anew would cost more than the shortest of them.
 #[derive(Debug)]
 pub(super) struct Place {
-    pub(super) setup: Setup,
+    setup: Setup,
+    container: Option<Container>,
+    /// A task has left in it what the next one must not find.
+    pub(super) spent: bool,
     /// The folder of tasks without inputs, if it is there; another one when what a task left cannot be removed.
     folder: u32,
     there: bool,
@@ -73,8 +84,25 @@ struct Ended {
 }
 
 impl Place {
-    pub(super) fn new((stdout, stderr): (Output, Output)) -> Self {
-        Self { setup: Setup::default(), folder: 0, there: false, found: Default::default(), stdout, stderr }
+    pub(super) fn new((stdout, stderr): (Output, Output), container: Option<Container>) -> Self {
+        Self {
+            setup: Setup::default(),
+            container,
+            spent: false,
+            folder: 0,
+            there: false,
+            found: Default::default(),
+            stdout,
+            stderr,
+        }
+    }
+
+    /// Tasks from now on are this array's.
+    pub(super) fn set_up(&mut self, setup: Setup) {
+        let masking =
+            || Masking::new(setup.secrets.iter().flat_map(|secrets| &secrets.env).map(|secret| secret.value.as_str()));
+        (self.stdout.masking, self.stderr.masking) = (masking(), masking());
+        self.setup = setup;
     }
 
     /// Runs a task to its end. An error: nobody wants it any more, and it has ended.
@@ -111,7 +139,16 @@ impl Place {
         self.stdout.all = Some(left_at(order, "stdout").into());
         self.stderr.all = Some(left_at(order, "stderr").into());
         let ended = self.follow(&mut child, (limit, grace_s), orders, records, &record)?;
-        let outputs = files::keep(&self.setup.outputs, order, &self.folder_of(order));
+        let own = PathBuf::from(self.folder_of(order));
+        let folder = self
+            .container
+            .as_ref()
+            .map_or(Folder::plain(&own), |container| container.folder(Path::new(&self.setup.working_dir)));
+        let outputs = if self.setup.keeps_all {
+            files::keep_all(order, folder)
+        } else {
+            files::keep(&self.setup.outputs, order, folder)
+        };
         self.tidy(order);
         let (stdout, stdout_bytes, all_stdout) = self.stdout.take();
         let (stderr, stderr_bytes, all_stderr) = self.stderr.take();
@@ -134,43 +171,53 @@ impl Place {
         })
     }
 
+    /// Where what a task writes is, in the launcher's folder.
     fn folder_of(&self, order: &Order) -> String {
-        order.folder.clone().unwrap_or_else(|| self.folder.to_string())
+        let own = || if self.container.is_some() { MADE.to_owned() } else { self.folder.to_string() };
+        order.folder.clone().unwrap_or_else(own)
     }
 
     fn command(&mut self, order: &Order) -> io::Result<Command> {
-        let folder = self.folder_of(order);
-        if order.folder.is_none() && !self.there {
+        let (setup, folder) = (&self.setup, self.folder_of(order));
+        if self.container.is_none() && order.folder.is_none() && !self.there {
             fs::create_dir(&folder)?;
             self.there = true;
         }
-        let mut argv = self.setup.argv.iter().map(|text| fill(text, order));
+        let (working_dir, start_dir) = match self.container {
+            Some(_) => (PathBuf::from(&setup.working_dir), setup.start_dir.clone()),
+            None => (Path::new(&setup.folder).join(&folder), folder),
+        };
+        let mut argv = setup.argv.iter().map(|text| fill(text, order));
         let program = argv.next().unwrap_or_default();
-        let own = self.setup.env.iter().rfind(|variable| variable.name == "PATH");
+        let own = setup.base_env.iter().chain(&setup.env).rfind(|variable| variable.name == "PATH");
         let path = own.map_or_else(|| PATH.to_owned(), |variable| fill(&variable.value, order));
         if (&self.found.0, &self.found.1) != (&program, &path) {
-            let file = found(&program, &path, Path::new(&folder));
-            self.found = (program, path, file);
+            let file = found(&program, &path, Path::new(&start_dir));
+            self.found = (program.clone(), path, file);
         }
+        let checkpoint = Some(&setup.checkpoint).filter(|named| !named.is_empty()).map(|named| working_dir.join(named));
+        let as_it_is = |variable: &'_ Variable| (variable.name.clone(), variable.value.clone());
         let mut command = Command::new(&self.found.2);
         command
             .args(argv)
             .env_clear()
             .env("PATH", PATH)
-            .env("HOME", Path::new(&self.setup.folder).join(&folder))
-            .env("MATRIXAI_JOB", &self.setup.job)
+            .env("HOME", working_dir)
+            .envs(setup.base_env.iter().map(as_it_is))
+            .env("MATRIXAI_JOB", &setup.job)
             .env("MATRIXAI_INDEX", order.told().to_string())
             .env("MATRIXAI_ATTEMPT", order.attempt.to_string())
             .env("MATRIXAI_LEASE", order.lease.to_string())
-            .env("MATRIXAI_TASKS", self.setup.tasks.to_string())
+            .env("MATRIXAI_TASKS", setup.tasks.to_string())
             .env("MATRIXAI_CORES", order.cores.to_string())
-            .envs(Some(&self.setup.hosts).filter(|hosts| !hosts.is_empty()).map(|hosts| ("MATRIXAI_HOSTS", hosts)))
-            .envs(checkpoint_of(&self.setup, &folder))
+            .envs(gang::variables(setup, order))
+            .envs(checkpoint.map(|folder| ("MATRIXAI_CHECKPOINT", folder)))
             .envs(order.line.as_ref().map(|line| ("MATRIXAI_LINE", line)))
             .envs(order.gpus.as_ref().map(|gpus| ("CUDA_VISIBLE_DEVICES", gpus)))
             .env(BY_BUS.0, BY_BUS.1)
-            .envs(self.setup.env.iter().map(|variable| (&variable.name, fill(&variable.value, order))))
-            .current_dir(folder)
+            .envs(setup.env.iter().map(|variable| (&variable.name, fill(&variable.value, order))))
+            .envs(setup.secrets.iter().flat_map(|secrets| &secrets.env).map(as_it_is))
+            .current_dir(start_dir)
             .stdin(Stdio::null())
             .process_group(0);
         Ok(command)
@@ -194,7 +241,7 @@ impl Place {
         let began = Instant::now();
         let (mut status, mut peak_kib, mut notice) = (None, 0, Notice::new(child, limit, grace));
         let mut look_at = Instant::now() + look_every.min(LOOK_FIRST);
-        let (mut tell_at, mut told) = (Instant::now() + TELL_EVERY, 0);
+        let (mut tell_at, mut told) = (began + TELL_FIRST, 0);
         loop {
             let now = Instant::now();
             notice.heed(orders.stop(), now);
@@ -203,7 +250,9 @@ impl Place {
             }
             let until_look = look_at.saturating_duration_since(now);
             let until_due = notice.due().map(|due| due.saturating_duration_since(now));
-            let wait = [until_due, records.wait(now)].into_iter().flatten().fold(until_look, Duration::min);
+            let until_told =
+                (self.stdout.bytes + self.stderr.bytes > told).then(|| tell_at.saturating_duration_since(now));
+            let wait = [until_due, until_told, records.wait(now)].into_iter().flatten().fold(until_look, Duration::min);
             let mut fds = vec![
                 PollFd::new(orders.channel, PollFlags::IN),
                 PollFd::new(&self.stdout.reader, PollFlags::IN),
@@ -235,7 +284,7 @@ impl Place {
             }
             let written = self.stdout.bytes + self.stderr.bytes;
             if written > told && Instant::now() >= tell_at {
-                (told, tell_at) = (written, Instant::now() + TELL_EVERY);
+                (told, tell_at) = (written, Instant::now() + began.elapsed().min(TELL_EVERY));
                 if let Err(error) = records.push(&self.so_far(record)) {
                     family::end(process, child, status);
                     return Err(error);
@@ -256,6 +305,9 @@ impl Place {
                 family::reap_orphans(child);
             }
         }
+        if self.container.is_some() {
+            contained::end_all();
+        }
         let (status, used_kib) = family::end(process, child, status);
         self.stdout.read_rest();
         self.stderr.read_rest();
@@ -275,6 +327,11 @@ impl Place {
 
     /// The next task finds an empty folder.
     fn tidy(&mut self, order: &Order) {
+        if let Some(container) = &self.container {
+            // The worker has yet to read its last checkpoint.
+            self.spent = !self.setup.checkpoint.is_empty() || !container.tidy(Path::new(&self.setup.working_dir));
+            return;
+        }
         let folder = self.folder.to_string();
         let empty = || fs::read_dir(&folder).is_ok_and(|mut entries| entries.next().is_none());
         if order.folder.is_none() && !empty() {
@@ -329,12 +386,6 @@ pub(crate) fn fill(text: &str, order: &Order) -> String {
         rest = behind;
     }
     filled + rest
-}
-
-/// Tells a program where it leaves what its next attempt is to find.
-fn checkpoint_of(setup: &Setup, folder: &str) -> Option<(&'static str, PathBuf)> {
-    let named = Some(&setup.checkpoint).filter(|named| !named.is_empty())?;
-    Some(("MATRIXAI_CHECKPOINT", Path::new(&setup.folder).join(folder).join(named)))
 }
 
 /// The file of a program that is named without a folder: the first that this user may run in those of `path`, which may be within the task's.

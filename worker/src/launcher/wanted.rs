@@ -2,10 +2,12 @@
 
 use matrixai_protocol::array::within;
 use std::{
+    collections::{BTreeSet, VecDeque},
     fs::{self, Metadata},
     io,
     os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     path::Path,
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 /// Files that are kept of a task.
@@ -14,15 +16,40 @@ pub(crate) const KEPT_MAX: usize = 4_096;
 const SEEN_MAX: usize = 262_144;
 const ANY_MAY_WRITE: u32 = 0o222;
 
+/// A task's folder.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Folder<'a> {
+    /// Where what it has made is.
+    pub(super) made: &'a Path,
+    /// In a container: the folder as the task sees it, with the job's files and the image's.
+    pub(super) shown: Option<&'a Path>,
+    /// What has not changed since then was there before the task.
+    pub(super) since: Option<SystemTime>,
+}
+
+impl<'a> Folder<'a> {
+    pub(super) const fn plain(made: &'a Path) -> Self {
+        Self { made, shown: None, since: None }
+    }
+
+    /// Whether a file was put there for the task: it is older, or all tasks share it and none can write to it.
+    fn is_input(&self, found: &Metadata) -> bool {
+        let changed =
+            || UNIX_EPOCH + Duration::new(found.ctime().unsigned_abs(), u32::try_from(found.ctime_nsec()).unwrap_or(0));
+        self.since.is_some_and(|since| changed() < since)
+            || found.nlink() > 1 && found.permissions().mode() & ANY_MAY_WRITE == 0
+    }
+}
+
 /// The paths of the files that a name stands for, in order.
 ///
 /// # Errors
 /// When there is none, or too many, or somebody has closed a folder.
-pub(super) fn files(name: &str, folder: &Path) -> io::Result<Vec<String>> {
+pub(super) fn files(name: &str, folder: Folder<'_>) -> io::Result<Vec<String>> {
     if !within(name) {
         return Err(io::Error::other("this is no path within the working folder"));
     }
-    let found = fs::symlink_metadata(folder.join(name));
+    let found = fs::symlink_metadata(folder.made.join(name));
     match &found {
         Ok(found) if !found.is_dir() => return Ok(vec![name.to_owned()]),
         Err(_) if !name.contains(['*', '?']) => return found.map(|_| Vec::new()),
@@ -30,39 +57,76 @@ pub(super) fn files(name: &str, folder: &Path) -> io::Result<Vec<String>> {
     }
     let (mut folders, mut files, mut seen) = (vec![String::new()], Vec::new(), 0);
     while let Some(at) = folders.pop() {
-        for entry in fs::read_dir(folder.join(&at))? {
+        for entry in fs::read_dir(folder.made.join(&at))? {
             let entry = entry?;
             seen += 1;
             if seen > SEEN_MAX || files.len() > KEPT_MAX {
                 return Err(io::Error::other(format!("at most {KEPT_MAX} files are kept: pack them (`tar`)")));
             }
             let path = format!("{at}{}", entry.file_name().to_string_lossy());
-            if !agree(name, &path) {
+            if !agree(name, &path, false) {
                 continue;
             }
             let found = entry.metadata()?;
             if found.is_dir() {
                 folders.push(path + "/");
-            } else if found.is_file() && fits(name, &path) && !is_input(&found) {
+            } else if found.is_file() && fits(name, &path) && !folder.is_input(&found) {
                 files.push(path);
             }
         }
     }
     if files.is_empty() {
-        return Err(io::Error::other("there is no file in it"));
+        return Err(io::Error::other("the task has made no file there"));
     }
     files.sort_unstable();
     Ok(files)
 }
 
-/// Whether a name stands for a path.
-pub(crate) fn fits(name: &str, path: &str) -> bool {
-    name.split('/').count() <= path.split('/').count() && agree(name, path)
+/// The paths of the files in a folder, those nearest to it first, but for what is hidden and Python's caches; and whether there are more than are kept.
+pub(super) fn made(folder: Folder<'_>) -> (Vec<String>, bool) {
+    let (mut folders, mut files, mut seen) = (VecDeque::from([String::new()]), Vec::new(), 0);
+    while let Some(at) = folders.pop_front() {
+        for entry in fs::read_dir(folder.made.join(&at)).into_iter().flatten().flatten() {
+            seen += 1;
+            if seen > SEEN_MAX || files.len() + 1 >= KEPT_MAX {
+                return (files, true);
+            }
+            let name = entry.file_name().to_string_lossy().into_owned();
+            match entry.metadata() {
+                _ if name.starts_with('.') || name == "__pycache__" => {}
+                Ok(found) if found.is_dir() => folders.push_back(format!("{at}{name}/")),
+                Ok(found) if found.is_file() && !folder.is_input(&found) => files.push(format!("{at}{name}")),
+                Ok(_) | Err(_) => {}
+            }
+        }
+    }
+    files.sort_unstable();
+    (files, false)
 }
 
-/// Whether they agree as far as both go.
-fn agree(name: &str, path: &str) -> bool {
-    name.split('/').zip(path.split('/')).all(|(pattern, part)| part_fits(pattern, part))
+/// Whether a name stands for a path.
+pub(crate) fn fits(name: &str, path: &str) -> bool {
+    agree(name, path, true)
+}
+
+/// Whether a path begins as a name says: with all of the name if that must be `whole`, else as far as both go. `**` stands for any folders that are
+/// not hidden, also for none.
+fn agree(name: &str, path: &str, whole: bool) -> bool {
+    let patterns: Vec<&str> = name.split('/').collect();
+    // How many of them the parts so far may have used up.
+    let mut used = BTreeSet::from([0]);
+    let past_folders = |used: &BTreeSet<usize>| -> BTreeSet<usize> {
+        let is_folders = |at: &usize| patterns[*at] == "**" && at + 1 < patterns.len();
+        used.iter().flat_map(|&at| at..=(at..patterns.len()).find(|at| !is_folders(at)).unwrap_or(at)).collect()
+    };
+    for part in path.split('/') {
+        let fitting = past_folders(&used).into_iter().filter(|at| part_fits(patterns[*at], part));
+        used = fitting.map(|at| if patterns[at] == "**" && at + 1 < patterns.len() { at } else { at + 1 }).collect();
+        if used.contains(&patterns.len()) {
+            return true;
+        }
+    }
+    !whole && !used.is_empty()
 }
 
 /// `*` stands for any characters, `?` for one, and neither for the first of a hidden file, as in a shell.
@@ -90,11 +154,6 @@ fn part_fits(pattern: &str, part: &str) -> bool {
     pattern.iter().skip(at).all(|left| *left == '*')
 }
 
-/// Whether a file was put there for the task: all tasks share it, and none can write to it.
-fn is_input(found: &Metadata) -> bool {
-    found.nlink() > 1 && found.permissions().mode() & ANY_MAY_WRITE == 0
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
@@ -110,6 +169,9 @@ mod tests {
             ("a/?-*", "a/1-2/3"),
             ("*a*b", "xaab"),
             ("*", "a"),
+            ("**/*.png", "c.png"),
+            ("a/**/**/c", "a/b/b/c/d"),
+            ("a/**", "a/b/c"),
         ] {
             assert!(fits(name, path), "{name} {path}");
         }
@@ -121,6 +183,8 @@ mod tests {
             ("?", "ab"),
             ("*a*b", "xaabc"),
             ("a*", "b"),
+            ("**/*.png", ".cache/c.png"),
+            ("a/**/c", "a/b/d"),
         ] {
             assert!(!fits(name, path), "{name} {path}");
         }
@@ -139,13 +203,14 @@ mod tests {
         fs::write(at.join(".hidden/input"), "").unwrap();
         fs::set_permissions(at.join(".hidden/input"), fs::Permissions::from_mode(0o444)).unwrap();
         fs::hard_link(at.join(".hidden/input"), at.join("c.txt")).unwrap();
-        let found = |name: &str| files(name, at).map_err(|error| error.to_string());
+        let found = |name: &str| files(name, Folder::plain(at)).map_err(|error| error.to_string());
         assert_eq!(found("out").unwrap(), ["out/.1", "out/b/2"]);
         assert_eq!(found("*.txt").unwrap(), ["a.txt", "b.txt"]);
+        assert_eq!(found("**/2").unwrap(), ["out/b/2"]);
         assert_eq!(found("*").unwrap(), ["a.txt", "b.txt", "out/.1", "out/b/2"]);
         assert_eq!(found("c.txt").unwrap(), ["c.txt"], "who names it wants it");
-        assert_eq!(found("empty").unwrap_err(), "there is no file in it");
-        assert_eq!(found("*.png").unwrap_err(), "there is no file in it");
+        assert_eq!(found("empty").unwrap_err(), "the task has made no file there");
+        assert_eq!(found("*.png").unwrap_err(), "the task has made no file there");
         assert!(found("gone").unwrap_err().contains("No such file") && found("../a").unwrap_err().contains("within"));
     }
 }

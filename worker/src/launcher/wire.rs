@@ -39,6 +39,34 @@ pub(crate) struct Setup {
     /// The folder whose files outlive the machine, in each task's; empty for none.
     #[prost(string, tag = "15")]
     pub(crate) checkpoint: String,
+    /// Variables that stand as they are, below all others: those of an image.
+    #[prost(message, repeated, tag = "16")]
+    pub(crate) base_env: Vec<v1::Variable>,
+    /// Variables whose values no output shows.
+    #[prost(message, optional, tag = "17")]
+    pub(crate) secrets: Option<Secrets>,
+    /// In a container: the folder with tasks' files, and the one in which they begin.
+    #[prost(string, tag = "18")]
+    pub(crate) working_dir: String,
+    #[prost(string, tag = "19")]
+    pub(crate) start_dir: String,
+    /// In a container: whatever a task makes in its working folder is kept.
+    #[prost(bool, tag = "20")]
+    pub(crate) keeps_all: bool,
+}
+
+/// Variables that no log shows.
+#[derive(Clone, PartialEq, Message)]
+#[prost(skip_debug)]
+pub(crate) struct Secrets {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) env: Vec<v1::Variable>,
+}
+
+impl std::fmt::Debug for Secrets {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Secrets").finish_non_exhaustive()
+    }
 }
 
 /// What runs is to end, and nothing more begins.

@@ -1,16 +1,21 @@
 //! A lease of an array: its tasks run as many at once as the cores allow, and whole blocks are reported within a second or so
 //! (`reporter.rs`). Once all of them have begun, the next lease begins beside the last ones.
 
+mod bundle;
 mod cards;
 mod checkpoint;
+mod container;
 mod cores;
 mod ending;
 mod folder;
 mod inputs;
 mod leases;
+mod left;
 mod limits;
 mod lines;
+mod outcome;
 mod outputs;
+mod pack;
 mod parts;
 mod present;
 mod range;
@@ -22,6 +27,7 @@ mod tasks;
 mod texts;
 mod trial;
 
+pub(crate) use container::ContainerHost;
 pub(crate) use folder::Workplace;
 pub(crate) use leases::Leases;
 pub(crate) use present::Present;
@@ -33,6 +39,7 @@ use crate::{
     convert,
     launcher::{self, wire::Order},
 };
+use bundle::Provisions;
 use inputs::Inputs;
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{
@@ -40,6 +47,7 @@ use matrixai_protocol::{
     array::{Blocks, TaskResult, Work, block_hash, report_root},
     sha256,
 };
+use outputs::RECORDS_WAITING_MAX;
 use reporter::Reporter;
 use std::{
     ops::Range,
@@ -51,8 +59,6 @@ use tokio::{sync::mpsc, time::Instant};
 
 /// How long a report's tasks must have run together for it to outlive this process, microseconds.
 const KEPT_FROM_US: u64 = 1_000_000;
-/// Records that wait while a report is stored.
-const RECORDS_WAITING_MAX: usize = 4_096;
 /// Blocks of tasks that do nothing which are hashed before anybody looks whether to stop.
 const BLOCKS_AT_ONCE: u32 = 1_024;
 /// Tasks that do nothing which are hashed where they are.
@@ -70,14 +76,17 @@ pub(super) async fn run(job: &Job, array: &Array) -> Result<(), Failure> {
         }
         Work::Nothing => return do_nothing(job, array, blocks).await,
         Work::Drill(workload) => return range::run(job, array, *workload).await,
-        Work::Command(_) => {}
+        Work::Command(_) | Work::Bundle => {}
     }
+    let held = Provisions::hold(job, array).await?;
+    let (array, provisions) = (&held.provisions.opened(array), &held.provisions);
+    let job = &Job { apart: job.apart && provisions.container.is_none(), ..job.clone() };
     let texts = Texts::fetch(job, array).await?;
-    let inputs = Inputs::fetch(job, array, &texts).await?;
+    let inputs = Inputs::fetch(job, array, &texts, provisions).await?;
     let (done, records) = mpsc::channel(RECORDS_WAITING_MAX);
     let known = parts::fetch(job, array).await;
-    let tasks = Tasks::new(job, array, texts, inputs, &known, done);
-    let mut reporter = Reporter::new(job, array, blocks);
+    let tasks = Tasks::new(job, array, provisions, texts, inputs, &known, done);
+    let mut reporter = Reporter::new(job, array, blocks, &provisions.salt);
     known.into_iter().for_each(|record| reporter.know(record));
     // Reports go out while tasks run; both end when the lease is cancelled.
     let (rest, reported) = tokio::try_join!(tasks.run(), reporter.run(records))?;
@@ -178,17 +187,4 @@ fn nothing_of(blocks: Blocks, all: Range<u32>, go_on: &mut dyn FnMut() -> bool) 
         Some(block_hash(blocks.start(block), &results))
     });
     hashes.collect()
-}
-
-fn succeeded(task: &v1::TaskRecord) -> bool {
-    task.end == launcher::EXITED && task.code == 0
-}
-
-/// What two honest machines agree on. Of what was not kept only the length is known, which is hashed with the rest, and so are the
-/// hashes of its files.
-fn result(task: &v1::TaskRecord) -> TaskResult {
-    let end = launcher::ENDS.iter().position(|end| *end == task.end).unwrap_or(launcher::ENDS.len());
-    let files: Vec<u8> = task.outputs.iter().flat_map(|file| &file.sha256).copied().collect();
-    let stdout = sha256(&[&task.stdout_bytes.to_le_bytes(), &task.stdout, &files]);
-    TaskResult { end: u8::try_from(end).unwrap_or(u8::MAX), code: task.code, stdout }
 }

@@ -1,6 +1,6 @@
 //! What every runner works with: the worker's cores, artifacts and journal, the way to report, and the ways to fail.
 
-use super::{KeptRows, Leases, Recorder, TrainingStock, Workplace};
+use super::{ContainerHost, KeptRows, Leases, Recorder, Tenants, TrainingStock, Workplace, tenants::Tenant};
 use crate::agent::{Event, Report};
 use crate::artifacts::{ArtifactError, Artifacts, blocking};
 use crate::cancel::Cancel;
@@ -33,7 +33,9 @@ pub(crate) struct Env {
     pub(crate) disabled: Vec<Kernel>,
     /// Memory of this machine, bytes.
     pub(crate) ram_bytes: u64,
+    /// For no job: see [`Job::artifacts`].
     pub(crate) artifacts: Artifacts,
+    pub(crate) tenants: Arc<Tenants>,
     pub(crate) coordinators: Arc<Coordinators>,
     pub(crate) sealer: Arc<Sealer>,
     pub(crate) journal: Arc<Journal>,
@@ -41,6 +43,8 @@ pub(crate) struct Env {
     pub(crate) uploads_max: usize,
     /// Where arrays' programs run.
     pub(crate) workplace: Workplace,
+    /// Whose programs run here, and what containers have.
+    pub(crate) containers: Arc<ContainerHost>,
     /// What of arrays has not begun.
     pub(crate) leases: Leases,
     /// Where the records of their tasks gather.
@@ -82,6 +86,14 @@ impl Failure {
         Self::BadData(why.to_string())
     }
 
+    pub(super) fn unfetched(error: ArtifactError) -> Self {
+        match error {
+            ArtifactError::TooLarge { .. } => Self::bad_data(error),
+            ArtifactError::Disk(error) => Self::internal(error),
+            error => Self::LostInput(error),
+        }
+    }
+
     pub(super) fn internal(why: impl fmt::Display) -> Self {
         Self::Internal(why.to_string())
     }
@@ -106,10 +118,16 @@ pub(super) struct Birth {
 #[derive(Debug, Clone)]
 pub(super) struct Job {
     pub(super) env: Arc<Env>,
+    /// Reads and stores in the name of its job.
+    pub(super) artifacts: Artifacts,
+    /// For whom it works; none for drilling.
+    pub(super) tenant: Option<Arc<Tenant>>,
     pub(super) mailbox: Mailbox,
     pub(super) key: Arc<str>,
     pub(super) cancel: Cancel,
     pub(super) birth: Birth,
+    /// Whether its programs are another user of the machine, who could link to files that are not his. In a container they see none.
+    pub(super) apart: bool,
 }
 
 impl Job {
@@ -123,15 +141,11 @@ impl Job {
     }
 
     pub(super) async fn fetch(&self, hash: &Hash, bytes_max: u64) -> Result<Arc<[u8]>, Failure> {
-        self.env.artifacts.get(hash, bytes_max).await.map_err(|error| match error {
-            ArtifactError::TooLarge { .. } => Failure::BadData(error.to_string()),
-            ArtifactError::Disk(error) => Failure::Internal(error.to_string()),
-            error => Failure::LostInput(error),
-        })
+        self.artifacts.get(hash, bytes_max).await.map_err(Failure::unfetched)
     }
 
     pub(super) async fn store(&self, hash: &Hash, bytes: Vec<u8>) -> Result<(), Failure> {
-        let stored = self.env.artifacts.put(hash, bytes.into()).await;
+        let stored = self.artifacts.put(hash, bytes.into()).await;
         stored.map_err(Failure::internal)
     }
 

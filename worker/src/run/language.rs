@@ -8,6 +8,7 @@ mod recovery;
 mod stock;
 
 pub(crate) use stock::TrainingStock;
+pub(super) use stock::ledger_job;
 
 use super::{ALL_E6, Failure, Job, replay::UNMADE, train};
 use crate::agent::{Reduce, Replay, Show, Train};
@@ -45,7 +46,7 @@ pub(super) async fn train(job: &Job, task: &Train) -> Result<(), Failure> {
         let mut segment = learner.segment(Arc::clone(&start), task.round, virtual_worker).await?;
         let delta: Arc<[u8]> = std::mem::take(&mut segment.delta).into();
         learner.keep(Arc::clone(&delta)).await?;
-        job.env.artifacts.pass(&segment.delta_hash, delta).await.map_err(Failure::internal)?;
+        job.artifacts.pass(&segment.delta_hash, delta).await.map_err(Failure::internal)?;
         train::report(job, task, virtual_worker, segment, learner.take_cpu_us(), &reported).await?;
     }
     Ok(())
@@ -84,7 +85,7 @@ pub(super) async fn replay(job: &Job, task: &Replay) -> Result<(), Failure> {
             Err(failure) => return Err(failure),
         });
     }
-    let artifacts = &job.env.artifacts;
+    let artifacts = &job.artifacts;
     if task.round > 0 {
         artifacts.deliver(&task.weights, start.to_bytes().into()).await.map_err(Failure::internal)?;
     }
@@ -110,7 +111,7 @@ pub(super) async fn replay(job: &Job, task: &Replay) -> Result<(), Failure> {
 
 /// Stores what this member has of these artifacts, in the background: no other task waits for a slow link.
 pub(super) fn show(job: &Job, task: &Show) {
-    let (env, task) = (Arc::clone(&job.env), task.clone());
+    let (env, artifacts, task) = (Arc::clone(&job.env), job.artifacts.clone(), task.clone());
     // A link that has not carried the last round's checkpoint yet is left to the deltas.
     if task.kept.is_empty() && env.trainings.link.try_lock().is_err() {
         return;
@@ -123,9 +124,9 @@ pub(super) fn show(job: &Job, task: &Show) {
         for hash in task.kept.iter().chain(&task.passing) {
             let Some(bytes) = env.trainings.read(task.job, *hash).await else { continue };
             let shown = if task.kept.contains(hash) {
-                env.artifacts.deliver(hash, bytes).await
+                artifacts.deliver(hash, bytes).await
             } else {
-                env.artifacts.pass(hash, bytes).await
+                artifacts.pass(hash, bytes).await
             };
             if let Err(error) = shown {
                 tracing::warn!(%error, "a checkpoint could not be shown");

@@ -34,7 +34,7 @@ pub(super) async fn run(job: &Job, task: &Rows) -> Result<(), Failure> {
     let bytes = rows.iter().flat_map(|row| row.to_le_bytes()).collect();
     let (hash, bytes) = hash(bytes).await;
     // Nothing of this needs the disk: what gets lost is asked for again, and a full one must not make a machine silent.
-    job.env.artifacts.send(&hash, bytes.into()).await.map_err(|error| Failure::Internal(error.to_string()))?;
+    job.artifacts.send(&hash, bytes.into()).await.map_err(|error| Failure::Internal(error.to_string()))?;
     let shown = ShowRows { unit: unit.to_vec(), rows: hash.to_vec() };
     let report = convert::report(&job.key, 0, Kind::ShowRows(shown));
     job.mailbox.tell(Event::Produced { report, done_e6: ALL_E6 }).await;

@@ -22,7 +22,7 @@ fn artifacts(data: &Path, addresses: &[String]) -> Artifacts {
     let sealer = Arc::new(Sealer::new(Signer::generate().unwrap(), CLUSTER, clock));
     let coordinators =
         Arc::new(Coordinators::new(addresses, &matrixai_transport::Dialer::default(), PATIENCE, data).unwrap());
-    Artifacts::new(Cache::open(data, 1 << 20).unwrap(), coordinators, sealer, PATIENCE)
+    Artifacts::new(Arc::new(Cache::open(data, 1 << 20).unwrap()), coordinators, sealer, PATIENCE)
 }
 
 #[test]

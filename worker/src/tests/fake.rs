@@ -131,7 +131,8 @@ impl Fake {
 impl Link {
     pub(crate) async fn welcome(&self, silence_ms: u64) {
         let machine = crate::identity::machine_id(&CLUSTER, &self.machine_key).to_vec();
-        let welcome = Welcome { cluster_id: CLUSTER.to_vec(), machine, now_ms: LEDGER_MS, silence_ms };
+        let welcome =
+            Welcome { takes_features: true, cluster_id: CLUSTER.to_vec(), machine, now_ms: LEDGER_MS, silence_ms };
         self.send(ToWorker::Welcome(welcome)).await;
     }
 
@@ -322,7 +323,7 @@ impl Artifacts for Service {
         let size = bytes.len() as u64;
         let mut replies: Vec<_> = bytes[usize::try_from(request.offset).unwrap()..]
             .chunks(CHUNK_BYTES)
-            .map(|data| Ok(GetReply { data: data.to_vec(), size }))
+            .map(|data| Ok(GetReply { audiences: Vec::new(), data: data.to_vec(), size }))
             .collect();
         if fault == Some(Fault::BreakAfterChunk) {
             replies.truncate(1);
@@ -339,7 +340,12 @@ impl Artifacts for Service {
         let hash = request.into_inner().sha256;
         let size = self.store.find(&hash).map(|bytes| bytes.len() as u64);
         let received = self.store.partial.lock().unwrap().get(&hash[..]).map_or(0, |bytes| bytes.len() as u64);
-        Ok(Response::new(StatReply { complete: size.is_some(), size: size.unwrap_or(0), received }))
+        Ok(Response::new(StatReply {
+            audiences: Vec::new(),
+            complete: size.is_some(),
+            size: size.unwrap_or(0),
+            received,
+        }))
     }
 }
 

@@ -2,10 +2,10 @@
 
 use super::fake::{LEDGER_MS, Link, Store};
 use super::{Worker, cluster, story};
-use crate::launcher;
+use crate::config::Programs;
 use matrixai_proto::v1::{
-    ArrayTask, Batch, BlocksDone, OutputPart, Program, ReturnTask, TaskRecord, TaskRecords, assignment::Task,
-    command::Kind, worker_message::Kind as FromWorker,
+    ArrayTask, Batch, BlocksDone, Bundle, Container, Custody, OutputPart, Program, ReturnTask, TaskRecord, TaskRecords,
+    assignment::Task, command::Kind, worker_message::Kind as FromWorker,
 };
 use prost::Message as _;
 use std::{
@@ -20,8 +20,8 @@ use std::{
 static FIRST: extern "C" fn() = first;
 
 extern "C" fn first() {
-    if std::env::args_os().nth(1).is_some_and(|verb| verb == launcher::VERB) {
-        std::process::exit(i32::from(launcher::run().is_err()));
+    if let Some(ended) = crate::assist() {
+        std::process::exit(i32::from(!ended.is_ok_and(|code| code == std::process::ExitCode::SUCCESS)));
     }
 }
 
@@ -153,5 +153,38 @@ fn a_worker_that_stops_gives_notice_and_reports_what_is_done() {
             matches!(&reported[..], [Kind::BlocksDone(done)] if (done.first, done.count) == (0, 1)),
             "{reported:?}"
         );
+    });
+}
+
+#[test]
+fn a_bundle_gets_no_more_than_the_owner_allows_whatever_the_ledger_was_told() {
+    story(async {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut fake, mut config) = cluster(folder.path()).await;
+        (config.programs, config.containers.whose, config.containers.old_crun) =
+            (Programs::Owner, Some(Programs::Renters), true);
+        let worker = Worker::start(config).await;
+        let mut link = fake.session().await;
+        let contained = |internet| Some(Container { internet, ..Container::default() });
+        let cases = [
+            (contained(false), "ran\n", ""),
+            (None, "", "this machine's owner does not allow you programs on its own system\n"),
+            (contained(true), "", "this machine's owner does not allow you the internet\n"),
+        ];
+        for (number, (container, stdout, stderr)) in (1u8..).zip(cases) {
+            let bundle = Bundle { argv: ["echo", "ran"].map(str::to_owned).to_vec(), container, ..Bundle::default() };
+            let bundle = fake.store.keep(&bundle.encode_to_vec()).to_vec();
+            let lease = ArrayTask {
+                job: vec![number; 20],
+                guest: true,
+                program: Some(Program { kind: "bundle".to_owned(), ..Program::default() }),
+                custody: Some(Custody { vault: vec![1; 16], bundle, container: true, ..Custody::default() }),
+                ..array(1, "", &[])
+            };
+            link.assign(&format!("array/{number}/1"), Task::Array(lease)).await;
+            let task = done(&mut link, &fake.store).await.remove(0);
+            assert_eq!([task.stdout, task.stderr].map(|bytes| String::from_utf8(bytes).unwrap()), [stdout, stderr]);
+        }
+        worker.stop().await;
     });
 }

@@ -121,6 +121,7 @@ impl People {
                     String::new()
                 },
                 grace_min: number % 2 * number,
+                by_second: number.is_multiple_of(3),
                 buyers: if number == 3 { "cores > 1".to_owned() } else { String::new() },
             }),
             11 => Kind::WithdrawOffer(v1::WithdrawOffer { offer: things.offer }),

@@ -18,7 +18,7 @@ impl People {
         let orders: Vec<OrderId> = state.orders().map(|row| row.id).take(16).collect();
         let running: Vec<AgreementId> = state.agreements().rev().map(|row| row.id).take(64).collect();
         let offers: Vec<OfferId> = state.offers().rev().map(|row| row.id).take(16).collect();
-        let (signer, command) = match self.rng.below(9) {
+        let (signer, command) = match self.rng.below(10) {
             0 if !orders.is_empty() => {
                 let order = self.rng.pick(&orders).0.to_vec();
                 (buyer, Kind::CancelOrder(v1::CancelOrder { order }))
@@ -37,6 +37,11 @@ impl People {
                 let agreement = self.rng.pick(&running).0.to_vec();
                 let duration_s = self.rng.between(1, 60);
                 (buyer, Kind::RenewAgreement(v1::RenewAgreement { agreement, duration_s }))
+            }
+            9 => {
+                let (bytes, took_ms) = (1 << self.rng.below(30), self.rng.below(60_000));
+                let machine = found::key("machine", self.rng.below(self.machines));
+                (machine, Kind::ReportFetching(v1::ReportFetching { bytes, took_ms }))
             }
             5 if !offers.is_empty() => {
                 let offer = self.rng.pick(&offers).0.to_vec();

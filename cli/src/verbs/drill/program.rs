@@ -87,7 +87,8 @@ pub(super) fn show(format: Format, file: &Path) -> Result<()> {
 pub(super) async fn store(desk: &Desk, rows: &[u32], file: &Path) -> Result<(Vec<u32>, Vec<u8>)> {
     let measured = Measured::read(file, threads(0))?;
     let unit = measured.unit(rows)?;
-    let hash = transfer::put(&desk.client().await?, &desk.signer()?, &measured.bytes).await?;
+    let (client, signer) = (&desk.client().await?, &desk.signer()?);
+    let hash = transfer::Store { client, signer, readers: transfer::Readers::Everybody }.put(&measured.bytes).await?;
     Ok((unit.params().to_vec(), hash.to_vec()))
 }
 

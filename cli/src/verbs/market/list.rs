@@ -183,7 +183,12 @@ fn speed(machine: &v1::Machine) -> String {
 
 fn processor(machine: &v1::Machine) -> String {
     let inventory = machine.inventory.clone().unwrap_or_default();
-    format!("{} × {}", inventory.cores, inventory.cpu_model)
+    let gpus = match machine.features.as_ref().filter(|features| features.gpus > 0) {
+        Some(features) if features.gpu_model.is_empty() => format!(", {} × GPU", features.gpus),
+        Some(features) => format!(", {} × {} (claimed)", features.gpus, features.gpu_model),
+        None => String::new(),
+    };
+    format!("{} × {}{gpus}", inventory.cores, inventory.cpu_model)
 }
 
 /// A machine, and what an hour of it costs, minor units, if it is offered.

@@ -80,12 +80,13 @@ pub(crate) fn rent_text(offer: &v1::Offer) -> String {
     format!("{}–{}", duration::written(offer.duration_min_s), duration::written(offer.duration_max_s))
 }
 
-/// `on demand`, or `back for 0.8 MAI/h, 30min`; and what a buyer must be, if the offer asks that.
+/// `on demand`, or `back for 0.8 MAI/h, 30min`; how it is paid; and what a buyer must be, if the offer asks that.
 pub(crate) fn terms_text(offer: &v1::Offer) -> String {
     let terms = match known(&offer.reserve_price) {
         Some(price) => format!("back for {price} MAI/h, {}", duration::written(u64::from(offer.grace_min) * 60)),
         None => "on demand".to_owned(),
     };
+    let terms = format!("{terms}, by the {}", if offer.by_second { "second" } else { "hour" });
     if offer.buyers.is_empty() { terms } else { format!("{terms}; buyers: {}", offer.buyers) }
 }
 

@@ -10,6 +10,8 @@ use matrixai_proto::v1;
 use matrixai_protocol::calendar;
 
 const HOUR_MS: u64 = 3_600_000;
+/// What is paid of a rent by the second at least.
+const MINUTE_MS: u64 = 60_000;
 
 /// What the signing account has to expect; nothing if it has no such agreement that runs, of which the cluster says more.
 pub(super) async fn consequences(desk: &Desk, agreement: &[u8]) -> Result<Option<String>> {
@@ -33,6 +35,14 @@ fn to_buyer(row: &v1::Agreement, now_ms: u64) -> String {
         let earned = wire_mai(&row.earned);
         return format!(
             "{begins}, of which you have notice. It costs {earned} MAI and the fee on that, for the time so far."
+        );
+    }
+    if row.by_second {
+        let paid_ms = row.online_ms.max(MINUTE_MS).min(row.duration_s.saturating_mul(1_000));
+        let cost = mai(units(&row.price_per_hour).saturating_mul(paid_ms.into()).div_ceil(HOUR_MS.into()));
+        return format!(
+            "{begins}. It costs {cost} MAI so far and the fee on that: the seconds that it lasted are paid, at least 60. What is left of the \
+             {held} MAI set aside is yours again."
         );
     }
     let hours = now_ms.saturating_sub(row.started_ms).div_ceil(HOUR_MS).max(1);

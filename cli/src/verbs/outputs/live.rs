@@ -19,6 +19,8 @@ use tokio::sync::watch;
 /// How soon a task that writes is looked at again, and how often one that is silent.
 const LOOK_SOON: Duration = Duration::from_millis(125);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Until a task has written anything it is looked at so often at first, and a little less often each time: the first line is waited for.
+const LOOK_FIRST: Duration = Duration::from_millis(25);
 /// How far behind a task who follows it may be, bytes; also the most that is fetched at a look.
 const LAG_BYTES_MAX: u64 = 4 << 20;
 /// Parts that are fetched at a look: as many as that has, and some that came meanwhile.
@@ -64,12 +66,14 @@ struct Follower<'a> {
     /// Says when the job has changed.
     news: watch::Receiver<()>,
     pause: Duration,
+    /// Whether nothing has been printed yet.
+    begins: bool,
 }
 
 impl<'a> Follower<'a> {
     fn new(reader: &'a Reader<'a>, only: Option<u64>, news: watch::Receiver<()>) -> Self {
         let (at, gaps) = (only.unwrap_or(0), Vec::new());
-        Self { reader, only, at, run: None, seen: 0, gaps, news, pause: LOOK_SOON }
+        Self { reader, only, at, run: None, seen: 0, gaps, news, pause: LOOK_FIRST, begins: true }
     }
 
     async fn run(mut self) -> Result<()> {
@@ -107,7 +111,7 @@ impl<'a> Follower<'a> {
             }
             if self.at == before {
                 let seen = self.seen;
-                self.look().await;
+                self.look().await?;
                 self.wait(self.seen > seen).await;
             }
         }
@@ -115,7 +119,10 @@ impl<'a> Follower<'a> {
 
     /// Waits until the job has changed, or what runs may have written more.
     async fn wait(&mut self, writes: bool) {
-        self.pause = if writes { LOOK_SOON } else { (self.pause * 2).min(LOOK_EVERY) };
+        self.begins &= !writes && self.at == self.only.unwrap_or(0);
+        // A tenth more each time: a line is late by a tenth of the time that it took to come.
+        let longer = if self.begins { self.pause * 11 / 10 } else { self.pause * 2 };
+        self.pause = if writes { LOOK_SOON } else { longer.min(LOOK_EVERY) };
         let news = &mut self.news;
         let changed = async {
             if news.changed().await.is_err() {
@@ -140,10 +147,10 @@ impl<'a> Follower<'a> {
     }
 
     /// Prints what the task has written since the last look.
-    async fn look(&mut self) {
+    async fn look(&mut self) -> Result<()> {
         for _ in 0..PARTS_MAX {
             let part = OutputPart { stderr: self.reader.stream.is_error(), from: self.seen, newest: LAG_BYTES_MAX };
-            let Some(Seen { task, bytes, from, total }) = self.reader.look(self.at, part).await else { return };
+            let Some(Seen { task, bytes, from, total }) = self.reader.look(self.at, part).await? else { break };
             if self.run.replace(run_of(&task)).is_some_and(|run| run != run_of(&task)) {
                 self.note(&format!("task {} runs anew, from its beginning:", shown(&task)));
                 self.seen = 0;
@@ -153,9 +160,10 @@ impl<'a> Follower<'a> {
             let new = self.new_of(&bytes, from);
             self.reader.stream.print(new);
             if new.is_empty() || self.seen >= total {
-                return;
+                break;
             }
         }
+        Ok(())
     }
 
     /// What of a part is not printed yet. It is taken for printed.

@@ -18,7 +18,8 @@ pub(super) async fn train(desk: &Desk, args: &TrainArgs, label: &str) -> Result<
         return Err(CliError::usage(why));
     }
     let table = data.as_deref().unwrap_or(Path::new(""));
-    let job = jobfile::of_label(table, label, settings(&args.market, *seed)?)?;
+    let mut job = jobfile::of_label(table, label, settings(&args.market, *seed)?)?;
+    job.public = args.market.public;
     let summary = job.summary.clone().unwrap_or_default();
     if args.market.plan {
         output::show(desk.format, &json!({ "name": job.name, "summary": summary }), || summary.clone());

@@ -35,6 +35,8 @@ pub(crate) fn array(state: &State, row: &ArrayRow, whole: bool) -> v1::Job {
         closed_ms: row.closed_ms,
         closed: closed.to_owned(),
         fault: fault.to_owned(),
+        private: state.drawer_of_made(row.id).is_some(),
+        readers: state.readers_of(row.id).map(|reader| reader.0.to_vec()).collect(),
         array: Some(figures(state, row, whole)),
         ..v1::Job::default()
     }
@@ -85,6 +87,7 @@ fn figures(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {
             last: schedule.last.map(|last| last.0.to_vec()).unwrap_or_default(),
             left_out: schedule.left_out,
         }),
+        custody: state.custody(row.id).map(Into::into),
         again: whole.then(|| state.array_again(row)),
         ..v1::Array::with_figures(&row.spec)
     }

@@ -83,6 +83,8 @@ fn shown(state: &State, row: &JobRow, detail: Detail) -> v1::Job {
     let keys: BTreeMap<MachineId, &[u8; 32]> = row.members.iter().map(|member| (member.machine, &member.key)).collect();
     v1::Job {
         id: row.id.0.to_vec(),
+        private: state.drawer_of_made(row.id).is_some(),
+        readers: state.readers_of(row.id).map(|reader| reader.0.to_vec()).collect(),
         owner: row.owner.0.to_vec(),
         name: row.name.clone(),
         state: row.state.as_str().to_owned(),

@@ -44,7 +44,22 @@ pub(crate) fn machine(state: &State, row: &MachineRow) -> v1::Machine {
             .collect(),
         stake: state.stake(row.id).map(|row| row.locked).unwrap_or_default().to_string(),
         programs: row.programs.as_str().to_owned(),
+        features: features(state, row),
+        agreement: row.agreement.map(|agreement| agreement.0.to_vec()).unwrap_or_default(),
     }
+}
+
+fn features(state: &State, row: &MachineRow) -> Option<v1::Features> {
+    let (features, believed) = state.features(row.id)?;
+    Some(v1::Features {
+        containers: features.containers.as_str().to_owned(),
+        internet: features.internet.as_str().to_owned(),
+        arch: features.arch.clone(),
+        limits: features.limits,
+        gpus: features.gpus,
+        gpu_model: believed.map(|gpus| gpus.model.to_owned()).unwrap_or_default(),
+        gpu_ram_bytes: believed.and_then(|gpus| gpus.ram_gib).unwrap_or(0).saturating_mul(1 << 30),
+    })
 }
 
 fn quality(of: Quality, (value, source): (u64, Source)) -> v1::Quality {

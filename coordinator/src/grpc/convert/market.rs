@@ -46,6 +46,7 @@ fn offer(state: &State, row: &OfferRow) -> v1::Offer {
         reserve_price: row.interruption.map(|of| of.reserve_price.to_string()).unwrap_or_default(),
         grace_min: row.interruption.map_or(0, |of| of.grace_min),
         buyers: row.buyers.to_string(),
+        by_second: state.is_by_second(row.id),
     }
 }
 
@@ -180,7 +181,8 @@ fn agreement(state: &State, row: &AgreementRow) -> v1::Agreement {
         closed_ms: row.closed_ms,
         closed: row.closed.map(|reason| reason.as_str().to_owned()).unwrap_or_default(),
         online_ms: row.earned_ms(now_ms),
-        fault: row.closed.map(|reason| reason.fault().as_str().to_owned()).unwrap_or_default(),
+        by_second: state.is_by_second(row.offer),
+        fault: state.fault_of(row).map(|fault| fault.as_str().to_owned()).unwrap_or_default(),
         duration_s: row.duration_s,
         started_ms: row.started_ms.unwrap_or(0),
         again: row.again.map(|order| order.0.to_vec()).unwrap_or_default(),

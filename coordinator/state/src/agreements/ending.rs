@@ -3,12 +3,12 @@
 //! | reason | earned | the rest |
 //! |---|---|---|
 //! | completed, seller, interrupted | the time for which the machine was there | goes back |
-//! | buyer | that, and what is left of the hour that has begun | goes back |
+//! | buyer | that, and what is left of the hour that has begun; by the second, of the first minute | goes back |
 //! | provider_lost, revoked | the time up to the last that was heard of the machine | orders another machine, of another owner |
 //! | never_started | nothing | goes back |
 //! | proof_rejected | nothing but what is paid already | goes back, what is locked too |
 
-use super::{AgreementRow, MS_PER_S, change, notice, pay};
+use super::{AgreementRow, MS_PER_S, change, notice, pay, seconds};
 use crate::{
     arrays::returns,
     closing::CloseReason,
@@ -93,7 +93,9 @@ pub(super) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId
     }
     let Some(row) = state.agreements.rows.get(&agreement) else { return };
     let online_ms = row.earned_ms(ctx.now_ms);
-    let earned = row.rent(paid_ms(row, reason, ctx.now_ms)).max(row.paid);
+    let leaves_freely = reason == CloseReason::Buyer && state.is_by_second(row.offer);
+    let paid_ms = if leaves_freely { seconds::paid_ms(row, ctx.now_ms) } else { paid_ms(row, reason, ctx.now_ms) };
+    let earned = row.rent(paid_ms).max(row.paid);
     let spent = earned.checked_add(row.fee_on(earned)).and_then(|spent| spent.checked_add(row.returned));
     let rest = row.held.saturating_sub(spent.unwrap_or(row.held));
     let AgreementRow { offer, buyer, seller, machine, duration_s, next: successor, .. } = *row;
@@ -114,9 +116,9 @@ pub(super) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId
         | CloseReason::MachinesFailed
         | CloseReason::Prerequisite => None,
     };
-    // Rented until a job is closed, it has lasted as long as was meant.
+    // Rented by the second, or until a job is closed, it has lasted as long as was meant.
     let array = row.asked.as_deref().and_then(|asked| state.arrays.get(&asked.array?));
-    let meant = reason == CloseReason::Buyer && array.is_some_and(|row| row.state.closed());
+    let meant = leaves_freely || reason == CloseReason::Buyer && array.is_some_and(|row| row.state.closed());
     let judged = if meant { CloseReason::Completed } else { reason };
     let (again, closed_ms) = (next.as_ref().map(|order| order.id), ctx.now_ms);
     change(state, agreement, |row| {

@@ -16,7 +16,7 @@ pub(super) fn say(state: &State, needs: &Needs<'_>) -> Option<String> {
     let fits = |row: &&MachineRow| {
         let capacity = state.capacity(row.id);
         rents(row)
-            && seeking::allows(needs, row)
+            && seeking::allows(state, needs, row)
             && capacity.is_some_and(|capacity| seeking::is_large_enough(needs, row, capacity))
             && seeking::is_wanted(state, needs, row)
     };

@@ -28,6 +28,7 @@ impl State {
             }),
             query: query.text().to_string(),
             prefer: prefer.as_ref().map(|prefer| prefer.text().to_string()).unwrap_or_default(),
+            custody: self.custodies.get(id).map(Into::into),
             no_copies: !copies,
             urgent: *urgent,
             no_notice: spec.grace_s == 0,

@@ -1,6 +1,6 @@
 //! What machines say that they take of arrays.
 
-use super::{parallel_leases, returns};
+use super::{parallel_leases, returns, submit::ARCH_BYTES_MAX};
 use crate::{
     command::arrays::{DeclareCapacity, DeclareRoom},
     context::Context,
@@ -12,6 +12,9 @@ use crate::{
     state::State,
 };
 use matrixai_protocol::array::{CORES_MAX, GPUS_MAX, Room, check_resources, is_host};
+
+/// Longest name of a GPU's model, bytes.
+const MODEL_BYTES_MAX: usize = 128;
 
 /// A machine says what it takes. What it has of arrays and would not take any more is leased to others.
 pub(crate) fn declare_capacity(
@@ -31,6 +34,13 @@ pub(crate) fn declare_capacity(
         return Refusal::BadInventory(Detail::new(format_args!("at most {CORES_MAX} cores and {GPUS_MAX} GPUs")))
             .into();
     }
+    let features = cmd.features.as_deref();
+    let is_name = |name: &str, most: usize| name.len() <= most && !name.contains(char::is_control);
+    if features.is_some_and(|of| {
+        !is_name(&of.arch, ARCH_BYTES_MAX) || !is_name(&of.gpu_model, MODEL_BYTES_MAX) || of.gpus > GPUS_MAX
+    }) {
+        return Refusal::BadInventory(Detail::new("its architecture or its GPUs are none")).into();
+    }
     let known = state.arrays.capacities.get(&machine).cloned();
     let mut row = known.clone().unwrap_or_default();
     if cmd.said_ms < row.said_ms {
@@ -41,7 +51,8 @@ pub(crate) fn declare_capacity(
     row.free_bytes = cmd.free_bytes;
     state.arrays.capacities.insert(machine, row);
     let allowed = state.machines.get(&machine).map_or(cmd.programs, |row| row.programs);
-    if allowed != cmd.programs {
+    let other_features = state.machines.set_features(machine, features);
+    if allowed != cmd.programs || other_features {
         state.machines.set_programs(&machine, cmd.programs);
         machine_changed(state, ctx, machine);
     }
@@ -53,7 +64,7 @@ pub(crate) fn declare_capacity(
     }
     // What it has stays when it only rests.
     let same = |known: CapacityRow| (known.room, allowed) == (room.clone(), cmd.programs);
-    if !known.is_some_and(same) {
+    if other_features || !known.is_some_and(same) {
         parallel_leases::set(state, machine, None);
         returns::changes_hands(state, ctx, machine);
     }

@@ -72,7 +72,7 @@ impl State {
         let crew = lending::crew(self, needs.owner).take(SEEN_MAX);
         let place = |id: MachineId| {
             let (machine, capacity) = (self.machines.get(&id)?, self.arrays.capacities.get(&id)?);
-            let fits = seeking::allows(needs, machine) && seeking::is_wanted(self, needs, machine);
+            let fits = seeking::allows(self, needs, machine) && seeking::is_wanted(self, needs, machine);
             let at_once = seeking::at_once_on(needs.spec, machine, capacity);
             let fits = fits && at_once > 0 && !job.is_some_and(|job| seeking::has_failed(self, job, id));
             fits.then_some(Place { machine: id, at_once, idle: capacity.idle })

@@ -129,6 +129,7 @@ pub(super) fn grant(
     let begins_ms = others
         .filter(|_| start.waits)
         .try_fold(ctx.now_ms, |last_ms, other| (other.deadline_ms > 0).then(|| last_ms.max(other.deadline_ms)));
+    let fetching_ms = fetching_ms(state, job, machine);
     let row = state.arrays.rows.get_mut(&job)?;
     row.members = row.members.saturating_add(u32::from(known.is_none()));
     row.attempts = row.attempts.saturating_add(1);
@@ -145,7 +146,8 @@ pub(super) fn grant(
     (member.counted, member.leases) = (true, member.leases.saturating_add(1));
     let Range { start: first, end } = blocks;
     let tasks = row.spec.blocks().tasks_of(first, end.saturating_sub(first));
-    let deadline_ms = begins_ms.map_or(0, |begins_ms| deadline_ms(row, tasks, start.at_once, begins_ms));
+    let deadline_ms =
+        begins_ms.map_or(0, |begins_ms| deadline_ms(row, tasks, start.at_once, begins_ms.saturating_add(fetching_ms)));
     let attempt = row.attempts;
     if deadline_ms > 0 {
         state.timers.set(deadline_ms, Timer::Lease { job, attempt });
@@ -172,6 +174,13 @@ pub(super) fn grant(
     state.arrays.ends.insert((job, expected_ms, attempt), ());
     ctx.owed(machine);
     Some(attempt)
+}
+
+/// What a machine may take for a container's image and environment before a time limit counts, ms. The ledger does not know their size.
+pub(super) fn fetching_ms(state: &State, job: JobId, machine: MachineId) -> u64 {
+    const HOUR_MS: u64 = 3_600_000;
+    let first = state.arrays.members.get(&(job, machine)).is_none_or(|member| member.tasks == 0);
+    if first && state.custodies.get(&job).is_some_and(|custody| custody.container) { HOUR_MS } else { 0 }
 }
 
 /// Ledger time by which tasks with a time limit are done that begin at this one, ms; 0 for tasks without.

@@ -90,7 +90,7 @@ pub(super) fn check(state: &State) -> Result<(), String> {
 }
 
 /// The leases of arrays that a machine has: the one in its slot, and those ahead.
-pub(super) fn leases_of(state: &State, machine: MachineId) -> impl Iterator<Item = (JobId, u32)> {
+pub(crate) fn leases_of(state: &State, machine: MachineId) -> impl Iterator<Item = (JobId, u32)> {
     let slot = state.machines.get(&machine).and_then(|row| row.slot).and_then(|slot| as_array(slot.lease));
     let ahead = state.arrays.capacities.get(&machine).map(|row| row.ahead.as_slice()).unwrap_or_default();
     slot.into_iter().chain(ahead.iter().copied())

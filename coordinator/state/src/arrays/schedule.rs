@@ -87,8 +87,10 @@ fn submit_next(state: &mut State, ctx: &mut Context, row: ArrayRow, schedule: &S
         PlaceOrder { expires_ms: ctx.now_ms.saturating_add(life_ms), ..order }
     });
     let folder = state.arrays.checkpoint_folders.get(&row.id).cloned().unwrap_or_default();
+    let custody = state.custodies.get(&row.id).cloned();
     submit::open(state, ctx, ArrayRow { id, state: ArrayState::Waiting, ..row }, program, Vec::new(), rent)?;
     checkpoints::open(state, id, folder, None);
+    state.custodies.open(id, custody);
     Ok(id)
 }
 

@@ -2,7 +2,6 @@
 
 use super::{CapacityRow, FAILURES_MAX, Needs, lending, notice};
 use crate::{
-    command::Programs,
     ids::{AccountId, JobId, MachineId},
     machines::MachineRow,
     market::{attributes::MachineRows, query::Preference},
@@ -100,7 +99,7 @@ impl<'a> Seeker<'a> {
         let Some(array) = state.arrays.rows.get(&job) else { return false };
         let needs = array.needs();
         let described = || described.get_or_init(|| MachineRows::of(state, row));
-        allows(&needs, row)
+        allows(state, &needs, row)
             && is_large_enough(&needs, row, capacity)
             && notice::has_time(state, row, needs.spec)
             && (needs.query.accepts_all() || needs.query.accepts(described()))
@@ -113,13 +112,22 @@ pub(super) fn is_wanted(state: &State, needs: &Needs<'_>, machine: &MachineRow) 
     needs.query.accepts_all() || needs.query.accepts(&MachineRows::of(state, machine))
 }
 
-/// Whether a machine's owner lets it run an array's program.
-pub(super) fn allows(needs: &Needs<'_>, machine: &MachineRow) -> bool {
-    match machine.programs {
-        Programs::None => !needs.runs_program,
-        Programs::Owner => !needs.runs_program || needs.owner == machine.owner,
-        Programs::Renters => true,
+/// Whether a machine's owner lets it run an array's program, and its worker can.
+pub(super) fn allows(state: &State, needs: &Needs<'_>, machine: &MachineRow) -> bool {
+    let own = needs.owner == machine.owner;
+    let on_its_system = !needs.runs_program || machine.programs.has(own);
+    let Some(custody) = state.custodies.get(&needs.job) else { return on_its_system };
+    // A worker that says nothing of this would take a bundle for tasks that do nothing, and publish what they make.
+    let Some(features) = state.machines.features().get(&machine.id) else { return false };
+    if !custody.container {
+        return on_its_system;
     }
+    // The containers of a gang have the machine's network, as programs on its system do.
+    let network = if needs.spec.gang { on_its_system } else { true };
+    features.containers.has(own)
+        && network
+        && (!custody.internet || features.internet.has(own))
+        && (custody.arch.is_empty() || custody.arch == features.arch)
 }
 
 /// Whether a machine has what a task needs.

@@ -11,15 +11,18 @@ use crate::{
     outcome::{Detail, Outcome, Refusal},
     state::State,
 };
-use matrixai_protocol::array::{BLOCKS_MAX, FILES_MAX, FilesOf, Program};
+use matrixai_protocol::array::{BLOCKS_MAX, Custody, FILES_MAX, FilesOf, Program, Work};
 use std::collections::BTreeSet;
+
+/// Longest name of an architecture, bytes.
+pub(super) const ARCH_BYTES_MAX: usize = 32;
 
 /// Submits an array: refused for its name, its figures, its program, what it is to follow, what does not go together, an id that is known, or too many
 /// open jobs, in this order.
 pub(crate) fn submit(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: SubmitArray) -> Outcome {
     let SubmitArray { name, spec, mut program, query, after, after_commands, files_of, files_of_commands, .. } = cmd;
     let SubmitArray { rent, held, copies, every, open: is_open, urgent, prefer, .. } = cmd;
-    let SubmitArray { each_of, each_of_command, after_ending, again, checkpoint, checkpoints_of, .. } = cmd;
+    let SubmitArray { each_of, each_of_command, after_ending, again, checkpoint, checkpoints_of, custody, .. } = cmd;
     if !is_name(&name) {
         return Refusal::BadName.into();
     }
@@ -28,6 +31,14 @@ pub(crate) fn submit(state: &mut State, ctx: &mut Context, owner: AccountId, cmd
     }
     if let Err(refusal) = checkpoints::check(state, owner, spec.tasks, &program, &checkpoint, checkpoints_of.as_ref()) {
         return refusal.into();
+    }
+    if let Err(why) = check_custody(custody.as_ref(), &program) {
+        return Refusal::BadArray(Detail::new(why)).into();
+    }
+    // Its machines open no other vault than its own.
+    let inherited = checkpoints_of.as_ref().and_then(|(of, _)| state.drawer_of_made(*of));
+    if inherited.is_some_and(|drawer| custody.as_ref().is_none_or(|custody| custody.vault != drawer.vault)) {
+        return Refusal::BadArray(Detail::new("only a job of the same vault goes on from private checkpoints")).into();
     }
     let here = |position| JobId(ctx.id_at("job", position));
     let files_of: BTreeSet<JobId> = files_of.into_iter().chain(files_of_commands.into_iter().map(here)).collect();
@@ -122,12 +133,34 @@ pub(crate) fn submit(state: &mut State, ctx: &mut Context, owner: AccountId, cmd
         schedule::put(state, ctx, row, program, every, rent)
     };
     made.map_or_else(Outcome::from, |()| {
+        state.custodies.open(id, custody);
         if let Some(earlier) = again {
             trials::inherit(state, ctx, id, earlier);
         }
         checkpoints::open(state, id, checkpoint, checkpoints_of);
         Outcome::made(id)
     })
+}
+
+/// A bundle is there exactly where the program says so, and a private job has no command line in the ledger.
+fn check_custody(custody: Option<&Custody>, program: &Program) -> Result<(), &'static str> {
+    let bundled = program.work == Work::Bundle;
+    if bundled != custody.is_some_and(|custody| custody.bundle.is_some()) {
+        return Err("a job has a bundle exactly where its program's kind is \"bundle\"");
+    }
+    let Some(custody) = custody else { return Ok(()) };
+    let open = !(program.env.is_empty() && program.inputs.is_empty() && program.outputs.is_empty());
+    if matches!(program.work, Work::Command(_)) || bundled && open {
+        return Err("command line, environment and files of this job belong into its bundle");
+    }
+    if custody.container && !bundled {
+        return Err("a container needs a bundle");
+    }
+    // Explanations repeat it.
+    if custody.arch.len() > ARCH_BYTES_MAX || custody.arch.contains(char::is_control) {
+        return Err("an architecture is a name of at most 32 bytes");
+    }
+    Ok(())
 }
 
 /// Opens an array that follows these. Refused for an id that is known, too many open jobs, or its order.

@@ -106,7 +106,7 @@ impl State {
         for (machine, capacity) in crew(self, needs.owner) {
             let conditions = [
                 true,
-                seeking::allows(needs, machine),
+                seeking::allows(self, needs, machine),
                 seeking::is_large_enough(needs, machine, capacity),
                 seeking::is_wanted(self, needs, machine),
                 !job.is_some_and(|job| seeking::has_failed(self, job, machine.id)),
@@ -241,11 +241,7 @@ impl State {
                         .to_owned()
                 }),
             },
-            (all, 0, ..) => {
-                format!(
-                    "None of {all} machines runs programs for you: their owners must allow it (`worker --programs`)."
-                )
-            }
+            (all, 0, ..) => format!("None of {all} machines runs {}.", forbidden(self, row)),
             (_, all, 0, ..) => {
                 format!("None of {all} machines has what a task needs: {}.", lacks(self, &row.needs()))
             }
@@ -257,6 +253,33 @@ impl State {
         })
     }
 }
+
+/// What an array's machines do not run, and who can change that, for people.
+fn forbidden(state: &State, row: &ArrayRow) -> String {
+    let Some(custody) = state.custodies.get(&row.id) else { return PROGRAMS.to_owned() };
+    if crew(state, row.owner).all(|(machine, _)| state.machines.features().get(&machine.id).is_none()) {
+        return "private jobs or bundles: their workers are of an earlier version. Upgrade them, or say `--public`"
+            .to_owned();
+    }
+    if !custody.container {
+        return PROGRAMS.to_owned();
+    }
+    let mut architectures =
+        crew(state, row.owner).filter_map(|(machine, _)| state.machines.features().get(&machine.id));
+    if !custody.arch.is_empty() && architectures.all(|features| features.arch != custody.arch) {
+        return format!("images for {}: take one for their architecture (`--platform`)", custody.arch);
+    }
+    let (with, option) = match (row.spec.gang, custody.internet) {
+        (true, _) => (" in gangs", " and `--programs`"),
+        (false, true) => (" with the internet", " and `--internet`"),
+        (false, false) => ("", ""),
+    };
+    format!(
+        "containers{with} for you: their owners must allow it (`worker --containers`{option}). A worker says at its start what it lacks for them"
+    )
+}
+
+const PROGRAMS: &str = "programs for you: their owners must allow it (`worker --programs`)";
 
 /// How many of the machines that can run an array compute a drilling unit, for people; nothing if none does.
 fn drilling(state: &State, row: &ArrayRow) -> String {
@@ -297,7 +320,7 @@ fn followed(state: &State, job: JobId) -> String {
 fn lacks(state: &State, needs: &Needs<'_>) -> String {
     // How much is wanted, and the most that one of them has.
     let mut lacks: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
-    for (machine, capacity) in crew(state, needs.owner).filter(|(machine, _)| seeking::allows(needs, machine)) {
+    for (machine, capacity) in crew(state, needs.owner).filter(|(machine, _)| seeking::allows(state, needs, machine)) {
         let [wanted, has] = [needs.spec.memory_bytes, machine.inventory.ram_bytes].map(|bytes| bytes >> 20);
         let memory = Some(("MiB of memory", wanted, has)).filter(|_| has < wanted);
         let named = needs.spec.form.lacks(&capacity.room);
@@ -334,6 +357,8 @@ pub(crate) fn owed(state: &State, job: JobId, attempt: u32) -> Option<Assignment
     };
     let unproven = !copy && trials::is_unproven(state, row, lease.machine);
     let task = Task::Array {
+        custody: state.custodies.get(&job).cloned(),
+        agreement: state.machines.get(&lease.machine).and_then(|machine| machine.agreement).filter(|_| guest),
         job,
         owner,
         guest,

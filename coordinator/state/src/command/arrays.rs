@@ -5,7 +5,7 @@ use crate::{
     ids::{AccountId, Hash, JobId},
     market::query::{Preference, Query},
 };
-use matrixai_protocol::array::{ArraySpec, Program, Room};
+use matrixai_protocol::array::{ArraySpec, Custody, Program, Room};
 use serde::{Deserialize, Serialize};
 
 /// Opens an array.
@@ -53,6 +53,19 @@ pub struct SubmitArray {
     pub checkpoint: String,
     /// The array whose checkpoints its tasks go on from, and the places there of its own, in order; none: the same.
     pub checkpoints_of: Option<(JobId, Vec<u64>)>,
+    /// Who reads it, and its bundle; none: anybody, and it has none.
+    pub custody: Option<Custody>,
+}
+
+/// The owner of a private job names an account that may read it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ShareJob {
+    /// Which job.
+    pub job: JobId,
+    /// Which account.
+    pub account: AccountId,
+    /// Whether it may not any more.
+    pub ends: bool,
 }
 
 /// Appends tasks to an open array of the signer.
@@ -197,6 +210,15 @@ impl Programs {
             Programs::Renters => "renters",
         }
     }
+
+    /// Whether an account is among them, which is the machine's owner or is not.
+    pub const fn has(self, is_owner: bool) -> bool {
+        match self {
+            Programs::None => false,
+            Programs::Owner => is_owner,
+            Programs::Renters => true,
+        }
+    }
 }
 
 /// How the arrays that another one follows must have ended for it to begin.
@@ -262,6 +284,27 @@ pub struct DeclareCapacity {
     pub free_bytes: u64,
     /// Ledger time at which it said so by its own clock, ms: of two statements the later one holds.
     pub said_ms: u64,
+    /// What else its worker can do; none for one that knows no private jobs.
+    pub features: Option<Box<Features>>,
+}
+
+/// What a worker can do beside programs on its own system. Provenance: claimed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Features {
+    /// Whose containers it runs.
+    pub containers: Programs,
+    /// Whose of them may reach the internet.
+    pub internet: Programs,
+    /// Its architecture as OCI names it.
+    pub arch: String,
+    /// Whether control groups limit the memory and the processes of tasks.
+    pub limits: bool,
+    /// GPUs that tasks may use.
+    pub gpus: u32,
+    /// Their model; empty unless they have one in common.
+    pub gpu_model: String,
+    /// Memory of the smallest, bytes; 0 if nobody knows.
+    pub gpu_ram_bytes: u64,
 }
 
 /// What a machine's tasks leave of it.

@@ -4,7 +4,9 @@ use crate::{
     ids::{AgreementId, MachineId, OfferId, OrderId},
     market::query::{Preference, Query},
     money::Money,
+    rows::market::OrderTerms,
 };
+use matrixai_protocol::{array::Vault, spec::TrainingSpec};
 use serde::{Deserialize, Serialize};
 
 /// Offers a machine of the signer for rent.
@@ -28,6 +30,8 @@ pub struct MakeOffer {
     pub grace_min: u32,
     /// What a buyer must be.
     pub buyers: Query,
+    /// Whether who ends the rent pays seconds instead of hours.
+    pub by_second: bool,
 }
 
 /// Takes an offer back.
@@ -124,4 +128,26 @@ pub struct RenewAgreement {
     pub agreement: AgreementId,
     /// For how much longer, seconds.
     pub duration_s: u64,
+}
+
+/// Submits a training with its order.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SubmitTraining {
+    /// Shown to people; at most 64 bytes.
+    pub name: String,
+    /// What to train; not yet validated.
+    pub spec: TrainingSpec,
+    /// What may be rented for it; not yet validated.
+    pub order: OrderTerms,
+    /// The vault of its data and models; none: anybody reads them.
+    pub vault: Option<Vault>,
+}
+
+/// A machine that is rented has fetched images and inputs while no task ran.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReportFetching {
+    /// How much, bytes.
+    pub bytes: u64,
+    /// For how long, ms.
+    pub took_ms: u64,
 }

@@ -4,7 +4,7 @@ use super::{array, job, malformed, optional, orders, preference, query};
 use crate::{
     command::{
         AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines, DeclareCapacity, DeclareRoom, Ending,
-        HoldJob, LendMachines, Programs, SaveCheckpoint, SubmitArray,
+        Features, HoldJob, LendMachines, Programs, SaveCheckpoint, ShareJob, SubmitArray,
     },
     ids::{AccountId, JobId},
     market::attributes::check_unoffered,
@@ -52,7 +52,12 @@ pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {
         checkpoints_of: (!c.checkpoints_of.is_empty())
             .then(|| job(&c.checkpoints_of).map(|of| (of, c.checkpoint_tasks)))
             .transpose()?,
+        custody: c.custody.map(TryInto::try_into).transpose()?,
     })
+}
+
+pub(super) fn share(c: &v1::ShareJob) -> Result<ShareJob, Refusal> {
+    Ok(ShareJob { job: job(&c.job)?, account: AccountId(array("account", &c.account)?), ends: c.ends })
 }
 
 pub(super) fn append(c: &v1::AppendTasks) -> Result<AppendTasks, Refusal> {
@@ -128,5 +133,16 @@ pub(super) fn capacity(c: v1::DeclareCapacity) -> Result<DeclareCapacity, Refusa
     let programs = programs.ok_or_else(|| malformed("programs must be none, owner or renters"))?;
     let room = Room { cores: c.cores, gpus: c.gpus, resources: resources(&c.resources)? };
     let v1::DeclareCapacity { host, rests, leaves, undrilled, free_bytes, said_ms, .. } = c;
-    Ok(DeclareCapacity { room, programs, host, rests, leaves, undrilled, free_bytes, said_ms })
+    let features = c.features.map(|features| self::features(*features).map(Box::new)).transpose()?;
+    Ok(DeclareCapacity { room, programs, host, rests, leaves, undrilled, free_bytes, said_ms, features })
+}
+
+fn features(c: v1::Features) -> Result<Features, Refusal> {
+    let whose = |name: &str| {
+        let found = Programs::ALL.into_iter().find(|programs| programs.as_str() == name);
+        found.ok_or_else(|| malformed("containers and internet must be none, owner or renters"))
+    };
+    let (containers, internet) = (whose(&c.containers)?, whose(&c.internet)?);
+    let v1::Features { arch, limits, gpus, gpu_model, gpu_ram_bytes, .. } = c;
+    Ok(Features { containers, internet, arch, limits, gpus, gpu_model, gpu_ram_bytes })
 }

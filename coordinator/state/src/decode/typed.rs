@@ -8,9 +8,9 @@ use crate::{
         AgreementStarted, AnnounceRules, Approve, AttestMachine, AttestRoot, Beat, BeatShare, BurnFunds, CancelJob,
         CancelOrder, Command, CommitUnit, CreateAccount, EndAgreement, EnrolMachine, FailureReason, FaucetDraw,
         HoldFunds, MachineLost, MachineOnline, MakeOffer, MeasureNetwork, PostHold, Propose, PublishCampaign,
-        RecoverAccount, RenewAgreement, ReportFinding, RestMachine, RevealUnit, RevokeMachine, RotateKey, RoundReduced,
-        SegmentReplayed, SetPayout, ShowRows, SubmitTraining, TaskDone, TaskFailed, TraceOpened, Transfer, VoidHold,
-        WithdrawOffer, WithdrawProposal,
+        RecoverAccount, RenewAgreement, ReportFetching, ReportFinding, RestMachine, RevealUnit, RevokeMachine,
+        RotateKey, RoundReduced, SegmentReplayed, SetPayout, ShowRows, SubmitTraining, TaskDone, TaskFailed,
+        TraceOpened, Transfer, VoidHold, WithdrawOffer, WithdrawProposal,
     },
     genesis::{self, NODES_MAX},
     ids::{AccountId, AgreementId, HoldId, MachineId, NodeId, OfferId, OrderId, ProposalId, UnitId},
@@ -82,6 +82,7 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
             disk_gib: (c.disk_gib != 0).then_some(c.disk_gib),
             reserve_price: orders::given_money("reserve_price", &c.reserve_price)?,
             grace_min: c.grace_min,
+            by_second: c.by_second,
             buyers: buyers(&c.buyers)?,
         }),
         Kind::WithdrawOffer(c) => Command::WithdrawOffer(WithdrawOffer { offer: OfferId(array("offer", &c.offer)?) }),
@@ -89,6 +90,7 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
             name: c.name,
             spec: c.spec.ok_or_else(|| malformed("the spec is missing"))?.try_into()?,
             order: orders::terms(c.order.ok_or_else(|| malformed("the order is missing"))?)?,
+            vault: (!c.vault.is_empty()).then(|| array("vault", &c.vault)).transpose()?,
         }),
         Kind::CancelJob(c) => Command::CancelJob(CancelJob { job: job(&c.job)? }),
         Kind::TaskDone(c) => Command::TaskDone(TaskDone {
@@ -197,6 +199,8 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         Kind::DeclareCapacity(c) => Command::DeclareCapacity(arrays::capacity(c)?),
         Kind::DeclareRoom(c) => Command::DeclareRoom(arrays::room(c)?),
         Kind::BlockPart(c) => Command::BlockPart(arrays::block_part(&c)?),
+        Kind::ShareJob(c) => Command::ShareJob(arrays::share(&c)?),
+        Kind::ReportFetching(c) => Command::ReportFetching(ReportFetching { bytes: c.bytes, took_ms: c.took_ms }),
         Kind::SaveCheckpoint(c) => Command::SaveCheckpoint(arrays::save_checkpoint(&c)?),
         Kind::ShowRows(c) => {
             Command::ShowRows(ShowRows { unit: UnitId(array("unit", &c.unit)?), rows: array("rows", &c.rows)? })

@@ -3,7 +3,6 @@
 use crate::{
     ids::JobId,
     leases,
-    market::query::Query,
     rows::{jobs::JobRow, market::OrderTerms},
     state::State,
 };
@@ -16,9 +15,7 @@ const FUSES: &str = "fma == \"yes\"";
 
 /// An order that takes only machines with fused multiply-add; none if its query has no room for that.
 pub(super) fn fusing(order: &OrderTerms) -> Option<OrderTerms> {
-    let text =
-        if order.query.accepts_all() { FUSES.to_owned() } else { format!("({}) && {FUSES}", order.query.text()) };
-    Some(OrderTerms { query: Query::parse(&text).ok()?, ..order.clone() })
+    order.asking(FUSES)
 }
 
 /// What a task may take beyond its computing, ms: to fetch the base model, the data, a checkpoint with its momentum and all deltas of a

@@ -12,6 +12,10 @@ use crate::{
     outcome::{Detail, Outcome, Refusal},
     state::State,
 };
+use matrixai_protocol::array::Custody;
+
+/// Workers of earlier versions can read no private data, and would publish what they make of it.
+const KEEPS_PRIVATE: &str = "privacy == \"yes\"";
 
 /// Submits a training: refused for its name, its specification, its terms, or lack of money, in this order.
 pub(crate) fn submit_training(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: &SubmitTraining) -> Outcome {
@@ -24,6 +28,10 @@ pub(crate) fn submit_training(state: &mut State, ctx: &mut Context, owner: Accou
     let order = if cmd.spec.language().is_some() { language::fusing(&cmd.order) } else { Some(cmd.order.clone()) };
     let Some(order) = order else {
         return Refusal::BadSpec(Detail::new("the query leaves no room to ask for fused multiply-add")).into();
+    };
+    let Some(order) = (if cmd.vault.is_some() { order.asking(KEEPS_PRIVATE) } else { Some(order) }) else {
+        return Refusal::BadSpec(Detail::new("the query leaves no room to ask for workers that know private jobs"))
+            .into();
     };
     let memory_bytes = members::memory_bytes(&cmd.spec);
     let id = JobId(ctx.new_id("job"));
@@ -64,6 +72,7 @@ pub(crate) fn submit_training(state: &mut State, ctx: &mut Context, owner: Accou
         accuracy: None,
     };
     state.jobs.rows.insert(id, row);
+    state.custodies.open(id, cmd.vault.map(|vault| Custody { vault, ..Custody::default() }));
     limits::opened(state, owner);
     state.jobs.order.insert((ctx.index, id), ());
     ctx.event("job.submitted", id, format!("Account {owner} submitted job {id}, {:?}.", cmd.name));

@@ -1,7 +1,7 @@
 //! The tables of machines.
 
 use crate::{
-    command::Programs,
+    command::{Features, Programs},
     ids::{AccountId, AgreementId, JobId, MachineId},
     part::room,
     rows::machines::{MachineRow, Slot},
@@ -16,6 +16,8 @@ room! {
         pub(super) online: Table<MachineId, ()> = "online",
         /// Those neither revoked nor suspended, with their owners.
         pub(super) by_memory: Table<(u64, MachineId), AccountId> = "by_memory",
+        /// Of those whose workers know private jobs.
+        pub(super) features: Table<MachineId, Features, 64> = "features",
     }
 }
 
@@ -34,6 +36,22 @@ impl Machines {
 
     pub(crate) fn get(&self, machine: &MachineId) -> Option<&MachineRow> {
         self.rows.get(machine)
+    }
+
+    pub(crate) const fn features(&self) -> &Table<MachineId, Features, 64> {
+        &self.features
+    }
+
+    /// A worker says what it can do; answers whether that is news.
+    pub(crate) fn set_features(&mut self, machine: MachineId, features: Option<&Features>) -> bool {
+        if self.features.get(&machine) == features {
+            return false;
+        }
+        self.features.remove(&machine);
+        if let Some(features) = features {
+            self.features.insert(machine, features.clone());
+        }
+        true
     }
 
     /// There is a machine now, which was not there before.

@@ -5,15 +5,18 @@ use super::{
     Interruption, OfferRow, OfferStatus,
     back::{Back, back},
     class::class,
+    gpus::BelievedGpus,
     query::{Attribute, Attributes, Described, Number, NumberAttribute, Provenance, Query, TextAttribute},
 };
 use crate::{
-    ids::MachineId,
+    command::{Features, Programs},
+    ids::{MachineId, OfferId},
     machines::{MachineRow, Quality, Source},
     money::Money,
     outcome::Detail,
     power::PowerRow,
     state::State,
+    table::Table,
 };
 use matrixai_protocol::{
     drilling::Kernel,
@@ -29,7 +32,8 @@ const ON_DEMAND: &str = "on-demand";
 const INTERRUPTIBLE: &str = "interruptible";
 
 /// What only offers have.
-const OFFERED: [Attribute; 6] = [
+const OFFERED: [Attribute; 7] = [
+    Attribute::Text(TextAttribute::Billing),
     Attribute::Number(NumberAttribute::Price),
     Attribute::Number(NumberAttribute::RentMin),
     Attribute::Number(NumberAttribute::RentMax),
@@ -54,12 +58,27 @@ pub(crate) fn check_unoffered(query: &Query) -> Result<(), Detail> {
 pub(crate) struct MachineRows<'a> {
     machine: Option<&'a MachineRow>,
     power: Option<&'a PowerRow>,
+    /// Of all machines: few queries ask for them, so they are looked up only then.
+    features: &'a Table<MachineId, Features, 64>,
 }
 
 impl<'a> MachineRows<'a> {
     /// Those of a machine.
     pub(crate) fn of(state: &'a State, machine: &'a MachineRow) -> Self {
-        Self { machine: Some(machine), power: state.power.get(&machine.id) }
+        Self { machine: Some(machine), power: state.power.get(&machine.id), features: state.machines.features() }
+    }
+
+    fn features(&self) -> Option<&'a Features> {
+        self.features.get(&self.machine?.id)
+    }
+
+    fn gpus(&self) -> Option<BelievedGpus<'a>> {
+        BelievedGpus::of(self.features()?, self.power)
+    }
+
+    /// Whose containers it runs, or lets reach the internet.
+    fn whose(&self, of: fn(&Features) -> Programs) -> Cow<'_, str> {
+        self.features().map_or(Programs::None, of).as_str().into()
     }
 
     /// How much it has of something, and who says so.
@@ -86,7 +105,11 @@ impl<'a> MachineRows<'a> {
             NumberAttribute::Disk => return quality(Quality::Disk, gib),
             NumberAttribute::DiskSpeed => return quality(Quality::DiskSpeed, mb),
             NumberAttribute::Network => return quality(Quality::Network, mb),
-            NumberAttribute::GpuRam => return quality(Quality::GpuRam, gib),
+            NumberAttribute::GpuRam => {
+                let claimed = || Some((Number::whole(self.gpus()?.ram_gib?), Provenance::Claimed));
+                return quality(Quality::GpuRam, gib).or_else(claimed);
+            }
+            NumberAttribute::Gpus => return Some((Number::whole(self.features()?.gpus.into()), Provenance::Claimed)),
             NumberAttribute::SpeedIgemm => return speed(Kernel::Igemm),
             NumberAttribute::SpeedFgemm => return speed(Kernel::Fgemm),
             NumberAttribute::SpeedMemwalk => return speed(Kernel::Memwalk),
@@ -115,10 +138,16 @@ impl Described for MachineRows<'_> {
         match attribute {
             TextAttribute::Owner => Some(self.machine?.owner.to_string().into()),
             TextAttribute::Machine => Some(self.machine?.id.to_string().into()),
-            TextAttribute::Rent => None,
+            TextAttribute::Rent | TextAttribute::Billing => None,
+            TextAttribute::GpuModel => Some(self.gpus()?.model.into()),
+            TextAttribute::Containers => Some(self.whose(|of| of.containers)),
+            TextAttribute::Internet => Some(self.whose(|of| of.internet)),
+            TextAttribute::Arch => Some(self.features()?.arch.as_str().into()),
+            TextAttribute::Limits => Some(yes_or_no(self.features()?.limits)),
+            TextAttribute::Privacy => Some(yes_or_no(self.features().is_some())),
             TextAttribute::Class => class(self.power?).map(Into::into),
             TextAttribute::Cpu => Some(self.machine?.inventory.cpu_model.as_str().into()),
-            TextAttribute::Fma => Some(if self.machine?.inventory.fuses() { "yes" } else { "no" }.into()),
+            TextAttribute::Fma => Some(yes_or_no(self.machine?.inventory.fuses())),
             TextAttribute::Os => Some(self.machine?.inventory.os.as_str().into()),
             TextAttribute::Programs => Some(self.machine?.programs.as_str().into()),
             TextAttribute::Region => {
@@ -143,23 +172,26 @@ pub(crate) struct Rows<'a> {
     of: MachineRows<'a>,
     /// What it takes to have the machine, if it is rented and may be taken back.
     pub(super) back: Option<Back>,
+    by_second: &'a Table<OfferId, (), 64>,
 }
 
 impl<'a> Rows<'a> {
     /// Those of an offer.
     pub(crate) fn of(state: &'a State, offer: &'a OfferRow) -> Self {
         let of: MachineId = offer.machine;
-        Self::new(offer, state.machines.get(&of), state.power.get(&of), back(state, offer))
+        Self::new(state, offer, state.machines.get(&of), state.power.get(&of), back(state, offer))
     }
 
     /// Those that somebody has found.
     pub(super) const fn new(
+        state: &'a State,
         offer: &'a OfferRow,
         machine: Option<&'a MachineRow>,
         power: Option<&'a PowerRow>,
         back: Option<Back>,
     ) -> Self {
-        Self { offer, of: MachineRows { machine, power }, back }
+        let of = MachineRows { machine, power, features: state.machines.features() };
+        Self { offer, of, back, by_second: state.market.by_second() }
     }
 
     /// Fetches what its conditions are mostly about and is not in the rows themselves. In a loop over many these loads overlap.
@@ -210,6 +242,7 @@ impl<'a> Rows<'a> {
             | NumberAttribute::DiskSpeed
             | NumberAttribute::Network
             | NumberAttribute::GpuRam
+            | NumberAttribute::Gpus
             | NumberAttribute::SpeedIgemm
             | NumberAttribute::SpeedFgemm
             | NumberAttribute::SpeedMemwalk
@@ -222,6 +255,10 @@ impl<'a> Rows<'a> {
         };
         Some((of_ledger, Provenance::Ledger))
     }
+}
+
+const fn yes_or_no(yes: bool) -> Cow<'static, str> {
+    Cow::Borrowed(if yes { "yes" } else { "no" })
 }
 
 /// Who says so, as queries ask for it.
@@ -241,11 +278,20 @@ impl Described for Rows<'_> {
     fn text(&self, attribute: TextAttribute) -> Option<Cow<'_, str>> {
         match attribute {
             TextAttribute::Rent => Some(if self.interruption().is_some() { INTERRUPTIBLE } else { ON_DEMAND }.into()),
+            TextAttribute::Billing => {
+                Some(if self.by_second.contains(&self.offer.id) { "second" } else { "hour" }.into())
+            }
             TextAttribute::Owner => Some(self.offer.owner.to_string().into()),
             TextAttribute::Machine => Some(self.offer.machine.to_string().into()),
             TextAttribute::Class
             | TextAttribute::Cpu
             | TextAttribute::Fma
+            | TextAttribute::GpuModel
+            | TextAttribute::Containers
+            | TextAttribute::Internet
+            | TextAttribute::Arch
+            | TextAttribute::Limits
+            | TextAttribute::Privacy
             | TextAttribute::Os
             | TextAttribute::Region
             | TextAttribute::Programs => self.of.text(attribute),
@@ -263,10 +309,18 @@ impl Described for Rows<'_> {
 /// Where a text comes from that has a value.
 const fn of_text(attribute: TextAttribute) -> Provenance {
     match attribute {
-        TextAttribute::Owner | TextAttribute::Machine | TextAttribute::Rent => Provenance::Ledger,
+        TextAttribute::Owner | TextAttribute::Machine | TextAttribute::Rent | TextAttribute::Billing => {
+            Provenance::Ledger
+        }
         TextAttribute::Class => Provenance::Measured,
         TextAttribute::Cpu
         | TextAttribute::Fma
+        | TextAttribute::GpuModel
+        | TextAttribute::Containers
+        | TextAttribute::Internet
+        | TextAttribute::Arch
+        | TextAttribute::Limits
+        | TextAttribute::Privacy
         | TextAttribute::Os
         | TextAttribute::Region
         | TextAttribute::Programs => Provenance::Claimed,

@@ -66,6 +66,9 @@ pub(crate) fn make_offer(state: &mut State, ctx: &mut Context, owner: AccountId,
         interruption,
         buyers: cmd.buyers.clone(),
     };
+    if cmd.by_second {
+        state.market.by_second.insert(id, ());
+    }
     state.market.book.insert(row.key(), ());
     state.timers.set(cmd.expires_ms, Timer::Offer(id));
     ctx.event(

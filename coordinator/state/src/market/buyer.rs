@@ -80,6 +80,7 @@ impl Described for Buyer {
             | NumberAttribute::Ram
             | NumberAttribute::Disk
             | NumberAttribute::GpuRam
+            | NumberAttribute::Gpus
             | NumberAttribute::DiskSpeed
             | NumberAttribute::Network
             | NumberAttribute::SpeedIgemm

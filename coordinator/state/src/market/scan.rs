@@ -31,7 +31,7 @@ pub(super) fn open_offers<'a>(state: &'a State, mut show: impl FnMut(Rows<'a>)) 
         found.extend(group.iter().filter_map(|(machine, row)| {
             let back = back(state, row);
             let open = row.status == OfferStatus::Open || back.is_some();
-            open.then(|| Rows::new(row, machine_of(machine), power_of(machine), back))
+            open.then(|| Rows::new(state, row, machine_of(machine), power_of(machine), back))
         }));
         black_box(found.iter().fold(0, |seen, rows| seen ^ rows.touch()));
         found.drain(..).for_each(&mut show);
@@ -90,6 +90,7 @@ mod tests {
                 reserve_price: None,
                 grace_min: 0,
                 buyers: crate::market::query::Query::default(),
+                by_second: false,
             };
             let made = run(&mut state, position, |state, ctx| make_offer(state, ctx, AccountId([1; 20]), &offer));
             assert!(matches!(made, Outcome::Done { .. }), "{made:?}");

@@ -23,6 +23,8 @@ room! {
         /// What matching has not come to yet, in the order of its turns.
         pub(super) backlog: Table<u64, Fresh, 4> = "backlog",
         pub(super) trades: Table<u64, TradeRow, 32> = "trades",
+        /// Offers under which seconds are paid instead of hours; they stay, since agreements outlive their offers.
+        pub(super) by_second: Table<OfferId, (), 64> = "by_second",
     }
 }
 
@@ -37,6 +39,10 @@ impl Market {
 
     pub(crate) const fn trades(&self) -> &Table<u64, TradeRow, 32> {
         &self.trades
+    }
+
+    pub(crate) const fn by_second(&self) -> &Table<OfferId, (), 64> {
+        &self.by_second
     }
 
     /// How many offers are open, and how many machines are rented.

@@ -223,7 +223,7 @@ pub(crate) type Turn = (AccountId, u32, u64, JobId);
 impl ArrayRow {
     /// What its tasks need of a machine.
     pub const fn needs(&self) -> Needs<'_> {
-        Needs { owner: self.owner, runs_program: self.runs_program, spec: &self.spec, query: &self.query }
+        Needs { job: self.id, owner: self.owner, runs_program: self.runs_program, spec: &self.spec, query: &self.query }
     }
 
     /// How long it should still take with the machines that it has, ms; 0 if nobody can say.
@@ -504,6 +504,8 @@ pub struct TrialRow {
 /// What tasks need of a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Needs<'a> {
+    /// Whose tasks they are.
+    pub job: JobId,
     /// Whose machines they run on.
     pub owner: AccountId,
     /// Whether they run a program, which a machine's owner must allow.

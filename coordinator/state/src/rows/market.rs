@@ -41,6 +41,18 @@ pub struct OrderTerms {
     pub query: Query,
 }
 
+impl OrderTerms {
+    /// The same with one more condition; none if its query has no room for that.
+    pub(crate) fn asking(&self, condition: &str) -> Option<Self> {
+        let text = if self.query.accepts_all() {
+            condition.to_owned()
+        } else {
+            format!("({}) && {condition}", self.query.text())
+        };
+        Some(Self { query: Query::parse(&text).ok()?, ..self.clone() })
+    }
+}
+
 /// What became of an offer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OfferStatus {

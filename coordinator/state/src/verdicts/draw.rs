@@ -70,7 +70,8 @@ fn outsiders(state: &State, now_ms: u64, job: &JobRow) -> Vec<Candidate> {
     for offer in seen.filter(|offer| offer.price_per_hour <= most && offer.expires_ms > now_ms) {
         let free = state.machines.get(&offer.machine).is_some_and(|row| {
             let computes = job.spec.language().is_none() || row.inventory.fuses();
-            row.may_be_hired() && row.inventory.ram_bytes >= memory_bytes && computes
+            let reads = state.custodies.get(&job.id).is_none() || state.machines.features().contains(&row.id);
+            row.may_be_hired() && row.inventory.ram_bytes >= memory_bytes && computes && reads
         });
         if free && offer.owner != job.owner {
             let Candidate { price_per_hour, .. } = found.entry(offer.machine).or_insert(Candidate {

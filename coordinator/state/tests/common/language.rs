@@ -12,6 +12,7 @@
 //! tick                                            # an entry without envelopes
 //! repeat 3 alice: transfer to=bob amount=1 => done
 //! measure m1 m2                                   # drills until both have a speed; needs `admin`
+//! measure_gpus m1 m2                              # the same for igemm, as fast as a few GPUs
 //! unit u 0                                        # names the newest unit (1: the one before it)
 //! agreement a 0                                   # names the newest agreement (1: the next, by time, then price); its machine begins
 //! agreement a 0 unstarted                         # its machine does not
@@ -101,6 +102,14 @@ fn step(world: &mut World, line: &str, place: &str, met: &mut BTreeSet<&'static 
         (0..count.parse().unwrap()).for_each(|_| step(world, line, place, met));
     } else if let Some(machines) = line.strip_prefix("measure ") {
         measure(world, &machines.split_whitespace().collect::<Vec<_>>(), place);
+    } else if let Some(machines) = line.strip_prefix("measure_gpus ") {
+        drill(
+            world,
+            Kernel::Igemm,
+            "8192,8192,8192,1,0,0,0,0",
+            &machines.split_whitespace().collect::<Vec<_>>(),
+            place,
+        );
     } else if let Some(name) = line.strip_prefix("unit ") {
         let (name, back) = name.split_once(' ').unwrap_or((name, "0"));
         let unit = world.state.newest_units().nth(back.parse().unwrap());
@@ -141,12 +150,16 @@ fn step(world: &mut World, line: &str, place: &str, met: &mut BTreeSet<&'static 
 
 /// Has the admin publish units and the machines compute them, until each has a speed that is not provisional.
 pub fn measure(world: &mut World, machines: &[&str], place: &str) {
-    let text = format!("campaign params=64,64,64,64,0,0,0,0 units=5 redundancy={}", machines.len());
+    drill(world, Kernel::Fgemm, "64,64,64,64,0,0,0,0", machines, place);
+}
+
+fn drill(world: &mut World, kernel: Kernel, params: &str, machines: &[&str], place: &str) {
+    let text = format!("campaign kernel={kernel} params={params} units=5 redundancy={}", machines.len());
     let campaign = command_of(world, "admin", &text, place);
     assert!(matches!(world.one("admin", campaign), Outcome::Done { .. }), "{place}");
     let measured = |world: &World, name: &&str| {
         let row = world.state.power(world.machine(name));
-        row.and_then(|row| row.speeds.get(&Kernel::Fgemm)).is_some_and(|speed| !speed.provisional())
+        row.and_then(|row| row.speeds.get(&kernel)).is_some_and(|speed| !speed.provisional())
     };
     for _ in 0..100 {
         if machines.iter().all(|name| measured(world, name)) {

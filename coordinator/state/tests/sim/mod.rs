@@ -265,7 +265,8 @@ impl Sim {
             start_deadline_s: 30,
             query: Default::default(),
         };
-        let submit = v1::SubmitTraining { name: "digits".into(), spec: Some(spec), order: Some(order) };
+        let submit =
+            v1::SubmitTraining { name: "digits".into(), spec: Some(spec), order: Some(order), vault: Vec::new() };
         match self.say("buyer", Kind::SubmitTraining(submit)) {
             Outcome::Done { id: Some(id) } => JobId(id),
             other => panic!("{other:?}"),

@@ -19,6 +19,8 @@ pub enum Work {
     Command(Vec<String>),
     /// It computes a kernel with a seed of its own ([`super::range_seed`]).
     Drill(Workload),
+    /// It runs what a bundle says, of which the ledger has only the hash ([`super::Custody::bundle`]).
+    Bundle,
 }
 
 /// What tasks do, and what they find and leave.
@@ -86,6 +88,7 @@ impl Work {
             Self::Nothing => "nothing",
             Self::Command(_) => "command",
             Self::Drill(_) => "drill",
+            Self::Bundle => "bundle",
         }
     }
 
@@ -93,14 +96,14 @@ impl Work {
     #[must_use]
     pub const fn runs_program(&self) -> bool {
         match self {
-            Self::Command(_) => true,
+            Self::Command(_) | Self::Bundle => true,
             Self::Nothing | Self::Drill(_) => false,
         }
     }
 
     fn validate(&self) -> Result<(), ArrayError> {
         match self {
-            Self::Nothing => Ok(()),
+            Self::Nothing | Self::Bundle => Ok(()),
             Self::Command(argv) => {
                 check("argv", argv.len() as u64, 1, PARTS_MAX as u64)?;
                 text("the program's name", argv.first().is_some_and(|name| !name.is_empty()))?;

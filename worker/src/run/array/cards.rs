@@ -82,6 +82,10 @@ impl Cards {
 }
 
 impl Taken {
+    pub(super) fn numbers(&self) -> &[u32] {
+        &self.numbers
+    }
+
     /// What `CUDA_VISIBLE_DEVICES` says. Without it a program would see all that the machine has, also those that tasks may not use.
     pub(super) fn visible(&self) -> String {
         let numbers: Vec<String> = self.numbers.iter().map(u32::to_string).collect();

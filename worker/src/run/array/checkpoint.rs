@@ -14,7 +14,10 @@ mod tests;
 mod watching;
 mod whole;
 
-use super::{folder::TaskFolder, succeeded};
+use super::{
+    folder::{Owner, TaskFolder},
+    outcome::succeeded,
+};
 use crate::{
     agent::Array,
     launcher::SIGNALLED,
@@ -116,8 +119,8 @@ impl Drop for Checkpoints {
 
 impl Begun {
     /// Puts the checkpoint folder into the task's folder, which no program can reach yet.
-    pub(super) fn place(&self, task: &Path, apart: bool) -> io::Result<()> {
-        restoring::place(self.restored.as_ref(), task, &self.lease.folder, apart)
+    pub(super) fn place(&self, task: &Path, owner: Owner) -> io::Result<()> {
+        restoring::place(self.restored.as_ref(), task, &self.lease.folder, owner)
     }
 
     /// The program is about to begin in this folder, which stays until its last set is stored.

@@ -1,6 +1,7 @@
 //! Where programs run: folders with their inputs, the cores that all of them share, and the launchers that wait for more.
 
 use super::{
+    bundle::Provisions,
     cards::{Cards, Taken},
     checkpoint::Begun,
     cores::{Cores, Own},
@@ -14,15 +15,16 @@ use crate::{
     artifacts::blocking,
     identity::IdentityError,
     launcher::{NOBODY, nobody},
-    remove::remove,
+    turns::Turns,
 };
+use matrixai_container::remove;
 use matrixai_proto::v1;
 use matrixai_protocol::array::{ArraySpec, CORES_MAX, Form, Resources, Room};
 use std::{
     collections::BTreeMap,
-    fs::{self, Permissions},
+    fs::{self, DirBuilder, Permissions},
     io,
-    os::unix::fs::{PermissionsExt as _, chown},
+    os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, chown},
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
@@ -37,8 +39,13 @@ use tokio::{
 
 /// MiB of tasks' files that are not stored yet: tasks wait while there are more.
 const ROOM_MIB: u32 = 4_096;
+/// How the name of the folder begins that the runtime of containers has, whether or not anything runs.
+pub(super) const RUNTIME: char = 'r';
 /// How long launchers wait for the next lease.
 const KEPT_FOR: Duration = Duration::from_secs(10);
+
+/// The user and group to whom files are given that are to be a program's; none where the worker's own are.
+pub(super) type Owner = Option<(u32, u32)>;
 
 /// The folder in which programs run, and the cores that they share.
 #[derive(Debug, Clone)]
@@ -69,6 +76,10 @@ pub(crate) struct Workplace {
     limits: Limits,
     /// The inputs of the array that began last, while a lease has them.
     pub(super) inputs: Arc<Mutex<Option<Newest>>>,
+    /// What was made of the bundles of jobs that run here.
+    pub(super) provisions: Arc<Turns<[u8; 20], Option<Arc<Provisions>>>>,
+    /// Environments that are being built, by the links that they will have.
+    pub(super) environments: Arc<Turns<PathBuf, ()>>,
 }
 
 /// A launcher without a task. It serves arrays of one account only, since programs could have changed its folder.
@@ -89,7 +100,8 @@ impl Workplace {
     ) -> Result<Self, IdentityError> {
         // Tasks are told where they are, and start somewhere else than this process.
         let root = std::path::absolute(&root).unwrap_or(root);
-        let littered = fs::read_dir(&root).is_ok_and(|mut entries| entries.next().is_some());
+        let is_tasks = |entry: fs::DirEntry| !entry.file_name().as_encoded_bytes().starts_with(&[RUNTIME as u8]);
+        let littered = fs::read_dir(&root).is_ok_and(|entries| entries.flatten().any(is_tasks));
         let cleared = match remove(&root) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => fs::create_dir_all(&root),
@@ -103,7 +115,7 @@ impl Workplace {
         let free = resources.iter().map(|(name, amount)| (name.clone(), Arc::new(Semaphore::new(*amount as usize))));
         let (supply, free) = (Arc::new(resources.clone()), Arc::new(free.collect()));
         let littered = Arc::new(AtomicBool::new(littered));
-        let (root, places, present) = (Arc::new(root), Arc::default(), Present::new(apart));
+        let (root, places, present) = (Arc::new(root), Arc::default(), Present::new());
         let memory = Arc::new(Semaphore::new(mib(ram_bytes) as usize));
         Ok(Self {
             root,
@@ -123,6 +135,8 @@ impl Workplace {
             memory,
             limits,
             inputs,
+            provisions: Arc::default(),
+            environments: Arc::default(),
         })
     }
 
@@ -229,6 +243,25 @@ impl Workplace {
         self.root.join(format!("{kind}{}-{}", self.made.fetch_add(1, Ordering::Relaxed), hex::encode(secret)))
     }
 
+    /// A new folder that no program can enter.
+    pub(super) fn closed_folder(&self, kind: char) -> io::Result<TaskFolder> {
+        let path = self.fresh(kind);
+        DirBuilder::new().mode(0o700).create(&path).map(|()| TaskFolder(path))
+    }
+
+    pub(super) const fn ram_bytes(&self) -> u64 {
+        self.ram_bytes
+    }
+
+    pub(super) fn core_count(&self) -> u32 {
+        self.cores.count()
+    }
+
+    /// Whether no task runs.
+    pub(super) fn is_idle(&self) -> bool {
+        self.cores.left() == self.cores.count()
+    }
+
     /// What programs may take.
     pub(super) const fn limits(&self) -> &Limits {
         &self.limits
@@ -244,29 +277,36 @@ impl Workplace {
     }
 
     /// Whether programs run as another user than the worker.
-    pub(super) const fn apart(&self) -> bool {
+    pub(in crate::run) const fn apart(&self) -> bool {
         self.apart
     }
 
-    /// A launcher for this array: one that its owner's had before, or a new one.
-    pub(super) async fn launcher(&self, array: &Array) -> io::Result<Launcher> {
+    /// Whose the files of programs are that run on the machine's own system.
+    pub(super) fn owner(&self) -> Owner {
+        self.apart.then_some((NOBODY, NOBODY))
+    }
+
+    /// A launcher for this array and these GPUs: one that its owner's had before, or a new one.
+    pub(super) async fn launcher(&self, array: &Array, provisions: &Provisions, cards: &[u32]) -> io::Result<Launcher> {
         let others: Vec<Kept>;
         let found = {
             let mut kept = self.kept();
             // Those of other accounts end: cores are few, and theirs are taken.
             (*kept, others) = std::mem::take(&mut *kept).into_iter().partition(|kept| kept.owner == array.owner);
-            kept.pop()
+            let fits = kept.iter().rposition(|kept| kept.launcher.is_of(provisions.container.as_ref(), cards));
+            fits.map(|at| kept.remove(at))
         };
         drop(others);
-        let mut launcher = match found {
-            Some(found) => found.launcher,
-            None => {
+        let mut launcher = match (found, &provisions.container) {
+            (Some(found), _) => found.launcher,
+            (None, Some(plan)) => Launcher::contain(self, Arc::clone(plan), cards).await?,
+            (None, None) => {
                 let (workplace, guest) = (self.clone(), array.guest);
                 // The runtime whose channel it gets is the caller's.
                 blocking(move || Launcher::start(&workplace, guest)).await?
             }
         };
-        launcher.serve(array);
+        launcher.serve(array, provisions);
         Ok(launcher)
     }
 
@@ -286,7 +326,7 @@ impl Workplace {
 
     /// A new folder, which belongs to whom programs run as.
     pub(super) fn folder(&self) -> io::Result<TaskFolder> {
-        self.furnish(self.fresh('t'), &Inputs::default(), 0, None)
+        self.furnish(self.fresh('t'), self.owner(), &Inputs::default(), 0, None)
     }
 
     /// Makes a folder with the inputs of the task of an index, and what it goes on from. Programs may change the folder that it is put into: so all
@@ -294,6 +334,7 @@ impl Workplace {
     pub(super) fn furnish(
         &self,
         path: PathBuf,
+        owner: Owner,
         inputs: &Inputs,
         index: u64,
         checkpoint: Option<&Begun>,
@@ -302,23 +343,35 @@ impl Workplace {
         let mut folder = TaskFolder(self.fresh('f'));
         fs::create_dir(&folder.0)?;
         for (name, target) in inputs.of(index) {
-            let at = folder.0.join(name);
-            if name.parent().is_some_and(|parent| parent != Path::new("")) {
-                fs::create_dir_all(at.parent().unwrap_or(&folder.0))?;
-            }
+            make_folders(&folder.0, name.parent().unwrap_or(Path::new("")), owner)?;
             // Not a link by name: the folders above may be closed to whom the program runs as.
-            fs::hard_link(target, at)?;
+            fs::hard_link(target, folder.0.join(name))?;
         }
         if let Some(checkpoint) = checkpoint {
-            checkpoint.place(&folder.0, self.apart)?;
+            checkpoint.place(&folder.0, owner)?;
         }
-        if self.apart {
-            chown(&folder.0, Some(NOBODY), Some(NOBODY))?;
-        }
+        give_to(&folder.0, owner)?;
         fs::rename(&folder.0, &path)?;
         folder.0 = path;
         Ok(folder)
     }
+}
+
+pub(super) fn give_to(path: &Path, owner: Owner) -> io::Result<()> {
+    owner.map_or(Ok(()), |(uid, gid)| chown(path, Some(uid), Some(gid)))
+}
+
+/// Makes those folders within each other that are not there, in one that no program can reach yet.
+pub(super) fn make_folders(root: &Path, folders: &Path, owner: Owner) -> io::Result<()> {
+    let mut at = root.to_owned();
+    for name in folders {
+        at.push(name);
+        if !at.is_dir() {
+            fs::create_dir(&at)?;
+            give_to(&at, owner)?;
+        }
+    }
+    Ok(())
 }
 
 /// Of memory, so much as semaphores count.
@@ -332,8 +385,8 @@ pub(super) struct TaskFolder(pub(super) PathBuf);
 
 impl Drop for TaskFolder {
     fn drop(&mut self) {
-        // Most are empty.
-        if fs::remove_dir(&self.0).is_ok() {
+        // Most are empty, and some were given another name.
+        if fs::remove_dir(&self.0).err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound) {
             return;
         }
         let folder = std::mem::take(&mut self.0);

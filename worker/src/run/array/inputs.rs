@@ -2,20 +2,22 @@
 
 use super::{
     super::{Failure, Job},
+    bundle::Provisions,
     folder::TaskFolder,
+    outcome::succeeded,
+    pack::Unpacked,
     sources::{self, Source},
-    succeeded,
     texts::Texts,
 };
-use crate::agent::Array;
+use crate::{agent::Array, artifacts::blocking};
 use matrixai_protocol::{
     ARTIFACT_BYTES_MAX,
     array::{FILES_MAX, FilesOf},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs::{self, Permissions},
-    io,
+    fs::{File, Permissions},
+    io::{self, Write as _},
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     sync::{Arc, PoisonError, Weak},
@@ -30,6 +32,7 @@ pub(super) type Newest = ([u8; 20], Weak<Shared>);
 /// What tasks of a lease find.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Inputs {
+    packed: Option<Arc<Unpacked>>,
     shared: Option<Arc<Shared>>,
     each: Option<Arc<Each>>,
 }
@@ -53,18 +56,30 @@ struct Each {
 }
 
 impl Inputs {
-    pub(super) async fn fetch(job: &Job, array: &Array, texts: &Texts) -> Result<Self, Failure> {
-        Ok(Self { shared: shared(job, array).await?, each: each(job, array, texts).await? })
+    pub(super) async fn fetch(
+        job: &Job,
+        array: &Array,
+        texts: &Texts,
+        provisions: &Provisions,
+    ) -> Result<Self, Failure> {
+        Ok(Self {
+            packed: provisions.files.clone(),
+            shared: shared(job, array).await?,
+            each: each(job, array, texts).await?,
+        })
     }
 
     pub(super) const fn is_empty(&self) -> bool {
-        self.shared.is_none() && self.each.is_none()
+        self.packed.is_none() && self.shared.is_none() && self.each.is_none()
     }
 
     /// The files of the task of an index: under which path it finds each, and where that is.
-    pub(super) fn of(&self, index: u64) -> impl Iterator<Item = (&PathBuf, &PathBuf)> {
+    pub(super) fn of(&self, index: u64) -> impl Iterator<Item = (&PathBuf, PathBuf)> {
         let own = self.each.as_ref().and_then(|each| each.files.get(&index));
-        self.shared.iter().flat_map(|shared| &shared.files).chain(own.into_iter().flatten())
+        let fetched = self.shared.iter().flat_map(|shared| &shared.files).chain(own.into_iter().flatten());
+        let packed =
+            self.packed.iter().flat_map(|packed| packed.paths.iter().map(|path| (path, packed.root.join(path))));
+        packed.chain(fetched.map(|(path, file)| (path, file.clone())))
     }
 
     /// Why the task of an index is not to be run, if it is not.
@@ -88,7 +103,7 @@ async fn shared(job: &Job, array: &Array) -> Result<Option<Arc<Shared>>, Failure
     let (mut store, mut files) = (Store::new(job)?, Files::new());
     for input in &program.inputs {
         let bytes = job.fetch(&input.sha256, ARTIFACT_BYTES_MAX).await?;
-        store.keep(&mut files, &input.path, &bytes, input.executable)?;
+        store.make(&mut files, &input.path, input.executable)?.write_all(&bytes).map_err(|error| local(&error))?;
     }
     for of in &program.files_of {
         let mut source = Source::new(job, *of);
@@ -139,9 +154,7 @@ struct Store {
 
 impl Store {
     fn new(job: &Job) -> Result<Self, Failure> {
-        let path = job.env.workplace.fresh('i');
-        fs::create_dir(&path).map_err(|error| local(&error))?;
-        Ok(Self { folder: TaskFolder(path), count: 0 })
+        Ok(Self { folder: job.env.workplace.closed_folder('i').map_err(|error| local(&error))?, count: 0 })
     }
 
     /// Keeps the files of another job's task.
@@ -153,24 +166,31 @@ impl Store {
         task: matrixai_proto::v1::TaskRecord,
     ) -> Result<(), Failure> {
         for (path, file) in sources::files(of, task)? {
-            let executable = file.executable;
-            self.keep(files, &path, &sources::contents(job, file).await?, executable)?;
+            let mut kept = self.make(files, &path, file.executable)?;
+            let artifacts = sources::artifacts(&file)?;
+            if artifacts.is_empty() {
+                kept.write_all(&file.data).map_err(|error| local(&error))?;
+            }
+            for hash in artifacts {
+                let bytes = job.fetch(&hash, ARTIFACT_BYTES_MAX).await?;
+                kept = blocking(move || kept.write_all(&bytes).map(|()| kept)).await.map_err(|error| local(&error))?;
+            }
         }
         Ok(())
     }
 
-    fn keep(&mut self, files: &mut Files, path: &str, bytes: &[u8], executable: bool) -> Result<(), Failure> {
+    /// An empty file that tasks find under a path.
+    fn make(&mut self, files: &mut Files, path: &str, executable: bool) -> Result<File, Failure> {
         if self.count as u64 >= FILES_MAX {
             return Err(Failure::BadData(format!("tasks would find more than {FILES_MAX} files")));
         }
         let kept = self.folder.0.join(self.count.to_string());
         self.count += 1;
-        let mode = if executable { 0o555 } else { 0o444 };
-        let written = fs::write(&kept, bytes).and_then(|()| fs::set_permissions(&kept, Permissions::from_mode(mode)));
-        written.map_err(|error| local(&error))?;
+        let mode = Permissions::from_mode(if executable { 0o555 } else { 0o444 });
+        let made = File::create(&kept).and_then(|file| file.set_permissions(mode).map(|()| file));
         match files.insert(Path::new(path).to_owned(), kept) {
             Some(_) => Err(Failure::BadData(format!("a task would find two files as {path:?}"))),
-            None => Ok(()),
+            None => made.map_err(|error| local(&error)),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! What of arrays' leases has not begun, so that it can be given back when others would be done with it sooner.
 
-use super::{ending::Ending, tasks::Left};
+use super::{ending::Ending, left::Left};
 use crate::agent::{Array, Return};
 use matrixai_protocol::array::Blocks;
 use std::{
@@ -172,6 +172,8 @@ mod tests {
             guest: false,
             since_ms: 0,
             checkpoint: None,
+            custody: None,
+            agreement: None,
         }
     }
 

@@ -2,7 +2,7 @@
 //! the cores that tasks have here, most of the memory and half of the processes; and each no more memory than its job asked
 //! for. Elsewhere nothing limits them.
 
-use super::succeeded;
+use super::outcome::{remark, succeeded};
 use crate::launcher::SIGNALLED;
 use matrixai_proto::v1::TaskRecord;
 use std::{
@@ -26,7 +26,10 @@ const LEFT: u64 = 16;
 /// The signal by which the system ends programs for want of memory.
 const KILL: i32 = 9;
 /// What a launcher takes beside its program, bytes.
-const LAUNCHER_BYTES: u64 = 32 << 20;
+pub(super) const LAUNCHER_BYTES: u64 = 32 << 20;
+/// The same with the keeper, the runtime and the network of a container.
+const CONTAINER_BYTES: u64 = 64 << 20;
+const PROCESSES: &str = "pids.max";
 
 /// The group of all programs, if there is one.
 #[derive(Debug, Clone)]
@@ -58,7 +61,11 @@ const SECOND: Files = Files { memory: "memory.max", unlimited: "max", events: "m
 #[derive(Debug)]
 pub(super) struct Group {
     folder: PathBuf,
+    /// Where its processes are counted, if that is elsewhere.
+    counted: Option<PathBuf>,
     files: &'static Files,
+    /// What it takes beside its programs, bytes.
+    own_bytes: u64,
     /// What its programs may have, bytes; 0: no limit of their own.
     bytes: u64,
     /// Programs of it that the system has ended for want of memory.
@@ -78,13 +85,35 @@ impl Limits {
         }
     }
 
-    /// A group for a process that has started nothing yet.
-    pub(super) fn group(&self, launcher: u32) -> Option<Group> {
+    /// Whether anything limits programs here.
+    pub(super) const fn hold(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// A group for a process that has started nothing yet. `processes_max`: of a container.
+    pub(super) fn group(&self, launcher: u32, processes_max: Option<u32>) -> Option<Group> {
         let all = self.0.as_ref()?;
-        let folder = all.memory.join(all.made.fetch_add(1, Ordering::Relaxed).to_string());
-        let group = fs::create_dir(&folder).map(|()| Group { folder, files: all.files, bytes: 0, killed: 0 });
-        let joined = group.and_then(|group| {
-            let groups = all.others.iter().chain([&group.folder]);
+        let name = all.made.fetch_add(1, Ordering::Relaxed).to_string();
+        let (folder, own_bytes) = (all.memory.join(&name), processes_max.map_or(LAUNCHER_BYTES, |_| CONTAINER_BYTES));
+        let group = fs::create_dir(&folder).map(|()| Group {
+            folder,
+            counted: None,
+            files: all.files,
+            own_bytes,
+            bytes: 0,
+            killed: 0,
+        });
+        let joined = group.and_then(|mut group| {
+            if let Some(most) = processes_max {
+                group.counted =
+                    all.others.iter().find(|other| other.join(PROCESSES).exists()).map(|pids| pids.join(&name));
+                group.counted.iter().try_for_each(fs::create_dir)?;
+                let limit = group.counted.as_ref().unwrap_or(&group.folder).join(PROCESSES);
+                if limit.exists() {
+                    fs::write(limit, most.to_string())?;
+                }
+            }
+            let groups = all.others.iter().chain([&group.folder]).chain(&group.counted);
             groups
                 .map(|group| group.join("cgroup.procs"))
                 .try_for_each(|procs| fs::write(procs, launcher.to_string()))?;
@@ -111,6 +140,8 @@ impl All {
         let memory = made("memory")?;
         let all = if second {
             fs::write(memory.join("cgroup.subtree_control"), "+memory")?;
+            // Not every group may count processes.
+            fs::write(memory.join("cgroup.subtree_control"), "+memory +pids").ok();
             Self { memory, others: Vec::new(), files: &SECOND, made: AtomicU64::new(0) }
         } else {
             // Without these the memory is limited all the same.
@@ -127,7 +158,7 @@ impl All {
             let limits = [
                 ("cpu.max", format!("{quota_us} {PERIOD_US}")),
                 ("cpu.cfs_quota_us", quota_us.to_string()),
-                ("pids.max", processes.to_string()),
+                (PROCESSES, processes.to_string()),
             ];
             // Each is in one of the folders.
             for (file, value) in limits.iter().filter(|(file, _)| folder.join(file).exists()) {
@@ -153,7 +184,7 @@ impl Group {
         if bytes == self.bytes {
             return;
         }
-        let limit = if bytes == 0 { self.files.unlimited.to_owned() } else { (bytes + LAUNCHER_BYTES).to_string() };
+        let limit = if bytes == 0 { self.files.unlimited.to_owned() } else { (bytes + self.own_bytes).to_string() };
         match fs::write(self.folder.join(self.files.memory), limit) {
             Ok(()) => {
                 self.bytes = bytes;
@@ -180,9 +211,7 @@ impl Group {
                 0 => "there is".to_owned(),
                 mib => format!("the {mib} MiB that its job asks for"),
             };
-            let why = format!("ended by the system: it needed more memory than {most}\n");
-            record.stderr_bytes += why.len() as u64;
-            record.stderr.extend_from_slice(why.as_bytes());
+            remark(record, &format!("ended by the system: it needed more memory than {most}"));
             if succeeded(record) {
                 (record.end, record.code) = (SIGNALLED.to_owned(), KILL);
             }
@@ -192,8 +221,10 @@ impl Group {
 
 impl Drop for Group {
     fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir(&self.folder) {
-            tracing::debug!(%error, group = %self.folder.display(), "a control group stays");
+        for folder in self.counted.iter().chain([&self.folder]) {
+            if let Err(error) = fs::remove_dir(folder) {
+                tracing::debug!(%error, group = %folder.display(), "a control group stays");
+            }
         }
     }
 }
@@ -288,7 +319,7 @@ mod tests {
         assert_eq!(says(&all.memory, "memory.limit_in_bytes"), "1500");
         assert!(!root.path().join("memory/a/b/programs-9999999").exists(), "what nobody uses is removed");
         let limits = Limits(Some(Arc::new(all)));
-        let mut group = limits.group(77).unwrap();
+        let mut group = limits.group(77, None).unwrap();
         assert_eq!(says(&group.folder, "cgroup.procs"), "77");
         group.allow(1 << 20);
         assert_eq!(says(&group.folder, "memory.limit_in_bytes"), (33u64 << 20).to_string());
@@ -322,7 +353,14 @@ mod tests {
     #[test]
     fn want_of_memory_is_told_once() {
         let root = system(&["1"]);
-        let mut group = Group { folder: root.path().join("1"), files: &SECOND, bytes: 64 << 20, killed: 0 };
+        let mut group = Group {
+            folder: root.path().join("1"),
+            counted: None,
+            own_bytes: 0,
+            files: &SECOND,
+            bytes: 64 << 20,
+            killed: 0,
+        };
         let told = |group: &mut Group| {
             let mut record = TaskRecord::default();
             group.explain(&mut record);

@@ -4,8 +4,8 @@
 use super::{
     super::{Failure, Job},
     Began,
+    left::Left,
     reporter::Reporter,
-    tasks::Left,
     texts::Texts,
 };
 use crate::agent::{Array, Event};
@@ -21,7 +21,7 @@ pub(super) async fn run(job: &Job, array: &Array) -> Result<(), Failure> {
     let texts = Arc::new(Texts::fetch(job, array).await?);
     let left = Arc::new(Mutex::new(Left::of(array, &[])));
     job.env.leases.begin(array, &left);
-    let mut reporter = Reporter::new(job, array, blocks);
+    let mut reporter = Reporter::new(job, array, blocks, &[]);
     loop {
         let (texts, left) = (Arc::clone(&texts), Arc::clone(&left));
         let some = job.compute(move |pacer| {

@@ -2,20 +2,19 @@
 
 use super::{
     super::{Failure, Job},
-    RECORDS_WAITING_MAX,
     folder::Workplace,
-    succeeded,
+    outcome::succeeded,
 };
 use crate::{
     artifacts::{ArtifactError, blocking},
     launcher::{self, INCOMPLETE, KEPT_MAX, NOBODY, fill, fits, left_at, wire::Order},
-    remove::remove,
 };
-use futures::{StreamExt as _, stream::FuturesUnordered};
+use futures::{StreamExt as _, TryStreamExt as _, stream::FuturesUnordered};
+use matrixai_container::remove;
 use matrixai_proto::v1::{OutputFile, TaskRecord};
 use matrixai_protocol::{
-    Hash,
-    array::{OUTPUT_BYTES_MAX, within},
+    Hash, Sha256,
+    array::{KEPT_BYTES_MAX, OUTPUT_BYTES_MAX, PACK_PART_BYTES_MAX, within},
     sha256,
 };
 use std::{
@@ -23,9 +22,12 @@ use std::{
     io::{self, Read as _, Seek as _, SeekFrom},
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
+/// Records that wait while a report is stored.
+pub(super) const RECORDS_WAITING_MAX: usize = 4_096;
 /// Files of tasks that are stored at once, and how large others are, of which one is at a time, bytes: each is held in memory meanwhile.
 const STORED_MAX: usize = 4;
 const LARGE_BYTES: u64 = 64 << 20;
@@ -69,6 +71,8 @@ const LAST_WORDS_BYTES: u64 = 64 << 10;
 pub(super) struct Finished {
     pub(super) record: TaskRecord,
     files: Vec<Taken>,
+    /// It has succeeded also if one of them cannot be kept.
+    optional: bool,
     /// For the files.
     _room: Option<OwnedSemaphorePermit>,
 }
@@ -118,11 +122,11 @@ impl From<TaskRecord> for Finished {
 
 impl Finished {
     /// Takes a task's files out of the folder of its launcher, where others' programs could change them. Waits while too many are not
-    /// stored yet.
+    /// stored yet. `optional`: nobody has asked for these `names` in particular.
     pub(super) async fn take(
         workplace: &Workplace,
         home: &Path,
-        names: &[String],
+        (names, optional): (&[String], bool),
         order: &Order,
         mut record: TaskRecord,
     ) -> Self {
@@ -155,7 +159,7 @@ impl Finished {
                 }
             }
         }
-        let mut finished = Self { record, files, _room: room };
+        let mut finished = Self { record, files, optional, _room: room };
         finished.judge(names.len());
         finished
     }
@@ -198,7 +202,7 @@ impl Finished {
     fn judge(&mut self, wanted: usize) {
         let outputs = &self.record.outputs;
         let lacks = outputs.len() < wanted || outputs.iter().any(|file| !file.problem.is_empty());
-        if lacks && succeeded(&self.record) {
+        if lacks && !self.optional && succeeded(&self.record) {
             self.record.end = INCOMPLETE.to_owned();
         }
     }
@@ -206,20 +210,11 @@ impl Finished {
     /// Stores its files; answers the record that names them.
     pub(super) async fn store(mut self, job: &Job) -> Result<TaskRecord, Failure> {
         for taken in std::mem::take(&mut self.files) {
-            let (which, apart) = (taken.which, job.env.workplace.apart());
-            let read = blocking(move || taken.read(apart)).await;
-            let Some(file) = which.of(&mut self.record) else { continue };
-            match read {
-                Ok((hash, bytes)) => {
-                    (file.sha256, file.bytes) = (hash.to_vec(), bytes.len() as u64);
-                    match job.env.artifacts.put(&hash, bytes.into()).await {
-                        Ok(()) => {}
-                        // Every machine would hear that: the owner has no room left for it.
-                        Err(ArtifactError::Refused { last, .. }) => last.message().clone_into(&mut file.problem),
-                        Err(error) => return Err(Failure::Internal(error.to_string())),
-                    }
-                }
-                Err(error) => file.problem = error.to_string(),
+            let Some(file) = taken.which.of(&mut self.record) else { continue };
+            match taken.store(job, file).await {
+                Ok(()) => {}
+                Err(Unstored::File(problem)) => file.problem = problem,
+                Err(Unstored::Machine(error)) => return Err(Failure::internal(error)),
             }
         }
         for file in self.record.outputs.iter_mut().filter(|file| file.sha256.is_empty() && file.problem.is_empty()) {
@@ -241,17 +236,73 @@ pub(super) fn open_made(path: &Path, apart: bool) -> io::Result<(File, Metadata)
     Ok((file, found))
 }
 
-impl Taken {
-    /// Its bytes and their hash.
-    fn read(self, apart: bool) -> io::Result<(Hash, Vec<u8>)> {
-        let (file, found) = open_made(&self.path, apart)?;
-        let mut bytes = Vec::with_capacity(usize::try_from(found.len().min(OUTPUT_BYTES_MAX)).unwrap_or(0));
-        file.take(OUTPUT_BYTES_MAX + 1).read_to_end(&mut bytes)?;
-        if bytes.len() as u64 > OUTPUT_BYTES_MAX {
-            return Err(io::Error::other(format!("it has more than {OUTPUT_BYTES_MAX} bytes")));
-        }
-        Ok((sha256(&[&bytes]), bytes))
+/// Why a file is not stored.
+enum Unstored {
+    /// Every machine would find that.
+    File(String),
+    Machine(ArtifactError),
+}
+
+impl From<io::Error> for Unstored {
+    fn from(error: io::Error) -> Self {
+        Self::File(error.to_string())
     }
+}
+
+impl From<ArtifactError> for Unstored {
+    fn from(error: ArtifactError) -> Self {
+        match error {
+            // The owner has no room left for it.
+            ArtifactError::Refused { last, .. } => Self::File(last.message().to_owned()),
+            error => Self::Machine(error),
+        }
+    }
+}
+
+impl Taken {
+    /// Stores it as one artifact, or in parts where it is too large for that, and says so in `named`.
+    async fn store(self, job: &Job, named: &mut OutputFile) -> Result<(), Unstored> {
+        let (file, found) = open_made(&self.path, job.apart)?;
+        let most = if matches!(self.which, Which::Kept(_)) { KEPT_BYTES_MAX } else { OUTPUT_BYTES_MAX };
+        if found.len() > most {
+            return Err(Unstored::File(format!("it has more than {most} bytes")));
+        }
+        let mut file = file.take(found.len());
+        if found.len() <= OUTPUT_BYTES_MAX {
+            let (hash, bytes) = blocking(move || part(&mut file, OUTPUT_BYTES_MAX)).await?;
+            (named.sha256, named.bytes, named.parts) = (hash.to_vec(), bytes.len() as u64, Vec::new());
+            return Ok(job.artifacts.put(&hash, bytes).await?);
+        }
+        let (mut whole, mut sending) = (Sha256::new(), FuturesUnordered::new());
+        (named.bytes, named.parts) = (0, Vec::new());
+        loop {
+            let read = move || {
+                let (hash, bytes) = part(&mut file, PACK_PART_BYTES_MAX.into())?;
+                whole.update(&bytes);
+                Ok::<_, io::Error>((file, whole, hash, bytes))
+            };
+            let (hash, bytes);
+            (file, whole, hash, bytes) = blocking(read).await?;
+            if bytes.is_empty() {
+                break;
+            }
+            named.bytes += bytes.len() as u64;
+            named.parts.push(hash.to_vec());
+            sending.push(async move { job.artifacts.send(&hash, bytes).await });
+            if sending.len() >= STORED_MAX {
+                sending.next().await.transpose()?;
+            }
+        }
+        named.sha256 = whole.finish().to_vec();
+        Ok(sending.try_collect().await?)
+    }
+}
+
+/// The next bytes of a file, so many at most, and their hash.
+fn part(file: &mut io::Take<File>, most: u64) -> io::Result<(Hash, Arc<[u8]>)> {
+    let mut bytes = Vec::with_capacity(usize::try_from(file.limit().min(most)).unwrap_or(0));
+    file.take(most).read_to_end(&mut bytes)?;
+    Ok((sha256(&[&bytes]), bytes.into()))
 }
 
 impl Drop for Taken {

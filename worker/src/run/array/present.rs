@@ -27,8 +27,6 @@ type Tasks = BTreeMap<([u8; 20], u64), Running>;
 pub(crate) struct Present {
     tasks: Arc<Mutex<Tasks>>,
     readers: Arc<Semaphore>,
-    /// Whether programs run as somebody else than this worker.
-    apart: bool,
 }
 
 /// A task that runs.
@@ -39,11 +37,13 @@ pub(super) struct Running {
     /// Where all of them is kept, once that is more.
     pub(super) stdout: PathBuf,
     pub(super) stderr: PathBuf,
+    /// See [`open_made`].
+    pub(super) apart: bool,
 }
 
 impl Present {
-    pub(super) fn new(apart: bool) -> Self {
-        Self { tasks: Arc::default(), readers: Arc::new(Semaphore::new(READERS_MAX)), apart }
+    pub(super) fn new() -> Self {
+        Self { tasks: Arc::default(), readers: Arc::new(Semaphore::new(READERS_MAX)) }
     }
 
     /// What a task has written, or a part of it; none if it does not run here, or has written nothing.
@@ -51,8 +51,12 @@ impl Present {
         let running = self.all().get(&(job, task)).cloned()?;
         let Some(part) = part else { return Some(running.record) };
         let _reader = self.readers.acquire().await.ok()?;
-        let apart = self.apart;
-        Some(blocking(move || running.part(&part, apart)).await)
+        Some(blocking(move || running.part(&part)).await)
+    }
+
+    /// The beginning of what a task has written.
+    pub(super) fn so_far(&self, job: [u8; 20], task: u64) -> Option<TaskRecord> {
+        self.all().get(&(job, task)).map(|running| running.record.clone())
     }
 
     pub(super) fn note(&self, job: [u8; 20], running: Running) {
@@ -69,8 +73,8 @@ impl Present {
 }
 
 impl Running {
-    fn part(self, part: &OutputPart, apart: bool) -> TaskRecord {
-        let Self { mut record, stdout, stderr } = self;
+    fn part(self, part: &OutputPart) -> TaskRecord {
+        let Self { mut record, stdout, stderr, apart } = self;
         let (stdout_told, stderr_told) = (std::mem::take(&mut record.stdout), std::mem::take(&mut record.stderr));
         if part.stderr {
             let found = Found::of(part, stderr_told, record.stderr_bytes, &stderr, apart);
@@ -140,9 +144,9 @@ mod tests {
             stderr_bytes: 3,
             ..TaskRecord::default()
         };
+        let present = Present::new();
         // The test's files are its own.
-        let present = Present::new(false);
-        present.note([1; 20], Running { record: record.clone(), stdout, stderr });
+        present.note([1; 20], Running { record: record.clone(), stdout, stderr, apart: false });
         assert_eq!(present.look([1; 20], 7, None).await, Some(record), "as it was told");
         let look = async |from, newest, stderr| {
             let seen = present.look([1; 20], 7, Some(OutputPart { stderr, from, newest })).await.unwrap();

@@ -4,8 +4,8 @@
 use super::{
     super::{Failure, Job, drill},
     Began, RECORDS_WAITING_MAX,
+    left::Left,
     reporter::Reporter,
-    tasks::Left,
     texts::Texts,
 };
 use crate::agent::Array;
@@ -33,6 +33,6 @@ pub(super) async fn run(job: &Job, array: &Array, workload: Workload) -> Result<
         }
         Ok(())
     };
-    tokio::try_join!(all, Reporter::new(job, array, blocks).run(records))?;
+    tokio::try_join!(all, Reporter::new(job, array, blocks, &[]).run(records))?;
     Ok(())
 }

@@ -7,8 +7,9 @@
 use super::{
     super::{ALL_E6, Failure, Job},
     RECORDS_WAITING_MAX,
+    outcome::{result, succeeded},
     outputs::{self, Finished},
-    result, succeeded, tell,
+    tell,
 };
 use crate::{agent::Array, convert, launcher};
 use matrixai_proto::v1::{self, command::Kind};
@@ -39,6 +40,8 @@ pub(super) struct Reporter<'a> {
     job: &'a Job,
     array: &'a Array,
     blocks: Blocks,
+    /// Hashed with each result.
+    salt: &'a [u8],
     /// Runs of blocks that are not reported.
     left: Vec<Range<u32>>,
     /// Blocks of which tasks are done.
@@ -60,8 +63,8 @@ struct Open {
 }
 
 impl<'a> Reporter<'a> {
-    pub(super) fn new(job: &'a Job, array: &'a Array, blocks: Blocks) -> Self {
-        Self { job, array, blocks, left: array.left(), open: BTreeMap::new(), bytes: 0, due: None }
+    pub(super) fn new(job: &'a Job, array: &'a Array, blocks: Blocks, salt: &'a [u8]) -> Self {
+        Self { job, array, blocks, salt, left: array.left(), open: BTreeMap::new(), bytes: 0, due: None }
     }
 
     /// A task was done, and reported with a part of its block.
@@ -231,7 +234,7 @@ impl<'a> Reporter<'a> {
         open.part = None;
         open.tasks.sort_unstable_by_key(|task| task.index);
         all.extend_from_slice(&open.tasks);
-        let results: Vec<TaskResult> = open.tasks.iter().map(result).collect();
+        let results: Vec<TaskResult> = open.tasks.iter().map(|task| result(task, self.salt)).collect();
         Some(v1::BlockPart {
             job: self.array.job.to_vec(),
             attempt: self.array.attempt,
@@ -253,7 +256,10 @@ impl<'a> Reporter<'a> {
             tasks.sort_unstable_by_key(|task| task.index);
             failed += tasks.iter().filter(|task| !succeeded(task)).count() as u64;
             ran_us += tasks.iter().map(|task| task.ran_us).sum::<u64>();
-            hashes.push(block_hash(self.blocks.start(block), &tasks.iter().map(result).collect::<Vec<_>>()));
+            hashes.push(block_hash(
+                self.blocks.start(block),
+                &tasks.iter().map(|task| result(task, self.salt)).collect::<Vec<_>>(),
+            ));
             all.append(&mut tasks);
         }
         let without = |left: &Range<u32>| [left.start..run.start.min(left.end), run.end.max(left.start)..left.end];

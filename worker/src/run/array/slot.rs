@@ -1,18 +1,22 @@
 //! A launcher from the worker's side: what it was given, what it answered, and its end.
 
 use super::{
+    bundle::Provisions,
     checkpoint::Begun,
+    container::{Cell, ContainerPlan},
     cores::Own,
     ending::GRACE_S_MAX,
     folder::{TaskFolder, Workplace},
+    inputs::Inputs,
     limits::Group,
+    outcome::{remark, succeeded},
     present::{Present, Running},
 };
 use crate::{
     agent::Array,
     artifacts::blocking,
     launcher::{
-        self, BEHIND, GUEST, VERB, family, left_at,
+        self, BEHIND, GUEST, MADE, SIGNALLED, SPENT, VERB, family, left_at, not_started, record_of,
         wire::{self, Order, Setup, Stop},
     },
 };
@@ -20,7 +24,7 @@ use matrixai_proto::v1::{self, TaskRecord};
 use matrixai_protocol::array::Work;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
-    process::{Pid, PidfdFlags, pidfd_open},
+    process::{Pid, PidfdFlags, Signal, pidfd_open},
 };
 use std::{
     collections::VecDeque,
@@ -29,11 +33,13 @@ use std::{
     path::Path,
     process::{Child, Command, Stdio},
     sync::Arc,
+    thread::JoinHandle,
     time::Duration,
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::UnixStream,
+    time::timeout,
 };
 
 /// Tasks that a launcher has beside the one that runs: as many as take so long together, microseconds. Fewer would leave it
@@ -46,6 +52,7 @@ const READ_BYTES: usize = 64 << 10;
 const END_S_MAX: i64 = 2;
 /// How long one may take to say whether it can start programs when that is tried.
 const TRIED_FOR: Duration = Duration::from_secs(5);
+const CONTAINED_WITHIN: Duration = Duration::from_secs(20);
 
 /// A process that runs tasks one after the other. Dropped, it ends with all that they started.
 #[derive(Debug)]
@@ -58,6 +65,15 @@ pub(super) struct Launcher {
     folder: Option<TaskFolder>,
     /// What it and its tasks may take, where that can be limited.
     group: Option<Group>,
+    /// The container whose first process it is, and that one's working folder once it has a task.
+    cell: Option<Cell>,
+    working_folder: Option<Arc<TaskFolder>>,
+    /// Its container was furnished for one task.
+    single_use: bool,
+    /// Its container runs no more tasks.
+    spent: bool,
+    /// Whether its programs are another user of the machine, who could link to files that are not his.
+    apart: bool,
     ready: bool,
     /// It begins nothing more.
     stopped: bool,
@@ -92,6 +108,8 @@ pub(super) enum Answer {
     Done(Order, Box<TaskRecord>),
     /// It has not begun one, since another takes long.
     Behind(Order),
+    /// Its container has not begun these, and is over.
+    Spent(Vec<Order>),
     /// The launcher ended before these, of which the first may have begun.
     Gone(Vec<Order>, io::Error),
 }
@@ -101,9 +119,29 @@ impl Launcher {
     pub(super) fn start(workplace: &Workplace, guest: bool) -> io::Result<Self> {
         let folder = workplace.folder()?;
         let (ours, process) = process(&folder.0, workplace.numbers_apart(), guest)?;
+        Self::new(workplace, folder, ours, process, None)
+    }
+
+    /// One in a container with these GPUs, which is made when it is given its first task.
+    pub(super) async fn contain(workplace: &Workplace, plan: Arc<ContainerPlan>, cards: &[u32]) -> io::Result<Self> {
+        let (workplace, cards) = (workplace.clone(), cards.to_vec());
+        blocking(move || {
+            let (cell, ours, process) = Cell::start(&workplace, plan, cards)?;
+            Self::new(&workplace, TaskFolder(cell.home()), ours, process, Some(cell))
+        })
+        .await
+    }
+
+    fn new(
+        workplace: &Workplace,
+        folder: TaskFolder,
+        ours: net::UnixStream,
+        process: Child,
+        cell: Option<Cell>,
+    ) -> io::Result<Self> {
         ours.set_nonblocking(true)?;
         // It starts nothing before it is told to.
-        let group = workplace.limits().group(process.id());
+        let group = workplace.limits().group(process.id(), cell.as_ref().map(Cell::processes_max));
         Ok(Self {
             channel: UnixStream::from_std(ours)?,
             unsent: Vec::new(),
@@ -111,6 +149,11 @@ impl Launcher {
             process: Some(process),
             folder: Some(folder),
             group,
+            apart: workplace.apart() && cell.is_none(),
+            cell,
+            working_folder: None,
+            single_use: false,
+            spent: false,
             ready: false,
             stopped: false,
             job: [0; 20],
@@ -125,8 +168,48 @@ impl Launcher {
         })
     }
 
+    /// Whether it can run tasks in such containers with these GPUs, or on the machine's own system.
+    pub(super) fn is_of(&self, plan: Option<&Arc<ContainerPlan>>, cards: &[u32]) -> bool {
+        match (&self.cell, plan) {
+            (Some(cell), Some(plan)) => cell.is_of(plan, cards),
+            (cell, plan) => cell.is_none() && plan.is_none(),
+        }
+    }
+
+    /// Makes its container, waits until it could start programs there, and leaves nothing of it.
+    pub(super) async fn try_out(mut self, workplace: &Workplace) -> io::Result<()> {
+        let folder = workplace.furnish(
+            self.home().join(MADE),
+            self.cell.as_ref().and_then(Cell::owner),
+            &Inputs::default(),
+            0,
+            None,
+        )?;
+        self.begin_in(Arc::new(folder));
+        let ready = timeout(CONTAINED_WITHIN, self.wait_until_ready()).await.unwrap_or_else(|late| Err(late.into()));
+        let ready = ready.map_err(|error| io::Error::other(self.why_gone(&error)));
+        let ending = self.end();
+        drop(self);
+        blocking(move || ending.map(JoinHandle::join)).await;
+        ready
+    }
+
+    /// Has its keeper make the container over this folder.
+    fn begin_in(&mut self, folder: Arc<TaskFolder>) {
+        self.working_folder = Some(folder);
+        self.unsent.insert(0, 0);
+    }
+
+    /// What it is told with its next task.
+    pub(super) fn set_up(&mut self, setup: Setup) {
+        self.untold = Some(Box::new(match &self.cell {
+            Some(cell) => cell.tell(setup),
+            None => setup,
+        }));
+    }
+
     /// Tasks that it is given from now on are this array's.
-    pub(super) fn serve(&mut self, array: &Array) {
+    pub(super) fn serve(&mut self, array: &Array, provisions: &Provisions) {
         let hosts = array.hosts.join(",");
         if (self.job, &self.hosts) == (array.job, &hosts) {
             return;
@@ -136,7 +219,7 @@ impl Launcher {
         }
         let program = &array.program;
         let variable = |(name, value): &(String, String)| v1::Variable { name: name.clone(), value: value.clone() };
-        self.untold = Some(Box::new(Setup {
+        self.set_up(Setup {
             argv: if let Work::Command(argv) = &program.work { argv.clone() } else { Vec::new() },
             env: program.env.iter().map(variable).collect(),
             job: hex::encode(array.job),
@@ -147,7 +230,10 @@ impl Launcher {
             hosts: hosts.clone(),
             grace_s: array.spec.grace_s.min(GRACE_S_MAX),
             checkpoint: array.checkpoint.as_ref().map(|checkpoint| checkpoint.folder.clone()).unwrap_or_default(),
-        }));
+            secrets: provisions.secrets.clone(),
+            keeps_all: provisions.keeps_all,
+            ..Setup::default()
+        });
         (self.job, self.hosts, self.task_us) = (array.job, hosts, 0);
     }
 
@@ -164,7 +250,7 @@ impl Launcher {
         let ahead = AHEAD_US.checked_div(self.task_us).unwrap_or(0).min(AHEAD_MAX);
         // While answers are there to be read, more orders would be a message each.
         let several = !alone && !self.late && self.received.is_empty();
-        self.given.is_empty() || several && (self.given.len() as u64) <= ahead
+        !self.spent && !self.single_use && (self.given.is_empty() || several && (self.given.len() as u64) <= ahead)
     }
 
     /// Gives it a task, in a folder of its own if that needs any files.
@@ -172,25 +258,35 @@ impl Launcher {
         &mut self,
         mut order: Order,
         workplace: &Workplace,
-        inputs: &super::inputs::Inputs,
+        inputs: &Inputs,
         checkpoint: Option<Begun>,
     ) -> io::Result<()> {
         let mut folder = None;
-        if let Some(home) = self.folder.as_ref().filter(|_| !inputs.is_empty() || checkpoint.is_some()) {
+        let has_own = !inputs.is_empty() || checkpoint.is_some();
+        let is_first = self.cell.is_some() && self.working_folder.is_none();
+        if let Some(home) = self.folder.as_ref().filter(|_| has_own || is_first) {
             self.made += 1;
-            let name = format!("t{}", self.made);
+            let name = if is_first { MADE.to_owned() } else { format!("t{}", self.made) };
+            let owner = self.cell.as_ref().map_or(workplace.owner(), Cell::owner);
             let (workplace, inputs, path) = (workplace.clone(), inputs.clone(), home.0.join(&name));
             let index = order.told();
             let furnish = move || {
-                let made = workplace.furnish(path, &inputs, index, checkpoint.as_ref());
+                let made = workplace.furnish(path, owner, &inputs, index, checkpoint.as_ref());
                 made.map(|made| (Arc::new(made), checkpoint))
             };
             let (made, checkpoint) = blocking(furnish).await?;
             if let Some(checkpoint) = checkpoint {
                 checkpoint.watch(&made).await;
             }
-            folder = Some(made);
-            order.folder = Some(name);
+            if is_first {
+                self.single_use = has_own || self.cell.as_ref().is_some_and(Cell::is_engines);
+                self.begin_in(made);
+            } else {
+                (folder, order.folder) = (Some(made), Some(name));
+            }
+        }
+        if let Some(cell) = &self.cell {
+            order.gpus = Some(cell.gpus.clone());
         }
         order.setup = self.untold.take();
         wire::frame(&order, &mut self.unsent);
@@ -212,10 +308,17 @@ impl Launcher {
 
     /// Waits for the next task to be done. Nothing is lost when this is dropped before.
     pub(super) async fn answer(&mut self) -> Answer {
+        if self.spent {
+            return Answer::Spent(self.given.drain(..).map(|given| given.order).collect());
+        }
         if self.given.is_empty() {
             return Answer::Nothing;
         }
         let answer = self.record().await;
+        if answer.as_ref().is_ok_and(|record| record.end == SPENT) {
+            return Answer::Spent(self.given.drain(..).map(|given| given.order).collect());
+        }
+        let answer = answer.or_else(|error| self.last_record(&error).ok_or(error));
         if let Ok(record) = &answer
             && record.end == BEHIND
             && let Some(given) = self.place_of(record).and_then(|place| self.given.remove(place))
@@ -232,6 +335,11 @@ impl Launcher {
                     if let Some(group) = self.group.as_mut() {
                         group.explain(&mut record);
                     }
+                    let failed = self.cell.as_ref().filter(|_| !succeeded(&record));
+                    if let Some(why) = failed.and_then(|cell| cell.explanation(&record.stderr)) {
+                        remark(&mut record, &why);
+                    }
+                    self.spent |= self.single_use;
                     Answer::Done(given.order, Box::new(record))
                 }
                 None => Answer::Nothing,
@@ -241,6 +349,33 @@ impl Launcher {
                 Answer::Gone(self.given.drain(..).map(|given| given.order).collect(), error)
             }
         }
+    }
+
+    /// The record of the task whose container could not be made, or was ended for what it wrote; none if it has ended for another reason.
+    fn last_record(&mut self, error: &io::Error) -> Option<TaskRecord> {
+        let (cell, order) = (self.cell.as_ref()?, &self.given.front()?.order);
+        let record = if self.ready {
+            let (why, so_far) =
+                (cell.excess()?, self.present.so_far(self.job, order.index).unwrap_or_else(|| record_of(order)));
+            let (stdout_bytes, stderr_bytes) = (so_far.stdout.len() as u64, so_far.stderr.len() as u64);
+            let mut record = TaskRecord {
+                end: SIGNALLED.to_owned(),
+                code: Signal::KILL.as_raw(),
+                stdout_bytes,
+                stderr_bytes,
+                ..so_far
+            };
+            remark(&mut record, &format!("ended by its worker: {why}"));
+            record
+        } else {
+            not_started(record_of(order), &format!("its container cannot be made: {}", self.why_gone(error)))
+        };
+        self.spent = true;
+        Some(record)
+    }
+
+    fn why_gone(&self, error: &io::Error) -> String {
+        self.cell.as_ref().map(Cell::last_words).filter(|words| !words.is_empty()).unwrap_or_else(|| error.to_string())
     }
 
     /// Its process, which leads the session of all that its tasks start.
@@ -259,7 +394,7 @@ impl Launcher {
         self.ready
     }
 
-    async fn record(&mut self) -> io::Result<TaskRecord> {
+    async fn wait_until_ready(&mut self) -> io::Result<()> {
         if !self.ready {
             let ready = self.next().await?;
             if !ready.stderr.is_empty() {
@@ -267,6 +402,11 @@ impl Launcher {
             }
             self.ready = true;
         }
+        Ok(())
+    }
+
+    async fn record(&mut self) -> io::Result<TaskRecord> {
+        self.wait_until_ready().await?;
         loop {
             let record = self.next().await?;
             // Programs could have taken it over: nothing else is believed.
@@ -279,7 +419,7 @@ impl Launcher {
             }
             let [stdout, stderr] = ["stdout", "stderr"].map(|output| self.home().join(left_at(order, output)));
             let record = TaskRecord { stands_for: order.stands_for, ..record };
-            self.present.note(self.job, Running { record, stdout, stderr });
+            self.present.note(self.job, Running { record, stdout, stderr, apart: self.apart });
         }
     }
 
@@ -291,6 +431,17 @@ impl Launcher {
     /// How many tasks it has that it has not begun.
     pub(super) fn ahead(&self) -> usize {
         self.given.len().saturating_sub(1)
+    }
+
+    /// Starts the thread that removes what is left of it. It ends when its channel closes, which is when this is dropped.
+    fn end(&mut self) -> Option<JoinHandle<()>> {
+        let process = self.process.take()?;
+        let left = (self.working_folder.take(), self.folder.take(), self.group.take(), self.cell.take());
+        let ending = std::thread::Builder::new().name("launcher-end".to_owned()).spawn(move || {
+            end(process);
+            drop(left);
+        });
+        ending.inspect_err(|error| tracing::warn!(%error, "a launcher of programs ends unseen")).ok()
     }
 
     /// The task that it was given first does not run any more.
@@ -315,7 +466,8 @@ impl Launcher {
                     }
                 }
                 written = to.write(&self.unsent), if !self.unsent.is_empty() => {
-                    self.unsent.drain(..written?);
+                    // One that has ended may have answered before: that is still read, and then its end.
+                    self.unsent.drain(..written.unwrap_or(self.unsent.len()));
                 }
             }
         }
@@ -360,17 +512,7 @@ pub(super) fn try_apart(folder: &Path) -> io::Result<()> {
 impl Drop for Launcher {
     fn drop(&mut self) {
         self.forget();
-        let (Some(process), folder, group) = (self.process.take(), self.folder.take(), self.group.take()) else {
-            return;
-        };
-        // Its channel closes now, which ends it.
-        let ending = std::thread::Builder::new().name("launcher-end".to_owned()).spawn(move || {
-            end(process);
-            drop((folder, group));
-        });
-        if let Err(error) = ending {
-            tracing::warn!(%error, "a launcher of programs ends unseen");
-        }
+        self.end();
     }
 }
 

@@ -6,7 +6,7 @@ use matrixai_proto::v1::{
     ArrayReport, ListReportsRequest, OutputFile, TaskRecord, TaskRecords, jobs_client::JobsClient,
 };
 use matrixai_protocol::{
-    ARTIFACT_BYTES_MAX,
+    ARTIFACT_BYTES_MAX, Hash,
     array::{FilesOf, within},
 };
 use prost::Message as _;
@@ -118,12 +118,14 @@ pub(super) fn files(of: &FilesOf, task: TaskRecord) -> Result<Vec<(String, Outpu
     task.outputs.into_iter().filter(|file| file.problem.is_empty()).map(place).collect()
 }
 
-/// A file's contents.
-pub(super) async fn contents(job: &Job, file: OutputFile) -> Result<Vec<u8>, Failure> {
-    if file.data.len() as u64 == file.bytes {
-        return Ok(file.data);
-    }
-    let hash = file.sha256.as_slice().try_into();
-    let hash = hash.map_err(|_| Failure::BadData(format!("{:?} of another job has no hash", file.path)))?;
-    Ok(job.fetch(&hash, ARTIFACT_BYTES_MAX).await?.to_vec())
+/// The artifacts that a file's bytes lie in; none if they came with its record.
+pub(super) fn artifacts(file: &OutputFile) -> Result<Vec<Hash>, Failure> {
+    let hashes = match file.parts.as_slice() {
+        _ if file.data.len() as u64 == file.bytes => &[],
+        [] => std::slice::from_ref(&file.sha256),
+        parts => parts,
+    };
+    let hash =
+        |hash: &Vec<u8>| Hash::try_from(hash.as_slice()).map_err(|_| wrong(&format!("{:?} has no hash", file.path)));
+    hashes.iter().map(hash).collect()
 }

@@ -2,14 +2,16 @@
 
 use super::{
     super::{Failure, Job, PROGRAM},
+    bundle::Provisions,
     cards::Taken,
     checkpoint::Checkpoints,
     cores::Own,
-    ending::{Listener, Told},
+    ending::Listener,
     inputs::Inputs,
+    left::Left,
+    outcome::succeeded,
     outputs::Finished,
     slot::{Answer, Launcher},
-    succeeded,
     texts::Texts,
     trial::Trial,
 };
@@ -23,9 +25,7 @@ use matrixai_proto::v1::{self, TaskRecord, command::Kind};
 use matrixai_protocol::array::Form;
 use rustix::process::Signal;
 use std::{
-    collections::{BTreeMap, VecDeque},
     io,
-    ops::Range,
     pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -44,6 +44,7 @@ const BURIED_MAX: u32 = 3;
 pub(super) struct Tasks<'a> {
     job: &'a Job,
     array: &'a Array,
+    provisions: &'a Provisions,
     texts: Texts,
     inputs: Inputs,
     checkpoints: Checkpoints,
@@ -66,37 +67,6 @@ pub(super) enum Rest {
 /// Reports of single tasks that are given back have the numbers of their blocks from here on, behind those of all others.
 const GIVEN_BACK_FROM: u32 = 1 << 31;
 
-/// What no launcher has.
-#[derive(Debug)]
-pub(super) struct Left {
-    pub(super) next: u64,
-    pub(super) end: u64,
-    /// Runs of tasks between them that are not to be run, in order.
-    passed: VecDeque<Range<u64>>,
-    /// Tasks that were handed out before, and the number of their next attempt.
-    again: Vec<(u64, u32)>,
-    /// Tasks that launchers have and have not begun.
-    ahead: usize,
-    /// What came of the last attempt of those that failed.
-    failed: BTreeMap<u64, TaskRecord>,
-    /// Tasks are handed out one by one, since one of them ended its launcher.
-    alone: bool,
-    /// Whether the program works on this machine.
-    trial: Trial,
-    /// Whether the agent knows that all have begun.
-    told: bool,
-    /// Once it is given nothing more is begun, and what has begun is told to end.
-    pub(super) ending: Told,
-    /// The ledger waits for what has not been reported then.
-    pub(super) owed: bool,
-    /// Another machine waited for what had not begun.
-    pub(super) asked: bool,
-    /// Since then tasks came back that a launcher had not begun.
-    came_back: bool,
-    /// How often a launcher ended while one of these tasks ran in it alone.
-    buried: BTreeMap<u64, u32>,
-}
-
 /// What of its machine a task takes, as long as this is not dropped.
 struct Room {
     cores: Own,
@@ -104,92 +74,11 @@ struct Room {
     _others: (Option<OwnedSemaphorePermit>, Option<OwnedSemaphorePermit>, Vec<OwnedSemaphorePermit>),
 }
 
-impl Left {
-    /// The tasks from one index to another.
-    pub(super) fn new(next: u64, end: u64) -> Self {
-        Self {
-            next,
-            end,
-            passed: VecDeque::new(),
-            again: Vec::new(),
-            ahead: 0,
-            failed: BTreeMap::new(),
-            alone: false,
-            trial: Trial::Over,
-            told: false,
-            ending: Told::new(),
-            owed: false,
-            asked: false,
-            came_back: false,
-            buried: BTreeMap::new(),
-        }
-    }
-
-    /// The tasks of a lease that are not reported, but for those that are known to be done.
-    pub(super) fn of(array: &Array, known: &[TaskRecord]) -> Self {
-        let blocks = array.spec.blocks();
-        let mut left = Self::new(blocks.start(array.first), blocks.start(array.end));
-        let mut passed: Vec<Range<u64>> = known.iter().map(|record| record.index..record.index + 1).collect();
-        let mut behind = array.first;
-        for run in array.left() {
-            passed.push(blocks.start(behind)..blocks.start(run.start));
-            behind = run.end;
-        }
-        passed.push(blocks.start(behind)..left.end);
-        passed.sort_unstable_by_key(|run| run.start);
-        left.passed = passed.into();
-        left.pass();
-        left
-    }
-
-    /// Goes on to the next task that is to be run.
-    fn pass(&mut self) {
-        while let Some(run) = self.passed.front().filter(|run| run.start <= self.next).cloned() {
-            self.passed.pop_front();
-            self.next = run.end.min(self.end).max(self.next);
-        }
-    }
-
-    /// The next task that was not handed out before.
-    pub(super) fn take(&mut self) -> Option<u64> {
-        let index = self.next;
-        self.next += u64::from(index < self.end);
-        self.pass();
-        (index < self.end).then_some(index)
-    }
-
-    /// A task was not begun: if it was the last that was handed out, it is as if it never had been.
-    fn hand_back(&mut self, index: u64, attempt: u32) {
-        self.again.push((index, attempt));
-        while let Some(at) = self.again.iter().position(|task| *task == (self.next.wrapping_sub(1), 1)) {
-            self.again.swap_remove(at);
-            self.next -= 1;
-        }
-    }
-
-    /// Takes out what others can have, of tasks from this one on that are before those that never were handed out.
-    pub(super) fn take_back(&mut self, from: u64) -> Vec<u64> {
-        self.again.extract_if(.., |(index, attempt)| *index >= from && *attempt == 1).map(|(index, _)| index).collect()
-    }
-
-    /// Whether a launcher can have a task now.
-    fn has_some(&self) -> bool {
-        let some = self.next < self.end || !self.again.is_empty();
-        some && !self.ending.is_given() && !self.trial.has_failed()
-    }
-
-    /// Notes that a task's launcher ended with it; answers how often one did.
-    fn bury(&mut self, index: u64) -> u32 {
-        let count = self.buried.entry(index).or_default();
-        *count += 1;
-        *count
-    }
-}
-
 impl<'a> Tasks<'a> {
     pub(super) fn new(
         job: &'a Job,
         array: &'a Array,
+        provisions: &'a Provisions,
         texts: Texts,
         inputs: Inputs,
         known: &[TaskRecord],
@@ -197,11 +86,14 @@ impl<'a> Tasks<'a> {
     ) -> Self {
         // A gang's tasks run at once: none waits behind another. What one goes on from is fetched when it begins.
         let alone = array.spec.gang || array.checkpoint.is_some();
-        let left = Arc::new(Mutex::new(Left { alone, trial: Trial::of(array), ..Left::of(array, known) }));
+        let mut left = Left::of(array, known);
+        (left.alone, left.trial) = (alone, Trial::of(array));
+        let left = Arc::new(Mutex::new(left));
         job.env.leases.begin(array, &left);
         Self {
             job,
             array,
+            provisions,
             texts,
             inputs,
             checkpoints: Checkpoints::new(job, array),
@@ -247,11 +139,22 @@ impl<'a> Tasks<'a> {
                     self.hand_on(&order, not_started(record_of(&order), &why).into()).await;
                     continue;
                 }
+                if let Some(why) = &self.provisions.obstacle {
+                    self.judge(&order, not_started(record_of(&order), why).into()).await;
+                    continue;
+                }
                 (order.gpus, order.cores) = (Some(room.cards.visible()), form.cores);
                 let to = match &mut launcher {
                     Some(launcher) => launcher,
                     none => {
-                        let mut started = workplace.launcher(self.array).await.map_err(unable)?;
+                        let mut started =
+                            match workplace.launcher(self.array, self.provisions, room.cards.numbers()).await {
+                                Err(error) if self.provisions.container.is_some() && !is_machines(&error) => {
+                                    self.judge(&order, not_started(record_of(&order), &error.to_string()).into()).await;
+                                    continue;
+                                }
+                                started => started.map_err(unable)?,
+                            };
                         started.keep_to(&room.cores, self.array.spec.pinned);
                         none.insert(started)
                     }
@@ -285,7 +188,10 @@ impl<'a> Tasks<'a> {
             match answer {
                 Answer::Done(_, record) if record.end == IN_VAIN => {}
                 Answer::Done(_, record) if record.end == UNABLE => {
-                    return Err(unable(io::Error::other(String::from_utf8_lossy(&record.stderr).into_owned())));
+                    // It begins with the program's name.
+                    let why = String::from_utf8_lossy(&record.stderr);
+                    let why = why.rsplit_once(": ").filter(|_| self.is_private()).map_or(&*why, |(_, error)| error);
+                    return Err(unable(io::Error::other(why.to_owned())));
                 }
                 Answer::Done(order, record) => {
                     // Whoever ends this worker may tell its programs, too: then it hears of that in the same moment.
@@ -298,7 +204,7 @@ impl<'a> Tasks<'a> {
                             continue;
                         }
                     }
-                    let names = &self.array.program.outputs;
+                    let names = (&self.array.program.outputs[..], self.provisions.keeps_all);
                     let finished = Finished::take(workplace, answering.home(), names, &order, *record).await;
                     self.judge(&order, finished).await;
                 }
@@ -309,6 +215,11 @@ impl<'a> Tasks<'a> {
                         left.came_back |= left.asked;
                     }
                     self.changed.notify_waiters();
+                }
+                Answer::Spent(orders) => {
+                    launcher = None;
+                    let mut left = self.left();
+                    orders.iter().rev().for_each(|order| left.hand_back(order.index, order.attempt));
                 }
                 Answer::Gone(orders, error) => {
                     if !answering.was_ready() {
@@ -412,7 +323,7 @@ impl<'a> Tasks<'a> {
         let failed = {
             let mut left = self.left();
             // What was told to end says nothing of the program.
-            if left.ending.is_given() { None } else { left.trial.take(&finished.record) }
+            if left.ending.is_given() { None } else { left.trial.take(&finished.record, self.is_private()) }
         };
         if let Some(why) = failed {
             return self.give_back(order, why).await;
@@ -472,6 +383,11 @@ impl<'a> Tasks<'a> {
         let mut left = self.left();
         left.alone = true;
         left.again.extend(orders.iter().rev().map(|order| (order.index, order.attempt)));
+    }
+
+    /// Whether the ledger must learn nothing of what its tasks are told and write.
+    fn is_private(&self) -> bool {
+        self.array.private_vault().is_some()
     }
 
     fn left(&self) -> MutexGuard<'_, Left> {

@@ -1,7 +1,7 @@
 //! Whether an array's program works on this machine. Until one of its tasks has succeeded here, one that fails may fail for what this machine lacks:
 //! then others are to run it, as long as there are any.
 
-use super::succeeded;
+use super::outcome::succeeded;
 use crate::{
     agent::Array,
     launcher::{INCOMPLETE, NOT_STARTED, SIGNALLED, TIMED_OUT},
@@ -31,8 +31,8 @@ impl Trial {
         if array.unproven { Self::Open } else { Self::Over }
     }
 
-    /// Takes note of a task that has ended. Answers what others are to know if they are to run it.
-    pub(super) fn take(&mut self, record: &TaskRecord) -> Option<String> {
+    /// Takes note of a task that has ended. Answers what others are to know if they are to run it: of a `private` one nothing that it wrote.
+    pub(super) fn take(&mut self, record: &TaskRecord, private: bool) -> Option<String> {
         if *self == Self::Over || record.end == TIMED_OUT || record.ran_us >= WORKS_AFTER_US {
             return None;
         }
@@ -40,7 +40,7 @@ impl Trial {
             *self = Self::Over;
             return None;
         }
-        let why = told(record);
+        let why = told(record, if private { &[] } else { &record.stderr });
         *self = Self::Failed(why.clone());
         Some(why)
     }
@@ -52,7 +52,7 @@ impl Trial {
 }
 
 /// What came of a task that failed, as a part of a sentence.
-fn told(record: &TaskRecord) -> String {
+fn told(record: &TaskRecord, errors: &[u8]) -> String {
     let (task, code) = (record.stands_for.unwrap_or(record.index), record.code);
     let how = match record.end.as_str() {
         SIGNALLED => format!("was ended by signal {code}"),
@@ -60,7 +60,7 @@ fn told(record: &TaskRecord) -> String {
         INCOMPLETE => "left no file that was to be kept".to_owned(),
         _ => format!("exited with {code}"),
     };
-    let written = String::from_utf8_lossy(&record.stderr);
+    let written = String::from_utf8_lossy(errors);
     let last = written.lines().rev().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default();
     // It must not steer the terminal of whoever reads it.
     let last: String = last.chars().filter(|character| !character.is_control()).collect();
@@ -80,12 +80,13 @@ mod tests {
     fn what_fails_before_anything_succeeds_is_for_others() {
         let mut trial = Trial::Open;
         let missing = record("exited", 127, "trying\nsh: 1: \u{1b}blender: not found.\n\n");
-        assert_eq!(trial.take(&missing).as_deref(), Some("task 3 exited with 127: sh: 1: blender: not found"));
+        assert_eq!(trial.take(&missing, false).as_deref(), Some("task 3 exited with 127: sh: 1: blender: not found"));
+        assert_eq!(Trial::Open.take(&missing, true).as_deref(), Some("task 3 exited with 127"));
         assert!(trial.has_failed());
-        assert_eq!(trial.take(&record(TIMED_OUT, 0, "")), None, "every machine would wait as long");
-        assert_eq!(trial.take(&TaskRecord { ran_us: WORKS_AFTER_US, ..missing.clone() }), None);
-        assert_eq!(trial.take(&record("exited", 0, "")), None);
-        assert_eq!((trial.take(&missing), trial.has_failed()), (None, false), "it works here");
-        assert_eq!(Trial::Open.take(&record(SIGNALLED, 9, "")).as_deref(), Some("task 3 was ended by signal 9"));
+        assert_eq!(trial.take(&record(TIMED_OUT, 0, ""), false), None, "every machine would wait as long");
+        assert_eq!(trial.take(&TaskRecord { ran_us: WORKS_AFTER_US, ..missing.clone() }, false), None);
+        assert_eq!(trial.take(&record("exited", 0, ""), false), None);
+        assert_eq!((trial.take(&missing, false), trial.has_failed()), (None, false), "it works here");
+        assert_eq!(Trial::Open.take(&record(SIGNALLED, 9, ""), false).as_deref(), Some("task 3 was ended by signal 9"));
     }
 }

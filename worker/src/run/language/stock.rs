@@ -127,7 +127,7 @@ impl TrainingStock {
 }
 
 /// A training as the first coordinator has it that answers.
-pub(super) async fn ledger_job(coordinators: &Coordinators, job: [u8; 20]) -> Result<v1::Job, Status> {
+pub(in crate::run) async fn ledger_job(coordinators: &Coordinators, job: [u8; 20]) -> Result<v1::Job, Status> {
     let mut last = Status::unavailable("no coordinator answers");
     for coordinator in coordinators.around() {
         let mut client = JobsClient::new(coordinator.channel.clone()).max_decoding_message_size(JOB_BYTES_MAX);

@@ -40,7 +40,7 @@ pub(super) fn page(job: &v1::Job, array: &v1::Array) -> Html {
             &Some(bar).filter(|_| job.closed_ms == 0),
             &figures,
             &card("members", "Who works for it", &members(array)),
-            &card("terms", "What each task runs", &terms(array)),
+            &card("terms", "What each task runs", &terms(array, job.private)),
             &card(
                 "times",
                 "Life of the job",
@@ -83,14 +83,19 @@ fn members(array: &v1::Array) -> Html {
     )
 }
 
-fn terms(array: &v1::Array) -> Html {
+fn terms(array: &v1::Array, private: bool) -> Html {
     let program = array.program.clone().unwrap_or_default();
+    let bundled = if private { "private" } else { "in its bundle, which `matrixai job status` opens for anybody" };
     let command = match program.work() {
         Some(Work::Command(argv)) => argv.join(" "),
         Some(Work::Drill(workload)) => format!("the kernel {}", workload.kernel()),
+        Some(Work::Bundle) => bundled.to_owned(),
         Some(Work::Nothing) | None => "nothing".to_owned(),
     };
-    let inputs: Vec<&str> = program.inputs.iter().map(|input| input.path.as_str()).collect();
+    let mut inputs: Vec<&str> = program.inputs.iter().map(|input| input.path.as_str()).collect();
+    if program.work() == Some(Work::Bundle) {
+        inputs.push(bundled);
+    }
     let limit = match array.time_limit_s {
         0 => "none".to_owned(),
         limit => units::duration(u64::from(limit) * 1_000),

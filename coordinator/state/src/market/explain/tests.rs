@@ -93,6 +93,7 @@ fn offer_of(number: u8, price: u64) -> MakeOffer {
         reserve_price: None,
         grace_min: 0,
         buyers: Query::default(),
+        by_second: false,
     }
 }
 

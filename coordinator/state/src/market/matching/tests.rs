@@ -115,6 +115,7 @@ fn offer(state: &mut State, number: u8, price: u64) -> Fresh {
         reserve_price: None,
         grace_min: 0,
         buyers: crate::market::query::Query::default(),
+        by_second: false,
     };
     assert!(matches!(book::make_offer(state, &mut ctx, owner, &offer), Outcome::Done { .. }));
     ctx.fresh
@@ -156,7 +157,7 @@ fn submit_where(state: &mut State, machines: u32, limit: u64, query: &str) -> (J
         start_deadline_s: 0,
         query: Query::parse(query).unwrap(),
     };
-    let submit = SubmitTraining { name: "j".into(), spec, order };
+    let submit = SubmitTraining { name: "j".into(), spec, order, vault: None };
     let Outcome::Done { id: Some(id) } = jobs::submit::submit_training(state, &mut ctx, BUYER, &submit) else {
         panic!("the order is in order")
     };

@@ -32,6 +32,7 @@ fn offer(state: &mut State, number: u8, owner: u8, price: u64) -> OfferId {
         reserve_price: None,
         grace_min: 0,
         buyers: crate::market::query::Query::default(),
+        by_second: false,
     };
     let owner = AccountId([owner; 20]);
     match run(state, number.into(), |state, ctx| book::make_offer(state, ctx, owner, &offer)) {

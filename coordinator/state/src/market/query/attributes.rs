@@ -47,7 +47,7 @@ attributes! {
         Ram = "ram",
         /// Disk that is offered, GiB.
         Disk = "disk",
-        /// Memory of one graphics processor, GiB; undefined unless an auditor attests it.
+        /// Memory of one graphics processor, GiB.
         GpuRam = "gpu_ram",
         /// What the disk takes for good, MB a second.
         DiskSpeed = "disk.speed",
@@ -71,6 +71,8 @@ attributes! {
         Reliability = "reliability",
         /// For how long a buyer has had his account, seconds; machines have none.
         Age = "age",
+        /// GPUs that tasks may use.
+        Gpus = "gpus",
     }
 }
 
@@ -95,6 +97,20 @@ attributes! {
         Programs = "programs",
         /// Whether its processor has fused multiply-add: `yes` or `no`.
         Fma = "fma",
+        /// Model of its GPUs, without the maker's names: `RTX 4090`.
+        GpuModel = "gpu_model",
+        /// Whose containers it runs: `none`, `owner` or `renters`.
+        Containers = "containers",
+        /// Whose of them may reach the internet.
+        Internet = "internet",
+        /// Its architecture: `amd64` or `arm64`.
+        Arch = "arch",
+        /// Whether memory and processes of tasks are limited: `yes` or `no`.
+        Limits = "limits",
+        /// Whether its worker knows private jobs: `yes` or `no`.
+        Privacy = "privacy",
+        /// What a buyer pays who ends the rent: the `second`, or the `hour` that has begun.
+        Billing = "billing",
     }
 }
 
@@ -172,11 +188,17 @@ impl Provenance {
 }
 
 /// The values of one offer. What was never set is undefined.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attributes {
     numbers: [Option<Number>; NUMBERS],
     texts: [Option<Arc<str>>; TEXTS],
     provenance: [Option<Provenance>; NUMBERS + TEXTS],
+}
+
+impl Default for Attributes {
+    fn default() -> Self {
+        Self { numbers: [None; NUMBERS], texts: Default::default(), provenance: [None; NUMBERS + TEXTS] }
+    }
 }
 
 impl Attributes {

@@ -17,7 +17,8 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
             tasks: args.number("tasks", 10),
             program: Some(v1::Program {
                 indices: args.get("indices").map(|name| named_hash(name).to_vec()).unwrap_or_default(),
-                argv: if args.get("nothing").or(args.get("drill")).is_some() {
+                kind: if args.get("bundle").is_some() { "bundle" } else { "" }.to_owned(),
+                argv: if args.get("nothing").or(args.get("drill")).or(args.get("bundle")).is_some() {
                     Vec::new()
                 } else {
                     vec!["true".to_owned()]
@@ -94,7 +95,13 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
                 .flat_map(|all| all.split(','))
                 .map(|place| place.parse().unwrap())
                 .collect(),
+            custody: custody(args),
         })),
+        "share" | "unshare" => Kind::ShareJob(v1::ShareJob {
+            job: world.named(args.need("job")).to_vec(),
+            account: world.account(args.need("with")).0.to_vec(),
+            ends: name == "unshare",
+        }),
         "append" => Kind::AppendTasks(v1::AppendTasks {
             job: world.named(args.need("job")).to_vec(),
             tasks: args.number("tasks", 0) as u32,
@@ -190,6 +197,7 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
             said_ms: args.number("said", 0),
             resources: resources(args),
             host: args.get("host").unwrap_or_default().to_owned(),
+            features: features(args),
         }),
         // What the machine's tasks leave of it.
         "room" => Kind::DeclareRoom(v1::DeclareRoom {
@@ -200,6 +208,37 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
         }),
         _ => return None,
     })
+}
+
+/// The vault that a scenario means by a word.
+pub(super) fn vault(name: &str) -> Vec<u8> {
+    named_hash(name)[..16].to_vec()
+}
+
+/// `vault=v bundle=b`; `bundle=` says that there is one, and names none. `arch=ESC` is an escape.
+fn custody(args: &Args<'_>) -> Option<v1::Custody> {
+    let bundle = args.get("bundle").filter(|name| !name.is_empty());
+    Some(v1::Custody {
+        vault: vault(args.get("vault")?),
+        public: args.get("public").is_some(),
+        bundle: bundle.map(|name| named_hash(name).to_vec()).unwrap_or_default(),
+        container: args.get("container").is_some(),
+        arch: args.get("arch").unwrap_or_default().replace("ESC", "\x1b"),
+        internet: args.get("internet").is_some(),
+    })
+}
+
+/// `containers=none`: a worker that knows private jobs. `model=Tesla_T4 gpu_mib=15360`: its GPUs.
+fn features(args: &Args<'_>) -> Option<Box<v1::Features>> {
+    Some(Box::new(v1::Features {
+        containers: args.get("containers")?.to_owned(),
+        internet: args.get("internet").unwrap_or("none").to_owned(),
+        arch: args.get("arch").unwrap_or("amd64").replace("ESC", "\x1b"),
+        limits: args.get("limits").is_some(),
+        gpus: args.number("gpus", 0) as u32,
+        gpu_model: args.get("model").unwrap_or_default().replace('_', " "),
+        gpu_ram_bytes: args.number("gpu_mib", 0) << 20,
+    }))
 }
 
 /// `resources=licence:2,radio:1`

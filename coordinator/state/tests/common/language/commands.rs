@@ -91,11 +91,13 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
             reserve_price: args.money("reserve", ""),
             grace_min: args.number("grace", 0) as u32,
             buyers: args.get("buyers").unwrap_or_default().to_owned(),
+            by_second: args.get("by_second").is_some(),
         }),
         "withdraw" => Kind::WithdrawOffer(v1::WithdrawOffer { offer: id("offer") }),
         "submit" => Kind::SubmitTraining(v1::SubmitTraining {
             name: "j".repeat(args.number("name_bytes", 3) as usize),
             spec: Some(market::spec(args)),
+            vault: args.get("vault").map(arrays::vault).unwrap_or_default(),
             order: Some(v1::OrderTerms {
                 machines: args.number("machines", 1) as u32,
                 price_limit: args.money("price", "2000000000"),

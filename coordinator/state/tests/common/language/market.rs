@@ -48,6 +48,10 @@ pub(super) fn command(world: &World, name: &str, args: &Args<'_>) -> Kind {
             agreement: id("agreement"),
             duration_s: args.number("for", 3_600),
         }),
+        "fetched" => Kind::ReportFetching(v1::ReportFetching {
+            bytes: args.number("bytes", 0),
+            took_ms: duration_ms(args.get("took").unwrap_or("0s")).unsigned_abs(),
+        }),
         other => panic!("{}: there is no command {other:?}", args.place),
     }
 }
@@ -104,6 +108,7 @@ pub(super) fn fields(world: &World, what: &str, name: &str, place: &str) -> Opti
                 ("started", if row.started_ms.is_some() { "yes" } else { "no" }.to_owned()),
                 ("again", if row.again.is_some() { "yes" } else { "no" }.to_owned()),
                 ("closed", row.closed.map_or("no", |reason| reason.as_str()).to_owned()),
+                ("fault", world.state.fault_of(row).map_or("open", |fault| fault.as_str()).to_owned()),
             ])
         }
         _ => return None,

@@ -1,9 +1,11 @@
 //! What a scenario sees: fields of a row by name, and the movements of the last entry.
 
-use super::{Args, World, market, words::plain};
+use super::{Args, World, key, market, words::plain};
 use matrixai_protocol::power;
 use matrixai_state::{
-    ids::{CampaignId, HoldId, OfferId, UnitId},
+    Signer,
+    custody::{Contents, Drawer},
+    ids::{CampaignId, HoldId, JobId, OfferId, UnitId},
     reliability::Reliability,
 };
 use std::collections::BTreeMap;
@@ -113,6 +115,8 @@ pub fn see(world: &World, rest: &str, place: &str) {
         "unit" => contains(&world.state.unit(UnitId(world.named(name))), &args),
         "campaign" => contains(&world.state.campaign(CampaignId(world.named(name))), &args),
         "array" => fields = super::arrays::fields(world, name, place),
+        // Which of a job's drawers somebody opens: `see drawers j alice=given,made m1=none`.
+        "drawers" => fields = args.pairs().map(|(who, _)| (who, opened(world, name, who))).collect(),
         "job" => contains(&world.state.job(world.job(name)), &args),
         other => match market::fields(world, other, name, place) {
             Some(found) => fields = found,
@@ -123,6 +127,18 @@ pub fn see(world: &World, rest: &str, place: &str) {
         let seen = fields.get(name).unwrap_or_else(|| panic!("{place}: {what} has no {name}"));
         assert_eq!(*seen, plain(wanted), "{place}: {name}");
     }
+}
+
+fn opened(world: &World, job: &str, who: &str) -> String {
+    let (state, job) = (&world.state, world.job(job));
+    let (owner, vault) = (state.owner_of(job).unwrap(), state.custody(job).unwrap().vault);
+    let signer = state.key_role(&key(who)).unwrap();
+    let (opens, for_another) = (state.opened_by(signer), state.opened_for(signer, Some(JobId([0; 20]))));
+    let leaks = Contents::ALL.into_iter().any(|contents| for_another(&Drawer { owner, vault, contents }));
+    assert!(!leaks || matches!(signer, Signer::Account(_)), "a machine reads it for another job");
+    let opened = Contents::ALL.into_iter().filter(|&contents| opens(&Drawer { owner, vault, contents }));
+    let names: Vec<&str> = opened.map(Contents::as_str).collect();
+    if names.is_empty() { "none".to_owned() } else { names.join(",") }
 }
 
 /// `0.75(3/1)`: the share, what was completed and what failed; `--` while nothing is counted.

@@ -3,10 +3,12 @@
 //! They are made where no program can reach them, and moved into the task's folder before its program begins. Their paths come from another machine, and are
 //! checked: nothing is written outside that folder.
 
-use super::{super::folder::TaskFolder, storing::Stored};
+use super::{
+    super::folder::{Owner, TaskFolder, give_to, make_folders},
+    storing::Stored,
+};
 use crate::{
     artifacts::blocking,
-    launcher::NOBODY,
     run::{Failure, Job},
 };
 use futures::{StreamExt as _, stream};
@@ -23,10 +25,7 @@ use std::{
     ffi::OsStr,
     fs::{self, File, Permissions},
     io::{self, Write as _},
-    os::unix::{
-        ffi::OsStrExt as _,
-        fs::{PermissionsExt as _, chown},
-    },
+    os::unix::{ffi::OsStrExt as _, fs::PermissionsExt as _},
     path::{Path, PathBuf},
 };
 
@@ -47,8 +46,7 @@ pub(super) async fn fetch(job: &Job, task: Origin, manifest: Hash) -> Result<(Re
     let (of, (files, parts)) = read(&named).map_err(bad)?;
     let bytes = files.iter().map(|(_, bytes, _)| *bytes).sum();
     let made = TaskFolder(job.env.workplace.fresh('c'));
-    let apart = job.env.workplace.apart();
-    let mut writer = blocking(move || Writer::new(made, &files, apart)).await.map_err(local)?;
+    let mut writer = blocking(move || Writer::new(made, &files)).await.map_err(local)?;
     // Parts of another job are not this one's.
     let known = if of == task { parts.iter().map(|(hash, _)| *hash).collect() } else { BTreeSet::new() };
     let fetching = stream::iter(parts).map(|(hash, bytes)| async move {
@@ -94,16 +92,13 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(made: TaskFolder, files: &Files, apart: bool) -> io::Result<Self> {
+    pub(super) fn new(made: TaskFolder, files: &Files) -> io::Result<Self> {
         fs::create_dir(&made.0)?;
         fs::set_permissions(&made.0, Permissions::from_mode(0o700))?;
         for (place, (_, _, executable)) in files.iter().enumerate() {
             let file = made.0.join(place.to_string());
             File::create(&file)?;
             fs::set_permissions(&file, Permissions::from_mode(if *executable { 0o755 } else { 0o644 }))?;
-            if apart {
-                chown(&file, Some(NOBODY), Some(NOBODY))?;
-            }
         }
         let (paths, sizes) = files.iter().map(|(path, bytes, _)| (path.clone(), *bytes)).unzip();
         Ok(Self { made, paths, sizes, open: None })
@@ -135,29 +130,15 @@ impl Writer {
 }
 
 /// Puts a checkpoint folder into a task's folder that no program can reach yet, with the files of a set if there is one. What a task is given anyway lies there
-/// already, and gives way to what an earlier attempt made of it. `apart`: programs run as somebody else, whose all of it is to be.
-pub(super) fn place(restored: Option<&Restored>, task: &Path, folder: &str, apart: bool) -> io::Result<()> {
-    make_folders(task, Path::new(folder), apart)?;
+/// already, and gives way to what an earlier attempt made of it.
+pub(super) fn place(restored: Option<&Restored>, task: &Path, folder: &str, owner: Owner) -> io::Result<()> {
+    make_folders(task, Path::new(folder), owner)?;
     let Some(Restored { made, files }) = restored else { return Ok(()) };
     let root = task.join(folder);
     for (number, path) in files.iter().enumerate() {
-        make_folders(&root, path.parent().unwrap_or(Path::new("")), apart)?;
+        make_folders(&root, path.parent().unwrap_or(Path::new("")), owner)?;
         fs::rename(made.0.join(number.to_string()), root.join(path))?;
-    }
-    Ok(())
-}
-
-/// Makes those folders within each other that are not there.
-fn make_folders(root: &Path, folders: &Path, apart: bool) -> io::Result<()> {
-    let mut at = root.to_owned();
-    for name in folders {
-        at.push(name);
-        if !at.is_dir() {
-            fs::create_dir(&at)?;
-        }
-        if apart {
-            chown(&at, Some(NOBODY), Some(NOBODY))?;
-        }
+        give_to(&root.join(path), owner)?;
     }
     Ok(())
 }

@@ -127,7 +127,7 @@ impl Set {
 
     async fn send(self, known: &BTreeSet<Hash>, sent: &Sent) -> Result<Stored, Dropped> {
         let cut = self.cut().await?;
-        let (env, of, lease) = (&self.lease.job.env, self.of(), (self.lease.array, self.lease.attempt));
+        let (job, of, lease) = (&self.lease.job, self.of(), (self.lease.array, self.lease.attempt));
         let is_new = |part: &&Part| !known.contains(&part.hash) && !lock(sent).parts.contains(&part.hash);
         let new: BTreeMap<Hash, Part> = cut.parts.iter().filter(is_new).map(|part| (part.hash, *part)).collect();
         let count = new.len();
@@ -137,7 +137,7 @@ impl Set {
             async move {
                 let artifact = blocking(move || files.read(&part, of)).await?;
                 let bytes = artifact.len() as u64;
-                let sending = env.artifacts.send_for(&part.hash, artifact.into(), Some(lease));
+                let sending = job.artifacts.send_for(&part.hash, artifact.into(), Some(lease));
                 timeout(PART_TAKES_MAX, sending).await.map_err(|_| Dropped::Slow)??;
                 lock(sent).parts.insert(part.hash);
                 Ok::<u64, Dropped>(bytes)
@@ -147,7 +147,7 @@ impl Set {
             sending.buffer_unordered(at_once).try_fold(0, |sum, bytes| async move { Ok(sum + bytes) }).await?;
         let named = [&checkpoint::head(of)[..], &cut.manifest.encode_to_vec()].concat();
         let named_hash = sha256(&[&named]);
-        env.artifacts.send_for(&named_hash, named.into(), Some(lease)).await?;
+        job.artifacts.send_for(&named_hash, named.into(), Some(lease)).await?;
         let save = SaveCheckpoint {
             job: self.lease.array.to_vec(),
             attempt: self.lease.attempt,
@@ -157,7 +157,7 @@ impl Set {
             from_ms: self.from_ms,
             until_ms: cut.until_ms,
         };
-        submit::submit(&env.coordinators, &env.sealer, Kind::SaveCheckpoint(save)).await?;
+        submit::submit(&job.env.coordinators, &job.env.sealer, Kind::SaveCheckpoint(save)).await?;
         let (task, bytes, parts) = (self.task, cut.bytes, cut.parts.len());
         tracing::info!(task, bytes, parts, new = count, sent = bytes_sent, "a checkpoint is stored");
         lock(sent).parts.clear();
@@ -167,7 +167,7 @@ impl Set {
     /// Reads the files and finds out where their parts begin.
     async fn cut(&self) -> Result<Cut, Dropped> {
         let workplace = &self.lease.job.env.workplace;
-        let (links, apart, of) = (TaskFolder(workplace.fresh('c')), workplace.apart(), self.of());
+        let (links, apart, of) = (TaskFolder(workplace.fresh('c')), self.lease.job.apart, self.of());
         let (folder, lease, print, said) = (Arc::clone(&self.folder), Arc::clone(&self.lease), self.print, self.said);
         let wanted = Arc::new(());
         let while_wanted = Arc::downgrade(&wanted);

@@ -125,14 +125,14 @@ fn a_set_is_found_as_it_was() {
     let (of, (found, named)) = read(&named).unwrap();
     assert_eq!((of, named.len()), (OF, parts.len()));
     let made = tempfile::tempdir().unwrap();
-    let mut writer = Writer::new(TaskFolder(made.path().join("files")), &found, false).unwrap();
+    let mut writer = Writer::new(TaskFolder(made.path().join("files")), &found).unwrap();
     for part in &parts {
         writer.write(&links.read(part, OF).unwrap()[HEAD_BYTES..]).unwrap();
     }
     let next = tempfile::tempdir().unwrap();
     fs::create_dir_all(next.path().join("a/kept")).unwrap();
     fs::write(next.path().join("a/kept/run"), "an input that the program had replaced").unwrap();
-    place(Some(&writer.done()), next.path(), "a/kept", false).unwrap();
+    place(Some(&writer.done()), next.path(), "a/kept", None).unwrap();
     for (path, bytes) in &files {
         assert_eq!(&fs::read(next.path().join("a/kept").join(path)).unwrap(), bytes, "{path}");
     }

@@ -147,7 +147,7 @@ impl Watcher {
     async fn look(&self) -> io::Result<Look> {
         let (folder, lease) = (Arc::clone(&self.folder), Arc::clone(&self.lease));
         blocking(move || {
-            let listing = match Listing::of(&folder.0, &lease.folder, lease.job.env.workplace.apart(), None) {
+            let listing = match Listing::of(&folder.0, &lease.folder, lease.job.apart, None) {
                 // It may not have been made yet, or is being replaced.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Listing::default(),
                 listing => listing?,

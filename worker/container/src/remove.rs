@@ -1,10 +1,16 @@
 //! Removing what programs have left, however much and however deep that is.
 
+use crate::{
+    ids::{HostIds, IdMap, VERB},
+    tools::output,
+};
 use std::{
     fs::{self, Permissions},
+    hash::{BuildHasher as _, RandomState},
     io,
     os::unix::fs::PermissionsExt as _,
     path::Path,
+    process::Command,
 };
 
 /// What the owner of a folder needs to empty it.
@@ -16,10 +22,22 @@ const OWN: u32 = 0o700;
 ///
 /// # Errors
 /// When something cannot be removed; the rest may be gone then.
-pub(crate) fn remove(folder: &Path) -> io::Result<()> {
+pub fn remove(folder: &Path) -> io::Result<()> {
+    match remove_own(folder) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            // Other users of a container are the worker's only within a namespace.
+            let HostIds::Subordinate(users, groups) = HostIds::find() else { return Err(error) };
+            let map = serde_json::to_string(&IdMap::Ranged(users, groups))?;
+            output(Command::new("/proc/self/exe").args([VERB, "remove", &map]).arg(folder)).map(drop)
+        }
+        removed => removed,
+    }
+}
+
+/// The same with the rights that this process has.
+pub(crate) fn remove_own(folder: &Path) -> io::Result<()> {
     // No program could have guessed the names that they get.
-    let secret: [u8; 8] = matrixai_proto::envelope::random().unwrap_or_default();
-    let (secret, mut moved) = (hex::encode(secret), 0u64);
+    let (secret, mut moved) = (RandomState::new().hash_one(folder), 0u64);
     loop {
         let mut folders = false;
         open_up(folder)?;

@@ -1,0 +1,108 @@
+//! A kept file of any size on its way to the disk. It gets its name when it is whole and right; until then a second try goes on with it.
+
+use super::Download;
+use crate::{
+    client::Client,
+    error::{CliError, Result},
+    output,
+};
+use indicatif::ProgressBar;
+use matrixai_proto::v1::OutputFile;
+use matrixai_protocol::{Sha256, array::KEPT_BYTES_MAX};
+use rustix::fs::OFlags;
+use std::{
+    fs::{self, File, OpenOptions, Permissions},
+    io::{self, Read as _, Write as _},
+    os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
+    path::Path,
+};
+
+const READ_BYTES: usize = 1 << 20;
+
+/// Writes a file, in place of one that is there.
+pub(crate) async fn save(client: &Client, file: &OutputFile, path: &Path, bar: &ProgressBar) -> Result<()> {
+    let local = |error| CliError::local(&format!("write {}", path.display()), error);
+    if file.bytes > KEPT_BYTES_MAX {
+        return Err(CliError::refused(format!("a machine says that {} has more bytes than are kept", file.path)));
+    }
+    let inline = file.data.len() as u64 == file.bytes;
+    let before = fs::symlink_metadata(path).ok().filter(fs::Metadata::is_file);
+    let is_same = || hashed(&mut File::open(path).ok()?).ok().map(|(hasher, _)| hasher.finish()[..] == file.sha256);
+    if !inline && before.as_ref().is_some_and(|found| found.len() == file.bytes) && is_same() == Some(true) {
+        bar.inc(file.bytes);
+    } else {
+        let folder = path.parent().unwrap_or(Path::new(""));
+        fs::create_dir_all(folder).map_err(local)?;
+        let partial = folder.join(format!(".matrixai-{}.part", output::short(&file.sha256)));
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create(true).truncate(inline).custom_flags(OFlags::NOFOLLOW.bits() as i32);
+        let mut written = options.open(&partial).map_err(local)?;
+        if let Some(before) = before {
+            // What only its owner could read stays so.
+            written
+                .set_permissions(Permissions::from_mode(before.permissions().mode() & 0o777 | 0o600))
+                .map_err(local)?;
+        }
+        if inline {
+            written.write_all(&file.data).map_err(local)?;
+            bar.inc(file.bytes);
+        } else if !complete(client, file, (&mut written, path), bar).await? {
+            fs::remove_file(&partial).map_err(local)?;
+            let why = format!("what came of {} is not what its hash names, and was thrown away: try again", file.path);
+            return Err(CliError::refused(why));
+        }
+        fs::rename(&partial, path).map_err(local)?;
+    }
+    if file.executable {
+        fs::set_permissions(path, Permissions::from_mode(0o755)).map_err(local)?;
+    }
+    Ok(())
+}
+
+/// Adds what is missing of a file; answers whether the whole is right.
+async fn complete(
+    client: &Client,
+    file: &OutputFile,
+    (written, path): (&mut File, &Path),
+    bar: &ProgressBar,
+) -> Result<bool> {
+    let local = |error| CliError::local(&format!("write {}", path.display()), error);
+    let (mut hasher, mut bytes) = hashed(written).map_err(local)?;
+    bar.inc(bytes);
+    let mut skipped = bytes;
+    let parts = if file.parts.is_empty() { std::slice::from_ref(&file.sha256) } else { &file.parts };
+    for part in parts {
+        if skipped > 0 {
+            // The first message says how large a part is.
+            let size = Download::new(client, part, 0).next().await?.map_or(0, |reply| reply.size);
+            if skipped >= size {
+                skipped -= size;
+                continue;
+            }
+        }
+        let mut download = Download::new(client, part, std::mem::take(&mut skipped));
+        while let Some(reply) = download.next().await? {
+            bytes += reply.data.len() as u64;
+            if bytes > file.bytes {
+                return Ok(false);
+            }
+            hasher.update(&reply.data);
+            written.write_all(&reply.data).map_err(local)?;
+            bar.inc(reply.data.len() as u64);
+        }
+    }
+    Ok(bytes == file.bytes && hasher.finish()[..] == file.sha256)
+}
+
+/// Reads a file to its end; answers how long it is, too.
+fn hashed(file: &mut File) -> io::Result<(Sha256, u64)> {
+    let (mut hasher, mut bytes, mut buffer) = (Sha256::new(), 0, vec![0; READ_BYTES]);
+    loop {
+        let read = file.read(&mut buffer)?;
+        if read == 0 {
+            return Ok((hasher, bytes));
+        }
+        hasher.update(buffer.get(..read).unwrap_or_default());
+        bytes += read as u64;
+    }
+}

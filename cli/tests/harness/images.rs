@@ -1,0 +1,173 @@
+//! Container images made of a static busybox, a registry on loopback, and Podman's service.
+
+use super::DEADLINE;
+use matrixai_protocol::sha256;
+use serde_json::{Value, json};
+use std::{
+    fs,
+    io::{BufRead as _, BufReader},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    sync::mpsc::channel,
+};
+use tar::{Builder, EntryType, Header};
+
+const MISSING: &str = "tests of containers need the packages that README.md names";
+const APPLETS: &str = "sh cat echo id ls env pwd test mkdir rm touch sleep dd nc mount unshare hostname df chown head tail wc tr sha256sum";
+
+/// Writes an archive as `docker save` does. Its second layer removes `/old` and adds `/srv/greeting`. `config`: `Entrypoint`, `User` and so on.
+pub fn save(file: &Path, config: &Value) {
+    let busybox = fs::read("/bin/busybox").expect(MISSING);
+    let links: Vec<String> = APPLETS.split(' ').map(|name| format!("bin/{name}")).collect();
+    let mut lower: Vec<(&str, EntryType, &[u8])> = vec![
+        ("bin", EntryType::Directory, b""),
+        ("bin/busybox", EntryType::Regular, &busybox),
+        ("old", EntryType::Regular, b"old"),
+    ];
+    lower.extend(links.iter().map(|link| (link.as_str(), EntryType::Symlink, &b"busybox"[..])));
+    let upper = [
+        (".wh.old", EntryType::Regular, &b""[..]),
+        ("srv", EntryType::Directory, b""),
+        ("srv/greeting", EntryType::Regular, b"from the image\n"),
+    ];
+    let layers = [archive(&lower), archive(&upper)];
+    let diff_ids = layers.each_ref().map(|layer| format!("sha256:{}", hex::encode(sha256(&[layer]))));
+    let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+    let config = json!({ "architecture": architecture, "os": "linux", "config": config, "rootfs": { "type": "layers", "diff_ids": diff_ids } }).to_string();
+    let name = format!("{}.json", hex::encode(sha256(&[config.as_bytes()])));
+    let manifest = json!([{ "Config": name, "RepoTags": ["box:1"], "Layers": ["1.tar", "2.tar"] }]).to_string();
+    let files = [
+        (name.as_str(), config.as_bytes()),
+        ("1.tar", &layers[0]),
+        ("2.tar", &layers[1]),
+        ("manifest.json", manifest.as_bytes()),
+    ];
+    fs::write(file, archive(&files.map(|(name, bytes)| (name, EntryType::Regular, bytes)))).unwrap();
+}
+
+/// Of a link the bytes are its target.
+fn archive(entries: &[(&str, EntryType, &[u8])]) -> Vec<u8> {
+    let mut builder = Builder::new(Vec::new());
+    for (path, kind, bytes) in entries {
+        let mut header = Header::new_gnu();
+        header.set_entry_type(*kind);
+        header.set_mode(0o755);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_mtime(0);
+        header.set_size(if kind.is_symlink() { 0 } else { bytes.len() as u64 });
+        if kind.is_symlink() {
+            builder.append_link(&mut header, path, str::from_utf8(bytes).unwrap()).unwrap();
+        } else {
+            builder.append_data(&mut header, path, *bytes).unwrap();
+        }
+    }
+    builder.into_inner().unwrap()
+}
+
+/// Debian's `docker-registry`; it ends when this is dropped.
+pub struct Registry {
+    process: Child,
+    pub address: String,
+}
+
+impl Registry {
+    pub fn start(folder: &Path) -> Self {
+        let settings = json!({ "version": "0.1", "storage": { "filesystem": { "rootdirectory": folder.join("registry") } }, "http": { "addr": "127.0.0.1:0" } });
+        fs::write(folder.join("registry.yml"), settings.to_string()).unwrap();
+        let mut command = Command::new("docker-registry");
+        command.args(["serve", "registry.yml"]).current_dir(folder).stdout(Stdio::null()).stderr(Stdio::piped());
+        let mut registry = Self { process: command.spawn().expect(MISSING), address: String::new() };
+        registry.address = line_behind(&mut registry.process, "listening on ").split('"').next().unwrap().to_owned();
+        registry
+    }
+
+    /// Answers the image's name.
+    pub fn push(&self, archive: &Path, name: &str) -> String {
+        let name = format!("{}/{name}", self.address);
+        let mut copy = Command::new("skopeo");
+        copy.args(["--insecure-policy", "copy", "--dest-tls-verify=false"])
+            .arg(format!("docker-archive:{}", archive.display()));
+        let copied = copy.arg(format!("docker://{name}")).output().expect(MISSING);
+        assert!(copied.status.success(), "{}", String::from_utf8_lossy(&copied.stderr));
+        name
+    }
+}
+
+impl Drop for Registry {
+    fn drop(&mut self) {
+        self.process.kill().ok();
+        self.process.wait().ok();
+    }
+}
+
+/// Podman's service with a storage of its own; it ends when this is dropped.
+pub struct Podman {
+    process: Child,
+    folder: PathBuf,
+    pub socket: PathBuf,
+}
+
+impl Podman {
+    pub fn start(folder: &Path) -> Self {
+        fs::create_dir(folder).unwrap();
+        // runc, since Debian's crun refuses hosts with both versions of control groups; no limits above the test's own.
+        let settings = "[engine]\nruntime = 'runc'\ncgroup_manager = 'cgroupfs'\nevents_logger = 'none'\n[containers]\ndefault_ulimits = ['nofile=1024:1024', 'nproc=4096:4096']\n";
+        fs::write(folder.join("containers.conf"), settings).unwrap();
+        let socket = folder.join("socket");
+        let mut service = Self::command(folder);
+        service.args([
+            "--log-level",
+            "info",
+            "system",
+            "service",
+            "--time",
+            "0",
+            &format!("unix://{}", socket.display()),
+        ]);
+        let mut podman = Self {
+            process: service.stderr(Stdio::piped()).stdout(Stdio::null()).spawn().expect(MISSING),
+            folder: folder.to_owned(),
+            socket,
+        };
+        line_behind(&mut podman.process, "API service listening on");
+        podman
+    }
+
+    /// Folders of plain files: they need no mounts, and go with the test's.
+    fn command(folder: &Path) -> Command {
+        let mut command = Command::new("podman");
+        command
+            .env("CONTAINERS_CONF", folder.join("containers.conf"))
+            .args(["--storage-driver", "vfs"])
+            .stdin(Stdio::null());
+        for option in ["root", "runroot", "tmpdir"] {
+            command.arg(format!("--{option}")).arg(folder.join(option));
+        }
+        command
+    }
+
+    pub fn says(&self, args: &[&str]) -> String {
+        let output = Self::command(&self.folder).args(args).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap()
+    }
+}
+
+impl Drop for Podman {
+    fn drop(&mut self) {
+        Self::command(&self.folder).args(["rm", "--all", "--force", "--time", "0"]).output().ok();
+        self.process.kill().ok();
+        self.process.wait().ok();
+    }
+}
+
+/// Waits until a server's log has these words; answers the rest of their line.
+fn line_behind(server: &mut Child, words: &'static str) -> String {
+    let (lines, (say, said)) = (BufReader::new(server.stderr.take().unwrap()).lines(), channel());
+    std::thread::spawn(move || {
+        let found = lines.map_while(Result::ok).filter_map(|line| Some(line.split_once(words)?.1.to_owned()));
+        found.for_each(|rest| drop(say.send(rest)));
+    });
+    said.recv_timeout(DEADLINE).unwrap()
+}

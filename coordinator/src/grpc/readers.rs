@@ -1,0 +1,83 @@
+//! Who asks for something private, and whether he may have it.
+
+use super::convert;
+use crate::{artifacts::ArtifactError, edge, shared::Shared};
+use matrixai_proto::{
+    envelope::{PEER, READ},
+    v1::{Envelope, ReadClaim},
+};
+use matrixai_protocol::Hash;
+use matrixai_state::{
+    Signer, State,
+    ids::{JobId, Key},
+};
+use matrixai_transport::Caller;
+use tonic::Status;
+
+/// Whether a request is another coordinator's, which holds everything anyway.
+pub(super) fn is_peer(shared: &Shared, claim: Option<&Envelope>, caller: Option<&Caller>) -> bool {
+    claim.is_some_and(|claim| claim.method == PEER) && shared.check_peer_claim(claim, caller).is_ok()
+}
+
+/// Whether the signer of a claim may read an artifact, as far as this coordinator knows without asking others.
+pub(super) fn reads_at_once(shared: &Shared, claim: Option<&Envelope>, hash: &Hash) -> bool {
+    shared.artifacts().audiences().admit(hash, |_| false)
+        || shared.stale_view().is_ok_and(|state| reads(shared, &state, claim, hash).unwrap_or(false))
+}
+
+/// Whether an account or a machine has signed a claim to read this artifact, whatever he may.
+pub(super) fn holds(shared: &Shared, claim: &Envelope, hash: &Hash) -> bool {
+    shared.stale_view().is_ok_and(|state| matches!(signer(&state, Some(claim), hash), Ok(Some(_))))
+}
+
+/// Checks that the signer of a claim may read an artifact that is here.
+///
+/// # Errors
+/// PERMISSION_DENIED; UNAUTHENTICATED for a claim that does not hold.
+pub(super) async fn check_artifact(
+    shared: &Shared,
+    claim: Option<&Envelope>,
+    hash: &Hash,
+    status: fn(ArtifactError) -> Status,
+) -> Result<(), Status> {
+    if reads_at_once(shared, claim, hash) {
+        return Ok(());
+    }
+    shared.artifacts().catch_up(*hash).await.map_err(status)?;
+    // A lease or a reader of a moment ago may not be in this coordinator's state yet.
+    let state = shared.view().await?;
+    if reads(shared, &state, claim, hash)? { Ok(()) } else { Err(private()) }
+}
+
+/// Checks that the signer of a claim may read what a job's tasks write.
+///
+/// # Errors
+/// As [`check_artifact`].
+pub(super) fn check_job(state: &State, claim: Option<&Envelope>, job: JobId) -> Result<(), Status> {
+    let Some(drawer) = state.drawer_of_made(job) else { return Ok(()) };
+    let reads = signer(state, claim, &job.0)?.is_some_and(|(signer, job)| state.opened_for(signer, job)(&drawer));
+    if reads { Ok(()) } else { Err(private()) }
+}
+
+fn reads(shared: &Shared, state: &State, claim: Option<&Envelope>, hash: &Hash) -> Result<bool, Status> {
+    let opens = signer(state, claim, hash)?.map(|(signer, job)| state.opened_for(signer, job));
+    Ok(shared.artifacts().audiences().admit(hash, |drawer| opens.as_ref().is_some_and(|opens| opens(drawer))))
+}
+
+/// Who has signed a claim for this artifact or job, and for which job of its own if it is a machine; none without a claim, or if its key is nobody's.
+fn signer(state: &State, claim: Option<&Envelope>, subject: &[u8]) -> Result<Option<(Signer, Option<JobId>)>, Status> {
+    let Some(claim) = claim else { return Ok(None) };
+    let claimed: ReadClaim = edge::claimed(claim, READ, state)?;
+    edge::lives_at_most(claim, state)?;
+    if claimed.subject != subject {
+        return Err(Status::unauthenticated("the claim is for something else than the request"));
+    }
+    let job = (!claimed.job.is_empty()).then(|| convert::id("job", &claimed.job).map(JobId)).transpose()?;
+    Ok(Key::try_from(claim.key.as_slice()).ok().and_then(|key| Some((state.key_role(&key)?, job))))
+}
+
+fn private() -> Status {
+    Status::permission_denied(
+        "this is private: only the owner of its job reads it, and accounts that he names with `job share`",
+    )
+}

@@ -1,0 +1,150 @@
+//! The keeper of an engine's container: it has that made, carries what its first process and the worker say to each other, and watches the disk.
+//! If it is killed that process hears the end of its channel and ends, and the engine removes the container.
+
+use super::{CHANNEL, EngineJob, socket::Socket};
+use crate::{
+    blueprint::{Blueprint, Networking},
+    quota::{LOOK_EVERY, OVER_QUOTA, Watchman},
+};
+use serde_json::{Value, json};
+use std::{
+    fs::{self, Permissions},
+    io,
+    net::Shutdown,
+    os::{
+        fd::AsFd as _,
+        unix::{
+            fs::PermissionsExt as _,
+            net::{UnixListener, UnixStream},
+        },
+    },
+    path::Path,
+    sync::mpsc::{RecvTimeoutError, channel},
+    thread,
+};
+
+/// Looks at the disk between two questions to the engine, for which it goes through all that the container has written.
+const ASK_EVERY: u32 = 40;
+
+pub(crate) fn keep(blueprint: &Blueprint, job: &EngineJob) -> io::Result<()> {
+    let home = blueprint.made.parent().ok_or(io::ErrorKind::InvalidInput)?;
+    // The path of a socket is short.
+    std::env::set_current_dir(home)?;
+    let listener = UnixListener::bind(CHANNEL)?;
+    // Nobody knows whose the container's user is on the host; others cannot reach these.
+    [Path::new("."), Path::new(CHANNEL)].into_iter().try_for_each(open_to_all)?;
+    if !job.shared.is_empty() {
+        walk(&blueprint.made.join(&job.shared), &mut |path| open_to_all(path).map(|()| true))?;
+    }
+    let socket = Socket::new(&job.engine.socket);
+    let created = socket.post("/containers/create", &settings(blueprint, job))?;
+    let container = format!("/containers/{}", created["Id"].as_str().unwrap_or_default());
+    let kept =
+        furnish(&socket, &container, blueprint, job).and_then(|()| run(&socket, &container, blueprint, listener));
+    // It may be removing itself.
+    socket.delete(&format!("{container}?force=true&v=true")).ok();
+    kept
+}
+
+fn settings(blueprint: &Blueprint, job: &EngineJob) -> Value {
+    let Blueprint { user, binds, devices, .. } = blueprint;
+    let bound = |source: &Path, target: &str, writable: bool| json!({ "Type": "bind", "Source": source, "Target": target, "ReadOnly": !writable });
+    let mut mounts: Vec<Value> = binds.iter().map(|bind| bound(&bind.source, &bind.target, bind.writable)).collect();
+    if !job.shared.is_empty() {
+        mounts.push(bound(
+            &blueprint.made.join(&job.shared),
+            &format!("{}/{}", blueprint.working_dir, job.shared),
+            true,
+        ));
+    }
+    let network = match blueprint.networking {
+        Networking::None => "none",
+        Networking::Internet(_) => "default",
+        Networking::Host => "host",
+    };
+    let mut host = json!({
+        "Mounts": mounts, "NetworkMode": network, "AutoRemove": true, "LogConfig": { "Type": "none" },
+        "GroupAdd": user.groups.iter().map(u32::to_string).collect::<Vec<_>>(),
+        "Memory": job.memory_bytes, "MemorySwap": job.memory_bytes, "ShmSize": blueprint.shm_bytes,
+        "PidsLimit": job.processes, "NanoCpus": u64::from(job.cores) * 1_000_000_000,
+    });
+    if job.engine.podman {
+        host["Devices"] = devices.names.iter().map(|name| json!({ "PathOnHost": name })).collect();
+    } else if !devices.names.is_empty() {
+        host["DeviceRequests"] = json!([{ "Driver": "cdi", "DeviceIDs": devices.names }]);
+    }
+    json!({
+        "Image": job.image, "Entrypoint": blueprint.command, "WorkingDir": blueprint.command_dir,
+        "User": format!("{}:{}", user.uid, user.gid), "HostConfig": host,
+    })
+}
+
+/// Copies the job's files and the task's into the working folder, as its user's.
+fn furnish(socket: &Socket, container: &str, blueprint: &Blueprint, job: &EngineJob) -> io::Result<()> {
+    let shared = (!job.shared.is_empty()).then(|| blueprint.made.join(&job.shared));
+    let sent = socket.send_archive("PUT", &format!("{container}/archive?path=/&copyUIDGID=true"), |archive| {
+        let within = Path::new(blueprint.working_dir.trim_start_matches('/'));
+        blueprint.files.iter().chain([&blueprint.made]).try_for_each(|root| {
+            walk(root, &mut |path| {
+                let is_copied = Some(path) != shared.as_deref();
+                if is_copied {
+                    archive
+                        .append_path_with_name(path, within.join(path.strip_prefix(root).map_err(io::Error::other)?))?;
+                }
+                Ok(is_copied)
+            })
+        })
+    });
+    sent.map(drop)
+}
+
+/// Starts it, and waits until either side has closed the channel.
+fn run(socket: &Socket, container: &str, blueprint: &Blueprint, listener: UnixListener) -> io::Result<()> {
+    socket.post(&format!("{container}/start"), &Value::Null)?;
+    let (worker, (over, ended)) = (UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?), channel());
+    thread::spawn(move || over.send(carry(&listener, &worker)));
+    let mut watchman = Watchman::new(&blueprint.quotas, &blueprint.scratch);
+    for look in (1..=ASK_EVERY).cycle() {
+        match ended.recv_timeout(LOOK_EVERY) {
+            Ok(carried) => return carried,
+            Err(RecvTimeoutError::Disconnected) => break,
+            Err(RecvTimeoutError::Timeout) => {}
+        }
+        let mut excess = watchman.look();
+        if look == ASK_EVERY {
+            let found =
+                socket.get(&format!("{container}/json?size=true"))?.ok_or_else(|| io::Error::other("it has ended"))?;
+            let quota = blueprint.quotas.first().filter(|quota| found["SizeRw"].as_u64() > Some(quota.bytes));
+            excess = excess.or(quota.map(|quota| quota.complaint.as_str()));
+        }
+        if let Some(why) = excess {
+            return Err(io::Error::other(format!("{OVER_QUOTA}{why}")));
+        }
+    }
+    Ok(())
+}
+
+fn carry(listener: &UnixListener, mut worker: &UnixStream) -> io::Result<()> {
+    let (inside, _) = listener.accept()?;
+    fs::remove_file(CHANNEL)?;
+    let (mut from, mut to) = (worker.try_clone()?, inside.try_clone()?);
+    thread::spawn(move || {
+        io::copy(&mut from, &mut to).ok();
+        to.shutdown(Shutdown::Both)
+    });
+    io::copy(&mut &inside, &mut worker).map(drop)
+}
+
+/// Visits a folder that only the worker has written to, and all in it for which `visit` says so.
+fn walk(path: &Path, visit: &mut dyn FnMut(&Path) -> io::Result<bool>) -> io::Result<()> {
+    if visit(path)? && path.is_dir() {
+        fs::read_dir(path)?.try_for_each(|entry| walk(&entry?.path(), visit))
+    } else {
+        Ok(())
+    }
+}
+
+fn open_to_all(path: &Path) -> io::Result<()> {
+    let mode = fs::metadata(path)?.permissions().mode();
+    fs::set_permissions(path, Permissions::from_mode(mode | if mode & 0o100 == 0 { 0o666 } else { 0o777 }))
+}

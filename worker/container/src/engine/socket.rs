@@ -1,0 +1,143 @@
+//! HTTP on a Unix socket. Paths name no version of the API, since new engines refuse old ones; nothing is used that has changed since 1.41.
+
+use serde_json::Value;
+use std::{
+    io::{self, Read as _, Write as _},
+    net::{Ipv4Addr, SocketAddr},
+    os::unix::net::UnixStream,
+    path::{Path, PathBuf},
+    thread,
+    time::Duration,
+};
+use ureq::{
+    Agent, AsSendBody, SendBody,
+    config::Config,
+    http::{Request, StatusCode, Uri},
+    unversioned::{
+        resolver::{ResolvedSocketAddrs, Resolver},
+        transport::{Buffers, ConnectionDetails, Connector, LazyBuffers, NextTimeout, Transport},
+    },
+};
+
+/// How long an engine may be silent: it unpacks a whole image before it answers.
+const SILENCE_MAX: Duration = Duration::from_secs(1_800);
+
+#[derive(Debug, Clone)]
+pub(super) struct Socket(Agent);
+
+impl Socket {
+    pub(super) fn new(path: &Path) -> Self {
+        let config = Agent::config_builder().http_status_as_error(false).proxy(None).max_redirects(0).build();
+        Self(Agent::with_parts(config, Dialer(path.to_owned()), NoNames))
+    }
+
+    /// None if there is no such thing.
+    pub(super) fn get(&self, path: &str) -> io::Result<Option<Value>> {
+        self.call("GET", path, "", ())?.map(|text| Ok(serde_json::from_str(&text)?)).transpose()
+    }
+
+    pub(super) fn delete(&self, path: &str) -> io::Result<()> {
+        self.call("DELETE", path, "", ()).map(drop)
+    }
+
+    /// Without a body if it is null.
+    pub(super) fn post(&self, path: &str, body: &Value) -> io::Result<Value> {
+        let body = if body.is_null() { String::new() } else { body.to_string() };
+        let answer = self.call("POST", path, "application/json", body)?.ok_or_else(|| missing(path))?;
+        Ok(serde_json::from_str(&answer).unwrap_or_default())
+    }
+
+    /// Sends an archive while it is written.
+    pub(super) fn send_archive(
+        &self,
+        method: &str,
+        path: &str,
+        write: impl FnOnce(&mut tar::Builder<io::PipeWriter>) -> io::Result<()> + Send,
+    ) -> io::Result<String> {
+        let (from, to) = io::pipe()?;
+        thread::scope(|scope| {
+            let writing = scope.spawn(|| write(&mut tar::Builder::new(to)));
+            let answer = self.call(method, path, "application/x-tar", SendBody::from_owned_reader(from));
+            match writing.join() {
+                Ok(Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
+                _ => answer?.ok_or_else(|| missing(path)),
+            }
+        })
+    }
+
+    fn call(&self, method: &str, path: &str, kind: &str, body: impl AsSendBody) -> io::Result<Option<String>> {
+        let request = Request::builder().method(method).uri(format!("http://engine{path}"));
+        let request = if kind.is_empty() { request } else { request.header("content-type", kind) };
+        let failed = |error: ureq::Error| io::Error::other(format!("the engine: {error}"));
+        let mut response = self.0.run(request.body(body).map_err(io::Error::other)?).map_err(failed)?;
+        let text = response.body_mut().read_to_string().map_err(failed)?;
+        match response.status() {
+            status if status.is_success() => Ok(Some(text)),
+            StatusCode::NOT_FOUND => Ok(None),
+            _ => {
+                let said = serde_json::from_str::<Value>(&text).unwrap_or_default();
+                Err(io::Error::other(format!("the engine: {}", said["message"].as_str().unwrap_or(&text))))
+            }
+        }
+    }
+}
+
+fn missing(path: &str) -> io::Error {
+    io::Error::other(format!("the engine lacks what {path} names"))
+}
+
+#[derive(Debug)]
+struct Dialer(PathBuf);
+
+impl Connector for Dialer {
+    type Out = Line;
+
+    fn connect(&self, details: &ConnectionDetails<'_>, _: Option<()>) -> Result<Option<Line>, ureq::Error> {
+        let stream = UnixStream::connect(&self.0)?;
+        stream.set_read_timeout(Some(SILENCE_MAX))?;
+        stream.set_write_timeout(Some(SILENCE_MAX))?;
+        Ok(Some(Line {
+            stream,
+            buffers: LazyBuffers::new(details.config.input_buffer_size(), details.config.output_buffer_size()),
+        }))
+    }
+}
+
+/// A connection for one request.
+#[derive(Debug)]
+struct Line {
+    stream: UnixStream,
+    buffers: LazyBuffers,
+}
+
+impl Transport for Line {
+    fn buffers(&mut self) -> &mut dyn Buffers {
+        &mut self.buffers
+    }
+
+    fn transmit_output(&mut self, amount: usize, _: NextTimeout) -> Result<(), ureq::Error> {
+        Ok(self.stream.write_all(&self.buffers.output()[..amount])?)
+    }
+
+    fn await_input(&mut self, _: NextTimeout) -> Result<bool, ureq::Error> {
+        let count = self.stream.read(self.buffers.input_append_buf())?;
+        self.buffers.input_appended(count);
+        Ok(count > 0)
+    }
+
+    fn is_open(&mut self) -> bool {
+        false
+    }
+}
+
+/// The client wants an address, which nobody dials.
+#[derive(Debug)]
+struct NoNames;
+
+impl Resolver for NoNames {
+    fn resolve(&self, _: &Uri, _: &Config, _: NextTimeout) -> Result<ResolvedSocketAddrs, ureq::Error> {
+        let mut addresses = self.empty();
+        addresses.push(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+        Ok(addresses)
+    }
+}

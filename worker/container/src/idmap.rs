@@ -1,0 +1,78 @@
+//! Mounts that show a folder of the host elsewhere: read-only, without devices, and with other owners (mount_setattr(2), Linux 5.12).
+
+use crate::{
+    doing,
+    ids::{IDS, VERB, leave},
+};
+use rustix::{
+    fs::CWD,
+    mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree},
+    thread::UnshareFlags,
+};
+use std::{
+    fs::{self, File},
+    io,
+    os::{
+        fd::{AsFd as _, AsRawFd as _},
+        unix::process::CommandExt as _,
+    },
+    path::Path,
+    process::{Command, Stdio},
+};
+
+/// A user namespace whose ids from 0 on are the host's from `first` on.
+pub(crate) fn shift(first: u32) -> io::Result<File> {
+    let mut command = Command::new("/proc/self/exe");
+    command.args([VERB, "wait"]).stdin(Stdio::piped());
+    #[expect(
+        unsafe_code,
+        reason = "a namespace needs a process, and this is the only way to act between its fork and its exec"
+    )]
+    // SAFETY: a single system call, which neither allocates nor locks.
+    unsafe {
+        command.pre_exec(|| leave(UnshareFlags::NEWUSER))
+    };
+    let mut holder = command.spawn().map_err(doing("make a user namespace"))?;
+    let at = |file: &str| format!("/proc/{}/{file}", holder.id());
+    let mapped = ["uid_map", "gid_map"].into_iter().try_for_each(|map| fs::write(at(map), format!("0 {first} {IDS}")));
+    let namespace = mapped.and_then(|()| File::open(at("ns/user")));
+    holder.kill()?;
+    holder.wait()?;
+    namespace.map_err(doing("map ids"))
+}
+
+/// Shows `source`, with all that is mounted in it, at `target`; through a namespace of [`shift`] its owners are shifted.
+pub(crate) fn show(source: &Path, target: &Path, writable: bool, through: Option<&File>) -> io::Result<()> {
+    let failed = || doing(format!("mount {}", source.display()));
+    let clone = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
+    let tree = open_tree(CWD, source, clone).map_err(io::Error::from).map_err(failed())?;
+    let read_only = if writable { 0 } else { libc::MOUNT_ATTR_RDONLY };
+    let attributes = libc::mount_attr {
+        attr_set: libc::MOUNT_ATTR_NODEV
+            | libc::MOUNT_ATTR_NOSUID
+            | read_only
+            | through.map_or(0, |_| libc::MOUNT_ATTR_IDMAP),
+        attr_clr: 0,
+        propagation: 0,
+        userns_fd: through.map_or(0, |namespace| namespace.as_raw_fd().unsigned_abs().into()),
+    };
+    let flags = libc::AT_EMPTY_PATH | libc::AT_RECURSIVE;
+    #[expect(unsafe_code, reason = "no safe crate has this call")]
+    // SAFETY: the descriptors are open, and path and attributes outlive the call, which only reads them.
+    let set = unsafe {
+        libc::syscall(
+            libc::SYS_mount_setattr,
+            tree.as_raw_fd(),
+            c"".as_ptr(),
+            flags,
+            &raw const attributes,
+            size_of_val(&attributes),
+        )
+    };
+    if set != 0 {
+        return Err(failed()(io::Error::last_os_error()));
+    }
+    move_mount(tree.as_fd(), "", CWD, target, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)
+        .map_err(io::Error::from)
+        .map_err(failed())
+}

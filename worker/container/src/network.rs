@@ -1,0 +1,121 @@
+//! The internet for a container, and nothing of the host's networks. pasta carries its packets from outside, so the host's routes and firewall
+//! stay as they are. The rules are in a network namespace that the container does not own: it can neither change them nor send past them.
+
+use crate::{
+    doing,
+    ids::leave,
+    tools::{output, program},
+};
+use matrixai_images::{Network, closed_networks};
+use rustix::{
+    mount::{MountFlags, mount, mount_bind},
+    thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space},
+};
+use std::{
+    fs::{self, File},
+    io,
+    os::fd::AsFd as _,
+    path::{Path, PathBuf},
+    process::Command,
+    thread,
+};
+
+/// The namespace's file, and its view of `/sys`, in the current folder.
+pub(crate) const NAMESPACE: &str = "network";
+pub(crate) const SYS: &str = "sys";
+/// Where names are asked: pasta hands that on to the host's name server, which is mostly in a closed network. From RFC 2544's range.
+pub(crate) const NAME_SERVER: &str = "198.18.0.53";
+
+/// The two programs that this needs.
+pub(crate) fn tools() -> io::Result<(PathBuf, PathBuf)> {
+    let find = |name: &str, package: &str| {
+        program(name).ok_or_else(|| io::Error::other(format!("there is no {name}: install {package}")))
+    };
+    Ok((find("pasta", "passt")?, find("nft", "nftables")?))
+}
+
+/// The rules in a container's network.
+#[derive(Debug)]
+pub(crate) struct Firewall {
+    nft: PathBuf,
+    open: Vec<Network>,
+    closed: Vec<Network>,
+}
+
+impl Firewall {
+    /// Makes the namespace with its rules, and connects it. `open`: what of the host's networks may be reached all the same.
+    pub(crate) fn raise(open: &[String]) -> io::Result<Self> {
+        let (pasta, nft) = tools()?;
+        File::create(NAMESPACE)?;
+        fs::create_dir(SYS)?;
+        on_a_thread(|| {
+            leave(UnshareFlags::NEWNET)?;
+            mount_bind("/proc/thread-self/ns/net", NAMESPACE)?;
+            // As in Docker; the container has no rights in this namespace.
+            fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")?;
+            let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+            Ok(mount("sysfs", SYS, "sysfs", flags, None::<&std::ffi::CStr>)?)
+        })
+        .map_err(doing("make a network namespace"))?;
+        let mut firewall =
+            Self { nft, open: open.iter().filter_map(|text| text.parse().ok()).collect(), closed: Vec::new() };
+        firewall.renew()?;
+        let mut pasta = Command::new(pasta);
+        pasta.args([
+            "--quiet",
+            "--runas",
+            "0",
+            "--config-net",
+            "--ipv4-only",
+            "--no-map-gw",
+            "--dns-forward",
+            NAME_SERVER,
+        ]);
+        pasta
+            .args(["-t", "none", "-u", "none", "-T", "none", "-U", "none", "--netns-only", "--netns"])
+            .arg(std::path::absolute(NAMESPACE)?);
+        // It goes on in the background once it is connected, and with its outputs: so these are no pipes.
+        let said = File::create("pasta")?;
+        if pasta.stdin(std::process::Stdio::null()).stdout(said.try_clone()?).stderr(said).status()?.success() {
+            return Ok(firewall);
+        }
+        Err(io::Error::other(format!("pasta: {}", fs::read_to_string("pasta")?.trim())))
+    }
+
+    /// Closes the networks that the host has now: it may have joined a VPN since.
+    pub(crate) fn renew(&mut self) -> io::Result<()> {
+        let closed = closed_networks();
+        if closed == self.closed {
+            return Ok(());
+        }
+        fs::write("rules", rules(&closed, &self.open))?;
+        on_a_thread(|| {
+            move_into_link_name_space(File::open(NAMESPACE)?.as_fd(), Some(LinkNameSpaceType::Network))?;
+            output(Command::new(&self.nft).arg("-f").arg(Path::new("rules")))
+        })?;
+        self.closed = closed;
+        Ok(())
+    }
+}
+
+/// Namespaces are a thread's, and so this one stays in the host's.
+fn on_a_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    thread::scope(|scope| scope.spawn(work).join()).unwrap_or_else(|_| Err(io::Error::other("a thread has ended")))
+}
+
+/// One transaction of nftables. IPv6 is dropped altogether.
+fn rules(closed: &[Network], open: &[Network]) -> String {
+    let lines = |networks: &[Network], verdict: &str| -> String {
+        networks
+            .iter()
+            .filter(|network| network.is_ipv4())
+            .map(|network| format!("  ip daddr {network} {verdict}\n"))
+            .collect()
+    };
+    format!(
+        "flush ruleset\ntable inet job {{\n chain out {{\n  type filter hook output priority 0; policy drop;\n  oif lo accept\n  \
+         ip daddr {NAME_SERVER} meta l4proto {{ tcp, udp }} th dport 53 accept\n{}{}  meta nfproto ipv4 accept\n }}\n}}\n",
+        lines(open, "accept"),
+        lines(closed, "reject"),
+    )
+}
