@@ -1,0 +1,143 @@
+"""An unpickler for strangers' results, which can make plain data and nothing else.
+
+The usual way, `Unpickler.find_class` with a list of names, is not enough: a pickle may still call what is on the list
+with any arguments, set attributes of those classes, and hand numpy raw pointers through `__setstate__`. This one has no
+opcode that looks a name up, calls something or sets state. Other values than pickle's own come as persistent ids, a tag
+with fields of fixed types (`_remote.PlainPickler`).
+
+It limits what a result can be, not its size: a large one takes memory and time.
+"""
+
+import importlib
+import pickletools
+import re
+from collections import Counter, OrderedDict
+from collections.abc import Callable
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from fractions import Fraction
+from typing import Any
+from uuid import UUID
+
+from ._errors import LocalError, UnsafeResult
+
+# Hashing a tuple recurses without a guard, and visits shared parts again: a small key could crash or hang Python.
+_KEY_PARTS_MAX = 1_000
+_NUMBERS_DTYPE = re.compile(r"[<>|][biufc][0-9]{1,2}")
+
+# Opcodes that push their argument.
+_LITERALS = {
+    *("BININT", "BININT1", "BININT2", "LONG1", "LONG4", "BINFLOAT"),
+    *("SHORT_BINUNICODE", "BINUNICODE", "BINUNICODE8", "SHORT_BINBYTES", "BINBYTES", "BINBYTES8", "BYTEARRAY8"),
+}
+_CONSTANTS = {"NONE": None, "NEWTRUE": True, "NEWFALSE": False, "EMPTY_TUPLE": ()}
+_EMPTIES: dict[str, type] = {"EMPTY_LIST": list, "EMPTY_DICT": dict, "EMPTY_SET": set}
+# Opcodes that take so many values off the stack, and those that take all above the last mark.
+_COUNTED = {"TUPLE1": 1, "TUPLE2": 2, "TUPLE3": 3, "APPEND": 1, "SETITEM": 2, "POP": 1, "BINPERSID": 1}
+_MARKED = {"TUPLE", "APPENDS", "SETITEMS", "ADDITEMS", "FROZENSET", "POP_MARK"}
+
+
+def load(data: bytes) -> Any:
+    """The value of a pickle.
+
+    Raises:
+        UnsafeResult: It asks for more than plain data, or is damaged.
+        LocalError: It holds numpy's data, and numpy is not installed.
+    """
+    # Where warnings are errors, the one about a bad escape in a string is raised before its opcode can be refused.
+    try:
+        return _interpret(data)
+    except (ValueError, TypeError, LookupError, ArithmeticError, RecursionError, DeprecationWarning) as error:
+        raise UnsafeResult(f"a result is damaged: {type(error).__name__}: {str(error)[:200]}") from None
+
+
+def _interpret(data: bytes) -> Any:
+    stack: list[Any] = []
+    below_marks: list[list[Any]] = []
+    memo: list[Any] = []
+    for opcode, argument, _ in pickletools.genops(data):
+        name = opcode.name
+        if name in _LITERALS:
+            stack.append(argument)
+        elif name == "MEMOIZE":
+            memo.append(stack[-1])
+        elif name in ("BINGET", "LONG_BINGET"):
+            stack.append(memo[_exactly(int, argument)])
+        elif name in _CONSTANTS:
+            stack.append(_CONSTANTS[name])
+        elif name in _EMPTIES:
+            stack.append(_EMPTIES[name]())
+        elif name == "MARK":
+            below_marks.append(stack)
+            stack = []
+        elif name in _MARKED:
+            values, stack = stack, below_marks.pop()
+            _combine(name, values, stack)
+        elif name in _COUNTED:
+            _combine(name, [stack.pop() for _ in range(_COUNTED[name])][::-1], stack)
+        elif name not in ("PROTO", "FRAME", "STOP"):
+            raise UnsafeResult(
+                f"a machine sent a result that is not plain data (pickle's {name}); nothing of it was run"
+            )
+    (value,) = stack
+    return value
+
+
+def _combine(name: str, values: list[Any], stack: list[Any]) -> None:
+    """Does what an opcode does with the values that it took off the stack."""
+    if name.startswith("TUPLE"):
+        stack.append(tuple(values))
+    elif name.startswith("APPEND"):
+        _exactly(list, stack[-1]).extend(values)
+    elif name.startswith("SETITEM"):
+        _exactly(dict, stack[-1]).update(zip(map(_key, values[::2]), values[1::2], strict=True))
+    elif name == "ADDITEMS":
+        _exactly(set, stack[-1]).update(map(_key, values))
+    elif name == "FROZENSET":
+        stack.append(frozenset(map(_key, values)))
+    elif name == "BINPERSID":
+        tag, *fields = _exactly(tuple, values[0])
+        make, kinds = _TAGS[_exactly(str, tag)]
+        stack.append(make(*(_exactly(kind, field) for kind, field in zip(kinds, fields, strict=True))))
+
+
+def _exactly(kind: type, value: Any) -> Any:
+    if type(value) is not kind:
+        raise TypeError(f"{type(value).__name__} in place of {kind.__name__}")
+    return value
+
+
+def _key(value: Any) -> Any:
+    parts = [value]
+    for part in parts:
+        if isinstance(part, tuple | frozenset):
+            parts.extend(part)
+            if len(parts) > _KEY_PARTS_MAX:
+                raise UnsafeResult(f"a result has a key of more than {_KEY_PARTS_MAX} parts")
+    return value
+
+
+def _array(dtype: str, shape: tuple[Any, ...], data: bytearray) -> Any:
+    if not _NUMBERS_DTYPE.fullmatch(dtype):
+        raise UnsafeResult("a result has an array of other things than numbers")
+    try:
+        numpy = importlib.import_module("numpy")
+    except ImportError:
+        raise LocalError("a result holds numpy's data: install numpy here, or return `.tolist()`") from None
+    return numpy.frombuffer(data, dtype).reshape([_exactly(int, length) for length in shape])
+
+
+_TAGS: dict[str, tuple[Callable[..., Any], tuple[type, ...]]] = {
+    "datetime": (datetime.fromisoformat, (str,)),
+    "date": (date.fromisoformat, (str,)),
+    "time": (time.fromisoformat, (str,)),
+    "timedelta": (timedelta, (int, int, int)),
+    "Decimal": (Decimal, (str,)),
+    "UUID": (UUID, (str,)),
+    "Fraction": (Fraction, (int, int)),
+    "complex": (complex, (float, float)),
+    "Counter": (Counter, (dict,)),
+    "OrderedDict": (OrderedDict, (dict,)),
+    "ndarray": (_array, (str, tuple, bytearray)),
+    "numpy scalar": (lambda *fields: _array(*fields)[()], (str, tuple, bytearray)),
+}

@@ -1,0 +1,90 @@
+"""A real coordinator and real workers on loopback, made with the verbs that a person types."""
+
+import json
+import os
+import subprocess
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+import matrixai
+
+# It ends tests that hang, and says nothing of speed.
+DEADLINE_S = 120
+
+
+def until(what: str, holds: Callable[[], object]) -> None:
+    """Waits for a condition. Only the look decides; the pause leaves the processor to the cluster."""
+    begun = time.monotonic()
+    while not holds():
+        assert time.monotonic() - begun < DEADLINE_S, f"not within {DEADLINE_S} s: {what}"
+        time.sleep(0.05)
+
+
+class Live:
+    """Three accounts: "owner" and "seller" have a machine each, "buyer" has money."""
+
+    def __init__(self, home: Path, children: ExitStack) -> None:
+        self.program = os.path.abspath(os.environ["MATRIXAI_BIN"])
+        self.home, self.children = home, children
+        ready = self.serve("coordinator", "coordinator", "--grpc=127.0.0.1:0", "--web=127.0.0.1:0")
+        self.address: str = ready["grpc"]
+        admin = self.run("operator", "account", "key")["key"]
+        node = f"{ready['node_key']}@{self.address}@{ready['web']}"
+        rules = ["--test", "--beat-ms=200", "--dispute-s=0", "--stake=0", "--no-measuring"]
+        self.run("operator", "cluster", "init", *rules, f"--admin={admin}", f"--node={node}")
+        for account in ("owner", "seller", "buyer"):
+            self.run(account, "account", "new")
+        self.run("buyer", "faucet", "100")
+        self.machines = {account: self.add_worker(account) for account in ("owner", "seller")}
+        until("the machines are online", lambda: [row["status"] != "offline" for row in self.market()] == [True] * 2)
+
+    def key(self, account: str) -> Path:
+        return self.home / f"{account}.key"
+
+    def cluster(self, account: str) -> matrixai.Cluster:
+        return matrixai.Cluster(self.address, self.key(account))
+
+    def run(self, account: str, *args: str) -> Any:
+        options = ["--output=json", f"--cluster={self.address}", f"--key={self.key(account)}"]
+        command = [self.program, *options, *args]
+        done = subprocess.run(command, cwd=self.home, input=b"", capture_output=True, timeout=DEADLINE_S, check=False)
+        assert done.returncode == 0, done.stderr.decode()
+        return json.loads(done.stdout.splitlines()[-1])
+
+    def serve(self, name: str, *args: str) -> Any:
+        """Starts a process that ends with the tests, and returns what it says when it is ready."""
+        log = self.home / f"{name}.log"
+        command = [self.program, *args, f"--data={name}", "--exit-with-parent"]
+        with log.open("wb") as file:
+            child = subprocess.Popen(command, cwd=self.home, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=file)
+        self.children.enter_context(child)
+        self.children.callback(child.kill)
+        assert child.stdout is not None
+        ready = child.stdout.readline()
+        assert ready, log.read_text()
+        return json.loads(ready)
+
+    def add_worker(self, account: str) -> str:
+        whose = [f"--join={self.address}", f"--owner={self.key(account)}", "--programs=renters"]
+        return str(self.serve(f"worker-{account}", "worker", *whose, "--cores=2", "--cpu-limit=0.5")["machine"])
+
+    def market(self) -> Any:
+        return self.run("buyer", "market", "list", "--all")
+
+    def measure(self) -> None:
+        """Drills until every machine can be offered. Who is drawn for a unit is chance, so no number is sure."""
+
+        def is_measured() -> bool:
+            speeds = [row["measured"] for row in self.market()]
+            if all(any(one["kernel"] == "fgemm" and not one["provisional"] for one in of) for of in speeds):
+                return True
+            drilling = self.run("operator", "drill", "status")
+            is_open = any(unit["state"] in ("open", "revealing") for unit in drilling["units"])
+            if not is_open and all(campaign["drawn"] == campaign["units"] for campaign in drilling["campaigns"]):
+                self.run("operator", "drill", "publish", "fgemm", "384,384,384,4,0", "--units=4")
+            return False
+
+        until("every machine is measured", is_measured)

@@ -1,0 +1,103 @@
+"""What the unpickler for strangers' results reads, and what it refuses."""
+
+import pickle
+import random
+from collections import Counter, OrderedDict
+from contextlib import suppress
+from datetime import date, datetime, time, timedelta, timezone
+from decimal import Decimal
+from fractions import Fraction
+from uuid import UUID
+
+import numpy
+import pytest
+
+from matrixai import UnsafeResult
+from matrixai._plain import load
+from matrixai._remote import NotPlain, dump_plain
+
+PLAIN = [
+    *(None, True, False, 0, -1, 300, 1 << 31, -(1 << 3000), 0.1, float("inf"), 1 + 2j, "", "ü\ud800", "x" * 300),
+    *(
+        b"",
+        b"\xff" * 300,
+        bytearray(b"a"),
+        (),
+        (1,),
+        (1, 2),
+        (1, 2, 3),
+        (1, 2, 3, 4),
+        [],
+        [[1]],
+        {1},
+        frozenset({(1,)}),
+    ),
+    *({}, {"a": 1}, {(1, "b"): [2], Decimal(3): None}, Counter("aab"), OrderedDict(b=date(2026, 1, 2), a=1)),
+    *(Decimal("0.10"), Fraction(1, 3), UUID(int=5), time(1, 2, 3, 4), timedelta(-1, 2, 3)),
+    *(datetime(2026, 1, 2, 3, 4, 5, 6, timezone.utc), numpy.float32(0.5), numpy.bool_(True)),
+]
+
+
+def tagged(*fields: object) -> bytes:
+    return pickle.dumps(fields, 5).removesuffix(pickle.STOP) + pickle.BINPERSID + pickle.STOP
+
+
+def test_plain_data_comes_back_as_it_was() -> None:
+    for value in [*PLAIN, PLAIN, [str(number) for number in range(3000)] * 2]:
+        assert repr(load(dump_plain(value))) == repr(value)
+
+
+def test_shared_and_circular_values_stay_so() -> None:
+    inner: list[object] = []
+    inner.append((inner,))
+    back = load(dump_plain(inner[0]))
+    assert back[0][0] is back
+
+
+@pytest.mark.parametrize("dtype", ["bool", "uint8", ">i4", "float16", "complex128"])
+@pytest.mark.parametrize("shape", [(), (0, 2), (2, 3)])
+def test_arrays_of_numbers(dtype: str, shape: tuple[int, ...]) -> None:
+    array = numpy.arange(numpy.prod(shape)).astype(dtype).reshape(shape).T
+    back = load(dump_plain(array))
+    numpy.testing.assert_array_equal(back, array, strict=True)
+    assert isinstance(back, numpy.ndarray) and back.flags.writeable
+
+
+@pytest.mark.parametrize("value", [object(), print, int, range(3), numpy.array([None]), numpy.ma.array([1])])
+def test_the_machine_sends_nothing_else(value: object) -> None:
+    with pytest.raises(NotPlain):
+        dump_plain([value])
+
+
+HOSTILE = {
+    "a call": b"cbuiltins\nprint\n(S'in'\ntR.",
+    "a class": pickle.dumps(Fraction),
+    "an instance": b"(ibuiltins\nobject\n.",
+    "a registered extension": b"\x82\x01.",
+    "state for an array": tagged("ndarray", "<i8", (), bytearray(8))[:-1] + b"Nb.",
+    "an array of pointers": tagged("ndarray", "|O", (1,), bytearray(8)),
+    "an array beyond its bytes": tagged("ndarray", "<i8", (1 << 40,), bytearray(8)),
+    "an unknown tag": tagged("eval", "1"),
+    "a field of another type": tagged("Fraction", "1e999999999", 1),
+    "a memo of gigabytes": b"Nr\xff\xff\xff\x7f.",
+    "bytes that are not there": b"\x8e" + (1 << 60).to_bytes(8, "little") + b".",
+    "a key that overflows the stack": b"})" + b"\x85" * 200_000 + b"Ns.",
+    "a key of 2**60 parts": b"})" + b"".join(b"\x94h%c\x86" % level for level in range(60)) + b"Ns.",
+    "nothing": b"",
+}
+
+
+@pytest.mark.parametrize("name", HOSTILE)
+def test_hostile_pickles_are_refused(name: str) -> None:
+    with pytest.raises(UnsafeResult):
+        load(HOSTILE[name])
+
+
+def test_damage_raises_nothing_else() -> None:
+    chance = random.Random(1)
+    pickles = [dump_plain([value]) for value in PLAIN]
+    for _ in range(20_000):
+        data = bytearray(chance.choice(pickles))
+        data[chance.randrange(len(data))] = chance.randrange(256)
+        with suppress(UnsafeResult):
+            load(bytes(data))
