@@ -11,7 +11,7 @@ work=$(mktemp -d)
 trap 'rm -rf --one-file-system "$work"' EXIT
 root=$(realpath -m "${2:-$work/debian}")
 if [ ! -e "$root/etc/debian_version" ]; then
-    debootstrap --variant=minbase --include=systemd,udev,linux-image-cloud-amd64 bookworm "$root"
+    debootstrap --variant=minbase --include=systemd,udev,linux-image-cloud-amd64,crun,passt,nftables,iproute2,busybox-static bookworm "$root"
 fi
 cp "$package" "$root/root/matrixai.deb"
 cp "$home/package/services.sh" "$root/root/"

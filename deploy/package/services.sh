@@ -30,6 +30,18 @@ worker=$(systemctl show --value -p MainPID matrixai-worker)
 if matrixai run --memory 32MiB -- sh -c 'head -c 300M /dev/zero | tail' > /dev/null; then false; fi
 test "$(systemctl show --value -p MainPID matrixai-worker)" = "$worker"
 
+echo "A container runs within its limits, also with a network, which leads nowhere here."
+mkdir -p image/bin && cp /bin/busybox image/bin && tar -C image -cf image/layer.tar bin
+echo '{"architecture":"amd64","os":"linux","rootfs":{"type":"layers","diff_ids":["sha256:'"$(sha256sum image/layer.tar | cut -c-64)"'"]}}' > image/config.json
+echo '[{"Config":"config.json","Layers":["layer.tar"]}]' > image/manifest.json
+tar -C image -cf image.tar manifest.json config.json layer.tar
+boxed() { matrixai run --image image.tar --no-folder "${@:2}" -- /bin/busybox sh -c "$1"; }
+ip link add nowhere up type dummy && ip address add 192.0.2.2/24 dev nowhere && ip route add default via 192.0.2.1
+test "$(boxed 'hostname; ls /sys/class/net | wc -l' --internet | xargs)" = "job 2"
+test "$(boxed 'dd if=/dev/zero of=/dev/null bs=300M count=1' --memory 32MiB 2>&1 | grep -c 'more memory')" = 1
+boxed 'sleep 8' --detach
+until_it_holds grep -rqx --include pids.max 4096 /sys/fs/cgroup/system.slice/matrixai-worker.service
+
 echo "Both come back after kill -9, and stop when they are told to."
 systemctl kill --kill-whom=main --signal=KILL matrixai-coordinator matrixai-worker
 until_it_holds matrixai cluster status
