@@ -207,17 +207,20 @@ const CIRCLES: [(&str, usize); 10] = [
     ("worker/language/src", 0),
     ("worker/training/src", 0),
     ("consensus/src", 6),
-    ("kernels/src", 13),
+    ("kernels/src", 10),
     ("proto/protocol/src", 3),
     ("bench/src", 16),
 ];
 
 #[test]
 fn circles_of_files_only_shrink() {
-    for (sources, known) in CIRCLES {
-        let circle = circles::largest(&root().join(sources));
-        assert_eq!(circle.len(), known, "{sources} has a circle of {}: {circle:#?}", circle.len());
-    }
+    let changed: Vec<String> = CIRCLES
+        .iter()
+        .map(|(sources, known)| (sources, known, circles::largest(&root().join(sources))))
+        .filter(|(_, known, circle)| circle.len() != **known)
+        .map(|(sources, known, circle)| format!("{sources} has a circle of {}, not {known}: {circle:#?}", circle.len()))
+        .collect();
+    assert!(changed.is_empty(), "{}", changed.join("\n"));
 }
 
 /// Names that more than two public types have, and how many. A new one needs a name that says more.
