@@ -3,7 +3,7 @@
 use prost::Message as _;
 use std::{env, error::Error, fs, path::PathBuf};
 
-const FILES: [&str; 13] = [
+const FILES: [&str; 14] = [
     "matrixai/v1/language.proto",
     "matrixai/v1/types.proto",
     "matrixai/v1/admin.proto",
@@ -15,6 +15,7 @@ const FILES: [&str; 13] = [
     "matrixai/v1/drilling.proto",
     "matrixai/v1/artifacts.proto",
     "matrixai/v1/bundles.proto",
+    "matrixai/v1/sharing.proto",
     "matrixai/v1/cluster.proto",
     "matrixai/v1/agent.proto",
 ];

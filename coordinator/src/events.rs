@@ -81,9 +81,9 @@ impl EventRing {
         self.pushed.send_replace(pushed);
     }
 
-    /// The newest `limit` events, newest first.
-    pub(crate) fn newest(&self, limit: usize) -> Vec<Arc<Logged>> {
-        self.lock().events.iter().rev().take(limit).cloned().collect()
+    /// The newest `limit` events of wanted kinds, newest first.
+    pub(crate) fn newest(&self, limit: usize, wanted: impl Fn(&str) -> bool) -> Vec<Arc<Logged>> {
+        self.lock().events.iter().rev().filter(|logged| wanted(logged.event.kind)).take(limit).cloned().collect()
     }
 
     /// Events from a log index on, then live; 0 starts with what comes next.
@@ -175,7 +175,7 @@ mod tests {
             assert_eq!(reader.next().await.unwrap().unwrap().index, index);
         }
         assert_eq!(live.next().await.unwrap().unwrap().index, 11);
-        assert_eq!(ring.newest(2).iter().map(|event| event.index).collect::<Vec<_>>(), [11, 9]);
+        assert_eq!(ring.newest(2, |_| true).iter().map(|event| event.index).collect::<Vec<_>>(), [11, 9]);
     }
 
     #[tokio::test]

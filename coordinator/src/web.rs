@@ -186,7 +186,7 @@ async fn overview(site: Data<Site>) -> HttpResponse {
             test_network: genesis.test_network,
             status: cluster::status(&site.shared),
             machines: convert::machines(state, None),
-            jobs: convert::jobs(state, None, ROWS),
+            jobs: convert::job_list(state, &v1::ListJobsRequest::default()).unwrap_or_default().jobs,
             accounts: state.accounts().count(),
             beat: state.beacon().0,
             events: events(&site.shared),
@@ -195,7 +195,7 @@ async fn overview(site: Data<Site>) -> HttpResponse {
 }
 
 fn events(shared: &Shared) -> Vec<v1::Event> {
-    shared.events().newest(EVENTS).iter().map(|logged| cluster::wire_event(logged)).collect()
+    shared.events().newest(EVENTS, |_| true).iter().map(|logged| cluster::wire_event(logged)).collect()
 }
 
 async fn machines(site: Data<Site>) -> HttpResponse {
@@ -208,7 +208,7 @@ async fn machines(site: Data<Site>) -> HttpResponse {
 
 async fn market(site: Data<Site>) -> HttpResponse {
     rendered(&site, Place::Market, "Market", |state| {
-        Some(pages::market(&convert::offers(state, None, false), &convert::trades(state, ROWS)))
+        Some(pages::market(&convert::offers(state, None, false), &convert::trades(state, None, ROWS)))
     })
 }
 
@@ -223,7 +223,9 @@ async fn contribution(site: Data<Site>, id: Path<String>) -> HttpResponse {
 }
 
 async fn jobs(site: Data<Site>) -> HttpResponse {
-    rendered(&site, Place::Jobs, "Jobs", |state| Some(pages::jobs(&convert::jobs(state, None, ROWS))))
+    rendered(&site, Place::Jobs, "Jobs", |state| {
+        Some(pages::jobs(&convert::job_list(state, &v1::ListJobsRequest::default()).unwrap_or_default().jobs))
+    })
 }
 
 async fn job(site: Data<Site>, id: Path<String>) -> HttpResponse {

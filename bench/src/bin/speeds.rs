@@ -61,7 +61,7 @@ type Speeds = BTreeMap<String, (f64, u32)>;
 
 async fn speeds(address: &str) -> Result<Speeds> {
     let mut client = MarketClient::new(cluster::channel(address)?);
-    let reply = client.list_machines(ListMachinesRequest { owner: Vec::new() }).await;
+    let reply = client.list_machines(ListMachinesRequest::default()).await;
     let machines = reply.map_err(|status| format!("list machines: {}", status.message()))?.into_inner().machines;
     let speed = |machine: &matrixai_proto::v1::Machine| {
         let speed = machine.speeds.iter().find(|speed| speed.kernel == "fgemm");

@@ -38,7 +38,8 @@ pub(crate) async fn export(client: &Client, folder: &Path) -> Result<u64> {
     let accounts = lists::accounts(client).await?;
     write(folder, "accounts.json", accounts_value(&accounts).to_string().as_bytes())?;
     let listed =
-        ask!(client, jobs_client::JobsClient.list_jobs, v1::ListJobsRequest { owner: Vec::new(), limit: 1000 })?.jobs;
+        ask!(client, jobs_client::JobsClient.list_jobs, v1::ListJobsRequest { limit: 1000, ..Default::default() })?
+            .jobs;
     let mut jobs = Vec::new();
     for job in &listed {
         // The list leaves out what makes a job long: its rounds and replays.

@@ -73,14 +73,15 @@ impl Desk {
     async fn named(&self, client: &Client, of: Of, name: &str) -> Result<Option<Vec<u8>>> {
         // Who has no key has no jobs.
         let Ok(signer) = self.signer() else { return Ok(None) };
-        let request = v1::ListJobsRequest { owner: own_account(client, &signer).await?, limit: JOBS };
+        let request =
+            v1::ListJobsRequest { owner: own_account(client, &signer).await?, limit: JOBS, ..Default::default() };
         called(of, name, &ask!(client, jobs_client::JobsClient.list_jobs, request.clone())?.jobs)
     }
 
     async fn all(&self, client: &Client, of: Of) -> Result<Vec<Vec<u8>>> {
         Ok(match of {
             Of::Job | Of::OpenJob => {
-                let request = v1::ListJobsRequest { owner: Vec::new(), limit: JOBS };
+                let request = v1::ListJobsRequest { limit: JOBS, ..Default::default() };
                 let jobs = ask!(client, jobs_client::JobsClient.list_jobs, request.clone())?.jobs;
                 jobs.into_iter().map(|row| row.id).collect()
             }

@@ -53,7 +53,7 @@ pub(crate) async fn list(desk: &Desk, mine: bool, state: Option<&str>, limit: u3
 
 /// An account's newest jobs, or everybody's where none is given.
 async fn newest(client: &Client, owner: Vec<u8>, limit: u32) -> Result<Vec<v1::Job>> {
-    let request = v1::ListJobsRequest { owner, limit };
+    let request = v1::ListJobsRequest { owner, limit, ..Default::default() };
     Ok(ask!(client, jobs_client::JobsClient.list_jobs, request.clone())?.jobs)
 }
 

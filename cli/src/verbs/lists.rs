@@ -8,7 +8,7 @@ use matrixai_proto::v1;
 
 /// All machines of the cluster.
 pub(crate) async fn machines(client: &Client) -> Result<Vec<v1::Machine>> {
-    let request = v1::ListMachinesRequest { owner: Vec::new() };
+    let request = v1::ListMachinesRequest::default();
     Ok(ask!(client, market_client::MarketClient.list_machines, request.clone())?.machines)
 }
 

@@ -46,7 +46,7 @@ pub(crate) async fn run(desk: &Desk, verb: MachineVerb) -> Result<()> {
 
 async fn own(desk: &Desk) -> Result<()> {
     let client = desk.client().await?;
-    let request = v1::ListMachinesRequest { owner: own_account(&client, &desk.signer()?).await? };
+    let request = v1::ListMachinesRequest { owner: own_account(&client, &desk.signer()?).await?, ..Default::default() };
     let machines = ask!(client, market_client::MarketClient.list_machines, request.clone())?.machines;
     list::show(desk, &machines, &lists::offers(&client, false).await?);
     if machines.is_empty() {

@@ -125,7 +125,7 @@ async fn make(desk: &Desk, offer: v1::MakeOffer) -> Result<()> {
     let id = hex::encode(id);
     // It is offered, whether or not somebody answers now.
     let owner = own_account(&client, &signer).await.unwrap_or_default();
-    let request = v1::ListMachinesRequest { owner };
+    let request = v1::ListMachinesRequest { owner, ..Default::default() };
     let own = ask!(client, market_client::MarketClient.list_machines, request.clone()).map(|reply| reply.machines);
     let own = own.unwrap_or_default().into_iter().find(|row| row.id == machine);
     let stake = own.and_then(|row| known(&row.stake)).filter(|stake| stake != "0");

@@ -65,7 +65,7 @@ async fn here(client: &Client, account: &v1::Account) -> Result<Here> {
         v1::SubmitArray { name: "true".to_owned(), tasks: 1, program: Some(program), ..v1::SubmitArray::default() };
     let plans = plan::would(client, &account.id, vec![trial]).await.unwrap_or_default();
     let lacks_machine = plans.first().is_some_and(|plan| plan.fit == 0);
-    let request = v1::ListJobsRequest { owner: account.id.clone(), limit: JOBS };
+    let request = v1::ListJobsRequest { owner: account.id.clone(), limit: JOBS, ..Default::default() };
     let jobs = ask!(client, jobs_client::JobsClient.list_jobs, request.clone())?.jobs;
     let mut waits = None;
     if let Some(job) = jobs.iter().find(|job| is_open(job) && matches!(array::state(job), "waiting" | "held")) {
@@ -75,7 +75,7 @@ async fn here(client: &Client, account: &v1::Account) -> Result<Here> {
         };
         waits = Some((short(&job.id), reason));
     }
-    let request = v1::ListMachinesRequest { owner: account.id.clone() };
+    let request = v1::ListMachinesRequest { owner: account.id.clone(), ..Default::default() };
     let machines = ask!(client, market_client::MarketClient.list_machines, request.clone())?.machines;
     let offers = lists::offers(client, false).await?;
     let sellers: BTreeSet<_> = offers.iter().map(|offer| &offer.owner).filter(|owner| **owner != account.id).collect();

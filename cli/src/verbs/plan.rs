@@ -116,7 +116,7 @@ pub(crate) async fn plan(desk: &Desk, file: &Path, text: &str) -> Result<()> {
     let mut arrays = arrayfile::read(file, text)?;
     let (client, signer) = (desk.client().await?, desk.signer()?);
     let account = own_account(&client, &signer).await?;
-    let request = v1::ListJobsRequest { owner: account.clone(), limit: JOBS };
+    let request = v1::ListJobsRequest { owner: account.clone(), limit: JOBS, ..Default::default() };
     let earlier = ask!(client, jobs_client::JobsClient.list_jobs, request.clone())?.jobs;
     bundle::check_cluster(&client, &arrays).await?;
     let mut tried = Vec::new();

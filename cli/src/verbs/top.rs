@@ -141,7 +141,7 @@ impl Shown {
             _ => 3,
         };
         self.machines.sort_by_key(|machine| (rank(machine), std::cmp::Reverse(screen::speed(machine))));
-        let request = v1::ListJobsRequest { owner: Vec::new(), limit: JOBS };
+        let request = v1::ListJobsRequest { limit: JOBS, ..Default::default() };
         self.jobs = ask!(client, jobs_client::JobsClient.list_jobs, request.clone())?.jobs;
         self.jobs.sort_by_key(|job| !follow::is_open(job));
         Ok(())

@@ -1,6 +1,6 @@
 //! The quorum itself: founding it, its health, its event feed, and its log for auditors.
 
-use super::{stopping::Stopping, turn::Desk};
+use super::{convert, market::aside, stopping::Stopping, turn::Desk};
 use crate::{
     clock, edge,
     founding::FoundingKey,
@@ -11,10 +11,10 @@ use matrixai_consensus::Members;
 use matrixai_proto::{
     envelope::TRANSFER_LEADER,
     v1::{
-        self, ArchiveStatus, AttestedRoot, DiskFull, Event, ExportLogRequest, ExportedEntry, GetGenesisReply,
-        GetGenesisRequest, GetPolicyReply, GetPolicyRequest, GetStatusReply, GetStatusRequest, InitReply, InitRequest,
-        NodeStatus, SaveSnapshotRequest, TransferClaim, TransferLeaderReply, TransferLeaderRequest, WatchEventsRequest,
-        cluster_server::Cluster,
+        self, ArchiveStatus, AttestedRoot, DiskFull, Event, ExportLogRequest, ExportedEntry, FindIdReply,
+        FindIdRequest, GetGenesisReply, GetGenesisRequest, GetPolicyReply, GetPolicyRequest, GetStatusReply,
+        GetStatusRequest, InitReply, InitRequest, ListEventsReply, ListEventsRequest, NodeStatus, SaveSnapshotRequest,
+        TransferClaim, TransferLeaderReply, TransferLeaderRequest, WatchEventsRequest, cluster_server::Cluster,
     },
 };
 use matrixai_state::{
@@ -38,6 +38,8 @@ static EXPORTS: [Desk; 8] = [const { Desk::new() }; 8];
 const EXPORTED_WAITING: usize = 8;
 /// An export whose reader takes nothing for this long is ended.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// Topics of one request for events: more than there are.
+const TOPICS_MAX: usize = 32;
 /// Largest genesis, bytes.
 const GENESIS_BYTES_MAX: usize = 64 << 10;
 
@@ -78,7 +80,7 @@ impl Cluster for ClusterService {
 
     async fn get_policy(&self, request: Request<GetPolicyRequest>) -> Result<Response<GetPolicyReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
-        Ok(Response::new(super::convert::policy(&state)))
+        Ok(Response::new(convert::policy(&state)))
     }
 
     async fn transfer_leader(
@@ -126,6 +128,23 @@ impl Cluster for ClusterService {
             }
         });
         Ok(Response::new(Box::pin(Stopping::new(ReceiverStream::new(stream), &self.shared))))
+    }
+
+    async fn list_events(&self, request: Request<ListEventsRequest>) -> Result<Response<ListEventsReply>, Status> {
+        let ListEventsRequest { topics, limit } = request.into_inner();
+        if topics.len() > TOPICS_MAX {
+            return Err(Status::invalid_argument(format!("at most {TOPICS_MAX} topics are asked for at once")));
+        }
+        let wanted = |kind: &str| topics.is_empty() || topics.iter().any(|topic| kind.split('.').next() == Some(topic));
+        let events = self.shared.events().newest(convert::limit(limit, convert::LIST_DEFAULT), wanted);
+        Ok(Response::new(ListEventsReply { events: events.iter().map(|logged| wire_event(logged)).collect() }))
+    }
+
+    async fn find_id(&self, request: Request<FindIdRequest>) -> Result<Response<FindIdReply>, Status> {
+        let state = self.shared.view_for(request.metadata()).await?;
+        let FindIdRequest { kind, digits } = request.into_inner();
+        let ids = aside(state, move |state| convert::ids(state, &kind, &digits)).await??;
+        Ok(Response::new(FindIdReply { ids }))
     }
 
     async fn save_snapshot(

@@ -3,6 +3,7 @@
 use super::{
     attestation,
     convert::{self, Found},
+    market::aside,
     readers,
     stopping::Stopping,
 };
@@ -90,10 +91,8 @@ impl Jobs for JobsService {
 
     async fn list_jobs(&self, request: Request<ListJobsRequest>) -> Result<Response<ListJobsReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
-        let ListJobsRequest { owner, limit } = request.into_inner();
-        let owner = convert::optional_id("owner", &owner)?;
-        let limit = convert::limit(limit, convert::LIST_DEFAULT);
-        Ok(Response::new(ListJobsReply { jobs: convert::jobs(&state, owner, limit) }))
+        // A name that no job has is looked for in all of them.
+        aside(state, move |state| convert::job_list(state, request.get_ref())).await?.map(Response::new)
     }
 
     async fn watch_job(&self, request: Request<GetJobRequest>) -> Result<Response<Self::WatchJobStream>, Status> {

@@ -64,8 +64,9 @@ impl Market for MarketService {
         request: Request<ListMachinesRequest>,
     ) -> Result<Response<ListMachinesReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
-        let owner = convert::optional_id("owner", &request.into_inner().owner)?;
-        Ok(Response::new(ListMachinesReply { machines: convert::machines(&state, owner) }))
+        let ListMachinesRequest { owner, per_page, page } = request.into_inner();
+        let owner = convert::optional_id("owner", &owner)?;
+        aside(state, move |state| convert::machine_list(state, owner, (page, per_page))).await.map(Response::new)
     }
 
     async fn explain_machine(
@@ -75,8 +76,7 @@ impl Market for MarketService {
         let state = self.shared.view_for(request.metadata()).await?;
         let id = MachineId(convert::id("machine", &request.into_inner().machine)?);
         let row = state.machine(id).ok_or_else(|| convert::unknown("machine", &id))?;
-        let (machine, sentences) = (Some(convert::machine(&state, row)), state.explain_machine(row));
-        Ok(Response::new(ExplainMachineReply { machine, sentences }))
+        Ok(Response::new(convert::explained_machine(&state, row)))
     }
 
     async fn list_offers(&self, request: Request<ListOffersRequest>) -> Result<Response<ListOffersReply>, Status> {
@@ -88,8 +88,10 @@ impl Market for MarketService {
 
     async fn list_trades(&self, request: Request<ListTradesRequest>) -> Result<Response<ListTradesReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
-        let limit = convert::limit(request.into_inner().limit, convert::LIST_DEFAULT);
-        Ok(Response::new(ListTradesReply { trades: convert::trades(&state, limit) }))
+        let ListTradesRequest { limit, machine } = request.into_inner();
+        let (machine, limit) =
+            (convert::optional_id("machine", &machine)?, convert::limit(limit, convert::LIST_DEFAULT));
+        Ok(Response::new(ListTradesReply { trades: convert::trades(&state, machine, limit) }))
     }
 
     async fn list_orders(&self, request: Request<ListOrdersRequest>) -> Result<Response<ListOrdersReply>, Status> {
@@ -154,6 +156,12 @@ fn page(state: &State, search: &Search, (page, per_page): (u32, u32)) -> SearchO
     let found = state.search(search);
     let rows = convert::limit(per_page, PAGE_DEFAULT).min(PAGE_MAX);
     let skipped = usize::try_from(page.saturating_sub(1)).unwrap_or(usize::MAX).saturating_mul(rows);
-    let listings = found.iter().skip(skipped).take(rows).map(|listed| convert::listing(state, listed)).collect();
-    SearchOffersReply { listings, total: u32::try_from(found.len()).unwrap_or(u32::MAX) }
+    let mut listings: Vec<_> =
+        found.iter().skip(skipped).take(rows).map(|listed| convert::listing(state, listed)).collect();
+    convert::date_speeds(state, listings.iter_mut().filter_map(|listing| listing.machine.as_mut()));
+    let rents = state.machines().filter_map(|row| state.agreement(row.agreement?));
+    let ends: Vec<u64> = rents.map(|rent| rent.end_ms).collect();
+    let count = |rows: usize| u32::try_from(rows).unwrap_or(u32::MAX);
+    let free_ms = ends.iter().copied().min().unwrap_or(0);
+    SearchOffersReply { listings, total: count(found.len()), rented: count(ends.len()), free_ms }
 }

@@ -53,7 +53,7 @@ pub(super) async fn offers(site: Data<Site>) -> HttpResponse {
     answer(&site, |state| {
         Some(json!({
             "offers": list(&convert::offers(state, None, false), views::offer),
-            "trades": list(&convert::trades(state, ROWS), views::trade),
+            "trades": list(&convert::trades(state, None, ROWS), views::trade),
         }))
     })
 }
@@ -105,7 +105,11 @@ fn contributed(of: &v1::Contribution) -> Value {
 }
 
 pub(super) async fn jobs(site: Data<Site>) -> HttpResponse {
-    answer(&site, |state| Some(json!({ "jobs": list(&convert::jobs(state, None, ROWS), views::job) })))
+    answer(&site, |state| {
+        Some(
+            json!({ "jobs": list(&convert::job_list(state, &v1::ListJobsRequest::default()).unwrap_or_default().jobs, views::job) }),
+        )
+    })
 }
 
 pub(super) async fn job(site: Data<Site>, id: Path<String>) -> HttpResponse {

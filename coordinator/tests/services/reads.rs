@@ -124,13 +124,22 @@ async fn what_does_not_exist_or_cannot_be_is_named() {
         accounts.get_account(GetAccountRequest { account: vec![5; 3] }).await.unwrap_err().code(),
         accounts.list_accounts(ListAccountsRequest { after: vec![1], limit: 0 }).await.unwrap_err().code(),
         jobs.get_job(GetJobRequest::default()).await.unwrap_err().code(),
-        jobs.list_jobs(ListJobsRequest { owner: vec![5; 21], limit: 0 }).await.unwrap_err().code(),
+        jobs.list_jobs(ListJobsRequest { owner: vec![5; 21], limit: 0, ..Default::default() })
+            .await
+            .unwrap_err()
+            .code(),
         drilling.get_unit(GetUnitRequest::default()).await.unwrap_err().code(),
-        market.list_machines(ListMachinesRequest { owner: vec![1] }).await.unwrap_err().code(),
+        market.list_machines(ListMachinesRequest { owner: vec![1], ..Default::default() }).await.unwrap_err().code(),
     ];
     assert_eq!(codes, [Code::InvalidArgument; 6]);
     assert!(
-        market.list_machines(ListMachinesRequest { owner: nobody }).await.unwrap().into_inner().machines.is_empty()
+        market
+            .list_machines(ListMachinesRequest { owner: nobody, ..Default::default() })
+            .await
+            .unwrap()
+            .into_inner()
+            .machines
+            .is_empty()
     );
     assert!(
         market
@@ -141,7 +150,15 @@ async fn what_does_not_exist_or_cannot_be_is_named() {
             .offers
             .is_empty()
     );
-    assert!(market.list_trades(ListTradesRequest { limit: u32::MAX }).await.unwrap().into_inner().trades.is_empty());
+    assert!(
+        market
+            .list_trades(ListTradesRequest { limit: u32::MAX, ..Default::default() })
+            .await
+            .unwrap()
+            .into_inner()
+            .trades
+            .is_empty()
+    );
     let search = |query: &str, sort: &str| SearchOffersRequest {
         query: query.to_owned(),
         sort: sort.to_owned(),
@@ -224,7 +241,12 @@ async fn a_job_is_watched_until_it_is_closed() {
     let first = watched.message().await.unwrap().unwrap();
     assert_eq!((first.state.as_str(), first.owner.as_slice()), ("waiting", buyer_id.as_slice()));
     assert_eq!(first.escrow.as_ref().unwrap().held, (2 * MAI).to_string());
-    let listed = jobs.list_jobs(ListJobsRequest { owner: buyer_id, limit: 1 }).await.unwrap().into_inner().jobs;
+    let listed = jobs
+        .list_jobs(ListJobsRequest { owner: buyer_id, limit: 1, ..Default::default() })
+        .await
+        .unwrap()
+        .into_inner()
+        .jobs;
     assert_eq!(listed.iter().map(|job| &job.id).collect::<Vec<_>>(), [&job]);
 
     // The name is text wherever it is shown, through the whole way from a command to a page.

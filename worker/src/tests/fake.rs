@@ -375,6 +375,14 @@ impl Cluster for Service {
         Err(Status::unimplemented("not for workers"))
     }
 
+    async fn list_events(&self, _: Request<v1::ListEventsRequest>) -> Result<Response<v1::ListEventsReply>, Status> {
+        Err(Status::unimplemented("not for workers"))
+    }
+
+    async fn find_id(&self, _: Request<v1::FindIdRequest>) -> Result<Response<v1::FindIdReply>, Status> {
+        Err(Status::unimplemented("not for workers"))
+    }
+
     async fn transfer_leader(
         &self,
         _: Request<v1::TransferLeaderRequest>,

@@ -42,7 +42,9 @@ pub(super) async fn book(desk: &Desk, limit: usize) -> Result<()> {
 /// What was agreed on, newest first.
 pub(super) async fn history(desk: &Desk, limit: u32) -> Result<()> {
     let client = desk.client().await?;
-    let trades = ask!(client, market_client::MarketClient.list_trades, v1::ListTradesRequest { limit })?.trades;
+    let trades =
+        ask!(client, market_client::MarketClient.list_trades, v1::ListTradesRequest { limit, ..Default::default() })?
+            .trades;
     let values: Vec<Value> = trades.iter().map(views::trade).collect();
     output::show(desk.format, &Value::Array(values), || {
         let row = |trade: &v1::Trade| {

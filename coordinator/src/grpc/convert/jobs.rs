@@ -1,5 +1,6 @@
 //! Jobs as messages of the wire: everything that a receipt says of one follows from its rows here.
 
+use super::requests::{LIST_DEFAULT, limit, optional_id};
 use matrixai_proto::v1;
 use matrixai_protocol::drilling::Kernel;
 use matrixai_state::{
@@ -13,6 +14,7 @@ use matrixai_state::{
     verdicts::{ReplayRow, ReplayState},
 };
 use std::collections::{BTreeMap, BTreeSet};
+use tonic::Status;
 
 /// How much of a job is shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,13 +39,6 @@ impl Found {
         training.or_else(|| state.array(id).map(|row| Self::Array(Box::new(row.clone()))))
     }
 
-    fn owner(&self) -> AccountId {
-        match self {
-            Self::Training(row) => row.owner,
-            Self::Array(row) => row.owner,
-        }
-    }
-
     /// Whether nothing can happen to it any more.
     pub(crate) fn closed(&self) -> bool {
         match self {
@@ -65,12 +60,34 @@ impl Found {
     }
 }
 
-/// The newest jobs, or one account's, newest first, in short: see `Detail::Listed`.
-pub(crate) fn jobs(state: &State, owner: Option<[u8; 20]>, limit: usize) -> Vec<v1::Job> {
-    let owner = owner.map(AccountId);
-    let found = state.newest_job_ids().filter_map(|id| Found::by_id(state, id));
-    let wanted = found.filter(|job| owner.is_none_or(|owner| job.owner() == owner));
-    wanted.take(limit).map(|job| job.shown(state, Detail::Listed)).collect()
+/// The jobs that a request asks for, newest first, in short: see `Detail::Listed`.
+///
+/// # Errors
+/// INVALID_ARGUMENT for an owner or a standing that is none.
+pub(crate) fn job_list(state: &State, request: &v1::ListJobsRequest) -> Result<v1::ListJobsReply, Status> {
+    let owner = optional_id("owner", &request.owner)?.map(AccountId);
+    if !["", "open", "done", "failed"].contains(&request.standing.as_str()) {
+        return Err(Status::invalid_argument("standing is \"open\", \"done\" or \"failed\""));
+    }
+    let part = request.name.to_lowercase();
+    let fits = |id: &JobId| {
+        let array = state.array(*id).map(|row| (row.owner, &row.name, row.state.closed(), row.state.as_str()));
+        let training = || state.job(*id).map(|row| (row.owner, &row.name, row.state.closed(), row.state.as_str()));
+        array.or_else(training).is_some_and(|(of, name, closed, word)| {
+            let standing = match word {
+                "settled" | "completed" => "done",
+                _ if closed => "failed",
+                _ => "open",
+            };
+            owner.is_none_or(|owner| of == owner)
+                && (request.standing.is_empty() || request.standing == standing)
+                && (part.is_empty() || name.to_lowercase().contains(&part))
+        })
+    };
+    let mut wanted = state.newest_job_ids().filter(fits).skip(request.skip as usize);
+    let found = wanted.by_ref().take(limit(request.limit, LIST_DEFAULT)).filter_map(|id| Found::by_id(state, id));
+    let jobs = found.map(|job| job.shown(state, Detail::Listed)).collect();
+    Ok(v1::ListJobsReply { jobs, more: wanted.next().is_some() })
 }
 
 fn shown(state: &State, row: &JobRow, detail: Detail) -> v1::Job {

@@ -5,17 +5,53 @@ use matrixai_proto::v1;
 use matrixai_protocol::power::{ops_per_s, to_micro};
 use matrixai_state::{
     State,
+    drilling::UnitState,
     ids::AccountId,
     machines::{Inventory, MachineRow, Quality, Source},
-    market::class::class,
+    market::{class::class, listing::PAGE_MAX},
     reliability::Reliability,
 };
+use std::collections::BTreeMap;
 
 /// All machines, or one account's, in order of id.
 pub(crate) fn machines(state: &State, owner: Option<[u8; 20]>) -> Vec<v1::Machine> {
     let owner = owner.map(AccountId);
     let wanted = state.machines().filter(|row| owner.is_none_or(|owner| row.owner == owner));
     wanted.take(WHOLE_LIST_MAX).map(|row| machine(state, row)).collect()
+}
+
+/// The machines that a request asks for, counted.
+pub(crate) fn machine_list(
+    state: &State,
+    owner: Option<[u8; 20]>,
+    (page, per_page): (u32, u32),
+) -> v1::ListMachinesReply {
+    let mut rows: Vec<&MachineRow> =
+        state.machines().filter(|row| owner.is_none_or(|owner| row.owner.0 == owner)).collect();
+    let count = |rows: usize| u32::try_from(rows).unwrap_or(u32::MAX);
+    let (total, online) = (count(rows.len()), count(rows.iter().filter(|row| row.available()).count()));
+    if per_page == 0 {
+        return v1::ListMachinesReply { machines: machines(state, owner), total, online };
+    }
+    // Enrolling costs nothing, so what never ran must not push aside what does.
+    let measured = |row: &MachineRow| state.power(row.id).is_some_and(|power| power.units_accepted > 0);
+    rows.sort_by_cached_key(|row| (!row.available(), !measured(row), row.enrolled_ms));
+    let per_page = (per_page as usize).min(PAGE_MAX);
+    let shown = rows.into_iter().skip((page.saturating_sub(1) as usize).saturating_mul(per_page)).take(per_page);
+    v1::ListMachinesReply { machines: shown.map(|row| machine(state, row)).collect(), total, online }
+}
+
+/// Fills in when these machines were last measured, by one walk through the units that are remembered.
+pub(crate) fn date_speeds<'a>(state: &State, machines: impl Iterator<Item = &'a mut v1::Machine>) {
+    let measured = machines.filter(|machine| !machine.speeds.is_empty());
+    let mut open: BTreeMap<Vec<u8>, &mut u64> =
+        measured.map(|machine| (machine.id.clone(), &mut machine.measured_ms)).collect();
+    for unit in state.newest_units().filter(|unit| unit.state == UnitState::Accepted) {
+        if open.is_empty() {
+            return;
+        }
+        unit.active().filter_map(|replica| open.remove(&replica.machine.0[..])).for_each(|ms| *ms = unit.decided_ms);
+    }
 }
 
 pub(crate) fn machine(state: &State, row: &MachineRow) -> v1::Machine {
@@ -45,6 +81,7 @@ pub(crate) fn machine(state: &State, row: &MachineRow) -> v1::Machine {
         stake: state.stake(row.id).map(|row| row.locked).unwrap_or_default().to_string(),
         programs: row.programs.as_str().to_owned(),
         features: features(state, row),
+        measured_ms: 0,
         agreement: row.agreement.map(|agreement| agreement.0.to_vec()).unwrap_or_default(),
     }
 }

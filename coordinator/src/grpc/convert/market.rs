@@ -1,7 +1,7 @@
 //! Offers, orders, trades and agreements as messages of the wire.
 
 use super::{
-    machines::{machine, reliability},
+    machines::{date_speeds, machine, reliability},
     requests::WHOLE_LIST_MAX,
 };
 use matrixai_proto::v1;
@@ -9,10 +9,11 @@ use matrixai_state::{
     State,
     agreements::AgreementRow,
     ids::AccountId,
+    machines::MachineRow,
     market::{
-        OfferRow, OrderRow, TradeRow,
+        OfferRow, OfferStatus, OrderRow, TradeRow,
         explain::{Change, Explanation, Failing},
-        listing::{Listed, Suggestion, quantile},
+        listing::{Listed, PAGE_MAX, Suggestion, quantile},
         outlook::{Lost, Outlook, Taken},
     },
     money::Money,
@@ -50,9 +51,25 @@ fn offer(state: &State, row: &OfferRow) -> v1::Offer {
     }
 }
 
-/// The newest trades, newest first.
-pub(crate) fn trades(state: &State, limit: usize) -> Vec<v1::Trade> {
-    state.trades().rev().take(limit).map(trade).collect()
+/// A machine with what it does, what it is offered for and who has it.
+pub(crate) fn explained_machine(state: &State, row: &MachineRow) -> v1::ExplainMachineReply {
+    let mut shown = machine(state, row);
+    date_speeds(state, std::iter::once(&mut shown));
+    let lasts = |of: &&OfferRow| of.machine == row.id && matches!(of.status, OfferStatus::Open | OfferStatus::Rented);
+    let mut offers: Vec<&OfferRow> = state.offers().filter(lasts).collect();
+    offers.sort_by_key(|of| of.price_per_hour);
+    v1::ExplainMachineReply {
+        machine: Some(shown),
+        sentences: state.explain_machine(row),
+        offers: offers.into_iter().take(PAGE_MAX).map(|of| offer(state, of)).collect(),
+        agreement: row.agreement.and_then(|id| state.agreement(id)).map(|of| agreement(state, of)),
+    }
+}
+
+/// The newest trades, everybody's or a machine's, newest first.
+pub(crate) fn trades(state: &State, machine: Option<[u8; 20]>, limit: usize) -> Vec<v1::Trade> {
+    let wanted = state.trades().rev().filter(|row| machine.is_none_or(|machine| row.machine.0 == machine));
+    wanted.take(limit).map(trade).collect()
 }
 
 fn trade(row: &TradeRow) -> v1::Trade {
