@@ -304,10 +304,7 @@ pub(crate) fn possessed(
         }
         _ => return Ok(()),
     };
-    let signed_for = |account: AccountId| {
-        let signed = [domain, cluster_id, &account.0].concat();
-        UnparsedPublicKey::new(&ED25519, key).verify(&signed, possession).is_ok()
-    };
+    let signed_for = |account: AccountId| is_signed(key, &[domain, cluster_id, &account.0], possession);
     // The signer's account, or the id that its key would give one: nobody else can have it, and a view that does not know
     // the key yet knows no other. An auditor, who comes later, takes whatever was taken here.
     let first = AccountId::of_key(cluster_id, &signer);
@@ -323,10 +320,20 @@ pub(crate) fn possessed(
     if accounts.into_iter().flatten().any(signed_for) {
         return Ok(());
     }
-    Err(Stopped::Unsigned(unauthenticated(
-        "bad_possession",
-        "the named key did not sign that it becomes this account's",
-    )))
+    Err(Stopped::Unsigned(unpossessed()))
+}
+
+/// Whether a machine's key has signed that it becomes this account's.
+pub(crate) fn consents(enrolment: &v1::EnrolMachine, cluster_id: &Hash, owner: AccountId) -> bool {
+    is_signed(&enrolment.machine_key, &[ENROL_DOMAIN, cluster_id, &owner.0], &enrolment.possession)
+}
+
+pub(crate) fn unpossessed() -> Status {
+    unauthenticated("bad_possession", "the named key did not sign that it becomes this account's")
+}
+
+fn is_signed(key: &[u8], parts: &[&[u8]], signature: &[u8]) -> bool {
+    UnparsedPublicKey::new(&ED25519, key).verify(&parts.concat(), signature).is_ok()
 }
 
 fn unauthenticated(name: &'static str, sentence: &str) -> Status {

@@ -17,6 +17,7 @@ pub(crate) mod raft;
 mod readers;
 mod routes;
 mod segments;
+mod sharing;
 pub(crate) mod snapshots;
 mod stopping;
 mod turn;
@@ -30,11 +31,15 @@ use matrixai_proto::{
         accounts_server::AccountsServer, agent_server::AgentServer, artifacts_server::ArtifactsServer,
         cluster_server::ClusterServer, drilling_server::DrillingServer, jobs_server::JobsServer,
         ledger_server::LedgerServer, market_server::MarketServer, peer_server::PeerServer, power_server::PowerServer,
+        sharing_server::SharingServer,
     },
 };
 use matrixai_transport::{Incoming, Places};
 use routes::Routes;
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 use tokio::net::TcpListener;
 use tonic::transport::Server;
 use tonic_health::{ServingStatus, server::HealthReporter};
@@ -94,6 +99,7 @@ pub(crate) async fn serve(shared: Shared, listener: TcpListener) -> Result<(), G
         .add(service!(JobsServer, jobs::JobsService, REQUEST_BYTES_MAX))
         .add(service!(DrillingServer, drilling::DrillingService, REQUEST_BYTES_MAX))
         .add(service!(ArtifactsServer, artifacts::ArtifactsService, CHUNK_BYTES_MAX))
+        .add(service!(SharingServer, sharing::SharingService, REQUEST_BYTES_MAX, door: Mutex::default()))
         .add(service!(AgentServer, agent::AgentService, REQUEST_BYTES_MAX))
         .add(service!(PeerServer, raft::PeerService, FRAME_BYTES_MAX, twins: Arc::default()));
     // The log, its archive and the calls to others need files whatever callers do.

@@ -12,6 +12,7 @@ mod membership;
 mod private;
 mod reads;
 mod sessions;
+mod sharing;
 mod site;
 mod snapshots;
 mod streamed;

@@ -12,7 +12,7 @@ use rustls::{
 use std::{
     collections::{BTreeMap, VecDeque},
     io,
-    net::IpAddr,
+    net::{IpAddr, Ipv6Addr},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -142,8 +142,8 @@ impl tokio_stream::Stream for Incoming {
 pub enum Caller {
     /// Somebody on this machine.
     Plaintext,
-    /// Whoever holds the certificate, which the cluster's CA signed, or anybody.
-    Tls(Option<Arc<CertificateDer<'static>>>),
+    /// Whoever holds the certificate, which the cluster's CA signed, or anybody; and where from, as [`Caller::network`] has it.
+    Tls(Option<Arc<CertificateDer<'static>>>, Ipv6Addr),
 }
 
 /// A caller who is not the coordinator that it says it is.
@@ -158,6 +158,15 @@ pub enum NotTheNode {
 }
 
 impl Caller {
+    /// What counts as the caller's address where something is shared out: an IPv4 address, mapped, or the first 64 bits of an IPv6
+    /// address. None in plaintext, where everybody is on this machine.
+    pub fn network(&self) -> Option<Ipv6Addr> {
+        match self {
+            Self::Plaintext => None,
+            Self::Tls(_, network) => Some(*network),
+        }
+    }
+
     /// Checks that the caller is the coordinator with this node key. In plaintext there is nothing to check; what a
     /// caller on this machine signs is all there is.
     ///
@@ -166,8 +175,8 @@ impl Caller {
     pub fn is_node(&self, key: &[u8; 32]) -> Result<(), NotTheNode> {
         let certificate = match self {
             Self::Plaintext => return Ok(()),
-            Self::Tls(None) => return Err(NotTheNode::NoCertificate),
-            Self::Tls(Some(certificate)) => certificate,
+            Self::Tls(None, _) => return Err(NotTheNode::NoCertificate),
+            Self::Tls(Some(certificate), _) => certificate,
         };
         let other = |_| NotTheNode::OtherName;
         let name = ServerName::try_from(node_name(key)).map_err(|_| NotTheNode::OtherName)?;
@@ -185,7 +194,7 @@ impl Connected for Accepted {
             Stream::Plaintext(_) => Caller::Plaintext,
             Stream::Tls(stream) => {
                 let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-                Caller::Tls(shown.map(|certificate| Arc::new(certificate.clone().into_owned())))
+                Caller::Tls(shown.map(|certificate| Arc::new(certificate.clone().into_owned())), self.network())
             }
         }
     }

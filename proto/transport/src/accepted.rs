@@ -3,6 +3,7 @@
 use crate::{Place, Stream};
 use std::{
     io,
+    net::Ipv6Addr,
     pin::Pin,
     task::{Context, Poll},
     time::Duration,
@@ -22,16 +23,20 @@ pub struct Accepted {
     /// How long the caller may still take for its first bytes, and how many are missing; none once they have come.
     first: Option<(Pin<Box<Sleep>>, usize)>,
     /// Given back when the connection ends.
-    _place: Place,
+    place: Place,
 }
 
 impl Accepted {
     pub(crate) fn new(stream: Stream, place: Place, first_wait: Duration) -> Self {
-        Self { stream, first: Some((Box::pin(sleep(first_wait)), FIRST_BYTES)), _place: place }
+        Self { stream, first: Some((Box::pin(sleep(first_wait)), FIRST_BYTES)), place }
     }
 
     pub(crate) fn stream(&self) -> &Stream {
         &self.stream
+    }
+
+    pub(crate) fn network(&self) -> Ipv6Addr {
+        self.place.network()
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::{
     collections::BTreeMap,
-    net::IpAddr,
+    net::{IpAddr, Ipv6Addr},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -67,6 +67,12 @@ impl Places {
     /// The counts are whole at any time, so a panic elsewhere spoils nothing.
     fn taken(&self) -> MutexGuard<'_, Taken> {
         self.taken.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Place {
+    pub(crate) fn network(&self) -> Ipv6Addr {
+        Ipv6Addr::from_bits(self.network.0)
     }
 }
 

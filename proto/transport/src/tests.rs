@@ -339,8 +339,8 @@ impl tower_service::Service<http::Request<Body>> for Mirror {
         let seen = match request.extensions().get::<Caller>() {
             None => "nothing",
             Some(Caller::Plaintext) => "plaintext",
-            Some(Caller::Tls(None)) => "anybody",
-            Some(Caller::Tls(Some(_))) => "certificate",
+            Some(Caller::Tls(None, _)) => "anybody",
+            Some(Caller::Tls(Some(_), _)) => "certificate",
         };
         let answer = http::Response::builder().header("seen", seen).body(Body::empty());
         std::future::ready(Ok(answer.unwrap()))
