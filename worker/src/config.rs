@@ -8,6 +8,7 @@ pub use containers::Containers;
 use crate::{
     coordinators::{COORDINATORS_MAX, remembered},
     hardware::Cards,
+    invitation::of_hex,
 };
 use matrixai_protocol::array::{GPUS_MAX, Resources, check_resources, is_host};
 pub use matrixai_transport::settings::ConfigError;
@@ -41,6 +42,10 @@ pub struct Config {
     pub cluster: String,
     /// Key file of the owner's account, for the enrolment; empty for none.
     pub owner_key: PathBuf,
+    /// Instead, the id of the account that is to enrol it, in hex; empty for none.
+    pub owner_account: String,
+    /// What that account sees it waiting under, in hex; empty to make something up.
+    pub invitation: String,
     /// Cores for drilling and training, also a part of one; 0 leaves the data folder's `limit` file as it is.
     pub cpu_limit: f64,
     /// Cores that arrays' tasks may use together; 0: all.
@@ -306,6 +311,18 @@ impl Config {
         }
         if !self.cluster.is_empty() && crate::identity::parse_hash(&self.cluster).is_none() {
             return wrong("cluster", format!("{:?} is no cluster id: 64 hex digits", self.cluster));
+        }
+        if !self.owner_account.is_empty() && of_hex::<20>(&self.owner_account).is_none() {
+            return wrong("owner_account", format!("{:?} is no account's id: 40 hex digits", self.owner_account));
+        }
+        if !self.owner_account.is_empty() && !self.owner_key.as_os_str().is_empty() {
+            return wrong(
+                "owner_account",
+                "is for a worker without its owner's key file: name one of the two".to_owned(),
+            );
+        }
+        if !self.invitation.is_empty() && of_hex::<8>(&self.invitation).is_none() {
+            return wrong("invitation", "is no invitation: 16 hex digits".to_owned());
         }
         if self.cpu_limit != 0.0 {
             crate::pace::check_limit(self.cpu_limit)

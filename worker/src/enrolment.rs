@@ -2,6 +2,7 @@
 //! inside. The owner's key is read for each attempt, dropped after it, and never again once a coordinator has welcomed us.
 
 use crate::identity::{Folder, IdentityError, account_id, read_key};
+use crate::invitation::Invitation;
 use crate::sealer::Sealer;
 use matrixai_proto::{
     envelope::{COMMANDS, random},
@@ -37,20 +38,26 @@ impl Enrolment {
         }
         let owner = read_key(&self.owner_key)?;
         let account = account_id(sealer.cluster_id(), &owner.public_key());
-        let enrol = EnrolMachine {
-            machine_key: sealer.machine_key().to_vec(),
-            possession: sealer.possession(&account).to_vec(),
-            inventory: Some(self.inventory.clone()),
-        };
+        let enrol = self.command(sealer, &account);
         let batch = Batch { commands: vec![Command { kind: Some(Kind::EnrolMachine(enrol)) }], linked: false };
         let (id, expires_ms) = (random()?, sealer.expires_ms());
         Ok(Some(owner.seal(*sealer.cluster_id(), COMMANDS, id, expires_ms, batch.encode_to_vec())))
     }
 
+    /// What an account has to sign for this machine to be its own.
+    pub(crate) fn command(&self, sealer: &Sealer, account: &[u8; 20]) -> EnrolMachine {
+        EnrolMachine {
+            machine_key: sealer.machine_key().to_vec(),
+            possession: sealer.possession(account).to_vec(),
+            inventory: Some(self.inventory.clone()),
+        }
+    }
+
     /// A coordinator knows this machine.
     pub(crate) fn welcomed(&mut self) {
-        if let Err(error) = self.folder.set_enrolled() {
-            tracing::warn!(%error, "the enrolment could not be noted: the owner's key is asked for again");
+        match self.folder.set_enrolled() {
+            Ok(()) => Invitation::forget(self.folder.root()),
+            Err(error) => tracing::warn!(%error, "the enrolment could not be noted: the owner is asked for again"),
         }
     }
 }

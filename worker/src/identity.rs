@@ -131,6 +131,8 @@ pub fn is_running(data: &Path) -> Result<bool, IdentityError> {
 pub struct Known {
     /// The machine's id; none before its first start, or before it has met its cluster.
     pub machine: Option<[u8; 20]>,
+    /// Its cluster's id, once it has met that.
+    pub cluster: Option<Hash>,
     /// Whether it belongs to an account.
     pub enrolled: bool,
     /// The coordinators that it knew last, host:port.
@@ -149,8 +151,29 @@ impl Known {
             Some(cluster) if key.exists() => Some(machine_id(&cluster, &read_key(&key)?.public_key())),
             _ => None,
         };
-        Ok(Self { machine, enrolled: format.enrolled, coordinators: remembered(data) })
+        Ok(Self { machine, cluster, enrolled: format.enrolled, coordinators: remembered(data) })
     }
+}
+
+/// Removes all that a data folder holds but for who its machine is.
+///
+/// # Errors
+/// When a worker runs in it, or something cannot be removed.
+pub fn clear(data: &Path) -> Result<(), IdentityError> {
+    if !data.exists() {
+        return Ok(());
+    }
+    let _locked = Folder::open(data)?;
+    for entry in fs::read_dir(data).map_err(IdentityError::io("read", data))? {
+        let entry = entry.map_err(IdentityError::io("read", data))?;
+        if [KEY_FILE, FORMAT_FILE, LOCK_FILE].iter().any(|kept| entry.file_name() == *kept) {
+            continue;
+        }
+        let (path, is_folder) = (entry.path(), entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        let removed = if is_folder { matrixai_container::remove(&path) } else { fs::remove_file(&path) };
+        removed.map_err(IdentityError::io("remove", &path))?;
+    }
+    Ok(())
 }
 
 /// Takes a lock until the file is closed, unless somebody else has it.

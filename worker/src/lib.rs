@@ -18,7 +18,9 @@ mod declaration;
 mod enrolment;
 mod hardware;
 mod identity;
+mod invitation;
 mod journal;
+mod knocking;
 mod launcher;
 mod mailbox;
 mod pace;
@@ -36,7 +38,8 @@ mod turns;
 
 pub use config::{Config, DEFAULTS};
 pub use hardware::free_bytes;
-pub use identity::{Known, is_running};
+pub use identity::{Known, clear, is_running};
+pub use invitation::is_invited;
 pub use pace::{LimitError, limit, set_limit};
 pub use rest::{Told, tell};
 
@@ -47,6 +50,7 @@ use compute::Compute;
 use coordinators::{Backoff, Coordinators};
 use declaration::Declaration;
 use identity::{Folder, machine_id, parse_hash};
+use invitation::Invitation;
 use journal::Journal;
 use matrixai_kernels::{Chosen, gpu::Gpus};
 use matrixai_proto::v1;
@@ -57,7 +61,7 @@ use rest::{Standing, Watch};
 use run::{ContainerHost, Env, KeptRows, Leases, Recorder, Runners, Tenants, Workplace};
 use sealer::Sealer;
 use serde::Serialize;
-use session::{Session, SessionError, cluster_of};
+use session::{Met, Session, SessionError, cluster_of};
 use shell::{Outlet, Shell};
 use std::{
     io::{self, IsTerminal as _, Write as _},
@@ -67,6 +71,8 @@ use std::{
 };
 use tokio::sync::watch;
 
+/// The file in the data folder that has the last ready line, for whoever has started a worker as a service and cannot read its output.
+pub const READY_FILE: &str = "ready.json";
 /// Threads for network and disk; computing has its own.
 const RUNTIME_THREADS: usize = 2;
 /// Longest wait for what still runs when the worker shuts down.
@@ -118,6 +124,15 @@ pub struct Ready {
     pub machine: String,
     /// The machine's public key, in hex.
     pub machine_key: String,
+    /// Of a machine that waits for its owner: what he sees it under, in hex.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub invitation: Option<String>,
+    /// And the page on which he does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub link: Option<String>,
+    /// Why not all containers run that the settings allow.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub containers_missing: Option<String>,
 }
 
 /// Workers start their own program again as launchers and as keepers of containers. Whatever embeds one calls this first, and ends with
@@ -187,6 +202,10 @@ async fn work(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>, stop
         set_limit(&data, config.cpu_limit)?;
     }
     let signer = folder.machine_key()?;
+    let invitation = match folder.enrolled() || !config.owner_key.as_os_str().is_empty() {
+        true => None,
+        false => Invitation::settle(&data, &config.owner_account, &config.invitation)?,
+    };
     let gpus = Arc::new(if config.gpus { Gpus::find().limited(config.gpu_limit) } else { Gpus::default() });
     let kernels = tested_kernels(&gpus);
     identity::private_folder(&data.join("journal"))?;
@@ -207,7 +226,8 @@ async fn work(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>, stop
 
     check_pinned(&config.cluster, folder.cluster_id().as_ref(), "the data folder")?;
     let Some(found) = stopped.guard(find_cluster(&coordinators, &config)).await else { return Ok(()) };
-    let (cluster, address) = found;
+    let (Met { cluster, web, .. }, address) = found;
+    let pages = format!("{}://{web}", if config.certificates().is_some() { "https" } else { "http" });
     check_pinned(&config.cluster, Some(&cluster), &address)?;
     folder.belong(cluster, &address)?;
 
@@ -246,9 +266,29 @@ async fn work(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>, stop
     });
     let mut enrolment = enrolment::Enrolment::new(folder, config.owner_key, inventory);
     enrolment.check()?;
-    let machine = hex::encode(machine_id(&cluster, &machine_key));
-    ready(&Ready { event: "ready", machine, machine_key: hex::encode(machine_key) })
-        .map_err(|error| Error::System("write the ready line", error))?;
+    let digits = invitation.map(|invitation| hex::encode(invitation.bytes));
+    let line = Ready {
+        event: "ready",
+        machine: hex::encode(machine_id(&cluster, &machine_key)),
+        machine_key: hex::encode(machine_key),
+        link: digits.as_ref().map(|digits| format!("{pages}/share?invitation={digits}")),
+        invitation: digits,
+        containers_missing: env.containers.missing.clone(),
+    };
+    leave_ready(&data, &line);
+    ready(&line).map_err(|error| Error::System("write the ready line", error))?;
+    if let Some(invitation) = invitation {
+        let (machine, link, digits) = (line.machine, line.link.unwrap_or_default(), hex::encode(invitation.bytes));
+        tracing::info!(
+            "machine {machine} waits for its owner, who opens {link} or runs `matrixai machine enrol {digits}`"
+        );
+        let knock = (invitation, enrolment.command(&sealer, &invitation.owner));
+        // If it is stopped first, the loop below does not begin.
+        if stopped.guard(knocking::until_enrolled(&coordinators, &cluster, knock, patience)).await.is_some() {
+            tracing::info!("its owner has enrolled it");
+            enrolment.welcomed();
+        }
+    }
     if config.programs == config::Programs::Renters && !launcher::nobody::can_be() {
         tracing::warn!(
             "programs of others have the rights of this worker's user, and can read its key and whatever he can: only root can have them run \
@@ -389,7 +429,7 @@ fn check_pinned(wanted: &str, found: Option<&Hash>, who: &str) -> Result<(), Err
 }
 
 /// Asks around until a coordinator says what cluster it is part of.
-async fn find_cluster(coordinators: &Coordinators, config: &Config) -> (Hash, String) {
+async fn find_cluster(coordinators: &Coordinators, config: &Config) -> (Met, String) {
     let patience = Duration::from_millis(config.session.timeout_ms);
     let (min, max) = (config.session.backoff_ms_min, config.session.backoff_ms_max);
     let mut backoff = Backoff::new(Duration::from_millis(min), Duration::from_millis(max));
@@ -398,7 +438,7 @@ async fn find_cluster(coordinators: &Coordinators, config: &Config) -> (Hash, St
             match cluster_of(coordinator.channel.clone(), patience).await {
                 Ok(met) => {
                     coordinators.prefer(&coordinator);
-                    return (met.cluster, coordinator.address.clone());
+                    return (met, coordinator.address.clone());
                 }
                 Err(SessionError::NoCluster) => {
                     tracing::info!(address = coordinator.address, "not part of a cluster yet");
@@ -440,6 +480,14 @@ fn signals() -> Result<impl Future<Output = ()>, Error> {
             std::process::exit(0);
         });
     })
+}
+
+/// Writes [`READY_FILE`]. The worker does its work without it, on a full disk too.
+fn leave_ready(data: &std::path::Path, ready: &Ready) {
+    let line = serde_json::to_vec(ready).expect("texts are JSON");
+    if let Err(error) = identity::write_atomically(&data.join(READY_FILE), &line, 0o600) {
+        tracing::warn!(%error, "the ready line is not written down");
+    }
 }
 
 fn say_ready(ready: &Ready) -> io::Result<()> {

@@ -233,7 +233,7 @@ fn way_out(refusal: &str) -> &'static str {
     if refusal.contains("enrolment refused: unknown_signer") {
         ": the owner's key has no account yet, which `matrixai account new --key KEYFILE` opens"
     } else if refusal.contains("unknown_signer") {
-        ": the machine belongs to nobody, start its worker with `--owner KEYFILE`"
+        ": the machine belongs to nobody, start its worker with `--owner KEYFILE` or `--owner-account ID`"
     } else if refusal.contains("revoked: ") {
         ": its owner has revoked it for good, and a worker with a new data folder makes the computer another machine"
     } else {
@@ -261,6 +261,8 @@ pub(crate) struct Met {
     pub(crate) now_ms: Option<u64>,
     /// Addresses of all coordinators.
     pub(crate) coordinators: Vec<String>,
+    /// Address of its web pages.
+    pub(crate) web: String,
 }
 
 /// Asks a coordinator what cluster it is part of.
@@ -268,8 +270,10 @@ pub(crate) async fn cluster_of(channel: Channel, patience: Duration) -> Result<M
     let mut client = ClusterClient::new(channel);
     let status = within(patience, client.get_status(GetStatusRequest {})).await??.into_inner();
     let cluster = status.cluster_id.try_into().map_err(|_| SessionError::NoCluster)?;
+    let own = status.nodes.iter().find(|node| node.id == status.node).or(status.nodes.first());
+    let web = own.map(|node| node.web.clone()).unwrap_or_default();
     let coordinators = status.nodes.into_iter().map(|node| node.grpc).collect();
-    Ok(Met { cluster, now_ms: (!status.behind).then_some(status.now_ms), coordinators })
+    Ok(Met { cluster, now_ms: (!status.behind).then_some(status.now_ms), coordinators, web })
 }
 
 async fn within<T>(patience: Duration, work: impl Future<Output = T>) -> Result<T, SessionError> {

@@ -34,6 +34,8 @@ pub(crate) struct ContainerHost {
     whose: Programs,
     internet: Programs,
     equipment: Option<Arc<Equipment>>,
+    /// Why not all containers run that its owner allows.
+    pub(crate) missing: Option<String>,
 }
 
 /// What all containers share.
@@ -56,12 +58,15 @@ impl ContainerHost {
     /// Starts an empty container to see whether it can, and says in the log what is missing.
     pub(crate) async fn open(config: &Config, data: &Path, workplace: &Workplace, has_gpus: bool) -> Arc<Self> {
         let (settings, programs) = (&config.containers, config.programs);
-        let mut host = Self { programs, whose: Programs::None, internet: Programs::None, equipment: None };
+        let mut host =
+            Self { programs, whose: Programs::None, internet: Programs::None, equipment: None, missing: None };
         let wanted = settings.whose.unwrap_or(programs);
         if wanted == Programs::None {
             return Arc::new(host);
         }
-        match Equipment::tried(settings.clone(), data.join("layers"), workplace, has_gpus).await {
+        let tried = Equipment::tried(settings.clone(), data.join("layers"), workplace, has_gpus).await;
+        host.missing = tried.as_ref().err().map(ToString::to_string);
+        match tried {
             Err(error) if settings.whose.is_some() => tracing::warn!(%error, "no container runs here"),
             Err(error) => tracing::info!(%error, "no container runs here"),
             Ok(equipment) => {
@@ -70,7 +75,7 @@ impl ContainerHost {
                 let flaw = flaw.filter(|_| engine.is_some() || !settings.old_crun);
                 if let Some(flaw) = flaw.filter(|_| wanted == Programs::Renters) {
                     tracing::warn!("only its owner's containers run here: {flaw}");
-                    host.whose = Programs::Owner;
+                    (host.whose, host.missing) = (Programs::Owner, Some(flaw.to_owned()));
                 }
                 // An engine's network has the host's networks in it.
                 let most = if engine.is_some() { Programs::Owner } else { host.whose };
