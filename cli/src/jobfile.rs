@@ -31,7 +31,7 @@ const JOB_FILE_BYTES_MAX: u64 = 16 << 20;
 const MILLIONTHS: f64 = 1_000_000.0;
 
 /// What an order is by default: machines, and the least time for which they are rented.
-const MACHINES: u32 = 3;
+pub(crate) const MACHINES: u32 = 3;
 const DURATION_S: u64 = 600;
 /// So much longer than expected they may be needed.
 const PATIENCE: u64 = 5;
@@ -49,6 +49,8 @@ pub(crate) struct Job {
     pub(crate) order: v1::OrderTerms,
     /// What a person should know before it starts; of files of integers nothing.
     pub(crate) summary: Option<String>,
+    /// How long it should take on usual machines, seconds.
+    pub(crate) expected_s: u64,
 }
 
 /// What a job file says.
@@ -173,8 +175,9 @@ pub(crate) fn assemble(file: &JobFile, data: Vec<u8>) -> Result<Job> {
     };
     let spec = spec(file, base)?;
     check(&spec, &data)?;
-    let order = order(file, expected_s(&spec, file.order.machines.unwrap_or(MACHINES))?)?;
-    Ok(Job { name: name(file), public: file.public, data, spec, order, summary: None })
+    let expected_s = expected_s(&spec, file.order.machines.unwrap_or(MACHINES))?;
+    let order = order(file, expected_s)?;
+    Ok(Job { name: name(file), public: file.public, data, spec, order, summary: None, expected_s })
 }
 
 /// The same for a data set that was made of a table.
@@ -186,7 +189,15 @@ fn of_table(file: &JobFile, lesson: TableLesson) -> Result<Job> {
     let order = order(file, expected_s)?;
     let table = file.data.file.file_name().unwrap_or_default().to_string_lossy();
     let summary = summary::text(&printable(&table), &lesson, &spec, &order, expected_s);
-    Ok(Job { name: name(file), public: file.public, data: lesson.bytes, spec, order, summary: Some(summary) })
+    Ok(Job {
+        name: name(file),
+        public: file.public,
+        data: lesson.bytes,
+        spec,
+        order,
+        summary: Some(summary),
+        expected_s,
+    })
 }
 
 fn name(file: &JobFile) -> String {

@@ -19,6 +19,7 @@ mod proof;
 mod question;
 mod result;
 mod serve;
+mod share;
 mod sizes;
 mod tablefile;
 mod text;
@@ -89,6 +90,7 @@ fn run(cli: Cli) -> Result<ExitCode> {
     let done = match cli.verb {
         Verb::Coordinator(args) => serve::coordinator(&args, cli.tls_ca.as_ref(), cli.output),
         Verb::Worker(args) => serve::worker(&args, cli.tls_ca.as_ref(), cli.output),
+        Verb::Share(args) => share::run(&args, cli.tls_ca.as_deref(), cli.output),
         Verb::Certs(verb) => verbs::certs::run(&verb, cli.output),
         Verb::Completion { shell } => {
             let mut script = Vec::new();
@@ -144,9 +146,12 @@ async fn act(desk: Desk, verb: Verb) -> Result<ExitCode> {
         Verb::Top { once } => verbs::top::run(&desk, once).await,
         Verb::Resend { envelope } => verbs::resend(&desk, &envelope).await,
         Verb::Audit(args) => verbs::audit::run(&desk, args).await,
-        Verb::Coordinator(_) | Verb::Worker(_) | Verb::Certs(_) | Verb::Completion { .. } | Verb::Manual { .. } => {
-            Err(CliError::new(Code::Usage, "not a verb of a client"))
-        }
+        Verb::Coordinator(_)
+        | Verb::Worker(_)
+        | Verb::Share(_)
+        | Verb::Certs(_)
+        | Verb::Completion { .. }
+        | Verb::Manual { .. } => Err(CliError::new(Code::Usage, "not a verb of a client")),
     };
     done.map(|()| ExitCode::SUCCESS)
 }

@@ -20,7 +20,16 @@ pub(crate) enum Format {
 
 /// Prints one JSON value on a line of its own.
 pub(crate) fn json(value: &Value) {
-    line(&value.to_string());
+    let mut text = String::new();
+    for character in value.to_string().chars() {
+        // JSON itself escapes only the first 32. The others stand in strings alone, where this means the same.
+        if steers(character) {
+            text.push_str(&format!("\\u{:04x}", u32::from(character)));
+        } else {
+            text.push(character);
+        }
+    }
+    line(&text);
 }
 
 /// Prints a line; a closed pipe (`| head`) is not an error.
@@ -62,8 +71,18 @@ pub(crate) fn show(format: Format, value: &Value, table: impl FnOnce() -> String
 }
 
 /// What anybody may have named must not steer the terminal.
-fn harmless(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() && c != '\n' { '\u{fffd}' } else { c }).collect()
+pub(crate) fn harmless(text: &str) -> String {
+    text.replace(|c: char| steers(c) && c != '\n', "\u{fffd}")
+}
+
+/// The same for what must not pass for lines of ours either.
+pub(crate) fn one_line(text: &str) -> String {
+    text.replace(steers, "\u{fffd}")
+}
+
+/// Whether a character controls a terminal, or turns the direction of what follows it.
+fn steers(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// `1 machine`, `2 machines`.
@@ -108,6 +127,8 @@ mod tests {
     #[test]
     fn no_text_steers_the_terminal() {
         assert_eq!(harmless("a\x1b[2J\r\u{9b}b\nc"), "a\u{fffd}[2J\u{fffd}\u{fffd}b\nc");
+        assert_eq!(harmless("\u{202e}gpj.\u{2067}\u{5d0}"), "\u{fffd}gpj.\u{fffd}\u{5d0}");
+        assert_eq!(one_line("a\nb"), "a\u{fffd}b");
     }
 
     #[test]

@@ -5,6 +5,7 @@ mod telling;
 use crate::{
     args::{CoordinatorArgs, CoordinatorVerb, WorkerArgs},
     error::{CliError, Code, Result},
+    keys,
     output::{self, Format},
 };
 use matrixai_transport::settings::ConfigError;
@@ -23,7 +24,10 @@ use std::{
 const ROOM_EVERY: Duration = Duration::from_secs(2);
 /// What is said of a machine that would belong to nobody.
 const NOBODYS: &str = "--owner KEYFILE is missing: the machine belongs to no account yet, and its first start needs the key file of the one that \
-     is to have it and what it earns (`matrixai account new --key KEYFILE` makes one)";
+     is to have it and what it earns (`matrixai account new --key KEYFILE` makes one), or else its id (--owner-account ID)";
+/// The log of a detached worker begins anew once it has so many bytes, which is looked at so often.
+const LOG_BYTES_MAX: i64 = 16 << 20;
+const LOG_LOOK_EVERY: Duration = Duration::from_secs(60);
 /// The variable of a process that is to wait for so long before it begins.
 const WAITS: &str = "MATRIXAI_WAITS_FOR_ROOM";
 
@@ -102,6 +106,8 @@ pub(crate) fn worker(args: &WorkerArgs, ca: Option<&PathBuf>, format: Format) ->
     push_path(&mut flags, "data", args.data.as_ref());
     push_path(&mut flags, "tls.ca", ca);
     push_path(&mut flags, "owner_key", args.owner.as_ref());
+    push(&mut flags, "owner_account", args.owner_account.clone());
+    push(&mut flags, "invitation", args.invitation.clone());
     push(&mut flags, "cpu_limit", args.cpu_limit.map(|limit| limit.to_string()));
     push(&mut flags, "gpu_limit", args.gpu_limit.map(|limit| limit.to_string()));
     push(&mut flags, "region", args.region.clone());
@@ -118,8 +124,17 @@ pub(crate) fn worker(args: &WorkerArgs, ca: Option<&PathBuf>, format: Format) ->
     let config =
         matrixai_worker::Config::load(args.config.as_deref(), &flags).map_err(|error| wrong_setting(&error))?;
     let known = Known::of(&config.data).map_err(|error| CliError::new(Code::Local, error.to_string()))?;
-    if config.owner_key.as_os_str().is_empty() && !known.enrolled {
+    let is_invited = !config.owner_account.is_empty() || matrixai_worker::is_invited(&config.data);
+    if config.owner_key.as_os_str().is_empty() && !known.enrolled && !is_invited {
         return Err(CliError::usage(NOBODYS));
+    }
+    if !known.enrolled && keys::is_locked(&config.owner_key) {
+        return Err(CliError::usage(
+            "--owner: a worker asks for no password: name the account with --owner-account ID",
+        ));
+    }
+    if args.detached {
+        detach();
     }
     if args.exit_with_parent {
         end_with_input();
@@ -129,16 +144,18 @@ pub(crate) fn worker(args: &WorkerArgs, ca: Option<&PathBuf>, format: Format) ->
 }
 
 /// The options that stand for settings, by the settings' names.
-const OPTIONS: [(&str, &str); 17] = [
+const OPTIONS: [(&str, &str); 19] = [
     ("cores", "--cores"),
     ("cpu_limit", "--cpu-limit"),
     ("data", "--data FOLDER"),
     ("gpu_limit", "--gpu-limit"),
     ("host", "--host"),
     ("introduce", "--introduce"),
+    ("invitation", "--invitation"),
     ("join", "--join HOST:PORT"),
     ("listen.grpc", "--grpc"),
     ("listen.web", "--web"),
+    ("owner_account", "--owner-account"),
     ("owner_key", "--owner"),
     ("programs", "--programs"),
     ("region", "--region"),
@@ -150,7 +167,7 @@ const OPTIONS: [(&str, &str); 17] = [
 ];
 
 /// What is wrong with the settings, by the option with which it is put right.
-fn wrong_setting(error: &ConfigError) -> CliError {
+pub(crate) fn wrong_setting(error: &ConfigError) -> CliError {
     let ConfigError::Value { key, what } = error else { return CliError::usage(error.to_string()) };
     match OPTIONS.iter().find(|(setting, _)| setting == key) {
         Some((_, option)) if what.starts_with("is ") => CliError::usage(format!("{option} {what}")),
@@ -165,6 +182,20 @@ fn push(flags: &mut Vec<(&'static str, String)>, key: &'static str, value: Optio
 
 fn push_path(flags: &mut Vec<(&'static str, String)>, key: &'static str, path: Option<&PathBuf>) {
     push(flags, key, path.map(|path| path.display().to_string()));
+}
+
+/// Lets this process outlive its terminal, and empties its log now and then, since nobody else does.
+fn detach() {
+    // It fails for a process that leads a session already.
+    rustix::process::setsid().ok();
+    std::thread::spawn(|| {
+        loop {
+            if rustix::fs::fstat(io::stderr()).is_ok_and(|log| log.st_size > LOG_BYTES_MAX) {
+                rustix::fs::ftruncate(io::stderr(), 0).ok();
+            }
+            std::thread::sleep(LOG_LOOK_EVERY);
+        }
+    });
 }
 
 /// Ends this process when its standard input closes: the parent holds the other end, so a child never outlives it.

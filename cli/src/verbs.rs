@@ -12,7 +12,9 @@ pub(crate) mod certs;
 mod checkpoint;
 pub(crate) mod cluster;
 pub(crate) mod drill;
+mod dry_run;
 pub(crate) mod economy;
+mod enrol;
 pub(crate) mod fetch;
 pub(crate) mod foreground;
 pub(crate) mod founding;
@@ -73,6 +75,7 @@ impl Desk {
         // Without a key one reads what is public.
         Ok(match keys::read(&self.key) {
             Ok(signer) => client.reading_as(&signer),
+            Err(error) if error.name == keys::WRONG_PASSWORD => return Err(error),
             Err(_) => client,
         })
     }

@@ -17,6 +17,7 @@ mod privacy;
 mod programs;
 mod proofs;
 mod renting;
+mod sharing;
 mod snapshots;
 mod tables;
 mod texts;

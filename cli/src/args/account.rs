@@ -40,6 +40,12 @@ pub(crate) enum AccountVerb {
     },
     /// Print the public key of the key file, without a cluster; it is made if there is none.
     Key,
+    /// Save the key (--key) under a password, as browsers do; --key reads such files, too. The password is asked for, or is
+    /// MATRIXAI_PASSWORD.
+    Backup {
+        /// File to write; it must not be there yet.
+        file: PathBuf,
+    },
     /// Balance and holds.
     Show {
         /// Account id; the key file's own account if absent.

@@ -318,6 +318,9 @@ pub(crate) struct ForegroundArgs {
     /// Print the job's id and end at once; the job goes on.
     #[arg(short, long, help_heading = WHEN, conflicts_with = "wait")]
     pub(crate) detach: bool,
+    /// Only say where it would run, what that costs and what goes along.
+    #[arg(long, help_heading = MONEY)]
+    pub(crate) plan: bool,
 }
 
 #[derive(Debug, Args)]

@@ -6,6 +6,18 @@ use clap::{Args, Subcommand};
 pub(crate) enum MachineVerb {
     /// The signing account's machines.
     List,
+    /// Say that a machine is yours whose worker waits for that (`share`, `worker --owner-account`).
+    Enrol {
+        /// The 16 hex digits that its worker has printed.
+        #[arg(value_parser = super::share::invitation)]
+        invitation: String,
+        /// Which of several that wait: its id, or the first digits of that.
+        #[arg(long)]
+        machine: Option<String>,
+        /// Do not ask.
+        #[arg(long, short)]
+        yes: bool,
+    },
     /// What a machine does, and why it gets nothing.
     Explain { machine: String },
     /// Let a machine finish what it has, a rent included, and get nothing new until `resume`.

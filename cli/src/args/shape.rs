@@ -22,7 +22,7 @@ const WORDS: [(&str, &[&str]); 8] = [
     ("withdraw", &["rm", "delete"]),
 ];
 /// Verbs that ask no cluster, and those of its options that mean something to them.
-const ALONE: [(&str, &[&str]); 23] = [
+const ALONE: [(&str, &[&str]); 25] = [
     ("up", &["output"]),
     ("generate", &["output"]),
     ("coordinator", &["tls_ca", "output"]),
@@ -34,9 +34,11 @@ const ALONE: [(&str, &[&str]); 23] = [
     ("worker pause", &["output"]),
     ("worker drain", &["output"]),
     ("worker resume", &["output"]),
+    ("share", &["tls_ca", "output"]),
     ("certs", &["output"]),
     ("completion", &[]),
     ("account key", &["key", "output"]),
+    ("account backup", &["key", "output"]),
     ("power replay", &["output"]),
     ("proof show", &["output"]),
     ("proof verify", &["output"]),

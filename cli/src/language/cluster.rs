@@ -49,6 +49,7 @@ pub(crate) async fn run(
     if wishes.plan {
         let mut value = rental.value();
         value["name"] = json!(prepared.name);
+        value["summary"] = json!(summary);
         value["examples"] = json!(prepared.tokens.trained_on());
         value["tokens"] = json!(prepared.tokens.tokens());
         output::show(desk.format, &value, || summary);

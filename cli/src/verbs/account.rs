@@ -33,6 +33,7 @@ pub(crate) async fn run(desk: &Desk, verb: AccountVerb) -> Result<()> {
             output::show(desk.format, &json!({ "key": key, "file": desk.key }), || key.clone());
             Ok(())
         }
+        AccountVerb::Backup { file } => keys::backup(desk, &file),
         AccountVerb::Show { account } => show(desk, account).await,
         AccountVerb::Transfer { to, amount, memo, open } => {
             let amount = parse_mai(&amount)?.to_string();

@@ -1,7 +1,7 @@
 //! `run`: a program on whatever machine takes it, as if it ran here. It writes to this program's outputs, and gives it its status.
 
 use super::{
-    Desk, array, bundle, fetch,
+    Desk, array, bundle, dry_run, fetch,
     outputs::live,
     patience::{self, explained, interruptible},
     progress::closed,
@@ -27,7 +27,10 @@ const FAILED: u8 = 1;
 
 /// `run … -- PROGRAM ARGUMENTS`
 pub(crate) async fn run(desk: &Desk, args: ForegroundArgs) -> Result<ExitCode> {
-    let ForegroundArgs { detach, run } = args;
+    let ForegroundArgs { detach, plan, run } = args;
+    if plan {
+        return dry_run::run(desk, array::of_options(desk, run).await?).await.map(|()| ExitCode::SUCCESS);
+    }
     if run.every.is_some() && !detach {
         return Err(CliError::usage("--every submits it again and again, and never ends: add --detach"));
     }

@@ -1,6 +1,6 @@
 //! An account's own machines, from wherever its owner is.
 
-use super::{Desk, ids::Of, lists, market::list, own_account, revoke};
+use super::{Desk, enrol, ids::Of, lists, market::list, own_account, revoke};
 use crate::{args::MachineVerb, client::ask, error::Result, output};
 use matrixai_proto::v1::{self, command::Kind};
 use serde_json::json;
@@ -8,6 +8,7 @@ use serde_json::json;
 pub(crate) async fn run(desk: &Desk, verb: MachineVerb) -> Result<()> {
     match verb {
         MachineVerb::List => own(desk).await,
+        MachineVerb::Enrol { invitation, machine, yes } => enrol::run(desk, &invitation, machine.as_deref(), yes).await,
         MachineVerb::Explain { machine } => explain(desk, &machine).await,
         MachineVerb::Drain { machine } => {
             rest(desk, &machine, true, "it finishes what it has, and gets nothing new until `machine resume`").await

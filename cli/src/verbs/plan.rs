@@ -328,7 +328,7 @@ fn machines(reply: &v1::ExplainArrayReply) -> Value {
     })
 }
 
-fn places(reply: &v1::ExplainArrayReply) -> Value {
+pub(super) fn places(reply: &v1::ExplainArrayReply) -> Value {
     let place = |of: &v1::Place| json!({ "machine": hex::encode(&of.machine), "at_once": of.at_once, "idle": of.idle });
     reply.places.iter().map(place).collect()
 }

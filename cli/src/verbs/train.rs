@@ -1,5 +1,6 @@
 //! `train`: a language model, on this machine or on a cluster; or with `--label` a table.
 
+mod owners;
 mod table;
 
 use super::Desk;

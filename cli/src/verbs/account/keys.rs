@@ -54,6 +54,16 @@ pub(super) async fn recover(
     Ok(())
 }
 
+/// The present key under a password.
+pub(super) fn backup(desk: &Desk, file: &Path) -> Result<()> {
+    let signer = desk.signer()?;
+    keys::write_locked(file, &signer)?;
+    output::show(desk.format, &json!({ "key": hex::encode(signer.public_key()), "file": file }), || {
+        format!("{} has the key now; nobody can open it without the password, so keep both", file.display())
+    });
+    Ok(())
+}
+
 /// What the account's machines earn goes to another account, or to itself again.
 pub(super) async fn payout(desk: &Desk, to: Option<String>) -> Result<()> {
     let to = match to {

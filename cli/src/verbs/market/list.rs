@@ -181,7 +181,7 @@ fn speed(machine: &v1::Machine) -> String {
     )
 }
 
-fn processor(machine: &v1::Machine) -> String {
+pub(in crate::verbs) fn processor(machine: &v1::Machine) -> String {
     let inventory = machine.inventory.clone().unwrap_or_default();
     let gpus = match machine.features.as_ref().filter(|features| features.gpus > 0) {
         Some(features) if features.gpu_model.is_empty() => format!(", {} × GPU", features.gpus),

@@ -112,7 +112,7 @@ pub(super) fn page(shown: &Shown) -> String {
     let machines: Vec<Vec<String>> = shown.machines.iter().map(machine_cells).collect();
     let jobs: Vec<Vec<String>> = shown.jobs.iter().map(job_cells).collect();
     let (machines, jobs) = (output::table(&MACHINE_HEAD, &machines), output::table(&JOB_HEAD, &jobs));
-    let plain = |text: String| text.replace(|c: char| c.is_control() && c != '\n', "");
+    let plain = |text: String| output::harmless(&text.replace(|c: char| c.is_control() && c != '\n', ""));
     plain(format!("{}\n\n{machines}\n{jobs}", title(shown)))
 }
 

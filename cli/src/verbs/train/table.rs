@@ -1,10 +1,12 @@
 //! `train --label`: a table's training without a job file, from the summary to the folder with the model and its proof.
 
+use super::owners::{OWNERS_MIN, Owners};
 use crate::{
     args::{MarketWishes, TrainArgs, TrainWishes},
     error::{CliError, Result},
     jobfile,
     language::{cluster, out_folder},
+    money::wire_mai,
     output, question,
     verbs::{Desk, job},
 };
@@ -18,11 +20,21 @@ pub(super) async fn train(desk: &Desk, args: &TrainArgs, label: &str) -> Result<
         return Err(CliError::usage(why));
     }
     let table = data.as_deref().unwrap_or(Path::new(""));
-    let mut job = jobfile::of_label(table, label, settings(&args.market, *seed)?)?;
+    let owners = Owners::now(desk, args.market.query.as_deref()).await;
+    // On a small market it takes those that there are, rather than wait for as many as usual.
+    let few = owners.as_ref().map(Owners::count).filter(|count| (OWNERS_MIN..jobfile::MACHINES).contains(count));
+    let market = MarketWishes { machines: args.market.machines.or(few), ..args.market.clone() };
+    let mut job = jobfile::of_label(table, label, settings(&market, *seed)?)?;
     job.public = args.market.public;
-    let summary = job.summary.clone().unwrap_or_default();
+    let lack = owners.as_ref().and_then(|owners| owners.lack(&job.order));
+    let summary = job.summary.iter().chain(&lack).cloned().collect::<Vec<_>>().join("\n");
     if args.market.plan {
-        output::show(desk.format, &json!({ "name": job.name, "summary": summary }), || summary.clone());
+        let value = json!({
+            "name": job.name, "summary": summary, "machines": job.order.machines, "expected_s": job.expected_s,
+            "duration_s": job.order.duration_s, "total_limit": wire_mai(&job.order.total_limit),
+            "has_machines": owners.map(|_| lack.is_none()),
+        });
+        output::show(desk.format, &value, || summary);
         return Ok(());
     }
     let (client, signer) = (desk.client().await?, desk.signer()?);

@@ -1,0 +1,132 @@
+//! A key under a password, as one line that browsers write and read, too: `matrixai-key-1 ITERATIONS SALT NONCE CIPHERTEXT`.
+//!
+//! The password, as UTF-8 in NFC, becomes a key by PBKDF2-HMAC-SHA256 (RFC 8018); that encrypts the seed by AES-256-GCM without
+//! additional data. The last three are in hex, and the tag follows the encrypted seed.
+
+use crate::error::{CliError, Result};
+use matrixai_proto::envelope::{Signer, random};
+use ring::{
+    aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey},
+    pbkdf2,
+};
+use std::num::NonZeroU32;
+use unicode_normalization::UnicodeNormalization as _;
+
+/// What such lines of any version begin with.
+pub(super) const FAMILY: &str = "matrixai-key-";
+const FORM: &str = "matrixai-key-1";
+const ITERATIONS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();
+/// More would let a file keep its reader busy for minutes.
+const ITERATIONS_MAX: u32 = 10_000_000;
+
+#[derive(Debug)]
+pub(super) struct Locked {
+    iterations: NonZeroU32,
+    salt: [u8; 16],
+    nonce: [u8; 12],
+    sealed: [u8; 48],
+}
+
+/// The line of a key under a password, without a line end.
+///
+/// # Errors
+/// When the password is empty, or the system has no random bytes.
+pub(crate) fn locked(signer: &Signer, password: &str) -> Result<String> {
+    if password.is_empty() {
+        return Err(CliError::usage("an empty password protects nothing"));
+    }
+    let failed = |error| CliError::local("lock the key", error);
+    let (salt, nonce) = (random().map_err(failed)?, random().map_err(failed)?);
+    let mut sealed = signer.seed().to_vec();
+    key(password, ITERATIONS, &salt)
+        .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut sealed)
+        .expect("a seed is not too long for AES-GCM");
+    Ok(format!("{FORM} {ITERATIONS} {} {} {}", hex::encode(salt), hex::encode(nonce), hex::encode(sealed)))
+}
+
+impl Locked {
+    /// # Errors
+    /// What is wrong with it, to follow the file's name.
+    pub(super) fn parse(line: &str) -> std::result::Result<Self, String> {
+        let words: Vec<&str> = line.split_ascii_whitespace().collect();
+        if words.first() != Some(&FORM) {
+            return Err(format!("is of a form that this version does not know: it reads {FORM}"));
+        }
+        let [_, iterations, salt, nonce, sealed] = words[..] else {
+            return Err(format!("is damaged: it must be one line, {FORM} ITERATIONS SALT NONCE CIPHERTEXT"));
+        };
+        let iterations = iterations.parse().ok().filter(|count: &NonZeroU32| count.get() <= ITERATIONS_MAX);
+        Ok(Self {
+            iterations: iterations
+                .ok_or_else(|| format!("is damaged: its iterations must be 1 to {ITERATIONS_MAX}"))?,
+            salt: bytes("salt", salt)?,
+            nonce: bytes("nonce", nonce)?,
+            sealed: bytes("ciphertext", sealed)?,
+        })
+    }
+
+    /// The seed; none if the password is another, or the line was changed.
+    pub(super) fn open(&self, password: &str) -> Option<[u8; 32]> {
+        let (mut sealed, nonce) = (self.sealed, Nonce::assume_unique_for_key(self.nonce));
+        let seed = key(password, self.iterations, &self.salt).open_in_place(nonce, Aad::empty(), &mut sealed).ok()?;
+        seed.try_into().ok()
+    }
+}
+
+fn key(password: &str, iterations: NonZeroU32, salt: &[u8; 16]) -> LessSafeKey {
+    let mut key = [0; 32];
+    pbkdf2::derive(
+        pbkdf2::PBKDF2_HMAC_SHA256,
+        iterations,
+        salt,
+        password.nfc().collect::<String>().as_bytes(),
+        &mut key,
+    );
+    LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key).expect("AES-256 takes 32 bytes"))
+}
+
+fn bytes<const BYTES: usize>(what: &str, text: &str) -> std::result::Result<[u8; BYTES], String> {
+    let mut bytes = [0; BYTES];
+    hex::decode_to_slice(text, &mut bytes)
+        .map_err(|_| format!("is damaged: its {what} must be {} hex digits", 2 * BYTES))?;
+    Ok(bytes)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    /// Made by the WebCrypto of Node.js, of the seed 0, 1, … 31 and the password "grün 🔑" with one code point for the ü.
+    const KNOWN: &str = "matrixai-key-1 600000 7ebfdc2f67c591d51fae6f215016b5ce 40ade5fc098271ba5d7e7370 \
+        9c2b367f0b7ba506c22fd890205dd1aabdb729da53870b9c0daa2ab033932514bd04faefbb6f0e6ef9f9d87f706eab47";
+
+    #[test]
+    fn what_a_browser_has_locked_opens_however_its_letters_are_composed() {
+        let known = Locked::parse(KNOWN).unwrap();
+        assert_eq!(known.open("gru\u{308}n \u{1f511}"), Some(std::array::from_fn(|at| at as u8)));
+        assert_eq!(known.open("grun \u{1f511}"), None);
+    }
+
+    #[test]
+    fn no_two_lines_of_a_key_are_alike() {
+        let signer = Signer::from_seed([7; 32]).unwrap();
+        let [one, other] = [(); 2].map(|()| Locked::parse(&locked(&signer, "word").unwrap()).unwrap());
+        assert!(one.salt != other.salt && one.nonce != other.nonce);
+        assert_eq!(one.open("word"), Some([7; 32]));
+        assert!(locked(&signer, "").is_err());
+    }
+
+    #[test]
+    fn damage_is_named_before_anything_is_computed() {
+        for (line, why) in [
+            (KNOWN.replace(" 600000 ", " 10000001 "), "iterations"),
+            (KNOWN.replace(" 600000 ", " 0 "), "iterations"),
+            (KNOWN.replace("key-1", "key-2"), "this version"),
+            (KNOWN[..KNOWN.len() - 2].to_owned(), "ciphertext"),
+            (format!("{KNOWN} 00"), "one line"),
+        ] {
+            assert!(Locked::parse(&line).unwrap_err().contains(why), "{line}");
+        }
+    }
+}
