@@ -26,8 +26,9 @@ use std::{
 /// How long a worker may take to test its kernels, its disk and an empty container.
 const READY_WAIT: Duration = Duration::from_secs(120);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// What is said where there is no systemd, and in WSL2 besides.
+/// What is said of a worker that is no service, and how it becomes one where systemd runs and where not.
 const NO_SERVICE: &str = "It is no service: it runs in the background until the computer is shut down, and the same command starts it again.";
+const NO_MANAGER: &str = "To make it one, run `sudo loginctl enable-linger $USER`, and then this command again.";
 const IN_WSL: &str = "In WSL2, write the lines `[boot]` and `systemd=true` to /etc/wsl.conf, run `wsl --shutdown` in Windows, and then this \
                       command again: it starts with WSL2 from then on.";
 
@@ -66,10 +67,13 @@ pub(crate) fn run(args: &ShareArgs, ca: Option<&Path>, format: Format) -> Result
     // What containers lacked may have been installed since. Only a start finds that out, and no job is cut off for it.
     let lacks = read(&ready).is_some_and(|ready| ready["containers_missing"].is_string());
     let tries_again = lacks && standing != (Standing::Enrolled { rented: true });
+    let written = |file: &Path| fs::metadata(file).and_then(|found| found.modified()).ok();
+    // Its owner may have edited them.
+    changed |= written(&ready).is_some_and(|ready| written(&places.settings) > Some(ready));
     if changed || tries_again || !runner.is_running(&places) {
         runner.restart(&places, &ready)?;
     }
-    report(&places, runner, wait_for(&places, runner, &ready)?, enrolled, format);
+    report(args, &places, runner, wait_for(&places, runner, &ready)?, enrolled, format);
     Ok(())
 }
 
@@ -141,7 +145,7 @@ fn wait_for(places: &Places, runner: Runner, ready: &Path) -> Result<Value> {
     }
 }
 
-fn report(places: &Places, runner: Runner, ready: Value, enrolled: bool, format: Format) {
+fn report(args: &ShareArgs, places: &Places, runner: Runner, ready: Value, enrolled: bool, format: Format) {
     let text = |name: &str| ready[name].as_str().filter(|_| !enrolled || !["link", "invitation"].contains(&name));
     let (machine, command) = (text("machine").unwrap_or_default(), places.command());
     let mut lines = vec![match (text("link"), text("invitation")) {
@@ -167,7 +171,9 @@ fn report(places: &Places, runner: Runner, ready: Value, enrolled: bool, format:
         }
         Runner::Detached => NO_SERVICE.to_owned(),
     });
-    lines.extend((runner == Runner::Detached && !places::has_systemd()).then(|| IN_WSL.to_owned()));
+    if runner == Runner::Detached && !args.no_service {
+        lines.push(if places::has_systemd() { NO_MANAGER } else { IN_WSL }.to_owned());
+    }
     let (data, log) = (places.data.display(), runner.log(places));
     lines.push(format!("\n  settings  {}\n  log       {log}", places.settings.display()));
     lines.push(format!("  pause     {command} worker pause --data {data}\n  remove    {command} share --remove"));

@@ -20,7 +20,7 @@ pub(crate) struct ShareArgs {
     #[arg(long)]
     pub(crate) region: Option<String>,
     /// Cores that it may use, also a part of one, such as 0.5; containers get the next whole number. All if absent.
-    #[arg(long, value_name = "CORES")]
+    #[arg(long, value_name = "CORES", value_parser = cores)]
     pub(crate) cpu_limit: Option<f64>,
     /// Leave systemd alone: keep to your own folders, and run in the background until the computer is shut down.
     #[arg(long, env = "MATRIXAI_NO_SERVICE", value_parser = clap::builder::FalseyValueParser::new())]
@@ -36,6 +36,11 @@ fn account_id(text: &str) -> Result<String, String> {
 
 pub(super) fn invitation(text: &str) -> Result<String, String> {
     digits(text, 16).ok_or_else(|| "an invitation has 16 hex digits".to_owned())
+}
+
+/// To a worker 0 means no limit.
+fn cores(text: &str) -> Result<f64, String> {
+    text.parse().ok().filter(|cores| *cores > 0.0).ok_or_else(|| "write a number above 0, such as 0.5".to_owned())
 }
 
 fn digits(text: &str, count: usize) -> Option<String> {

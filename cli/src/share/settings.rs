@@ -12,8 +12,8 @@ use std::path::Path;
 use toml::{Table, Value};
 
 pub(super) const NO_CERTIFICATE: &str = "the cluster's CA is no certificate: copy the whole command";
-const HEAD: &str = "# Settings of this computer's worker; `matrixai worker settings` explains all that there are. They hold from its next start.\n\
-                    # `matrixai share` keeps the values that you write here, but no comments.\n\n";
+const HEAD: &str = "# Settings of this computer's worker; `matrixai worker settings` explains all that there are. Run `matrixai share` again for them to hold:\n\
+                    # it keeps the values that you write here, but no comments.\n\n";
 /// Nothing runs on the system itself, not even what the owner's key signs: that key may live in a browser.
 const CAUTIOUS: &str = "programs = 'none'\n[containers]\nwhose = 'renters'\ninternet = 'owner'\n";
 const FILE_BYTES_MAX: u64 = 1 << 20;

@@ -78,7 +78,7 @@ impl Plan {
         } else if command.rent.is_none() {
             self.lines.push(match reply.machines {
                 0 => {
-                    "It would wait: none of your own, rented or borrowed machines is there. With a budget it rents one."
+                    "It would wait: none of your own, rented or borrowed machines is free. With a budget it rents one."
                         .to_owned()
                 }
                 _ => format!("It would wait, since none of your machines takes it. {}", reply.reason),
@@ -90,7 +90,10 @@ impl Plan {
     fn rent(&mut self, order: &v1::PlaceOrder, offered: &[(v1::Machine, u128)]) {
         let (total, limit, time) =
             (wire_mai(&order.total_limit), wire_mai(&order.price_limit), about(order.duration_s));
-        let value = |(machine, price): &(v1::Machine, u128)| json!({ "machine": hex::encode(&machine.id), "what": described(machine), "price_per_hour": mai(*price) });
+        let value = |(machine, price): &(v1::Machine, u128)| {
+            let id = hex::encode(&machine.id);
+            json!({ "machine": id, "what": described(machine), "price_per_hour": mai(*price) })
+        };
         self.value["rent"] = json!({
             "wanted": order.machines, "machines": offered.iter().map(value).collect::<Value>(), "price_limit": limit,
             "duration_s": order.duration_s, "total_limit": total,
@@ -185,6 +188,13 @@ fn why_not(error: &CliError, command: &v1::SubmitArray) -> String {
     match (error.name.as_ref(), &command.rent) {
         ("insufficient_funds", Some(order)) => {
             format!("It cannot start: your account has less than {} MAI to set aside.", wire_mai(&order.total_limit))
+        }
+        // Shared computers keep renters off their systems.
+        ("no_machines", _) if error.message.contains("`programs == ") => {
+            "It cannot start: no machine that fits is offered for programs without a container image.".to_owned()
+        }
+        ("no_machines", _) if error.message.contains("`containers == ") => {
+            "It cannot start: no machine that fits and runs containers is offered now.".to_owned()
         }
         // What follows the colon names verbs.
         ("no_machines", _) => {

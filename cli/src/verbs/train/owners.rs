@@ -1,5 +1,5 @@
 //! Whose machines a table's training could have. Its members are of different owners, and what one computes is replayed by a machine of
-//! yet another owner than he and the buyer: so it needs two owners at least, however few machines it rents.
+//! neither its owner nor the buyer: so it needs two owners at least, however few machines it rents.
 
 use crate::{
     client::ask,
@@ -57,7 +57,7 @@ impl Owners {
     pub(super) fn lack(&self, order: &v1::OrderTerms) -> Option<String> {
         let (taking, needed) = (self.taking(order), order.machines.max(OWNERS_MIN));
         let then =
-            if taking < order.machines { "It would wait" } else { "Nobody could check it, and it would give no model" };
+            if taking < order.machines { "It would wait" } else { "Nobody could check it, so it would stay unproven" };
         let price = wire_mai(&order.price_limit);
         (taking < needed).then(|| {
             format!(
