@@ -4,6 +4,8 @@
 # Both programs come from `cargo build --release --workspace --bins`, and lie beside each other. Installs HyperQueue (PyPI) into a temporary folder and runs it through its LocalCluster: one server, nothing replicated, one
 # worker with as many slots. Its tasks keep no output, ours do. The last line is one JSON object of medians; `spawn_ratio` and
 # `hyperqueue_ratio` are over what the machine starts without either.
+#
+# HyperQueue's own figures, with a separate server, are 26 to 80 % of raw spawning.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 binary=${1:-target/release/matrixai}

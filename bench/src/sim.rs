@@ -6,6 +6,9 @@
 //! happen; `campaign` runs many seeds.
 //!
 //! Not simulated: gRPC, the web, signatures (the edge checks them before anything here begins), artifacts.
+//!
+//! Each seed is a cluster of three or five coordinators. For 200 simulated seconds it gets 25 commands a second and a fault about
+//! every ten seconds; then it has 30 seconds to recover. A pure speed-up must leave `trace_hash` unchanged.
 
 pub mod campaign;
 pub mod checks;

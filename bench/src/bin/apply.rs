@@ -4,6 +4,10 @@
 //! `cargo run --release -p matrixai-bench --bin apply [-- --accounts 1000000 --rounds 9]`. Rounds of the three sizes
 //! alternate, so that whatever else the machine does disturbs all alike; a figure is the median of its rounds, in CPU time
 //! of the applying thread. Making the entries is not counted, dropping what apply returns is.
+//!
+//! What limits it: accounts are drawn uniformly, the worst case for caches, and without huge pages address translation takes as
+//! long as the memory access. Batches mostly spend their time parsing, hashing and recording outcomes; single envelopes also need
+//! an index insertion each. Keep the prefetch loops bare: extra work there made batches a third slower.
 #![allow(clippy::print_stdout)]
 
 use matrixai_bench::{

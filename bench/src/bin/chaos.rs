@@ -4,6 +4,9 @@
 //! `cargo run --release -p matrixai-bench --bin chaos -- --kills 50` prints one JSON object on its last line; status 0
 //! only when everything held. With `--upgrade-from PROGRAM` the cluster is that program's first, and its coordinators get this one's, one
 //! after the other, before anything is broken.
+//!
+//! A pause is timed from the fault to another coordinator's next acknowledgement, as seen by 64 clients. Their history must be
+//! linearizable and match the exported log. Without loop devices, `full_disk` is reported as skipped.
 
 use clap::Parser;
 use matrixai_bench::{

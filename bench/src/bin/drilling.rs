@@ -4,6 +4,8 @@
 //! …] [--redundancy 3] [--seed 1]`, where KIND is liar, copier, griefer, sleeper, claimer, replayer, slow-walker or colluder, and the others
 //! are honest. The last line is JSON. The exit status is 1 if undeserved credit is not within three standard deviations of what
 //! chance gives colluders, an honest machine is suspended, or a culprit is not named.
+//!
+//! With 2 % of each kind but colluders, all are named and none is credited.
 #![allow(clippy::print_stdout)]
 
 use clap::Parser;

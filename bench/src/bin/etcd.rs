@@ -1,5 +1,8 @@
 //! etcd and ours in turn on one machine: three members each, the same disk, connections and calls in flight, one
 //! generator. Each round starts both afresh. Run by `bench/peers/etcd.sh`, which installs etcd first.
+//!
+//! What limits ours: twice etcd's rate allows 92 µs per transfer. The generator needs 32 and the members 88, including about 30 for
+//! gRPC and 34 for a signature, which etcd does not check. 25 times its rate allows 7 µs, and a batched transfer needs 10.
 
 use clap::Parser;
 use matrixai_bench::{

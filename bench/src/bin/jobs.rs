@@ -3,6 +3,9 @@
 //! `cargo run --release -p matrixai-bench --bin jobs -- --jobs 20000` submits as many, 256 an envelope, and waits until all are done:
 //! `jobs_per_s`. Then it submits one at a time, at a steady rate, each with a process (`true`), and takes from the tasks' records when it
 //! began: `start_p50_ms`, `start_p99_ms`. The last line is one JSON object; status 0 only when every job was completed.
+//!
+//! What limits it: each job needs a round trip through the log, on a disk that all coordinators share. Over half of its CPU time is
+//! in the kernel (thread switches, sockets, fresh pages), and none of our functions exceeds 2 % (`perf record -a`).
 
 use clap::Parser;
 use futures::future::try_join_all;

@@ -4,6 +4,9 @@
 //! `cargo run --release -p matrixai-bench --bin load -- --clients 1000 --seconds 30` prints one JSON object on its last
 //! line; status 0 only when everything was decided as wanted, all replicas applied it, and their roots are equal.
 //! `-- --orders --rate 20000 --seconds 30` does the same with orders (`bench/src/exchange.rs`), 256 an envelope.
+//!
+//! It signs in advance, and envelopes live ten minutes, so longer runs need `--rounds`. With `--rate`, latency counts from when a
+//! call was due. A lower thread priority for roots and snapshots made the orders' p99 worse.
 
 use clap::Parser;
 use matrixai_bench::{

@@ -3,6 +3,8 @@
 //! `cargo run --release -p matrixai-bench --bin makespan [-- --trials 40]`. What is scheduled is the state machine of the
 //! coordinators (`bench/src/makespan.rs`). The last line is `{scenario: [mean, 95th percentile]}` of the time over its lower bound. `cores_at_best` is
 //! the same for an order of tasks without any delay, by who does not know which of them are long.
+//!
+//! The cases simulate 4,096 tasks on 16 machines and depend only on seeds. In the case "cores", even `cores_at_best` is 1.10.
 
 use clap::Parser;
 use matrixai_bench::{

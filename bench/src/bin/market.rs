@@ -6,6 +6,9 @@
 //! the rounds. `plain_apply_per_s` is the state machine with all that belongs to it. `match_p99_us` is by the wall clock around each command of a round of its own. The naive matcher takes the
 //! same crowds in small, and `--check` commands of a crowd that does anything; the exit status is 1 if it differs. It also judges
 //! what `market explain` names on `--explain` random books; `explain_ms` is the CPU time of one explanation on 100,000 offers.
+//!
+//! For random commands through the whole state machine: `MATRIXAI_COMMANDS=1000000 cargo test --release -p matrixai-state
+//! --features measure --test state nothing_that`
 #![allow(clippy::print_stdout)]
 
 use matrixai_bench::{

@@ -4,6 +4,9 @@
 //! `State::apply`, a thousand reports an entry, and get the next ones; whenever an array has nothing left, another takes its place, so that as many
 //! tasks as before wait or run. A placement is a lease, however many tasks it has. What is measured is the CPU time of the applying thread
 //! with all that belongs to it, reports and submissions included; rounds of the three sizes alternate, a figure is the median of its rounds.
+//!
+//! What limits it: two thirds of the time go to waiting for memory, in 110 to 160 row lookups per lease. Caching row positions
+//! saves up to a sixth; further prefetching saved nothing.
 #![allow(clippy::print_stdout)]
 
 use matrixai_bench::{

@@ -4,6 +4,10 @@
 //!
 //! Built with the feature `plants`: `--plant NAME` plants a bug first, `--plant list` names them, and `--plant all` looks for
 //! each of them in turn, a process each, until its first violation.
+//!
+//! What limits its speed: it does the product's own work three to five times, and no part exceeds 16 %. Full link-time
+//! optimisation, native instructions and profile guidance together save 17 %; thin LTO saves nothing. The development profile runs
+//! 140 times as fast as real time.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 #[cfg(test)]

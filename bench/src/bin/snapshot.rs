@@ -5,6 +5,9 @@
 //! The state is made through the log. A round applies the same number of entries twice, once while no view is alive and
 //! once from the moment at which a view is taken, chunks being made of it on another thread and thrown away; figures are
 //! the median of the rounds. At the end one snapshot is loaded, and must have the root.
+//!
+//! What limits it: the slowest entry copies 2,048 shared pages. Pages of 16 rows or smaller page groups slow every later entry, and
+//! releasing memory (`MIMALLOC_PURGE_DELAY=10`) raises it to 28 ms.
 #![allow(clippy::print_stdout)]
 
 use matrixai_bench::{

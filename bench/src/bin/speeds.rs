@@ -3,6 +3,9 @@
 //! `cargo run --release -p matrixai-bench --bin speeds [-- --rounds N]` gives machines 0.6, 0.3 and 0.15 of a core, has them drilled, then changes
 //! the shares of the last two and has them drilled by five more units. The truth is the first machine's speed times what the others' shares are of its own: all
 //! together take one core, so that they and the coordinators get what they are to have also on a machine with two. The last line is one JSON object: the largest error of each part, and by how much speeds had followed after five units; status 0 only within 15 %.
+//!
+//! The error is 17 % with units of 0.1 s, up to 20 % when a core changes speed, and up to 37 % when workers sleep in slices of 20
+//! ms instead of 190. Longer slices do not help.
 
 use clap::Parser;
 use matrixai_bench::{

@@ -4,6 +4,9 @@
 //! tasks of which each leaves a record and a line, `spawn` runs a process each and compares with the rate at which this machine
 //! starts them without us, `unequal` has tasks of 1 to 10 ms on three workers of unlike speed and compares with the time that the same processes take when each slot starts the next
 //! one as soon as it is free, without us. The last line is one JSON object; status 0 only when every task was done.
+//!
+//! What limits `spawn`: a process costs 800 µs, and coordinators, worker and launcher add 75 to 90 µs on the same cores. Workers
+//! run as root, with control groups and PID namespaces; dropping the namespaces gains nothing at 32 slots.
 
 use clap::{Parser, ValueEnum};
 use matrixai_bench::{
