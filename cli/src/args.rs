@@ -312,6 +312,9 @@ pub(crate) struct WorkerArgs {
     /// Where the machine stands, e.g. europe, for orders that ask for it; told at the enrolment.
     #[arg(long)]
     pub(crate) region: Option<String>,
+    /// Serve /metrics for Prometheus there, e.g. 127.0.0.1:7690.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub(crate) metrics: Option<String>,
     /// End when standard input closes.
     #[arg(long, hide = true)]
     pub(crate) exit_with_parent: bool,

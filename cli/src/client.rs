@@ -8,6 +8,7 @@ mod claims;
 use crate::{
     error::{CliError, Code, Result},
     output,
+    traced::Submitting,
 };
 use claims::KnownTime;
 use matrixai_proto::{
@@ -226,6 +227,7 @@ impl Client {
     }
 
     async fn submit_batch(&self, signer: &Signer, commands: Vec<Kind>, linked: bool) -> Result<Vec<v1::Outcome>> {
+        let submitting = Submitting::begin(&commands);
         let commands = commands.into_iter().map(|kind| v1::Command { kind: Some(kind) }).collect();
         let payload = v1::Batch { commands, linked }.encode_to_vec();
         let begun = Instant::now();
@@ -235,6 +237,7 @@ impl Client {
             // The time came from a coordinator that still reads what it missed. It will never be done, so it may be signed anew.
             let late = !outcomes.is_empty() && outcomes.iter().all(|outcome| outcome.name == EXPIRED);
             if !late || begun.elapsed() > PATIENCE {
+                submitting.end(&outcomes);
                 return Ok(outcomes);
             }
             self.forget_time();

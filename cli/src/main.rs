@@ -23,6 +23,7 @@ mod share;
 mod sizes;
 mod tablefile;
 mod text;
+mod traced;
 mod transfer;
 mod up;
 mod verbs;
@@ -110,7 +111,7 @@ fn run(cli: Cli) -> Result<ExitCode> {
                 None => (cli.cluster, cli.key),
             };
             let desk = Desk { cluster, key, format: cli.output, read: cli.read, dialer };
-            return runtime.block_on(act(desk, verb));
+            return runtime.block_on(traced::exported(Box::pin(act(desk, verb))));
         }
     };
     done.map(|()| ExitCode::SUCCESS)

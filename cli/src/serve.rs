@@ -116,6 +116,7 @@ pub(crate) fn worker(args: &WorkerArgs, ca: Option<&PathBuf>, format: Format) ->
     push(&mut flags, "resources", args.resources.clone());
     push(&mut flags, "host", args.host.clone());
     push(&mut flags, "programs", args.programs.clone());
+    push(&mut flags, "telemetry.metrics", args.metrics.clone());
     push(&mut flags, "containers.whose", args.containers.clone());
     push(&mut flags, "containers.internet", args.internet.clone());
     if !args.join.is_empty() {

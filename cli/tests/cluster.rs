@@ -11,6 +11,7 @@ mod harness;
 mod isolation;
 mod kills;
 mod language_models;
+mod monitoring;
 mod neighbours;
 mod newcomer;
 mod privacy;

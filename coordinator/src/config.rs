@@ -90,6 +90,8 @@ pub struct Log {
 pub struct Telemetry {
     /// OTLP endpoint (gRPC); empty exports nothing.
     pub otlp_endpoint: String,
+    /// Certificate (PEM) of who vouches for it; empty for the authorities of this machine.
+    pub otlp_ca: PathBuf,
 }
 
 /// The artifact store's limits.

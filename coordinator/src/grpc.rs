@@ -8,6 +8,7 @@ pub(crate) mod assignments;
 mod attestation;
 pub(crate) mod cluster;
 pub(crate) mod convert;
+mod counted;
 pub(crate) mod drilling;
 pub(crate) mod jobs;
 pub(crate) mod ledger;

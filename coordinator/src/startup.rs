@@ -11,11 +11,12 @@ use crate::{
     identity::{Folder, FolderError, Ports},
     links::Links,
     shared::{Founding, Parts, Shared},
-    telemetry::{self, Metrics, Telemetry, TelemetryError},
+    telemetry::{Metrics, Telemetry, TelemetryError},
     web,
 };
 use belonging::{found, introduced, take_place, wait_to_join, watch_for_another};
 use matrixai_proto::envelope;
+use matrixai_telemetry::Collector;
 use matrixai_transport::{Certificates, Dialer, TlsError};
 use member::join_cluster;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -141,9 +142,9 @@ pub fn run(config: Config) -> Result<(), Error> {
     let (stop, stopping) = watch::channel(false);
     let (ready, is_ready) = oneshot::channel();
     let level = config.log.level.clone();
-    let endpoint = telemetry::endpoint(&config.telemetry.otlp_endpoint, |name| std::env::var(name).ok());
+    let collector = Collector::named(&config.telemetry.otlp_endpoint, &config.telemetry.otlp_ca);
     on_system(async move {
-        let telemetry = Telemetry::start(&level, endpoint.as_deref(), &instance(&config))?;
+        let telemetry = Telemetry::start(&level, collector.as_ref(), &config.data)?;
         let signals = tokio::spawn(watch_signals(stop)?);
         tokio::spawn(print_ready(is_ready));
         let result = serve(config, ready, stopping).await;
@@ -224,10 +225,6 @@ fn on_system<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, Error
     // actix calls this once.
     let system = actix::System::with_tokio_rt(|| runtime.take().expect("the runtime is taken once"));
     system.block_on(work)
-}
-
-fn instance(config: &Config) -> String {
-    config.data.file_name().map_or_else(|| "coordinator".to_owned(), |name| name.to_string_lossy().into_owned())
 }
 
 fn watch_signals(stop: watch::Sender<bool>) -> Result<impl Future<Output = ()>, Error> {

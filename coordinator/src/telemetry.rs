@@ -1,32 +1,26 @@
 //! What operators see of a coordinator from outside: logs on stderr, traces over OTLP where an endpoint is configured,
-//! and the figures behind `/metrics` (in [`metrics`]).
+//! and the page behind `/metrics` (in [`scrape`]).
 //!
 //! Standard output belongs to the ready line, so logs never go there.
 
+mod census;
 mod full;
+mod happenings;
 mod metrics;
+mod registry;
+pub(crate) mod scrape;
 
 pub(crate) use metrics::Metrics;
 
-use opentelemetry::trace::TracerProvider as _;
-use opentelemetry_otlp::{
-    SpanExporter, WithExportConfig as _, WithTonicConfig as _, tonic_types::transport::ClientTlsConfig,
-};
-use opentelemetry_sdk::{Resource, trace::SdkTracerProvider};
+use matrixai_telemetry::{Collector, ExportError, Traces};
 use std::{
     io::{self, IsTerminal as _},
-    time::Duration,
+    path::Path,
 };
 use tracing::Level;
 use tracing_subscriber::{
     EnvFilter, Layer as _, filter::Targets, layer::SubscriberExt as _, util::SubscriberInitExt as _,
 };
-
-/// How long a shutdown waits for the last spans to leave.
-const FLUSH_WAIT: Duration = Duration::from_secs(3);
-
-/// How long one export may take before its spans are dropped.
-const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Prefix of the targets whose spans are exported. Spans of the HTTP stack are left out: exporting makes HTTP spans
 /// of its own, which would be exported again without end.
@@ -44,36 +38,31 @@ pub enum TelemetryError {
         what: String,
     },
     /// The OTLP endpoint cannot be used.
-    #[error("OTLP endpoint {endpoint}: {what}")]
-    Endpoint {
-        /// The endpoint as configured.
-        endpoint: String,
-        /// What the exporter said.
-        what: String,
-    },
+    #[error(transparent)]
+    Endpoint(#[from] ExportError),
 }
 
 /// Logging and tracing of this process; ends with [`Telemetry::shutdown`].
 #[derive(Debug)]
 pub(crate) struct Telemetry {
-    traces: Option<SdkTracerProvider>,
+    traces: Option<Traces>,
 }
 
 impl Telemetry {
-    /// Starts logging to stderr and, where `otlp_endpoint` is given, exporting traces to it over gRPC.
+    /// Starts logging to stderr and, where there is a collector, exporting traces to it.
     ///
     /// `filter` is a level or an env-filter list. Must be called inside the tokio runtime, since the exporter's
     /// connection lives there. A process that already has a subscriber (a test, an embedding) keeps it.
     ///
     /// # Errors
     /// [`TelemetryError`] names the setting that is wrong.
-    pub(crate) fn start(filter: &str, otlp_endpoint: Option<&str>, instance: &str) -> Result<Self, TelemetryError> {
+    pub(crate) fn start(filter: &str, collector: Option<&Collector>, data: &Path) -> Result<Self, TelemetryError> {
         let levels = EnvFilter::try_new(filter)
             .map_err(|error| TelemetryError::Filter { filter: filter.to_owned(), what: error.to_string() })?;
-        let traces = otlp_endpoint.map(|endpoint| exporter(endpoint, instance)).transpose()?;
-        let exported = traces.as_ref().map(|provider| {
+        let traces = collector.map(|to| Traces::start(to, "matrixai-coordinator", Some(data))).transpose()?;
+        let exported = traces.as_ref().map(|traces| {
             tracing_opentelemetry::layer()
-                .with_tracer(provider.tracer("matrixai"))
+                .with_tracer(traces.tracer())
                 .with_filter(Targets::new().with_target(OWN_TARGETS, Level::DEBUG))
         });
         let colours = io::stderr().is_terminal();
@@ -84,41 +73,12 @@ impl Telemetry {
         Ok(Self { traces })
     }
 
-    /// Sends the last spans and closes the exporter. It blocks on its own worker, so it must not do so on a thread of
-    /// the runtime that carries its connection.
+    /// Sends the last spans.
     pub(crate) async fn shutdown(self) {
-        let Some(provider) = self.traces else { return };
-        let closed = tokio::task::spawn_blocking(move || provider.shutdown_with_timeout(FLUSH_WAIT)).await;
-        match closed {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(%error, "the last traces could not be sent"),
-            Err(error) => tracing::warn!(%error, "the trace exporter did not stop"),
+        if let Some(traces) = self.traces {
+            traces.shutdown().await;
         }
     }
-}
-
-/// Where traces go: as configured, or else as the variables say that every program of OpenTelemetry reads.
-pub(crate) fn endpoint(configured: &str, variable: impl Fn(&str) -> Option<String>) -> Option<String> {
-    let variables = ["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"];
-    let all = std::iter::once(configured.to_owned()).chain(variables.into_iter().filter_map(variable));
-    all.map(|endpoint| endpoint.trim().to_owned()).find(|endpoint| !endpoint.is_empty())
-}
-
-fn exporter(endpoint: &str, instance: &str) -> Result<SdkTracerProvider, TelemetryError> {
-    let mut builder = SpanExporter::builder().with_tonic().with_endpoint(endpoint).with_timeout(EXPORT_TIMEOUT);
-    if endpoint.starts_with("https:") {
-        // Collectors of others have certificates that this machine's authorities vouch for.
-        builder = builder.with_tls_config(ClientTlsConfig::new().with_enabled_roots());
-    }
-    let exporter = builder
-        .build()
-        .map_err(|error| TelemetryError::Endpoint { endpoint: endpoint.to_owned(), what: error.to_string() })?;
-    let resource = Resource::builder()
-        .with_service_name("matrixai-coordinator")
-        .with_attribute(opentelemetry::KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
-        .with_attribute(opentelemetry::KeyValue::new("service.instance.id", instance.to_owned()))
-        .build();
-    Ok(SdkTracerProvider::builder().with_batch_exporter(exporter).with_resource(resource).build())
 }
 
 #[cfg(test)]
@@ -126,27 +86,9 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    #[tokio::test]
-    async fn wrong_settings_are_named() {
-        let filter = Telemetry::start("matrixai=loud", None, "test").unwrap_err().to_string();
-        assert!(filter.contains("matrixai=loud"), "{filter}");
-        let endpoint = Telemetry::start("info", Some("not an address"), "test").unwrap_err().to_string();
-        assert!(endpoint.contains("not an address"), "{endpoint}");
-    }
-
     #[test]
-    fn what_is_configured_goes_before_the_environment() {
-        let said = |name: &str| (name == "OTEL_EXPORTER_OTLP_ENDPOINT").then(|| "https://there:4317".to_owned());
-        assert_eq!(endpoint("http://here:4317", said).as_deref(), Some("http://here:4317"));
-        assert_eq!(endpoint("", said).as_deref(), Some("https://there:4317"));
-        assert_eq!(endpoint("", |_| None), None);
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn shutdown_ends_though_nobody_listens_at_the_endpoint() {
-        for endpoint in ["http://127.0.0.1:9", "https://127.0.0.1:9"] {
-            let telemetry = Telemetry::start("error", Some(endpoint), "test").unwrap();
-            tokio::time::timeout(FLUSH_WAIT * 3, telemetry.shutdown()).await.unwrap();
-        }
+    fn a_wrong_filter_is_named() {
+        let filter = Telemetry::start("matrixai=loud", None, Path::new("data")).unwrap_err().to_string();
+        assert!(filter.contains("matrixai=loud"), "{filter}");
     }
 }

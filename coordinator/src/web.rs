@@ -30,7 +30,7 @@ use matrixai_state::{State, machines::MachineRow};
 use matrixai_transport::{Certificates, Places};
 use pages::{Frame, Overview, Place, Running};
 use site::{ROWS, Site, id_of};
-use std::{collections::BTreeMap, io, net::TcpListener, sync::Arc, time::Duration};
+use std::{io, net::TcpListener, sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
 
 /// Threads that answer requests.
@@ -236,26 +236,9 @@ async fn drilling(site: Data<Site>) -> HttpResponse {
     rendered(&site, Place::Drilling, "Drilling", |state| Some(pages::drilling(&convert::drilling(state, ROWS))))
 }
 
-/// Figures for Prometheus. Those that follow from the state are taken from one view of it, here and now.
+/// Figures for Prometheus.
 async fn metrics(site: Data<Site>) -> HttpResponse {
-    let figures = site.shared.metrics();
-    if let Ok(state) = site.shared.stale_view() {
-        let mut machines: BTreeMap<&str, i64> = BTreeMap::new();
-        state.machines().for_each(|row| *machines.entry(row.status()).or_default() += 1);
-        figures.set_machines(&machines);
-        let mut jobs: BTreeMap<&str, i64> = BTreeMap::new();
-        let arrays = state.newest_job_ids().filter_map(|id| state.array(id)).map(|row| row.state.as_str());
-        let states = state.jobs().map(|row| row.state.as_str()).chain(arrays);
-        states.for_each(|state| *jobs.entry(state).or_default() += 1);
-        figures.set_jobs(&jobs);
-    }
-    let status = cluster::status(&site.shared);
-    figures.set_role(&status.role);
-    figures.term.set(i64::try_from(status.term).unwrap_or(i64::MAX));
-    figures.applied_index.set(i64::try_from(status.applied).unwrap_or(i64::MAX));
-    figures.committed_index.set(i64::try_from(status.committed).unwrap_or(i64::MAX));
-    figures.sessions.set(status.sessions.into());
-    match figures.text() {
+    match crate::telemetry::scrape::page(&site.shared).await {
         Ok(text) => HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(text),
         Err(error) => {
             tracing::error!(%error, "encode metrics");

@@ -2,8 +2,10 @@
 //! flags. A key nobody knows is an error, since a misspelt limit that is silently ignored uses somebody's whole core.
 
 mod containers;
+mod watching;
 
 pub use containers::Containers;
+pub use watching::Watching;
 
 use crate::{
     coordinators::{COORDINATORS_MAX, remembered},
@@ -75,6 +77,8 @@ pub struct Config {
     pub tls: Tls,
     /// Logging.
     pub log: Log,
+    /// Metrics and traces.
+    pub telemetry: Watching,
     /// The session with a coordinator.
     pub session: Session,
     /// Artifacts on this disk and on their way.
@@ -349,6 +353,7 @@ impl Config {
         if !(1..=UPLOADS_MAX).contains(&self.artifacts.uploads_max) {
             return wrong("artifacts.uploads_max", format!("must be 1 to {UPLOADS_MAX}"));
         }
+        self.telemetry.validate()?;
         self.containers.validate()
     }
 }

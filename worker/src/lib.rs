@@ -16,6 +16,7 @@ pub mod convert;
 mod coordinators;
 mod declaration;
 mod enrolment;
+mod figures;
 mod hardware;
 mod identity;
 mod invitation;
@@ -23,6 +24,7 @@ mod journal;
 mod knocking;
 mod launcher;
 mod mailbox;
+mod metrics;
 mod pace;
 mod parting;
 mod rest;
@@ -55,6 +57,7 @@ use journal::Journal;
 use matrixai_kernels::{Chosen, gpu::Gpus};
 use matrixai_proto::v1;
 use matrixai_protocol::{Hash, drilling::Kernel};
+use matrixai_telemetry::{Collector, Traces};
 use matrixai_transport::{Certificates, Dialer};
 use parting::Notice;
 use rest::{Standing, Watch};
@@ -100,6 +103,12 @@ pub enum Error {
     /// The CA's certificate.
     #[error("TLS: {0}")]
     Tls(#[from] matrixai_transport::TlsError),
+    /// The address or the certificate of the metrics.
+    #[error(transparent)]
+    Metrics(#[from] matrixai_telemetry::ServeError),
+    /// The collector of traces.
+    #[error(transparent)]
+    Traces(#[from] matrixai_telemetry::ExportError),
     /// The configuration names another cluster than the data folder or the coordinators.
     #[error("the configuration insists on cluster {wanted}, but {who} belongs to {found}")]
     WrongCluster {
@@ -133,6 +142,9 @@ pub struct Ready {
     /// Why not all containers run that the settings allow.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub containers_missing: Option<String>,
+    /// Where it serves metrics, if it does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metrics: Option<String>,
 }
 
 /// Workers start their own program again as launchers and as keepers of containers. Whatever embeds one calls this first, and ends with
@@ -168,7 +180,13 @@ pub fn run(config: Config) -> Result<(), Error> {
     });
     system.block_on(async {
         let stop = signals()?;
-        serve(config, say_ready, stop).await
+        let collector = Collector::named(&config.telemetry.otlp_endpoint, &config.telemetry.otlp_ca);
+        let traces = collector.map(|to| Traces::start(&to, "matrixai-worker", Some(&config.data))).transpose()?;
+        let served = serve(config, say_ready, stop).await;
+        if let Some(traces) = traces {
+            traces.shutdown().await;
+        }
+        served
     })
 }
 
@@ -196,6 +214,7 @@ pub async fn serve(
 async fn work(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>, stopped: &Cancel) -> Result<(), Error> {
     let mut folder = Folder::open(&config.data)?;
     let data = folder.root().to_owned();
+    let page = metrics::Page::start(&config.telemetry, &data).await?;
     if config.cpu_limit == 0.0 {
         limit(&data)?;
     } else {
@@ -251,6 +270,7 @@ async fn work(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>, stop
         containers,
         leases: Leases::default(),
         recorder: Recorder::default(),
+        figures: page.figures(),
         compute: Compute::new(&data, hardware::cores()),
         disabled: kernels.disabled(),
         kernels: Arc::new(kernels),
@@ -274,6 +294,7 @@ async fn work(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>, stop
         link: digits.as_ref().map(|digits| format!("{pages}/share?invitation={digits}")),
         invitation: digits,
         containers_missing: env.containers.missing.clone(),
+        metrics: page.address(),
     };
     leave_ready(&data, &line);
     ready(&line).map_err(|error| Error::System("write the ready line", error))?;
@@ -311,11 +332,12 @@ async fn work(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>, stop
     };
     let mut declaration = Declaration::new(settled, Arc::clone(&clock), &data);
     let mut standing = Watch::start(data, config.rest);
+    page.joined(&env, cores, standing.clone());
     let (welcomed, mut welcomes) = watch::channel(false);
     let pruning = tokio::spawn(prune_now_and_then(Arc::clone(&journal)));
     // As long as it is paused there is neither an agent nor a session: to the coordinators it is away.
     while stopped.guard(rest::until(&mut standing, Standing::may_run)).await.is_some() {
-        let (outlet, parted, farewell) = (Outlet::default(), Cancel::default(), Cancel::default());
+        let (outlet, parted, farewell) = (Outlet::new(page.figures()), Cancel::default(), Cancel::default());
         env.leases.go_on();
         let agent = agent::Agent::new(machine_key, journal.reports()?);
         let handle = actors::Handle::start(agent, Arc::clone(&clock), |mailbox| Shell {

@@ -180,6 +180,11 @@ pub(crate) async fn next(standing: &mut watch::Receiver<Standing>) -> Option<Sta
     Some(now)
 }
 
+/// The hottest sensor of the processor now, °C; none where none can be read.
+pub(crate) fn celsius() -> Option<u32> {
+    hottest(Path::new(DEVICES))
+}
+
 /// By the clock on the wall.
 fn minute_of_day() -> u16 {
     let now = jiff::Zoned::now();

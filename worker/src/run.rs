@@ -6,6 +6,7 @@ mod array;
 mod drill;
 mod job;
 mod language;
+mod observed;
 mod reduce;
 mod replay;
 mod rows;
@@ -22,12 +23,14 @@ use crate::agent::{Assignment, End, Event, FAILED_PART, Report, Task};
 use crate::cancel::Cancel;
 use crate::clock::Clock;
 use crate::convert;
+use crate::identity::machine_id;
 use crate::journal::{Journal, Secret, Subject};
 use crate::mailbox::Mailbox;
 use crate::text::{cut, without_quotations};
 use job::{ALL_E6, Birth, Failure, Job, PROGRAM, hash, weights_bytes};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::spec::Model;
+use observed::Observed;
 use std::{collections::BTreeMap, sync::Arc};
 
 /// Longest detail of a failure that the ledger takes, bytes.
@@ -76,8 +79,11 @@ impl Runners {
             apart: self.env.workplace.apart(),
         };
         tokio::spawn(async move {
+            let machine = || machine_id(job.env.sealer.cluster_id(), &job.env.machine_key);
+            let observed = Observed::begin(&job.env.figures, &assignment.task, machine);
             let result = job.cancel.guard(perform(&job, &assignment.task)).await.unwrap_or(Err(Failure::Stopped));
             let end = end(&assignment, result);
+            observed.end(&end);
             job.mailbox.tell(Event::Finished { key: assignment.key, end }).await;
         });
     }

@@ -6,6 +6,7 @@ use crate::artifacts::blocking;
 use crate::cancel::Cancel;
 use crate::convert;
 use crate::declaration::FAREWELL;
+use crate::figures::Figures;
 use crate::journal::Journal;
 use crate::mailbox::Mailbox;
 use crate::run::{Runners, opening};
@@ -15,11 +16,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::mpsc;
 
 /// The way out through the present session, if there is one.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Outlet(Arc<Mutex<Option<mpsc::Sender<WorkerMessage>>>>);
+#[derive(Debug, Clone)]
+pub(crate) struct Outlet(Arc<Mutex<Option<mpsc::Sender<WorkerMessage>>>>, Arc<Figures>);
 
 impl Outlet {
+    /// Without a session; the figures are told whenever there is one.
+    pub(crate) fn new(figures: Arc<Figures>) -> Self {
+        Self(Arc::default(), figures)
+    }
+
     pub(crate) fn set(&self, session: Option<mpsc::Sender<WorkerMessage>>) {
+        self.1.set_connected(session.is_some());
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = session;
     }
 

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, dead_code, unreachable_pub)]
 
 pub mod client;
+pub mod collector;
 pub mod images;
 pub mod machine;
 pub mod person;
@@ -208,6 +209,11 @@ impl Cluster {
     /// Where only a test's own small units measure machines. The network's take seconds on a fifth of a slow core, dozens of times.
     pub fn found_without_measuring() -> Self {
         Self::started().init_with("0", &["--no-measuring"], str::to_owned)
+    }
+
+    /// The same with a configuration.
+    pub fn found_without_measuring_with(config: &str) -> Self {
+        Self::configured(Path::new(PROGRAM), config).init_with("0", &["--no-measuring"], str::to_owned)
     }
 
     /// Where what machines earn is locked for so many seconds.

@@ -132,6 +132,7 @@ pub(super) fn start(
         archive: feed,
         events: setup.events,
         history: setup.history.clone(),
+        metrics: setup.metrics.clone(),
     };
     let snapshotting = Snapshotting {
         history: setup.history,
@@ -141,6 +142,7 @@ pub(super) fn start(
         runtime: setup.runtime.clone(),
     };
     let (inputs, fatal, writer_of_log) = (doing.clone(), setup.fatal.clone(), setup.writer);
+    let write_seconds = setup.metrics.log_write_seconds.clone();
     let (link_arbiter, metrics_of_archive) = (links.clone(), setup.metrics.clone());
     let actor = ReplicaActor::start_in_arbiter(writer, move |ctx: &mut Context<ReplicaActor>| {
         ctx.set_mailbox_capacity(MAILBOX);
@@ -183,7 +185,7 @@ pub(super) fn start(
         metrics: metrics_of_archive,
     };
     let threads = vec![
-        writing::start(writer_of_log, to_writer, done.clone())?,
+        writing::start(writer_of_log, to_writer, done.clone(), write_seconds)?,
         applier.start(to_applier, done)?,
         keeping.start(fed)?,
     ];

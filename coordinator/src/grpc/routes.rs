@@ -1,7 +1,10 @@
 //! Sends each request to the service that its path names. tonic's own router is axum, a web framework that nothing else
 //! here would use; a gRPC path is `/package.Service/Method`, and a list of names is enough.
 
-use super::whole::{MESSAGE_WAIT, Whole};
+use super::{
+    counted::counted,
+    whole::{MESSAGE_WAIT, Whole},
+};
 use crate::{replies, shared::Shared};
 use std::{convert::Infallible, fmt, sync::Arc, task::Poll};
 use tonic::{
@@ -88,15 +91,20 @@ impl Service<Request> for Routes {
     }
 
     fn call(&mut self, request: Request) -> Self::Future {
+        let calls = self.shared.metrics().rpcs.clone();
         match self.find(request.uri().path()) {
             Some((name, _)) if !STANDING_BY.contains(&name) && self.shared.stands_by() => {
                 let status = replies::upgrading();
-                Box::pin(async move { Ok(status.into_http()) })
+                Box::pin(async move { Ok(counted(calls, None, status.into_http())) })
             }
-            Some((_, route)) => route.serve(request.map(|body| Body::new(Whole::new(body, MESSAGE_WAIT)))),
+            Some((_, route)) => {
+                let path = request.uri().clone();
+                let answer = route.serve(request.map(|body| Body::new(Whole::new(body, MESSAGE_WAIT))));
+                Box::pin(async move { Ok(counted(calls, Some(path), answer.await?)) })
+            }
             None => {
                 let status = Status::unimplemented(format!("there is no service at {}", request.uri().path()));
-                Box::pin(async move { Ok(status.into_http()) })
+                Box::pin(async move { Ok(counted(calls, None, status.into_http())) })
             }
         }
     }

@@ -15,13 +15,17 @@ pub(crate) struct FullDisks {
 }
 
 impl FullDisks {
-    /// None is full; `matrixai_folder_full` tells of those that were.
+    /// None is full; `matrixai_folder_full` says so.
     ///
     /// # Errors
     /// When the name of the figure is none.
     pub(super) fn new() -> prometheus::Result<Self> {
         let opts = Opts::new("matrixai_folder_full", "1 while a write to this folder waits for room on its disk");
-        Ok(Self { lacks: Arc::default(), shown: IntGaugeVec::new(opts, &["folder"])? })
+        let shown = IntGaugeVec::new(opts, &["folder"])?;
+        for folder in ["history", "segments", "snapshots"] {
+            shown.with_label_values(&[folder]).set(0);
+        }
+        Ok(Self { lacks: Arc::default(), shown })
     }
 
     pub(super) fn figure(&self) -> IntGaugeVec {

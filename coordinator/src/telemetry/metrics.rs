@@ -1,21 +1,26 @@
 //! The figures of one coordinator for Prometheus. Units are in the names (`_seconds`, `_bytes`), as Prometheus asks.
 //!
-//! Figures that follow from the replicated state (machines by status, jobs by state) are not kept up to date by
-//! whoever changes it: they are taken from one consistent view when somebody asks for `/metrics`.
+//! These are the ones that are kept up to date all the time. Those that follow from the replicated state are counted when somebody
+//! asks (`census.rs`).
 
-use super::full::FullDisks;
-use prometheus::{
-    Encoder as _, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
-    TextEncoder, core::Collector,
+use super::{
+    census::Census,
+    full::FullDisks,
+    happenings::Happenings,
+    registry::{counter, counters, gauge, histogram, registered},
 };
+use prometheus::{Histogram, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder};
 use std::{
-    collections::BTreeMap,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
+    time::Instant,
 };
+use tokio::sync::Mutex;
 
+/// Buckets of [`Metrics::log_write_seconds`] and [`Metrics::apply_seconds`]: from a fast disk to one that costs the lead.
+const STEP_BUCKETS_S: &[f64] = &[0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 5.0];
 /// Buckets of [`Metrics::propose_seconds`]: from a fast disk on loopback to a quorum that nearly timed out.
 const PROPOSE_BUCKETS_S: &[f64] = &[0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0];
 /// Buckets of [`Metrics::envelopes_per_entry`]: powers of two up to a full entry of small envelopes.
@@ -42,8 +47,21 @@ pub(crate) struct Metrics {
     pub(crate) envelopes_per_entry: Histogram,
     /// Workers' sessions that end here.
     pub(crate) sessions: IntGauge,
-    machines: IntGaugeVec,
-    jobs: IntGaugeVec,
+    /// Time of one synced write of the log.
+    pub(crate) log_write_seconds: Histogram,
+    /// Time to apply a batch of entries.
+    pub(crate) apply_seconds: Histogram,
+    /// Calls by method and code.
+    pub(crate) rpcs: IntCounterVec,
+    /// What the entries of this process's own term did.
+    pub(crate) happenings: Happenings,
+    leader_changes: IntCounter,
+    /// The newest term of which a leader is known, and the newest in which that was this process; 0 for none.
+    term_with_leader: Arc<AtomicU64>,
+    term_led: Arc<AtomicU64>,
+    /// Whoever makes the page holds it.
+    pub(super) census: Arc<Mutex<Census>>,
+    pub(super) started: Instant,
     /// Bytes of artifacts on this disk, unfinished uploads included.
     pub(crate) artifacts_bytes: IntGauge,
     /// Most bytes of artifacts this coordinator accepts.
@@ -84,25 +102,46 @@ impl Metrics {
     pub(crate) fn new() -> Self {
         let registry = Registry::new();
         let r = &registry;
-        let propose =
-            HistogramOpts::new("matrixai_propose_seconds", "From an envelope's arrival to its outcome on the leader")
-                .buckets(PROPOSE_BUCKETS_S.to_vec());
-        let batch = HistogramOpts::new("matrixai_envelopes_per_entry", "Envelopes that shared one log entry")
-            .buckets(BATCH_BUCKETS.to_vec());
-        let snapshot = HistogramOpts::new("matrixai_snapshot_seconds", "Time to write a snapshot")
-            .buckets(SNAPSHOT_BUCKETS_S.to_vec());
+        let rpcs = Opts::new("matrixai_rpcs_total", "gRPC calls that were answered here; streams count at their ends");
+        let role = Opts::new("matrixai_role", "1 for this coordinator's role, 0 for the others");
         let full_disks = FullDisks::new().expect("names and labels of metrics are constants and valid");
         registered(r, Ok(full_disks.figure()));
         Self {
             applied_index: gauge(r, "matrixai_applied_index", "Newest log index applied here"),
             committed_index: gauge(r, "matrixai_committed_index", "Newest log index known committed here"),
             term: gauge(r, "matrixai_term", "Raft term"),
-            role: gauges(r, "matrixai_role", "1 for this coordinator's role, 0 for the others", "role"),
-            propose_seconds: registered(r, Histogram::with_opts(propose)),
-            envelopes_per_entry: registered(r, Histogram::with_opts(batch)),
+            role: registered(r, IntGaugeVec::new(role, &["role"])),
+            propose_seconds: histogram(
+                r,
+                "matrixai_propose_seconds",
+                "From an envelope's arrival to its outcome on the leader",
+                PROPOSE_BUCKETS_S,
+            ),
+            envelopes_per_entry: histogram(
+                r,
+                "matrixai_envelopes_per_entry",
+                "Envelopes that shared one log entry",
+                BATCH_BUCKETS,
+            ),
             sessions: gauge(r, "matrixai_sessions", "Workers' sessions that end here"),
-            machines: gauges(r, "matrixai_machines", "Machines by status", "status"),
-            jobs: gauges(r, "matrixai_jobs", "Jobs by state", "state"),
+            log_write_seconds: histogram(
+                r,
+                "matrixai_log_write_seconds",
+                "Time of a write of the log with its sync",
+                STEP_BUCKETS_S,
+            ),
+            apply_seconds: histogram(r, "matrixai_apply_seconds", "Time to apply a batch of entries", STEP_BUCKETS_S),
+            rpcs: registered(r, IntCounterVec::new(rpcs, &["method", "code"])),
+            happenings: Happenings::new(r),
+            leader_changes: counter(
+                r,
+                "matrixai_leader_changes_total",
+                "Elections won since this process knew its first leader",
+            ),
+            term_with_leader: Arc::default(),
+            term_led: Arc::default(),
+            census: Arc::default(),
+            started: Instant::now(),
             artifacts_bytes: gauge(
                 r,
                 "matrixai_artifacts_bytes",
@@ -114,12 +153,11 @@ impl Metrics {
                 "matrixai_artifacts_fetched_total",
                 "Artifacts missing here and fetched from a peer",
             ),
-            refusals: registered(
+            refusals: counters(
                 r,
-                IntCounterVec::new(
-                    Opts::new("matrixai_refusals_total", "Commands refused, by the refusal's name"),
-                    &["name"],
-                ),
+                "matrixai_refusals_total",
+                "Commands refused, by the refusal's name",
+                ("name", &["insufficient_funds", "expired", "unknown_signer"]),
             ),
             history_lag: gauge(
                 r,
@@ -133,7 +171,7 @@ impl Metrics {
             ),
             log_entries: gauge(r, "matrixai_log_entries", "Entries in the log, committed and not cut off"),
             snapshot_index: gauge(r, "matrixai_snapshot_index", "Last log index of the newest snapshot"),
-            snapshot_seconds: registered(r, Histogram::with_opts(snapshot)),
+            snapshot_seconds: histogram(r, "matrixai_snapshot_seconds", "Time to write a snapshot", SNAPSHOT_BUCKETS_S),
             full_disks,
             disk_full: gauge(r, "matrixai_disk_full", "1 while the log's disk is full"),
             web_streams: gauge(r, "matrixai_web_streams", "Live-update streams of browsers"),
@@ -161,28 +199,32 @@ impl Metrics {
         let _ = self.log_syncs_counted.set(counted);
     }
 
-    /// Notes how many machines have each status.
-    pub(crate) fn set_machines(&self, by_status: &BTreeMap<&str, i64>) {
-        replace(&self.machines, by_status);
+    /// Notes that this term has a leader, and whether that is this process.
+    pub(crate) fn led(&self, term: u64, here: bool) {
+        let before = self.term_with_leader.fetch_max(term, Ordering::Relaxed);
+        if before != 0 && before < term {
+            self.leader_changes.inc();
+        }
+        if here {
+            self.term_led.store(term, Ordering::Relaxed);
+        }
     }
 
-    /// Notes how many jobs are in each state.
-    pub(crate) fn set_jobs(&self, by_state: &BTreeMap<&str, i64>) {
-        replace(&self.jobs, by_state);
+    /// Whether this is the term in which this process led last.
+    pub(crate) fn has_led(&self, term: u64) -> bool {
+        self.term_led.load(Ordering::Relaxed) == term
     }
 
     /// Everything in Prometheus' text format.
     ///
     /// # Errors
     /// When the encoder refuses a family, which would be a mistake of ours in its definition.
-    pub(crate) fn text(&self) -> Result<Vec<u8>, prometheus::Error> {
+    pub(crate) fn text(&self) -> Result<String, prometheus::Error> {
         if let Some(counted) = self.log_syncs_counted.get() {
             let since = counted.load(Ordering::Relaxed).saturating_sub(self.log_syncs.get());
             self.log_syncs.inc_by(since);
         }
-        let mut bytes = Vec::new();
-        TextEncoder::new().encode(&self.registry.gather(), &mut bytes)?;
-        Ok(bytes)
+        TextEncoder::new().encode_to_string(&self.registry.gather())
     }
 }
 
@@ -192,55 +234,30 @@ impl Default for Metrics {
     }
 }
 
-/// A count that fell to zero disappears from the view, and must not stay at its last figure.
-fn replace(family: &IntGaugeVec, counts: &BTreeMap<&str, i64>) {
-    family.reset();
-    for (label, count) in counts {
-        family.with_label_values(&[label]).set(*count);
-    }
-}
-
-fn registered<C: Collector + Clone + 'static>(registry: &Registry, collector: prometheus::Result<C>) -> C {
-    let collector = collector.expect("names and labels of metrics are constants and valid");
-    registry.register(Box::new(collector.clone())).expect("each metric is registered once");
-    collector
-}
-
-fn gauge(registry: &Registry, name: &str, help: &str) -> IntGauge {
-    registered(registry, IntGauge::new(name, help))
-}
-
-fn counter(registry: &Registry, name: &str, help: &str) -> IntCounter {
-    registered(registry, IntCounter::new(name, help))
-}
-
-fn gauges(registry: &Registry, name: &str, help: &str, label: &str) -> IntGaugeVec {
-    registered(registry, IntGaugeVec::new(Opts::new(name, help), &[label]))
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]
-    fn text_holds_what_was_noted_and_forgets_what_left() {
+    fn text_holds_what_was_noted_and_zeros_for_the_rest() {
         let metrics = Metrics::new();
         metrics.set_role("leader");
         metrics.refused("insufficient_funds");
-        metrics.set_jobs(&BTreeMap::from([("training", 2)]));
-        metrics.set_jobs(&BTreeMap::from([("settled", 2)]));
+        [(3, false), (3, false), (5, true), (6, false)].into_iter().for_each(|(term, here)| metrics.led(term, here));
+        assert_eq!([3, 5, 6].map(|term| metrics.has_led(term)), [false, true, false]);
         metrics.propose_seconds.observe(0.004);
-        let text = String::from_utf8(metrics.text().unwrap()).unwrap();
+        let text = metrics.text().unwrap();
         for line in [
             "matrixai_role{role=\"leader\"} 1",
             "matrixai_role{role=\"follower\"} 0",
             "matrixai_refusals_total{name=\"insufficient_funds\"} 1",
-            "matrixai_jobs{state=\"settled\"} 2",
+            "matrixai_leader_changes_total 2",
+            "matrixai_jobs_closed_total{state=\"settled\"} 0",
+            "matrixai_folder_full{folder=\"history\"} 0",
             "matrixai_propose_seconds_count 1",
         ] {
             assert!(text.lines().any(|l| l == line), "no {line} in\n{text}");
         }
-        assert!(!text.contains("state=\"training\""), "{text}");
     }
 }

@@ -7,6 +7,7 @@ use crate::cancel::Cancel;
 use crate::compute::{Compute, Stopped, micros};
 use crate::convert;
 use crate::coordinators::Coordinators;
+use crate::figures::Figures;
 use crate::journal::{Journal, Secret, Subject};
 use crate::mailbox::Mailbox;
 use crate::pace::Pacer;
@@ -49,6 +50,7 @@ pub(crate) struct Env {
     pub(crate) leases: Leases,
     /// Where the records of their tasks gather.
     pub(crate) recorder: Recorder,
+    pub(crate) figures: Arc<Figures>,
     /// The data set that was parsed last: a machine works on one job for many rounds.
     pub(crate) dataset: Mutex<Option<(TrainingSpec, Arc<Dataset>)>>,
     /// What it holds of language models.

@@ -7,6 +7,7 @@ use crate::{
     history::History,
     replica::{AppliedBatch, Applier, EntryNews, Input},
     snapshots::Snapshots,
+    telemetry::Metrics,
 };
 use matrixai_consensus::{Committed, Members};
 use matrixai_state::State;
@@ -37,6 +38,7 @@ pub(super) struct Applying {
     pub(super) archive: Feed,
     pub(super) events: Arc<EventRing>,
     pub(super) history: Arc<History>,
+    pub(super) metrics: Arc<Metrics>,
 }
 
 impl Applying {
@@ -51,7 +53,10 @@ impl Applying {
     fn run(mut self, queue: &Receiver<ToApplier>, done: &Done) {
         while let Ok(told) = queue.recv() {
             let ((batch, news), applied) = match told {
-                ToApplier::Apply { entries, view } => (self.applier.apply(&entries, view), entries),
+                ToApplier::Apply { entries, view } => (
+                    self.metrics.apply_seconds.observe_closure_duration(|| self.applier.apply(&entries, view)),
+                    entries,
+                ),
                 ToApplier::Restore(index) => match self.restore(index) {
                     Ok(batch) => ((batch, Vec::new()), Vec::new()),
                     Err(why) => return done.stop(format!("restore the snapshot of entry {index}: {why}")),
@@ -63,6 +68,9 @@ impl Applying {
             }
             // The replica goes on before people's indexes and the archive do.
             done.tell(Input::Applied(batch));
+            for (_, of) in applied.iter().zip(&news).filter(|(entry, _)| self.metrics.has_led(entry.term)) {
+                self.metrics.happenings.note(self.applier.state(), (of.index, of.now_ms), &of.events, &of.movements);
+            }
             if !applied.is_empty() {
                 self.archive.applied(applied);
             }

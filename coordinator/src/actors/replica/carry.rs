@@ -6,7 +6,7 @@ use crate::{
     core::{Errand, Event, Reply, SessionId},
     edge,
     pending::Caller,
-    quorum::NodeView,
+    quorum::{NodeView, Role},
     replica::{Figures, Input, Io, NoView, Place, Reader, RootDue},
     replies::{self, LEADER},
 };
@@ -45,9 +45,12 @@ impl ReplicaActor {
                 Io::NoView { reader, why } => self.refuse_reader(reader, why),
                 Io::Relay { leader, envelope } => self.relay(leader, envelope),
                 Io::ComputeRoot(due) => self.compute_root(due, ctx),
-                Io::Place(Place { role, leader, term }) => self.status.send_modify(|view| {
-                    (view.role, view.leader, view.term) = (role, leader, term);
-                }),
+                Io::Place(Place { role, leader, term }) => {
+                    if leader != 0 {
+                        self.metrics.led(term, role == Role::Leader);
+                    }
+                    self.status.send_modify(|view| (view.role, view.leader, view.term) = (role, leader, term));
+                }
                 Io::Stop(reason) => return self.fail(reason, ctx),
             }
         }

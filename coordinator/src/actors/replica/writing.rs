@@ -4,6 +4,7 @@
 use super::done::Done;
 use crate::replica::Input;
 use matrixai_consensus::{LogWriter, Write};
+use prometheus::Histogram;
 use std::{
     io,
     sync::mpsc::Receiver,
@@ -23,14 +24,19 @@ pub(super) enum ToWriter {
 ///
 /// # Errors
 /// The system's, when it starts no thread.
-pub(super) fn start<W>(writer: W, queue: Receiver<ToWriter>, done: Done) -> io::Result<JoinHandle<()>>
+pub(super) fn start<W>(
+    writer: W,
+    queue: Receiver<ToWriter>,
+    done: Done,
+    seconds: Histogram,
+) -> io::Result<JoinHandle<()>>
 where
     W: LogWriter + 'static,
 {
-    thread::Builder::new().name("log".to_owned()).spawn(move || run(writer, &queue, |input| done.tell(input)))
+    thread::Builder::new().name("log".to_owned()).spawn(move || run(writer, &queue, &seconds, |input| done.tell(input)))
 }
 
-fn run(mut writer: impl LogWriter, queue: &Receiver<ToWriter>, tell: impl Fn(Input)) {
+fn run(mut writer: impl LogWriter, queue: &Receiver<ToWriter>, seconds: &Histogram, tell: impl Fn(Input)) {
     let mut waiting: Vec<Write> = Vec::new();
     while let Ok(first) = queue.recv() {
         let mut try_now = waiting.is_empty();
@@ -42,7 +48,7 @@ fn run(mut writer: impl LogWriter, queue: &Receiver<ToWriter>, tell: impl Fn(Inp
         }
         // After a refusal what comes in waits behind it until the replica says to try again.
         let Some(number) = waiting.last().map(Write::number).filter(|_| try_now) else { continue };
-        match writer.write(&waiting) {
+        match seconds.observe_closure_duration(|| writer.write(&waiting)) {
             Ok(()) => {
                 waiting.clear();
                 tell(Input::Written { number });
@@ -103,7 +109,8 @@ mod tests {
         let (queue, told) = channel();
         let (done, heard) = channel();
         let thread = thread::spawn(move || {
-            run(Slow { go: gone, sizes }, &told, |input| done.send(input).unwrap());
+            let seconds = Histogram::with_opts(prometheus::HistogramOpts::new("seconds", "Writes")).unwrap();
+            run(Slow { go: gone, sizes }, &told, &seconds, |input| done.send(input).unwrap());
         });
         let writes = writes(5);
         let numbers: Vec<u64> = writes.iter().map(Write::number).collect();

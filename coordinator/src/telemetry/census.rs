@@ -1,0 +1,254 @@
+//! The figures that follow from the replicated state. Every coordinator has the same, so they are never to be summed over
+//! coordinators, and each state is there at 0, so that alerts can wait for that.
+//!
+//! Counting walks every job, machine, rent and account. It is therefore done again only after many times as long as it took: a small
+//! network is counted for each scrape, and a large one costs no more than a fixed part of one core, whoever asks how often.
+
+use matrixai_protocol::drilling::Kernel;
+use matrixai_state::{
+    Money, State,
+    arrays::ArrayRow,
+    market::{class::class, listing::quantile},
+    money::MAI,
+    roots::EpochRow,
+};
+use matrixai_telemetry::Sheet;
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+/// A count stands for so many times as long as it took.
+const KEPT_TIMES: u32 = 50;
+/// But no longer: a process that was stopped while it counted would keep it for hours.
+const KEPT_MAX: Duration = Duration::from_secs(60);
+
+const STATUSES: [&str; 10] =
+    ["idle", "drilling", "working", "rented", "draining", "resting", "silent", "offline", "suspended", "revoked"];
+const STATES: [&str; 13] = [
+    "waiting",
+    "scheduled",
+    "running",
+    "seeding",
+    "training",
+    "challenging",
+    "verifying",
+    "completed",
+    "settled",
+    "cancelled",
+    "expired",
+    "failed",
+    "rejected",
+];
+const UNMEASURED: &str = "unmeasured";
+const CLASSES: [&str; 4] = ["laptop", "workstation", "accelerator", UNMEASURED];
+
+/// The last count, and until when it stands.
+#[derive(Debug, Default)]
+pub(super) struct Census {
+    sheet: Sheet,
+    until: Option<Instant>,
+}
+
+impl Census {
+    /// The figures of this state, or of one not long ago.
+    pub(super) fn of(&mut self, state: &State) -> &Sheet {
+        self.kept(Instant::now, || count(state))
+    }
+
+    fn kept(&mut self, now: impl Fn() -> Instant, count: impl FnOnce() -> Sheet) -> &Sheet {
+        let begun = now();
+        if self.until.is_none_or(|until| begun >= until) {
+            self.sheet = count();
+            let ended = now();
+            let took = ended - begun;
+            self.until = Some(ended + (took * KEPT_TIMES).min(KEPT_MAX));
+            self.sheet.one(
+                "matrixai_census_seconds",
+                "Time that counting the replicated figures took",
+                took.as_secs_f64(),
+            );
+        }
+        &self.sheet
+    }
+}
+
+/// A sheet whose help texts all say how to read them.
+#[derive(Default)]
+struct Replicated(Sheet);
+
+impl Replicated {
+    fn one(&mut self, name: &str, help: &str, value: f64) {
+        self.0.one(name, &Self::help(help), value);
+    }
+
+    fn by<'a>(&mut self, name: &str, help: &str, label: &str, values: impl IntoIterator<Item = (&'a str, f64)>) {
+        self.0.by(name, &Self::help(help), label, values);
+    }
+
+    fn help(help: &str) -> String {
+        format!("{help}. The same on every coordinator: use max")
+    }
+}
+
+fn count(state: &State) -> Sheet {
+    let mut sheet = Replicated::default();
+    roots(state, &mut sheet);
+    money(state, &mut sheet);
+    market(state, &mut sheet);
+    machines(state, &mut sheet);
+    jobs(state, &mut sheet);
+    sheet.0
+}
+
+fn roots(state: &State, sheet: &mut Replicated) {
+    // The one figure of which a coordinator that has gone wrong must not hide the others'.
+    let help = "1 while all attestations of the recent epochs agree on state and log, else 0. Replicated: use min";
+    sheet.0.one("matrixai_roots_equal", help, state.epochs().all(is_agreed).into());
+    sheet.one("matrixai_closed_epochs", "Epochs that have closed", state.closed_epochs() as f64);
+    let attested = state.epochs().rev().find(|row| row.root().is_some()).map_or(0, |row| row.epoch);
+    sheet.one("matrixai_attested_epoch", "Newest epoch whose root a majority has attested", attested as f64);
+    sheet.one("matrixai_voters", "Coordinators that vote", state.voters().count() as f64);
+    sheet.one("matrixai_rules_version", "Version of the rules in effect", state.rules_version().into());
+    sheet.one("matrixai_ledger_time_seconds", "Ledger time since the Unix epoch", state.now_ms() as f64 / 1e3);
+}
+
+fn is_agreed(row: &EpochRow) -> bool {
+    let segments: Vec<_> = row.attested.iter().filter_map(|said| said.segment).collect();
+    row.attested.windows(2).all(|two| two[0].root == two[1].root) && segments.windows(2).all(|two| two[0] == two[1])
+}
+
+fn money(state: &State, sheet: &mut Replicated) {
+    let (mut accounts, mut free, mut held) = (0_u64, 0_u128, 0_u128);
+    for row in state.accounts() {
+        accounts += 1;
+        free = free.saturating_add(row.balance.units());
+        held = held.saturating_add(row.held.units());
+    }
+    let (minted, burned) = (state.minted().units(), state.burned().units());
+    sheet.one("matrixai_accounts", "Accounts, the system's own included", accounts as f64);
+    for (name, help, units) in [
+        ("matrixai_minted_mai", "Money that was ever made", minted),
+        ("matrixai_burned_mai", "Money that was ever burned", burned),
+        ("matrixai_free_mai", "Free balances of all accounts", free),
+        ("matrixai_held_mai", "Money on hold for jobs, orders, deposits and disputes", held),
+    ] {
+        sheet.one(name, help, mai(units));
+    }
+    let conserved = minted.checked_sub(burned) == free.checked_add(held);
+    let help = "1 while all balances and holds are exactly what was minted and not burned, else 0. Replicated: use min";
+    sheet.0.one("matrixai_money_conserved", help, conserved.into());
+}
+
+fn market(state: &State, sheet: &mut Replicated) {
+    let mut prices: BTreeMap<&str, Vec<Money>> = CLASSES.map(|class| (class, Vec::new())).into();
+    // Cheapest first.
+    for offer in state.offers_to_take() {
+        let class = state.power(offer.machine).and_then(class).unwrap_or(UNMEASURED);
+        prices.entry(class).or_default().push(offer.price_per_hour);
+    }
+    let open = prices.iter().map(|(class, prices)| (*class, prices.len() as f64));
+    sheet.by("matrixai_offers", "Offers that can be taken now, by the machine's class", "class", open);
+    for (name, help, percent) in [
+        ("matrixai_offer_least_mai_per_hour", "Price of the cheapest of those offers, NaN without any", 0),
+        ("matrixai_offer_median_mai_per_hour", "Median price of those offers, NaN without any", 50),
+    ] {
+        let price = |prices: &[Money]| quantile(prices, percent).map_or(f64::NAN, |price| mai(price.units()));
+        sheet.by(name, help, "class", prices.iter().map(|(class, prices)| (*class, price(prices))));
+    }
+    sheet.one("matrixai_orders_waiting", "Orders that wait for machines", state.orders().count() as f64);
+    let rents = state.agreements().filter(|row| row.closed.is_none()).count();
+    sheet.one("matrixai_rents_running", "Agreements that are not closed", rents as f64);
+    sheet.one("matrixai_trades_total", "Machines that were ever matched with an order", state.trades_made() as f64);
+}
+
+fn machines(state: &State, sheet: &mut Replicated) {
+    let mut statuses = zeros(STATUSES);
+    let mut speeds = zeros(Kernel::BUILT_IN.map(Kernel::as_str));
+    for row in state.machines() {
+        *statuses.entry(row.status()).or_default() += 1.0;
+        let Some(power) = state.power(row.id).filter(|_| row.available()) else { continue };
+        for (kernel, speed) in &power.speeds {
+            *speeds.entry(kernel.as_str()).or_default() += speed.median() as f64;
+        }
+    }
+    sheet.by("matrixai_machines", "Machines by status", "status", statuses);
+    sheet.by("matrixai_speed_ops_per_second", "Measured speed of all available machines together", "kernel", speeds);
+}
+
+fn jobs(state: &State, sheet: &mut Replicated) {
+    let mut states = zeros(STATES);
+    let (mut waiting, mut running, mut done, mut failed) = (0.0, 0.0, 0.0, 0.0);
+    for row in state.jobs() {
+        *states.entry(row.state.as_str()).or_default() += 1.0;
+    }
+    for row in state.newest_job_ids().filter_map(|id| state.array(id)) {
+        *states.entry(row.state.as_str()).or_default() += 1.0;
+        let leased = state.array_leased(row);
+        waiting += left(row).saturating_sub(leased) as f64;
+        running += leased as f64;
+        done += row.done.saturating_sub(row.failed) as f64;
+        failed += row.failed as f64;
+    }
+    sheet.by("matrixai_jobs", "Jobs by state", "state", states);
+    let tasks = [("waiting", waiting), ("running", running), ("succeeded", done), ("failed", failed)];
+    sheet.by("matrixai_tasks", "Tasks of all jobs of programs; running are those that machines have", "state", tasks);
+}
+
+/// Tasks that are still to be run.
+fn left(row: &ArrayRow) -> u64 {
+    if row.state.is_live() { row.spec.tasks.saturating_sub(row.done) } else { 0 }
+}
+
+fn zeros<const N: usize>(labels: [&'static str; N]) -> BTreeMap<&'static str, f64> {
+    labels.map(|label| (label, 0.0)).into()
+}
+
+/// Minor units as MAI.
+pub(super) fn mai(units: u128) -> f64 {
+    units as f64 / MAI as f64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use matrixai_state::{ids::NodeId, roots::Attestation};
+    use std::cell::Cell;
+
+    #[test]
+    fn a_count_stands_for_fifty_times_as_long_as_it_took_and_at_most_a_minute() {
+        let (mut census, clock) = (Census::default(), Cell::new(Instant::now()));
+        let mut counts_after = |pause_ms: u64, takes_ms: u64| {
+            clock.set(clock.get() + Duration::from_millis(pause_ms));
+            let mut counted = false;
+            let count = || {
+                counted = true;
+                clock.set(clock.get() + Duration::from_millis(takes_ms));
+                Sheet::default()
+            };
+            census.kept(|| clock.get(), count);
+            counted
+        };
+        assert!(counts_after(0, 100));
+        assert!(!counts_after(4_999, 100));
+        assert!(counts_after(1, 10_000));
+        assert!(!counts_after(59_999, 1));
+        assert!(counts_after(1, 1));
+    }
+
+    #[test]
+    fn one_other_root_or_log_is_a_disagreement_and_a_missing_log_is_none() {
+        let agreed = |said: &[(u8, Option<u8>)]| {
+            let attested = said.iter().zip(1..).map(|((root, segment), node)| Attestation {
+                node: NodeId(node),
+                root: [*root; 32],
+                segment: segment.map(|byte| [byte; 32]),
+            });
+            is_agreed(&EpochRow { epoch: 1, index: 9, voters: Vec::new(), attested: attested.collect() })
+        };
+        assert!(agreed(&[]));
+        assert!(agreed(&[(1, Some(5)), (1, None), (1, Some(5))]));
+        assert!(!agreed(&[(1, Some(5)), (1, Some(5)), (2, Some(5))]));
+        assert!(!agreed(&[(1, Some(5)), (1, None), (1, Some(6))]));
+    }
+}

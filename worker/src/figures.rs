@@ -1,0 +1,66 @@
+//! What a worker counts while it works, whether anybody asks or not: its sessions, and its assignments by kind.
+
+use matrixai_telemetry::Sheet;
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+/// Kinds of assignments that take time, and how they end.
+const KINDS: [&str; 7] = ["drill", "rows", "train", "reduce", "replay", "show", "tasks"];
+const OUTCOMES: [&str; 3] = ["done", "stopped", "failed"];
+
+/// The counts of one worker.
+#[derive(Debug, Default)]
+pub(crate) struct Figures(Mutex<Counts>);
+
+#[derive(Debug, Default)]
+struct Counts {
+    connected: bool,
+    sessions: f64,
+    running: BTreeMap<&'static str, f64>,
+    busy_s: BTreeMap<&'static str, f64>,
+    ended: BTreeMap<[&'static str; 2], f64>,
+}
+
+impl Figures {
+    /// A session began, or there is none any more.
+    pub(crate) fn set_connected(&self, connected: bool) {
+        let mut counts = self.counts();
+        counts.connected = connected;
+        counts.sessions += f64::from(connected);
+    }
+
+    pub(crate) fn is_connected(&self) -> bool {
+        self.counts().connected
+    }
+
+    pub(crate) fn begun(&self, kind: &'static str) {
+        *self.counts().running.entry(kind).or_default() += 1.0;
+    }
+
+    pub(crate) fn ended(&self, kind: &'static str, outcome: &'static str, took: Duration) {
+        let mut counts = self.counts();
+        *counts.running.entry(kind).or_default() -= 1.0;
+        *counts.busy_s.entry(kind).or_default() += took.as_secs_f64();
+        *counts.ended.entry([kind, outcome]).or_default() += 1.0;
+    }
+
+    pub(crate) fn write(&self, sheet: &mut Sheet) {
+        let counts = self.counts();
+        let by_kind = |of: &BTreeMap<&str, f64>| KINDS.map(|kind| (kind, of.get(kind).copied().unwrap_or(0.0)));
+        sheet.one("matrixai_worker_connected", "1 while it has a session with a coordinator", counts.connected.into());
+        sheet.one("matrixai_worker_sessions_total", "Sessions that began", counts.sessions);
+        sheet.by("matrixai_worker_assignments", "Assignments that run now", "kind", by_kind(&counts.running));
+        let help = "Time that assignments took, counted at their ends";
+        sheet.by("matrixai_worker_busy_seconds_total", help, "kind", by_kind(&counts.busy_s));
+        let all = KINDS.into_iter().flat_map(|kind| OUTCOMES.map(|outcome| [kind, outcome]));
+        let ended = all.map(|labels| (labels, counts.ended.get(&labels).copied().unwrap_or(0.0)));
+        sheet.by_two("matrixai_worker_assignments_ended_total", "Assignments that ended", ["kind", "outcome"], ended);
+    }
+
+    fn counts(&self) -> MutexGuard<'_, Counts> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
