@@ -1,0 +1,149 @@
+# A test network on one machine, which founds itself: three coordinators, three workers, Prometheus and Grafana. See docs/operate/containers.md.
+#
+# tools -> certificates -> coordinators -> found -> workers -> offers. The steps that are no servers end, and are in setup.sh.
+name: matrixai
+
+x-matrixai: &matrixai
+  image: ${MATRIXAI_IMAGE:-localhost/matrixai:latest}
+  read_only: true
+  tmpfs: [/tmp]
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+
+x-cluster: &cluster
+  MATRIXAI_CLUSTER: coordinator-1:7600,coordinator-2:7600,coordinator-3:7600
+  MATRIXAI_TLS_CA: /public/ca.pem
+
+x-setup: &setup
+  <<: *matrixai
+  entrypoint: [/tools/busybox, sh, /setup.sh]
+  environment: {<<: *cluster, MATRIXAI_TLS_CA: /volumes/public/ca.pem}
+  volumes: &everything
+    - ./setup.sh:/setup.sh:ro
+    - tools:/tools
+    - public:/volumes/public
+    - operator:/volumes/operator
+    - coordinator-1:/volumes/coordinator-1
+    - coordinator-2:/volumes/coordinator-2
+    - coordinator-3:/volumes/coordinator-3
+    - worker-1:/volumes/worker-1
+    - worker-2:/volumes/worker-2
+    - worker-3:/volumes/worker-3
+
+x-coordinator: &coordinator
+  <<: *matrixai
+  restart: unless-stopped
+  depends_on: {certificates: {condition: service_completed_successfully}}
+
+x-coordinator-settings: &coordinator-settings
+  MATRIXAI__DATA: /data/coordinator
+  MATRIXAI__TLS__CA: /public/ca.pem
+  MATRIXAI__TLS__CERT: /data/tls/cert.pem
+  MATRIXAI__TLS__KEY: /data/tls/key.pem
+
+x-worker: &worker
+  <<: *matrixai
+  restart: unless-stopped
+  depends_on: {found: {condition: service_completed_successfully}}
+  environment:
+    MATRIXAI__DATA: /data/worker
+    MATRIXAI__JOIN: coordinator-1:7600,coordinator-2:7600,coordinator-3:7600
+    MATRIXAI__OWNER_KEY: /data/owner.key
+    MATRIXAI__TLS__CA: /public/ca.pem
+    MATRIXAI__TELEMETRY__METRICS_CERT: /data/tls/cert.pem
+    MATRIXAI__TELEMETRY__METRICS_KEY: /data/tls/key.pem
+
+services:
+  tools:
+    image: docker.io/library/busybox:1.36.1-musl
+    command: [sh, -ec, "cp -f /bin/busybox /tools/; /tools/busybox --install -s /tools; chown 65532:65532 /volumes/*"]
+    volumes: *everything
+  certificates:
+    <<: *setup
+    command: [certificates]
+    depends_on: {tools: {condition: service_completed_successfully}}
+
+  coordinator-1:
+    <<: *coordinator
+    command: [coordinator, --grpc, "coordinator-1:7600", --web, "coordinator-1:7680"]
+    environment: {<<: *coordinator-settings, MATRIXAI__ADVERTISE: coordinator-1}
+    volumes: ["coordinator-1:/data", "public:/public:ro"]
+    ports: ["127.0.0.1:7680:7680"]
+  coordinator-2:
+    <<: *coordinator
+    command: [coordinator, --grpc, "coordinator-2:7600", --web, "coordinator-2:7680"]
+    environment: {<<: *coordinator-settings, MATRIXAI__ADVERTISE: coordinator-2}
+    volumes: ["coordinator-2:/data", "public:/public:ro"]
+  coordinator-3:
+    <<: *coordinator
+    command: [coordinator, --grpc, "coordinator-3:7600", --web, "coordinator-3:7680"]
+    environment: {<<: *coordinator-settings, MATRIXAI__ADVERTISE: coordinator-3}
+    volumes: ["coordinator-3:/data", "public:/public:ro"]
+  found:
+    <<: *setup
+    command: [found]
+    depends_on:
+      coordinator-1: {condition: service_started}
+      coordinator-2: {condition: service_started}
+      coordinator-3: {condition: service_started}
+
+  worker-1:
+    <<: *worker
+    command: [worker, --cpu-limit, "0.2", --metrics, "worker-1:7690"]
+    volumes: ["worker-1:/data", "public:/public:ro"]
+  worker-2:
+    <<: *worker
+    command: [worker, --cpu-limit, "0.3", --metrics, "worker-2:7690"]
+    volumes: ["worker-2:/data", "public:/public:ro"]
+  worker-3:
+    <<: *worker
+    command: [worker, --cpu-limit, "0.4", --metrics, "worker-3:7690"]
+    volumes: ["worker-3:/data", "public:/public:ro"]
+  offers:
+    <<: *setup
+    command: [offers]
+    depends_on:
+      worker-1: {condition: service_started}
+      worker-2: {condition: service_started}
+      worker-3: {condition: service_started}
+
+  # The command line with the administrator's key: docker compose run --rm cli cluster status
+  cli:
+    <<: *matrixai
+    profiles: [cli]
+    environment: *cluster
+    volumes: ["operator:/data", "public:/public:ro", "./examples:/examples:ro"]
+
+  prometheus:
+    image: docker.io/prom/prometheus:v2.53.4
+    restart: unless-stopped
+    depends_on: {certificates: {condition: service_completed_successfully}}
+    volumes: ["./prometheus:/etc/prometheus:ro", "public:/public:ro", "prometheus:/prometheus"]
+    ports: ["127.0.0.1:9090:9090"]
+  grafana:
+    image: docker.io/grafana/grafana:11.6.0
+    restart: unless-stopped
+    # Everybody on this machine may look, and there is no password to forget to change.
+    environment:
+      GF_AUTH_ANONYMOUS_ENABLED: "true"
+      GF_AUTH_DISABLE_LOGIN_FORM: "true"
+      GF_SECURITY_DISABLE_INITIAL_ADMIN_CREATION: "true"
+      GF_ANALYTICS_REPORTING_ENABLED: "false"
+      GF_ANALYTICS_CHECK_FOR_UPDATES: "false"
+      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/dashboards/network.json
+    volumes: ["./grafana/provisioning:/etc/grafana/provisioning:ro", "./grafana/dashboards:/etc/grafana/dashboards:ro"]
+    ports: ["127.0.0.1:3000:3000"]
+
+volumes:
+  tools: {}
+  # The authority's certificate, for everybody.
+  public: {}
+  # Its key, and the administrator's.
+  operator: {}
+  coordinator-1: {}
+  coordinator-2: {}
+  coordinator-3: {}
+  worker-1: {}
+  worker-2: {}
+  worker-3: {}
+  prometheus: {}

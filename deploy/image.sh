@@ -1,0 +1,43 @@
+#!/usr/bin/env bash
+# Makes a container image of nothing but a built program and the libraries that ldd names: deploy/image.sh [PROGRAM [ARCHIVE]]
+#
+# Leaves an OCI archive (target/package/matrixai-image.tar) whose image is called localhost/matrixai:latest. The same program, libraries and
+# commit give the same bytes. Needs umoci, and neither root nor an engine.
+set -euo pipefail
+home=$(cd "$(dirname "$0")" && pwd)
+program=$(realpath "${1:-$home/../target/release/matrixai}")
+archive=$(realpath -m "${2:-$home/../target/package/matrixai-image.tar}")
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+umask 022
+export LC_ALL=C SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git -C "$home" log -1 --format=%ct)}
+user=65532
+
+root=$work/root
+install -D -m 755 "$program" "$root/usr/bin/matrixai"
+needs=$(ldd "$program")
+if grep 'not found' <<< "$needs" >&2; then exit 1; fi
+# Under the paths at which the loader looks for them, as files where the system has links.
+grep -o '/[^ ]*' <<< "$needs" | while read -r library; do install -D -m 755 "$library" "$root$library"; done
+install -d -m 1777 "$root/tmp"
+mkdir -p "$work/own/data"
+
+pack() { tar --sort=name --numeric-owner --owner="$1" --group="$1" --mtime="@$SOURCE_DATE_EPOCH" "${@:2}"; }
+pack 0 --create --file "$work/layer.tar" --directory "$root" .
+# A new volume gets the owner of the folder that it is mounted on.
+pack $user --append --file "$work/layer.tar" --directory "$work/own" ./data
+
+image=(--image "$work/layout:localhost/matrixai:latest")
+created=$(date --utc --date "@$SOURCE_DATE_EPOCH" +%FT%TZ)
+umoci init --layout "$work/layout"
+umoci new "${image[@]}"
+umoci raw add-layer "${image[@]}" --history.created "$created" --history.created_by deploy/image.sh "$work/layer.tar"
+umoci config "${image[@]}" --no-history --created "$created" \
+    --config.entrypoint /usr/bin/matrixai --config.cmd --help --config.user $user:$user --config.workingdir /data \
+    --config.env PATH=/usr/bin --config.env HOME=/data \
+    --config.label org.opencontainers.image.title=MatrixAI --config.label org.opencontainers.image.licenses=Apache-2.0 \
+    --config.label "org.opencontainers.image.version=$("$program" --version | cut -d ' ' -f 2)"
+umoci gc --layout "$work/layout"
+mkdir -p "$(dirname "$archive")"
+pack 0 --create --mode=a+rX --file "$archive" --directory "$work/layout" oci-layout index.json blobs
+echo "$archive"

@@ -1,0 +1,117 @@
+# The coordinators, each with a name that lasts and a disk of its own. deploy/kustomization.yaml says how to begin.
+apiVersion: v1
+kind: Service
+metadata:
+  name: coordinators
+spec:
+  clusterIP: None
+  # They must find each other in order to become ready.
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: matrixai-coordinator}
+  ports:
+    - {name: grpc, port: 7600}
+    - {name: web, port: 7680}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: coordinators
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: matrixai-coordinator}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: coordinator
+spec:
+  serviceName: coordinators
+  # More replicas are no members: `matrixai cluster add` makes those.
+  replicas: 3
+  podManagementPolicy: Parallel
+  # Time to catch up before an update takes the next one away.
+  minReadySeconds: 30
+  selector:
+    matchLabels: {app.kubernetes.io/name: matrixai-coordinator}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: matrixai-coordinator}
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        # Otherwise each start opens the keys to the group, and the coordinator refuses them.
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app.kubernetes.io/name: matrixai-coordinator}
+      initContainers:
+        - name: tools
+          image: docker.io/library/busybox:1.36.1-musl
+          command: [sh, -ec, "cp -f /bin/busybox /tools/; /tools/busybox --install -s /tools"]
+          securityContext: &confined
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: tools, mountPath: /tools}
+        # A certificate for a year, at each start of the pod. Only this container sees the authority's key.
+        - name: certify
+          image: localhost/matrixai:latest
+          command: [/tools/busybox, sh, /setup/setup.sh, certify, /authority, /data, $(POD).coordinators]
+          env:
+            - &pod {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+          securityContext: *confined
+          volumeMounts:
+            - {name: tools, mountPath: /tools, readOnly: true}
+            - {name: setup, mountPath: /setup}
+            - {name: authority, mountPath: /authority}
+            - {name: data, mountPath: /data}
+      containers:
+        - name: coordinator
+          image: localhost/matrixai:latest
+          args: [coordinator, --data, /data/coordinator, --grpc, "0.0.0.0:7600", --web, "0.0.0.0:7680",
+                 --tls-cert, /data/tls/cert.pem, --tls-key, /data/tls/key.pem]
+          env:
+            - *pod
+            - {name: MATRIXAI__ADVERTISE, value: $(POD).coordinators}
+            - {name: MATRIXAI_TLS_CA, value: /public/ca.pem}
+            # For `kubectl exec`.
+            - name: MATRIXAI_CLUSTER
+              value: coordinator-0.coordinators:7600,coordinator-1.coordinators:7600,coordinator-2.coordinators:7600
+          ports:
+            - {name: grpc, containerPort: 7600}
+            - {name: web, containerPort: 7680}
+          # No probe of liveness: reading a long log takes as long as it takes, and one that cannot go on ends by itself.
+          readinessProbe:
+            httpGet: {scheme: HTTPS, port: web, path: /api/status}
+          resources:
+            requests: {cpu: "1", memory: 1Gi}
+          securityContext: *confined
+          volumeMounts:
+            - {name: tools, mountPath: /tools, readOnly: true}
+            - {name: public, mountPath: /public}
+            - {name: data, mountPath: /data}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - {name: tools, emptyDir: {}}
+        - {name: tmp, emptyDir: {}}
+        - {name: setup, configMap: {name: matrixai-setup}}
+        - {name: public, configMap: {name: matrixai-ca}}
+        - {name: authority, secret: {secretName: matrixai-authority}}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 50Gi}

@@ -1,0 +1,76 @@
+#!/bin/sh
+# What containers do before and beside their servers, for deploy/compose.yaml and deploy/kubernetes/. The image has no shell, so this runs
+# in it with a busybox that another container has left in /tools. Every step may be repeated.
+set -eu
+PATH=$PATH:/tools
+# The certificate of a worker's metrics names a node key that nobody has, so it cannot pass for a member's.
+NO_NODE=0000000000000000000000000000000000000000000000000000000000000000
+
+# issue AUTHORITY VOLUME NODE_KEY HOST...: a new VOLUME/tls/cert.pem and key.pem.
+issue() {
+    authority=$1 to=$2/tls node=$3
+    shift 3
+    rm -rf "$to/new"
+    mkdir -p "$to/new"
+    # What is signed is written beside the authority, whose own folder may be read-only.
+    ln -s "$authority/ca.pem" "$authority/ca.key" "$to/new"
+    # shellcheck disable=SC2046 # Names of hosts have no blanks.
+    matrixai certs node "$node" --dir "$to/new" $(printf ' --host %s' "$@") > /dev/null
+    mv "$to"/new/node-*.key "$to/key.pem"
+    mv "$to"/new/node-*.pem "$to/cert.pem"
+    rm -r "$to/new"
+}
+
+# certify AUTHORITY VOLUME HOST...: the same for the coordinator of that volume.
+certify() {
+    key=$(matrixai coordinator key --data "$2/coordinator")
+    authority=$1 volume=$2
+    shift 2
+    issue "$authority" "$volume" "$key" "$@" localhost 127.0.0.1
+}
+
+# Tries for two minutes: what it talks to may still be starting.
+patiently() {
+    for _ in $(seq 240); do
+        if "$@" > /dev/null 2>&1; then return; fi
+        sleep 0.5
+    done
+    "$@"
+}
+
+certificates() {
+    [ -e /volumes/operator/certs/ca.key ] || matrixai certs ca --dir /volumes/operator/certs
+    cp /volumes/operator/certs/ca.pem /volumes/public/
+    for each in /volumes/coordinator-*; do certify /volumes/operator/certs "$each" "${each##*/}"; done
+    for each in /volumes/worker-*; do issue /volumes/operator/certs "$each" $NO_NODE "${each##*/}"; done
+}
+
+found_once() {
+    [ -e /volumes/coordinator-1/coordinator/genesis ] || cat /volumes/coordinator-*/coordinator/founding.key |
+        matrixai cluster init --test --stake 0 --dispute 1min --founding-key - --key /volumes/operator/account.key
+}
+
+open_account() { matrixai account show --key "$1" || matrixai account new --key "$1"; }
+
+# Each worker has an owner of its own, since nobody verifies his own machines.
+found() {
+    patiently found_once
+    for each in /volumes/worker-*; do patiently open_account "$each/owner.key"; done
+}
+
+offer_once() {
+    machine=$(matrixai machine list --output json --key "$1" | sed -n 's/.*"machine":"\([0-9a-f]*\)".*/\1/p')
+    [ -n "$machine" ] || return 1
+    # All of them: those of a machine that is not back yet are hidden otherwise.
+    offers=$(matrixai offer list --mine --all --output json --key "$1") || return 1
+    echo "$offers" | grep -qE '"status":"(open|rented)"' || matrixai offer make "$machine" --price "$2" --valid 30d --key "$1"
+}
+
+offers() {
+    for each in /volumes/worker-*; do patiently offer_once "$each/owner.key" "0.${each##*-}"; done
+}
+
+case ${1:-} in
+    certify | certificates | found | offers) "$@" ;;
+    *) echo "usage: setup.sh certify AUTHORITY VOLUME HOST... | certificates | found | offers" >&2; exit 2 ;;
+esac
