@@ -125,8 +125,9 @@ fn a_restored_cluster_is_archived_and_audited_from_its_snapshot_on() {
         member.stop();
         let data = member.folder.path();
         let auditor = Auditor::snapshot(offline::snapshot(&first).unwrap());
-        let auditor = auditor.from_place(offline::restored(data).unwrap().unwrap());
-        let behind = auditor.behind().0;
+        // The auditor's own place lacks its hash where the snapshot is of the very entry that closed an epoch.
+        let behind = offline::restored(data).unwrap().unwrap();
+        let auditor = auditor.from_place(behind);
         let (shelf, broken) = Shelf::inspect(Arc::new(OsFiles), &data.join("segments"), cluster.cluster_id).unwrap();
         let sealed = source::segments(&shelf, behind, broken);
         let entries = offline::with_the_rest(sealed, behind.index, &data.join("raft")).unwrap();
