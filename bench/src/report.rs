@@ -9,6 +9,11 @@ pub fn note(text: &str) {
     eprintln!("{text}");
 }
 
+/// A value for the program that has started this one, before the last.
+pub fn say(value: &Value) {
+    println!("{value}");
+}
+
 /// Prints the result as the last line, or why there is none.
 pub fn finish(result: crate::Result<(Value, bool)>) -> ExitCode {
     match result {

@@ -51,8 +51,10 @@ const OPENING_IN_FLIGHT: usize = 2_000;
 /// Drilling units that measure the machines of a market, and the machines that each is given to.
 const UNITS_A_MACHINE: usize = 10;
 const REDUNDANCY: u32 = 4;
+/// Units of one campaign, which has a limit.
+const CAMPAIGN_UNITS: usize = 5_000;
 /// Machines are measured within this time.
-const DRILLED: Duration = Duration::from_secs(120);
+const DRILLED: Duration = Duration::from_secs(600);
 
 /// What is run.
 #[derive(Debug, Clone, Copy)]
@@ -159,14 +161,18 @@ impl Site {
         let begun = Instant::now();
         let fleet = Fleet::enrol(&self.cluster, &self.people, each).await?;
         let machines = self.people.len() * each;
-        let campaign = Kind::PublishCampaign(PublishCampaign {
-            kernel: "fgemm".to_owned(),
-            params: vec![64, 64, 64, 64, 0, 0, 0, 0],
-            units: (machines * UNITS_A_MACHINE / REDUNDANCY as usize) as u32,
-            redundancy: REDUNDANCY,
-            ..PublishCampaign::default()
-        });
-        let payload = Batch { commands: vec![Command { kind: Some(campaign) }], linked: false }.encode_to_vec();
+        let units = machines * UNITS_A_MACHINE / REDUNDANCY as usize;
+        let campaign = |from: usize| {
+            Kind::PublishCampaign(PublishCampaign {
+                kernel: "fgemm".to_owned(),
+                params: vec![64, 64, 64, 64, 0, 0, 0, 0],
+                units: (units - from).min(CAMPAIGN_UNITS) as u32,
+                redundancy: REDUNDANCY,
+                ..PublishCampaign::default()
+            })
+        };
+        let commands = (0..units).step_by(CAMPAIGN_UNITS).map(|from| Command { kind: Some(campaign(from)) }).collect();
+        let payload = Batch { commands, linked: false }.encode_to_vec();
         self.runs += 1;
         let admin = self.cluster.admin.as_ref().ok_or("the cluster has no admin")?;
         let id = people::command_id(self.runs, 0);

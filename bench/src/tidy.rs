@@ -99,7 +99,8 @@ fn sources() -> Vec<PathBuf> {
 #[test]
 fn forbidden_edges_are_absent() {
     let edges = closure(&metadata());
-    let forbidden: [(&str, &[&str]); 9] = [
+    let forbidden: [(&str, &[&str]); 10] = [
+        ("matrixai-pages", &["matrixai-state", "matrixai-coordinator", "matrixai-worker"]),
         ("matrixai-protocol", &["tokio", "tonic", "matrixai-proto", "raft", "sled"]),
         ("matrixai-transport", &["matrixai-proto", "matrixai-protocol", "matrixai-state", "raft", "sled", "actix"]),
         // Cargo resolves the features of all members together, so the network stack that `proto` has behind a feature
@@ -199,7 +200,8 @@ fn paths_named(text: &str) -> Vec<String> {
 }
 
 /// Files of the largest circle in each package. Whoever makes one smaller writes down the new figure; none may grow.
-const CIRCLES: [(&str, usize); 10] = [
+const CIRCLES: [(&str, usize); 11] = [
+    ("coordinator/pages/src", 0),
     ("coordinator/state/src", 4),
     ("coordinator/src", 2),
     ("cli/src", 4),

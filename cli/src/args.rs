@@ -148,6 +148,15 @@ pub(crate) enum Verb {
     /// Publish drilling and see its verdicts.
     #[command(subcommand)]
     Drill(DrillVerb),
+    /// Rent, share and start jobs in your browser, with your own key file.
+    Open {
+        /// Only print the address of the pages.
+        #[arg(long)]
+        no_browser: bool,
+        /// The port on 127.0.0.1; any free one if absent.
+        #[arg(long, default_value_t = 0, hide_default_value = true)]
+        port: u16,
+    },
     /// Watch machines, jobs and events in the terminal.
     Top {
         /// Print one page and end.

@@ -10,7 +10,7 @@ mod needs;
 
 pub(crate) use bundling::{Layers, Unsent};
 pub(crate) use indices::text_of;
-pub(crate) use needs::{Rent, is_budget};
+pub(crate) use needs::{Needs, Rent, is_budget};
 
 use crate::{
     convert,
@@ -23,7 +23,6 @@ use matrixai_protocol::{
     array::{DISK_GIB, GPU_E2, GPUS_MAX, Resources},
     sha256,
 };
-use needs::Needs;
 use serde::Deserialize;
 use std::{
     collections::{BTreeMap, BTreeSet},

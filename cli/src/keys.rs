@@ -58,6 +58,20 @@ fn unlock(line: String, path: &Path) -> Result<Signer> {
     Signer::from_seed(seed.ok_or_else(|| wrong().named(WRONG_PASSWORD))?).map_err(|_| not_a_key(path))
 }
 
+/// The key of a file's text, whether a password locks it or not.
+///
+/// # Errors
+/// When it is no key, or not this password's.
+pub(crate) fn opened(text: &str, password: &str) -> Result<Signer> {
+    let (text, name) = (text.trim_start_matches('\u{feff}'), Path::new("this"));
+    if !text.starts_with(lock::FAMILY) {
+        return parse(text, name);
+    }
+    let locked = lock::Locked::parse(text).map_err(|why| CliError::usage(format!("this file {why}")))?;
+    let seed = locked.open(password).ok_or_else(|| CliError::usage("this password does not open the file"))?;
+    Signer::from_seed(seed).map_err(|_| not_a_key(name))
+}
+
 /// The text of a key file, and its mode.
 fn contents(path: &Path) -> Result<(String, u32)> {
     let failed = |error| CliError::local(&format!("read the key file {}", path.display()), error);

@@ -14,6 +14,7 @@ mod language;
 mod manual;
 mod money;
 mod nearby;
+mod open;
 mod output;
 mod proof;
 mod question;
@@ -111,6 +112,9 @@ fn run(cli: Cli) -> Result<ExitCode> {
                 None => (cli.cluster, cli.key),
             };
             let desk = Desk { cluster, key, format: cli.output, read: cli.read, dialer };
+            if let Verb::Open { no_browser, port } = verb {
+                return open::run(runtime, desk, cli.tls_ca, (port, !no_browser)).map(|()| ExitCode::SUCCESS);
+            }
             return runtime.block_on(traced::exported(Box::pin(act(desk, verb))));
         }
     };
@@ -150,6 +154,7 @@ async fn act(desk: Desk, verb: Verb) -> Result<ExitCode> {
         Verb::Coordinator(_)
         | Verb::Worker(_)
         | Verb::Share(_)
+        | Verb::Open { .. }
         | Verb::Certs(_)
         | Verb::Completion { .. }
         | Verb::Manual { .. } => Err(CliError::new(Code::Usage, "not a verb of a client")),

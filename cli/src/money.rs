@@ -1,41 +1,19 @@
 //! Money for people: decimal MAI outside, integer minor units (10^9 to the MAI) inside.
 
 use crate::error::{CliError, Result};
-
-const DECIMALS: usize = 9;
-const UNIT: u128 = 1_000_000_000;
+use matrixai_pages::money::{DECIMALS, parse};
+pub(crate) use matrixai_pages::money::{exact as mai, units};
 
 /// Parses decimal MAI such as `12.5` into minor units.
 ///
 /// # Errors
 /// More than nine decimals, anything but digits and one point, or an overflow.
 pub(crate) fn parse_mai(text: &str) -> Result<u128> {
-    let wrong = || {
+    parse(text).ok_or_else(|| {
         CliError::usage(format!(
             "`{text}` is no amount: write MAI as digits with at most {DECIMALS} decimals, like 12.5"
         ))
-    };
-    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
-    if whole.is_empty() || !digits(whole) || !digits(fraction) || fraction.len() > DECIMALS || text.ends_with('.') {
-        return Err(wrong());
-    }
-    let whole: u128 = whole.parse().map_err(|_| wrong())?;
-    let fraction: u128 = format!("{fraction:0<DECIMALS$}").parse().map_err(|_| wrong())?;
-    whole.checked_mul(UNIT).and_then(|units| units.checked_add(fraction)).ok_or_else(wrong)
-}
-
-/// Minor units as decimal MAI without trailing zeros.
-pub(crate) fn mai(units: u128) -> String {
-    let fraction = format!("{:0DECIMALS$}", units % UNIT);
-    let fraction = fraction.trim_end_matches('0');
-    let whole = units / UNIT;
-    if fraction.is_empty() { whole.to_string() } else { format!("{whole}.{fraction}") }
-}
-
-/// Minor units in a wire string; the cluster only sends well-formed ones, so anything else counts as zero.
-pub(crate) fn units(wire: &str) -> u128 {
-    wire.parse().unwrap_or(0)
+    })
 }
 
 /// A wire string (possibly signed) as decimal MAI.
@@ -49,6 +27,7 @@ pub(crate) fn wire_mai(wire: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use matrixai_pages::money::UNIT;
 
     #[test]
     fn decimal_mai_survives_both_ways() {

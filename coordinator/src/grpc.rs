@@ -36,7 +36,7 @@ use matrixai_proto::{
     },
 };
 use matrixai_transport::{Incoming, Places};
-use routes::Routes;
+pub(crate) use routes::Routes;
 use std::{
     sync::{Arc, Mutex},
     time::Duration,
@@ -70,8 +70,8 @@ pub(crate) enum GrpcError {
     Serve(#[from] tonic::transport::Error),
 }
 
-/// Serves until the coordinator stops.
-pub(crate) async fn serve(shared: Shared, listener: TcpListener) -> Result<(), GrpcError> {
+/// All services: for the server, and for the web pages, which call them within this process.
+pub(crate) fn services(shared: &Shared) -> Result<Routes, GrpcError> {
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(DESCRIPTORS)
@@ -79,7 +79,6 @@ pub(crate) async fn serve(shared: Shared, listener: TcpListener) -> Result<(), G
     };
     let (reporter, health) = tonic_health::server::health_reporter();
     tokio::spawn(report_health(shared.clone(), reporter));
-    let stop = shared.clone();
     macro_rules! service {
         ($server:ident, $module:ident :: $service:ident, $bytes:expr $(, $more:ident: $with:expr)?) => {
             $server::new($module::$service { shared: shared.clone() $(, $more: $with)? })
@@ -87,7 +86,7 @@ pub(crate) async fn serve(shared: Shared, listener: TcpListener) -> Result<(), G
                 .max_encoding_message_size(ANSWER_BYTES_MAX)
         };
     }
-    let routes = Routes::new(shared.clone())
+    Ok(Routes::new(shared.clone())
         .add(reflection().build_v1()?)
         // Many generic tools still ask for the older version.
         .add(reflection().build_v1alpha()?)
@@ -102,7 +101,12 @@ pub(crate) async fn serve(shared: Shared, listener: TcpListener) -> Result<(), G
         .add(service!(ArtifactsServer, artifacts::ArtifactsService, CHUNK_BYTES_MAX))
         .add(service!(SharingServer, sharing::SharingService, REQUEST_BYTES_MAX, door: Mutex::default()))
         .add(service!(AgentServer, agent::AgentService, REQUEST_BYTES_MAX))
-        .add(service!(PeerServer, raft::PeerService, FRAME_BYTES_MAX, twins: Arc::default()));
+        .add(service!(PeerServer, raft::PeerService, FRAME_BYTES_MAX, twins: Arc::default())))
+}
+
+/// Serves until the coordinator stops.
+pub(crate) async fn serve(shared: Shared, routes: Routes, listener: TcpListener) -> Result<(), GrpcError> {
+    let stop = shared.clone();
     // The log, its archive and the calls to others need files whatever callers do.
     let places = Places::new(files_max(2).min(CONNECTIONS_MAX), shared.config().listen.connections_per_address);
     let incoming = Incoming::new(listener, shared.certificates().cloned(), places);

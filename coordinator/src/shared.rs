@@ -8,6 +8,7 @@ use crate::{
     actors::Replica,
     archive::{Head, Shelf},
     artifacts::Artifacts,
+    catalogue::Catalogue,
     config::Config,
     directory::Directory,
     edge,
@@ -68,6 +69,7 @@ struct Inner {
     initialised: watch::Sender<bool>,
     verifier: Verifier<Waits>,
     strangers: Strangers,
+    catalogue: Catalogue,
     notice: OnceLock<String>,
     /// Set once it has applied what was decided while it was away.
     caught_up: OnceLock<()>,
@@ -154,6 +156,7 @@ impl Shared {
             initialised: watch::Sender::new(false),
             verifier: Verifier::default(),
             strangers,
+            catalogue: Catalogue::default(),
             notice: OnceLock::new(),
             caught_up: OnceLock::new(),
         }))
@@ -290,6 +293,11 @@ impl Shared {
     /// What keys that nobody has may still do.
     pub(crate) fn strangers(&self) -> &Strangers {
         &self.0.strangers
+    }
+
+    /// Owners and names of all jobs.
+    pub(crate) fn catalogue(&self) -> &Catalogue {
+        &self.0.catalogue
     }
 
     /// Settings.

@@ -301,13 +301,14 @@ async fn serve(config: Config, ready: oneshot::Sender<Ready>, stopping: watch::R
         }
     }
 
-    let web =
-        web::server(shared.clone(), web_listener).map_err(|error| Error::Server(format!("web server: {error}")))?;
+    let services = grpc::services(&shared).map_err(|error| Error::Server(error.to_string()))?;
+    let web = web::server(shared.clone(), services.clone(), web_listener)
+        .map_err(|error| Error::Server(format!("web server: {error}")))?;
     let web_handle = web.handle();
     let mut web = tokio::task::spawn_local(web);
     let grpc_listener = TcpListener::from_std(grpc_listener)
         .map_err(|error| Error::System { what: "hand the listener to the runtime", error })?;
-    let mut grpc = tokio::spawn(grpc::serve(shared.clone(), grpc_listener));
+    let mut grpc = tokio::spawn(grpc::serve(shared.clone(), services, grpc_listener));
 
     if let Some(certificates) = shared.certificates() {
         // Ends with the runtime.

@@ -35,6 +35,9 @@ pub(crate) enum JobVerb {
     /// Run again those tasks of an array that did not succeed, as a new job with the same indices, lines and files.
     Retry {
         job: String,
+        /// Rent the best machine for the money, as `run --budget` does.
+        #[arg(long, value_name = "MAI")]
+        budget: Option<String>,
         /// Wait until it is closed; status 0 only when every task succeeded.
         #[arg(long)]
         wait: bool,

@@ -22,11 +22,14 @@ pub(crate) struct ShareArgs {
     /// Cores that it may use, also a part of one, such as 0.5; containers get the next whole number. All if absent.
     #[arg(long, value_name = "CORES", value_parser = cores)]
     pub(crate) cpu_limit: Option<f64>,
+    /// Hours of every day in which it takes nothing new, by its own clock, e.g. 08:00-18:00.
+    #[arg(long, value_name = "FROM-TO")]
+    pub(crate) rest_hours: Option<String>,
     /// Leave systemd alone: keep to your own folders, and run in the background until the computer is shut down.
     #[arg(long, env = "MATRIXAI_NO_SERVICE", value_parser = clap::builder::FalseyValueParser::new())]
     pub(crate) no_service: bool,
     /// Stop sharing, and remove all that was installed but for the machine's key.
-    #[arg(long, conflicts_with_all = ["join", "owner_account", "invitation", "ca_base64", "region", "cpu_limit"])]
+    #[arg(long, conflicts_with_all = ["join", "owner_account", "invitation", "ca_base64", "region", "cpu_limit", "rest_hours"])]
     pub(crate) remove: bool,
 }
 

@@ -71,6 +71,22 @@ pub(crate) struct Needs {
 impl Needs {
     pub(super) fn of(file: &ArrayFile, command: &v1::SubmitArray) -> Result<Self> {
         let of_all = file.gpu_memory.as_deref().map(gpu_memory).transpose()?.unwrap_or_default();
+        Ok(Self::with(of_all, command))
+    }
+
+    /// Gives a job that is made of an earlier one an order for the best machine for so many MAI.
+    ///
+    /// # Errors
+    /// When that is no amount.
+    pub(crate) fn rent_for(command: &mut v1::SubmitArray, budget: String) -> Result<()> {
+        command.rent = Some(Rent { machines: 1, price: None, total: None, budget: Some(budget), for_s: None }.order()?);
+        // Its query has what all of its machines need.
+        let query = command.query.clone();
+        Self::with(Vec::new(), command).ask(command, &query);
+        Ok(())
+    }
+
+    fn with(of_all: Vec<String>, command: &v1::SubmitArray) -> Self {
         let custody = command.custody.clone().unwrap_or_default();
         let runs = if custody.container { "containers" } else { "programs" };
         let budget = command.rent.as_ref().is_some_and(is_budget);
@@ -86,11 +102,11 @@ impl Needs {
                 (!custody.arch.is_empty(), format!("arch == {:?}", custody.arch)),
                 (gpus > 0, format!("gpus >= {}", gpus.div_ceil(GPU_E2))),
                 (cores > 1, format!("cores >= {cores}")),
-                (file.memory_mib > 0, format!("ram >= {}MiB", file.memory_mib)),
+                (command.memory_bytes > 0, format!("ram >= {}MiB", command.memory_bytes >> 20)),
             ];
             of_rented.extend(needs.into_iter().filter_map(|(needed, condition)| needed.then_some(condition)));
         }
-        Ok(Self { of_all, of_rented })
+        Self { of_all, of_rented }
     }
 
     /// Gives a job and its order a query with these conditions.

@@ -62,6 +62,12 @@ pub(super) fn text(
         settings.insert("cores".to_owned(), (limit.ceil() as i64).min(there as i64).into());
         texts.push(("cpu_limit", limit.to_string()));
     }
+    if let Some(hours) = &args.rest_hours {
+        if let Value::Table(rest) = settings.entry("rest").or_insert_with(|| Table::new().into()) {
+            rest.insert("hours".to_owned(), hours.as_str().into());
+        }
+        texts.push(("rest.hours", hours.clone()));
+    }
     texts.push(("tls.ca", ca));
     matrixai_worker::Config::load(earlier.is_some().then_some(file), &texts).map_err(|error| wrong_setting(&error))?;
     Ok((settings != before).then(|| format!("{HEAD}{settings}")))

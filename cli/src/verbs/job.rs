@@ -33,7 +33,7 @@ pub(crate) async fn run(desk: &Desk, verb: JobVerb) -> Result<()> {
     match verb {
         JobVerb::Run(args) => array::run(desk, *args).await,
         JobVerb::Tasks { job, failed, running } => array::tasks(desk, &job, failed, running).await,
-        JobVerb::Retry { job, wait } => retry::run(desk, &job, wait).await,
+        JobVerb::Retry { job, budget, wait } => retry::run(desk, &job, budget, wait).await,
         JobVerb::Append(args) => array::append(desk, &args).await,
         JobVerb::Output(args) => outputs::run(desk, &args).await,
         JobVerb::Fetch(args) => fetch::run(desk, &args).await,

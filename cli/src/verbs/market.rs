@@ -18,15 +18,11 @@ use crate::{
     money::{mai, parse_mai},
     output, sizes,
 };
+use matrixai_pages::money::{CORE_OPS_PER_S, CORE_PRICE, first_price};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::calendar;
 use serde_json::{Value, json};
 use shown::{known, offer_value, offers_table, quantiles, quantiles_row};
-
-/// What to begin with where nobody has a price yet, MAI an hour: as much as `matrixai up` asks for one core, and what such a core computes,
-/// operations a second.
-const CORE_PRICE: u128 = 1_200_000_000;
-const CORE_OPS_PER_S: u64 = 40_000_000_000;
 
 pub(crate) async fn run(desk: &Desk, verb: MarketVerb) -> Result<()> {
     match verb {
@@ -184,7 +180,7 @@ async fn suggest(desk: &Desk, machine: &str) -> Result<()> {
     let value = json!({
         "machine": machine, "fgemm_ops_per_s": reply.speed, "price_per_hour": suggested,
         "asked": quantiles(&asked), "agreed": quantiles(&agreed),
-        "first_price": suggested.is_none().then(|| first_price(reply.speed)),
+        "first_price": suggested.is_none().then(|| mai(first_price(reply.speed))),
     });
     output::show(desk.format, &value, || {
         let head = ["MAI/h for this speed", "machines", "10 %", "25 %", "50 %", "75 %", "90 %"];
@@ -197,20 +193,13 @@ async fn suggest(desk: &Desk, machine: &str) -> Result<()> {
                 "{table}\nNobody else offers or rented a machine like this one ({speed}) yet, so there is no market price. To begin with, \
                  {} MAI an hour is what `matrixai up` would ask on its test network: {} MAI for each {} of speed. `offer explain` says later \
                  how that fares.",
-                first_price(reply.speed),
+                mai(first_price(reply.speed)),
                 mai(CORE_PRICE),
                 output::speed(CORE_OPS_PER_S)
             ),
         }
     });
     Ok(())
-}
-
-/// A price for a speed that nobody has bought or sold yet, to the hundredth of a MAI.
-fn first_price(ops_per_s: u64) -> String {
-    const HUNDREDTH: u128 = 10_000_000;
-    let price = CORE_PRICE.saturating_mul(ops_per_s.into()).div_ceil(CORE_OPS_PER_S.into());
-    mai(price.div_ceil(HUNDREDTH) * HUNDREDTH)
 }
 
 async fn offers(desk: &Desk, mine: bool, all: bool) -> Result<()> {
@@ -239,7 +228,7 @@ mod tests {
 
     #[test]
     fn a_first_price_follows_the_speed() {
-        let prices = [0, 1, 12_000_000_000, CORE_OPS_PER_S, u64::MAX].map(first_price);
+        let prices = [0, 1, 12_000_000_000, CORE_OPS_PER_S, u64::MAX].map(first_price).map(mai);
         assert_eq!(prices, ["0", "0.01", "0.36", "1.2", "553402322.22"]);
     }
 

@@ -2,7 +2,7 @@
 
 use super::{Desk, array, bundle, ids::Of, lists, own_account, plan, records};
 use crate::{
-    arrayfile::{self, Array, lines},
+    arrayfile::{self, Array, Needs, lines},
     client::{Client, ask},
     error::{CliError, Result},
     follow::is_open,
@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 /// Reports that are asked for at once.
 const REPORTS: u32 = 1_000;
 
-pub(crate) async fn run(desk: &Desk, job: &str, wait: bool) -> Result<()> {
+pub(crate) async fn run(desk: &Desk, job: &str, budget: Option<String>, wait: bool) -> Result<()> {
     let client = desk.client().await?;
     let job = transfer::job(&client, &desk.id(Of::Job, job).await?).await?;
     let Some(array) = job.array.clone() else {
@@ -32,6 +32,9 @@ pub(crate) async fn run(desk: &Desk, job: &str, wait: bool) -> Result<()> {
     let (gang, keeps) = (array.gang, array.checkpoint.is_some());
     let mut part = part(&client, job.name, array, places.clone()).await?;
     part.command.again.clone_from(&job.id);
+    if let Some(budget) = budget {
+        Needs::rent_for(&mut part.command, budget)?;
+    }
     if keeps {
         // Its tasks go on from where they were.
         part.command.checkpoints_of.clone_from(&job.id);

@@ -4,6 +4,7 @@ use super::{convert, market::aside, stopping::Stopping, turn::Desk};
 use crate::{
     clock, edge,
     founding::FoundingKey,
+    installer,
     quorum::NoSpace,
     shared::{Running, Shared},
 };
@@ -145,6 +146,22 @@ impl Cluster for ClusterService {
         let FindIdRequest { kind, digits } = request.into_inner();
         let ids = aside(state, move |state| convert::ids(state, &kind, &digits)).await??;
         Ok(Response::new(FindIdReply { ids }))
+    }
+
+    async fn get_installer(
+        &self,
+        _: Request<v1::GetInstallerRequest>,
+    ) -> Result<Response<v1::GetInstallerReply>, Status> {
+        let own = self
+            .shared
+            .peer(self.shared.node()?)
+            .ok_or_else(|| Status::unavailable("this coordinator is no member"))?;
+        let sha256 =
+            installer::hash().await.map_err(|error| Status::internal(format!("read this program: {error}")))?;
+        let authority =
+            self.shared.certificates().and_then(|certificates| certificates.authority()).unwrap_or_default();
+        let arch = std::env::consts::ARCH.to_owned();
+        Ok(Response::new(v1::GetInstallerReply { web: own.web, sha256: sha256.to_vec(), arch, authority }))
     }
 
     async fn save_snapshot(

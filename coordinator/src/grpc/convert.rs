@@ -21,7 +21,7 @@ pub(crate) use drilling::{drilling, unit};
 pub(crate) use economy::economy;
 pub(crate) use ids::ids;
 pub(crate) use jobs::{Found, job_list};
-pub(crate) use machines::{date_speeds, machine_list, machines};
+pub(crate) use machines::{date_speeds, machine_list};
 pub(crate) use market::{explained_machine, explanation, listing, offers, orders, outlook, suggestion, trades};
 pub(crate) use power::{leaders, power};
 pub(crate) use requests::{LIST_DEFAULT, UNITS_DEFAULT, id, limit, optional_id, unknown};

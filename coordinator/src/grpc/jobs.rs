@@ -91,8 +91,11 @@ impl Jobs for JobsService {
 
     async fn list_jobs(&self, request: Request<ListJobsRequest>) -> Result<Response<ListJobsReply>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
-        // A name that no job has is looked for in all of them.
-        aside(state, move |state| convert::job_list(state, request.get_ref())).await?.map(Response::new)
+        // A standing that few jobs have is looked for in all of them.
+        let shared = self.shared.clone();
+        aside(state, move |state| convert::job_list(state, shared.catalogue(), request.get_ref()))
+            .await?
+            .map(Response::new)
     }
 
     async fn watch_job(&self, request: Request<GetJobRequest>) -> Result<Response<Self::WatchJobStream>, Status> {

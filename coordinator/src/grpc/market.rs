@@ -76,7 +76,8 @@ impl Market for MarketService {
         let state = self.shared.view_for(request.metadata()).await?;
         let id = MachineId(convert::id("machine", &request.into_inner().machine)?);
         let row = state.machine(id).ok_or_else(|| convert::unknown("machine", &id))?;
-        Ok(Response::new(convert::explained_machine(&state, row)))
+        let done_e6 = self.shared.live().progress(id).map(|task| task.done_e6);
+        Ok(Response::new(ExplainMachineReply { done_e6, ..convert::explained_machine(&state, row) }))
     }
 
     async fn list_offers(&self, request: Request<ListOffersRequest>) -> Result<Response<ListOffersReply>, Status> {
@@ -98,7 +99,8 @@ impl Market for MarketService {
         let state = self.shared.view_for(request.metadata()).await?;
         let request = request.into_inner();
         let account = convert::optional_id("account", &request.account)?;
-        Ok(Response::new(convert::orders(&state, account, request.all)))
+        // Every agreement that there ever was.
+        aside(state, move |state| convert::orders(state, account, request.all)).await.map(Response::new)
     }
 
     async fn explain_order(

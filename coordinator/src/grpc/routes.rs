@@ -28,7 +28,7 @@ const STANDING_BY: [&str; 5] = [
 
 /// The services by name.
 #[derive(Clone)]
-pub(super) struct Routes {
+pub(crate) struct Routes {
     shared: Shared,
     services: Arc<Vec<(&'static str, Box<dyn Route>)>>,
 }

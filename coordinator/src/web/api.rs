@@ -1,25 +1,40 @@
 //! The pages' figures as JSON, exact. What the command line shows, too, has its view in [`crate::views`], which says
 //! how ids, money and times are written. Computing power is micro-ut in a string.
 
-use super::site::{self, ROWS, Site, id_of};
 use crate::{
     grpc::{cluster, convert},
+    shared::Shared,
     views::{self, list, mai},
 };
 use actix_web::{
     HttpResponse,
-    web::{Data, Path},
+    web::{Data, Path, Query},
 };
 use matrixai_proto::v1;
-use matrixai_state::State;
+use matrixai_state::{State, ids::JobId};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 /// Accounts in an answer.
 const ACCOUNTS_MAX: usize = 1_000;
+/// Jobs, agreements and units in an answer, and machines on a page.
+const ROWS: usize = 100;
+
+/// Which part of a long list is wanted.
+#[derive(Debug, Deserialize)]
+pub(super) struct Paging {
+    /// From 1.
+    page: Option<u32>,
+}
+
+/// The id that an address has in hex.
+fn id_of(hex: &str) -> Option<[u8; 20]> {
+    hex::decode(hex).ok()?.try_into().ok()
+}
 
 /// Answers with what a function makes of this coordinator's view.
-fn answer(site: &Site, of: impl FnOnce(&State) -> Option<Value>) -> HttpResponse {
-    let Ok(state) = site.shared.stale_view() else {
+fn answer(shared: &Shared, of: impl FnOnce(&State) -> Option<Value>) -> HttpResponse {
+    let Ok(state) = shared.stale_view() else {
         let error = json!({ "error": "not initialised: run matrixai cluster init" });
         return HttpResponse::ServiceUnavailable().json(error);
     };
@@ -34,23 +49,24 @@ fn answer(site: &Site, of: impl FnOnce(&State) -> Option<Value>) -> HttpResponse
 }
 
 /// `GET /api/status`: answered before there is a cluster, too.
-pub(super) async fn status(site: Data<Site>) -> HttpResponse {
-    HttpResponse::Ok().json(status_json(&cluster::status(&site.shared)))
+pub(super) async fn status(shared: Data<Shared>) -> HttpResponse {
+    HttpResponse::Ok().json(status_json(&cluster::status(&shared)))
 }
 
-/// `GET /api/machines`: all of them, with the prices of those that are offered.
-pub(super) async fn machines(site: Data<Site>) -> HttpResponse {
-    answer(&site, |state| {
+/// `GET /api/machines`: all of them, or with `?page=N` a hundred, with the prices of those that are offered.
+pub(super) async fn machines(shared: Data<Shared>, paging: Query<Paging>) -> HttpResponse {
+    answer(&shared, |state| {
         let offers = convert::offers(state, None, false);
         let prices = views::prices(&offers);
         let machine = |row: &v1::Machine| views::machine(row, prices.get(row.id.as_slice()).copied());
-        Some(json!({ "machines": list(&convert::machines(state, None), machine) }))
+        let found = convert::machine_list(state, None, paging.page.map_or((0, 0), |page| (page, ROWS as u32)));
+        Some(json!({ "machines": list(&found.machines, machine), "total": found.total }))
     })
 }
 
 /// `GET /api/offers`: the open offers and the latest agreements.
-pub(super) async fn offers(site: Data<Site>) -> HttpResponse {
-    answer(&site, |state| {
+pub(super) async fn offers(shared: Data<Shared>) -> HttpResponse {
+    answer(&shared, |state| {
         Some(json!({
             "offers": list(&convert::offers(state, None, false), views::offer),
             "trades": list(&convert::trades(state, None, ROWS), views::trade),
@@ -59,8 +75,8 @@ pub(super) async fn offers(site: Data<Site>) -> HttpResponse {
 }
 
 /// `GET /api/power`: who contributes most.
-pub(super) async fn power(site: Data<Site>) -> HttpResponse {
-    answer(&site, |state| {
+pub(super) async fn power(shared: Data<Shared>) -> HttpResponse {
+    answer(&shared, |state| {
         let machines = convert::leaders(state, false, ROWS);
         Some(json!({
             "power_micro_ut": machines.power_micro_ut.to_string(),
@@ -71,8 +87,8 @@ pub(super) async fn power(site: Data<Site>) -> HttpResponse {
 }
 
 /// `GET /api/power/ID`: one machine or account, and its days.
-pub(super) async fn contribution(site: Data<Site>, id: Path<String>) -> HttpResponse {
-    answer(&site, |state| {
+pub(super) async fn contribution(shared: Data<Shared>, id: Path<String>) -> HttpResponse {
+    answer(&shared, |state| {
         let found = convert::power(state, id_of(&id)?)?;
         let day = |day: &v1::PowerDay| {
             json!({
@@ -104,20 +120,26 @@ fn contributed(of: &v1::Contribution) -> Value {
     })
 }
 
-pub(super) async fn jobs(site: Data<Site>) -> HttpResponse {
-    answer(&site, |state| {
-        Some(
-            json!({ "jobs": list(&convert::job_list(state, &v1::ListJobsRequest::default()).unwrap_or_default().jobs, views::job) }),
+/// `GET /api/jobs`: the newest hundred, or those of `?page=N`.
+pub(super) async fn jobs(shared: Data<Shared>, paging: Query<Paging>) -> HttpResponse {
+    let skip = paging.page.unwrap_or(1).saturating_sub(1).saturating_mul(ROWS as u32);
+    answer(&shared, |state| {
+        let found = convert::job_list(
+            state,
+            shared.catalogue(),
+            &v1::ListJobsRequest { limit: ROWS as u32, skip, ..Default::default() },
         )
+        .ok()?;
+        Some(json!({ "jobs": list(&found.jobs, views::job), "more": found.more }))
     })
 }
 
-pub(super) async fn job(site: Data<Site>, id: Path<String>) -> HttpResponse {
-    answer(&site, |state| site::job(state, &id).as_ref().map(views::job))
+pub(super) async fn job(shared: Data<Shared>, id: Path<String>) -> HttpResponse {
+    answer(&shared, |state| Some(views::job(&convert::Found::by_id(state, JobId(id_of(&id)?))?.whole(state))))
 }
 
-pub(super) async fn accounts(site: Data<Site>) -> HttpResponse {
-    answer(&site, |state| {
+pub(super) async fn accounts(shared: Data<Shared>) -> HttpResponse {
+    answer(&shared, |state| {
         let accounts = state.accounts().take(ACCOUNTS_MAX).map(|row| views::account(&convert::account(state, row)));
         Some(json!({
             "accounts": accounts.collect::<Vec<_>>(),
@@ -127,8 +149,8 @@ pub(super) async fn accounts(site: Data<Site>) -> HttpResponse {
     })
 }
 
-pub(super) async fn drilling(site: Data<Site>) -> HttpResponse {
-    answer(&site, |state| Some(drilling_json(&convert::drilling(state, ROWS))))
+pub(super) async fn drilling(shared: Data<Shared>) -> HttpResponse {
+    answer(&shared, |state| Some(drilling_json(&convert::drilling(state, ROWS))))
 }
 
 fn status_json(status: &v1::GetStatusReply) -> Value {

@@ -1,7 +1,5 @@
-//! Live updates: the event feed as server-sent events. A page that hears one fetches itself again, so what happened is
-//! rendered in one place only.
+//! The event feed as server-sent events, for programs without gRPC.
 
-use super::site::Site;
 use crate::{events::Lagged, grpc::cluster, shared::Shared};
 use actix_web::{
     HttpResponse,
@@ -11,10 +9,10 @@ use actix_web::{
 use futures::stream;
 use serde_json::json;
 use std::{convert::Infallible, pin::Pin, sync::Arc, time::Duration};
-use tokio::sync::OwnedSemaphorePermit;
+use tokio::sync::Semaphore;
 
 /// Streams at once; more are told to come again.
-pub(super) const STREAMS_MAX: usize = 512;
+const STREAMS_MAX: usize = 512;
 
 /// A comment is sent after this long without an event, so that whoever sits between does not close the connection.
 const IDLE: Duration = Duration::from_secs(15);
@@ -22,16 +20,30 @@ const IDLE: Duration = Duration::from_secs(15);
 /// How long a browser waits before it connects again, ms.
 const RETRY_MS: u32 = 3_000;
 
+/// Places for streams.
+#[derive(Debug)]
+pub(super) struct Feeds(Arc<Semaphore>);
+
+impl Feeds {
+    pub(super) fn new() -> Self {
+        Self(Arc::new(Semaphore::new(STREAMS_MAX)))
+    }
+
+    /// How many are taken.
+    pub(super) fn open(&self) -> usize {
+        STREAMS_MAX - self.0.available_permits()
+    }
+}
+
 /// `GET /live`.
-pub(super) async fn feed(site: Data<Site>) -> HttpResponse {
-    let Ok(place) = Arc::clone(&site.streams).try_acquire_owned() else {
+pub(super) async fn feed(shared: Data<Shared>, feeds: Data<Feeds>) -> HttpResponse {
+    let Ok(place) = Arc::clone(&feeds.0).try_acquire_owned() else {
         return HttpResponse::ServiceUnavailable().insert_header((header::RETRY_AFTER, "10")).finish();
     };
     let first = Bytes::from(format!("retry: {RETRY_MS}\n\n"));
-    let counted = Counted::new(place, site.shared.clone());
-    let following = stream::unfold((subscription(&site.shared), counted), |(events, counted)| async move {
-        let (bytes, events) = next(events, &counted.shared).await?;
-        Some((Ok::<_, Infallible>(bytes), (events, counted)))
+    let following = stream::unfold((subscription(&shared), shared, place), async |(events, shared, place)| {
+        let (bytes, events) = next(events, &shared).await?;
+        Some((Ok::<_, Infallible>(bytes), (events, shared, place)))
     });
     let body = stream::StreamExt::chain(stream::once(std::future::ready(Ok(first))), following);
     let body: Pin<Box<dyn futures::Stream<Item = Result<Bytes, Infallible>>>> = Box::pin(body);
@@ -68,24 +80,5 @@ async fn next(
         // A reader that slow sees the newest state with the next event anyhow.
         Ok(Err(Lagged { .. })) => Some((Bytes::from_static(b":\n\n"), subscription(shared))),
         Ok(Ok(None)) => None,
-    }
-}
-
-/// A stream's place, given back and counted down when the browser goes away.
-struct Counted {
-    _place: OwnedSemaphorePermit,
-    shared: Shared,
-}
-
-impl Counted {
-    fn new(place: OwnedSemaphorePermit, shared: Shared) -> Self {
-        shared.metrics().web_streams.inc();
-        Self { _place: place, shared }
-    }
-}
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        self.shared.metrics().web_streams.dec();
     }
 }

@@ -249,13 +249,29 @@ async fn a_job_is_watched_until_it_is_closed() {
         .jobs;
     assert_eq!(listed.iter().map(|job| &job.id).collect::<Vec<_>>(), [&job]);
 
+    // Older jobs are found by owner, name and standing, a page at a time.
+    let later = cluster.submit(&buyer, vec![training("Second"), training("third")]).await;
+    let mut list = async |request: ListJobsRequest| {
+        let reply = jobs.list_jobs(request).await.unwrap().into_inner();
+        (reply.jobs.into_iter().map(|job| job.id).collect::<Vec<_>>(), reply.more)
+    };
+    let all = ListJobsRequest::default;
+    assert_eq!(list(ListJobsRequest { name: "sECo".to_owned(), ..all() }).await, (vec![later[0].id.clone()], false));
+    assert_eq!(
+        list(ListJobsRequest { skip: 2, standing: "open".to_owned(), ..all() }).await,
+        (vec![job.clone()], false)
+    );
+    assert!(list(ListJobsRequest { limit: 2, ..all() }).await.1);
+    assert_eq!(list(ListJobsRequest { owner: trainer_id, ..all() }).await, (Vec::new(), false));
+    assert_eq!(list(ListJobsRequest { standing: "done".to_owned(), ..all() }).await, (Vec::new(), false));
+
     // The name is text wherever it is shown, through the whole way from a command to a page.
     let path = format!("/jobs/{}", hex::encode(&job));
     until("the job's page", async || crate::site::get(cluster.web(1), &path).await.status == 200).await;
-    for path in ["/", "/jobs", &path] {
+    for path in ["/network", "/jobs", &path] {
         let page = crate::site::get(cluster.web(1), path).await.body;
         assert!(!page.contains("<script>"), "{path}: {page}");
-        assert!(path == "/" || page.contains("&lt;script&gt;alert(1)"), "{path}: {page}");
+        assert!(path == "/network" || page.contains("&lt;script&gt;alert(1)"), "{path}: {page}");
     }
 
     cluster.submit(&buyer, vec![Kind::CancelJob(CancelJob { job: job.clone() })]).await;

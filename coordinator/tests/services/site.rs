@@ -1,6 +1,11 @@
 //! The web site from outside, by plain HTTP: pages, JSON, metrics, live updates, and what is refused.
 
 use crate::founded::{Cluster, PATIENCE, until};
+use matrixai_proto::{
+    envelope::Signer,
+    v1::{EnrolMachine, Inventory, command::Kind},
+};
+use prost::Message as _;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::TcpStream,
@@ -12,11 +17,14 @@ pub(crate) struct Answer {
     pub(crate) body: String,
 }
 
-async fn request(address: &str, method: &str, path: &str) -> Answer {
+async fn request(address: &str, method: &str, path: &str, body: &[u8]) -> Answer {
     let asked = async {
         let mut stream = TcpStream::connect(address).await.unwrap();
-        let head = format!("{method} {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n");
-        stream.write_all(head.as_bytes()).await.unwrap();
+        let head = format!(
+            "{method} {path} HTTP/1.1\r\nhost: {address}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n",
+            body.len()
+        );
+        stream.write_all(&[head.as_bytes(), body].concat()).await.unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await.unwrap();
         answer
@@ -29,7 +37,7 @@ async fn request(address: &str, method: &str, path: &str) -> Answer {
 
 /// Asks for a path with GET.
 pub(crate) async fn get(address: &str, path: &str) -> Answer {
-    request(address, "GET", path).await
+    request(address, "GET", path, &[]).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -38,9 +46,10 @@ async fn pages_json_and_metrics_of_a_new_cluster() {
     cluster.account().await;
     let web = cluster.web(0);
     for (path, expected) in [
-        ("/", "Network &lt;i&gt;services&lt;/i&gt;"),
+        ("/network", "Network &lt;i&gt;services&lt;/i&gt;"),
+        ("/", "Rent the next free machine"),
         ("/machines", "No machine has been enrolled yet."),
-        ("/market", "Nobody offers a machine at the moment."),
+        ("/market/", "Nobody offers a machine at the moment."),
         ("/jobs", "No job has been submitted yet."),
         ("/drilling", "No campaign has been published yet."),
     ] {
@@ -51,7 +60,7 @@ async fn pages_json_and_metrics_of_a_new_cluster() {
             "content-type: text/html; charset=utf-8",
             "content-security-policy: default-src 'none'; script-src 'self'",
             "x-content-type-options: nosniff",
-            "referrer-policy: no-referrer",
+            "referrer-policy: same-origin",
             "cache-control: no-store",
         ] {
             assert!(page.head.contains(header), "{path} has no {header}: {}", page.head);
@@ -73,25 +82,25 @@ async fn pages_json_and_metrics_of_a_new_cluster() {
     for name in ["matrixai_applied_index ", "matrixai_term ", "matrixai_role{role=", "matrixai_artifacts_bytes_max "] {
         assert!(metrics.body.contains(name), "{name}: {}", metrics.body);
     }
-    for path in ["/static/style.css", "/static/live.js"] {
+    for path in ["/static/style.css", "/static/site.js"] {
         assert_eq!(get(web, path).await.status, 200);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_site_only_shows() {
+async fn pages_take_no_bodies() {
     let cluster = Cluster::start(1, |_| {}).await;
     let web = cluster.web(0);
     for method in ["POST", "PUT", "DELETE", "PATCH", "OPTIONS"] {
         for path in ["/", "/api/status", "/nowhere"] {
-            let answer = request(web, method, path).await;
+            let answer = request(web, method, path, &[]).await;
             assert_eq!(answer.status, 405, "{method} {path}");
             assert!(answer.head.contains("allow: get, head"), "{}", answer.head);
         }
     }
     assert_eq!(get(web, "/nowhere").await.status, 404);
     assert_eq!(get(web, &format!("/{}", "a".repeat(3_000))).await.status, 414);
-    let head = request(web, "HEAD", "/static/style.css").await;
+    let head = request(web, "HEAD", "/static/style.css", &[]).await;
     assert_eq!((head.status, head.body.as_str()), (200, ""));
 }
 
@@ -113,9 +122,55 @@ async fn ids_that_are_none_are_not_found() {
     for id in ["zz", "%3Cscript%3E", &"ab".repeat(20), "..%2f..%2fnode.key"] {
         let page = get(cluster.web(0), &format!("/jobs/{id}")).await;
         assert_eq!(page.status, 404, "{id}");
+        assert!(!page.body.contains("coordinator 0"), "{}", page.body);
         assert!(!page.body.contains("<script>"), "{}", page.body);
         assert_eq!(get(cluster.web(0), &format!("/api/jobs/{id}")).await.status, 404, "{id}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn machines_that_cost_nothing_to_enrol_fill_no_page() {
+    let cluster = Cluster::found(|_| {}).await;
+    let (owner, account) = cluster.account().await;
+    let possession = [b"MatrixAI/enrol/v1".as_slice(), &cluster.id, &account].concat();
+    let enrol = |_| {
+        let key = Signer::generate().unwrap();
+        let inventory = Some(Inventory { cpu_model: "<script>".repeat(16), cores: 1, ..Inventory::default() });
+        let (machine_key, possession) = (key.public_key().to_vec(), key.sign_raw(&possession).to_vec());
+        Kind::EnrolMachine(EnrolMachine { machine_key, possession, inventory })
+    };
+    let envelope = cluster.commands(&owner, (0..130).map(enrol).collect()).encode_to_vec();
+    // At every coordinator, so at followers too; it is done once.
+    let mut answers = Vec::new();
+    for place in 0..3 {
+        let answer = request(cluster.web(place), "POST", "/api/submit", &envelope).await;
+        answers.push(serde_json::from_str::<serde_json::Value>(&answer.body).unwrap());
+    }
+    assert!(
+        answers[0]["outcomes"][129]["name"] == "done" && answers.iter().all(|answer| *answer == answers[0]),
+        "{answers:?}"
+    );
+    let forged = [&envelope[..envelope.len() - 1], &[!envelope[envelope.len() - 1]]].concat();
+    assert_eq!(request(cluster.web(0), "POST", "/api/submit", &forged).await.status, 403);
+    assert_eq!(request(cluster.web(0), "POST", "/api/submit", b"nonsense").await.status, 400);
+
+    let web = cluster.web(0);
+    until("all machines in this coordinator's view", async || {
+        get(web, "/machines").await.body.contains("1 to 25 of 130")
+    })
+    .await;
+    let last = get(web, "/machines?page=6").await.body;
+    assert!(
+        last.len() < 20_000 && last.contains("126 to 130 of 130") && last.matches("<script").count() == 1,
+        "{last}"
+    );
+    assert!(get(web, "/machines?page=4294967295").await.body.contains("behind the last"));
+    let paged: serde_json::Value = serde_json::from_str(&get(web, "/api/machines?page=2").await.body).unwrap();
+    assert_eq!((paged["machines"].as_array().unwrap().len(), &paged["total"]), (30, &130.into()));
+    let id = answers[0]["outcomes"][0]["id"].as_str().unwrap();
+    assert!(get(web, &format!("/machines/{}/", id[..10].to_uppercase())).await.body.contains(id));
+    let unknown = get(web, "/api/nowhere").await;
+    assert!(unknown.status == 404 && unknown.head.contains("application/json"), "{}", unknown.head);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -166,6 +166,11 @@ impl Certificates {
         Ok(config.with_no_client_auth().with_cert_resolver(Arc::new(Newest(Arc::clone(self)))))
     }
 
+    /// The certificate (DER) of the first authority that is trusted.
+    pub fn authority(&self) -> Option<Vec<u8>> {
+        Some(certificates(&self.files.ca, self.current().bytes.first()?).ok()?.first()?.to_vec())
+    }
+
     fn current(&self) -> Loaded {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }

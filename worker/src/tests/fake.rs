@@ -383,6 +383,13 @@ impl Cluster for Service {
         Err(Status::unimplemented("not for workers"))
     }
 
+    async fn get_installer(
+        &self,
+        _: Request<v1::GetInstallerRequest>,
+    ) -> Result<Response<v1::GetInstallerReply>, Status> {
+        Err(Status::unimplemented("not for workers"))
+    }
+
     async fn transfer_leader(
         &self,
         _: Request<v1::TransferLeaderRequest>,

@@ -5,10 +5,11 @@ use crate::{
     args::StatementArgs,
     client::{Client, ask},
     error::{CliError, Result},
-    money::wire_mai,
+    money::{mai, wire_mai},
     output::{self, Format, party, system_name},
     verbs::Desk,
 };
+use matrixai_pages::flow::{Flow, changes};
 use matrixai_proto::v1;
 use matrixai_protocol::calendar;
 use serde_json::{Value, json};
@@ -179,68 +180,9 @@ fn line(fields: &[String]) -> String {
     fields.iter().map(field).collect::<Vec<_>>().join(",") + "\r\n"
 }
 
-/// What a movement is to the account, beside its cause, which is the same for both sides.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Flow {
-    Spent,
-    /// Taken because something that a machine reported was proven wrong.
-    Lost,
-    Earned,
-    /// Any other money that came in.
-    Received,
-    /// For something that may cost less in the end.
-    SetAside,
-    CameBack,
-    /// Was earned before, and is free now.
-    PaidOut,
-}
-
-/// The causes of losses.
-const LOSSES: [&str; 2] = ["pay_returned", "slash"];
-/// The causes of what machines and their owners earn.
-const EARNINGS: [&str; 6] = ["earn", "pay_rent", "pay_training", "pay_verification", "reward", "subsidy"];
-
-impl Flow {
-    fn of(movement: &v1::Movement) -> Self {
-        let [balance, held] = changes(movement);
-        let (earnings, losses) = (EARNINGS.contains(&&*movement.cause), LOSSES.contains(&&*movement.cause));
-        match balance + held {
-            ..0 if losses => Self::Lost,
-            ..0 => Self::Spent,
-            0 if balance < 0 => Self::SetAside,
-            0 if earnings => Self::PaidOut,
-            0 => Self::CameBack,
-            _ if earnings => Self::Earned,
-            _ => Self::Received,
-        }
-    }
-
-    const fn word(self) -> &'static str {
-        match self {
-            Self::Spent => "spent",
-            Self::Lost => "lost",
-            Self::Earned => "earned",
-            Self::Received => "received",
-            Self::SetAside => "set aside",
-            Self::CameBack => "came back",
-            Self::PaidOut => "paid out",
-        }
-    }
-}
-
-/// Of the balance and of what is held, minor units.
-fn changes(movement: &v1::Movement) -> [i128; 2] {
-    [&movement.balance_change, &movement.held_change].map(|change| change.parse().unwrap_or(0))
-}
-
 /// What the movements come to, in a sentence.
 fn summary(movements: &[v1::Movement]) -> String {
-    let sum = |flow: Flow| {
-        let of_flow = movements.iter().filter(|movement| Flow::of(movement) == flow).map(changes);
-        // What came back was never away: it shows in the balance alone.
-        let amount = |[balance, held]: [i128; 2]| if flow == Flow::CameBack { balance } else { balance + held };
-        wire_mai(&of_flow.map(amount).sum::<i128>().unsigned_abs().to_string())
-    };
+    let sum = |flow: Flow| mai(flow.sum(movements));
     let [spent, lost, earned, received, back] =
         [Flow::Spent, Flow::Lost, Flow::Earned, Flow::Received, Flow::CameBack].map(sum);
     let lost = if lost == "0" { String::new() } else { format!("lost {lost} MAI, ") };

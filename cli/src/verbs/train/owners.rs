@@ -53,15 +53,20 @@ impl Owners {
         self.0.iter().filter(takes).map(|offer| &offer.owner).collect::<BTreeSet<_>>().len() as u32
     }
 
-    /// What keeps an order from becoming a proven model now, as a sentence.
-    pub(super) fn lack(&self, order: &v1::OrderTerms) -> Option<String> {
-        let (taking, needed) = (self.taking(order), order.machines.max(OWNERS_MIN));
+    /// What keeps an order from becoming a proven model now, as a sentence. `all`: the offers whatever the order's query says, since a
+    /// machine that only checks need not fit it.
+    pub(super) fn lack(&self, all: &Self, order: &v1::OrderTerms) -> Option<String> {
+        let (taking, needed) = match self.taking(order) {
+            taking if taking < order.machines => (taking, order.machines),
+            _ => (all.taking(order), OWNERS_MIN),
+        };
         let then =
             if taking < order.machines { "It would wait" } else { "Nobody could check it, so it would stay unproven" };
         let price = wire_mai(&order.price_limit);
         (taking < needed).then(|| {
             format!(
-                "{then}: it needs machines of {needed} owners besides you, and those of {} are on offer for up to {price} MAI an hour.",
+                "{then}: it needs machines of {} besides you, and those of {} are on offer for up to {price} MAI an hour.",
+                count(needed.into(), "owner"),
                 count(taking.into(), "owner")
             )
         })

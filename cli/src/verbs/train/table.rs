@@ -26,7 +26,8 @@ pub(super) async fn train(desk: &Desk, args: &TrainArgs, label: &str) -> Result<
     let market = MarketWishes { machines: args.market.machines.or(few), ..args.market.clone() };
     let mut job = jobfile::of_label(table, label, settings(&market, *seed)?)?;
     job.public = args.market.public;
-    let lack = owners.as_ref().and_then(|owners| owners.lack(&job.order));
+    let all = if args.market.query.is_some() { Owners::now(desk, None).await } else { None };
+    let lack = owners.as_ref().and_then(|owners| owners.lack(all.as_ref().unwrap_or(owners), &job.order));
     let summary = job.summary.iter().chain(&lack).cloned().collect::<Vec<_>>().join("\n");
     if args.market.plan {
         let value = json!({

@@ -21,7 +21,7 @@ const PLANNED_MAX: usize = 1_000;
 
 /// An array as a job. `whole`: with who works for it, and why it waits.
 pub(crate) fn array(state: &State, row: &ArrayRow, whole: bool) -> v1::Job {
-    let reason = state.array_waits(row).filter(|_| whole).unwrap_or_else(|| row.reason.clone());
+    let reason = whole.then(|| state.array_waits(row)).flatten().unwrap_or_else(|| row.reason.clone());
     let closed = row.closed.map(|closed| (closed.as_str(), closed.fault().as_str()));
     let (closed, fault) = closed.unwrap_or_default();
     v1::Job {

@@ -1,6 +1,7 @@
 //! Jobs as messages of the wire: everything that a receipt says of one follows from its rows here.
 
 use super::requests::{LIST_DEFAULT, limit, optional_id};
+use crate::catalogue::Catalogue;
 use matrixai_proto::v1;
 use matrixai_protocol::drilling::Kernel;
 use matrixai_state::{
@@ -64,27 +65,26 @@ impl Found {
 ///
 /// # Errors
 /// INVALID_ARGUMENT for an owner or a standing that is none.
-pub(crate) fn job_list(state: &State, request: &v1::ListJobsRequest) -> Result<v1::ListJobsReply, Status> {
+pub(crate) fn job_list(
+    state: &State,
+    catalogue: &Catalogue,
+    request: &v1::ListJobsRequest,
+) -> Result<v1::ListJobsReply, Status> {
     let owner = optional_id("owner", &request.owner)?.map(AccountId);
     if !["", "open", "done", "failed"].contains(&request.standing.as_str()) {
         return Err(Status::invalid_argument("standing is \"open\", \"done\" or \"failed\""));
     }
-    let part = request.name.to_lowercase();
-    let fits = |id: &JobId| {
-        let array = state.array(*id).map(|row| (row.owner, &row.name, row.state.closed(), row.state.as_str()));
-        let training = || state.job(*id).map(|row| (row.owner, &row.name, row.state.closed(), row.state.as_str()));
-        array.or_else(training).is_some_and(|(of, name, closed, word)| {
-            let standing = match word {
-                "settled" | "completed" => "done",
-                _ if closed => "failed",
-                _ => "open",
-            };
-            owner.is_none_or(|owner| of == owner)
-                && (request.standing.is_empty() || request.standing == standing)
-                && (part.is_empty() || name.to_lowercase().contains(&part))
-        })
+    let stands = |id: &JobId| {
+        let array = state.array(*id).map(|row| (row.state.as_str(), row.state.closed()));
+        match array.or_else(|| state.job(*id).map(|row| (row.state.as_str(), row.state.closed()))) {
+            Some(("settled" | "completed", _)) => "done",
+            Some((_, true)) => "failed",
+            _ => "open",
+        }
     };
-    let mut wanted = state.newest_job_ids().filter(fits).skip(request.skip as usize);
+    let all = catalogue.newest(state, owner, &request.name).into_iter();
+    let mut wanted =
+        all.filter(|id| request.standing.is_empty() || stands(id) == request.standing).skip(request.skip as usize);
     let found = wanted.by_ref().take(limit(request.limit, LIST_DEFAULT)).filter_map(|id| Found::by_id(state, id));
     let jobs = found.map(|job| job.shown(state, Detail::Listed)).collect();
     Ok(v1::ListJobsReply { jobs, more: wanted.next().is_some() })

@@ -14,7 +14,7 @@ use matrixai_state::{
 use std::collections::BTreeMap;
 
 /// All machines, or one account's, in order of id.
-pub(crate) fn machines(state: &State, owner: Option<[u8; 20]>) -> Vec<v1::Machine> {
+fn machines(state: &State, owner: Option<[u8; 20]>) -> Vec<v1::Machine> {
     let owner = owner.map(AccountId);
     let wanted = state.machines().filter(|row| owner.is_none_or(|owner| row.owner == owner));
     wanted.take(WHOLE_LIST_MAX).map(|row| machine(state, row)).collect()
@@ -82,6 +82,7 @@ pub(crate) fn machine(state: &State, row: &MachineRow) -> v1::Machine {
         programs: row.programs.as_str().to_owned(),
         features: features(state, row),
         measured_ms: 0,
+        task_cores: state.capacity(row.id).map_or(0, |capacity| capacity.room.cores),
         agreement: row.agreement.map(|agreement| agreement.0.to_vec()).unwrap_or_default(),
     }
 }

@@ -60,6 +60,7 @@ pub(crate) fn explained_machine(state: &State, row: &MachineRow) -> v1::ExplainM
     offers.sort_by_key(|of| of.price_per_hour);
     v1::ExplainMachineReply {
         machine: Some(shown),
+        done_e6: None,
         sentences: state.explain_machine(row),
         offers: offers.into_iter().take(PAGE_MAX).map(|of| offer(state, of)).collect(),
         agreement: row.agreement.and_then(|id| state.agreement(id)).map(|of| agreement(state, of)),

@@ -97,6 +97,7 @@ fn an_account_and_its_machine() {
             locked: "0".to_owned(),
         }
     );
+    let machines = |state, owner| machine_list(state, owner, (0, 0)).machines;
     let all = machines(&state, None);
     assert_eq!(machines(&state, Some(owner.0)), all);
     assert!(machines(&state, Some([0; 20])).is_empty());

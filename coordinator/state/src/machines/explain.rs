@@ -84,7 +84,12 @@ impl State {
     fn takes_tasks(&self, row: &MachineRow) -> String {
         let capacity = self.capacity(row.id).filter(|capacity| capacity.room.cores > 0);
         let Some(capacity) = capacity else { return "It takes no tasks of arrays.".to_owned() };
+        let containers = self.features(row.id).map_or(Programs::None, |(features, _)| features.containers);
         let whose = match row.programs {
+            Programs::None if containers == Programs::Renters => {
+                "containers of its owner and of whoever rents it, and no other programs,"
+            }
+            Programs::None if containers == Programs::Owner => "its owner's containers, and no other programs,",
             Programs::None => {
                 return "It runs nobody's programs: `worker --programs owner` allows its owner's.".to_owned();
             }

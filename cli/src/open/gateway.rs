@@ -1,0 +1,36 @@
+//! How the pages of `open` reach the cluster: as every verb does.
+
+use crate::{client::Client, error::Code};
+use matrixai_pages::{Gateway, Wire};
+use matrixai_proto::v1;
+use tokio::runtime::Handle;
+use tonic::Status;
+
+/// A client, and the runtime that carries its connections.
+#[derive(Debug)]
+pub(super) struct Remote {
+    client: Client,
+    runtime: Handle,
+}
+
+impl Remote {
+    pub(super) const fn new(client: Client, runtime: Handle) -> Self {
+        Self { client, runtime }
+    }
+}
+
+#[tonic::async_trait]
+impl Gateway for Remote {
+    fn wires(&self) -> Vec<Wire> {
+        self.client.coordinators().map(|(_, channel)| Wire::new(channel.clone())).collect()
+    }
+
+    async fn submit(&self, envelope: v1::Envelope) -> Result<v1::SubmitReply, Status> {
+        let client = self.client.clone();
+        let submitted = self.runtime.spawn(async move { client.submit_envelope(envelope).await });
+        submitted.await.map_err(|_| Status::unavailable("the program is ending"))?.map_err(|error| match error.code {
+            Code::Unknown | Code::Unreachable => Status::unavailable("no majority of the coordinators has answered"),
+            Code::Refused | Code::Usage | Code::Local => Status::invalid_argument(error.message),
+        })
+    }
+}

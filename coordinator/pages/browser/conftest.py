@@ -1,0 +1,43 @@
+"""One cluster and one Chromium for all tests, of the program in `MATRIXAI_BIN`."""
+
+import os
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import Browser, sync_playwright
+
+from network import Network
+from visitor import Visitor, launch
+
+
+@pytest.fixture(scope="session")
+def network() -> Iterator[Network]:
+    with tempfile.TemporaryDirectory() as home, ExitStack() as children:
+        # The users of containers reach their folders through it.
+        os.chmod(home, 0o711)
+        yield Network(os.environ["MATRIXAI_BIN"], Path(home), children)
+
+
+@pytest.fixture(scope="session")
+def browser() -> Iterator[Browser]:
+    with sync_playwright() as playwright, launch(playwright) as browser:
+        yield browser
+
+
+@pytest.fixture
+def visit(browser: Browser, tmp_path: Path) -> Iterator[Callable[..., Visitor]]:
+    """Opens an address in an empty browser."""
+    visitors: list[Visitor] = []
+
+    def opened(address: str, *, scripts: bool = True) -> Visitor:
+        visitors.append(Visitor(browser, tmp_path, scripts=scripts))
+        visitors[-1].page.goto(address, wait_until="commit" if address.startswith("file:") else "load")
+        return visitors[-1]
+
+    yield opened
+    for visitor in visitors:
+        visitor.context.close()
+    assert [fault for visitor in visitors for fault in visitor.faults] == []

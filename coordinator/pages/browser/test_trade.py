@@ -1,0 +1,184 @@
+"""A provider and a buyer, neither with a terminal but for one copied command."""
+
+import re
+import tarfile
+from collections.abc import Callable
+
+from playwright.sync_api import expect
+
+from network import Network
+from visitor import Visitor
+
+HOUSES = "area;street;kind\n" + "".join(
+    f"{30 + n * 7 % 200},5;Weg {n % 3};{'villa' if n * 7 % 200 > 99 else 'flat'}\n" for n in range(200)
+)
+
+
+def amount(visitor: Visitor, row: str, words: str) -> float:
+    """What the statement's line about something says after some words, MAI."""
+    line = visitor.page.get_by_role("row").filter(has_text=row).first
+    expect(line).to_contain_text(words)
+    found = re.search(rf"{words} ([\d.]+) MAI", line.inner_text())
+    assert found
+    return float(found[1])
+
+
+def test_a_laptop_is_shared_rented_and_trains_a_model(network: Network, visit: Callable[..., Visitor]) -> None:
+    provider, laptop = visit(f"{network.web}/share"), network.computer("laptop")
+    provider.press("Open an account to share")
+    provider.looks("account-new")
+    provider.makes_account()
+    provider.unfold("Rest hours")
+    provider.field("Cores at most").fill("1")
+    provider.field("Region").fill("europe")
+    provider.press("Put into the command")
+    provider.sees("--region europe")
+    provider.looks("share-command")
+    # The image is the test's own, whatever crun is installed.
+    laptop.env |= {"MATRIXAI_NO_SERVICE": "1", "MATRIXAI__CONTAINERS__OLD_CRUN": "true"}
+    network.children.callback(laptop.run, "share", "--remove")
+    said = laptop.shell("bash", "-c", provider.page.locator(".command code").inner_text())
+    machine = said.split("This computer is machine ")[1][:40]
+    provider.sees(machine, f"#knock{machine}")
+    provider.looks("share-knock")
+    provider.press("Yes, add it")
+    provider.sees("We suggest")
+    provider.looks("share-offer")
+    provider.field("MAI an hour").fill("0,6")
+    provider.press("Offer")
+    provider.signs(f"Offer machine {machine} for 0.6 MAI an hour")
+    provider.sees("Offered for 0.60 MAI an hour")
+
+    desk = network.computer("desk")
+    buyer = visit(desk.open())
+    buyer.press("Open my account")
+    buyer.sees("Balance 25.00 MAI", "#who")
+    assert desk.run("account", "show")["balance"] == "25"
+    buyer.press("Market")
+    buyer.sees("0.60 MAI/h")
+    buyer.looks("market")
+    buyer.field("Region").fill("Europe")
+    buyer.press("Show")
+    buyer.sees("1 machine can be rented now with these filters")
+    buyer.press("Rent", "#offers")
+    buyer.field("For how long").select_option(label="4 h")
+    buyer.sees("2.43 MAI are set aside")
+    buyer.looks("rent")
+    slower = visit(network.buyer.open())
+    slower.page.goto(slower.page.url.split("/account")[0] + f"/rent/{machine}")
+    buyer.press("Rent for at most 2.43 MAI")
+    buyer.sees("Yours until")
+    assert "did not get" not in buyer.page.inner_text("main")
+    slower.press("Rent for at most")
+    slower.sees("You did not get that machine")
+    provider.sees("Rented by")
+
+    buyer.press("Run a program on it")
+    buyer.field("Image").fill(str(desk.image()))
+    script = "echo made > out; echo '<b>task' {index}; exit {index}"
+    buyer.field("Command").fill(f'sh -c "{script}"')
+    buyer.field("File or folder to keep").fill("out")
+    buyer.unfold("Name, repetitions")
+    buyer.field("Name, which").fill("W" * 64)
+    buyer.field("How often").fill("2")
+    buyer.press("Show the plan")
+    buyer.sees(machine[:10], "#plan")
+    buyer.looks("job-new")
+    buyer.press("Start", "#plan")
+    buyer.sees("Retry what failed")
+    buyer.sees(re.compile("Task 1 failed ended with status 1.*<b>task 1", re.DOTALL), "#failed")
+    buyer.sees("<b>task 0", "#output")
+    buyer.looks("job-failed")
+    assert buyer.saves("out").read_text() == "made\n"
+    with tarfile.open(buyer.saves("Download all files")) as files:
+        assert f"{'W' * 64}/0/out" in files.getnames()
+    provider.page.goto(f"{network.web}/jobs/{buyer.page.url[-40:-30]}/")
+    provider.sees("This job is private")
+    assert "task 0" not in provider.page.content()
+    first = buyer.page.url
+    buyer.press("Retry what failed")
+    expect(buyer.page).not_to_have_url(first)
+    buyer.sees("0 of 1")
+    buyer.press("My account")
+    buyer.unfold("Give it back")
+    buyer.looks("account")
+    buyer.press("End the rent")
+    buyer.sees("You rent nothing now")
+
+    buyer.page.goto(buyer.page.url.split("/account")[0] + f"/rent/{machine}")
+    buyer.press("Train a model on it")
+    (desk.folder / "houses.csv").write_text(HOUSES)
+    buyer.field("Your table").set_input_files(desk.folder / "houses.csv")
+    expect(buyer.page.locator("#columns option[value=kind]")).to_have_count(1)
+    buyer.field("The column to learn").fill("weight")
+    buyer.press("Show the plan")
+    buyer.sees("weight", "[role=alert].error")
+    buyer.field("The column to learn").fill("kind")
+    buyer.press("Show the plan")
+    buyer.sees("Start for at most 1.00 MAI")
+    assert "Nobody could check" not in buyer.page.inner_text("#plan")
+    buyer.looks("job-plan")
+    buyer.press("Start for at most")
+    buyer.sees("It is done, checked and paid")
+    buyer.sees(machine[:10], "#shares")
+    buyer.looks("job-training")
+    with tarfile.open(buyer.saves("Download the model")) as model:
+        model.extractall(desk.folder, filter="data")
+    desk.run("proof", "verify", "houses")
+    (desk.folder / "new.csv").write_text("area;street\n35,5;Weg 1\n225,5;Weg 2\n")
+    small, large = desk.shell(desk.program, "predict", "houses/model.safetensors", "new.csv").splitlines()[1:]
+    assert "flat" in small and "villa" in large
+
+    buyer.press("Jobs")
+    buyer.looks("jobs")
+    buyer.press("My account")
+    provider.page.goto(f"{network.web}/account/statement")
+    provider.looks("statement")
+    rent = amount(provider, "Your machine", "You earned")
+    assert 0.01 <= rent < amount(buyer, "Rent of machine", "You spent") <= rent * 1.02
+    assert 0 < amount(provider, "Work for the job houses", "You earned") < amount(buyer, "Your job houses", "You spent")
+
+    # A job that rents for itself, and so does its retry.
+    for link in ["Jobs", "New job"]:
+        buyer.press(link)
+    buyer.field("Image").fill(str(desk.image()))
+    buyer.field("Command").fill("sh -c 'i=0; while [ $i -lt 20000 ]; do echo line $((i+=1)); done; exit 3'")
+    buyer.press("Show the plan")
+    buyer.press("Start for at most", "#plan")
+    buyer.sees("line 20000", "#failed")
+    buyer.sees("fees included", "#cost")
+    first = buyer.page.url
+    buyer.press("Retry what failed")
+    expect(buyer.page).not_to_have_url(first)
+    buyer.sees("fees included", "#cost")
+    buyer.press("My account")
+    buyer.sees("for your job sh")
+
+    # Rented again, and taken back at once.
+    buyer.page.goto(buyer.page.url.split("/account")[0] + f"/rent/{machine}")
+    buyer.press("Rent for at most")
+    buyer.sees("Yours until")
+    provider.press("Share a device")
+    provider.unfold("I need my computer back")
+    provider.sees("Your reliability and the machine's suffer")
+    provider.looks("share-rented")
+    provider.press("End the rent now")
+    provider.signs("End a rent now")
+    provider.sees("Let it work again")
+    buyer.sees("You rent nothing now")
+
+    provider.press("Let it work again")
+    provider.sees("I need my computer back")
+    provider.unfold("Change the price")
+    provider.field("MAI an hour").fill("1.25")
+    provider.press("Change price")
+    provider.signs("Ask 1.25 MAI an hour")
+    provider.sees("Offered for 1.25 MAI an hour")
+    provider.unfold("Change the price")
+    provider.press("Withdraw the offer")
+    provider.sees("We suggest")
+    provider.page.goto(f"{network.web}/machines/{machine}")
+    provider.unfold("Remove it from my account")
+    provider.press("Remove it for good")
+    provider.signs(f"Remove machine {machine} for good")
+    provider.sees("revoked")

@@ -1,0 +1,319 @@
+//! The page of a training: what it has learnt, who was paid what, and, folded away, the proof.
+
+use super::language;
+use crate::{
+    chart,
+    html::{Html, html},
+    money,
+    parts::{
+        self, account_link, badge, card, facts, figures, fold, halves, machine_link, moment, note, short_id, stack,
+        table, whole_id,
+    },
+    units,
+};
+use matrixai_proto::v1;
+
+/// Replayed segments, and newest rounds, that are listed.
+const ROWS: usize = 40;
+
+/// What stands below the head.
+pub(super) fn content(job: &v1::Job) -> Html {
+    let (spec, escrow) = (spec(job), job.escrow.clone().unwrap_or_default());
+    let (learnt, figure, under, curve) = match spec.language {
+        Some(_) => (
+            "Language model",
+            language::losses(job),
+            language::held_back(job),
+            card("chart", "Loss per round", &chart::loss(&job.rounds)),
+        ),
+        None => (
+            "Accuracy",
+            accuracy(job),
+            if job.accuracy.is_some() {
+                "on rows that it has not learnt from"
+            } else {
+                "so far, on some of its own rows"
+            }
+            .to_owned(),
+            card("chart", "Accuracy per round", &chart::accuracy(&job.rounds, spec.target_e6)),
+        ),
+    };
+    let (cost, amount, parts_of_it) = match job.closed_ms {
+        0 => ("Set aside", units::mai(&escrow.held), "what is not used comes back".to_owned()),
+        _ => (
+            "Cost",
+            units::mai(&(money::units(&escrow.paid) + money::units(&escrow.fees)).to_string()),
+            format!("{} of that are fees; {} came back", units::mai(&escrow.fees), units::mai(&escrow.refunded)),
+        ),
+    };
+    let each = u64::from(spec.virtual_workers);
+    let done = u64::from(job.rounds_done) * each + u64::from(job.tasks_done);
+    let checked = stack([
+        card("proof", "Proof", &proof(job)),
+        halves(&card("terms", "What was ordered", &terms(job, &spec)), &card("times", "Life of the job", &times(job))),
+        card("rounds", "Checkpoints of the newest rounds", &rounds(job)),
+        note(&html("<a href=\"/check\">Check its receipt in your browser</a>", &[])),
+    ]);
+    stack([
+        if job.closed_ms == 0 {
+            parts::progress("Tasks done", done, u64::from(spec.rounds) * each)
+        } else {
+            Html::default()
+        },
+        figures(&[
+            (learnt, &figure, &under),
+            ("Rounds", &format!("{} of {}", job.rounds_done, spec.rounds), &tasks(job, &spec)),
+            (cost, &amount, &parts_of_it),
+        ]),
+        curve,
+        card("shares", "Who was paid what, and why", &shares(job)),
+        fold("checked", "How this was checked", &checked),
+    ])
+}
+
+fn spec(job: &v1::Job) -> v1::TrainingSpec {
+    job.spec.clone().unwrap_or_default()
+}
+
+/// First and last accuracy on the validation rows; before verification, on the watch rows of the newest round.
+fn accuracy(job: &v1::Job) -> String {
+    let measured = job.accuracy.unwrap_or_default();
+    if measured.total > 0 {
+        let of = |correct: u32| units::percent(correct.into(), measured.total.into());
+        return format!("{} → {}", of(measured.first_correct), of(measured.last_correct));
+    }
+    match job.rounds.last() {
+        Some(round) if round.watch_total > 0 => {
+            format!("≈ {}", units::percent(round.watch_correct.into(), round.watch_total.into()))
+        }
+        Some(round) if round.reading.is_some() => language::losses(job),
+        _ => "–".to_owned(),
+    }
+}
+
+fn tasks(job: &v1::Job, spec: &v1::TrainingSpec) -> String {
+    if job.state == "training" {
+        format!("{} of {} tasks of the open round", job.tasks_done, spec.virtual_workers)
+    } else {
+        format!("{} tasks each", spec.virtual_workers)
+    }
+}
+
+/// Only what no longer changes once the job is closed: a receipt stands still.
+fn shares(job: &v1::Job) -> Html {
+    let row = |share: &v1::Share| {
+        html(
+            "<tr><th scope=\"row\">{}</th><td>{}</td><td class=\"num\">{}</td><td class=\"num\">{}</td>\
+             <td class=\"num\">{}/h</td><td class=\"num\">{}</td><td class=\"num\">{}</td></tr>",
+            &[
+                &machine_link(&share.machine),
+                &badge(&share.standing),
+                &(share.speed_matched > 0).then(|| units::speed(share.speed_matched)),
+                &match share.tasks {
+                    0 if money::units(&share.paid_verification) > 0 => "only checked".to_owned(),
+                    tasks => format!("{tasks} ({})", units::percent_e6(share.share_e6)),
+                },
+                &units::mai(&share.price_per_hour),
+                &units::duration(share.billed_ms),
+                &units::mai(&share.paid),
+            ],
+        )
+    };
+    let columns = [
+        ("Machine", false),
+        ("Standing", false),
+        ("Speed", true),
+        ("Tasks (share)", true),
+        ("Price", true),
+        ("Billed", true),
+        ("Paid", true),
+    ];
+    stack([
+        note(
+            &"Tasks are dealt out by measured speed. Each machine is paid its price for the time that it computed and checked.",
+        ),
+        chart::shares(&job.shares),
+        table("Machines", &columns, &job.shares.iter().map(row).collect(), "No machine has been matched yet."),
+    ])
+}
+
+fn proof(job: &v1::Job) -> Html {
+    let proof = job.proof.clone().unwrap_or_default();
+    let verdict = if proof.verdict.is_empty() { html("none yet", &[]) } else { badge(&proof.verdict) };
+    let rows: Html = proof
+        .replayed
+        .iter()
+        .take(ROWS)
+        .map(|replay| {
+            html(
+                "<tr><th scope=\"row\">{}</th><td class=\"num\">{}</td><td class=\"num\">{}</td><td>{}</td><td>{}</td>\
+                 <td>{}</td><td>{}</td></tr>",
+                &[
+                    &replay.segment,
+                    &replay.round,
+                    &replay.virtual_worker,
+                    &badge(&replay.state),
+                    &machine_link(&replay.prover),
+                    &machine_link(&replay.verifier),
+                    &short_id(&replay.trace_root),
+                ],
+            )
+        })
+        .collect();
+    let columns = [
+        ("Segment", false),
+        ("Round", true),
+        ("Virtual worker", true),
+        ("State", false),
+        ("Computed by", false),
+        ("Replayed by", false),
+        ("Trace root", false),
+    ];
+    let replays =
+        table("Replayed segments", &columns, &rows, "Segments are drawn for replay when the last round is committed.");
+    let facts = facts(&[
+        ("Verdict", &verdict),
+        ("Root of the checkpoints", &whole_id(&proof.root)),
+        ("Beacon of the challenge", &whole_id(&proof.beacon)),
+        ("Model", &whole_id(&job.model)),
+    ]);
+    stack([
+        note(&"Segments that nobody could foresee are computed again, bit for bit, by another machine."),
+        facts,
+        replays,
+    ])
+}
+
+fn terms(job: &v1::Job, spec: &v1::TrainingSpec) -> Html {
+    let order = job.order.clone().unwrap_or_default();
+    let layers: Vec<String> = std::iter::once(spec.features)
+        .chain(spec.hidden.iter().copied())
+        .chain([spec.classes])
+        .map(|width| width.to_string())
+        .collect();
+    let e6 = |millionths: u32| format!("{}", f64::from(millionths) / 1e6);
+    let [rate, momentum, decay] = [spec.learning_rate_e6, spec.momentum_e6, spec.weight_decay_e6].map(e6);
+    let (layers, inner_steps) = match &spec.language {
+        Some(model) => (language::layers(model), language::inner_steps(model)),
+        None => (layers.join(" → "), format!("rate {rate}, momentum {momentum}, decay {decay}")),
+    };
+    facts(&[
+        ("Machines", &order.machines),
+        ("Price limit", &format!("{} / h each", units::mai(&order.price_limit))),
+        ("Total limit", &units::mai(&order.total_limit)),
+        ("Longest rent", &units::duration(order.duration_s.saturating_mul(1_000))),
+        ("Machines must be", &if order.query.is_empty() { "any" } else { order.query.as_str() }),
+        ("Data set", &whole_id(&spec.dataset)),
+        ("Size of the data set", &units::bytes(spec.dataset_bytes)),
+        ("Layers", &layers),
+        (
+            "Work",
+            &format!(
+                "{} rounds × {} virtual workers × {} steps of {} rows",
+                spec.rounds, spec.virtual_workers, spec.steps_per_round, spec.batch
+            ),
+        ),
+        ("Inner steps", &inner_steps),
+        ("Outer steps", &format!("rate {}, momentum {}", e6(spec.outer_rate_e6), e6(spec.outer_momentum_e6))),
+    ])
+}
+
+fn times(job: &v1::Job) -> Html {
+    facts(&[
+        ("Job", &whole_id(&job.id)),
+        ("Owner", &account_link(&job.owner)),
+        ("Submitted", &moment(job.submitted_ms)),
+        ("Matched", &moment(job.matched_ms)),
+        ("Closed", &moment(job.closed_ms)),
+        ("Beacon", &whole_id(&job.beacon)),
+    ])
+}
+
+fn rounds(job: &v1::Job) -> Html {
+    let rows: Html = job
+        .rounds
+        .iter()
+        .skip(job.rounds.len().saturating_sub(ROWS))
+        .map(|round| {
+            html(
+                "<tr><th scope=\"row\">{}</th><td class=\"num\">{}</td><td>{}</td><td>{}</td><td>{}</td></tr>",
+                &[
+                    &round.round,
+                    &match round.reading {
+                        Some(_) => language::loss(round),
+                        None => units::percent(round.watch_correct.into(), round.watch_total.into()),
+                    },
+                    &short_id(&round.weights),
+                    &short_id(&round.leaf),
+                    &moment(round.closed_ms),
+                ],
+            )
+        })
+        .collect();
+    let learnt = if spec(job).language.is_some() { "Loss" } else { "Watch rows right" };
+    let columns = [("Round", false), (learnt, true), ("Weights", false), ("Leaf", false), ("Closed", false)];
+    table("One checkpoint a round", &columns, &rows, "No round is closed yet.")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOSTILE: &str = "</title><script>alert(1)</script>\" onmouseover=\"x";
+
+    fn hostile() -> v1::Job {
+        v1::Job {
+            id: vec![0xab; 20],
+            name: HOSTILE.to_owned(),
+            state: "training".to_owned(),
+            reason: HOSTILE.to_owned(),
+            spec: Some(v1::TrainingSpec { rounds: 3, virtual_workers: 8, target_e6: 930_000, ..Default::default() }),
+            rounds_done: 1,
+            tasks_done: 4,
+            rounds: vec![
+                v1::RoundFigure { round: 0, watch_correct: 10, watch_total: 100, ..Default::default() },
+                v1::RoundFigure { round: 1, watch_correct: 80, watch_total: 100, ..Default::default() },
+            ],
+            shares: vec![v1::Share {
+                standing: HOSTILE.to_owned(),
+                share_e6: 1_000_000,
+                tasks: 4,
+                ..Default::default()
+            }],
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn hostile_names_are_text() {
+        for shown in [content(&hostile()), crate::pages::jobs::list(&[hostile()], "")] {
+            let text = shown.into_string();
+            assert!(!text.contains("<script"), "{text}");
+            assert!(!text.contains("\" onmouseover"), "{text}");
+            assert!(text.contains("&lt;script&gt;alert(1)"), "{text}");
+        }
+    }
+
+    #[test]
+    fn progress_counts_tasks_of_all_rounds() {
+        let text = content(&hostile()).into_string();
+        assert!(text.contains("max=\"24\" value=\"12\""), "{text}");
+        assert!(text.contains("≈ 80.0 %"), "{text}");
+        assert!(text.contains("4 of 8 tasks of the open round"), "{text}");
+    }
+
+    #[test]
+    fn a_job_of_which_nothing_is_known_is_shown_too() {
+        let text = content(&v1::Job::default()).into_string();
+        assert!(text.contains("No machine has been matched yet."), "{text}");
+    }
+
+    #[test]
+    fn the_paid_figure_replaces_the_progress_figure() {
+        let accuracy = Some(v1::Accuracy { first_correct: 36, last_correct: 340, total: 359 });
+        let settled = v1::Job { accuracy, state: "settled".to_owned(), closed_ms: 5, ..hostile() };
+        let text = content(&settled).into_string();
+        assert!(text.contains("10.0 % → 94.7 %"), "{text}");
+        assert!(!text.contains("<progress"), "{text}");
+    }
+}

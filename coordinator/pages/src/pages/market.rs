@@ -1,0 +1,176 @@
+//! The market: what a buyer gets, whether he can trust it, and what it costs.
+
+use super::hardware;
+use crate::{
+    chart,
+    form::Form,
+    frame::{Page, Section},
+    html::{Html, html},
+    money,
+    parts::{self, card, heading, stack},
+    problem::Result,
+    site::ask,
+    units,
+    visit::Visit,
+    widgets::{self, RENTS_S, input, kept, select},
+};
+use matrixai_proto::v1::{self, market_client::MarketClient};
+
+const PER_PAGE: u32 = 20;
+/// Trades in the chart.
+const TRADES: u32 = 60;
+
+const HOW: &str = "<ol><li>The most that a rent can cost is set aside from your balance.</li>\
+                   <li>You run a container or train a model. Most machines are paid by the second.</li>\
+                   <li>What you have not used comes back.</li></ol>\
+                   <p class=\"quiet small\">Speed is that of matrix products which other machines have verified. \
+                   <a href=\"/drilling\">How it is measured</a></p>";
+
+const SORTS: [(&str, &str); 4] =
+    [("auto", "Best value"), ("price", "Lowest price"), ("speed", "Highest speed"), ("reliability", "Most reliable")];
+
+pub(crate) async fn page(visit: &Visit) -> Result<Page> {
+    let Visit { site, query, status, .. } = visit;
+    let (found, wrong) = match search(query, visit.own_id()) {
+        Ok(request) => (ask!(site, MarketClient.search_offers, request)?, None),
+        Err(problem) => (v1::SearchOffersReply::default(), Some(problem.sentence)),
+    };
+    let trades =
+        ask!(site, MarketClient.list_trades, v1::ListTradesRequest { limit: TRADES, machine: Vec::new() })?.trades;
+    let filtered = query.fields().any(|(name, value)| !["sort", "page", "token"].contains(&name) && !value.is_empty());
+    let lead = format!(
+        "{} can be rented now{}. The network has measured every speed here; the rest is what the owners say.",
+        units::count(found.total, "machine"),
+        if filtered { " with these filters" } else { "" },
+    );
+    let rows: Html = found.listings.iter().map(|listing| row(listing, visit)).collect();
+    let list = match wrong {
+        Some(wrong) => html("<p class=\"error\">{}</p>", &[&wrong]),
+        None if rows.is_empty() => nothing(&found, filtered, status.now_ms),
+        None => html("<ul class=\"offers\">{}</ul>", &[&rows]),
+    };
+    let content = stack([
+        heading("Rent computers", &lead),
+        filters(query),
+        html("<section class=\"card\" id=\"offers\"><h2 class=\"unseen\">Machines for rent</h2>{}</section>", &[&list]),
+        parts::pager(query, (found.listings.len(), PER_PAGE), Some(found.total), false),
+        parts::halves(
+            &card("prices", "What machines cost lately", &chart::prices(&trades)),
+            &card("how", "How renting works", &html(HOW, &[])),
+        ),
+    ]);
+    Ok(Page::new(Section::Market, "Market", content))
+}
+
+/// What the filters ask for. Only numbers go into the query, so nothing that is typed can change its meaning.
+fn search(query: &Form, buyer: Vec<u8>) -> Result<v1::SearchOffersRequest> {
+    let at_least = [("gpus", "gpus"), ("gpu_memory", "gpu_ram"), ("memory", "ram"), ("for", "rent_max")];
+    let at_least = at_least
+        .iter()
+        .filter_map(|(field, attribute)| Some(format!("{attribute} >= {}", query.number::<u32>(field)?)));
+    let mut conditions: Vec<String> = at_least.collect();
+    if !query.text("price").is_empty() {
+        conditions.push(format!("price <= {}", money::exact(query.amount("price")?.min(u64::MAX.into()))));
+    }
+    let sort = SORTS.iter().map(|(name, _)| *name).find(|name| *name == query.text("sort"));
+    Ok(v1::SearchOffersRequest {
+        query: conditions.join(" && "),
+        gpus: 0,
+        model: query.text("model").to_owned(),
+        sort: sort.unwrap_or_default().to_owned(),
+        page: query.page(),
+        per_page: PER_PAGE,
+        region: query.text("region").to_lowercase(),
+        buyer,
+    })
+}
+
+fn filters(query: &Form) -> Html {
+    let at_least = |label, name, values: &[u32], unit: &str| {
+        let values = values.iter().map(|value| (value.to_string(), format!("{value}+{unit}")));
+        select(label, kept(query, name), &any(values))
+    };
+    let fields = stack([
+        input("Model", kept(query, "model"), "size=\"9\" placeholder=\"RTX 4090\""),
+        at_least("GPUs", "gpus", &[1, 2, 4, 8], ""),
+        at_least("GPU memory", "gpu_memory", &[8, 16, 24, 48, 80], " GiB"),
+        at_least("Memory", "memory", &[8, 16, 32, 64, 256], " GiB"),
+        input("Region", kept(query, "region"), "size=\"6\" placeholder=\"any\""),
+        select("For at least", kept(query, "for"), &any(widgets::lengths(RENTS_S))),
+        input("MAI/h at most", kept(query, "price"), "size=\"6\" inputmode=\"decimal\" placeholder=\"any\""),
+        select("Sort by", kept(query, "sort"), &SORTS),
+    ]);
+    widgets::filters("/", &fields, "Show")
+}
+
+fn any(options: impl IntoIterator<Item = (String, String)>) -> Vec<(String, String)> {
+    [(String::new(), "any".to_owned())].into_iter().chain(options).collect()
+}
+
+fn row(listing: &v1::Listing, visit: &Visit) -> Html {
+    let (machine, offer) = (listing.machine.clone().unwrap_or_default(), listing.offer.clone().unwrap_or_default());
+    let id = hex::encode(&machine.id);
+    // The wire prices 10^15 operations; a Tflop/s for an hour is 3.6 times as many.
+    let value = listing.price_of_speed.parse::<u128>().ok().map(|price| price.saturating_mul(36) / 10);
+    let action = match visit.is_own(&machine.owner) {
+        true => html("<a class=\"button second\" href=\"/machines/{}\">Yours</a>", &[&id]),
+        false => html(
+            "<a class=\"button\" href=\"/rent/{}\">Rent<span class=\"unseen\"> {}</span></a>",
+            &[&id, &hardware::name(&machine)],
+        ),
+    };
+    html(
+        "<li id=\"m{}\"><div class=\"kind\"><div class=\"what\">{}</div><div class=\"quiet small\">{}<br>{} · up to {}{}</div></div>\
+         <div>{}</div><div class=\"record\">{}<div class=\"quiet small\">{}</div></div>\
+         <div class=\"cost\"><div class=\"price\">{}/h</div><div class=\"quiet small\">{}</div></div><div class=\"do\">{}</div></li>",
+        &[
+            &id,
+            &hardware::link(&machine),
+            &hardware::fittings(&machine, offer.disk_gib),
+            &hardware::uses(&machine),
+            &units::seconds(offer.duration_max_s),
+            &(!offer.reserve_price.is_empty()).then_some(", may be taken back"),
+            &hardware::speed(&machine, visit.status.now_ms),
+            &hardware::kept(machine.reliability),
+            &hardware::place(&machine),
+            &units::mai(&offer.price_per_hour),
+            &value.map(|value| format!("{} per Top/s-hour", money::rounded(value))),
+            &action,
+        ],
+    )
+}
+
+/// What stands in place of the list.
+fn nothing(found: &v1::SearchOffersReply, filtered: bool, now_ms: u64) -> Html {
+    let why = match found.rented {
+        _ if found.total > 0 => return Html::default(),
+        _ if filtered => html("No machine fits these filters.", &[]),
+        0 => html("Nobody offers a machine at the moment.", &[]),
+        rented => html(
+            "All machines are taken: {} rented. The first is free at {} at the latest.",
+            &[&rented, &parts::moment(found.free_ms.max(now_ms))],
+        ),
+    };
+    html(
+        "<p>{}</p><p class=\"actions\"><a class=\"button\" href=\"/rent\">Rent the next free machine</a>\
+         <a class=\"button second\" href=\"/share\">Share a device</a></p>",
+        &[&why],
+    )
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn filters_become_a_query_of_numbers() {
+        let asked = |query| search(&Form::parse(query), Vec::new());
+        let request = asked("gpus=2&memory=1||true&for=3600&price=0,5&sort=nonsense&page=0").unwrap();
+        assert_eq!(
+            (&*request.query, &*request.sort, request.page),
+            ("gpus >= 2 && rent_max >= 3600 && price <= 0.5", "", 1)
+        );
+        assert!(asked("price=cheap").is_err());
+    }
+}

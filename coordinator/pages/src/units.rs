@@ -1,0 +1,170 @@
+//! Figures for people: few digits, a unit, one spelling. Exact values are in the JSON.
+
+use crate::money;
+use matrixai_protocol::calendar;
+
+/// Minutes, hours and days in milliseconds.
+const MINUTE_MS: u64 = 60_000;
+const HOUR_MS: u64 = 60 * MINUTE_MS;
+const DAY_MS: u64 = 24 * HOUR_MS;
+
+/// Operations per second with an SI prefix: `1.23 Gop/s`.
+pub(crate) fn speed(ops_per_s: u64) -> String {
+    format!("{}op/s", scaled(ops_per_s as f64, 1000.0, &["", "k", "M", "G", "T", "P", "E"]))
+}
+
+/// A number of operations with an SI prefix.
+pub(crate) fn operations(ops: u64) -> String {
+    format!("{}op", scaled(ops as f64, 1000.0, &["", "k", "M", "G", "T", "P", "E"]))
+}
+
+/// Bytes with a binary prefix: `15.6 GiB`.
+pub(crate) fn bytes(bytes: u64) -> String {
+    format!("{}B", scaled(bytes as f64, 1024.0, &["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"]))
+}
+
+/// Micro-ut of the wire as ut: `0.0123 ut`.
+pub(crate) fn ut(micro: &str) -> String {
+    match micro.parse::<u128>() {
+        Ok(0) => "0 ut".to_owned(),
+        Ok(micro) => format!("{} ut", digits(micro as f64 / 1e6)),
+        Err(_) => "–".to_owned(),
+    }
+}
+
+/// Minor units of the wire as MAI, rounded. Not a figure of money: a dash.
+pub(crate) fn mai(minor: &str) -> String {
+    minor.parse().map_or_else(|_| "–".to_owned(), |units| format!("{} MAI", money::rounded(units)))
+}
+
+/// Bytes a second as networks are sold: `940 Mbit/s`.
+pub(crate) fn bandwidth(bytes_per_s: u64) -> String {
+    format!("{}bit/s", scaled(bytes_per_s as f64 * 8.0, 1000.0, &["", "k", "M", "G", "T", "P", "E"]))
+}
+
+/// So many of something whose plural ends in s: `1 core`, `8 cores`.
+pub(crate) fn count(number: impl Into<u64>, thing: &str) -> String {
+    let number = number.into();
+    format!("{number} {thing}{}", if number == 1 { "" } else { "s" })
+}
+
+/// A language model's loss of the wire.
+pub(crate) fn loss(loss_e6: u32) -> f64 {
+    f64::from(loss_e6) / 1e6
+}
+
+/// A part of a whole in per cent; a dash while the whole is nothing.
+pub(crate) fn percent(part: u64, whole: u64) -> String {
+    if whole == 0 { "–".to_owned() } else { format!("{:.1} %", part as f64 * 100.0 / whole as f64) }
+}
+
+/// Millionths in per cent.
+pub(crate) fn percent_e6(millionths: u32) -> String {
+    percent(millionths.into(), 1_000_000)
+}
+
+/// A length of time: `12 ms`, `1.25 s`, `3 min 20 s`, `2 h`.
+pub(crate) fn duration(ms: u64) -> String {
+    let both = |(large, unit): (u64, &str), (small, lesser): (u64, &str)| match ms % large / small {
+        0 => format!("{} {unit}", ms / large),
+        rest => format!("{} {unit} {rest} {lesser}", ms / large),
+    };
+    match ms {
+        0..1_000 => format!("{ms} ms"),
+        1_000..MINUTE_MS => format!("{} s", digits(ms as f64 / 1e3)),
+        MINUTE_MS..HOUR_MS => both((MINUTE_MS, "min"), (1_000, "s")),
+        HOUR_MS..DAY_MS => both((HOUR_MS, "h"), (MINUTE_MS, "min")),
+        _ => both((DAY_MS, if ms < 2 * DAY_MS { "day" } else { "days" }), (HOUR_MS, "h")),
+    }
+}
+
+/// The same of seconds.
+pub(crate) fn seconds(seconds: u64) -> String {
+    duration(seconds.saturating_mul(1_000))
+}
+
+/// How long ago something was, in whole minutes at best: a page that counted seconds would never stand still.
+pub(crate) fn ago(then_ms: u64, now_ms: u64) -> String {
+    match now_ms.saturating_sub(then_ms) {
+        0..MINUTE_MS => "just now".to_owned(),
+        ms @ MINUTE_MS..HOUR_MS => format!("{} min ago", ms / MINUTE_MS),
+        ms => format!("{} ago", duration(ms - ms % HOUR_MS)),
+    }
+}
+
+/// A point in time, in UTC: `2026-11-22 10:41:26`; a dash for none.
+pub(crate) fn moment(ms: u64) -> String {
+    if ms == 0 { "–".to_owned() } else { calendar::moment(ms) }
+}
+
+/// The beginning of an id or hash, enough to tell a few apart.
+pub(crate) fn short(hex: &str) -> &str {
+    hex.get(..10).unwrap_or(hex)
+}
+
+/// The same of its bytes.
+pub(crate) fn short_hex(bytes: &[u8]) -> String {
+    short(&hex::encode(bytes)).to_owned()
+}
+
+fn scaled(value: f64, base: f64, prefixes: &[&str]) -> String {
+    let mut value = value;
+    let mut prefixes = prefixes.iter().copied();
+    let mut prefix = prefixes.next().unwrap_or_default();
+    // What would round to a full step is shown in the next unit.
+    while value >= base * 0.9995 {
+        let Some(next) = prefixes.next() else { break };
+        (value, prefix) = (value / base, next);
+    }
+    format!("{} {prefix}", digits(value))
+}
+
+/// Three significant digits, without an exponent or needless zeros.
+fn digits(value: f64) -> String {
+    if value == 0.0 {
+        return "0".to_owned();
+    }
+    let before = value.abs().log10().floor();
+    let decimals = (2.0 - before).clamp(0.0, 9.0) as usize;
+    let text = format!("{value:.decimals$}");
+    if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.').to_owned() } else { text }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn figures_have_three_digits_and_a_unit() {
+        for (shown, wanted) in [
+            (speed(0), "0 op/s"),
+            (speed(999), "999 op/s"),
+            (speed(999_999), "1 Mop/s"),
+            (speed(1_234_567_890), "1.23 Gop/s"),
+            (speed(u64::MAX), "18.4 Eop/s"),
+            (bytes(16_693_673_984), "15.5 GiB"),
+            (bytes(1_023), "1023 B"),
+            (bytes(1_048_575), "1 MiB"),
+            (ut("0"), "0 ut"),
+            (ut("1234"), "0.00123 ut"),
+            (ut("12345678"), "12.3 ut"),
+            (ut("nonsense"), "–"),
+            (mai("1500000000"), "1.50 MAI"),
+            (mai("-1"), "–"),
+            (percent(1, 3), "33.3 %"),
+            (percent(1, 0), "–"),
+            (percent_e6(930_000), "93.0 %"),
+            (duration(999), "999 ms"),
+            (duration(1_250), "1.25 s"),
+            (duration(200_000), "3 min 20 s"),
+            (duration(7_500_000), "2 h 5 min"),
+            (duration(100_000_000), "1 day 3 h"),
+            (seconds(172_800), "2 days"),
+            (ago(0, 59_999), "just now"),
+            (ago(0, 7_500_000), "2 h ago"),
+            (bandwidth(117_500_000), "940 Mbit/s"),
+        ] {
+            assert_eq!(shown, wanted);
+        }
+    }
+}

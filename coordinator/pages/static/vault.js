@@ -1,0 +1,91 @@
+// Keys: as files that a password opens, which `matrixai --key` reads too, and in this browser, where no script can read them out.
+
+import { hex, join, unhex, utf8 } from "./wire.js";
+
+const FORM = "matrixai-key-1";
+const ITERATIONS = 600_000; // OWASP's figure for PBKDF2-HMAC-SHA256
+const ITERATIONS_MAX = 10_000_000;
+const PKCS8 = unhex("302e020100300506032b657004220420"); // what stands before the seed of an Ed25519 key (RFC 8410)
+
+const { cluster } = document.body.dataset;
+
+export const random = (length) => crypto.getRandomValues(new Uint8Array(length));
+
+/** The key of a seed, which signs and cannot be exported, and its public key. */
+export async function pair(seed) {
+  const imported = (readable) => crypto.subtle.importKey("pkcs8", join(PKCS8, seed), "Ed25519", readable, ["sign"]);
+  const readable = await (async () => imported(true))().catch(() => {
+    throw new Error("This browser has no Ed25519 keys here. Use a newer one over https, or the pages of `matrixai open`.");
+  });
+  const { x } = await crypto.subtle.exportKey("jwk", readable);
+  const key = Uint8Array.from(atob(x.replaceAll("-", "+").replaceAll("_", "/")), (letter) => letter.charCodeAt(0));
+  return { secret: await imported(false), key };
+}
+
+export const sign = async ({ secret }, bytes) => new Uint8Array(await crypto.subtle.sign("Ed25519", secret, bytes));
+
+async function cipher(password, salt, iterations) {
+  const material = await crypto.subtle.importKey("raw", utf8(password.normalize("NFC")), "PBKDF2", false, ["deriveKey"]);
+  return crypto.subtle.deriveKey({ name: "PBKDF2", hash: "SHA-256", salt, iterations }, material, { name: "AES-GCM", length: 256 }, false, ["encrypt", "decrypt"]);
+}
+
+/** The text of a key's file. */
+export async function lock(seed, password) {
+  const [salt, iv] = [random(16), random(12)];
+  const locked = await crypto.subtle.encrypt({ name: "AES-GCM", iv }, await cipher(password, salt, ITERATIONS), seed);
+  return `${FORM} ${ITERATIONS} ${hex(salt)} ${hex(iv)} ${hex(new Uint8Array(locked))}\n`;
+}
+
+/** The seed in a key's file, with a password or without. */
+export async function unlock(text, password) {
+  const words = text.trim().split(/\s+/);
+  if (words.length === 1 && /^[0-9a-f]{64}$/i.test(words[0])) return unhex(words[0]);
+  const [form, iterations, salt, iv, locked] = words;
+  if (form !== FORM || words.length !== 5 || !(iterations >= 1 && iterations <= ITERATIONS_MAX)) throw new Error("This is not the file of a key.");
+  const opener = await cipher(password, unhex(salt), Number(iterations));
+  const seed = await crypto.subtle.decrypt({ name: "AES-GCM", iv: unhex(iv) }, opener, unhex(locked)).catch(() => {
+    throw new Error("This password does not open the file.");
+  });
+  return new Uint8Array(seed);
+}
+
+/** Does one thing with the store of keys, and answers its result once that is durable. */
+function stored(mode, use) {
+  return new Promise((resolve, reject) => {
+    const opening = indexedDB.open("matrixai");
+    opening.onupgradeneeded = () => opening.result.createObjectStore("keys");
+    opening.onerror = () => reject(opening.error);
+    opening.onsuccess = () => {
+      const transaction = opening.result.transaction("keys", mode);
+      const request = use(transaction.objectStore("keys"));
+      transaction.oncomplete = () => resolve(request.result);
+      transaction.onabort = () => reject(transaction.error);
+      opening.result.close();
+    };
+  });
+}
+
+/** Sets one of the site's cookies, whose names have the port; with no seconds it is removed. */
+export function cookie(name, value, path, seconds) {
+  const secure = location.protocol === "https:" ? "; Secure" : "";
+  document.cookie = `${name}${location.port}=${value}; Path=${path}; Max-Age=${seconds}; SameSite=${path === "/" ? "Lax" : "Strict"}${secure}`;
+}
+
+/** Tells the server whose pages to show. A public key gives no rights. */
+export const introduce = (key) => cookie("key", key, "/", 400 * 86_400);
+
+/** The key that this browser has for the cluster, if any. */
+export const own = () => stored("readonly", (keys) => keys.get(cluster));
+
+export async function keep(keys) {
+  await stored("readwrite", (store) => store.put(keys, cluster));
+  localStorage.setItem(`key ${cluster}`, hex(keys.key));
+  introduce(hex(keys.key));
+  navigator.storage?.persist?.();
+}
+
+export async function forget() {
+  await stored("readwrite", (store) => store.delete(cluster));
+  localStorage.removeItem(`key ${cluster}`);
+  cookie("key", "", "/", 0);
+}
