@@ -135,7 +135,8 @@ async fn machines_that_cost_nothing_to_enrol_fill_no_page() {
     let possession = [b"MatrixAI/enrol/v1".as_slice(), &cluster.id, &account].concat();
     let enrol = |_| {
         let key = Signer::generate().unwrap();
-        let inventory = Some(Inventory { cpu_model: "<script>".repeat(16), cores: 1, ..Inventory::default() });
+        let inventory =
+            Some(Inventory { cpu_model: "<script>".repeat(16), cores: 1, ram_bytes: 1 << 30, ..Inventory::default() });
         let (machine_key, possession) = (key.public_key().to_vec(), key.sign_raw(&possession).to_vec());
         Kind::EnrolMachine(EnrolMachine { machine_key, possession, inventory })
     };

@@ -217,7 +217,8 @@ mod tests {
         let plain = line("hours=08:00-18:00").unwrap();
         assert!(plain.contains("'https://[::1]:7680/download/matrixai'"), "{plain}");
         assert!(plain.ends_with("--invitation cd --rest-hours 08:00-18:00 --ca-base64 AQ=="), "{plain}");
-        for hostile in ["region=a;id", "region=$(id)", "hours=%0Aid", "cores=1+--programs+renters", "region=--remove"] {
+        for hostile in ["region=a;id", "region=$(id)", "hours=1%0Aid", "cores=1+--programs+renters", "region=--remove"]
+        {
             assert!(line(hostile).is_err(), "{hostile}");
         }
     }
