@@ -70,18 +70,23 @@ pub(super) fn have_own_places() -> io::Result<()> {
 /// covered by an empty one.
 pub(super) fn open_way_home() -> io::Result<()> {
     let home = std::env::current_dir()?;
-    let above: Vec<&Path> = home.ancestors().skip(1).collect();
-    let is_closed = |folder: &&Path| fs::metadata(folder).is_ok_and(|found| found.permissions().mode() & 0o001 == 0);
-    // For `nobody` only what everybody may do counts, unless he has a share in the folder.
-    let is_others =
-        |folder: &&Path| fs::metadata(folder).is_ok_and(|found| ![found.uid(), found.gid()].contains(&NOBODY));
-    let Some(closed) = above.iter().copied().filter(is_closed).rfind(is_others) else { return Ok(()) };
+    let Some(closed) = covered(&home) else { return Ok(()) };
     mount("tmpfs", closed, "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, Some(c"mode=711"))?;
     fs::create_dir_all(&home)?;
-    let mut made = above.iter().filter(|folder| folder.starts_with(closed));
+    let mut made = home.ancestors().skip(1).filter(|folder| folder.starts_with(closed));
     made.try_for_each(|folder| fs::set_permissions(folder, Permissions::from_mode(0o711)))?;
     mount_bind(".", &home)?;
     std::env::set_current_dir(&home)
+}
+
+/// The topmost folder above a launcher's own that is closed to its programs now.
+pub(crate) fn covered(home: &Path) -> Option<&Path> {
+    home.ancestors().skip(1).filter(|folder| is_closed(folder)).last()
+}
+
+/// For `nobody` only what everybody may do counts, unless he has a share in the folder.
+pub(crate) fn is_closed(folder: &Path) -> bool {
+    fs::metadata(folder).is_ok_and(|found| found.mode() & 0o001 == 0 && ![found.uid(), found.gid()].contains(&NOBODY))
 }
 
 /// Leaves what this thread has in common with others.

@@ -291,8 +291,10 @@ impl Workplace {
         let others: Vec<Kept>;
         let found = {
             let mut kept = self.kept();
-            // Those of other accounts end: cores are few, and theirs are taken.
-            (*kept, others) = std::mem::take(&mut *kept).into_iter().partition(|kept| kept.owner == array.owner);
+            // Those of other accounts end: cores are few, and theirs are taken. So do those that no longer see what a new one would.
+            (*kept, others) = std::mem::take(&mut *kept)
+                .into_iter()
+                .partition(|kept| kept.owner == array.owner && !kept.launcher.hides_too_much());
             let fits = kept.iter().rposition(|kept| kept.launcher.is_of(provisions.container.as_ref(), cards));
             fits.map(|at| kept.remove(at))
         };

@@ -16,7 +16,7 @@ use crate::{
     agent::Array,
     artifacts::blocking,
     launcher::{
-        self, BEHIND, GUEST, MADE, SIGNALLED, SPENT, VERB, family, left_at, not_started, record_of,
+        self, BEHIND, GUEST, MADE, SIGNALLED, SPENT, VERB, apart, family, left_at, not_started, record_of,
         wire::{self, Order, Setup, Stop},
     },
 };
@@ -30,7 +30,7 @@ use std::{
     collections::VecDeque,
     io::{self, BufReader},
     os::{fd::OwnedFd, unix::net},
-    path::Path,
+    path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     sync::Arc,
     thread::JoinHandle,
@@ -74,6 +74,8 @@ pub(super) struct Launcher {
     spent: bool,
     /// Whether its programs are another user of the machine, who could link to files that are not his.
     apart: bool,
+    /// The closed folder above its own that it has covered with an empty one.
+    covered: Option<PathBuf>,
     ready: bool,
     /// It begins nothing more.
     stopped: bool,
@@ -118,8 +120,17 @@ impl Launcher {
     /// Blocks. `guest`: for programs of somebody else than the machine's owner.
     pub(super) fn start(workplace: &Workplace, guest: bool) -> io::Result<Self> {
         let folder = workplace.folder()?;
+        let home = std::fs::canonicalize(&folder.0)?;
+        let covered = apart::covered(&home).filter(|_| workplace.numbers_apart()).map(Path::to_owned);
         let (ours, process) = process(&folder.0, workplace.numbers_apart(), guest)?;
-        Self::new(workplace, folder, ours, process, None)
+        let mut launcher = Self::new(workplace, folder, ours, process, None)?;
+        launcher.covered = covered;
+        Ok(launcher)
+    }
+
+    /// Whether it hides a folder from its programs that has been opened to them since it started.
+    pub(super) fn hides_too_much(&self) -> bool {
+        self.covered.as_deref().is_some_and(|folder| !apart::is_closed(folder))
     }
 
     /// One in a container with these GPUs, which is made when it is given its first task.
@@ -150,6 +161,7 @@ impl Launcher {
             folder: Some(folder),
             group,
             apart: workplace.apart() && cell.is_none(),
+            covered: None,
             cell,
             working_folder: None,
             single_use: false,
