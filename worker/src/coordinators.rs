@@ -22,7 +22,7 @@ pub(crate) struct Coordinators {
     /// How many the settings name.
     named: usize,
     known: RwLock<Known>,
-    /// Where their addresses are written down, for a start without any in the settings.
+    /// Where their addresses are written down, for the next start.
     file: PathBuf,
 }
 
@@ -62,8 +62,14 @@ impl Coordinators {
         let all = addresses.iter().map(new).collect::<Result<Vec<_>, _>>()?;
         let known = RwLock::new(Known { all, preferred: 0 });
         // Those that were only remembered may be forgotten.
-        let named = if remembered(data) == addresses { 0 } else { addresses.len() };
-        Ok(Self { dialer: dialer.clone(), timeout, named, known, file: data.join(FILE) })
+        let earlier = remembered(data);
+        let named = if earlier == addresses { 0 } else { addresses.len() };
+        let coordinators = Self { dialer: dialer.clone(), timeout, named, known, file: data.join(FILE) };
+        // The one that the settings name may be gone. Settings that name none of the earlier ones may mean another cluster.
+        if named > 0 && addresses.iter().any(|address| earlier.contains(address)) {
+            coordinators.learn(&earlier);
+        }
+        Ok(coordinators)
     }
 
     fn known(&self) -> RwLockReadGuard<'_, Known> {
@@ -212,6 +218,7 @@ mod tests {
         // A later life needs no settings, and forgets them as well.
         coordinators.learn(&addresses(&[5]));
         assert_eq!(remembered(data.path()), addresses(&[1, 5]));
+        assert_eq!((around(&new(&[1])?), around(&new(&[7])?)), (addresses(&[1, 5]), addresses(&[7])));
         let later = new(&[1, 5])?;
         later.learn(&addresses(&[5, 6]));
         assert_eq!(around(&later), addresses(&[5, 6]));
