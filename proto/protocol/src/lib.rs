@@ -9,13 +9,16 @@
 
 pub mod array;
 pub mod beacon;
+pub mod blocks;
 pub mod calendar;
 pub mod checkpoint;
 pub mod credit;
 pub mod cron;
 pub mod drilling;
+pub mod inclusion;
 pub mod language;
 mod limit;
+pub mod lottery;
 pub mod philox;
 pub mod power;
 pub mod reading;
