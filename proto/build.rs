@@ -3,10 +3,11 @@
 use prost::Message as _;
 use std::{env, error::Error, fs, path::PathBuf};
 
-const FILES: [&str; 14] = [
+const FILES: [&str; 16] = [
     "matrixai/v1/language.proto",
     "matrixai/v1/types.proto",
     "matrixai/v1/admin.proto",
+    "matrixai/v1/blocks.proto",
     "matrixai/v1/ledger.proto",
     "matrixai/v1/accounts.proto",
     "matrixai/v1/market.proto",
@@ -17,6 +18,7 @@ const FILES: [&str; 14] = [
     "matrixai/v1/bundles.proto",
     "matrixai/v1/sharing.proto",
     "matrixai/v1/cluster.proto",
+    "matrixai/v1/witness.proto",
     "matrixai/v1/agent.proto",
 ];
 const PEER: &str = "matrixai/v1/peer.proto";
@@ -33,6 +35,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let code = tonic_prost_build::configure().build_client(grpc).build_server(grpc).boxed(submit);
     let code = code.boxed(".matrixai.v1.TrainingSpec.language");
     let code = code.boxed(".matrixai.v1.DeclareCapacity.features");
+    let code = code.boxed(".matrixai.v1.Command.kind.write_block");
     code.codec_path("crate::codec::Codec").compile_fds(descriptors)?;
     Ok(())
 }

@@ -267,6 +267,7 @@ impl Run {
             | Task::Replay { .. }
             | Task::Open { .. }
             | Task::Show { .. }
+            | Task::Block(_)
             | Task::Begin { .. } => None,
         }
     }

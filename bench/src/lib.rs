@@ -21,6 +21,7 @@
 //! | [`sim`] | whole clusters on one thread from one seed, with everything that can go wrong |
 //! | [`market`] | the matching engine by itself, the naive matcher, and crowds that trade |
 //! | [`drilling`] | machines that cheat at drilling, and what comes of it |
+//! | [`incentives`] | machines that cheat at blocks, and what they earn |
 //! | [`hours`] | programs that last, on machines that are measured meanwhile |
 //! | [`makespan`] | an array on simulated machines, against the best schedule there could be |
 //! | [`timing`] | a thread's processor time, memory, medians |
@@ -38,6 +39,7 @@ pub mod exchange;
 pub mod fleet;
 pub mod furniture;
 pub mod hours;
+pub mod incentives;
 pub mod makespan;
 pub mod market;
 pub mod measure;

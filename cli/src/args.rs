@@ -2,6 +2,7 @@
 
 mod account;
 mod admin;
+mod block;
 mod cluster;
 mod drill;
 mod job;
@@ -17,6 +18,7 @@ mod train_market;
 
 pub(crate) use account::{AccountVerb, StatementArgs};
 pub(crate) use admin::{AdminVerb, DeedArgs, LimitsArgs};
+pub(crate) use block::{AuditBlockArgs, AuditorArgs, BlockPolicyArgs, BlockVerb, VerifyArgs};
 pub(crate) use cluster::{ClusterVerb, EconomyArgs, InitArgs, SnapshotVerb};
 pub(crate) use drill::{Device, DrillVerb};
 pub(crate) use job::{AppendArgs, FetchArgs, ForegroundArgs, JobVerb, LogsArgs, OutputArgs, RunArgs};
@@ -57,6 +59,9 @@ pub(crate) struct Cli {
     /// The cluster's CA (PEM): connections are TLS. Without it they are plaintext, and stay on this machine.
     #[arg(long, global = true, help_heading = EVERYWHERE, env = "MATRIXAI_TLS_CA", value_name = "FILE")]
     pub(crate) tls_ca: Option<PathBuf>,
+    /// Add to this file a coordinator's signature on what became of each command. `auditor` holds them against the log.
+    #[arg(long, global = true, help_heading = EVERYWHERE, env = "MATRIXAI_ACKNOWLEDGEMENTS", value_name = "FILE", hide_short_help = true)]
+    pub(crate) acknowledgements: Option<PathBuf>,
     /// How results are printed; `json` prints one object on the last line.
     #[arg(long, global = true, help_heading = EVERYWHERE, value_enum, default_value = "table")]
     pub(crate) output: Format,
@@ -142,6 +147,11 @@ pub(crate) enum Verb {
     /// Fetch the proof of a training, show it, and verify it offline.
     #[command(subcommand)]
     Proof(ProofVerb),
+    /// Check that a block holds a training's receipt. Needs no cluster.
+    Verify(VerifyArgs),
+    /// Blocks, who wrote them, and what machines earn by them.
+    #[command(subcommand)]
+    Block(BlockVerb),
     /// Store and fetch files by SHA-256.
     #[command(subcommand)]
     Artifact(ArtifactVerb),
@@ -165,6 +175,8 @@ pub(crate) enum Verb {
     },
     /// Check the whole log on this machine, or export what an auditor needs.
     Audit(AuditArgs),
+    /// Follow the log without a vote, and prove it if coordinators change, drop or double an entry.
+    Auditor(AuditorArgs),
     /// Make a certificate authority and certificates for coordinators.
     #[command(subcommand)]
     Certs(CertsVerb),
@@ -434,6 +446,8 @@ pub(crate) enum CertsVerb {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuditVerb {
+    /// Replay the log to the end of a block, and say who of those that signed it was right.
+    Block(AuditBlockArgs),
     /// Write genesis, log, accounts, statements and jobs to a folder, for independent checks.
     Export {
         /// The folder; made if there is none.

@@ -3,6 +3,7 @@
 //! A submission is signed once and repeated with the same command id until it is answered: the cluster decides it
 //! once, however often it arrives. Reads go to any coordinator that answers.
 
+pub(crate) mod acknowledgements;
 mod claims;
 
 use crate::{
@@ -21,7 +22,7 @@ use prost::Message as _;
 use std::{
     future::Future,
     io,
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -67,6 +68,8 @@ pub(crate) struct Client {
     /// Who reads what is private.
     reader: Option<Arc<Signer>>,
     time: KnownTime,
+    /// The file that signed outcomes are added to.
+    acknowledgements: Option<PathBuf>,
 }
 
 impl Client {
@@ -76,8 +79,18 @@ impl Client {
         let addresses = addresses.to_vec();
         let (channels, cluster_id) = (Vec::new(), [0; 32]);
         let (keeps_private, reader, time) = (false, None, KnownTime::default());
-        let mut client =
-            Self { addresses, channels, cluster_id, met: false, consistency, dialer, keeps_private, reader, time };
+        let mut client = Self {
+            addresses,
+            channels,
+            cluster_id,
+            met: false,
+            consistency,
+            dialer,
+            keeps_private,
+            reader,
+            time,
+            acknowledgements: None,
+        };
         for address in &client.addresses {
             client.channels.push(client.channel(address)?);
         }
@@ -276,7 +289,10 @@ impl Client {
             let request = v1::SubmitRequest { envelope: Some(envelope.clone()) };
             let mut ledger = v1::ledger_client::LedgerClient::new(target);
             match tokio::time::timeout(CALL_TIMEOUT, ledger.submit(request)).await {
-                Ok(Ok(reply)) => return Ok(reply.into_inner()),
+                Ok(Ok(reply)) => {
+                    self.keep_acknowledgement(&envelope, reply.get_ref()).await;
+                    return Ok(reply.into_inner());
+                }
                 Ok(Err(status)) => {
                     leader = leader_of(&status).and_then(|address| self.channel(&address).ok());
                     if leader.is_some() {

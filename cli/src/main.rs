@@ -111,7 +111,14 @@ fn run(cli: Cli) -> Result<ExitCode> {
                 Some(up) => (up.cluster, if no_key { up.key } else { cli.key }),
                 None => (cli.cluster, cli.key),
             };
-            let desk = Desk { cluster, key, format: cli.output, read: cli.read, dialer };
+            let desk = Desk {
+                cluster,
+                key,
+                format: cli.output,
+                read: cli.read,
+                dialer,
+                acknowledgements: cli.acknowledgements,
+            };
             if let Verb::Open { no_browser, port } = verb {
                 return open::run(runtime, desk, cli.tls_ca, (port, !no_browser)).map(|()| ExitCode::SUCCESS);
             }
@@ -146,11 +153,19 @@ async fn act(desk: Desk, verb: Verb) -> Result<ExitCode> {
         Verb::Generate(args) => verbs::generate::run(&args, desk.format),
         Verb::Predict(args) => verbs::predict::run(&args, desk.format),
         Verb::Proof(verb) => verbs::proof::run(&desk, verb).await,
+        Verb::Verify(args) => verbs::verify::run(&desk, &args),
+        Verb::Block(verb) => verbs::block::run(&desk, verb).await,
         Verb::Artifact(verb) => verbs::artifact::run(&desk, verb).await,
         Verb::Drill(verb) => verbs::drill::run(&desk, verb).await,
         Verb::Top { once } => verbs::top::run(&desk, once).await,
         Verb::Resend { envelope } => verbs::resend(&desk, &envelope).await,
         Verb::Audit(args) => verbs::audit::run(&desk, args).await,
+        Verb::Auditor(args) => {
+            if args.exit_with_parent {
+                serve::end_with_input();
+            }
+            verbs::auditor::run(desk, args).await
+        }
         Verb::Coordinator(_)
         | Verb::Worker(_)
         | Verb::Share(_)

@@ -14,5 +14,6 @@ mod verifying;
 
 pub(crate) use attestation::TrustAnchor;
 pub(crate) use making::{job_of, make};
+pub(crate) use receipt::receipt_in;
 pub(crate) use showing::show;
 pub(crate) use verifying::{Depth, Verification};

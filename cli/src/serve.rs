@@ -1,5 +1,6 @@
 //! The two verbs that run for long: a coordinator and a worker.
 
+mod checking;
 mod telling;
 
 use crate::{
@@ -141,7 +142,7 @@ pub(crate) fn worker(args: &WorkerArgs, ca: Option<&PathBuf>, format: Format) ->
         end_with_input();
     }
     wait_for_room();
-    ended(matrixai_worker::run(config))
+    ended(matrixai_worker::run(matrixai_worker::Config { block_check: Some(checking::new), ..config }))
 }
 
 /// The options that stand for settings, by the settings' names.
@@ -201,7 +202,7 @@ fn detach() {
 
 /// Ends this process when its standard input closes: the parent holds the other end, so a child never outlives it.
 /// Ending at once is safe: whatever was acknowledged is on disk.
-fn end_with_input() {
+pub(crate) fn end_with_input() {
     std::thread::spawn(|| {
         let mut sink = [0; 64];
         while matches!(std::io::stdin().read(&mut sink), Ok(read) if read > 0) {}

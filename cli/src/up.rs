@@ -13,24 +13,28 @@ mod verdict;
 
 use crate::{
     args::UpArgs,
-    client::Client,
+    client::{Client, ask},
     error::{CliError, Result},
     follow::follow,
     language,
     nearby::{NearbyCluster, Signpost},
     output::{self, Format},
     proof, result,
-    verbs::{artifact, audit},
+    verbs::{artifact, audit, block::receipt::add_block},
 };
 use children::Children;
+use matrixai_proto::v1;
 use matrixai_transport::Dialer;
 use progress::Progress;
 use serde_json::{Value, json};
 use std::{
     path::{Path, PathBuf},
-    time::Instant,
+    time::{Duration, Instant},
 };
 use training::FirstTraining;
+
+/// Longest wait for the block that holds the receipt: several draws may be spoiled on a busy computer.
+const BLOCK_PATIENCE: Duration = Duration::from_secs(90);
 
 pub(crate) async fn run(args: UpArgs, format: Format) -> Result<()> {
     let begun = Instant::now();
@@ -180,7 +184,7 @@ async fn main_job(
 async fn write_up(
     home: &Home,
     client: &Client,
-    (training, job): (&FirstTraining, &matrixai_proto::v1::Job),
+    (training, job): (&FirstTraining, &v1::Job),
     quorum: &founding::Quorum,
     begun: Instant,
 ) -> Result<Receipt> {
@@ -199,6 +203,13 @@ async fn write_up(
             page.push_str(&format!("Model     {}\n", model.display()));
         }
         Err(error) => unmet.push(error.message),
+    }
+    // A folder that an earlier version has founded has no blocks.
+    if ask!(client, accounts_client::AccountsClient.get_economy, v1::GetEconomyRequest::default())?.block_bp > 0 {
+        match add_block(client, &job.id, &mut value, BLOCK_PATIENCE).await {
+            Ok(line) => page.push_str(&line),
+            Err(error) => unmet.push(error.message),
+        }
     }
     let seconds = begun.elapsed().as_secs_f64();
     value["seconds"] = json!((seconds * 10.0).round() / 10.0);

@@ -6,6 +6,8 @@ pub(crate) mod again;
 pub(crate) mod array;
 pub(crate) mod artifact;
 pub(crate) mod audit;
+pub(crate) mod auditor;
+pub(crate) mod block;
 mod budget;
 mod bundle;
 pub(crate) mod certs;
@@ -41,6 +43,7 @@ mod revoke;
 pub(crate) mod snapshot;
 pub(crate) mod top;
 pub(crate) mod train;
+pub(crate) mod verify;
 mod written;
 
 use crate::{
@@ -67,11 +70,14 @@ pub(crate) struct Desk {
     /// How new what is read has to be.
     pub(crate) read: String,
     pub(crate) dialer: Dialer,
+    /// The file that signed outcomes are added to.
+    pub(crate) acknowledgements: Option<PathBuf>,
 }
 
 impl Desk {
     pub(crate) async fn client(&self) -> Result<Client> {
         let client = Client::connect(&self.cluster, self.dialer.clone()).await?.reading(&self.read)?;
+        let client = client.keeping_acknowledgements(self.acknowledgements.clone());
         // Without a key one reads what is public.
         Ok(match keys::read(&self.key) {
             Ok(signer) => client.reading_as(&signer),

@@ -2,6 +2,8 @@
 //! (`limits.rs`) stand by themselves.
 
 mod arrays;
+mod auditing;
+mod blocks;
 mod by_hand;
 mod cheating;
 mod checkpoints;

@@ -4,7 +4,7 @@
 //! That coordinators get a new program one after the other, under load, is measured with the old one at hand: `chaos --upgrade-from` in bench/.
 #![allow(clippy::unwrap_used)]
 
-use crate::harness::Cluster;
+use crate::{blocks::newest_written, harness::Cluster};
 use serde_json::Value;
 
 /// A released version's cluster, and the ids of its jobs: one that is completed, one that waits, one that comes again, and one that was interrupted.
@@ -68,6 +68,12 @@ fn opens_whole(released: &Released) {
     let said = cluster.text(&["job", "output", released.interrupted]);
     let lines: Vec<u32> = said.lines().map(|line| line.parse().unwrap()).collect();
     assert_eq!(lines, (0..40).collect::<Vec<u32>>(), "what was done before is there, once");
+
+    // It has no blocks until its admin begins them.
+    assert_eq!(cluster.run(&["cluster", "economy"])["block_bp"], 0);
+    cluster.run(&["admin", "blocks", "5000", "--block-epochs", "1", "--key", "operator.key"]);
+    cluster.until("a block is written", |cluster| newest_written(cluster) > 0);
+    assert_eq!(cluster.run(&["auditor", "--exit"])["coordinators"], 1);
 
     // By the former rules as long as the log went by them, by today's from then on.
     let audit = cluster.run(&["audit", "--from", "genesis"]);

@@ -22,7 +22,12 @@ pub(crate) use messages::Exported;
 pub(crate) use peers::FRAME_BYTES_MAX;
 pub(crate) use replica::Setup;
 
-use crate::{reads::ReadMode, replica::Input, submission::Submission};
+use crate::{
+    core::{Event, ShownTicket},
+    reads::ReadMode,
+    replica::Input,
+    submission::Submission,
+};
 use actix::{Addr, Arbiter, MailboxError, prelude::SendError};
 use matrixai_proto::v1::PeerStatus;
 use matrixai_state::State;
@@ -116,6 +121,11 @@ impl Replica {
         let (answer, answered) = oneshot::channel();
         self.actor.try_send(Export { from_index, to_index, answer }).map_err(|error| refused(&error))?;
         answered.await.map_err(|_| stopping())?
+    }
+
+    /// Hands in a ticket that a machine has shown.
+    pub(crate) fn show_ticket(&self, ticket: ShownTicket) -> Result<(), Status> {
+        self.actor.try_send(Input::Core(Event::TicketShown(Box::new(ticket)))).map_err(|error| refused(&error))
     }
 
     /// Asks for a snapshot of now; the status tells when it is there.

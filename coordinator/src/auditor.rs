@@ -8,6 +8,7 @@
 //! | [`blocks`] | the state's root and the log's hash at each epoch's close, against what a majority of the nodes signed |
 //! | [`source`] | the log as it lies in a folder of sealed segments, every byte |
 //! | [`offline`] | the rest of it in the folder of a coordinator that has stopped |
+//! | [`following`] | entry by entry, what each coordinator has signed of it against the others and the replay |
 //! | [`mod@run`] | the pieces together, chunk by chunk |
 //!
 //! Beacon shares are verified by the state machine; the possession of enrolled keys is verified here, where the state says who
@@ -19,12 +20,13 @@
 pub mod blocks;
 pub mod books;
 mod difference;
+pub mod following;
 pub mod offline;
 pub mod run;
 pub mod signatures;
 pub mod source;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use difference::{At, Difference, What};
 pub use run::{AuditError, Progress, run};
@@ -38,7 +40,7 @@ use crate::{
 use blocks::Blocks;
 use books::Books;
 use matrixai_protocol::Hash;
-use matrixai_state::{Effect, GenesisError, State};
+use matrixai_state::{Applied, Effect, GenesisError, State};
 
 /// What an audit has seen.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -181,6 +183,11 @@ impl Auditor {
     /// # Errors
     /// The first difference between what the log says and what must hold.
     pub fn push(&mut self, checked: &Checked) -> Result<(), Difference> {
+        self.replay(checked).map(drop)
+    }
+
+    /// The same; answers what the entry left behind, which is nothing where the snapshot has it already.
+    fn replay(&mut self, checked: &Checked) -> Result<Applied, Difference> {
         let entry = &checked.entry;
         if entry.index != self.next_index() {
             return Err(Difference::order(self.next_index(), entry.index));
@@ -203,7 +210,8 @@ impl Auditor {
         self.counts.entries += 1;
         self.counts.envelopes += checked.envelopes;
         if entry.index <= self.state().index() {
-            return self.blocks.attested(entry.index, &checked.attestations, &mut self.state);
+            self.blocks.attested(entry.index, &checked.attestations, &mut self.state)?;
+            return Ok(Applied::default());
         }
         let Step { applied, former_commands, .. } = self.state.apply(entry.index, &entry.data);
         self.books.entry(entry.index, &applied.movements, self.state.state())?;
@@ -222,7 +230,7 @@ impl Auditor {
         }
         self.blocks.attested(entry.index, &checked.attestations, &mut self.state)?;
         (self.counts.roots, self.counts.segments) = self.blocks.confirmed();
-        Ok(())
+        Ok(applied)
     }
 
     /// Ends the audit behind the last entry.

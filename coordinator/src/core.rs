@@ -9,6 +9,7 @@
 //! |---|---|
 //! | [`crate::pending`] | which envelopes form the next entry, and who is answered |
 //! | `beats` | when the next beat is due and with whose shares |
+//! | `blocks` | which draws and blocks this node signs |
 //! | `liveness` | which machines are there and which are lost |
 //! | `dispatch` | what each session is sent or told to stop |
 //! | `membership` | which change of raft's membership is next, and whether this node has left |
@@ -19,6 +20,7 @@
 //! | `upgrade` | whether a cluster may leave the rules of a former version |
 
 mod beats;
+mod blocks;
 mod dispatch;
 mod inquiries;
 mod liveness;
@@ -32,6 +34,7 @@ mod types;
 mod upgrade;
 
 pub use crate::quorum::Role;
+pub use blocks::ShownTicket;
 pub use types::{Action, Address, CoreConfig, Errand, Event, PeerRefusal, Reply, SessionId, ToWorker};
 
 use crate::{
@@ -39,6 +42,7 @@ use crate::{
     pending::{Caller, NotAdded, Pending, Waiting},
 };
 use beats::Beats;
+use blocks::Blocks;
 use dispatch::Dispatch;
 use inquiries::Inquiries;
 use liveness::Liveness;
@@ -90,6 +94,7 @@ pub struct Core {
     proposals: u64,
     own: Own,
     beats: Beats,
+    blocks: Blocks,
     liveness: Liveness,
     dispatch: Dispatch,
     roots: Roots,
@@ -127,6 +132,7 @@ impl Core {
             pending: Pending::default(),
             proposals: 0,
             roots: Roots::new(me),
+            blocks: Blocks::new(me),
             inquiries: Inquiries::new(me),
             membership: Membership::new(me, told),
             upgrade: Upgrade::default(),
@@ -186,6 +192,8 @@ impl Core {
                 self.roots.sealed(epoch, index, hash);
                 self.attest(now, &mut actions);
             }
+            Event::TicketShown(ticket) => self.blocks.shown(&self.state, *ticket),
+            Event::BlockFound { block, findings } => self.blocks.found(block, findings),
             Event::Found { unit, shown, found } => {
                 self.inquiries.found(unit, shown, found, now);
                 self.inquire(now, &mut actions);
@@ -267,7 +275,7 @@ impl Core {
     }
 
     fn applied(&mut self, state: Option<Arc<State>>, entries: Vec<Applied>, now: u64, actions: &mut Vec<Action>) {
-        let (changed, mut inquiry) = (state.is_some(), false);
+        let (changed, mut inquiry, mut block) = (state.is_some(), false, false);
         if let Some(state) = state {
             self.state = state;
         }
@@ -289,6 +297,12 @@ impl Core {
                     // The replica takes the view at that very entry and hands in the root.
                     Effect::RootDue { .. } => {}
                     Effect::Inquiry(_) => inquiry = true,
+                    Effect::Block { everybody } => {
+                        block = true;
+                        if everybody {
+                            self.dispatch.mark_all();
+                        }
+                    }
                 }
             }
         }
@@ -298,6 +312,9 @@ impl Core {
         self.send(actions);
         if inquiry {
             self.inquire(now, actions);
+        }
+        if block {
+            self.mind_blocks(now, actions);
         }
         if let Some(why) = self.state.unsupported_rules(self.rules).or_else(|| self.roots.diverged(&self.state)) {
             actions.push(Action::Stop(why));
@@ -368,6 +385,7 @@ impl Core {
         self.announce(now, actions);
         self.attest(now, actions);
         self.inquire(now, actions);
+        self.mind_blocks(now, actions);
     }
 
     /// Follows the sessions here, and proposes who came and who is lost.

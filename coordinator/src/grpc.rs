@@ -6,6 +6,7 @@ pub(crate) mod agent;
 pub(crate) mod artifacts;
 pub(crate) mod assignments;
 mod attestation;
+mod blocks;
 pub(crate) mod cluster;
 pub(crate) mod convert;
 mod counted;
@@ -24,15 +25,16 @@ mod stopping;
 mod turn;
 mod twins;
 mod whole;
+mod witness;
 
 use crate::{actors::FRAME_BYTES_MAX, shared::Shared};
 use matrixai_proto::{
     DESCRIPTORS,
     v1::{
         accounts_server::AccountsServer, agent_server::AgentServer, artifacts_server::ArtifactsServer,
-        cluster_server::ClusterServer, drilling_server::DrillingServer, jobs_server::JobsServer,
-        ledger_server::LedgerServer, market_server::MarketServer, peer_server::PeerServer, power_server::PowerServer,
-        sharing_server::SharingServer,
+        blocks_server::BlocksServer, cluster_server::ClusterServer, drilling_server::DrillingServer,
+        jobs_server::JobsServer, ledger_server::LedgerServer, market_server::MarketServer, peer_server::PeerServer,
+        power_server::PowerServer, sharing_server::SharingServer, witness_server::WitnessServer,
     },
 };
 use matrixai_transport::{Incoming, Places};
@@ -96,6 +98,8 @@ pub(crate) fn services(shared: &Shared) -> Result<Routes, GrpcError> {
         .add(service!(AccountsServer, accounts::AccountsService, REQUEST_BYTES_MAX))
         .add(service!(MarketServer, market::MarketService, REQUEST_BYTES_MAX))
         .add(service!(PowerServer, power::PowerService, REQUEST_BYTES_MAX))
+        .add(service!(BlocksServer, blocks::BlocksService, REQUEST_BYTES_MAX, fetching: Arc::default()))
+        .add(service!(WitnessServer, witness::WitnessService, REQUEST_BYTES_MAX))
         .add(service!(JobsServer, jobs::JobsService, REQUEST_BYTES_MAX))
         .add(service!(DrillingServer, drilling::DrillingService, REQUEST_BYTES_MAX))
         .add(service!(ArtifactsServer, artifacts::ArtifactsService, CHUNK_BYTES_MAX))

@@ -13,6 +13,7 @@ pub mod archive;
 mod artifacts;
 pub mod auditor;
 pub mod backup;
+pub mod blocks;
 mod catalogue;
 pub mod clock;
 mod config;
@@ -49,6 +50,7 @@ mod telemetry;
 mod verifier;
 pub mod views;
 mod web;
+pub mod witness;
 
 pub use config::{
     Archiving, Artifacts, Config, ConfigError, DEFAULTS, Listen, Log, Snapshots, Strangers, Telemetry, Tls,

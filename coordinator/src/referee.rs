@@ -199,7 +199,16 @@ mod tests {
     }
 
     fn case(method: Method, parties: Vec<(Hash, Option<Hash>)>) -> Case {
-        Case { unit: UnitId([7; 20]), workload: workload(), seed: SEED, program: None, method, shown: 0, parties }
+        Case {
+            unit: UnitId([7; 20]),
+            workload: workload(),
+            seed: SEED,
+            program: None,
+            method,
+            shown: 0,
+            parties,
+            own: false,
+        }
     }
 
     fn judged(parties: Vec<(Hash, Option<Hash>)>, lists: Vec<Rows>) -> (Found, Vec<u64>) {

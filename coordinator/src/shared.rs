@@ -8,6 +8,7 @@ use crate::{
     actors::Replica,
     archive::{Head, Shelf},
     artifacts::Artifacts,
+    blocks::BlockStart,
     catalogue::Catalogue,
     config::Config,
     directory::Directory,
@@ -27,6 +28,7 @@ use crate::{
     submission::Waits,
     telemetry::Metrics,
     verifier::Verifier,
+    witness::RecentEntries,
 };
 use matrixai_proto::{
     envelope::Signer,
@@ -104,6 +106,10 @@ pub(crate) struct Running {
     pub(crate) segments: Arc<Shelf>,
     /// Where the archive's own segments end.
     pub(crate) archived: watch::Receiver<Head>,
+    /// What the newest block begins with that this coordinator has followed whole.
+    pub(crate) block_start: watch::Receiver<Option<BlockStart>>,
+    /// The newest entries with their outcomes.
+    pub(crate) recent: Arc<RecentEntries>,
 }
 
 /// The stores and switches a [`Shared`] is made of.

@@ -222,3 +222,26 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: matrixai-worker, instance: a}
             exp_annotations: {summary: "The processor of a is above 90 °C. rest.pause_above_celsius pauses it."}
+  - interval: 1m
+    input_series:
+      - {series: 'matrixai_blocks_total{job="matrixai-coordinator",instance="a",outcome="disputed"}', values: 0x20 1x60}
+    alert_rule_test:
+      - {alertname: MatrixAIBlockDisputed, eval_time: 19m}
+      - alertname: MatrixAIBlockDisputed
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: "A writer found another block than the coordinators. `matrixai block show N --out FILE` and `matrixai audit block FILE` decide."
+  - interval: 10m
+    input_series:
+      - {series: 'matrixai_blocks_total{job="matrixai-coordinator",instance="a",outcome="written"}', values: 0+1x6 6x12}
+      - {series: 'matrixai_blocks_total{job="matrixai-coordinator",instance="a",outcome="missed"}', values: 0x6 1+1x12}
+    alert_rule_test:
+      - {alertname: MatrixAIBlocksMissed, eval_time: 80m}
+      - alertname: MatrixAIBlocksMissed
+        eval_time: 150m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: "Most blocks are not written, which costs machines their seats' pay. `matrixai block list` says at which stage."

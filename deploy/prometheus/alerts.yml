@@ -7,6 +7,17 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Coordinators attested different states or logs within the last hour. Run `matrixai cluster status` and `matrixai audit`."
+      - alert: MatrixAIBlockDisputed
+        expr: sum(increase(matrixai_blocks_total{outcome="disputed"}[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A writer found another block than the coordinators. `matrixai block show N --out FILE` and `matrixai audit block FILE` decide."
+      - alert: MatrixAIBlocksMissed
+        expr: sum(increase(matrixai_blocks_total{outcome="missed"}[1h])) > sum(increase(matrixai_blocks_total{outcome="written"}[1h]))
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Most blocks are not written, which costs machines their seats' pay. `matrixai block list` says at which stage."
       - alert: MatrixAIMoneyNotConserved
         expr: min(matrixai_money_conserved) == 0
         labels: {severity: critical}

@@ -4,10 +4,12 @@
 //! until both know it.
 
 mod array;
+mod blocks;
 mod language;
 mod training;
 
 pub use array::resources;
+pub use blocks::writers;
 
 use matrixai_protocol::{array::ArrayError, drilling::WorkloadError};
 

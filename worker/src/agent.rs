@@ -13,8 +13,8 @@ mod tests;
 
 pub use outbox::{CommandId, FAILED_PART, Report, Verdict};
 pub use task::{
-    Array, Assignment, Begin, Checkpoint, Drill, Open, Part, Reduce, Replay, Return, Reveal, Rows, Show, State, Task,
-    Train, Turn,
+    Array, Assignment, Begin, BlockWork, Checkpoint, Drill, Open, Part, Reduce, Replay, Return, Reveal, Rows, Show,
+    State, Task, Train, Turn,
 };
 
 use crate::convert;

@@ -8,6 +8,7 @@ pub use containers::Containers;
 pub use watching::Watching;
 
 use crate::{
+    checking::NewBlockCheck,
     coordinators::{COORDINATORS_MAX, remembered},
     hardware::Cards,
     invitation::of_hex,
@@ -30,6 +31,8 @@ pub const DEFAULTS: &str = include_str!("default.toml");
 const UPLOADS_MAX: usize = 64;
 /// Smallest share of a GPU's time.
 const GPU_LIMIT_MIN: f64 = 0.01;
+/// Least share of idle time for own units, but for none.
+const OWN_SHARE_MIN: f64 = 0.01;
 
 /// Everything a worker can be told.
 #[derive(Debug, Clone, Deserialize)]
@@ -56,6 +59,11 @@ pub struct Config {
     pub programs: Programs,
     /// Whether it drills, which measures it.
     pub drills: bool,
+    /// Share of its idle time that goes to units of its own, where the cluster has blocks.
+    pub own_share: f64,
+    /// No setting: the program around the worker puts it here. Without it the machine writes no blocks.
+    #[serde(skip)]
+    pub block_check: Option<NewBlockCheck>,
     /// Whether GPUs may drill.
     pub gpus: bool,
     /// Share of each GPU's time for drilling, above 0 and at most 1.
@@ -335,6 +343,12 @@ impl Config {
         if !(GPU_LIMIT_MIN..=1.0).contains(&self.gpu_limit) {
             return wrong("gpu_limit", format!("{} is no share of a GPU's time: {GPU_LIMIT_MIN} to 1", self.gpu_limit));
         }
+        if self.own_share != 0.0 && !(OWN_SHARE_MIN..=1.0).contains(&self.own_share) {
+            return wrong(
+                "own_share",
+                format!("{} is no share of idle time: 0, or {OWN_SHARE_MIN} to 1", self.own_share),
+            );
+        }
         if self.region.len() > crate::hardware::TEXT_BYTES_MAX {
             return wrong(
                 "region",
@@ -476,6 +490,7 @@ mod tests {
         assert!(refused("data = \"/a\"\njoin = \"h:0\"\n").contains("host:port"));
         assert!(refused("data = \"/a\"\njoin = \"127.0.0.1:1\"\ncpu_limit = 1025\n").contains("cpu_limit"));
         assert!(refused("data = \"/a\"\njoin = \"127.0.0.1:1\"\ncpu_limit = -1.0\n").contains("cpu_limit"));
+        assert!(refused("data = \"/a\"\njoin = \"127.0.0.1:1\"\nown_share = 1.5\n").contains("own_share"));
         assert!(refused("data = \"/a\"\njoin = \"127.0.0.1:1\"\ngpu_limit = 0.0\n").contains("gpu_limit"));
         assert!(refused("data = \"/a\"\njoin = \"127.0.0.1:1\"\ncluster = \"ab\"\n").contains("cluster"));
         assert!(

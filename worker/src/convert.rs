@@ -4,8 +4,8 @@
 //! no message can make this worker allocate or index beyond them.
 
 use crate::agent::{
-    Array, Assignment, Begin, Checkpoint, Drill, Open, Part, Reduce, Replay, Report, Return, Reveal, Rows, Show, State,
-    Task, Train, Verdict,
+    Array, Assignment, Begin, BlockWork, Checkpoint, Drill, Open, Part, Reduce, Replay, Report, Return, Reveal, Rows,
+    Show, State, Task, Train, Verdict,
 };
 use matrixai_proto::{
     convert::BadMessage,
@@ -13,6 +13,7 @@ use matrixai_proto::{
 };
 use matrixai_protocol::{
     array::{ArrayError, Custody, Program, within},
+    blocks::own_workload,
     drilling::{Workload, WorkloadError},
     spec::{SpecError, TrainingSpec},
 };
@@ -79,6 +80,14 @@ pub fn assignment(wire: v1::Assignment) -> Result<Assignment, BadAssignment> {
             let v1::ReturnTask { job, attempt, from, stop, keep, grace_s } = back;
             Task::Return(Return { job: bytes("job", &job)?, attempt, from, stop, keep, grace_s })
         }
+        Wire::OwnUnit(v1::OwnUnitTask { number, size }) => {
+            let workload = own_workload(size).ok_or(BadAssignment::Field("size"))?;
+            Task::Block(BlockWork::OwnUnit { number, size, workload })
+        }
+        Wire::Ticket(v1::TicketTask { block, alpha, weight, total_weight }) => {
+            Task::Block(BlockWork::Ticket { block, alpha: bytes("alpha", &alpha)?, weight, total_weight })
+        }
+        Wire::Write(write) => Task::Block(BlockWork::Write(Box::new((&write.header.unwrap_or_default()).try_into()?))),
         Wire::Begin(begin) => Task::Begin(Begin { agreement: bytes("agreement", &begin.agreement)? }),
     };
     Ok(Assignment { key: wire.key, deadline_ms: wire.deadline_ms, task })

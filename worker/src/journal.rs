@@ -8,7 +8,10 @@
 
 use crate::agent::Report;
 use crate::identity::IdentityError;
-use matrixai_protocol::Hash;
+use matrixai_protocol::{
+    Hash,
+    blocks::{BlockHeader, DOUBLES_COUNT_MS},
+};
 use std::{
     fs::{self, File},
     io::ErrorKind,
@@ -87,6 +90,7 @@ pub(crate) struct Journal {
     commitments: sled::Tree,
     traces: sled::Tree,
     reports: sled::Tree,
+    blocks: sled::Tree,
     /// Another descriptor of sled's log, for fdatasync: it syncs the file, whoever wrote.
     log: File,
     /// Dropped last: whoever waits for [`Journal::open`]'s receiver knows that the database is closed.
@@ -118,7 +122,7 @@ impl Journal {
         let path = folder.join(LOG_FILE);
         let log = File::open(&path).map_err(IdentityError::io("open", &path))?;
         let (open, closed) = mpsc::channel(1);
-        Ok((Self { commitments, traces, reports, db, log, _open: open }, closed))
+        Ok((Self { commitments, traces, reports, blocks: tree("blocks.1")?, db, log, _open: open }, closed))
     }
 
     /// Writes reports, with a secret whose hash one gives away, and returns when they are on the disk.
@@ -136,6 +140,16 @@ impl Journal {
             self.reports.insert(report_key(&report.key, report.part), value).map_err(failed("write to"))?;
         }
         self.sync()
+    }
+
+    /// Notes that the block of this hash is signed, and returns when that is on the disk; `false` if another one of its draw was. A second
+    /// signature costs the deposit, and a coordinator can send a writer whatever it likes.
+    pub(crate) fn may_sign(&self, header: &BlockHeader, hash: &Hash) -> Result<bool, JournalError> {
+        let (key, value) =
+            ([&header.number.to_be_bytes()[..], &header.alpha].concat(), [&now_ms().to_be_bytes()[..], hash].concat());
+        let swapped = self.blocks.compare_and_swap(key, None::<&[u8]>, Some(value)).map_err(failed("write to"))?;
+        self.sync()?;
+        Ok(swapped.err().and_then(|before| before.current).is_none_or(|before| before.ends_with(hash)))
     }
 
     /// The secret about a subject, if it was kept.
@@ -170,9 +184,12 @@ impl Journal {
     /// Drops what can no longer be asked for.
     pub(crate) fn prune(&self) -> Result<(), JournalError> {
         let now = now_ms();
-        for (tree, kept_ms) in
-            [(&self.commitments, COMMITMENTS_KEPT_MS), (&self.traces, TRACES_KEPT_MS), (&self.reports, REPORTS_KEPT_MS)]
-        {
+        for (tree, kept_ms) in [
+            (&self.commitments, COMMITMENTS_KEPT_MS),
+            (&self.traces, TRACES_KEPT_MS),
+            (&self.reports, REPORTS_KEPT_MS),
+            (&self.blocks, 2 * DOUBLES_COUNT_MS),
+        ] {
             for row in tree {
                 let (key, value) = row.map_err(failed("read from"))?;
                 let written = value.first_chunk().map_or(0, |ms| u64::from_be_bytes(*ms));
@@ -279,6 +296,20 @@ mod tests {
         found.forget("drill/07/1", 0).unwrap();
         assert_eq!(found.reports().unwrap(), [report("train/01/2/9", 3)]);
         assert_eq!(found.secret(&Subject::Unit([8; 20])).unwrap(), None);
+    }
+
+    #[test]
+    fn one_block_of_a_draw_is_signed_also_after_a_restart() {
+        let temp = tempfile::tempdir().unwrap();
+        let (folder, header) = (temp.path().join("journal"), BlockHeader { number: 7, ..BlockHeader::default() });
+        let journal = Journal::open(&folder).unwrap().0;
+        assert!(journal.may_sign(&header, &[1; 32]).unwrap());
+        let copy = temp.path().join("copy");
+        assert!(std::process::Command::new("cp").arg("-r").args([&folder, &copy]).status().unwrap().success());
+        let journal = Journal::open(&copy).unwrap().0;
+        journal.prune().unwrap();
+        assert_eq!([2, 1].map(|hash| journal.may_sign(&header, &[hash; 32]).unwrap()), [false, true]);
+        assert!(journal.may_sign(&BlockHeader { alpha: [9; 32], ..header }, &[2; 32]).unwrap());
     }
 
     #[test]

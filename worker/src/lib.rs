@@ -9,6 +9,7 @@ mod actors;
 pub mod agent;
 mod artifacts;
 mod cancel;
+pub mod checking;
 mod clock;
 mod compute;
 pub mod config;
@@ -283,6 +284,9 @@ async fn work(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>, stop
         uploads_max: config.artifacts.uploads_max,
         dataset: Mutex::new(None),
         rows: Arc::new(KeptRows::open(&data.join("rows"))),
+        own_share: config.own_share,
+        own_rested: watch::Sender::new(tokio::time::Instant::now()),
+        block_check: config.block_check,
     });
     let mut enrolment = enrolment::Enrolment::new(folder, config.owner_key, inventory);
     enrolment.check()?;

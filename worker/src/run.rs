@@ -3,6 +3,7 @@
 //! thread notices within a few milliseconds.
 
 mod array;
+mod blocks;
 mod drill;
 mod job;
 mod language;
@@ -19,7 +20,7 @@ pub(crate) use language::TrainingStock;
 pub(crate) use rows::KeptRows;
 pub(crate) use tenants::Tenants;
 
-use crate::agent::{Assignment, End, Event, FAILED_PART, Report, Task};
+use crate::agent::{Assignment, BlockWork, End, Event, FAILED_PART, Report, Task};
 use crate::cancel::Cancel;
 use crate::clock::Clock;
 use crate::convert;
@@ -131,6 +132,7 @@ async fn perform(job: &Job, task: &Task) -> Result<(), Failure> {
             language::show(job, task);
             Ok(())
         }
+        Task::Block(work) => blocks::run(job, work).await,
         Task::Array(array) => array::run(job, array).await,
         Task::Reveal(_) | Task::Open(_) | Task::Return(_) | Task::Begin(_) => {
             Err(Failure::Internal("these are answered at once".to_owned()))
@@ -165,6 +167,10 @@ fn end(assignment: &Assignment, result: Result<(), Failure>) -> End {
         // A reduction has no lease, hence no attempt.
         Task::Reduce(reduce) => (reduce.context.job, 0, true),
         Task::Rows(_) => return End::Failed { report: None, retry: true },
+        // A log that does not hold is not fetched again and again.
+        Task::Block(work) => {
+            return End::Failed { report: None, retry: matches!(work, BlockWork::Write(_)) && reason != "bad_data" };
+        }
         Task::Drill(_) | Task::Show(_) | Task::Reveal(_) | Task::Open(_) | Task::Return(_) | Task::Begin(_) => {
             return End::Failed { report: None, retry: false };
         }
@@ -199,6 +205,7 @@ pub(crate) fn opening(assignment: &Assignment, journal: &Journal, leases: &Lease
             return Some(convert::report(&assignment.key, 0, Kind::AgreementStarted(started)));
         }
         Task::Drill(_)
+        | Task::Block(_)
         | Task::Show(_)
         | Task::Rows(_)
         | Task::Train(_)

@@ -6,7 +6,11 @@ use matrixai_proto::{
     envelope::{ARTIFACT_PUT, COMMANDS, READ, SESSION, SignatureError, Signer, random},
     v1::{Envelope, PutClaim, ReadClaim, SessionClaim},
 };
-use matrixai_protocol::Hash;
+use matrixai_protocol::{
+    Hash,
+    blocks::{self, BlockHeader},
+    vrf,
+};
 use prost::Message as _;
 use std::sync::Arc;
 
@@ -65,6 +69,16 @@ impl Sealer {
     pub(crate) fn read(&self, hash: &Hash, job: [u8; 20]) -> Result<Envelope, SignatureError> {
         let claim = ReadClaim { subject: hash.to_vec(), job: job.to_vec() };
         Ok(self.signer.seal(self.cluster_id, READ, random()?, self.expires_ms(), claim.encode_to_vec()))
+    }
+
+    /// This machine's ticket for the draw of an alpha.
+    pub(crate) fn ticket(&self, alpha: &Hash) -> [u8; vrf::PROOF_BYTES] {
+        vrf::prove(self.signer.seed(), alpha)
+    }
+
+    /// Its signature as a block's writer.
+    pub(crate) fn statement(&self, header: &BlockHeader, ticket: &[u8], checked: &Hash) -> [u8; 64] {
+        self.signer.sign_raw(&blocks::statement(&header.hash(&self.cluster_id), ticket, checked))
     }
 
     /// Proof for the owner's enrolment that this machine holds its key.

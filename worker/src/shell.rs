@@ -120,6 +120,10 @@ impl Shell {
 
 fn log(note: Note) {
     match note {
+        // Other work came between, and the unit was made smaller.
+        Note::Refused { key, verdict } if key.starts_with("own/") && verdict.name == "stale_attempt" => {
+            tracing::debug!(key, "an own unit was replaced while it was computed");
+        }
         Note::Refused { key, verdict } => {
             tracing::warn!(key, refusal = verdict.name, detail = verdict.detail, "the ledger refused a report");
         }

@@ -4,5 +4,6 @@
 
 mod campaign;
 mod drilling;
+mod incentives;
 mod makespan;
 mod market;

@@ -72,6 +72,12 @@ const COMMANDS: &[&str] = &[
     "SaveCheckpoint",
     "ShareJob",
     "ReportFetching",
+    "CommitOwnUnit",
+    "EnterTicket",
+    "SignDraw",
+    "WriteBlock",
+    "AttestBlock",
+    "SignHandover",
 ];
 
 /// Everything that can be proposed, as [`Action`] names it.
@@ -93,6 +99,7 @@ const ACTIONS: &[&str] = &[
     "SetPowerPolicy",
     "SetStake",
     "SetDisagreement",
+    "SetBlocks",
 ];
 
 /// Counts of what came up.

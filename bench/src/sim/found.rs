@@ -30,8 +30,13 @@ pub fn node_key(id: u64) -> [u8; 32] {
     vrf::public_key(&node_seed(id))
 }
 
-/// A key that signs nothing: signatures are checked at the edge, which is not simulated.
+/// A key that signs nothing: signatures are checked at the edge, which is not simulated. Machines' are real ones, for tickets and blocks.
 pub fn key(kind: &str, number: u64) -> [u8; 32] {
+    if kind == "machine" { vrf::public_key(&seed(kind, number)) } else { seed(kind, number) }
+}
+
+/// What such a key is made from.
+pub fn seed(kind: &str, number: u64) -> [u8; 32] {
     sha256(&[b"key", kind.as_bytes(), &number.to_le_bytes()])
 }
 
@@ -66,6 +71,8 @@ pub fn genesis(nodes: u64) -> Vec<u8> {
             issuer: key("issuer", 0).to_vec(),
             issue_max: (300 * MAI).to_string(),
             dispute_s: 20,
+            block_bp: 3_000,
+            block_epochs: 1,
         }),
         ..Default::default()
     }

@@ -369,7 +369,7 @@ fn closed(state: JobState) -> bool {
 }
 
 /// A small training: 29,097,984 operations a task.
-fn spec(virtual_workers: u32, rounds: u32, spot_checks: u32) -> v1::TrainingSpec {
+pub(crate) fn spec(virtual_workers: u32, rounds: u32, spot_checks: u32) -> v1::TrainingSpec {
     v1::TrainingSpec {
         dataset: vec![7; 32],
         dataset_bytes: 10_000,

@@ -22,7 +22,12 @@ use matrixai_coordinator::{
     snapshots::{Header, Snapshots},
 };
 use matrixai_proto::envelope::Signer;
-use matrixai_state::{Applied, State, ids::Hash, rules};
+use matrixai_state::{
+    Applied, State,
+    blocks::{BlockFindings, scribe::Scribe},
+    ids::Hash,
+    rules,
+};
 use std::{collections::VecDeque, path::Path, sync::Arc};
 
 /// Snapshots come often here, so that a seed sees several.
@@ -131,6 +136,10 @@ pub struct Process {
     roots: VecDeque<RootDue>,
     keeper: Keeper,
     archiving: VecDeque<Vec<Committed>>,
+    scribe: Scribe,
+    /// The newest block that it has followed whole, and the newest that its replica knows that of.
+    found: Option<(u64, BlockFindings)>,
+    found_told: u64,
 }
 
 impl Process {
@@ -173,6 +182,9 @@ impl Process {
         };
         let core = Core::new(config, view.clone());
         let mut process = Self {
+            scribe: Scribe::behind(&view),
+            found: None,
+            found_told: 0,
             newest: view.clone(),
             told: me.told.iter().map(|address| address.id).collect(),
             replica: Replica::new(node, core, view, mix(boot ^ 1), compaction),
@@ -194,6 +206,11 @@ impl Process {
     /// The state that this process has come to.
     pub fn state(&self) -> &State {
         self.applier.state()
+    }
+
+    /// What it has found of a block, if that is the newest that it has followed.
+    pub fn findings(&self, block: u64) -> Option<BlockFindings> {
+        self.found.filter(|(number, _)| *number == block).map(|(_, findings)| findings)
     }
 
     /// This process's newest view.
@@ -254,6 +271,10 @@ impl Process {
         let mut out = Vec::new();
         if let Some(input) = self.task(task, known, &mut out) {
             self.replica.on(input, now);
+            if let Some((block, findings)) = self.found.filter(|(block, _)| *block > self.found_told) {
+                self.found_told = block;
+                self.replica.on(Input::Core(core::Event::BlockFound { block, findings }), now);
+            }
             self.drain(now, &mut out);
         }
         out

@@ -2,14 +2,19 @@
 //! on every machine, as real results do, and whoever answers anything else is a liar. Some are: they lie, come late, keep
 //! silent, or forget everything.
 
-mod report;
+pub(crate) mod blocks;
+pub(crate) mod report;
 
 use super::{clock::Micros, found, rng::Rng};
+use blocks::Scrivener;
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::sha256;
-use matrixai_state::ids::{Hash, MachineId};
+use matrixai_state::{
+    blocks::BlockFindings,
+    ids::{Hash, MachineId},
+};
 use matrixai_worker::{
-    agent::{Action, Agent, Assignment, End, Event, Report, Task, Verdict},
+    agent::{Action, Agent, Assignment, BlockWork, End, Event, Report, Task, Verdict},
     convert,
 };
 use report::Secrets;
@@ -21,6 +26,8 @@ const RECALL_US: Micros = 1_000;
 const BLOCK_OPS: u64 = 1_000_000;
 /// Time that a reduction takes.
 const REDUCE_US: Micros = 50_000;
+/// Time that an own unit takes. They are the same over and over, and would be most of a seed's commands.
+const OWN_UNIT_US: Micros = 10_000_000;
 
 /// How a machine differs from an honest one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -121,6 +128,8 @@ pub struct Worker {
     /// The journal: reports without an acknowledgement, and what opens commitments and seals.
     journal: BTreeMap<(String, u32), Report>,
     secrets: Secrets,
+    /// None where its key is not a real one.
+    scrivener: Option<Scrivener>,
 }
 
 impl Worker {
@@ -128,7 +137,9 @@ impl Worker {
     pub fn new(number: u64, cluster_id: &Hash, rng: &mut Rng) -> Self {
         let habits = Habits::draw(rng);
         let ops_per_s = (1 << 30) << rng.below(3);
-        Self { habits, weight: 16, ..Self::honest(found::key("machine", number), cluster_id, ops_per_s) }
+        let scrivener =
+            Some(Scrivener { seed: found::seed("machine", number), cluster_id: *cluster_id, findings: None });
+        Self { habits, weight: 16, scrivener, ..Self::honest(found::key("machine", number), cluster_id, ops_per_s) }
     }
 
     /// An honest machine of a key, and how fast it is.
@@ -150,6 +161,7 @@ impl Worker {
             said_ms: 0,
             journal: BTreeMap::new(),
             secrets: Secrets::default(),
+            scrivener: None,
         }
     }
 
@@ -205,6 +217,11 @@ impl Worker {
         }
     }
 
+    /// What the block comes to that it is about to be asked to write.
+    pub fn knows(&mut self, findings: Option<BlockFindings>) {
+        self.scrivener.iter_mut().for_each(|scrivener| scrivener.findings = findings);
+    }
+
     /// It is not owed any more.
     pub fn withdrawn(&mut self, key: String, now: u64) -> Vec<Wish> {
         self.agent(Event::Withdrawn { key }, now)
@@ -245,6 +262,7 @@ impl Worker {
             match action {
                 Action::Run(assignment) => match &assignment.task {
                     Task::Array(_) if self.programs.is_some() => self.run_program(&assignment, now, &mut wishes),
+                    Task::Block(work) => self.run_for_blocks(&assignment.key, work, &mut wishes),
                     _ => self.run(&assignment, &mut wishes),
                 },
                 Action::Cancel { key } => {
@@ -312,6 +330,15 @@ impl Worker {
         self.after(over_us + 1, Later::Finished { key, end: End::Done }, wishes);
     }
 
+    fn run_for_blocks(&mut self, key: &str, work: &BlockWork, wishes: &mut Vec<Wish>) {
+        let took_us =
+            if matches!(work, BlockWork::OwnUnit { .. }) { OWN_UNIT_US } else { REDUCE_US * self.habits.slow };
+        if let Some(kind) = self.scrivener.as_ref().and_then(|scrivener| scrivener.report(self.habits, work)) {
+            self.after(took_us, Later::Produced { key: key.to_owned(), report: convert::report(key, 0, kind) }, wishes);
+        }
+        self.after(took_us + 1, Later::Finished { key: key.to_owned(), end: End::Done }, wishes);
+    }
+
     fn run(&mut self, assignment: &Assignment, wishes: &mut Vec<Wish>) {
         let key = assignment.key.clone();
         let ops = match &assignment.task {
@@ -325,6 +352,7 @@ impl Worker {
             | Task::Reveal(_)
             | Task::Open(_)
             | Task::Show(_)
+            | Task::Block(_)
             | Task::Return(_)
             | Task::Begin(_) => 0,
         };

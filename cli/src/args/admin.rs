@@ -56,6 +56,14 @@ pub(crate) enum AdminVerb {
         /// MAI; 0 for none.
         amount: String,
     },
+    /// Begin or end blocks, or change their reward and length.
+    Blocks {
+        /// Their share of the emission, in basis points, out of the treasury's; 0 ends them.
+        block_bp: u32,
+        /// Epochs that one covers; 0: ten minutes' worth.
+        #[arg(long, default_value_t = 0)]
+        block_epochs: u32,
+    },
     /// Switch to the next rules, once every voter's build applies them.
     Rules {
         /// Their number.

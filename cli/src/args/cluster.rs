@@ -163,4 +163,6 @@ pub(crate) struct EconomyArgs {
     /// back to the buyer. 0 pays at the close, at once.
     #[arg(long = "dispute", alias = "dispute-s", value_name = "TIME", default_value = "1h", value_parser = seconds)]
     pub(crate) dispute_s: u64,
+    #[command(flatten)]
+    pub(crate) blocks: super::BlockPolicyArgs,
 }

@@ -38,6 +38,6 @@ pub(crate) enum ProofVerb {
     },
 }
 
-fn hex_32(text: &str) -> Result<Hash, &'static str> {
+pub(super) fn hex_32(text: &str) -> Result<Hash, &'static str> {
     hex::FromHex::from_hex(text).map_err(|_| "it must have 64 hex digits")
 }

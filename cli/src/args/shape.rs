@@ -22,7 +22,7 @@ const WORDS: [(&str, &[&str]); 8] = [
     ("withdraw", &["rm", "delete"]),
 ];
 /// Verbs that ask no cluster, and those of its options that mean something to them.
-const ALONE: [(&str, &[&str]); 25] = [
+const ALONE: [(&str, &[&str]); 26] = [
     ("up", &["output"]),
     ("generate", &["output"]),
     ("coordinator", &["tls_ca", "output"]),
@@ -42,6 +42,7 @@ const ALONE: [(&str, &[&str]); 25] = [
     ("power replay", &["output"]),
     ("proof show", &["output"]),
     ("proof verify", &["output"]),
+    ("verify", &["output"]),
     ("drill program", &["output"]),
     ("drill digest", &["output"]),
     ("drill selftest", &["output"]),

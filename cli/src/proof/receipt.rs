@@ -1,14 +1,18 @@
 //! `receipt.json`: a job's receipt with its conditions, and whether a copy says what the proof bears out.
 
 use super::folder::{ModelFolder, RECEIPT, RECORD_BYTES_MAX, unproven};
-use crate::{error::Result, output, result};
+use crate::{
+    error::{CliError, Result},
+    output, result,
+};
 use matrixai_proof::{Condition, Statistic};
 use matrixai_proto::v1;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, fs::File, io::Read as _, path::Path};
 
-/// Fields that are no claims about the training: the cluster's state when the receipt was made, and what `up` says of its own run.
-const UNCLAIMED: [&str; 7] = ["digest", "drilling", "web", "cluster", "model_path", "story", "unmet"];
+/// Fields that are no claims about the training: the cluster's state when the receipt was made, what `up` says of its own run, and the block,
+/// which `verify` checks.
+const UNCLAIMED: [&str; 8] = ["block", "digest", "drilling", "web", "cluster", "model_path", "story", "unmet"];
 const UNCLAIMED_OF_SHARES: [&str; 3] = ["speed_now", "micro_ut", "ut"];
 
 pub(super) fn of(job: &v1::Job, conditions: &[Condition]) -> Value {
@@ -30,13 +34,25 @@ pub(super) fn of(job: &v1::Job, conditions: &[Condition]) -> Value {
 }
 
 pub(super) fn read(folder: &ModelFolder) -> Result<Value> {
-    let text = folder.read(RECEIPT, RECORD_BYTES_MAX)?;
-    let fields =
-        serde_json::from_slice(&text).map_err(|error| unproven(format!("`{RECEIPT}` is malformed: {error}")))?;
+    parse(RECEIPT, &folder.read(RECEIPT, RECORD_BYTES_MAX)?)
+}
+
+/// A receipt that stands by itself.
+pub(crate) fn receipt_in(file: &Path) -> Result<Value> {
+    let mut text = Vec::new();
+    let read = File::open(file).and_then(|opened| opened.take(RECORD_BYTES_MAX).read_to_end(&mut text));
+    read.map_err(|error| CliError::usage(format!("{} cannot be read: {error}", file.display())))?;
+    let name = file.display().to_string();
+    let text = crate::text::utf8(text).map_err(|_| unproven(format!("`{name}` is no text")))?;
+    parse(&name, text.as_bytes())
+}
+
+fn parse(name: &str, text: &[u8]) -> Result<Value> {
+    let fields = serde_json::from_slice(text).map_err(|error| unproven(format!("`{name}` is malformed: {error}")))?;
     let receipt = Value::Object(fields);
     // The parser keeps the last of two fields of one name, and a person reads the first.
-    if count_fields(&text) != count_fields(receipt.to_string().as_bytes()) {
-        return Err(unproven(format!("`{RECEIPT}` has a field twice")));
+    if count_fields(text) != count_fields(receipt.to_string().as_bytes()) {
+        return Err(unproven(format!("`{name}` has a field twice")));
     }
     Ok(receipt)
 }

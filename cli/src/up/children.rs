@@ -23,6 +23,9 @@ const OWN_WORKER: &str = "worker-own";
 /// Cores on which it drills, which are taken from the trainers. Programs are not held to that.
 const OWN_CPU_LIMIT: &str = "0.25";
 
+/// Share of their idle time in which workers earn their weight: all of them are on one computer, which has other things to do.
+const OWN_SHARE: &str = "0.1";
+
 /// What a child prints when it serves.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(super) struct Ready {
@@ -73,6 +76,7 @@ impl Children {
             .arg("--exit-with-parent")
             .current_dir(folder)
             .envs(models)
+            .envs(is_worker.then_some(("MATRIXAI__OWN_SHARE", OWN_SHARE)))
             .env_remove("MATRIXAI_CLUSTER")
             .env_remove("MATRIXAI_KEY")
             .env_remove("MATRIXAI_TLS_CA")

@@ -2,7 +2,7 @@
 
 use super::children::{Children, Ready};
 use crate::{
-    args::{EconomyArgs, InitArgs, PowerPolicyArgs},
+    args::{BlockPolicyArgs, EconomyArgs, InitArgs, PowerPolicyArgs},
     client::{channel, refused},
     error::Result,
     keys,
@@ -15,6 +15,12 @@ use std::path::Path;
 const COORDINATORS: usize = 3;
 const FEE_BP: u32 = 100;
 const BEAT_MS: u64 = 500;
+/// MAI that an epoch of four seconds emits, half as much after each week; all of it is for blocks.
+const EMISSION: &str = "0.001";
+const HALVING_EPOCHS: u64 = 151_200;
+const BLOCK_BP: u32 = 10_000;
+/// MAI that each machine deposits.
+const STAKE: &str = "0.001";
 
 /// The running coordinators.
 #[derive(Debug)]
@@ -57,11 +63,16 @@ pub(super) async fn start(home: &Path, children: &mut Children) -> Result<Quorum
                 beat_ms: BEAT_MS,
                 admin_threshold: 1,
                 minimum_balance: "0".to_owned(),
-                stake: "0".to_owned(),
+                stake: STAKE.to_owned(),
                 power: PowerPolicyArgs::default(),
                 on_disagreement: "all_lose".to_owned(),
                 no_measuring: false,
-                economy: EconomyArgs::default(),
+                economy: EconomyArgs {
+                    emission: Some(EMISSION.to_owned()),
+                    halving_epochs: HALVING_EPOCHS,
+                    blocks: BlockPolicyArgs { block_bp: BLOCK_BP, block_epochs: 1 },
+                    ..EconomyArgs::default()
+                },
             };
             cluster::init(&args, &Dialer::default()).await?;
         }

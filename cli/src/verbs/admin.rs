@@ -65,6 +65,9 @@ pub(crate) async fn run(desk: &Desk, verb: AdminVerb) -> Result<()> {
             let amount = parse_mai(&amount)?.to_string();
             propose(desk, admin_action::Kind::SetStake(v1::SetStake { amount })).await
         }
+        AdminVerb::Blocks { block_bp, block_epochs } => {
+            propose(desk, admin_action::Kind::SetBlocks(v1::SetBlocks { block_bp, block_epochs })).await
+        }
         AdminVerb::Limits(args) => propose(desk, limits(desk, args).await?).await,
         AdminVerb::Issue(DeedArgs { amount, reference, yes }) => {
             let amount = parse_mai(&amount)?.to_string();
@@ -282,6 +285,14 @@ fn describe(action: Option<&v1::AdminAction>) -> String {
         Some(Action::SetPowerPolicy(c)) => format!("power {}", power::describe(c.policy.as_ref())),
         Some(Action::SetDisagreement(c)) => format!("where results of a drilling unit differ: {}", c.policy),
         Some(Action::SetStake(c)) => format!("each machine that is offered deposits {} MAI", wire_mai(&c.amount)),
+        Some(Action::SetBlocks(c)) => {
+            let length = if c.block_epochs == 0 {
+                "ten minutes".to_owned()
+            } else {
+                output::count(c.block_epochs.into(), "epoch")
+            };
+            format!("blocks of {length} get {} basis points of the emission", c.block_bp)
+        }
         Some(Action::SetMinimumBalance(c)) => format!("minimum balance {} MAI", wire_mai(&c.amount)),
     }
 }

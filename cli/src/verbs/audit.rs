@@ -1,8 +1,8 @@
 //! Audits: the whole log replayed here ([`replay`]), and exports for whoever wants to check signatures, money and proofs
 //! with other programs than ours.
 
-mod live;
-mod replay;
+pub(super) mod live;
+pub(super) mod replay;
 
 use super::{Desk, lists};
 use crate::{
@@ -20,6 +20,7 @@ use std::{fs, io::Write as _, path::Path};
 pub(crate) async fn run(desk: &Desk, args: AuditArgs) -> Result<()> {
     let out = match args.verb {
         Some(AuditVerb::Export { out }) => out,
+        Some(AuditVerb::Block(args)) => return super::block::dispute::audit(desk, &args).await,
         None if args.replay.from.is_some() => return replay::replay(desk, args.replay).await,
         None => return Err(CliError::usage("say what to do: --from genesis replays the log, `export` writes it out")),
     };

@@ -1,6 +1,6 @@
 //! The economy: what a cluster is founded with, and where its money came from and went.
 
-use super::Desk;
+use super::{Desk, block};
 use crate::{
     args::EconomyArgs,
     client::ask,
@@ -11,6 +11,9 @@ use crate::{
 };
 use matrixai_proto::v1;
 use serde_json::{Value, json};
+
+/// Machines whose earnings by blocks are shown; `block weights` has the others.
+const HEAVIEST: u32 = 5;
 
 /// What genesis says of it; nothing where nothing was asked for.
 pub(super) fn of_genesis(args: &EconomyArgs) -> Result<Option<v1::Economy>> {
@@ -30,6 +33,8 @@ pub(super) fn of_genesis(args: &EconomyArgs) -> Result<Option<v1::Economy>> {
         issuer: issuer.transpose()?.unwrap_or_default(),
         issue_max: amount(&args.issue_max)?,
         dispute_s: args.dispute_s,
+        block_bp: args.blocks.block_bp,
+        block_epochs: args.blocks.block_epochs,
     };
     Ok((economy != v1::Economy::default()).then_some(economy))
 }
@@ -41,7 +46,15 @@ pub(super) async fn show(desk: &Desk, reference: Option<String>) -> Result<()> {
     if let (Some(reference), None) = (&reference, &economy.external) {
         return Err(CliError::refused(format!("nothing was done under the reference {reference}")));
     }
-    output::show(desk.format, &value(&economy), || text(&economy));
+    let mut value = value(&economy);
+    if economy.block_bp == 0 || reference.is_some() {
+        output::show(desk.format, &value, || text(&economy));
+        return Ok(());
+    }
+    let request = v1::ListWeightsRequest { machine: Vec::new(), limit: HEAVIEST };
+    let weights = ask!(client, blocks_client::BlocksClient.list_weights, request)?;
+    value["heaviest"] = block::weights_value(&weights);
+    output::show(desk.format, &value, || format!("{}\n\n{}", text(&economy), block::weights_text(&weights)));
     Ok(())
 }
 
@@ -57,6 +70,8 @@ fn value(economy: &v1::GetEconomyReply) -> Value {
         "halving_epochs": economy.halving_epochs, "subsidy_bp": economy.subsidy_bp, "campaign_bp": economy.campaign_bp,
         "burn_bp": economy.burn_bp, "dispute_s": economy.dispute_s,
         "subsidy_left": wire_mai(&economy.subsidy_left), "drilled_micro_ut": economy.drilled_micro_ut,
+        "block_bp": economy.block_bp, "block_ms": economy.block_ms,
+        "daily_block_rewards": wire_mai(&economy.daily_block_rewards), "owed_for_blocks": wire_mai(&economy.owed_for_blocks),
         "external": economy.external.as_ref().map(|external| json!({
             "kind": external.kind, "amount": wire_mai(&external.amount), "account": hex::encode(&external.account),
             "proposal": hex::encode(&external.proposal), "index": external.index, "at_ms": external.at_ms,
@@ -90,6 +105,18 @@ fn text(economy: &v1::GetEconomyReply) -> String {
         row("burned", &economy.burned, format!("{} basis points of every fee", economy.burn_bp)),
         row("  redeemed", &economy.redeemed, String::new()),
         row("treasury", &economy.treasury, String::new()),
+        row(
+            "  blocks",
+            &economy.owed_for_blocks,
+            match economy.block_bp {
+                0 => "none are made".to_owned(),
+                share => format!(
+                    "{share} basis points of the emission, {} a day; one every {}",
+                    wire_mai(&economy.daily_block_rewards),
+                    duration::written(economy.block_ms.div_ceil(1_000))
+                ),
+            },
+        ),
         row(
             "subsidy",
             &economy.subsidy,

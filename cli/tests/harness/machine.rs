@@ -146,7 +146,14 @@ impl Habit for Liar {
                 sealed_trace: SALT.to_vec(),
                 ..TaskDone::default()
             }),
-            Task::Replay(_) | Task::Open(_) | Task::Show(_) | Task::Array(_) | Task::ReturnBlocks(_) => return None,
+            Task::Replay(_)
+            | Task::Open(_)
+            | Task::Show(_)
+            | Task::Array(_)
+            | Task::ReturnBlocks(_)
+            | Task::OwnUnit(_)
+            | Task::Ticket(_)
+            | Task::Write(_) => return None,
         })
     }
 }

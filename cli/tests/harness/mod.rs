@@ -32,7 +32,7 @@ const LOOK_PAUSE_MAX: Duration = Duration::from_millis(250);
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_matrixai");
 
 /// Arguments of every coordinator.
-const COORDINATOR: [&str; 7] = ["coordinator", "--data", "data", "--grpc", "127.0.0.1:0", "--web", "127.0.0.1:0"];
+pub const COORDINATOR: [&str; 7] = ["coordinator", "--data", "data", "--grpc", "127.0.0.1:0", "--web", "127.0.0.1:0"];
 
 /// One running child.
 #[derive(Debug)]
@@ -206,9 +206,14 @@ impl Cluster {
         Self::started().init()
     }
 
+    /// With more flags of `cluster init`.
+    pub fn found_with(flags: &[&str]) -> Self {
+        Self::started().init_with("0", flags, str::to_owned)
+    }
+
     /// Where only a test's own small units measure machines. The network's take seconds on a fifth of a slow core, dozens of times.
     pub fn found_without_measuring() -> Self {
-        Self::started().init_with("0", &["--no-measuring"], str::to_owned)
+        Self::found_with(&["--no-measuring"])
     }
 
     /// The same with a configuration.

@@ -20,6 +20,7 @@ def test_the_pages_of_the_network(network: Network, visit: Callable[..., Visitor
     for tab, text in [
         ("Drilling", "accepted"),
         ("Contribution", "Ever earned"),
+        ("Blocks", "written"),
         ("Economy", "Fee"),
         ("Machines", "op/s"),
     ]:
@@ -29,6 +30,8 @@ def test_the_pages_of_the_network(network: Network, visit: Callable[..., Visitor
     operator.page.locator("tbody th a").first.click()
     operator.sees("Measured by the network")
     operator.looks("machine")
+    operator.page.goto(f"{network.web}/machines/{network.receipt['block']['machine']}")
+    operator.sees("By blocks it has earned")
 
 
 def test_a_receipt_is_audited_in_the_browser(network: Network, visit: Callable[..., Visitor]) -> None:

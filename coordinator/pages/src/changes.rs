@@ -1,7 +1,7 @@
 //! `GET /changes`: server-sent events that say when pages are worth fetching again, and that their server still knows what happens.
 //!
-//! Messages are one word: `changed`, `same`, or `behind` while no coordinator answers that knows what was decided lately. Drilling never
-//! stops, so it counts as no change: an idle page would otherwise never rest.
+//! Messages are one word: `changed`, `same`, or `behind` while no coordinator answers that knows what was decided lately. Drilling and
+//! blocks never stop, so they count as no change: an idle page would otherwise never rest.
 
 use crate::site::{Pulse, Site, ask};
 use actix_web::{
@@ -52,7 +52,9 @@ async fn follow(site: Data<Site>) {
         if let Ok(mut events) = watched {
             let counted = async {
                 while let Ok(Some(event)) = events.message().await {
-                    if !event.kind.starts_with("unit.") {
+                    if !event.kind.starts_with("unit.")
+                        && !matches!(event.kind.as_str(), "block.written" | "block.missed")
+                    {
                         site.pulse.send_modify(|pulse| pulse.changes += 1);
                     }
                 }

@@ -48,11 +48,12 @@ const SECTIONS: [(Section, &str, &str); 4] = [
     (Section::Network, "/network", "Network"),
 ];
 
-const NETWORK: [(&str, &str); 6] = [
+const NETWORK: [(&str, &str); 7] = [
     ("/network", "Coordinators"),
     ("/machines", "Machines"),
     ("/drilling", "Drilling"),
     ("/power", "Contribution"),
+    ("/blocks", "Blocks"),
     ("/economy", "Economy"),
     ("/check", "Check a receipt"),
 ];

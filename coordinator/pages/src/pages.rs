@@ -1,6 +1,7 @@
 //! The pages, one a file. Each asks the cluster for wire messages, which any client could have, and makes HTML of them.
 
 pub(crate) mod account;
+pub(crate) mod blocks;
 pub(crate) mod check;
 pub(crate) mod drilling;
 pub(crate) mod economy;

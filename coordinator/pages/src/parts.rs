@@ -176,12 +176,16 @@ pub(crate) fn job_name(job: &v1::Job) -> &str {
 /// A state in words, coloured by what it means.
 pub(crate) fn badge(state: &str) -> Html {
     let meaning = match state {
-        "idle" | "open" | "settled" | "completed" | "accepted" | "equal" | "leader" | "active" | "succeeded" => "good",
+        "idle" | "open" | "settled" | "completed" | "accepted" | "equal" | "leader" | "active" | "succeeded"
+        | "written" => "good",
         "drilling" | "working" | "rented" | "training" | "running" | "seeding" | "challenging" | "verifying"
-        | "leased" | "committed" | "revealed" | "revealing" | "replayed" | "follower" => "busy",
+        | "leased" | "committed" | "revealed" | "revealing" | "replayed" | "follower" | "tickets" | "drawing"
+        | "writing" | "attesting" => "busy",
         "waiting" | "candidate" | "lost" | "left" | "unopened" | "void" | "lapsed" | "expired" | "resting"
-        | "draining" => "warn",
-        "rejected" | "failed" | "silent" | "suspended" | "revoked" | "guilty" | "unequal" | "forfeited" => "bad",
+        | "draining" | "undrawn" | "unanswered" | "unattested" => "warn",
+        "rejected" | "failed" | "silent" | "suspended" | "revoked" | "guilty" | "unequal" | "forfeited" | "wrong" => {
+            "bad"
+        }
         _ => "plain",
     };
     html("<span class=\"badge {}\">{}</span>", &[&meaning, &state])

@@ -63,6 +63,7 @@ pub fn routes(service: &mut ServiceConfig, site: Data<Site>) {
         "/drilling" => pages::drilling::page,
         "/power" => pages::power::page,
         "/power/{id}" => pages::power::one,
+        "/blocks" => pages::blocks::page,
         "/economy" => pages::economy::page,
         "/check" => pages::check::page,
     }

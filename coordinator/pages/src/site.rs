@@ -47,7 +47,7 @@ pub struct Site {
 /// What open pages are told.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Pulse {
-    /// Grows with everything but drilling.
+    /// Grows with everything but drilling and blocks.
     pub(crate) changes: u64,
     /// Whether a coordinator answers that knows what was decided lately.
     pub(crate) current: bool,

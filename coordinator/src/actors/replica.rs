@@ -12,6 +12,7 @@ mod carry;
 mod done;
 mod inbox;
 mod keeping;
+mod scribing;
 mod snapshotting;
 mod waiting;
 mod writing;
@@ -19,6 +20,7 @@ mod writing;
 use super::{carrier::Carrier, peers::Peers, ticker};
 use crate::{
     archive::{Head, keeper::Keeper},
+    blocks::BlockStart,
     clock::Steady,
     core::SessionId,
     directory::Directory,
@@ -32,6 +34,7 @@ use crate::{
     replica::{Applier, Input, Replica},
     snapshots::Snapshots,
     telemetry::Metrics,
+    witness::RecentEntries,
 };
 use actix::{Actor, ActorContext as _, Addr, ArbiterHandle, AsyncContext as _, Context, Handler, Message};
 use applying::{Applying, ToApplier};
@@ -67,6 +70,9 @@ pub(crate) struct Setup {
     pub(crate) keeper: Keeper,
     /// Where the archive ends, for those who fetch what is missing.
     pub(crate) archived: watch::Sender<Head>,
+    /// What the newest block begins with, for its writers.
+    pub(crate) block_start: watch::Sender<Option<BlockStart>>,
+    pub(crate) recent: Arc<RecentEntries>,
     pub(crate) links: Arc<Links>,
     pub(crate) relay: Arc<Relay>,
     pub(crate) referee: Arc<Referee>,
@@ -125,8 +131,10 @@ pub(super) fn start(
     let (doing, done) = channel();
     let (feed, fed) = keeping::feed();
     let (views, place) = (setup.views.subscribe(), setup.status.subscribe());
+    let scribe = matrixai_state::blocks::scribe::Scribe::behind(setup.applier.state());
     let applier = Applying {
         applier: setup.applier,
+        recent: setup.recent,
         snapshots: setup.snapshots.clone(),
         views: setup.views,
         archive: feed,
@@ -184,9 +192,11 @@ pub(super) fn start(
         done: done.clone(),
         metrics: metrics_of_archive,
     };
+    let (to_scribe, scribing) = scribing::start(scribe, setup.block_start, done.clone())?;
     let threads = vec![
         writing::start(writer_of_log, to_writer, done.clone(), write_seconds)?,
-        applier.start(to_applier, done)?,
+        applier.start(to_applier, to_scribe, done)?,
+        scribing,
         keeping.start(fed)?,
     ];
     Ok((actor, threads))

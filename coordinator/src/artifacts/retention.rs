@@ -49,6 +49,9 @@ pub(crate) async fn run(shared: Shared, keep_days: u32) {
         if let Err(error) = shared.artifacts().drop_passed(State::clone(&state)).await {
             tracing::warn!(%error, "deltas of earlier rounds could not be removed");
         }
+        if let Err(error) = shared.artifacts().drop_checked_rows(&state).await {
+            tracing::warn!(%error, "rows of checked units could not be removed");
+        }
         // Not at the start: the state may be far behind, and its disk is busy.
         rounds += 1;
         let kept_ms = if keep_days == 0 { u64::MAX } else { u64::from(keep_days) * DAY_MS };
@@ -101,6 +104,17 @@ impl Artifacts {
             }
         }
         true
+    }
+
+    /// Removes the rows of machines' own units that were found right: two lists a second would fill any disk. Only a right list is known
+    /// to be nothing else, since a machine may name any hash as its rows.
+    async fn drop_checked_rows(&self, state: &State) -> Result<(), super::ArtifactError> {
+        let (disk, state) = (Arc::clone(&self.disk), state.clone());
+        let remove =
+            move || state.checked_own_rows().try_for_each(|hash| disk.remove_if_before(&hash, u64::MAX).map(drop));
+        blocking(remove).await?;
+        self.gauge();
+        Ok(())
     }
 
     /// Removes what was stored before this ledger time, ms, less what `named` takes out; answers its bytes.

@@ -5,12 +5,15 @@ use matrixai_proto::v1::{Beat, BeatShare};
 use matrixai_protocol::{beacon, vrf};
 use matrixai_state::{
     State,
+    blocks::BlockStage,
     ids::{Hash, NodeId},
 };
 use std::collections::BTreeMap;
 
 /// After so many beats in a row without its share a coordinator complains, and after as many more again.
 const LEFT_OUT_OFTEN: u32 = 10;
+/// How much longer the beat that seeds a draw waits for a present voter's share, without which nobody is drawn, ms.
+const DRAW_WAIT_MS: u64 = 2_000;
 
 /// Shares and times of beats.
 #[derive(Debug)]
@@ -90,6 +93,12 @@ impl Beats {
         let in_time =
             state.voters().filter(|node| self.shares.get(&node.id.0).is_some_and(|(beat, _)| *beat == number));
         if in_time.count() < state.majority() {
+            return None;
+        }
+        let seeds = state.open_block().filter(|row| row.stage == BlockStage::Seeding && row.times.seed == number);
+        let lacks = |node: NodeId| self.shares.get(&node.0).is_none_or(|(beat, _)| *beat != number);
+        let patient = self.applied_at.is_some_and(|at| now.saturating_sub(at) < self.beat_ms + DRAW_WAIT_MS);
+        if patient && seeds.is_some_and(|row| state.present(row).any(lacks)) {
             return None;
         }
         let alpha = self.alpha(state);

@@ -61,7 +61,9 @@ impl Inquiries {
         self.known.retain(|unit, known| cases.get(unit).is_some_and(|case| case.shown == known.shown));
         self.looking = self.looking.filter(|(_, since)| now.saturating_sub(*since) < LOOK_MS_MAX);
         let mut steps = Vec::new();
-        for (unit, case) in cases {
+        // Own units come without end, and any new key has them.
+        let (own, others): (Vec<_>, Vec<_>) = cases.into_iter().partition(|(_, case)| case.own);
+        for (unit, case) in others.into_iter().chain(own) {
             match self.known.get_mut(&unit) {
                 Some(known) if now.saturating_sub(known.since) < AGAIN_MS => {}
                 Some(Known { found: Some(found), since, .. }) => {

@@ -27,6 +27,14 @@ pub(super) enum Subject {
     Rules,
     /// What was found out about a unit.
     Unit(UnitId),
+    /// A ticket that a machine has shown.
+    Ticket(MachineId),
+    /// The draw of this block.
+    Draw(u64),
+    /// What was found of this block.
+    Block(u64),
+    /// The handover that is due.
+    Handover,
 }
 
 /// The own commands that wait or are on their way. They share envelopes: thousands of machines may come at once, and a signature for each would
@@ -69,6 +77,11 @@ impl Own {
     /// This node's public key.
     pub(super) fn key(&self) -> Key {
         self.key
+    }
+
+    /// For what is signed by itself, beside the envelope around it.
+    pub(super) fn signer(&self) -> &Signer {
+        &self.signer
     }
 
     /// Whether a command about this is on its way.

@@ -41,6 +41,12 @@ impl Core {
         }
     }
 
+    pub(super) fn mind_blocks(&mut self, now: u64, actions: &mut Vec<Action>) {
+        for (subject, kind) in self.blocks.due(&self.state, self.own.signer(), now) {
+            self.tell_leader(subject, kind, now, actions);
+        }
+    }
+
     /// Announces the rules that this coordinator applies, until the state has it.
     pub(super) fn announce(&mut self, now: u64, actions: &mut Vec<Action>) {
         let known = self.state.node(NodeId(self.me)).filter(|row| row.standing != Standing::Removed);

@@ -1,5 +1,6 @@
 //! What a [`super::Core`] is told, and what it answers.
 
+use super::blocks::ShownTicket;
 use crate::{
     pending::{Caller, Waiting},
     quorum::Role,
@@ -12,6 +13,7 @@ use matrixai_proto::{
 };
 use matrixai_state::{
     Applied, Assignment, Outcome, State,
+    blocks::BlockFindings,
     drilling::Case,
     ids::{Hash, Key, MachineId, UnitId},
 };
@@ -105,6 +107,13 @@ pub enum Event {
         epoch: u64,
         index: u64,
         hash: Hash,
+    },
+    /// A machine has shown its ticket.
+    TicketShown(Box<ShownTicket>),
+    /// This coordinator has followed all entries of a block.
+    BlockFound {
+        block: u64,
+        findings: BlockFindings,
     },
     /// What [`Errand::Inquire`] came to; nothing, if that cannot be said now.
     Found {

@@ -4,7 +4,7 @@ use super::convert;
 use matrixai_proto::v1::{self, assignment::Task as Wire};
 use matrixai_state::{
     Assignment, Task,
-    owed::{Reduction, TrainingContext},
+    owed::{BlockTask, Reduction, TrainingContext},
 };
 
 /// An assignment as a worker gets it, sent at ledger time `now_ms`.
@@ -108,6 +108,11 @@ fn wire_task(task: Task) -> Wire {
         Task::ReturnBlocks { job, attempt, from, stop, keep, grace_s } => {
             Wire::ReturnBlocks(v1::ReturnTask { job: job.0.to_vec(), attempt, from, stop, keep, grace_s })
         }
+        Task::Block(BlockTask::OwnUnit { number, size }) => Wire::OwnUnit(v1::OwnUnitTask { number, size }),
+        Task::Block(BlockTask::Ticket { block, alpha, weight, total_weight }) => {
+            Wire::Ticket(v1::TicketTask { block, alpha: alpha.to_vec(), weight, total_weight })
+        }
+        Task::Block(BlockTask::Write(header)) => Wire::Write(v1::WriteTask { header: Some((&*header).into()) }),
         Task::Begin { agreement } => Wire::Begin(v1::BeginTask { agreement: agreement.0.to_vec() }),
     }
 }

@@ -4,6 +4,7 @@
 
 mod admin;
 mod arrays;
+pub(crate) mod blocks;
 mod drilling;
 mod economy;
 mod ids;

@@ -6,7 +6,7 @@ use crate::{
     state_machine::{StateMachine, Step},
 };
 use matrixai_consensus::{Committed, Members};
-use matrixai_state::{Applied, Effect, Event, Movement, State};
+use matrixai_state::{Applied, Effect, Event, Movement, State, blocks::scribe::Landmark};
 use std::sync::Arc;
 
 /// The state and its only writer.
@@ -53,7 +53,7 @@ impl AppliedBatch {
     pub fn closings(&self) -> impl Iterator<Item = (u64, u64)> {
         self.entries.iter().flat_map(|entry| &entry.effects).filter_map(|effect| match effect {
             Effect::RootDue { epoch, index } => Some((*epoch, *index)),
-            Effect::Owed(_) | Effect::Beat { .. } | Effect::Inquiry(_) => None,
+            Effect::Owed(_) | Effect::Beat { .. } | Effect::Inquiry(_) | Effect::Block { .. } => None,
         })
     }
 }
@@ -80,6 +80,8 @@ pub struct EntryNews {
     pub events: Vec<Event>,
     /// What moved.
     pub movements: Vec<Movement>,
+    /// The state behind it, where blocks need that.
+    pub landmark: Option<Box<Landmark>>,
 }
 
 impl Applier {
@@ -126,7 +128,8 @@ impl Applier {
                 }
             }
             let (events, movements) = (std::mem::take(&mut applied.events), std::mem::take(&mut applied.movements));
-            news.push(EntryNews { index: *index, now_ms: applied.now_ms, events, movements });
+            let landmark = self.state().landmark(&applied).map(Box::new);
+            news.push(EntryNews { index: *index, now_ms: applied.now_ms, events, movements, landmark });
             entries.push(applied);
         }
         let view = view || self.state().unsupported_rules(self.rules).is_some();

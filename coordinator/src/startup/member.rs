@@ -106,6 +106,8 @@ pub(super) fn join_cluster(
     shared.links().start(cluster_id, node, era.clone(), directory.clone(), views_of.clone())?;
     let relay = Arc::new(Relay::new(shared.links().clone()));
     let first_context = u64::from_le_bytes(random()?);
+    let (block_start, block_start_of) = watch::channel(None);
+    let recent = Arc::default();
     let (replica, threads) = Replica::start(Setup {
         replica: replica::Replica::new(consensus, core, view, first_context, compaction),
         applier: Applier::new(machine, shared.config().newest_rules(), start.term, start.members),
@@ -113,6 +115,8 @@ pub(super) fn join_cluster(
         snapshots: snapshots.clone(),
         keeper: Keeper::new(archive, segments_kept),
         archived,
+        block_start,
+        recent: Arc::clone(&recent),
         links: shared.links().clone(),
         relay: relay.clone(),
         referee: Arc::new(Referee::new(shared.artifacts().clone())),
@@ -152,6 +156,8 @@ pub(super) fn join_cluster(
         snapshots,
         segments,
         archived: archived_to,
+        block_start: block_start_of,
+        recent,
     });
     tokio::spawn(shared.clone().catch_up());
     Ok(threads)

@@ -26,6 +26,7 @@ const PAID: [Cause; 6] =
 pub(crate) struct Happenings {
     machines_lost: IntCounter,
     units: IntCounterVec,
+    blocks: IntCounterVec,
     submitted: IntCounter,
     closed: IntCounterVec,
     replays: IntCounterVec,
@@ -66,6 +67,12 @@ impl Happenings {
                 &help("Drilling units by verdict; forfeited counts machines that did not deliver theirs"),
                 ("verdict", &["accepted", "rejected", "void", "forfeited"]),
             ),
+            blocks: counters(
+                r,
+                "matrixai_blocks_total",
+                &help("Blocks that were written or missed; disputed and doubled count writers"),
+                ("outcome", &["written", "missed", "disputed", "doubled"]),
+            ),
             submitted: counter(r, "matrixai_jobs_submitted_total", &help("Jobs submitted")),
             closed: counters(
                 r,
@@ -98,6 +105,7 @@ impl Happenings {
                 Some(("unit", verdict @ ("accepted" | "rejected" | "void" | "forfeited"))) => {
                     self.units.with_label_values(&[verdict]).inc();
                 }
+                Some(("block", outcome)) => self.blocks.with_label_values(&[outcome]).inc(),
                 Some(("job", what)) => {
                     if let Some(span) = JobSpan::begin(event.subject, event.kind) {
                         span.number("log.index", index).end();

@@ -7,7 +7,7 @@
 use crate::{
     accounts,
     admin::{self, rights::Right},
-    agreements, arrays, beacon,
+    agreements, arrays, beacon, blocks,
     command::{Command, HoldFunds, PostHold, VoidHold},
     context::Context,
     decode, drilling,
@@ -46,6 +46,7 @@ impl State {
         state.head.switch_rules(rules::FIRST, 0);
         state.beats.set(Beacon::genesis(genesis.r0));
         state.administration.begin(Policy::genesis(&genesis));
+        blocks::policy::set(&mut state, genesis.economy.blocks);
         for (id, _) in AccountId::SYSTEM {
             state.accounts.open(AccountRow::new(id, None, AccountRole::System, genesis.created_ms));
         }
@@ -211,6 +212,8 @@ impl State {
             Command::SaveCheckpoint(c) => arrays::checkpoints::save(self, ctx, machine()?, &c),
             Command::ShareJob(c) => crate::custody::share(self, account()?, c),
             Command::ReportFetching(c) => agreements::seconds::fetched(self, ctx, machine()?, c),
+            Command::Block(_) if owner.is_none() => return Err(Refusal::UnknownSigner),
+            Command::Block(c) => blocks::decide(self, ctx, (machine(), node()), *c)?,
         })
     }
 }

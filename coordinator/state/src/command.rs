@@ -4,6 +4,7 @@
 //! makes sense in the present state is the handler's to decide.
 
 pub(crate) mod arrays;
+pub(crate) mod blocks;
 mod keys;
 pub(crate) mod market;
 
@@ -11,6 +12,7 @@ pub use arrays::{
     AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines, DeclareCapacity, DeclareRoom, Ending, Features,
     HoldJob, LendMachines, Programs, SaveCheckpoint, ShareJob, SubmitArray,
 };
+pub use blocks::BlockCommand;
 pub use keys::{RecoverAccount, RotateKey, SetPayout};
 pub use market::{
     AgreementStarted, AmendOffer, AmendOrder, CancelOrder, EndAgreement, MakeOffer, PlaceOrder, RenewAgreement,
@@ -143,6 +145,8 @@ pub enum Command {
     ShareJob(ShareJob),
     /// 112.
     ReportFetching(ReportFetching),
+    /// 120 to 125.
+    Block(Box<BlockCommand>),
 }
 
 impl Command {
@@ -206,6 +210,7 @@ impl Command {
             Command::SaveCheckpoint(_) => 110,
             Command::ShareJob(_) => 111,
             Command::ReportFetching(_) => 112,
+            Command::Block(command) => command.number(),
         }
     }
 }

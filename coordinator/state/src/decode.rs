@@ -5,6 +5,7 @@
 //! payload cannot be read at all is refused whole.
 
 mod arrays;
+pub(crate) mod blocks;
 mod orders;
 pub(crate) mod typed;
 

@@ -13,6 +13,7 @@ mod credibility;
 pub(crate) mod decide;
 pub(crate) mod draw;
 pub(crate) mod inquiry;
+pub(crate) mod own;
 pub(crate) mod purse;
 pub(crate) mod sets;
 mod standing;

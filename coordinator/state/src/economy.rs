@@ -15,6 +15,7 @@ use crate::{
     genesis::{GenesisError, field, hash, in_range, money},
     ids::Key,
     money::Money,
+    rows::blocks::BlockPolicy,
 };
 use matrixai_proto::v1;
 
@@ -46,6 +47,8 @@ pub struct Economy {
     pub issue_max: Money,
     /// How long what was earned under an agreement may still go back because a proof of the machine is rejected, seconds.
     pub dispute_s: u64,
+    /// What blocks are until the admins say otherwise.
+    pub blocks: BlockPolicy,
 }
 
 impl Economy {
@@ -60,6 +63,7 @@ impl Economy {
             issuer: if wire.issuer.is_empty() { None } else { Some(hash("economy.issuer", &wire.issuer)?) },
             issue_max: amount("economy.issue_max", &wire.issue_max)?,
             dispute_s: wire.dispute_s,
+            blocks: BlockPolicy { block_bp: wire.block_bp, epochs: wire.block_epochs },
         };
         let shares = u64::from(economy.subsidy_bp).saturating_add(economy.campaign_bp.into());
         in_range("economy.subsidy_bp and campaign_bp together", shares, 0, WHOLE_BP.into())?;

@@ -30,6 +30,11 @@ pub enum Effect {
     },
     /// Coordinators are to find something out about this unit.
     Inquiry(UnitId),
+    /// The newest block has come to another stage, or the admins have changed what blocks are.
+    Block {
+        /// What any machine is owed may have changed.
+        everybody: bool,
+    },
 }
 
 /// News for people: feeds, pages, notifications.
@@ -88,7 +93,7 @@ pub enum Cause {
     Stake,
     /// A machine's deposit, burned because it was proven to have reported something wrong.
     Slash,
-    /// Paid out of the campaigns' budget for drilling.
+    /// Paid out of the campaigns' budget for drilling, or out of the treasury for blocks.
     Reward,
     /// A part of the fee on what was earned, paid out of the subsidies' budget.
     Subsidy,

@@ -6,8 +6,8 @@
 pub(crate) use crate::rows::time::Timer;
 
 use crate::{
-    admin, agreements, arrays, context::Context, drilling, jobs, ledger::two_phase, limits, market, power, rewards,
-    stakes, state::State, verdicts,
+    admin, agreements, arrays, blocks, context::Context, drilling, jobs, ledger::two_phase, limits, market, power,
+    rewards, stakes, state::State, verdicts,
 };
 
 /// Work that timers may be in one entry, by [`Timer::cost`]. Anyone may have thousands of offers lapse at once: they must
@@ -39,6 +39,7 @@ pub(crate) fn run(state: &mut State, ctx: &mut Context, envelopes: usize) {
             Timer::Proposal(proposal) => admin::on_due(state, ctx, proposal),
             Timer::Agreement(agreement) => agreements::ending::on_due(state, ctx, agreement),
             Timer::Power(machine) => power::effective::on_due(state, ctx, machine),
+            Timer::Weight(machine) => blocks::weights::on_due(state, ctx, machine),
             Timer::Inquiry(unit) => drilling::inquiry::on_due(state, ctx, unit),
             Timer::Stake(machine) => stakes::on_due(state, ctx, machine),
             Timer::Loan(user) => arrays::lending::look_again(state, user),

@@ -6,7 +6,7 @@ use crate::{
     ids::{Hash, Key, NodeId, hex},
     limits::Limits,
     money::Money,
-    rows::ledger::promised,
+    rows::{blocks::BlockPolicy, ledger::promised},
 };
 use matrixai_proto::{decode_strict, v1};
 use matrixai_protocol::power::{Combination, PowerPolicy};
@@ -167,6 +167,12 @@ impl Genesis {
         self.nodes.iter().find(|node| node.id == id)
     }
 
+    /// Whether blocks take no more than the treasury is given of the emission, and epochs have a middle that is not their end.
+    pub(crate) fn allows_blocks(&self, policy: BlockPolicy) -> bool {
+        let [treasury_bp, ..] = self.economy.shares();
+        policy.block_bp == 0 || policy.block_bp <= treasury_bp && self.epoch_beats > 1
+    }
+
     fn check(&self) -> Result<(), GenesisError> {
         check_text("network", &self.network)?;
         in_range("the number of nodes", self.nodes.len() as u64, 1, NODES_MAX as u64)?;
@@ -184,6 +190,12 @@ impl Genesis {
         }
         if promised(&self.economy, self.faucet_total).is_none() {
             return Err(field("faucet_total", "and the emission exceed all the money there can be"));
+        }
+        if !self.allows_blocks(self.economy.blocks) {
+            return Err(field(
+                "economy.block_bp",
+                "exceeds what the budgets leave of the emission, or epochs have one beat",
+            ));
         }
         let mut seen = BTreeSet::new();
         for node in &self.nodes {

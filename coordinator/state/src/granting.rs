@@ -62,6 +62,7 @@ fn grant(state: &mut State, ctx: &mut Context, machine: MachineId) {
     while is_free(state, machine) {
         let Some(lease) = next(state, ctx, machine) else {
             machines::presence::has_nothing(state, ctx.now_ms, machine);
+            drilling::own::look_at(state, ctx, machine);
             return arrays::crews::put_idle(state, machine);
         };
         let deadline_ms = match lease {
@@ -83,6 +84,7 @@ fn grant(state: &mut State, ctx: &mut Context, machine: MachineId) {
             }
         }
     }
+    drilling::own::look_at(state, ctx, machine);
     let nothing_else =
         state.queues.get(&machine).is_none_or(|queue| queue.drills.is_empty() && queue.leases.is_empty());
     arrays::ahead::put_ahead(state, ctx, machine, nothing_else);

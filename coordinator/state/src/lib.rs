@@ -26,6 +26,7 @@ pub mod agreements;
 mod apply;
 pub mod arrays;
 pub mod beacon;
+pub mod blocks;
 mod canonical;
 pub mod closing;
 pub mod command;

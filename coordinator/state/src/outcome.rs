@@ -298,6 +298,13 @@ refusals! {
     // Of arrays; appeared later.
     NotLent = 115, "not_lent", "no machines are lent between these accounts: their owner does that first, with `machine lend`";
     BadCheckpoint = 117, "bad_checkpoint", "a checkpoint is stored of a task that the lease has and whose job keeps them";
+    // Of blocks.
+    NoBlocks = 250, "no_blocks", "this cluster makes no blocks: its admins begin them with `admin blocks`";
+    BlockClosed = 251, "block_closed", "there is no such block, or it does not take this now";
+    BadTicket = 252, "bad_ticket", "a ticket is the proof of a machine with a weight, and promising for a seat";
+    NotDrawn = 253, "not_drawn", "other machines were drawn for this block";
+    BadStatement = 254, "bad_statement", "the signature is not its signer's of this block, or of a handover that he has yet to sign";
+    BadBlockShare = 255, "bad_block_share", "blocks get at most what the budgets leave of the emission, and need epochs of several beats";
 }
 
 /// The sentence, and what in particular was wrong.

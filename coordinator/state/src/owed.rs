@@ -3,6 +3,7 @@
 //! Everything an assignment says follows from rows; nothing is remembered of what was sent. So a new leader, or a
 //! coordinator that a worker has just reached, says the same, and the key lets the worker recognise it.
 
+mod blocks;
 mod of_machine;
 mod showing;
 
@@ -13,6 +14,7 @@ use crate::{
 };
 use matrixai_protocol::{
     array::{ArraySpec, Program},
+    blocks::BlockHeader,
     drilling::Workload,
     spec::TrainingSpec,
 };
@@ -209,6 +211,33 @@ pub enum Task {
         /// Which agreement.
         agreement: AgreementId,
     },
+    /// Something for blocks.
+    Block(BlockTask),
+}
+
+/// What machines do for blocks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum BlockTask {
+    /// Compute a unit that no other machine has, and commit to its digest. It is withdrawn as soon as there is other work.
+    OwnUnit {
+        /// Which of its units.
+        number: u64,
+        /// How large.
+        size: u32,
+    },
+    /// Make a ticket, and send it if it is promising.
+    Ticket {
+        /// For which block.
+        block: u64,
+        /// What it proves.
+        alpha: Hash,
+        /// The machine's weight.
+        weight: u64,
+        /// That of all.
+        total_weight: u64,
+    },
+    /// Apply the entries of this block, and sign it with the log's hash and the root that come out.
+    Write(Box<BlockHeader>),
 }
 
 fn context(job: &JobRow) -> Option<TrainingContext> {

@@ -110,6 +110,13 @@ pub(crate) fn for_unit(state: &mut State, ctx: &mut Context, machine: MachineId,
     pay_machine(state, ctx, Payment { from: Budget::Campaigns, owner, machine, amount, reference });
 }
 
+/// A machine is paid what the treasury owes it for blocks.
+pub(crate) fn for_block(state: &mut State, ctx: &mut Context, machine: MachineId, amount: Money) {
+    let Some(owner) = state.machines.get(&machine).map(|row| row.owner).filter(|_| !amount.is_zero()) else { return };
+    let reference = Reference::Machine(machine);
+    pay_machine(state, ctx, Payment { from: Budget::Treasury, owner, machine, amount, reference });
+}
+
 /// A machine's owner was paid so much, on which this fee was charged: a part of it comes back to him.
 pub(crate) fn subsidise(
     state: &mut State,

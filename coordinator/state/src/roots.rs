@@ -1,4 +1,4 @@
-//! Blocks: at the close of an epoch every coordinator computes the root of its own copy of the state and the hash of its
+//! Roots: at the close of an epoch every coordinator computes the root of its own copy of the state and the hash of its
 //! own copy of the log, and attests both in the log. Equal ones are what lets people believe any one coordinator, and a
 //! copy of the log on any disk; a differing one is shouted about.
 
@@ -7,6 +7,7 @@ pub(crate) mod tables;
 pub use crate::rows::time::{Attestation, EpochRow};
 
 use crate::{
+    blocks,
     command::AttestRoot,
     context::Context,
     effect::Effect,
@@ -34,6 +35,7 @@ pub(crate) fn beat_applied(state: &mut State, ctx: &mut Context, number: u64) {
     }
     supply::emit(state, ctx, epoch);
     rewards::epoch_closed(state, ctx, epoch);
+    blocks::cutting::epoch_closed(state, ctx, epoch);
     ctx.effect(Effect::RootDue { epoch, index: ctx.index });
 }
 

@@ -3,6 +3,7 @@ pub(crate) mod accounts;
 pub(crate) mod admin;
 pub(crate) mod agreements;
 pub(crate) mod arrays;
+pub(crate) mod blocks;
 pub(crate) mod drilling;
 pub(crate) mod head;
 pub(crate) mod inquiries;

@@ -8,7 +8,7 @@
 //! | 1 | the first |
 //! | 2 | an offer is taken only of a machine that is online and measured: dead cheap offers no longer use up what matching may cost in an entry |
 //! | 3 | any offer is taken again, as most clusters had it; tasks of arrays are safe as soon as they have ended, and are told before they are ended; silence suspends no machine; a cluster changes its rules by itself |
-//! | 4 | spot checks go on while hundreds of units are open; machines give back tasks that they had begun to hand out and did not begin; language models are trained; jobs are private and run in containers; rents are paid by the second |
+//! | 4 | spot checks go on while hundreds of units are open; machines give back tasks that they had begun to hand out and did not begin; language models are trained; jobs are private and run in containers; rents are paid by the second; machines write blocks |
 
 pub mod switch;
 

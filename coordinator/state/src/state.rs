@@ -11,6 +11,7 @@ use crate::{
     agreements::tables::Agreements,
     arrays::tables::Arrays,
     beacon::tables::Beats,
+    blocks::tables::BlockBooks,
     custody::tables::Custodies,
     drilling::tables::Drilling,
     earning::tables::Earnings,
@@ -51,7 +52,7 @@ pub enum Signer {
 
 /// The stored names of all parts, in the order in which they stand in the root and in snapshots: figures first, then tables.
 #[rustfmt::skip]
-const ORDER: [&str; 88] = [
+const ORDER: [&str; 95] = [
     "head", "beacon", "policy", "rewards", "accounts", "keys", "holds", "faucet", "nodes", "staff",
     "proposals", "limits", "machines", "online", "by_memory", "offers", "book", "machine_offers", "rented",
     "orders", "backlog", "agreements", "trades", "conduct", "earning", "windows", "rates", "rate_expiry",
@@ -63,6 +64,7 @@ const ORDER: [&str; 88] = [
     "array_gaps", "array_trials", "capacities", "array_rents", "crews", "idle", "roomy", "loans", "borrowed",
     "schedules", "checkpoint_folders", "checkpoints", "stakes", "drilled", "reward_epochs",
     "readings", "marks", "custodies", "readers", "features", "by_second",
+    "chain", "blocks", "weights", "receipts", "handovers", "own", "own_draws",
 ];
 /// Parts that every root has. The tables behind them count once they have a row, so a state without any keeps the root that was attested
 /// before there were such tables.
@@ -162,6 +164,7 @@ state! {
         beats: Beats,
         epochs: Epochs,
         rewards: RewardBooks,
+        blocks: BlockBooks,
         drilling: Drilling,
         jobs: Jobs,
         verdicts: Verdicts,

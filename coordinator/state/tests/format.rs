@@ -72,6 +72,12 @@ const COMMANDS: &[&str] = &[
     "save job=j attempt=2 task=3 set=a bytes=4000 from=9 until=1",
     "unshare job=j with=bob",
     "fetched bytes=1000 took=3s",
+    "own number=7 size=3",
+    "ticket block=2",
+    "draw block=2 forged=1",
+    "write block=2 root=r",
+    "vouch block=2 root=r",
+    "hand_over",
 ];
 
 /// One of each action, in order of number.
@@ -93,6 +99,7 @@ const ACTIONS: &[&str] = &[
     "power power=literal-product times=5 free=100",
     "stake amount=5MAI",
     "disagreement policy=wrong_lose",
+    "blocks bp=5000 epochs=75",
 ];
 
 #[test]

@@ -133,6 +133,17 @@ const SHAPES: &[&str] = &[
     "unshare job=X with=A",
     "offer machine=M price=P by_second=1",
     "fetched bytes=N took=90s",
+    "propose do=blocks bp=N epochs=N",
+    "propose do=blocks bp=3000 epochs=1",
+    "own",
+    "own number=N size=N",
+    "ticket by=rig1",
+    "draw",
+    "write by=rig1",
+    "write by=rig1 block=N root=other",
+    "vouch",
+    "vouch block=N root=other",
+    "hand_over",
 ];
 
 /// What happens next.
@@ -143,12 +154,15 @@ enum Happening {
     Answered(&'static str),
     /// Beats pass.
     Beats(u8),
+    /// Everybody does his part for the open block, for as long as a whole one takes.
+    BlockGoesOn,
 }
 
 fn happening() -> impl Strategy<Value = Happening> {
     prop_oneof![
         4 => step().prop_map(Happening::Said),
-        3 => select(&["m1", "m2", "m3"][..]).prop_map(Happening::Answered),
+        3 => select(&["m1", "m2", "m3", "rig1"][..]).prop_map(Happening::Answered),
+        1 => Just(Happening::BlockGoesOn),
         1 => (1u8..4).prop_map(Happening::Beats),
     ]
 }
@@ -267,6 +281,8 @@ fn furnished() -> World {
         issuer: crate::common::key("bank").to_vec(),
         issue_max: "50000000000".into(),
         dispute_s: 70,
+        block_bp: 3_334,
+        block_epochs: 1,
     };
     let mut world = World::new(&Founding { economy: Some(economy), ..Founding::default() });
     for (who, machine) in [("alice", "m1"), ("bob", "m2"), ("carol", "m3")] {
@@ -282,6 +298,11 @@ fn furnished() -> World {
         let online = command_of(&world, "n1", &format!("online machine={machine}"), "furnished");
         world.one("n1", online);
     }
+    let rig = "erin: create_account ; enrol machine=rig1 => done ; done\nn1: online machine=rig1 => done";
+    language::go_on(
+        &mut world,
+        &format!("{rig}\nrig1: own => done\nbeats 2\nanswer_rows rig1\nerin: rest machine=rig1 => done"),
+    );
     language::measure(&mut world, &["m1", "m2", "m3"], "furnished");
     // A job is under way from the start, and another waits.
     for name in ["x0", "x1"] {
@@ -303,6 +324,17 @@ fn play(happenings: &[Happening]) -> usize {
         Happening::Answered(machine) => {
             world.now_ms += 200;
             language::answer(world, machine).len()
+        }
+        Happening::BlockGoesOn => {
+            for _ in 0..5 {
+                world.beat();
+                for who in ["rig1: ticket", "n1: draw", "n2: draw", "n3: draw", "rig1: write", "n1: vouch", "n2: vouch"]
+                {
+                    let (signer, text) = who.split_once(": ").unwrap();
+                    world.one(signer, command_of(world, signer, text, "a block goes on"));
+                }
+            }
+            40
         }
         Happening::Beats(count) => {
             (0..*count).for_each(|_| world.beat());

@@ -1,6 +1,7 @@
 //! Tests of the state machine, of one binary: what they share is large, and compiled once.
 
 mod administration;
+mod blocks;
 mod chaos;
 mod common;
 mod drilling;

@@ -23,6 +23,7 @@ scenarios![
     arrays,
     beacon,
     beside,
+    blocks,
     campaigns,
     containers,
     cut,
@@ -85,6 +86,7 @@ scenarios![
     two_phase,
     undrilled,
     wanted,
+    weights,
     withheld,
 ];
 

@@ -3,6 +3,7 @@
 use matrixai_protocol::{
     Hash,
     array::{ArraySpec, Custody, Program, Vault},
+    blocks::BlockHeader,
     drilling::Workload,
 };
 use matrixai_training::Context;
@@ -36,6 +37,18 @@ pub enum Task {
     Return(Return),
     /// Say that an agreement has begun: the machine is rented, and the agent that says so is there.
     Begin(Begin),
+    Block(BlockWork),
+}
+
+/// What a machine does for blocks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum BlockWork {
+    /// Compute a unit that no other machine has, and commit to its digest.
+    OwnUnit { number: u64, size: u32, workload: Workload },
+    /// Make a ticket, and send it if it is promising.
+    Ticket { block: u64, alpha: Hash, weight: u64, total_weight: u64 },
+    /// Apply the entries of this block, and sign what comes out.
+    Write(Box<BlockHeader>),
 }
 
 /// Compute a unit and commit to its digest.
@@ -235,6 +248,8 @@ pub enum Turn {
     Drill,
     /// The long work.
     Segment,
+    /// What is done while there is nothing else.
+    Idle,
 }
 
 impl Task {
@@ -242,6 +257,8 @@ impl Task {
         match self {
             Self::Reveal(_) | Self::Open(_) | Self::Return(_) | Self::Begin(_) => Turn::AtOnce,
             Self::Rows(_) | Self::Show(_) => Turn::Beside,
+            Self::Block(BlockWork::Ticket { .. } | BlockWork::Write(_)) => Turn::Beside,
+            Self::Block(BlockWork::OwnUnit { .. }) => Turn::Idle,
             Self::Reduce(_) => Turn::Reduce,
             Self::Drill(_) => Turn::Drill,
             Self::Train(_) | Self::Replay(_) | Self::Array(_) => Turn::Segment,

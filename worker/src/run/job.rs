@@ -4,6 +4,7 @@ use super::{ContainerHost, KeptRows, Leases, Recorder, Tenants, TrainingStock, W
 use crate::agent::{Event, Report};
 use crate::artifacts::{ArtifactError, Artifacts, blocking};
 use crate::cancel::Cancel;
+use crate::checking::NewBlockCheck;
 use crate::compute::{Compute, Stopped, micros};
 use crate::convert;
 use crate::coordinators::Coordinators;
@@ -57,6 +58,10 @@ pub(crate) struct Env {
     pub(crate) trainings: Arc<TrainingStock>,
     /// The rows behind the digests of the last units.
     pub(crate) rows: Arc<KeptRows>,
+    /// The share of its idle time that goes to units of its own, and when it has rested enough after the last.
+    pub(crate) own_share: f64,
+    pub(crate) own_rested: tokio::sync::watch::Sender<tokio::time::Instant>,
+    pub(crate) block_check: Option<NewBlockCheck>,
 }
 
 impl fmt::Debug for Env {

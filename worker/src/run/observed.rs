@@ -2,7 +2,7 @@
 //! since that may quote a private job.
 
 use crate::{
-    agent::{End, Task},
+    agent::{BlockWork, End, Task},
     figures::Figures,
 };
 use matrixai_telemetry::JobSpan;
@@ -31,6 +31,9 @@ impl<'a> Observed<'a> {
             }
             Task::Show(of) => ("show", Some(of.job), &[]),
             Task::Array(of) => ("tasks", Some(of.job), &[("block", of.first.into()), ("attempt", of.attempt.into())]),
+            Task::Block(BlockWork::OwnUnit { .. }) => ("own_unit", None, &[]),
+            Task::Block(BlockWork::Ticket { .. }) => ("ticket", None, &[]),
+            Task::Block(BlockWork::Write(_)) => ("block", None, &[]),
             Task::Reveal(_) | Task::Open(_) | Task::Return(_) | Task::Begin(_) => ("at_once", None, &[]),
         };
         let span = job.and_then(|job| JobSpan::begin(job, kind)).map(|span| {

@@ -89,7 +89,13 @@ impl Tenants {
             Task::Reduce(task) => training(task.context.job),
             Task::Replay(task) => training(task.context.job),
             Task::Show(task) => training(task.job),
-            Task::Drill(_) | Task::Rows(_) | Task::Reveal(_) | Task::Open(_) | Task::Return(_) | Task::Begin(_) => {
+            Task::Drill(_)
+            | Task::Block(_)
+            | Task::Rows(_)
+            | Task::Reveal(_)
+            | Task::Open(_)
+            | Task::Return(_)
+            | Task::Begin(_) => {
                 return None;
             }
         };

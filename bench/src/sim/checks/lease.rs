@@ -128,6 +128,7 @@ fn works(assignment: &Assignment) -> Vec<Vec<u8>> {
         | Task::Reduce { .. }
         | Task::Open { .. }
         | Task::Show { .. }
+        | Task::Block(_)
         | Task::Begin { .. } => Vec::new(),
     }
 }

@@ -269,7 +269,7 @@ fn steal(task: Task, off: u32) -> Option<Kind> {
             remade: vec![hash()],
             ..Default::default()
         }),
-        Task::Show { .. } => return None,
+        Task::Show { .. } | Task::Block(_) => return None,
         Task::Open { job, segment, .. } => {
             Kind::TraceOpened(v1::TraceOpened { job: job.0.to_vec(), segment, trace_root: hash(), salt: hash() })
         }

@@ -119,7 +119,7 @@ impl People {
     fn policy(&mut self) -> Action {
         let (buyer, owner) = (self.rng.below(BUYERS), self.rng.below(self.machines));
         let (buyer, owner) = (self.account(&found::key("buyer", buyer)), self.account(&found::key("owner", owner)));
-        match self.rng.below(15) {
+        match self.rng.below(16) {
             0 => Action::SetFee(v1::SetFee { fee_bp: *self.rng.pick(&[0, 100, 250, 10_000, 20_000]) }),
             1 | 2 => {
                 let account = self.rng.pick(&[buyer, owner]).0.to_vec();
@@ -161,6 +161,10 @@ impl People {
                 let (training_times, training_free_ut) = (self.rng.below(20) as u32, self.rng.below(200) as u32);
                 let policy = Some(v1::PowerPolicy { combination, training_times, training_free_ut });
                 Action::SetPowerPolicy(v1::SetPowerPolicy { policy })
+            }
+            15 => {
+                let block_bp = *self.rng.pick(&[0, 1, 4_167, 4_168]);
+                Action::SetBlocks(v1::SetBlocks { block_bp, block_epochs: self.rng.between(1, 2) as u32 })
             }
             11 => Action::SetStake(v1::SetStake { amount: self.rng.pick(&[0, 1, MAI, 50 * MAI]).to_string() }),
             _ => {

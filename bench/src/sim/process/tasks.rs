@@ -9,7 +9,7 @@ use matrixai_coordinator::{
         fetch::{Arriving, PIECE_BYTES, Piece},
     },
 };
-use matrixai_state::{Applied, State};
+use matrixai_state::{Applied, State, blocks::scribe::Scribe};
 use std::{collections::VecDeque, sync::Arc};
 
 impl Process {
@@ -108,6 +108,8 @@ impl Process {
         batch.closings().for_each(|(epoch, index)| self.keeper.closed(epoch, index));
         let states = before.map(|before| (before, self.newest()));
         for ((entry, applied), news) in entries.into_iter().zip(&batch.entries).zip(news) {
+            let landmark = news.landmark.map(|landmark| *landmark);
+            self.found = self.scribe.take(entry.index, &entry.data, landmark).or(self.found);
             let applied = Applied { events: news.events, movements: news.movements, ..applied.clone() };
             out.push(Output::Applied { entry, applied, states: states.clone() });
         }
@@ -129,6 +131,7 @@ impl Process {
         });
         match restored {
             Ok(batch) => {
+                self.scribe = Scribe::behind(self.applier.state());
                 out.push(Output::Restored(index));
                 Some(Input::Applied(batch))
             }

@@ -15,7 +15,7 @@ const COUNTS: (u32, u32, u32) = (10, 95, 100);
 
 /// What a journal keeps to open commitments and seals with.
 #[derive(Debug, Default)]
-pub(super) struct Secrets {
+pub(crate) struct Secrets {
     /// Digest by unit.
     digests: BTreeMap<[u8; 20], Hash>,
     /// Trace root by job, round and virtual worker.
@@ -24,7 +24,7 @@ pub(super) struct Secrets {
 
 impl Secrets {
     /// The reports of a task, in the order in which they are made.
-    pub(super) fn compute(&mut self, key: &Hash, habits: Habits, assignment: &Assignment) -> Vec<Report> {
+    pub(crate) fn compute(&mut self, key: &Hash, habits: Habits, assignment: &Assignment) -> Vec<Report> {
         let lie = |truth: Hash, lies: bool| if lies { sha256(&[b"lie", &truth, key]) } else { truth };
         let report = |part, kind| convert::report(&assignment.key, part, kind);
         if habits.keeps_silent {
@@ -136,12 +136,14 @@ impl Secrets {
                 let shown = sha256(&[b"rows", &rows.seed, key]).to_vec();
                 vec![report(0, Kind::ShowRows(v1::ShowRows { unit: rows.unit.to_vec(), rows: shown }))]
             }
-            Task::Reveal(_) | Task::Open(_) | Task::Show(_) | Task::Return(_) | Task::Begin(_) => Vec::new(),
+            Task::Reveal(_) | Task::Open(_) | Task::Show(_) | Task::Block(_) | Task::Return(_) | Task::Begin(_) => {
+                Vec::new()
+            }
         }
     }
 
     /// What needs no computing: the opening of a commitment or a seal, or the word that an agreement has begun; none when the journal has nothing, or the machine keeps silent.
-    pub(super) fn open(&self, key: &Hash, habits: Habits, assignment: &Assignment) -> Option<Report> {
+    pub(crate) fn open(&self, key: &Hash, habits: Habits, assignment: &Assignment) -> Option<Report> {
         let kind = match &assignment.task {
             Task::Reveal(reveal) => {
                 drills::reveal(&reveal.unit, self.digests.get(&reveal.unit)?, &salt(key, &reveal.unit))
@@ -162,6 +164,7 @@ impl Secrets {
             Task::Begin(begin) => Kind::AgreementStarted(v1::AgreementStarted { agreement: begin.agreement.to_vec() }),
             Task::Drill(_)
             | Task::Show(_)
+            | Task::Block(_)
             | Task::Rows(_)
             | Task::Train(_)
             | Task::Reduce(_)

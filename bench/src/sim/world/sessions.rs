@@ -10,6 +10,7 @@ use matrixai_coordinator::{
     wire_assignment, wire_outcome,
 };
 use matrixai_proto::v1::Envelope;
+use matrixai_state::{Task, owed::BlockTask};
 
 /// Pause before a worker dials again.
 const DIAL_US: (u64, u64) = (200_000, 2_000_000);
@@ -160,6 +161,12 @@ impl World {
             return Ok(());
         }
         let now = self.worker_ms();
+        if let Told::Message(ToWorker::Assign { assignment, .. }) = &told
+            && let Task::Block(BlockTask::Write(header)) = &assignment.task
+        {
+            let found = self.hosts.iter().find_map(|host| host.process.as_ref()?.findings(header.number));
+            self.workers[worker].knows(found);
+        }
         let worker_of = &mut self.workers[worker];
         let wishes = match told {
             Told::Welcome { ledger_ms } => worker_of.connected(Some(ledger_ms), now),

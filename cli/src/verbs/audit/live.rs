@@ -25,7 +25,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 type Sender = mpsc::SyncSender<Result<Entry, AuditError>>;
 
 /// The places that the coordinators' sealed logs begin behind, of those that answer.
-pub(super) async fn places(client: &Client) -> Vec<Head> {
+pub(crate) async fn places(client: &Client) -> Vec<Head> {
     let mut places = Vec::new();
     for (_, channel) in client.coordinators() {
         let mut cluster = ClusterClient::new(channel.clone());

@@ -64,7 +64,7 @@ async fn genesis(client: Option<&Client>, args: &ReplayArgs) -> Result<Vec<u8>> 
     fs::read(&path).map_err(|error| CliError::local(&format!("read {}", path.display()), error))
 }
 
-fn begin(from: &str, genesis: &[u8]) -> Result<Auditor> {
+pub(crate) fn begin(from: &str, genesis: &[u8]) -> Result<Auditor> {
     matrixai_coordinator::salt_tables().map_err(|error| CliError::local("begin the audit", error))?;
     if from == "genesis" {
         return Auditor::genesis(genesis).map_err(|error| CliError::usage(error.to_string()));
@@ -205,7 +205,7 @@ fn tell(format: Format, from: &str, audited: std::result::Result<(Verdict, Progr
     Ok(())
 }
 
-fn difference_value(difference: &Difference) -> Value {
+pub(crate) fn difference_value(difference: &Difference) -> Value {
     let envelope = difference.envelope.as_ref().map(
         |at| json!({ "position": at.position, "key": hex::encode(at.key), "command_id": hex::encode(at.command_id) }),
     );

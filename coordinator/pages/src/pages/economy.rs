@@ -2,6 +2,7 @@
 
 use crate::{
     frame::{Page, Section},
+    html::html,
     money,
     parts::{card, facts, figures, halves, heading, stack},
     problem::Result,
@@ -24,6 +25,13 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page> {
     ]);
     let budgets = facts(&[
         ("Treasury", &mai(&all.treasury)),
+        (
+            "Rewards for blocks",
+            &html(
+                "<a href=\"/blocks\">{} a day</a>; {} of each emission",
+                &[&mai(&all.daily_block_rewards), &share(all.block_bp)],
+            ),
+        ),
         ("Subsidies of work", &format!("{}; {} of each emission", mai(&all.subsidy), share(all.subsidy_bp))),
         ("Rewards for drilling", &format!("{}; {} of each emission", mai(&all.campaigns), share(all.campaign_bp))),
     ]);

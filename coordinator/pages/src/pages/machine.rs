@@ -1,6 +1,6 @@
 //! One machine: what it claims to be and what was measured of it, told apart.
 
-use super::{hardware, owning};
+use super::{blocks, hardware, owning};
 use crate::{
     chart,
     frame::{Page, Section},
@@ -36,8 +36,15 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page> {
         None => Html::default(),
     };
     let done = found.done_e6.map(|done_e6| parts::progress("Its task", done_e6.into(), 1_000_000));
-    let sentences: Html =
-        found.sentences.iter().map(|sentence| parts::paragraph(&parts::prose(sentence))).chain(done).collect();
+    // Its owner is told above.
+    let rewards = if own { None } else { blocks::of_machine(visit, &machine.id).await? };
+    let sentences: Html = found
+        .sentences
+        .iter()
+        .map(|sentence| parts::paragraph(&parts::prose(sentence)))
+        .chain(done)
+        .chain(rewards)
+        .collect();
     let name = hardware::name(&machine);
     let content = stack([
         heading(&name, &html("{} {}", &[&badge(&machine.status), &parts::whole_id(&machine.id)])),

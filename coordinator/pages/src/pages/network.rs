@@ -13,15 +13,14 @@ use matrixai_proto::v1::{self, cluster_client::ClusterClient, market_client::Mar
 
 const EVENTS: u32 = 20;
 
-/// Kinds of events: how an address names them, how people do, and their topics. Drilling would push all others out within a minute.
-const KINDS: [(&str, &str, &[&str]); 6] = [
+/// Kinds of events: how an address names them, how people do, and their topics. Drilling and blocks would push all others out within a minute.
+const KINDS: [(&str, &str, &[&str]); 7] = [
     (
         "",
-        "All but drilling",
+        "All but drilling and blocks",
         &[
             "account",
             "agreement",
-            "block",
             "campaign",
             "economy",
             "job",
@@ -39,8 +38,9 @@ const KINDS: [(&str, &str, &[&str]); 6] = [
     ("jobs", "Jobs", &["job"]),
     ("market", "Market", &["agreement", "offer", "order"]),
     ("machines", "Machines", &["machine", "stake"]),
-    ("rules", "Coordinators and rules", &["block", "economy", "node", "policy", "proposal", "root", "segment"]),
+    ("rules", "Coordinators and rules", &["economy", "node", "policy", "proposal", "root", "segment"]),
     ("drilling", "Drilling", &["campaign", "unit"]),
+    ("blocks", "Blocks", &["block"]),
 ];
 
 pub(crate) async fn page(visit: &Visit) -> Result<Page> {

@@ -1,6 +1,6 @@
 //! What an owner can do with a machine of his, as it stands: wait for its measuring, offer it, change its price, have it back.
 
-use super::hardware;
+use super::{blocks, hardware};
 use crate::{
     deeds::OFFER_DAYS,
     ending,
@@ -60,7 +60,7 @@ pub(super) async fn controls(visit: &Visit, found: &v1::ExplainMachineReply) -> 
         None if hardware::fgemm(machine).is_some() => unoffered(visit, machine).await?,
         None => Html::default(),
     };
-    Ok(stack([state, price, rest]))
+    Ok(stack([state, price, blocks::of_machine(visit, &machine.id).await?.unwrap_or_default(), rest]))
 }
 
 /// The end of a machine's life on the network.

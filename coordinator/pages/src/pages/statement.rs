@@ -175,7 +175,7 @@ async fn matter(visit: &Visit, line: &Entry<'_>, newest: &v1::Movement) -> Resul
         ),
         (Matter::Rent(_), None) => html("An order for a machine", &[]),
         (Matter::Deposit(machine), _) => html("Deposit of machine {}", &[&parts::machine_link(machine)]),
-        (Matter::Drilling, _) => html("Rewards for verified tests", &[]),
+        (Matter::Drilling, _) => html("Rewards for verified tests and blocks", &[]),
         (Matter::Single(_), _) => match newest.cause.as_str() {
             "faucet" => html("Test money", &[]),
             "transfer" => {

@@ -1,19 +1,23 @@
 //! The thread that applies committed entries, publishes views, and hands news to those who keep them for people. When
 //! the index of statements is full it waits here, and the replica's own bounds make that felt by whoever submits.
 
-use super::{done::Done, keeping::Feed};
+use super::{done::Done, keeping::Feed, scribing::ToScribe};
 use crate::{
     events::{EventRing, Logged},
     history::History,
     replica::{AppliedBatch, Applier, EntryNews, Input},
     snapshots::Snapshots,
     telemetry::Metrics,
+    witness::{DecidedEntry, RecentEntries},
 };
 use matrixai_consensus::{Committed, Members};
-use matrixai_state::State;
+use matrixai_state::{State, blocks::scribe::Scribe};
 use std::{
     io,
-    sync::{Arc, mpsc::Receiver},
+    sync::{
+        Arc,
+        mpsc::{Receiver, SyncSender},
+    },
     thread::{self, JoinHandle},
 };
 use tokio::sync::watch;
@@ -33,6 +37,7 @@ pub(super) enum ToApplier {
 #[derive(Debug)]
 pub(super) struct Applying {
     pub(super) applier: Applier,
+    pub(super) recent: Arc<RecentEntries>,
     pub(super) snapshots: Snapshots,
     pub(super) views: watch::Sender<Arc<State>>,
     pub(super) archive: Feed,
@@ -46,19 +51,27 @@ impl Applying {
     ///
     /// # Errors
     /// The system's, when it starts no thread.
-    pub(super) fn start(self, queue: Receiver<ToApplier>, done: Done) -> io::Result<JoinHandle<()>> {
-        thread::Builder::new().name("apply".to_owned()).spawn(move || self.run(&queue, &done))
+    pub(super) fn start(
+        self,
+        queue: Receiver<ToApplier>,
+        scribe: SyncSender<ToScribe>,
+        done: Done,
+    ) -> io::Result<JoinHandle<()>> {
+        thread::Builder::new().name("apply".to_owned()).spawn(move || self.run(&queue, &scribe, &done))
     }
 
-    fn run(mut self, queue: &Receiver<ToApplier>, done: &Done) {
+    fn run(mut self, queue: &Receiver<ToApplier>, scribe: &SyncSender<ToScribe>, done: &Done) {
         while let Ok(told) = queue.recv() {
-            let ((batch, news), applied) = match told {
+            let ((batch, mut news), applied) = match told {
                 ToApplier::Apply { entries, view } => (
                     self.metrics.apply_seconds.observe_closure_duration(|| self.applier.apply(&entries, view)),
                     entries,
                 ),
                 ToApplier::Restore(index) => match self.restore(index) {
-                    Ok(batch) => ((batch, Vec::new()), Vec::new()),
+                    Ok(batch) => {
+                        drop(scribe.send(ToScribe::Anew(Scribe::behind(self.applier.state()))));
+                        ((batch, Vec::new()), Vec::new())
+                    }
                     Err(why) => return done.stop(format!("restore the snapshot of entry {index}: {why}")),
                 },
             };
@@ -66,15 +79,24 @@ impl Applying {
             if let Some(view) = &batch.view {
                 self.views.send_replace(view.clone());
             }
+            // Before anybody is answered: he may ask for a signature at once.
+            for (entry, decided) in applied.iter().zip(&batch.entries) {
+                self.recent.push(DecidedEntry::new(entry.index, entry.data.clone(), decided.results.clone()));
+            }
             // The replica goes on before people's indexes and the archive do.
             done.tell(Input::Applied(batch));
             for (_, of) in applied.iter().zip(&news).filter(|(entry, _)| self.metrics.has_led(entry.term)) {
                 self.metrics.happenings.note(self.applier.state(), (of.index, of.now_ms), &of.events, &of.movements);
             }
+            if !applied.is_empty() && self.applier.state().needs_scribe() {
+                let landmarks = news.iter_mut().map(|news| news.landmark.take().map(|landmark| *landmark));
+                // That thread ends before this one only with a panic, which it reports itself.
+                drop(scribe.send(ToScribe::Entries(applied.iter().cloned().zip(landmarks).collect())));
+            }
             if !applied.is_empty() {
                 self.archive.applied(applied);
             }
-            for EntryNews { index, now_ms, events, movements } in news {
+            for EntryNews { index, now_ms, events, movements, .. } in news {
                 self.events.push(events.into_iter().map(|event| Logged { index, now_ms, event }));
                 self.history.record(index, now_ms, movements);
             }

@@ -114,6 +114,9 @@ fn action(action: &Action) -> Kind {
         Action::SetPowerPolicy(policy) => {
             Kind::SetPowerPolicy(v1::SetPowerPolicy { policy: Some(super::power::policy(*policy)) })
         }
+        Action::SetBlocks(policy) => {
+            Kind::SetBlocks(v1::SetBlocks { block_bp: policy.block_bp, block_epochs: policy.epochs })
+        }
         Action::SetStake(amount) => Kind::SetStake(v1::SetStake { amount: amount.to_string() }),
         Action::Money { deed, amount, reference } => {
             let (amount, reference) = (amount.to_string(), reference.clone());

@@ -34,6 +34,10 @@ pub(crate) fn economy(state: &State, reference: &str) -> v1::GetEconomyReply {
         dispute_s: economy.dispute_s,
         subsidy_left: state.rewards().subsidy_left.to_string(),
         drilled_micro_ut: state.rewards().drilled_micro_ut,
+        block_bp: state.block_policy().block_bp,
+        block_ms: state.block_ms(),
+        daily_block_rewards: state.daily_block_rewards().to_string(),
+        owed_for_blocks: state.owed_for_blocks().to_string(),
         external: state.external(reference).map(|row| external(state, row)),
     }
 }

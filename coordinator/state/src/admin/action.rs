@@ -5,8 +5,10 @@ pub(super) use crate::rows::admin::Action;
 use super::{Policy, rights::Right};
 use crate::{
     accounts::AccountRole,
+    blocks,
     context::Context,
     drilling,
+    effect::Effect,
     genesis::{ADMINS_MAX, FEE_BP_MAX},
     ids::{AccountId, ProposalId},
     ledger::{self},
@@ -34,6 +36,7 @@ impl Action {
             | Action::SwitchRules(_)
             | Action::SetMinimumBalance(_)
             | Action::SetStake(_)
+            | Action::SetBlocks(_)
             | Action::SetPowerPolicy(_)
             | Action::Money { .. }
             | Action::SetDisagreement { .. } => Right::ProposeAnything,
@@ -64,6 +67,8 @@ impl Action {
             | Action::SetStake(_)
             | Action::SetPowerPolicy(_)
             | Action::SetDisagreement { .. } => Ok(()),
+            Action::SetBlocks(policy) if state.genesis.allows_blocks(*policy) => Ok(()),
+            Action::SetBlocks(_) => Err(Refusal::BadBlockShare),
             Action::SetLimits { account, limits } => check_limits(state, *account, limits.as_ref()),
             Action::SetRole { account, role } => check_role(state, *account, *role),
             Action::SetThreshold(threshold) => check_threshold(*threshold, state.administration.policy.admins),
@@ -116,6 +121,15 @@ impl Action {
                     "policy.stake",
                     [0; 20],
                     format!("Each machine that is offered deposits {} MAI.", InMai(*amount)),
+                );
+            }
+            Action::SetBlocks(policy) => {
+                blocks::policy::set(state, *policy);
+                ctx.effect(Effect::Block { everybody: true });
+                ctx.event(
+                    "policy.blocks",
+                    [0; 20],
+                    format!("Blocks get {} basis points of the emission.", policy.block_bp),
                 );
             }
             Action::Money { deed, amount, reference } => {

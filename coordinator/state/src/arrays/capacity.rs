@@ -57,6 +57,10 @@ pub(crate) fn declare_capacity(
         machine_changed(state, ctx, machine);
     }
     state.machines.set_undrilled(&machine, cmd.undrilled);
+    if state.has_blocks() {
+        // Its own units begin or end.
+        ctx.owed(machine);
+    }
     rest_by_worker(state, ctx, machine, cmd.rests || cmd.leaves);
     if cmd.leaves {
         let leases: Vec<(JobId, u32)> = parallel_leases::leases_of(state, machine).collect();

@@ -2,9 +2,10 @@
 
 use super::JOBS_PER_BEAT_MAX;
 use crate::{
+    blocks,
     command::Beat,
     context::Context,
-    drilling::draw,
+    drilling::{draw, own},
     effect::Effect,
     ids::{JobId, NodeId},
     jobs::beats,
@@ -17,18 +18,23 @@ use matrixai_protocol::{beacon, vrf};
 
 /// Applies the next beat.
 pub(crate) fn beat(state: &mut State, ctx: &mut Context, _leader: NodeId, cmd: &Beat) -> Outcome {
-    let next = match verified(state, cmd) {
-        Ok(next) => next,
+    let before = state.beats.newest.r;
+    let (next, outputs) = match verified(state, cmd) {
+        Ok(verified) => verified,
         Err(refusal) => return refusal.into(),
     };
     state.beats.set(next);
     let shared = cmd.shares.iter().fold(0, |all, share| all | 1u64.rotate_left((share.node.0 % 64) as u32));
     ctx.effect(Effect::Beat { number: next.number, shared });
+    let outputs: Vec<_> = cmd.shares.iter().map(|share| share.node).zip(outputs).collect();
+    let unchosen = blocks::drawing::note_shares(state, &before, &outputs);
+    blocks::drawing::on_beat(state, ctx, &before, &outputs);
     roots::beat_applied(state, ctx, next.number);
     for job in take_due(state) {
         beats::on_beat(state, ctx, job);
     }
     draw::on_beat(state, ctx);
+    own::on_beat(state, ctx, unchosen);
     Outcome::DONE
 }
 
@@ -44,8 +50,8 @@ fn take_due(state: &mut State) -> Vec<JobId> {
         .collect()
 }
 
-/// The beacon after a beat whose number, quorum and proofs all hold.
-fn verified(state: &State, cmd: &Beat) -> Result<Beacon, Refusal> {
+/// The beacon after a beat whose number, quorum and proofs all hold, and the outputs of its shares.
+fn verified(state: &State, cmd: &Beat) -> Result<(Beacon, Vec<[u8; vrf::OUTPUT_BYTES]>), Refusal> {
     if Some(cmd.number) != state.beats.newest.number.checked_add(1) {
         return Err(Refusal::WrongBeat);
     }
@@ -66,5 +72,5 @@ fn verified(state: &State, cmd: &Beat) -> Result<Beacon, Refusal> {
         })
         .collect::<Option<Vec<_>>>()
         .ok_or(Refusal::BadShare)?;
-    Ok(Beacon { number: cmd.number, r: beacon::next(&state.beats.newest.r, &betas) })
+    Ok((Beacon { number: cmd.number, r: beacon::next(&state.beats.newest.r, &betas) }, betas))
 }

@@ -1,6 +1,6 @@
 //! Typed commands from their wire forms: fields get their types, and what makes no sense is refused by its field's name.
 
-use super::{array, arrays, buyers, job, malformed, money, optional, orders, post_hold};
+use super::{array, arrays, blocks, buyers, job, malformed, money, optional, orders, post_hold};
 use crate::{
     accounts::AccountRole,
     admin::Action,
@@ -18,6 +18,7 @@ use crate::{
     machines::{Gpu, Inventory, Quality},
     money::Money,
     outcome::Refusal,
+    rows::blocks::BlockPolicy,
 };
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{drilling::Kernel, reading::STATIONS_MAX};
@@ -201,6 +202,12 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         Kind::BlockPart(c) => Command::BlockPart(arrays::block_part(&c)?),
         Kind::ShareJob(c) => Command::ShareJob(arrays::share(&c)?),
         Kind::ReportFetching(c) => Command::ReportFetching(ReportFetching { bytes: c.bytes, took_ms: c.took_ms }),
+        Kind::CommitOwnUnit(c) => Command::Block(blocks::own_unit(&c)?.into()),
+        Kind::EnterTicket(c) => Command::Block(blocks::ticket(&c)?.into()),
+        Kind::SignDraw(c) => Command::Block(blocks::draw(&c)?.into()),
+        Kind::WriteBlock(c) => Command::Block(blocks::write(*c)?.into()),
+        Kind::AttestBlock(c) => Command::Block(blocks::attestation(&c)?.into()),
+        Kind::SignHandover(c) => Command::Block(blocks::handover(&c)?.into()),
         Kind::SaveCheckpoint(c) => Command::SaveCheckpoint(arrays::save_checkpoint(&c)?),
         Kind::ShowRows(c) => {
             Command::ShowRows(ShowRows { unit: UnitId(array("unit", &c.unit)?), rows: array("rows", &c.rows)? })
@@ -293,6 +300,7 @@ fn action(wire: v1::admin_action::Kind) -> Result<Action, Refusal> {
             Action::SetPowerPolicy(policy.ok_or_else(|| malformed("power is additive or literal-product"))?)
         }
         Kind::SetStake(c) => Action::SetStake(money("amount", &c.amount)?),
+        Kind::SetBlocks(c) => Action::SetBlocks(BlockPolicy { block_bp: c.block_bp, epochs: c.block_epochs }),
         Kind::Issue(c) => deed(Deed::Issue, &c.amount, c.reference)?,
         Kind::Redeem(c) => deed(Deed::Redeem, &c.amount, c.reference)?,
         Kind::Grant(c) => {

@@ -110,7 +110,7 @@ fn give(state: &mut State, ctx: &mut Context, pool: &mut Pool, unit: UnitId, sou
         return false;
     }
     let seed = match source {
-        Source::Campaign | Source::Again(_) => unit_seed(&state.beats.newest().r, &id.0),
+        Source::Campaign | Source::Again(_) | Source::Own(_) => unit_seed(&state.beats.newest().r, &id.0),
         Source::Arbiter(_) | Source::Canary(_) => old.seed,
     };
     let drawn = Drawn { id, campaign: campaign.id, number, workload: old.workload, seed, source, unconfirmed: false };

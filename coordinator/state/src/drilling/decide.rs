@@ -127,7 +127,7 @@ fn decide(state: &mut State, ctx: &mut Context, unit: UnitId) {
 fn checked_by<'a>(state: &'a State, row: &UnitRow) -> Option<&'a UnitRow> {
     match row.source {
         Source::Canary(old) => state.drilling.units.get(&old),
-        Source::Campaign | Source::Again(_) | Source::Arbiter(_) => None,
+        Source::Campaign | Source::Again(_) | Source::Arbiter(_) | Source::Own(_) => None,
     }
 }
 

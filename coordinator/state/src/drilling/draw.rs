@@ -277,10 +277,15 @@ pub(super) fn make(state: &mut State, ctx: &mut Context, pool: &mut Pool, drawn:
         decided_ms: 0,
         inquiry: None,
     };
-    state.drilling.units.insert(id, unit);
-    state.drilling.unit_order.insert((ctx.index, id), ());
-    forget_oldest(state, ctx);
+    keep(state, ctx, unit);
     join(state, ctx, pool, id, chosen);
+}
+
+/// Keeps a new unit, in the place of the oldest if there are enough.
+pub(super) fn keep(state: &mut State, ctx: &mut Context, unit: UnitRow) {
+    state.drilling.unit_order.insert((ctx.index, unit.id), ());
+    state.drilling.units.insert(unit.id, unit);
+    forget_oldest(state, ctx);
 }
 
 /// Makes room for a unit when more than enough are kept; one that is not decided yet stays and is looked at next time.

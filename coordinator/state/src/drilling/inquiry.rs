@@ -20,6 +20,7 @@ pub(crate) use crate::rows::inquiries::{Inquiry, Judgement, Method, Party};
 
 use super::{DECIDERS_MIN, Source, UnitRow, UnitState, decide};
 use crate::{
+    blocks::weights,
     command::{ReportFinding, ShowRows},
     context::Context,
     effect::Effect,
@@ -60,6 +61,8 @@ pub struct Case {
     pub shown: u32,
     /// Digest and rows of each party.
     pub parties: Vec<(Hash, Option<Hash>)>,
+    /// A machine had the unit alone, so nobody else waits for the finding.
+    pub own: bool,
 }
 
 impl State {
@@ -72,7 +75,16 @@ impl State {
             let parties = inquiry.parties.iter().map(|party| (party.digest, party.rows)).collect();
             let (method, shown) = (inquiry.method, inquiry.shown());
             let (workload, seed, program) = (unit.workload, unit.seed, self.program_of(unit));
-            let case = Case { unit: *id, workload, seed, program, method, shown, parties };
+            let case = Case {
+                unit: *id,
+                workload,
+                seed,
+                program,
+                method,
+                shown,
+                parties,
+                own: matches!(unit.source, Source::Own(_)),
+            };
             (!reported).then_some(case)
         };
         self.drilling.inquiries.iter().filter_map(move |(id, ())| case(id))
@@ -187,6 +199,8 @@ fn settle(state: &mut State, ctx: &mut Context, unit: UnitId, finding: &Finding)
     let unconfirmed = row.state == UnitState::Checking;
     // Whoever checks others must not lose by finding something.
     let credits = state.administration.policy().credit_the_right || matches!(row.source, Source::Canary(_));
+    let own = if let Source::Own(one_in) = row.source { one_in } else { 0 };
+    let own_micro_ut = row.workload.credit_micro_ut().saturating_mul(own.into());
     let Some(inquiry) = row.inquiry.as_mut() else { return };
     let mut guilty = Vec::new();
     for (at, party) in (0u32..).zip(&mut inquiry.parties) {
@@ -224,6 +238,7 @@ fn settle(state: &mut State, ctx: &mut Context, unit: UnitId, finding: &Finding)
     } else if over && credits {
         credit_the_right(state, ctx, unit);
     }
+    cleared.iter().for_each(|machine| weights::drilled(state, ctx, *machine, own_micro_ut));
     guilty.into_iter().for_each(|machine| convict(state, ctx, unit, machine));
     cleared.into_iter().for_each(|machine| presence::restore(state, ctx, machine));
 }

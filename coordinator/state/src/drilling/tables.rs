@@ -3,7 +3,10 @@
 use crate::{
     ids::{CampaignId, MachineId, UnitId},
     part::room,
-    rows::drilling::{CampaignRow, Purse, UnitRow},
+    rows::{
+        blocks::{OwnKey, OwnRow, OwnUnit},
+        drilling::{CampaignRow, Purse, UnitRow},
+    },
     table::Table,
 };
 
@@ -27,6 +30,10 @@ room! {
         pub(super) inquiries: Table<UnitId, ()> = "inquiries",
         /// Accepted units that a spot check may still be drawn for, by the entry that accepted them.
         pub(super) checkable: Table<(u64, UnitId), ()> = "checkable",
+        /// How far each machine is with the units that it has alone.
+        pub(super) own: Table<MachineId, OwnRow, 64> = "own",
+        /// Those of them that wait for the beacon.
+        pub(super) own_draws: Table<OwnKey, OwnUnit, 64> = "own_draws",
     }
 }
 

@@ -1,6 +1,6 @@
 //! What a unit's machines are told about it: one sentence each on what happened, whose fault it was and what it cost.
 
-use super::{Inquiry, Judgement, Replica, ReplicaState, UnitRow, UnitState};
+use super::{Inquiry, Judgement, Replica, ReplicaState, Source, UnitRow, UnitState};
 use crate::ids::MachineId;
 
 const MICRO_PER_UT: u128 = 1_000_000;
@@ -13,12 +13,21 @@ impl UnitRow {
             inquiry.is_some_and(|inquiry| inquiry.judgement(replica.machine) == Some(Judgement::Right))
         };
         let credited = replica.state == ReplicaState::Revealed && (self.state == UnitState::Accepted || right());
-        if credited { self.workload.credit_micro_ut() } else { 0 }
+        // What a machine has alone gives it weight, not power.
+        if credited && !matches!(self.source, Source::Own(_)) { self.workload.credit_micro_ut() } else { 0 }
     }
 
     /// What became of a member's part.
     pub fn told(&self, replica: &Replica) -> String {
         let worth = ut(self.workload.credit_micro_ut());
+        if let Source::Own(one_in) = self.source {
+            let found = match self.inquiry.as_ref().and_then(|inquiry| inquiry.judgement(replica.machine)) {
+                None | Some(Judgement::Open) => "is being checked".to_owned(),
+                Some(Judgement::Right) => format!("was right: {one_in} times {worth} ut count for its weight"),
+                Some(Judgement::Wrong) => "was wrong: its own fault, and it is suspended".to_owned(),
+            };
+            return format!("It had this unit alone, and a row of it {found}.");
+        }
         match (replica.state, self.state) {
             (ReplicaState::Forfeited, _) if replica.commitment.is_some() => {
                 format!(

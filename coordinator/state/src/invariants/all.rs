@@ -1,7 +1,7 @@
 //! What must hold after every command, whatever was asked for. Tests and the simulator check it after each entry.
 
 use crate::{
-    accounts, agreements, arrays, drilling, earning,
+    accounts, agreements, arrays, blocks, drilling, earning,
     ids::AccountId,
     invariants, jobs, ledger,
     money::Money,
@@ -37,6 +37,7 @@ impl State {
         power::effective::check(self)?;
         stakes::check(self)?;
         rewards::check(self)?;
+        blocks::check(self)?;
         jobs::views::check(self)?;
         arrays::views::check(self)
     }
@@ -78,6 +79,11 @@ impl State {
         for stake in self.stakes() {
             let sum: &mut Money = held.entry(stake.owner).or_default();
             *sum = sum.checked_add(stake.locked).ok_or("holds overflow")?;
+        }
+        for (machine, row) in self.weights() {
+            let owner = self.machine(machine).ok_or("a machine that there is not has a weight")?.owner;
+            let sum: &mut Money = held.entry(owner).or_default();
+            *sum = sum.checked_add(row.deposit).ok_or("holds overflow")?;
         }
         for hold in self.held_transfers() {
             let sum: &mut Money = held.entry(hold.payer).or_default();

@@ -2,6 +2,7 @@
 
 use super::JobState;
 use crate::{
+    blocks::receipts,
     closing::CloseReason,
     context::Context,
     earning,
@@ -36,6 +37,7 @@ pub(crate) fn close(state: &mut State, ctx: &mut Context, job: JobId, to: JobSta
     limits::closed(state, owner);
     book::end_order(state, job.into());
     job_holds::refund(state, ctx, job);
+    receipts::job_closed(state, job);
     release::release_machines(state, ctx, job, &members);
     for machine in busy {
         leases::end_all(state, ctx, machine, job);

@@ -45,7 +45,11 @@ pub(crate) fn check(state: &State, deed: &Deed, amount: Money, reference: &str) 
             None => Err(Refusal::UnknownAccount),
             Some(AccountRole::System) => Err(Refusal::SystemAccount),
             Some(AccountRole::User | AccountRole::Admin | AccountRole::Operator | AccountRole::Auditor) => {
-                let promised = if *from == Budget::Campaigns { rewards::promised(state) } else { Money::ZERO };
+                let promised = match from {
+                    Budget::Campaigns => rewards::promised(state),
+                    Budget::Treasury => state.owed_for_blocks(),
+                    Budget::Subsidy => Money::ZERO,
+                };
                 covered(balance(state, from.account()).saturating_sub(promised))
             }
         },

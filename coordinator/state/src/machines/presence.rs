@@ -3,6 +3,7 @@
 use crate::{
     agreements::{ending, lasting},
     arrays::{crews, lost_leases, parallel_leases, returns},
+    blocks::weights,
     command::{MachineLost, MachineOnline, RevokeMachine},
     context::Context,
     drilling::{unconfirmed, unit_leases},
@@ -160,6 +161,7 @@ fn withdraw(state: &mut State, ctx: &mut Context, machine: MachineId) {
     book::withdraw_all(state, ctx, machine);
     ending::machine_gone(state, ctx, machine);
     offline(state, ctx, machine, 0);
+    weights::withdrawn(state, ctx, machine);
 }
 
 fn offline(state: &mut State, ctx: &mut Context, machine: MachineId, silent_ms: u64) {

@@ -1,6 +1,6 @@
 //! What a machine owes now.
 
-use super::{Assignment, Reduction, Task, showing};
+use super::{Assignment, Reduction, Task, blocks, showing};
 use crate::{
     arrays::{notice, parallel_leases, views},
     ids::{AgreementId, JobId, MachineId, UnitId},
@@ -17,8 +17,8 @@ use crate::{
 impl State {
     /// Everything a machine is owed: what its slot holds, the units it is to reveal, and what its job asks of it without a
     /// slot. At most one lease (two of arrays, with what of them it is asked to give back, or a set of drills), as many reveals and
-    /// lists of rows as drills may wait, one reduction, one opening or showing a challenged segment, and one
-    /// agreement to begin.
+    /// lists of rows as drills may wait, one reduction, one opening or showing a challenged segment, one
+    /// agreement to begin, and what blocks ask of it.
     pub fn owed(&self, machine: MachineId) -> Vec<Assignment> {
         let Some(row) = self.machines.get(&machine).filter(|row| !row.revoked) else { return Vec::new() };
         let queue = leases::queue(self, machine);
@@ -37,7 +37,8 @@ impl State {
         let returns = arrays.filter_map(|(job, attempt)| views::owed_return(self, job, attempt));
         let ahead = ahead.filter_map(|(job, attempt)| views::owed(self, job, attempt));
         let leased = slot.chain(ahead).chain(returns);
-        leased.chain(reveals).chain(rows).chain(reduction).chain(openings).chain(showings).chain(begin).collect()
+        let of_jobs = reduction.into_iter().chain(openings).chain(showings).chain(begin);
+        leased.chain(reveals).chain(rows).chain(of_jobs).chain(blocks::owed(self, row)).collect()
     }
 
     fn owed_slot(&self, machine: MachineId, slot: Slot) -> Option<Assignment> {

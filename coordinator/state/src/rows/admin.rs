@@ -2,6 +2,7 @@
 
 use super::{
     accounts::{AccountRole, Limits},
+    blocks::BlockPolicy,
     ledger::Deed,
 };
 use crate::{
@@ -136,4 +137,6 @@ pub enum Action {
     },
     /// 70: what each machine that is offered deposits.
     SetStake(Money),
+    /// 90: whether there are blocks, how long they are, and their share of the emission.
+    SetBlocks(BlockPolicy),
 }

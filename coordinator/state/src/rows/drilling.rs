@@ -250,6 +250,8 @@ pub enum Source {
     Arbiter(UnitId),
     /// With the inputs of this one, which was accepted: the results must be the same.
     Canary(UnitId),
+    /// A machine had it alone, and it was drawn to be checked as one in so many.
+    Own(u32),
 }
 
 impl Source {
@@ -260,13 +262,14 @@ impl Source {
             Source::Again(_) => "again",
             Source::Arbiter(_) => "arbiter",
             Source::Canary(_) => "check",
+            Source::Own(_) => "own",
         }
     }
 
     /// The unit that it follows on.
     pub const fn before(self) -> Option<UnitId> {
         match self {
-            Source::Campaign => None,
+            Source::Campaign | Source::Own(_) => None,
             Source::Again(unit) | Source::Arbiter(unit) | Source::Canary(unit) => Some(unit),
         }
     }

@@ -62,6 +62,8 @@ pub(crate) enum Timer {
     Loan(AccountId),
     /// A machine may be free for what waits, since the entry before had too many of them; or its rent ends soon.
     Machine(MachineId),
+    /// An hour of a machine's weight is over.
+    Weight(MachineId),
 }
 
 impl Timer {
@@ -70,7 +72,7 @@ impl Timer {
         match self {
             Timer::Offer(_) | Timer::Proposal(_) | Timer::Stake(_) | Timer::Loan(_) => 1,
             Timer::Order(_) | Timer::Agreement(_) => 4,
-            Timer::Power(_) => 16,
+            Timer::Power(_) | Timer::Weight(_) => 16,
             Timer::Drill { .. }
             | Timer::Reveal(_)
             | Timer::Lease { .. }

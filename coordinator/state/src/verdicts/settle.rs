@@ -2,6 +2,7 @@
 
 use crate::{
     accounts::keys,
+    blocks::weights,
     closing::CloseReason,
     context::Context,
     earning,
@@ -61,11 +62,16 @@ pub(super) fn conclude(state: &mut State, ctx: &mut Context, job: JobId) {
     for machine in others {
         standing::mark_guilty(state, job, machine);
     }
-    withhold(state, ctx, job);
+    let credits = withhold(state, ctx, job);
     let Some(row) = state.jobs.judged(&job) else { return };
     row.accuracy = Some(accuracy);
     row.accepted = Some(true);
     pay(state, ctx, job);
+    for (machine, micro_ut) in credits {
+        let fee = |row: &JobRow| row.member(machine)?.paid_training.fee_paid(row.fee_bp);
+        let fee = state.jobs.get(&job).and_then(fee).unwrap_or(Money::ZERO);
+        weights::trained(state, ctx, machine, micro_ut, fee);
+    }
     close::close(state, ctx, job, JobState::Settled, CloseReason::Completed, "");
 }
 
@@ -97,8 +103,8 @@ fn counted(state: &State, job: JobId) -> Option<(Accuracy, Vec<MachineId>)> {
     Some((accuracy, others))
 }
 
-/// Leases with a segment that stayed shut are neither paid nor credited. Then credits all others.
-fn withhold(state: &mut State, ctx: &mut Context, job: JobId) {
+/// Leases with a segment that stayed shut are neither paid nor credited. Then credits all others, and answers with how much each, micro-ut.
+fn withhold(state: &mut State, ctx: &mut Context, job: JobId) -> Vec<(MachineId, u128)> {
     let shut: BTreeSet<(u32, MachineId, u32)> = state
         .replays_of(job)
         .filter(|replay| replay.state == ReplayState::Unopened)
@@ -115,7 +121,7 @@ fn withhold(state: &mut State, ctx: &mut Context, job: JobId) {
             *tasks = tasks.saturating_add(1);
         }
     }
-    let Some(row) = state.jobs.judged(&job) else { return };
+    let Some(row) = state.jobs.judged(&job) else { return Vec::new() };
     let credit = row.spec.credit_micro_ut();
     let mut credits = Vec::new();
     for member in row.members.iter_mut().filter(|member| member.standing != Standing::Guilty) {
@@ -131,9 +137,10 @@ fn withhold(state: &mut State, ctx: &mut Context, job: JobId) {
     for (machine, micro_ut) in &credits {
         power::trained(state, *machine, *micro_ut);
     }
-    for machine in credits.into_iter().map(|(machine, _)| machine).chain(replayed) {
+    for machine in credits.iter().map(|(machine, _)| *machine).chain(replayed) {
         live::machine_changed(state, ctx, machine);
     }
+    credits
 }
 
 /// The verifier of each segment that it found to be what the prover had sealed. The beacon drew it, and its result was

@@ -18,12 +18,14 @@
 //! agreement a 0 unstarted                         # its machine does not
 //! submission s x                                  # names what schedule x submitted last
 //! answer m1                                       # does honestly whatever the machine is owed, once
+//! answer_rows m1                                  # shows the rows of one unit, which the coordinators find right
 //! see account alice balance=95MAI held=0
 //! events offer.made                               # kinds of the last entry's events, in order
 //! ```
 
 mod admin;
 mod arrays;
+mod blocks;
 mod commands;
 mod market;
 mod sight;
@@ -41,6 +43,16 @@ pub fn run(name: &str, text: &str) -> BTreeSet<&'static str> {
     let (world, met) = play(name, text);
     world.finish();
     met
+}
+
+/// The world that a scenario leaves.
+pub fn world_of(text: &str) -> World {
+    play("", text).0
+}
+
+/// More lines in a world.
+pub fn go_on(world: &mut World, text: &str) {
+    text.lines().for_each(|line| step(world, line.trim(), line, &mut BTreeSet::new()));
 }
 
 fn play(name: &str, text: &str) -> (World, BTreeSet<&'static str>) {
@@ -130,6 +142,16 @@ fn step(world: &mut World, line: &str, place: &str, met: &mut BTreeSet<&'static 
         for (text, outcome) in answer(world, machine) {
             assert_eq!(outcome, Outcome::DONE, "{place}: {text}");
         }
+    } else if let Some(machine) = line.strip_prefix("answer_rows ") {
+        let unit = world.state.owed(world.machine(machine)).into_iter().find_map(|owed| match owed.task {
+            Task::ShowRows { unit, .. } => Some(unit),
+            _ => None,
+        });
+        world.names.insert("owed".into(), unit.unwrap_or_else(|| panic!("{place}: no rows are owed")).0);
+        say(world, &format!("{machine}: rows unit=owed => done"), place, met);
+        for node in 1..=world.state.majority() {
+            say(world, &format!("n{node}: finding unit=owed shown=1 => done"), place, met);
+        }
     } else if let Some(time) = line.strip_prefix("at ") {
         world.now_ms = world.now_ms.checked_add_signed(duration_ms(time)).unwrap();
     } else if line == "tick" {
@@ -181,7 +203,7 @@ pub fn answer(world: &mut World, name: &str) -> Vec<(String, Outcome)> {
     for assignment in world.state.owed(world.machine(name)) {
         // Nothing is to give back of a lease that was just done.
         let still_owed = || world.state.owed(world.machine(name)).iter().any(|owed| owed.key == assignment.key);
-        if matches!(assignment.task, Task::ReturnBlocks { .. }) && !still_owed() {
+        if matches!(assignment.task, Task::ReturnBlocks { .. } | Task::Block(_)) && !still_owed() {
             continue;
         }
         let place = assignment.key.as_str();
@@ -213,6 +235,7 @@ pub fn answer(world: &mut World, name: &str) -> Vec<(String, Outcome)> {
                 let models = if models.is_empty() { String::new() } else { format!(" models={}", models.join(",")) };
                 vec![format!("replayed job=owed segment={segment} attempt={attempt}{models}")]
             }
+            Task::Block(task) => blocks::answer(world, name, task),
             Task::Show { .. } => Vec::new(),
             Task::Open { job, segment, .. } => {
                 world.names.insert("owed".into(), job.0);

@@ -7,6 +7,7 @@ use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{beacon, sha256, vrf};
 use matrixai_state::{
     Applied, EnvelopeResult, Outcome, State,
+    blocks::{BlockFindings, scribe::Scribe},
     ids::{AccountId, JobId, MachineId, NodeId},
     snapshot,
 };
@@ -105,12 +106,19 @@ pub fn node_seed(id: u64) -> [u8; 32] {
     sha256(&[b"node", &id.to_le_bytes()])
 }
 
-/// The key of a name: `n1`, `n2`, … are the nodes' (real ones, since they prove shares), others are just 32 bytes.
+/// The key of a name: `n1`, `n2`, … are the nodes' (real ones, since they prove shares), those of `rig…` are real too, others are
+/// just 32 bytes.
 pub fn key(name: &str) -> [u8; 32] {
-    match name.strip_prefix('n').and_then(|number| number.parse().ok()) {
-        Some(id) => vrf::public_key(&node_seed(id)),
-        None => sha256(&[b"key", name.as_bytes()]),
-    }
+    if node_number(name).is_some() || name.starts_with("rig") { vrf::public_key(&seed(name)) } else { seed(name) }
+}
+
+/// The private seed of a name.
+pub fn seed(name: &str) -> [u8; 32] {
+    node_number(name).map_or_else(|| sha256(&[b"key", name.as_bytes()]), node_seed)
+}
+
+fn node_number(name: &str) -> Option<u64> {
+    name.strip_prefix('n')?.parse().ok()
 }
 
 /// How an envelope differs from an ordinary one.
@@ -142,6 +150,9 @@ pub struct World {
     pub last: Applied,
     /// Sum of all changes of balances and holds so far.
     moved: i128,
+    scribe: Scribe,
+    /// What the entries of each block come to.
+    pub findings: BTreeMap<u64, BlockFindings>,
 }
 
 impl World {
@@ -157,6 +168,8 @@ impl World {
         #[cfg(feature = "measure")]
         matrixai_state::measure::by_definition(&mut naive);
         Self {
+            scribe: Scribe::behind(&state),
+            findings: BTreeMap::new(),
             state,
             twin,
             #[cfg(feature = "measure")]
@@ -239,6 +252,7 @@ impl World {
         self.moved += applied.movements.iter().map(|m| m.balance_change + m.held_change).sum::<i128>();
         let made = self.state.minted().units() as i128 - self.state.burned().units() as i128;
         assert_eq!(self.moved, made, "movements sum to what was made and not burned");
+        self.findings.extend(self.scribe.take(index, &entry, self.state.landmark(&applied)));
         self.log.push((index, entry));
         self.last = applied;
         &self.last

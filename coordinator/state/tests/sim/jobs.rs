@@ -155,6 +155,7 @@ pub fn train_lease(sim: &Sim, machine: &str) -> Option<(u32, u32, Vec<u32>)> {
         | Task::Replay { .. }
         | Task::Open { .. }
         | Task::Show { .. }
+        | Task::Block(_)
         | Task::Array { .. }
         | Task::ReturnBlocks { .. }
         | Task::ShowRows { .. }

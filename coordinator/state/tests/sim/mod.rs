@@ -374,6 +374,7 @@ impl Sim {
             | Task::Reduce { .. }
             | Task::Open { .. }
             | Task::Show { .. }
+            | Task::Block(_)
             | Task::Array { .. }
             | Task::ReturnBlocks { .. }
             | Task::Begin { .. } => 0,

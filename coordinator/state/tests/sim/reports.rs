@@ -18,6 +18,7 @@ pub fn needs_slot(task: &Task) -> bool {
         | Task::Reduce { .. }
         | Task::Open { .. }
         | Task::Show { .. }
+        | Task::Block(_)
         | Task::ReturnBlocks { .. }
         | Task::Begin { .. } => false,
     }
@@ -114,7 +115,7 @@ fn plain_report(state: &State, worker: &Worker, assignment: &Assignment) -> Opti
             let root = lie(root, habits.lie_trace);
             trace_opened(name, *job, *segment, (*round, *virtual_worker), root)
         }
-        Task::Show { .. } => return None,
+        Task::Show { .. } | Task::Block(_) => return None,
         // No machine of this simulation takes any.
         Task::Array { .. } | Task::ReturnBlocks { .. } => return None,
         Task::Begin { agreement } => Kind::AgreementStarted(v1::AgreementStarted { agreement: agreement.0.to_vec() }),

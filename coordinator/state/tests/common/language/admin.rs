@@ -17,7 +17,8 @@ pub(super) fn limits(args: &Args<'_>) -> v1::Limits {
     }
 }
 
-/// `genesis emission=100 halving=3 subsidy_bp=2500 campaign_bp=2500 burn_bp=5000 issuer=bank issue_max=10MAI dispute=60`
+/// `genesis emission=100 halving=3 subsidy_bp=2500 campaign_bp=2500 burn_bp=5000 issuer=bank issue_max=10MAI dispute=60
+/// block_bp=5000 block_epochs=2`
 pub(super) fn economy(args: &Args<'_>) -> Option<v1::Economy> {
     let economy = v1::Economy {
         emission: args.get("emission").map(plain).unwrap_or_default(),
@@ -28,6 +29,8 @@ pub(super) fn economy(args: &Args<'_>) -> Option<v1::Economy> {
         issuer: args.get("issuer").map_or_else(Vec::new, |name| key(name).to_vec()),
         issue_max: args.get("issue_max").map(plain).unwrap_or_default(),
         dispute_s: args.number("dispute", 0),
+        block_bp: args.number("block_bp", 0) as u32,
+        block_epochs: args.number("block_epochs", 0) as u32,
     };
     (economy != v1::Economy::default()).then_some(economy)
 }
@@ -71,6 +74,10 @@ pub(super) fn action(world: &World, args: &Args<'_>) -> v1::admin_action::Kind {
         "power" => Kind::SetPowerPolicy(v1::SetPowerPolicy { policy: Some(power(args)) }),
         "disagreement" => Kind::SetDisagreement(v1::SetDisagreement { policy: args.need("policy").to_owned() }),
         "stake" => Kind::SetStake(v1::SetStake { amount: args.money("amount", "0") }),
+        "blocks" => Kind::SetBlocks(v1::SetBlocks {
+            block_bp: args.number("bp", 0) as u32,
+            block_epochs: args.number("epochs", 0) as u32,
+        }),
         "issue" => Kind::Issue(v1::Issue { amount: args.money("amount", "0"), reference: reference(args) }),
         "redeem" => Kind::Redeem(v1::Redeem { amount: args.money("amount", "0"), reference: reference(args) }),
         "grant" => Kind::Grant(v1::Grant {

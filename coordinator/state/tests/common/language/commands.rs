@@ -1,6 +1,6 @@
 //! A scenario's commands by their short names, and what they have for arguments that are not given.
 
-use super::{Args, World, admin, arrays, duration_ms, key, market, named_hash, words::numbers};
+use super::{Args, World, admin, arrays, blocks, duration_ms, key, market, named_hash, words::numbers};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{drilling, sha256, training};
 use matrixai_state::ids::{JobId, UnitId};
@@ -180,7 +180,9 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
             root: named_hash(args.get("root").unwrap_or("root")).to_vec(),
             segment: args.get("segment").map(|name| named_hash(name).to_vec()).unwrap_or_default(),
         }),
-        other => arrays::command(world, signer, other, args).unwrap_or_else(|| market::command(world, other, args)),
+        other => arrays::command(world, signer, other, args)
+            .or_else(|| blocks::command(world, signer, other, args))
+            .unwrap_or_else(|| market::command(world, other, args)),
     }
 }
 

@@ -80,6 +80,7 @@ pub fn see(world: &World, rest: &str, place: &str) {
             for budget in ["treasury", "subsidy", "campaigns"] {
                 fields.insert(budget, balance(budget).to_string());
             }
+            fields.insert("blocks", world.state.owed_for_blocks().to_string());
             fields.insert("subsidy_left", world.state.rewards().subsidy_left.to_string());
             fields.insert("drilled", world.state.rewards().drilled_micro_ut.to_string());
         }
@@ -114,6 +115,7 @@ pub fn see(world: &World, rest: &str, place: &str) {
         // Rows of drilling and jobs are shown whole: `see unit u ~Revealing`.
         "unit" => contains(&world.state.unit(UnitId(world.named(name))), &args),
         "campaign" => contains(&world.state.campaign(CampaignId(world.named(name))), &args),
+        "block" | "weight" => fields = super::blocks::fields(world, what, name, place),
         "array" => fields = super::arrays::fields(world, name, place),
         // Which of a job's drawers somebody opens: `see drawers j alice=given,made m1=none`.
         "drawers" => fields = args.pairs().map(|(who, _)| (who, opened(world, name, who))).collect(),

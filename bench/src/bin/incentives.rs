@@ -1,0 +1,58 @@
+//! What a liar earns by blocks, and what checking one costs.
+//!
+//! `cargo run --release -p matrixai-bench --bin incentives -- [--blocks 200] [--machines 30] [--accounts 10000] [--epochs 75]`. A line for
+//! each strategy, with a tenth and with a third of the machines; the last line is JSON. The exit status is 1 if a strategy gains more than
+//! the rules allow, or checking 1,000 commands a second takes more than 5 % of a core.
+
+use clap::Parser;
+use matrixai_bench::{
+    incentives::{Strategy, cost, weighing::Weighing},
+    report,
+};
+use serde_json::json;
+use std::process::ExitCode;
+
+const COMMANDS_PER_S: u64 = 1_000;
+const CHECKING_MAX: f64 = 0.05;
+
+#[derive(Debug, Parser)]
+struct Args {
+    /// Blocks for each strategy.
+    #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..))]
+    blocks: u64,
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u16).range(10..))]
+    machines: u16,
+    /// Of the state whose block is checked.
+    #[arg(long, default_value_t = 10_000)]
+    accounts: u64,
+    /// Of that block, eight seconds each.
+    #[arg(long, default_value_t = 75, value_parser = clap::value_parser!(u32).range(2..=1_000))]
+    epochs: u32,
+}
+
+fn main() -> ExitCode {
+    let Args { blocks, machines, accounts, epochs } = Args::parse();
+    let (machines, mut rows, mut good) = (usize::from(machines), Vec::new(), true);
+    report::note("strategy            weight  formula  measured");
+    for strategy in Strategy::ALL {
+        for party in [machines / 10, machines / 3] {
+            let income = strategy.play(party, machines, blocks);
+            let (name, share, profit) = (format!("{strategy:?}"), income.share / blocks as f64, income.profit());
+            let formula = strategy.formula(share, party);
+            let [share_shown, expected, found] = [share, formula, profit].map(|part| 100.0 * part);
+            report::note(&format!("{name:18} {share_shown:5.0} % {expected:+6.1} % {found:+7.1} %"));
+            good &= strategy.is_bounded(&income);
+            rows.push(json!({ "strategy": name, "weight": share, "formula": formula, "measured": profit }));
+        }
+    }
+    for weighing in Weighing::ALL {
+        let (name, formula, profit) = (format!("{weighing:?}"), weighing.formula(), weighing.play(3));
+        report::note(&format!("{name:24} ≤ {:+6.1} % {:+7.1} %", 100.0 * formula, 100.0 * profit));
+        good &= profit <= 0.0;
+        rows.push(json!({ "strategy": name, "formula": formula, "measured": profit }));
+    }
+    report::finish(cost::of_checking(accounts, COMMANDS_PER_S, epochs).map(|checking| {
+        report::note(&format!("checking takes {:.1} % of a core", 100.0 * checking));
+        (json!({ "strategies": rows, "checking": checking }), good && checking <= CHECKING_MAX)
+    }))
+}

@@ -1,0 +1,28 @@
+//! Every way to cheat at blocks, for a few of them. (`bench --bin incentives` plays many.)
+
+use matrixai_bench::incentives::{Strategy, cost, weighing::Weighing};
+
+#[test]
+fn no_strategy_gains_more_than_checking_costs_and_those_that_should_lose_do() {
+    for strategy in Strategy::ALL {
+        let income = strategy.play(1, 4, 8);
+        assert!(strategy.is_bounded(&income) && income.checking > 0.0, "{strategy:?}: {income:?}");
+        let formula = strategy.formula(0.25, 1);
+        assert_eq!(income.profit() < -0.1, formula < -0.1, "{strategy:?}: {income:?}");
+        assert!(formula != 0.0 || income.profit().abs() < 1e-6, "{strategy:?}: {income:?}");
+    }
+}
+
+#[test]
+fn no_way_to_come_by_weight_gains_and_each_is_near_its_formula() {
+    for weighing in Weighing::ALL {
+        let (formula, profit) = (weighing.formula(), weighing.play(2));
+        assert!(profit <= 0.0 && profit <= formula + 0.01, "{weighing:?}: {profit}");
+        assert!(weighing == Weighing::SkipsRows || profit > formula - 0.1, "{weighing:?}: {profit}");
+    }
+}
+
+#[test]
+fn a_writer_finds_what_the_coordinators_found() {
+    assert!(cost::of_checking(10, 20, 2).unwrap() > 0.0);
+}

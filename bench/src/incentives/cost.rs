@@ -1,0 +1,85 @@
+//! What checking a block costs a writer: the shipped checker on one thread, over a log of signed transfers.
+
+use super::{
+    Strategy,
+    network::{EPOCH_BEATS, Network, signed, signer},
+};
+use crate::Result;
+use matrixai_coordinator::blocks::BlockLoader;
+use matrixai_proto::v1::{self, command::Kind};
+use matrixai_state::{blocks::BlockStage, ids::AccountId, snapshot::Chunks};
+use rustix::time::{ClockId, clock_gettime};
+
+/// Entries of a second, and accounts that one entry opens.
+const ENTRIES_A_SECOND: u64 = 20;
+const OPENED_AT_ONCE: usize = 2_000;
+
+/// The processor time of applying a block of so many epochs, in parts of the block's time. Each of so many commands a second is a transfer
+/// between two of the accounts, in an envelope of its own.
+///
+/// # Errors
+/// When the checker does not find what the coordinators found.
+pub fn of_checking(accounts: u64, commands_per_s: u64, epochs: u32) -> Result<f64> {
+    let mut network = Network::new(1, epochs);
+    let users: Vec<_> = (0..accounts.max(2)).map(|number| signer("user", number)).collect();
+    for some in users.chunks(OPENED_AT_ONCE) {
+        let draw = v1::FaucetDraw { amount: "1000000".to_owned() };
+        for command in [Kind::CreateAccount(v1::CreateAccount::default()), Kind::FaucetDraw(draw)] {
+            let envelopes = some.iter().map(|user| network.unsigned(user.public_key(), command.clone())).collect();
+            network.apply(envelopes);
+        }
+    }
+    // A block begins where the last written one has ended.
+    network.commit(0);
+    while network.weight(0) == 0 {
+        network.check_units(|| true);
+        network.commit(0);
+    }
+    network.while_in(&[BlockStage::Seeding, BlockStage::Tickets]);
+    network.until_cut();
+    let (start, cluster_id) = (network.state.clone(), *network.state.cluster_id());
+    network.log = Some(Vec::new());
+    network.while_in(&[BlockStage::Seeding]);
+    Strategy::Honest.draw(&mut network, 0);
+    Strategy::Honest.write(&mut network, 0);
+    // The seconds that the last block's writing has taken are made up for.
+    let (seconds, mut turn) = (u64::from(epochs * EPOCH_BEATS), 0_u64);
+    let left = (start.beacon().0 + seconds).checked_sub(network.state.beacon().0).filter(|left| *left > 0);
+    let left = left.ok_or("the block is too short")?;
+    for _ in 0..left {
+        for _ in 0..(ENTRIES_A_SECOND * seconds).div_ceil(left) {
+            let transfer = |_| {
+                turn = turn.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+                let from = (turn >> 33) as usize % users.len();
+                let to = AccountId::of_key(&cluster_id, &users[(from + users.len() / 2) % users.len()].public_key());
+                let transfer = v1::Transfer { to: to.0.to_vec(), amount: "1".to_owned(), ..Default::default() };
+                let envelope = network.unsigned(users[from].public_key(), Kind::Transfer(transfer));
+                signed(&users[from], envelope)
+            };
+            let envelopes = (0..commands_per_s / ENTRIES_A_SECOND).map(transfer).collect();
+            network.apply(envelopes);
+        }
+        network.beat(true);
+    }
+
+    let mut loader = BlockLoader::default();
+    Chunks::new(start.clone(), Vec::new()).try_for_each(|chunk| loader.push(&chunk))?;
+    let mut checker = loader.finish(&cluster_id)?;
+    let begun = thread_seconds();
+    for (index, entry) in (start.index() + 1..).zip(network.log.iter().flatten()) {
+        checker.apply(index, entry)?;
+    }
+    let row = network.state.open_block().ok_or("no block was cut")?;
+    let found = checker.finish(&row.header)?;
+    let took = thread_seconds() - begun;
+    if found != (row.header_with(&network.findings.0), network.findings.0.secret) {
+        return Err("the checker has found another block than the coordinators".to_owned());
+    }
+    let sent = left * (ENTRIES_A_SECOND * seconds).div_ceil(left);
+    Ok(took * ENTRIES_A_SECOND as f64 / sent as f64)
+}
+
+fn thread_seconds() -> f64 {
+    let time = clock_gettime(ClockId::ThreadCPUTime);
+    time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
+}

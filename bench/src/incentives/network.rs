@@ -1,0 +1,329 @@
+//! A cluster on one thread: the shipped state machine, three shipped cores as its voters, and a leader that does what it is told.
+
+use matrixai_coordinator::core::{Action, Core, CoreConfig, Errand, Event, Role, ShownTicket};
+use matrixai_proto::{
+    envelope::{COMMANDS, Signer, signed_bytes},
+    v1::{self, command::Kind},
+};
+use matrixai_protocol::{Hash, beacon, blocks::own_workload, power::REST, sha256, vrf};
+use matrixai_state::{
+    Applied, State, Task,
+    blocks::{BlockFindings, BlockRow, BlockStage, scribe::Scribe},
+    drilling::Case,
+    ids::{Key, MachineId, NodeId},
+    owed::BlockTask,
+    rules,
+};
+use prost::Message as _;
+use std::{ops::Range, sync::Arc};
+
+/// Of a block of the usual length, minor units.
+pub(super) const REWARD: u128 = 1_000_000_000;
+pub(super) const EPOCH_BEATS: u32 = 8;
+const VOTERS: u64 = 3;
+const BEAT_MS: u64 = 1_000;
+/// The beginning of an hour.
+const START_MS: u64 = 1_800_000_000_000;
+
+pub(super) struct Network {
+    pub(super) state: State,
+    pub(super) machines: Vec<Signer>,
+    pub(super) now_ms: u64,
+    /// Of the newest block, and of the one before.
+    pub(super) findings: (BlockFindings, BlockFindings),
+    /// What comes out for the newest block without the roots in the middle of its epochs.
+    pub(super) hasty_secret: Hash,
+    /// The leader logs tickets of so many first machines only.
+    pub(super) takes_tickets_below: usize,
+    /// Where entries are kept, if anybody wants them.
+    pub(super) log: Option<Vec<Vec<u8>>>,
+    voters: Vec<(Signer, Core)>,
+    scribe: Scribe,
+    hasty: Scribe,
+    /// What voters have sent the leader.
+    relayed: Vec<v1::Envelope>,
+    envelopes: u128,
+}
+
+pub(super) fn signer(kind: &str, number: u64) -> Signer {
+    Signer::from_seed(sha256(&[kind.as_bytes(), &number.to_le_bytes()])).expect("every seed is a key")
+}
+
+pub(super) fn signed(by: &Signer, envelope: v1::Envelope) -> v1::Envelope {
+    v1::Envelope { signature: by.sign_raw(&signed_bytes(&envelope)).to_vec(), ..envelope }
+}
+
+impl Network {
+    /// Machines that are online and weigh nothing yet, each of an owner of its own.
+    pub(super) fn new(machines: usize, block_epochs: u32) -> Self {
+        let node = |id: u64| {
+            let (grpc, web) = (format!("node-{id}:1"), format!("node-{id}:2"));
+            v1::GenesisNode { id, key: signer("node", id).public_key().to_vec(), grpc, web }
+        };
+        let emission = (REWARD / u128::from(block_epochs)).to_string();
+        let economy =
+            v1::Economy { emission, halving_epochs: 1 << 30, block_bp: 10_000, block_epochs, ..Default::default() };
+        let genesis = v1::Genesis {
+            format: 1,
+            network: "incentives".to_owned(),
+            test_network: true,
+            nodes: (1..=VOTERS).map(node).collect(),
+            admin_keys: vec![signer("admin", 0).public_key().to_vec()],
+            faucet_daily: (REWARD << 30).to_string(),
+            faucet_total: (REWARD << 50).to_string(),
+            fee_bp: 100,
+            beat_ms: BEAT_MS,
+            r0: vec![0; 32],
+            machine_timeout_ms: 1,
+            epoch_beats: EPOCH_BEATS,
+            created_ms: START_MS,
+            economy: Some(economy),
+            ..Default::default()
+        };
+        let state = State::genesis(&genesis.encode_to_vec()).expect("this is a genesis");
+        let voter = |me: u64| {
+            let (cluster_id, signer_of, rules) = (*state.cluster_id(), signer("node", me), rules::NEWEST);
+            let (told, boot, beat_ms, machine_timeout_ms) = (Vec::new(), [0; 8], BEAT_MS, 1);
+            let config =
+                CoreConfig { me, cluster_id, told, signer: signer_of, boot, beat_ms, machine_timeout_ms, rules };
+            let mut core = Core::new(config, Arc::new(state.clone()));
+            core.on(Event::Role { role: Role::Follower, leader: 1 }, 0);
+            (signer("node", me), core)
+        };
+        let none = BlockFindings { log: [0; 32], root: [0; 32], secret: [0; 32] };
+        let mut network = Self {
+            voters: (1..=VOTERS).map(voter).collect(),
+            scribe: Scribe::behind(&state),
+            hasty: Scribe::behind(&state),
+            hasty_secret: [0; 32],
+            state,
+            machines: Vec::new(),
+            now_ms: START_MS,
+            findings: (none, none),
+            takes_tickets_below: usize::MAX,
+            log: None,
+            relayed: Vec::new(),
+            envelopes: 0,
+        };
+        for _ in 0..machines {
+            network.enrol();
+        }
+        network
+    }
+
+    /// Machines that all have nearly the same weight, which outlasts its hour; no block is open.
+    pub(super) fn weighed(machines: usize) -> Self {
+        let mut network = Self::new(machines, 1);
+        let is_light = |network: &Self, machine: usize| network.weight(machine) < 2 * REST;
+        while (0..machines).any(|machine| is_light(&network, machine)) {
+            let lacking: Vec<usize> = (0..machines).filter(|machine| is_light(&network, *machine)).collect();
+            for machine in lacking {
+                network.commit(machine);
+            }
+            network.check_units(|| true);
+        }
+        network.while_in(&[BlockStage::Seeding, BlockStage::Tickets]);
+        network
+    }
+
+    /// One more machine; answers its place.
+    pub(super) fn enrol(&mut self) -> usize {
+        let number = self.machines.len();
+        let (owner, machine) = (signer("owner", number as u64).public_key(), signer("machine", number as u64));
+        let inventory = Some(v1::Inventory { cores: 1, ram_bytes: 1 << 34, ..Default::default() });
+        let enrolment =
+            v1::EnrolMachine { machine_key: machine.public_key().to_vec(), possession: vec![0; 64], inventory };
+        self.machines.push(machine);
+        self.say(owner, Kind::CreateAccount(v1::CreateAccount::default()));
+        self.say(owner, Kind::EnrolMachine(enrolment));
+        let online = v1::MachineOnline { machine: self.id(number).0.to_vec(), round_trip_us: 1 };
+        self.lead(Kind::MachineOnline(online));
+        number
+    }
+
+    pub(super) fn id(&self, machine: usize) -> MachineId {
+        MachineId::of_key(self.state.cluster_id(), &self.machines[machine].public_key())
+    }
+
+    pub(super) fn weight(&self, machine: usize) -> u64 {
+        self.state.weight(self.id(machine)).map_or(0, |row| row.weight)
+    }
+
+    /// What these machines' owners have, and are owed by weight, minor units.
+    pub(super) fn wealth(&self, machines: Range<usize>) -> f64 {
+        let of = |machine: usize| {
+            let owner = self.state.account(self.state.machine(self.id(machine))?.owner)?;
+            let owed = self.state.unsettled(self.state.weight(self.id(machine))?);
+            Some((owner.balance.units() + owner.held.units() + owed.units()) as f64)
+        };
+        machines.filter_map(of).sum()
+    }
+
+    /// A machine commits to the own unit that it is owed; answers what that is worth, micro-ut.
+    pub(super) fn commit(&mut self, machine: usize) -> u128 {
+        let own = self.state.owed(self.id(machine)).into_iter().find_map(|owed| match owed.task {
+            Task::Block(BlockTask::OwnUnit { number, size }) => Some((number, size)),
+            _ => None,
+        });
+        let Some((number, size)) = own else { return 0 };
+        let commit = v1::CommitOwnUnit { number, size, digest: vec![1; 32] };
+        self.say(self.machines[machine].public_key(), Kind::CommitOwnUnit(commit));
+        own_workload(size).map_or(0, |workload| workload.credit_micro_ut())
+    }
+
+    /// Has the beacon draw among the units that wait, and the voters find each drawn row right or not.
+    pub(super) fn check_units(&mut self, mut right: impl FnMut() -> bool) {
+        (0..2).for_each(|_| self.beat(true));
+        for machine in 0..self.machines.len() {
+            for owed in self.state.owed(self.id(machine)) {
+                let Task::ShowRows { unit, .. } = owed.task else { continue };
+                let shown = v1::ShowRows { unit: unit.0.to_vec(), rows: vec![1; 32] };
+                self.say(self.machines[machine].public_key(), Kind::ShowRows(shown));
+            }
+        }
+        self.judge(|_| if right() { Vec::new() } else { vec![0] });
+    }
+
+    /// The voters find these parties of each open case wrong.
+    pub(super) fn judge(&mut self, mut wrong: impl FnMut(&Case) -> Vec<u32>) {
+        for case in self.state.cases(NodeId(1)).collect::<Vec<_>>() {
+            let finding =
+                v1::ReportFinding { unit: case.unit.0.to_vec(), shown: case.shown, wrong: wrong(&case), row: 0 };
+            (0..2).for_each(|voter| self.say(self.voters[voter].0.public_key(), Kind::ReportFinding(finding.clone())));
+        }
+    }
+
+    pub(super) fn in_stage(&self, stage: BlockStage) -> Option<BlockRow> {
+        self.state.open_block().filter(|row| row.stage == stage).cloned()
+    }
+
+    /// Beats until a block is cut, unless one was just now.
+    pub(super) fn until_cut(&mut self) -> BlockRow {
+        loop {
+            match self.in_stage(BlockStage::Seeding) {
+                Some(row) => return row,
+                None => self.beat(true),
+            }
+        }
+    }
+
+    /// Logs what voters say, and beats when they have nothing to say, as long as a block is in one of these stages.
+    pub(super) fn while_in(&mut self, stages: &[BlockStage]) {
+        while self.state.open_block().is_some_and(|row| stages.contains(&row.stage)) {
+            let mut relayed = std::mem::take(&mut self.relayed);
+            relayed.retain(|envelope| self.is_taken(envelope));
+            if relayed.is_empty() { self.beat(true) } else { self.apply(relayed) }
+        }
+    }
+
+    /// Whether the leader logs what a voter has sent.
+    fn is_taken(&self, envelope: &v1::Envelope) -> bool {
+        let commands = v1::Batch::decode(envelope.payload.as_slice()).unwrap_or_default().commands;
+        let taken = |of: &[u8]| (0..self.machines.len()).take(self.takes_tickets_below).any(|at| self.id(at).0 == of);
+        commands.iter().all(|command| !matches!(&command.kind, Some(Kind::EnterTicket(of)) if !taken(&of.machine)))
+    }
+
+    /// A machine shows its ticket to every voter and sends it to the leader, if it is promising.
+    pub(super) fn send_ticket(&mut self, machine: usize, ticket: v1::EnterTicket) {
+        let Ok(runners) = self.state.ticket(ticket.block, self.id(machine), &ticket.proof) else { return };
+        self.tell(|| Event::TicketShown(Box::new(ShownTicket { ticket: ticket.clone(), runners })));
+        if machine < self.takes_tickets_below {
+            self.say(self.machines[machine].public_key(), Kind::EnterTicket(ticket));
+        }
+    }
+
+    fn next_beat(&self, whole: bool) -> Kind {
+        let (number, r) = self.state.beacon();
+        let alpha = beacon::alpha(self.state.cluster_id(), number + 1, &r);
+        let share = |(node, (voter, _)): (u64, &(Signer, Core))| v1::BeatShare {
+            node,
+            proof: vrf::prove(voter.seed(), &alpha).to_vec(),
+        };
+        let shares = (1..=VOTERS - u64::from(!whole)).zip(&self.voters).map(share).collect();
+        Kind::Beat(v1::Beat { number: number + 1, shares })
+    }
+
+    /// The next beat, with all shares or without the last.
+    pub(super) fn beat(&mut self, whole: bool) {
+        self.now_ms += BEAT_MS;
+        let wall_ms = self.now_ms;
+        self.tell(|| Event::Tick { wall_ms });
+        self.lead(self.next_beat(whole));
+    }
+
+    /// What the open block's tickets would prove if the next beat had all shares: a leader knows it before anybody else.
+    pub(super) fn alpha_of_whole_beat(&mut self) -> Hash {
+        let (mut state, envelope) =
+            (self.state.clone(), self.unsigned(self.voters[0].0.public_key(), self.next_beat(true)));
+        state.apply(state.index() + 1, &self.entry(vec![envelope]));
+        state.open_block().map(|row| row.header.alpha).unwrap_or_default()
+    }
+
+    /// The leader's own command.
+    fn lead(&mut self, command: Kind) {
+        self.say(self.voters[0].0.public_key(), command);
+    }
+
+    /// One command in an entry of its own. The state looks at no envelope's signature, so only those of a log that is kept have one.
+    pub(super) fn say(&mut self, key: Key, command: Kind) {
+        let mut envelope = self.unsigned(key, command);
+        let mut signers = self.voters.iter().map(|(voter, _)| voter).chain(&self.machines);
+        if let Some(by) = self.log.as_ref().and_then(|_| signers.find(|signer| signer.public_key() == key)) {
+            envelope = signed(by, envelope);
+        }
+        self.apply(vec![envelope]);
+    }
+
+    pub(super) fn unsigned(&mut self, key: Key, command: Kind) -> v1::Envelope {
+        self.envelopes += 1;
+        v1::Envelope {
+            cluster_id: self.state.cluster_id().to_vec(),
+            key: key.to_vec(),
+            method: COMMANDS.to_owned(),
+            command_id: self.envelopes.to_be_bytes().to_vec(),
+            expires_ms: self.now_ms + 30_000,
+            payload: v1::Batch { commands: vec![v1::Command { kind: Some(command) }], linked: false }.encode_to_vec(),
+            signature: vec![0; 64],
+        }
+    }
+
+    fn entry(&self, envelopes: Vec<v1::Envelope>) -> Vec<u8> {
+        let envelopes = envelopes.iter().map(|envelope| envelope.encode_to_vec()).collect();
+        v1::LogEntry { now_ms: self.now_ms, rules_version: rules::NEWEST, envelopes }.encode_to_vec()
+    }
+
+    pub(super) fn apply(&mut self, envelopes: Vec<v1::Envelope>) {
+        let (index, entry) = (self.state.index() + 1, self.entry(envelopes));
+        let applied = self.state.apply(index, &entry);
+        if let Some((block, findings)) = self.scribe.take(index, &entry, self.state.landmark(&applied)) {
+            self.findings = (findings, self.findings.0);
+            self.tell(|| Event::BlockFound { block, findings });
+        }
+        if let Some((_, findings)) = self.hasty.take(index, &entry, self.state.landmark(&Applied::default())) {
+            self.hasty_secret = findings.secret;
+        }
+        if !applied.effects.is_empty() || self.in_stage(BlockStage::Tickets).is_some() {
+            let view = Arc::new(self.state.clone());
+            self.tell(|| Event::Applied { state: Some(view.clone()), entries: vec![applied.clone()] });
+        }
+        self.log.iter_mut().for_each(|log| log.push(entry.clone()));
+    }
+
+    /// Tells every voter, and carries what they say to each other and to the leader.
+    fn tell(&mut self, event: impl Fn() -> Event) {
+        let now = self.now_ms - START_MS;
+        for from in 1..=VOTERS {
+            for action in self.voters[from as usize - 1].1.on(event(), now) {
+                match action {
+                    Action::Relay(envelope) => self.relayed.push(envelope),
+                    Action::Errand(Errand::Broadcast(status)) => {
+                        for (_, (_, other)) in (1..).zip(&mut self.voters).filter(|(to, _)| *to != from) {
+                            other.on(Event::Status { from, status: status.clone() }, now);
+                        }
+                    }
+                    _ => {}
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! One file with everything that was signed of a block, and `audit block`, which decides by the log who was right.
+
+use crate::{
+    args::AuditBlockArgs,
+    client::{ask, refused},
+    error::{CliError, Result},
+    output,
+    verbs::{Desk, artifact},
+};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use matrixai_coordinator::blocks::{BlockAudit, BlockVerdict};
+use matrixai_proto::v1;
+use prost::Message as _;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::{
+    fs::File,
+    io::{BufRead as _, BufReader, Read as _},
+    path::Path,
+};
+
+/// Largest such file, bytes: a genesis and twenty statements are far less.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The messages `Genesis` and `Block`, in base64.
+#[derive(Debug, Serialize, Deserialize)]
+struct Statements {
+    genesis: String,
+    block: String,
+}
+
+/// A line of `log.jsonl`.
+#[derive(Debug, Deserialize)]
+struct Exported {
+    index: u64,
+    entry: String,
+}
+
+pub(crate) fn write(genesis: &[u8], block: &v1::Block, out: &Path) -> Result<()> {
+    let file = Statements { genesis: STANDARD.encode(genesis), block: STANDARD.encode(block.encode_to_vec()) };
+    artifact::write(out, format!("{:#}\n", json!(file)).as_bytes())
+}
+
+pub(crate) async fn audit(desk: &Desk, args: &AuditBlockArgs) -> Result<()> {
+    let mut audit = read(&args.file)?;
+    match &args.export {
+        Some(folder) => replay_export(&mut audit, &folder.join("log.jsonl"))?,
+        None => {
+            let (client, request) =
+                (desk.client().await?, v1::ExportLogRequest { from_index: 1, to_index: audit.through() });
+            let mut entries = ask!(client, cluster_client::ClusterClient.export_log, request)?;
+            while let Some(entry) = entries.message().await.map_err(|status| refused(&status))? {
+                audit.apply(entry.index, &entry.entry).map_err(CliError::refused)?;
+            }
+        }
+    }
+    let verdicts = audit.finish().map_err(CliError::refused)?;
+    let wrong: Vec<&str> = verdicts.iter().filter(|of| of.wrong.is_some()).map(|of| of.who.as_str()).collect();
+    let verdict = match wrong.as_slice() {
+        [] => Ok(()),
+        some => Err(CliError::refused(format!("by this log these were wrong: {}", some.join(", ")))),
+    };
+    let statement = |of: &BlockVerdict| json!({ "who": of.who, "right": of.wrong.is_none(), "wrong": of.wrong });
+    let row = |of: &BlockVerdict| vec![of.who.clone(), of.wrong.unwrap_or("right").to_owned()];
+    let value = json!({ "statements": verdicts.iter().map(statement).collect::<Value>() });
+    desk.conclude(value, verdict, || output::table(&["who", "verdict"], &verdicts.iter().map(row).collect::<Vec<_>>()))
+}
+
+fn open(path: &Path) -> Result<BufReader<File>> {
+    File::open(path).map(BufReader::new).map_err(|error| CliError::local(&format!("read {}", path.display()), error))
+}
+
+fn read(path: &Path) -> Result<BlockAudit> {
+    let file = serde_json::from_reader(open(path)?.take(FILE_BYTES_MAX)).ok().and_then(|file: Statements| {
+        let block = v1::Block::decode(STANDARD.decode(file.block).ok()?.as_slice()).ok()?;
+        Some((STANDARD.decode(file.genesis).ok()?, block))
+    });
+    let none = || CliError::usage(format!("{} is no file of `block show --out`", path.display()));
+    let (genesis, block) = file.ok_or_else(none)?;
+    BlockAudit::new(&genesis, block).map_err(CliError::usage)
+}
+
+fn replay_export(audit: &mut BlockAudit, path: &Path) -> Result<()> {
+    for (line, number) in open(path)?.lines().zip(1..=audit.through()) {
+        let read = line.ok().and_then(|line| serde_json::from_str::<Exported>(&line).ok());
+        let read = read.and_then(|read| Some((read.index, hex::decode(read.entry).ok()?)));
+        let none = || CliError::usage(format!("line {number} of {} is no entry", path.display()));
+        let (index, entry) = read.ok_or_else(none)?;
+        audit.apply(index, &entry).map_err(CliError::refused)?;
+    }
+    Ok(())
+}

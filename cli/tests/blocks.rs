@@ -1,0 +1,121 @@
+//! Blocks on a real cluster: begun by its admin, written by workers, audited, and a receipt that is checked when the cluster is gone.
+#![allow(clippy::unwrap_used)]
+
+use crate::harness::{COORDINATOR, Cluster, Process, minor};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use matrixai_proto::{envelope::Signer, v1};
+use matrixai_protocol::blocks::{self, BlockHeader};
+use prost::Message as _;
+use serde_json::{Value, json};
+use std::fs;
+
+/// Has the first writer of a file of statements sign another root, with the key in its worker's folder.
+fn with_a_liar(cluster: &Cluster, file: &Value) -> Value {
+    let mut block = v1::Block::decode(STANDARD.decode(file["block"].as_str().unwrap()).unwrap().as_slice()).unwrap();
+    let statement = &mut block.statements[0];
+    let number = cluster.workers.iter().position(|of| of.text("machine_key") == hex::encode(&statement.key)).unwrap();
+    let seed = fs::read_to_string(cluster.home.path().join(format!("worker-{}/data/machine.key", number + 1))).unwrap();
+    let signer = Signer::from_seed(hex::FromHex::from_hex(seed.trim()).unwrap()).unwrap();
+    let header = BlockHeader { root: [7; 32], ..statement.header.as_ref().unwrap().try_into().unwrap() };
+    let checked = statement.checked.as_slice().try_into().unwrap();
+    statement.signature =
+        signer.sign_raw(&blocks::statement(&header.hash(&cluster.id()), &statement.ticket, checked)).to_vec();
+    statement.header = Some((&header).into());
+    json!({ "genesis": file["genesis"], "block": STANDARD.encode(block.encode_to_vec()) })
+}
+
+#[test]
+fn workers_write_the_block_that_holds_a_receipt() {
+    let mut cluster = Cluster::found();
+    cluster.add_workers(&["0.25", "0.25"]);
+    let home = cluster.home.path().to_owned();
+    let read = |name: &str| serde_json::from_slice::<Value>(&fs::read(home.join(name)).unwrap()).unwrap();
+    let write = |name: &str, value: &Value| fs::write(home.join(name), value.to_string()).unwrap();
+    cluster.run(&["admin", "blocks", "5000", "--block-epochs", "1", "--key", "operator.key"]);
+    cluster.until("a block is written", |cluster| newest_written(cluster) > 0);
+    assert!(cluster.run(&["cluster", "economy"])["heaviest"][0]["weight"].as_f64().unwrap() > 0.0);
+
+    let job = hex::encode(cluster.submit(1, 8, 2));
+    cluster.until("a block holds the receipt", |cluster| {
+        cluster.attempt(&["block", "receipt", &job, "--key", "buyer.key"]).is_ok()
+    });
+    let receipt = read("receipt.json");
+    assert!(cluster.workers.iter().any(|worker| receipt["block"]["machine"] == worker.text("machine")));
+    cluster.run(&["block", "show", &receipt["block"]["number"].to_string(), "--out", "block.json"]);
+    assert!(cluster.run(&["audit", "block", "block.json"])["statements"].as_array().unwrap().len() >= 3);
+    write("lie.json", &with_a_liar(&cluster, &read("block.json")));
+    cluster.run(&["audit", "export", "--out", "export"]);
+    let id = hex::encode(cluster.id());
+    cluster.coordinators.iter_mut().chain(&mut cluster.workers).for_each(|process| process.kill());
+
+    let (code, said) = cluster.attempt(&["audit", "block", "lie.json", "--export", "export"]).unwrap_err();
+    assert!(code == 1 && said.contains("were wrong: machine") && !said.contains("node"), "{said}");
+    assert_eq!(cluster.run(&["verify", "receipt.json", "--cluster-id", &id])["block"], receipt["block"]["number"]);
+    assert!(cluster.attempt(&["verify", "receipt.json", "--cluster-id", &"0".repeat(64)]).unwrap_err().1.contains(&id));
+    let saved: Vec<u8> = format!("\u{feff}{receipt:#}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    fs::write(home.join("saved.json"), saved).unwrap();
+    assert_eq!(cluster.run(&["verify", "saved.json"])["verified"], true);
+    let changes = [("/shares/0/paid", json!("1")), ("/escrow/paid", json!("1")), ("/block/number", json!(0))];
+    for (field, value) in changes.into_iter().chain([("/accuracy/last", json!(0.9999))]) {
+        let mut changed = receipt.clone();
+        *changed.pointer_mut(field).unwrap() = value;
+        write("changed.json", &changed);
+        let (code, said) = cluster.attempt(&["verify", "changed.json"]).unwrap_err();
+        assert!(code == 1 && said.contains("not proven"), "{field}: {said}");
+    }
+}
+
+/// The number of the newest block that is written; 0 before the first.
+pub(crate) fn newest_written(cluster: &Cluster) -> u64 {
+    let blocks = cluster.attempt(&["block", "list"]).unwrap_or_default();
+    let written = blocks.as_array().into_iter().flatten().filter(|block| block["stage"] == "written");
+    written.filter_map(|block| block["number"].as_u64()).max().unwrap_or(0)
+}
+
+#[test]
+fn blocks_pay_and_go_on_through_kills_and_a_change_of_coordinators() {
+    let economy = ["--emission", "1", "--halving-epochs", "1000", "--block-bp", "5000", "--block-epochs", "1"];
+    let mut cluster = Cluster::found_with(&economy);
+    cluster.add_workers(&["0.25", "0.25"]);
+    cluster.until("a block is written", |cluster| newest_written(cluster) > 0);
+    let (leader, before) = (cluster.leader(), newest_written(&cluster));
+    cluster.coordinators[leader].kill();
+    cluster.workers[0].kill();
+    cluster.workers[0].restart();
+    cluster.until("blocks are written without the leader", |cluster| newest_written(cluster) > before + 1);
+
+    // It never comes back. With its successor and one founder left, no majority of the founders can sign.
+    let join = cluster.addresses()[cluster.leader()].clone();
+    let successor =
+        Process::start(&cluster.home.path().join("coordinator-4"), &[&COORDINATOR[..], &["--join", &join]].concat());
+    let node = ["node_key", "grpc", "web"].map(|part| successor.text(part)).join("@");
+    let admin =
+        |cluster: &Cluster, verb: &str, node: &str| cluster.run(&["cluster", verb, node, "--key", "operator.key"]);
+    admin(&cluster, "remove", &(leader + 1).to_string());
+    admin(&cluster, "add", &node);
+    admin(&cluster, "promote", "4");
+    cluster.coordinators[leader] = successor;
+    cluster.until("the successor votes", |cluster| {
+        let nodes = cluster.status(leader)["nodes"].as_array().cloned().unwrap_or_default();
+        nodes.len() == 3 && nodes.iter().all(|node| node["standing"] == "voter")
+    });
+    let before = newest_written(&cluster);
+    cluster.until("it has followed whole blocks", |cluster| newest_written(cluster) > before + 2);
+    cluster.coordinators[(leader + 1) % 3].kill();
+
+    let job = hex::encode(cluster.submit(1, 8, 1));
+    cluster.until("a block holds the receipt", |cluster| {
+        cluster.attempt(&["block", "receipt", &job, "--key", "buyer.key"]).is_ok()
+    });
+    let verified = cluster.run(&["verify", "receipt.json"]);
+    assert!(verified["handovers"].as_u64().unwrap() > 0 && verified["signed_by"] == 2, "{verified}");
+    let weights = cluster.run(&["block", "weights"]);
+    let earned: Vec<i128> = weights["machines"].as_array().unwrap().iter().map(|of| minor(&of["earned"])).collect();
+    let emitted = minor(&cluster.run(&["cluster", "economy"])["emitted"]);
+    assert!(
+        earned.len() == 2 && earned.iter().all(|of| *of > 0) && earned.iter().sum::<i128>() <= emitted / 2,
+        "{weights}"
+    );
+    cluster.assert_conserved();
+    assert_eq!(cluster.run(&["auditor", "--exit"])["coordinators"], 2);
+}

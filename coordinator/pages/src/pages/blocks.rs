@@ -1,0 +1,138 @@
+//! Blocks: which machines wrote them, and what machines earn by their weight.
+
+use crate::{
+    frame::{Page, Section},
+    html::{Html, html},
+    money,
+    parts::{self, badge, card, figures, heading, note, paragraph, stack, table},
+    problem::Result,
+    site::ask,
+    units::{self, mai},
+    visit::Visit,
+};
+use matrixai_proto::v1::{self, accounts_client::AccountsClient, blocks_client::BlocksClient};
+use matrixai_protocol::power::to_micro;
+
+const BLOCKS: u32 = 12;
+const MACHINES: u32 = 50;
+
+pub(crate) async fn page(visit: &Visit) -> Result<Page> {
+    let site = &visit.site;
+    let economy = ask!(site, AccountsClient.get_economy, v1::GetEconomyRequest::default())?;
+    let blocks = ask!(site, BlocksClient.list_blocks, v1::ListBlocksRequest { number: 0, limit: BLOCKS })?.blocks;
+    let weights =
+        ask!(site, BlocksClient.list_weights, v1::ListWeightsRequest { machine: Vec::new(), limit: MACHINES })?;
+    let terms = match economy.block_bp {
+        0 => paragraph(&parts::prose(
+            "This network makes no blocks now. Its admins begin them with `matrixai admin blocks`.",
+        )),
+        share => figures(&[
+            (
+                "Rewards a day",
+                &mai(&economy.daily_block_rewards),
+                &format!("{} of the emission", units::percent(share.into(), 10_000)),
+            ),
+            (
+                "A block every",
+                &units::duration(economy.block_ms),
+                &"a tenth to each of four writers, the rest to all by weight",
+            ),
+            ("Weight of all machines", &weight(weights.total_weight), &"a day, averaged over weeks"),
+        ]),
+    };
+    let content = stack([
+        heading(
+            "Blocks",
+            &"Machines that compute are drawn to check the coordinators' log and sign it. They are paid for both.",
+        ),
+        terms,
+        card("earnings", "What machines earn", &earnings(&weights)),
+        card("blocks", "Latest blocks", &latest(&blocks)),
+    ]);
+    Ok(Page::new(Section::Network, "Blocks", content))
+}
+
+/// What a machine may expect and has got; nothing for one that never had a weight.
+pub(super) async fn of_machine(visit: &Visit, machine: &[u8]) -> Result<Option<Html>> {
+    let request = v1::ListWeightsRequest { machine: machine.to_vec(), limit: 1 };
+    let found = ask!(visit.site, BlocksClient.list_weights, request)?.machines.pop();
+    Ok(found.filter(|of| of.weight > 0 || money::units(&of.earned) > 0).map(|of| {
+        html(
+            "<p>By <a href=\"/blocks\">blocks</a> it has earned <b>{}</b>, and may expect {} a day.</p>",
+            &[&mai(&of.earned), &mai(&of.expected_daily)],
+        )
+    }))
+}
+
+fn weight(weight: u64) -> String {
+    units::ut(&to_micro(weight).to_string())
+}
+
+fn earnings(weights: &v1::ListWeightsReply) -> Html {
+    let row = |of: &v1::MachineWeight| {
+        html(
+            "<tr><th scope=\"row\">{}</th><td class=\"num\">{}</td><td class=\"num\">{}</td><td class=\"num\">{}</td>\
+             <td class=\"num\">{}</td></tr>",
+            &[
+                &parts::machine_link(&of.machine),
+                &units::percent(of.weight, weights.total_weight),
+                &mai(&of.expected_daily),
+                &of.seats,
+                &mai(&of.earned),
+            ],
+        )
+    };
+    let columns = [
+        ("Machine", false),
+        ("Of all weight", true),
+        ("May expect a day", true),
+        ("Seats", true),
+        ("Has earned", true),
+    ];
+    let more = weights.machines.len() >= MACHINES as usize;
+    stack([
+        table("Earnings", &columns, &weights.machines.iter().map(row).collect(), "No machine has a weight yet."),
+        if more {
+            note(&format!("The {MACHINES} heaviest. Every machine's page has its own figures."))
+        } else {
+            Html::default()
+        },
+    ])
+}
+
+fn latest(blocks: &[v1::Block]) -> Html {
+    let row = |block: &v1::Block| {
+        let header = block.header.clone().unwrap_or_default();
+        let mut seats: Vec<&v1::BlockSeat> = block.seats.iter().collect();
+        seats.sort_by_key(|seat| &seat.machine);
+        let writer = |same: &[&v1::BlockSeat]| {
+            let times = (same.len() > 1).then(|| format!("\u{a0}×\u{a0}{}", same.len()));
+            let verdict = (same[0].verdict == "wrong" || same[0].verdict == "silent" && block.stage != "writing")
+                .then(|| badge(&same[0].verdict));
+            html("{}{} {} ", &[&parts::machine_link(&same[0].machine), &times, &verdict])
+        };
+        let writers: Html = seats.chunk_by(|one, other| one.machine == other.machine).map(writer).collect();
+        html(
+            "<tr><th scope=\"row\">{} {}</th><td>{}</td><td class=\"num\">{}</td><td class=\"num\">{}</td><td class=\"num\">{}</td>\
+             <td><span>{}</span></td></tr>",
+            &[
+                &header.number,
+                &badge(&block.stage),
+                &parts::moment(block.ended_ms),
+                &header.through.saturating_sub(header.behind),
+                &header.receipts,
+                &mai(&block.reward),
+                &writers,
+            ],
+        )
+    };
+    let columns = [
+        ("Block", false),
+        ("Ended", false),
+        ("Entries", true),
+        ("Receipts", true),
+        ("Reward", true),
+        ("Writers", false),
+    ];
+    table("Blocks", &columns, &blocks.iter().map(row).collect(), "There is none yet.")
+}

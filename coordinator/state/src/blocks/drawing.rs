@@ -1,0 +1,145 @@
+//! The draw of a block's writers (protocol.md §6.2): its randomness, the tickets, and the voters' signatures on who has won.
+//!
+//! A leader chooses which shares a beat has, and which tickets the log. So only the shares of all present voters give a draw, and each of
+//! them signs its winners: the most that one coordinator can do is to spoil it.
+
+use super::cutting::{advance, decide};
+use crate::{
+    context::Context,
+    ids::{Hash, Key, MachineId, NodeId},
+    outcome::Refusal,
+    rows::blocks::{BlockRow, BlockStage},
+    state::State,
+};
+use matrixai_protocol::{
+    lottery::{self, Runner, SEATS},
+    vrf,
+};
+use std::collections::BTreeSet;
+
+impl State {
+    /// The voters that a block's draw needs: those that had a share in one of its beats, and still vote.
+    pub fn present<'a>(&'a self, row: &'a BlockRow) -> impl Iterator<Item = NodeId> + 'a {
+        self.voters().map(|node| node.id).filter(|node| row.present.contains(node))
+    }
+
+    /// A machine's ticket for the open block, in each race for which it is promising.
+    ///
+    /// # Errors
+    /// `block_closed` unless that block takes tickets; `bad_ticket` for a proof that is not the machine's, or is promising for no seat.
+    pub fn ticket(&self, block: u64, machine: MachineId, proof: &[u8]) -> Result<[Option<Runner>; SEATS], Refusal> {
+        let row = self.block(block).filter(|row| row.stage == BlockStage::Tickets).ok_or(Refusal::BlockClosed)?;
+        let weight = self.ticket_weight(machine).ok_or(Refusal::BadTicket)?;
+        let key = self.machines.get(&machine).ok_or(Refusal::BadTicket)?.key;
+        let output = vrf::verify(&key, &row.header.alpha, proof).ok_or(Refusal::BadTicket)?;
+        let runners = lottery::runners(&key, &output, weight, row.total_weight);
+        if runners.iter().any(Option::is_some) { Ok(runners) } else { Err(Refusal::BadTicket) }
+    }
+
+    /// The weight with which a machine takes part in the newest block's draw, if it does.
+    pub fn ticket_weight(&self, machine: MachineId) -> Option<u64> {
+        let takes_part = self.machines.get(&machine).is_some_and(|row| !row.revoked && !row.proven_wrong());
+        Some(self.fixed_weight(machine)).filter(|weight| takes_part && *weight > 0)
+    }
+}
+
+impl BlockRow {
+    /// Whether a ticket is better than the best that the log has for a seat.
+    pub fn lacks(&self, seat: usize, runner: &Runner) -> bool {
+        self.seats.get(seat).is_some_and(|best| best.is_none_or(|best| runner.beats(&best)))
+    }
+}
+
+/// Notes who has a share in a beat that follows on this R. Answers its randomness for own units: of the voters of the beat before, all or
+/// none. The beat's own R will not do, since the leader picks that among those of every majority, and would have its units drawn.
+pub(crate) fn note_shares(state: &mut State, before: &Hash, outputs: &[(NodeId, [u8; 64])]) -> Option<Hash> {
+    let (chain, now) = (state.blocks.chain()?, outputs.iter().map(|(node, _)| *node).collect::<BTreeSet<_>>());
+    let asked = outputs.iter().filter(|(node, _)| chain.last_shared.contains(node));
+    let asked: Vec<[u8; 64]> = asked.map(|(_, output)| *output).collect();
+    let whole = !asked.is_empty() && asked.len() == chain.last_shared.len();
+    if chain.last_shared != now || !now.is_subset(&chain.shared) {
+        let chain = state.blocks.chain_mut()?;
+        chain.shared.extend(&now);
+        chain.last_shared = now;
+    }
+    whole.then(|| lottery::randomness(before, &asked))
+}
+
+/// Then ends the stage whose time is over.
+pub(crate) fn on_beat(state: &mut State, ctx: &mut Context, before: &Hash, outputs: &[(NodeId, [u8; 64])]) {
+    let beat = state.beats.newest().number;
+    let Some((stage, times)) = state.open_block().map(|row| (row.stage, row.times)) else { return };
+    if stage == BlockStage::Seeding && beat >= times.seed {
+        seed(state, ctx, before, outputs);
+    } else if stage == BlockStage::Tickets && beat >= times.tickets {
+        close_tickets(state, ctx);
+    } else if stage == BlockStage::Drawing && beat >= times.drawing {
+        decide(state, ctx, BlockStage::Undrawn);
+    } else if stage == BlockStage::Writing && beat >= times.writing {
+        advance(state, ctx, BlockStage::Attesting);
+    } else if stage == BlockStage::Attesting && beat >= times.attesting {
+        decide(state, ctx, BlockStage::Unattested);
+    }
+}
+
+fn seed(state: &mut State, ctx: &mut Context, before: &Hash, outputs: &[(NodeId, [u8; 64])]) {
+    let Some(row) = state.open_block() else { return };
+    let output = |node| outputs.iter().find(|(of, _)| *of == node).map(|(_, output)| *output);
+    let all: Option<Vec<[u8; 64]>> = state.present(row).map(output).collect();
+    let Some(all) = all.filter(|all| !all.is_empty() && row.total_weight > 0) else {
+        return decide(state, ctx, BlockStage::Undrawn);
+    };
+    let number = row.header.number;
+    let alpha = lottery::alpha(&state.cluster_id, number, &lottery::randomness(before, &all), &row.weights_root);
+    if let Some(row) = state.blocks.rows.get_mut(&number) {
+        row.header.alpha = alpha;
+    }
+    advance(state, ctx, BlockStage::Tickets);
+}
+
+fn close_tickets(state: &mut State, ctx: &mut Context) {
+    let Some(row) = state.blocks.rows.get_mut(&state.blocks.newest()) else { return };
+    row.header.writers = row.seats.map(|seat| seat.map_or([0; 32], |seat| seat.key));
+    if row.seats.iter().any(Option::is_some) {
+        advance(state, ctx, BlockStage::Drawing);
+    } else {
+        decide(state, ctx, BlockStage::Undrawn);
+    }
+}
+
+/// Takes a ticket into the races in which it is the best so far.
+pub(super) fn enter(state: &mut State, block: u64, machine: MachineId, proof: &[u8]) -> Result<(), Refusal> {
+    let runners = state.ticket(block, machine, proof)?;
+    let row = state.blocks.rows.get_mut(&block).ok_or(Refusal::BlockClosed)?;
+    for (best, runner) in row.seats.iter_mut().zip(runners) {
+        if runner.is_some_and(|runner| best.is_none_or(|best| runner.beats(&best))) {
+            *best = runner;
+        }
+    }
+    Ok(())
+}
+
+/// A voter has seen no better tickets than these writers'.
+pub(super) fn sign(
+    state: &mut State,
+    ctx: &mut Context,
+    node: NodeId,
+    block: u64,
+    writers: &[Key; SEATS],
+) -> Result<(), Refusal> {
+    let row = state.block(block).filter(|row| row.stage == BlockStage::Drawing).ok_or(Refusal::BlockClosed)?;
+    if !state.present(row).any(|present| present == node) {
+        return Err(Refusal::Forbidden);
+    }
+    if row.header.writers != *writers {
+        return Err(Refusal::NotDrawn);
+    }
+    let complete = state.present(row).all(|present| present == node || row.signed.contains(&present));
+    if let Some(row) = state.blocks.rows.get_mut(&block) {
+        row.signed.insert(node);
+    }
+    if complete {
+        advance(state, ctx, BlockStage::Writing);
+    }
+    Ok(())
+}
