@@ -101,7 +101,7 @@ def test_the_program_knows_every_option(cluster: Cluster, tmp_path: Path) -> Non
     options: dict[str, Any] = {
         **dict.fromkeys(["public", "internet", "no_folder", "no_copies"], True),
         **dict.fromkeys(["cores", "gpus", "disk_gib", "per_machine", "rent", "retries", "priority", "price"], 1),
-        **dict.fromkeys(["rent_for", "time_limit", "within", "grace"], timedelta(minutes=2)),
+        **dict.fromkeys(["rent_for", "time_limit", "within", "grace", "away"], timedelta(minutes=2)),
         **dict.fromkeys(["after", "files_of"], (cluster.submit(["true"]).id,)),
         "name": "all",
         "env": {"A": "b"},
@@ -112,6 +112,7 @@ def test_the_program_knows_every_option(cluster: Cluster, tmp_path: Path) -> Non
         "layers": "copy",
         "platform": "linux/amd64",
         "workdir": "/w",
+        "entrypoint": "/bin/sh",
         "gpu_memory": "24GB..",
         "memory": "1GiB",
         "where": "cores > 1",

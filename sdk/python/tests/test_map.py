@@ -67,6 +67,59 @@ def test_an_exception_comes_with_its_traceback(cluster: Cluster) -> None:
     assert error.traceback.startswith("Traceback")
 
 
+def test_an_error_carries_the_results_before_it(cluster: Cluster) -> None:
+    # The tasks run one after the other, so the first has ended when the second fails.
+    with pytest.raises(matrixai.RemoteError, match="3 of 4 results") as caught:
+        cluster.map(lambda x: 4 // x, [4, 2, 1, 0], chunk_size=2, cores=2, no_copies=True)
+    assert caught.value.results == {0: 1, 1: 2, 2: 4}
+
+
+def test_return_exceptions_gives_each_item_its_result_or_error(cluster: Cluster) -> None:
+    def risky(x: int) -> object:
+        if x == 9:
+            os._exit(3)
+        return object() if x == 5 else 4 // x
+
+    got = cluster.map(risky, [4, 0, 5, 2, 1, 1, 9], chunk_size=3, return_exceptions=True)
+    errors = [matrixai.RemoteError, matrixai.UnsafeResult]
+    assert [type(one) if isinstance(one, Exception) else one for one in got] == [
+        1,
+        *errors,
+        2,
+        4,
+        4,
+        matrixai.JobFailed,
+    ]
+    with pytest.raises(matrixai.JobFailed, match="no Python"):
+        cluster.map(str, [1], python="no-such-python", return_exceptions=True)
+
+
+@pytest.mark.usefixtures("environment")
+def test_modules_beside_the_script_travel_and_nothing_else(tmp_path: Path) -> None:
+    files = {
+        "sums.py": "from tools.scale import Sum, FACTOR\ndef double(x): return Sum(FACTOR * x)",
+        "tools/__init__.py": "",
+        "tools/scale.py": "import collections as c\nfrom .values import FACTOR\nSum = c.namedtuple('Sum', 'n')",
+        "tools/values.py": "FACTOR = 2",
+        "lazy.py": "OFFSET = 1",
+        "passwords.py": "",
+        "main.py": """
+import sys, matrixai, passwords, sums
+def work(x):
+    import lazy
+    return sums.double(x + lazy.OFFSET) if x else __import__("passwords")
+good, bad = matrixai.Cluster().map(work, [2, 0], chunk_size=2, return_exceptions=True)
+print(good, type(good) is sums.Sum, sys.stdin.read(), bad)
+""",
+    }
+    (tmp_path / "tools").mkdir()
+    for name, text in files.items():
+        (tmp_path / name).write_text(text)
+    command = [sys.executable, "main.py"]
+    printed = subprocess.check_output(command, input="unread input", text=True, timeout=DEADLINE_S)
+    assert printed.startswith("Sum(n=6) True unread input ModuleNotFoundError") and 'inputs=["passwords.py"]' in printed
+
+
 def test_a_task_that_dies_is_told(cluster: Cluster) -> None:
     with pytest.raises(matrixai.JobFailed, match=r"without a result \(exited, 9\)"):
         cluster.map(os._exit, [9])
@@ -77,10 +130,11 @@ def test_what_cannot_be_sent_is_told(cluster: Cluster) -> None:
         cluster.map(str, [1, threading.Lock()])
 
 
-def test_objects_need_trust(cluster: Cluster) -> None:
-    with pytest.raises(matrixai.UnsafeResult, match="Point.*trust_results=True"):
-        cluster.map(Point, [1])
-    assert cluster.map(Point, [1], trust_results=True) == [Point(1)]
+def test_records_arrive_and_other_objects_need_trust(cluster: Cluster) -> None:
+    assert cluster.map(Point, [1]) == [Point(1)]
+    with pytest.raises(matrixai.UnsafeResult, match="slice.*trust_results=True"):
+        cluster.map(slice, [1])
+    assert cluster.map(slice, [1], trust_results=True) == [slice(1)]
 
 
 def test_a_hostile_machine_runs_nothing_here(cluster: Cluster, tmp_path: Path) -> None:

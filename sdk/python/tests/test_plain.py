@@ -1,12 +1,17 @@
 """What the unpickler for strangers' results reads, and what it refuses."""
 
+import enum
 import pickle
 import random
-from collections import Counter, OrderedDict
+from collections import Counter, OrderedDict, defaultdict, deque
 from contextlib import suppress
+from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from fractions import Fraction
+from pathlib import PurePosixPath
+from types import SimpleNamespace
+from typing import NamedTuple
 from uuid import UUID
 
 import numpy
@@ -15,6 +20,22 @@ import pytest
 from matrixai import UnsafeResult
 from matrixai._plain import load
 from matrixai._remote import NotPlain, dump_plain
+from matrixai._user_types import UserTypes
+
+
+class Pair(NamedTuple):
+    left: int
+    right: object
+
+
+@dataclass(frozen=True, slots=True)
+class Score:
+    value: object
+
+
+class Colour(enum.Enum):
+    RED = 1
+
 
 PLAIN = [
     *(None, True, False, 0, -1, 300, 1 << 31, -(1 << 3000), 0.1, float("inf"), 1 + 2j, "", "ü\ud800", "x" * 300),
@@ -35,6 +56,8 @@ PLAIN = [
     *({}, {"a": 1}, {(1, "b"): [2], Decimal(3): None}, Counter("aab"), OrderedDict(b=date(2026, 1, 2), a=1)),
     *(Decimal("0.10"), Fraction(1, 3), UUID(int=5), time(1, 2, 3, 4), timedelta(-1, 2, 3)),
     *(datetime(2026, 1, 2, 3, 4, 5, 6, timezone.utc), numpy.float32(0.5), numpy.bool_(True)),
+    *(Pair(1, [Pair(2, None)]), defaultdict(list, a=[1]), deque([1], 3), deque(), range(1, 9, 2)),
+    *(SimpleNamespace(a=1), PurePosixPath("a/b")),
 ]
 
 
@@ -45,6 +68,44 @@ def tagged(*fields: object) -> bytes:
 def test_plain_data_comes_back_as_it_was() -> None:
     for value in [*PLAIN, PLAIN, [str(number) for number in range(3000)] * 2]:
         assert repr(load(dump_plain(value))) == repr(value)
+
+
+def test_records_get_the_users_class_or_a_neutral_one() -> None:
+    records = [Pair(1, 2), {Score(0.5): Colour.RED}]
+    back = load(dump_plain(records), UserTypes([Pair, Score, Colour]))
+    assert back == records and type(back[0]) is Pair
+    pair, score, colour = load(dump_plain([Pair(1, 2), Score(0.5), Colour.RED]))
+    assert (type(pair) is Pair, pair.right, score, colour) == (False, 2, SimpleNamespace(value=0.5), 1)
+    assert repr(pickle.loads(pickle.dumps(pair))) == "Pair(left=1, right=2)"
+
+
+def test_a_record_runs_none_of_the_users_code() -> None:
+    calls: list[str] = []
+
+    @dataclass
+    class Checked:
+        path: str
+
+        def __post_init__(self) -> None:
+            calls.append("constructor")
+
+    @dataclass
+    class Temporary:
+        path: str
+
+        def __del__(self) -> None:
+            calls.append("finalizer")
+
+    known = UserTypes([Checked, Temporary])
+    assert type(load(tagged("dataclass", __name__, "Checked", {"path": "/"}), known)) is Checked
+    assert type(load(tagged("dataclass", __name__, "Checked", {"other": "/"}), known)) is SimpleNamespace
+    assert type(load(tagged("dataclass", __name__, "Temporary", {"path": "/"}), known)) is SimpleNamespace
+    assert calls == []
+
+
+def test_a_huge_key_is_refused_inside_a_dataclass_too() -> None:
+    with pytest.raises(UnsafeResult, match="key"):
+        load(dump_plain({Score(tuple(range(2_000)))}), UserTypes([Score]))
 
 
 def test_shared_and_circular_values_stay_so() -> None:
@@ -63,7 +124,9 @@ def test_arrays_of_numbers(dtype: str, shape: tuple[int, ...]) -> None:
     assert isinstance(back, numpy.ndarray) and back.flags.writeable
 
 
-@pytest.mark.parametrize("value", [object(), print, int, range(3), numpy.array([None]), numpy.ma.array([1])])
+@pytest.mark.parametrize(
+    "value", [object(), print, int, Score, Score(object()), numpy.array([None]), numpy.ma.array([1])]
+)
 def test_the_machine_sends_nothing_else(value: object) -> None:
     with pytest.raises(NotPlain):
         dump_plain([value])
@@ -83,6 +146,7 @@ HOSTILE = {
     "bytes that are not there": b"\x8e" + (1 << 60).to_bytes(8, "little") + b".",
     "a key that overflows the stack": b"})" + b"\x85" * 200_000 + b"Ns.",
     "a key of 2**60 parts": b"})" + b"".join(b"\x94h%c\x86" % level for level in range(60)) + b"Ns.",
+    "code as a class name": tagged("namedtuple", "m", "x: print(1)", {}),
     "nothing": b"",
 }
 

@@ -6,10 +6,10 @@ import json
 import os
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from . import _map, _options, _program
-from ._errors import UsageError
+from ._errors import MatrixAIError, UsageError
 from ._job import Job
 from ._options import Duration, FilePath, JobOptions, Money
 from ._rent import Rent, rented
@@ -101,6 +101,7 @@ class Cluster:
         """
         return Job(self._program.ask("job", "status", "--", id_or_name)["job"], self._program)
 
+    @overload
     def map(
         self,
         function: Callable[[Item], Result],
@@ -110,24 +111,56 @@ class Cluster:
         timeout: float | None = None,
         python: str = "python3",
         trust_results: bool = False,
+        return_exceptions: Literal[False] = False,
         **options: Unpack[JobOptions],
-    ) -> list[Result]:
+    ) -> list[Result]: ...
+
+    @overload
+    def map(
+        self,
+        function: Callable[[Item], Result],
+        items: Iterable[Item],
+        *,
+        chunk_size: int | None = None,
+        timeout: float | None = None,
+        python: str = "python3",
+        trust_results: bool = False,
+        return_exceptions: bool,
+        **options: Unpack[JobOptions],
+    ) -> list[Result | MatrixAIError]: ...
+
+    def map(
+        self,
+        function: Callable[[Item], Result],
+        items: Iterable[Item],
+        *,
+        chunk_size: int | None = None,
+        timeout: float | None = None,
+        python: str = "python3",
+        trust_results: bool = False,
+        return_exceptions: bool = False,
+        **options: Unpack[JobOptions],
+    ) -> list[Any]:
         """Calls a function with each item on the cluster's machines, and returns the results in the items' order.
 
-        A call may happen more than once. The first failure, a timeout and Ctrl-C end the job. The job's name gets a
-        random ending.
+        A call may happen more than once. The first failure, a timeout and Ctrl-C end the job. The error's
+        `results` then has what was computed before. The job's name gets a random ending.
 
         Args:
-            function: Any that cloudpickle can send. What it uses of its own file travels with it. Other modules must be
-                on the machine, or come with `requirements`, `image` or `inputs`.
+            function: Any that cloudpickle can send. What it uses of its own file travels with it, and so do the local
+                modules that it imports. Installed packages must be on the machine, or come with `requirements` or
+                `image`. Data files come with `inputs`.
             items: Anything that cloudpickle can send. Every machine of the job gets all of them.
             chunk_size: Items for each task; by default one, or as many as keep the job to 1,000 tasks.
             timeout: Seconds to wait for the job.
             python: The interpreter on the machines. If its minor version is not this one's, `python3.X` is tried there.
             trust_results: Reads results with `pickle`. They may be any objects then, and **the job's machines can run
                 any code here**. Otherwise they must be plain data: None, bool, numbers (also Decimal and Fraction),
-                str, bytes, bytearray, list, tuple, set, frozenset, dict, Counter, OrderedDict, UUID, dates and times
-                (a time zone becomes its offset), and numpy arrays and scalars of numbers or bool.
+                str, bytes, bytearray, list, tuple, set, frozenset, dict, Counter, OrderedDict, defaultdict, deque,
+                range, named tuples, dataclasses, enums, SimpleNamespace, paths, UUID, dates and times (a time zone
+                becomes its offset), and numpy arrays and scalars of numbers or bool.
+            return_exceptions: A failure does not end the job, and its `MatrixAIError` takes the place of the item's
+                result. An error is still raised if no machine could load the function.
             options: See `JobOptions`.
 
         Raises:
@@ -138,7 +171,7 @@ class Cluster:
             UsageError: The function or an item cannot be pickled.
             Timeout: The time is over.
         """
-        call = _map.Call(function, list(items), chunk_size, python, trust_results)
+        call = _map.Call(function, list(items), chunk_size, python, trust_results, return_exceptions)
         return _map.run(self, call, timeout, options)
 
     def rent(

@@ -1,13 +1,20 @@
 """One family of exceptions: a class for each exit status of the program, and a few for what only this package does."""
 
+from typing import Any
+
 
 class MatrixAIError(Exception):
-    """Any failure. `code` is the program's `error.code`, such as "insufficient_funds"; `str()` is for people."""
+    """Any failure. `code` is the program's `error.code`, such as "insufficient_funds"; `str()` is for people.
+
+    Attributes:
+        results: If `map` raised it, the results that were computed and paid for, by the index of their item.
+    """
 
     code = "error"
 
     def __init__(self, text: str, code: str | None = None) -> None:
         super().__init__(text)
+        self.results: dict[int, Any] = {}
         if code is not None:
             self.code = code
 

@@ -10,7 +10,7 @@ import signal
 import sys
 import tempfile
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -20,6 +20,7 @@ from ._errors import (
     MatrixAIError,
     OutcomeUnknown,
     RemoteError,
+    Timeout,
     UnsafeResult,
     UsageError,
 )
@@ -28,6 +29,7 @@ from ._options import JobOptions, listed
 from ._program import log
 from ._records import Status, Task
 from ._remote import OUTCOME
+from ._user_types import UserTypes
 
 if TYPE_CHECKING:
     from ._cluster import Cluster
@@ -47,6 +49,7 @@ class Call:
     chunk_size: int | None
     python: str
     trust_results: bool
+    return_exceptions: bool
 
 
 def run(cluster: Cluster, call: Call, timeout_s: float | None, options: JobOptions) -> list[Any]:
@@ -59,33 +62,32 @@ def run(cluster: Cluster, call: Call, timeout_s: float | None, options: JobOptio
     chunks = [call.items[first : first + size] for first in range(0, len(call.items), size)]
     with tempfile.TemporaryDirectory(prefix="matrixai-") as temporary:
         parcel, fetched = Path(temporary, _PARCEL), Path(temporary, "fetched")
-        _parcel.write(parcel, call.function, chunks)
+        user_types = _parcel.write(parcel, call.function, chunks)
         options = options.copy()
         options["inputs"] = [*listed("inputs", options.get("inputs") or ()), parcel]
-        job, status = _complete(cluster, call, len(chunks), timeout_s, options)
-        if not status.succeeded:
-            raise _why(job, status, fetched)
-        job.fetch(fetched)
-        results = []
-        for index, chunk in enumerate(chunks):
-            data = _outcome(fetched, status, index)
-            values = pickle.loads(data) if call.trust_results else _plain.load(data)
-            if not isinstance(values, list) or len(values) != len(chunk):
-                raise UnsafeResult(f"task {index} of job {job.id} did not return one result for each item")
-            results += values
-        return results
+        job, ending = _complete(cluster, call, len(chunks), timeout_s, options)
+        outcomes = _Outcomes(job, call, size, fetched, user_types)
+        if isinstance(ending, Status) and ending.succeeded:
+            job.fetch(fetched)
+            for task in range(len(chunks)):
+                outcomes.read_success(task)
+        else:
+            outcomes.read_ended_tasks()
+        return outcomes.conclude(ending)
 
 
 def _complete(
     cluster: Cluster, call: Call, tasks: int, timeout_s: float | None, options: JobOptions
-) -> tuple[Job, Status]:
+) -> tuple[Job, Status | Timeout]:
     """Submits the job and waits for its end. Nobody would read one that is left behind, and it may cost money."""
     # An interruption may come when the cluster has the job and its id is not here yet. Then this name finds it.
     name = options["name"] = f"{options.get('name') or 'map'}-{secrets.token_hex(4)}"
     command = [call.python, f"{_PARCEL}/{_parcel.RUNNER}", PYTHON_VERSION, "trusted" if call.trust_results else "plain"]
+    command.append("continue" if call.return_exceptions else "stop")
+    fails_max = 0 if call.return_exceptions else 1
     job = None
     try:
-        job = cluster.submit(command, tasks=tasks, keep=[OUTCOME], stop_after_fails=1, **options)
+        job = cluster.submit(command, tasks=tasks, keep=[OUTCOME], stop_after_fails=fails_max, **options)
         return job, job.wait(timeout_s, check=False)
     except BaseException as cause:
         if job is None and isinstance(cause, MatrixAIError) and not isinstance(cause, OutcomeUnknown):
@@ -95,52 +97,131 @@ def _complete(
         except MatrixAIError as error:
             if error.code != "not_found":
                 log.warning("job %s may still run (`matrixai stop %s`): %s", name, name, error)
+        if job is not None and isinstance(cause, Timeout):
+            return job, cause
         raise
 
 
-def _outcome(fetched: Path, status: Status, index: int) -> bytes:
-    try:
-        return (fetched / OUTCOME if status.tasks == 1 else fetched / str(index) / OUTCOME).read_bytes()
-    except OSError:
-        raise UnsafeResult(f"task {index} of job {status.id} left no result") from None
+@dataclass
+class _Outcomes:
+    """The results and errors of a job's items, by their index. All of it comes from untrusted machines."""
 
+    job: Job
+    call: Call
+    chunk_size: int
+    fetched: Path
+    user_types: UserTypes
+    results: dict[int, Any] = field(default_factory=dict)
+    errors: dict[int, MatrixAIError] = field(default_factory=dict)
+    """In the order of their importance: the first one is raised."""
+    has_started: bool = False
+    """Whether any task got as far as calling the function."""
 
-def _why(job: Job, status: Status, fetched: Path) -> MatrixAIError:
-    """The exception for a job that did not succeed."""
-    failed = job.results(failed=True) if status.state == "failed" else []
-    if not failed:
-        return JobFailed(f"job {job.id} is {status.state}. {status.reason}".rstrip(), status.state)
-    # The first failure stops the other tasks, which then have failed, too, and cannot say why.
-    task = min(
-        failed, key=lambda task: (not _has_outcome(task), (task.end, task.code) == ("signalled", signal.SIGTERM))
-    )
-    where = f"task {task.index} of job {job.id} on machine {task.machine[:10]}"
-    if _has_outcome(task):
-        job.fetch(fetched, task.index)
-        if told := _told(_outcome(fetched, status, task.index), where):
-            return told
-    advice = f'\nIf it has no Python, add image="python:{PYTHON_VERSION}".' if task.end == "not_started" else ""
-    return JobFailed(f"{where} ended without a result ({task.end}, {task.code})\n{task.stderr}".rstrip() + advice)
+    def read_success(self, task: int) -> None:
+        """Reads the results of a task that exited with status 0."""
+        items = self._items(task)
+        try:
+            values = self._load(self._outcome(task))
+            if not isinstance(values, list) or len(values) != len(items):
+                raise UnsafeResult(f"task {task} of job {self.job.id} did not return one result for each item")
+        except UnsafeResult as error:
+            self.errors.update(dict.fromkeys(items, error))
+        else:
+            self.results.update(zip(items, values, strict=True))
+            self.has_started = True
+
+    def read_ended_tasks(self) -> None:
+        """Reads whatever the tasks of a job that did not succeed have left."""
+        tasks: list[Task] = []
+        try:
+            tasks = self.job.results()
+            if any(map(_has_outcome, tasks)):
+                self.job.fetch(self.fetched)
+        except MatrixAIError as error:
+            # The reason why the job ended matters more than this one.
+            log.warning("not all results of job %s could be fetched: %s", self.job.id, error)
+        # The first failure stops the other tasks, which then have failed, too, and cannot say why.
+        tasks.sort(key=lambda task: (not _has_outcome(task), (task.end, task.code) == ("signalled", signal.SIGTERM)))
+        for task in tasks:
+            if task.succeeded:
+                self.read_success(task.index)
+            else:
+                self._read_failure(task)
+
+    def conclude(self, ending: Status | Timeout) -> list[Any]:
+        """The list that `map` returns. Otherwise it raises the error, with the results that were paid for."""
+        count = len(self.call.items)
+        merged = {**self.errors, **self.results} if self.call.return_exceptions and self.has_started else self.results
+        ran_to_its_end = isinstance(ending, Status) and (ending.succeeded or ending.state == "failed")
+        if ran_to_its_end and len(merged) == count:
+            return [merged[index] for index in range(count)]
+        error: MatrixAIError
+        if isinstance(ending, Timeout):
+            error = ending
+        elif ran_to_its_end and self.errors:
+            error = next(iter(self.errors.values()))
+        else:
+            error = JobFailed(f"job {self.job.id} is {ending.state}. {ending.reason}".rstrip(), ending.state)
+        error.results = dict(sorted(self.results.items()))
+        if self.results:
+            error.args = (f"{error}\n\n{len(self.results)} of {count} results are in this error's `results`.",)
+        raise error
+
+    def _read_failure(self, task: Task) -> None:
+        items = self._items(task.index)
+        where = f"task {task.index} of job {self.job.id} on machine {task.machine[:10]}"
+        try:
+            line, _, pickled = self._outcome(task.index).partition(b"\n")
+            failures = dict(_failure(told, where) for told in json.loads(line))
+            values = self._load(pickled) if pickled else []
+        except (UnsafeResult, ValueError, TypeError, RecursionError):
+            failures, values = {}, []
+        if not failures or None in failures or not isinstance(values, list):
+            self.errors.update(dict.fromkeys(items, failures.get(None) or _without_result(task, where)))
+            self.has_started |= None not in failures and task.end != "not_started"
+            return
+        self.has_started = True
+        self.errors.update({index: failures[index] for index in items if index in failures})
+        self.results.update({index: value for index, value in zip(items, values) if index not in failures})
+
+    def _items(self, task: int) -> range:
+        return range(len(self.call.items))[task * self.chunk_size : (task + 1) * self.chunk_size]
+
+    def _outcome(self, task: int) -> bytes:
+        folder = self.fetched if len(self.call.items) <= self.chunk_size else self.fetched / str(task)
+        try:
+            return (folder / OUTCOME).read_bytes()
+        except OSError:
+            raise UnsafeResult(f"task {task} of job {self.job.id} left no result") from None
+
+    def _load(self, data: bytes) -> Any:
+        return pickle.loads(data) if self.call.trust_results else _plain.load(data, self.user_types)
 
 
 def _has_outcome(task: Task) -> bool:
     return any(file.path == OUTCOME and not file.problem for file in task.files)
 
 
-def _told(outcome: bytes, where: str) -> MatrixAIError | None:
-    """The exception for what `_remote.failure` wrote; None for anything else."""
-    try:
-        told = json.loads(outcome)
-    except (ValueError, RecursionError):
-        return None
+def _without_result(task: Task, where: str) -> JobFailed:
+    advice = f'\nIf it has no Python, add image="python:{PYTHON_VERSION}".' if task.end == "not_started" else ""
+    return JobFailed(f"{where} ended without a result ({task.end}, {task.code})\n{task.stderr}".rstrip() + advice)
+
+
+def _failure(told: object, where: str) -> tuple[int | None, MatrixAIError]:
+    """The item's index and the exception for what `_remote.failure` wrote. Raises `ValueError` for anything else."""
     match told:
-        case {"kind": "exception", "name": str(name), "traceback": str(text), "index": int() | None as index}:
+        case {"kind": "exception", "name": str(name), "traceback": str(text), "index": int() | None as index, **rest}:
             item = "" if index is None else f" for item {index}"
-            return RemoteError(f"{name}{item}, in {where}\n\n{text.rstrip()}", name, text, index)
+            message = f"{name}{item}, in {where}\n\n{text.rstrip()}"
+            if isinstance(module := rest.get("module"), str):
+                file = module.partition(".")[0] + ".py"
+                message += f"\n\nIf {module} is a package, add requirements= or image=."
+                message += f' If it is your own file, add inputs=["{file}"].'
+            return index, RemoteError(message, name, text, index)
         case {"kind": "python_version", "name": str(version)}:
             why = f"{where} has Python {version}, and functions of Python {PYTHON_VERSION} run only on that"
-            return JobFailed(f'{why}: add image="python:{PYTHON_VERSION}"', "python_version")
-        case {"kind": "not_plain", "name": str(name)}:
+            return None, JobFailed(f'{why}: add image="python:{PYTHON_VERSION}"', "python_version")
+        case {"kind": "not_plain", "name": str(name), "index": int(index)}:
             advice = "return plain data, or add trust_results=True if the job's machines may run any code here"
-            return UnsafeResult(f"{where} made a {name}: {advice}")
-    return None
+            return index, UnsafeResult(f"{where} made a {name} for item {index}: {advice}")
+    raise ValueError("this is not a task's report of a failure")

@@ -32,6 +32,8 @@ class JobOptions(TypedDict, total=False):
     layers: Literal["pull", "copy"]
     platform: str
     workdir: str
+    entrypoint: str
+    """The program that replaces the image's own entrypoint."""
     requirements: FilePath
     uv: bool
     internet: bool
@@ -61,6 +63,8 @@ class JobOptions(TypedDict, total=False):
     time_limit: Duration
     within: Duration
     grace: Duration
+    away: Duration
+    """How long a machine may be unreachable and still keep its running tasks."""
     priority: int
     after: Sequence[str]
     """Ids of jobs."""
@@ -139,6 +143,6 @@ _SWITCHES = {"public", "uv", "internet", "no_folder", "no_copies"}
 _LISTS = {"inputs", "after", "files_of"}
 _WRITERS: dict[str, Callable[[Any], str]] = {
     **dict.fromkeys(["budget", "price", "total"], money),
-    **dict.fromkeys(["rent_for", "time_limit", "within", "grace"], duration),
+    **dict.fromkeys(["rent_for", "time_limit", "within", "grace", "away"], duration),
     **dict.fromkeys(["image", "requirements"], _path),
 }

@@ -2,18 +2,22 @@
 
 import functools
 import inspect
+import io
 import shutil
-import site
-import sysconfig
+import sys
 import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass, field
 from pathlib import Path
+from types import CodeType, FunctionType, ModuleType
+from typing import Any
 
 import cloudpickle
 
-from . import _remote
+from . import _modules, _remote
 from ._errors import UsageError
+from ._user_types import UserTypes
 
 RUNNER = "_remote.py"
 
@@ -21,27 +25,75 @@ RUNNER = "_remote.py"
 _registry = threading.Lock()
 
 
-def write(folder: Path, function: object, chunks: Sequence[Sequence[object]]) -> None:
-    """Makes the folder. Raises `UsageError` if something cannot be pickled."""
+@dataclass
+class _References:
+    """What the pickles of a job refer to."""
+
+    modules: set[str] = field(default_factory=set)
+    """Names of modules that the machine may import."""
+    classes: list[type] = field(default_factory=list)
+
+
+class _RecordingPickler(cloudpickle.Pickler):  # type: ignore[misc]
+    """Pickles as cloudpickle does, and records the references."""
+
+    def __init__(self, file: io.BytesIO, references: _References) -> None:
+        super().__init__(file, _remote.PROTOCOL)
+        self.references = references
+
+    def reducer_override(self, value: Any) -> Any:
+        reduced = super().reducer_override(value)
+        if isinstance(value, type):
+            self.references.classes.append(value)
+        if isinstance(value, CodeType):
+            self.references.modules.update(_modules.imported_by_code(value))
+        elif isinstance(value, ModuleType):
+            self.references.modules.add(value.__name__)
+        elif reduced is NotImplemented and (isinstance(value, type | FunctionType) or callable(value)):
+            # It is pickled by its name. That includes decorated functions, such as those of `functools.cache`.
+            self.references.modules.add(getattr(value, "__module__", None) or "")
+        return reduced
+
+
+def write(folder: Path, function: object, chunks: Sequence[Sequence[object]]) -> UserTypes:
+    """Makes the folder, and returns the user's classes in it. Raises `UsageError` if something cannot be pickled."""
+    references = _References()
     library = Path(cloudpickle.__file__).parent
     shutil.copytree(library, folder / "cloudpickle", ignore=shutil.ignore_patterns("__pycache__"))
     shutil.copyfile(_remote.__file__, folder / RUNNER)
     with _own_module_by_value(function), (folder / _remote.ITEMS).open("wb") as file:
-        (folder / _remote.FUNCTION).write_bytes(_pickled("the function", function))
+        (folder / _remote.FUNCTION).write_bytes(_pickled("the function", function, references))
         table, first = bytearray(), 0
         file.seek(_remote.ENTRY.size * len(chunks))
         for chunk in chunks:
-            data = _pickled(f"an item (from {first} on)", chunk)
+            data = _pickled(f"an item (from {first} on)", chunk, references)
             table += _remote.ENTRY.pack(first, file.tell(), len(data))
             file.write(data)
             first += len(chunk)
         file.seek(0)
         file.write(table)
+    classes = references.classes
+    for source in _modules.source_files(references.modules):
+        copy = folder / (_remote.MODULES if source.is_beside_script else _remote.FALLBACK_MODULES) / source.relative
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copyfile(source.path, copy)
+        if module := sys.modules.get(source.module):
+            classes += [value for value in vars(module).values() if isinstance(value, type)]
+    return UserTypes(filter(_is_own_class, {id(one): one for one in classes}.values()))
 
 
-def _pickled(what: str, value: object) -> bytes:
+def _is_own_class(kind: type) -> bool:
+    # This package may be an editable installation, and its `Job` starts the program that its fields name.
+    if kind.__module__.partition(".")[0] == __package__:
+        return False
+    return kind.__module__ == "__main__" or _modules.is_own(getattr(sys.modules.get(kind.__module__), "__file__", None))
+
+
+def _pickled(what: str, value: object, references: _References) -> bytes:
     try:
-        return bytes(cloudpickle.dumps(value, _remote.PROTOCOL))
+        file = io.BytesIO()
+        _RecordingPickler(file, references).dump(value)
+        return file.getvalue()
     except Exception as error:
         raise UsageError(f"{what} cannot be sent: {error}", "not_picklable") from error
 
@@ -52,9 +104,8 @@ def _own_module_by_value(function: object) -> Iterator[None]:
     while isinstance(function, functools.partial):
         function = function.func
     module = inspect.getmodule(function)
-    file = Path(getattr(module, "__file__", None) or "").resolve()
-    installed = [sysconfig.get_path("stdlib"), *site.getsitepackages(), site.getusersitepackages()]
-    is_own = file.suffix == ".py" and not any(file.is_relative_to(Path(place).resolve()) for place in installed)
+    file = getattr(module, "__file__", None) or ""
+    is_own = file.endswith(".py") and _modules.is_own(file)
     with _registry:
         if module is None or not is_own or module.__name__ in cloudpickle.list_registry_pickle_by_value():
             yield

@@ -8,18 +8,24 @@ with fields of fixed types (`_remote.PlainPickler`).
 It limits what a result can be, not its size: a large one takes memory and time.
 """
 
+import dataclasses
 import importlib
 import pickletools
 import re
-from collections import Counter, OrderedDict
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from fractions import Fraction
+from pathlib import PurePosixPath
 from typing import Any
 from uuid import UUID
 
 from ._errors import LocalError, UnsafeResult
+from ._remote import DEFAULT_FACTORIES
+from ._user_types import UserTypes, namespace
+
+_Tags = dict[str, tuple[Callable[..., Any], tuple[type, ...]]]
 
 # Hashing a tuple recurses without a guard, and visits shared parts again: a small key could crash or hang Python.
 _KEY_PARTS_MAX = 1_000
@@ -37,21 +43,36 @@ _COUNTED = {"TUPLE1": 1, "TUPLE2": 2, "TUPLE3": 3, "APPEND": 1, "SETITEM": 2, "P
 _MARKED = {"TUPLE", "APPENDS", "SETITEMS", "ADDITEMS", "FROZENSET", "POP_MARK"}
 
 
-def load(data: bytes) -> Any:
-    """The value of a pickle.
+def load(data: bytes, user_types: UserTypes | None = None) -> Any:
+    """The value of a pickle. Named tuples, dataclasses and enums get their class if it is among `user_types`.
 
     Raises:
         UnsafeResult: It asks for more than plain data, or is damaged.
         LocalError: It holds numpy's data, and numpy is not installed.
     """
+    user_types = user_types or UserTypes()
+    tags: _Tags = {
+        **_TAGS,
+        "namedtuple": (user_types.named_tuple, (str, str, dict)),
+        "dataclass": (user_types.dataclass, (str, str, dict)),
+        "enum": (user_types.enum_member, (str, str, str, tuple)),
+    }
     # Where warnings are errors, the one about a bad escape in a string is raised before its opcode can be refused.
     try:
-        return _interpret(data)
-    except (ValueError, TypeError, LookupError, ArithmeticError, RecursionError, DeprecationWarning) as error:
+        return _interpret(data, tags)
+    except (
+        ValueError,
+        TypeError,
+        LookupError,
+        ArithmeticError,
+        RecursionError,
+        SyntaxError,
+        DeprecationWarning,
+    ) as error:
         raise UnsafeResult(f"a result is damaged: {type(error).__name__}: {str(error)[:200]}") from None
 
 
-def _interpret(data: bytes) -> Any:
+def _interpret(data: bytes, tags: _Tags) -> Any:
     stack: list[Any] = []
     below_marks: list[list[Any]] = []
     memo: list[Any] = []
@@ -72,9 +93,9 @@ def _interpret(data: bytes) -> Any:
             stack = []
         elif name in _MARKED:
             values, stack = stack, below_marks.pop()
-            _combine(name, values, stack)
+            _combine(name, values, stack, tags)
         elif name in _COUNTED:
-            _combine(name, [stack.pop() for _ in range(_COUNTED[name])][::-1], stack)
+            _combine(name, [stack.pop() for _ in range(_COUNTED[name])][::-1], stack, tags)
         elif name not in ("PROTO", "FRAME", "STOP"):
             raise UnsafeResult(
                 f"a machine sent a result that is not plain data (pickle's {name}); nothing of it was run"
@@ -83,7 +104,7 @@ def _interpret(data: bytes) -> Any:
     return value
 
 
-def _combine(name: str, values: list[Any], stack: list[Any]) -> None:
+def _combine(name: str, values: list[Any], stack: list[Any], tags: _Tags) -> None:
     """Does what an opcode does with the values that it took off the stack."""
     if name.startswith("TUPLE"):
         stack.append(tuple(values))
@@ -97,7 +118,7 @@ def _combine(name: str, values: list[Any], stack: list[Any]) -> None:
         stack.append(frozenset(map(_key, values)))
     elif name == "BINPERSID":
         tag, *fields = _exactly(tuple, values[0])
-        make, kinds = _TAGS[_exactly(str, tag)]
+        make, kinds = tags[_exactly(str, tag)]
         stack.append(make(*(_exactly(kind, field) for kind, field in zip(kinds, fields, strict=True))))
 
 
@@ -112,8 +133,10 @@ def _key(value: Any) -> Any:
     for part in parts:
         if isinstance(part, tuple | frozenset):
             parts.extend(part)
-            if len(parts) > _KEY_PARTS_MAX:
-                raise UnsafeResult(f"a result has a key of more than {_KEY_PARTS_MAX} parts")
+        elif dataclasses.is_dataclass(part):
+            parts.extend(getattr(part, field.name) for field in dataclasses.fields(part))
+        if len(parts) > _KEY_PARTS_MAX:
+            raise UnsafeResult(f"a result has a key of more than {_KEY_PARTS_MAX} parts")
     return value
 
 
@@ -127,7 +150,7 @@ def _array(dtype: str, shape: tuple[Any, ...], data: bytearray) -> Any:
     return numpy.frombuffer(data, dtype).reshape([_exactly(int, length) for length in shape])
 
 
-_TAGS: dict[str, tuple[Callable[..., Any], tuple[type, ...]]] = {
+_TAGS: _Tags = {
     "datetime": (datetime.fromisoformat, (str,)),
     "date": (date.fromisoformat, (str,)),
     "time": (time.fromisoformat, (str,)),
@@ -138,6 +161,11 @@ _TAGS: dict[str, tuple[Callable[..., Any], tuple[type, ...]]] = {
     "complex": (complex, (float, float)),
     "Counter": (Counter, (dict,)),
     "OrderedDict": (OrderedDict, (dict,)),
+    "defaultdict": (lambda factory, items: defaultdict(DEFAULT_FACTORIES.get(factory), items), (str, dict)),
+    "deque": (lambda items, length_max: deque(items, None if length_max < 0 else length_max), (list, int)),
+    "range": (range, (int, int, int)),
+    "SimpleNamespace": (namespace, (dict,)),
+    "path": (PurePosixPath, (str,)),
     "ndarray": (_array, (str, tuple, bytearray)),
     "numpy scalar": (lambda *fields: _array(*fields)[()], (str, tuple, bytearray)),
 }

@@ -59,6 +59,7 @@ class Program:
         try:
             child = subprocess.Popen(
                 [self.path, *self.options, *args],
+                # Never this process's standard input, which the program could forward to a task.
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=stderr,

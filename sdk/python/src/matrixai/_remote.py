@@ -1,26 +1,33 @@
-"""One task of `map`, as a machine runs it: `python3 _remote.py VERSION plain|trusted`.
+"""One task of `map`, as a machine runs it: `python3 _remote.py VERSION plain|trusted stop|continue`.
 
 This file travels with the job, beside cloudpickle, FUNCTION and ITEMS. It imports nothing of the package, and any
 Python from 3.7 on must get as far as saying that it is the wrong one.
 
-It leaves OUTCOME: the pickled list of results with exit status 0, otherwise a JSON object that says what went wrong.
+It leaves OUTCOME. With exit status 0, that is the pickled list of results. Otherwise it is a line with a JSON list of
+failures, followed by the pickled list of the results so far, in which a failed item has None. With `stop`, the first
+exception ends the task.
 """
 
 from __future__ import annotations
 
 import collections
+import dataclasses
 import datetime
 import decimal
+import enum
 import fractions
 import io
 import json
 import os
+import pathlib
 import pickle
 import shutil
 import struct
 import sys
 import traceback
+import types
 import uuid
+from collections.abc import Callable
 from typing import Any
 
 FUNCTION = "function.pickle"
@@ -29,7 +36,15 @@ ITEMS = "items.bin"
 # The place of the chunk's first item in the whole list, and the chunk's offset and length in bytes.
 ENTRY = struct.Struct("<QQQ")
 OUTCOME = "matrixai-outcome"
+# The user's modules: those beside the script, and those that yield to a copy which the machine has installed.
+MODULES = "modules"
+FALLBACK_MODULES = "fallback-modules"
 PROTOCOL = 5
+# A `defaultdict` with another factory arrives without one, since a factory is code.
+DEFAULT_FACTORIES: dict[str, Callable[[], Any]] = {
+    kind.__name__: kind for kind in (list, set, dict, int, float, str, bool, tuple, collections.Counter)
+}
+BUILT_IN = {type(None), bool, int, float, str, bytes, bytearray, list, tuple, set, frozenset, dict}
 
 
 class NotPlain(Exception):
@@ -41,6 +56,8 @@ class PlainPickler(pickle.Pickler):
 
     def persistent_id(self, value: Any) -> tuple[Any, ...] | None:
         kind = type(value)
+        if kind in BUILT_IN:
+            return None
         if kind in (datetime.datetime, datetime.date, datetime.time):
             return kind.__name__, value.isoformat()
         if kind is datetime.timedelta:
@@ -53,14 +70,39 @@ class PlainPickler(pickle.Pickler):
             return kind.__name__, value.real, value.imag
         if kind in (collections.Counter, collections.OrderedDict):
             return kind.__name__, dict(value)
+        if kind is collections.defaultdict:
+            names = [name for name, factory in DEFAULT_FACTORIES.items() if factory is value.default_factory]
+            return kind.__name__, "".join(names), dict(value)
+        if kind is collections.deque:
+            return kind.__name__, list(value), -1 if value.maxlen is None else value.maxlen
+        if kind is range:
+            return kind.__name__, value.start, value.stop, value.step
+        if kind is types.SimpleNamespace:
+            return kind.__name__, dict(vars(value))
+        if isinstance(value, pathlib.PurePosixPath):
+            return "path", str(value)
         numpy = sys.modules.get("numpy")
         if numpy and (kind is numpy.ndarray or isinstance(value, numpy.generic)) and value.dtype.kind in "biufc":
             tag = "ndarray" if kind is numpy.ndarray else "numpy scalar"
             return tag, value.dtype.str, value.shape, bytearray(value.tobytes())
-        return None
+        return record_id(value)
 
     def reducer_override(self, value: Any) -> Any:
         raise NotPlain(f"{type(value).__module__}.{type(value).__qualname__}")
+
+
+def record_id(value: Any) -> tuple[Any, ...] | None:
+    """The tag and fields of an enum's member, a named tuple or a dataclass, if they are all of its state."""
+    kind = type(value)
+    if isinstance(value, enum.Enum) and value.name in kind.__members__:
+        return "enum", kind.__module__, kind.__name__, value.name, (value.value,)
+    if isinstance(value, tuple) and hasattr(kind, "_fields"):
+        tag, fields = "namedtuple", {name: value[place] for place, name in enumerate(kind._fields)}
+    elif dataclasses.is_dataclass(kind) and kind.__new__ is object.__new__:
+        tag, fields = "dataclass", {field.name: getattr(value, field.name) for field in dataclasses.fields(kind)}
+    else:
+        return None
+    return (tag, kind.__module__, kind.__name__, fields) if set(getattr(value, "__dict__", ())) <= set(fields) else None
 
 
 def dump_plain(value: object) -> bytes:
@@ -70,31 +112,33 @@ def dump_plain(value: object) -> bytes:
     return file.getvalue()
 
 
-def main(wanted: str, mode: str) -> int:
+def main(wanted: str, mode: str, on_failure: str) -> int:
     # The function may change the working folder.
     outcome = os.path.abspath(OUTCOME)
     version = f"{sys.version_info[0]}.{sys.version_info[1]}"
     if version == wanted:
-        status, content = compute(mode == "trusted")
+        failures, results = compute(mode == "trusted", on_failure == "continue")
     else:
         # Bytecode of another minor version crashes the interpreter, or does something else.
         other = shutil.which(f"python{wanted}")
         if other and not os.getenv("MATRIXAI_HANDED_ON"):
             os.execve(other, [other, *sys.argv], {**os.environ, "MATRIXAI_HANDED_ON": "1"})
-        status, content = failure("python_version", version)
+        failures, results = [{"kind": "python_version", "name": version, "traceback": "", "index": None}], b""
     with open(outcome, "wb") as file:
-        file.write(content)
-    return status
+        if failures:
+            file.write(json.dumps(failures).encode() + b"\n")
+        file.write(results)
+    return 1 if failures else 0
 
 
-def compute(trusted: bool) -> tuple[int, bytes]:
-    """The exit status and the outcome of this task's chunk."""
+def compute(trusted: bool, continues: bool) -> tuple[list[dict[str, Any]], bytes]:
+    """The failures and the pickled results of this task's chunk."""
     import cloudpickle
 
     here = os.path.dirname(os.path.abspath(__file__))
-    # Modules that came as inputs, or with the caller's folder.
-    sys.path.insert(1, os.getcwd())
-    index = None
+    # Modules that came as inputs or with the caller's folder are preferred, since their data files are beside them.
+    sys.path[1:1] = [os.getcwd(), os.path.join(here, MODULES)]
+    sys.path.append(os.path.join(here, FALLBACK_MODULES))
     try:
         with open(os.path.join(here, FUNCTION), "rb") as file:
             function = pickle.load(file)
@@ -103,23 +147,45 @@ def compute(trusted: bool) -> tuple[int, bytes]:
             first, offset, length = ENTRY.unpack(file.read(ENTRY.size))
             file.seek(offset)
             items = pickle.loads(file.read(length))
-        results: list[object] = []
-        for item in items:
-            index = first + len(results)
-            results.append(function(item))
-        index = None
-        return 0, cloudpickle.dumps(results, PROTOCOL) if trusted else dump_plain(results)
-    except NotPlain as error:
-        return failure("not_plain", str(error))
     except (Exception, SystemExit) as error:  # noqa: BLE001 - whatever it is, the caller gets it
-        below_this_frame = error.__traceback__ and error.__traceback__.tb_next
-        text = "".join(traceback.format_exception(type(error), error, below_this_frame))
-        sys.stderr.write(text)
-        return failure("exception", type(error).__qualname__, text, index)
+        return [failure(error, None)], b""
+
+    failures: list[dict[str, Any]] = []
+    results: list[object] = []
+    for index, item in enumerate(items, first):
+        try:
+            results.append(function(item))
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - as above
+            failures.append(failure(error, index))
+            results.append(None)
+            if not continues:
+                break
+
+    def dump(value: object) -> bytes:
+        return bytes(cloudpickle.dumps(value, PROTOCOL)) if trusted else dump_plain(value)
+
+    try:
+        return failures, dump(results)
+    except Exception:  # noqa: BLE001 - the loop below finds the results that cannot be sent
+        sendable = list(results)
+    for place, result in enumerate(results):
+        try:
+            dump([result])
+        except Exception as error:  # noqa: BLE001 - as above
+            failures.append(failure(error, first + place))
+            sendable[place] = None
+    return failures, dump(sendable)
 
 
-def failure(kind: str, name: str, text: str = "", index: int | None = None) -> tuple[int, bytes]:
-    return 1, json.dumps({"kind": kind, "name": name, "traceback": text, "index": index}).encode()
+def failure(error: BaseException, index: int | None) -> dict[str, Any]:
+    """An exception as JSON. `index` is that of the item, or None if the function or the items could not be loaded."""
+    if isinstance(error, NotPlain):
+        return {"kind": "not_plain", "name": str(error), "traceback": "", "index": index}
+    below_compute = error.__traceback__ and error.__traceback__.tb_next
+    text = "".join(traceback.format_exception(type(error), error, below_compute))
+    sys.stderr.write(text)
+    module = error.name if isinstance(error, ModuleNotFoundError) else None
+    return {"kind": "exception", "name": type(error).__qualname__, "traceback": text, "index": index, "module": module}
 
 
 if __name__ == "__main__":
