@@ -1,5 +1,7 @@
 //! What a job file may decide about a table; all of it but the label has a default.
 
+use crate::SettingStyle;
+
 /// Where the label stands.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LabelPlace {
@@ -14,6 +16,15 @@ pub enum LabelPlace {
 pub enum DateOrder {
     DayFirst,
     MonthFirst,
+}
+
+impl DateOrder {
+    pub(crate) const fn other(self) -> Self {
+        match self {
+            Self::DayFirst => Self::MonthFirst,
+            Self::MonthFirst => Self::DayFirst,
+        }
+    }
 }
 
 /// What is learnt of the label.
@@ -35,12 +46,16 @@ pub struct TableWishes {
     pub dates: Option<DateOrder>,
     /// By the label's values if absent.
     pub target: Option<Target>,
-    /// Columns that count the rows and are learnt from all the same.
+    /// Columns that are used although they look like counters or identifiers.
     pub keep: Vec<String>,
     /// Columns that are not learnt from.
     pub leave_out: Vec<String>,
     /// Words that stand for a missing value, besides the usual ones.
     pub missing: Vec<String>,
+    /// Columns whose cells are categories exactly as written: case matters, and `NA` or `1.0` is a text like any other.
+    pub verbatim: Vec<String>,
+    /// How notes write the settings that they recommend.
+    pub style: SettingStyle,
     /// Every n-th row validates, after they were shuffled.
     pub validate_every: u32,
     /// Which order the rows are shuffled into.
@@ -59,6 +74,8 @@ impl TableWishes {
             keep: Vec::new(),
             leave_out: Vec::new(),
             missing: Vec::new(),
+            verbatim: Vec::new(),
+            style: SettingStyle::JobFile,
             validate_every: 5,
             seed: 0,
         }

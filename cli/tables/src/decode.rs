@@ -10,6 +10,8 @@ pub struct TableText {
     pub(crate) sheets: Vec<String>,
     /// Columns that a CSV cannot hold.
     pub(crate) left_out: Vec<LeftOut>,
+    /// In a workbook an empty line is a row of empty cells, whereas in a text file it is no row.
+    pub(crate) is_workbook: bool,
 }
 
 impl TableText {
@@ -36,6 +38,6 @@ impl TableText {
         } else {
             vec![text::plain(bytes)?]
         };
-        Ok(Self { sheets, left_out })
+        Ok(Self { sheets, left_out, is_workbook: workbook::is_one(bytes) })
     }
 }

@@ -1,5 +1,6 @@
 //! What is wrong with a table, where, and the line of a job file that settles it.
 
+use crate::{Setting, SettingStyle};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -19,8 +20,8 @@ pub struct TableFault {
     /// Name of the column; empty means all.
     pub column: String,
     pub what: String,
-    /// Lines for `[data]` of the job file, each of which settles it in its own way.
-    pub settled_by: Vec<String>,
+    /// Settings of which each resolves the fault in its own way.
+    pub settled_by: Vec<Setting>,
 }
 
 impl TableFault {
@@ -43,30 +44,53 @@ impl TableFault {
         Self { line, column: column.to_owned(), what: what.into(), settled_by: Vec::new() }
     }
 
-    pub(crate) fn or_add(mut self, line: impl Into<String>) -> Self {
-        self.settled_by.push(line.into());
+    pub(crate) fn or_add(mut self, setting: Setting) -> Self {
+        self.settled_by.push(setting);
         self
     }
-}
 
-impl fmt::Display for TableFault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    /// The error message, with its remedies written as lines of a job file or as options.
+    #[must_use]
+    pub fn message(&self, style: SettingStyle) -> String {
         let place = match (self.line, self.column.as_str()) {
             (0, "") => String::new(),
             (0, column) => format!("column {column:?}: "),
             (line, "") => format!("line {line}: "),
             (line, column) => format!("line {line}, column {column:?}: "),
         };
-        write!(f, "{place}{}", self.what)?;
-        if !self.settled_by.is_empty() {
-            let end = if self.what.ends_with('?') { "" } else { "." };
-            write!(f, "{end} Add to [data]: {}", self.settled_by.join("  or  "))?;
+        if self.settled_by.is_empty() {
+            return format!("{place}{}", self.what);
         }
-        Ok(())
+        let end = if self.what.ends_with('?') { "" } else { "." };
+        let advice = match style {
+            SettingStyle::JobFile => "Add to [data]:",
+            SettingStyle::Options => "Run it again with",
+        };
+        let settings: Vec<String> = self.settled_by.iter().map(|setting| setting.written(style)).collect();
+        format!("{place}{}{end} {advice} {}", self.what, settings.join("  or  "))
+    }
+}
+
+impl fmt::Display for TableFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message(SettingStyle::JobFile))
     }
 }
 
 impl std::error::Error for TableFault {}
+
+/// The first few items, and the number of the others.
+pub(crate) fn listed(items: impl ExactSizeIterator<Item = String>, separator: &str) -> String {
+    const ITEMS_MAX: usize = 8;
+    let more = items.len().saturating_sub(ITEMS_MAX);
+    let first = items.take(ITEMS_MAX).collect::<Vec<_>>().join(separator);
+    if more == 0 { first } else { format!("{first} and {more} more") }
+}
+
+/// `1 row`, `2 rows`.
+pub(crate) fn rows(count: usize) -> String {
+    format!("{count} {}", if count == 1 { "row" } else { "rows" })
+}
 
 /// Text of a file in a message: short, and with every control character spelt out.
 pub(crate) fn shown(text: &str) -> String {

@@ -3,8 +3,9 @@
 mod layout;
 mod separate;
 
-use crate::{LabelPlace, TableFault, TableText, text::folded};
+use crate::{LabelPlace, TableFault, TableText, fault::listed, safe_cell, text::folded};
 use layout::Layout;
+use std::{borrow::Cow, ops::RangeInclusive};
 
 /// Most columns of a table.
 pub const COLUMNS_MAX: usize = 10_000;
@@ -50,7 +51,7 @@ impl Grid {
         Self::open(table, Anchor::Label(label))
     }
 
-    /// Reads a table that has these columns among others.
+    /// Reads a table that has these columns among others. No row is dropped, not even one whose cells are all empty.
     ///
     /// # Errors
     /// It is too large, lacks one of them, or a row has another number of cells.
@@ -62,8 +63,14 @@ impl Grid {
         // The first sheet that has what is looked for.
         let mut refused = TableFault::whole("the workbook has no sheet");
         for (number, sheet) in table.sheets.iter().enumerate() {
-            match Self::of_text(sheet, anchor) {
-                Ok(grid) => return Ok(grid),
+            match Self::of_text(sheet, anchor, table.is_workbook) {
+                Ok(mut grid) => {
+                    if table.sheets.iter().filter(|sheet| !sheet.trim().is_empty()).count() > 1 {
+                        let (number, all) = (number + 1, table.sheets.len());
+                        grid.notes.push(format!("Only sheet {number} of the workbook's {all} sheets is read."));
+                    }
+                    return Ok(grid);
+                }
                 Err(fault) if number == 0 => refused = fault,
                 Err(_) => {}
             }
@@ -71,13 +78,18 @@ impl Grid {
         Err(refused)
     }
 
-    fn of_text(text: &str, anchor: Anchor<'_>) -> Result<Self, TableFault> {
+    fn of_text(text: &str, anchor: Anchor<'_>, is_workbook: bool) -> Result<Self, TableFault> {
         if text.trim().is_empty() {
             return Err(TableFault::whole("the table is empty"));
         }
         let (separator, layout) = separate::find(text, anchor)?;
-        let mut filling = Filling::new(layout, separator.sign());
-        separate::read(text, separator, |line, cells| filling.take(line, cells))?;
+        let empty_rows = match anchor {
+            Anchor::Label(_) => EmptyRows::Dropped,
+            Anchor::Names(_) if is_workbook || layout.names.len() == 1 => EmptyRows::KeptWithBlankLines,
+            Anchor::Names(_) => EmptyRows::Kept,
+        };
+        let mut filling = Filling::new(layout, separator.sign(), empty_rows);
+        separate::read(text, separator, |lines, cells| filling.take(lines, cells))?;
         filling.finish()
     }
 
@@ -122,17 +134,23 @@ impl Grid {
         self.names.iter().position(|other| folded(other) == name)
     }
 
-    /// The table as CSV with one more column at its end.
+    /// The table as CSV with more columns at its end, and the number of cells that [`safe_cell`] changed.
+    /// `cells_of` gives the additional cells of a row.
     #[must_use]
-    pub fn csv_with(&self, name: &str, values: &[String]) -> String {
-        let mut csv = csv::Writer::from_writer(Vec::new());
-        // Memory takes whatever is written.
-        let mut write = |cells: &mut dyn Iterator<Item = &str>| csv.write_record(cells).unwrap_or_default();
-        write(&mut self.names.iter().map(String::as_str).chain([name]));
-        for (row, value) in (0..self.rows()).zip(values) {
-            write(&mut (0..self.columns()).map(|column| self.cell(row, column)).chain([value.as_str()]));
+    pub fn csv_with(&self, names: &[String], cells_of: impl Fn(usize) -> Vec<String>) -> (String, usize) {
+        let (mut csv, mut escaped) = (csv::Writer::from_writer(Vec::new()), 0);
+        let mut write = |cells: &mut dyn Iterator<Item = &str>| {
+            let cells: Vec<Cow<'_, str>> = cells.map(safe_cell).collect();
+            escaped += cells.iter().filter(|cell| matches!(cell, Cow::Owned(_))).count();
+            // Memory takes whatever is written.
+            csv.write_record(cells.iter().map(|cell| cell.as_bytes())).unwrap_or_default();
+        };
+        write(&mut self.names.iter().chain(names).map(String::as_str));
+        for row in 0..self.rows() {
+            let more = cells_of(row);
+            write(&mut (0..self.columns()).map(|column| self.cell(row, column)).chain(more.iter().map(String::as_str)));
         }
-        String::from_utf8(csv.into_inner().unwrap_or_default()).unwrap_or_default()
+        (String::from_utf8(csv.into_inner().unwrap_or_default()).unwrap_or_default(), escaped)
     }
 
     /// Leaves the last row out.
@@ -144,41 +162,78 @@ impl Grid {
     }
 }
 
+/// What becomes of rows whose cells are all empty.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum EmptyRows {
+    /// A training can learn nothing from them.
+    Dropped,
+    /// Each gets a prediction, so that the predictions line up with the rows. A blank line is no row, as in pandas.
+    Kept,
+    /// The same where a blank line is the usual way to write such a row: in a workbook, or in a table of one column.
+    KeptWithBlankLines,
+}
+
 /// A table whose rows come one after the other.
 struct Filling {
     grid: Grid,
     layout: Layout,
+    empty_rows: EmptyRows,
     /// A row that is too short or too long, by its line and cells: only the last one of a table may be short.
     odd: Option<(u32, usize)>,
+    /// The last line of the previous row or of the header.
+    previous_line: Option<u32>,
+    /// Blank lines between rows that were skipped.
+    blank_lines: Vec<u32>,
 }
 
 impl Filling {
-    fn new(mut layout: Layout, separator: char) -> Self {
+    fn new(mut layout: Layout, separator: char, empty_rows: EmptyRows) -> Self {
         let names = std::mem::take(&mut layout.names);
-        Self { grid: Grid { names, label: layout.label, separator, ..Grid::default() }, layout, odd: None }
+        let grid = Grid { names, label: layout.label, separator, ..Grid::default() };
+        Self { grid, layout, empty_rows, odd: None, previous_line: None, blank_lines: Vec::new() }
     }
 
-    /// Takes the next row of the file, unless it stands above the first one or is empty.
-    fn take(&mut self, line: u32, cells: &[&str]) -> Result<(), TableFault> {
-        if line < self.layout.first_line || cells.iter().all(|cell| cell.is_empty()) {
+    /// Takes the next record of the file, unless it stands above the first row.
+    fn take(&mut self, lines: RangeInclusive<u32>, cells: &[&str]) -> Result<(), TableFault> {
+        let (line, columns) = (*lines.start(), self.grid.names.len());
+        if line < self.layout.first_line {
+            self.previous_line = Some(*lines.end());
+            return Ok(());
+        }
+        let is_empty = cells.iter().all(|cell| cell.is_empty());
+        let is_blank_line = is_empty && cells.len() == 1 && columns > 1;
+        if is_blank_line || (is_empty && self.empty_rows == EmptyRows::Dropped) {
             return Ok(());
         }
         if let Some((line, cells)) = self.odd {
             return Err(self.refuse(line, cells));
         }
-        let columns = self.grid.names.len();
+        let blank_lines = self.previous_line.replace(*lines.end()).map_or(line, |last| last.saturating_add(1))..line;
+        match self.empty_rows {
+            EmptyRows::Dropped => {}
+            EmptyRows::Kept => self.blank_lines.extend(blank_lines),
+            EmptyRows::KeptWithBlankLines => blank_lines.into_iter().try_for_each(|line| self.push(line, &[]))?,
+        }
         // Spreadsheets write empty cells after the last one.
         let used = cells.iter().rposition(|cell| !cell.is_empty()).map_or(0, |last| last + 1);
-        if cells.len() < columns || used > columns {
+        if !is_empty && (cells.len() < columns || used > columns) {
             self.odd = Some((line, cells.len()));
-            return Ok(());
+            if self.empty_rows == EmptyRows::Dropped {
+                return Ok(());
+            }
         }
+        self.push(line, cells)
+    }
+
+    /// Appends a row, and fills it up with empty cells.
+    fn push(&mut self, line: u32, cells: &[&str]) -> Result<(), TableFault> {
+        let columns = self.grid.names.len();
         if self.grid.ends.len() + columns > CELLS_MAX {
             let what = format!("the table has more than {CELLS_MAX} cells: take a part of its rows");
             return Err(TableFault::whole(what));
         }
-        for cell in &cells[..columns] {
-            self.grid.text.push_str(cell);
+        for column in 0..columns {
+            self.grid.text.push_str(cells.get(column).unwrap_or(&""));
             self.grid.ends.push(self.grid.text.len() as u32);
         }
         self.grid.lines.push(line);
@@ -198,12 +253,22 @@ impl Filling {
             if cells > columns || self.grid.rows() == 0 {
                 return Err(self.refuse(line, cells));
             }
-            let note = format!("The last row (line {line}) is left out: it ends after {cells} of {columns} cells.");
-            self.grid.notes.push(note);
+            self.grid.notes.push(match self.empty_rows {
+                EmptyRows::Dropped => {
+                    format!("The last row (line {line}) is left out: it ends after {cells} of {columns} cells.")
+                }
+                _ => format!(
+                    "The last row (line {line}) ends after {cells} of {columns} cells. The others are read as missing."
+                ),
+            });
         }
         if self.layout.titles > 0 {
-            let note = format!("What stands above line {} is taken for a title.", self.layout.header_line);
-            self.grid.notes.push(note);
+            let first = if self.layout.header_line == 0 { self.layout.first_line } else { self.layout.header_line };
+            self.grid.notes.push(format!("What stands above line {first} is taken for a title."));
+        }
+        if !self.blank_lines.is_empty() {
+            let lines = listed(self.blank_lines.iter().map(u32::to_string), ", ");
+            self.grid.notes.push(format!("Blank lines are not rows and get no prediction: line {lines}."));
         }
         if self.grid.rows() == 0 {
             return Err(TableFault::whole("the table has a header and no rows"));

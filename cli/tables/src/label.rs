@@ -1,7 +1,7 @@
 //! What is learnt: the classes or the values of the label, row by row.
 
 use crate::{
-    Grid, TableFault, TableWishes, Target,
+    Grid, Setting, TableFault, TableWishes, Target,
     fault::shown,
     values::{Reading, Texts, Values},
 };
@@ -37,7 +37,7 @@ impl Label {
                     Target::Regression => Self::Values(values),
                     Target::Classification => Self::of_numbers(&values).ok_or_else(|| {
                         let what = format!("more than {CLASSES_MAX} different numbers are no classes");
-                        refuse(what).or_add("task = \"regression\"")
+                        refuse(what).or_add(Setting::Task(Target::Regression))
                     })?,
                 }
             }
@@ -46,10 +46,14 @@ impl Label {
             Self::Classes(_, of) if wishes.target == Some(Target::Regression) => {
                 let row = of.iter().position(Option::is_some).unwrap_or_default();
                 let what = format!("{} is no number", shown(grid.cell(row, grid.label)));
-                Err(TableFault::at(grid.line(row), name, what).or_add("task = \"classification\""))
+                Err(TableFault::at(grid.line(row), name, what).or_add(Setting::Task(Target::Classification)))
             }
             Self::Classes(names, _) if names.len() < 2 => {
-                Err(refuse(format!("every label is {}: there is nothing to tell apart", shown(&names[0]))))
+                let fault = refuse(format!("every label is {}: there is nothing to tell apart", shown(&names[0])));
+                // The other class may be `NA`, or may differ only in case.
+                let is_other = |cell: &str| !cell.is_empty() && cell != names[0] && !reading.is_declared_missing(cell);
+                let has_other = grid.column(grid.label).any(is_other);
+                Err(if has_other { fault.or_add(Setting::Verbatim(name.clone())) } else { fault })
             }
             Self::Classes(names, of) if names.len() > WHOLE_CLASSES_MAX && names.len() * 2 > of.len() => Err(refuse(
                 format!("{} different texts in {} rows are no classes: choose another label", names.len(), of.len()),

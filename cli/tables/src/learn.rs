@@ -1,10 +1,11 @@
 //! From a table to the data set that is learnt from, and what a person should know of it before.
 
 mod features;
+mod guesses;
 
 use crate::{
-    Grid, LeftOut, Recipe, TableFault, TableText, TableWishes, Target, fault::shown, label::Label, set, text::folded,
-    total, values::Reading,
+    Grid, LeftOut, Recipe, Setting, TableFault, TableText, TableWishes, Target, fault::shown, label::Label,
+    recipe::EncodedTable, set, text::folded, total, values::Reading,
 };
 use matrixai_protocol::{
     philox::Draw,
@@ -12,6 +13,9 @@ use matrixai_protocol::{
     spec::{DATASET_BYTES_MAX, FEATURES_MAX},
 };
 use std::collections::BTreeSet;
+
+/// The data set's header names each input.
+const HEADER_BYTES_MAX: u64 = 4 << 20;
 
 /// A data set with what it was made from.
 #[derive(Clone, Debug)]
@@ -68,7 +72,10 @@ pub fn learn_from(table: &TableText, wishes: &TableWishes) -> Result<TableLesson
     wishes.leave_out.retain(|name| table.left_out.iter().all(|left| folded(&left.column) != folded(name)));
     let wishes = &wishes;
     let mut grid = Grid::labelled(table, &wishes.label)?;
-    let reading = Reading::new(&grid, wishes.decimal, wishes.dates, &wishes.missing)?;
+    let verbatim = named(&grid, &wishes.verbatim, "verbatim")?;
+    let mut verbatim: Vec<String> = verbatim.into_iter().map(|column| grid.names()[column].clone()).collect();
+    verbatim.sort_unstable();
+    let reading = Reading::new(&grid, wishes.decimal, wishes.dates, &wishes.missing, &verbatim)?;
     if total::is_last(&grid, &reading) {
         let line = grid.line(grid.rows() - 1);
         grid.notes.push(format!("The last row (line {line}) is left out: it sums up those above."));
@@ -81,6 +88,12 @@ pub fn learn_from(table: &TableText, wishes: &TableWishes) -> Result<TableLesson
         1 => grid.notes.push("1 row is left out: it has no label.".to_owned()),
         without => grid.notes.push(format!("{without} rows are left out: they have no label.")),
     }
+    grid.notes.extend(match &label {
+        Label::Classes(_, of) => {
+            guesses::notes(&grid, grid.label, &reading, wishes.style, |row| of[row].map(u32::from))
+        }
+        Label::Values(_) => Vec::new(),
+    });
     Draw::new(&sha256(&[b"MatrixAI/table/rows/v1", &wishes.seed.to_le_bytes()]), 0).shuffle(&mut rows);
     let order = Order { rows, validate_every: wishes.validate_every.max(2) as usize };
     let mut found = features::find(&grid, &reading, wishes, &order)?;
@@ -97,6 +110,7 @@ pub fn learn_from(table: &TableText, wishes: &TableWishes) -> Result<TableLesson
         label_mean: 0.0,
         label_deviation: 1.0,
         missing,
+        verbatim,
         features: std::mem::take(&mut found.features),
     };
     let (mut counts, mut range) = (Vec::new(), None);
@@ -121,7 +135,7 @@ pub fn learn_from(table: &TableText, wishes: &TableWishes) -> Result<TableLesson
             set::Outcome::Values(own().map(|value| ((value - mean) / deviation) as f32).collect())
         }
     };
-    let inputs = features::inputs(&grid, &reading, &recipe, &order)?;
+    let inputs = EncodedTable::read(&recipe, &grid, &reading)?.inputs(order.rows.iter().map(|row| *row as usize));
     Ok(TableLesson {
         bytes: set::encode(&recipe, &inputs, &target)?,
         rows: order.rows.len(),
@@ -136,20 +150,24 @@ pub fn learn_from(table: &TableText, wishes: &TableWishes) -> Result<TableLesson
     })
 }
 
+/// The largest number of inputs that [`check_size`] accepts for so many rows.
+fn features_max(rows: usize) -> usize {
+    let numbers_per_row = (DATASET_BYTES_MAX - HEADER_BYTES_MAX) / (size_of::<f32>() * rows.max(1)) as u64;
+    numbers_per_row.saturating_sub(1).min(FEATURES_MAX.into()) as usize
+}
+
 fn check_size(grid: &Grid, features: usize, rows: usize) -> Result<(), TableFault> {
     if features > FEATURES_MAX as usize {
         let what = format!("{} columns give a model {features} inputs, and it takes {FEATURES_MAX}", grid.columns());
-        return Err(TableFault::whole(what).or_add("leave_out = [\"…\"]"));
+        return Err(TableFault::whole(what).or_add(Setting::LeaveOut("COLUMN".to_owned())));
     }
-    // The header names each input.
-    const HEADER_BYTES_MAX: u64 = 4 << 20;
     let bytes = (features as u64 + 1) * rows as u64 * size_of::<f32>() as u64 + HEADER_BYTES_MAX;
     if bytes > DATASET_BYTES_MAX {
         let [bytes, most] = [bytes, DATASET_BYTES_MAX].map(|bytes| bytes >> 20);
         let what = format!(
             "{rows} rows of {features} figures are {bytes} MiB, and a data set has {most} at most: take fewer rows"
         );
-        return Err(TableFault::whole(what).or_add("leave_out = [\"…\"]"));
+        return Err(TableFault::whole(what).or_add(Setting::LeaveOut("COLUMN".to_owned())));
     }
     Ok(())
 }

@@ -2,13 +2,14 @@
 //! model can use it on other tables.
 
 use crate::{
-    DateOrder, Grid, TableFault, Target, date,
+    DateOrder, Grid, Setting, TableFault, Target, date,
+    fault::shown,
     text::folded,
-    values::{Reading, Texts, Values},
+    values::{Reading, Values},
 };
 use matrixai_protocol::spec::TrainingSpec;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What a model takes and answers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -24,6 +25,9 @@ pub struct Recipe {
     /// Words that stood for missing values, besides the usual ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
+    /// Columns whose texts are compared exactly as written.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub verbatim: Vec<String>,
     /// What each input is.
     pub features: Vec<Feature>,
 }
@@ -38,7 +42,7 @@ pub struct Feature {
     pub deviation: f64,
 }
 
-/// What is taken from a cell. Texts are compared without case and outer spaces.
+/// What is taken from a cell. Texts are compared without case and outer spaces, except in verbatim columns.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Measure {
@@ -58,33 +62,53 @@ pub enum Measure {
     Weekday { fill: f64, month_first: bool },
 }
 
-impl Measure {
-    /// The figures of a column's rows.
-    pub(crate) fn of(&self, values: &Values) -> Vec<f64> {
-        let known = |values: &[f64], fill: f64, figure: fn(f64) -> f64| -> Vec<f64> {
-            values.iter().map(|value| if value.is_nan() { fill } else { figure(*value) }).collect()
-        };
+/// A measure that is bound to the values of a column, so that the figure of a row takes constant time.
+#[derive(Debug)]
+pub(crate) enum Lookup {
+    Value {
+        fill: f64,
+        figure: fn(f64) -> f64,
+    },
+    Missing,
+    /// The place of the text among the column's distinct texts, if it occurs.
+    Text(Option<u32>),
+    /// Whether each distinct text counts.
+    Texts(Vec<bool>),
+}
+
+impl Lookup {
+    pub(crate) fn figure(&self, values: &Values, row: usize) -> f64 {
         let one = |holds: bool| f64::from(u8::from(holds));
         match (self, values) {
-            (Self::Number { fill }, Values::Numbers(values)) | (Self::Days { fill, .. }, Values::Days(values, _)) => {
-                known(values, *fill, |value| value)
+            (Self::Value { fill, figure }, Values::Numbers(values) | Values::Days(values, _)) => {
+                if values[row].is_nan() { *fill } else { figure(values[row]) }
             }
-            (Self::Month { fill, .. }, Values::Days(days, _)) => {
-                known(days, *fill, |day| date::month_and_weekday(day).0)
+            (Self::Missing, Values::Numbers(values) | Values::Days(values, _)) => one(values[row].is_nan()),
+            (Self::Missing, Values::Texts(texts)) => one(texts.of[row].is_none()),
+            (Self::Text(place), Values::Texts(texts)) => one(place.is_some() && texts.of[row] == *place),
+            (Self::Texts(counts), Values::Texts(texts)) => one(texts.of[row].is_some_and(|text| counts[text as usize])),
+            // Only a damaged recipe mixes measures of numbers and of texts in one column.
+            _ => 0.0,
+        }
+    }
+}
+
+impl Measure {
+    pub(crate) fn lookup(&self, values: &Values) -> Lookup {
+        let different = if let Values::Texts(texts) = values { texts.different.as_slice() } else { &[] };
+        let value = |fill: &f64, figure| Lookup::Value { fill: *fill, figure };
+        match self {
+            Self::Number { fill } | Self::Days { fill, .. } => value(fill, (|value| value) as fn(f64) -> f64),
+            Self::Month { fill, .. } => value(fill, |day| date::month_and_weekday(day).0),
+            Self::Weekday { fill, .. } => value(fill, |day| date::month_and_weekday(day).1),
+            Self::Missing => Lookup::Missing,
+            Self::Text { text } => {
+                Lookup::Text(different.iter().position(|(other, _)| other == text).map(|at| at as u32))
             }
-            (Self::Weekday { fill, .. }, Values::Days(days, _)) => {
-                known(days, *fill, |day| date::month_and_weekday(day).1)
+            Self::OtherText { than } => {
+                let known: BTreeSet<&String> = than.iter().collect();
+                Lookup::Texts(different.iter().map(|(text, _)| !known.contains(text)).collect())
             }
-            (Self::Missing, Values::Numbers(values) | Values::Days(values, _)) => {
-                values.iter().map(|value| one(value.is_nan())).collect()
-            }
-            (Self::Missing, Values::Texts(texts)) => texts.of.iter().map(|text| one(text.is_none())).collect(),
-            (Self::Text { text }, Values::Texts(texts)) => marks(texts, |other| other == text),
-            (Self::OtherText { than }, Values::Texts(texts)) => {
-                marks(texts, |other| !than.iter().any(|text| text == other))
-            }
-            // A recipe asks for what it was made from, and reads its columns as that.
-            _ => Vec::new(),
         }
     }
 
@@ -100,17 +124,67 @@ impl Measure {
             }
         };
         let order = reading.dates.unwrap_or(if *month_first { DateOrder::MonthFirst } else { DateOrder::DayFirst });
-        let days = reading.days_in(grid, column, order).ok_or_else(|| {
-            let name = &grid.names()[column];
-            TableFault { column: name.clone(), ..TableFault::whole("not every cell is a date") }
-        });
-        Ok(Values::Days(days?, order))
+        if let Some(days) = reading.days_in(grid, column, order) {
+            return Ok(Values::Days(days, order));
+        }
+        let is_wrong = |(_, cell): &(usize, &str)| !reading.is_missing(cell) && date::read(cell, order).is_none();
+        let (row, cell) = grid.column(column).enumerate().find(is_wrong).unwrap_or_default();
+        let fault =
+            |what: &str| TableFault::at(grid.line(row), &grid.names()[column], format!("{} {what}", shown(cell)));
+        Err(match date::read(cell, order.other()) {
+            Some(_) => fault("has its day and month in the other order").or_add(Setting::Dates(order.other())),
+            None => fault("is not a date").or_add(Setting::Missing(cell.to_owned())),
+        })
     }
 }
 
-fn marks(texts: &Texts, is: impl Fn(&str) -> bool) -> Vec<f64> {
-    let marked: Vec<bool> = texts.different.iter().map(|(text, _)| is(text)).collect();
-    texts.of.iter().map(|text| f64::from(u8::from(text.is_some_and(|text| marked[text as usize])))).collect()
+/// The columns of a table that a recipe uses, read as the recipe says. Inputs are made from them on demand, because the
+/// inputs of all rows can be hundreds of times as large as the table.
+#[derive(Debug)]
+pub(crate) struct EncodedTable<'a> {
+    pub(crate) columns: Vec<EncodedColumn<'a>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct EncodedColumn<'a> {
+    /// The column's place in the table.
+    pub(crate) place: usize,
+    pub(crate) values: Values,
+    /// The inputs that are made from the column; never empty.
+    pub(crate) features: &'a [Feature],
+    lookups: Vec<Lookup>,
+}
+
+impl<'a> EncodedTable<'a> {
+    /// # Errors
+    /// A column is absent, or holds something else than in the table that was learnt from.
+    pub(crate) fn read(recipe: &'a Recipe, grid: &Grid, reading: &Reading) -> Result<Self, TableFault> {
+        let places: BTreeMap<String, usize> =
+            grid.names().iter().zip(0..).map(|(name, at)| (folded(name), at)).collect();
+        let column = |features: &'a [Feature]| {
+            // The first measure of a column says what it holds: a mark for missing values stands behind it.
+            let Feature { column, measure, .. } = &features[0];
+            let place = *places.get(&folded(column)).ok_or_else(|| TableFault::at(0, column, "the table lacks it"))?;
+            let values = measure.read(grid, place, reading)?;
+            let lookups = features.iter().map(|feature| feature.measure.lookup(&values)).collect();
+            Ok(EncodedColumn { place, values, features, lookups })
+        };
+        let columns = recipe.features.chunk_by(|one, next| one.column == next.column).map(column);
+        Ok(Self { columns: columns.collect::<Result<_, TableFault>>()? })
+    }
+
+    /// The inputs of these rows, in row-major order.
+    pub(crate) fn inputs(&self, rows: impl ExactSizeIterator<Item = usize>) -> Vec<f32> {
+        let width: usize = self.columns.iter().map(|column| column.features.len()).sum();
+        let mut inputs = Vec::with_capacity(rows.len() * width);
+        for row in rows {
+            for EncodedColumn { values, features, lookups, .. } in &self.columns {
+                let figures = lookups.iter().map(|lookup| lookup.figure(values, row));
+                inputs.extend(features.iter().zip(figures).map(|(feature, figure)| feature.standard(figure)));
+            }
+        }
+        inputs
+    }
 }
 
 impl Recipe {
@@ -122,48 +196,20 @@ impl Recipe {
         names
     }
 
-    /// The inputs for all rows of a table, row after row. `decimal` is the sign before fractions, found out if absent.
-    ///
-    /// # Errors
-    /// A column is missing, or holds something else than in the table that was learnt from.
-    pub fn inputs(&self, grid: &Grid, decimal: Option<char>) -> Result<Vec<f32>, TableFault> {
-        self.inputs_as(grid, &Reading::new(grid, decimal, None, &self.missing)?)
-    }
-
-    /// The same for a table whose notation is known.
-    pub(crate) fn inputs_as(&self, grid: &Grid, reading: &Reading) -> Result<Vec<f32>, TableFault> {
-        let places: BTreeMap<String, usize> =
-            grid.names().iter().zip(0..).map(|(name, at)| (folded(name), at)).collect();
-        let width = self.features.len();
-        let mut inputs = vec![0.0; grid.rows() * width];
-        let mut last: Option<(&str, Values)> = None;
-        for (at, feature) in self.features.iter().enumerate() {
-            // The first measure of a column says what it holds: a mark for missing values stands behind it.
-            let values = match last.take().filter(|(column, _)| *column == feature.column) {
-                Some((_, values)) => values,
-                None => {
-                    let lacks =
-                        || TableFault { column: feature.column.clone(), ..TableFault::whole("the table lacks it") };
-                    let column = places.get(&folded(&feature.column)).ok_or_else(lacks)?;
-                    feature.measure.read(grid, *column, reading)?
-                }
-            };
-            let figures = feature.measure.of(&values);
-            for (row, figure) in figures.into_iter().enumerate() {
-                inputs[row * width + at] = feature.standard(figure);
-            }
-            last = Some((&feature.column, values));
-        }
-        Ok(inputs)
-    }
-}
-
-impl Recipe {
     /// Whether a model of this shape takes the inputs and has the outputs.
     #[must_use]
     pub fn fits(&self, spec: &TrainingSpec) -> bool {
         let outputs = if self.task == Target::Regression { 2 } else { self.classes.len() };
         self.features.len() == spec.features as usize && outputs == spec.classes as usize
+    }
+
+    /// The probability of each class: the softmax of a model's outputs for a row.
+    #[must_use]
+    pub fn probabilities(outputs: &[f32]) -> Vec<f64> {
+        let largest = f64::from(outputs.iter().copied().fold(f32::NEG_INFINITY, f32::max));
+        let weights = || outputs.iter().map(|output| (f64::from(*output) - largest).exp());
+        let sum: f64 = weights().sum();
+        weights().map(|weight| weight / sum).collect()
     }
 
     /// What a model's outputs for a row say: the class with the largest, or the label's value.

@@ -28,7 +28,8 @@ impl Sheet {
         }
         self.text.extend(repeat_n(',', column - self.column));
         (self.column, self.column_last) = (column, self.column_last.max(column));
-        if value.contains([',', '"', '\n', '\r']) {
+        // Without quotation marks, a null in a table of one column would be an empty line.
+        if value.contains([',', '"', '\n', '\r']) || (value.is_empty() && column == 0) {
             // Line ends would make two lines of a row.
             self.text.extend(["\"", &value.replace(['\n', '\r'], " ").replace('"', "\"\""), "\""]);
         } else {

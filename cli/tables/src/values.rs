@@ -1,7 +1,7 @@
 //! What the cells of a column mean: numbers, days or texts, and which of them are missing.
 
 use crate::{
-    DateOrder, Grid, TableFault, date,
+    DateOrder, Grid, Setting, TableFault, date,
     fault::shown,
     number::{self, Decimal, Number},
     text::{folded, tidy},
@@ -21,6 +21,8 @@ pub(crate) struct Reading {
     /// More words that stand for a missing value, folded, and those of them that are numbers.
     words: Vec<String>,
     numbers: Vec<f64>,
+    /// Columns whose cells are texts exactly as written.
+    verbatim: Vec<usize>,
 }
 
 /// A column by what it holds, a value for each row. Missing numbers and days are NaN.
@@ -51,10 +53,12 @@ impl Reading {
         decimal: Option<char>,
         dates: Option<DateOrder>,
         missing: &[String],
+        verbatim: &[String],
     ) -> Result<Self, TableFault> {
         let words: Vec<String> = missing.iter().map(|word| folded(word)).collect();
         let numbers = words.iter().filter_map(|word| number::read(word, Decimal::Point)).map(|number| number.value);
-        let mut reading = Self { decimal: Decimal::Point, dates, numbers: numbers.collect(), words };
+        let verbatim = verbatim.iter().filter_map(|name| grid.find(name)).collect();
+        let mut reading = Self { decimal: Decimal::Point, dates, numbers: numbers.collect(), words, verbatim };
         reading.decimal = match decimal {
             Some(',') => Decimal::Comma,
             Some(_) => Decimal::Point,
@@ -64,9 +68,11 @@ impl Reading {
     }
 
     pub(crate) fn is_missing(&self, cell: &str) -> bool {
-        if cell.is_empty() || MISSING.iter().any(|word| word.eq_ignore_ascii_case(cell)) {
-            return true;
-        }
+        cell.is_empty() || MISSING.iter().any(|word| word.eq_ignore_ascii_case(cell)) || self.is_declared_missing(cell)
+    }
+
+    /// Whether the user named this cell's text as a missing value.
+    pub(crate) fn is_declared_missing(&self, cell: &str) -> bool {
         !self.words.is_empty() && self.words.contains(&folded(cell))
     }
 
@@ -81,6 +87,12 @@ impl Reading {
     /// # Errors
     /// A word among numbers, or days that can be read in two ways.
     pub(crate) fn values(&self, grid: &Grid, column: usize, texts_max: usize) -> Result<Values, TableFault> {
+        if self.verbatim.contains(&column) {
+            return Ok(match self.texts(grid, column, texts_max) {
+                Some(texts) if texts.different.is_empty() => Values::Nothing,
+                texts => texts.map_or(Values::Many, Values::Texts),
+            });
+        }
         let Some(first) = grid.column(column).find(|cell| !self.is_missing(cell)) else { return Ok(Values::Nothing) };
         let orders = [DateOrder::DayFirst, DateOrder::MonthFirst];
         if self.number(first).is_none() && orders.iter().any(|order| date::read(first, *order).is_some()) {
@@ -126,9 +138,15 @@ impl Reading {
             }
             let name = &grid.names()[column];
             let wrong = |what: String| {
-                let cell = tidy(cell);
-                let fault = TableFault::at(grid.line(row), name, what).or_add(format!("missing = [{cell:?}]"));
-                if name.is_empty() { fault } else { fault.or_add(format!("leave_out = [{name:?}]")) }
+                let fault =
+                    TableFault::at(grid.line(row), name, what).or_add(Setting::Missing(tidy(cell).into_owned()));
+                if column == grid.label {
+                    fault.or_add(Setting::Verbatim(name.clone()))
+                } else if name.is_empty() {
+                    fault
+                } else {
+                    fault.or_add(Setting::LeaveOut(name.clone()))
+                }
             };
             let Some(number) = self.number(cell) else {
                 return Err(wrong(format!("{} stands among numbers", shown(cell))));
@@ -159,7 +177,7 @@ impl Reading {
         let (row, cell) = grid.column(column).enumerate().find(|(_, cell)| !self.is_missing(cell)).unwrap_or_default();
         let what = format!("{} can be read with the day or the month first, and so can all others", shown(cell));
         let fault = TableFault::at(grid.line(row), &grid.names()[column], what);
-        Err(fault.or_add("dates = \"day first\"").or_add("dates = \"month first\""))
+        Err(fault.or_add(Setting::Dates(DateOrder::DayFirst)).or_add(Setting::Dates(DateOrder::MonthFirst)))
     }
 
     /// A column as days in this order; none if a cell is no day.
@@ -174,8 +192,11 @@ impl Reading {
         // Most cells are written like one before them, and looked up without being folded.
         let mut written: BTreeMap<&str, u32> = BTreeMap::new();
         let mut texts = Texts::default();
+        let is_verbatim = self.verbatim.contains(&column);
         for cell in grid.column(column) {
-            if self.is_missing(cell) {
+            let is_missing =
+                if is_verbatim { cell.is_empty() || self.is_declared_missing(cell) } else { self.is_missing(cell) };
+            if is_missing {
                 texts.of.push(None);
                 continue;
             }
@@ -183,7 +204,8 @@ impl Reading {
                 texts.of.push(Some(*place));
                 continue;
             }
-            let (text, spelling) = (folded(cell), tidy(cell));
+            let (text, spelling) =
+                if is_verbatim { (cell.to_owned(), cell.into()) } else { (folded(cell), tidy(cell)) };
             let place = *places.entry(text.clone()).or_insert(texts.different.len() as u32);
             match texts.different.get_mut(place as usize) {
                 Some((_, known)) if *spelling < **known => *known = spelling.into_owned(),
@@ -204,7 +226,7 @@ impl Reading {
 fn notation(grid: &Grid, reading: &Reading) -> Result<Decimal, TableFault> {
     let mut decided: Option<(Decimal, usize, usize)> = None;
     let mut open: Option<(usize, usize)> = None;
-    for column in 0..grid.columns() {
+    for column in (0..grid.columns()).filter(|column| !reading.verbatim.contains(column)) {
         let (mut points, mut commas, mut first, mut cells) = (0usize, 0usize, None, 0usize);
         for (row, cell) in grid.column(column).enumerate() {
             if cell.bytes().all(|byte| byte.is_ascii_digit()) || reading.is_missing(cell) {
@@ -253,5 +275,5 @@ fn notation(grid: &Grid, reading: &Reading) -> Result<Decimal, TableFault> {
 }
 
 fn ask(fault: TableFault) -> TableFault {
-    fault.or_add("decimal = \".\"").or_add("decimal = \",\"")
+    fault.or_add(Setting::Decimal('.')).or_add(Setting::Decimal(','))
 }

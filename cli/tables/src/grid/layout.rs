@@ -2,7 +2,7 @@
 
 use super::Anchor;
 use crate::{
-    DateOrder, LabelPlace, TableFault, date,
+    DateOrder, LabelPlace, Setting, TableFault, date,
     fault::shown,
     number::{self, Decimal},
     text::{folded, tidy},
@@ -81,7 +81,9 @@ impl Layout {
             places => {
                 let what = format!("{} columns are called {}", places.len(), shown(&name));
                 let fault = TableFault::at((*line).into(), "", what);
-                let fault = places.iter().fold(fault, |fault, place| fault.or_add(format!("label = {}", place + 1)));
+                let fault = places
+                    .iter()
+                    .fold(fault, |fault, place| fault.or_add(Setting::Label(LabelPlace::Number(place + 1))));
                 return Err((layout.fit, fault));
             }
         }
@@ -143,7 +145,10 @@ impl Layout {
         }
         let named = names.iter().rposition(|name| !name.is_empty());
         let fitting = data.iter().filter(|(_, cells)| cells.len() == usual).count();
-        let together = if names.len() <= usual { 1.0 } else { 0.5 };
+        // A single column with decimal commas looks like row names and a column. R numbers its rows from 1.
+        let is_numbered = || data.iter().zip(1..).all(|((_, cells), row)| cells[0].parse() == Ok(row));
+        let is_torn_column = head.is_some_and(|head| head.len() == 1) && usual == 2 && !is_numbered();
+        let together = if names.len() <= usual && !is_torn_column { 1.0 } else { 0.5 };
         // As in 0,1;0,9 if a comma separated it.
         let cells = || data.iter().flat_map(|(_, cells)| cells);
         let torn = cells().filter(|cell| has_numbers_apart(cell)).count() as f64 / cells().count().max(1) as f64;
@@ -159,11 +164,12 @@ impl Layout {
 
     /// The refusal of a table that has no column of that name, with the names that it has, the nearest first.
     fn without(&self, name: &str) -> Misfit {
+        let label = |name: &str| Setting::Label(LabelPlace::Named(name.to_owned()));
         let name = folded(name);
         let mut names: Vec<&String> = self.names.iter().filter(|name| !name.is_empty()).collect();
         if names.iter().all(|name| name.starts_with(NUMBERED)) {
             let what = format!("the {} columns have no names, so none is called {}", names.len(), shown(&name));
-            let fault = TableFault::whole(what).or_add("label = \"last\"").or_add("label = 1");
+            let fault = TableFault::whole(what).or_add(label(LAST)).or_add(Setting::Label(LabelPlace::Number(1)));
             return (self.fit, fault);
         }
         let more = match names.len().saturating_sub(LISTED_MAX) {
@@ -172,15 +178,14 @@ impl Layout {
         };
         if name.is_empty() {
             let fault = TableFault::whole(format!("which of its {} columns is to be learnt?", names.len()));
-            let fault =
-                names.iter().take(LISTED_MAX).fold(fault, |fault, name| fault.or_add(format!("label = {name:?}")));
+            let fault = names.iter().take(LISTED_MAX).fold(fault, |fault, name| fault.or_add(label(name)));
             return (self.fit, fault);
         }
         names.sort_by_cached_key(|other| distance(&name, &folded(other)));
         let listed: Vec<String> = names.iter().take(LISTED_MAX).map(|name| shown(name)).collect();
         let what = format!("no column is called {}; there are {}{more}", shown(&name), listed.join(", "));
         let fault = TableFault::whole(what);
-        (self.fit, names.first().map_or(fault.clone(), |nearest| fault.or_add(format!("label = {nearest:?}"))))
+        (self.fit, names.first().map_or(fault.clone(), |nearest| fault.or_add(label(nearest))))
     }
 }
 

@@ -3,6 +3,7 @@
 use super::{Anchor, COLUMNS_MAX, layout::Layout};
 use crate::TableFault;
 use csv::{ReaderBuilder, StringRecord};
+use std::ops::RangeInclusive;
 
 /// How much of a table is looked at to find its separator and header.
 const SAMPLE_ROWS: usize = 300;
@@ -38,8 +39,8 @@ pub(super) fn find(text: &str, anchor: Anchor<'_>) -> Result<(Separator, Layout)
     for separator in CANDIDATES {
         let mut rows: Vec<(u32, Vec<String>)> = Vec::new();
         let end = TableFault::default();
-        let read = read(sample, separator, |line, cells| {
-            rows.push((line, cells.iter().map(|cell| (*cell).to_owned()).collect()));
+        let read = read(sample, separator, |lines, cells| {
+            rows.push((*lines.start(), cells.iter().map(|cell| (*cell).to_owned()).collect()));
             if rows.len() < SAMPLE_ROWS { Ok(()) } else { Err(end.clone()) }
         });
         match read {
@@ -63,11 +64,11 @@ pub(super) fn find(text: &str, anchor: Anchor<'_>) -> Result<(Separator, Layout)
     best.ok_or_else(|| refused.map_or_else(|| TableFault::whole("this is no table"), |(_, fault)| fault))
 }
 
-/// Hands over the cells of each row with the line on which it begins; empty lines have none.
+/// Hands over the cells of each row with the lines that it spans; empty lines have none.
 pub(super) fn read(
     text: &str,
     separator: Separator,
-    mut take: impl FnMut(u32, &[&str]) -> Result<(), TableFault>,
+    mut take: impl FnMut(RangeInclusive<u32>, &[&str]) -> Result<(), TableFault>,
 ) -> Result<(), TableFault> {
     let (text, sign) = match separator {
         Separator::Sign(sign) => (text.into(), sign),
@@ -89,7 +90,7 @@ pub(super) fn read(
             if reader.position().byte() as usize == text.len() && !text.ends_with('\n') { ended } else { ended - 1 };
         let line = u32::try_from(last).unwrap_or(u32::MAX).saturating_sub(within as u32).max(1);
         let cells: Vec<&str> = record.iter().map(bare).collect();
-        take(line, &cells)?;
+        take(line..=line.saturating_add(within as u32), &cells)?;
     }
 }
 
@@ -131,8 +132,8 @@ mod tests {
 
     fn rows(text: &str, separator: Separator) -> Vec<(u32, Vec<String>)> {
         let mut rows = Vec::new();
-        read(text, separator, |line, cells| {
-            rows.push((line, cells.iter().map(|cell| (*cell).to_owned()).collect()));
+        read(text, separator, |lines, cells| {
+            rows.push((*lines.start(), cells.iter().map(|cell| (*cell).to_owned()).collect()));
             Ok(())
         })
         .unwrap();

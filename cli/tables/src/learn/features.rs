@@ -1,14 +1,26 @@
 //! Which columns are learnt from, and as what.
 
-use super::{LeftOut, Order, named};
+use super::{LeftOut, Order, features_max, guesses, named};
 use crate::{
-    DateOrder, Feature, Grid, Measure, Recipe, TableFault, TableWishes,
+    DateOrder, Feature, Grid, Measure, Setting, TableFault, TableWishes,
+    fault::{rows, shown},
     text::folded,
     values::{Reading, Texts, Values},
 };
+use std::cmp::Reverse;
 
-/// More different texts are names or remarks rather than categories.
-const CATEGORIES_MAX: usize = 50;
+/// In a column with at most this many distinct texts, every text that occurs twice in the training rows gets an input.
+const FEW_TEXTS_MAX: usize = 50;
+/// In a column with more, a text needs this many training rows, and only the most frequent ones get an input. Each input
+/// makes the training slower, so only `keep` goes beyond this number.
+const FREQUENT_ROWS_MIN: usize = 3;
+const FREQUENT_TEXTS_MAX: usize = 500;
+/// Such a column holds identifiers or free text unless its frequent texts cover one training row in this many.
+const COVERED_ONE_IN: usize = 10;
+/// Longer texts get no input in such a column, since the data set's header, which names each input, is limited.
+const FREQUENT_TEXT_BYTES_MAX: usize = 200;
+/// Inputs of a column besides those of its texts: one for all other texts, and one for missing values.
+const SHARED_INPUTS: usize = 2;
 /// As pandas calls a column without a name when it reads it.
 const UNNAMED: &str = "unnamed: ";
 /// What instruments and databases write where they have no value.
@@ -33,68 +45,52 @@ pub(super) fn find(grid: &Grid, reading: &Reading, wishes: &TableWishes, order: 
     let mut columns: Vec<usize> = (0..grid.columns()).filter(|column| *column != grid.label).collect();
     columns.sort_by_cached_key(|column| folded(&grid.names()[*column]));
     let mut found = Found::default();
-    for column in columns {
-        let name = &grid.names()[column];
-        let mut leave = |why: &str| found.left_out.push(LeftOut { column: name.clone(), why: why.to_owned() });
-        if unwanted.contains(&column) {
-            leave("as you asked");
+    let mut with_many_texts = Vec::new();
+    for place in columns {
+        let name = &grid.names()[place];
+        let column = Column { grid, reading, wishes, order, place, name, is_kept: kept.contains(&place) };
+        if unwanted.contains(&place) {
+            found.leave(name, "as you asked");
             continue;
         }
-        if (name.is_empty() || folded(name).starts_with(UNNAMED)) && !kept.contains(&column) {
-            if grid.column(column).any(|cell| !cell.is_empty()) {
-                leave("it has no name, so it counts or names the rows");
+        if (name.is_empty() || folded(name).starts_with(UNNAMED)) && !column.is_kept {
+            if grid.column(place).any(|cell| !cell.is_empty()) {
+                found.leave(name, "it has no name, so it counts or names the rows");
             }
             continue;
         }
-        let values = reading.values(grid, column, CATEGORIES_MAX)?;
+        let values = reading.values(grid, place, FEW_TEXTS_MAX)?;
         if let Values::Numbers(numbers) = &values
             && let Some((odd, count)) = stand_ins(numbers)
         {
-            let settled = format!("if that means missing, add missing = [\"{odd}\"]");
-            found.notes.push(format!("{name:?} is {odd} in {count} rows: {settled}."));
+            let setting = Setting::Missing(odd.to_string()).written(wishes.style);
+            found.notes.push(format!("{name:?} is {odd} in {count} rows: if that means missing, add {setting}"));
         }
-        let measures = match &values {
-            Values::Nothing => {
-                leave("it is empty");
-                continue;
+        match &values {
+            Values::Nothing => found.leave(name, "it is empty"),
+            Values::Many => with_many_texts.push(column),
+            Values::Numbers(numbers) if counts_rows(numbers) && !column.is_kept => {
+                found.leave(name, "it counts the rows")
             }
-            Values::Many => {
-                leave("it has more than 50 different texts");
-                continue;
+            Values::Texts(texts) if names_rows(texts) && !column.is_kept => {
+                found.leave(name, "most of its texts come only once");
             }
-            Values::Numbers(numbers) if counts_rows(numbers) && !kept.contains(&column) => {
-                leave("it counts the rows");
-                continue;
+            Values::Numbers(numbers) => column.add(&values, of_numbers(numbers, order), &mut found),
+            Values::Days(days, first) => column.add(&values, of_days(days, *first, order), &mut found),
+            Values::Texts(texts) => {
+                let counts = training_counts(texts, order);
+                let repeated: Vec<usize> = (0..counts.len()).filter(|text| counts[*text] > 1).collect();
+                column.add(&values, of_texts(texts, &counts, &repeated), &mut found);
             }
-            Values::Texts(texts) if names_rows(texts) && !kept.contains(&column) => {
-                leave("most of its texts come only once");
-                continue;
-            }
-            Values::Numbers(numbers) => of_numbers(numbers, order),
-            Values::Days(days, first) => of_days(days, *first, order),
-            Values::Texts(texts) => of_texts(texts, order),
-        };
-        let before = found.features.len();
-        for measure in measures {
-            let figures = measure.of(&values);
-            let (mean, deviation) = moments(order.training().map(|row| figures[row]));
-            if deviation > 0.0 && mean.is_finite() && deviation.is_finite() {
-                // Marks stay 0 and 1: standardised, those of rare texts would outweigh all else.
-                let is_mark = matches!(measure, Measure::Missing | Measure::Text { .. } | Measure::OtherText { .. });
-                let (mean, deviation) = if is_mark { (0.0, 1.0) } else { (mean, deviation) };
-                found.features.push(Feature { column: name.clone(), measure, mean, deviation });
-            }
-        }
-        if found.features.len() == before {
-            found.left_out.push(LeftOut { column: name.clone(), why: "it is the same in all rows".to_owned() });
-            continue;
-        }
-        match values {
-            Values::Numbers(_) => found.numbers += 1,
-            Values::Days(..) => found.dates += 1,
-            _ => found.categories += 1,
         }
     }
+    // These columns share the room that the others leave, so that they never make a data set too large.
+    for (done, column) in with_many_texts.iter().enumerate() {
+        let room = features_max(order.rows.len()).saturating_sub(found.features.len()) / (with_many_texts.len() - done);
+        column.add_frequent_texts(room.saturating_sub(SHARED_INPUTS), &mut found);
+    }
+    found.features.sort_by_cached_key(|feature| folded(&feature.column));
+    found.left_out.sort_by_cached_key(|left| folded(&left.column));
     if found.features.is_empty() {
         let why = found.left_out.iter().take(5).map(|left| format!("{:?}: {}", left.column, left.why));
         let what = format!("no column is left to learn from ({})", why.collect::<Vec<_>>().join("; "));
@@ -103,13 +99,91 @@ pub(super) fn find(grid: &Grid, reading: &Reading, wishes: &TableWishes, order: 
     Ok(found)
 }
 
-/// The inputs of the rows in their order, row after row.
-pub(super) fn inputs(grid: &Grid, reading: &Reading, recipe: &Recipe, order: &Order) -> Result<Vec<f32>, TableFault> {
-    let all = recipe.inputs_as(grid, reading)?;
-    let width = recipe.features.len();
-    let mut ordered = Vec::with_capacity(order.rows.len() * width);
-    order.rows.iter().map(|row| *row as usize * width).for_each(|at| ordered.extend_from_slice(&all[at..at + width]));
-    Ok(ordered)
+impl Found {
+    fn leave(&mut self, column: &str, why: &str) {
+        self.left_out.push(LeftOut { column: column.to_owned(), why: why.to_owned() });
+    }
+}
+
+/// One column of the table that is being examined.
+struct Column<'a> {
+    grid: &'a Grid,
+    reading: &'a Reading,
+    wishes: &'a TableWishes,
+    order: &'a Order,
+    place: usize,
+    name: &'a str,
+    /// Whether `keep` names it.
+    is_kept: bool,
+}
+
+impl Column<'_> {
+    /// Adds an input for each measure that varies among the training rows.
+    fn add(&self, values: &Values, measures: Vec<Measure>, found: &mut Found) {
+        let before = found.features.len();
+        let has_repeated_text = measures.iter().any(|measure| matches!(measure, Measure::Text { .. }));
+        for measure in measures {
+            let lookup = measure.lookup(values);
+            let (mean, deviation) = moments(self.order.training().map(|row| lookup.figure(values, row)));
+            if deviation > 0.0 && mean.is_finite() && deviation.is_finite() {
+                // Marks stay 0 and 1: standardised, those of rare texts would outweigh all else.
+                let is_mark = matches!(measure, Measure::Missing | Measure::Text { .. } | Measure::OtherText { .. });
+                let (mean, deviation) = if is_mark { (0.0, 1.0) } else { (mean, deviation) };
+                found.features.push(Feature { column: self.name.to_owned(), measure, mean, deviation });
+            }
+        }
+        match values {
+            Values::Texts(_) if found.features.len() == before && !has_repeated_text => {
+                found.leave(self.name, "none of its texts occurs twice, so nothing can be learnt from it");
+            }
+            _ if found.features.len() == before => found.leave(self.name, "it is the same in all rows"),
+            Values::Texts(texts) => {
+                found.categories += 1;
+                let Self { grid, place, reading, wishes, .. } = self;
+                found.notes.extend(guesses::notes(grid, *place, reading, wishes.style, |row| texts.of[row]));
+            }
+            Values::Days(..) => found.dates += 1,
+            _ => found.numbers += 1,
+        }
+    }
+
+    /// Adds an input for each of the most frequent texts, at most `room` of them, and one for all other texts.
+    fn add_frequent_texts(&self, room: usize, found: &mut Found) {
+        let texts = self.reading.texts(self.grid, self.place, usize::MAX).unwrap_or_default();
+        let counts = training_counts(&texts, self.order);
+        let text = |at: &usize| &texts.different[*at].0;
+        let mut repeated: Vec<usize> =
+            (0..counts.len()).filter(|at| counts[*at] > 1 && text(at).len() <= FREQUENT_TEXT_BYTES_MAX).collect();
+        repeated.sort_by_key(|at| (Reverse(counts[*at]), text(at)));
+        let all = counts.len();
+        if repeated.is_empty() {
+            return found.leave(self.name, &format!("its {all} different texts are identifiers or free text"));
+        }
+        if room == 0 {
+            return found.leave(self.name, &format!("the data set has no room for its {all} different texts"));
+        }
+        repeated.truncate(room);
+        let frequent = repeated.iter().take(FREQUENT_TEXTS_MAX).take_while(|at| counts[**at] >= FREQUENT_ROWS_MIN);
+        let chosen = if self.is_kept { repeated.as_slice() } else { &repeated[..frequent.count()] };
+        let (covered, known): (usize, usize) = (chosen.iter().map(|at| counts[*at]).sum(), counts.iter().sum());
+        let keep = Setting::Keep(self.name.to_owned()).written(self.wishes.style);
+        if !self.is_kept && covered * COVERED_ONE_IN < known {
+            return found.leave(self.name, &format!("few of its {all} different texts are frequent; {keep} uses it"));
+        }
+        if chosen.len() < all {
+            let (name, own, others) = (shown(self.name), chosen.len(), rows(known - covered));
+            let more = if own < repeated.len() {
+                format!(" For {} inputs, add {keep}", repeated.len())
+            } else {
+                String::new()
+            };
+            found.notes.push(format!(
+                "{name}: the {own} most frequent of its {all} texts have an input each, and the others ({others} to train on) share one.{more}"
+            ));
+        }
+        let measures = of_texts(&texts, &counts, chosen);
+        self.add(&Values::Texts(texts), measures, found);
+    }
 }
 
 /// Columns in which numbers stand for what is missing, for people to look at.
@@ -173,19 +247,19 @@ fn of_days(days: &[f64], first: DateOrder, order: &Order) -> Vec<Measure> {
     measures
 }
 
-/// A measure for each text that rows to train on have more than once, and one for all others.
-fn of_texts(texts: &Texts, order: &Order) -> Vec<Measure> {
+/// The number of training rows that have each distinct text.
+fn training_counts(texts: &Texts, order: &Order) -> Vec<usize> {
     let mut counts = vec![0usize; texts.different.len()];
     order.training().filter_map(|row| texts.of[row]).for_each(|text| counts[text as usize] += 1);
-    let with = |wanted: fn(usize) -> bool| -> Vec<String> {
-        let chosen = texts.different.iter().zip(&counts).filter(|(_, count)| wanted(**count));
-        let mut chosen: Vec<String> = chosen.map(|((text, _), _)| text.clone()).collect();
-        chosen.sort_unstable();
-        chosen
-    };
-    let own = with(|count| count > 1);
+    counts
+}
+
+/// A measure for each chosen text, and one for all other texts if a training row has any.
+fn of_texts(texts: &Texts, counts: &[usize], chosen: &[usize]) -> Vec<Measure> {
+    let mut own: Vec<String> = chosen.iter().map(|at| texts.different[*at].0.clone()).collect();
+    own.sort_unstable();
     let mut measures: Vec<Measure> = own.iter().map(|text| Measure::Text { text: text.clone() }).collect();
-    if !with(|count| count == 1).is_empty() {
+    if counts.iter().filter(|count| **count > 0).count() > own.len() {
         measures.push(Measure::OtherText { than: own });
     }
     if texts.of.iter().any(Option::is_none) {

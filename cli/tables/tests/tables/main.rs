@@ -1,9 +1,11 @@
 //! Tests of reading tables, in one binary because linking takes longer than running them.
 #![allow(clippy::unwrap_used)]
 
+mod categories;
 mod formats;
 mod forms;
 mod manual;
 mod noise;
+mod prediction;
 mod support;
 mod training;

@@ -2,7 +2,9 @@
 
 use crate::support;
 use matrixai_protocol::philox::Draw;
-use matrixai_tables::{DateOrder, Grid, LabelPlace, TableText, TableWishes, Target, learn, recipe_of};
+use matrixai_tables::{
+    DateOrder, LabelPlace, PredictOptions, PredictionTable, TableText, TableWishes, Target, learn, recipe_of,
+};
 use std::time::{Duration, Instant};
 
 const CASES: u32 = 1_500;
@@ -96,10 +98,10 @@ fn no_bytes_stop_the_reader() {
             let kept = recipe_of(&lesson.bytes).unwrap();
             assert_eq!((kept.columns(), kept.features.len()), (lesson.recipe.columns(), lesson.recipe.features.len()));
             // What was learnt from can be predicted, too.
-            if let Ok(grid) = Grid::with_columns(&TableText::of(&bytes).unwrap(), &lesson.recipe.columns())
-                && let Ok(inputs) = lesson.recipe.inputs(&grid, wishes.decimal)
-            {
-                assert_eq!(inputs.len(), grid.rows() * lesson.recipe.features.len(), "case {case}");
+            let options = PredictOptions { decimal: wishes.decimal, ..PredictOptions::default() };
+            if let Ok(table) = PredictionTable::read(&lesson.recipe, &TableText::of(&bytes).unwrap(), &options) {
+                let rows = table.grid.rows();
+                assert_eq!(table.inputs(0..rows).len(), rows * lesson.recipe.features.len(), "case {case}");
             }
         }
         assert!(begun.elapsed() < LONGEST, "case {case} took {:?}", begun.elapsed());
