@@ -13,6 +13,7 @@ mod predict;
 mod proof;
 mod shape;
 mod share;
+mod table;
 mod train;
 mod train_market;
 
@@ -29,6 +30,7 @@ pub(crate) use predict::PredictArgs;
 pub(crate) use proof::ProofVerb;
 pub(crate) use shape::{read, wants_json};
 pub(crate) use share::ShareArgs;
+pub(crate) use table::TableArgs;
 pub(crate) use train::{EXAMPLE_DATA, GenerateArgs, Method, Schedule, TrainArgs, TrainWishes};
 pub(crate) use train_market::MarketWishes;
 

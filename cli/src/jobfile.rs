@@ -10,13 +10,14 @@ use crate::{
 use form::{DataPart, TrainingPart};
 use matrixai_proto::v1;
 use matrixai_protocol::spec::{Model, TrainingSpec};
-use matrixai_tables::{TableFault, TableLesson, default_spec, learn_from};
+use matrixai_tables::{Setting, SettingStyle, TableFault, TableLesson, default_spec, learn_from};
 use std::{
     io::{BufRead as _, IsTerminal as _},
     path::Path,
 };
 
 pub(crate) use form::JobFile;
+pub(crate) use summary::{Outlook, Summary};
 
 /// The example that `up` runs and that the documentation explains line by line.
 pub(crate) const DIGITS_TOML: &str = include_str!("../../deploy/examples/digits.toml");
@@ -49,6 +50,8 @@ pub(crate) struct Job {
     pub(crate) order: v1::OrderTerms,
     /// What a person should know before it starts; of files of integers nothing.
     pub(crate) summary: Option<String>,
+    /// The summary's part on the table, for a plan that knows the market.
+    pub(crate) table: Option<Summary>,
     /// How long it should take on usual machines, seconds.
     pub(crate) expected_s: u64,
 }
@@ -63,13 +66,43 @@ pub(crate) fn text(path: &Path) -> Result<String> {
 /// # Errors
 /// Unknown keys, figures out of range, a missing or bad data file: each with its place.
 pub(crate) fn read(path: &Path, text: &str) -> Result<Job> {
-    read_asking(path, text, ask)
+    read_asking(path, text, Origin::JobFile, ask)
+}
+
+/// Where a training's settings came from, which is where an error tells the user to change them.
+#[derive(Debug, Clone, Copy)]
+enum Origin {
+    JobFile,
+    /// `train --label`, which has an option for every setting.
+    Train,
+    /// `up --csv`, which has an option only for the label.
+    Up,
+}
+
+impl Origin {
+    const fn style(self) -> SettingStyle {
+        match self {
+            Self::JobFile | Self::Up => SettingStyle::JobFile,
+            Self::Train => SettingStyle::Options,
+        }
+    }
+
+    /// The message for a fault. `text` is the job file, or the one that the options stand for.
+    fn message(self, fault: &TableFault, text: &str) -> String {
+        match (self, fault.settled_by.first()) {
+            (Self::Up, Some(Setting::Label(_))) => fault.message(SettingStyle::Options),
+            (Self::Up, Some(_)) => {
+                format!("{fault}\nSave this job file with that line, and run `up --job FILE`:\n\n{text}")
+            }
+            _ => fault.message(self.style()),
+        }
+    }
 }
 
 /// What a person chooses of the lines that settle a fault; none ends it.
-type Ask = fn(&TableFault) -> Result<Option<String>>;
+type Ask = fn(&TableFault, SettingStyle) -> Result<Option<String>>;
 
-fn read_asking(path: &Path, text: &str, ask: Ask) -> Result<Job> {
+fn read_asking(path: &Path, text: &str, origin: Origin, ask: Ask) -> Result<Job> {
     let mut file = parse(text).map_err(|error| CliError::usage(format!("{}: {error}", path.display())))?;
     let data = path.parent().unwrap_or(Path::new("")).join(&file.data.file);
     if file.data.is_plain() {
@@ -78,12 +111,12 @@ fn read_asking(path: &Path, text: &str, ask: Ask) -> Result<Job> {
     let table = tablefile::read(&data)?;
     let mut decided = String::new();
     loop {
-        let fault = match learn_from(&table, &file.data.wishes(file.training.seed)) {
-            Ok(lesson) => return of_table(&file, lesson),
+        let fault = match learn_from(&table, &file.data.wishes(file.training.seed, origin.style())) {
+            Ok(lesson) => return of_table(&file, lesson, origin.style()),
             Err(fault) => fault,
         };
-        let Some(line) = ask(&fault)? else {
-            return Err(CliError::usage(format!("{}: {fault}", data.display())));
+        let Some(line) = ask(&fault, origin.style())? else {
+            return Err(CliError::usage(format!("{}: {}", data.display(), origin.message(&fault, text))));
         };
         decided.push_str(&line);
         decided.push('\n');
@@ -109,20 +142,21 @@ fn of_csv_asking(path: &Path, label: Option<&str>, ask: Ask) -> Result<Job> {
         return assemble(&file, data);
     }
     let order = toml::Table::from_iter([("total_limit".to_owned(), USUAL_TOTAL.into())]);
-    with_table(path, label, toml::Table::from_iter([("order".to_owned(), order.into())]), ask)
+    with_table(path, label, toml::Table::from_iter([("order".to_owned(), order.into())]), Origin::Up, ask)
 }
 
-/// The same with a label, and with the parts of a job file beside `[data]`.
+/// The same with a label, and with the other settings of a job file.
 pub(crate) fn of_label(path: &Path, label: &str, settings: toml::Table) -> Result<Job> {
-    with_table(path, Some(label), settings, ask)
+    with_table(path, Some(label), settings, Origin::Train, ask)
 }
 
-fn with_table(path: &Path, label: Option<&str>, mut settings: toml::Table, ask: Ask) -> Result<Job> {
-    let mut data = toml::Table::from_iter([("file".to_owned(), path.to_string_lossy().as_ref().into())]);
+fn with_table(path: &Path, label: Option<&str>, mut settings: toml::Table, origin: Origin, ask: Ask) -> Result<Job> {
+    let mut data = settings.get("data").and_then(toml::Value::as_table).cloned().unwrap_or_default();
+    data.insert("file".to_owned(), path.to_string_lossy().as_ref().into());
     let column = |label: &str| label.parse::<u32>().map_or_else(|_| label.into(), toml::Value::from);
     data.extend(label.map(|label| ("label".to_owned(), column(label))));
     settings.insert("data".to_owned(), data.into());
-    read_asking(Path::new(""), &settings.to_string(), ask)
+    read_asking(Path::new(""), &settings.to_string(), origin, ask)
 }
 
 pub(crate) fn parse(text: &str) -> Result<JobFile> {
@@ -140,20 +174,23 @@ fn with_lines(text: &str, lines: &str) -> Result<String> {
 }
 
 /// Lets a person choose among the lines that settle what is wrong; none where nobody sits before a terminal, or nothing was chosen.
-fn ask(fault: &TableFault) -> Result<Option<String>> {
+fn ask(fault: &TableFault, style: SettingStyle) -> Result<Option<String>> {
     let choices = &fault.settled_by;
     // Lists would have to be joined with those of the file, and that is quicker done there.
-    let asked = !choices.is_empty() && !choices.iter().any(|line| line.contains('['));
+    let asked = !choices.is_empty() && !choices.iter().any(Setting::is_list_entry);
     if !asked || !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
         return Ok(None);
     }
-    crate::output::note(&fault.to_string());
-    choices.iter().zip(1..).for_each(|(line, number)| crate::output::note(&format!("  {number}  {line}")));
+    crate::output::note(&fault.message(style));
+    choices
+        .iter()
+        .zip(1..)
+        .for_each(|(choice, number)| crate::output::note(&format!("  {number}  {}", choice.written(style))));
     crate::output::note("Which one? (its number, or Enter to end)");
     let mut answer = String::new();
     std::io::stdin().lock().read_line(&mut answer).map_err(|error| CliError::local("read the answer", error))?;
     let number = answer.trim().parse::<usize>().ok().and_then(|number| number.checked_sub(1));
-    Ok(number.and_then(|number| choices.get(number)).cloned())
+    Ok(number.and_then(|number| choices.get(number)).map(|choice| choice.written(SettingStyle::JobFile)))
 }
 
 /// Puts a job file and a data set of integers together and checks both, so that nothing bad is uploaded.
@@ -177,18 +214,19 @@ pub(crate) fn assemble(file: &JobFile, data: Vec<u8>) -> Result<Job> {
     check(&spec, &data)?;
     let expected_s = expected_s(&spec, file.order.machines.unwrap_or(MACHINES))?;
     let order = order(file, expected_s)?;
-    Ok(Job { name: name(file), public: file.public, data, spec, order, summary: None, expected_s })
+    Ok(Job { name: name(file), public: file.public, data, spec, order, summary: None, table: None, expected_s })
 }
 
 /// The same for a data set that was made of a table.
-fn of_table(file: &JobFile, lesson: TableLesson) -> Result<Job> {
-    let validate_every = file.data.wishes(0).validate_every;
+fn of_table(file: &JobFile, lesson: TableLesson, style: SettingStyle) -> Result<Job> {
+    let validate_every = file.data.wishes(0, style).validate_every;
     let spec = spec(file, default_spec(&lesson, validate_every))?;
     check(&spec, &lesson.bytes)?;
     let expected_s = expected_s(&spec, file.order.machines.unwrap_or(MACHINES))?;
     let order = order(file, expected_s)?;
     let table = file.data.file.file_name().unwrap_or_default().to_string_lossy();
-    let summary = summary::text(&printable(&table), &lesson, &spec, &order, expected_s);
+    let table = summary::of(&printable(&table), &lesson, &spec, style);
+    let summary = table.text(&order, &Outlook { expected_s, ..Outlook::default() });
     Ok(Job {
         name: name(file),
         public: file.public,
@@ -196,6 +234,7 @@ fn of_table(file: &JobFile, lesson: TableLesson) -> Result<Job> {
         spec,
         order,
         summary: Some(summary),
+        table: Some(table),
         expected_s,
     })
 }
@@ -396,7 +435,7 @@ mod tests {
     }
 
     /// Tests have nobody to ask, also where somebody runs them on a terminal.
-    fn nobody(_: &TableFault) -> Result<Option<String>> {
+    fn nobody(_: &TableFault, _: SettingStyle) -> Result<Option<String>> {
         Ok(None)
     }
 
@@ -416,8 +455,13 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         table(folder.path());
         let path = folder.path().join("job.toml");
-        let job = read_asking(&path, "[data]\nfile = 'shop.csv'\nlabel = 'kind'\n[order]\ntotal_limit = '1'\n", nobody)
-            .unwrap();
+        let job = read_asking(
+            &path,
+            "[data]\nfile = 'shop.csv'\nlabel = 'kind'\n[order]\ntotal_limit = '1'\n",
+            Origin::JobFile,
+            nobody,
+        )
+        .unwrap();
         assert_eq!((job.name.as_str(), job.spec.features, job.spec.classes, job.spec.feature_scale), ("shop", 1, 2, 1));
         assert_eq!((job.order.machines, job.order.duration_s, job.order.price_limit.as_str()), (3, 600, "1800000000"));
         let summary = job.summary.unwrap();
@@ -432,7 +476,7 @@ mod tests {
         }
         assert!(summary.lines().count() < 20);
         let wrong = "[data]\nfile = 'shop.csv'\nlabel = 'knd'\n[order]\ntotal_limit = '1'\n";
-        let error = read_asking(&path, wrong, nobody).unwrap_err();
+        let error = read_asking(&path, wrong, Origin::JobFile, nobody).unwrap_err();
         assert!(error.message.ends_with("Add to [data]: label = \"kind\""), "{}", error.message);
     }
 
@@ -443,10 +487,7 @@ mod tests {
         assert_eq!(of_csv_asking(&path, Some("kind"), nobody).unwrap().spec.classes, 2);
         assert_eq!(of_csv_asking(&path, Some("3"), nobody).unwrap().spec.classes, 2);
         let error = of_csv_asking(&path, None, nobody).unwrap_err().message;
-        assert!(
-            error.contains("which of its 3 columns is to be learnt?") && error.contains("label = \"kind\""),
-            "{error}"
-        );
+        assert!(error.contains("which of its 3 columns is to be learnt?") && error.contains("--label kind"), "{error}");
         std::fs::write(&path, "1,2,0\n3,4,1\n".repeat(40)).unwrap();
         let job = of_csv_asking(&path, None, nobody).unwrap();
         assert_eq!(
@@ -454,6 +495,21 @@ mod tests {
             ("shop", 2, 28),
             "integers have the digits' settings"
         );
+    }
+
+    #[test]
+    fn advice_names_a_place_that_the_user_has() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("ratios.csv");
+        std::fs::write(&path, format!("ratio,y\n{}inf,x\n", "1.5,x\n2.5,y\n".repeat(20))).unwrap();
+        let settings = |more: &str| format!("[order]\ntotal_limit = '1'\n{more}").parse().unwrap();
+        let train = |more: &str| with_table(&path, Some("y"), settings(more), Origin::Train, nobody);
+        let error = train("").unwrap_err().message;
+        assert!(error.ends_with("Run it again with --missing inf  or  --leave-out ratio"), "{error}");
+        assert!(train("[data]\nmissing = ['inf']").is_ok());
+        let error = of_csv_asking(&path, Some("y"), nobody).unwrap_err().message;
+        let file = with_lines(error.split_once("\n\n").unwrap().1, "missing = ['inf']").unwrap();
+        assert!(read_asking(Path::new(""), &file, Origin::JobFile, nobody).is_ok(), "{error}");
     }
 
     #[test]

@@ -6,6 +6,7 @@ mod folder;
 mod making;
 mod model;
 mod picture;
+mod readme;
 mod receipt;
 mod settlement;
 mod showing;

@@ -1,5 +1,7 @@
 //! A job's receipt as one JSON object and as a page for people; `job result` and `up` print the same.
 
+pub(crate) mod evaluation;
+
 use crate::{
     money::wire_mai,
     output::{self, short},

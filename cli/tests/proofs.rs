@@ -52,6 +52,13 @@ fn altered_receipts(folder: &Path) {
         copy.refused(&[], place);
     }
     let copy = FolderCopy::of(folder);
+    if copy.answer(&["show"], 0)["evaluation"].is_object() {
+        copy.edit(RECEIPT, |receipt| receipt["evaluation"]["baseline"] = json!(0.001));
+        copy.refused(&[], ".evaluation.baseline");
+        // Receipts of earlier versions have none.
+        copy.edit(RECEIPT, |receipt| drop(receipt.as_object_mut().unwrap().remove("evaluation")));
+        copy.answer(&["verify", "--quick"], 0);
+    }
     copy.write(RECEIPT, &[br#"{"rounds":999,"#, &copy.read(RECEIPT)[1..]].concat());
     copy.refused(&[], "a field twice");
 }
@@ -60,7 +67,7 @@ fn altered_receipts(folder: &Path) {
 fn altered_files(folder: &Path) {
     let (copy, mut draw, mut names) = (FolderCopy::of(folder), Draw::new(&[1; 32], 0), files(folder));
     names.dedup_by_key(|name| name.replace(char::is_numeric, ""));
-    for name in names.iter().filter(|name| !["proof.svg", ".matrixai"].contains(&name.as_str())) {
+    for name in names.iter().filter(|name| !["proof.svg", "README.md", ".matrixai"].contains(&name.as_str())) {
         let (bytes, reason) = (copy.read(name), name.trim_start_matches("proof/"));
         let at = draw.below(bytes.len() as u64 - 2) as usize;
         // In these two a bit may be one of white space.

@@ -30,6 +30,8 @@ pub(crate) struct TrainArgs {
     pub(crate) wishes: TrainWishes,
     #[command(flatten)]
     pub(crate) market: MarketWishes,
+    #[command(flatten)]
+    pub(crate) table: super::TableArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize)]

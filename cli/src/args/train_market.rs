@@ -38,6 +38,10 @@ pub(crate) struct MarketWishes {
     /// Momentum of that step.
     #[arg(long, value_name = "SHARE")]
     pub(crate) outer_momentum: Option<f64>,
+    /// The job's name, which everybody sees; by default the name of the data file.
+    #[arg(long, value_name = "NAME")]
+    #[serde(skip)]
+    pub(crate) name: Option<String>,
     /// Let everybody read its data and its models. Otherwise only you do, and whom you name (`job share`).
     #[arg(long)]
     #[serde(skip)]

@@ -1,7 +1,7 @@
 //! The fields of a training's job file. Of those that may be absent, `jobfile.rs` says what they are then.
 
 use crate::duration::time;
-use matrixai_tables::{DateOrder, LabelPlace, TableWishes, Target};
+use matrixai_tables::{DateOrder, LabelPlace, SettingStyle, TableWishes, Target};
 use serde::{Deserialize, Deserializer, de::Error as _};
 use std::path::PathBuf;
 
@@ -44,6 +44,8 @@ pub(crate) struct DataPart {
     pub(crate) leave_out: Vec<String>,
     #[serde(default)]
     pub(crate) missing: Vec<String>,
+    #[serde(default)]
+    pub(crate) verbatim: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -95,7 +97,7 @@ impl DataPart {
     }
 
     /// How the table is to be read; without a label the refusal lists the columns.
-    pub(crate) fn wishes(&self, seed: u64) -> TableWishes {
+    pub(crate) fn wishes(&self, seed: u64, style: SettingStyle) -> TableWishes {
         let label = self.label.clone().unwrap_or_else(|| LabelPlace::Named(String::new()));
         let default = TableWishes::of(label);
         TableWishes {
@@ -105,6 +107,8 @@ impl DataPart {
             keep: self.keep.clone(),
             leave_out: self.leave_out.clone(),
             missing: self.missing.clone(),
+            verbatim: self.verbatim.clone(),
+            style,
             validate_every: self.validate_every.unwrap_or(default.validate_every),
             seed,
             ..default

@@ -1,23 +1,60 @@
 //! What a person should know of a training before it starts, on one screen.
 
-use crate::{duration::about, money::wire_mai};
+use crate::{
+    duration::about,
+    money::{mai, wire_mai},
+};
 use matrixai_proto::v1;
-use matrixai_tables::{LeftOut, TableLesson, Target};
+use matrixai_tables::{LeftOut, Setting, SettingStyle, TableLesson, Target};
 
 /// Columns and classes that are named.
 const NAMED_MAX: usize = 8;
-const NOTES_MAX: usize = 6;
+const NOTES_MAX: usize = 12;
 
-/// Rows, columns by kind, what was left out and why, the label, the model, machines, time and cost.
-pub(super) fn text(
-    file: &str,
-    lesson: &TableLesson,
-    spec: &v1::TrainingSpec,
-    order: &v1::OrderTerms,
-    expected_s: u64,
-) -> String {
+/// How a table was read, and the model that is trained on it.
+#[derive(Debug, Clone)]
+pub(crate) struct Summary {
+    lines: Vec<String>,
+    /// All notes on the table; the text has only the first ones.
+    pub(crate) notes: Vec<String>,
+}
+
+/// What is expected of a training. Machines and cost are known only with a market.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Outlook {
+    /// A line for each machine.
+    pub(crate) machines: Vec<String>,
+    pub(crate) expected_s: u64,
+    /// Minor units.
+    pub(crate) expected_cost: Option<u128>,
+}
+
+impl Summary {
+    /// The table and the model, followed by machines, time and cost.
+    pub(crate) fn text(&self, order: &v1::OrderTerms, outlook: &Outlook) -> String {
+        let mut lines = self.lines.clone();
+        let mut line = |head: &str, text: &str| lines.push(headed(head, text));
+        line("machines", &format!("{}, each of another owner", order.machines));
+        outlook.machines.iter().for_each(|machine| line("", machine));
+        let [expected, longest] = [outlook.expected_s, order.duration_s].map(about);
+        line("time", &format!("about {expected} once they are found, {longest} at most"));
+        if let Some(cost) = outlook.expected_cost {
+            line("cost", &format!("about {} MAI; the rest of the limit is refunded", mai(cost)));
+        }
+        let [total, price] = [&order.total_limit, &order.price_limit].map(|units| wire_mai(units));
+        line("limit", &format!("{total} MAI at most, for machines of up to {price} MAI an hour"));
+        lines.join("\n")
+    }
+}
+
+fn headed(head: &str, text: &str) -> String {
+    format!("  {head:<12}{text}")
+}
+
+/// Rows, columns by kind, what was left out and why, the label, and the model.
+pub(super) fn of(file: &str, lesson: &TableLesson, spec: &v1::TrainingSpec, style: SettingStyle) -> Summary {
     let mut lines = vec![format!("{file}: {} rows", lesson.rows)];
-    let mut line = |head: &str, text: String| lines.push(format!("  {head:<12}{text}"));
+    let mut line = |head: &str, text: String| lines.push(headed(head, &text));
     let kinds = [(lesson.numbers, "of numbers"), (lesson.categories, "of categories"), (lesson.dates, "of dates")];
     let kinds: Vec<String> =
         kinds.iter().filter(|(count, _)| *count > 0).map(|(count, kind)| format!("{count} {kind}")).collect();
@@ -25,17 +62,16 @@ pub(super) fn text(
     if !lesson.left_out.is_empty() {
         line("left out", left_out(&lesson.left_out));
     }
-    line("label", label(lesson));
+    line("label", label(lesson, style));
     lesson.notes.iter().take(NOTES_MAX).for_each(|note| line("note", note.clone()));
+    if lesson.notes.len() > NOTES_MAX {
+        line("note", format!("{} more notes are in the plan's JSON output.", lesson.notes.len() - NOTES_MAX));
+    }
     let hidden: Vec<String> = spec.hidden.iter().map(u32::to_string).collect();
     let hidden =
         if hidden.is_empty() { "no hidden layer".to_owned() } else { format!("hidden {}", hidden.join(" and ")) };
     line("model", format!("{} inputs, {hidden}; every {}th row validates it", spec.features, spec.validate_every));
-    line("machines", format!("{}, each of another owner", order.machines));
-    line("time", format!("about {} once they are found, {} at most", about(expected_s), about(order.duration_s)));
-    let [total, price] = [&order.total_limit, &order.price_limit].map(|units| wire_mai(units));
-    line("cost", format!("{total} MAI at most, for machines of up to {price} MAI an hour"));
-    lines.join("\n")
+    Summary { lines, notes: lesson.notes.clone() }
 }
 
 fn left_out(all: &[LeftOut]) -> String {
@@ -47,13 +83,15 @@ fn left_out(all: &[LeftOut]) -> String {
     format!("{}{more}", named.collect::<Vec<_>>().join(", "))
 }
 
-fn label(lesson: &TableLesson) -> String {
+fn label(lesson: &TableLesson, style: SettingStyle) -> String {
     let name = &lesson.recipe.label;
     match (lesson.recipe.task, lesson.range) {
         (Target::Regression, Some((least, most))) => {
             format!(
-                "{name:?}, a number from {} to {} (task = \"classification\" takes its values as classes)",
-                least as f32, most as f32
+                "{name:?}, a number from {} to {} ({} takes its values as classes)",
+                least as f32,
+                most as f32,
+                Setting::Task(Target::Classification).written(style)
             )
         }
         _ => {

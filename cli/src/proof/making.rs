@@ -5,18 +5,17 @@ use super::{
     folder::{ModelFolder, PICTURE, RECEIPT, place},
     model::{HubAccess, ProvenModel, buyers_exhibits},
     picture::Picture,
-    receipt, settlement, transcript,
+    readme, receipt, settlement, transcript,
 };
 use crate::{
     client::Client,
     convert,
     error::{CliError, Result},
-    output, transfer,
+    output,
+    result::evaluation::Evaluation,
+    transfer,
 };
-use matrixai_proof::{
-    Condition,
-    audit::{self, Exhibit, Transcript},
-};
+use matrixai_proof::audit::{self, Exhibit, Transcript};
 use matrixai_proto::v1;
 use serde_json::Value;
 use std::path::Path;
@@ -57,10 +56,10 @@ pub(crate) async fn make(client: &Client, job: &v1::Job, folder: &Path) -> Resul
     }
     signed.write(&folder)?;
     let writing = tokio::task::spawn_blocking({
-        let folder = folder.clone();
-        move || write_model(&folder, &transcript)
+        let (folder, job) = (folder.clone(), job.clone());
+        move || write_model(&folder, &job, &transcript)
     });
-    let value = receipt::of(job, &writing.await.map_err(|error| CliError::local("write the model", error))??);
+    let (value, evaluation) = writing.await.map_err(|error| CliError::local("write the model", error))??;
     folder.write(RECEIPT, format!("{value:#}\n").as_bytes())?;
     let conditions = match output::is_fitted() {
         true => format!(
@@ -70,7 +69,7 @@ pub(crate) async fn make(client: &Client, job: &v1::Job, folder: &Path) -> Resul
         ),
         false => format!("\n{}\n", receipt::conditions_text(&value)),
     };
-    Ok(ProvenReceipt { conditions, value })
+    Ok(ProvenReceipt { conditions: evaluation + &conditions, value })
 }
 
 async fn fetch(client: &Client, folder: &ModelFolder, exhibit: &Exhibit) -> Result<()> {
@@ -80,12 +79,14 @@ async fn fetch(client: &Client, folder: &ModelFolder, exhibit: &Exhibit) -> Resu
     folder.write(&place(exhibit), &transfer::get(client, &exhibit.sha256).await?)
 }
 
-/// Writes the model and the picture; answers the conditions.
-fn write_model(folder: &ModelFolder, transcript: &Transcript) -> Result<Vec<Condition>> {
+/// Writes the model, its README and the picture. Returns the receipt, and the evaluation as text.
+fn write_model(folder: &ModelFolder, job: &v1::Job, transcript: &Transcript) -> Result<(Value, String)> {
     let evidence = folder.evidence();
     let mut model = ProvenModel::open(folder, transcript, &evidence, HubAccess::Online)?;
     model.write(folder)?;
+    readme::write(folder, model.usage())?;
     let (conditions, curves) = model.examiner().conditions()?;
     folder.write(PICTURE, Picture::new(&curves, transcript.context.spec.language().is_some()).svg().as_bytes())?;
-    Ok(conditions)
+    let evaluation = model.evaluation();
+    Ok((receipt::of(job, &conditions, evaluation), evaluation.map(Evaluation::text).unwrap_or_default()))
 }

@@ -1,9 +1,13 @@
 //! The model of a proof: the files that it starts from, its examiner, and the files that its last checkpoint makes.
 
-use super::folder::{ModelFolder, RECEIPT, place, unproven};
+use super::{
+    folder::{ModelFolder, RECEIPT, place, unproven},
+    readme::Usage,
+};
 use crate::{
     error::{CliError, Code, Result},
     language::{Papers, paper_names},
+    result::evaluation::Evaluation,
 };
 use matrixai_hub::Hub;
 use matrixai_proof::audit::{Evidence, Examiner, Exhibit, Flaw, LanguageExaminer, PerceptronExaminer, Transcript};
@@ -11,6 +15,7 @@ use matrixai_protocol::{
     language::{HubModel, LanguageSpec, ModelFile},
     sha256,
 };
+use matrixai_tables::Recipe;
 use matrixai_training::weights::to_safetensors;
 
 const WHOLE_MODEL: &str = "model.safetensors";
@@ -27,7 +32,14 @@ pub(super) enum ProvenModel<'a> {
     /// With its config and tokenizer.
     Papered(Box<LanguageExaminer<'a>>, Papers),
     /// One file: a perceptron, or a language model that was ordered without papers.
-    Bare { examiner: Box<dyn Examiner + 'a>, name: &'static str, bytes: Vec<u8> },
+    Bare { examiner: Box<dyn Examiner + 'a>, name: &'static str, bytes: Vec<u8>, perceptron: Option<Perceptron> },
+}
+
+/// What a perceptron's data set says about it.
+pub(super) struct Perceptron {
+    /// Present if the data set was made from a table.
+    recipe: Option<Recipe>,
+    evaluation: Option<Evaluation>,
 }
 
 /// What the buyer stored with the order besides the data set.
@@ -53,15 +65,33 @@ impl<'a> ProvenModel<'a> {
             return Ok(Self::Papered(examiner, Papers::from_bytes(&papers.read(evidence)?)?));
         }
         let name = if language.lora.is_some() { ADAPTER } else { WHOLE_MODEL };
-        Ok(Self::Bare { bytes: examiner.trained_model().to_safetensors(), examiner, name })
+        Ok(Self::Bare { bytes: examiner.trained_model().to_safetensors(), examiner, name, perceptron: None })
     }
 
     fn perceptron(transcript: &'a Transcript, evidence: &'a Evidence<'a>) -> Result<Self> {
         let (spec, examiner) = (&transcript.context.spec, PerceptronExaminer::new(transcript, evidence)?);
-        let recipe = matrixai_tables::recipe_of(&transcript.data().read(evidence)?);
-        let table = recipe.and_then(|recipe| serde_json::to_value(recipe).ok());
-        let file = to_safetensors(spec, &transcript.read_weights(spec.rounds, evidence)?, table).map_err(unproven)?;
-        Ok(Self::Bare { examiner: Box::new(examiner), name: WHOLE_MODEL, bytes: file })
+        let (data, weights) = (transcript.data().read(evidence)?, transcript.read_weights(spec.rounds, evidence)?);
+        let recipe = matrixai_tables::recipe_of(&data);
+        let table = recipe.as_ref().and_then(|recipe| serde_json::to_value(recipe).ok());
+        let bytes = to_safetensors(spec, &weights, table).map_err(unproven)?;
+        let perceptron = Some(Perceptron { recipe, evaluation: Evaluation::of(spec, &weights, &data) });
+        Ok(Self::Bare { examiner: Box::new(examiner), name: WHOLE_MODEL, bytes, perceptron })
+    }
+
+    pub(super) fn usage(&self) -> Usage<'_> {
+        match self {
+            Self::Bare { perceptron: Some(perceptron), .. } => {
+                perceptron.recipe.as_ref().map_or(Usage::Integers, Usage::Table)
+            }
+            Self::Bare { perceptron: None, .. } | Self::Papered(..) => Usage::Language,
+        }
+    }
+
+    pub(super) fn evaluation(&self) -> Option<&Evaluation> {
+        match self {
+            Self::Bare { perceptron, .. } => perceptron.as_ref()?.evaluation.as_ref(),
+            Self::Papered(..) => None,
+        }
     }
 
     pub(super) fn examiner(&mut self) -> &mut (dyn Examiner + 'a) {

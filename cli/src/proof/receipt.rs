@@ -3,7 +3,11 @@
 use super::folder::{ModelFolder, RECEIPT, RECORD_BYTES_MAX, unproven};
 use crate::{
     error::{CliError, Result},
-    output, result,
+    output,
+    result::{
+        self,
+        evaluation::{self, Evaluation},
+    },
 };
 use matrixai_proof::{Condition, Statistic};
 use matrixai_proto::v1;
@@ -15,7 +19,7 @@ use std::{collections::BTreeSet, fs::File, io::Read as _, path::Path};
 const UNCLAIMED: [&str; 8] = ["block", "digest", "drilling", "web", "cluster", "model_path", "story", "unmet"];
 const UNCLAIMED_OF_SHARES: [&str; 3] = ["speed_now", "micro_ut", "ut"];
 
-pub(super) fn of(job: &v1::Job, conditions: &[Condition]) -> Value {
+pub(super) fn of(job: &v1::Job, conditions: &[Condition], evaluation: Option<&Evaluation>) -> Value {
     let statistic = |statistic: &Statistic| {
         let (comparison, threshold) = statistic.threshold.parts();
         json!({
@@ -30,6 +34,9 @@ pub(super) fn of(job: &v1::Job, conditions: &[Condition]) -> Value {
     };
     let mut receipt = result::receipt(job);
     receipt["conditions"] = conditions.iter().map(condition).collect();
+    if let Some(evaluation) = evaluation {
+        receipt[evaluation::FIELD] = evaluation.value();
+    }
     receipt
 }
 

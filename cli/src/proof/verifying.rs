@@ -9,6 +9,7 @@ use super::{
 use crate::{
     error::Result,
     output::{self, count},
+    result::evaluation,
 };
 use matrixai_proof::{
     Condition, ConditionKind,
@@ -79,7 +80,9 @@ impl Verification {
         let names = model.check_files(folder)?;
         self.confirm("model", format!("the last checkpoint, as ordered: {}", names.join(", ")));
         let conditions = self.conditions(&transcript, model.examiner())?;
-        let fields = receipt::check(claimed, receipt::of(&job, &conditions))?;
+        // Receipts of earlier versions have no evaluation.
+        let evaluation = model.evaluation().filter(|_| claimed.get(evaluation::FIELD).is_some());
+        let fields = receipt::check(claimed, receipt::of(&job, &conditions, evaluation))?;
         self.confirm("receipt", "its figures are those of the record and the conditions");
         self.training(&transcript, model.examiner(), depth)?;
         let others =

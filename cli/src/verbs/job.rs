@@ -16,7 +16,11 @@ use crate::{
     follow::is_open,
     jobfile::{self, Job},
     language::{self, jobfile::LanguageFile},
-    output, result,
+    output,
+    result::{
+        self,
+        evaluation::{self, Evaluation},
+    },
     transfer::{self, Readers, Store},
 };
 use matrixai_coordinator::views;
@@ -82,7 +86,7 @@ pub(crate) async fn run(desk: &Desk, verb: JobVerb) -> Result<()> {
                 return Ok(());
             }
             let job = watched(&client, &id).await?;
-            settled(desk, &job)
+            settled(desk, &client, &job).await
         }
         JobVerb::Status { job } => {
             let client = desk.client().await?;
@@ -98,7 +102,7 @@ pub(crate) async fn run(desk: &Desk, verb: JobVerb) -> Result<()> {
         JobVerb::Watch { job } => {
             let client = desk.client().await?;
             let job = watched(&client, &desk.id(Of::Job, &job).await?).await?;
-            settled(desk, &job)
+            settled(desk, &client, &job).await
         }
         JobVerb::Explain { job } => plan::explain(desk, &job).await,
         JobVerb::Plan { file } => {
@@ -137,7 +141,7 @@ pub(crate) async fn run(desk: &Desk, verb: JobVerb) -> Result<()> {
                 });
                 return Ok(());
             }
-            settled(desk, &bundle::opened(&client, job).await)
+            settled(desk, &client, &bundle::opened(&client, job).await).await
         }
         JobVerb::Verify { job, sample } => verify(desk, &job, sample).await,
         JobVerb::List { mine, state, limit } => listing::list(desk, mine, state.as_deref(), limit).await,
@@ -192,13 +196,18 @@ fn is_language(job: &v1::Job) -> bool {
 }
 
 /// Prints a receipt; a job that is closed without having settled ends the program with status 1.
-fn settled(desk: &Desk, job: &v1::Job) -> Result<()> {
+async fn settled(desk: &Desk, client: &Client, job: &v1::Job) -> Result<()> {
     if job.array.is_some() {
         return array::show(desk, job);
     }
     let well = is_open(job) || job.state == "settled";
     let verdict = if well { Ok(()) } else { Err(CliError::refused(closed(job)).named(job.state.clone())) };
-    desk.conclude(result::receipt(job), verdict, || result::page(job))
+    let (mut value, mut page) = (result::receipt(job), result::page(job));
+    if let Some(evaluation) = Evaluation::fetch(client, job).await {
+        value[evaluation::FIELD] = evaluation.value();
+        page.push_str(&evaluation.text());
+    }
+    desk.conclude(value, verdict, || page)
 }
 
 /// Fetches the newest model of a job and writes it as safetensors.

@@ -104,10 +104,8 @@ pub(super) async fn running(desk: &Desk, client: &Client, job: Vec<u8>) -> Resul
 pub(crate) async fn plan(desk: &Desk, file: &Path, text: &str) -> Result<()> {
     if !arrayfile::is_array(text) {
         let job = jobfile::read(file, text)?;
-        if let Some(summary) = job.summary {
-            let value = json!({ "name": job.name, "machines": job.order.machines, "duration_s": job.order.duration_s, "total_limit": wire_mai(&job.order.total_limit) });
-            output::show(desk.format, &value, || summary);
-            return Ok(());
+        if let Some(summary) = &job.table {
+            return super::train::show_plan(desk, &job, summary).await;
         }
         return Err(CliError::usage(
             "only arrays and trainings on tables are planned: what this one can rent is in `market list`, and once it is submitted `job explain` says what keeps it",

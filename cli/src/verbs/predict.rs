@@ -1,4 +1,6 @@
 //! `predict`: what a model says of the rows of a table, on this machine alone.
+//!
+//! Every row gets exactly one prediction, in the table's order. Values that the model cannot use are reported as warnings.
 
 use super::artifact;
 use crate::{
@@ -7,41 +9,127 @@ use crate::{
     output::{self, Format},
     tablefile, text,
 };
-use matrixai_tables::{Grid, Recipe};
-use matrixai_training::{model, weights};
-use serde_json::json;
+use matrixai_protocol::spec::TrainingSpec;
+use matrixai_tables::{DateOrder, PredictOptions, PredictionTable, Recipe, SettingStyle, Target, Warning, WarningKind};
+use matrixai_training::{
+    model,
+    weights::{self, Weights},
+};
+use serde_json::{Value, json};
+use std::path::Path;
+
+/// The model's file in the folder that a training leaves.
+const MODEL_FILE: &str = "model.safetensors";
+/// Rows whose inputs are in memory at a time: at most 64 MiB.
+const BATCH_ROWS: usize = 4_096;
+/// Probabilities are rounded to six decimals, which is about the precision of the model's outputs.
+const PROBABILITY_SCALE: f64 = 1e6;
 
 pub(crate) fn run(args: &PredictArgs, format: Format) -> Result<()> {
-    let failed =
-        |path: &std::path::Path, why: &dyn std::fmt::Display| CliError::usage(format!("{}: {why}", path.display()));
-    let in_model = |why: &dyn std::fmt::Display| failed(&args.model, why);
-    let in_table = |why: &dyn std::fmt::Display| failed(&args.table, why);
-    let file = text::bytes(&args.model)?;
-    let (spec, weights, table) = weights::from_safetensors(&file).map_err(|error| in_model(&error))?;
-    let table =
-        table.ok_or_else(|| in_model(&"it was not trained on a table with names, so nobody knows its columns"))?;
-    let recipe: Recipe = serde_json::from_value(table).map_err(|error| in_model(&error))?;
-    if !recipe.fits(&spec) {
-        return Err(in_model(&"what it says of its table does not fit its layers"));
+    let model = TableModel::open(&args.model)?;
+    let recipe = &model.recipe;
+    if args.probabilities && recipe.task == Target::Regression {
+        let why = format!("--probabilities needs a classifier, and this model predicts the number {:?}", recipe.label);
+        return Err(CliError::usage(why));
     }
-    let grid =
-        Grid::with_columns(&tablefile::read(&args.table)?, &recipe.columns()).map_err(|fault| in_table(&fault))?;
-    let decimal = args.decimal.as_ref().and_then(|sign| sign.chars().next());
-    let inputs = recipe.inputs(&grid, decimal).map_err(|fault| in_table(&fault))?;
-    let outputs = model::answers(&spec, &weights, inputs);
-    let answers: Vec<String> = outputs.chunks_exact(spec.classes as usize).map(|row| recipe.answer(row)).collect();
+    let table = PredictionTable::read(recipe, &tablefile::read(&args.table)?, &options(args));
+    let table = table.map_err(|fault| in_file(&args.table, fault.message(SettingStyle::Options)))?;
+    let (answers, probabilities) = model.predict(&table, args.probabilities);
+    let PredictionTable { grid, mut warnings, .. } = table;
     if args.to.is_none() && format == Format::Json {
-        output::json(&json!({ "label": recipe.label, "predictions": answers }));
+        let mut value = json!({ "label": recipe.label, "predictions": answers, "warnings": report(&warnings) });
+        if args.probabilities {
+            (value["classes"], value["probabilities"]) = (json!(recipe.classes), json!(probabilities));
+        }
+        output::json(&value);
         return Ok(());
     }
-    let csv = grid.csv_with("prediction", &answers);
+    let mut names = vec!["prediction".to_owned()];
+    names.extend(recipe.classes.iter().filter(|_| args.probabilities).map(|class| format!("probability_{class}")));
+    let (csv, escaped) = grid.csv_with(&names, |row| {
+        let probabilities = probabilities.get(row).into_iter().flatten().map(f64::to_string);
+        std::iter::once(answers[row].clone()).chain(probabilities).collect()
+    });
+    if escaped > 0 {
+        let cells = output::count(escaped as u64, "cell");
+        let text = format!("Formulas or control characters are escaped in {cells} of the output.");
+        warnings.push(Warning::general(WarningKind::Escaped, text));
+    }
     let Some(path) = &args.to else {
         output::raw(csv.as_bytes());
+        report(&warnings);
         return Ok(());
     };
     artifact::write(path, csv.as_bytes())?;
-    output::show(format, &json!({ "rows": answers.len(), "file": path }), || {
-        format!("{} rows with their predictions are in {}", answers.len(), path.display())
+    // Unlike a path, its display form always converts to JSON.
+    let file = path.display().to_string();
+    output::show(format, &json!({ "rows": answers.len(), "file": file, "warnings": report(&warnings) }), || {
+        format!("{} rows with their predictions are in {file}", answers.len())
     });
     Ok(())
+}
+
+/// A model that was trained on a table.
+struct TableModel {
+    spec: TrainingSpec,
+    weights: Weights,
+    recipe: Recipe,
+}
+
+impl TableModel {
+    /// Opens a model's file, or the folder that holds it.
+    fn open(path: &Path) -> Result<Self> {
+        if ["config.json", "adapter_config.json"].iter().any(|name| path.join(name).is_file()) {
+            return Err(in_file(path, "this is a language model: use `matrixai generate`"));
+        }
+        let file = if path.is_dir() { path.join(MODEL_FILE) } else { path.to_owned() };
+        if path.is_dir() && !file.exists() {
+            return Err(in_file(path, format!("it has no {MODEL_FILE}: name the folder that `train --label` wrote")));
+        }
+        let (spec, weights, table) =
+            weights::from_safetensors(&text::bytes(&file)?).map_err(|error| in_file(&file, error))?;
+        let table = table
+            .ok_or_else(|| in_file(&file, "it was not trained on a table with names, so nobody knows its columns"))?;
+        let recipe: Recipe = serde_json::from_value(table).map_err(|error| in_file(&file, error))?;
+        if !recipe.fits(&spec) {
+            return Err(in_file(&file, "what it says of its table does not fit its layers"));
+        }
+        Ok(Self { spec, weights, recipe })
+    }
+
+    /// The prediction for each row and, if they are wanted, its class probabilities.
+    fn predict(&self, table: &PredictionTable<'_>, with_probabilities: bool) -> (Vec<String>, Vec<Vec<f64>>) {
+        let (mut answers, mut probabilities) = (Vec::new(), Vec::new());
+        let rows = table.grid.rows();
+        for first in (0..rows).step_by(BATCH_ROWS) {
+            let outputs = model::answers(&self.spec, &self.weights, table.inputs(first..rows.min(first + BATCH_ROWS)));
+            for row in outputs.chunks_exact(self.spec.classes as usize) {
+                answers.push(self.recipe.answer(row));
+                if with_probabilities {
+                    let rounded = |exact: f64| (exact * PROBABILITY_SCALE).round() / PROBABILITY_SCALE;
+                    probabilities.push(Recipe::probabilities(row).into_iter().map(rounded).collect());
+                }
+            }
+        }
+        (answers, probabilities)
+    }
+}
+
+fn options(args: &PredictArgs) -> PredictOptions {
+    let order = |order: &str| if order == "month-first" { DateOrder::MonthFirst } else { DateOrder::DayFirst };
+    PredictOptions {
+        decimal: args.decimal.as_ref().and_then(|sign| sign.chars().next()),
+        dates: args.dates.as_deref().map(order),
+        missing: args.missing.clone(),
+    }
+}
+
+/// Prints the warnings to standard error, and returns them for the JSON output.
+fn report(warnings: &[Warning]) -> Value {
+    warnings.iter().for_each(|warning| output::note(&format!("warning: {}", warning.text)));
+    json!(warnings)
+}
+
+fn in_file(path: &Path, why: impl std::fmt::Display) -> CliError {
+    CliError::usage(format!("{}: {why}", path.display()))
 }

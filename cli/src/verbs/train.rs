@@ -1,7 +1,11 @@
 //! `train`: a language model, on this machine or on a cluster; or with `--label` a table.
 
-mod owners;
+mod estimate;
+mod market;
+mod plan;
 mod table;
+
+pub(super) use plan::show_plan;
 
 use super::Desk;
 use crate::{

@@ -169,12 +169,10 @@ fn movements_csv(movements: &[v1::Movement]) -> String {
 }
 
 /// A line of CSV as RFC 4180 has it. A memo is somebody else's text: one that a spreadsheet would take for a formula is
-/// made plain text.
+/// made plain text, and control characters and direction overrides are replaced.
 fn line(fields: &[String]) -> String {
     let field = |field: &String| {
-        let amount = field.strip_prefix('-').is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
-        let formula = field.starts_with(['=', '+', '-', '@', '\t', '\r']) && !amount;
-        let field = if formula { format!("'{field}") } else { field.clone() };
+        let field = matrixai_tables::safe_cell(field).into_owned();
         if field.contains([',', '"', '\r', '\n']) { format!("\"{}\"", field.replace('"', "\"\"")) } else { field }
     };
     fields.iter().map(field).collect::<Vec<_>>().join(",") + "\r\n"
@@ -297,6 +295,8 @@ mod tests {
             ("=1+1", "a,'=1+1\r\n"),
             ("-1.5", "a,-1.5\r\n"),
             ("-x", "a,'-x\r\n"),
+            ("-1+A1", "a,'-1+A1\r\n"),
+            ("x\u{202e}y\x1b", "a,x\u{fffd}y\u{fffd}\r\n"),
         ] {
             assert_eq!(line(&["a".to_owned(), memo.to_owned()]), wanted);
         }

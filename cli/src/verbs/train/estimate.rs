@@ -1,0 +1,55 @@
+//! The expected time and cost of a table's training on particular machines.
+//!
+//! Machines are paid for the time that their segments take, not for the whole rental. The expected cost is therefore far below
+//! the spending limit, which is only reserved.
+
+use matrixai_protocol::{spec::TrainingSpec, split::largest_remainder};
+
+/// A perceptron's small matrices reach this share of a machine's measured `fgemm` speed.
+const EFFICIENCY_PERCENT: u128 = 60;
+/// Billed time of a segment besides its arithmetic: fetching the weights, storing the delta and reporting it.
+const SEGMENT_OVERHEAD_MS: u128 = 100;
+/// Time of a round that is not billed: combining the deltas and agreeing on the result.
+const ROUND_OVERHEAD_MS: u128 = 300;
+/// Time for matching, for the two beacons and for the verdict.
+const START_AND_END_MS: u128 = 4_000;
+const HOUR_MS: u128 = 3_600_000;
+const BASIS_POINTS: u128 = 10_000;
+
+/// A machine as far as the estimate depends on it.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Rate {
+    pub(super) ops_per_s: u64,
+    /// Minor units.
+    pub(super) price_per_hour: u128,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Estimate {
+    pub(super) seconds: u64,
+    /// Minor units, including the fee, rounded up to two significant digits.
+    pub(super) cost: u128,
+}
+
+impl Estimate {
+    pub(super) fn of(spec: &TrainingSpec, machines: &[Rate], fee_bp: u32) -> Self {
+        let speeds: Vec<u64> = machines.iter().map(|machine| machine.ops_per_s).collect();
+        // Any of the machines may be drawn to replay the first, the last or a spot-checked segment.
+        let replays = u128::from(spec.segments().min(u64::from(spec.spot_checks) + 2));
+        let (mut round_ms, mut replay_ms, mut price_ms) = (0, 0, 0u128);
+        for (machine, share) in machines.iter().zip(largest_remainder(spec.virtual_workers, &speeds)) {
+            let speed = u128::from(machine.ops_per_s.max(1)) * EFFICIENCY_PERCENT;
+            let segment_ms = u128::from(spec.task_ops()) * 1_000 * 100 / speed + SEGMENT_OVERHEAD_MS;
+            let (training_ms, replaying_ms) =
+                (segment_ms * u128::from(share), segment_ms * replays / machines.len() as u128);
+            round_ms = round_ms.max(training_ms);
+            replay_ms = replay_ms.max(replaying_ms);
+            let billed_ms = training_ms * u128::from(spec.rounds) + replaying_ms;
+            price_ms = price_ms.saturating_add(machine.price_per_hour.saturating_mul(billed_ms));
+        }
+        let all_ms = START_AND_END_MS + u128::from(spec.rounds) * (round_ms + ROUND_OVERHEAD_MS) + replay_ms;
+        let cost = price_ms.saturating_mul(BASIS_POINTS + u128::from(fee_bp)).div_ceil(HOUR_MS * BASIS_POINTS);
+        let step = 10u128.pow(cost.checked_ilog10().unwrap_or(0).saturating_sub(1));
+        Self { seconds: u64::try_from(all_ms.div_ceil(1_000)).unwrap_or(u64::MAX), cost: cost.next_multiple_of(step) }
+    }
+}
