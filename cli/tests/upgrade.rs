@@ -12,6 +12,8 @@ struct Released {
     archive: &'static str,
     jobs: [&'static str; 3],
     interrupted: &'static str,
+    /// Whether it has written blocks, of which one is in `block.json`.
+    has_blocks: bool,
 }
 
 const FIRST: Released = Released {
@@ -22,6 +24,7 @@ const FIRST: Released = Released {
         "8f238106a60aae3a0330616d764ead3daacea4a5",
     ],
     interrupted: "f190efe0e752eeea1e3025ca727cf2faffd8610e",
+    has_blocks: false,
 };
 
 const SECOND: Released = Released {
@@ -32,6 +35,18 @@ const SECOND: Released = Released {
         "85696cd7663fbc11d9055bfb84c61677e778b3b8",
     ],
     interrupted: "1ba0e84fd301ea93b370bb15d575169e9f73e8d4",
+    has_blocks: false,
+};
+
+const THIRD: Released = Released {
+    archive: "064b2ed.tar.gz",
+    jobs: [
+        "2b4a792e73f2121fd98ac645c1d0d9286a0b2c18",
+        "fa5cc7d6b6cebfca22fa25de326808e8f643ee08",
+        "275e80e4c6505a387411b56dbcf49983fd9fd2f9",
+    ],
+    interrupted: "7331b23b89d0b2d79153b41535091dbbcb867388",
+    has_blocks: true,
 };
 
 fn balance(cluster: &Cluster, key: &str) -> Value {
@@ -48,10 +63,15 @@ fn a_cluster_of_the_second_release_opens_whole_and_goes_on() {
     opens_whole(&SECOND);
 }
 
+#[test]
+fn a_cluster_of_the_third_release_opens_whole_and_goes_on() {
+    opens_whole(&THIRD);
+}
+
 fn opens_whole(released: &Released) {
     let mut cluster = Cluster::released(released.archive);
     cluster.until("the former rules have ended", |cluster| {
-        cluster.attempt(&["cluster", "status"]).is_ok_and(|status| status["rules_version"] == 4)
+        cluster.attempt(&["cluster", "status"]).is_ok_and(|status| status["rules_version"] == 5)
     });
     assert_eq!(balance(&cluster, "other.key"), "12.5");
     let state = |job: &str| cluster.run(&["job", "status", job])["state"].clone();
@@ -69,10 +89,18 @@ fn opens_whole(released: &Released) {
     let lines: Vec<u32> = said.lines().map(|line| line.parse().unwrap()).collect();
     assert_eq!(lines, (0..40).collect::<Vec<u32>>(), "what was done before is there, once");
 
-    // It has no blocks until its admin begins them.
-    assert_eq!(cluster.run(&["cluster", "economy"])["block_bp"], 0);
-    cluster.run(&["admin", "blocks", "5000", "--block-epochs", "1", "--key", "operator.key"]);
-    cluster.until("a block is written", |cluster| newest_written(cluster) > 0);
+    if released.has_blocks {
+        // The coordinator and the worker that signed this block went by the former rules, and both were right.
+        let audit = cluster.run(&["audit", "block", "block.json"]);
+        let statements = audit["statements"].as_array().unwrap();
+        assert!(statements.len() == 2 && statements.iter().all(|statement| statement["right"] == true), "{audit}");
+    } else {
+        // It has no blocks until its admin begins them.
+        assert_eq!(cluster.run(&["cluster", "economy"])["block_bp"], 0);
+        cluster.run(&["admin", "blocks", "5000", "--block-epochs", "1", "--key", "operator.key"]);
+    }
+    let before = newest_written(&cluster);
+    cluster.until("a block is written", |cluster| newest_written(cluster) > before);
     assert_eq!(cluster.run(&["auditor", "--exit"])["coordinators"], 1);
 
     // By the former rules as long as the log went by them, by today's from then on.

@@ -11,6 +11,7 @@ pub(crate) use module::{Account, Answer, Line, ModuleError, Owner, Release, Rule
 use matrixai_state::{
     Applied, Effect, Money, Movement, Signer, State,
     accounts::AccountRow,
+    blocks::scribe::Landmark,
     effect::{Cause, Memo},
     ids::{AccountId, Hash, Key, NodeId},
     rules,
@@ -139,6 +140,32 @@ impl StateMachine {
     /// The state: while this coordinator stands by, what it knows of it.
     pub fn state(&self) -> &State {
         &self.state
+    }
+
+    /// Applies the next entry and returns its landmark, if it is one, also under a former version's rules.
+    ///
+    /// A module reports no landmarks, so its state is converted after every entry that can be one. The converted state has the module's root
+    /// as long as no stored row has changed since that release. This is slow, so landmarks before the entry `from` are not looked for.
+    ///
+    /// # Errors
+    /// When the module's state cannot be converted.
+    pub(crate) fn apply_with_landmark(
+        &mut self,
+        index: u64,
+        entry: &[u8],
+        from: u64,
+    ) -> Result<Option<Landmark>, LoadError> {
+        let (before, _) = self.state.beacon();
+        let mut applied = self.apply(index, entry).applied;
+        if let Some(module) = &mut self.former {
+            let (after, _) = self.state.beacon();
+            applied.effects.extend((before.saturating_add(1)..=after).map(|number| Effect::Beat { number, shared: 0 }));
+            if index < from || index > from && !self.state.may_be_landmark(&applied) {
+                return Ok(None);
+            }
+            self.state = converted(module)?;
+        }
+        Ok(self.state.landmark(&applied))
     }
 
     /// The root of the state, by the rules in effect.

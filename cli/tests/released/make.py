@@ -2,6 +2,7 @@
 """make.py PROGRAM NAME: keeps a small cluster of a released program as NAME.tar.gz.
 
 It has one coordinator and one worker, which were stopped by SIGINT in the middle of a job. Its keys and its money are worth nothing.
+A block was written before that, and its signed statements are in block.json.
 Prints the ids of its jobs, by their names; cli/tests/upgrade.rs wants them.
 """
 
@@ -13,13 +14,14 @@ import sys
 import tarfile
 import tempfile
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 COORDINATOR = ["coordinator", "--data", "data", "--grpc", "127.0.0.1:0", "--web", "127.0.0.1:0"]
 # Some of the tasks are done when the cluster is stopped.
 DONE_OF_INTERRUPTED = 2
-PATIENCE_S = 60.0
+PATIENCE_S = 300.0
 
 
 def start(program: Path, folder: Path, arguments: list[str]) -> tuple[subprocess.Popen[str], dict[str, Any]]:
@@ -61,20 +63,29 @@ def main() -> None:
         def job(name: str, *arguments: str) -> str:
             return str(run("job", "run", "--key", "me.key", "--name", name, *arguments)["job"])
 
+        def until(what: str, holds: Callable[[], Any]) -> Any:
+            began = time.monotonic()
+            while not (found := holds()):
+                assert time.monotonic() < began + PATIENCE_S, f"it is still not true that {what}"
+                time.sleep(0.2)
+            return found
+
+        run("admin", "blocks", "5000", "--block-epochs", "1", "--key", "operator.key")
+        written = until("a block is written", lambda: [row for row in run("block", "list") if row["stage"] == "written"])
+        run("block", "show", str(written[0]["number"]), "--out", "block.json")
+
         jobs = {"done": job("done", "--wait", "--", "echo", "done")}
         jobs["interrupted"] = job("interrupted", "--tasks", "40", "--", "sh", "-c", "echo $MATRIXAI_INDEX; sleep 0.5")
         jobs["waits"] = job("waits", "--after", jobs["interrupted"], "--held", "--", "true")
         jobs["yearly"] = job("yearly", "--every", "0 0 1 1 *", "--", "true")
-        began = time.monotonic()
-        while run("job", "status", jobs["interrupted"])["done"] < DONE_OF_INTERRUPTED:
-            assert time.monotonic() < began + PATIENCE_S, "its tasks do not run"
-            time.sleep(0.05)
+        until("its tasks run", lambda: run("job", "status", jobs["interrupted"])["done"] >= DONE_OF_INTERRUPTED)
         coordinator.send_signal(signal.SIGINT)
         coordinator.wait()
         worker.kill()
         worker.wait()
-        for log in home.glob("*/log"):
-            log.unlink()
+        # The rows of drilling units are large, and a worker computes them again when it is asked for them.
+        for unneeded in [*home.glob("*/log"), *home.glob("worker-1/data/rows/*")]:
+            unneeded.unlink()
         with tarfile.open(archive, "w:gz") as packed:
             packed.add(home, ".")
     print(json.dumps(jobs, indent=4))

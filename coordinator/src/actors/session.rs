@@ -307,7 +307,7 @@ impl Actor for SessionActor {
             machine: self.machine.0.to_vec(),
             now_ms: state.now_ms(),
             silence_ms: millis(self.patience),
-            takes_features: !state.is_former(),
+            takes_features: state.rules_version() >= matrixai_state::rules::PRIVATE_JOBS,
         };
         self.send(Down::Welcome(welcome), ctx);
         self.shared.live().connected(self.machine, &self.down);

@@ -58,8 +58,9 @@ impl BlockAudit {
         }
         before.unsupported_rules(rules::NEWEST).map_or(Ok(()), Err)?;
         self.signatures.check(index, entry)?;
-        let applied = self.machine.apply(index, entry).applied;
-        self.found = self.scribe.take(index, entry, self.machine.state().landmark(&applied));
+        let landmark =
+            self.machine.apply_with_landmark(index, entry, self.drawn.behind).map_err(|error| error.to_string())?;
+        self.found = self.scribe.take(index, entry, landmark);
         Ok(())
     }
 

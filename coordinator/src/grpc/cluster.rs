@@ -318,7 +318,7 @@ pub(crate) fn status(shared: &Shared) -> GetStatusReply {
         notice: shared.notice().to_owned(),
         behind: view.leader == 0 || !shared.has_caught_up(),
         clock_ms: clock::wall_ms(),
-        keeps_private: !state.is_former(),
+        keeps_private: state.rules_version() >= matrixai_state::rules::PRIVATE_JOBS,
     }
 }
 

@@ -128,7 +128,7 @@ impl Applier {
                 }
             }
             let (events, movements) = (std::mem::take(&mut applied.events), std::mem::take(&mut applied.movements));
-            let landmark = self.state().landmark(&applied).map(Box::new);
+            let landmark = self.state().landmark(&applied).filter(|_| !self.state().is_former()).map(Box::new);
             news.push(EntryNews { index: *index, now_ms: applied.now_ms, events, movements, landmark });
             entries.push(applied);
         }

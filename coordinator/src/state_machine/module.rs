@@ -27,9 +27,10 @@ pub(crate) struct Release {
 }
 
 /// All of them, oldest first: each takes over the state of the one before it.
-const RELEASED: [Release; 2] = [
+const RELEASED: [Release; 3] = [
     Release { last: 2, magic: b"MatrixAI/snapshot/v2\0", file: include_bytes!("../../rules/released/1.wasm.gz") },
     Release { last: 3, magic: b"MatrixAI/snapshot/v3\0", file: include_bytes!("../../rules/released/2.wasm.gz") },
+    Release { last: 4, magic: b"MatrixAI/snapshot/v4\0", file: include_bytes!("../../rules/released/3.wasm.gz") },
 ];
 
 impl Release {

@@ -25,8 +25,8 @@ pub const ATTACHED_BYTES_MAX: usize = 64 << 10;
 const PAGE_BYTES_MAX: usize = 16 << 20;
 
 /// First bytes of every snapshot of this version, and of one of the version before it.
-const MAGIC: &[u8] = b"MatrixAI/snapshot/v4\0";
-const FORMER_MAGIC: &[u8] = b"MatrixAI/snapshot/v3\0";
+const MAGIC: &[u8] = b"MatrixAI/snapshot/v5\0";
+const FORMER_MAGIC: &[u8] = b"MatrixAI/snapshot/v4\0";
 
 /// Why chunks are no snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

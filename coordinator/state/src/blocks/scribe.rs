@@ -25,11 +25,19 @@ impl State {
 
     /// A view, if the entry that was just applied and left this behind is a landmark.
     pub fn landmark(&self, applied: &Applied) -> Option<Landmark> {
+        let middle = self.needs_scribe() && self.halves_epoch(applied);
+        (middle || self.is_at_cut()).then(|| Landmark { view: self.clone(), middle })
+    }
+
+    /// Whether an entry inside a block, or at its end, can be a landmark, judged by its effects alone.
+    pub fn may_be_landmark(&self, applied: &Applied) -> bool {
+        self.halves_epoch(applied) || applied.effects.iter().any(|effect| matches!(effect, Effect::RootDue { .. }))
+    }
+
+    fn halves_epoch(&self, applied: &Applied) -> bool {
         let beats = u64::from(self.genesis.epoch_beats);
         let halves = |number: u64| number.checked_rem(beats) == Some(beats / 2);
-        let is_middle = |effect: &Effect| matches!(effect, Effect::Beat { number, .. } if halves(*number));
-        let middle = self.needs_scribe() && applied.effects.iter().any(is_middle);
-        (middle || self.is_at_cut()).then(|| Landmark { view: self.clone(), middle })
+        applied.effects.iter().any(|effect| matches!(effect, Effect::Beat { number, .. } if halves(*number)))
     }
 
     fn is_at_cut(&self) -> bool {
@@ -55,7 +63,9 @@ pub struct Scribe {
 impl Scribe {
     /// For the entries that follow on a state.
     pub fn behind(state: &State) -> Self {
-        Self { stretches: state.is_at_cut().then(|| Stretch::behind(state.clone())).into_iter().collect() }
+        // A coordinator that stands by sees no landmarks, so it could not follow the block that begins here.
+        let begins = state.is_at_cut() && !state.is_former();
+        Self { stretches: begins.then(|| Stretch::behind(state.clone())).into_iter().collect() }
     }
 
     /// Takes the next entry. Answers the number and the findings of the block that ends with it, if it has followed all of that. A landmark
