@@ -195,6 +195,8 @@ fn array_task(wire: v1::ArrayTask) -> Result<Array, BadAssignment> {
         spec,
         program,
         copy,
+        replaces: wire.replaces,
+        accepts_cannot_start: wire.accepts_cannot_start,
         hosts,
         guest,
         since_ms,

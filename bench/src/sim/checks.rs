@@ -9,6 +9,7 @@ pub mod lease;
 pub mod linear;
 pub mod log;
 pub mod money;
+pub mod outages;
 pub mod pay;
 pub mod reads;
 pub mod roots;
@@ -105,6 +106,7 @@ impl Checks {
         self.money.applied(first)?;
         self.pay.applied(first)?;
         self.keys.applied(first, said)?;
+        outages::applied(first, said)?;
         self.lease.applied(first, said)
     }
 

@@ -10,6 +10,8 @@ const LASTS_US: (Micros, Micros) = (1_000_000, 10_000_000);
 const DOWN_US: (Micros, Micros) = (100_000, 8_000_000);
 /// How long a node is away that is to come back behind the log's front.
 const AWAY_US: (Micros, Micros) = (20_000_000, 45_000_000);
+/// How long a worker's link is down: both shorter and longer than some jobs wait for it.
+const OUTAGE_US: (Micros, Micros) = (2_000_000, 40_000_000);
 /// How long before the healing a node leaves that is only back with it, and in one of how many worlds.
 const ABSENT_US: (Micros, Micros) = (40_000_000, 70_000_000);
 const ABSENT_ONE_IN: u64 = 2;
@@ -86,6 +88,10 @@ pub enum Fault {
     DiskLost { node: u64 },
     /// A worker's process is killed.
     WorkerCrash { worker: u64 },
+    /// A worker's link is down, while its process and its tasks go on.
+    WorkerOutage { worker: u64, lasts: Micros },
+    /// A worker gets another address: its connection goes silent, and a new one works at once.
+    AddressChange { worker: u64 },
 }
 
 impl Fault {
@@ -114,6 +120,8 @@ impl Fault {
             Self::BitFlip { .. } => "flipped bit",
             Self::DiskLost { .. } => "lost disk",
             Self::WorkerCrash { .. } => "worker killed",
+            Self::WorkerOutage { .. } => "outage of a worker's link",
+            Self::AddressChange { .. } => "change of a worker's address",
         }
     }
 }
@@ -179,7 +187,7 @@ impl Plan {
     pub fn draw(&mut self, nodes: &[u64], leader: Option<u64>, workers: u64) -> Fault {
         let any = *self.rng.pick(nodes);
         let node = leader.filter(|_| self.rng.one_in(2)).unwrap_or(any);
-        match self.rng.below(37) {
+        match self.rng.below(41) {
             0..3 => Fault::Crash { nodes: vec![node], power: false },
             3..5 => Fault::Crash { nodes: vec![node], power: true },
             5 => {
@@ -216,6 +224,11 @@ impl Plan {
             33 => Fault::Sleep { lasts: self.rng.between(SLEEP_US.0, SLEEP_US.1) },
             34..36 => Fault::BadSector { node },
             36 => Fault::SyncFails { node },
+            37..40 => {
+                let lasts = self.rng.between(OUTAGE_US.0, OUTAGE_US.1);
+                Fault::WorkerOutage { worker: self.rng.below(workers), lasts }
+            }
+            40 => Fault::AddressChange { worker: self.rng.below(workers) },
             25..27 => Fault::Hunt { leaders: self.rng.between(2, 6) },
             _ => Fault::WorkerCrash { worker: self.rng.below(workers) },
         }

@@ -306,6 +306,8 @@ impl People {
             within_s: if self.rng.one_in(8) { 20 } else { 0 },
             crashes_max: self.rng.below(3) as u32,
             gang: self.rng.one_in(6),
+            away_s: *self.rng.pick(&[Some(0), Some(5), Some(20), None]),
+            no_copies: self.rng.one_in(3),
             retries: self.rng.below(2) as u32,
             after,
             custody,

@@ -113,6 +113,8 @@ pub struct Worker {
     pub call: u64,
     /// Whether its process runs.
     pub up: bool,
+    /// The time until which its link is down.
+    pub cut_until: Micros,
     agent: Agent,
     habits: Habits,
     ops_per_s: u64,
@@ -150,6 +152,7 @@ impl Worker {
             session: None,
             call: 0,
             up: true,
+            cut_until: 0,
             agent: Agent::new(key, vec![capacity(0)]),
             habits: Habits { slow: 1, ..Habits::default() },
             ops_per_s,

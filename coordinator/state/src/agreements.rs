@@ -54,6 +54,15 @@ fn change(state: &mut State, id: AgreementId, change: impl FnOnce(&mut Agreement
     }
 }
 
+/// Takes the last `unpaid_ms` off the time that a machine has earned.
+pub(crate) fn waive(state: &mut State, now_ms: u64, agreement: AgreementId, unpaid_ms: u64) {
+    change(state, agreement, |row| {
+        // As after a silence: the next period unlocks what was locked for that time.
+        row.online_ms = row.earned_ms(now_ms).saturating_sub(unpaid_ms);
+        row.online_since_ms = row.online_since_ms.map(|_| now_ms);
+    });
+}
+
 /// Every running agreement has its machine, and every rented machine its agreement; each will end.
 pub(crate) fn check(state: &State) -> Result<(), String> {
     for row in state.agreements().filter(|row| row.closed.is_none()) {

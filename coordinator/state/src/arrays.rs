@@ -17,7 +17,7 @@
 //! 4. **Run** by its worker (`worker/src/run/array.rs`). Its checkpoints are named here (`checkpoints.rs`), and it hears before the end that it must end (`notice.rs`). If its program does not
 //!    work there, the task goes to others (`trials.rs`).
 //! 5. **Reported** (`reports.rs`): whole blocks under the lease's fencing number, in whatever order they are done, and large ones in part
-//!    (`partial_reports.rs`). Each counts once. What a lease has left is in `remaining.rs`; if its machine is lost or has to give it back, that is leased again (`lost_leases.rs`, `returns.rs`).
+//!    (`partial_reports.rs`). Each counts once. What a lease has left is in `remaining.rs`; if its machine stays unreachable (`outages.rs`) or has to give it back, that is leased again (`lost_leases.rs`, `returns.rs`).
 //! 6. **Recorded**: the report's row names the artifact with the tasks' records. Machines that find nothing more to lease take over from those
 //!    that will take longest (`stealing.rs`), and with the last block the array closes (`close.rs`).
 
@@ -32,6 +32,7 @@ pub(crate) mod close;
 pub(crate) mod crews;
 pub(crate) mod due;
 mod explain;
+mod failed_starts;
 mod gang;
 mod gang_failures;
 pub(crate) mod job_dependencies;
@@ -41,6 +42,7 @@ pub(crate) mod lending;
 pub(crate) mod lost_leases;
 pub(crate) mod notice;
 pub(crate) mod offering;
+pub(crate) mod outages;
 pub(crate) mod parallel_leases;
 mod partial_reports;
 mod preemption;

@@ -440,6 +440,8 @@ pub enum FailureReason {
     Crashed,
     /// Its program failed on a machine where nothing of the job has succeeded.
     Program,
+    /// The machine's own fault, before the program ran: a rental is refunded.
+    CannotStart,
 }
 
 /// A machine cannot do a task of a job.

@@ -30,6 +30,7 @@ pub(crate) fn run(state: &mut State, ctx: &mut Context, envelopes: usize) {
             }
             Timer::Reveal(unit) => drilling::decide::on_reveal_due(state, ctx, unit),
             Timer::Lease { job, attempt } if state.arrays.contains(&job) => {
+                arrays::outages::on_due(state, ctx, job, attempt);
                 arrays::lost_leases::on_lease_due(state, ctx, job, attempt)
             }
             Timer::Job(job) if state.arrays.contains(&job) => arrays::due::on_due(state, ctx, job),

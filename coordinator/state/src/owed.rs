@@ -178,6 +178,8 @@ pub enum Task {
         program: Program,
         /// Whether another machine runs them too: then each block is reported by itself.
         copy: bool,
+        /// Whether that other machine is unreachable, so that this copy stores checkpoints in its place.
+        replaces: bool,
         /// Of a gang: under which name or address each of its tasks is reached, by their indices.
         hosts: Vec<String>,
         /// Ledger time at which it was given or last reported, ms: a worker that began later has not begun it.

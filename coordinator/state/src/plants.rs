@@ -18,11 +18,13 @@ pub enum Plant {
     RefusalKeepsMoney,
     /// Envelopes that a snapshot remembers are forgotten when it is loaded.
     SnapshotForgetsEnvelopes,
+    /// A machine loses its tasks as soon as it is unreachable, whatever their jobs allow.
+    OutageEndsTasks,
 }
 
 impl Plant {
     /// All there are.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::TimeRunsBack,
         Self::AttemptUnchecked,
         Self::LateReportTaken,
@@ -30,6 +32,7 @@ impl Plant {
         Self::FeeFromNowhere,
         Self::RefusalKeepsMoney,
         Self::SnapshotForgetsEnvelopes,
+        Self::OutageEndsTasks,
     ];
 
     /// Its name.
@@ -42,6 +45,7 @@ impl Plant {
             Self::FeeFromNowhere => "fee-from-nowhere",
             Self::RefusalKeepsMoney => "refusal-keeps-money",
             Self::SnapshotForgetsEnvelopes => "snapshot-forgets-envelopes",
+            Self::OutageEndsTasks => "outage-ends-tasks",
         }
     }
 }

@@ -52,7 +52,7 @@ pub enum Signer {
 
 /// The stored names of all parts, in the order in which they stand in the root and in snapshots: figures first, then tables.
 #[rustfmt::skip]
-const ORDER: [&str; 95] = [
+const ORDER: [&str; 98] = [
     "head", "beacon", "policy", "rewards", "accounts", "keys", "holds", "faucet", "nodes", "staff",
     "proposals", "limits", "machines", "online", "by_memory", "offers", "book", "machine_offers", "rented",
     "orders", "backlog", "agreements", "trades", "conduct", "earning", "windows", "rates", "rate_expiry",
@@ -65,6 +65,7 @@ const ORDER: [&str; 95] = [
     "schedules", "checkpoint_folders", "checkpoints", "stakes", "drilled", "reward_epochs",
     "readings", "marks", "custodies", "readers", "features", "by_second",
     "chain", "blocks", "weights", "receipts", "handovers", "own", "own_draws",
+    "array_away", "array_suspended", "departed",
 ];
 /// Parts that every root has. The tables behind them count once they have a row, so a state without any keeps the root that was attested
 /// before there were such tables.

@@ -59,7 +59,7 @@ const COMMANDS: &[&str] = &[
     "rows unit=u",
     "finding unit=u shown=2 wrong=1 row=3",
     "rest machine=m1",
-    "array tasks=1000 cores=2 gpus_e2=50 resources=licence:1 open=1 every=0_3_*_*_* urgent=1 grace=30 weight=5 or=4:100:2 per_machine=3 within=90 crashes=4 pinned=1 prefer=cores limit=60 retries=1 fails=9 priority=5 input=a/b output=c query=cores>=4",
+    "array away=default tasks=1000 cores=2 gpus_e2=50 resources=licence:1 open=1 every=0_3_*_*_* urgent=1 grace=30 weight=5 or=4:100:2 per_machine=3 within=90 crashes=4 pinned=1 prefer=cores limit=60 retries=1 fails=9 priority=5 input=a/b output=c query=cores>=4",
     "blocks job=j attempt=2 first=3 count=4 failed=1 records=r",
     "capacity cores=8 gpus=2 host=10.0.0.1 resources=licence:2 programs=owner rests=1 said=5000",
     "returned job=j attempt=2 end=3",

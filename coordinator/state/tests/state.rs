@@ -10,6 +10,7 @@ mod genesis;
 mod language_models;
 mod lending;
 mod measuring;
+mod outages;
 mod properties;
 mod refusals;
 mod sellers;

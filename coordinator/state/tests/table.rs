@@ -39,6 +39,8 @@ scenarios![
     faucet_absent,
     finished,
     gpus,
+    outages,
+    failed_starts,
     interrupted,
     jobs,
     keys,
@@ -124,8 +126,13 @@ fn no_scenario_is_left_out() {
 
 #[test]
 fn every_refusal_is_shown_by_a_scenario() {
-    let met: std::collections::BTreeSet<_> =
-        ALL.iter().flat_map(|(name, text)| language::run(name, text)).chain(SHOWN_ELSEWHERE.iter().copied()).collect();
+    // Each scenario is a test of its own, which fails unless the outcomes behind "=>" are the real ones.
+    let lines = ALL.iter().flat_map(|(_, text)| text.lines()).filter_map(|line| line.split('#').next());
+    let outcomes = lines.filter_map(|line| line.split_once(" => ")).flat_map(|(_, outcomes)| outcomes.split(';'));
+    let met: std::collections::BTreeSet<_> = outcomes
+        .filter_map(|outcome| outcome.split_whitespace().next())
+        .chain(SHOWN_ELSEWHERE.iter().copied())
+        .collect();
     let missing: Vec<_> = language::all_refusals().difference(&met).copied().collect();
     assert!(missing.is_empty(), "no scenario shows {missing:?}");
 }

@@ -37,6 +37,10 @@ pub const TIME_LIMIT_S_MAX: u32 = 30 * 86_400;
 pub const GRACE_S_MAX: u32 = 43_200;
 /// Notice that tasks have unless their array says otherwise, seconds.
 pub const GRACE_S_DEFAULT: u32 = 30;
+/// How long a job waits for an unreachable machine unless it says otherwise, seconds. A router restarts in less.
+pub const AWAY_S_DEFAULT: u32 = 300;
+/// The longest wait that a job may ask for, seconds (a day).
+pub const AWAY_S_MAX: u32 = 86_400;
 /// Longest notice before any other end, seconds: a machine waits for it.
 pub const NOTICE_S_MAX: u32 = 300;
 /// Further attempts of a task.

@@ -167,6 +167,10 @@ pub struct Array {
     pub program: Arc<Program>,
     /// Another machine runs these blocks too: each is reported by itself.
     pub copy: bool,
+    /// That other machine is unreachable, so this copy stores checkpoints in its place.
+    pub replaces: bool,
+    /// Whether the cluster knows the failure reason "cannot_start".
+    pub accepts_cannot_start: bool,
     /// Of a gang: under which name or address each of its tasks is reached, by their indices.
     pub hosts: Vec<String>,
     /// Whether its owner is somebody else than the machine's.

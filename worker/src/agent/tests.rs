@@ -57,6 +57,8 @@ fn array(key: &str) -> Assignment {
         reported: Vec::new(),
         parts: Vec::new(),
         unproven: false,
+        replaces: false,
+        accepts_cannot_start: false,
         any_order: true,
         spec,
         program,

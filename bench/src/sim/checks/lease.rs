@@ -93,7 +93,7 @@ fn name_of(said: &Said) -> (Key, Vec<u8>) {
 }
 
 /// The state when an entry's time has passed and so many of its envelopes are applied.
-fn just_before(first: First<'_>, envelopes: usize) -> State {
+pub(super) fn just_before(first: First<'_>, envelopes: usize) -> State {
     let mut state = first.before.clone();
     if let Ok(mut entry) = decode_strict::<LogEntry>(&first.seen.entry.data) {
         entry.envelopes.truncate(envelopes);

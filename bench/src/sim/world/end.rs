@@ -29,6 +29,7 @@ impl World {
             self.after(1_000, Event::Restart { node });
         }
         for worker in 0..self.workers.len() {
+            self.workers[worker].cut_until = 0;
             self.after(1_000, Event::WorkerRestart { worker });
         }
         self.after(INTRODUCED_US, Event::Introduce);

@@ -108,6 +108,8 @@ impl World {
                 let down = self.plan.down();
                 self.after(down, Event::WorkerRestart { worker });
             }
+            Fault::WorkerOutage { worker, lasts } => self.cut_worker(*worker as usize, *lasts),
+            Fault::AddressChange { worker } => self.cut_worker(*worker as usize, 0),
         }
         true
     }
@@ -295,6 +297,8 @@ impl World {
             | Fault::SyncFails { .. }
             | Fault::BitFlip { .. }
             | Fault::DiskLost { .. }
+            | Fault::WorkerOutage { .. }
+            | Fault::AddressChange { .. }
             | Fault::WorkerCrash { .. } => {}
         }
         Ok(())

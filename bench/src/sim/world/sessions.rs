@@ -35,7 +35,8 @@ impl World {
     }
 
     fn carry_report(&mut self, worker: usize, id: [u8; 16], payload: Vec<u8>) {
-        let Some((node, session)) = self.workers[worker].session else { return };
+        let open = self.workers[worker].session.filter(|(_, session)| self.sessions.contains_key(session));
+        let Some((node, session)) = open else { return };
         let envelope = Envelope {
             cluster_id: self.newest.cluster_id().to_vec(),
             key: self.workers[worker].key.to_vec(),
@@ -102,6 +103,10 @@ impl World {
     pub(super) fn dial(&mut self, worker: usize, call: u64) -> Verdict {
         let caller = &self.workers[worker];
         if !caller.up || caller.session.is_some() || caller.call != call {
+            return Ok(());
+        }
+        if caller.cut_until > self.now {
+            self.dial_after(DIAL_US.1, worker);
             return Ok(());
         }
         let present = self.present();
@@ -216,6 +221,15 @@ impl World {
             self.after(SILENCE_US, Event::Hangup { node, session });
         }
         self.workers[worker].crash();
+    }
+
+    /// A worker's connection goes silent, which both ends notice after a while. New connections fail for `lasts` microseconds.
+    pub(super) fn cut_worker(&mut self, worker: usize, lasts: Micros) {
+        self.workers[worker].cut_until = self.now + lasts;
+        let Some((node, session)) = self.workers[worker].session else { return };
+        self.sessions.remove(&session);
+        self.after(SILENCE_US, Event::Hangup { node, session });
+        self.after(SILENCE_US, Event::Told { worker, session, told: Told::End });
     }
 
     pub(super) fn restart_worker(&mut self, worker: usize) -> Verdict {

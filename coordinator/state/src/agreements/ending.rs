@@ -5,6 +5,7 @@
 //! | completed, seller, interrupted | the time for which the machine was there | goes back |
 //! | buyer | that, and what is left of the hour that has begun; by the second, of the first minute | goes back |
 //! | provider_lost, revoked | the time up to the last that was heard of the machine | orders another machine, of another owner |
+//! | machines_failed | the time before the task that it could not start; nothing if that is under a minute | orders another machine, of another owner |
 //! | never_started | nothing | goes back |
 //! | proof_rejected | nothing but what is paid already | goes back, what is locked too |
 
@@ -84,7 +85,7 @@ pub(crate) fn machine_gone(state: &mut State, ctx: &mut Context, machine: Machin
     }
 }
 
-pub(super) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId, reason: CloseReason) {
+pub(crate) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId, reason: CloseReason) {
     if state.agreements.rows.get(&agreement).is_none_or(|row| row.closed.is_some()) {
         return;
     }
@@ -101,7 +102,7 @@ pub(super) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId
     let AgreementRow { offer, buyer, seller, machine, duration_s, next: successor, .. } = *row;
     let left_s = duration_s.saturating_sub(online_ms.div_ceil(MS_PER_S));
     let next = match reason {
-        CloseReason::ProviderLost | CloseReason::Revoked => {
+        CloseReason::ProviderLost | CloseReason::Revoked | CloseReason::MachinesFailed => {
             row.asked.as_deref().and_then(|asked| next_order(asked, agreement, (machine, seller), left_s, rest))
         }
         CloseReason::Completed
@@ -113,7 +114,6 @@ pub(super) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId
         | CloseReason::BadInput
         | CloseReason::Undecided
         | CloseReason::Interrupted
-        | CloseReason::MachinesFailed
         | CloseReason::Prerequisite => None,
     };
     // Rented by the second, or until a job is closed, it has lasted as long as was meant.
@@ -157,6 +157,7 @@ fn paid_ms(row: &AgreementRow, reason: CloseReason, now_ms: u64) -> u64 {
     match reason {
         CloseReason::Buyer => row.earned_ms(end_of_hour(row, now_ms)),
         CloseReason::NeverStarted | CloseReason::ProofRejected => 0,
+        CloseReason::MachinesFailed if row.earned_ms(now_ms) < seconds::LEAST_MS => 0,
         CloseReason::Completed
         | CloseReason::Seller
         | CloseReason::ProviderLost

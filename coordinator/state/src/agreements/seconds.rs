@@ -1,6 +1,6 @@
 //! Rents by the second: the buyer leaves when he likes, and does not pay for a machine that fetches slower than it was measured to.
 
-use super::{AgreementRow, MS_PER_S, change};
+use super::{AgreementRow, MS_PER_S, waive};
 use crate::{
     closing::{CloseReason, Fault},
     command::ReportFetching,
@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// What is paid at least, ms: matching a machine and clearing it again is worth something.
-const LEAST_MS: u64 = 60_000;
+pub(super) const LEAST_MS: u64 = 60_000;
 /// Fetching is paid for so many times what its bytes take at the machine's measured speed.
 const FETCHING_PAID_TIMES: u64 = 2;
 
@@ -43,11 +43,7 @@ pub(crate) fn fetched(state: &mut State, ctx: &Context, machine: MachineId, cmd:
     let unpaid_ms = cmd.took_ms.saturating_sub(paid_ms.unwrap_or(u64::MAX));
     let rent = row.agreement.and_then(|id| state.agreements.get(&id)).filter(|rent| state.is_by_second(rent.offer));
     if let Some(agreement) = rent.map(|rent| rent.id).filter(|_| unpaid_ms > 0) {
-        change(state, agreement, |row| {
-            // As after a silence: the next period unlocks what was locked for that time.
-            row.online_ms = row.earned_ms(ctx.now_ms).saturating_sub(unpaid_ms);
-            row.online_since_ms = row.online_since_ms.map(|_| ctx.now_ms);
-        });
+        waive(state, ctx.now_ms, agreement, unpaid_ms);
     }
     Outcome::DONE
 }

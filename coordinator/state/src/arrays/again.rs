@@ -30,6 +30,7 @@ impl State {
             prefer: prefer.as_ref().map(|prefer| prefer.text().to_string()).unwrap_or_default(),
             custody: self.custodies.get(id).map(Into::into),
             no_copies: !copies,
+            away_s: self.arrays.away.get(id).copied(),
             urgent: *urgent,
             no_notice: spec.grace_s == 0,
             files_of: files_of.into_iter().map(job).collect(),

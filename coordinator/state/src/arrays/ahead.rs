@@ -4,9 +4,11 @@ use super::{
     choice::{self, Choice},
     lease::{self, Start},
     leasing::take,
+    outages,
     parallel_leases::{self, SHORT_MS},
     preemption::SOON_MS,
     seeking::at_once,
+    stealing,
 };
 use crate::{
     context::Context,
@@ -32,7 +34,11 @@ pub(crate) fn put_ahead(state: &mut State, ctx: &mut Context, machine: MachineId
         if waits >= usize::from(row.ahead_max.max(1)) || !nothing_else && !may_begin {
             return;
         }
-        let Some(Choice::Take(job)) = choice::choose(state, machine) else { return };
+        let job = match choice::choose(state, machine) {
+            Some(Choice::Take(job)) => job,
+            None if may_begin && copy_beside(state, ctx, machine).is_some() => continue,
+            Some(Choice::Between(_) | Choice::Begin(_) | Choice::Wait) | None => return,
+        };
         let room = if may_begin { parallel_leases::room_for(state, job, machine) } else { 0 };
         if !nothing_else {
             // What waits for the slot waits for all that runs: not for more, unless nobody knows when that ends.
@@ -68,6 +74,20 @@ pub(crate) fn put_ahead(state: &mut State, ctx: &mut Context, machine: MachineId
             }
         }
     }
+}
+
+/// Uses a machine's free cores for a copy of tasks whose own machine is unreachable; `None` if there are no such tasks.
+fn copy_beside(state: &mut State, ctx: &mut Context, machine: MachineId) -> Option<()> {
+    if state.arrays.suspended.is_empty() {
+        return None;
+    }
+    let (job, attempt) = stealing::tails(state, machine).into_iter().find_map(|job| {
+        let room = Some(parallel_leases::room_for(state, job, machine)).filter(|room| *room > 0)?;
+        Some((job, outages::copy(state, ctx, job, machine, room)?))
+    })?;
+    state.arrays.capacities.get_mut(&machine)?.ahead.push((job, attempt));
+    begun(state, machine, job, attempt);
+    Some(())
 }
 
 /// The lease ahead takes the slot that has become free.

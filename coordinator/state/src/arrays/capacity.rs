@@ -62,6 +62,7 @@ pub(crate) fn declare_capacity(
         ctx.owed(machine);
     }
     rest_by_worker(state, ctx, machine, cmd.rests || cmd.leaves);
+    set_departed(state, ctx, machine, cmd.leaves);
     if cmd.leaves {
         let leases: Vec<(JobId, u32)> = parallel_leases::leases_of(state, machine).collect();
         returns::take_back(state, ctx, machine, leases);
@@ -73,6 +74,22 @@ pub(crate) fn declare_capacity(
         returns::changes_hands(state, ctx, machine);
     }
     Outcome::DONE
+}
+
+/// Keeps a rented machine whose worker leaves from getting its tasks back. Resting does not do that, because a rental outlasts it; and the
+/// job would then wait for the machine as it does in an outage.
+fn set_departed(state: &mut State, ctx: &mut Context, machine: MachineId, leaves: bool) {
+    let departed = leaves && state.machines.get(&machine).is_some_and(|row| row.agreement.is_some());
+    if departed == state.arrays.departed.contains(&machine) {
+        return;
+    }
+    if departed {
+        state.arrays.departed.insert(machine, ());
+    } else {
+        state.arrays.departed.remove(&machine);
+    }
+    returns::machine_rests(state, ctx, machine);
+    ctx.look_for_work(machine);
 }
 
 /// A machine has begun all that it has of arrays, and says what is left of it.

@@ -1,7 +1,7 @@
 //! Checkpoints: sets of files that tasks leave while they run, so that their next attempt goes on from there, on whatever machine.
 //!
 //! The ledger knows of each task the newest two, by the hash of an artifact that names the files; coordinators remove what they no longer find
-//! here. Only the lease that has the task may store one. A task that has succeeded needs none any more; those of others stay, since the job may be
+//! here. Only the lease that has the task may store one, or its copy while that lease is suspended. A task that has succeeded needs none any more; those of others stay, since the job may be
 //! tried again (`job retry`).
 //!
 //! **Gangs** go on together or not at all, from sets that were in all their folders at the same time. So each set says between which two times its folder
@@ -35,7 +35,8 @@ pub(crate) fn save(state: &mut State, ctx: &Context, machine: MachineId, cmd: &S
     if row.state.closed() {
         return Refusal::JobClosed.into();
     }
-    let holds = |lease: &&ArrayLease| lease.machine == machine && lease.original().is_none();
+    let holds =
+        |lease: &&ArrayLease| lease.machine == machine && (lease.original().is_none() || state.replaces(job, lease));
     let Some(lease) = state.arrays.leases.get(&(job, cmd.attempt)).filter(holds) else {
         return Refusal::StaleAttempt.into();
     };

@@ -1,6 +1,6 @@
 //! What time does to arrays.
 
-use super::{close, gang_failures, job_dependencies, renting, schedule, trials};
+use super::{close, failed_starts, gang_failures, job_dependencies, renting, schedule, trials};
 use crate::{closing::CloseReason, context::Context, ids::JobId, state::State};
 
 /// An array asked to be looked at again.
@@ -11,6 +11,7 @@ pub(crate) fn on_due(state: &mut State, ctx: &mut Context, job: JobId) {
     if let Some(owner) = state.arrays.rows.get(&job).filter(|row| row.state.closed()).map(|row| row.owner) {
         renting::let_go(state, ctx, owner, job);
     }
+    failed_starts::on_due(state, ctx, job);
     gang_failures::on_due(state, ctx, job);
     schedule::on_due(state, ctx, job);
     trials::on_due(state, ctx.now_ms, job);

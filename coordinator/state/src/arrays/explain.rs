@@ -1,6 +1,6 @@
 //! What becomes of an array's tasks and where they could run, for people.
 
-use super::{ArrayRow, Needs, lending, parallel_leases, seeking};
+use super::{ArrayRow, Needs, lending, outages, parallel_leases, seeking};
 use crate::{
     ids::{JobId, MachineId},
     state::State,
@@ -43,6 +43,10 @@ impl State {
     pub fn array_groups(&self, row: &ArrayRow) -> Vec<Group> {
         let (mut runs, mut next) = (0u64, 0u64);
         let (mut run_on, mut next_on) = (BTreeSet::new(), BTreeSet::new());
+        let unreachable = match outages::suspended(self, row.id).next() {
+            Some(_) => " Some of them are on an unreachable machine, which keeps them for a while (`--away`).",
+            None => "",
+        };
         for (attempt, lease) in self.array_leases(row.id).filter(|(_, lease)| lease.original().is_none()) {
             let tasks = self.array_left_tasks(row.id, attempt);
             let waits = parallel_leases::waits(self, lease.machine, (row.id, attempt));
@@ -59,7 +63,7 @@ impl State {
         let why = self.blocks_wait(row).unwrap_or_default();
         let groups = [
             (row.done, "done", failed),
-            (runs, "runs", format!("Leased {}, in part perhaps not begun.", on(&run_on))),
+            (runs, "runs", format!("Leased {}, in part perhaps not begun.{unreachable}", on(&run_on))),
             (next, "next", format!("They begin when there is room {}.", on(&next_on))),
             (if row.state.is_live() { left } else { 0 }, "waits", format!("{why}{}", busy(self, row))),
         ];

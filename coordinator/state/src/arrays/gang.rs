@@ -4,7 +4,7 @@
 //! wait for it, and take only what is over by the time at which it can begin (EASY backfilling: Lifka, "The ANL/IBM SP Scheduling System", 1995). Its machines are few
 //! large ones rather than many small ones, unless it likes others better.
 //!
-//! When a machine of a gang is lost, or cannot go on, the others' part is of no use: all of it begins anew, wherever there is room then. So it does when a
+//! When a machine of a gang stays unreachable (`outages.rs`), or cannot go on, the others' part is of no use: all of it begins anew, wherever there is room then. So it does when a
 //! task fails, as often as its tasks may be tried again.
 
 use super::{
@@ -89,11 +89,14 @@ pub(super) fn gather(state: &State, row: &ArrayRow, machine: MachineId) -> Optio
 pub(super) fn begins_ms(state: &State, row: &ArrayRow) -> Option<u64> {
     let mut lent = Lent::default();
     let free = crew(state, row).filter(|machine| lent.admits(state, row.owner, *machine, false)).map(|machine| {
-        let has = parallel_leases::leases_of(state, machine).filter_map(|key| state.arrays.leases.get(&key));
+        let has = parallel_leases::leases_of(state, machine);
+        let has = has.filter_map(|key| Some((key.0, state.arrays.leases.get(&key)?)));
         // How long tasks take is not known before the first are done: then their time limit says it.
         let now_ms = state.head.now_ms();
-        let end_ms =
-            |lease: &ArrayLease| if lease.expected_ms > now_ms { lease.expected_ms } else { lease.deadline_ms };
+        let end_ms = |(job, lease): (JobId, &ArrayLease)| match lease.expected_ms > now_ms {
+            true => lease.expected_ms,
+            false => lease.deadline_ms.saturating_sub(state.away_ms(job)),
+        };
         let free_ms = has.map(end_ms).max().unwrap_or(0).max(now_ms);
         (free_ms, at_once(state, row.id, machine))
     });

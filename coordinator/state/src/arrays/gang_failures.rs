@@ -27,6 +27,10 @@ pub(super) fn on_due(state: &mut State, ctx: &mut Context, job: JobId) {
     if !state.arrays.rows.get(&job).is_some_and(due) {
         return;
     }
+    if state.array_leases(job).any(|(attempt, _)| state.suspended_until_ms(job, attempt).is_some()) {
+        // The task probably failed because its peer is unreachable, so the failure does not count against the job's retries.
+        return gang::begin_anew(state, ctx, job);
+    }
     let again = |row: &&mut ArrayRow| !row.state.closed() && row.begun_anew < row.spec.retries;
     if let Some(row) = state.arrays.rows.get_mut(&job).filter(again) {
         row.begun_anew = row.begun_anew.saturating_add(1);

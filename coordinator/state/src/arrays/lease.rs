@@ -54,6 +54,9 @@ pub(super) fn forget(state: &mut State, job: JobId, attempt: u32) -> Option<Arra
     if let Some(ends_ms) = lease.ends_ms() {
         state.timers.cancel(ends_ms, Timer::Lease { job, attempt });
     }
+    if let Some(until_ms) = state.arrays.suspended.remove(&(job, attempt)) {
+        state.timers.cancel(until_ms, Timer::Lease { job, attempt });
+    }
     state.arrays.ends.remove(&(job, lease.expected_ms, attempt));
     if let Some(twin) = lease.copy().or(lease.original()).and_then(|twin| state.arrays.leases.get_mut(&(job, twin))) {
         twin.twin = None;
@@ -129,7 +132,7 @@ pub(super) fn grant(
     let begins_ms = others
         .filter(|_| start.waits)
         .try_fold(ctx.now_ms, |last_ms, other| (other.deadline_ms > 0).then(|| last_ms.max(other.deadline_ms)));
-    let fetching_ms = fetching_ms(state, job, machine);
+    let delays_ms = delays_ms(state, job, machine);
     let row = state.arrays.rows.get_mut(&job)?;
     row.members = row.members.saturating_add(u32::from(known.is_none()));
     row.attempts = row.attempts.saturating_add(1);
@@ -147,7 +150,7 @@ pub(super) fn grant(
     let Range { start: first, end } = blocks;
     let tasks = row.spec.blocks().tasks_of(first, end.saturating_sub(first));
     let deadline_ms =
-        begins_ms.map_or(0, |begins_ms| deadline_ms(row, tasks, start.at_once, begins_ms.saturating_add(fetching_ms)));
+        begins_ms.map_or(0, |begins_ms| deadline_ms(row, tasks, start.at_once, begins_ms.saturating_add(delays_ms)));
     let attempt = row.attempts;
     if deadline_ms > 0 {
         state.timers.set(deadline_ms, Timer::Lease { job, attempt });
@@ -176,11 +179,13 @@ pub(super) fn grant(
     Some(attempt)
 }
 
-/// What a machine may take for a container's image and environment before a time limit counts, ms. The ledger does not know their size.
-pub(super) fn fetching_ms(state: &State, job: JobId, machine: MachineId) -> u64 {
+/// The time that a lease has beyond its tasks' time limits, ms: for a container's image and environment, whose size the ledger does not know, and
+/// for an outage that keeps the machine from reporting.
+pub(super) fn delays_ms(state: &State, job: JobId, machine: MachineId) -> u64 {
     const HOUR_MS: u64 = 3_600_000;
     let first = state.arrays.members.get(&(job, machine)).is_none_or(|member| member.tasks == 0);
-    if first && state.custodies.get(&job).is_some_and(|custody| custody.container) { HOUR_MS } else { 0 }
+    let fetches = first && state.custodies.get(&job).is_some_and(|custody| custody.container);
+    state.away_ms(job).saturating_add(if fetches { HOUR_MS } else { 0 })
 }
 
 /// Ledger time by which tasks with a time limit are done that begin at this one, ms; 0 for tasks without.
@@ -234,7 +239,7 @@ pub(super) fn still_rents(state: &State, job: JobId) -> bool {
     rents(state, job).any(|agreement| state.agreements.get(&agreement).is_some_and(|row| row.closed.is_none()))
 }
 
-fn rents(state: &State, job: JobId) -> impl Iterator<Item = AgreementId> {
+pub(super) fn rents(state: &State, job: JobId) -> impl Iterator<Item = AgreementId> {
     let range = (job, AgreementId([0; 20]))..=(job, AgreementId([0xff; 20]));
     state.arrays.rents.range(range).map(|((_, agreement), ())| *agreement)
 }

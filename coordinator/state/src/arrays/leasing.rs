@@ -56,7 +56,7 @@ pub(crate) fn granted(state: &mut State, ctx: &Context, job: JobId, attempt: u32
     }
     // Nobody knew how long those before it would take.
     let tasks = row.spec.blocks().tasks_of(lease.first, lease.end.saturating_sub(lease.first));
-    let begins_ms = ctx.now_ms.saturating_add(lease::fetching_ms(state, job, lease.machine));
+    let begins_ms = ctx.now_ms.saturating_add(lease::delays_ms(state, job, lease.machine));
     let deadline_ms = lease::deadline_ms(row, tasks, at_once(state, job, lease.machine), begins_ms);
     state.arrays.leases.get_mut(&(job, attempt))?.deadline_ms = deadline_ms;
     state.timers.set(deadline_ms, Timer::Lease { job, attempt });

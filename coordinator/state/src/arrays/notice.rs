@@ -22,14 +22,15 @@ const RENT_PART: u64 = 4;
 const MS_PER_S: u64 = 1_000;
 
 /// Has a lease end. Answers whether its machine was told; otherwise the caller takes it away at once: nothing of it has begun, another machine
-/// runs the same, or its array wants no notice.
+/// runs the same, its machine is unreachable, or its array wants no notice.
 pub(super) fn end(state: &mut State, ctx: &mut Context, job: JobId, attempt: u32) -> bool {
     let (Some(row), Some(lease)) = (state.arrays.rows.get(&job), state.arrays.leases.get(&(job, attempt))) else {
         return false;
     };
     let waits = parallel_leases::waits(state, lease.machine, (job, attempt));
     let over = matches!(lease.state, LeaseState::Ended { .. }) && row.state.closed();
-    if row.spec.notice_s() == 0 || waits || over || lease.original().is_some() {
+    let unreachable = state.arrays.suspended.contains(&(job, attempt));
+    if row.spec.notice_s() == 0 || waits || over || unreachable || lease.original().is_some() {
         return false;
     }
     let at_ms = ctx.now_ms.saturating_add(notice_ms(row.spec.notice_s()));

@@ -16,14 +16,6 @@ use crate::{
 /// else.
 pub(super) const SHORT_MS: u64 = 1_000;
 
-/// The machine has none ahead any more.
-pub(crate) fn take_all_ahead(state: &mut State, machine: MachineId) -> Vec<Lease> {
-    set(state, machine, None);
-    let Some(row) = state.arrays.capacities.get_mut(&machine) else { return Vec::new() };
-    row.beside = 0;
-    std::mem::take(&mut row.ahead).into_iter().map(|(job, attempt)| Lease::Array { job, attempt }).collect()
-}
-
 /// The lease that was ahead is none any more, if it was this one.
 pub(crate) fn drop_ahead(state: &mut State, machine: MachineId, job: JobId, attempt: u32) {
     let at =
@@ -66,12 +58,6 @@ pub(super) fn list(state: &mut State, machine: MachineId, user: Option<AccountId
 pub(super) fn waits(state: &State, machine: MachineId, lease: (JobId, u32)) -> bool {
     let row = state.arrays.capacities.get(&machine);
     row.is_some_and(|row| row.ahead.iter().skip(row.beside.into()).any(|ahead| *ahead == lease))
-}
-
-/// The leases that a machine runs, as far as anybody knows.
-pub(crate) fn running(state: &State, machine: MachineId) -> Vec<Lease> {
-    let running = leases_of(state, machine).filter(|lease| !waits(state, machine, *lease));
-    running.map(|(job, attempt)| Lease::Array { job, attempt }).collect()
 }
 
 /// Checks that machines with room are listed under who has them.

@@ -1,8 +1,8 @@
 //! What machines say of their leases: blocks that are done, or that they cannot go on.
 
 use super::{
-    FAILURES_IN_A_ROW_MAX, ReportRow, checkpoints, close, gang_failures, lease, lost_leases, partial_reports,
-    remaining, returns, stealing, task_dependencies, trials,
+    FAILURES_IN_A_ROW_MAX, ReportRow, checkpoints, close, failed_starts, gang_failures, lease, lost_leases,
+    partial_reports, remaining, returns, stealing, task_dependencies, trials,
 };
 use crate::{
     closing::CloseReason,
@@ -167,6 +167,9 @@ pub(crate) fn lease_failed(state: &mut State, ctx: &mut Context, machine: Machin
         leases::end(state, ctx, machine, Lease::Array { job, attempt });
         return Outcome::DONE;
     }
+    if cmd.reason == FailureReason::CannotStart && failed_starts::refund(state, ctx, (job, attempt), &cmd.detail) {
+        return Outcome::DONE;
+    }
     if let Some(member) = state.arrays.members.get_mut(&(job, machine)) {
         member.failures = member.failures.saturating_add(1);
     }
@@ -179,7 +182,9 @@ pub(crate) fn lease_failed(state: &mut State, ctx: &mut Context, machine: Machin
         let closed = match cmd.reason {
             FailureReason::BadData => CloseReason::BadInput,
             FailureReason::LostInput => CloseReason::Undecided,
-            FailureReason::Internal | FailureReason::Crashed | FailureReason::Program => CloseReason::MachinesFailed,
+            FailureReason::Internal | FailureReason::Crashed | FailureReason::Program | FailureReason::CannotStart => {
+                CloseReason::MachinesFailed
+            }
         };
         lease::forget(state, job, attempt);
         leases::end(state, ctx, machine, Lease::Array { job, attempt });

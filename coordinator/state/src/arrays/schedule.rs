@@ -5,7 +5,7 @@
 
 pub(super) use crate::rows::arrays::ScheduleRow;
 
-use super::{ArrayRow, ArrayState, checkpoints, submit};
+use super::{ArrayRow, ArrayState, checkpoints, outages, submit};
 use crate::{
     command::PlaceOrder,
     context::Context,
@@ -87,10 +87,11 @@ fn submit_next(state: &mut State, ctx: &mut Context, row: ArrayRow, schedule: &S
         PlaceOrder { expires_ms: ctx.now_ms.saturating_add(life_ms), ..order }
     });
     let folder = state.arrays.checkpoint_folders.get(&row.id).cloned().unwrap_or_default();
-    let custody = state.custodies.get(&row.id).cloned();
+    let (custody, away_s) = (state.custodies.get(&row.id).cloned(), state.away_s(row.id));
     submit::open(state, ctx, ArrayRow { id, state: ArrayState::Waiting, ..row }, program, Vec::new(), rent)?;
     checkpoints::open(state, id, folder, None);
     state.custodies.open(id, custody);
+    outages::configure(state, id, away_s);
     Ok(id)
 }
 

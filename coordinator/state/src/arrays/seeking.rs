@@ -50,7 +50,7 @@ pub(super) fn users(state: &State, machine: MachineId) -> Vec<AccountId> {
     }
 }
 
-/// Whether an account's arrays may run on a machine now.
+/// Whether an account's tasks may stay on a machine, which need not be online.
 pub(super) fn may_use(state: &State, row: &MachineRow, account: AccountId) -> bool {
     let lent = |user| row.agreement.is_none() && lending::is_lent(state, user, account);
     holder(state, row).is_some_and(|user| user == account || lent(user))
@@ -59,13 +59,16 @@ pub(super) fn may_use(state: &State, row: &MachineRow, account: AccountId) -> bo
 /// Who has a machine now, and may give it more.
 pub(super) fn user(state: &State, row: &MachineRow) -> Option<AccountId> {
     // Who rents it has it to the end, also if it is to rest then.
-    let takes_more = if row.agreement.is_some() { !row.is_silent() } else { row.takes_more() };
+    let takes_more = match row.agreement {
+        Some(_) => row.available() && !row.is_silent() && !state.arrays.departed.contains(&row.id),
+        None => row.takes_more(),
+    };
     holder(state, row).filter(|_| takes_more)
 }
 
 /// Who has a machine now.
 fn holder(state: &State, row: &MachineRow) -> Option<AccountId> {
-    if !row.available() || row.job.is_some() {
+    if row.revoked || row.proven_wrong() || row.job.is_some() {
         return None;
     }
     let Some(agreement) = row.agreement else { return Some(row.owner) };
@@ -126,6 +129,7 @@ pub(super) fn allows(state: &State, needs: &Needs<'_>, machine: &MachineRow) -> 
     let network = if needs.spec.gang { on_its_system } else { true };
     features.containers.has(own)
         && network
+        && (features.gpus > 0 || needs.spec.forms().any(|form| form.gpus_e2 == 0))
         && (!custody.internet || features.internet.has(own))
         && (custody.arch.is_empty() || custody.arch == features.arch)
 }

@@ -7,7 +7,7 @@
 use super::{
     ArrayLease, LeaseState, Twin, gang,
     lease::{self, Start},
-    parallel_leases, remaining, returns,
+    outages, parallel_leases, remaining, returns,
     seeking::{self, at_once},
     turns,
 };
@@ -36,11 +36,10 @@ const BEHIND_MS: u64 = 200;
 /// What an idle machine can do for arrays that have nothing to lease: a copy of blocks that take too long. Or it asks another
 /// machine for some, and will be woken when they are there.
 pub(super) fn help(state: &mut State, ctx: &mut Context, machine: MachineId) -> Option<Lease> {
-    let tails =
-        seeking::users(state, machine).into_iter().flat_map(|user| state.arrays.tails.range(turns::turns_of(user)));
-    let seeker = seeking::Seeker::of(state, machine)?;
-    let tails = tails.take(TAILS_SEEN_MAX).map(|((.., job), ())| *job).filter(|job| seeker.fits(*job));
-    for job in tails.collect::<Vec<_>>() {
+    for job in tails(state, machine) {
+        if let Some(attempt) = outages::copy(state, ctx, job, machine, at_once(state, job, machine)) {
+            return Some(Lease::Array { job, attempt });
+        }
         match relieve(state, ctx, job, machine) {
             Relief::Copy(attempt) => return Some(Lease::Array { job, attempt }),
             Relief::Asked => return None,
@@ -48,6 +47,14 @@ pub(super) fn help(state: &mut State, ctx: &mut Context, machine: MachineId) -> 
         }
     }
     None
+}
+
+/// The jobs that a machine could run and that have no waiting blocks.
+pub(super) fn tails(state: &State, machine: MachineId) -> Vec<JobId> {
+    let Some(seeker) = seeking::Seeker::of(state, machine) else { return Vec::new() };
+    let tails =
+        seeking::users(state, machine).into_iter().flat_map(|user| state.arrays.tails.range(turns::turns_of(user)));
+    tails.take(TAILS_SEEN_MAX).map(|((.., job), ())| *job).filter(|job| seeker.fits(*job)).collect()
 }
 
 enum Relief {
@@ -88,6 +95,10 @@ fn relieve(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId)
         let lease = state.arrays.leases.get(&(job, attempt)).copied();
         let others = |lease: &ArrayLease| lease.machine != machine && lease.original().is_none();
         let Some(lease) = lease.filter(others) else { continue };
+        // An unreachable machine cannot be asked, and is not late.
+        if [attempt].into_iter().chain(lease.copy()).any(|attempt| outages::is_suspended(state, job, attempt)) {
+            continue;
+        }
         // A copy may be no faster than what it copies: then it is replaced.
         let copied = lease.copy().and_then(|copy| Some((copy, *state.arrays.leases.get(&(job, copy))?)));
         let sooner = copied.map_or(lease, |(_, copy)| copy);
@@ -254,6 +265,17 @@ pub(crate) fn blocks_returned(
         return Outcome::DONE;
     }
     let mut tasks = row.spec.blocks().tasks_of(end, lease.end.saturating_sub(end));
+    // Returned blocks that a copy has must not be leased a third time.
+    let copy = lease.copy().and_then(|copy| Some((copy, *state.arrays.leases.get(&(job, copy))?)));
+    if let Some((copy, overlapping)) = copy.filter(|(_, copy)| copy.end > end) {
+        if remaining::of(state, job, attempt, lease.first, end).is_empty() {
+            returns::give_back(state, ctx, job, attempt);
+            leases::end(state, ctx, machine, Lease::Array { job, attempt });
+            return Outcome::DONE;
+        }
+        lease::forget(state, job, copy);
+        leases::end(state, ctx, overlapping.machine, Lease::Array { job, attempt: copy });
+    }
     for block in cmd.before.iter().copied().filter(|block| (lease.first..end).contains(block)) {
         if !remaining::of(state, job, attempt, block, block.saturating_add(1)).is_empty() {
             returns::give_back_block(state, ctx, (job, attempt), block);
@@ -270,8 +292,10 @@ pub(crate) fn blocks_returned(
         };
     }
     expect(state, job, attempt, lease.expected_ms.saturating_sub(less_ms).max(ctx.now_ms));
-    let back = remaining::of(state, job, attempt, end, lease.end);
-    back.into_iter().for_each(|(first, count)| lease::put_waiting(state, job, first, count));
+    if lease.original().is_none() {
+        let back = remaining::of(state, job, attempt, end, lease.end);
+        back.into_iter().for_each(|(first, count)| lease::put_waiting(state, job, first, count));
+    }
     ctx.owed(machine);
     let nothing_left = remaining::of(state, job, attempt, lease.first, end).is_empty();
     if nothing_left {

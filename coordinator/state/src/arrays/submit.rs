@@ -1,6 +1,8 @@
 //! The way in: an array is checked, gets its rows, and may run.
 
-use super::{ArrayRow, ArrayState, checkpoints, job_dependencies, renting, schedule, task_dependencies, trials, turns};
+use super::{
+    ArrayRow, ArrayState, checkpoints, job_dependencies, outages, renting, schedule, task_dependencies, trials, turns,
+};
 use crate::{
     command::{Ending, PlaceOrder, SubmitArray},
     context::Context,
@@ -11,7 +13,7 @@ use crate::{
     outcome::{Detail, Outcome, Refusal},
     state::State,
 };
-use matrixai_protocol::array::{BLOCKS_MAX, Custody, FILES_MAX, FilesOf, Program, Work};
+use matrixai_protocol::array::{AWAY_S_MAX, BLOCKS_MAX, Custody, FILES_MAX, FilesOf, Program, Work};
 use std::collections::BTreeSet;
 
 /// Longest name of an architecture, bytes.
@@ -21,7 +23,7 @@ pub(super) const ARCH_BYTES_MAX: usize = 32;
 /// open jobs, in this order.
 pub(crate) fn submit(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: SubmitArray) -> Outcome {
     let SubmitArray { name, spec, mut program, query, after, after_commands, files_of, files_of_commands, .. } = cmd;
-    let SubmitArray { rent, held, copies, every, open: is_open, urgent, prefer, .. } = cmd;
+    let SubmitArray { rent, held, copies, every, open: is_open, urgent, prefer, away_s, .. } = cmd;
     let SubmitArray { each_of, each_of_command, after_ending, again, checkpoint, checkpoints_of, custody, .. } = cmd;
     if !is_name(&name) {
         return Refusal::BadName.into();
@@ -45,6 +47,9 @@ pub(crate) fn submit(state: &mut State, ctx: &mut Context, owner: AccountId, cmd
     let after = after.into_iter().chain(after_commands.into_iter().map(here)).chain(files_of.iter().copied());
     let before: BTreeSet<JobId> = after.collect();
     let bad = |why| Refusal::BadArray(Detail::new(why)).into();
+    if away_s > AWAY_S_MAX {
+        return bad("a job waits at most a day (86,400 s) for an unreachable machine");
+    }
     if after_ending != Ending::Completed && (before.is_empty() || !files_of.is_empty()) {
         return bad(
             "after_ending \"failed\" or \"any\" wants jobs in `after`, and none in `files_of`, whose files are there once they are completed",
@@ -134,6 +139,7 @@ pub(crate) fn submit(state: &mut State, ctx: &mut Context, owner: AccountId, cmd
     };
     made.map_or_else(Outcome::from, |()| {
         state.custodies.open(id, custody);
+        outages::configure(state, id, away_s);
         if let Some(earlier) = again {
             trials::inherit(state, ctx, id, earlier);
         }

@@ -56,6 +56,12 @@ room! {
         pub(super) checkpoint_folders: Table<JobId, String, 16> = "checkpoint_folders",
         /// Sets of them by task, the newest last.
         pub(super) checkpoints: Table<(JobId, u64), Vec<CheckpointRow>, 16> = "checkpoints",
+        /// How long unreachable machines keep the tasks of a job, seconds, where that is not the default.
+        pub(super) away: Table<JobId, u32, 64> = "array_away",
+        /// Leases of unreachable machines, with the ledger time at which each ends, ms.
+        pub(super) suspended: Table<(JobId, u32), u64, 64> = "array_suspended",
+        /// Rented machines whose workers have said that they leave.
+        pub(super) departed: Table<MachineId, (), 64> = "departed",
     }
 }
 

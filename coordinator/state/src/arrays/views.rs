@@ -3,7 +3,7 @@
 pub(crate) use crate::rows::arrays::Needs;
 
 use super::{
-    ArrayState, LeaseState, Twin, absent, gang, lending, notice, parallel_leases, partial_reports, preemption,
+    ArrayState, LeaseState, Twin, absent, gang, lending, notice, outages, parallel_leases, partial_reports, preemption,
     remaining, renting, schedule, seeking, task_dependencies, trials,
 };
 use crate::{
@@ -146,7 +146,7 @@ impl State {
         (copy, made, None)
     }
 
-    /// The machine that has a task of an array, if one has.
+    /// The machine that has a task of an array, if one has. A machine that is online goes before one that is unreachable.
     pub fn machine_of(&self, row: &ArrayRow, task: u64) -> Option<MachineId> {
         let block = u32::try_from(task.checked_div(row.spec.blocks().block_tasks.into())?).ok()?;
         if remaining::is_reported(self, row.id, block) {
@@ -155,7 +155,9 @@ impl State {
         let has = |attempt, lease: &ArrayLease| {
             (lease.first..lease.end).contains(&block) && !self.arrays.gaps.contains(&(row.id, attempt, block))
         };
-        self.array_leases(row.id).find(|(attempt, lease)| has(*attempt, lease)).map(|(_, lease)| lease.machine)
+        let holders = self.array_leases(row.id).filter(|(attempt, lease)| has(*attempt, lease));
+        let holder = holders.min_by_key(|(attempt, _)| outages::is_suspended(self, row.id, *attempt));
+        holder.map(|(_, lease)| lease.machine)
     }
 
     /// How many arrays of its account machines look at before this one and can run, as far as they look.
@@ -182,7 +184,7 @@ impl State {
             return Some("All its tasks are done, and it takes more until `job append --last`.".to_owned());
         }
         if self.array_leases(row.id).next().is_some() {
-            return None;
+            return outages::describe(self, row.id);
         }
         self.blocks_wait(row)
     }
@@ -224,7 +226,11 @@ impl State {
     fn obstacle(&self, row: &ArrayRow, outlook: &Outlook) -> Option<String> {
         Some(match (outlook.machines, outlook.allowed, outlook.large, outlook.wanted, outlook.fit) {
             (0, ..) if arrays::lease::still_rents(self, row.id) => {
-                "The machines that are rented for it have not begun yet, or are away; that time is not paid.".to_owned()
+                let is_away = |id| self.agreements.get(&id).is_some_and(|rental| rental.away_since_ms.is_some());
+                match arrays::lease::rents(self, row.id).any(is_away) {
+                    true => "A machine that is rented for it is unreachable; this time is not paid.".to_owned(),
+                    false => "The machines that are rented for it have not begun yet; that time is not paid.".to_owned(),
+                }
             }
             (0, ..) => match renting::waiting_order(self, row) {
                 Some(order) => format!(
@@ -272,6 +278,7 @@ fn forbidden(state: &State, row: &ArrayRow) -> String {
     let (with, option) = match (row.spec.gang, custody.internet) {
         (true, _) => (" in gangs", " and `--programs`"),
         (false, true) => (" with the internet", " and `--internet`"),
+        (false, false) if row.spec.forms().all(|form| form.gpus_e2 > 0) => (" with GPUs", ""),
         (false, false) => ("", ""),
     };
     format!(
@@ -371,6 +378,7 @@ pub(crate) fn owed(state: &State, job: JobId, attempt: u32) -> Option<Assignment
         spec,
         program,
         copy,
+        replaces: state.replaces(job, lease),
         hosts,
         since_ms,
         checkpoint,
@@ -401,6 +409,7 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
     }
     lending::check(state)?;
     parallel_leases::check(state)?;
+    outages::check(state)?;
     for ((job, agreement), ()) in state.arrays.rents.iter() {
         let open = state.arrays.rows.get(job).is_some_and(|row| !row.state.closed());
         let looked_at = || state.timers.has(Timer::Job(*job));

@@ -55,6 +55,8 @@ pub struct SubmitArray {
     pub checkpoints_of: Option<(JobId, Vec<u64>)>,
     /// Who reads it, and its bundle; none: anybody, and it has none.
     pub custody: Option<Custody>,
+    /// How long an unreachable machine keeps its tasks, seconds; not yet validated.
+    pub away_s: u32,
 }
 
 /// The owner of a private job names an account that may read it.

@@ -11,7 +11,7 @@ use crate::{
     outcome::Refusal,
 };
 use matrixai_proto::{convert::resources, v1};
-use matrixai_protocol::array::{GRACE_S_DEFAULT, Program, Room};
+use matrixai_protocol::array::{AWAY_S_DEFAULT, GRACE_S_DEFAULT, Program, Room};
 
 pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {
     let mut spec = c.figures()?;
@@ -53,6 +53,7 @@ pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {
             .then(|| job(&c.checkpoints_of).map(|of| (of, c.checkpoint_tasks)))
             .transpose()?,
         custody: c.custody.map(TryInto::try_into).transpose()?,
+        away_s: c.away_s.unwrap_or(AWAY_S_DEFAULT),
     })
 }
 

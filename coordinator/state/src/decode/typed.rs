@@ -147,6 +147,7 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
                 "internal" => FailureReason::Internal,
                 "crashed" => FailureReason::Crashed,
                 "program" => FailureReason::Program,
+                "cannot_start" => FailureReason::CannotStart,
                 _ => return Err(malformed("the reason must be bad_data, lost_input or internal")),
             },
             detail: c.detail,

@@ -102,7 +102,11 @@ pub(crate) fn task_failed(state: &mut State, ctx: &mut Context, machine: Machine
 /// Bad data are a vote, so that one machine cannot end a job by a word; anything else is the machine's own failure.
 fn reduction_failed(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &TaskFailed) -> Outcome {
     match cmd.reason {
-        FailureReason::LostInput | FailureReason::Internal | FailureReason::Crashed | FailureReason::Program => {
+        FailureReason::LostInput
+        | FailureReason::Internal
+        | FailureReason::Crashed
+        | FailureReason::Program
+        | FailureReason::CannotStart => {
             failed(state, ctx, cmd.job, machine, &cmd.detail);
             Outcome::DONE
         }

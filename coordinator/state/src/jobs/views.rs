@@ -51,7 +51,11 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
     state.machines().try_for_each(|machine| match machine.slot.map(|slot| slot.lease) {
         None => Ok(()),
         Some(lease) => {
-            ensure(machine.available(), || format!("machine {} has a slot and is not available", machine.id))?;
+            // An unreachable machine keeps its tasks for a while (`arrays/outages.rs`).
+            let is_kept = matches!(lease, Lease::Array { .. }) && !machine.revoked && !machine.proven_wrong();
+            ensure(machine.available() || is_kept, || {
+                format!("machine {} has a slot and is not available", machine.id)
+            })?;
             ensure(holds(state, lease), || format!("machine {} runs {lease:?}, which nobody leased", machine.id))
         }
     })

@@ -2,7 +2,7 @@
 
 use crate::{
     agreements::{ending, lasting},
-    arrays::{crews, lost_leases, parallel_leases, returns},
+    arrays::{outages, returns},
     blocks::weights,
     command::{MachineLost, MachineOnline, RevokeMachine},
     context::Context,
@@ -23,23 +23,23 @@ pub(crate) fn machine_online(state: &mut State, ctx: &mut Context, machine: Mach
     if let Some(job) = state.machines.rows.get(&machine).and_then(|row| row.job) {
         failures::machine_online(state, ctx, job, machine);
     }
+    outages::machine_online(state, machine);
     ctx.look_for_work(machine);
 }
 
-/// A machine is lost, revoked or suspended: whatever it was to compute goes to others. Its commitments stand, in case it
-/// comes back in time to reveal.
+/// A machine is lost, revoked or suspended: its drills, trainings and replays go to others at once, and its arrays decide how long they
+/// wait for it. Its commitments stand, in case it comes back in time to reveal.
 pub(crate) fn machine_lost(state: &mut State, ctx: &mut Context, machine: MachineId) {
-    let running = parallel_leases::running(state, machine);
     let Some(row) = state.machines.rows.get_mut(&machine) else { return };
-    let (slot, job) = (row.slot.take(), row.job);
+    let (slot, job) = (row.slot.take_if(|slot| !matches!(slot.lease, Lease::Array { .. })), row.job);
+    let may_return = !row.revoked && !row.proven_wrong();
     let queue = leases::queue_mut(state, machine);
     queue.set.clear();
     let drills = std::mem::take(&mut queue.along).into_iter().chain(std::mem::take(&mut queue.drills));
     let drills = drills.map(|(unit, attempt)| Lease::Drill { unit, attempt });
     let leases = std::mem::take(&mut queue.leases);
-    let lost = slot.into_iter().map(|slot| slot.lease).chain(drills).chain(leases);
-    let lost: Vec<Lease> = lost.chain(parallel_leases::take_all_ahead(state, machine)).collect();
-    crews::put_idle(state, machine);
+    let lost: Vec<Lease> = slot.into_iter().map(|slot| slot.lease).chain(drills).chain(leases).collect();
+    outages::machine_lost(state, ctx, machine, may_return);
     if let Some(job) = job {
         failures::machine_lost(state, ctx, job, machine);
     }
@@ -47,11 +47,8 @@ pub(crate) fn machine_lost(state: &mut State, ctx: &mut Context, machine: Machin
         match lease {
             Lease::Drill { unit, attempt } => unit_leases::forfeit(state, ctx, unit, machine, attempt),
             Lease::Replay { job, segment, attempt } => replay_leases::verifier_gone(state, ctx, job, segment, attempt),
-            Lease::Array { job, attempt } => {
-                lost_leases::machine_lost(state, ctx, machine, (job, attempt), running.contains(&lease));
-            }
-            // Its job has just been told about the machine.
-            Lease::Train { .. } => {}
+            // Their jobs have just been told about the machine.
+            Lease::Train { .. } | Lease::Array { .. } => {}
         }
     }
 }

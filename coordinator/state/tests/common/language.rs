@@ -38,27 +38,24 @@ use matrixai_state::{Outcome, Refusal, Task};
 use std::collections::BTreeSet;
 use words::plain;
 
-/// Runs a scenario; returns the names of the refusals it met. Panics with the line on the first surprise.
-pub fn run(name: &str, text: &str) -> BTreeSet<&'static str> {
-    let (world, met) = play(name, text);
-    world.finish();
-    met
+/// Runs a scenario. Panics with the line on the first surprise.
+pub fn run(name: &str, text: &str) {
+    play(name, text).finish();
 }
 
 /// The world that a scenario leaves.
 pub fn world_of(text: &str) -> World {
-    play("", text).0
+    play("", text)
 }
 
 /// More lines in a world.
 pub fn go_on(world: &mut World, text: &str) {
-    text.lines().for_each(|line| step(world, line.trim(), line, &mut BTreeSet::new()));
+    text.lines().for_each(|line| step(world, line.trim(), line));
 }
 
-fn play(name: &str, text: &str) -> (World, BTreeSet<&'static str>) {
+fn play(name: &str, text: &str) -> World {
     let mut founding = Founding::default();
     let mut world: Option<World> = None;
-    let mut met = BTreeSet::new();
     for (number, line) in text.lines().enumerate() {
         let line = line.split(" #").next().unwrap().trim();
         if line.is_empty() || line.starts_with('#') {
@@ -70,9 +67,9 @@ fn play(name: &str, text: &str) -> (World, BTreeSet<&'static str>) {
             founding = genesis(&Args::new(rest, &place));
             continue;
         }
-        step(world.get_or_insert_with(|| World::new(&founding)), line, &place, &mut met);
+        step(world.get_or_insert_with(|| World::new(&founding)), line, &place);
     }
-    (world.expect("a scenario does something"), met)
+    world.expect("a scenario does something")
 }
 
 /// What a scenario left in the log.
@@ -83,7 +80,7 @@ pub struct Log {
 
 /// Runs a scenario for its log.
 pub fn log_of(name: &str, text: &str) -> Log {
-    let (world, _) = play(name, text);
+    let world = play(name, text);
     Log { founding: world.founding, entries: world.log }
 }
 
@@ -108,10 +105,10 @@ fn genesis(args: &Args<'_>) -> Founding {
     }
 }
 
-fn step(world: &mut World, line: &str, place: &str, met: &mut BTreeSet<&'static str>) {
+fn step(world: &mut World, line: &str, place: &str) {
     if let Some(rest) = line.strip_prefix("repeat ") {
         let (count, line) = rest.split_once(' ').unwrap();
-        (0..count.parse().unwrap()).for_each(|_| step(world, line, place, met));
+        (0..count.parse().unwrap()).for_each(|_| step(world, line, place));
     } else if let Some(machines) = line.strip_prefix("measure ") {
         measure(world, &machines.split_whitespace().collect::<Vec<_>>(), place);
     } else if let Some(machines) = line.strip_prefix("measure_gpus ") {
@@ -148,9 +145,9 @@ fn step(world: &mut World, line: &str, place: &str, met: &mut BTreeSet<&'static 
             _ => None,
         });
         world.names.insert("owed".into(), unit.unwrap_or_else(|| panic!("{place}: no rows are owed")).0);
-        say(world, &format!("{machine}: rows unit=owed => done"), place, met);
+        say(world, &format!("{machine}: rows unit=owed => done"), place);
         for node in 1..=world.state.majority() {
-            say(world, &format!("n{node}: finding unit=owed shown=1 => done"), place, met);
+            say(world, &format!("n{node}: finding unit=owed shown=1 => done"), place);
         }
     } else if let Some(time) = line.strip_prefix("at ") {
         world.now_ms = world.now_ms.checked_add_signed(duration_ms(time)).unwrap();
@@ -166,7 +163,7 @@ fn step(world: &mut World, line: &str, place: &str, met: &mut BTreeSet<&'static 
     } else if let Some(rest) = line.strip_prefix("movements") {
         sight::movements(world, rest, place);
     } else {
-        say(world, line, place, met);
+        say(world, line, place);
     }
 }
 
@@ -270,7 +267,7 @@ pub fn answer(world: &mut World, name: &str) -> Vec<(String, Outcome)> {
 }
 
 /// `signer [odd]: command ; command => outcome ; outcome`
-fn say(world: &mut World, line: &str, place: &str, met: &mut BTreeSet<&'static str>) {
+fn say(world: &mut World, line: &str, place: &str) {
     let (said, wanted) = line.split_once("=>").unwrap_or_else(|| panic!("{place}: what must become of it?"));
     let (who, commands) = said.split_once(": ").unwrap_or_else(|| panic!("{place}: who says it?"));
     let (signer, odd) = match who.split_once('[') {
@@ -286,7 +283,6 @@ fn say(world: &mut World, line: &str, place: &str, met: &mut BTreeSet<&'static s
     for (want, outcome) in wanted.iter().zip(result.outcomes.iter()) {
         match outcome {
             Outcome::Refused(refusal) => {
-                met.insert(refusal.name());
                 assert!(!refusal.to_string().is_empty());
             }
             Outcome::Done { id } => {

@@ -164,6 +164,8 @@ mod tests {
             reported: Vec::new(),
             parts: Vec::new(),
             unproven: false,
+            replaces: false,
+            accepts_cannot_start: false,
             any_order: true,
             spec,
             program,

@@ -96,6 +96,8 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
                 .map(|place| place.parse().unwrap())
                 .collect(),
             custody: custody(args),
+            // Most scenarios are about something else than outages. `away=default` leaves the field out.
+            away_s: (args.get("away") != Some("default")).then(|| args.number("away", 0) as u32),
         })),
         "share" | "unshare" => Kind::ShareJob(v1::ShareJob {
             job: world.named(args.need("job")).to_vec(),
@@ -235,7 +237,7 @@ fn features(args: &Args<'_>) -> Option<Box<v1::Features>> {
         internet: args.get("internet").unwrap_or("none").to_owned(),
         arch: args.get("arch").unwrap_or("amd64").replace("ESC", "\x1b"),
         limits: args.get("limits").is_some(),
-        gpus: args.number("gpus", 0) as u32,
+        gpus: args.number("container_gpus", args.number("gpus", 0)) as u32,
         gpu_model: args.get("model").unwrap_or_default().replace('_', " "),
         gpu_ram_bytes: args.number("gpu_mib", 0) << 20,
     }))
@@ -285,11 +287,14 @@ pub(super) fn fields(world: &World, name: &str, place: &str) -> BTreeMap<&'stati
     let row = world.state.array(id).unwrap_or_else(|| panic!("{place}: no array"));
     let left = world.state.array_leases(id).flat_map(|(attempt, _)| world.state.array_left(id, attempt));
     let leased = left.map(|(_, count)| count).sum::<u32>();
+    let leases = world.state.array_leases(id);
+    let suspended = leases.filter(|(attempt, _)| world.state.suspended_until_ms(id, *attempt).is_some());
     BTreeMap::from([
         ("state", row.state.as_str().to_owned()),
         ("closed", row.closed.map_or("", |closed| closed.as_str()).to_owned()),
         ("waiting", row.waiting.to_string()),
         ("leased", leased.to_string()),
+        ("suspended", suspended.count().to_string()),
         ("done", row.done.to_string()),
         ("failed", row.failed.to_string()),
         ("tasks", row.spec.tasks.to_string()),
