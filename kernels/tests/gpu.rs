@@ -45,7 +45,7 @@ fn the_mock_driver_runs_every_kernel() {
     let folder = tempfile::tempdir().unwrap();
     let library = match build_mock_driver(folder.path()) {
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            writeln!(io::stderr(), "NOT TESTED: the GPUs' path, for want of a C++ compiler").unwrap();
+            writeln!(io::stderr(), "SKIPPED: the mock GPU driver needs a C++ compiler").unwrap();
             return;
         }
         built => built.unwrap(),

@@ -166,7 +166,7 @@ fn cuda_has_the_same_bits() {
     let folder = tempfile::tempdir().unwrap();
     let mock = match std::env::var_os("MATRIXAI_TEST_GPU").is_none().then(|| build_mock_driver(folder.path())) {
         Some(Err(error)) if error.kind() == ErrorKind::NotFound => {
-            return writeln!(io::stderr(), "NOT TESTED: CUDA's bits, for want of a C++ compiler").unwrap();
+            return writeln!(io::stderr(), "SKIPPED: the mock GPU driver needs a C++ compiler").unwrap();
         }
         built => built.transpose().unwrap(),
     };
