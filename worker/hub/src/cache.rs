@@ -2,6 +2,7 @@
 //! `refs/` the commit that a branch or tag last pointed at.
 
 use crate::remote::is_commit;
+use matrixai_protocol::Hash;
 use std::{
     fs::{self, File},
     io,
@@ -31,6 +32,21 @@ impl Shelf {
 
     pub(crate) fn file(&self, snapshot: &str, name: &str) -> PathBuf {
         self.0.join("snapshots").join(snapshot).join(name)
+    }
+
+    /// The SHA-256 that the cache records for a file: a large file is a link to `blobs/SHA256`. That blob may be another link, into the
+    /// store that `huggingface_hub` shares between models. The names there are Xet hashes, so only the first link tells the SHA-256.
+    pub(crate) fn recorded_sha256(&self, snapshot: &str, name: &str) -> Option<Hash> {
+        let target = fs::read_link(self.file(snapshot, name))
+            .ok()
+            .filter(|to| to.parent().is_some_and(|to| to.ends_with(BLOBS)))?;
+        hex::decode(target.file_name()?.as_encoded_bytes()).ok()?.try_into().ok()
+    }
+
+    /// Whether a snapshot has a file of weights.
+    pub(crate) fn has_weights(&self, snapshot: &str) -> bool {
+        let files = entries(&self.file(snapshot, "")).unwrap_or_default();
+        files.iter().any(|path| path.extension().is_some_and(|end| end == "safetensors") && path.is_file())
     }
 
     /// The snapshot that a revision last meant.

@@ -66,7 +66,7 @@ impl Download<'_> {
 
     /// One request, for all that is missing.
     fn append(&self, mut part: &File, from: u64, go_on: GoOn<'_>) -> Result<(), HubError> {
-        let mut tail = self.remote.tail(&self.url, from)?;
+        let mut tail = self.remote.tail(&self.url, from, &mut || go_on(from))?;
         if tail.end.is_some_and(|end| end != self.bytes) {
             return Err(HubError::OtherBytes);
         }

@@ -9,7 +9,7 @@ const SILENCE_S_MAX: u64 = 3600;
 /// `HF_HUB_CACHE`, or `hub` in `HF_HOME`, which is `~/.cache/huggingface` by default.
 #[must_use]
 pub fn user_cache() -> PathBuf {
-    path("HF_HUB_CACHE").unwrap_or_else(|| home().join("hub"))
+    path("HF_HUB_CACHE").or_else(|| path("HUGGINGFACE_HUB_CACHE")).unwrap_or_else(|| home().join("hub"))
 }
 
 /// `HF_ENDPOINT`, or Hugging Face's hub.
@@ -20,7 +20,8 @@ pub fn user_endpoint() -> String {
 
 /// `HF_TOKEN`, or the one that `hf auth login` has saved.
 pub(crate) fn user_token() -> Option<String> {
-    let token = text("HF_TOKEN").or_else(|| fs::read_to_string(home().join("token")).ok())?;
+    let token = text("HF_TOKEN")
+        .or_else(|| fs::read_to_string(path("HF_TOKEN_PATH").unwrap_or_else(|| home().join("token"))).ok())?;
     Some(token.trim().to_owned()).filter(|token| !token.is_empty())
 }
 

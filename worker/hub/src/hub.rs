@@ -29,17 +29,21 @@ impl Hub {
     /// A hub that is never sent a token: strangers choose what a machine asks it for.
     #[must_use]
     pub fn new(endpoint: &str, cache: PathBuf) -> Self {
-        Self { remote: Remote { endpoint: endpoint.to_owned(), token: None, offline: false }, cache }
+        Self { remote: Remote::new(endpoint.to_owned(), None, false), cache }
     }
 
     /// The hub, cache and token that Hugging Face's own tools would use in this environment.
     #[must_use]
     pub fn of_user() -> Self {
         let (token, offline) = (environment::user_token(), environment::is_offline());
-        Self {
-            remote: Remote { endpoint: environment::user_endpoint(), token, offline },
-            cache: environment::user_cache(),
-        }
+        Self { remote: Remote::new(environment::user_endpoint(), token, offline), cache: environment::user_cache() }
+    }
+
+    /// The same hub, which passes a sentence for the user to `notify` before it waits to repeat a request.
+    #[must_use]
+    pub fn reporting_pauses(mut self, notify: fn(&str)) -> Self {
+        self.remote.on_pause = notify;
+        self
     }
 
     /// What a model's revision is now; while the hub is out of reach, what it was when it was cached.

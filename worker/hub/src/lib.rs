@@ -10,6 +10,7 @@ mod environment;
 mod error;
 mod hub;
 mod remote;
+mod retry;
 mod revision;
 #[cfg(test)]
 mod tests;

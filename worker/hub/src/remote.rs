@@ -1,13 +1,13 @@
 //! The hub's side of HTTP: what it says of a file, and the file's bytes. Redirects are followed here, since the hub describes a large
 //! file in the redirect itself, and since the token goes to the hub's own origin alone.
 
-use crate::{environment, error::HubError};
+use crate::{environment, error::HubError, retry};
 use matrixai_protocol::language::HubModel;
 use std::{
     fmt,
     io::Read,
     sync::{Arc, LazyLock},
-    time::Duration,
+    time::{Duration, Instant, SystemTime},
 };
 use ureq::{
     Agent, Body,
@@ -17,6 +17,8 @@ use ureq::{
 
 const REDIRECTS_MAX: usize = 8;
 const CONNECT: Duration = Duration::from_secs(10);
+/// How often a pause asks whether the caller still wants the file.
+const PAUSE_SLICE: Duration = Duration::from_millis(100);
 /// The hash of a file that is stored elsewhere.
 const LINKED_TAG: &str = "x-linked-etag";
 
@@ -47,6 +49,11 @@ pub(crate) struct Remote {
     pub(crate) token: Option<String>,
     /// No request is made.
     pub(crate) offline: bool,
+    /// The most repetitions of a request after a transient status, and the first pause between them.
+    pub(crate) retries: u32,
+    pub(crate) first_pause: Duration,
+    /// Receives a sentence for the user before each pause.
+    pub(crate) on_pause: fn(&str),
 }
 
 /// What the hub says of a file.
@@ -75,12 +82,23 @@ enum Request {
 }
 
 impl Remote {
+    pub(crate) fn new(endpoint: String, token: Option<String>, offline: bool) -> Self {
+        Self {
+            endpoint,
+            token,
+            offline,
+            retries: retry::RETRIES_MAX,
+            first_pause: retry::FIRST_PAUSE,
+            on_pause: |_| (),
+        }
+    }
+
     pub(crate) fn url(&self, model: &HubModel, file: &str) -> String {
         format!("{}/{}/resolve/{}/{file}", self.endpoint.trim_end_matches('/'), model.name, model.revision)
     }
 
     pub(crate) fn describe(&self, model: &HubModel, file: &str) -> Result<Description, HubError> {
-        let answer = self.ask(self.url(model, file), Request::Head)?;
+        let answer = self.ask(&self.url(model, file), Request::Head, &mut || true)?;
         let first = |names: &[&str]| names.iter().find_map(|name| header(&answer, name));
         let bytes = first(&["x-linked-size", "content-length"]).and_then(|bytes| bytes.parse().ok());
         let tag = first(&[LINKED_TAG, "etag", "last-modified"]).unwrap_or_default();
@@ -91,8 +109,9 @@ impl Remote {
         })
     }
 
-    pub(crate) fn tail(&self, url: &str, from: u64) -> Result<Tail, HubError> {
-        let answer = self.ask(url.to_owned(), Request::From(from))?;
+    /// `go_on` is asked during pauses.
+    pub(crate) fn tail(&self, url: &str, from: u64, go_on: &mut dyn FnMut() -> bool) -> Result<Tail, HubError> {
+        let answer = self.ask(url, Request::From(from), go_on)?;
         let (start, end) = if answer.status() == 206 {
             (from, header(&answer, "content-range").and_then(|range| range.rsplit('/').next()))
         } else {
@@ -102,7 +121,42 @@ impl Remote {
         Ok(Tail { start, end, body: Box::new(answer.into_body().into_reader()) })
     }
 
-    fn ask(&self, mut url: String, request: Request) -> Result<Response<Body>, HubError> {
+    /// Every attempt starts at the hub again, because the signed address of a redirect may expire during a pause.
+    fn ask(&self, url: &str, request: Request, go_on: &mut dyn FnMut() -> bool) -> Result<Response<Body>, HubError> {
+        let (mut retries, mut waited) = (0, Duration::ZERO);
+        loop {
+            let answer = self.ask_once(url.to_owned(), request)?;
+            let status = answer.status();
+            if !retry::is_transient(status.as_u16()) {
+                return Ok(answer);
+            }
+            let pause = retry::pause(self.first_pause, retries, status.as_u16(), answer.headers(), SystemTime::now());
+            drop(answer);
+            let seconds = pause.as_secs();
+            waited = waited.saturating_add(pause);
+            if waited > retry::WAIT_MAX {
+                return Err(HubError::Unreachable(format!("it answers {status}: try again in {seconds} s")));
+            }
+            if retries >= self.retries {
+                return Err(HubError::Unreachable(format!("it keeps answering {status}: try again later")));
+            }
+            retries += 1;
+            (self.on_pause)(&format!(
+                "The hub answers {status}. Retry {retries} of {} follows in {seconds} s.",
+                self.retries
+            ));
+            let end = Instant::now() + pause;
+            while let Some(left) = end.checked_duration_since(Instant::now()) {
+                if !go_on() {
+                    return Err(HubError::Stopped);
+                }
+                std::thread::sleep(left.min(PAUSE_SLICE));
+            }
+        }
+    }
+
+    /// Follows redirects. The response is a success, describes a linked file, or has a transient status.
+    fn ask_once(&self, mut url: String, request: Request) -> Result<Response<Body>, HubError> {
         if self.offline {
             return Err(HubError::Unreachable("HF_HUB_OFFLINE is set".to_owned()));
         }
@@ -126,6 +180,7 @@ impl Remote {
                 (300..=399, _) if described => return Ok(answer),
                 (300..=399, Some(path)) if path.starts_with('/') => url = format!("{}{path}", origin(&url)),
                 (300..=399, Some(elsewhere)) => url = elsewhere.to_owned(),
+                (status, _) if retry::is_transient(status) => return Ok(answer),
                 (401 | 403 | 451, _) => return Err(HubError::Denied),
                 (404 | 410, _) => return Err(HubError::Missing),
                 (416, _) => return Err(HubError::OtherBytes),

@@ -7,6 +7,7 @@ use crate::{
     remote::{Remote, is_commit},
 };
 use matrixai_protocol::{
+    Hash,
     language::{HubModel, is_plain},
     sha256,
 };
@@ -30,7 +31,9 @@ impl HubRevision {
     pub(crate) fn open(remote: Remote, shelf: Shelf, model: &HubModel) -> Result<Self, HubError> {
         check_names(model, CONFIG)?;
         let at = |revision: &str| HubModel { name: model.name.clone(), revision: revision.to_owned() };
-        match remote.describe(model, CONFIG) {
+        // A cached model serves at once while the hub is overloaded.
+        let retries = if shelf.has_weights(&shelf.snapshot(&model.revision)) { 0 } else { remote.retries };
+        match (Remote { retries, ..remote.clone() }).describe(model, CONFIG) {
             Ok(description) => {
                 let snapshot = description.commit.unwrap_or_else(|| model.revision.clone());
                 shelf.note(&model.revision, &snapshot).map_err(|error| HubError::disk(shelf.folder(), error))?;
@@ -70,6 +73,12 @@ impl HubRevision {
             Ok(_) => true,
             Err(error) => !error.is_absent() && !self.withdrawn && self.remote.token.is_none(),
         }
+    }
+
+    /// The SHA-256 that a cached file should have, if the cache records one.
+    #[must_use]
+    pub fn recorded_sha256(&self, name: &str) -> Option<Hash> {
+        check_names(&self.model, name).ok().and_then(|()| self.shelf.recorded_sha256(&self.snapshot, name))
     }
 
     /// Where a file lies in the cache, fetched if need be; none if the model has no such file, or offline, if the cache has none.

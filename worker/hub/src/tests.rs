@@ -46,7 +46,9 @@ impl Server {
     }
 
     fn hub(&self) -> Hub {
-        Hub::new(&self.url, self.cache.path().to_owned())
+        let mut hub = Hub::new(&self.url, self.cache.path().to_owned());
+        hub.remote.first_pause = std::time::Duration::ZERO;
+        hub
     }
 
     fn pinned(&self, text: &str) -> Result<Vec<u8>, HubError> {
@@ -128,6 +130,50 @@ fn what_will_never_come_is_told_from_what_may() {
         assert_eq!(fs::read_dir(server.cache.path()).unwrap().count(), 0, "{error}");
     }
     assert!(HubError::disk(Path::new("cache"), io::Error::from_raw_os_error(28)).to_string().contains("is full"));
+}
+
+#[test]
+fn transient_statuses_are_retried_a_limited_number_of_times() {
+    let replies = Mutex::new([429, 503, 200, 200, 500, 200, 502, 504, 200].into_iter());
+    let server = Server::new(move |_| match replies.lock().unwrap().next().unwrap() {
+        200 => described(GIT_HASH),
+        status => answer(status, "retry-after: 0\r\n", ""),
+    });
+    let path = server.hub().revision(&model()).unwrap().file("config.json", 12, &mut |_, _| ()).unwrap().unwrap();
+    assert_eq!((fs::read_to_string(path).unwrap().as_str(), server.asked("head "), server.asked("get ")), (TEXT, 6, 3));
+
+    for (status, headers, requests, why) in
+        [(503, "", 6, "keeps answering 503"), (501, "", 1, "501"), (429, "retry-after: 9000\r\n", 1, "in 9000 s")]
+    {
+        let server = Server::new(move |_| answer(status, headers, ""));
+        let error = server.pinned(TEXT).unwrap_err().to_string();
+        assert!(error.contains(why) && server.asked("get ") == requests, "{error}");
+    }
+    let limited = Server::new(|_| answer(429, "ratelimit: \"resolvers\";r=0;t=200\r\n", ""));
+    let stopped = limited.hub().pinned(&model(), &file(TEXT), &mut |_| false);
+    assert!(matches!(stopped, Err(HubError::Stopped)) && limited.asked("get ") == 1);
+}
+
+#[test]
+fn weights_in_the_shared_store_keep_their_sha256_and_serve_while_the_hub_is_overloaded() {
+    let server = Server::new(|_| answer(429, "retry-after: 200\r\n", ""));
+    let (cache, xet_hash) = (server.cache.path(), "ab".repeat(32));
+    let snapshot = cache.join("models--some--model/snapshots").join(COMMIT);
+    plant(&cache.join("models--some--model/refs/main"), COMMIT);
+    plant(&snapshot.join("config.json"), "{}");
+    plant(&cache.join("blobs/ab").join(&xet_hash), TEXT);
+    fs::create_dir(cache.join("models--some--model/blobs")).unwrap();
+    let link = |target: String, path: PathBuf| std::os::unix::fs::symlink(target, path).unwrap();
+    link(format!("../../blobs/ab/{xet_hash}"), server.blob(TEXT));
+    link(format!("../../blobs/{}", hex::encode(file(TEXT).sha256)), snapshot.join("model.safetensors"));
+    link(format!("../../../blobs/ab/{xet_hash}"), snapshot.join("direct.safetensors"));
+
+    let revision = server.hub().revision(&model()).unwrap();
+    assert!(revision.is_offline() && server.asked("head ") == 1);
+    let recorded =
+        ["model.safetensors", "direct.safetensors", "config.json"].map(|name| revision.recorded_sha256(name));
+    assert_eq!(recorded, [Some(file(TEXT).sha256), None, None]);
+    assert_eq!(server.pinned(TEXT).unwrap(), TEXT.as_bytes());
 }
 
 #[test]
