@@ -5,8 +5,9 @@ use crate::{
     error::{CliError, Result},
     output, text,
 };
-use matrixai_tables::{TableFault, TableText};
+use matrixai_tables::{JsonRows, TableFault, TableText};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde::de::DeserializeOwned;
 use std::{
     io::{self, Read as _, Write as _},
     path::Path,
@@ -15,6 +16,8 @@ use std::{
 
 /// The argument that makes this program the child.
 pub(crate) const VERB: &str = "decode-table";
+/// The further argument that asks the child for [`JsonRows`].
+const AS_JSON_ROWS: &str = "json-rows";
 /// Room for the largest file twice, and for its text.
 const MEMORY_BYTES_MAX: u64 = 4 << 30;
 /// Processor time of the child: so much for any file, and a second more for each 100 kB of it.
@@ -22,7 +25,7 @@ const SECONDS_LEAST: u64 = 60;
 const BYTES_A_SECOND: u64 = 100_000;
 
 /// The text, or why there is none.
-type Decoded = std::result::Result<TableText, String>;
+type Decoded<T = TableText> = std::result::Result<T, String>;
 
 /// Reads a table of any format.
 ///
@@ -30,12 +33,13 @@ type Decoded = std::result::Result<TableText, String>;
 /// The file is missing, damaged or too large.
 pub(crate) fn read(path: &Path) -> Result<TableText> {
     let bytes = text::bytes(path)?;
-    let decoded = if TableText::is_binary(&bytes) {
-        in_child(&bytes).map_err(|error| CliError::local("start the reader of tables", error))?
-    } else {
-        decode(&bytes)
-    };
+    let decoded = if TableText::is_binary(&bytes) { in_child(&bytes, None)? } else { decode(&bytes) };
     decoded.map_err(|why| CliError::usage(format!("{}: {why}", path.display())))
+}
+
+/// Decodes a Parquet file or a workbook into JSON objects, for a language model's examples.
+pub(crate) fn json_rows(bytes: &[u8]) -> Result<Decoded<JsonRows>> {
+    in_child(bytes, Some(AS_JSON_ROWS))
 }
 
 /// The child's whole life: a file on the standard input, JSON on the standard output.
@@ -46,6 +50,9 @@ pub(crate) fn serve() -> ExitCode {
         let mut bytes = Vec::new();
         io::stdin().read_to_end(&mut bytes)?;
         limit(Resource::Cpu, SECONDS_LEAST + bytes.len() as u64 / BYTES_A_SECOND)?;
+        if std::env::args_os().nth(2).is_some_and(|form| form == AS_JSON_ROWS) {
+            return Ok(serde_json::to_vec(&JsonRows::of(&bytes).map_err(|fault| fault.to_string()))?);
+        }
         Ok(serde_json::to_vec(&decode(&bytes))?)
     };
     let Ok(json) = answer() else { return ExitCode::FAILURE };
@@ -57,14 +64,16 @@ fn decode(bytes: &[u8]) -> Decoded {
     TableText::of(bytes).map_err(|fault| fault.to_string())
 }
 
-fn in_child(bytes: &[u8]) -> io::Result<Decoded> {
-    let mut command = Command::new(std::env::current_exe()?);
+fn in_child<T: DeserializeOwned>(bytes: &[u8], form: Option<&str>) -> Result<Decoded<T>> {
+    let failed = |error: io::Error| CliError::local("start the reader of tables", error);
+    let mut command = Command::new(std::env::current_exe().map_err(failed)?);
     // A backtrace takes seconds, and nobody would see it.
-    command.arg(VERB).env("RUST_BACKTRACE", "0");
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
+    command.arg(VERB).args(form).env("RUST_BACKTRACE", "0");
+    let mut child =
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().map_err(failed)?;
     // The child reads everything before it writes. If it dies first, its missing answer says so.
     let _ = child.stdin.take().map(|mut input| input.write_all(bytes));
-    let answer = child.wait_with_output()?.stdout;
+    let answer = child.wait_with_output().map_err(failed)?.stdout;
     Ok(serde_json::from_slice(&answer)
         .unwrap_or_else(|_| Err(TableFault::unreadable("it is damaged, or takes too much memory or time").to_string())))
 }

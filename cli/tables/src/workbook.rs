@@ -84,7 +84,7 @@ fn put(sheet: &mut Sheet, row: usize, column: usize, value: &Data) -> Result<(),
 }
 
 /// A cell as a CSV file has it; dates as ISO has them.
-fn written(value: &Data) -> String {
+pub(crate) fn written(value: &Data) -> String {
     match value {
         Data::Int(value) => value.to_string(),
         // Written out, these would have more digits than a number may have.

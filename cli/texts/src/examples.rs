@@ -1,8 +1,10 @@
 //! From records to the data set: tokens, which of them count, what is cut, and which examples are held back. No two are ever joined.
 
 use crate::{
-    fault::{Result, TextFault, quoted},
-    records::{ChatMessage, Passage, TextRecord},
+    answers::RenderedChat,
+    fault::{Place, Result, TextFault, quoted},
+    records::{Chat, Passage, TextRecord},
+    report::Tally,
     template::ChatTemplate,
     tokenizer::ModelTokenizer,
 };
@@ -17,8 +19,12 @@ pub struct Tokenized {
     pub cut: usize,
     /// Paragraphs that became several examples.
     pub split: usize,
-    /// Lines of the records that are left out, since no token of them counts: they are empty, or their answer begins too late.
-    pub left_out: Vec<usize>,
+    /// Records that are left out, since no token of them counts: their answer begins too late.
+    pub left_out: Tally,
+    /// Chats whose last answer is trained as written, although the template would rewrite it.
+    pub verbatim: Tally,
+    /// Chats with an earlier answer that the template rewrites, and that is therefore context only.
+    pub rewritten: Tally,
 }
 
 impl Tokenized {
@@ -31,10 +37,12 @@ impl Tokenized {
         for record in records {
             let tokens = match (&record.passage, &mut template) {
                 (Passage::Prose(text) | Passage::Text(text), _) => of_text(text, tokenizer),
-                (Passage::Chat(chat), Some(template)) => of_chat(chat, template, tokenizer),
-                (Passage::Chat(chat), unread) => of_chat(chat, unread.insert(tokenizer.template()?), tokenizer),
+                (Passage::Chat(chat), Some(template)) => all.tokenize_chat(chat, record.place, template, tokenizer),
+                (Passage::Chat(chat), unread) => {
+                    all.tokenize_chat(chat, record.place, unread.insert(tokenizer.template()?), tokenizer)
+                }
             };
-            let (ids, mut counted) = tokens.map_err(|fault| fault.at(record.line))?;
+            let (ids, mut counted) = tokens.map_err(|fault| fault.at(record.place))?;
             let inputs = ids.len().saturating_sub(1);
             if inputs > sequence && matches!(record.passage, Passage::Prose(_)) {
                 all.split += 1;
@@ -48,7 +56,7 @@ impl Tokenized {
                     all.cut += usize::from(inputs > sequence);
                     all.examples.push((ids[..=last].to_vec(), counted[..=last].to_vec()));
                 }
-                None => all.left_out.push(record.line),
+                None => all.left_out.add(record.place),
             }
         }
         Ok(all)
@@ -63,7 +71,9 @@ impl Tokenized {
         for (line, text) in (1..).zip(text.lines()) {
             for word in text.split_whitespace() {
                 ids.push(
-                    word.parse().map_err(|_| TextFault::new(format!("{:?} is no token id", quoted(word))).at(line))?,
+                    word.parse().map_err(|_| {
+                        TextFault::new(format!("{:?} is no token id", quoted(word))).at(Place::Line(line))
+                    })?,
                 );
             }
         }
@@ -109,6 +119,23 @@ impl Tokenized {
         TokenSet::new(examples, held_back, source).map_err(TextFault::new)
     }
 
+    fn tokenize_chat(
+        &mut self,
+        chat: &Chat,
+        place: Place,
+        template: &ChatTemplate,
+        tokenizer: &mut ModelTokenizer,
+    ) -> Result<(Vec<u32>, Vec<bool>)> {
+        let rendered = RenderedChat::of(chat, template)?;
+        if rendered.last_is_verbatim {
+            self.verbatim.add(place);
+        }
+        if rendered.has_rewritten_context {
+            self.rewritten.add(place);
+        }
+        of_rendered(&rendered, tokenizer)
+    }
+
     /// Each piece begins with the last token of the one before, so that every token is predicted once.
     fn push_pieces(&mut self, ids: &[u32], inputs: usize) {
         for start in (0..ids.len() - 1).step_by(inputs) {
@@ -134,14 +161,10 @@ fn of_text(text: &str, tokenizer: &mut ModelTokenizer) -> Result<(Vec<u32>, Vec<
 }
 
 /// The whole chat is tokenized at once, as `apply_chat_template` does it, and ends with its last answer.
-fn of_chat(
-    chat: &[ChatMessage],
-    template: &ChatTemplate,
-    tokenizer: &mut ModelTokenizer,
-) -> Result<(Vec<u32>, Vec<bool>)> {
-    let (text, answers) = template.with_answers(chat)?;
+fn of_rendered(chat: &RenderedChat, tokenizer: &mut ModelTokenizer) -> Result<(Vec<u32>, Vec<bool>)> {
+    let RenderedChat { text, answers, .. } = chat;
     let (mut ids, mut counted, mut bytes) = (Vec::new(), Vec::new(), 0..0);
-    for (id, end) in tokenizer.placed(&text)? {
+    for (id, end) in tokenizer.placed(text)? {
         // The tokens of one character all end where it does.
         if end > bytes.end {
             bytes = bytes.end..end;

@@ -16,9 +16,32 @@ impl TextFault {
         Self(what.to_string())
     }
 
-    /// The same of a line, from 1.
-    pub(crate) fn at(self, line: usize) -> Self {
-        Self(format!("line {line}: {self}"))
+    /// The same fault with its place in front.
+    pub(crate) fn at(self, place: Place) -> Self {
+        Self(format!("{place}: {self}"))
+    }
+}
+
+/// A position in a data file. All numbers count from 1.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Place {
+    Line(usize),
+    /// A row of a Parquet file or a spreadsheet.
+    Row(usize),
+    /// An item of a JSON list. The line alone does not identify it, because a whole list may be on one line.
+    Item {
+        line: usize,
+        number: usize,
+    },
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Line(line) => write!(f, "line {line}"),
+            Self::Row(row) => write!(f, "row {row}"),
+            Self::Item { line, number } => write!(f, "line {line} (example {number})"),
+        }
     }
 }
 
@@ -30,7 +53,10 @@ impl fmt::Display for TextFault {
 
 impl std::error::Error for TextFault {}
 
-/// The beginning of something that a file says.
+/// The beginning of something that a file says, without characters that control a terminal or the direction of text.
 pub(crate) fn quoted(text: &str) -> String {
-    text.char_indices().nth(QUOTED_MAX).map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
+    let start =
+        text.char_indices().nth(QUOTED_MAX).map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]));
+    start
+        .replace(|c: char| c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}'), "\u{fffd}")
 }

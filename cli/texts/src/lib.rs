@@ -5,11 +5,19 @@
 #![forbid(unsafe_code)]
 
 pub mod adapter;
+mod answers;
 pub mod config;
+pub mod datafile;
 mod entries;
 pub mod examples;
 mod fault;
+mod fields;
+mod forms;
+mod jinja;
+mod json;
+mod messages;
 pub mod records;
+pub mod report;
 pub mod scratch;
 pub mod stories;
 mod template;
@@ -17,5 +25,5 @@ mod template;
 mod tests;
 pub mod tokenizer;
 
-pub use fault::TextFault;
+pub use fault::{Place, TextFault};
 pub use template::{ChatTemplate, PLAIN_TEMPLATE};

@@ -135,7 +135,7 @@ fn words(records: &[TextRecord]) -> Result<(BTreeMap<String, u64>, usize)> {
             Passage::Chat(chat) => {
                 // As the plain template writes them.
                 count("User:\nAssistant:");
-                chat.iter().for_each(|message| count(&format!(" {}", message.content)));
+                chat.messages.iter().for_each(|message| count(&format!(" {}", message.content)));
             }
         }
     }

@@ -1,11 +1,16 @@
 //! Settings and files as people have them, and noise. `bench/peers/folders.py` compares with `transformers` itself.
 #![allow(clippy::unwrap_used)]
 
+mod forms;
+mod templates;
+
 use crate::{
+    Place,
     adapter::{self, AdapterConfig},
     config::{self, ModelConfig},
+    datafile::DataFile,
     examples::Tokenized,
-    records::{self, ChatMessage, Passage},
+    records::{self, ChatMessage},
     scratch::{self, SizeWishes},
     stories,
     tokenizer::{ModelTokenizer, TEMPLATE, TOKENIZER},
@@ -107,33 +112,10 @@ fn targets_are_named_as_peft_names_them() {
 }
 
 #[test]
-fn every_form_gives_the_same_chat() {
-    let chat = Passage::Chat(vec![ChatMessage::new("user", "Größe, bitte?"), ChatMessage::new("assistant", "42")]);
-    for (records, line) in [
-        (records::of_json("\n{\"prompt\":\"Größe, bitte?\",\"completion\":\"42\"}\r\n"), 2),
-        (records::of_json("[\n\n{\"instruction\":\"Größe, bitte?\",\n\"input\":\"\",\"output\":42}]"), 3),
-        (records::of_json(r#"{"prompt":[{"role":"user","content":[{"text":"Größe, bitte?"}]}],"completion":"42"}"#), 1),
-        (records::of_table("\u{feff}id,prompt,completion\r\n1,\"Größe, bitte?\",42\r\n".as_bytes()), 2),
-        (records::of_table(b"Question;Answer\n;\nGr\xf6\xdfe, bitte?;42"), 3),
-    ] {
-        assert_eq!(records.unwrap(), [records::TextRecord { line, passage: chat.clone() }]);
-    }
-    assert_eq!(records::of_table(b"text\none, two").unwrap()[0].passage, Passage::Text("one, two".to_owned()));
-    let lines = |text| records::of_prose(text).iter().map(|record| record.line).collect::<Vec<_>>();
-    assert_eq!((lines("a\nb\n\n"), lines("a\nb\n \nc")), (vec![1, 2], vec![1, 4]));
-}
-
-#[test]
-fn faults_name_their_line() {
-    for wrong in
-        ["{\"text\":", "7", r#"{"txt":"a"}"#, r#"{"text":{}}"#, r#"{"messages":[{"role":"user","content":"a"}]}"#]
-    {
-        let fault = records::of_json(&format!("{{\"text\":\"a\"}}\n\n{wrong}\n")).unwrap_err().to_string();
-        assert!(fault.starts_with("line 3: "), "{fault}");
-    }
-    assert!(
-        records::of_table(b"prompt,completion\n\"a\nb\",c\nd,e,f").unwrap_err().to_string().starts_with("line 4: ")
-    );
+fn prose_and_ids_know_their_lines() {
+    let places = |text| records::of_prose(text).iter().map(|record| record.place).collect::<Vec<_>>();
+    assert_eq!(places("a\nb\n\n"), [1, 2].map(Place::Line));
+    assert_eq!(places("a\nb\n \nc"), [1, 4].map(Place::Line));
     assert!(Tokenized::of_ids("1\n-2\n", 1, None).unwrap_err().to_string().starts_with("line 2: "));
 }
 
@@ -142,7 +124,7 @@ fn only_answers_count_with_their_end_mark() {
     let marked = "{% for m in messages %}\n<{{ m.role }}>{% generation %}{{ m.content.strip() + eos_token }}{% endgeneration %} \
         {% endfor %}{% if add_generation_prompt %}<assistant>{% endif %}";
     let unmarked = "{% for m in messages %}{{ m.content }}\n{% endfor %}";
-    let chat = records::of_json(CHAT).unwrap();
+    let chat = DataFile::of_json(CHAT).unwrap().records;
     for (template, answers) in
         [(None, " Mia 🦊$ Über$"), (Some(marked), "Mia 🦊$Über$"), (Some(unmarked), "Mia 🦊Über$")]
     {
@@ -154,7 +136,7 @@ fn only_answers_count_with_their_end_mark() {
         assert!(set.example(0).ids.starts_with(&question) && set.example(0).counted[question.len()]);
         let cut = Tokenized::of_records(&chat, &mut tokenizer, question.len()).unwrap();
         let lost = Tokenized::of_records(&chat, &mut tokenizer, question.len() - 1).unwrap();
-        assert_eq!((cut.cut, cut.longest(), lost.count(), lost.left_out), (1, question.len(), 0, vec![1]));
+        assert_eq!((cut.cut, cut.longest(), lost.count(), lost.left_out.count()), (1, question.len(), 0, 1));
     }
 }
 
@@ -163,11 +145,12 @@ fn templates_that_fail_say_why() {
     for (template, why) in [
         ("{{ raise_exception('roles must alternate') }}", "roles must alternate"),
         ("{% for a in range(9999) %}{% for b in range(9999) %}{{ 'x' * 9999 }}{% endfor %}{% endfor %}", "fuel"),
-        ("{{ messages[-1].content }}", "message 2"),
+        ("{{ messages[-1].content }}", "leaves out message 1"),
         ("{% if", "syntax"),
     ] {
         let fault =
-            Tokenized::of_records(&records::of_json(CHAT).unwrap(), &mut tokenizer(Some(template)), 99).unwrap_err();
+            Tokenized::of_records(&DataFile::of_json(CHAT).unwrap().records, &mut tokenizer(Some(template)), 99)
+                .unwrap_err();
         assert!(fault.to_string().contains(why), "{fault}");
     }
 }
@@ -229,8 +212,8 @@ fn damaged_files_are_read_or_refused() {
             read += usize::from(ModelConfig::parse(&text).is_ok_and(|config| config.decoder.parameters() > 0));
             read += usize::from(AdapterConfig::parse(&text).is_ok())
                 + usize::from(Tokenized::of_ids(&text, 2, None).is_ok());
-            for records in [records::of_json(&text), records::of_table(text.as_bytes())].into_iter().flatten() {
-                let all = Tokenized::of_records(&records, &mut tokenizer, 30).unwrap();
+            for file in [DataFile::of_json(&text), DataFile::of_table(text.as_bytes())].into_iter().flatten() {
+                let all = Tokenized::of_records(&file.records, &mut tokenizer, 30).unwrap();
                 assert_eq!(all.to_set(0, 0, [0; 32]).is_ok(), all.count() > 0, "{text}");
             }
         }

@@ -1,11 +1,13 @@
 //! A model's tokenizer with what the other files of its folder say about it: its marks and its chat template.
 
 use crate::{
+    answers,
     entries::object,
     fault::{Result, TextFault, quoted},
-    records::{ASSISTANT, ChatMessage},
+    records::ChatMessage,
     template::ChatTemplate,
 };
+use chrono::NaiveDateTime;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, HashMap};
 use tokenizers::{PostProcessorWrapper, PreTokenizerWrapper, Tokenizer};
@@ -39,6 +41,8 @@ pub struct ModelTokenizer {
     /// Tokens at which a text is over; examples end with the first.
     ends: Vec<u32>,
     template: Option<String>,
+    /// The local time that the template sees.
+    now: NaiveDateTime,
     /// The tokens of words that have occurred; none if a word's tokens may depend on its neighbours.
     words: Option<HashMap<String, Vec<Placed>>>,
 }
@@ -83,9 +87,23 @@ impl ModelTokenizer {
                 .filter(|id| tokenizer.id_to_token(*id).is_some())
                 .collect(),
             template: files.get(TEMPLATE).map(String::as_str).or(template).map(str::to_owned),
+            now: NaiveDateTime::default(),
             words: keeps_words_apart(&tokenizer).then(HashMap::new),
             tokenizer,
         })
+    }
+
+    /// Sets the local time that the template's `strftime_now` reports. It is the start of 1970 otherwise.
+    #[must_use]
+    pub const fn at_time(mut self, now: NaiveDateTime) -> Self {
+        self.now = now;
+        self
+    }
+
+    /// The time that the template sees, if it asks for one.
+    #[must_use]
+    pub fn template_time(&self) -> Option<NaiveDateTime> {
+        self.template.as_ref().filter(|source| source.contains("strftime_now")).map(|_| self.now)
     }
 
     #[must_use]
@@ -98,7 +116,7 @@ impl ModelTokenizer {
     /// # Errors
     /// It is no Jinja that is known here.
     pub fn template(&self) -> Result<ChatTemplate> {
-        ChatTemplate::new(self.template.as_deref().unwrap_or(crate::template::PLAIN_TEMPLATE), &self.marks)
+        ChatTemplate::new(self.template.as_deref().unwrap_or(crate::template::PLAIN_TEMPLATE), &self.marks, self.now)
     }
 
     /// The tokens of a text that the model shall continue; those of an empty one begin a new example.
@@ -122,13 +140,44 @@ impl ModelTokenizer {
     /// The template or the tokenizer fails on it.
     pub fn question(&mut self, chat: &[ChatMessage]) -> Result<Vec<u32>> {
         let template = self.template()?;
-        let answered = [chat, &[ChatMessage::new(ASSISTANT, "Yes")]].concat();
-        if let Ok((text, _)) = template.with_answers(&answered) {
-            let behind = self.placed(text.rsplit("Yes").next().unwrap_or_default())?;
-            let mark = behind.into_iter().map(|(id, _)| id).find(|id| self.is_mark(*id));
-            self.ends.extend(mark);
+        self.add_answer_end(&template);
+        let text = answers::prompt(chat, &template)?;
+        Ok(self.placed(&text)?.into_iter().map(|(id, _)| id).collect())
+    }
+
+    /// Makes the folder's `generation_config.json` list every token at which `generate` stops. Other programs stop only at the tokens
+    /// in that file, and a base model often omits the one with which its template ends answers.
+    pub fn save_ends(&mut self, files: &mut FolderTexts) {
+        if let Some(Ok(template)) = self.has_template().then(|| self.template()) {
+            self.add_answer_end(&template);
         }
-        Ok(self.placed(&template.render(chat, true)?)?.into_iter().map(|(id, _)| id).collect())
+        let parsed = |name: &str| files.get(name).and_then(|json| object(json).ok());
+        // Without the file, `transformers` takes these settings from `config.json`.
+        let mut settings = parsed(GENERATION_CONFIG).unwrap_or_else(|| {
+            let mut config = parsed(CONFIG).unwrap_or_default();
+            config.retain(|name, _| ["bos_token_id", "eos_token_id", "pad_token_id"].contains(&name.as_str()));
+            config
+        });
+        let mut listed = ids(std::slice::from_ref(&settings), "eos_token");
+        let before = listed.len();
+        for end in &self.ends {
+            if !listed.contains(end) {
+                listed.push(*end);
+            }
+        }
+        if listed.len() > before {
+            settings.insert("eos_token_id".to_owned(), listed.into());
+            // This flag allows `transformers` to replace the settings with those of `config.json`.
+            settings.remove("_from_model_config");
+            files.insert(GENERATION_CONFIG.to_owned(), format!("{:#}\n", Value::Object(settings)));
+        }
+    }
+
+    /// Adds the first special token that the template writes after an answer to the end tokens.
+    fn add_answer_end(&mut self, template: &ChatTemplate) {
+        let behind = answers::answer_suffix(template).and_then(|suffix| self.placed(&suffix).ok());
+        let mark = behind.into_iter().flatten().map(|(id, _)| id).find(|id| self.is_mark(*id));
+        self.ends.extend(mark);
     }
 
     /// Tokens at which a text is over.

@@ -1,0 +1,76 @@
+//! The fields of one JSON object, with a record of which ones were used. Whatever a reader does not use is reported, so a field cannot
+//! be dropped by oversight.
+
+use crate::{json::Json, report::Names};
+use std::cell::Cell;
+
+#[derive(Debug)]
+pub(crate) struct Fields<'a>(Vec<Field<'a>>);
+
+#[derive(Debug)]
+pub(crate) struct Field<'a> {
+    /// The name as it was written.
+    pub(crate) name: &'a str,
+    pub(crate) value: &'a Json,
+    /// The name as it is compared.
+    pub(crate) key: String,
+    used: Cell<bool>,
+}
+
+/// A name without case and separators, so that `System Prompt`, `system_prompt` and `systemPrompt` are equal.
+pub(crate) fn key_of(name: &str) -> String {
+    name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
+}
+
+impl<'a> Fields<'a> {
+    /// The value must be an object.
+    pub(crate) fn of(value: &'a Json) -> Option<Self> {
+        let Json::Object(entries) = value else { return None };
+        let field =
+            |(name, value): &'a (String, Json)| Field { name, value, key: key_of(name), used: Cell::new(false) };
+        Some(Self(entries.iter().map(field).collect()))
+    }
+
+    /// The fields with these keys, in the order of the keys.
+    pub(crate) fn all(&self, keys: &[&str]) -> impl Iterator<Item = &Field<'a>> {
+        keys.iter().flat_map(|key| self.0.iter().filter(move |field| field.key == *key))
+    }
+
+    /// The first of these fields that is not blank.
+    pub(crate) fn filled(&self, keys: &[&str]) -> Option<&Field<'a>> {
+        self.all(keys).find(|field| !field.value.is_blank())
+    }
+
+    pub(crate) fn has(&self, keys: &[&str]) -> bool {
+        self.all(keys).next().is_some()
+    }
+
+    pub(crate) fn is_blank(&self) -> bool {
+        self.0.iter().all(|field| field.value.is_blank())
+    }
+
+    pub(crate) fn names(&self) -> Names {
+        let mut names = Names::default();
+        self.0.iter().for_each(|field| names.add(field.name));
+        names
+    }
+
+    /// Adds the fields that have a value and were not used. `parent` names the object, unless it is the example itself.
+    pub(crate) fn report_unused(&self, parent: Option<&str>, unread: &mut Names) {
+        for field in self.0.iter().filter(|field| !field.used.get() && !field.value.is_blank()) {
+            let name = if field.name.is_empty() { "(no name)" } else { field.name };
+            match parent {
+                Some(parent) => unread.add(&format!("{parent}.{name}")),
+                None => unread.add(name),
+            }
+        }
+    }
+}
+
+impl<'a> Field<'a> {
+    /// Returns the value, and records that it is used.
+    pub(crate) fn take(&self) -> &'a Json {
+        self.used.set(true);
+        self.value
+    }
+}
