@@ -16,6 +16,7 @@ import sys
 import tempfile
 import threading
 import time
+from collections.abc import Sequence
 from typing import Any
 
 LINK_BYTES_PER_S = 50e6 / 8
@@ -53,7 +54,8 @@ class Link:
 class SlowCluster:
     """One coordinator, and three workers of three owners behind links of their own."""
 
-    def __init__(self, binary: str, home: str) -> None:
+    def __init__(self, binary: str, home: str, limits: Sequence[float] = (0.5, 0.5, 0.5), throttled: bool = True) -> None:
+        """`limits` are the workers' cores. Without `throttled` they connect to the coordinator directly."""
         self.binary, self.home = os.path.abspath(binary), home
         self.children: list[subprocess.Popen[str]] = []
         loop = asyncio.new_event_loop()
@@ -61,15 +63,16 @@ class SlowCluster:
         ready = self.start("coordinator --data coordinator --grpc 127.0.0.1:0 --web 127.0.0.1:0")
         self.address = ready["grpc"]
         self.links = [Link(loop, self.address) for _ in range(3)]
+        addresses = [link.address if throttled else self.address for link in self.links]
         # The address that workers are told of is behind a link, too.
-        node = f"{ready['node_key']}@{self.links[0].address}@{ready['web']}"
+        node = f"{ready['node_key']}@{addresses[0]}@{ready['web']}"
         self.run(f"cluster init --test --stake 0 --beat-ms 500 --admin {self.run('account key')['key']} --node {node}")
         self.run("faucet 100")
-        for number, link in enumerate(self.links):
+        for number, (address, limit) in enumerate(zip(addresses, limits, strict=True)):
             self.run(f"account new --key {number}.key")
-            worker = self.start(f"worker --join {link.address} --data {number} --owner {number}.key --cpu-limit 0.5")
+            worker = self.start(f"worker --join {address} --data {number} --owner {number}.key --cpu-limit {limit}")
             self.until(number + 1, "enrolled")
-            self.run(f"offer make {worker['machine']} --price 1 --key {number}.key")
+            self.run(f"offer make {worker['machine']} --price {2 * limit} --key {number}.key")
         self.run("drill publish fgemm 512,512,512,34,0 --units 6")
         self.until(3, "measured")
 
@@ -81,6 +84,11 @@ class SlowCluster:
         self.children.append(child)
         assert child.stdout
         return json.loads(child.stdout.readline())
+
+    def stop(self) -> None:
+        for child in reversed(self.children):
+            child.terminate()
+            child.wait()
 
     def run(self, line: str) -> Any:
         command = [self.binary, *line.split(), "--output", "json", "--cluster", self.address]
@@ -138,9 +146,7 @@ def main() -> None:
         one, three = (cluster.train(f"--steps {steps} --machines {machines}") for machines in (1, 3))
         many = cluster.train(f"--steps {102 * 20} --machines 3 --rounds 34")
         first_step_s = cluster.seconds_to_first_step()
-        for child in reversed(cluster.children):
-            child.terminate()
-            child.wait()
+        cluster.stop()
     loss = max(run["curve"][-1][1] for run in (one, three))
     figures = {
         "one": one,

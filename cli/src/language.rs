@@ -3,10 +3,13 @@
 pub(crate) mod cluster;
 mod corpus;
 mod crew;
+mod estimate;
 mod figures;
 pub(crate) mod here;
+mod interrupt;
 pub(crate) mod jobfile;
 mod loading;
+pub(crate) mod merge;
 mod papers;
 mod preparation;
 mod pretrained;
@@ -15,6 +18,7 @@ pub(crate) mod sampling;
 mod source;
 pub(crate) mod speaker;
 mod summary;
+mod work;
 
 pub(crate) use crate::args::TrainWishes;
 pub(crate) use papers::{Papers, out_folder, paper_names};

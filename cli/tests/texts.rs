@@ -4,8 +4,8 @@
 use serde_json::Value;
 use std::{
     fs,
-    io::Write as _,
-    process::{Command, Output},
+    io::{BufRead as _, BufReader, Write as _},
+    process::{Command, Output, Stdio},
 };
 use tempfile::TempDir;
 
@@ -32,10 +32,15 @@ impl Home {
         self.0.path().join(name).exists()
     }
 
-    fn run(&self, line: &str) -> Output {
+    fn command(&self, line: &str) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_matrixai"));
         command.current_dir(&self.0).env_clear().env("HF_HOME", self.0.path()).env("HF_HUB_OFFLINE", "1");
-        command.args(line.split(' ')).output().unwrap()
+        command.args(line.split(' '));
+        command
+    }
+
+    fn run(&self, line: &str) -> Output {
+        self.command(line).output().unwrap()
     }
 
     fn ends(&self, line: &str, code: i32) -> Value {
@@ -68,6 +73,19 @@ fn a_model_learns_answers_and_an_adapter_changes_them() {
     home.done(&format!("{tune} --model chats-model --rank 4 --steps 80 --learning-rate 3e-3"));
     assert_eq!(home.done("generate other-model sky --temperature 0")["text"], "green");
 
+    home.done("train --adapter other-model --merge");
+    assert!(home.has("other-model-merged/model.safetensors") && !home.has("other-model-merged/adapter_config.json"));
+    home.put("prompt.txt", "sky\n");
+    let prompt = fs::File::open(home.0.path().join("prompt.txt")).unwrap();
+    assert_eq!(
+        home.command("generate other-model-merged --temperature 0").stdin(prompt).output().unwrap().stdout,
+        b"green\n"
+    );
+    home.done(&format!("{tune} --model other-model --steps 0 --merge --out again"));
+    let weights = |folder: &str| fs::read(home.0.path().join(folder).join("model.safetensors")).unwrap();
+    assert!(weights("again") == weights("other-model-merged") && weights("again") != weights("chats-model"));
+    home.refuses("train --here --model chats-model --merge", 2, "nothing to merge");
+
     home.put("other-model/notes.md", "mine");
     home.refuses(&format!("{tune} --adapter other-model --rank 8"), 2, "another --rank");
     home.done(&format!("{tune} --adapter other-model --steps 1 --merge"));
@@ -92,6 +110,49 @@ fn bits_depend_on_the_seed_and_not_on_threads_accumulation_or_encoding() {
         .unwrap();
     home.put("chats.JSONL.gz", packed.finish().unwrap());
     assert_eq!(root("--data chats.jsonl"), root("--data chats.JSONL.gz"));
+}
+
+/// `cli/texts/tests/data/make.py` writes the binary files.
+#[test]
+fn parquet_and_spreadsheets_give_the_weights_of_json_and_name_what_is_not_read() {
+    let home = Home::new();
+    home.put(
+        "plain.jsonl",
+        r#"{"messages":[{"role":"user","content":"Größe?\nBitte"},{"role":"assistant","content":"42"}]}
+        {"messages":[{"role":"user","content":"Colour?"},{"role":"assistant","content":"blue"}]}"#,
+    );
+    home.put("chats.parquet", include_bytes!("../texts/tests/data/chats.parquet"));
+    home.put("chats.xlsx", include_bytes!("../texts/tests/data/chats.xlsx"));
+    let train = |file: &str| home.done(&format!("{TINY} --steps 2 --out result --data {file}"));
+    let root = train("plain.jsonl")["root"].clone();
+    for (file, row, unread) in
+        [("chats.parquet", 2, "messages.name, id, image"), ("chats.xlsx", 3, "id, the sheet \"notes\"")]
+    {
+        let result = train(file);
+        let summary = result["summary"].as_str().unwrap();
+        assert_eq!(result["root"], root, "{file}");
+        assert!(summary.contains(&format!("1 example left out, without an answer to learn (row {row})")), "{summary}");
+        assert!(summary.contains(&format!("not read: {unread}\n")), "{summary}");
+    }
+    home.put("cut.parquet", &include_bytes!("../texts/tests/data/chats.parquet")[..300]);
+    home.refuses("train --here --data cut.parquet", 2, "cannot be read");
+}
+
+#[test]
+fn an_interrupted_training_saves_the_weights_of_its_last_step() {
+    let home = Home::new();
+    let train = format!("{TINY} --data chats.jsonl --schedule constant");
+    let mut command = home.command(&format!("{train} --steps 5000000 --out early --output json"));
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut progress = BufReader::new(child.stderr.take().unwrap()).lines();
+    assert!(progress.any(|line| line.unwrap().starts_with("step 1/")));
+    rustix::process::kill_process(rustix::process::Pid::from_child(&child), rustix::process::Signal::INT).unwrap();
+    let output = child.wait_with_output().unwrap();
+    let early: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!((output.status.code(), &early["error"]["code"]), (Some(1), &"interrupted".into()));
+    home.done(&format!("{train} --steps {} --out planned", early["steps"]));
+    let weights = |folder: &str| fs::read(home.0.path().join(folder).join("model.safetensors")).unwrap();
+    assert!(weights("early") == weights("planned"));
 }
 
 #[test]

@@ -50,7 +50,7 @@ pub(crate) enum Schedule {
 #[derive(Debug, Clone, Default, PartialEq, Args, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct TrainWishes {
-    /// What it learns: .txt, .jsonl (messages, prompt and completion, or text) or .csv, also as .gz; or example:stories.
+    /// What it learns: chats or texts in JSON, Parquet, CSV or a spreadsheet, or plain text, also as .gz; or example:stories.
     #[arg(long, value_name = "FILE", help_heading = DATA)]
     pub(crate) data: Option<PathBuf>,
     /// Token ids instead, one a line, batch × sequence + 1 of them: every step takes this batch.
@@ -88,7 +88,7 @@ pub(crate) struct TrainWishes {
     /// Go on from an adapter that peft or this verb has saved.
     #[arg(long, value_name = "FOLDER", help_heading = MODEL)]
     pub(crate) adapter: Option<PathBuf>,
-    /// Save the whole model with the adapters added in.
+    /// Save the whole model with the adapters added in. With --adapter and no data, merge that adapter without training.
     #[arg(long, help_heading = MODEL)]
     pub(crate) merge: bool,
 
@@ -154,7 +154,8 @@ pub(crate) struct GenerateArgs {
     /// The folder of a model or an adapter, or the name of a model at Hugging Face.
     #[arg(value_name = "FOLDER_OR_NAME")]
     pub(crate) model: String,
-    /// What a model with a chat template answers, and any other continues. Without it, the model begins a text of its own.
+    /// What a model with a chat template answers, and any other continues; `-` reads the standard input. Without a prompt or piped
+    /// input, the model begins a text of its own.
     pub(crate) prompt: Option<String>,
     /// The model's branch, tag or commit: main by default.
     #[arg(long)]

@@ -30,6 +30,8 @@ pub(crate) struct MarketWishes {
     #[arg(long, value_name = "N")]
     pub(crate) rounds: Option<u32>,
     /// What the machines' links are taken to carry, Mbit/s [default: 50].
+    ///
+    /// By default the expected time assumes 1000 for machines in the coordinators' own network.
     #[arg(long, value_name = "MBIT")]
     pub(crate) link: Option<u32>,
     /// Rate of the step that joins their weights; 1 without momentum is their mean.

@@ -5,6 +5,7 @@ use super::{
     crew::{Candidate, Crew},
     out_folder, prepare,
     rental::{Rental, with_shared_batch},
+    work::{self, Work},
 };
 use crate::{
     args::{MarketWishes, TrainArgs},
@@ -21,12 +22,17 @@ use matrixai_proto::{
 };
 use matrixai_protocol::language::LanguageSpec;
 use serde_json::json;
-use std::path::Path;
+use std::{path::Path, sync::LazyLock};
 
 /// Offers that a crew is chosen from: those whose speed costs least.
 const OFFERS_SEEN: u32 = 100;
 /// Rounds whose checkpoints and deltas a member must have room for: about as many as a long training has.
 const ROUNDS_KEPT: u64 = 34;
+/// The longest round trip of a machine in the coordinators' own network, in microseconds. Home connections take several times as long.
+const NEARBY_US: u64 = 2_000;
+
+/// The gain of this computer's processor, which is timed when the first machine with the same processor is offered.
+static LOCAL_GAIN: LazyLock<Option<f64>> = LazyLock::new(work::measure_gain);
 
 /// `matrixai train` without `--here`.
 pub(crate) async fn train(desk: &Desk, args: TrainArgs) -> Result<()> {
@@ -132,7 +138,8 @@ pub(crate) async fn plan(
         true => with_shared_batch(&prepared.spec, crew.machines),
         false => prepared.spec.clone(),
     };
-    Rental::of(&alone, crew, &wishes, policy.fee_bp)
+    let work = Work::of(language, work::counted_share(&prepared.tokens));
+    Rental::of(&alone, &work, crew, &wishes, policy.fee_bp)
 }
 
 /// Stores data, papers and what no hub has, then submits; answers the job's id.
@@ -169,11 +176,16 @@ fn needs(language: &LanguageSpec, dataset_bytes: u64) -> String {
 }
 
 fn candidate(listing: &v1::Listing) -> Option<Candidate> {
-    let (offer, speed) = (listing.offer.as_ref()?, split_speed(listing.machine.as_ref()?)?);
+    let (offer, machine) = (listing.offer.as_ref()?, listing.machine.as_ref()?);
+    let speed = split_speed(machine)?;
+    let is_like_ours =
+        machine.inventory.as_ref().is_some_and(|inventory| work::is_local_processor(&inventory.cpu_model));
     let price = money::units(&offer.price_per_hour);
     (!speed.provisional && speed.ops_per_s > 0).then(|| Candidate {
         owner: offer.owner.clone(),
         price,
         speed: speed.ops_per_s,
+        gain: is_like_ours.then(|| *LOCAL_GAIN).flatten().unwrap_or(work::USUAL_GAIN),
+        is_nearby: (1..=NEARBY_US).contains(&machine.round_trip_us),
     })
 }

@@ -3,18 +3,24 @@
 use crate::{
     args::{EXAMPLE_DATA, TrainWishes},
     error::{CliError, Result},
-    text,
+    tablefile, text,
 };
 use flate2::read::MultiGzDecoder;
 use matrixai_protocol::{Hash, sha256};
-use matrixai_tables::TEXT_BYTES_MAX;
+use matrixai_tables::{TEXT_BYTES_MAX, TableText};
 use matrixai_texts::{
+    TextFault,
+    datafile::{self, DataFile},
     records::{self, TextRecord},
+    report::DataReport,
     stories,
 };
 use std::{fmt, path::Path};
 
 const STORIES: &str = "stories";
+const STANDARD_INPUT: &str = "-";
+/// The bytes at the start of a file in which the header of a table is looked for.
+const HEADER_BYTES_MAX: usize = 4096;
 
 #[derive(Debug)]
 pub(super) enum Content {
@@ -30,6 +36,7 @@ pub(super) struct Corpus {
     /// SHA-256 of the file as it lies there.
     pub(super) hash: Hash,
     pub(super) content: Content,
+    pub(super) report: DataReport,
 }
 
 impl Corpus {
@@ -44,18 +51,28 @@ impl Corpus {
                     title,
                     hash: sha256(&[text.as_bytes()]),
                     content: Content::Records(records::of_prose(&text)),
+                    report: DataReport::default(),
                 })
             }
             Some(_) => Err(CliError::usage(format!("there is no {title}, only {EXAMPLE_DATA}{STORIES}"))),
             None => {
-                let mut bytes = text::bytes_of(path, TEXT_BYTES_MAX)?;
+                let mut bytes = match path == Path::new(STANDARD_INPUT) {
+                    true => text::limited(path, std::io::stdin().lock(), TEXT_BYTES_MAX)?,
+                    false => text::bytes_of(path, TEXT_BYTES_MAX)?,
+                };
                 let hash = sha256(&[&bytes]);
                 if bytes.starts_with(&[0x1f, 0x8b]) {
                     bytes = text::limited(path, MultiGzDecoder::new(bytes.as_slice()), TEXT_BYTES_MAX)?;
                 }
-                let content =
-                    if wishes.tokens.is_some() { plain(bytes).map(Content::Ids) } else { records(path, bytes) };
-                Ok(Self { content: content.map_err(|why| CliError::usage(format!("{title}: {why}")))?, title, hash })
+                let wrong = |why: String| CliError::usage(format!("{title}: {why}"));
+                let (content, report) = if wishes.tokens.is_some() {
+                    (Content::Ids(plain(bytes).map_err(wrong)?), DataReport::default())
+                } else {
+                    let file = if TableText::is_binary(&bytes) { rows(&bytes)? } else { records(path, bytes) };
+                    let DataFile { records, report, .. } = file.map_err(wrong)?;
+                    (Content::Records(records), report)
+                };
+                Ok(Self { title, hash, content, report })
             }
         }
     }
@@ -72,7 +89,7 @@ impl Corpus {
 /// What the training is called: its file's name without endings.
 pub(super) fn name(wishes: &TrainWishes) -> Result<String> {
     let stem = unpacked(path(wishes)?).file_stem().unwrap_or_default().to_string_lossy();
-    Ok(text::job_name(stem.trim_start_matches(EXAMPLE_DATA), "text"))
+    Ok(text::job_name(stem.trim_start_matches(EXAMPLE_DATA).trim_start_matches(STANDARD_INPUT), "text"))
 }
 
 fn path(wishes: &TrainWishes) -> Result<&Path> {
@@ -87,20 +104,36 @@ fn unpacked(path: &Path) -> &Path {
         .map_or(path, Path::new)
 }
 
-fn records(path: &Path, bytes: Vec<u8>) -> std::result::Result<Content, String> {
-    let records = match unpacked(path).extension().unwrap_or_default().to_string_lossy().to_lowercase().as_str() {
-        "csv" | "tsv" => {
-            let or_table = |fault| format!("{fault}; to learn a column of a table, name it with --label");
-            return records::of_table(&bytes).map(Content::Records).map_err(or_table);
+/// The examples of a Parquet file or a workbook, or what is wrong with it.
+fn rows(bytes: &[u8]) -> Result<std::result::Result<DataFile, String>> {
+    Ok(tablefile::json_rows(bytes)?.and_then(|rows| {
+        let mut file = DataFile::of_rows(&rows.lines).map_err(or_table)?;
+        rows.other_sheets.iter().for_each(|name| file.report.unread.add(&format!("the sheet {name:?}")));
+        Ok(file)
+    }))
+}
+
+fn records(path: &Path, bytes: Vec<u8>) -> std::result::Result<DataFile, String> {
+    let json = |text: &str| DataFile::of_json(text).map_err(|fault| fault.to_string());
+    let start = &bytes[..bytes.len().min(HEADER_BYTES_MAX) & !1];
+    let has_header = matrixai_tables::plain_text(start).is_ok_and(|start| datafile::is_table(&start));
+    match unpacked(path).extension().unwrap_or_default().to_string_lossy().to_lowercase().as_str() {
+        "csv" | "tsv" | "tab" | "psv" => DataFile::of_table(&bytes).map_err(or_table),
+        "jsonl" | "ndjson" | "json" => json(&plain(bytes)?),
+        "parquet" | "xlsx" | "xls" | "ods" => {
+            Err("the content does not match the file's extension: download or export it again".to_owned())
         }
-        "jsonl" | "ndjson" | "json" => records::of_json(&plain(bytes)?),
+        // A pipe has no ending, and spreadsheets save tables as .txt, too.
+        _ if has_header => DataFile::of_table(&bytes).map_err(or_table),
         ending => match plain(bytes)? {
-            // A pipe has no ending.
-            text if ending != "txt" && text.starts_with("{\"") => records::of_json(&text),
-            text => Ok(records::of_prose(&text)),
+            text if ending != "txt" && datafile::is_json(&text) => json(&text),
+            text => Ok(DataFile::of_prose(&text)),
         },
-    };
-    records.map(Content::Records).map_err(|fault| fault.to_string())
+    }
+}
+
+fn or_table(fault: TextFault) -> String {
+    format!("{fault}; to learn a column of a table, name it with --label")
 }
 
 fn plain(bytes: Vec<u8>) -> std::result::Result<String, String> {
@@ -108,6 +141,6 @@ fn plain(bytes: Vec<u8>) -> std::result::Result<String, String> {
     match text::utf8(bytes) {
         Ok(text) if !text.contains('\0') => Ok(text),
         Err(why) if !zeros => Err(why),
-        _ => Err("this is no text: save it as .txt, .jsonl or .csv".to_owned()),
+        _ => Err("this is no text: save it as .txt, .jsonl, .csv or .parquet".to_owned()),
     }
 }

@@ -7,22 +7,27 @@ const USUAL: usize = 3;
 const NEARLY: f64 = 0.85;
 
 /// An offered machine that could take part.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(super) struct Candidate {
     pub(super) owner: Vec<u8>,
     /// Minor units an hour.
     pub(super) price: u128,
     /// Measured `fgemm`, operations a second.
     pub(super) speed: u64,
+    /// Its expected training speed over that.
+    pub(super) gain: f64,
+    /// Whether its round trip is so short that it shares a network with the coordinators.
+    pub(super) is_nearby: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(super) struct Crew {
     pub(super) machines: u32,
-    /// Speed of the slowest member, and of the slowest machine that may be drawn to verify.
+    pub(super) members: Vec<Candidate>,
+    /// The other machines within the price limit, from which verifiers are drawn first.
+    pub(super) outsiders: Vec<Candidate>,
+    /// Speed of the slowest member.
     pub(super) slowest: u64,
-    pub(super) slowest_verifier: u64,
-    pub(super) verifiers: u32,
     /// Minor units an hour: of all members together, and the limit under which they and a verifier are to be had.
     pub(super) price_sum: u128,
     pub(super) price_limit: u128,
@@ -63,15 +68,23 @@ impl Crew {
         let checker = offered.iter().find(|candidate| candidate.owner != dearest.owner)?;
         let price_limit = dearest.price.max(checker.price);
         others.retain(|candidate| candidate.price <= price_limit);
-        let verifiers = if others.is_empty() { &members } else { &others };
         Some(Self {
             machines: machines as u32,
             slowest: members.iter().map(|member| member.speed).min()?,
-            slowest_verifier: verifiers.iter().map(|verifier| verifier.speed).min()?,
-            verifiers: verifiers.len() as u32,
             price_sum: members.iter().map(|member| member.price).sum(),
             price_limit,
+            members: members.into_iter().cloned().collect(),
+            outsiders: others.into_iter().cloned().collect(),
         })
+    }
+
+    /// The same machines if they train no faster than `fgemm` and are all far away.
+    pub(super) fn at_worst(&self) -> Self {
+        let mut crew = self.clone();
+        for machine in crew.members.iter_mut().chain(&mut crew.outsiders) {
+            (machine.gain, machine.is_nearby) = (1.0, false);
+        }
+        crew
     }
 }
 
@@ -81,7 +94,13 @@ mod tests {
 
     /// Of (owner, price, speed): machines, the slowest, the price limit.
     fn chosen(offered: &[(u8, u128, u64)], machines: Option<u32>) -> Option<(u32, u64, u128)> {
-        let offered = offered.iter().map(|&(owner, price, speed)| Candidate { owner: vec![owner], price, speed });
+        let offered = offered.iter().map(|&(owner, price, speed)| Candidate {
+            owner: vec![owner],
+            price,
+            speed,
+            gain: 1.0,
+            is_nearby: false,
+        });
         Crew::of(offered.collect(), machines).map(|crew| (crew.machines, crew.slowest, crew.price_limit))
     }
 

@@ -23,6 +23,9 @@ const RATE_BY_WIDTH: f64 = 0.384;
 
 /// Refuses what is wrong whatever the files say.
 pub(super) fn check(wishes: &TrainWishes) -> Result<()> {
+    if wishes.steps == Some(0) {
+        return Err(CliError::usage("--steps is 0, which only `train --adapter FOLDER --merge` takes: name 1 or more"));
+    }
     let whole = |number: Option<u32>| number.map(f64::from);
     let beta = |place: usize| wishes.betas.as_ref().and_then(|betas| betas.get(place).copied());
     let fewest_tokens = if wishes.tokens.is_some() { 2 } else { VOCABULARY_MIN };

@@ -1,6 +1,6 @@
 //! A training on this machine alone: one segment of a job whose id and beacon are zero.
 
-use super::{corpus, loading, papers, preparation, summary::line};
+use super::{corpus, interrupt::Interrupt, loading, papers, preparation, summary::line};
 use crate::{
     args::TrainArgs,
     duration,
@@ -41,6 +41,7 @@ struct Steps {
     kept: u32,
     held_back_loss: Option<f64>,
     diverged: bool,
+    interrupted: bool,
 }
 
 /// The weights with the lowest held-back loss so far.
@@ -51,10 +52,7 @@ struct Best {
 }
 
 pub(crate) fn train(args: &TrainArgs) -> Result<Ending> {
-    let folder = papers::out_folder(args.out.as_deref(), &corpus::name(&args.wishes)?)?;
-    if folder.join("receipt.json").exists() {
-        return Err(papers::taken(&folder, "has a model that was paid for, with its receipt"));
-    }
+    let folder = papers::local_out_folder(args.out.as_deref(), &corpus::name(&args.wishes)?)?;
     let prepared = preparation::prepare_if(&args.wishes, &check_memory)?;
     prepared.papers.check(&folder)?;
     output::note(&prepared.summary.join("\n"));
@@ -62,7 +60,7 @@ pub(crate) fn train(args: &TrainArgs) -> Result<Ending> {
     let context = Context { spec: prepared.spec, job: [0; 20], beacon: [0; 32] };
     let course = Course::new(&context, &prepared.tokens);
     let mut model = loading::load(course.language, &prepared.start, &course.weights_seed(), args.threads)?;
-    let steps = Steps::take(course, &mut model);
+    let steps = Steps::take(course, &mut model, &Interrupt::catch()?);
     let mut value = json!({
         "losses": steps.losses,
         "tokens_per_s": steps.tokens_per_s(),
@@ -73,6 +71,7 @@ pub(crate) fn train(args: &TrainArgs) -> Result<Ending> {
         "steps": steps.kept,
         "seconds": steps.time.as_secs_f64(),
         "held_back_loss": steps.held_back_loss,
+        "summary": prepared.summary.join("\n"),
     });
     if steps.diverged {
         let why = format!("diverged at step {}: lower --learning-rate, or set --clip 1", steps.kept);
@@ -92,7 +91,19 @@ pub(crate) fn train(args: &TrainArgs) -> Result<Ending> {
     );
     value["root"] = json!(root);
     value["model_path"] = json!(folder);
-    Ok(Ending { value, page: page.join("\n"), verdict: Ok(()) })
+    let verdict = if steps.interrupted {
+        let option = if course.language.lora.is_some() && !args.wishes.merge { "--adapter" } else { "--model" };
+        let method = if course.language.lora.is_none() { " --method full" } else { "" };
+        let (taken, all) = (steps.losses.len(), course.spec.steps_per_round);
+        let why = format!(
+            "the training was interrupted after step {taken} of {all}, and its weights are saved: continue with \
+             {option} {folder:?}{method}"
+        );
+        Err(CliError::refused(why).named("interrupted"))
+    } else {
+        Ok(())
+    };
+    Ok(Ending { value, page: page.join("\n"), verdict })
 }
 
 fn check_memory(language: &LanguageSpec) -> Result<()> {
@@ -102,7 +113,7 @@ fn check_memory(language: &LanguageSpec) -> Result<()> {
 }
 
 impl Steps {
-    fn take(course: Course<'_>, model: &mut Transformer) -> Self {
+    fn take(course: Course<'_>, model: &mut Transformer, interrupt: &Interrupt) -> Self {
         let (all, patience, [_, held_back]) = (course.spec.steps_per_round, course.language.patience, course.watched());
         let (mut steps, mut best, stage) = (Self::default(), None::<Best>, all.div_ceil(STAGES));
         let style = ProgressStyle::with_template("{wide_msg}").unwrap_or_else(|_| ProgressStyle::default_spinner());
@@ -132,9 +143,14 @@ impl Steps {
                 (Some(_), Some(best)) if (step - best.step) / stage >= patience => break,
                 _ => {}
             }
+            steps.interrupted = interrupt.is_requested() && step < all;
+            if steps.interrupted {
+                break;
+            }
         }
         live.finish_and_clear();
-        if let Some(best) = best.filter(|best| !steps.diverged && best.step < steps.kept) {
+        // An interrupted training keeps its latest weights, from which it can continue.
+        if let Some(best) = best.filter(|best| !steps.diverged && !steps.interrupted && best.step < steps.kept) {
             model.restart(&best.trained);
             (steps.kept, steps.held_back_loss) = (best.step, Some(best.loss));
         }
@@ -164,7 +180,7 @@ impl Steps {
         let (taken, time) =
             (output::count(self.losses.len() as u64, "step"), duration::about(self.time.as_secs().max(1)));
         let mut lines = vec![line("Trained", &format!("{taken} in {time}, {:.0} tokens/s", self.tokens_per_s()))];
-        if self.kept < all {
+        if self.kept < all && !self.interrupted {
             lines.push(line(
                 "",
                 &format!("the weights of step {} are kept: they have the lowest held-back loss", self.kept),

@@ -1,6 +1,6 @@
 //! A model in this machine's memory, if that suffices.
 
-use super::pretrained::StartFiles;
+use super::pretrained::{Pretrained, StartFiles};
 use crate::{
     error::{CliError, Code, Result},
     text,
@@ -9,7 +9,7 @@ use indicatif::HumanBytes;
 use matrixai_language::transformer::Transformer;
 use matrixai_protocol::{
     Hash,
-    language::{FILE_BYTES_MAX, LanguageSpec},
+    language::{AdamW, Decline, Decoder, FILE_BYTES_MAX, LanguageSpec, Lora, RateSchedule, SEQUENCE_MAX},
 };
 use std::path::PathBuf;
 
@@ -37,4 +37,34 @@ pub(super) fn load(spec: &LanguageSpec, files: &StartFiles, seed: &Hash, threads
     let threads = threads.map_or_else(|| std::thread::available_parallelism().map_or(1, usize::from), usize::from);
     Transformer::new(spec, &base.iter().map(Vec::as_slice).collect::<Vec<_>>(), adapter.as_deref(), seed, threads)
         .map_err(|fault| CliError::usage(format!("the model's weights cannot be used: {fault}")))
+}
+
+/// A saved model with its adapter, for generating or merging.
+pub(super) fn load_saved(saved: &Pretrained, threads: Option<u16>) -> Result<Transformer> {
+    let mut spec = untrained_spec(saved.decoder.clone(), saved.adapter.as_ref().map(|(_, lora)| lora.clone()));
+    let files = saved.fetch_into(&mut spec)?;
+    load(&spec, &files, &[0; 32], threads)
+}
+
+/// The spec of a model outside a training. Its settings for training are the least that a spec may have.
+pub(super) fn untrained_spec(decoder: Decoder, lora: Option<Lora>) -> LanguageSpec {
+    LanguageSpec {
+        sequence: decoder.positions.min(SEQUENCE_MAX),
+        decoder,
+        base: None,
+        lora,
+        optimiser: AdamW::default(),
+        schedule: RateSchedule {
+            peak_e12: 1,
+            floor_e12: 0,
+            decline: Decline::Constant,
+            steps: 1,
+            warmup_steps: 0,
+            round_warmup_steps: 0,
+        },
+        mean_tokens: 1,
+        watched: 1,
+        patience: 0,
+        papers: None,
+    }
 }

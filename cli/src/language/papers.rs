@@ -20,6 +20,8 @@ use std::{
 };
 
 const LIST: &str = ".matrixai";
+const RECEIPT: &str = "receipt.json";
+const PAID_FOR: &str = "has a model that was paid for, with its receipt, and such a model is not replaced";
 
 /// Everything of a result's folder but the weights. With an adapter's config these are an adapter's, else a whole model's.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,7 +94,10 @@ pub(crate) fn out_folder(out: Option<&Path>, name: &str) -> Result<PathBuf> {
     let folder = out.map_or_else(|| format!("{}-model", name.replace('/', "-")).into(), Path::to_owned);
     let failed = |error: io::Error| CliError::local(&format!("write {}", folder.display()), error);
     match fs::read_dir(&folder).map(|mut entries| entries.next().is_some()) {
-        Ok(true) if !folder.join(LIST).is_file() => return Err(taken(&folder, "has files, and is no earlier result")),
+        Ok(true) if !folder.join(LIST).is_file() => {
+            let why = if folder.join(RECEIPT).exists() { PAID_FOR } else { "has files, and is no earlier result" };
+            return Err(taken(&folder, why));
+        }
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
         _ => earlier_files(&folder)?,
     };
@@ -103,7 +108,13 @@ pub(crate) fn out_folder(out: Option<&Path>, name: &str) -> Result<PathBuf> {
     Ok(folder)
 }
 
-pub(super) fn taken(folder: &Path, why: &str) -> CliError {
+/// The same for a result without a proof, which must not replace a model that was paid for.
+pub(super) fn local_out_folder(out: Option<&Path>, name: &str) -> Result<PathBuf> {
+    let folder = out_folder(out, name)?;
+    if folder.join(RECEIPT).exists() { Err(taken(&folder, PAID_FOR)) } else { Ok(folder) }
+}
+
+fn taken(folder: &Path, why: &str) -> CliError {
     CliError::usage(format!("{} {why}: name another folder (--out)", folder.display()))
 }
 

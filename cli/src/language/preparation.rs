@@ -104,7 +104,7 @@ pub(super) fn prepare_if(wishes: &TrainWishes, admit: &dyn Fn(&LanguageSpec) -> 
     let private = language.base.as_ref().is_some_and(|base| base.hub.is_none());
     let batch = figures::batch(wishes);
     let mut summary = summary::of_model(model, &language);
-    summary.extend(summary::of_data(&corpus.title, &tokens, &examples, sequence));
+    summary.extend(summary::of_data(&corpus, &tokens, &examples, sequence));
     summary.push(summary::of_steps(&language.schedule, batch, tokens.trained_on()));
     summary.extend(notes.iter().map(|note| summary::line("Note", note)));
     Ok(Prepared {
@@ -151,6 +151,12 @@ impl Reading {
                     }
                     (false, true) => notes.push("these texts are no chats: `generate --raw` continues such".to_owned()),
                     _ => {}
+                }
+                if let Some(time) = tokenizer.template_time().filter(|_| corpus.has_chats()) {
+                    notes.push(format!("the chat template sees the date {} in every example", time.date()));
+                }
+                if model.is_some() {
+                    tokenizer.save_ends(&mut texts);
                 }
                 Tokenized::of_records(records, &mut tokenizer, sequence as usize).map_err(wrong)?
             }

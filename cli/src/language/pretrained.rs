@@ -65,7 +65,9 @@ impl Pretrained {
             Some((source, _)) if source.text(TOKENIZER)?.is_some() => source,
             _ => &base,
         };
-        for (source, name) in TOKENIZER_FILES.map(|name| (words, name)).into_iter().chain([(&base, GENERATION_CONFIG)])
+        let settings = if words.text(GENERATION_CONFIG)?.is_some() { words } else { &base };
+        for (source, name) in
+            TOKENIZER_FILES.map(|name| (words, name)).into_iter().chain([(settings, GENERATION_CONFIG)])
         {
             texts.extend(source.text(name)?.map(|text| (name.to_owned(), text)));
         }
@@ -78,8 +80,11 @@ impl Pretrained {
         Ok(Self { base, adapter: adapter.transpose()?, decoder, dropout, texts })
     }
 
+    /// Its chat template sees the present time for as long as the tokenizer lives, so a training has one date.
     pub(super) fn tokenizer(&self) -> Result<ModelTokenizer> {
-        ModelTokenizer::new(&self.texts).map_err(|fault| CliError::usage(format!("{}: {fault}", self.base)))
+        let tokenizer =
+            ModelTokenizer::new(&self.texts).map_err(|fault| CliError::usage(format!("{}: {fault}", self.base)))?;
+        Ok(tokenizer.at_time(chrono::Local::now().naive_local()))
     }
 
     /// Fetches and hashes the weights, and enters them in the spec.

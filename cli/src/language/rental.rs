@@ -1,6 +1,10 @@
 //! A training as it runs on a crew of machines: its rounds, how long it takes, and the order that rents them.
 
-use super::crew::Crew;
+use super::{
+    crew::Crew,
+    estimate::{Estimate, LINK_MBIT, replayed},
+    work::Work,
+};
 use crate::{
     args::MarketWishes,
     duration,
@@ -17,9 +21,8 @@ use matrixai_protocol::{
 };
 use serde_json::{Value, json};
 
-/// A machine trains at about its measured `fgemm`, and at most so many times that: it is measured without fused multiply-add.
+/// Rounds are sized for machines that train so many times as fast as their `fgemm`, which is measured without fused multiply-add.
 const FUSING_GAIN_MAX: f64 = 2.0;
-const LINK_MBIT: u32 = 50;
 /// A segment takes at least so many seconds, and so many times as long as its round's deltas travel.
 const SEGMENT_S_MIN: f64 = 10.0;
 const SEGMENT_OVER_TRAVEL: f64 = 9.0;
@@ -33,10 +36,7 @@ const SEGMENTS_ENOUGH: u32 = 100;
 /// One example is watched for so many of a segment, within these bounds: both losses then take under two hundredths of its time.
 const EXAMPLES_PER_WATCHED: u32 = 50;
 const WATCHED: (u32, u32) = (4, 256);
-/// Seconds for matching, beacons and verdict, and those that each round takes besides.
-const START_S: f64 = 5.0;
-const ROUND_S: f64 = 0.5;
-/// The rent is so many times the expected time, and at least so many seconds.
+/// The rent is so many times the time of [`Crew::at_worst`], and at least so many seconds. A rent that runs out ends the training early.
 const PATIENCE: u64 = 3;
 const RENT_S_MIN: u64 = 600;
 /// Measured speeds vary: the order asks for this share of the slowest member's.
@@ -57,7 +57,13 @@ pub(crate) struct Rental {
 
 impl Rental {
     /// Shares out the steps of a training on one machine. `fee_bp` is the cluster's fee, basis points.
-    pub(super) fn of(alone: &TrainingSpec, crew: Crew, wishes: &MarketWishes, fee_bp: u32) -> Result<Self> {
+    pub(super) fn of(
+        alone: &TrainingSpec,
+        work: &Work,
+        crew: Crew,
+        wishes: &MarketWishes,
+        fee_bp: u32,
+    ) -> Result<Self> {
         let language = alone.language().expect("a language model's training");
         let step_s = |speed: u64| language.example_ops() as f64 * f64::from(alone.batch) / speed as f64;
         let link_s = |bytes: u64| bytes as f64 * 8e-6 / f64::from(wishes.link.unwrap_or(LINK_MBIT).max(1));
@@ -67,18 +73,16 @@ impl Rental {
         let spec = in_rounds(alone, language, crew.machines, shortest, wishes)?;
         spec.validate().map_err(|error| CliError::usage(format!("a cluster cannot run this training: {error}")))?;
 
-        let segment_s = |speed: u64| step_s(speed) * f64::from(spec.steps_per_round);
-        let training_s = f64::from(spec.rounds) * (segment_s(crew.slowest) + travel_s + ROUND_S);
-        let replaying_s = replayed(&spec).div_ceil(crew.verifiers.into()) as f64 * segment_s(crew.slowest_verifier);
-        let expected_s = (START_S + link_s(language.start_bytes()) + training_s + replaying_s) as u64;
+        let expected = Estimate::of(&spec, work, &crew, wishes.link);
+        let expected_s = expected.seconds as u64;
+        let worst_s = expected_s.max(Estimate::of(&spec, work, &crew.at_worst(), wishes.link).seconds as u64);
         let with_fee = |price: u128, seconds: u64| {
             price.saturating_mul(seconds.into()).saturating_mul(BP + u128::from(fee_bp)).div_ceil(HOUR_S * BP)
         };
-        let paid_s = ((spec.segments() + replayed(&spec)) as f64 * segment_s(crew.slowest)).ceil() as u64;
-        let expected_cost = with_fee(crew.price_sum / u128::from(crew.machines), paid_s);
+        let expected_cost = with_fee(expected.price_seconds, 1);
 
         let dearest = crew.price_limit.saturating_mul(crew.machines.into());
-        let mut duration_s = wishes.duration_s.unwrap_or(expected_s.saturating_mul(PATIENCE).max(RENT_S_MIN));
+        let mut duration_s = wishes.duration_s.unwrap_or(worst_s.saturating_mul(PATIENCE).max(RENT_S_MIN));
         // Each machine's rent and the fee are rounded up.
         let hold = |seconds: u64| with_fee(dearest, seconds) + 2 * u128::from(crew.machines) + 1;
         if let Some(total) = wishes.total_limit.as_deref().map(parse_mai).transpose()? {
@@ -100,14 +104,15 @@ impl Rental {
             start_deadline_s: 0,
             query: wishes.query.as_ref().map_or_else(|| like.clone(), |query| format!("({query}) && {like}")),
         };
-        Ok(Self { spec, order, crew, expected_s, expected_cost, held: hold(duration_s) })
+        let held = hold(duration_s);
+        Ok(Self { spec, order, crew, expected_s, expected_cost, held })
     }
 
     /// What a person should know before money is set aside.
     pub(crate) fn lines(&self, public: bool) -> Vec<String> {
         let Self { spec, crew, .. } = self;
         let (time, rent) = (duration::about(self.expected_s), duration::about(self.order.duration_s));
-        let (cost, held) = (rounded_up(self.expected_cost), rounded_up(self.held));
+        let (cost, held) = (roughly(self.expected_cost), rounded_up(self.held));
         let (rounds, steps) = (count(spec.rounds.into(), "round"), count(spec.steps_per_round.into(), "step"));
         vec![
             format!(
@@ -122,7 +127,8 @@ impl Rental {
                 count(spec.segments(), "segment")
             ),
             format!("Time      about {time}; after {rent} it ends with its complete rounds"),
-            format!("Cost      about {cost} MAI, at most {held} MAI; what is not used comes back"),
+            format!("Cost      about {cost} MAI"),
+            format!("Limit     at most {held} MAI, which is set aside; what is not used comes back"),
             format!(
                 "Readers   {}",
                 if public {
@@ -165,8 +171,9 @@ pub(super) fn with_shared_batch(alone: &TrainingSpec, machines: u32) -> Training
     TrainingSpec { batch, model: Model::Language(Box::new(language)), ..alone.clone() }
 }
 
-fn replayed(spec: &TrainingSpec) -> u64 {
-    spec.segments().min(u64::from(spec.spot_checks) + 2)
+/// An amount rounded up to two significant digits, which is all that an estimate has.
+fn roughly(units: u128) -> String {
+    mai(units.next_multiple_of(10u128.pow(units.max(10).ilog10() - 1)))
 }
 
 /// An amount in whole hundredths of a MAI.

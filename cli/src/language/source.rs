@@ -46,8 +46,10 @@ impl Source {
             return Self::folder(Path::new(name));
         }
         let model = HubModel { revision: revision.map_or(model.revision, str::to_owned), ..model };
-        let revision =
-            Hub::of_user().revision(&model).map_err(|error| of_hub(&format!("{name} is no folder, and"), &error))?;
+        let revision = Hub::of_user()
+            .reporting_pauses(output::note)
+            .revision(&model)
+            .map_err(|error| of_hub(&format!("{name} is no folder, and"), &error))?;
         if revision.is_offline() {
             output::note(&format!("{name} is taken from the cache, without the hub."));
         }
@@ -103,10 +105,9 @@ impl Source {
             return Err(self.wrong(name, "it only points at the weights: fetch them with `git lfs pull`"));
         }
         let file = ModelFile { name: name.to_owned(), sha256: sha256(&[&bytes]), bytes: bytes.len() as u64 };
-        // In the hub's cache a large file is a link to a blob that is named by its hash.
-        let blob = fs::canonicalize(&path).ok().filter(|_| matches!(self, Self::Hub(_))).unwrap_or_default();
-        let named = blob.file_name().and_then(|name| hex::decode(name.as_encoded_bytes()).ok());
-        if named.is_some_and(|hash| hash.len() == file.sha256.len() && hash != file.sha256) {
+        if matches!(self, Self::Hub(revision) if revision.recorded_sha256(name).is_some_and(|hash| hash != file.sha256))
+        {
+            let blob = fs::canonicalize(&path).unwrap_or(path);
             return Err(CliError::local(
                 &format!("use {}", blob.display()),
                 "it is damaged; remove it, and it is fetched again",

@@ -3,8 +3,12 @@
 use super::{loading, pretrained::Pretrained, sampling::Sampler};
 use crate::error::{CliError, Result};
 use matrixai_language::transformer::{Past, Transformer};
-use matrixai_protocol::language::{AdamW, Decline, LanguageSpec, RateSchedule, SEQUENCE_MAX};
-use matrixai_texts::{TextFault, records::ChatMessage, tokenizer::ModelTokenizer};
+use matrixai_protocol::language::SEQUENCE_MAX;
+use matrixai_texts::{
+    TextFault,
+    records::{ChatMessage, SYSTEM, USER},
+    tokenizer::ModelTokenizer,
+};
 use std::path::Path;
 
 /// What [`tell`] writes with.
@@ -52,38 +56,18 @@ impl Speaker {
         let tokenizer = saved.tokenizer()?;
         // The weights as f32, once more packed for products, and their file in half precision.
         loading::check_memory(10 * saved.decoder.parameters(), "take a smaller model")?;
-        // No step is taken, so all that is about training is the least that a spec may say.
-        let mut spec = LanguageSpec {
-            decoder: saved.decoder.clone(),
-            base: None,
-            lora: saved.adapter.as_ref().map(|(_, lora)| lora.clone()),
-            optimiser: AdamW::default(),
-            schedule: RateSchedule {
-                peak_e12: 1,
-                floor_e12: 0,
-                decline: Decline::Constant,
-                steps: 1,
-                warmup_steps: 0,
-                round_warmup_steps: 0,
-            },
-            sequence: saved.decoder.positions.min(SEQUENCE_MAX),
-            mean_tokens: 1,
-            watched: 1,
-            patience: 0,
-            papers: None,
-        };
-        let files = saved.fetch_into(&mut spec)?;
-        let model = loading::load(&spec, &files, &[0; 32], threads)?;
-        Ok(Self { model, tokenizer, vocabulary: spec.decoder.vocabulary, context: spec.sequence as usize })
+        let (model, context) =
+            (loading::load_saved(&saved, threads)?, saved.decoder.positions.min(SEQUENCE_MAX) as usize);
+        Ok(Self { model, tokenizer, vocabulary: saved.decoder.vocabulary, context })
     }
 
     /// A question in the model's chat template; `raw`, empty or without a template, the beginning of a text.
     pub(crate) fn prompt(&mut self, system: Option<&str>, text: &str, raw: bool) -> Result<Prompt> {
         let is_chat = self.tokenizer.has_template() && !raw && !text.is_empty();
         let chat: Vec<_> = system
-            .map(|system| ChatMessage::new("system", system))
+            .map(|system| ChatMessage::new(SYSTEM, system))
             .into_iter()
-            .chain([ChatMessage::new("user", text)])
+            .chain([ChatMessage::new(USER, text)])
             .collect();
         let ids =
             if is_chat { self.tokenizer.question(&chat) } else { self.tokenizer.beginning(text) }.map_err(unusable)?;

@@ -1,6 +1,6 @@
 //! What a training will do, in lines for people.
 
-use super::pretrained::Pretrained;
+use super::{corpus::Corpus, pretrained::Pretrained, work};
 use crate::output::count;
 use indicatif::HumanCount;
 use matrixai_language::tokens::TokenSet;
@@ -45,26 +45,39 @@ pub(super) fn of_model(model: Option<&Pretrained>, language: &LanguageSpec) -> V
     lines
 }
 
-pub(super) fn of_data(title: &str, tokens: &TokenSet, examples: &Tokenized, sequence: u32) -> Vec<String> {
-    let counted = (0..tokens.trained_on()).flat_map(|place| tokens.example(place).counted).filter(|counts| **counts);
-    let answers = match counted.count() as u64 {
+pub(super) fn of_data(corpus: &Corpus, tokens: &TokenSet, examples: &Tokenized, sequence: u32) -> Vec<String> {
+    let answers = match work::counted(tokens) {
         all if all == tokens.tokens() => String::new(),
         some => format!(" ({} in answers)", HumanCount(some)),
     };
     let [trained_on, inputs] = [tokens.trained_on() as u64, tokens.tokens()].map(HumanCount);
     let sizes = format!("{trained_on} with {inputs} tokens{answers}; {} held back", tokens.held_back());
-    let mut lines = vec![line("Data", title), line("Examples", &sizes)];
-    let first = examples.left_out.first().copied().unwrap_or(0);
+    let mut lines = vec![line("Data", &corpus.title), line("Examples", &sizes)];
     for (number, noun, fate) in [
         (examples.cut, "example", format!("cut to {sequence} tokens (--sequence)")),
         (examples.split, "paragraph", format!("split into pieces of at most {sequence} tokens")),
-        (
-            examples.left_out.len(),
-            "example",
-            format!("left out, with nothing to learn within {sequence} tokens (first: line {first})"),
-        ),
     ] {
         lines.extend((number > 0).then(|| line("", &format!("{} {fate}", count(number as u64, noun)))));
+    }
+    let report = &corpus.report;
+    let left_out = report.left_out.iter().map(|(reason, tally)| (tally, format!("left out, {reason}")));
+    for (tally, fate) in left_out.chain([
+        (&examples.left_out, format!("left out, with nothing to learn within {sequence} tokens")),
+        (&report.shortened, "with messages after the last answer, which are not used".to_owned()),
+        (
+            &examples.verbatim,
+            "with the last answer trained as written, although the chat template rewrites it".to_owned(),
+        ),
+        (
+            &examples.rewritten,
+            "with earlier answers as context only, because the chat template rewrites them".to_owned(),
+        ),
+    ]) {
+        let number = tally.count() as u64;
+        lines.extend((number > 0).then(|| line("", &format!("{} {fate} ({tally})", count(number, "example")))));
+    }
+    for (names, fate) in [(&report.as_json, "trained on as JSON text"), (&report.unread, "not read")] {
+        lines.extend((!names.is_empty()).then(|| line("", &format!("{fate}: {names}"))));
     }
     lines
 }

@@ -5,15 +5,26 @@ use crate::{
     error::Result,
     language::{sampling::Sampler, speaker::Speaker},
     output::{self, Format},
+    text,
 };
 use serde_json::json;
-use std::time::{Instant, UNIX_EPOCH};
+use std::{
+    io::{self, BufRead as _, IsTerminal as _},
+    path::Path,
+    sync::mpsc,
+    time::{Duration, Instant, UNIX_EPOCH},
+};
+
+/// The longest prompt on the standard input. No model's context holds more.
+const PROMPT_BYTES_MAX: u64 = 4 << 20;
+/// How long a pipe may stay silent when no argument asks for it. Scripts often pass on a pipe that nobody writes to or closes.
+const PIPE_PATIENCE: Duration = Duration::from_secs(2);
 
 pub(crate) fn run(args: &GenerateArgs, format: Format) -> Result<()> {
     let seed = args.seed.unwrap_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default().subsec_nanos().into());
     let mut sampler = Sampler::new(args.temperature, args.top_p, seed)?;
+    let text = &prompt_text(args.prompt.as_deref())?;
     let mut speaker = Speaker::open(&args.model, args.revision.as_deref(), args.threads)?;
-    let text = args.prompt.as_deref().unwrap_or_default();
     let prompt = speaker.prompt(args.system.as_deref(), text, args.raw)?;
     let mut show = |text: &str| {
         if format == Format::Table {
@@ -40,6 +51,30 @@ pub(crate) fn run(args: &GenerateArgs, format: Format) -> Result<()> {
         Format::Table => output::hint(&format!("(cut off by --max-tokens {})", args.max_tokens)),
     }
     Ok(())
+}
+
+/// The prompt: the argument, or the standard input if the argument is `-` or is absent while input is piped in.
+fn prompt_text(argument: Option<&str>) -> Result<String> {
+    match argument {
+        Some("-") => {}
+        None if pipe_has_data() => {}
+        argument => return Ok(argument.unwrap_or_default().to_owned()),
+    }
+    Ok(text::read(Path::new("-"), PROMPT_BYTES_MAX)?.trim_end_matches(['\r', '\n']).to_owned())
+}
+
+fn pipe_has_data() -> bool {
+    if io::stdin().is_terminal() {
+        return false;
+    }
+    let (sender, receiver) = mpsc::channel();
+    std::thread::spawn(move || sender.send(io::stdin().lock().fill_buf().is_ok_and(|start| !start.is_empty())));
+    receiver.recv_timeout(PIPE_PATIENCE).unwrap_or_else(|_| {
+        output::note(
+            "The standard input is not read, because nothing has arrived. Give `-` as the prompt to wait for it.",
+        );
+        false
+    })
 }
 
 /// What a model writes must not steer the terminal. Tabs stay, since it may write programs.

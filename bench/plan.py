@@ -1,0 +1,79 @@
+#!/usr/bin/env python3
+"""Compares the plan of a language model's training with its real time and cost, on a local cluster of three workers.
+
+    python3 bench/plan.py BINARY [--seconds 80] [--workers 0.5,0.5,0.5] [-- OPTIONS OF TRAIN]
+
+The number of steps is chosen so that the plan is about `--seconds` long. Without further options the story model is trained. With
+`-- --model HuggingFaceTB/SmolLM2-135M-Instruct --data chats.jsonl` it is a fine-tune; the script writes `chats.jsonl` itself.
+The last line is one JSON object, and the exit status is 1 if the ratio of the times is outside 0.7 to 1.5.
+"""
+
+import argparse
+import json
+import pathlib
+import sys
+import tempfile
+import time
+
+from language import MODEL, SlowCluster
+
+RATIO_BOUNDS = (0.7, 1.5)
+THINGS = ["kettle", "lamp", "radio", "toaster", "printer", "fan", "heater", "clock"]
+
+
+def write_chats(path: pathlib.Path) -> None:
+    examples = (
+        {"prompt": f"My {thing} has not started for {days} days. What now?", "completion": f"Unplug the {thing} and try again."}
+        for thing in THINGS
+        for days in range(2, 27)
+    )
+    path.write_text("".join(json.dumps(example) + "\n" for example in examples))
+
+
+def steps_for(cluster: SlowCluster, train: str, seconds: float) -> int:
+    """Finds the fewest steps whose plan lasts so long, to within a twentieth."""
+    low, high = 3.0, 1e6
+    while high / low > 1.05:
+        middle = (low * high) ** 0.5
+        if cluster.run(f"{train} --steps {round(middle)} --plan")["expected_s"] < seconds:
+            low = middle
+        else:
+            high = middle
+    return round(high)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("binary")
+    parser.add_argument("--seconds", type=float, default=80)
+    parser.add_argument("--workers", default="0.5,0.5,0.5", help="the CPU limits of the three workers")
+    split = sys.argv.index("--") if "--" in sys.argv else len(sys.argv)
+    args = parser.parse_args(sys.argv[1:split])
+    train = f"train {' '.join(sys.argv[split + 1 :]) or MODEL}"
+    with tempfile.TemporaryDirectory() as home:
+        write_chats(pathlib.Path(home, "chats.jsonl"))
+        cluster = SlowCluster(args.binary, home, [float(limit) for limit in args.workers.split(",")], throttled=False)
+        try:
+            train = f"{train} --steps {steps_for(cluster, train, args.seconds)}"
+            plan = cluster.run(f"{train} --plan")
+            print(plan["summary"], flush=True)
+            began = time.monotonic()
+            receipt = cluster.run(train)
+            real_s = time.monotonic() - began
+        finally:
+            cluster.stop()
+    ratio, paid = plan["expected_s"] / real_s, float(receipt["escrow"]["paid"])
+    figures = {
+        "planned_s": plan["expected_s"],
+        "real_s": round(real_s, 1),
+        "ratio": round(ratio, 2),
+        "planned_cost": float(plan["expected_cost"]),
+        "paid": paid,
+        "cost_ratio": round(float(plan["expected_cost"]) / paid, 2),
+    }
+    print(json.dumps(figures))
+    sys.exit(not RATIO_BOUNDS[0] <= ratio <= RATIO_BOUNDS[1])
+
+
+if __name__ == "__main__":
+    main()
