@@ -10,8 +10,9 @@ package=$(realpath "$1")
 work=$(mktemp -d)
 trap 'rm -rf --one-file-system "$work"' EXIT
 root=$(realpath -m "${2:-$work/debian}")
+# With apparmor, as on an ordinary installation: its profile restricts what pasta may open.
 if [ ! -e "$root/etc/debian_version" ]; then
-    debootstrap --variant=minbase --include=systemd,udev,linux-image-cloud-amd64,crun,passt,nftables,iproute2,busybox-static bookworm "$root"
+    debootstrap --variant=minbase --include=systemd,udev,linux-image-cloud-amd64,apparmor,crun,passt,nftables,iproute2,busybox-static bookworm "$root"
 fi
 cp "$package" "$root/root/matrixai.deb"
 cp "$home/package/services.sh" "$root/root/"
@@ -28,10 +29,13 @@ unshare --mount --net --pid --fork bash -euc 'ip link set lo up; mount --bind "$
 echo "== the services"
 cat > "$root/etc/systemd/system/try.service" <<'END'
 [Unit]
+Wants=apparmor.service
+After=apparmor.service
 SuccessAction=poweroff-force
 FailureAction=poweroff-force
 [Service]
 Type=oneshot
+ExecStartPre=grep -q 'pas[st][ta] (enforce)' /sys/kernel/security/apparmor/profiles
 ExecStart=bash /root/services.sh
 StandardOutput=tty
 END

@@ -7,8 +7,12 @@ use crate::harness::{
     minor,
     person::{Person, files_with},
 };
-use serde_json::json;
-use std::{collections::BTreeSet, fs};
+use serde_json::{Value, json};
+use std::{
+    collections::BTreeSet,
+    fs::{self, Permissions},
+    os::unix::fs::PermissionsExt as _,
+};
 
 /// One task at a time, so that each finds what the one before has left.
 const OWN: &str = "programs = 'owner'\ncores = 1\n";
@@ -73,10 +77,11 @@ fn an_image_runs_as_it_says_with_the_folder_and_brings_back_what_it_made() {
 fn an_engine_runs_the_same_jobs_and_only_its_owners() {
     let mut cluster = Cluster::found_without_measuring();
     let (me, podman) = (Person::new(&cluster, "me"), Podman::start(&cluster.home.path().join("podman")));
+    // Without the internet, since probing that would have Podman add a bridge to the machine's own network.
     me.add_worker(
         &mut cluster,
         &format!(
-            "[containers]\nwhose = 'renters'\ninternet = 'renters'\ncrun = '/missing'\nengine = '{}'\n",
+            "[containers]\nwhose = 'renters'\ninternet = 'none'\ncrun = '/missing'\nengine = '{}'\n",
             podman.socket.display()
         ),
     );
@@ -102,7 +107,7 @@ fn an_engine_runs_the_same_jobs_and_only_its_owners() {
     let features = &me.json("machine list", "")[0]["features"];
     let whose =
         if podman.says(&["info", "--format", "{{.Host.Security.Rootless}}"]) == "true\n" { "renters" } else { "owner" };
-    assert_eq!((&features["containers"], &features["internet"]), (&whose.into(), &"owner".into()), "{features}");
+    assert_eq!((&features["containers"], &features["internet"]), (&whose.into(), &"none".into()), "{features}");
     cluster.until("no container is left", |_| podman.says(&["ps", "--all", "--quiet"]).is_empty());
 }
 
@@ -180,8 +185,7 @@ fn an_environment_is_built_once_and_without_secrets() {
 fn a_budget_rents_by_the_second_and_nothing_of_the_renter_stays() {
     let mut cluster = Cluster::found();
     let (seller, mut buyer) = (Person::new(&cluster, "seller"), Person::new(&cluster, "buyer"));
-    // The distribution's crun is too old for strangers, and the buyer's image is the test's own.
-    let data = seller.add_worker(&mut cluster, "cpu_limit = 0.3\n[containers]\nwhose = 'renters'\nold_crun = true\n");
+    let data = seller.add_worker(&mut cluster, "cpu_limit = 0.3\n[containers]\nwhose = 'renters'\n");
     cluster.measure_workers();
     seller.reads("offer make --price 0.6", &cluster.workers[0].text("machine"));
     buyer.reads("faucet 10", "");
@@ -209,4 +213,51 @@ fn a_budget_rents_by_the_second_and_nothing_of_the_renter_stays() {
         files_with(&data, "the renter's").is_empty() && files_with(&data, "from the image").is_empty()
     });
     cluster.assert_conserved();
+}
+
+#[test]
+fn only_what_has_started_is_advertised_and_what_breaks_is_withdrawn() {
+    let mut cluster = Cluster::found_without_measuring();
+    let me = Person::new(&cluster, "me");
+    let (crun, broken) = (me.folder.join("crun"), me.folder.join("broken"));
+    let fails =
+        format!("[ \"$1\" != --version -a -e {} ] && {{ echo the runtime is broken >&2; exit 1; }}", broken.display());
+    me.write("crun", &format!("#!/bin/sh\n{fails}\nexec crun \"$@\"\n"));
+    fs::set_permissions(&crun, Permissions::from_mode(0o755)).unwrap();
+    // Its GPU's device does not exist.
+    let card =
+        json!({ "name": "0", "containerEdits": { "deviceNodes": [{ "path": "/dev/mock-gpu-that-is-missing" }] } });
+    me.write("cdi/mock.json", &json!({ "kind": "mock.example/gpu", "devices": [card] }).to_string());
+    let settings = format!(
+        "{OWN}task_gpus = '0'\n[containers]\ninternet = 'none'\nold_crun = true\ncrun = '{}'\ncdi = ['{}']\n",
+        crun.display(),
+        me.folder.join("cdi").display()
+    );
+    let data = me.add_worker(&mut cluster, &settings);
+    let missing = cluster.workers[0].text("containers_missing");
+    assert!(
+        missing.starts_with("Containers run, but without GPUs: ") && missing.contains("mock-gpu-that-is-missing"),
+        "{missing}"
+    );
+    images::save(&me.folder.join("box.tar"), &json!({ "Env": ["PATH=/bin"] }));
+    assert_eq!(me.reads("run --image box.tar --no-folder -- echo", "works"), "works\n");
+    let features = || -> Value { me.json("machine list", "")[0]["features"].clone() };
+    assert_eq!((&features()["containers"], &features()["gpus"]), (&"owner".into(), &0.into()));
+
+    // The task goes back to the ledger without a record, and so it still runs once the machine is repaired.
+    me.write("broken", "");
+    let job = me.json("job run --image box.tar --no-folder -- echo", "later");
+    let job = job["job"].as_str().unwrap();
+    cluster.hear("job.lease_failed", job);
+    cluster.until("containers are withdrawn", |_| features()["containers"] == "none");
+    let reason = "Containers cannot run on this machine: the runtime is broken.";
+    assert!(fs::read_to_string(data.with_file_name("log.txt")).unwrap().contains(reason));
+    cluster.workers[0].terminate();
+    cluster.workers[0].restart();
+    assert!(cluster.workers[0].text("containers_missing").starts_with(reason), "{}", cluster.workers[0].ready);
+    assert_eq!(cluster.workers[0].ready["containers"], "none");
+    fs::remove_file(broken).unwrap();
+    cluster.workers[0].terminate();
+    cluster.workers[0].restart();
+    assert_eq!(me.reads("job output --follow", job), "later\n");
 }

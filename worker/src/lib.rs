@@ -140,7 +140,11 @@ pub struct Ready {
     /// And the page on which he does.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub link: Option<String>,
-    /// Why not all containers run that the settings allow.
+    /// Whose containers it has found that it can run: "none", "owner" or "renters".
+    pub containers: &'static str,
+    /// Whose of them can reach the internet, in the same words.
+    pub internet: &'static str,
+    /// What the settings allow for containers but does not work here, with reasons and remedies, in complete sentences.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub containers_missing: Option<String>,
     /// Where it serves metrics, if it does.
@@ -262,8 +266,9 @@ async fn work(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>, stop
     tokio::spawn(Arc::clone(&trainings).tidy(Arc::clone(&coordinators)));
     tokio::spawn(Arc::clone(&tenants).tidy(Arc::clone(&coordinators), machine_id(&cluster, &machine_key)));
     let workplace = Workplace::open(data.join("programs"), (cores, inventory.ram_bytes), &cards, &resources)?;
-    let containers = ContainerHost::open(&config, &data, &workplace, !cards.is_empty()).await;
-    let features = hardware::with_gpus(containers.features(&workplace), &cards, &gpus);
+    let containers = ContainerHost::open(&config, &data, &workplace, &cards, &gpus).await;
+    let mut capabilities = containers.capabilities();
+    let probed = capabilities.borrow().clone();
     let env = Arc::new(Env {
         trainings,
         tenants,
@@ -297,7 +302,9 @@ async fn work(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>, stop
         machine_key: hex::encode(machine_key),
         link: digits.as_ref().map(|digits| format!("{pages}/share?invitation={digits}")),
         invitation: digits,
-        containers_missing: env.containers.missing.clone(),
+        containers: probed.containers.as_str(),
+        internet: probed.internet.as_str(),
+        containers_missing: probed.missing,
         metrics: page.address(),
     };
     leave_ready(&data, &line);
@@ -363,6 +370,7 @@ async fn work(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>, stop
             holding: handle.holding.clone(),
             enrolment: &mut enrolment,
             present: env.workplace.present(),
+            containers: Arc::clone(&env.containers),
             settings: config.session.clone(),
             welcomed: &welcomed,
         };
@@ -375,12 +383,13 @@ async fn work(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>, stop
                 }
                 // Without a session nobody hears it, nor does this machine know the ledger's time. The next welcome brings it here again.
                 if outlet.is_open() {
-                    declaration.set_features(welcomes.borrow().then(|| features.clone()));
+                    declaration.set_features(welcomes.borrow().then(|| env.containers.features()));
                     handle.mailbox.tell(agent::Event::Declared { report: declaration.of(now) }).await;
                 }
                 let news = async {
                     tokio::select! {
                         welcome = welcomes.changed() => welcome.is_ok(),
+                        probed = capabilities.changed() => probed.is_ok(),
                         change = rest::next(&mut standing) => change.is_some(),
                     }
                 };

@@ -133,7 +133,15 @@ async fn perform(job: &Job, task: &Task) -> Result<(), Failure> {
             Ok(())
         }
         Task::Block(work) => blocks::run(job, work).await,
-        Task::Array(array) => array::run(job, array).await,
+        Task::Array(array) => {
+            let result = array::run(job, array).await;
+            let has_container = array.custody.as_ref().is_some_and(|custody| custody.container);
+            // Before the failure is reported, so that the ledger does not hand the tasks straight back to a machine that cannot run them.
+            if has_container && matches!(result, Err(Failure::CannotStart(_) | Failure::Internal(_))) {
+                job.env.containers.probe_again().await;
+            }
+            result
+        }
         Task::Reveal(_) | Task::Open(_) | Task::Return(_) | Task::Begin(_) => {
             Err(Failure::Internal("these are answered at once".to_owned()))
         }
@@ -153,6 +161,7 @@ fn end(assignment: &Assignment, result: Result<(), Failure>) -> End {
         }
         Err(Failure::LostInput(error)) => ("lost_input", error.to_string()),
         Err(Failure::Internal(detail)) => ("internal", detail),
+        Err(Failure::CannotStart(detail)) => ("internal", detail),
         Err(Failure::Program(detail)) => (PROGRAM, detail),
         Err(Failure::Crashed) => ("crashed", "its worker ended while it ran this".to_owned()),
     };

@@ -9,7 +9,7 @@ use crate::coordinators::{Backoff, Coordinator, Coordinators};
 use crate::enrolment::Enrolment;
 use crate::identity::{IdentityError, machine_id};
 use crate::mailbox::Mailbox;
-use crate::run::Present;
+use crate::run::{ContainerHost, Present};
 use crate::sealer::Sealer;
 use crate::shell::Outlet;
 use matrixai_proto::{
@@ -29,6 +29,8 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming, transport::Channel};
 
+/// The response header in which a coordinator says from which IPv4 address a session comes (`coordinator/src/grpc/agent.rs`).
+const OBSERVED_ADDRESS: &str = "matrixai-observed-address";
 /// Messages that wait to go out. Reports beyond it are sent again by the agent.
 const OUTGOING_MAX: usize = 1_024;
 /// A session is not ended for less silence than this, whatever the coordinator says.
@@ -74,6 +76,8 @@ pub(crate) struct Session<'a> {
     pub(crate) enrolment: &'a mut Enrolment,
     /// What tasks have written that run now.
     pub(crate) present: Present,
+    /// Told from which address coordinators see this worker connect.
+    pub(crate) containers: Arc<ContainerHost>,
     pub(crate) settings: crate::config::Session,
     /// Told of each welcome, and whether it asks for this machine's features.
     pub(crate) welcomed: &'a watch::Sender<bool>,
@@ -152,7 +156,13 @@ impl Session<'_> {
         let (outgoing, messages) = mpsc::channel(OUTGOING_MAX);
         outgoing.try_send(WorkerMessage { kind: Some(Outgoing::Hello(hello)) }).map_err(|_| SessionError::Stuck)?;
         let mut client = AgentClient::new(channel);
-        let mut incoming = within(patience, client.session(ReceiverStream::new(messages))).await??.into_inner();
+        let response = within(patience, client.session(ReceiverStream::new(messages))).await??;
+        if let Some(address) =
+            response.metadata().get(OBSERVED_ADDRESS).and_then(|value| value.to_str().ok()?.parse().ok())
+        {
+            self.containers.close_outside_address(address);
+        }
+        let mut incoming = response.into_inner();
         let first = within(patience, incoming.message()).await??.ok_or(SessionError::Closed)?;
         let welcome = welcome(first)?;
         let machine = machine_id(self.sealer.cluster_id(), &self.sealer.machine_key());

@@ -7,11 +7,15 @@ use matrixai_proto::v1::{
     CoordinatorMessage, Envelope, Hello, WorkerMessage, agent_server::Agent, worker_message::Kind,
 };
 use matrixai_state::{Refusal, Signer, ids::MachineId};
+use matrixai_transport::Caller;
 use std::{pin::Pin, time::Duration};
 use tokio::sync::mpsc;
 use tokio_stream::{Stream, StreamExt as _, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status, Streaming};
 
+/// The response header that tells a worker from which IPv4 address its session comes. Behind NAT that is its router's outside address, which
+/// the worker closes to containers (`worker/src/session.rs`).
+const OBSERVED_ADDRESS: &str = "matrixai-observed-address";
 /// A stream must bring its hello within this time.
 const HELLO_WAIT: Duration = Duration::from_secs(5);
 
@@ -29,6 +33,7 @@ impl Agent for AgentService {
         &self,
         request: Request<Streaming<WorkerMessage>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
+        let observed = request.extensions().get::<Caller>().and_then(|caller| caller.network()?.to_ipv4_mapped());
         let mut up = request.into_inner();
         let late = |_| Status::deadline_exceeded("the session brought no hello");
         let first = tokio::time::timeout(HELLO_WAIT, up.message()).await.map_err(late)??;
@@ -39,7 +44,13 @@ impl Agent for AgentService {
         let (down, stream) = mpsc::channel(crate::actors::session::DOWN_MAX);
         let opening = Opening { machine, holding, up, down };
         self.shared.running()?.replica.open_session(self.shared.clone(), opening);
-        Ok(Response::new(Box::pin(Stopping::new(ReceiverStream::new(stream).map(|said| *said), &self.shared))))
+        let stream: Self::SessionStream =
+            Box::pin(Stopping::new(ReceiverStream::new(stream).map(|said| *said), &self.shared));
+        let mut response = Response::new(stream);
+        if let Some(address) = observed.and_then(|address| address.to_string().parse().ok()) {
+            response.metadata_mut().insert(OBSERVED_ADDRESS, address);
+        }
+        Ok(response)
     }
 }
 

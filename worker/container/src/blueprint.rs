@@ -12,6 +12,8 @@ pub const OWN: &str = "/.matrixai";
 pub struct Blueprint {
     /// The runtime's program, unless an engine runs it.
     pub crun: PathBuf,
+    /// Whether that crun ignores `defaultErrnoRet` in a seccomp profile.
+    pub crun_ignores_default_errno: bool,
     /// See `crun`.
     pub engine: Option<EngineJob>,
     /// Whose its ids are on the host.
@@ -36,6 +38,10 @@ pub struct Blueprint {
     pub command_dir: String,
     /// Whom it reaches.
     pub networking: Networking,
+    /// A file that lists more networks which it must not reach, one in each line. The worker replaces it when they change.
+    pub closed_networks_file: PathBuf,
+    /// The worker's `/proc/self/cgroup`. The container sees only the control groups that it does not share with the worker.
+    pub worker_cgroups: String,
     /// Its GPUs.
     pub devices: Edits,
     /// Size of `/dev/shm`, bytes.

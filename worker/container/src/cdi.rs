@@ -13,6 +13,8 @@ use std::{
 
 /// The kind that goes first where a machine has several.
 const NVIDIA: &str = "nvidia.com/gpu";
+/// The device that stands for all GPUs together. Under WSL2 it is the only one.
+const ALL: &str = "all";
 
 /// The GPUs of one kind.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -116,17 +118,29 @@ impl CdiDevices {
         (0..u32::MAX).find(|number| self.device(&number.to_string()).is_none()).unwrap_or(0)
     }
 
-    /// What these GPUs need, each by its number and, if that is known, its UUID: numbers change when cards do.
+    /// What these GPUs need, each by its number and, if that is known, its UUID: numbers change when cards do. `count` is the number of GPUs in
+    /// the machine. Where the files describe them only together, a container gets all of them or none.
     ///
     /// # Errors
     /// When one is not described.
-    pub fn edits(&self, gpus: &[(u32, Option<String>)]) -> io::Result<Edits> {
-        let mut all = self.container_edits.clone();
-        for (number, uuid) in gpus {
+    pub fn edits(&self, gpus: &[(u32, Option<String>)], count: usize) -> io::Result<Edits> {
+        let find = |(number, uuid): &(u32, Option<String>)| {
             let device =
                 uuid.as_deref().and_then(|uuid| self.device(uuid)).or_else(|| self.device(&number.to_string()));
-            let Device { name, container_edits: own } = device
-                .ok_or_else(|| io::Error::other(format!("no CDI file describes GPU {number} of {}", self.kind)))?;
+            device.ok_or_else(|| io::Error::other(format!("no CDI file describes GPU {number} of {}", self.kind)))
+        };
+        let devices = match &self.devices[..] {
+            [only] if only.name == ALL && gpus.len() >= count => vec![only],
+            [only] if only.name == ALL => {
+                let why = format!(
+                    "CDI describes this machine's {count} GPUs only together, so a container must take all of them"
+                );
+                return Err(io::Error::other(why));
+            }
+            _ => gpus.iter().map(find).collect::<io::Result<_>>()?,
+        };
+        let mut all = self.container_edits.clone();
+        for Device { name, container_edits: own } in devices {
             all.names.push(format!("{}={name}", self.kind));
             all.env.extend_from_slice(&own.env);
             all.device_nodes.extend_from_slice(&own.device_nodes);
@@ -142,6 +156,13 @@ impl CdiDevices {
 }
 
 impl Edits {
+    /// The device nodes and variables alone, for a container without an image. It has the host's libraries already, in read-only folders where
+    /// mount points cannot be created and where NVIDIA's hooks fail to write.
+    #[must_use]
+    pub fn for_host_system(self) -> Self {
+        Self { mounts: Vec::new(), hooks: Vec::new(), ..self }
+    }
+
     /// The runtime's mounts. A device node that is made in a user namespace cannot be opened, so the host's is bound.
     pub(crate) fn mounts(&self) -> impl Iterator<Item = Value> {
         let nodes = self.device_nodes.iter().map(|node| {
@@ -205,11 +226,30 @@ containerEdits:
         let found = CdiDevices::read(&[folder.path().to_owned(), "/nowhere".into()]).unwrap();
         assert_eq!((found.kind.as_str(), found.count()), (NVIDIA, 1));
         let seen = |uuid: &str| -> Vec<Value> {
-            found.edits(&[(0, Some(uuid.to_owned()))]).unwrap().mounts().map(|mount| mount["source"].clone()).collect()
+            found
+                .edits(&[(0, Some(uuid.to_owned()))], 1)
+                .unwrap()
+                .mounts()
+                .map(|mount| mount["source"].clone())
+                .collect()
         };
         assert_eq!(seen("GPU-b"), ["/dev/nvidia7", "/usr/lib/libcuda.so.1"]);
         assert_eq!(seen("GPU-unknown")[0], "/dev/nvidia0");
-        assert_eq!(found.edits(&[]).unwrap().hooks()["createContainer"][0]["args"][1], "update-ldcache");
-        assert!(found.edits(&[(1, None)]).unwrap_err().to_string().contains("GPU 1"));
+        assert_eq!(found.edits(&[], 1).unwrap().hooks()["createContainer"][0]["args"][1], "update-ldcache");
+        assert!(found.edits(&[(1, None)], 2).unwrap_err().to_string().contains("GPU 1"));
+        let bare = found.edits(&[(0, None)], 1).unwrap().for_host_system();
+        assert_eq!((bare.mounts().count(), bare.hooks(), bare.env.len()), (1, json!({}), 1));
+    }
+
+    #[test]
+    fn the_only_device_of_wsl2_is_for_a_task_with_every_gpu() {
+        let text = "{kind: nvidia.com/gpu, devices: [{name: all, containerEdits: {deviceNodes: [{path: /dev/dxg}]}}]}";
+        let found = CdiDevices::parse(text).unwrap();
+        for gpus in [&[(0, None)][..], &[(0, None), (1, None)]] {
+            let edits = found.edits(gpus, gpus.len()).unwrap();
+            assert_eq!(edits.mounts().map(|mount| mount["source"].clone()).collect::<Vec<_>>(), ["/dev/dxg"]);
+            assert_eq!(edits.names, ["nvidia.com/gpu=all"]);
+        }
+        assert!(found.edits(&[(0, None)], 2).unwrap_err().to_string().contains("must take all"));
     }
 }

@@ -27,6 +27,8 @@ const OF_CONTAINERS: Range<u32> = 0x6000_0000..0x6fff_0000;
 pub enum HostIds {
     /// Any: it is the host's root.
     All,
+    /// The same on a kernel whose overlays take no idmapped layers (before Linux 5.19), so that all containers share one range.
+    Fixed,
     /// Its own, and a range that `/etc/subuid` and `/etc/subgid` give its user, from these on.
     Subordinate(u32, u32),
     /// Its own.
@@ -38,6 +40,8 @@ pub enum HostIds {
 pub enum IdMap {
     /// To as many of the host's, from this one on.
     Shifted(u32),
+    /// The same, with layers that were unpacked for exactly these ids and need no idmapped mounts.
+    Fixed(u32),
     /// Root to the worker's user, the others to his subordinate users and groups from these on.
     Ranged(u32, u32),
     /// Its user to the worker's; there are no others.
@@ -70,6 +74,7 @@ impl HostIds {
     pub fn map(self, as_root: bool, number: u32) -> IdMap {
         match self {
             Self::All => IdMap::Shifted(OF_CONTAINERS.start + number % (OF_CONTAINERS.len() as u32 / IDS) * IDS),
+            Self::Fixed => IdMap::Fixed(OF_CONTAINERS.end),
             Self::Subordinate(uid, gid) if as_root => IdMap::Ranged(uid, gid),
             Self::Subordinate(..) | Self::Own => IdMap::Single,
         }
@@ -88,7 +93,7 @@ impl IdMap {
     /// To whom the worker gives what is to be a user's; none where its own files are that user's.
     pub const fn on_host(self, user: &ContainerUser) -> Option<(u32, u32)> {
         match self {
-            Self::Shifted(first) => Some((first + user.uid, first + user.gid)),
+            Self::Shifted(first) | Self::Fixed(first) => Some((first + user.uid, first + user.gid)),
             Self::Ranged(..) | Self::Single => None,
         }
     }
@@ -97,6 +102,7 @@ impl IdMap {
     pub(crate) const fn flavour(self) -> &'static str {
         match self {
             Self::Shifted(_) => "owned",
+            Self::Fixed(_) => "fixed",
             Self::Ranged(..) => "ranged",
             Self::Single => "flat",
         }
@@ -107,7 +113,7 @@ impl IdMap {
         let piece =
             |inside: u32, outside: u32, size: u32| json!({ "containerID": inside, "hostID": outside, "size": size });
         match self {
-            Self::Shifted(first) => json!([piece(0, first, IDS)]),
+            Self::Shifted(first) | Self::Fixed(first) => json!([piece(0, first, IDS)]),
             // The kernel wants the pieces of the outer map.
             Self::Ranged(..) => json!([piece(0, 0, 1), piece(1, 1, IDS - 1)]),
             Self::Single => json!([piece(id, 0, 1)]),
@@ -119,7 +125,7 @@ impl IdMap {
         let (uid, gid) = (geteuid().as_raw(), getegid().as_raw());
         let leave_users = || leave(UnshareFlags::NEWUSER).map_err(doing("make a user namespace"));
         match self {
-            Self::Shifted(_) => Ok(()),
+            Self::Shifted(_) | Self::Fixed(_) => Ok(()),
             Self::Single => {
                 leave_users()?;
                 let maps = [
@@ -177,6 +183,7 @@ mod tests {
             let IdMap::Shifted(first) = HostIds::All.map(true, number) else { panic!("root shifts") };
             assert!(OF_CONTAINERS.contains(&first) && OF_CONTAINERS.contains(&(first + IDS - 1)), "{first}");
         }
+        assert_eq!(HostIds::Fixed.map(true, 1), HostIds::Fixed.map(false, 2), "its layers are unpacked for one range");
         let some = HostIds::Subordinate(1, 2);
         assert_eq!((some.map(true, 0), some.map(false, 0)), (IdMap::Ranged(1, 2), IdMap::Single));
     }

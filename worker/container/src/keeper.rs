@@ -3,6 +3,7 @@
 
 use crate::{
     blueprint::{Blueprint, Networking},
+    cgroup::{CGROUPS, HostGroups},
     doing,
     ids::{VERB, leave},
     network::Firewall,
@@ -25,9 +26,29 @@ use std::{
 
 /// Where the inner process puts everything together, on a file system in memory. The container's root must be able to pass through all
 /// folders above it, which it cannot in a data folder; and crun refuses to start where it sees both versions of control groups.
-pub(crate) const STAGE: &str = "/sys/fs/cgroup";
+pub(crate) const STAGE: &str = CGROUPS;
 /// Looks at the disk between two at the host's networks.
 const NETWORKS_EVERY: u32 = 20;
+/// The file in the scratch folder that says that the image is responsible if the container does not start. The container cannot reach it.
+const IMAGE_AT_FAULT: &str = "image-at-fault";
+
+/// Whether the image, and not the machine, is responsible for a container that did not start. `scratch` is that of its blueprint.
+pub fn is_image_at_fault(scratch: &Path) -> bool {
+    scratch.join(IMAGE_AT_FAULT).exists()
+}
+
+/// Records that an error comes from the contents of the image, unless the machine ran out of something.
+pub(crate) fn blame_image(blueprint: &Blueprint) -> impl FnOnce(io::Error) -> io::Error {
+    use io::ErrorKind::{OutOfMemory, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
+    move |error| {
+        if !blueprint.layers.is_empty()
+            && !matches!(error.kind(), OutOfMemory | QuotaExceeded | ReadOnlyFilesystem | StorageFull)
+        {
+            fs::write(blueprint.scratch.join(IMAGE_AT_FAULT), "").ok();
+        }
+        error
+    }
+}
 
 pub(crate) fn outside(file: &Path) -> io::Result<ExitCode> {
     // A signal to the worker's terminal is not for containers: they get notice.
@@ -53,14 +74,21 @@ pub(crate) fn inside(file: &Path) -> io::Result<ExitCode> {
     let flags = MountFlags::NOSUID | MountFlags::NODEV;
     mount("proc", "/proc", "proc", flags | MountFlags::NOEXEC, None::<&std::ffi::CStr>)
         .map_err(doing("mount /proc"))?;
+    let groups = HostGroups::open().map_err(doing(CGROUPS))?;
     mount("tmpfs", STAGE, "tmpfs", flags, c"mode=755").map_err(doing("mount a tmpfs"))?;
     std::env::set_current_dir(STAGE)?;
-    root::assemble(&blueprint)?;
+    groups.stage(&blueprint.worker_cgroups).map_err(doing("show the container its control groups"))?;
+    let mut points = root::assemble(&blueprint)?;
     let firewall = match &blueprint.networking {
-        Networking::Internet(open) => Some(Firewall::raise(open)?),
+        Networking::Internet(open) => Some(Firewall::raise(open, &blueprint.closed_networks_file)?),
         Networking::None | Networking::Host => None,
     };
-    fs::write("config.json", specification::of(&blueprint, Path::new(STAGE))?.to_string())?;
+    fs::write("config.json", specification::of(&blueprint, Path::new(STAGE), &mut points)?.to_string())?;
+    // The loader runs the libraries that this file names inside the first process, before that reports that it is ready. A failure to start
+    // costs the renter nothing, so an image must not be able to run its own code and then feign one.
+    if fs::symlink_metadata(points.on_host(&points.folder(Path::new("/etc"))?).join("ld.so.preload")).is_ok() {
+        fs::write(blueprint.scratch.join(IMAGE_AT_FAULT), "")?;
+    }
     let mut crun = Command::new(&blueprint.crun);
     crun.args(["--root", &format!("{STAGE}/state"), "--cgroup-manager=disabled", "run", "--no-new-keyring", "job"]);
     let mut crun = crun.spawn().map_err(doing(blueprint.crun.display()))?;

@@ -6,17 +6,21 @@
 
 mod blueprint;
 mod cdi;
+mod cgroup;
 mod engine;
 mod helper;
 mod idmap;
 mod ids;
 mod keeper;
 mod lookup;
+mod mount_points;
 mod network;
 mod quota;
+mod remedy;
 mod remove;
 mod root;
 mod runtime;
+mod sample;
 mod seccomp;
 mod shelf;
 mod specification;
@@ -27,10 +31,13 @@ pub use cdi::{CdiDevices, Edits};
 pub use engine::{CHANNEL, Engine, EngineJob};
 pub use helper::{keeper, run};
 pub use ids::{HostIds, IdMap, VERB};
+pub use keeper::is_image_at_fault;
 pub use lookup::Stack;
-pub use quota::{OVER_QUOTA, bytes_of};
+pub use quota::{DISK_FULL, OVER_QUOTA, bytes_of};
+pub use remedy::{remedy_for_containers, remedy_for_internet};
 pub use remove::remove;
 pub use runtime::{Runtime, architecture};
+pub use sample::sample_layer;
 pub use shelf::{LayerShelf, Shelved};
 
 use std::{fmt::Display, io};

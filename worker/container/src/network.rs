@@ -16,7 +16,7 @@ use std::{
     io,
     os::fd::AsFd as _,
     path::{Path, PathBuf},
-    process::Command,
+    process::{Command, Stdio},
     thread,
 };
 
@@ -26,12 +26,20 @@ pub(crate) const SYS: &str = "sys";
 /// Where names are asked: pasta hands that on to the host's name server, which is mostly in a closed network. From RFC 2544's range.
 pub(crate) const NAME_SERVER: &str = "198.18.0.53";
 
-/// The two programs that this needs.
+/// The folder below which the AppArmor profile of Debian's and Ubuntu's pasta lets it open network namespaces, and the file that it gets there.
+const USERS_RUN: &str = "/run/user";
+const NAMESPACE_FOR_PASTA: &str = "/run/user/0/netns/job";
+
+/// The two programs that this needs. The error names the packages of those that are missing.
 pub(crate) fn tools() -> io::Result<(PathBuf, PathBuf)> {
-    let find = |name: &str, package: &str| {
-        program(name).ok_or_else(|| io::Error::other(format!("there is no {name}: install {package}")))
+    let (missing, packages) = match (program("pasta"), program("nft")) {
+        (Some(pasta), Some(nft)) => return Ok((pasta, nft)),
+        (None, Some(_)) => ("pasta is", "passt"),
+        (Some(_), None) => ("nft is", "nftables"),
+        (None, None) => ("pasta and nft are", "passt nftables"),
     };
-    Ok((find("pasta", "passt")?, find("nft", "nftables")?))
+    let note = if packages.starts_with("passt") { " (Ubuntu has passt from 24.04 on)" } else { "" };
+    Err(io::Error::other(format!("{missing} not installed. Run `sudo apt install {packages}`{note}")))
 }
 
 /// The rules in a container's network.
@@ -40,11 +48,13 @@ pub(crate) struct Firewall {
     nft: PathBuf,
     open: Vec<Network>,
     closed: Vec<Network>,
+    /// See `Blueprint::closed_networks_file`.
+    closed_file: PathBuf,
 }
 
 impl Firewall {
     /// Makes the namespace with its rules, and connects it. `open`: what of the host's networks may be reached all the same.
-    pub(crate) fn raise(open: &[String]) -> io::Result<Self> {
+    pub(crate) fn raise(open: &[String], closed_file: &Path) -> io::Result<Self> {
         let (pasta, nft) = tools()?;
         File::create(NAMESPACE)?;
         fs::create_dir(SYS)?;
@@ -57,34 +67,23 @@ impl Firewall {
             Ok(mount("sysfs", SYS, "sysfs", flags, None::<&std::ffi::CStr>)?)
         })
         .map_err(doing("make a network namespace"))?;
-        let mut firewall =
-            Self { nft, open: open.iter().filter_map(|text| text.parse().ok()).collect(), closed: Vec::new() };
+        let mut firewall = Self {
+            nft,
+            open: open.iter().filter_map(|text| text.parse().ok()).collect(),
+            closed: Vec::new(),
+            closed_file: closed_file.to_owned(),
+        };
         firewall.renew()?;
-        let mut pasta = Command::new(pasta);
-        pasta.args([
-            "--quiet",
-            "--runas",
-            "0",
-            "--config-net",
-            "--ipv4-only",
-            "--no-map-gw",
-            "--dns-forward",
-            NAME_SERVER,
-        ]);
-        pasta
-            .args(["-t", "none", "-u", "none", "-T", "none", "-U", "none", "--netns-only", "--netns"])
-            .arg(std::path::absolute(NAMESPACE)?);
-        // It goes on in the background once it is connected, and with its outputs: so these are no pipes.
-        let said = File::create("pasta")?;
-        if pasta.stdin(std::process::Stdio::null()).stdout(said.try_clone()?).stderr(said).status()?.success() {
-            return Ok(firewall);
-        }
-        Err(io::Error::other(format!("pasta: {}", fs::read_to_string("pasta")?.trim())))
+        on_a_thread(|| connect(&pasta))?;
+        Ok(firewall)
     }
 
-    /// Closes the networks that the host has now: it may have joined a VPN since.
+    /// Closes the networks that the host has now: it may have joined a VPN since, and its router may have a new outside address.
     pub(crate) fn renew(&mut self) -> io::Result<()> {
-        let closed = closed_networks();
+        let mut closed = closed_networks();
+        for line in fs::read_to_string(&self.closed_file).map_err(doing(self.closed_file.display()))?.lines() {
+            closed.push(line.parse().map_err(io::Error::other)?);
+        }
         if closed == self.closed {
             return Ok(());
         }
@@ -96,6 +95,36 @@ impl Firewall {
         self.closed = closed;
         Ok(())
     }
+}
+
+/// Starts pasta for the namespace. This gives the calling thread mounts of its own, so that the rest of the keeper still sees `/run/user`.
+fn connect(pasta: &Path) -> io::Result<()> {
+    let mut namespace = std::path::absolute(NAMESPACE)?;
+    // It goes on in the background once it is connected, and with its outputs: so these are no pipes.
+    let said = File::create("pasta")?;
+    if Path::new(USERS_RUN).is_dir() {
+        leave(UnshareFlags::NEWNS | UnshareFlags::FS)?;
+        let permitted = Path::new(NAMESPACE_FOR_PASTA);
+        mount("tmpfs", USERS_RUN, "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, c"mode=755")?;
+        permitted.parent().map_or(Ok(()), fs::create_dir_all)?;
+        File::create(permitted)?;
+        mount_bind(&namespace, permitted)?;
+        permitted.clone_into(&mut namespace);
+    }
+    let mut command = Command::new(pasta);
+    command.args(["--quiet", "--runas", "0", "--config-net", "--ipv4-only", "--no-map-gw"]);
+    command.args(["--dns-forward", NAME_SERVER, "-t", "none", "-u", "none", "-T", "none", "-U", "none"]);
+    // It ends with the keeper's process namespace, and need not watch a file that goes away with this thread.
+    command.args(["--no-netns-quit", "--netns-only", "--netns"]).arg(namespace);
+    let status =
+        command.stdin(Stdio::null()).stdout(said.try_clone()?).stderr(said).status().map_err(doing("pasta"))?;
+    if status.success() {
+        return Ok(());
+    }
+    let said = fs::read_to_string("pasta")?;
+    // It also complains about every message that no syslog takes.
+    let reasons: Vec<&str> = said.lines().filter(|line| !line.ends_with("bytes to syslog")).collect();
+    Err(io::Error::other(format!("pasta failed ({status}): {}", reasons.join("; "))))
 }
 
 /// Namespaces are a thread's, and so this one stays in the host's.

@@ -13,6 +13,8 @@ use std::{
 
 /// How the line begins in which a keeper says that it has ended its container for this.
 pub const OVER_QUOTA: &str = "over quota: ";
+/// The rest of that line when no quota is exceeded, but the host is running out of room.
+pub const DISK_FULL: &str = "the machine's disk is full";
 /// How often the free room is asked.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Folders are gone through for at most one part in so many of the time, unless the free room says that they must be.
@@ -65,7 +67,7 @@ impl<'a> Watchman<'a> {
             (slack, written) = (slack.min(left), written.or(Some(used)));
         }
         if free < self.left_bytes / 2 || free < self.left_bytes && written.is_some_and(|bytes| bytes > MUCH_BYTES) {
-            return Some("the machine's disk is full");
+            return Some(DISK_FULL);
         }
         self.walk_below = free.saturating_sub(slack).max(self.left_bytes);
         self.walk_at = Instant::now() + WALK_EVERY.max(began.elapsed() * WALKING_PART);

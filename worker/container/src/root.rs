@@ -6,18 +6,16 @@ use crate::{
     blueprint::{Bind, Blueprint, OWN},
     doing, idmap,
     ids::IdMap,
+    keeper::blame_image,
+    mount_points::{MountPoints, RUNTIME_FOLDERS},
 };
-use rustix::{
-    fs::{AtFlags, Gid, Mode, OFlags, ResolveFlags, Uid, fchmod, fchown, mkdirat, openat2, statat},
-    io::Errno,
-    mount::{MountFlags, mount},
-};
+use rustix::mount::{MountFlags, mount};
 use std::{
     ffi::CString,
     fs::{self, File, Permissions},
     io,
     os::{
-        fd::{AsRawFd as _, OwnedFd},
+        fd::AsRawFd as _,
         unix::fs::{PermissionsExt as _, lchown, symlink},
     },
     path::Path,
@@ -51,9 +49,13 @@ const SYSTEM: [&str; 19] = [
     "etc/services",
 ];
 
-/// Mounts all of it at [`ROOT`].
-pub(crate) fn assemble(blueprint: &Blueprint) -> io::Result<()> {
-    let shift = if let IdMap::Shifted(first) = blueprint.ids { Some(idmap::shift(first)?) } else { None };
+/// Mounts all of it at [`ROOT`], and returns what prepares the mount points of crun.
+pub(crate) fn assemble(blueprint: &Blueprint) -> io::Result<MountPoints> {
+    let shift = match blueprint.ids {
+        IdMap::Shifted(first) | IdMap::Fixed(first) => Some(idmap::shift(first)?),
+        IdMap::Ranged(..) | IdMap::Single => None,
+    };
+    let layer_shift = shift.as_ref().filter(|_| matches!(blueprint.ids, IdMap::Shifted(_)));
     let root_of_it = blueprint.ids.on_host(&crate::ContainerUser::default());
     let (upper, mut binds) = (blueprint.scratch.join("upper"), blueprint.binds.clone());
     binds.push(Bind::shown(&upper, format!("{OWN}/upper")));
@@ -69,23 +71,28 @@ pub(crate) fn assemble(blueprint: &Blueprint) -> io::Result<()> {
         // An overlay takes no folder twice, and the upper one hides the lower anyway.
         if !blueprint.layers.iter().rev().take(number).any(|above| above == layer) {
             fs::create_dir(number.to_string())?;
-            idmap::show(layer, Path::new(&number.to_string()), false, shift.as_ref())?;
+            idmap::show(layer, Path::new(&number.to_string()), false, layer_shift)?;
             lower.push(number.to_string());
         }
     }
     fs::create_dir(ROOT)?;
     overlay(blueprint, "upper", &lower.join(":"), &upper, Path::new(ROOT))?;
-    let root = File::open(ROOT)?;
+    let points = MountPoints::of(Path::new(ROOT), root_of_it).map_err(blame_image(blueprint))?;
     // In the writable layer from the start, so that what tasks put there can be taken out again without a trace.
-    let has_tmp = statat(&root, "tmp", AtFlags::SYMLINK_NOFOLLOW).is_ok();
-    if let Ok(tmp) = folder_in(&root, "/tmp", root_of_it) {
-        fchmod(
+    let has_tmp = fs::symlink_metadata(points.on_host(Path::new("/tmp"))).is_ok();
+    if let Ok(tmp) = points.folder(Path::new("/tmp")).map(|tmp| points.on_host(&tmp)) {
+        fs::set_permissions(
             &tmp,
-            if has_tmp { Mode::from_raw_mode(rustix::fs::fstat(&tmp)?.st_mode) } else { Mode::from_raw_mode(0o1777) },
+            if has_tmp { tmp.metadata()?.permissions() } else { Permissions::from_mode(0o1777) },
         )?;
     }
-    let working = folder_in(&root, &blueprint.working_dir, root_of_it);
-    let working = working.map_err(doing(format!("make the working folder {}", blueprint.working_dir)))?;
+    // The job's files are mounted there. Over the root they would supply `/dev` and the other mount points.
+    let working = points.folder(Path::new(&blueprint.working_dir)).and_then(|folder| match folder.parent() {
+        Some(_) => File::open(points.on_host(&folder)),
+        None => Err(io::Error::other("it is a link to the root folder")),
+    });
+    let working = working.map_err(doing(format!("make the working folder {}", blueprint.working_dir)));
+    let working = working.map_err(blame_image(blueprint))?;
     let working_path = format!("/proc/self/fd/{}", working.as_raw_fd());
     let mut lower = working_path.clone();
     if let Some(files) = &blueprint.files {
@@ -97,13 +104,13 @@ pub(crate) fn assemble(blueprint: &Blueprint) -> io::Result<()> {
         let target = Path::new(ROOT).join(bind.target.trim_start_matches('/'));
         idmap::show(&bind.source, &target, bind.writable, shift.as_ref().filter(|_| bind.shifted))?;
     }
-    Ok(())
+    Ok(points)
 }
 
 /// Makes our layer with a place for each bind; without an image also those of the host's system, which are added.
 fn skeleton(binds: &mut Vec<Bind>, system: bool, owner: Option<(u32, u32)>) -> io::Result<()> {
     let at = |path: &str| Path::new(SKELETON).join(path.trim_start_matches('/'));
-    ["dev", "proc", "sys"].into_iter().try_for_each(|folder| fs::create_dir_all(at(folder)))?;
+    RUNTIME_FOLDERS.into_iter().try_for_each(|folder| fs::create_dir_all(at(folder)))?;
     if system {
         ["etc", "root", "var/tmp"].into_iter().try_for_each(|folder| fs::create_dir_all(at(folder)))?;
         fs::write(at("etc/passwd"), "root:x:0:0::/root:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n")?;
@@ -143,32 +150,10 @@ fn overlay(blueprint: &Blueprint, name: &str, lower: &str, upper: &Path, at: &Pa
     symlink(upper, name)?;
     symlink(blueprint.scratch.join(format!("{name}-work")), format!("{name}-work"))?;
     // Without `volatile` its end would sync the whole disk; without `metacopy` the writable layer has whole files.
-    let mode = if let IdMap::Shifted(_) = blueprint.ids { "metacopy=off" } else { "userxattr" };
+    let mode = if let IdMap::Shifted(_) | IdMap::Fixed(_) = blueprint.ids { "metacopy=off" } else { "userxattr" };
     let options =
         CString::new(format!("lowerdir={lower},upperdir={name},workdir={name}-work,volatile,index=off,{mode}"))?;
     mount("overlay", at, "overlay", MountFlags::NODEV, options.as_c_str()).map_err(doing(
-        "mount an overlay, which needs Linux 5.19 and a data folder on a local file system such as ext4 or XFS",
+        "mount an overlay, which needs Linux 5.12 and a data folder on a local file system such as ext4 or XFS",
     ))
-}
-
-/// Opens a folder of the container, and makes what is missing of it. No link of the image leads out of `root`.
-fn folder_in(root: &File, path: &str, owner: Option<(u32, u32)>) -> io::Result<OwnedFd> {
-    let open = |path: &str| {
-        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        // The system asks to try again when anything is renamed meanwhile, anywhere.
-        let tries = std::iter::repeat_with(|| {
-            openat2(root, path, flags, Mode::empty(), ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS)
-        });
-        tries.take(1_000).find(|opened| !matches!(opened, Err(Errno::AGAIN))).unwrap_or(Err(Errno::AGAIN))
-    };
-    let (mut folder, mut so_far) = (open("/")?, String::new());
-    for name in path.split('/').filter(|name| !name.is_empty()) {
-        so_far = format!("{so_far}/{name}");
-        let made = mkdirat(&folder, name, Mode::from_raw_mode(0o755)).is_ok();
-        folder = open(&so_far)?;
-        if let Some((uid, gid)) = owner.filter(|_| made) {
-            fchown(&folder, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)))?;
-        }
-    }
-    Ok(folder)
 }

@@ -16,8 +16,8 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-/// The first crun that follows no links which an image has in `/dev` (CVE-2026-88264, CVE-2026-88265).
-const FOR_STRANGERS: (u32, u32) = (1, 30);
+/// Versions of crun from this one on honour `defaultErrnoRet` in a seccomp profile. Ubuntu 22.04 has 0.17, which does not.
+const WITH_DEFAULT_ERRNO: (u32, u32) = (1, 0);
 const OWN_PROGRAM: &str = "/proc/self/exe";
 
 /// This machine's architecture as OCI names it.
@@ -34,6 +34,8 @@ pub fn architecture() -> &'static str {
 pub struct Runtime {
     /// Its program; empty with an engine.
     pub crun: PathBuf,
+    /// Whether that program ignores `defaultErrnoRet` in a seccomp profile, or does not say its version.
+    pub crun_ignores_default_errno: bool,
     /// Docker or Podman, where the owner prefers that.
     pub engine: Option<Engine>,
     /// Why it must not run images of others than the machine's owner.
@@ -51,14 +53,15 @@ impl Runtime {
     /// `crun`: its file, or empty to look for it. `folder`: an empty one that is this runtime's.
     ///
     /// # Errors
-    /// When there is none, or it does not say its version.
+    /// When there is none, or it cannot be started.
     pub fn find(crun: &Path, folder: &Path) -> io::Result<Self> {
         let named = Some(crun).filter(|crun| !crun.as_os_str().is_empty()).map(std::path::absolute).transpose()?;
-        let crun = named.or_else(|| program("crun")).ok_or_else(|| io::Error::other("there is no crun: install it"))?;
-        let said = output(Command::new(&crun).arg("--version"))?;
-        let version = version(&said).ok_or_else(|| io::Error::other(format!("{} says no version", crun.display())))?;
-        let flaw = (version < FOR_STRANGERS).then_some("those of others need crun 1.30 or newer");
-        Ok(Self { crun, flaw, ids: HostIds::find(), ..Self::with_own_program(folder)? })
+        let missing = || {
+            io::Error::other("crun is not installed. Install it with `sudo apt install crun`, and restart the worker")
+        };
+        let crun = named.or_else(|| program("crun")).ok_or_else(missing)?;
+        let crun_ignores_default_errno = ignores_default_errno(&output(Command::new(&crun).arg("--version"))?);
+        Ok(Self { crun, crun_ignores_default_errno, ids: HostIds::find(), ..Self::with_own_program(folder)? })
     }
 
     /// The same with the engine at a socket.
@@ -67,7 +70,8 @@ impl Runtime {
     /// As [`Engine::connect`].
     pub fn of_engine(socket: &Path, folder: &Path) -> io::Result<Self> {
         let engine = Engine::connect(socket)?;
-        let flaw = (!engine.unprivileged).then_some("those of others need an engine that is rootless or remaps users");
+        let flaw = (!engine.unprivileged)
+            .then_some("the engine is not rootless and does not remap users. Use such an engine, or crun");
         Ok(Self { engine: Some(engine), flaw, ..Self::with_own_program(folder)? })
     }
 
@@ -85,7 +89,16 @@ impl Runtime {
             }
         }
         let copy = Mutex::new(folder.join("program"));
-        Ok(Self { crun: PathBuf::new(), engine: None, flaw: None, ids: HostIds::Own, loader, libraries, copy })
+        Ok(Self {
+            crun: PathBuf::new(),
+            crun_ignores_default_errno: false,
+            engine: None,
+            flaw: None,
+            ids: HostIds::Own,
+            loader,
+            libraries,
+            copy,
+        })
     }
 
     /// Checks that this machine has what the internet in containers needs.
@@ -128,6 +141,10 @@ impl Runtime {
     }
 }
 
+fn ignores_default_errno(said: &str) -> bool {
+    version(said).is_none_or(|version| version < WITH_DEFAULT_ERRNO)
+}
+
 /// `crun version 1.8.1`
 fn version(said: &str) -> Option<(u32, u32)> {
     let mut numbers = said.lines().next()?.split_whitespace().nth(2)?.split(['.', '-']).map(str::parse);
@@ -140,8 +157,9 @@ mod tests {
 
     #[test]
     fn versions_compare_as_numbers() {
-        assert!(version("crun version 1.8.1\ncommit: x").is_some_and(|version| version < FOR_STRANGERS));
-        assert!(version("crun version 1.30-dirty").is_some_and(|version| version >= FOR_STRANGERS));
+        let old = ["0.17", "UNKNOWN", "1.8.1\ncommit: x", "1.14.1", "1.21-dirty"]
+            .map(|version| ignores_default_errno(&format!("crun version {version}")));
+        assert_eq!(old, [true, true, false, false, false]);
         assert_eq!(version("crun version UNKNOWN"), None);
     }
 }

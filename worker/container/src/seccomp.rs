@@ -21,13 +21,19 @@ const AF_VSOCK: u64 = 40;
 const PERSONALITIES: [u64; 5] = [0, 8, 0x2_0000, 0x2_0008, 0xffff_ffff];
 
 /// The filter as the OCI runtime specification writes it.
-pub(crate) fn filter() -> Value {
-    let allowed: Vec<&str> =
-        ALLOWED.lines().filter(|line| !line.starts_with('#')).flat_map(str::split_whitespace).collect();
+///
+/// An old crun ignores `defaultErrnoRet` and fails unknown calls with EPERM, after which glibc cannot start threads (`clone3`) and tar cannot
+/// set modes (`fchmodat2`). The action "trace" also gives ENOSYS as long as there is no tracer. A tracer could let such calls pass, so with an
+/// old crun `ptrace` is refused.
+pub(crate) fn filter(crun_ignores_default_errno: bool) -> Value {
+    let (default_action, tracing) =
+        if crun_ignores_default_errno { ("SCMP_ACT_TRACE", Some("ptrace")) } else { ("SCMP_ACT_ERRNO", None) };
+    let listed = ALLOWED.lines().filter(|line| !line.starts_with('#')).flat_map(str::split_whitespace);
+    let allowed: Vec<&str> = listed.filter(|name| Some(*name) != tracing).collect();
     let only = |name: &str, op: &str, value: u64| json!({ "names": [name], "action": "SCMP_ACT_ALLOW", "args": [{ "index": 0, "op": op, "value": value, "valueTwo": 0 }] });
     let mut rules = vec![
         json!({ "names": allowed, "action": "SCMP_ACT_ALLOW" }),
-        json!({ "names": REFUSED.split_whitespace().collect::<Vec<_>>(), "action": "SCMP_ACT_ERRNO", "errnoRet": EPERM }),
+        json!({ "names": REFUSED.split_whitespace().chain(tracing).collect::<Vec<_>>(), "action": "SCMP_ACT_ERRNO", "errnoRet": EPERM }),
         only("clone", "SCMP_CMP_MASKED_EQ", NEW_NAMESPACES),
         // No "above": the kernel reads only the lower half of the argument, the filter all of it.
         only("socket", "SCMP_CMP_LT", AF_ALG.min(AF_VSOCK)),
@@ -38,5 +44,24 @@ pub(crate) fn filter() -> Value {
     } else {
         ["SCMP_ARCH_X86_64", "SCMP_ARCH_X86"]
     };
-    json!({ "defaultAction": "SCMP_ACT_ERRNO", "defaultErrnoRet": ENOSYS, "architectures": architectures, "syscalls": rules })
+    json!({ "defaultAction": default_action, "defaultErrnoRet": ENOSYS, "architectures": architectures, "syscalls": rules })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tracing_is_never_allowed_where_it_could_lift_the_filter() {
+        for (old, default_action, ptrace) in
+            [(true, "SCMP_ACT_TRACE", "SCMP_ACT_ERRNO"), (false, "SCMP_ACT_ERRNO", "SCMP_ACT_ALLOW")]
+        {
+            let filter = filter(old);
+            let names_it =
+                |rule: &&Value| rule["names"].as_array().is_some_and(|names| names.contains(&"ptrace".into()));
+            let rules = filter["syscalls"].as_array().into_iter().flatten().filter(names_it);
+            assert_eq!(rules.map(|rule| rule["action"].clone()).collect::<Vec<_>>(), [ptrace]);
+            assert_eq!(filter["defaultAction"], default_action);
+        }
+    }
 }

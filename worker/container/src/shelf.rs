@@ -105,6 +105,17 @@ impl LayerShelf {
         Ok(Shelved { folder: home.join(FILES), _place: place })
     }
 
+    /// Unpacks a layer into a new folder on this shelf's disk, without keeping or syncing it. The caller removes the folder. Blocks.
+    ///
+    /// # Errors
+    /// As [`Self::get`].
+    pub fn unpack_temporarily(&self, name: &str, diff_id: &Digest, ids: IdMap, blob: &[u8]) -> io::Result<Shelved> {
+        let folder = self.folder.join(name);
+        fs::create_dir(&folder).map_err(doing(folder.display()))?;
+        unpack_for(ids, blob, &folder, diff_id, LEFT_BYTES).inspect_err(|_| drop(remove(&folder)))?;
+        Ok(Shelved { folder, _place: Arc::default() })
+    }
+
     /// Removes layers that nobody uses until all fit the quota; answers the bytes of those that are in use.
     pub fn trim(&self) -> u64 {
         let mut places = lock(&self.places);
@@ -138,14 +149,7 @@ impl LayerShelf {
         let files = home.join(FILES);
         remove(home).ok();
         fs::create_dir_all(&files)?;
-        let bytes = match ids {
-            IdMap::Ranged(..) => unpack_apart(blob, &files, diff_id, bytes_max, ids)?,
-            IdMap::Shifted(_) | IdMap::Single => {
-                let owners = ids != IdMap::Single;
-                unpack(blob, &files, diff_id, Unpacking { owners, rootless: !owners, bytes_max })
-                    .map_err(io::Error::other)?
-            }
-        };
+        let bytes = unpack_for(ids, blob, &files, diff_id, bytes_max)?;
         let mut note = File::create(home.join(NOTE))?;
         write!(note, "{bytes} {}", boot_id())?;
         std::thread::Builder::new().name("layer-sync".to_owned()).spawn(move || {
@@ -155,6 +159,18 @@ impl LayerShelf {
             note.set_len(synced.len() as u64)
         })?;
         Ok(bytes)
+    }
+}
+
+/// Unpacks a layer with the owners that containers with such ids need; answers its bytes.
+fn unpack_for(ids: IdMap, blob: impl Read, files: &Path, diff_id: &Digest, bytes_max: u64) -> io::Result<u64> {
+    match ids {
+        IdMap::Ranged(..) => unpack_apart(blob, files, diff_id, bytes_max, ids),
+        IdMap::Shifted(_) | IdMap::Fixed(_) | IdMap::Single => {
+            let (owners, first_id) = (ids != IdMap::Single, if let IdMap::Fixed(first) = ids { first } else { 0 });
+            unpack(blob, files, diff_id, Unpacking { owners, first_id, rootless: !owners, bytes_max })
+                .map_err(io::Error::other)
+        }
     }
 }
 
@@ -179,7 +195,12 @@ fn unpack_apart(mut blob: impl Read, files: &Path, diff_id: &Digest, bytes_max: 
 pub(crate) fn unpack_input(files: &Path, diff_id: &str, bytes_max: &str) -> io::Result<()> {
     let mut digest = Digest::default();
     hex::decode_to_slice(diff_id, &mut digest).map_err(io::Error::other)?;
-    let how = Unpacking { owners: true, rootless: true, bytes_max: bytes_max.parse().map_err(io::Error::other)? };
+    let how = Unpacking {
+        owners: true,
+        first_id: 0,
+        rootless: true,
+        bytes_max: bytes_max.parse().map_err(io::Error::other)?,
+    };
     let bytes = unpack(io::stdin(), files, &digest, how).map_err(io::Error::other)?;
     let mut out = io::stdout();
     write!(out, "{bytes}").and_then(|()| out.flush())

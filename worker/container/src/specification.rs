@@ -2,7 +2,11 @@
 
 use crate::{
     blueprint::{Blueprint, Networking},
+    cgroup::{self, CGROUPS},
+    doing,
     ids::IdMap,
+    keeper::blame_image,
+    mount_points::{MountPoints, RUNTIME_FOLDERS},
     network::{NAME_SERVER, NAMESPACE, SYS},
     root::ROOT,
     seccomp,
@@ -44,7 +48,7 @@ const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys",
 const HOST_NAME: &str = "job";
 
 /// `stage`: the folder with the root and the network, into which files of `/etc` are written.
-pub(crate) fn of(blueprint: &Blueprint, stage: &Path) -> io::Result<Value> {
+pub(crate) fn of(blueprint: &Blueprint, stage: &Path, points: &mut MountPoints) -> io::Result<Value> {
     let Blueprint { user, ids, networking, devices, .. } = blueprint;
     let has = if user.uid == 0 { &CAPABILITIES[..] } else { &[] };
     let groups = if *ids == IdMap::Single { &[] } else { user.groups.as_slice() };
@@ -53,18 +57,19 @@ pub(crate) fn of(blueprint: &Blueprint, stage: &Path) -> io::Result<Value> {
         "ociVersion": "1.0.2",
         "root": { "path": stage.join(ROOT) },
         "process": {
-            "args": blueprint.command, "cwd": blueprint.command_dir, "env": ["PATH=/"],
+            // Without HOME, crun would open the image's /etc/passwd to look it up.
+            "args": blueprint.command, "cwd": blueprint.command_dir, "env": ["PATH=/", "HOME=/"],
             "user": { "uid": user.uid, "gid": user.gid, "additionalGids": groups },
             "capabilities": { "bounding": CAPABILITIES, "permitted": has, "effective": has },
             "rlimits": limits(blueprint),
             // Where memory runs out the worker is the last to go.
             "oomScoreAdj": 500,
         },
-        "mounts": mounts(blueprint, stage)?,
+        "mounts": with_safe_destinations(mounts(blueprint, stage)?, blueprint, points)?,
         "hooks": devices.hooks(),
         "linux": {
             "uidMappings": ids.mappings(user.uid), "gidMappings": ids.mappings(user.gid),
-            "maskedPaths": MASKED, "readonlyPaths": READ_ONLY, "seccomp": seccomp::filter(),
+            "maskedPaths": MASKED, "readonlyPaths": READ_ONLY, "seccomp": seccomp::filter(blueprint.crun_ignores_default_errno),
         },
     });
     match networking {
@@ -98,6 +103,29 @@ fn limits(blueprint: &Blueprint) -> Value {
     ])
 }
 
+/// Replaces each destination within the image by a mount point that exists and has no links in its path.
+fn with_safe_destinations(
+    mut mounts: Vec<Value>,
+    blueprint: &Blueprint,
+    points: &mut MountPoints,
+) -> io::Result<Vec<Value>> {
+    for mount in &mut mounts {
+        let [destination, source] =
+            ["destination", "source"].map(|key| Path::new(mount[key].as_str().unwrap_or_default()));
+        // These are within file systems that crun has just created.
+        if RUNTIME_FOLDERS.iter().any(|folder| destination.starts_with(folder)) {
+            continue;
+        }
+        let is_folder = !source.is_absolute() || source.metadata().map_err(doing(source.display()))?.is_dir();
+        let prepared = points.prepare(destination, is_folder).and_then(|path| {
+            path.into_os_string().into_string().map_err(|_| io::Error::other("a link in its path is not UTF-8"))
+        });
+        let prepared = prepared.map_err(doing(format!("make the mount point {}", destination.display())));
+        mount["destination"] = prepared.map_err(blame_image(blueprint))?.into();
+    }
+    Ok(mounts)
+}
+
 fn mounts(blueprint: &Blueprint, stage: &Path) -> io::Result<Vec<Value>> {
     let new = |at: &str, kind: &str, options: &[&str]| json!({ "destination": at, "type": kind, "source": kind, "options": options });
     let bound = |at: &str, source: &Path| json!({ "destination": at, "type": "bind", "source": source, "options": ["bind", "ro", "nosuid", "nodev"] });
@@ -117,12 +145,20 @@ fn mounts(blueprint: &Blueprint, stage: &Path) -> io::Result<Vec<Value>> {
             fs::create_dir(stage.join(SYS))?;
             let flags = rustix::mount::MountFlags::RDONLY;
             // Only who owns the network may mount one anew.
-            let fresh = rustix::mount::mount("sysfs", stage.join(SYS), "sysfs", flags, None::<&std::ffi::CStr>);
-            let sys = if fresh.is_ok() { bound("/sys", &stage.join(SYS)) } else { new("/sys", "tmpfs", &["ro"]) };
-            (sys, of_host("/etc/hosts"), of_host("/etc/resolv.conf"))
+            if rustix::mount::mount("sysfs", stage.join(SYS), "sysfs", flags, None::<&std::ffi::CStr>).is_err() {
+                fs::create_dir_all(stage.join(SYS).join("fs/cgroup"))?;
+            }
+            (bound("/sys", &stage.join(SYS)), of_host("/etc/hosts"), of_host("/etc/resolv.conf"))
         }
     };
     mounts.push(sys);
+    // Not crun's own type "cgroup": it would take the stage for version 1, and bind the host's groups where it may not mount any.
+    let staged = stage.join(cgroup::STAGED);
+    mounts.push(bound(CGROUPS, &staged));
+    // One by one, because crun 1.8 leaves out the mounts below a recursive bind.
+    for hierarchy in cgroup::hierarchies(&staged)? {
+        mounts.push(bound(&format!("{CGROUPS}/{hierarchy}"), &staged.join(hierarchy)));
+    }
     for (name, text) in [("hosts", hosts), ("resolv.conf", names)] {
         fs::write(stage.join(name), text)?;
         mounts.push(bound(&format!("/etc/{name}"), &stage.join(name)));

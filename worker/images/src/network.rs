@@ -5,6 +5,7 @@ use std::{
     fmt, fs,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     str::FromStr,
+    sync::{PoisonError, RwLock},
 };
 
 const ALWAYS_CLOSED: [&str; 22] = [
@@ -36,6 +37,9 @@ const OWN_PREFIX_BITS_MIN: u8 = 2;
 /// What precedes an IPv4 address that is mapped into IPv6.
 const MAPPED_BITS: u8 = 96;
 
+/// See [`Network::also_close`]. Like the routes, this describes the host, and so it is the same for the whole process.
+static ALSO_CLOSED: RwLock<Vec<Network>> = RwLock::new(Vec::new());
+
 /// A range of addresses, written as `10.0.0.0/8` or as one address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Network {
@@ -50,12 +54,18 @@ pub fn closed_networks() -> Vec<Network> {
     let read = |name| fs::read_to_string(format!("/proc/net/{name}")).unwrap_or_default();
     let mut closed = own_networks(&read("fib_trie"), &read("ipv6_route"), &read("if_inet6"));
     closed.extend(ALWAYS_CLOSED.iter().map(|text| text.parse::<Network>().expect("the list is well written")));
+    closed.extend(ALSO_CLOSED.read().unwrap_or_else(PoisonError::into_inner).iter());
     closed.sort();
     closed.dedup();
     closed
 }
 
 impl Network {
+    /// Sets the networks that [`closed_networks`] has in addition to those that it finds itself, such as the outside address of the host's router.
+    pub fn also_close(networks: Vec<Self>) {
+        *ALSO_CLOSED.write().unwrap_or_else(PoisonError::into_inner) = networks;
+    }
+
     /// An IPv4 address that is mapped into IPv6 counts as IPv4.
     pub fn contains(&self, address: IpAddr) -> bool {
         Self::new(address.to_canonical(), self.prefix_bits) == Some(*self)
@@ -159,6 +169,14 @@ mod tests {
         for address in ["127.0.0.2", "::", "::1", "::ffff:192.168.0.1", "100.64.0.1", "fd12::1", "64:ff9b::a00:1"] {
             assert!(closed.iter().any(|network| network.contains(address.parse().unwrap())), "{address}");
         }
+    }
+
+    #[test]
+    fn the_routers_outside_address_is_closed_once_it_is_known() {
+        let outside: Network = "203.0.113.201".parse().unwrap();
+        assert!(!closed_networks().contains(&outside));
+        Network::also_close(vec![outside]);
+        assert!(closed_networks().contains(&outside));
     }
 
     proptest::proptest! {

@@ -164,16 +164,17 @@ impl Tree {
     }
 
     /// Answers the bytes taken. Reserved names go now, and not entry by entry, so that it does not matter how they were reached.
-    pub(crate) fn finish(self) -> io::Result<u64> {
+    /// `root_id` is the user and group of the folders that no entry names; without it they stay the caller's.
+    pub(crate) fn finish(self, root_id: Option<u32>) -> io::Result<u64> {
         for name in RESERVED {
             remove(&self.root, name.as_bytes())?;
         }
-        self.settle(&self.root)?;
+        self.settle(&self.root, root_id.filter(|id| *id != 0))?;
         Ok(self.bytes)
     }
 
     /// Gives the folders within one their attributes, the deepest first, since a mode may shut us out.
-    fn settle(&self, parent: &OwnedFd) -> io::Result<()> {
+    fn settle(&self, parent: &OwnedFd, root_id: Option<u32>) -> io::Result<()> {
         for (name, kind) in children(parent)? {
             let folder = match kind {
                 FileType::Directory | FileType::Unknown => match enter(parent, &name) {
@@ -182,10 +183,15 @@ impl Tree {
                 },
                 _ => continue,
             };
-            self.settle(&folder)?;
+            self.settle(&folder, root_id)?;
             match self.folders.get(&fs::fstat(&folder)?.st_ino).and_then(|folder| folder.attributes) {
                 Some(attributes) => attributes.apply(&folder.into())?,
-                None => fs::fchmod(&folder, Mode::from_raw_mode(0o755))?,
+                None => {
+                    if let Some(id) = root_id {
+                        fs::fchown(&folder, Some(Uid::from_raw(id)), Some(Gid::from_raw(id)))?;
+                    }
+                    fs::fchmod(&folder, Mode::from_raw_mode(0o755))?;
+                }
             }
         }
         Ok(())

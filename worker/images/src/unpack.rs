@@ -37,6 +37,8 @@ pub struct Unpacking {
     /// Files get the archive's ids (65534 for those above 65535), setuid bits and, where it can be set, `security.capability`.
     /// Else everything stays the caller's.
     pub owners: bool,
+    /// With `owners`, this is added to every user and group id.
+    pub first_id: u32,
     /// Opaque folders are marked with `user.overlay.opaque` instead of `trusted.overlay.opaque`.
     pub rootless: bool,
     /// The most bytes on disk, each entry counting at least 4096.
@@ -141,7 +143,7 @@ fn write(mut chunks: Chunks, folder: &Path, how: Unpacking) -> Result<u64, Strin
     if io::copy(&mut chunks.take(PADDING_BYTES_MAX + 1), &mut io::sink()).map_err(malformed)? > PADDING_BYTES_MAX {
         return Err(format!("more than {PADDING_BYTES_MAX} bytes of padding follow its end"));
     }
-    tree.finish().map_err(|error| format!("its folders cannot be completed: {error}"))
+    tree.finish(how.owners.then_some(how.first_id)).map_err(|error| format!("its folders cannot be completed: {error}"))
 }
 
 fn add(
@@ -168,7 +170,7 @@ fn add(
     if !matches!(kind, Regular | Continuous | GNUSparse | Directory | Symlink | Link | Fifo) {
         return Ok(());
     }
-    let (attributes, capability) = attributes(entry, how.owners)?;
+    let (attributes, capability) = attributes(entry, how)?;
     let parent = tree.parent(above)?;
     let target = entry.link_name_bytes().unwrap_or_default().into_owned();
     match kind {
@@ -199,10 +201,10 @@ fn add(
 }
 
 /// With the value of `security.capability`.
-fn attributes(entry: &mut Entry<'_, impl Read>, owners: bool) -> io::Result<(Attributes, Option<Vec<u8>>)> {
-    let header = entry.header();
+fn attributes(entry: &mut Entry<'_, impl Read>, how: Unpacking) -> io::Result<(Attributes, Option<Vec<u8>>)> {
+    let (header, owners) = (entry.header(), how.owners);
     // Some writers leave numbers blank.
-    let id = |id: io::Result<u64>| id.map_or(0, |id| if id > ID_MAX { NOBODY } else { id as u32 });
+    let id = |id: io::Result<u64>| how.first_id + id.map_or(0, |id| if id > ID_MAX { NOBODY } else { id as u32 });
     let mut attributes = Attributes {
         owner: owners.then(|| (Uid::from_raw(id(header.uid())), Gid::from_raw(id(header.gid())))),
         mode: Mode::from_raw_mode(header.mode().unwrap_or(0) & if owners { 0o7777 } else { 0o1777 }),

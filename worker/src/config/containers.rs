@@ -20,6 +20,9 @@ pub struct Containers {
     /// Networks of the host that containers and pulls may reach all the same.
     #[serde(deserialize_with = "networks")]
     pub open_networks: Vec<Network>,
+    /// Further networks that they must not reach.
+    #[serde(deserialize_with = "networks")]
+    pub closed_networks: Vec<Network>,
     /// `NAME=VALUE` for all containers.
     #[serde(deserialize_with = "listed")]
     pub env: Vec<String>,
@@ -27,7 +30,7 @@ pub struct Containers {
     pub crun: PathBuf,
     /// The socket of Docker or Podman, to run them instead; empty for none.
     pub engine: PathBuf,
-    /// Whether others' containers run with a crun that is too old for them.
+    /// Has no effect. It is accepted because released settings have it.
     pub old_crun: bool,
     /// Folders of CDI files.
     #[serde(deserialize_with = "listed")]

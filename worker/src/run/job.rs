@@ -82,6 +82,8 @@ pub(super) enum Failure {
     LostInput(ArtifactError),
     /// This machine's fault.
     Internal(String),
+    /// A container or a launcher did not start through this machine's fault, before any code of the job had run here.
+    CannotStart(String),
     /// It had begun before this worker did.
     Crashed,
     /// An array's program failed here, where nothing of the array has succeeded.

@@ -83,6 +83,8 @@ fn settings(blueprint: &Blueprint, job: &EngineJob) -> Value {
 fn furnish(socket: &Socket, container: &str, blueprint: &Blueprint, job: &EngineJob) -> io::Result<()> {
     let shared = (!job.shared.is_empty()).then(|| blueprint.made.join(&job.shared));
     let sent = socket.send_archive("PUT", &format!("{container}/archive?path=/&copyUIDGID=true"), |archive| {
+        // A job's links are copied as links. Following them would read files of the host.
+        archive.follow_symlinks(false);
         let within = Path::new(blueprint.working_dir.trim_start_matches('/'));
         blueprint.files.iter().chain([&blueprint.made]).try_for_each(|root| {
             walk(root, &mut |path| {
@@ -137,7 +139,7 @@ fn carry(listener: &UnixListener, mut worker: &UnixStream) -> io::Result<()> {
 
 /// Visits a folder that only the worker has written to, and all in it for which `visit` says so.
 fn walk(path: &Path, visit: &mut dyn FnMut(&Path) -> io::Result<bool>) -> io::Result<()> {
-    if visit(path)? && path.is_dir() {
+    if visit(path)? && fs::symlink_metadata(path)?.is_dir() {
         fs::read_dir(path)?.try_for_each(|entry| walk(&entry?.path(), visit))
     } else {
         Ok(())
@@ -145,6 +147,10 @@ fn walk(path: &Path, visit: &mut dyn FnMut(&Path) -> io::Result<bool>) -> io::Re
 }
 
 fn open_to_all(path: &Path) -> io::Result<()> {
-    let mode = fs::metadata(path)?.permissions().mode();
+    let found = fs::symlink_metadata(path)?;
+    if found.is_symlink() {
+        return Ok(());
+    }
+    let mode = found.permissions().mode();
     fs::set_permissions(path, Permissions::from_mode(mode | if mode & 0o100 == 0 { 0o666 } else { 0o777 }))
 }

@@ -11,7 +11,7 @@ use std::{
 };
 use tar::EntryType::{Char, Directory, Fifo, GNULongName, GNUSparse, Link, Regular, Symlink, XHeader};
 
-const HOW: Unpacking = Unpacking { owners: false, rootless: true, bytes_max: 4 << 20 };
+const HOW: Unpacking = Unpacking { owners: false, first_id: 0, rootless: true, bytes_max: 4 << 20 };
 
 /// A folder to unpack into, and one beside it that must stay as it is.
 struct Ground(tempfile::TempDir);

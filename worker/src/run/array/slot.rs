@@ -357,13 +357,14 @@ impl Launcher {
                 None => Answer::Nothing,
             },
             Err(error) => {
+                let error = if self.ready { error } else { io::Error::other(self.why_gone(&error)) };
                 tracing::warn!(%error, "a launcher of programs ended");
                 Answer::Gone(self.given.drain(..).map(|given| given.order).collect(), error)
             }
         }
     }
 
-    /// The record of the task whose container could not be made, or was ended for what it wrote; none if it has ended for another reason.
+    /// The record of the task whose container could not be made through the job's fault, or was ended for what it wrote; otherwise none.
     fn last_record(&mut self, error: &io::Error) -> Option<TaskRecord> {
         let (cell, order) = (self.cell.as_ref()?, &self.given.front()?.order);
         let record = if self.ready {
@@ -379,8 +380,10 @@ impl Launcher {
             };
             remark(&mut record, &format!("ended by its worker: {why}"));
             record
-        } else {
+        } else if cell.is_job_at_fault() {
             not_started(record_of(order), &format!("its container cannot be made: {}", self.why_gone(error)))
+        } else {
+            return None;
         };
         self.spent = true;
         Some(record)
@@ -413,6 +416,7 @@ impl Launcher {
                 return Err(io::Error::other(String::from_utf8_lossy(&ready.stderr).into_owned()));
             }
             self.ready = true;
+            self.cell.iter().for_each(Cell::note_started);
         }
         Ok(())
     }

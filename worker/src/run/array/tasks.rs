@@ -27,7 +27,10 @@ use rustix::process::Signal;
 use std::{
     io,
     pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 use tokio::{
@@ -51,6 +54,8 @@ pub(super) struct Tasks<'a> {
     left: Arc<Mutex<Left>>,
     /// Told when a launcher gives tasks back, and when none has any more that it has not begun.
     changed: Notify,
+    /// Whether a launcher has answered for one of the tasks.
+    has_run: AtomicBool,
     done: mpsc::Sender<Finished>,
 }
 
@@ -99,6 +104,7 @@ impl<'a> Tasks<'a> {
             checkpoints: Checkpoints::new(job, array),
             left,
             changed: Notify::new(),
+            has_run: AtomicBool::new(false),
             done,
         }
     }
@@ -147,14 +153,8 @@ impl<'a> Tasks<'a> {
                 let to = match &mut launcher {
                     Some(launcher) => launcher,
                     none => {
-                        let mut started =
-                            match workplace.launcher(self.array, self.provisions, room.cards.numbers()).await {
-                                Err(error) if self.provisions.container.is_some() && !is_machines(&error) => {
-                                    self.judge(&order, not_started(record_of(&order), &error.to_string()).into()).await;
-                                    continue;
-                                }
-                                started => started.map_err(unable)?,
-                            };
+                        let started = workplace.launcher(self.array, self.provisions, room.cards.numbers()).await;
+                        let mut started = started.map_err(|error| self.cannot_start(error))?;
                         started.keep_to(&room.cores, self.array.spec.pinned);
                         none.insert(started)
                     }
@@ -162,7 +162,7 @@ impl<'a> Tasks<'a> {
                 let checkpoint = self.checkpoints.begin(order.index).await?;
                 if let Err(error) = to.give(order.clone(), workplace, &self.inputs, checkpoint).await {
                     if is_machines(&error) || !to.home().is_dir() {
-                        return Err(unable(error));
+                        return Err(self.cannot_start(error));
                     }
                     self.judge(&order, not_started(record_of(&order), &format!("its folder: {error}")).into()).await;
                 }
@@ -182,6 +182,7 @@ impl<'a> Tasks<'a> {
                     continue;
                 }
             };
+            self.has_run.fetch_or(answering.was_ready(), Ordering::Relaxed);
             if let Answer::Done(order, record) = &answer {
                 self.checkpoints.end(order.index, record).await;
             }
@@ -223,7 +224,7 @@ impl<'a> Tasks<'a> {
                 }
                 Answer::Gone(orders, error) => {
                     if !answering.was_ready() {
-                        return Err(unable(error));
+                        return Err(self.cannot_start(error));
                     }
                     launcher = None;
                     self.bury(orders).await;
@@ -236,6 +237,16 @@ impl<'a> Tasks<'a> {
             workplace.keep(self.array, launcher);
         }
         Ok(())
+    }
+
+    /// How the lease ends when a launcher or its container does not start through this machine's fault.
+    fn cannot_start(&self, error: io::Error) -> Failure {
+        match &self.provisions.container {
+            Some(plan) => plan.failure(&error),
+            // Programs of the job that have run could have caused it.
+            None if self.has_run.load(Ordering::Relaxed) => unable(error),
+            None => Failure::CannotStart(format!("programs cannot be started here: {error}")),
+        }
     }
 
     /// Notes how many tasks this launcher has that it has not begun.

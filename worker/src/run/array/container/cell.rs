@@ -5,14 +5,16 @@ use super::{
         folder::{Owner, TaskFolder, Workplace, give_to},
         limits::LAUNCHER_BYTES,
     },
-    ContainerPlan,
+    CLOSED_NETWORKS, ContainerPlan,
     plan::variables,
 };
 use crate::{
     hardware,
     launcher::{self, CONTAINED, IN_ENGINE, MADE, wire::Setup},
 };
-use matrixai_container::{Bind, Blueprint, DiskQuota, EngineJob, IdMap, OVER_QUOTA, OWN, keeper};
+use matrixai_container::{
+    Bind, Blueprint, DISK_FULL, DiskQuota, EngineJob, IdMap, OVER_QUOTA, OWN, is_image_at_fault, keeper,
+};
 use matrixai_proto::v1::Variable;
 use std::{
     fs::{self, File},
@@ -20,13 +22,16 @@ use std::{
     os::{fd::OwnedFd, unix::net::UnixStream},
     path::PathBuf,
     process::Child,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
 };
 
 /// The launcher's folder, and the file with what keeper and runtime write.
 const HOME: &str = "home";
 const SAID: &str = "said";
-const SAID_BYTES_MAX: u64 = 4 << 10;
+const SAID_BYTES_MAX: u64 = 16 << 10;
+/// Old versions of crun warn with these words about each system call that their libseccomp does not know.
+const HARMLESS_WARNING: &str = "unknown seccomp syscall";
+const SCRATCH: &str = "scratch";
 /// What errors of programs say that could not become another user, or give a file to one.
 const ID_WORDS: [&str; 8] = ["chown", "ownership", "setuid", "setgid", "seteuid", "setegid", "setgroups", "setresuid"];
 
@@ -49,10 +54,11 @@ impl Cell {
         cards: Vec<u32>,
     ) -> io::Result<(Self, UnixStream, Child)> {
         let area = workplace.closed_folder('c')?;
-        let (home, scratch, inside) = (area.0.join(HOME), area.0.join("scratch"), format!("{OWN}/{HOME}"));
+        let (home, scratch, inside) = (area.0.join(HOME), area.0.join(SCRATCH), format!("{OWN}/{HOME}"));
         [&home, &scratch].into_iter().try_for_each(fs::create_dir)?;
         give_to(&home, plan.owner())?;
         let (devices, gpus) = plan.equipment.gpus(&cards)?;
+        let devices = if plan.layers.is_empty() { devices.for_host_system() } else { devices };
         let (mut command, mut binds) = plan.equipment.runtime.own_program()?;
         let engine = plan.equipment.runtime.engine.clone().map(|engine| EngineJob {
             engine,
@@ -71,6 +77,7 @@ impl Cell {
         let env = variables(&devices.env).collect();
         let blueprint = Blueprint {
             crun: plan.equipment.runtime.crun.clone(),
+            crun_ignores_default_errno: plan.equipment.runtime.crun_ignores_default_errno,
             engine,
             ids: plan.ids,
             user: plan.user.clone(),
@@ -83,6 +90,8 @@ impl Cell {
             command,
             command_dir: inside,
             networking: plan.networking.clone(),
+            closed_networks_file: plan.equipment.folder.0.join(CLOSED_NETWORKS),
+            worker_cgroups: fs::read_to_string("/proc/self/cgroup").unwrap_or_default(),
             devices,
             shm_bytes: if plan.memory_bytes == 0 { workplace.ram_bytes() } else { plan.memory_bytes } / 2,
             quotas: [written].into_iter().chain(plan.quotas.iter().cloned()).collect(),
@@ -131,7 +140,19 @@ impl Cell {
     pub(in crate::run::array) fn last_words(&self) -> String {
         let mut bytes = Vec::new();
         File::open(self.area.0.join(SAID)).and_then(|file| file.take(SAID_BYTES_MAX).read_to_end(&mut bytes)).ok();
-        String::from_utf8_lossy(&bytes).trim().trim_start_matches("matrixai: ").to_owned()
+        let said = String::from_utf8_lossy(&bytes);
+        let lines: Vec<&str> = said.lines().filter(|line| !line.contains(HARMLESS_WARNING)).collect();
+        lines.join("\n").trim().trim_start_matches("matrixai: ").to_owned()
+    }
+
+    /// Records that its first process is ready, so that code of the job runs from now on.
+    pub(in crate::run::array) fn note_started(&self) {
+        self.plan.has_run.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the job's image or files, and not the machine, kept it from starting.
+    pub(in crate::run::array) fn is_job_at_fault(&self) -> bool {
+        is_image_at_fault(&self.area.0.join(SCRATCH)) || self.excess().is_some_and(|why| why != DISK_FULL)
     }
 
     /// Why it was ended, if that was for what it wrote.

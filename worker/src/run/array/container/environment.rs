@@ -6,7 +6,7 @@
 
 use super::{
     super::{
-        super::Job,
+        super::{Failure, Job},
         bundle::Setback,
         folder::TaskFolder,
         inputs::Inputs,
@@ -60,6 +60,10 @@ pub(super) async fn provide(
     let turn = job.env.workplace.environments.of(links[0].clone());
     let _turn = turn.lock().await;
     if !links.iter().any(|link| link.is_dir()) {
+        if image.is_none() && !std::env::split_paths(SYSTEM_PATH).any(|folder| folder.join("python3").exists()) {
+            let why = "this machine has no python3: name an --image that has it, such as python:3.12";
+            return Err(Failure::CannotStart(why.to_owned()).into());
+        }
         let built = TaskFolder(folder.join(format!("new-{}", hex::encode(key))));
         let (mut builder, place, target) = (plan.clone(), built.0.clone(), inside.clone());
         let prepare = move || {
@@ -111,10 +115,12 @@ fn base(image: Option<&Image>) -> Hash {
 async fn build(job: &Job, plan: ContainerPlan, arguments: [&str; 2]) -> Result<(), Setback> {
     let workplace = &job.env.workplace;
     tracing::info!("building a Python environment");
-    let mut launcher = Launcher::contain(workplace, Arc::new(plan), &[]).await?;
+    let plan = Arc::new(plan);
+    let mut launcher =
+        Launcher::contain(workplace, Arc::clone(&plan), &[]).await.map_err(|error| plan.failure(&error))?;
     let argv = ["python3", "-c", BUILDER].into_iter().chain(arguments).map(str::to_owned).collect();
     launcher.set_up(Setup { argv, time_limit_s: BUILD_S_MAX, ..Setup::default() });
-    launcher.give(Order::default(), workplace, &Inputs::default(), None).await?;
+    launcher.give(Order::default(), workplace, &Inputs::default(), None).await.map_err(|error| plan.failure(&error))?;
     let why = match launcher.answer().await {
         Answer::Done(_, record) if succeeded(&record) => return Ok(()),
         Answer::Done(_, record) if record.end == launcher::TIMED_OUT => format!("it took more than {BUILD_S_MAX} s"),
@@ -125,6 +131,7 @@ async fn build(job: &Job, plan: ContainerPlan, arguments: [&str; 2]) -> Result<(
             let record = Finished::take(workplace, launcher.home(), (&[], false), &order, *record).await.last_words();
             String::from_utf8_lossy(&record.stderr).trim_end().to_owned()
         }
+        Answer::Gone(_, error) if !launcher.was_ready() => return Err(plan.failure(&error).into()),
         Answer::Gone(_, error) => error.to_string(),
         Answer::Nothing | Answer::Behind(_) | Answer::Spent(_) => "its container has ended".to_owned(),
     };

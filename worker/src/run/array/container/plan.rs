@@ -13,12 +13,16 @@ use crate::{agent::Array, artifacts::blocking};
 use matrixai_container::{Bind, ContainerUser, DiskQuota, IdMap, Networking, OWN, Shelved, Stack, bytes_of, remove};
 use matrixai_proto::v1::{self, Variable};
 use matrixai_protocol::array::DISK_GIB;
+use rustix::io::Errno;
 use std::{
     fs::{self, Permissions},
     io,
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 /// The working folder where an image names none but its root, which cannot be an overlay of its own.
@@ -48,6 +52,8 @@ pub(in crate::run::array) struct ContainerPlan {
     pub(super) memory_bytes: u64,
     pub(super) disk_bytes: u64,
     pub(super) tenant: Option<Arc<Tenant>>,
+    /// Whether code of the job has run in one of its containers, or in the one that built its environment.
+    pub(super) has_run: Arc<AtomicBool>,
 }
 
 impl ContainerHost {
@@ -60,20 +66,19 @@ impl ContainerHost {
         has_files: bool,
         files: Option<v1::Pack>,
     ) -> Result<(ContainerPlan, u64), Setback> {
-        let equipment = self.equipment.as_ref().ok_or_else(|| Failure::internal("no container runs here"))?;
+        let equipment = self.equipment_for(container).map_err(Failure::CannotStart)?;
         let (mut plan, mut fetched) = (ContainerPlan::bare(equipment), 0);
         plan.tenant.clone_from(&job.tenant);
         if let Some(image) = &container.image {
             let as_root = matches!(image.user.split(':').next(), Some("" | "0" | "root"));
-            plan.ids = equipment.runtime.ids.map(as_root, equipment.jobs.fetch_add(1, Ordering::Relaxed));
-            (plan.layers, fetched) = layers::fetch(job, equipment, image, plan.ids).await?;
+            plan.ids = equipment.ids().map(as_root, equipment.jobs.fetch_add(1, Ordering::Relaxed));
+            (plan.layers, fetched) = layers::fetch(job, equipment, image, plan.ids).await.map_err(blame_disk)?;
             let has_files = has_files || array.program.each_of.is_some() || !array.program.files_of.is_empty();
             let (job, image) = (job.clone(), image.clone());
             plan = blocking(move || plan.with_image(&job, &image, has_files)).await?;
         } else if equipment.runtime.engine.is_some() {
-            return Err(Setback::Tasks(
-                "this machine runs containers with Docker or Podman, which need an --image".to_owned(),
-            ));
+            let why = "this machine runs containers with Docker or Podman, which need an --image";
+            return Err(Failure::CannotStart(why.to_owned()).into());
         }
         plan.files = pack::unpack(job, files, pack::Use::Overlaid(plan.owner())).await?;
         plan.networking = match (array.spec.gang, container.internet) {
@@ -94,7 +99,7 @@ impl ContainerPlan {
     pub(super) fn bare(equipment: &Arc<Equipment>) -> Self {
         let mut plan = Self {
             equipment: Arc::clone(equipment),
-            ids: equipment.runtime.ids.map(true, equipment.jobs.fetch_add(1, Ordering::Relaxed)),
+            ids: equipment.ids().map(true, equipment.jobs.fetch_add(1, Ordering::Relaxed)),
             user: ContainerUser { home: "/root".to_owned(), ..ContainerUser::default() },
             layers: Vec::new(),
             lent: String::new(),
@@ -109,12 +114,20 @@ impl ContainerPlan {
             memory_bytes: 0,
             disk_bytes: equipment.settings.disk_bytes_max,
             tenant: None,
+            has_run: Arc::default(),
         };
         plan.set("HOME", "/root");
         // Into a pipe Python writes only every 8 KiB.
         plan.set("PYTHONUNBUFFERED", "1");
         plan.env.extend(variables(&equipment.settings.env));
         plan
+    }
+
+    /// How a lease ends when one of these containers does not start through the machine's fault. [`Failure::CannotStart`] refunds the renter, and
+    /// code of the job that has run could have caused the failure.
+    pub(in crate::run::array) fn failure(&self, error: &io::Error) -> Failure {
+        let why = format!("its container cannot be started here: {error}");
+        if self.has_run.load(Ordering::Relaxed) { Failure::Internal(why) } else { Failure::CannotStart(why) }
     }
 
     /// With what the image says of user, folder and environment. Blocks.
@@ -154,7 +167,8 @@ impl ContainerPlan {
         if let Some(wanted) = &container.environment {
             self = environment::provide(job, self, container.image.as_ref(), wanted).await?;
         }
-        Ok(Arc::new(blocking(move || self.with_cache()).await?))
+        let before = self.clone();
+        Ok(Arc::new(blocking(move || self.with_cache()).await.map_err(|error| before.failure(&error))?))
     }
 
     /// Blocks.
@@ -219,10 +233,38 @@ impl ContainerPlan {
     }
 }
 
+/// Makes it the machine's fault when a layer could not be stored for want of a working disk. Errors of unpacking are texts, since they may come
+/// from another process.
+fn blame_disk(setback: Setback) -> Setback {
+    let of_disk = [Errno::NOSPC, Errno::DQUOT, Errno::IO, Errno::ROFS].map(|errno| io::Error::from(errno).to_string());
+    match setback {
+        // The rest of the text names the image and its files, which the ledger must not learn.
+        Setback::Tasks(why) => match of_disk.iter().find(|error| why.ends_with(*error)) {
+            Some(error) => Failure::CannotStart(format!("its image cannot be stored here: {error}")).into(),
+            None => Setback::Tasks(why),
+        },
+        lease @ Setback::Lease(_) => lease,
+    }
+}
+
 /// Of texts `NAME=VALUE`.
 pub(super) fn variables(texts: &[String]) -> impl Iterator<Item = Variable> {
     let pairs = texts.iter().filter(|text| !text.contains('\0')).filter_map(|text| text.split_once('='));
     pairs
         .filter(|(name, _)| !name.is_empty())
         .map(|(name, value)| Variable { name: name.to_owned(), value: value.to_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_disk_is_the_machines_fault_and_a_malformed_layer_is_the_jobs() {
+        let full = format!("image private: at \"a\", {}", io::Error::from(Errno::NOSPC));
+        assert!(
+            matches!(blame_disk(Setback::Tasks(full)), Setback::Lease(Failure::CannotStart(why)) if !why.contains("private"))
+        );
+        assert!(matches!(blame_disk(Setback::Tasks("it is no sound tar archive".to_owned())), Setback::Tasks(_)));
+    }
 }
