@@ -1,7 +1,7 @@
 //! Every verb by hand, each part in a folder of its own, everything over TLS, and what is refused.
 #![allow(clippy::unwrap_used)]
 
-use crate::harness::Cluster;
+use crate::harness::{Cluster, namespaces::isolated};
 use std::{os::unix::fs::PermissionsExt as _, process::Command};
 
 #[test]
@@ -45,7 +45,7 @@ fn a_job_by_hand_and_what_is_refused() {
     payments(&cluster);
     renting(&cluster);
     refusals(&cluster);
-    strangers(&cluster);
+    certificates(&cluster);
     cluster.assert_conserved();
 }
 
@@ -181,23 +181,26 @@ fn refusals(cluster: &Cluster) {
     assert_eq!(cluster.run(&["account", "list"])["accounts"], before);
 }
 
-/// Who does not trust the cluster's CA, or speaks plaintext, reaches nobody; certificates are never replaced.
-fn strangers(cluster: &Cluster) {
-    let outside = Command::new(env!("CARGO_BIN_EXE_matrixai"))
-        .args(["account", "list", "--cluster", "192.0.2.1:7600"])
-        .env_remove("MATRIXAI_TLS_CA")
-        .output()
-        .unwrap();
-    assert_eq!(outside.status.code(), Some(2), "plaintext to another machine is wrong usage");
-    assert!(String::from_utf8_lossy(&outside.stderr).contains("--tls-ca"), "{outside:?}");
-    let exposed = Command::new(env!("CARGO_BIN_EXE_matrixai"))
-        .args(["coordinator", "--data", "exposed", "--grpc", "0.0.0.0:0", "--web", "127.0.0.1:0"])
-        .current_dir(cluster.home.path())
-        .output()
-        .unwrap();
-    assert_eq!(exposed.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&exposed.stderr).contains("needs TLS"), "{exposed:?}");
+/// If a guard failed, these commands would dial or listen beyond loopback. They therefore run where there is no other network.
+#[test]
+fn plaintext_is_refused_beyond_loopback() {
+    isolated("by_hand::plaintext_is_refused_beyond_loopback", || {
+        let home = tempfile::tempdir().unwrap();
+        let attempt = |args: &[&str]| {
+            let mut command = Command::new(env!("CARGO_BIN_EXE_matrixai"));
+            command.args(args).env_remove("MATRIXAI_TLS_CA").current_dir(home.path()).output().unwrap()
+        };
+        let outside = attempt(&["account", "list", "--cluster", "192.0.2.1:7600"]);
+        assert_eq!(outside.status.code(), Some(2), "plaintext to another machine is wrong usage");
+        assert!(String::from_utf8_lossy(&outside.stderr).contains("--tls-ca"), "{outside:?}");
+        let exposed = attempt(&["coordinator", "--data", "exposed", "--grpc", "0.0.0.0:0", "--web", "127.0.0.1:0"]);
+        assert_eq!(exposed.status.code(), Some(2));
+        assert!(String::from_utf8_lossy(&exposed.stderr).contains("needs TLS"), "{exposed:?}");
+    });
+}
 
+/// Certificates are never replaced, and none is made with the key of another authority.
+fn certificates(cluster: &Cluster) {
     let before = std::fs::read(cluster.home.path().join("certs/ca.key")).unwrap();
     let (code, said) = cluster.attempt(&["certs", "ca"]).unwrap_err();
     assert!(code == 4 && said.contains("not replaced"), "{said}");

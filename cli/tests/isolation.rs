@@ -2,9 +2,19 @@
 //! passes `/dev/zero` and `/dev/full` off as two cards.
 #![allow(clippy::unwrap_used)]
 
-use crate::harness::{Cluster, images, person::Person};
+use crate::harness::{
+    Cluster, Process, images,
+    namespaces::{Host, isolated, shell, skip},
+    person::Person,
+};
 use serde_json::json;
-use std::{fs, net::TcpListener};
+use std::{
+    fs::{self, Permissions},
+    io::{Read as _, Write as _},
+    net::{TcpListener, TcpStream},
+    os::unix::fs::PermissionsExt as _,
+};
+use tar::EntryType::{Directory, Fifo, Link, Regular, Symlink};
 
 #[test]
 fn a_container_is_confined_and_its_worker_lives_on() {
@@ -30,18 +40,6 @@ fn a_container_is_confined_and_its_worker_lives_on() {
     let root = run("--memory 200MiB", &script);
     assert!(root.stdout.starts_with("0\nrefused\n") && root.stdout.contains(" 100 "), "{root:?}");
 
-    // With the internet it has an interface, and names are asked of a forwarder; the host stays out of reach.
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.set_nonblocking(true).unwrap();
-    let script = format!(
-        "ls /sys/class/net | wc -l; nc -w 1 127.0.0.1 {} || echo closed; busybox ip link set lo down || echo not its own",
-        listener.local_addr().unwrap().port()
-    );
-    let online = run("--internet", &script);
-    assert!(online.stdout.ends_with("closed\nnot its own\n") && listener.accept().is_err(), "{online:?}");
-    let interfaces = |written: &str| written.lines().next().unwrap().parse::<u32>().unwrap();
-    assert_eq!(interfaces(&run("", "ls /sys/class/net | wc -l").stdout) + 1, interfaces(&online.stdout));
-
     let full = run(
         "",
         "echo begun; i=0; while :; do i=$((i + 1)); dd if=/dev/zero of=/$i bs=1M count=1 2> /dev/null; sleep 0.01; done",
@@ -54,8 +52,13 @@ fn a_container_is_confined_and_its_worker_lives_on() {
         assert!(bomb.status == 124 && bomb.stderr.contains("can't fork"), "{bomb:?}");
         let greedy = run("--memory 64MiB", "dd if=/dev/zero of=/dev/null bs=500M count=1");
         assert!(greedy.status == 137 && greedy.stderr.contains("more memory than the 64 MiB"), "{greedy:?}");
+        // Its limit includes 64 MiB for the launcher and the runtime.
+        let script = "cd /sys/fs/cgroup; [ -d memory ] && cd memory; for file in memory.max memory.limit_in_bytes; do \
+            cat $file && { echo 1000000000 > $file || echo read-only; }; done";
+        assert_eq!(run("--memory 200MiB", script).stdout, format!("{}\nread-only\n", 264 << 20));
     } else {
         assert_eq!(machine["features"]["limits"], false, "the offer says that nothing limits them: {machine}");
+        skip("the limits of containers cannot be tested without control groups");
     }
 
     let script = "echo $DRIVER $CUDA_VISIBLE_DEVICES; ls /dev/mock* && echo written > /dev/mock1";
@@ -71,4 +74,162 @@ fn a_container_is_confined_and_its_worker_lives_on() {
     let network = fs::read_link("/proc/self/ns/net").unwrap();
     let told = [0, 1].map(|rank| format!("{rank} {rank} of 2 at 127.0.0.1\n{}\n", network.display()));
     assert_eq!(run("--gang --tasks 2", script).stdout, told.concat());
+}
+
+#[test]
+fn no_layer_supplies_a_mount_point() {
+    let mut cluster = Cluster::found_without_measuring();
+    let me = Person::new(&cluster, "me");
+    // The links of the images aim at this folder of the host, to which every user may write.
+    let decoy = tempfile::tempdir().unwrap();
+    fs::set_permissions(decoy.path(), Permissions::from_mode(0o777)).unwrap();
+    let (folder, file) = (decoy.path().display().to_string(), decoy.path().join("file").display().to_string());
+    let (folder, file) = (folder.as_bytes(), file.as_bytes());
+    let library = json!({ "hostPath": "/etc/passwd", "containerPath": "/lib/mock/libmock.so" });
+    let card = json!({ "name": "0", "containerEdits": { "deviceNodes": [{ "path": "/dev/mock0", "hostPath": "/dev/zero" }], "mounts": [library] } });
+    me.write("cdi/mock.json", &json!({ "kind": "mock.example/gpu", "devices": [card] }).to_string());
+    let cdi = me.folder.join("cdi");
+    me.add_worker(
+        &mut cluster,
+        &format!("programs = 'owner'\ntask_gpus = '0'\n[containers]\ncdi = ['{}']\n", cdi.display()),
+    );
+    let run = |working_dir: &str, layers: &[images::Layer<'_>], script: &str| {
+        images::save_with(
+            &me.folder.join("box.tar"),
+            &json!({ "Env": ["PATH=/bin"], "WorkingDir": working_dir }),
+            layers,
+        );
+        let ended = me.types("run --image box.tar --no-folder --gpus 1 -- sh -c", script);
+        assert_eq!(fs::read_dir(decoy.path()).unwrap().count(), 0, "{layers:?}");
+        ended
+    };
+
+    let links = [
+        ("dev", Symlink, folder),
+        ("proc", Symlink, folder),
+        (".matrixai", Symlink, folder),
+        ("lib", Symlink, b"usr/lib"),
+    ];
+    let within = [
+        ("dev", Directory, &b""[..]),
+        ("dev/.wh..wh..opq", Regular, b""),
+        ("dev/console", Symlink, file),
+        ("dev/null", Symlink, file),
+        ("dev/ptmx", Symlink, file),
+        ("dev/shm", Symlink, folder),
+        ("top", Symlink, b"/"),
+        ("top/dev/supplied", Regular, b""),
+        ("etc/hosts", Symlink, file),
+        ("dev/mock0", Link, b"etc/hosts"),
+        ("etc/resolv.conf", Symlink, b"/dev/ptmx"),
+        ("etc/passwd", Fifo, b""),
+        ("usr/lib/mock/libmock.so", Symlink, file),
+        ("sys/fs/cgroup", Symlink, folder),
+    ];
+    let whiteouts = [
+        (".wh.dev", Regular, &b""[..]),
+        (".wh.proc", Regular, b""),
+        (".wh.sys", Regular, b""),
+        (".wh..matrixai", Regular, b""),
+    ];
+    let script = "for name in /dev /dev/shm /proc/1 /sys/fs/cgroup; do [ -d $name -a ! -L $name ] || echo $name; done; \
+        for name in /dev/null /dev/mock0; do [ -c $name -a ! -L $name ] || echo $name; done; \
+        for name in /etc/hosts /etc/resolv.conf /lib/mock/libmock.so; do [ -f $name -a ! -L $name ] || echo $name; done; \
+        ls /dev/supplied /dev/console 2> /dev/null; head -c 5 /usr/lib/mock/libmock.so; head -c 9 /etc/hosts";
+    for layers in [&[&links[..], &within][..], &[&within, &links], &[&links, &within, &whiteouts]] {
+        let ended = run("", layers, script);
+        assert_eq!((ended.status, ended.stdout.as_str()), (0, "root:127.0.0.1"), "{ended:?}");
+    }
+
+    // Where a mount point cannot be made safely the task fails as the job's own fault, with a record.
+    for (working_dir, link, target, why) in [
+        ("", "etc", "/dev", "leads into /dev"),
+        ("", "lib", "/proc/self/root", "leads into /proc"),
+        ("/app", "app", "/", "a link to the root folder"),
+        ("/app", "app", "/.matrixai/home", "leads into /.matrixai"),
+    ] {
+        let ended = run(working_dir, &[&[(link, Symlink, target.as_bytes())]], "true");
+        assert!(ended.status == 127 && ended.stderr.contains(why), "{ended:?}");
+    }
+}
+
+/// Answers every connection with `reached`, on all addresses of the calling thread's namespace. Returns its port.
+fn listen() -> u16 {
+    let listener = TcpListener::bind("0.0.0.0:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    std::thread::spawn(move || listener.incoming().flatten().for_each(|mut caller| drop(caller.write_all(b"reached"))));
+    port
+}
+
+/// The test's own namespace is the home router and everything behind it. The worker's host is a second namespace.
+#[test]
+fn the_firewall_closes_the_host_its_networks_and_its_routers_outside_address() {
+    isolated("isolation::the_firewall_closes_the_host_its_networks_and_its_routers_outside_address", || {
+        if let Err(error) = fs::OpenOptions::new().read(true).write(true).open("/dev/net/tun") {
+            return skip(&format!("containers have no network without /dev/net/tun: {error}"));
+        }
+        let (public, opened, outside, next_outside) = ("198.51.100.1", "10.1.2.3", "203.0.113.9", "203.0.113.10");
+        let private = ["10.9.9.9", "172.16.0.9", "100.64.0.9", "169.254.7.7"];
+        // The host has a second network, whose addresses are not private: only the host's routes say that it is closed.
+        let (router, neighbour, own) = ("192.168.7.1", "192.0.2.1", "192.0.2.2");
+        let host = Host::start();
+        for address in [public, opened, outside, next_outside].iter().chain(&private) {
+            shell(&format!("ip address add {address}/32 dev lo"));
+        }
+        shell(&format!(
+            "ip link add lan type veth peer name eth0 netns {0}; ip link add office type veth peer name eth1 netns {0}
+            ip address add {router}/24 dev lan; ip address add {neighbour}/24 dev office; ip link set lan up; ip link set office up
+            nft 'add table ip home; add chain ip home translate {{ type nat hook input priority 100; }}
+                add chain ip home forget {{ type filter hook input priority 0; }}; add rule ip home translate iifname lan snat to {outside}'",
+            host.id()
+        ));
+        host.within(|| {
+            shell(&format!(
+                "ip address add 192.168.7.2/24 dev eth0; ip address add {own}/24 dev eth1; ip link set eth0 up; ip link set eth1 up
+                ip route add default via {router}"
+            ));
+        });
+        let (world_port, host_port) = (listen(), host.within(listen));
+        let in_world = [public, opened, outside, next_outside, router, neighbour].into_iter().chain(private);
+        let targets: Vec<(&str, u16)> =
+            in_world.map(|address| (address, world_port)).chain([(own, host_port), ("127.0.0.1", host_port)]).collect();
+        // pasta dials from the host, so without the rules a container would reach whatever the host reaches.
+        for target in &targets {
+            let mut answer = String::new();
+            host.within(|| TcpStream::connect(target).unwrap().read_to_string(&mut answer).unwrap());
+            assert_eq!(answer, "reached", "{target:?}");
+        }
+
+        let (cluster, ca) = Cluster::found_alone_at(public);
+        let mut me = Person::new(&cluster, "me");
+        me.env.push(("MATRIXAI_TLS_CA", ca.clone()));
+        me.write("worker/worker.toml", &format!("programs = 'owner'\n[containers]\nopen_networks = ['{opened}']\n"));
+        let (join, key, folder) =
+            (cluster.addresses().join(","), me.key.display().to_string(), me.folder.join("worker"));
+        let args =
+            ["worker", "--join", &join, "--data", "data", "--owner", &key, "--config", "worker.toml", "--tls-ca", &ca];
+        // Not started from a thread in the namespace, because the worker may end with the thread that started it.
+        let enter = [&format!("--net=/proc/{}/ns/net", host.id()), crate::harness::PROGRAM];
+        let worker = Process::attempt("nsenter".as_ref(), &folder, &[&enter[..], &args].concat()).unwrap();
+        assert_eq!(worker.ready["containers_missing"], json!(null));
+        images::save(&me.folder.join("box.tar"), &json!({ "Env": ["PATH=/bin"], "Entrypoint": ["sh", "-c"] }));
+        // pasta accepts a connection only after the listener has. All are tried at once, because a rejected one takes a second.
+        let attempt =
+            |(address, port): &(&str, u16)| format!("nc -w 60 {address} {port} -e /bin/echo && echo {address} & ");
+        let attempts: String = targets.iter().map(attempt).collect();
+        let script = format!("({attempts} wait) | busybox sort; busybox ip link set lo down || echo confined");
+        let reached = |options: &str| me.reads(&format!("run --image box.tar --no-folder {options} --"), &script);
+
+        assert_eq!(reached(""), "confined\n");
+        assert_eq!(reached("--internet"), format!("{opened}\n{public}\n{next_outside}\nconfined\n"));
+
+        shell(&format!(
+            "nft 'flush chain ip home translate; add rule ip home translate iifname lan snat to {next_outside}
+                add rule ip home forget iifname lan ct reply ip daddr {outside} reject with tcp reset'"
+        ));
+        cluster.until("the worker learns its new outside address", |_| {
+            fs::read_to_string(folder.join("log.txt")).unwrap().contains(next_outside)
+        });
+        assert_eq!(reached("--internet"), format!("{opened}\n{public}\nconfined\n"));
+    });
 }

@@ -17,6 +17,14 @@ const APPLETS: &str = "sh cat echo id ls env pwd test mkdir rm touch sleep dd nc
 
 /// Writes an archive as `docker save` does. Its second layer removes `/old` and adds `/srv/greeting`. `config`: `Entrypoint`, `User` and so on.
 pub fn save(file: &Path, config: &Value) {
+    save_with(file, config, &[]);
+}
+
+/// A layer's paths, each with its kind and its bytes. Of a link the bytes are its target.
+pub type Layer<'a> = &'a [(&'a str, EntryType, &'a [u8])];
+
+/// The same with more layers on top.
+pub fn save_with(file: &Path, config: &Value, more: &[Layer<'_>]) {
     let busybox = fs::read("/bin/busybox").expect(MISSING);
     let links: Vec<String> = APPLETS.split(' ').map(|name| format!("bin/{name}")).collect();
     let mut lower: Vec<(&str, EntryType, &[u8])> = vec![
@@ -30,23 +38,21 @@ pub fn save(file: &Path, config: &Value) {
         ("srv", EntryType::Directory, b""),
         ("srv/greeting", EntryType::Regular, b"from the image\n"),
     ];
-    let layers = [archive(&lower), archive(&upper)];
-    let diff_ids = layers.each_ref().map(|layer| format!("sha256:{}", hex::encode(sha256(&[layer]))));
+    let layers: Vec<Vec<u8>> = [&lower[..], &upper].iter().chain(more).map(|layer| archive(layer)).collect();
+    let diff_ids: Vec<String> =
+        layers.iter().map(|layer| format!("sha256:{}", hex::encode(sha256(&[layer])))).collect();
+    let names: Vec<String> = (1..=layers.len()).map(|number| format!("{number}.tar")).collect();
     let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
     let config = json!({ "architecture": architecture, "os": "linux", "config": config, "rootfs": { "type": "layers", "diff_ids": diff_ids } }).to_string();
     let name = format!("{}.json", hex::encode(sha256(&[config.as_bytes()])));
-    let manifest = json!([{ "Config": name, "RepoTags": ["box:1"], "Layers": ["1.tar", "2.tar"] }]).to_string();
-    let files = [
-        (name.as_str(), config.as_bytes()),
-        ("1.tar", &layers[0]),
-        ("2.tar", &layers[1]),
-        ("manifest.json", manifest.as_bytes()),
-    ];
-    fs::write(file, archive(&files.map(|(name, bytes)| (name, EntryType::Regular, bytes)))).unwrap();
+    let manifest = json!([{ "Config": name, "RepoTags": ["box:1"], "Layers": names }]).to_string();
+    let mut files = vec![(name.as_str(), EntryType::Regular, config.as_bytes())];
+    files.extend(names.iter().zip(&layers).map(|(name, layer)| (name.as_str(), EntryType::Regular, &layer[..])));
+    files.push(("manifest.json", EntryType::Regular, manifest.as_bytes()));
+    fs::write(file, archive(&files)).unwrap();
 }
 
-/// Of a link the bytes are its target.
-fn archive(entries: &[(&str, EntryType, &[u8])]) -> Vec<u8> {
+fn archive(entries: Layer<'_>) -> Vec<u8> {
     let mut builder = Builder::new(Vec::new());
     for (path, kind, bytes) in entries {
         let mut header = Header::new_gnu();
@@ -55,8 +61,9 @@ fn archive(entries: &[(&str, EntryType, &[u8])]) -> Vec<u8> {
         header.set_uid(0);
         header.set_gid(0);
         header.set_mtime(0);
-        header.set_size(if kind.is_symlink() { 0 } else { bytes.len() as u64 });
-        if kind.is_symlink() {
+        let is_link = kind.is_symlink() || kind.is_hard_link();
+        header.set_size(if is_link { 0 } else { bytes.len() as u64 });
+        if is_link {
             builder.append_link(&mut header, path, str::from_utf8(bytes).unwrap()).unwrap();
         } else {
             builder.append_data(&mut header, path, *bytes).unwrap();

@@ -5,6 +5,7 @@ pub mod client;
 pub mod collector;
 pub mod images;
 pub mod machine;
+pub mod namespaces;
 pub mod person;
 pub mod trainings;
 

@@ -1,0 +1,112 @@
+//! Network namespaces for tests whose traffic is not meant for loopback. They have no link or route to the machine's own network.
+
+use super::{Cluster, Process};
+use rustix::{
+    process::geteuid,
+    thread::{LinkNameSpaceType, move_into_link_name_space},
+};
+use std::{
+    env,
+    fs::File,
+    io::{Read as _, Write as _},
+    os::fd::AsFd as _,
+    process::{Child, Command, Stdio},
+};
+
+/// Set for a test that was started again in its namespace.
+const INSIDE: &str = "MATRIXAI_TEST_IN_NAMESPACE";
+
+/// Runs `body` in a new network namespace that has only loopback, by starting the test of this name again there. A user other than root also
+/// gets a user namespace. Where neither can be made the test is reported as skipped.
+pub fn isolated(test: &str, body: impl FnOnce()) {
+    if env::var_os(INSIDE).is_some() {
+        shell("ip link set lo up");
+        return body();
+    }
+    let unshare = || {
+        let mut command = Command::new("unshare");
+        command.args((!geteuid().is_root()).then_some("--map-root-user")).arg("--net").stdin(Stdio::null());
+        let path = env::var("PATH").unwrap_or_default();
+        command.env("PATH", format!("{path}:/usr/sbin:/sbin"));
+        command
+    };
+    match unshare().args(["ip", "link", "set", "lo", "up"]).output() {
+        Ok(tried) if tried.status.success() => {}
+        tried => return skip(&format!("{test} cannot make a network namespace: {tried:?}")),
+    }
+    let mut again = unshare();
+    again.arg(env::current_exe().unwrap()).args([test, "--exact", "--nocapture"]).env(INSIDE, "1");
+    let ended = again.stderr(Stdio::inherit()).output().unwrap();
+    let report = String::from_utf8_lossy(&ended.stdout);
+    assert!(ended.status.success() && report.contains(" 1 passed"), "{report}");
+}
+
+/// Reports that a test cannot run on this machine.
+pub fn skip(why: &str) {
+    // Not with `eprintln!`, whose output the test harness hides when a test passes.
+    std::io::stderr().write_all(format!("SKIPPED: {why}\n").as_bytes()).unwrap();
+}
+
+/// Runs commands that change the network, in the namespace of the calling thread.
+pub fn shell(script: &str) {
+    assert!(env::var_os(INSIDE).is_some(), "only an isolated test may change its network");
+    let ended = Command::new("sh").args(["-ec", script]).output().unwrap();
+    assert!(ended.status.success(), "{script}: {}", String::from_utf8_lossy(&ended.stderr));
+}
+
+/// Another network namespace of an isolated test. It lasts until this is dropped.
+pub struct Host(Child);
+
+impl Host {
+    pub fn start() -> Self {
+        let mut holder = Command::new("unshare");
+        holder.args(["--net", "sh", "-c", "echo; read -r line"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut host = Self(holder.spawn().unwrap());
+        host.0.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        host.within(|| shell("ip link set lo up"));
+        host
+    }
+
+    /// The number by which `ip` knows the namespace.
+    pub fn id(&self) -> u32 {
+        self.0.id()
+    }
+
+    /// Runs `work` on a thread in this namespace. The sockets and processes that it creates stay there.
+    pub fn within<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+        let namespace = File::open(format!("/proc/{}/ns/net", self.id())).unwrap();
+        let enter = || move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
+        std::thread::scope(|scope| {
+            let thread = scope.spawn(|| {
+                enter();
+                work()
+            });
+            thread.join().unwrap()
+        })
+    }
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        self.0.kill().ok();
+        self.0.wait().ok();
+    }
+}
+
+impl Cluster {
+    /// A single coordinator that speaks TLS at an address of an isolated test, and measures no machines. Returns also the authority's certificate.
+    pub fn found_alone_at(address: &str) -> (Self, String) {
+        let mut cluster = Self::empty();
+        let home = cluster.home.path().to_owned();
+        let file = |made: &serde_json::Value| home.join(made.as_str().unwrap()).display().to_string();
+        let ca = file(&cluster.run(&["certs", "ca"])["certificate"]);
+        let key = cluster.run(&["coordinator", "key", "--data", "coordinator-1/data"]);
+        let made = cluster.run(&["certs", "node", key["node_key"].as_str().unwrap(), "--host", address]);
+        let (certificate, private, listen) = (file(&made["certificate"]), file(&made["key"]), format!("{address}:0"));
+        let args = ["coordinator", "--data", "data", "--grpc", &listen, "--web", &listen];
+        let tls = ["--tls-ca", &ca, "--tls-cert", &certificate, "--tls-key", &private];
+        cluster.coordinators.push(Process::start(&home.join("coordinator-1"), &[&args[..], &tls].concat()));
+        cluster.ca = Some(ca.clone());
+        (cluster.init_with("0", &["--no-measuring"], str::to_owned), ca)
+    }
+}
