@@ -11,6 +11,7 @@ pub(crate) mod cluster;
 pub(crate) mod convert;
 mod counted;
 pub(crate) mod drilling;
+mod forwarding;
 pub(crate) mod jobs;
 pub(crate) mod ledger;
 pub(crate) mod market;
@@ -21,20 +22,22 @@ mod routes;
 mod segments;
 mod sharing;
 pub(crate) mod snapshots;
+mod stdin;
 mod stopping;
 mod turn;
 mod twins;
 mod whole;
 mod witness;
 
-use crate::{actors::FRAME_BYTES_MAX, shared::Shared};
+use crate::{actors::FRAME_BYTES_MAX, shared::Shared, stdin::StdinRelay};
 use matrixai_proto::{
     DESCRIPTORS,
     v1::{
         accounts_server::AccountsServer, agent_server::AgentServer, artifacts_server::ArtifactsServer,
         blocks_server::BlocksServer, cluster_server::ClusterServer, drilling_server::DrillingServer,
         jobs_server::JobsServer, ledger_server::LedgerServer, market_server::MarketServer, peer_server::PeerServer,
-        power_server::PowerServer, sharing_server::SharingServer, witness_server::WitnessServer,
+        power_server::PowerServer, sharing_server::SharingServer, stdin_server::StdinServer,
+        witness_server::WitnessServer,
     },
 };
 use matrixai_transport::{Incoming, Places};
@@ -103,6 +106,7 @@ pub(crate) fn services(shared: &Shared) -> Result<Routes, GrpcError> {
         .add(service!(JobsServer, jobs::JobsService, REQUEST_BYTES_MAX))
         .add(service!(DrillingServer, drilling::DrillingService, REQUEST_BYTES_MAX))
         .add(service!(ArtifactsServer, artifacts::ArtifactsService, CHUNK_BYTES_MAX))
+        .add(service!(StdinServer, stdin::StdinService, CHUNK_BYTES_MAX, relay: StdinRelay::default()))
         .add(service!(SharingServer, sharing::SharingService, REQUEST_BYTES_MAX, door: Mutex::default()))
         .add(service!(AgentServer, agent::AgentService, REQUEST_BYTES_MAX))
         .add(service!(PeerServer, raft::PeerService, FRAME_BYTES_MAX, twins: Arc::default())))

@@ -43,6 +43,7 @@ mod shared;
 pub mod snapshots;
 mod startup;
 pub mod state_machine;
+mod stdin;
 mod strangers;
 mod submission;
 mod submitting;

@@ -10,6 +10,8 @@ pub const SESSION: &str = "session";
 pub const ARTIFACT_PUT: &str = "artifact.put";
 /// Method of an envelope that carries a [`crate::v1::ReadClaim`].
 pub const READ: &str = "read";
+/// The claim of a job's owner to write its standard input.
+pub const STDIN_WRITE: &str = "stdin.write";
 /// Method of an envelope that carries a [`crate::v1::PeerClaim`].
 pub const PEER: &str = "peer";
 /// Method of an envelope that carries a [`crate::v1::TransferClaim`].

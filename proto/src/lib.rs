@@ -23,7 +23,31 @@ impl v1::TaskRecords {
     }
 }
 
+impl v1::OutputFile {
+    /// The `kind` of an empty folder.
+    pub const FOLDER: &str = "folder";
+    /// The `kind` of a symbolic link.
+    pub const LINK: &str = "link";
+    /// The `kind` of something that is only named, with the reason in `problem`.
+    pub const SKIPPED: &str = "skipped";
+
+    /// Whether this is a file that was to be kept and could not be.
+    pub fn is_missing(&self) -> bool {
+        self.kind.is_empty() && !self.problem.is_empty()
+    }
+}
+
+impl v1::Pack {
+    /// How many files, empty folders and links it has.
+    pub const fn entries(&self) -> usize {
+        self.files.len() + self.folders.len() + self.links.len()
+    }
+}
+
 impl v1::Bundle {
+    /// The newest `TaskRecord::bundle_revision`.
+    pub const REVISION: u32 = 1;
+
     /// The hashes of all artifacts that it names.
     pub fn artifacts(&self) -> impl Iterator<Item = &[u8]> {
         let image = self.container.iter().flat_map(|container| &container.image);

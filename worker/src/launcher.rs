@@ -10,6 +10,7 @@ mod contained;
 pub(crate) mod family;
 mod files;
 mod gang;
+mod input;
 mod masking;
 pub(crate) mod nobody;
 mod notice;
@@ -39,8 +40,8 @@ use task::Place;
 pub(crate) use contained::MADE;
 pub(crate) use files::{ALL_MADE, left_at, open};
 pub(crate) use task::{
-    BEHIND, ENDS, EXITED, IN_VAIN, INCOMPLETE, NOT_STARTED, SIGNALLED, SPENT, TIMED_OUT, UNABLE, fill, not_started,
-    record_of,
+    BEHIND, ENDS, EXITED, IN_VAIN, INCOMPLETE, NOT_STARTED, SIGNALLED, SPENT, TIMED_OUT, UNABLE, WANTS_INPUT, fill,
+    not_started, record_of,
 };
 pub(crate) use wanted::{KEPT_MAX, fits};
 
@@ -86,11 +87,9 @@ pub(crate) fn run() -> io::Result<()> {
     records.say_ready(outputs.as_ref().err())?;
     let mut place = Place::new(outputs?, container);
     loop {
-        if !orders.wait() && !is_readable(&channel) {
-            // Nothing else is to be done.
-            records.send()?;
-        }
-        let Some(mut order) = orders.next()? else { return Ok(()) };
+        // Records are sent early when nothing else is to be done.
+        let flush = || if is_readable(&channel) { Ok(()) } else { records.send() };
+        let Some(mut order) = orders.next(flush)? else { return Ok(()) };
         if let Some(setup) = order.setup.take() {
             place.set_up(*setup);
         }
@@ -119,6 +118,10 @@ fn confine() -> io::Result<()> {
             apart::open_way_home()?;
         }
         let (user, group) = (rustix::fs::Uid::from_raw(NOBODY), rustix::fs::Gid::from_raw(NOBODY));
+        // Opening `/dev/stdout` or `/dev/stderr` opens the pipe again, which only its owner may do.
+        for pipe in [io::stdout().as_fd(), io::stderr().as_fd()] {
+            rustix::fs::fchown(pipe, Some(user), Some(group))?;
+        }
         set_thread_groups(&[])?;
         set_thread_res_gid(group, group, group)?;
         set_thread_res_uid(user, user, user)?;

@@ -34,6 +34,7 @@ mod sealer;
 mod session;
 mod shell;
 mod submit;
+pub mod symlinks;
 #[cfg(test)]
 mod tests;
 mod text;

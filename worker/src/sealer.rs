@@ -65,9 +65,9 @@ impl Sealer {
         Ok(self.signer.seal(self.cluster_id, ARTIFACT_PUT, random()?, self.expires_ms(), claim.encode_to_vec()))
     }
 
-    /// The claim that this machine reads an artifact for a job.
-    pub(crate) fn read(&self, hash: &Hash, job: [u8; 20]) -> Result<Envelope, SignatureError> {
-        let claim = ReadClaim { subject: hash.to_vec(), job: job.to_vec() };
+    /// The claim that this machine reads an artifact for a job, or the standard input of the job itself.
+    pub(crate) fn read(&self, subject: &[u8], job: [u8; 20]) -> Result<Envelope, SignatureError> {
+        let claim = ReadClaim { subject: subject.to_vec(), job: job.to_vec() };
         Ok(self.signer.seal(self.cluster_id, READ, random()?, self.expires_ms(), claim.encode_to_vec()))
     }
 

@@ -278,7 +278,7 @@ mod tests {
             let layers = vec![v1::ImageLayer { parts: parts(2), ..v1::ImageLayer::default() }];
             let image = Some(v1::Image { layers, name: every.to_owned(), ..v1::Image::default() });
             let bundle = Bundle {
-                files: Some(v1::Pack { files: Vec::new(), parts: parts(1) }),
+                files: Some(v1::Pack { parts: parts(1), ..v1::Pack::default() }),
                 container: Some(v1::Container { image, ..v1::Container::default() }),
                 secrets: vec![3; 32],
                 ..Bundle::default()

@@ -3,15 +3,17 @@
 use super::{
     attestation,
     convert::{self, Found},
+    forwarding,
     market::aside,
     readers,
     stopping::Stopping,
 };
 use crate::shared::Shared;
+use futures::{StreamExt as _, stream::FuturesUnordered};
 use matrixai_proto::v1::{
     Envelope, ExplainArrayReply, ExplainArrayRequest, GetJobRequest, Job, ListJobsReply, ListJobsRequest,
     ListReportsReply, ListReportsRequest, LookAtTaskRequest, PlanArraysReply, PlanArraysRequest, TaskRecord,
-    jobs_server::Jobs,
+    jobs_client::JobsClient, jobs_server::Jobs,
 };
 use matrixai_state::{State, ids::JobId};
 use std::{pin::Pin, sync::Arc, time::Duration};
@@ -20,7 +22,7 @@ use tokio::{
     task::spawn_blocking,
 };
 use tokio_stream::{Stream, wrappers::ReceiverStream};
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 /// Changes waiting for a slow reader; what changes meanwhile is seen in the next one.
 const CHANGES_MAX: usize = 2;
@@ -76,14 +78,15 @@ impl Jobs for JobsService {
 
     async fn look_at_task(&self, request: Request<LookAtTaskRequest>) -> Result<Response<TaskRecord>, Status> {
         let state = self.shared.view_for(request.metadata()).await?;
-        let LookAtTaskRequest { job, task, part, claim } = request.into_inner();
+        let LookAtTaskRequest { job, task, part, claim } = request.get_ref().clone();
         let id = JobId(convert::id("job", &job)?);
         let row = state.array(id).ok_or_else(|| convert::unknown("array", &id))?;
         readers::check_job(&state, claim.as_ref(), id)?;
         let nothing = || Status::not_found("this task does not run now, or has written nothing yet");
         let machine = state.machine_of(row, task).ok_or_else(nothing)?;
-        let answer = self.shared.live().look(machine, id, task, part);
-        let answer = answer.ok_or_else(|| Status::unavailable("the task's machine speaks to another coordinator"))?;
+        let Some(answer) = self.shared.live().look(machine, id, task, part) else {
+            return look_elsewhere(&self.shared, &state, request).await;
+        };
         let silent = |_| Status::deadline_exceeded("the task's machine does not answer");
         let seen = tokio::time::timeout(LOOK_WAIT, answer).await.map_err(silent)?;
         seen.ok().flatten().map(Response::new).ok_or_else(nothing)
@@ -112,6 +115,29 @@ impl Jobs for JobsService {
         });
         Ok(Response::new(Box::pin(Stopping::new(ReceiverStream::new(changes), &self.shared))))
     }
+}
+
+/// Asks the other coordinators what a task has written. The caller may be unable to reach the one that has the machine's session.
+async fn look_elsewhere(
+    shared: &Shared,
+    state: &State,
+    request: Request<LookAtTaskRequest>,
+) -> Result<Response<TaskRecord>, Status> {
+    let others = state.nodes().filter(|_| !forwarding::is_forwarded(&request));
+    let ask = |channel| {
+        let request = forwarding::onward(Request::new(request.get_ref().clone()));
+        tokio::time::timeout(LOOK_WAIT, async move { JobsClient::new(channel).look_at_task(request).await })
+    };
+    let mut answers: FuturesUnordered<_> =
+        others.filter_map(|node| shared.links().channel(node.id.0)).map(ask).collect();
+    while let Some(answer) = answers.next().await {
+        match answer {
+            Ok(Ok(record)) => return Ok(Response::new(record.into_inner())),
+            Ok(Err(status)) if status.code() == Code::NotFound => return Err(status),
+            Ok(Err(_)) | Err(_) => {}
+        }
+    }
+    Err(Status::unavailable("the task's machine has no session with this coordinator, or with one that it reaches"))
 }
 
 /// Sends the job as `state` shows it and after each change, and ends behind its closing.

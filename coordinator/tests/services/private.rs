@@ -298,3 +298,28 @@ async fn no_page_shows_what_is_in_a_bundle() {
         assert_eq!(site::get(cluster.web(0), &path).await.status, 404, "{path}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_owner_writes_standard_input_and_no_account_reads_it() {
+    let (cluster, (owner, _), (stranger, _)) = two_accounts().await;
+    put(&cluster, 0, &owner, DATA, &VAULT).await;
+    let job = submit(&cluster, &owner, DATA, true).await;
+    let subject = v1::ReadClaim { subject: job.clone(), job: Vec::new() };
+    // At the leader and through both followers.
+    for at in 0..3 {
+        let client = || v1::stdin_client::StdinClient::new(cluster.channel(at));
+        let write = async |claim: Option<Envelope>| {
+            let request = v1::WriteStdinRequest { job: job.clone(), claim, ended: true, ..Default::default() };
+            client().write_stdin(request).await.map(drop).map_err(|status| status.code())
+        };
+        assert_eq!(write(Some(seal(&cluster, &owner, envelope::STDIN_WRITE, &subject))).await, Ok(()));
+        assert_eq!(write(Some(seal(&cluster, &stranger, envelope::STDIN_WRITE, &subject))).await, DENIED);
+        assert_eq!(write(Some(read_claim(&cluster, &owner, &job))).await, Err(Code::InvalidArgument));
+        assert_eq!(write(None).await, Err(Code::Unauthenticated));
+        for signer in [&owner, &stranger] {
+            let request =
+                v1::ReadStdinRequest { job: job.clone(), claim: Some(read_claim(&cluster, signer, &job)), offset: 0 };
+            assert_eq!(client().read_stdin(request).await.map(drop).map_err(|status| status.code()), DENIED);
+        }
+    }
+}

@@ -6,6 +6,7 @@ use super::{
     wanted::{self, Folder, KEPT_MAX},
     wire::Order,
 };
+use crate::symlinks::{destination_of, portable_target};
 use matrixai_proto::v1::OutputFile;
 use matrixai_protocol::array::{KEPT_BYTES_MAX, within};
 use rustix::fs::OFlags;
@@ -32,8 +33,8 @@ pub(crate) fn left_at(order: &Order, place: impl std::fmt::Display) -> String {
 /// Takes what these names stand for out of a task's folder.
 pub(super) fn keep(names: &[String], order: &Order, folder: Folder<'_>) -> Vec<OutputFile> {
     let mut kept = Kept::new(order, folder);
-    for name in names {
-        let name = fill(name, order);
+    let names: Vec<String> = names.iter().map(|name| fill(name, order)).collect();
+    for name in names.iter().cloned() {
         match wanted::files(&name, folder) {
             Ok(found) => found.into_iter().for_each(|path| kept.add(path, None)),
             Err(_) if within(&name) && folder.shown.is_some_and(|shown| shown.join(&name).is_file()) => {
@@ -42,19 +43,37 @@ pub(super) fn keep(names: &[String], order: &Order, folder: Folder<'_>) -> Vec<O
             Err(problem) => kept.add(name, Some(problem)),
         }
     }
+    // What is asked for by its own name must arrive with its contents, or the task has failed.
+    for file in kept.files.iter_mut().filter(|file| names.contains(&file.path)) {
+        let destination = destination_of(&file.path, &file.target);
+        let is_kept = |to: &String| kept.paths.iter().any(|path| Path::new(path).starts_with(to));
+        if let Some(destination) = destination.filter(|to| !is_kept(to)) {
+            file.problem = format!("it is a link to {destination}, which is not kept: add that with --keep");
+        } else if file.kind != OutputFile::SKIPPED {
+            continue;
+        }
+        (file.kind, file.target) = Default::default();
+    }
     kept.files
 }
 
 /// The same of whatever a task has made in a container.
 pub(super) fn keep_all(order: &Order, folder: Folder<'_>) -> Vec<OutputFile> {
     let mut kept = Kept::new(order, folder);
-    let (found, more) = wanted::made(folder);
-    found.into_iter().for_each(|path| kept.add(path, None));
+    let wanted::Made { paths, skipped, more } = wanted::made(folder);
+    paths.into_iter().for_each(|path| kept.add(path, None));
     if more {
         let why =
             format!("at most {KEPT_MAX} files are kept: name those that are wanted (--keep), or pack them (`tar`)");
         kept.add(ALL_MADE.to_owned(), Some(io::Error::other(why)));
     }
+    let skipped = skipped.into_iter().take(KEPT_MAX - kept.files.len());
+    kept.files.extend(skipped.map(|(path, why)| OutputFile {
+        path,
+        kind: OutputFile::SKIPPED.to_owned(),
+        problem: why.to_owned(),
+        ..OutputFile::default()
+    }));
     kept.files
 }
 
@@ -77,24 +96,44 @@ impl<'a> Kept<'a> {
 
     fn add(&mut self, path: String, problem: Option<io::Error>) {
         // Two names may stand for one file.
-        if self.files.len() < KEPT_MAX && self.paths.insert(path.clone()) {
+        if !self.paths.insert(path.clone()) {
+            return;
+        }
+        if let Some(last) = self.files.get_mut(KEPT_MAX - 1) {
+            // Several names have too many files together. The last entry says so, and fails the task.
+            let problem = format!("at most {KEPT_MAX} files are kept: pack them (`tar`)");
+            *last = OutputFile { path, problem, ..OutputFile::default() };
+        } else {
             let mut file = OutputFile { path, ..OutputFile::default() };
-            let problem = problem.or_else(|| self.take(&mut file).err());
-            self.files
-                .push(OutputFile { problem: problem.map(|problem| problem.to_string()).unwrap_or_default(), ..file });
+            if let Some(problem) = problem.or_else(|| self.take(&mut file).err()) {
+                file.problem = problem.to_string();
+            }
+            self.files.push(file);
         }
     }
 
     fn take(&mut self, file: &mut OutputFile) -> io::Result<()> {
         if !within(&file.path) {
+            OutputFile::SKIPPED.clone_into(&mut file.kind);
             return Err(io::Error::other(
                 "this is no path that can be kept: it is too long, or has strange characters",
             ));
         }
-        let path = self.folder.shown.unwrap_or(self.folder.made).join(&file.path);
+        let path = self.folder.root().join(&file.path);
         let found = fs::symlink_metadata(&path)?;
         if !found.is_file() {
-            return Err(io::Error::other("this is no file"));
+            let (kind, description) = if found.is_dir() {
+                (OutputFile::FOLDER, "it is an empty folder".to_owned())
+            } else if !found.is_symlink() {
+                (OutputFile::SKIPPED, "it is a socket, a pipe or a device".to_owned())
+            } else if let Some(target) = portable_target(&fs::canonicalize(self.folder.root())?, &file.path)? {
+                file.target = target;
+                (OutputFile::LINK, format!("it is a link to {}", file.target))
+            } else {
+                (OutputFile::SKIPPED, "it is a link that leads out of the working folder".to_owned())
+            };
+            (file.kind, file.problem) = (kind.to_owned(), description);
+            return Ok(());
         }
         let left = self.all.checked_sub(found.len());
         self.all = left.ok_or_else(|| io::Error::other(format!("all files have more than {KEPT_BYTES_MAX} bytes")))?;
@@ -139,12 +178,62 @@ mod tests {
         assert_eq!((kept[0].path.as_str(), kept[0].data.as_slice(), kept[0].bytes), ("7.txt", &b"seven"[..], 5));
         assert!(kept[0].problem.is_empty() && !kept[0].executable);
         let problems: Vec<&str> = kept[1..].iter().map(|file| file.problem.as_str()).collect();
-        assert_eq!(problems[..2], ["the task has made no file there", "this is no file"]);
+        assert_eq!(
+            problems[..2],
+            ["the task has made no file there", "it is a link that leads out of the working folder"]
+        );
+        assert!(kept[1..].iter().all(OutputFile::is_missing));
         // A pipe that nobody writes to is not waited for.
         let pipe = home.join("pipe");
         assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
         assert_eq!(open(&pipe).unwrap_err().to_string(), "this is no file");
         assert!(problems[2].contains("No such file") && problems[3].contains("no path within"), "{problems:?}");
+    }
+
+    #[test]
+    fn links_and_empty_folders_are_kept_and_the_rest_is_named() {
+        let folder = tempfile::tempdir().unwrap();
+        let (home, out) = (folder.path(), folder.path().join("out"));
+        fs::create_dir_all(out.join("empty")).unwrap();
+        fs::write(out.join("model"), "1").unwrap();
+        fs::write(home.join(".hidden"), "1").unwrap();
+        std::os::unix::fs::symlink(out.join("model"), home.join("latest")).unwrap();
+        std::os::unix::fs::symlink("../..", out.join("outside")).unwrap();
+        std::os::unix::net::UnixListener::bind(out.join("socket")).unwrap();
+        let kinds = |files: &[OutputFile]| -> Vec<String> {
+            files.iter().map(|file| format!("{} {} {}", file.path, file.kind, file.target).trim().to_owned()).collect()
+        };
+        let named = |names: &[&str]| {
+            keep(
+                &names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>(),
+                &Order::default(),
+                Folder::plain(home),
+            )
+        };
+        let expected =
+            ["latest link out/model", "out/empty folder", "out/model", "out/outside skipped", "out/socket skipped"];
+        let kept = named(&["latest", "out"]);
+        assert_eq!(kinds(&kept), expected);
+        assert!(!kept.iter().any(OutputFile::is_missing));
+        assert_eq!(
+            kinds(&keep_all(&Order::default(), Folder::plain(home))),
+            [&expected[..], &[".hidden skipped"]].concat()
+        );
+        let alone = named(&["latest"]);
+        assert!(alone[0].is_missing() && alone[0].problem.contains("out/model, which is not kept"), "{alone:?}");
+    }
+
+    #[test]
+    fn too_many_files_and_strange_names_are_reported() {
+        let folder = tempfile::tempdir().unwrap();
+        for name in ["a", "b"] {
+            fs::create_dir(folder.path().join(name)).unwrap();
+            (0..=KEPT_MAX / 2).for_each(|at| fs::write(folder.path().join(format!("{name}/{at}")), "").unwrap());
+        }
+        fs::write(folder.path().join("a/\n"), "").unwrap();
+        let kept = keep(&["a", "b"].map(str::to_owned), &Order::default(), Folder::plain(folder.path()));
+        assert_eq!((kept[0].path.as_str(), kept[0].kind.as_str()), ("a/\n", OutputFile::SKIPPED));
+        assert!(kept.len() == KEPT_MAX && kept[KEPT_MAX - 1].is_missing());
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! What a launcher is told: tasks, one after the other, and that they are to end, which it also hears while one runs.
 
-use super::wire::{self, Order, Stop};
+use super::wire::{self, InputChunk, Order, Stop};
 use std::{
     collections::VecDeque,
     io::{self, Read as _},
@@ -19,26 +19,31 @@ pub(super) struct Orders<'a> {
     waiting: VecDeque<Order>,
     /// Once it is there nothing more begins.
     stop: Option<Stop>,
+    /// The chunk that the running task has requested, once it has arrived.
+    input: Option<InputChunk>,
 }
 
 impl<'a> Orders<'a> {
     pub(super) fn new(channel: &'a UnixStream) -> Self {
         let (chunk, received, waiting) = (vec![0; READ_BYTES], Vec::new(), VecDeque::new());
-        Self { channel, chunk, received, waiting, stop: None }
+        Self { channel, chunk, received, waiting, stop: None, input: None }
     }
 
-    /// Whether one is here already.
-    pub(super) fn wait(&self) -> bool {
-        !self.waiting.is_empty()
+    /// Takes the chunk of standard input that has arrived.
+    pub(super) const fn take_input(&mut self) -> Option<InputChunk> {
+        self.input.take()
     }
 
-    /// The next task; none when there will be no more.
-    pub(super) fn next(&mut self) -> io::Result<Option<Order>> {
+    /// The next task; none when there will be no more. `before_reading` is called before every read, which may block.
+    pub(super) fn next(&mut self, mut before_reading: impl FnMut() -> io::Result<()>) -> io::Result<Option<Order>> {
         while self.waiting.is_empty() {
+            before_reading()?;
             if !self.hear()? {
                 return Ok(None);
             }
         }
+        // A chunk that arrived too late for the previous task precedes this order, and must not reach the next one.
+        self.input = None;
         Ok(self.waiting.pop_front())
     }
 
@@ -56,6 +61,7 @@ impl<'a> Orders<'a> {
         while let Some(order) = wire::take::<Order>(&mut self.received)? {
             match order.stop {
                 Some(stop) => self.stop = Some(stop),
+                None if order.input.is_some() => self.input = order.input,
                 None => self.waiting.push_back(order),
             }
         }

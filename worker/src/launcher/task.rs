@@ -6,7 +6,9 @@ use super::{
     contained::{self, Container, MADE},
     family,
     files::{self, left_at},
-    gang, is_machines,
+    gang,
+    input::Input,
+    is_machines,
     masking::Masking,
     notice::Notice,
     orders::Orders,
@@ -16,7 +18,7 @@ use super::{
 };
 use crate::hardware::BY_BUS;
 use matrixai_container::remove;
-use matrixai_proto::v1::{TaskRecord, Variable};
+use matrixai_proto::v1::{Bundle, TaskRecord, Variable};
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     fs::{Access, OFlags, access, fcntl_setfl},
@@ -45,7 +47,9 @@ pub(crate) const IN_VAIN: &str = "in_vain";
 pub(crate) const BEHIND: &str = "behind";
 /// Its container cannot be used again. No task ends so: a new one has it.
 pub(crate) const SPENT: &str = "spent";
-/// It exited with 0 and lacks a file that was to be kept.
+/// It runs, and has room for the next chunk of its standard input. No task ends so.
+pub(crate) const WANTS_INPUT: &str = "wants_input";
+/// It exited with 0 and lacks a file that was to be kept, or a part of its standard input.
 pub(crate) const INCOMPLETE: &str = "incomplete";
 
 /// How often a silent task is looked at: how much memory it has, what it left behind. Short ones are looked at, too. Whoever runs longer than that
@@ -74,6 +78,7 @@ pub(super) struct Place {
     found: (String, String, PathBuf),
     stdout: Output,
     stderr: Output,
+    stdin: Input,
 }
 
 /// What came of a process.
@@ -94,6 +99,7 @@ impl Place {
             found: Default::default(),
             stdout,
             stderr,
+            stdin: Input::default(),
         }
     }
 
@@ -124,6 +130,7 @@ impl Place {
         let mut child = match self.command(order).and_then(|mut command| command.spawn()) {
             Ok(child) => child,
             Err(error) => {
+                self.stdin = Input::default();
                 let program = self.setup.argv.first().map_or("", String::as_str);
                 let record = not_started(record, &format!("{program}: {error}"));
                 let there = Path::new(&self.folder_of(order)).is_dir();
@@ -139,6 +146,7 @@ impl Place {
         self.stdout.all = Some(left_at(order, "stdout").into());
         self.stderr.all = Some(left_at(order, "stderr").into());
         let ended = self.follow(&mut child, (limit, grace_s), orders, records, &record)?;
+        self.stdin = Input::default();
         let own = PathBuf::from(self.folder_of(order));
         let folder = self
             .container
@@ -197,6 +205,11 @@ impl Place {
         }
         let checkpoint = Some(&setup.checkpoint).filter(|named| !named.is_empty()).map(|named| working_dir.join(named));
         let as_it_is = |variable: &'_ Variable| (variable.name.clone(), variable.value.clone());
+        let mut stdin = Stdio::null();
+        if setup.has_input {
+            let (input, pipe) = Input::open()?;
+            (self.stdin, stdin) = (input, pipe.into());
+        }
         let mut command = Command::new(&self.found.2);
         command
             .args(argv)
@@ -218,7 +231,7 @@ impl Place {
             .envs(setup.env.iter().map(|variable| (&variable.name, fill(&variable.value, order))))
             .envs(setup.secrets.iter().flat_map(|secrets| &secrets.env).map(as_it_is))
             .current_dir(start_dir)
-            .stdin(Stdio::null())
+            .stdin(stdin)
             .process_group(0);
         Ok(command)
     }
@@ -241,12 +254,24 @@ impl Place {
         let began = Instant::now();
         let (mut status, mut peak_kib, mut notice) = (None, 0, Notice::new(child, limit, grace));
         let mut look_at = Instant::now() + look_every.min(LOOK_FIRST);
-        let (mut tell_at, mut told) = (began + TELL_FIRST, 0);
+        let (mut tell_at, mut told, mut prompted) = (began + TELL_FIRST, 0, began);
         loop {
             let now = Instant::now();
             notice.heed(orders.stop(), now);
             if notice.is_over(now) || status.is_some() && (!notice.is_given() || notice.is_heard()) {
                 break;
+            }
+            if let Some(chunk) = orders.take_input() {
+                self.stdin.receive(chunk);
+                // Somebody may be waiting for the answer, as for the first line.
+                (prompted, tell_at) = (now, tell_at.min(now + TELL_FIRST));
+            }
+            if self.stdin.feed() {
+                let request = TaskRecord { end: WANTS_INPUT.to_owned(), ..record.clone() };
+                if let Err(error) = records.push(&request).and_then(|()| records.send()) {
+                    family::end(process, child, status);
+                    return Err(error);
+                }
             }
             let until_look = look_at.saturating_duration_since(now);
             let until_due = notice.due().map(|due| due.saturating_duration_since(now));
@@ -258,12 +283,15 @@ impl Place {
                 PollFd::new(&self.stdout.reader, PollFlags::IN),
                 PollFd::new(&self.stderr.reader, PollFlags::IN),
             ];
-            fds.extend(end.as_ref().filter(|_| status.is_none()).map(|end| PollFd::new(end, PollFlags::IN)));
+            let watched_end = end.as_ref().filter(|_| status.is_none());
+            fds.extend(watched_end.map(|end| PollFd::new(end, PollFlags::IN)));
+            fds.extend(self.stdin.blocked().map(|pipe| PollFd::new(pipe, PollFlags::OUT)));
             let wait = Timespec { tv_sec: wait.as_secs().try_into().unwrap_or(0), tv_nsec: wait.subsec_nanos().into() };
             let polled = poll(&mut fds, Some(&wait)).is_ok();
             let happened = |place: usize| polled && fds.get(place).is_some_and(|fd| !fd.revents().is_empty());
             let (heard, out, err) = (happened(0), happened(1), happened(2));
-            let over = happened(3) || end.is_none() && status.is_none() && family::has_ended(WaitId::Pid(child));
+            let over = watched_end.is_some() && happened(3)
+                || end.is_none() && status.is_none() && family::has_ended(WaitId::Pid(child));
             let gone = heard && !orders.hear().unwrap_or(false);
             let sent = if gone { Err(io::ErrorKind::BrokenPipe.into()) } else { records.send_if_due(Instant::now()) };
             if sent.is_err() {
@@ -284,7 +312,7 @@ impl Place {
             }
             let written = self.stdout.bytes + self.stderr.bytes;
             if written > told && Instant::now() >= tell_at {
-                (told, tell_at) = (written, Instant::now() + began.elapsed().min(TELL_EVERY));
+                (told, tell_at) = (written, Instant::now() + prompted.elapsed().min(TELL_EVERY));
                 if let Err(error) = records.push(&self.so_far(record)) {
                     family::end(process, child, status);
                     return Err(error);
@@ -351,7 +379,13 @@ pub(crate) fn not_started(record: TaskRecord, why: &str) -> TaskRecord {
 
 /// What is known of a task before it begins.
 pub(crate) fn record_of(order: &Order) -> TaskRecord {
-    TaskRecord { index: order.index, attempt: order.attempt, ..TaskRecord::default() }
+    TaskRecord {
+        index: order.index,
+        attempt: order.attempt,
+        resumed: order.resumes,
+        bundle_revision: Bundle::REVISION,
+        ..TaskRecord::default()
+    }
 }
 
 fn end(ended: &Ended) -> (&'static str, i32) {

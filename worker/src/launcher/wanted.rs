@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeSet, VecDeque},
     fs::{self, Metadata},
     io,
-    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+    os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _},
     path::Path,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -37,11 +37,22 @@ impl<'a> Folder<'a> {
         let changed =
             || UNIX_EPOCH + Duration::new(found.ctime().unsigned_abs(), u32::try_from(found.ctime_nsec()).unwrap_or(0));
         self.since.is_some_and(|since| changed() < since)
-            || found.nlink() > 1 && found.permissions().mode() & ANY_MAY_WRITE == 0
+            || !found.is_dir()
+                && found.nlink() > 1
+                && (found.is_symlink() || found.permissions().mode() & ANY_MAY_WRITE == 0)
+    }
+
+    /// The folder as the task sees it.
+    pub(super) fn root(&self) -> &'a Path {
+        self.shown.unwrap_or(self.made)
+    }
+
+    fn is_empty(&self, path: &str) -> bool {
+        fs::read_dir(self.root().join(path)).is_ok_and(|mut entries| entries.next().is_none())
     }
 }
 
-/// The paths of the files that a name stands for, in order.
+/// The paths that a name stands for, in order: files, links, empty folders, and special files, which are only named.
 ///
 /// # Errors
 /// When there is none, or too many, or somebody has closed a folder.
@@ -55,7 +66,7 @@ pub(super) fn files(name: &str, folder: Folder<'_>) -> io::Result<Vec<String>> {
         Err(_) if !name.contains(['*', '?']) => return found.map(|_| Vec::new()),
         _ => {}
     }
-    let (mut folders, mut files, mut seen) = (vec![String::new()], Vec::new(), 0);
+    let (mut folders, mut files, mut seen, mut has_content) = (vec![String::new()], Vec::new(), 0, false);
     while let Some(at) = folders.pop() {
         for entry in fs::read_dir(folder.made.join(&at))? {
             let entry = entry?;
@@ -68,40 +79,68 @@ pub(super) fn files(name: &str, folder: Folder<'_>) -> io::Result<Vec<String>> {
                 continue;
             }
             let found = entry.metadata()?;
-            if found.is_dir() {
+            if found.is_dir() && !folder.is_empty(&path) {
                 folders.push(path + "/");
-            } else if found.is_file() && fits(name, &path) && !folder.is_input(&found) {
+            } else if fits(name, &path) && !folder.is_input(&found) && !is_whiteout(&found) {
+                has_content |= found.is_file() || found.is_symlink();
                 files.push(path);
             }
         }
     }
-    if files.is_empty() {
+    if !has_content {
         return Err(io::Error::other("the task has made no file there"));
     }
     files.sort_unstable();
     Ok(files)
 }
 
-/// The paths of the files in a folder, those nearest to it first, but for what is hidden and Python's caches; and whether there are more than are kept.
-pub(super) fn made(folder: Folder<'_>) -> (Vec<String>, bool) {
-    let (mut folders, mut files, mut seen) = (VecDeque::from([String::new()]), Vec::new(), 0);
+/// What a task has made in its folder, without Python's caches.
+#[derive(Debug, Default)]
+pub(super) struct Made {
+    /// As in [`files`]. Where there are too many, these are the nearest to the top.
+    pub(super) paths: Vec<String>,
+    /// Paths that are not kept, each with the reason.
+    pub(super) skipped: Vec<(String, &'static str)>,
+    /// Whether there are more than are kept.
+    pub(super) more: bool,
+}
+
+/// An overlay marks a deleted file of a lower layer with this device.
+fn is_whiteout(found: &Metadata) -> bool {
+    found.file_type().is_char_device() && found.rdev() == 0
+}
+
+pub(super) fn made(folder: Folder<'_>) -> Made {
+    let (mut folders, mut made, mut seen) = (VecDeque::from([String::new()]), Made::default(), 0);
     while let Some(at) = folders.pop_front() {
-        for entry in fs::read_dir(folder.made.join(&at)).into_iter().flatten().flatten() {
+        let Ok(entries) = fs::read_dir(folder.made.join(&at)) else {
+            made.skipped.push((at, "it cannot be read"));
+            continue;
+        };
+        for entry in entries.flatten() {
             seen += 1;
-            if seen > SEEN_MAX || files.len() + 1 >= KEPT_MAX {
-                return (files, true);
+            if seen > SEEN_MAX || made.paths.len() + 1 >= KEPT_MAX {
+                return Made { more: true, ..made };
             }
             let name = entry.file_name().to_string_lossy().into_owned();
-            match entry.metadata() {
-                _ if name.starts_with('.') || name == "__pycache__" => {}
-                Ok(found) if found.is_dir() => folders.push_back(format!("{at}{name}/")),
-                Ok(found) if found.is_file() && !folder.is_input(&found) => files.push(format!("{at}{name}")),
-                Ok(_) | Err(_) => {}
+            let (path, Ok(found)) = (format!("{at}{name}"), entry.metadata()) else { continue };
+            let is_made = !folder.is_input(&found);
+            if name == "__pycache__" {
+                continue;
+            } else if name.starts_with('.') {
+                made.skipped.extend(is_made.then_some((path, "it is hidden, and kept only if --keep names it")));
+            } else if is_whiteout(&found) {
+                made.skipped.push((path, "the task deleted it, and deletions are not applied"));
+            } else if found.is_dir() && !folder.is_empty(&path) {
+                folders.push_back(path + "/");
+            } else if is_made {
+                made.paths.push(path);
             }
         }
     }
-    files.sort_unstable();
-    (files, false)
+    made.paths.sort_unstable();
+    made.skipped.sort_unstable();
+    made
 }
 
 /// Whether a name stands for a path.
@@ -207,7 +246,7 @@ mod tests {
         assert_eq!(found("out").unwrap(), ["out/.1", "out/b/2"]);
         assert_eq!(found("*.txt").unwrap(), ["a.txt", "b.txt"]);
         assert_eq!(found("**/2").unwrap(), ["out/b/2"]);
-        assert_eq!(found("*").unwrap(), ["a.txt", "b.txt", "out/.1", "out/b/2"]);
+        assert_eq!(found("*").unwrap(), ["a.txt", "b.txt", "empty", "out/.1", "out/b/2"]);
         assert_eq!(found("c.txt").unwrap(), ["c.txt"], "who names it wants it");
         assert_eq!(found("empty").unwrap_err(), "the task has made no file there");
         assert_eq!(found("*.png").unwrap_err(), "the task has made no file there");

@@ -53,6 +53,26 @@ pub(crate) struct Setup {
     /// In a container: whatever a task makes in its working folder is kept.
     #[prost(bool, tag = "20")]
     pub(crate) keeps_all: bool,
+    /// The task's standard input is a pipe, for which the launcher requests chunks.
+    #[prost(bool, tag = "30")]
+    pub(crate) has_input: bool,
+}
+
+/// A part of the standard input of the running task.
+#[derive(Clone, PartialEq, Message)]
+#[prost(skip_debug)]
+pub(crate) struct InputChunk {
+    #[prost(bytes = "vec", tag = "1")]
+    pub(crate) data: Vec<u8>,
+    /// The input ends after it.
+    #[prost(bool, tag = "2")]
+    pub(crate) last: bool,
+}
+
+impl std::fmt::Debug for InputChunk {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("InputChunk").field("bytes", &self.data.len()).field("last", &self.last).finish()
+    }
 }
 
 /// Variables that no log shows.
@@ -113,6 +133,12 @@ pub(crate) struct Order {
     /// Nothing of the others is there with it.
     #[prost(message, optional, tag = "10")]
     pub(crate) stop: Option<Stop>,
+    /// Input for the running task. No other field is set with it.
+    #[prost(message, optional, tag = "20")]
+    pub(crate) input: Option<InputChunk>,
+    /// The task starts with the files of a checkpoint.
+    #[prost(bool, tag = "21")]
+    pub(crate) resumes: bool,
 }
 
 impl Order {

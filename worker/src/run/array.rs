@@ -23,6 +23,7 @@ mod records;
 mod reporter;
 mod slot;
 mod sources;
+mod stdin;
 mod tasks;
 mod texts;
 mod trial;

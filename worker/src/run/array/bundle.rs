@@ -4,6 +4,7 @@ use super::{
     super::{Failure, Job},
     container::ContainerPlan,
     pack::{self, Unpacked},
+    stdin::StdinSource,
 };
 use crate::{
     agent::Array,
@@ -40,6 +41,7 @@ pub(super) struct Provisions {
     pub(super) container: Option<Arc<ContainerPlan>>,
     /// Whatever tasks make is kept, and nothing is missed.
     pub(super) keeps_all: bool,
+    pub(super) stdin: Option<StdinSource>,
     /// Why no task can start here. It may quote the bundle, so it goes into records, not into the ledger.
     pub(super) obstacle: Option<String>,
 }
@@ -115,10 +117,11 @@ impl Provisions {
         host.admit(array, bundle.container.as_ref()).map_err(Setback::Tasks)?;
         let program = program(&bundle).map_err(Setback::Tasks)?;
         let secrets = secrets(job, &bundle.secrets).await?;
-        let v1::Bundle { salt, checkpoint, files, container, .. } = bundle;
+        let v1::Bundle { salt, checkpoint, files, container, stdin, .. } = bundle;
+        let stdin = stdin.filter(|_| array.spec.tasks == 1).map(|input| StdinSource::new(job, array.job, input));
         let keeps_all = container.as_ref().is_some_and(|container| container.keeps_all);
-        let provisions = Self { salt, secrets, keeps_all, ..Self::default() };
-        let (files, meter) = (files.filter(|pack| !pack.files.is_empty()), Meter::start(job));
+        let provisions = Self { salt, secrets, keeps_all, stdin, ..Self::default() };
+        let (files, meter) = (files.filter(|pack| pack.entries() > 0), Meter::start(job));
         let packed = files.iter().flat_map(|pack| &pack.parts).map(|part| u64::from(part.bytes)).sum::<u64>();
         let provisions = match container {
             None => {

@@ -118,6 +118,11 @@ impl Drop for Checkpoints {
 }
 
 impl Begun {
+    /// Whether the task finds the files of an earlier run.
+    pub(super) const fn resumes(&self) -> bool {
+        self.restored.is_some()
+    }
+
     /// Puts the checkpoint folder into the task's folder, which no program can reach yet.
     pub(super) fn place(&self, task: &Path, owner: Owner) -> io::Result<()> {
         restoring::place(self.restored.as_ref(), task, &self.lease.folder, owner)

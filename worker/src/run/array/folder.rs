@@ -344,13 +344,23 @@ impl Workplace {
         // Removed whatever comes next.
         let mut folder = TaskFolder(self.fresh('f'));
         fs::create_dir(&folder.0)?;
-        for (name, target) in inputs.of(index) {
-            make_folders(&folder.0, name.parent().unwrap_or(Path::new("")), owner)?;
-            // Not a link by name: the folders above may be closed to whom the program runs as.
-            fs::hard_link(target, folder.0.join(name))?;
+        // Inputs may be symbolic links. All folders are made before any of those exists, so that nothing is written through one.
+        for (name, source) in inputs.of(index) {
+            let name = if source.is_some() { name.parent().unwrap_or(Path::new("")) } else { name };
+            make_folders(&folder.0, name, owner)?;
         }
         if let Some(checkpoint) = checkpoint {
             checkpoint.place(&folder.0, owner)?;
+        }
+        for (name, source) in inputs.of(index) {
+            let Some(source) = source else { continue };
+            // Not a link by name: the folders above may be closed to whom the program runs as.
+            match fs::hard_link(source, folder.0.join(name)) {
+                // A restored checkpoint is newer than an input of the same name.
+                Err(error)
+                    if error.kind() == io::ErrorKind::AlreadyExists && checkpoint.is_some_and(Begun::resumes) => {}
+                linked => linked?,
+            }
         }
         give_to(&folder.0, owner)?;
         fs::rename(&folder.0, &path)?;

@@ -10,6 +10,7 @@ use super::{
     texts::Texts,
 };
 use crate::{agent::Array, artifacts::blocking};
+use matrixai_proto::v1::OutputFile;
 use matrixai_protocol::{
     ARTIFACT_BYTES_MAX,
     array::{FILES_MAX, FilesOf},
@@ -18,13 +19,13 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{File, Permissions},
     io::{self, Write as _},
-    os::unix::fs::PermissionsExt as _,
+    os::unix::fs::{PermissionsExt as _, symlink},
     path::{Path, PathBuf},
     sync::{Arc, PoisonError, Weak},
 };
 
-/// Files by the paths that a task finds them under.
-type Files = BTreeMap<PathBuf, PathBuf>;
+/// Files and links by the paths that a task finds them under; `None` stands for an empty folder.
+type Files = BTreeMap<PathBuf, Option<PathBuf>>;
 
 /// The inputs of the array of this id.
 pub(super) type Newest = ([u8; 20], Weak<Shared>);
@@ -73,13 +74,14 @@ impl Inputs {
         self.packed.is_none() && self.shared.is_none() && self.each.is_none()
     }
 
-    /// The files of the task of an index: under which path it finds each, and where that is.
-    pub(super) fn of(&self, index: u64) -> impl Iterator<Item = (&PathBuf, PathBuf)> {
+    /// The files of the task of an index: under which path it finds each, and where that is. An empty folder is nowhere.
+    pub(super) fn of(&self, index: u64) -> impl Iterator<Item = (&PathBuf, Option<PathBuf>)> {
         let own = self.each.as_ref().and_then(|each| each.files.get(&index));
         let fetched = self.shared.iter().flat_map(|shared| &shared.files).chain(own.into_iter().flatten());
         let packed =
-            self.packed.iter().flat_map(|packed| packed.paths.iter().map(|path| (path, packed.root.join(path))));
-        packed.chain(fetched.map(|(path, file)| (path, file.clone())))
+            self.packed.iter().flat_map(|packed| packed.paths.iter().map(|path| (path, Some(packed.root.join(path)))));
+        let folders = self.packed.iter().flat_map(|packed| packed.folders.iter().map(|path| (path, None)));
+        packed.chain(folders).chain(fetched.map(|(path, file)| (path, file.clone())))
     }
 
     /// Why the task of an index is not to be run, if it is not.
@@ -166,6 +168,15 @@ impl Store {
         task: matrixai_proto::v1::TaskRecord,
     ) -> Result<(), Failure> {
         for (path, file) in sources::files(of, task)? {
+            if file.kind == OutputFile::LINK {
+                symlink(&file.target, self.add(files, &path)?).map_err(|error| local(&error))?;
+                continue;
+            }
+            if file.kind == OutputFile::FOLDER {
+                self.count_entry()?;
+                files.entry(path.into()).or_default();
+                continue;
+            }
             let mut kept = self.make(files, &path, file.executable)?;
             let artifacts = sources::artifacts(&file)?;
             if artifacts.is_empty() {
@@ -181,17 +192,27 @@ impl Store {
 
     /// An empty file that tasks find under a path.
     fn make(&mut self, files: &mut Files, path: &str, executable: bool) -> Result<File, Failure> {
+        let mode = Permissions::from_mode(if executable { 0o555 } else { 0o444 });
+        let made = File::create_new(self.add(files, path)?).and_then(|file| file.set_permissions(mode).map(|()| file));
+        made.map_err(|error| local(&error))
+    }
+
+    /// Reserves the place of a file or a link that tasks find under a path.
+    fn add(&mut self, files: &mut Files, path: &str) -> Result<PathBuf, Failure> {
+        self.count_entry()?;
+        let kept = self.folder.0.join(self.count.to_string());
+        match files.insert(Path::new(path).to_owned(), Some(kept.clone())) {
+            Some(_) => Err(Failure::BadData(format!("a task would find two files as {path:?}"))),
+            None => Ok(kept),
+        }
+    }
+
+    fn count_entry(&mut self) -> Result<(), Failure> {
         if self.count as u64 >= FILES_MAX {
             return Err(Failure::BadData(format!("tasks would find more than {FILES_MAX} files")));
         }
-        let kept = self.folder.0.join(self.count.to_string());
         self.count += 1;
-        let mode = Permissions::from_mode(if executable { 0o555 } else { 0o444 });
-        let made = File::create(&kept).and_then(|file| file.set_permissions(mode).map(|()| file));
-        match files.insert(Path::new(path).to_owned(), kept) {
-            Some(_) => Err(Failure::BadData(format!("a task would find two files as {path:?}"))),
-            None => made.map_err(|error| local(&error)),
-        }
+        Ok(())
     }
 }
 

@@ -133,7 +133,10 @@ impl Finished {
         // Programs could have taken the launcher over: where a file is put is not theirs to say.
         let wanted: Vec<String> = names.iter().map(|name| fill(name, order)).collect();
         let is_wanted = |path: &str| wanted.iter().any(|name| name == path || within(path) && fits(name, path));
-        record.outputs.retain(|file| is_wanted(&file.path));
+        // What is only named is put nowhere.
+        record
+            .outputs
+            .retain(|file| is_wanted(&file.path) || file.kind == OutputFile::SKIPPED && !file.problem.is_empty());
         record.outputs.truncate(KEPT_MAX);
         let kept = (0..record.outputs.len()).map(Which::Kept);
         let (mut left, mut bytes) = (Vec::new(), 0);
@@ -201,7 +204,7 @@ impl Finished {
     /// Whoever lacks a file has not succeeded.
     fn judge(&mut self, wanted: usize) {
         let outputs = &self.record.outputs;
-        let lacks = outputs.len() < wanted || outputs.iter().any(|file| !file.problem.is_empty());
+        let lacks = outputs.len() < wanted || outputs.iter().any(OutputFile::is_missing);
         if lacks && !self.optional && succeeded(&self.record) {
             self.record.end = INCOMPLETE.to_owned();
         }

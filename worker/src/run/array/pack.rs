@@ -1,13 +1,14 @@
-//! The files of a bundle, written into one folder as their parts come. Nothing but folders and plain files is made, so no path leads out of it.
+//! The files of a bundle, written into one folder as their parts come. Links are made last and only in their portable form, so no path
+//! leads out of the folder.
 
 use super::{
     super::{Failure, Job},
     bundle::Setback,
     folder::{Owner, TaskFolder, make_folders},
 };
-use crate::artifacts::blocking;
+use crate::{artifacts::blocking, symlinks::destination_of};
 use futures::{StreamExt as _, stream};
-use matrixai_proto::v1::{Pack, PackPart, PackedFile};
+use matrixai_proto::v1::{Pack, PackPart, PackedFile, PackedLink};
 use matrixai_protocol::{
     Hash,
     array::{PACK_FILES_MAX, PACK_PART_BYTES_MAX, within},
@@ -17,7 +18,7 @@ use prost::Message as _;
 use std::{
     fs::{self, File, Permissions},
     io::{self, Write as _},
-    os::unix::fs::{PermissionsExt as _, fchown},
+    os::unix::fs::{PermissionsExt as _, fchown, lchown, symlink},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -42,19 +43,23 @@ pub(super) struct Unpacked {
     /// Closed to others; `root` is in it.
     _folder: TaskFolder,
     pub(super) root: PathBuf,
-    /// Within `root`.
+    /// Of its files and links, and of its empty folders, within `root`.
     pub(super) paths: Vec<PathBuf>,
+    pub(super) folders: Vec<PathBuf>,
     /// Of their paths and contents.
     pub(super) digest: Hash,
 }
 
 pub(super) async fn unpack(job: &Job, pack: Option<Pack>, used: Use) -> Result<Option<Arc<Unpacked>>, Setback> {
     let Some(pack) = pack else { return Ok(None) };
-    let (digest, Pack { files, parts }) = (sha256(&[&pack.encode_to_vec()]), pack);
+    let (digest, entries) = (sha256(&[&pack.encode_to_vec()]), pack.entries());
+    let Pack { files, parts, folders, links } = pack;
     let bytes = files.iter().fold(0u64, |sum, file| sum.saturating_add(file.bytes));
-    if files.len() > PACK_FILES_MAX
+    if entries > PACK_FILES_MAX
         || bytes != parts.iter().map(|part| u64::from(part.bytes)).sum::<u64>()
         || !files.iter().all(|file| within(&file.path))
+        || !folders.iter().all(|folder| within(folder))
+        || !links.iter().all(|link| destination_of(&link.path, &link.target).is_some())
     {
         return Err(Failure::bad_data(
             "the files of its bundle are too many, not those of its parts, or outside their folder",
@@ -72,10 +77,12 @@ pub(super) async fn unpack(job: &Job, pack: Option<Pack>, used: Use) -> Result<O
             free >> 20
         )));
     }
-    let (root, paths) = (folder.0.join("files"), files.iter().map(|file| PathBuf::from(&file.path)).collect());
+    let paths = files.iter().map(|file| &file.path).chain(links.iter().map(|link| &link.path));
+    let (paths, folders) = (paths.map(PathBuf::from).collect(), folders.into_iter().map(PathBuf::from).collect());
+    let root = folder.0.join("files");
     fs::create_dir(&root)?;
     let mut writer = Writer {
-        unpacked: Unpacked { _folder: folder, root, paths, digest },
+        unpacked: Unpacked { _folder: folder, root, paths, folders, digest },
         used,
         files: files.into_iter(),
         open: None,
@@ -95,7 +102,7 @@ pub(super) async fn unpack(job: &Job, pack: Option<Pack>, used: Use) -> Result<O
         writer = blocking(move || writer.write(&part)).await?;
     }
     // Empty files may be all there is.
-    Ok(Some(Arc::new(blocking(move || writer.write(&[])).await?.unpacked)))
+    Ok(Some(Arc::new(blocking(move || writer.write(&[])?.finish(&links)).await?)))
 }
 
 /// The artifact that a part is.
@@ -129,6 +136,26 @@ impl Writer {
                 self.make(&next).map_err(|error| io::Error::other(format!("the job's file {}: {error}", next.path)))?;
             self.open = Some((made, next.bytes));
         }
+    }
+
+    /// Adds the empty folders and the links. All folders come first: a link among the parents of another link could lead that one outside.
+    fn finish(self, links: &[PackedLink]) -> io::Result<Unpacked> {
+        let owner = match self.used {
+            Use::Linked => None,
+            Use::Overlaid(owner) => owner,
+        };
+        let Unpacked { root, folders, .. } = &self.unpacked;
+        let parents = links.iter().filter_map(|link| Path::new(&link.path).parent());
+        for folder in folders.iter().map(PathBuf::as_path).chain(parents) {
+            make_folders(root, folder, owner)?;
+        }
+        for PackedLink { path, target } in links {
+            let link = root.join(path);
+            let made = symlink(target, &link)
+                .and_then(|()| owner.map_or(Ok(()), |(uid, gid)| lchown(&link, Some(uid), Some(gid))));
+            made.map_err(|error| io::Error::other(format!("the job's link {path}: {error}")))?;
+        }
+        Ok(self.unpacked)
     }
 
     fn make(&self, file: &PackedFile) -> io::Result<File> {

@@ -11,12 +11,13 @@ use super::{
     limits::Group,
     outcome::{remark, succeeded},
     present::{Present, Running},
+    stdin::{StdinFeed, StdinSource},
 };
 use crate::{
     agent::Array,
     artifacts::blocking,
     launcher::{
-        self, BEHIND, GUEST, MADE, SIGNALLED, SPENT, VERB, apart, family, left_at, not_started, record_of,
+        self, BEHIND, GUEST, MADE, SIGNALLED, SPENT, VERB, WANTS_INPUT, apart, family, left_at, not_started, record_of,
         wire::{self, Order, Setup, Stop},
     },
 };
@@ -86,6 +87,9 @@ pub(super) struct Launcher {
     /// Where its tasks find each other, if they are a gang's.
     hosts: String,
     untold: Option<Box<Setup>>,
+    /// The standard input of that array's only task, and whether the launcher waits for a chunk of it.
+    stdin: Option<StdinSource>,
+    wants_input: bool,
     given: VecDeque<Given>,
     /// What runs takes long: nothing more waits behind it.
     late: bool,
@@ -99,6 +103,7 @@ struct Given {
     order: Order,
     /// Removed when its task is done, and its last checkpoint is stored.
     _folder: Option<Arc<TaskFolder>>,
+    stdin: Option<StdinFeed>,
 }
 
 /// What became of tasks that a launcher was given.
@@ -173,6 +178,8 @@ impl Launcher {
             hosts: String::new(),
             pinned: false,
             untold: None,
+            stdin: None,
+            wants_input: false,
             given: VecDeque::new(),
             late: false,
             task_us: 0,
@@ -244,8 +251,10 @@ impl Launcher {
             checkpoint: array.checkpoint.as_ref().map(|checkpoint| checkpoint.folder.clone()).unwrap_or_default(),
             secrets: provisions.secrets.clone(),
             keeps_all: provisions.keeps_all,
+            has_input: provisions.stdin.is_some(),
             ..Setup::default()
         });
+        self.stdin.clone_from(&provisions.stdin);
         (self.job, self.hosts, self.task_us) = (array.job, hosts, 0);
     }
 
@@ -274,6 +283,7 @@ impl Launcher {
         checkpoint: Option<Begun>,
     ) -> io::Result<()> {
         let mut folder = None;
+        order.resumes = checkpoint.as_ref().is_some_and(Begun::resumes);
         let has_own = !inputs.is_empty() || checkpoint.is_some();
         let is_first = self.cell.is_some() && self.working_folder.is_none();
         if let Some(home) = self.folder.as_ref().filter(|_| has_own || is_first) {
@@ -303,7 +313,7 @@ impl Launcher {
         order.setup = self.untold.take();
         wire::frame(&order, &mut self.unsent);
         order.setup = None;
-        self.given.push_back(Given { order, _folder: folder });
+        self.given.push_back(Given { order, _folder: folder, stdin: self.stdin.as_ref().map(StdinSource::feed) });
         Ok(())
     }
 
@@ -339,11 +349,14 @@ impl Launcher {
             return Answer::Behind(given.order);
         }
         self.forget();
-        self.late = false;
+        (self.late, self.wants_input) = (false, false);
         match answer {
             Ok(mut record) => match self.given.pop_front() {
                 Some(given) => {
                     self.task_us = record.ran_us.max(1);
+                    if let Some(stdin) = given.stdin {
+                        stdin.conclude(&mut record);
+                    }
                     if let Some(group) = self.group.as_mut() {
                         group.explain(&mut record);
                     }
@@ -426,6 +439,10 @@ impl Launcher {
             let Some(order) = place.and_then(|place| self.given.get(place)).map(|given| &given.order) else {
                 return Err(io::Error::other("it answered for a task that it was not given"));
             };
+            if record.end == WANTS_INPUT {
+                self.wants_input = true;
+                continue;
+            }
             if !record.end.is_empty() {
                 return Ok(record);
             }
@@ -470,8 +487,15 @@ impl Launcher {
             }
             self.received.reserve(READ_BYTES);
             let (mut from, mut to) = self.channel.split();
+            // A launcher that requests chunks without reading them must not fill this process's memory.
+            let feed = self.given.front_mut().and_then(|given| given.stdin.as_mut());
+            let feed = feed.filter(|_| self.wants_input && self.unsent.is_empty());
             // Both at once: a launcher whose records nobody reads takes no orders either.
             tokio::select! {
+                Some(chunk) = async { Some(feed?.next().await) } => {
+                    self.wants_input = false;
+                    wire::frame(&Order { input: Some(chunk), ..Order::default() }, &mut self.unsent);
+                }
                 read = from.read_buf(&mut self.received) => {
                     if read? == 0 {
                         return Err(io::ErrorKind::UnexpectedEof.into());

@@ -115,7 +115,12 @@ pub(super) fn files(of: &FilesOf, task: TaskRecord) -> Result<Vec<(String, Outpu
         let place = of.place(index, &file.path);
         if within(&place) { Ok((place, file)) } else { Err(wrong(&format!("{place:?} is no path within a folder"))) }
     };
-    task.outputs.into_iter().filter(|file| file.problem.is_empty()).map(place).collect()
+    let travels = |file: &OutputFile| match file.kind.as_str() {
+        "" => file.problem.is_empty(),
+        OutputFile::LINK => crate::symlinks::destination_of(&file.path, &file.target).is_some(),
+        kind => kind == OutputFile::FOLDER,
+    };
+    task.outputs.into_iter().filter(travels).map(place).collect()
 }
 
 /// The artifacts that a file's bytes lie in; none if they came with its record.

@@ -1,0 +1,204 @@
+//! Where a task's standard input comes from: its bundle, or the client that submitted the job (`docs/decisions/0041-standard-input.md`).
+
+use super::{super::Job, outcome};
+use crate::{
+    coordinators::{Backoff, Coordinators},
+    launcher::{INCOMPLETE, wire::InputChunk},
+    sealer::Sealer,
+};
+use matrixai_proto::v1::{self, ReadStdinReply, ReadStdinRequest, TaskRecord, stdin_client::StdinClient};
+use std::{sync::Arc, time::Duration};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep, timeout},
+};
+use tonic::Code;
+
+/// Bytes of a bundle's input that the launcher gets at once.
+const CHUNK_BYTES: usize = 512 << 10;
+/// A call waits for the client for some seconds, and may then bring a chunk over a slow link.
+const CALL_WAIT: Duration = Duration::from_secs(20);
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The input is cut off when the client has been absent for this long. A task that waits for it occupies a machine, which may be paid for.
+const CLIENT_ABSENT_MAX: Duration = Duration::from_secs(300);
+
+/// The standard input of a job's task.
+#[derive(Clone)]
+pub(super) enum StdinSource {
+    Bundled(Arc<[u8]>),
+    Streamed(Stream),
+}
+
+#[derive(Clone)]
+pub(super) struct Stream {
+    job: [u8; 20],
+    coordinators: Arc<Coordinators>,
+    sealer: Arc<Sealer>,
+}
+
+impl std::fmt::Debug for StdinSource {
+    /// Without the input, which is private.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("StdinSource").finish_non_exhaustive()
+    }
+}
+
+/// What the fetching task hands on.
+#[derive(Debug)]
+enum Fetched {
+    Chunk(InputChunk),
+    /// The rest of the input will never come.
+    CutOff,
+}
+
+/// The input of one run of a task, from its beginning. One chunk is fetched ahead, until this is dropped.
+#[derive(Debug)]
+pub(super) struct StdinFeed {
+    fetched: mpsc::Receiver<Fetched>,
+    bytes: u64,
+    cut_off: bool,
+}
+
+impl StdinSource {
+    pub(super) fn new(job: &Job, id: [u8; 20], input: v1::StandardInput) -> Self {
+        if !input.streamed {
+            return Self::Bundled(input.data.into());
+        }
+        let (coordinators, sealer) = (Arc::clone(&job.env.coordinators), Arc::clone(&job.env.sealer));
+        Self::Streamed(Stream { job: id, coordinators, sealer })
+    }
+
+    /// Starts to fetch the input for a run of the task.
+    pub(super) fn feed(&self) -> StdinFeed {
+        let (source, (sender, fetched)) = (self.clone(), mpsc::channel(1));
+        tokio::spawn(async move {
+            tokio::select! {
+                () = source.fetch(&sender) => {}
+                () = sender.closed() => {}
+            }
+        });
+        StdinFeed { fetched, bytes: 0, cut_off: false }
+    }
+
+    async fn fetch(&self, sender: &mpsc::Sender<Fetched>) {
+        let (mut offset, mut coordinator) = (0, 0);
+        while let Ok(room) = sender.reserve().await {
+            let chunk = match self {
+                Self::Bundled(all) => {
+                    let end = all.len().min(offset + CHUNK_BYTES);
+                    Some(InputChunk { data: all[offset..end].to_vec(), last: end == all.len() })
+                }
+                Self::Streamed(stream) => stream.chunk(offset as u64, &mut coordinator).await,
+            };
+            let Some(chunk) = chunk else { return room.send(Fetched::CutOff) };
+            let last = chunk.last;
+            offset += chunk.data.len();
+            room.send(Fetched::Chunk(chunk));
+            if last {
+                return;
+            }
+        }
+    }
+}
+
+impl Stream {
+    /// Waits for the input at an offset; `None` if it will never come. `turn` counts failed calls, and selects the coordinator.
+    async fn chunk(&self, offset: u64, turn: &mut usize) -> Option<InputChunk> {
+        let (mut backoff, mut absent, mut too_old) = (Backoff::new(PAUSE_MIN, PAUSE_MAX), Duration::ZERO, 0);
+        loop {
+            let coordinators = self.coordinators.around();
+            let mut client = StdinClient::new(coordinators.get(turn.checked_rem(coordinators.len())?)?.channel.clone());
+            let claim = self.sealer.read(&self.job, self.job).ok();
+            let (request, called) = (ReadStdinRequest { job: self.job.to_vec(), claim, offset }, Instant::now());
+            match timeout(CALL_WAIT, client.read_stdin(request)).await {
+                Ok(Ok(reply)) => {
+                    let ReadStdinReply { data, ended, abandoned, client_absent } = reply.into_inner();
+                    if ended || !data.is_empty() {
+                        return Some(InputChunk { data, last: ended });
+                    }
+                    // Only answered calls count: an outage of this machine says nothing about the client.
+                    absent = if client_absent { absent + called.elapsed() } else { Duration::ZERO };
+                    if abandoned || absent >= CLIENT_ABSENT_MAX {
+                        return None;
+                    }
+                    too_old = 0;
+                    backoff.reset();
+                    continue;
+                }
+                Ok(Err(status)) if status.code() == Code::Unimplemented => too_old += 1,
+                Ok(Err(status)) => tracing::debug!(%status, "the standard input of a task is not available yet"),
+                Err(_) => {}
+            }
+            if too_old >= coordinators.len() {
+                return None;
+            }
+            *turn += 1;
+            sleep(backoff.next()).await;
+        }
+    }
+}
+
+impl StdinFeed {
+    /// The next chunk. Cancelling this future loses nothing.
+    pub(super) async fn next(&mut self) -> InputChunk {
+        match self.fetched.recv().await {
+            Some(Fetched::Chunk(chunk)) => {
+                self.bytes += chunk.data.len() as u64;
+                chunk
+            }
+            end => {
+                self.cut_off |= matches!(end, Some(Fetched::CutOff));
+                InputChunk { data: Vec::new(), last: true }
+            }
+        }
+    }
+
+    /// Adds to the record of the task how much input it was given. A result that was computed from a part of the input is no success.
+    pub(super) fn conclude(self, record: &mut TaskRecord) {
+        record.stdin_bytes = self.bytes;
+        if !self.cut_off {
+            return;
+        }
+        let remark = format!(
+            "matrixai: the standard input was cut off after {} bytes, because `run` no longer forwards it",
+            self.bytes
+        );
+        outcome::remark(record, &remark);
+        if self.bytes > 0 && outcome::succeeded(record) {
+            INCOMPLETE.clone_into(&mut record.end);
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::launcher::EXITED;
+
+    #[tokio::test]
+    async fn every_run_gets_the_input_from_its_beginning() {
+        let input: Vec<u8> = (0..=CHUNK_BYTES).map(|at| (at % 251) as u8).collect();
+        let source = StdinSource::Bundled(input.clone().into());
+        for _ in 0..2 {
+            let mut feed = source.feed();
+            let [first, second] = [feed.next().await, feed.next().await];
+            assert_eq!((first.last, second.last), (false, true));
+            assert!([first.data, second.data].concat() == input);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_task_does_not_succeed_on_a_part_of_its_input() {
+        let (sender, fetched) = mpsc::channel(2);
+        sender.try_send(Fetched::Chunk(InputChunk { data: b"half".to_vec(), last: false })).unwrap();
+        sender.try_send(Fetched::CutOff).unwrap();
+        let mut feed = StdinFeed { fetched, bytes: 0, cut_off: false };
+        assert_eq!((feed.next().await.last, feed.next().await.last), (false, true));
+        let mut record = TaskRecord { end: EXITED.to_owned(), ..TaskRecord::default() };
+        feed.conclude(&mut record);
+        assert_eq!((record.end.as_str(), record.stdin_bytes), (INCOMPLETE, 4));
+        assert!(String::from_utf8_lossy(&record.stderr).contains("cut off after 4 bytes"));
+    }
+}

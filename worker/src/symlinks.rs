@@ -1,0 +1,112 @@
+//! Symbolic links that travel with a job's files, in either direction.
+//!
+//! A link travels only in its *portable* form: a relative target in which all `..` come first, and no more of them than the link has parent
+//! folders. If none of those parents is itself a link, such a target cannot leave the folder tree. Senders convert links to this form, and
+//! receivers accept no other.
+
+use matrixai_protocol::array::within;
+use std::{
+    fs, io,
+    path::{Component, Path, PathBuf},
+};
+
+/// The portable target of the link at `root/path`, or `None` if it leads out of `root`, which must be canonical.
+///
+/// # Errors
+/// When the link cannot be read.
+pub fn portable_target(root: &Path, path: &str) -> io::Result<Option<String>> {
+    let link = root.join(path);
+    let parent = link.parent().unwrap_or(root);
+    let written = normalised(&parent.join(fs::read_link(&link)?));
+    // The text is kept where it is accurate, so that a chain of links stays one. It is not where `..` follows a link, or where an absolute
+    // target names the root by another path.
+    let destination = match fs::canonicalize(&link) {
+        Ok(real) if !real.starts_with(root) => return Ok(None),
+        Ok(real) if !written.starts_with(root) || fs::canonicalize(&written).ok().as_ref() != Some(&real) => real,
+        Ok(_) | Err(_) => written,
+    };
+    if !destination.starts_with(root) {
+        return Ok(None);
+    }
+    let shared = parent.components().zip(destination.components()).take_while(|(one, other)| one == other).count();
+    let up = parent.components().skip(shared).map(|_| Component::ParentDir);
+    let target: PathBuf = up.chain(destination.components().skip(shared)).collect();
+    let target = target.to_str().map(|target| if target.is_empty() { "." } else { target });
+    Ok(target.filter(|target| destination_of(path, target).is_some()).map(str::to_owned))
+}
+
+/// The path, relative to the root, that the link at `path` names; empty for the root itself. `None` if the target is not portable.
+pub fn destination_of(path: &str, target: &str) -> Option<String> {
+    if !within(path) || target.is_empty() {
+        return None;
+    }
+    let mut names: Vec<&str> = path.split('/').collect();
+    names.pop();
+    if target != "." {
+        let mut parts = target.split('/').peekable();
+        while parts.next_if_eq(&"..").is_some() {
+            names.pop()?;
+        }
+        for part in parts {
+            names.push(within(part).then_some(part)?);
+        }
+    }
+    Some(names.join("/")).filter(|destination| destination.is_empty() || within(destination))
+}
+
+/// An absolute path without `.` and `..`, by its text alone.
+fn normalised(path: &Path) -> PathBuf {
+    let mut plain = PathBuf::new();
+    for part in path.components() {
+        match part {
+            Component::ParentDir => drop(plain.pop()),
+            Component::CurDir => {}
+            Component::Normal(_) | Component::RootDir | Component::Prefix(_) => plain.push(part),
+        }
+    }
+    plain
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::symlink;
+
+    #[test]
+    fn only_portable_targets_are_accepted() {
+        for (path, target, destination) in
+            [("l", "a/b", "a/b"), ("a/l", "../b", "b"), ("a/l", "..", ""), ("a/l", ".", "a")]
+        {
+            assert_eq!(destination_of(path, target).as_deref(), Some(destination), "{path} -> {target}");
+        }
+        for target in ["", "/", "/etc", "../..", "../../a", "b/..", "b/../../c", "b//c", "./b", "b\n"] {
+            assert_eq!(destination_of("a/l", target), None, "{target:?}");
+        }
+        assert_eq!(destination_of("../l", "a"), None);
+    }
+
+    #[test]
+    fn links_within_the_root_become_portable() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = fs::canonicalize(folder.path()).unwrap().join("root");
+        fs::create_dir_all(root.join("a/deep")).unwrap();
+        fs::write(root.join("a/file"), "").unwrap();
+        let absolute = root.join("a/file").display().to_string();
+        for (path, target, portable) in [
+            ("plain", "./a//file", Some("a/file")),
+            ("chain", "plain", Some("plain")),
+            ("a/deep/absolute", absolute.as_str(), Some("../file")),
+            ("a/around", "../../root/a", Some(".")),
+            ("dangling", "not/yet", Some("not/yet")),
+            ("deep", "a/deep", Some("a/deep")),
+            ("up_from_link", "deep/../file", Some("a/file")),
+            ("out", "..", None),
+            ("through", "out/.", None),
+            ("dangling_out", "/no/such/file", None),
+        ] {
+            symlink(target, root.join(path)).unwrap();
+            assert_eq!(portable_target(&root, path).unwrap().as_deref(), portable, "{path}");
+        }
+    }
+}
