@@ -47,6 +47,9 @@ pub(crate) enum OfferVerb {
         /// Who ends a rent early pays the hour that has begun, instead of the seconds that it lasted (at least 60).
         #[arg(long)]
         by_hour: bool,
+        /// Do not ask before offering a machine on which renters can run no programs.
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Give an offer a new price or more time; it goes to the end of those at its price.
     #[command(group(clap::ArgGroup::new("new").required(true).multiple(true).args(["price", "valid", "hours", "reserve"])))]
@@ -240,8 +243,8 @@ pub(crate) struct OrderArgs {
     /// Take machines that may be taken back, too (`offer make --reserve`); otherwise only those on demand.
     #[arg(long)]
     pub(crate) interruptible: bool,
-    /// What each machine must be, e.g. 'programs == "renters" && cores >= 8' (docs/use/queries.md). If nothing is said, it must run the programs of
-    /// whoever rents it.
+    /// What each machine must be, e.g. 'cores >= 8' (docs/use/queries.md). It must also run the containers or the plain programs of renters,
+    /// unless the query itself mentions `containers` or `programs`.
     #[arg(long = "where", value_name = "QUERY", default_value = "")]
     pub(crate) query: String,
     /// Take any machine, also one that would run no program of yours.

@@ -1,6 +1,7 @@
 //! Machines, offers and trades.
 
 mod book;
+pub(super) mod capabilities;
 pub(super) mod list;
 mod outlook;
 pub(crate) mod shown;
@@ -16,8 +17,9 @@ use crate::{
     duration,
     error::{CliError, Result},
     money::{mai, parse_mai},
-    output, sizes,
+    output, question, sizes,
 };
+use capabilities::Capabilities;
 use matrixai_pages::money::{CORE_OPS_PER_S, CORE_PRICE, first_price};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::calendar;
@@ -54,6 +56,7 @@ pub(crate) async fn offer(desk: &Desk, verb: OfferVerb) -> Result<()> {
             grace_min,
             buyers,
             by_hour,
+            yes,
         } => {
             let offer = v1::MakeOffer {
                 machine: desk.id(Of::Machine, &machine).await?,
@@ -67,7 +70,7 @@ pub(crate) async fn offer(desk: &Desk, verb: OfferVerb) -> Result<()> {
                 buyers,
                 by_second: !by_hour,
             };
-            make(desk, offer).await
+            make(desk, offer, yes).await
         }
         OfferVerb::Amend { offer, price, valid, hours, reserve } => {
             let price = match price {
@@ -112,24 +115,36 @@ async fn withdraw(desk: &Desk, named: &str) -> Result<()> {
 }
 
 /// Offers a machine, and says what of its owner's money is locked as its deposit now.
-async fn make(desk: &Desk, offer: v1::MakeOffer) -> Result<()> {
+async fn make(desk: &Desk, offer: v1::MakeOffer, yes: bool) -> Result<()> {
     let (client, signer) = (desk.client().await?, desk.signer()?);
     let (machine, expires_ms) = (offer.machine.clone(), offer.expires_ms);
     let [min, max] = [offer.duration_min_s, offer.duration_max_s].map(duration::written);
+    let request = v1::ListMachinesRequest { owner: own_account(&client, &signer).await?, ..Default::default() };
+    let own_machine = async || {
+        let reply = ask!(client, market_client::MarketClient.list_machines, request.clone());
+        reply.map(|reply| reply.machines.into_iter().find(|row| row.id == machine))
+    };
+    // The cluster refuses the offer of a machine that is not among them.
+    let runs = own_machine().await?.as_ref().map(Capabilities::of);
+    if let Some(runs) = runs.filter(|runs| !runs.runs_programs()) {
+        let warning = format!(
+            "warning: {} Orders for programs pass this machine over, but offering it locks its deposit all the same. Start its worker \
+             with `--containers renters` to change that; if you have, its log says why containers do not work.",
+            runs.sentence()
+        );
+        question::announce(&warning, yes)?;
+    }
     let made = client.submit_one(&signer, Kind::MakeOffer(offer)).await;
     let id = made.map_err(|error| error.about(&[("bad_duration", format!("--min {min} --max {max}"))]))?;
     let id = hex::encode(id);
     // It is offered, whether or not somebody answers now.
-    let owner = own_account(&client, &signer).await.unwrap_or_default();
-    let request = v1::ListMachinesRequest { owner, ..Default::default() };
-    let own = ask!(client, market_client::MarketClient.list_machines, request.clone()).map(|reply| reply.machines);
-    let own = own.unwrap_or_default().into_iter().find(|row| row.id == machine);
+    let own = own_machine().await.unwrap_or_default();
     let stake = own.and_then(|row| known(&row.stake)).filter(|stake| stake != "0");
     let of_machine = |other: &&v1::Offer| other.machine == machine && hex::encode(&other.id) != id;
     let offers = own_offers(desk, false).await.unwrap_or_default();
     let others = offers.iter().filter(of_machine).count();
     let rented = offers.iter().any(|offer| hex::encode(&offer.id) == id && offer.status == "rented");
-    let value = json!({ "result": "done", "id": id, "stake": stake, "others": others, "rented": rented });
+    let value = json!({ "result": "done", "id": id, "stake": stake, "others": others, "rented": rented, "renters_run": runs.map(Capabilities::names) });
     output::show(desk.format, &value, || {
         let taken =
             if rented { "\nAn order waited for it: it is rented (`order list` says at what price)." } else { "" };
@@ -142,7 +157,8 @@ async fn make(desk: &Desk, offer: v1::MakeOffer) -> Result<()> {
             _ => format!("\nThis machine has {others} other offers (`offer list --mine`): whoever takes one has it."),
         };
         let until = calendar::moment(expires_ms);
-        format!("offered until {until} UTC (--valid): {id}{taken}{}{others}", locked.unwrap_or_default())
+        let runs = runs.map(|runs| format!("\n{}", runs.sentence())).unwrap_or_default();
+        format!("offered until {until} UTC (--valid): {id}{runs}{taken}{}{others}", locked.unwrap_or_default())
     });
     Ok(())
 }

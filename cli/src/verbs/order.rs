@@ -2,10 +2,16 @@
 
 mod ending;
 
-use super::{Desk, ids::Of, lists, own_account, plan};
+use super::{
+    Desk,
+    ids::Of,
+    lists,
+    market::capabilities::{self, Capabilities},
+    own_account, plan,
+};
 use crate::{
     args::{OrderArgs, OrderVerb},
-    arrayfile::{MARKET, RENTERS, of_renters},
+    arrayfile::{MARKET, RENTERS},
     client::{Client, ask},
     duration,
     error::{CliError, Code, Result},
@@ -88,8 +94,6 @@ pub(crate) async fn run(desk: &Desk, verb: OrderVerb) -> Result<()> {
 
 async fn place(desk: &Desk, args: OrderArgs) -> Result<()> {
     let at_once = args.now || args.offer.is_some();
-    let usable = args.query.is_empty() && !args.any_programs;
-    let query = if usable { of_renters("") } else { args.query };
     let offer = match &args.offer {
         Some(offer) => desk.id(Of::Offer, offer).await?,
         None => Vec::new(),
@@ -103,13 +107,18 @@ async fn place(desk: &Desk, args: OrderArgs) -> Result<()> {
         expires_ms: if at_once { 0 } else { after(desk, args.minutes.unwrap_or(args.waits)).await? },
         immediate: args.now,
         offer,
-        query,
+        query: args.query,
         start_deadline_s: args.start_s,
         away_s: args.away_s,
         interruptible: args.interruptible,
         prefer: args.prefer,
     };
     let (client, signer) = (desk.client().await?, desk.signer()?);
+    // Clusters from before private jobs know no containers either.
+    let knows_containers = client.check_keeps_private("").await.is_ok();
+    let query = capabilities::usable(&order.query, knows_containers).filter(|_| !args.any_programs);
+    let usable = query.is_some();
+    order.query = query.unwrap_or(order.query);
     if order.price_limit == MARKET {
         plan::at_market(&client, &own_account(&client, &signer).await?, &mut order).await?;
     }
@@ -131,22 +140,26 @@ async fn place(desk: &Desk, args: OrderArgs) -> Result<()> {
         }
         error
     })?;
-    if !usable && !args.any_programs {
-        // The condition is his own; he may not have thought of it.
+    if !args.any_programs {
         say_what_runs_nothing(&client, &had).await;
     }
     Ok(())
 }
 
-/// Names the rented machines that run no programs of whoever rents them, if somebody answers.
+/// Names the rented machines that run no plain programs of whoever rents them, if somebody answers.
 async fn say_what_runs_nothing(client: &Client, had: &[v1::Agreement]) {
     if had.is_empty() {
         return;
     }
     let machines = lists::machines(client).await.unwrap_or_default();
-    let runs_nothing = |id: &[u8]| machines.iter().any(|machine| machine.id == id && machine.programs != RENTERS);
-    for row in had.iter().filter(|row| runs_nothing(&row.machine)) {
+    for row in had {
+        let found = machines.iter().find(|machine| machine.id == row.machine).map(Capabilities::of);
+        let Some(runs) = found.filter(|runs| !runs.programs) else { continue };
         let (machine, agreement) = (short(&row.machine), short(&row.id));
+        if runs.containers {
+            output::note(&format!("machine {machine} runs your programs only in containers: use `run --image`"));
+            continue;
+        }
         output::note(&format!(
             "machine {machine} runs no program of yours, and is paid all the same: `order end {agreement}` gives it back, and \
              --where 'programs == \"{RENTERS}\"' asks for others"

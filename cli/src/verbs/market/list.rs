@@ -1,6 +1,9 @@
 //! `market list`: machines that can be rented now, ranked and filtered, or every machine there is.
 
-use super::shown::{known, reliability_text, rent_text, split_speed, terms_text};
+use super::{
+    capabilities::Capabilities,
+    shown::{known, reliability_text, rent_text, split_speed, terms_text},
+};
 use crate::{
     args::ListArgs,
     client::ask,
@@ -22,7 +25,7 @@ const LISTED: [&str; 14] = [
     "reliability",
     "rent",
     "terms",
-    "runs programs of",
+    "renters run",
     "CPU (claimed)",
     "memory",
     "region",
@@ -30,7 +33,7 @@ const LISTED: [&str; 14] = [
     "owner",
 ];
 
-const HEAD: [&str; 10] = [
+const HEAD: [&str; 11] = [
     "machine",
     "status",
     "fgemm (measured)",
@@ -38,6 +41,7 @@ const HEAD: [&str; 10] = [
     "ut a day",
     "reliability",
     "MAI/h",
+    "renters run",
     "CPU (claimed)",
     "memory",
     "owner",
@@ -50,7 +54,7 @@ const LISTED_FIRST: [(&str, &str); 6] = [
     ("fgemm (measured)", "speed"),
     ("CPU (claimed)", "CPU"),
     ("memory", "memory"),
-    ("runs programs of", "programs of"),
+    ("renters run", "renters run"),
 ];
 
 /// What an owner looks at first.
@@ -92,6 +96,7 @@ pub(super) async fn search(desk: &Desk, args: &ListArgs) -> Result<()> {
         value["offer"] = hex::encode(&offer.id).into();
         value["price_of_speed"] = price_of_speed.clone().into();
         value["reserve_price"] = known(&offer.reserve_price).into();
+        value["renters_run"] = Capabilities::of(machine).names().into();
         value["grace_min"] = offer.grace_min.into();
         value["disk_gib"] = (offer.disk_gib > 0).then_some(offer.disk_gib).into();
         value
@@ -146,7 +151,7 @@ fn listing_row(machine: &v1::Machine, offer: &v1::Offer, price_of_speed: Option<
         reliability_text(machine.reliability),
         rent_text(offer),
         terms_text(offer),
-        machine.programs.clone(),
+        Capabilities::of(machine).names().join(", "),
         processor(machine),
         memory(machine),
         or_dash(&region),
@@ -164,6 +169,7 @@ fn machine_row(machine: &v1::Machine, price: String) -> Vec<String> {
         format!("{:.6}", machine.power_micro_ut as f64 / 1e6),
         reliability_text(machine.reliability),
         price,
+        Capabilities::of(machine).names().join(", "),
         processor(machine),
         memory(machine),
         short(&machine.owner),
