@@ -8,7 +8,7 @@ mod indices;
 pub(crate) mod lines;
 mod needs;
 
-pub(crate) use bundling::{Layers, Unsent};
+pub(crate) use bundling::{Entrypoint, Layers, Unsent};
 pub(crate) use indices::text_of;
 pub(crate) use needs::{Needs, Rent, is_budget};
 
@@ -62,6 +62,11 @@ pub(crate) struct ArrayFile {
     pub(crate) platform: Option<String>,
     /// Instead of the image's working folder.
     pub(crate) workdir: Option<String>,
+    /// Replaces the image's entrypoint and its default command.
+    pub(crate) entrypoint: Option<Entrypoint>,
+    /// A single task gets this program's standard input, and needs a bundle for that. Only a foreground `run` sets this.
+    #[serde(skip)]
+    pub(crate) offers_stdin: bool,
     /// Python packages that machines install: those of a requirements file, or of the project of `pyproject.toml`.
     pub(crate) requirements: Option<PathBuf>,
     #[serde(default)]
@@ -267,12 +272,6 @@ impl Array {
 /// Whose programs a machine runs that can be of use to whoever rents it.
 pub(crate) const RENTERS: &str = "renters";
 
-/// The query of an order for machines that run the programs of whoever rents them.
-pub(crate) fn of_renters(query: &str) -> String {
-    let asks = format!("programs == \"{RENTERS}\"");
-    if query.is_empty() { asks } else { format!("({query}) && {asks}") }
-}
-
 /// Whether a job file is one of arrays: only those have a key that names a kind of work, or several jobs.
 pub(crate) fn is_array(text: &str) -> bool {
     const KEYS: [&str; 4] = ["command", "drill", "image", "job"];
@@ -392,7 +391,7 @@ pub(crate) fn assemble(file: &ArrayFile, base: &Path, places: &BTreeMap<&str, u3
     program.kind = program.work().map(|work| work.kind().to_owned()).unwrap_or_default();
     let rent = file.rent.as_ref().map(Rent::order).transpose()?;
     let gpus = if file.gpus == 0.0 && file.gpu_memory.is_some() { 1.0 } else { file.gpus };
-    let (custody, unsent) = bundling::divide(file, base, &mut program, &mut artifacts)?;
+    let (custody, unsent) = bundling::divide(file, base, tasks, &mut program, &mut artifacts)?;
     let command = v1::SubmitArray {
         name: file.name.clone(),
         tasks,

@@ -22,6 +22,7 @@ mod result;
 mod serve;
 mod share;
 mod sizes;
+mod stdin;
 mod tablefile;
 mod text;
 mod traced;

@@ -31,15 +31,14 @@ pub(crate) fn table(path: &Path) -> Result<Vec<u8>> {
 
 /// The text of a file, or of the standard input for `-`.
 pub(crate) fn read(path: &Path, bytes_max: u64) -> Result<String> {
-    let bytes = if path == Path::new(STANDARD_INPUT) {
-        limited(path, io::stdin().lock(), bytes_max)?
-    } else {
-        bytes_of(path, bytes_max)?
-    };
-    utf8(bytes).map_err(|why| CliError::usage(format!("{}: {why}", path.display())))
+    utf8(bytes_of(path, bytes_max)?).map_err(|why| CliError::usage(format!("{}: {why}", path.display())))
 }
 
+/// The bytes of a file, or of the standard input for `-`.
 pub(crate) fn bytes_of(path: &Path, bytes_max: u64) -> Result<Vec<u8>> {
+    if path == Path::new(STANDARD_INPUT) {
+        return limited(path, io::stdin().lock(), bytes_max);
+    }
     let failed = |error| CliError::local(&format!("read {}", path.display()), error);
     let found = fs::metadata(path).map_err(failed)?;
     if found.is_dir() {

@@ -188,6 +188,10 @@ pub(crate) struct RunArgs {
     /// The working folder, instead of the image's.
     #[arg(long, value_name = "PATH", requires = "image", help_heading = CONTAINER)]
     pub(crate) workdir: Option<String>,
+    /// The program that gets the command as its arguments, instead of the image's entrypoint; '' for none. The image's default command is
+    /// then not used.
+    #[arg(long, value_name = "PROGRAM", requires = "image", help_heading = CONTAINER)]
+    pub(crate) entrypoint: Option<String>,
     /// Python packages that each machine installs once, with or without an image. This folder goes along.
     #[arg(long, value_name = "FILE", help_heading = CONTAINER)]
     pub(crate) requirements: Option<PathBuf>,
@@ -262,6 +266,10 @@ pub(crate) struct RunArgs {
     /// read-only: a program that changes it copies it first (`cp data.db own.db`).
     #[arg(long, value_name = "PATH", help_heading = FILES)]
     pub(crate) input: Vec<PathBuf>,
+    /// Do not read the standard input. Otherwise `run` forwards piped input to a single task in the foreground, which would consume the input
+    /// of a surrounding `while read` loop.
+    #[arg(long, help_heading = FILES)]
+    pub(crate) no_stdin: bool,
     /// What is kept of each task's folder: a file, e.g. 'out/{index}.png', a folder with all that is in it, or a pattern such as '**/*.png'; may
     /// be repeated. A task that leaves nothing there has failed.
     #[arg(long, value_name = "PATH", help_heading = FILES)]

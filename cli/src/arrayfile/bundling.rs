@@ -1,6 +1,9 @@
 //! What of a job the ledger does not get: its command line, environment, files, image and secrets become a bundle.
 
-use super::{ArrayFile, environment, folder};
+use super::{
+    ArrayFile, environment,
+    folder::{self, above},
+};
 use crate::{
     error::{CliError, Result},
     output, text,
@@ -9,7 +12,6 @@ use crate::{
         packing::{Packed, Source},
     },
 };
-use indicatif::HumanBytes;
 use matrixai_images::FoundImage;
 use matrixai_proto::v1;
 use matrixai_protocol::{
@@ -36,6 +38,24 @@ pub(crate) enum Layers {
     Copy,
 }
 
+/// A program, or in a job file also a program with its first arguments. An empty one removes the image's.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(untagged, expecting = "a program, or a list of a program and its arguments")]
+pub(crate) enum Entrypoint {
+    Program(String),
+    Words(Vec<String>),
+}
+
+impl Entrypoint {
+    fn words(&self) -> Vec<String> {
+        let words = match self {
+            Self::Program(program) => std::slice::from_ref(program),
+            Self::Words(words) => words.as_slice(),
+        };
+        if words == [""] { Vec::new() } else { words.to_vec() }
+    }
+}
+
 /// A bundle of which nothing is stored yet.
 #[derive(Clone)]
 pub(crate) struct Unsent {
@@ -48,6 +68,8 @@ pub(crate) struct Unsent {
     pub(crate) secrets: Vec<u8>,
     /// Whether the folder that it was started in is among its files.
     pub(crate) has_folder: bool,
+    /// Whether its task is to get this program's standard input.
+    pub(crate) takes_stdin: bool,
 }
 
 impl Unsent {
@@ -70,6 +92,7 @@ impl fmt::Debug for Unsent {
 pub(super) fn divide(
     file: &ArrayFile,
     base: &Path,
+    tasks: u64,
     program: &mut v1::Program,
     artifacts: &mut Vec<Vec<u8>>,
 ) -> Result<(Option<v1::Custody>, Option<Unsent>)> {
@@ -79,11 +102,14 @@ pub(super) fn divide(
     let contained = file.image.is_some() || file.has_environment() || file.internet;
     let plain = file.inputs.iter().all(|path| !base.join(path).is_dir())
         && files.iter().all(|file| file.bytes <= ARTIFACT_BYTES_MAX);
-    if file.public && plain && !contained && file.secrets.is_empty() {
+    let takes_stdin = file.offers_stdin && tasks == 1 && !file.open && file.runs_program();
+    if file.public && plain && !contained && !takes_stdin && file.secrets.is_empty() {
         for Packed { path, source, executable, .. } in files {
             let bytes = match source {
                 Source::Named(path) | Source::Found(path) => text::bytes(&path)?,
                 Source::Read(bytes) => Arc::unwrap_or_clone(bytes),
+                // Only folders have these, and a job with a folder has a bundle.
+                Source::Folder | Source::Link(_) => continue,
             };
             program.inputs.push(v1::InputFile { path, sha256: sha256(&[&bytes]).to_vec(), executable });
             artifacts.push(bytes);
@@ -109,11 +135,12 @@ pub(super) fn divide(
         None => file.uv.then(|| environment::of_project(base)).transpose()?,
     };
     let (environment, needed) = environment.unzip();
-    let has_folder = (found.is_some() || environment.is_some()) && !argv.is_empty() && !file.no_folder;
+    let names_program = !argv.is_empty() || file.entrypoint.is_some();
+    let has_folder = (found.is_some() || environment.is_some()) && names_program && !file.no_folder;
     if has_folder {
-        let along = folder::along(base, found.as_ref().and_then(|(found, _)| found.file.as_deref()))?;
-        let bytes = HumanBytes(along.iter().map(|file| file.bytes).sum());
-        output::note(&format!("the folder goes along: {}, {bytes}", output::count(along.len() as u64, "file")));
+        let (along, omitted) = folder::along(base, found.as_ref().and_then(|(found, _)| found.file.as_deref()))?;
+        output::note(&format!("the folder goes along: {}", folder::summary(&along)));
+        omitted.note("not sent");
         files = over(files, along);
     }
     let files = over(needed.unwrap_or_default(), files);
@@ -128,17 +155,18 @@ pub(super) fn divide(
     let container =
         contained.then_some(v1::Container { image, environment, internet: file.internet, keeps_all: false });
     let salt = transfer::random()?.to_vec();
-    let bundle = v1::Bundle { salt, argv, env, outputs, checkpoint, container, files: None, secrets: Vec::new() };
+    let bundle = v1::Bundle { salt, argv, env, outputs, checkpoint, container, ..v1::Bundle::default() };
     let copied = found.filter(|(_, layers)| *layers == Layers::Copy).map(|(found, _)| Arc::new(found));
-    Ok((Some(custody), Some(Unsent { bundle, files, copied, secrets, has_folder })))
+    Ok((Some(custody), Some(Unsent { bundle, files, copied, secrets, has_folder, takes_stdin })))
 }
 
 /// Refuses options that contradict each other.
 fn check_wishes(file: &ArrayFile) -> Result<()> {
-    let of_image = file.platform.is_some() || file.workdir.is_some() || file.layers.is_some();
+    let of_image =
+        file.platform.is_some() || file.workdir.is_some() || file.layers.is_some() || file.entrypoint.is_some();
     let of_program = file.has_environment() || file.internet || !file.secrets.is_empty();
     let why = if of_image && file.image.is_none() {
-        "platform, workdir and layers are an image's: name one with --image"
+        "platform, workdir, entrypoint and layers are an image's: name one with --image"
     } else if file.uv && file.requirements.is_some() {
         "give --requirements or --uv, not both"
     } else if file.drill.is_some() && file.image.is_some() {
@@ -172,18 +200,15 @@ fn check_program(name: &str, program: &v1::Program, inputs: &[Packed]) -> Result
 
 /// Some files, and of others those that are not in their way.
 fn over(mut upper: Vec<Packed>, mut lower: Vec<Packed>) -> Vec<Packed> {
-    let files: BTreeSet<&str> = upper.iter().map(|file| file.path.as_str()).collect();
-    let folders: BTreeSet<&str> = files.iter().flat_map(|path| above(path)).collect();
+    let (empty, files): (Vec<&Packed>, Vec<&Packed>) = upper.iter().partition(|file| file.source == Source::Folder);
+    let files: BTreeSet<&str> = files.into_iter().map(|file| file.path.as_str()).collect();
+    let parents = upper.iter().flat_map(|file| above(&file.path));
+    let folders: BTreeSet<&str> = parents.chain(empty.into_iter().map(|folder| folder.path.as_str())).collect();
     lower.retain(|Packed { path, .. }| {
         !folders.contains(path.as_str()) && !above(path).chain([path.as_str()]).any(|path| files.contains(path))
     });
     upper.append(&mut lower);
     upper
-}
-
-/// The folders that a file is in.
-fn above(path: &str) -> impl Iterator<Item = &str> {
-    path.match_indices('/').filter_map(|(slash, _)| path.get(..slash))
 }
 
 /// The values of a job's secrets, from this program's environment. No message repeats what was written: it may be a value.
@@ -223,7 +248,11 @@ fn secrets(file: &ArrayFile) -> Result<Vec<u8>> {
 fn find(name: &str, file: &ArrayFile, base: &Path) -> Result<(FoundImage, Layers)> {
     let wanted = file.platform.as_deref().map(architecture).transpose()?;
     let found = FoundImage::find(name, base, wanted.unwrap_or(ARCHITECTURE));
-    let found = found.map_err(|error| CliError::usage(format!("the image: {error}")).named("bad_image"))?;
+    let mut found = found.map_err(|error| CliError::usage(format!("the image: {error}")).named("bad_image"))?;
+    if let Some(entrypoint) = &file.entrypoint {
+        // As in Docker: the default command was written for the image's own entrypoint.
+        (found.defaults.entrypoint, found.defaults.cmd) = (entrypoint.words(), Vec::new());
+    }
     let layers = file.layers.unwrap_or(
         if found.public && found.repository.as_ref().is_some_and(|named| named.registry == HUB) {
             Layers::Pull
@@ -237,7 +266,8 @@ fn find(name: &str, file: &ArrayFile, base: &Path) -> Result<(FoundImage, Layers
         "machines pull only what a registry gives to anybody: leave out --layers pull, and the layers go with the job"
             .to_owned()
     } else if file.command.is_empty() && found.defaults.entrypoint.is_empty() && found.defaults.cmd.is_empty() {
-        "the image names no program: write one behind --".to_owned()
+        let what = if file.entrypoint.is_some() { "an empty --entrypoint" } else { "the image" };
+        format!("{what} names no program: write one behind --")
     } else {
         return Ok((found, layers));
     };

@@ -42,20 +42,32 @@ pub(crate) enum Source {
     Found(PathBuf),
     /// What can be read only once, or was hashed and has to stay as it was.
     Read(Arc<Vec<u8>>),
+    /// An empty folder.
+    Folder,
+    /// A symbolic link with this target, in its portable form.
+    Link(String),
 }
 
 type Reader = Box<dyn Read + Send>;
 
 impl Packed {
+    pub(crate) const fn is_file(&self) -> bool {
+        !matches!(self.source, Source::Folder | Source::Link(_))
+    }
+
     /// None where it has gone and is not missed.
     fn open(&self) -> Result<Option<Reader>> {
         let path = match &self.source {
             Source::Read(bytes) => return Ok(Some(Box::new(io::Cursor::new(bytes.to_vec())))),
             Source::Named(path) | Source::Found(path) => path,
+            Source::Folder | Source::Link(_) => return Ok(None),
         };
         match File::open(path) {
             Ok(file) => Ok(Some(Box::new(file.take(self.bytes)))),
-            Err(_) if matches!(self.source, Source::Found(_)) => Ok(None),
+            Err(error) if matches!(self.source, Source::Found(_)) => {
+                crate::output::note(&format!("not sent: {} ({error})", self.path));
+                Ok(None)
+            }
             Err(error) => Err(CliError::local(&format!("read {}", path.display()), error)),
         }
     }
@@ -74,6 +86,13 @@ pub(crate) async fn files(store: &Store<'_>, files: &[Packed], bar: &ProgressBar
         Ok::<_, CliError>((files, part))
     });
     let mut pack = v1::Pack::default();
+    for Packed { path, source, .. } in files {
+        match source {
+            Source::Folder => pack.folders.push(path.clone()),
+            Source::Link(target) => pack.links.push(v1::PackedLink { path: path.clone(), target: target.clone() }),
+            Source::Named(_) | Source::Found(_) | Source::Read(_) => {}
+        }
+    }
     for (files, part) in together.buffered(SENT_AT_ONCE).try_collect::<Vec<_>>().await? {
         pack.files.extend(files);
         pack.parts.extend(part);
@@ -81,7 +100,7 @@ pub(crate) async fn files(store: &Store<'_>, files: &[Packed], bar: &ProgressBar
     for file in large {
         let name = match &file.source {
             Source::Named(path) | Source::Found(path) => fs::metadata(path).ok().and_then(|at| sent::name_of(&at, &[])),
-            Source::Read(_) => None,
+            Source::Read(_) | Source::Folder | Source::Link(_) => None,
         };
         let parts = match claimed(store, name, file.bytes, bar).await {
             Some(parts) => parts,

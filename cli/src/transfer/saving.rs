@@ -53,8 +53,15 @@ pub(crate) async fn save(client: &Client, file: &OutputFile, path: &Path, bar: &
         }
         fs::rename(&partial, path).map_err(local)?;
     }
-    if file.executable {
-        fs::set_permissions(path, Permissions::from_mode(0o755)).map_err(local)?;
+    // Whoever may read an executable file may run it, and nobody gains the right to read.
+    let mode = fs::metadata(path).map_err(local)?.permissions().mode() & 0o777;
+    let wanted = if file.executable { mode | (mode & 0o444) >> 2 } else { mode & !0o111 };
+    // Some file systems have one mode for all files, which only matters for a file that is to be run.
+    if wanted != mode
+        && let Err(error) = fs::set_permissions(path, Permissions::from_mode(wanted))
+        && file.executable
+    {
+        return Err(local(error));
     }
     Ok(())
 }

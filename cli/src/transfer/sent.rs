@@ -41,7 +41,7 @@ pub(super) fn note(name: &Hash, parts: &[v1::PackPart]) -> Option<()> {
         notes.sort_by_cached_key(|note| note.metadata().and_then(|found| found.modified()).ok());
         notes.iter().take(notes.len() / 2).for_each(|note| drop(fs::remove_file(note.path())));
     }
-    let pack = v1::Pack { files: Vec::new(), parts: parts.to_vec() };
+    let pack = v1::Pack { parts: parts.to_vec(), ..v1::Pack::default() };
     fs::write(folder.join(hex::encode(name)), pack.encode_to_vec()).ok()
 }
 

@@ -50,7 +50,7 @@ pub(super) async fn verify(desk: &Desk, job: &v1::Job, sample: u32) -> Result<()
         };
         let places = drawn.iter().map(|drawn| drawn.first.index).collect();
         let name = format!("check of {}", output::short(&job.id));
-        let mut part = retry::part(&client, name, array.clone(), places).await?;
+        let mut part = retry::part(&client, &job.id, name, array.clone(), places).await?;
         let asked = std::mem::take(&mut part.command.query);
         part.command.query = if asked.is_empty() { others } else { format!("({asked}) && {others}") };
         (part.command.within_s, part.command.stop_after_fails) = (WITHIN_S, 0);
@@ -127,7 +127,8 @@ fn difference(first: &v1::TaskRecord, again: &v1::TaskRecord) -> Option<String> 
     if (first.stdout_bytes, &first.stdout, all(first)) != (again.stdout_bytes, &again.stdout, all(again)) {
         return Some("standard output".to_owned());
     }
-    let file = |file: &v1::OutputFile| (file.path.clone(), file.sha256.clone(), file.problem.is_empty());
+    let file =
+        |file: &v1::OutputFile| (file.path.clone(), file.sha256.clone(), file.problem.is_empty(), file.target.clone());
     let mut pairs = first.outputs.iter().zip(&again.outputs);
     pairs.find(|(first, again)| file(first) != file(again)).map(|(first, _)| first.path.clone())
 }

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     args::{AppendArgs, RunArgs},
     arrayfile::{
-        self, Array, ArrayFile, Rent,
+        self, Array, ArrayFile, Entrypoint, Rent,
         lines::{self, Room},
     },
     client::{Client, LINKED_REFUSED, refusal},
@@ -21,7 +21,7 @@ use crate::{
     follow::is_open,
     money::wire_mai,
     output::{self, Format},
-    question, text,
+    question, stdin, text,
     transfer::{self, Readers, Store},
 };
 use matrixai_coordinator::views;
@@ -42,12 +42,13 @@ const RENT_MINUTES: u64 = 24 * 60;
 
 /// `job run … -- PROGRAM ARGUMENTS`
 pub(crate) async fn run(desk: &Desk, args: RunArgs) -> Result<()> {
-    let (wait, yes) = (args.wait, args.yes);
-    submit(desk, vec![of_options(desk, args).await?], wait, yes).await
+    let (wait, yes, no_stdin) = (args.wait, args.yes, args.no_stdin);
+    let arrays = vec![of_options(desk, args, false).await?];
+    submit_as(desk, arrays, wait, yes, no_stdin).await
 }
 
-/// The array that the options of `run` describe.
-pub(super) async fn of_options(desk: &Desk, args: RunArgs) -> Result<Array> {
+/// The array that the options of `run` describe. `offers_stdin`: a single task is to get this program's standard input.
+pub(super) async fn of_options(desk: &Desk, args: RunArgs, offers_stdin: bool) -> Result<Array> {
     let does_something = args.each_line.is_some() || args.from_json.is_some() || args.image.is_some();
     if args.command.is_empty() && !does_something && std::env::args_os().next_back().is_some_and(|last| last == "--") {
         return Err(CliError::usage("there is no program behind --: a variable that is empty?"));
@@ -77,6 +78,8 @@ pub(super) async fn of_options(desk: &Desk, args: RunArgs) -> Result<Array> {
         layers: args.layers,
         platform: args.platform,
         workdir: args.workdir,
+        entrypoint: args.entrypoint.map(Entrypoint::Program),
+        offers_stdin,
         requirements: args.requirements,
         uv: args.uv,
         internet: args.internet,
@@ -194,14 +197,23 @@ pub(super) async fn place(
 }
 
 /// Submits arrays, all or none, and follows them if that is wanted.
-pub(crate) async fn submit(desk: &Desk, mut arrays: Vec<Array>, wait: bool, yes: bool) -> Result<()> {
+pub(crate) async fn submit(desk: &Desk, arrays: Vec<Array>, wait: bool, yes: bool) -> Result<()> {
+    submit_as(desk, arrays, wait, yes, false).await
+}
+
+async fn submit_as(desk: &Desk, mut arrays: Vec<Array>, wait: bool, yes: bool, no_stdin: bool) -> Result<()> {
     let (client, signer) = (desk.client().await?, desk.signer()?);
     let ids = place(desk, &client, &signer, &mut arrays, yes).await?;
+    if !no_stdin {
+        stdin::note_unread(
+            "only `matrixai run` forwards it. Send a file with --input, or a list of tasks with --each-line -",
+        );
+    }
     if !wait {
         show_submitted(desk, &arrays, &ids);
         // Who has given many knows that they wait for each other.
-        if let [id] = ids.as_slice() {
-            patience::say_obstacle(&client, id).await;
+        if let ([id], [array]) = (ids.as_slice(), arrays.as_slice()) {
+            patience::say_obstacle(&client, id, array.command.rent.as_ref()).await;
         }
         return Ok(());
     }
@@ -209,14 +221,18 @@ pub(crate) async fn submit(desk: &Desk, mut arrays: Vec<Array>, wait: bool, yes:
     let waiting = async {
         let mut jobs = Vec::with_capacity(ids.len());
         for (id, array) in ids.iter().zip(&arrays) {
-            jobs.push(watched(&client, id).await?);
-            if array.command.rent.is_some() {
-                say_rented(&client, &signer, id).await?;
-            }
+            let Some(rent) = &array.command.rent else {
+                jobs.push(watched(&client, id).await?);
+                continue;
+            };
+            patience::rent_begins(&client, id).await;
+            let reasons = patience::Reasons::OfRent;
+            jobs.push(patience::explained(desk, &client, (id, Some(rent)), reasons, watched(&client, id)).await?);
+            say_rented(&client, &signer, id).await?;
         }
         Ok::<_, CliError>(jobs)
     };
-    let jobs = patience::interruptible(desk, &client, &ids, waiting).await?;
+    let jobs = patience::interruptible(desk, &client, &ids, waiting, async {}).await?;
     // What the others came to is printed before the first failure ends the program.
     let verdict = jobs.iter().try_for_each(succeeded_or_why);
     if desk.format == Format::Json {
@@ -320,6 +336,7 @@ pub(crate) async fn append(desk: &Desk, args: &AppendArgs) -> Result<()> {
         let text = lines::stored(text.into_bytes(), readers != Readers::Everybody)?;
         append.lines = Store { client: &client, signer: &desk.signer()?, readers }.put(&text).await?.to_vec();
     }
+    stdin::note_unread("--each-line - takes the lines of the new tasks from it");
     append.tasks = match tasks {
         Some(tasks) => u32::try_from(tasks).map_err(|_| CliError::usage(format!("{tasks} tasks are too many")))?,
         None if args.last => 0,
@@ -420,7 +437,7 @@ pub(crate) async fn tasks(desk: &Desk, id: &str, failed: bool, running: bool) ->
             .iter()
             .map(|task| {
                 // One that failed by itself has left nothing for that reason.
-                let missed = task.outputs.iter().find(|file| !file.problem.is_empty() && task.code == 0);
+                let missed = task.outputs.iter().find(|file| file.is_missing() && task.code == 0);
                 vec![
                     shown(task).to_string(),
                     format!("{} {}", task.end, task.code),

@@ -1,33 +1,44 @@
 //! The files that an array's tasks have made: `job fetch`, and what `run` brings back by itself.
 
+mod destination;
+
 use super::{Desk, bundle, ids::Of, records, written::must_exist};
 use crate::{
     args::FetchArgs,
-    arrayfile::folder,
+    arrayfile::folder::Omitted,
     client::Client,
     error::{CliError, Result},
     output,
     transfer::{self, saving},
 };
+use destination::{Destination, REPLACED, Refusal};
 use indicatif::HumanBytes;
 use matrixai_proto::v1::{self, OutputFile, TaskRecord};
 use matrixai_protocol::array::{place_among, within};
+use matrixai_worker::symlinks::destination_of;
 use serde_json::{Value, json};
 use std::{
     collections::BTreeSet,
-    fs,
-    io::{self, ErrorKind},
+    fs, io,
+    os::unix::fs::symlink,
     path::{Path, PathBuf},
 };
 
-/// Where `run` keeps the files that it has replaced. It ignores itself, so it goes neither along nor into a repository.
-const REPLACED: &str = ".matrixai-replaced";
 /// Files that are named one by one: in a list, and in a line.
 const NAMED_MAX: usize = 20;
 const NAMED_IN_LINE_MAX: usize = 5;
 
-/// Files with their sizes.
-type Written = Vec<(PathBuf, u64)>;
+/// What has come of a job's kept files.
+#[derive(Debug, Default)]
+struct Fetched {
+    /// Regular files with their sizes.
+    files: Vec<(PathBuf, u64)>,
+    links: u64,
+    folders: u64,
+    omitted: Omitted,
+    /// Regular files that the job has kept, and that have no place in the destination.
+    refused: u64,
+}
 
 pub(crate) async fn run(desk: &Desk, args: &FetchArgs) -> Result<()> {
     let client = desk.client().await?;
@@ -43,19 +54,22 @@ pub(crate) async fn run(desk: &Desk, args: &FetchArgs) -> Result<()> {
             "this job keeps no files: name them with `job run --keep`, or as `outputs` in its file",
         ));
     }
-    let folder = args.to.clone().unwrap_or_default();
-    let written = write(&client, &id, |task, file| match args.task {
-        Some(wanted) if records::shown(task) != wanted => Ok(None),
-        _ => Ok(Some(folder.join(place(job.tasks, task, file)?))),
-    });
-    let written = written.await?;
-    output::show(desk.format, &value(&written), || {
-        let shown = if written.len() > NAMED_MAX { &[] } else { written.as_slice() };
+    let mut destination = Destination::new(args.to.clone().unwrap_or_default(), None);
+    let wanted = |task: &TaskRecord| args.task.is_none_or(|wanted| records::shown(task) == wanted);
+    let fetched = write(&client, (&id, job.tasks), &mut destination, wanted).await?;
+    fetched.omitted.note("left out");
+    let verdict = match fetched.refused {
+        0 => Ok(()),
+        refused => {
+            let files = output::count(refused, "file");
+            Err(CliError::refused(format!("{files} could not be placed safely: name an empty folder with -o")))
+        }
+    };
+    desk.conclude(fetched.value(), verdict, || {
+        let shown = if fetched.files.len() > NAMED_MAX { &[] } else { fetched.files.as_slice() };
         let lines = shown.iter().map(|(path, _)| path.display().to_string());
-        let all = format!("{}, {} bytes", output::count(written.len() as u64, "file"), bytes_in(&written));
-        lines.chain([all]).collect::<Vec<_>>().join("\n")
-    });
-    Ok(())
+        lines.chain([format!("{}, {} bytes", fetched.counts(), fetched.bytes())]).collect::<Vec<_>>().join("\n")
+    })
 }
 
 pub(super) fn keeps_files(bundle: &v1::Bundle) -> bool {
@@ -64,112 +78,152 @@ pub(super) fn keeps_files(bundle: &v1::Bundle) -> bool {
 
 /// Puts what a job has kept into the present folder, as far as that is harmless, and says what came. Answers that for scripts.
 pub(super) async fn bring_back(desk: &Desk, client: &Client, job: &v1::Job) -> Result<Value> {
-    let (tasks, mut passed) = (job.array.as_ref().map_or(0, |array| array.tasks), 0);
-    let mut replaced = BTreeSet::new();
-    let written = write(client, &job.id, |task, file| {
-        let path = place(tasks, task, file).ok().map(PathBuf::from);
-        let path = path.filter(|path| *path != desk.key && is_harmless(Path::new(""), path));
-        passed += u64::from(path.is_none());
-        if let Some(old) = path.as_ref().filter(|path| path.exists() && !replaced.contains(*path)) {
-            set_aside(old, replaced.is_empty())
-                .map_err(|error| CliError::local(&format!("keep {}", old.display()), error))?;
-            replaced.insert(old.clone());
-        }
-        Ok(path)
-    });
-    let written = written.await?;
+    let tasks = job.array.as_ref().map_or(0, |array| array.tasks);
+    let mut destination = Destination::new(PathBuf::new(), Some(desk.key.clone()));
+    let fetched = write(client, (&job.id, tasks), &mut destination, |_| true).await?;
     let mut said = Vec::new();
-    if !written.is_empty() {
-        let names = written.iter().take(NAMED_IN_LINE_MAX).map(|(path, _)| path.display().to_string());
-        let names: Vec<String> = names.chain((written.len() > NAMED_IN_LINE_MAX).then(|| "…".to_owned())).collect();
-        let (files, bytes) = (output::count(written.len() as u64, "file"), HumanBytes(bytes_in(&written)));
-        said.push(format!("{files} came back, {bytes}: {}", names.join(", ")));
+    if !fetched.files.is_empty() || fetched.links + fetched.folders > 0 {
+        let names = fetched.files.iter().take(NAMED_IN_LINE_MAX).map(|(path, _)| path.display().to_string());
+        let names: Vec<String> =
+            names.chain((fetched.files.len() > NAMED_IN_LINE_MAX).then(|| "…".to_owned())).collect();
+        let names = if names.is_empty() { String::new() } else { format!(": {}", names.join(", ")) };
+        said.push(format!("{} came back, {}{names}", fetched.counts(), HumanBytes(fetched.bytes())));
     }
-    if !replaced.is_empty() {
-        said.push(format!(
-            "{} replaced, and kept as before in {REPLACED}",
-            output::count(replaced.len() as u64, "file")
-        ));
+    if !destination.replaced.is_empty() {
+        let files = output::count(destination.replaced.len() as u64, "file");
+        said.push(format!("{files} replaced, and kept as before in {REPLACED}"));
     }
-    if passed > 0 {
-        let (files, id) = (output::count(passed, "file"), output::short(&job.id));
+    if fetched.refused > 0 {
+        let (files, id) = (output::count(fetched.refused, "file"), output::short(&job.id));
         said.push(format!("left out as hidden or unsafe here: {files} (`matrixai job fetch {id} -o FOLDER` gets all)"));
     }
     if !said.is_empty() {
         output::note(&said.join("; "));
     }
-    Ok(value(&written))
+    fetched.omitted.note("left out");
+    Ok(fetched.value())
 }
 
-/// Keeps a file that is about to be replaced: its machine may lie, and its owner may have changed it meanwhile. The `first` of a run ends those of
-/// the run before.
-fn set_aside(file: &Path, first: bool) -> io::Result<()> {
-    let (folder, kept) = (Path::new(REPLACED), Path::new(REPLACED).join(file));
-    if first && folder.exists() {
-        fs::remove_dir_all(folder)?;
-    }
-    fs::create_dir_all(kept.parent().unwrap_or(folder))?;
-    fs::write(folder.join(".gitignore"), "*\n")?;
-    fs::hard_link(file, &kept).or_else(|_| fs::copy(file, &kept).map(drop))
-}
-
-/// Writes each kept file for which there is a place.
+/// Writes what the wanted tasks of a job with so many tasks have kept. Links come last, so that no file of the same task lies behind one.
 async fn write(
     client: &Client,
-    job: &[u8],
-    mut place: impl FnMut(&TaskRecord, &OutputFile) -> Result<Option<PathBuf>>,
-) -> Result<Written> {
-    let (mut written, mut from) = (Vec::new(), 0);
+    (job, tasks): (&[u8], u64),
+    destination: &mut Destination,
+    wanted: impl Fn(&TaskRecord) -> bool,
+) -> Result<Fetched> {
+    let (mut fetched, mut from) = (Fetched::default(), 0);
     while let Some((records, next)) = records::records(client, job, from, |_| true).await? {
-        let mut files = Vec::new();
-        for task in &records {
-            for file in task.outputs.iter().filter(|file| file.problem.is_empty()) {
-                files.extend(place(task, file)?.map(|path| (file, path)));
+        let (mut files, mut links) = (Vec::new(), Vec::new());
+        for task in records.iter().filter(|task| wanted(task)) {
+            // A task that has failed by itself lacks its files for that reason.
+            let has_failed = task.code != 0;
+            for file in task.outputs.iter().filter(|file| !(has_failed && file.is_missing())) {
+                match (file.kind.as_str(), place(tasks, task, file)) {
+                    ("", Ok(path)) if file.problem.is_empty() => files.push((file, path)),
+                    (OutputFile::FOLDER, Ok(path)) => fetched.make_folder(destination, &path)?,
+                    (OutputFile::LINK, Ok(path)) if destination_of(&file.path, &file.target).is_some() => {
+                        links.push((path, file.target.as_str()));
+                    }
+                    (OutputFile::LINK, Ok(path)) => {
+                        fetched.omitted.add(path, "it is a link that leads out of the folder")
+                    }
+                    (_, Err(refusal)) if file.problem.is_empty() => fetched.refuse(&file.path, refusal),
+                    (_, path) => fetched.omitted.add(path.as_ref().unwrap_or(&file.path), &file.problem),
+                }
             }
         }
         let bar = transfer::bar("fetching", files.iter().map(|(file, _)| file.bytes).fold(0, u64::saturating_add));
         for (file, path) in files {
+            if let Err(refusal) = destination.check_file(&path) {
+                fetched.refuse(&path, refusal);
+                continue;
+            }
+            destination.set_aside(&path).map_err(|error| CliError::local(&format!("keep {path}"), error))?;
+            let path = destination.root.join(path);
             saving::save(client, file, &path, &bar).await?;
-            written.push((path, file.bytes));
+            fetched.files.push((path, file.bytes));
         }
+        fetched.make_links(destination, &links)?;
         from = next;
     }
-    Ok(written)
+    Ok(fetched)
+}
+
+impl Fetched {
+    fn refuse(&mut self, path: &str, refusal: Refusal) {
+        self.refused += 1;
+        self.omitted.add(path, refusal);
+    }
+
+    fn make_folder(&mut self, destination: &Destination, path: &str) -> Result<()> {
+        match destination.check_folder(path) {
+            Ok(true) => {
+                fs::create_dir_all(destination.root.join(path)).map_err(|error| unwritten(path, error))?;
+                self.folders += 1;
+            }
+            Ok(false) => {}
+            Err(refusal) => self.omitted.add(path, refusal),
+        }
+        Ok(())
+    }
+
+    /// Makes links, each given by its path and its target.
+    fn make_links(&mut self, destination: &mut Destination, links: &[(String, &str)]) -> Result<()> {
+        let arriving: BTreeSet<&str> = links.iter().map(|(path, _)| path.as_str()).collect();
+        let mut made = Vec::new();
+        for (path, target) in links {
+            if let Err(refusal) = destination.check_link(path, target, &arriving) {
+                self.omitted.add(path, refusal);
+                continue;
+            }
+            let link = destination.root.join(path);
+            if fs::read_link(&link).ok().as_deref() != Some(Path::new(target)) {
+                let replaced = destination.set_aside(path).and_then(|()| replace_with_link(&link, target));
+                replaced.map_err(|error| unwritten(path, error))?;
+            }
+            made.push((link, destination_of(path, target).unwrap_or_default()));
+        }
+        self.links += made.len() as u64;
+        for (_, named) in made.iter().filter(|(link, _)| !link.exists()) {
+            self.omitted.add(named, "a link that came back names it, but it was not kept");
+        }
+        Ok(())
+    }
+
+    /// For example `2 files, 1 link`.
+    fn counts(&self) -> String {
+        let mut parts = vec![output::count(self.files.len() as u64, "file")];
+        parts.extend((self.links > 0).then(|| output::count(self.links, "link")));
+        parts.extend((self.folders > 0).then(|| output::count(self.folders, "empty folder")));
+        parts.join(", ")
+    }
+
+    /// The regular files, for scripts.
+    fn value(&self) -> Value {
+        self.files.iter().map(|(path, bytes)| json!({ "path": path.display().to_string(), "bytes": bytes })).collect()
+    }
+
+    fn bytes(&self) -> u64 {
+        self.files.iter().map(|(_, bytes)| bytes).sum()
+    }
+}
+
+fn replace_with_link(link: &Path, target: &str) -> io::Result<()> {
+    fs::create_dir_all(link.parent().unwrap_or(Path::new("")))?;
+    match fs::remove_file(link) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => symlink(target, link),
+    }
+}
+
+fn unwritten(path: &str, error: io::Error) -> CliError {
+    CliError::local(&format!("write {path}"), error)
 }
 
 /// Where a file belongs. Its machine says how it is called, and must not choose a place on this one.
-fn place(tasks: u64, task: &TaskRecord, file: &OutputFile) -> Result<String> {
+fn place(tasks: u64, task: &TaskRecord, file: &OutputFile) -> std::result::Result<String, Refusal> {
     let place = place_among(tasks, records::shown(task), &file.path);
-    let refused =
-        || CliError::refused(format!("a machine says that a file is {:?}, which leaves the folder", file.path));
-    if within(&place) { Ok(place) } else { Err(refused()) }
-}
-
-/// Whether a stranger may put a file there unasked. Hidden files and environments are run by tools without anybody's looking, and a
-/// link leads anywhere.
-fn is_harmless(folder: &Path, path: &Path) -> bool {
-    let mut at = folder.to_owned();
-    let mut names = path.iter().peekable();
-    while let Some(name) = names.next() {
-        at.push(name);
-        let fine = match fs::symlink_metadata(&at) {
-            Ok(found) if names.peek().is_some() => found.is_dir() && !folder::stays(&at),
-            Ok(found) => found.is_file() && !folder::is_key(&at, &found),
-            Err(error) => error.kind() == ErrorKind::NotFound && !folder::stays(&at),
-        };
-        if !fine || name.as_encoded_bytes().starts_with(b".") {
-            return false;
-        }
-    }
-    true
-}
-
-fn value(written: &Written) -> Value {
-    written.iter().map(|(path, bytes)| json!({ "path": path.display().to_string(), "bytes": bytes })).collect()
-}
-
-fn bytes_in(written: &Written) -> u64 {
-    written.iter().map(|(_, bytes)| bytes).sum()
+    if within(&place) { Ok(place) } else { Err("its path leaves the folder") }
 }
 
 #[cfg(test)]
@@ -185,23 +239,6 @@ mod tests {
         assert_eq!(place(9, &task, &file("a")).unwrap(), "3/a");
         for path in ["../a", "/etc/passwd", "a/../../b", ""] {
             assert!(place(9, &task, &file(path)).is_err(), "{path}");
-        }
-    }
-
-    #[test]
-    fn only_what_is_harmless_comes_back_unasked() {
-        let folder = tempfile::tempdir().unwrap();
-        let root = folder.path();
-        fs::create_dir(root.join("env")).unwrap();
-        for (path, text) in [("me.key", "ab".repeat(32)), ("old", String::new()), ("env/pyvenv.cfg", String::new())] {
-            fs::write(root.join(path), text).unwrap();
-        }
-        std::os::unix::fs::symlink(root, root.join("link")).unwrap();
-        for path in ["old", "new", "out/deep/model.bin"] {
-            assert!(is_harmless(root, Path::new(path)), "{path}");
-        }
-        for path in [".envrc", "a/.git/hooks/b", "me.key", "link", "link/a", "old/a", "env/a", "env", "__pycache__/a"] {
-            assert!(!is_harmless(root, Path::new(path)), "{path}");
         }
     }
 }

@@ -5,7 +5,7 @@
 
 mod live;
 
-pub(super) use live::live;
+pub(super) use live::{foreground, live};
 
 use super::{
     Desk,

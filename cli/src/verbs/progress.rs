@@ -65,8 +65,9 @@ pub(crate) fn progress(job: &v1::Job) -> String {
             return format!(", loss {:.3}{}", views::loss(reading.loss_e6), held_back.unwrap_or_default());
         }
         format!(
-            ", watch accuracy {:.1} %",
-            100.0 * f64::from(round.watch_correct) / f64::from(round.watch_total.max(1))
+            ", accuracy {:.1} % on {} training rows",
+            100.0 * f64::from(round.watch_correct) / f64::from(round.watch_total.max(1)),
+            round.watch_total
         )
     });
     let why = if job.reason.is_empty() { String::new() } else { format!(": {}", job.reason) };

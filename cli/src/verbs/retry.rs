@@ -10,6 +10,7 @@ use crate::{
 };
 use matrixai_proto::{convert::BadMessage, v1};
 use matrixai_protocol::sha256;
+use prost::Message as _;
 use std::collections::BTreeSet;
 
 /// Reports that are asked for at once.
@@ -30,7 +31,7 @@ pub(crate) async fn run(desk: &Desk, job: &str, budget: Option<String>, wait: bo
         return Err(CliError::refused(format!("no task of this job has failed{yet}")));
     }
     let (gang, keeps) = (array.gang, array.checkpoint.is_some());
-    let mut part = part(&client, job.name, array, places.clone()).await?;
+    let mut part = part(&client, &job.id, job.name, array, places.clone()).await?;
     part.command.again.clone_from(&job.id);
     if let Some(budget) = budget {
         Needs::rent_for(&mut part.command, budget)?;
@@ -47,20 +48,31 @@ pub(crate) async fn run(desk: &Desk, job: &str, budget: Option<String>, wait: bo
 }
 
 /// The tasks at these places of an array, as an array of their own; all of a gang, whose tasks run all or not at all.
-pub(super) async fn part(client: &Client, name: String, array: v1::Array, places: Vec<u64>) -> Result<Array> {
+pub(super) async fn part(
+    client: &Client,
+    job: &[u8],
+    name: String,
+    array: v1::Array,
+    places: Vec<u64>,
+) -> Result<Array> {
+    let bundle = without_stream(client, job, &array).await?;
     let mut command = match array.again {
         Some(again) => again,
         None => as_shown(&array)?,
     };
     command.name = name;
+    if let Some((custody, bundle)) = command.custody.as_mut().zip(bundle.as_ref()) {
+        custody.bundle = sha256(&[bundle]).to_vec();
+    }
     if array.gang {
-        return Ok(Array::again(command, Vec::new()));
+        return Ok(Array::again(command, Vec::from_iter(bundle)));
     }
     let mut program = command.program.take().unwrap_or_default();
     let private = command.custody.as_ref().is_some_and(|custody| !custody.public);
     command.tasks = places.len() as u64;
     let indices = lines::stored(arrayfile::text_of(&indices_of(client, &program, places).await?), private)?;
     let mut artifacts = vec![indices.clone()];
+    artifacts.extend(bundle);
     if !program.more_lines.is_empty() {
         // Those of tasks that were appended, in one text with the others.
         let text = lines::stored(all_lines(client, &program).await?, private)?;
@@ -71,6 +83,29 @@ pub(super) async fn part(client: &Client, name: String, array: v1::Array, places
     program.indices = sha256(&[&indices]).to_vec();
     command.program = Some(program);
     Ok(Array::again(command, artifacts))
+}
+
+/// The bundle for repeating a job whose standard input was streamed, since nobody serves that stream any more; `None` for other jobs.
+///
+/// # Errors
+/// When the stream had any data, which is not stored.
+async fn without_stream(client: &Client, job: &[u8], array: &v1::Array) -> Result<Option<Vec<u8>>> {
+    if array.tasks != 1 {
+        return Ok(None);
+    }
+    let mut bundle = bundle::of(client, array).await?;
+    if !bundle.stdin.take().is_some_and(|input| input.streamed) {
+        return Ok(None);
+    }
+    let tasks = records::records(client, job, 0, |_| true).await?.map(|(tasks, _)| tasks).unwrap_or_default();
+    if tasks.iter().any(|task| task.stdin_bytes > 0) {
+        let why = "this job's standard input was streamed, and is not stored: pipe it into `matrixai run` again";
+        return Err(CliError::refused(why).named("input_not_stored"));
+    }
+    if tasks.is_empty() {
+        output::note("the standard input of this job was a pipe, and is not stored: the task now gets an empty one");
+    }
+    Ok(Some(bundle.encode_to_vec()))
 }
 
 /// The command that submits an array once more, from what coordinators of earlier versions show of it.

@@ -13,7 +13,7 @@ use crate::{
 };
 use futures::future::try_join_all;
 use matrixai_proto::v1::{self, OutputPart};
-use std::{cell::Cell, ops::Range, pin::pin, time::Duration};
+use std::{cell::Cell, io::IsTerminal as _, ops::Range, pin::pin, time::Duration};
 use tokio::sync::watch;
 
 /// How soon a task that writes is looked at again, and how often one that is silent.
@@ -28,9 +28,27 @@ const PARTS_MAX: usize = 40;
 
 /// Prints what an array's tasks write until all have ended, or the only one that is wanted.
 pub(in crate::verbs) async fn live(client: &Client, id: &[u8], only: Option<u64>, streams: &[Stream]) -> Result<()> {
-    let (tell, news) = watch::channel(());
+    live_with(client, id, only, streams, &watch::Sender::new(()), LAG_BYTES_MAX).await
+}
+
+/// The same for `run`, whose output stands for the program's own: a file or a pipe gets every byte in order, however far behind that is.
+/// `tell` makes it look again at once.
+pub(in crate::verbs) async fn foreground(client: &Client, id: &[u8], tell: &watch::Sender<()>) -> Result<()> {
+    let lag_bytes = if std::io::stdout().is_terminal() { LAG_BYTES_MAX } else { 0 };
+    live_with(client, id, None, &[Stream::Output, Stream::ErrorBeside], tell, lag_bytes).await
+}
+
+async fn live_with(
+    client: &Client,
+    id: &[u8],
+    only: Option<u64>,
+    streams: &[Stream],
+    tell: &watch::Sender<()>,
+    lag_bytes: u64,
+) -> Result<()> {
     let readers: Vec<Reader<'_>> = streams.iter().map(|stream| Reader { client, job: id, stream: *stream }).collect();
-    let mut printed = pin!(try_join_all(readers.iter().map(|reader| Follower::new(reader, only, news.clone()).run())));
+    let mut printed =
+        pin!(try_join_all(readers.iter().map(|reader| Follower::new(reader, only, tell.subscribe(), lag_bytes).run())));
     // What has ended is printed at once, not at the next look.
     let changes = pin!(follow(client, id, |_| {
         tell.send_replace(());
@@ -52,6 +70,12 @@ const fn run_of(task: &v1::TaskRecord) -> Run {
     (task.started_us, task.attempt)
 }
 
+/// What is said before the output of a task that runs once more.
+fn rerun(task: &v1::TaskRecord) -> String {
+    let how = if task.resumed { "resumes from its checkpoint" } else { "runs anew, from its beginning" };
+    format!("task {} {how}:", shown(task))
+}
+
 /// What has ended, then what runs as it writes, in order of their places.
 struct Follower<'a> {
     reader: &'a Reader<'a>,
@@ -66,14 +90,16 @@ struct Follower<'a> {
     /// Says when the job has changed.
     news: watch::Receiver<()>,
     pause: Duration,
+    /// How far behind the task it may be before it passes over output, bytes; 0: it passes over nothing.
+    lag_bytes: u64,
     /// Whether nothing has been printed yet.
     begins: bool,
 }
 
 impl<'a> Follower<'a> {
-    fn new(reader: &'a Reader<'a>, only: Option<u64>, news: watch::Receiver<()>) -> Self {
+    fn new(reader: &'a Reader<'a>, only: Option<u64>, news: watch::Receiver<()>, lag_bytes: u64) -> Self {
         let (at, gaps) = (only.unwrap_or(0), Vec::new());
-        Self { reader, only, at, run: None, seen: 0, gaps, news, pause: LOOK_FIRST, begins: true }
+        Self { reader, only, at, run: None, seen: 0, gaps, news, pause: LOOK_FIRST, lag_bytes, begins: true }
     }
 
     async fn run(mut self) -> Result<()> {
@@ -130,8 +156,10 @@ impl<'a> Follower<'a> {
                 std::future::pending::<()>().await;
             }
         };
-        // Either will do.
-        let _ = tokio::time::timeout(self.pause, changed).await;
+        if tokio::time::timeout(self.pause, changed).await.is_ok() {
+            // Output often follows soon.
+            self.pause = LOOK_FIRST;
+        }
     }
 
     /// A note on what is printed; where both streams are, one of them says it.
@@ -149,10 +177,10 @@ impl<'a> Follower<'a> {
     /// Prints what the task has written since the last look.
     async fn look(&mut self) -> Result<()> {
         for _ in 0..PARTS_MAX {
-            let part = OutputPart { stderr: self.reader.stream.is_error(), from: self.seen, newest: LAG_BYTES_MAX };
+            let part = OutputPart { stderr: self.reader.stream.is_error(), from: self.seen, newest: self.lag_bytes };
             let Some(Seen { task, bytes, from, total }) = self.reader.look(self.at, part).await? else { break };
             if self.run.replace(run_of(&task)).is_some_and(|run| run != run_of(&task)) {
-                self.note(&format!("task {} runs anew, from its beginning:", shown(&task)));
+                self.note(&rerun(&task));
                 self.seen = 0;
                 self.gaps.clear();
                 continue;
@@ -184,7 +212,8 @@ impl<'a> Follower<'a> {
     async fn end(&mut self, task: &v1::TaskRecord) -> Result<()> {
         let total = if self.reader.stream.is_error() { task.stderr_bytes } else { task.stdout_bytes };
         if self.run.is_some_and(|run| run != run_of(task)) {
-            self.note(&format!("another run of task {} counts, which has written:", shown(task)));
+            let resumed = if task.resumed { " resumed from its checkpoint and" } else { "" };
+            self.note(&format!("another run of task {} counts, which{resumed} has written:", shown(task)));
             self.go_on_with(task.index);
         }
         if self.seen >= total && self.gaps.is_empty() {

@@ -1,0 +1,193 @@
+//! A copy of the standard input in a nameless temporary file, from which every run of the task is served.
+//!
+//! A thread fills it, and stays only a little ahead of the task: an endless producer is blocked as it would be by a local pipe.
+
+use crate::{
+    error::{CliError, Result},
+    transfer,
+};
+use matrixai_proto::v1::StandardInput;
+use rustix::event::{PollFd, PollFlags, poll};
+use std::{
+    fs::{self, File, OpenOptions},
+    io::{self, ErrorKind, Read as _},
+    os::{
+        fd::AsFd as _,
+        unix::fs::{FileExt as _, OpenOptionsExt as _},
+    },
+    path::PathBuf,
+    sync::{Arc, OnceLock, mpsc},
+    time::Duration,
+};
+use tokio::{sync::watch, time::timeout};
+
+/// Largest input that is stored in the job's bundle, and how far the thread reads beyond what the task has been sent, bytes.
+const BUNDLED_BYTES_MAX: u64 = 4 << 20;
+/// Largest input of a task, bytes.
+const INPUT_BYTES_MAX: u64 = 256 << 30;
+const READ_BYTES: usize = 256 << 10;
+/// How long the submission waits for the end of an input that has begun to arrive. A small regular file always ends in time.
+const PIPE_END_WAIT: Duration = Duration::from_millis(100);
+const FILE_END_WAIT: Duration = Duration::from_secs(10);
+
+/// How much of the input is in the file.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Progress {
+    pub(super) bytes: u64,
+    pub(super) ended: bool,
+    /// Why no more can be read or stored.
+    pub(super) failure: Option<String>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Spool {
+    /// Created with the first byte, so that a silent pipe needs no writable disk.
+    file: Arc<OnceLock<File>>,
+    pub(super) progress: watch::Receiver<Progress>,
+    /// Offsets up to which the input has been sent.
+    sent: mpsc::Sender<u64>,
+    end_wait: Duration,
+}
+
+impl Spool {
+    /// Starts to copy this program's standard input.
+    pub(crate) fn of_stdin() -> Result<Self> {
+        let input = io::stdin().as_fd().try_clone_to_owned();
+        input.and_then(|input| Self::start(input.into())).map_err(failed)
+    }
+
+    fn start(input: File) -> io::Result<Self> {
+        let end_wait = match input.metadata()?.is_file() {
+            true => FILE_END_WAIT,
+            false if super::is_ready(input.as_fd()) => PIPE_END_WAIT,
+            false => Duration::ZERO,
+        };
+        let ((report, progress), (sent, demand)) = (watch::channel(Progress::default()), mpsc::channel());
+        let file: Arc<OnceLock<File>> = Arc::default();
+        let copy = Arc::clone(&file);
+        // Not one of the runtime's blocking threads: those are joined at the exit, and this one may wait in a read for ever.
+        std::thread::Builder::new().name("stdin".to_owned()).spawn(move || {
+            if let Err(error) = fill(input, &copy, &report, &demand) {
+                report.send_modify(|progress| progress.failure = Some(error.to_string()));
+            }
+        })?;
+        Ok(Self { file, progress, sent, end_wait })
+    }
+
+    /// What the job's bundle says about the input; `None` if it has turned out to be empty. A small input that has already ended goes
+    /// into the bundle, where it outlives this program.
+    pub(crate) async fn for_bundle(&mut self) -> Result<Option<StandardInput>> {
+        let wait = if self.progress.borrow().bytes > 0 { self.end_wait.max(PIPE_END_WAIT) } else { self.end_wait };
+        let decided = |now: &Progress| now.ended || now.failure.is_some() || now.bytes > BUNDLED_BYTES_MAX;
+        if !wait.is_zero() {
+            // Whatever has arrived by then decides.
+            drop(timeout(wait, self.progress.wait_for(decided)).await);
+        }
+        let Progress { bytes, ended, failure } = self.progress.borrow().clone();
+        match failure {
+            Some(why) => Err(failed(why)),
+            None if ended && bytes == 0 => Ok(None),
+            None if ended && bytes <= BUNDLED_BYTES_MAX => {
+                Ok(Some(StandardInput { data: self.read(0, bytes)?, streamed: false }))
+            }
+            None => Ok(Some(StandardInput { data: Vec::new(), streamed: true })),
+        }
+    }
+
+    /// Reads bytes that are in the file, and lets the thread read ahead of them.
+    pub(super) fn read(&self, offset: u64, bytes: u64) -> Result<Vec<u8>> {
+        let mut data = vec![0; bytes as usize];
+        self.file.get().map_or(Ok(()), |file| file.read_exact_at(&mut data, offset)).map_err(failed)?;
+        // The thread is gone once the input has ended.
+        self.sent.send(offset + bytes).ok();
+        Ok(data)
+    }
+}
+
+pub(super) fn failed(why: impl std::fmt::Display) -> CliError {
+    CliError::local("forward the standard input", why)
+}
+
+fn fill(
+    mut input: File,
+    copy: &OnceLock<File>,
+    report: &watch::Sender<Progress>,
+    demand: &mpsc::Receiver<u64>,
+) -> io::Result<()> {
+    let (mut buffer, mut bytes, mut sent) = (vec![0; READ_BYTES], 0, 0);
+    loop {
+        sent = demand.try_iter().fold(sent, u64::max);
+        while bytes > sent + BUNDLED_BYTES_MAX {
+            let Ok(offset) = demand.recv() else { return Ok(()) };
+            sent = sent.max(offset);
+        }
+        let count = match input.read(&mut buffer) {
+            Ok(0) => break,
+            Ok(count) => count,
+            // The parent process may have made the pipe non-blocking.
+            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {
+                poll(&mut [PollFd::new(&input, PollFlags::IN)], None).ok();
+                continue;
+            }
+            Err(error) => return Err(error),
+        };
+        if bytes + count as u64 > INPUT_BYTES_MAX {
+            return Err(io::Error::other(format!("it has more than {} GiB", INPUT_BYTES_MAX >> 30)));
+        }
+        let stored = match copy.get() {
+            Some(file) => Ok(file),
+            None => temporary_file().map(|file| copy.get_or_init(|| file)),
+        };
+        stored.and_then(|file| file.write_all_at(&buffer[..count], bytes)).map_err(|error| {
+            io::Error::other(format!("its temporary copy cannot be written ({error}); TMPDIR selects the folder"))
+        })?;
+        bytes += count as u64;
+        report.send_modify(|progress| progress.bytes = bytes);
+    }
+    report.send_modify(|progress| progress.ended = true);
+    Ok(())
+}
+
+/// A file that only this process can reach. `/var/tmp` is preferred to `/tmp`, which is often in memory.
+fn temporary_file() -> io::Result<File> {
+    let name = format!(
+        ".matrixai-stdin-{}",
+        hex::encode(transfer::random().map_err(|error| io::Error::other(error.message))?)
+    );
+    let create = |folder: PathBuf| {
+        let path = folder.join(&name);
+        let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+        fs::remove_file(path).map(|()| file)
+    };
+    match std::env::var_os("TMPDIR").filter(|folder| !folder.is_empty()) {
+        Some(folder) => create(folder.into()),
+        None => create("/var/tmp".into()).or_else(|_| create("/tmp".into())),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use std::io::{Seek as _, Write as _};
+
+    #[tokio::test]
+    async fn a_small_input_that_has_ended_goes_into_the_bundle() {
+        let mut file = tempfile::tempfile().unwrap();
+        file.write_all(b"b\0a\n").and_then(|()| file.rewind()).unwrap();
+        let bundled = Spool::start(file).unwrap().for_bundle().await.unwrap();
+        assert_eq!(bundled, Some(StandardInput { data: b"b\0a\n".to_vec(), streamed: false }));
+    }
+
+    #[tokio::test]
+    async fn an_endless_input_is_read_only_as_fast_as_it_is_sent() {
+        let mut spool = Spool::start(File::open("/dev/zero").unwrap()).unwrap();
+        assert!(spool.for_bundle().await.unwrap().unwrap().streamed);
+        let Spool { mut progress, sent, .. } = spool;
+        sent.send(1 << 20).unwrap();
+        // Without anybody to ask for more, the thread ends where it would otherwise wait.
+        drop(sent);
+        while progress.changed().await.is_ok() {}
+        assert_eq!(progress.borrow().bytes, (1 << 20) + BUNDLED_BYTES_MAX + READ_BYTES as u64);
+    }
+}
