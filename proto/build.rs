@@ -1,7 +1,8 @@
 //! Compiles the protocol files with protox, so that no protoc is needed.
 
 use prost::Message as _;
-use std::{env, error::Error, fs, path::PathBuf};
+use protox::prost_reflect::{DescriptorPool, Kind};
+use std::{env, error::Error, fmt::Write as _, fs, path::PathBuf};
 
 const FILES: [&str; 16] = [
     "matrixai/v1/language.proto",
@@ -29,6 +30,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile(&files, ["."])?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
+    fs::write(out.join("schemas.rs"), schemas(&DescriptorPool::from_file_descriptor_set(descriptors.clone())?)?)?;
     let grpc = env::var_os("CARGO_FEATURE_GRPC").is_some();
     // The largest command by far: all others would be as large and be moved about as such.
     let submit = ".matrixai.v1.Command.kind.submit_array";
@@ -38,4 +40,32 @@ fn main() -> Result<(), Box<dyn Error>> {
     let code = code.boxed(".matrixai.v1.Command.kind.write_block");
     code.codec_path("crate::codec::Codec").compile_fds(descriptors)?;
     Ok(())
+}
+
+/// The table that `src/bounded.rs` walks: for each message its size, and the fields that are lists or messages.
+fn schemas(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
+    let messages: Vec<_> = pool.all_messages().collect();
+    let (mut table, mut impls) = (String::new(), String::new());
+    for (position, message) in messages.iter().enumerate() {
+        let name = message.name();
+        if message.parent_message().is_some() {
+            return Err(format!("{name}: src/bounded.rs does not support maps or nested message definitions").into());
+        }
+        let mut fields = String::new();
+        for field in message.fields() {
+            let kind = match (field.kind(), field.is_list()) {
+                (Kind::Message(nested), is_list) => {
+                    let nested = messages.iter().position(|of| *of == nested).ok_or("a field has an unknown type")?;
+                    format!("{}({nested})", if is_list { "Messages" } else { "Message" })
+                }
+                (Kind::String | Kind::Bytes, true) => "Strings".to_owned(),
+                (_, true) => "Numbers".to_owned(),
+                (_, false) => continue,
+            };
+            write!(fields, "({}, Field::{kind}), ", field.number())?;
+        }
+        writeln!(table, "    Schema {{ bytes: size_of::<crate::v1::{name}>(), fields: &[{fields}] }},")?;
+        writeln!(impls, "impl Described for crate::v1::{name} {{ const SCHEMA: usize = {position}; }}")?;
+    }
+    Ok(format!("static SCHEMAS: &[Schema] = &[\n{table}];\n{impls}"))
 }

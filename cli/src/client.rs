@@ -1,14 +1,15 @@
 //! A client of the public RPCs: finds a coordinator that answers, follows the leader, repeats safely.
 //!
 //! A submission is signed once and repeated with the same command id until it is answered: the cluster decides it
-//! once, however often it arrives. Reads go to any coordinator that answers.
+//! once, however often it arrives. Reads go to any coordinator that answers, beginning with the one that answered last.
 
 pub(crate) mod acknowledgements;
 mod claims;
+mod order;
+mod reads;
 
 use crate::{
     error::{CliError, Code, Result},
-    output,
     traced::Submitting,
 };
 use claims::KnownTime;
@@ -17,10 +18,11 @@ use matrixai_proto::{
     v1::{self, command::Kind},
 };
 use matrixai_protocol::calendar;
-use matrixai_transport::{Callee, Certificates, Dialer, Files, distrusted, hung_up, was_reset};
+use matrixai_transport::{Callee, Certificates, Dialer, Files, distrusted, hung_up, was_reset, went_silent};
+use order::Order;
 use prost::Message as _;
+use reads::Outage;
 use std::{
-    future::Future,
     io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -32,9 +34,8 @@ use tonic::{Status, metadata::AsciiMetadataValue, transport::Channel};
 pub(crate) const LINKED_REFUSED: &str = "linked_refused";
 /// How long one verb tries before it gives up.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// How long it tries addresses that all refuse, before any coordinator has answered: one may be starting just now.
-const PATIENCE_WITH_NOBODY: Duration = Duration::from_millis(700);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Limit for the TCP and TLS handshakes. Added to the 8 s in which a silent connection is noticed, it stays below 15 s.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(100);
 /// Whoever waits is told what for after this long.
@@ -57,6 +58,8 @@ const MESSAGE_BYTES_MAX: usize = 64 << 20;
 pub(crate) struct Client {
     addresses: Vec<String>,
     channels: Vec<Channel>,
+    order: Arc<Order>,
+    outage: Arc<Outage>,
     cluster_id: [u8; 32],
     /// Whether any has answered yet: one that did will be back.
     met: bool,
@@ -75,6 +78,13 @@ pub(crate) struct Client {
 impl Client {
     /// Connects to the first of the addresses (host:port) that is part of a cluster.
     pub(crate) async fn connect(addresses: &[String], dialer: Dialer) -> Result<Self> {
+        let remembered = crate::transfer::cache_folder().map(|folder| folder.join("coordinators"));
+        Self::unconnected(addresses, dialer, remembered)?.connected().await
+    }
+
+    /// `remembered` is the file that says which coordinator answered last.
+    fn unconnected(addresses: &[String], dialer: Dialer, remembered: Option<PathBuf>) -> Result<Self> {
+        let order = Arc::new(Order::new(addresses, remembered));
         let consistency = AsciiMetadataValue::from_static("linearizable");
         let addresses = addresses.to_vec();
         let (channels, cluster_id) = (Vec::new(), [0; 32]);
@@ -82,6 +92,8 @@ impl Client {
         let mut client = Self {
             addresses,
             channels,
+            order,
+            outage: Arc::default(),
             cluster_id,
             met: false,
             consistency,
@@ -94,20 +106,24 @@ impl Client {
         for address in &client.addresses {
             client.channels.push(client.channel(address)?);
         }
-        let status = client.status().await?;
-        (client.met, client.keeps_private) = (true, status.keeps_private);
-        client.time.set((!status.behind).then_some(status.now_ms));
-        client.cluster_id = status.cluster_id.try_into().map_err(|_| {
+        Ok(client)
+    }
+
+    async fn connected(mut self) -> Result<Self> {
+        let status = self.status().await?;
+        (self.met, self.keeps_private) = (true, status.keeps_private);
+        self.time.set((!status.behind).then_some(status.now_ms));
+        self.cluster_id = status.cluster_id.try_into().map_err(|_| {
             CliError::new(
                 Code::Unreachable,
                 format!(
                     "{} is not part of a cluster yet: run `matrixai cluster init` (--test gives it a faucet)",
-                    client.addresses.join(", ")
+                    self.addresses.join(", ")
                 ),
             )
             .named("no_cluster")
         })?;
-        Ok(client)
+        Ok(self)
     }
 
     /// The same, with reads of another consistency; the coordinators know which there are.
@@ -133,22 +149,28 @@ impl Client {
         &self.addresses
     }
 
-    /// The coordinators, each with its address: for what is asked of one after the other.
+    /// The coordinators, each with its address: for what is asked of one after the other. The one that answered last comes first.
     pub(crate) fn coordinators(&self) -> impl Iterator<Item = (&str, &Channel)> {
-        self.addresses.iter().map(String::as_str).zip(&self.channels)
+        self.order.positions().into_iter().map(|position| (self.addresses[position].as_str(), &self.channels[position]))
+    }
+
+    /// Has the coordinator at this address asked last from now on.
+    pub(crate) fn demote(&self, address: &str) {
+        if let Some(position) = self.position(address) {
+            self.order.failed(position);
+        }
+    }
+
+    fn position(&self, address: &str) -> Option<usize> {
+        self.addresses.iter().position(|of| of == address)
     }
 
     /// A lazily connected channel to host:port.
     pub(crate) fn channel(&self, address: &str) -> Result<Channel> {
-        channel(&self.dialer, address)
-    }
-
-    /// The status of the first coordinator that answers.
-    pub(crate) async fn status(&self) -> Result<v1::GetStatusReply> {
-        self.read(|channel| async move {
-            v1::cluster_client::ClusterClient::new(channel).get_status(v1::GetStatusRequest {}).await
-        })
-        .await
+        match self.position(address).and_then(|position| self.channels.get(position)) {
+            Some(known) => Ok(known.clone()),
+            None => channel(&self.dialer, address),
+        }
     }
 
     /// Ledger time, of a coordinator that knows what was decided lately; after a while of any that answers.
@@ -166,67 +188,6 @@ impl Client {
         let status = status.await?;
         self.time.set((!status.behind).then_some(status.now_ms));
         Ok(status.now_ms)
-    }
-
-    /// Calls a read on each coordinator at most once; none if it is refused, or nobody answers.
-    ///
-    /// # Errors
-    /// Only when it is private: asking later would not help.
-    pub(crate) async fn read_once<T, Fut>(&self, call: impl Fn(Channel) -> Fut) -> Result<Option<T>>
-    where
-        Fut: Future<Output = std::result::Result<tonic::Response<T>, Status>>,
-    {
-        for channel in &self.channels {
-            match tokio::time::timeout(CALL_TIMEOUT, call(channel.clone())).await {
-                Ok(Ok(reply)) => return Ok(Some(reply.into_inner())),
-                Ok(Err(status)) if status.code() == tonic::Code::PermissionDenied => return Err(self.denial(&status)),
-                Ok(Err(status)) if !transient(&status) => return Ok(None),
-                Ok(Err(_)) | Err(_) => {}
-            }
-        }
-        Ok(None)
-    }
-
-    /// Calls a read on one coordinator after the other until one answers.
-    pub(crate) async fn read<T, F, Fut>(&self, call: F) -> Result<T>
-    where
-        F: Fn(Channel) -> Fut,
-        Fut: Future<Output = std::result::Result<tonic::Response<T>, Status>>,
-    {
-        let begun = Instant::now();
-        let mut last = String::from("no address was given");
-        let mut told = false;
-        loop {
-            let (mut distrusted, mut absent) = (0, 0);
-            for (channel, address) in self.channels.iter().zip(&self.addresses) {
-                match tokio::time::timeout(CALL_TIMEOUT, call(channel.clone())).await {
-                    Ok(Ok(reply)) => return Ok(reply.into_inner()),
-                    Ok(Err(status)) if transient(&status) => {
-                        distrusted += usize::from(distrust(&status).is_some());
-                        absent += usize::from(nobody_listens(&status));
-                        last = format!("{address}: {}", refused(&status).message);
-                    }
-                    Ok(Err(status)) => return Err(refused(&status)),
-                    Err(_) => last = format!("{address}: no answer in {} s", CALL_TIMEOUT.as_secs()),
-                }
-            }
-            // Waiting makes no certificate another one.
-            if distrusted > 0 && distrusted == self.channels.len() {
-                return Err(CliError::new(Code::Unreachable, last));
-            }
-            let nobody = !self.met && absent > 0 && absent == self.channels.len();
-            if nobody && begun.elapsed() > PATIENCE_WITH_NOBODY {
-                return Err(absence(&self.addresses));
-            }
-            if begun.elapsed() > PATIENCE || self.channels.is_empty() {
-                return Err(unreachable(&last));
-            }
-            if begun.elapsed() > SILENT && !told {
-                told = true;
-                output::note(&format!("no coordinator answers yet ({last}); it is tried for {} s", PATIENCE.as_secs()));
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
     }
 
     /// Signs commands and submits them; answers one outcome a command.
@@ -272,19 +233,13 @@ impl Client {
     /// [`Code::Unknown`] when it may have been taken and nobody says what became of it.
     pub(crate) async fn submit_envelope(&self, envelope: v1::Envelope) -> Result<v1::SubmitReply> {
         let begun = Instant::now();
-        let mut next = 0_usize;
+        let mut turns = self.order.positions().into_iter().cycle();
         let mut leader: Option<Channel> = None;
         let (mut last, mut sent) = (String::new(), false);
         while begun.elapsed() < PATIENCE {
             let target = match leader.take() {
                 Some(channel) => channel,
-                None => {
-                    next = next.wrapping_add(1);
-                    match self.channels.get(next % self.channels.len().max(1)) {
-                        Some(channel) => channel.clone(),
-                        None => return Err(unreachable("no address was given")),
-                    }
-                }
+                None => self.channels[turns.next().ok_or_else(|| unreachable("no address was given"))?].clone(),
             };
             let request = v1::SubmitRequest { envelope: Some(envelope.clone()) };
             let mut ledger = v1::ledger_client::LedgerClient::new(target);
@@ -316,7 +271,7 @@ impl Client {
 /// A lazily connected channel to host:port.
 pub(crate) fn channel(dialer: &Dialer, address: &str) -> Result<Channel> {
     let line = dialer.line(address, Callee::Host).map_err(|error| CliError::usage(error.to_string()))?;
-    Ok(line.tuned(|endpoint| endpoint.connect_timeout(CONNECT_TIMEOUT)).lazy())
+    Ok(line.tuned(|endpoint| endpoint.connect_timeout(CONNECT_TIMEOUT)).kept_alive().lazy())
 }
 
 /// How coordinators are called: with TLS when a CA is named, in plaintext on this machine when none is.
@@ -346,12 +301,20 @@ fn transient(status: &Status) -> bool {
         || stopped(status)
 }
 
-/// Whether the call broke off: the coordinator that was asked went away under it, or something between reset it.
+/// Whether the call broke off: the coordinator that was asked went away under it or fell silent, or something between reset it.
 fn stopped(status: &Status) -> bool {
-    std::error::Error::source(status).is_some_and(|error| hung_up(error) || was_reset(error))
+    std::error::Error::source(status).is_some_and(|error| hung_up(error) || was_reset(error) || went_silent(error))
+}
+
+/// Whether a call failed because of its connection. A status that a coordinator has sent has no underlying error.
+pub(crate) fn broke_off(status: &Status) -> bool {
+    std::error::Error::source(status).is_some()
 }
 
 pub(crate) fn refused(status: &Status) -> CliError {
+    if std::error::Error::source(status).is_some_and(went_silent) {
+        return CliError::new(Code::Unreachable, "the connection timed out");
+    }
     // What HTTP/2 makes of the first bytes of a TLS server.
     if status.message().contains("h2 protocol error") && !stopped(status) {
         let why = format!(

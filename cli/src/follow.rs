@@ -5,6 +5,10 @@ use crate::{
     error::Result,
 };
 use matrixai_proto::v1;
+use std::time::Duration;
+
+/// Pause before a stream that ended is opened again.
+const REOPEN_PAUSE: Duration = Duration::from_millis(100);
 
 /// Whether a job can still change.
 pub(crate) fn is_open(job: &v1::Job) -> bool {
@@ -16,8 +20,9 @@ pub(crate) fn is_over(job: &v1::Job) -> bool {
     !is_open(job) && job.state != "scheduled"
 }
 
-/// Follows a job until it is closed, through the loss of a coordinator.
+/// Follows a job until it is closed, through the loss of a coordinator and through outages of any length.
 pub(crate) async fn follow(client: &Client, id: &[u8], mut seen: impl FnMut(&v1::Job)) -> Result<v1::Job> {
+    client.follow_through_outages(id);
     loop {
         let request = v1::GetJobRequest { job: id.to_vec() };
         let mut stream = ask!(client, jobs_client::JobsClient.watch_job, request.clone())?;
@@ -27,5 +32,8 @@ pub(crate) async fn follow(client: &Client, id: &[u8], mut seen: impl FnMut(&v1:
                 return Ok(job);
             }
         }
+        tokio::time::sleep(REOPEN_PAUSE).await;
+        // The stream's coordinator may be gone. This finds one that answers without waiting for it.
+        client.status().await?;
     }
 }

@@ -1,26 +1,28 @@
 //! Files to and from the cluster by SHA-256, in chunks, going on where a broken transfer stopped.
 
+mod attempts;
 pub(crate) mod packing;
+mod progress;
 pub(crate) mod saving;
 mod sent;
 
 use crate::{
     client::{Client, ask, message_bytes_max},
-    error::{CliError, Code, Result},
+    error::{CliError, Result},
 };
+use attempts::Attempts;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use matrixai_proto::{
     envelope::{self, Signer},
     v1::{self, artifacts_client::ArtifactsClient, put_request::Part},
 };
 use matrixai_protocol::{ARTIFACT_BYTES_MAX, Hash, array::Vault};
+use progress::Progress;
 use prost::Message as _;
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 use tonic::{Status, Streaming, transport::Channel};
 
 const CHUNK_BYTES: usize = 256 << 10;
-const ATTEMPTS: usize = 10;
-const PAUSE: std::time::Duration = std::time::Duration::from_millis(200);
 /// Fewer bytes are moved before anybody could read a bar.
 const BAR_BYTES_MIN: u64 = 32 << 20;
 
@@ -93,54 +95,65 @@ impl Store<'_> {
             return Err(CliError::usage(format!("a file has {bytes} bytes, and at most {most} MiB are stored")));
         }
         let hash = matrixai_protocol::sha256(&[bytes]);
-        self.put_hashed(hash, Arc::new(bytes.to_vec())).await?;
+        self.put_hashed(hash, Arc::new(bytes.to_vec()), &ProgressBar::hidden()).await?;
         Ok(hash)
     }
 
-    async fn put_hashed(&self, hash: Hash, bytes: Arc<Vec<u8>>) -> Result<()> {
-        let mut last = String::new();
-        for attempt in 0..ATTEMPTS {
-            let status = match self.put_once(attempt, hash, bytes.len() as u64, Some(&bytes)).await {
-                Ok(()) => return Ok(()),
-                Err(PutError::Local(error)) => return Err(error),
-                Err(PutError::Status(status)) => status,
-            };
+    async fn put_hashed(&self, hash: Hash, bytes: Arc<Vec<u8>>, bar: &ProgressBar) -> Result<()> {
+        let (mut attempts, progress) = (Attempts::new(self.client, "upload"), Progress::new(bar));
+        let mut is_first = true;
+        loop {
+            let (channel, reached) = (attempts.coordinator()?.1, progress.reached());
+            let status =
+                match self.put_once(channel, is_first, hash, bytes.len() as u64, Some((&bytes, &progress))).await {
+                    Ok(()) => return Ok(()),
+                    Err(PutError::Local(error)) => return Err(error),
+                    Err(PutError::Status(status)) => status,
+                };
             match status.code() {
-                tonic::Code::Unauthenticated if attempt == 0 => self.client.forget_time(),
+                tonic::Code::Unauthenticated if is_first => self.client.forget_time(),
                 tonic::Code::InvalidArgument | tonic::Code::PermissionDenied | tonic::Code::Unauthenticated => {
                     return Err(crate::client::refused(&status));
                 }
-                _ => tokio::time::sleep(PAUSE).await,
+                _ => {
+                    if progress.reached() > reached {
+                        attempts.progressed();
+                    }
+                    attempts.failed(&status).await?;
+                }
             }
-            status.message().clone_into(&mut last);
+            is_first = false;
         }
-        Err(CliError::new(Code::Unreachable, format!("the upload broke off {ATTEMPTS} times (last: {last})")))
     }
 
     /// Gives an artifact these readers without its bytes; false unless the cluster has it, and the signer reads it.
     async fn claim(&self, hash: Hash, size: u64) -> bool {
-        self.put_once(0, hash, size, None).await.is_ok()
+        let Some((_, channel)) = self.client.coordinators().next() else { return false };
+        self.put_once(channel.clone(), true, hash, size, None).await.is_ok()
     }
 
     async fn put_once(
         &self,
-        attempt: usize,
+        channel: Channel,
+        is_first: bool,
         hash: Hash,
         size: u64,
-        bytes: Option<&Arc<Vec<u8>>>,
+        upload: Option<(&Arc<Vec<u8>>, &Progress)>,
     ) -> std::result::Result<(), PutError> {
         let Self { client, signer, readers } = *self;
-        let mut artifacts = ArtifactsClient::new(coordinator(client, attempt).map_err(PutError::Local)?.1.clone());
+        let mut artifacts = ArtifactsClient::new(channel);
         let claim = client.read_claim(&hash).await.map_err(PutError::Local)?;
         let stat = artifacts.stat(v1::StatRequest { sha256: hash.to_vec(), claim }).await;
         let stat = stat.map_err(PutError::Status)?.into_inner();
         let offset = if stat.complete { 0 } else { stat.received.min(size) };
-        let bytes = match bytes {
+        let bytes = match upload {
             // Who reads it has nothing to prove: the header adds its new readers. After a failure nothing is taken for granted.
-            _ if stat.complete && attempt == 0 => Arc::default(),
-            Some(bytes) => Arc::clone(bytes),
+            _ if stat.complete && is_first => Arc::default(),
+            Some((bytes, _)) => Arc::clone(bytes),
             None => return Err(PutError::Status(Status::not_found("it is not stored"))),
         };
+        let progress = upload.map_or_else(|| Progress::new(&ProgressBar::hidden()), |(_, progress)| progress.clone());
+        progress.skipped_to(if bytes.is_empty() { size } else { offset });
         let (vault, secret) = (readers.vault(), matches!(readers, Readers::MachinesOf(_)));
         let payload = v1::PutClaim { sha256: hash.to_vec(), size, vault, secret, ..Default::default() }.encode_to_vec();
         let claim = Some(client.seal(signer, envelope::ARTIFACT_PUT, payload).await.map_err(PutError::Local)?);
@@ -148,6 +161,7 @@ impl Store<'_> {
         let header = v1::PutHeader { sha256: hash.to_vec(), size, offset, claim, renews, ..Default::default() };
         let chunks = (offset as usize..bytes.len()).step_by(CHUNK_BYTES).map(move |at| {
             let chunk = bytes.get(at..bytes.len().min(at + CHUNK_BYTES)).unwrap_or_default();
+            progress.sent_to((at + chunk.len()) as u64);
             v1::PutRequest { part: Some(Part::Data(chunk.to_vec())) }
         });
         let header = std::iter::once(v1::PutRequest { part: Some(Part::Header(header)) });
@@ -157,18 +171,22 @@ impl Store<'_> {
 
 /// Fetches an artifact and checks its hash.
 pub(crate) async fn get(client: &Client, hash: &[u8]) -> Result<Vec<u8>> {
-    let mut first = 0;
+    let mut download = Download::new(client, hash, 0);
     loop {
-        let (mut download, mut bytes) = (Download { attempt: first, ..Download::new(client, hash, 0) }, Vec::new());
+        let mut bytes = Vec::new();
         while let Some(reply) = download.next().await? {
+            if download.offset > ARTIFACT_BYTES_MAX {
+                let why = format!("artifact {} is longer than any artifact may be", hex::encode(hash));
+                return Err(CliError::refused(why));
+            }
             bytes.extend_from_slice(&reply.data);
         }
         if matrixai_protocol::sha256(&[&bytes]).as_slice() == hash {
             return Ok(bytes);
         }
-        let address = coordinator(client, download.attempt)?.0;
-        download.pause(&format!("{address} sent other bytes than the hash names")).await?;
-        first = download.attempt;
+        let why = format!("{} sent other bytes than the hash names", download.attempts.coordinator()?.0);
+        (download.stream, download.offset) = (None, 0);
+        download.attempts.failed(&Status::data_loss(why)).await?;
     }
 }
 
@@ -177,13 +195,15 @@ struct Download<'a> {
     client: &'a Client,
     hash: &'a [u8],
     offset: u64,
-    attempt: usize,
+    /// The highest offset so far. Fetching the same bytes a second time is not progress.
+    reached: u64,
+    attempts: Attempts<'a>,
     stream: Option<Streaming<v1::GetReply>>,
 }
 
 impl<'a> Download<'a> {
-    const fn new(client: &'a Client, hash: &'a [u8], offset: u64) -> Self {
-        Self { client, hash, offset, attempt: 0, stream: None }
+    fn new(client: &'a Client, hash: &'a [u8], offset: u64) -> Self {
+        Self { client, hash, offset, reached: offset, attempts: Attempts::new(client, "download"), stream: None }
     }
 
     /// The next bytes, with the size of all; none behind the last.
@@ -193,12 +213,16 @@ impl<'a> Download<'a> {
                 Some(stream) => match stream.message().await {
                     Ok(reply) => {
                         self.offset += reply.as_ref().map_or(0, |reply| reply.data.len() as u64);
+                        if self.offset > self.reached {
+                            self.reached = self.offset;
+                            self.attempts.progressed();
+                        }
                         return Ok(reply);
                     }
                     Err(status) => status,
                 },
                 None => {
-                    let artifacts = ArtifactsClient::new(coordinator(self.client, self.attempt)?.1.clone());
+                    let artifacts = ArtifactsClient::new(self.attempts.coordinator()?.1);
                     let claim = self.client.read_claim(self.hash).await?;
                     let request = v1::GetRequest { sha256: self.hash.to_vec(), offset: self.offset, claim };
                     match artifacts.max_decoding_message_size(message_bytes_max()).get(request).await {
@@ -212,32 +236,23 @@ impl<'a> Download<'a> {
             };
             match status.code() {
                 tonic::Code::PermissionDenied => return Err(self.client.denial(&status)),
-                tonic::Code::NotFound if self.attempt + 1 >= self.client.addresses().len() => {
+                tonic::Code::NotFound if self.attempts.is_last() => {
                     return Err(CliError::refused(format!("no coordinator holds artifact {}", hex::encode(self.hash))));
                 }
                 tonic::Code::Unauthenticated => self.client.forget_time(),
                 _ => {}
             }
-            self.pause(status.message()).await?;
+            self.stream = None;
+            self.attempts.failed(&status).await?;
         }
-    }
-
-    /// Waits before the next coordinator is asked; an error when enough were.
-    async fn pause(&mut self, why: &str) -> Result<()> {
-        (self.stream, self.attempt) = (None, self.attempt + 1);
-        if self.attempt >= ATTEMPTS {
-            let why = format!("the download broke off {ATTEMPTS} times (last: {why})");
-            return Err(CliError::new(Code::Unreachable, why));
-        }
-        tokio::time::sleep(PAUSE).await;
-        Ok(())
     }
 }
 
-/// Whose turn it is at an attempt.
-fn coordinator(client: &Client, attempt: usize) -> Result<(&str, &Channel)> {
-    let found = client.coordinators().nth(attempt % client.addresses().len().max(1));
-    found.ok_or_else(|| CliError::usage("no coordinator address was given"))
+/// The user's cache folder for this program.
+pub(crate) fn cache_folder() -> Option<PathBuf> {
+    let named = |variable| std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
+    let cache = named("XDG_CACHE_HOME").or_else(|| Some(named("HOME")?.join(".cache")))?;
+    Some(cache.join("matrixai"))
 }
 
 /// Shows on a terminal how far a long transfer is, until it is dropped.

@@ -16,6 +16,7 @@ mod language_models;
 mod monitoring;
 mod neighbours;
 mod newcomer;
+mod outages;
 mod privacy;
 mod programs;
 mod proofs;

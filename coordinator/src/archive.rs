@@ -10,6 +10,7 @@
 //! | [`format`](mod@format) | a segment as bytes, and back with bounded memory; names the first damage |
 //! | [`writer`] | one segment onto a disk, in parts of bounded size |
 //! | [`shelf`] | the sealed segments on this disk: found, read, set aside, counted |
+//! | `packs` | many small segments in one compressed file |
 //! | [`store`] | entries in, sealed segments out |
 //! | `fetch` | what is missing, from the other coordinators |
 //! | [`keeper`] | which entries it takes, and what it does when it has fallen behind |
@@ -25,6 +26,7 @@ pub(crate) mod fetch;
 pub mod format;
 pub mod hasher;
 pub mod keeper;
+mod packs;
 pub mod shelf;
 pub mod store;
 #[cfg(test)]

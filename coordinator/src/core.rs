@@ -9,6 +9,7 @@
 //! |---|---|
 //! | [`crate::pending`] | which envelopes form the next entry, and who is answered |
 //! | `beats` | when the next beat is due and with whose shares |
+//! | `pace` | whether the cluster is idle, so that beats can be rare |
 //! | `blocks` | which draws and blocks this node signs |
 //! | `liveness` | which machines are there and which are lost |
 //! | `dispatch` | what each session is sent or told to stop |
@@ -26,6 +27,7 @@ mod inquiries;
 mod liveness;
 mod membership;
 mod own;
+mod pace;
 mod reports;
 mod roots;
 #[cfg(test)]
@@ -35,6 +37,7 @@ mod upgrade;
 
 pub use crate::quorum::Role;
 pub use blocks::ShownTicket;
+pub(crate) use pace::IDLE_BEAT_MS;
 pub use types::{Action, Address, CoreConfig, Errand, Event, PeerRefusal, Reply, SessionId, ToWorker};
 
 use crate::{
@@ -272,6 +275,7 @@ impl Core {
             (true, true) | (false, false) => {}
         }
         self.roots.leader_changed();
+        self.beats.pace.wake();
     }
 
     fn applied(&mut self, state: Option<Arc<State>>, entries: Vec<Applied>, now: u64, actions: &mut Vec<Action>) {
@@ -282,6 +286,7 @@ impl Core {
         for entry in entries {
             self.clock.applied(entry.now_ms);
             self.liveness.applied(entry.now_ms);
+            self.beats.pace.applied(&self.state, &entry);
             for result in entry.results {
                 if result.key == self.own.key() {
                     self.own.decided(&result.command_id);
@@ -364,7 +369,7 @@ impl Core {
         }
         if self.leads()
             && !self.own.is_on_its_way(Subject::Beat(self.state.beacon().0 + 1))
-            && let Some(beat) = self.beats.due(&self.state, now)
+            && let Some(beat) = self.beats.due(&self.state, self.clock.stamp().unwrap_or(0), now)
         {
             self.command(Subject::Beat(beat.number), Kind::Beat(beat), now);
         }

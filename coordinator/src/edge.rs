@@ -9,7 +9,7 @@ use crate::{
     state_machine::{Owner, owner},
 };
 use matrixai_proto::{
-    decode_strict,
+    bounded, decode_strict,
     envelope::{self, COMMANDS, EXPIRY_AHEAD_MS_MAX, PAYLOAD_BYTES_MAX, PEER, SESSION, SignatureError},
     v1::{self, Batch, Command, Envelope, PeerClaim, SessionClaim, SubmitReply, command::Kind},
 };
@@ -151,7 +151,7 @@ pub(crate) fn of_stranger(envelope: &Envelope, state: &State) -> Result<Bound, S
     if decode::transfers(&envelope.payload).is_some() {
         return Err(Stopped::Refused(Refusal::UnknownSigner));
     }
-    let batch: Batch = decode_strict(&envelope.payload).map_err(|error| malformed(&error))?;
+    let batch = batch_of(envelope)?;
     let first = batch.commands.first().ok_or_else(|| malformed(&"a batch has 1 command at least"))?;
     let first = decode::command(first.clone()).map_err(Stopped::Refused)?;
     let bound = state.stranger_may(&key, &first).map_err(Stopped::Refused)?;
@@ -170,11 +170,19 @@ pub(crate) fn of_stranger(envelope: &Envelope, state: &State) -> Result<Bound, S
 
 /// Checks commands of any kind; answers how many they are.
 fn any_commands(envelope: &Envelope, state: &State) -> Result<usize, Stopped> {
-    let batch: Batch = decode_strict(&envelope.payload).map_err(|error| malformed(&error))?;
+    let batch = batch_of(envelope)?;
     for command in &batch.commands {
         possessed(envelope, command, state.cluster_id(), |key| owner(state, key))?;
     }
     Ok(batch.commands.len())
+}
+
+/// The commands of an envelope, which anybody with a key can have signed.
+fn batch_of(envelope: &Envelope) -> Result<Batch, Stopped> {
+    /// The most commands that an envelope may have take less than this when they are decoded.
+    const OVERHEAD_BYTES_MAX: usize = 32 << 20;
+    bounded::overhead::<Batch>(&envelope.payload, OVERHEAD_BYTES_MAX).map_err(|error| malformed(&error))?;
+    decode_strict(&envelope.payload).map_err(|error| malformed(&error))
 }
 
 /// Checks a worker's claim to a session; answers it.

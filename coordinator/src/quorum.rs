@@ -34,6 +34,8 @@ pub(crate) struct NodeView {
     pub(crate) members: Members,
     /// How far each member's log is; empty where this one does not lead.
     pub(crate) progress: Vec<Progress>,
+    /// The ledger time that an entry would be stamped with now, ms; 0 while it is unknown.
+    pub(crate) ledger_ms: u64,
 }
 
 /// A disk without room, or a process that may open no more files.

@@ -243,6 +243,16 @@ impl Shared {
         self.0.caught_up.get().is_some()
     }
 
+    /// The ledger time that callers are told, ms. Normally that is the time of the state's newest entry. In an idle cluster that entry is
+    /// up to half a minute old, and a deadline computed from it might already have passed, so the ledger's clock fills the gap.
+    pub(crate) fn ledger_ms(&self, state: &State) -> u64 {
+        let clock_ms = self.running().map_or(0, |running| running.status.borrow().ledger_ms);
+        let gap_ms = clock_ms.saturating_sub(state.now_ms());
+        // A longer gap means that there is no quorum, and signed reads are then still checked against the state's time.
+        let filled_ms = if gap_ms > 2 * state.founding().beat_ms { gap_ms.min(crate::core::IDLE_BEAT_MS) } else { 0 };
+        state.now_ms().saturating_add(filled_ms)
+    }
+
     /// This coordinator's own newest view, which may be behind.
     ///
     /// # Errors

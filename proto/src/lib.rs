@@ -9,19 +9,12 @@ pub mod v1 {
     include!(concat!(env!("OUT_DIR"), "/matrixai.v1.rs"));
 }
 
+pub mod bounded;
 #[cfg(feature = "grpc")]
 pub mod codec;
 pub mod convert;
 pub mod envelope;
-
-impl v1::TaskRecords {
-    /// The records that belong to this report of a job: an artifact may have others too.
-    pub fn of(self, job: &[u8], report: &v1::ArrayReport) -> impl Iterator<Item = v1::TaskRecord> {
-        let tasks = report.first..report.first.saturating_add(report.tasks);
-        let own = move |task: &v1::TaskRecord| (task.job.is_empty() || task.job == job) && tasks.contains(&task.index);
-        self.tasks.into_iter().filter(own).map(|task| v1::TaskRecord { machine: report.machine.clone(), ..task })
-    }
-}
+pub mod records;
 
 impl v1::Bundle {
     /// The hashes of all artifacts that it names.

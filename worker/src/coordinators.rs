@@ -44,9 +44,9 @@ struct Known {
 #[derive(Debug)]
 pub(crate) struct Coordinator {
     pub(crate) address: String,
-    /// For a session, whose end must be noticed: each dials anew.
+    /// For sessions, each of which dials anew and has heartbeats of its own.
     pub(crate) line: Line,
-    /// For single calls: dialled when needed, and again after it broke.
+    /// For single calls: dialled when needed, and again after it broke or went silent.
     pub(crate) channel: Channel,
 }
 
@@ -135,7 +135,7 @@ impl Coordinators {
 impl Coordinator {
     fn new(address: &str, dialer: &Dialer, timeout: Duration) -> Result<Self, AddressError> {
         let line = dialer.line(address, Callee::Host)?.tuned(|endpoint| endpoint.connect_timeout(timeout));
-        let channel = line.lazy();
+        let channel = line.clone().kept_alive().lazy();
         Ok(Self { address: address.to_owned(), line, channel })
     }
 }

@@ -127,7 +127,7 @@ async fn claimed(store: &Store<'_>, name: Option<Hash>, bytes: u64, bar: &Progre
         store.claim(hash, part.bytes.into()).await
     });
     claims.buffer_unordered(CLAIMED_AT_ONCE).all(std::future::ready).await.then(|| {
-        bar.inc(bytes);
+        bar.dec_length(bytes);
         parts
     })
 }
@@ -157,8 +157,7 @@ async fn parts(
 async fn part(store: &Store<'_>, bytes: Vec<u8>, bar: &ProgressBar) -> Result<v1::PackPart> {
     let (hash, bytes) = apart(move || Ok((sha256(&[&bytes]), bytes))).await?;
     let size = bytes.len() as u32;
-    store.put_hashed(hash, Arc::new(bytes)).await?;
-    bar.inc(size.into());
+    store.put_hashed(hash, Arc::new(bytes), bar).await?;
     Ok(v1::PackPart { sha256: hash.to_vec(), bytes: size })
 }
 

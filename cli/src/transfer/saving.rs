@@ -29,7 +29,8 @@ pub(crate) async fn save(client: &Client, file: &OutputFile, path: &Path, bar: &
     let before = fs::symlink_metadata(path).ok().filter(fs::Metadata::is_file);
     let is_same = || hashed(&mut File::open(path).ok()?).ok().map(|(hasher, _)| hasher.finish()[..] == file.sha256);
     if !inline && before.as_ref().is_some_and(|found| found.len() == file.bytes) && is_same() == Some(true) {
-        bar.inc(file.bytes);
+        // Bytes that need no transfer leave the total, since counting them would inflate the rate.
+        bar.dec_length(file.bytes);
     } else {
         let folder = path.parent().unwrap_or(Path::new(""));
         fs::create_dir_all(folder).map_err(local)?;
@@ -68,7 +69,7 @@ async fn complete(
 ) -> Result<bool> {
     let local = |error| CliError::local(&format!("write {}", path.display()), error);
     let (mut hasher, mut bytes) = hashed(written).map_err(local)?;
-    bar.inc(bytes);
+    bar.dec_length(bytes);
     let mut skipped = bytes;
     let parts = if file.parts.is_empty() { std::slice::from_ref(&file.sha256) } else { &file.parts };
     for part in parts {

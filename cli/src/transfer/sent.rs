@@ -46,7 +46,5 @@ pub(super) fn note(name: &Hash, parts: &[v1::PackPart]) -> Option<()> {
 }
 
 fn folder() -> Option<PathBuf> {
-    let named = |variable| std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
-    let cache = named("XDG_CACHE_HOME").or_else(|| Some(named("HOME")?.join(".cache")))?;
-    Some(cache.join("matrixai").join("sent"))
+    Some(super::cache_folder()?.join("sent"))
 }

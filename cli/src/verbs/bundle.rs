@@ -76,7 +76,7 @@ pub(super) async fn of(client: &Client, array: &v1::Array) -> Result<v1::Bundle>
         let v1::Program { argv, env, outputs, checkpoint, .. } = array.program.clone().unwrap_or_default();
         return Ok(v1::Bundle { argv, env, outputs, checkpoint, ..v1::Bundle::default() });
     };
-    v1::Bundle::decode(transfer::get(client, hash).await?.as_slice())
+    matrixai_proto::bounded::decode(&transfer::get(client, hash).await?)
         .map_err(|error| CliError::refused(format!("the job's bundle cannot be read: {error}")))
 }
 

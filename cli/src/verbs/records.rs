@@ -5,12 +5,14 @@ use crate::{
     error::{CliError, Result},
     transfer,
 };
-use matrixai_proto::v1;
+use matrixai_proto::{records::of_report, v1};
 use prost::Message as _;
 use serde_json::{Value, json};
 
 /// Reports that are asked for at once.
 const REPORTS: u32 = 100;
+/// A page of records ends early once it has about this many bytes, so that memory holds few artifacts at a time.
+const PAGE_BYTES: usize = 8 << 20;
 /// Tasks of which scripts get what came of them with the job.
 const RESULTS_MAX: usize = 1_000;
 
@@ -43,10 +45,9 @@ pub(super) async fn results(client: &Client, job: &[u8]) -> Result<Value> {
     while values.len() < RESULTS_MAX
         && let Some((records, next)) = records(client, job, from, |_| true).await?
     {
-        values.extend(records.iter().map(record));
+        values.extend(records.iter().take(RESULTS_MAX - values.len()).map(record));
         from = next;
     }
-    values.truncate(RESULTS_MAX);
     Ok(values.into())
 }
 
@@ -62,9 +63,13 @@ pub(super) async fn records(
     }
     let request = v1::ListReportsRequest { job: job.to_vec(), from, limit: REPORTS };
     let reply = ask!(client, jobs_client::JobsClient.list_reports, request.clone())?;
-    let mut tasks = Vec::new();
+    let (mut tasks, mut bytes) = (Vec::new(), 0);
     for report in reply.reports.iter().filter(|report| wanted(report)) {
-        tasks.extend(records_of(client, job, report).await?.into_iter().filter(|task| task.index >= from));
+        if bytes >= PAGE_BYTES {
+            return Ok(Some((tasks, report.first)));
+        }
+        let records = records_of(client, job, report).await?.into_iter().filter(|task| task.index >= from);
+        tasks.extend(records.inspect(|task| bytes += size_of::<v1::TaskRecord>() + task.encoded_len()));
     }
     Ok(Some((tasks, if reply.next == 0 { u64::MAX } else { reply.next })))
 }
@@ -75,9 +80,8 @@ pub(super) async fn records_of(client: &Client, job: &[u8], report: &v1::ArrayRe
         return Ok(Vec::new());
     }
     let bytes = transfer::get(client, &report.records).await?;
-    let records = v1::TaskRecords::decode(bytes.as_slice())
-        .map_err(|error| CliError::refused(format!("a machine's records cannot be read: {error}")))?;
-    Ok(records.of(job, report).collect())
+    of_report(&bytes, job, report)
+        .map_err(|error| CliError::refused(format!("a machine's records cannot be read: {error}")))
 }
 
 pub(super) fn succeeded(task: &v1::TaskRecord) -> bool {

@@ -9,7 +9,6 @@ use crate::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use matrixai_coordinator::witness::{self, ProvenLie};
 use matrixai_proto::v1;
-use prost::Message as _;
 use serde_json::{Value, json};
 
 pub(crate) fn run(desk: &Desk, args: &VerifyArgs) -> Result<()> {
@@ -33,7 +32,8 @@ pub(crate) fn run(desk: &Desk, args: &VerifyArgs) -> Result<()> {
 }
 
 fn lie(proof: &str) -> std::result::Result<([u8; 32], Value, String), String> {
-    let proof = STANDARD.decode(proof).ok().and_then(|bytes| v1::Contradiction::decode(bytes.as_slice()).ok());
+    let proof =
+        STANDARD.decode(proof).ok().and_then(|bytes| matrixai_proto::bounded::decode::<v1::Contradiction>(&bytes).ok());
     let ProvenLie { cluster_id, lie } = witness::verify(&proof.ok_or("`contradiction` is malformed")?)?;
     let [first, second] = lie.signers.map(hex::encode);
     let text = format!(

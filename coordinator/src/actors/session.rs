@@ -243,7 +243,7 @@ impl SessionActor {
         let measured = MeasureNetwork { machine: self.machine.0.to_vec(), bytes_per_s };
         let command = Command { kind: Some(command::Kind::MeasureNetwork(measured)) };
         let payload = Batch { commands: vec![command], linked: false }.encode_to_vec();
-        let expires_ms = state.now_ms().saturating_add(MEASURE_LIFE_MS);
+        let expires_ms = self.shared.ledger_ms(&state).saturating_add(MEASURE_LIFE_MS);
         let envelope = self.shared.node_signer().seal(*state.cluster_id(), COMMANDS, command_id, expires_ms, payload);
         let shared = self.shared.clone();
         // If this is lost, the machine's next session measures again.
@@ -305,7 +305,7 @@ impl Actor for SessionActor {
         let welcome = Welcome {
             cluster_id: state.cluster_id().to_vec(),
             machine: self.machine.0.to_vec(),
-            now_ms: state.now_ms(),
+            now_ms: self.shared.ledger_ms(&state),
             silence_ms: millis(self.patience),
             takes_features: !state.is_former(),
         };

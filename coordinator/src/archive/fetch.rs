@@ -2,6 +2,7 @@
 //! aside. The newest first, so that each names the hash of the one before; from whichever coordinator has it.
 //!
 //! What lies on the disk is read through all the time as well, slowly: damage that nobody looks for is found when it is too late.
+//! The same task moves older segments into packs.
 
 use super::{Head, Shelf, store::Incoming};
 use crate::{links::Links, shared::Shared};
@@ -62,7 +63,20 @@ impl Fetching {
                     break;
                 }
             }
+            self.pack().await;
             read = self.read_through(read).await;
+        }
+    }
+
+    async fn pack(&self) {
+        // Retention bounds the number of files already, and frees space sooner when it can remove single segments.
+        if self.segments_kept > 0 {
+            return;
+        }
+        let shelf = self.shelf.clone();
+        // A full disk is reported by the writer of the archive, which needs the space more.
+        if let Ok(Err(error)) = spawn_blocking(move || shelf.pack()).await {
+            tracing::debug!(%error, "older segments could not be packed, and keep their own files for now");
         }
     }
 

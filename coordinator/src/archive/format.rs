@@ -8,8 +8,8 @@
 //! ```
 //!
 //! Numbers are little endian; a check is the SHA-256 of the record before it. An entry's own hash is its checksum: the same
-//! hash goes into the segment's, so nothing is hashed twice. Entries are not compressed: they are keys, signatures and
-//! hashes for the most part, which do not shrink.
+//! hash goes into the segment's, so nothing is hashed twice. Peers exchange segments in this form, also those
+//! that are compressed in packs on the disk.
 
 use super::{
     Entry, Head,

@@ -1,6 +1,8 @@
 //! The sealed segments on a disk: found at start by their headers and ends, read through with every byte checked, set
 //! aside when damaged. Many may read while one thread seals.
 
+mod packing;
+
 use super::{
     Entry, Head,
     format::{self, Damage, Decoder, HEADER_BYTES, Item, SEAL_BYTES},
@@ -8,8 +10,10 @@ use super::{
 };
 use crate::files::{self, Files, FilesError};
 use matrixai_protocol::Hash;
+use packing::Storage;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
     path::{Path, PathBuf},
     sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard},
 };
@@ -28,7 +32,7 @@ pub struct Segment {
     pub before: Head,
     /// Its end, its hash, how many entries.
     pub sealed: Sealed,
-    /// Files that it lies in.
+    /// Files that it was written as. A segment of one part may have been moved into a pack since.
     pub parts: u32,
     /// Bytes of those files.
     pub bytes: u64,
@@ -72,8 +76,7 @@ fn parse_name(name: &str) -> Option<(u64, u32)> {
 /// The sealed segments in a folder.
 #[derive(Debug)]
 pub struct Shelf {
-    files: Arc<dyn Files>,
-    dir: PathBuf,
+    storage: Arc<Storage>,
     cluster_id: Hash,
     segments: RwLock<BTreeMap<u64, Segment>>,
 }
@@ -86,14 +89,14 @@ impl Shelf {
     pub fn open(files: Arc<dyn Files>, dir: &Path, cluster_id: Hash) -> Result<Self, FilesError> {
         files.create_dir(dir)?;
         files::sweep(&*files, dir)?;
-        let shelf = Self { files, dir: dir.to_owned(), cluster_id, segments: RwLock::default() };
+        let shelf = Self::empty(files, dir, cluster_id);
         let mut before: Option<Head> = None;
         for (epoch, parts) in shelf.listed()? {
             let found = shelf.look(epoch, &parts, before.filter(|head| head.epoch + 1 == epoch));
             match found {
                 Ok(segment) => {
                     before = Some(segment.sealed.head);
-                    shelf.write().insert(epoch, segment);
+                    shelf.put(segment);
                 }
                 Err(ReadError::Files(error)) if !error.is_damage() && !matches!(error, FilesError::Missing { .. }) => {
                     return Err(error);
@@ -104,6 +107,7 @@ impl Shelf {
                 }
             }
         }
+        shelf.load_packs()?;
         Ok(shelf)
     }
 
@@ -117,14 +121,24 @@ impl Shelf {
         dir: &Path,
         cluster_id: Hash,
     ) -> Result<(Self, Option<ReadError>), FilesError> {
-        let shelf = Self { files, dir: dir.to_owned(), cluster_id, segments: RwLock::default() };
+        let (shelf, mut broken) = (Self::empty(files, dir, cluster_id), None);
         for (epoch, parts) in shelf.listed()? {
             match shelf.look(epoch, &parts, None) {
                 Ok(segment) => shelf.put(segment),
-                Err(error) => return Ok((shelf, Some(error))),
+                // The folder's coordinator is running, and has just packed this segment.
+                Err(ReadError::Files(FilesError::Missing { .. })) => {}
+                Err(error) => {
+                    broken = Some(error);
+                    break;
+                }
             }
         }
-        Ok((shelf, None))
+        shelf.load_packs()?;
+        Ok((shelf, broken))
+    }
+
+    fn empty(files: Arc<dyn Files>, dir: &Path, cluster_id: Hash) -> Self {
+        Self { storage: Storage::new(files, dir.to_owned(), cluster_id), cluster_id, segments: RwLock::default() }
     }
 
     /// Whose log this is.
@@ -185,27 +199,40 @@ impl Shelf {
             bytes: self.bytes(segment),
             decoder: Decoder::new(self.cluster_id, Some(segment.before)),
             sealed: segment.sealed,
-            path: self.path(segment.epoch(), 0),
             ended: false,
         }
     }
 
     /// Reads a segment's bytes as they are, part after part.
     pub fn bytes(&self, segment: &Segment) -> Bytes {
-        let paths: Vec<_> = (0..segment.parts).map(|part| self.path(segment.epoch(), part)).collect();
-        Bytes { files: self.files.clone(), paths: paths.into_iter(), current: None }
+        Bytes { storage: self.storage.clone(), before: segment.before, parts: 0..segment.parts, offset: 0 }
+    }
+
+    /// Whether these bytes are the whole segment as it was sealed.
+    fn is_intact(&self, segment: &Segment, bytes: &[u8]) -> bool {
+        let mut decoder = Decoder::new(self.cluster_id, Some(segment.before));
+        decoder.feed(bytes);
+        while let Ok(Some(item)) = decoder.next_item() {
+            if let Item::Sealed(sealed) = item {
+                return sealed == segment.sealed && decoder.finish().is_ok();
+            }
+        }
+        false
     }
 
     /// Takes in a segment whose files are in place.
     pub(super) fn put(&self, segment: Segment) {
+        self.storage.add_unpacked(&segment);
         self.write().insert(segment.epoch(), segment);
     }
 
-    /// Forgets a segment and gives its files names under which nobody looks for them, so that it is fetched again.
+    /// Forgets a segment and gives its files names under which nobody looks for them, so that it is fetched again. A record
+    /// in a pack stays where it is, and the new copy supersedes it.
     ///
     /// # Errors
     /// [`FilesError`].
     pub fn set_aside(&self, epoch: u64) -> Result<(), FilesError> {
+        self.storage.forget(epoch);
         let known = self.write().remove(&epoch);
         self.rename_damaged(epoch, 0..known.map_or(0, |segment| segment.parts))
     }
@@ -231,26 +258,28 @@ impl Shelf {
         let newest = self.read().last_key_value().map_or(0, |(epoch, _)| *epoch);
         let old: Vec<Segment> =
             self.read().range(..=newest.saturating_sub(keep)).map(|(_, segment)| *segment).collect();
+        let mut packs = BTreeSet::new();
         for segment in old {
             // Last part first: a crash between the two leaves a segment that is not whole.
             for part in (0..segment.parts).rev() {
-                self.files.remove(&self.path(segment.epoch(), part))?;
+                self.files().remove(&self.path(segment.epoch(), part))?;
             }
             self.write().remove(&segment.epoch());
+            packs.extend(self.storage.forget(segment.epoch()).map(|location| location.pack));
         }
-        Ok(())
+        self.storage.remove_unused(packs)
     }
 
     pub(super) fn files(&self) -> &Arc<dyn Files> {
-        &self.files
+        &self.storage.files
     }
 
     pub(super) fn dir(&self) -> &Path {
-        &self.dir
+        &self.storage.dir
     }
 
     fn path(&self, epoch: u64, part: u32) -> PathBuf {
-        self.dir.join(part_name(epoch, part))
+        self.dir().join(part_name(epoch, part))
     }
 
     fn read(&self) -> RwLockReadGuard<'_, BTreeMap<u64, Segment>> {
@@ -264,7 +293,7 @@ impl Shelf {
     /// Epoch -> parts, both ascending.
     fn listed(&self) -> Result<BTreeMap<u64, Vec<u32>>, FilesError> {
         let mut listed: BTreeMap<u64, Vec<u32>> = BTreeMap::new();
-        for (epoch, part) in self.files.list(&self.dir)?.iter().filter_map(|name| parse_name(name)) {
+        for (epoch, part) in self.files().list(self.dir())?.iter().filter_map(|name| parse_name(name)) {
             listed.entry(epoch).or_default().push(part);
         }
         Ok(listed)
@@ -278,7 +307,7 @@ impl Shelf {
             return Err(damaged(gap, Damage::Place { expected, found }));
         }
         let next = before.map_or(1, |head| head.index + 1);
-        let first = self.files.read(&self.path(epoch, 0), 0, HEADER_BYTES)?;
+        let first = self.files().read(&self.path(epoch, 0), 0, HEADER_BYTES)?;
         let first = first.first_chunk().ok_or_else(|| damaged(0, Damage::Truncated { after: next - 1 }))?;
         let header = format::header(first, next).map_err(|damage| damaged(0, damage))?;
         if header.cluster_id != self.cluster_id {
@@ -290,9 +319,9 @@ impl Shelf {
             return Err(damaged(0, Damage::Place { expected, found: describe(header.before) }));
         }
         let lengths =
-            parts.iter().map(|part| self.files.len(&self.path(epoch, *part))).collect::<Result<Vec<_>, _>>()?;
+            parts.iter().map(|part| self.files().len(&self.path(epoch, *part))).collect::<Result<Vec<_>, _>>()?;
         let (last, last_len) = (parts.len() as u32 - 1, lengths.last().copied().unwrap_or_default());
-        let end = self.files.read(&self.path(epoch, last), last_len.saturating_sub(SEAL_BYTES as u64), SEAL_BYTES)?;
+        let end = self.files().read(&self.path(epoch, last), last_len.saturating_sub(SEAL_BYTES as u64), SEAL_BYTES)?;
         let sealed = end.first_chunk().and_then(|end| format::seal(end, header.before).ok());
         // Reading it through tells at which entry it ends.
         let sealed = match sealed {
@@ -303,8 +332,7 @@ impl Shelf {
     }
 
     fn first_damage(&self, epoch: u64, parts: &[u32], before: Head) -> ReadError {
-        let paths: Vec<_> = parts.iter().map(|part| self.path(epoch, *part)).collect();
-        let mut bytes = Bytes { files: self.files.clone(), paths: paths.into_iter(), current: None };
+        let mut bytes = Bytes { storage: self.storage.clone(), before, parts: 0..parts.len() as u32, offset: 0 };
         let mut decoder = Decoder::new(self.cluster_id, Some(before));
         loop {
             let damage = match decoder.next_item() {
@@ -314,7 +342,7 @@ impl Shelf {
                         decoder.feed(&piece);
                         continue;
                     }
-                    Some(Err(error)) => return error.into(),
+                    Some(Err(error)) => return error,
                     None => decoder.finish().err().unwrap_or(Damage::Seal { index: before.index }),
                 },
                 Err(damage) => damage,
@@ -326,41 +354,79 @@ impl Shelf {
     fn rename_damaged(&self, epoch: u64, parts: impl Iterator<Item = u32>) -> Result<(), FilesError> {
         for part in parts {
             let path = self.path(epoch, part);
-            match self.files.rename(&path, &self.dir.join(format!("{}{DAMAGED}", part_name(epoch, part)))) {
+            match self.files().rename(&path, &self.dir().join(format!("{}{DAMAGED}", part_name(epoch, part)))) {
                 Ok(()) | Err(FilesError::Missing { .. }) => {}
                 Err(error) => return Err(error),
             }
         }
-        self.files.sync_dir(&self.dir)
+        self.files().sync_dir(self.dir())
     }
 }
 
 /// The bytes of a segment's parts, in pieces.
 #[derive(Debug)]
 pub struct Bytes {
-    files: Arc<dyn Files>,
-    paths: std::vec::IntoIter<PathBuf>,
-    current: Option<(PathBuf, u64)>,
+    storage: Arc<Storage>,
+    before: Head,
+    /// The parts that have not been read to their end, and how much of the first has been.
+    parts: Range<u32>,
+    offset: u64,
+}
+
+impl Bytes {
+    fn epoch(&self) -> u64 {
+        self.before.epoch + 1
+    }
+
+    /// The first file that holds the segment.
+    fn path(&self) -> PathBuf {
+        match self.storage.location(self.epoch()) {
+            Some(location) => self.storage.packs().path(location.pack),
+            None => self.storage.dir.join(part_name(self.epoch(), 0)),
+        }
+    }
+
+    /// The next piece of the current part; empty at its end.
+    fn piece(&mut self) -> Result<Vec<u8>, ReadError> {
+        let location = match self.storage.location(self.epoch()) {
+            Some(location) => location,
+            None => {
+                let path = self.storage.dir.join(part_name(self.epoch(), self.parts.start));
+                match self.storage.files.read(&path, self.offset, READ_BYTES) {
+                    Err(missing @ FilesError::Missing { .. }) => self.storage.search(self.epoch())?.ok_or(missing)?,
+                    read => return Ok(read?),
+                }
+            }
+        };
+        let damage = Damage::Record { index: self.before.index + 1 };
+        let whole = self.storage.packs().read(location)?;
+        let whole = whole.ok_or_else(|| ReadError::Damaged { path: self.path(), damage })?;
+        let rest = whole.get(self.offset as usize..).unwrap_or_default();
+        if rest.len() <= READ_BYTES {
+            self.parts.start = self.parts.end;
+        }
+        Ok(rest[..rest.len().min(READ_BYTES)].to_vec())
+    }
 }
 
 impl Iterator for Bytes {
-    type Item = Result<Vec<u8>, FilesError>;
+    type Item = Result<Vec<u8>, ReadError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            let (path, at) = match self.current.take() {
-                Some(current) => current,
-                None => (self.paths.next()?, 0),
-            };
-            match self.files.read(&path, at, READ_BYTES) {
-                Ok(bytes) if bytes.is_empty() => {}
+        while !self.parts.is_empty() {
+            match self.piece() {
+                Ok(bytes) if bytes.is_empty() => (self.parts.start, self.offset) = (self.parts.start + 1, 0),
                 Ok(bytes) => {
-                    self.current = Some((path, at + bytes.len() as u64));
+                    self.offset += bytes.len() as u64;
                     return Some(Ok(bytes));
                 }
-                Err(error) => return Some(Err(error)),
+                Err(error) => {
+                    self.parts.start = self.parts.end;
+                    return Some(Err(error));
+                }
             }
         }
+        None
     }
 }
 
@@ -370,7 +436,6 @@ pub struct Entries {
     bytes: Bytes,
     decoder: Decoder,
     sealed: Sealed,
-    path: PathBuf,
     ended: bool,
 }
 
@@ -392,7 +457,7 @@ impl Iterator for Entries {
                     }
                     Some(Err(error)) => {
                         self.ended = true;
-                        return Some(Err(error.into()));
+                        return Some(Err(error));
                     }
                     None => match self.decoder.finish() {
                         Ok(()) => break,
@@ -402,7 +467,7 @@ impl Iterator for Entries {
                 Err(damage) => damage,
             };
             self.ended = true;
-            return Some(Err(ReadError::Damaged { path: self.path.clone(), damage }));
+            return Some(Err(ReadError::Damaged { path: self.bytes.path(), damage }));
         }
         self.ended = true;
         None

@@ -189,3 +189,109 @@ fn a_full_disk_costs_the_unfinished_segment_only() {
     fill(&mut archive, 10);
     assert_eq!(read(&archive, 2).unwrap().len(), 5);
 }
+
+/// An archive whose segments have one part each, so that they can be packed.
+fn packable(files: Arc<dyn crate::files::Files>, dir: &Path, epochs: u64) -> Archive {
+    let mut archive = Archive::open(files, dir, CLUSTER).unwrap();
+    fill(&mut archive, epochs * EPOCH);
+    archive
+}
+
+fn names(dir: &Path) -> Vec<String> {
+    crate::files::Files::list(&OsFiles, dir).unwrap()
+}
+
+/// The epochs up to `epochs` that a freshly opened archive cannot read back.
+fn lost(dir: &Path, epochs: u64) -> Vec<u64> {
+    let archive = open(dir);
+    let intact = |epoch: u64| {
+        let wanted: Vec<Entry> = (epoch * EPOCH - 4..=epoch * EPOCH).map(entry).collect();
+        archive.shelf().get(epoch).is_some() && read(&archive, epoch) == Ok(wanted)
+    };
+    (1..=epochs).filter(|epoch| !intact(*epoch)).collect()
+}
+
+const PACK: &str = "0000000001.pack";
+
+#[test]
+fn older_segments_move_into_one_pack_and_keep_their_bytes() {
+    let temp = tempfile::tempdir().unwrap();
+    let archive = packable(Arc::new(OsFiles), temp.path(), 20);
+    let (shelf, file) = (archive.shelf(), fs::read(temp.path().join("000000000003-0000.seg")).unwrap());
+    // These readers begin before the move: one in this process, and an audit in another.
+    let mut early = shelf.bytes(&shelf.get(3).unwrap());
+    assert_eq!(early.next(), Some(Ok(file.clone())));
+    let (audit, _) = Shelf::inspect(Arc::new(OsFiles), temp.path(), CLUSTER).unwrap();
+
+    assert_eq!((shelf.pack(), shelf.pack()), (Ok(18), Ok(0)));
+    assert_eq!(early.next(), None);
+    for reader in [&**shelf, &audit] {
+        assert_eq!(reader.bytes(&reader.get(3).unwrap()).collect::<Vec<_>>(), [Ok(file.clone())]);
+    }
+    drop(archive);
+    assert_eq!(packable(Arc::new(OsFiles), temp.path(), 30).shelf().pack(), Ok(10));
+    assert_eq!(names(temp.path()), ["000000000029-0000.seg", "000000000030-0000.seg", PACK]);
+    assert_eq!(lost(temp.path(), 30), []);
+
+    open(temp.path()).shelf().keep_newest(3).unwrap();
+    assert!(temp.path().join(PACK).exists(), "the pack still holds segment 28");
+    open(temp.path()).shelf().keep_newest(2).unwrap();
+    assert_eq!(names(temp.path()).len(), 2);
+}
+
+#[test]
+fn a_crash_at_any_byte_of_a_pack_loses_nothing() {
+    let packed = tempfile::tempdir().unwrap();
+    packable(Arc::new(OsFiles), packed.path(), 4).shelf().pack().unwrap();
+    let pack = fs::read(packed.path().join(PACK)).unwrap();
+    for length in (0..pack.len()).step_by(97).chain([pack.len()]) {
+        // The segments' own files are removed only after the pack is synced, so they are all still there.
+        let temp = tempfile::tempdir().unwrap();
+        drop(packable(Arc::new(OsFiles), temp.path(), 4));
+        fs::write(temp.path().join(PACK), &pack[..length]).unwrap();
+        assert_eq!(open(temp.path()).shelf().pack(), Ok(2), "{length}");
+        assert_eq!(lost(temp.path(), 4), [], "{length}");
+    }
+}
+
+#[test]
+fn damage_in_a_pack_costs_one_segment_which_a_peer_replaces() {
+    let (temp, peer) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let peer = packable(Arc::new(OsFiles), peer.path(), 6);
+    peer.shelf().pack().unwrap();
+    packable(Arc::new(OsFiles), temp.path(), 6).shelf().pack().unwrap();
+    let (path, pack) = (temp.path().join(PACK), fs::read(temp.path().join(PACK)).unwrap());
+    // The first record's magic, its length, its header, and its compressed entries.
+    for at in [0, 9, 60, 300] {
+        let mut rotten = pack.clone();
+        rotten[at] ^= 1;
+        fs::write(&path, rotten).unwrap();
+        assert_eq!(lost(temp.path(), 6), [1], "{at}");
+    }
+    let archive = open(temp.path());
+    archive.shelf().damaged(1, &read(&archive, 1).unwrap_err());
+    let (epoch, hash) = archive.shelf().missing(1, 6).unwrap();
+    let mut incoming = Incoming::new(archive.shelf().clone(), epoch, hash.unwrap());
+    peer.shelf().bytes(&peer.shelf().get(epoch).unwrap()).for_each(|piece| incoming.push(&piece.unwrap()).unwrap());
+    incoming.finish().unwrap();
+    assert_eq!(archive.shelf().pack(), Ok(1));
+    assert_eq!(lost(temp.path(), 6), []);
+}
+
+#[test]
+fn packing_skips_damaged_segments_and_outlasts_a_full_disk() {
+    let (temp, disk) = (tempfile::tempdir().unwrap(), Full::default());
+    let archive = packable(Arc::new(disk.clone()), temp.path(), 6);
+    let path = temp.path().join("000000000002-0000.seg");
+    let mut rotten = fs::read(&path).unwrap();
+    rotten[200] ^= 1;
+    fs::write(&path, rotten).unwrap();
+    disk.leave(10);
+    for _ in 0..3 {
+        assert!(matches!(archive.shelf().pack(), Err(FilesError::NoSpace { .. })));
+    }
+    disk.leave(i64::MAX);
+    assert_eq!(archive.shelf().pack(), Ok(3));
+    assert_eq!(lost(temp.path(), 6), [2]);
+    assert_eq!(names(temp.path()).iter().filter(|name| name.ends_with(".pack")).count(), 1);
+}

@@ -15,7 +15,6 @@ use matrixai_protocol::{
     checkpoint::{self, HEAD_BYTES, MANIFEST_BYTES_MAX, Origin},
 };
 use matrixai_state::{State, arrays::ArrayRow};
-use prost::Message as _;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::Read as _,
@@ -181,7 +180,7 @@ fn parts(disk: &Disk, manifest: &Hash, of: Origin) -> Result<Option<Vec<Hash>>, 
     let read = file.take(MANIFEST_BYTES_MAX).read_to_end(&mut bytes);
     read.map_err(DiskError::io("read", &disk.path(manifest)))?;
     let named = checkpoint::read(&bytes).filter(|(origin, _)| *origin == of);
-    let named = named.and_then(|(_, rest)| Checkpoint::decode(rest).ok());
+    let named = named.and_then(|(_, rest)| matrixai_proto::bounded::decode::<Checkpoint>(rest).ok());
     Ok(named.map(|named| named.parts.iter().filter_map(|part| part.sha256.as_slice().try_into().ok()).collect()))
 }
 
@@ -194,6 +193,7 @@ mod tests {
     use matrixai_protocol::sha256;
     use matrixai_state::ids::AccountId;
     use matrixai_transport::Dialer;
+    use prost::Message as _;
     use std::{
         fs::File,
         time::{Duration, SystemTime},

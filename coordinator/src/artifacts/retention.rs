@@ -23,7 +23,6 @@ use matrixai_state::{
     drilling::CampaignRow,
     jobs::{JobRow, Vote},
 };
-use prost::Message as _;
 use std::{collections::BTreeSet, io::Read as _, sync::Arc, time::Duration};
 
 /// How often the store is gone through.
@@ -205,8 +204,11 @@ fn take_bundle(disk: &Disk, hash: &Hash, from: &mut BTreeSet<Hash>) {
     from.remove(hash);
     let Ok(Some((file, _))) = disk.read(hash) else { return };
     let mut bytes = Vec::new();
-    let bundle =
-        file.take(BUNDLE_BYTES_MAX).read_to_end(&mut bytes).ok().and_then(|_| Bundle::decode(bytes.as_slice()).ok());
+    let bundle = file
+        .take(BUNDLE_BYTES_MAX)
+        .read_to_end(&mut bytes)
+        .ok()
+        .and_then(|_| matrixai_proto::bounded::decode::<Bundle>(&bytes).ok());
     for named in bundle.iter().flat_map(Bundle::artifacts) {
         from.remove(named);
     }
@@ -240,6 +242,7 @@ mod tests {
         jobs::{JobState, Made},
     };
     use matrixai_transport::Dialer;
+    use prost::Message as _;
     use std::{fs::File, time::SystemTime};
 
     const BEFORE_MS: u64 = 70 * DAY_MS;

@@ -1,6 +1,7 @@
 //! The beacon's beats (protocol.md §0a): every coordinator sends its share for the next beat once it has applied the last
 //! one; the leader proposes a beat when its time has come and a majority's shares are in, with every share it has.
 
+use super::pace::Pace;
 use matrixai_proto::v1::{Beat, BeatShare};
 use matrixai_protocol::{beacon, vrf};
 use matrixai_state::{
@@ -28,11 +29,21 @@ pub(super) struct Beats {
     shares: BTreeMap<u64, (u64, Vec<u8>)>,
     /// Beats in a row that lack this node's share.
     left_out: u32,
+    pub(super) pace: Pace,
 }
 
 impl Beats {
     pub(super) fn new(me: u64, seed: [u8; 32], cluster_id: Hash, beat_ms: u64) -> Self {
-        Self { me, seed, cluster_id, beat_ms, applied_at: None, shares: BTreeMap::new(), left_out: 0 }
+        Self {
+            me,
+            seed,
+            cluster_id,
+            beat_ms,
+            applied_at: None,
+            shares: BTreeMap::new(),
+            left_out: 0,
+            pace: Pace::default(),
+        }
     }
 
     /// A beat was applied, with the shares of these coordinators (bits by their numbers). This one's is sent as soon as it can be made, so one that
@@ -40,6 +51,7 @@ impl Beats {
     pub(super) fn applied(&mut self, state: &State, shared: u64, now: u64) {
         let in_time = self.applied_at.is_some_and(|at| now.saturating_sub(at) >= self.beat_ms);
         self.applied_at = Some(now);
+        self.pace.beat();
         if shared & 1u64.rotate_left((self.me % 64) as u32) != 0 || !state.voters().any(|row| row.id.0 == self.me) {
             self.left_out = 0;
         } else if in_time {
@@ -85,8 +97,10 @@ impl Beats {
 
     /// The next beat, if its time has come and a majority's shares are in. A share that came in time is always included:
     /// leaving one out is the only choice a leader would have over the beacon.
-    pub(super) fn due(&mut self, state: &State, now: u64) -> Option<Beat> {
-        if self.applied_at.is_some_and(|at| now.saturating_sub(at) < self.beat_ms) {
+    pub(super) fn due(&mut self, state: &State, ledger_ms: u64, now: u64) -> Option<Beat> {
+        if let Some(waited_ms) = self.applied_at.map(|at| now.saturating_sub(at))
+            && (waited_ms < self.beat_ms || self.pace.defers(state, ledger_ms, waited_ms))
+        {
             return None;
         }
         let number = next(state);

@@ -340,6 +340,55 @@ fn a_beat_waits_for_a_majority_of_shares_and_for_its_time() {
     assert_eq!(bench.commands().len(), 1);
 }
 
+/// Lets some seconds pass with a majority's shares in, and returns how many beats were applied.
+fn beats_within(bench: &mut Bench, seconds: u64) -> u64 {
+    let before = bench.state.beacon().0;
+    let mut share = bench.share(2);
+    for _ in 0..seconds {
+        if share.beat <= bench.state.beacon().0 {
+            share = bench.share(2);
+        }
+        bench.status(2, share.clone());
+        bench.pass(BEAT_MS);
+        bench.commit();
+    }
+    bench.state.beacon().0 - before
+}
+
+#[test]
+fn an_idle_cluster_beats_twice_a_minute_until_a_user_acts() {
+    let mut bench = Bench::leader();
+    assert_eq!(beats_within(&mut bench, 20), 20);
+    assert_eq!(beats_within(&mut bench, 125), 4);
+    bench.submit(0, &signer(20), create());
+    bench.commit();
+    assert_eq!(beats_within(&mut bench, 10), 10);
+}
+
+#[test]
+fn an_idle_cluster_makes_an_entry_when_something_falls_due() {
+    let mut bench = Bench::leader();
+    let to = matrixai_state::ids::AccountId::of_key(bench.state.cluster_id(), &signer(9).public_key()).0.to_vec();
+    let draw = Kind::FaucetDraw(v1::FaucetDraw { amount: "10".to_owned() });
+    let hold = Kind::HoldFunds(v1::HoldFunds { to, amount: "5".to_owned(), duration_s: 35, ..Default::default() });
+    bench.submit(0, &signer(20), [create(), vec![draw, hold]].concat());
+    bench.commit();
+    assert_eq!(bench.state.next_due_ms(), Some(WALL + 35_000));
+    assert_eq!(beats_within(&mut bench, 34), 20);
+    assert_eq!(beats_within(&mut bench, 1), 1);
+    assert_eq!(bench.state.next_due_ms(), None, "the hold has lapsed on time");
+}
+
+#[test]
+fn a_cluster_with_an_emission_keeps_its_pace() {
+    let economy = v1::Economy { emission: "8".to_owned(), halving_epochs: 1_000, ..Default::default() };
+    let genesis = v1::Genesis { economy: Some(economy), ..v1::Genesis::decode(genesis().as_slice()).unwrap() };
+    let mut bench = Bench::started(1, State::genesis(&genesis.encode_to_vec()).unwrap());
+    bench.status(2, PeerStatus::default());
+    bench.on(Event::Role { role: Role::Leader, leader: 1 });
+    assert_eq!(beats_within(&mut bench, 40), 40);
+}
+
 #[test]
 fn a_bad_share_is_left_out() {
     let mut bench = Bench::leader();

@@ -303,7 +303,7 @@ pub(crate) fn status(shared: &Shared) -> GetStatusReply {
         committed: view.committed,
         applied: view.applied,
         nodes: nodes.collect(),
-        now_ms: state.now_ms(),
+        now_ms: shared.ledger_ms(&state),
         version,
         roots: roots.unwrap_or_default(),
         sessions: view.sessions,

@@ -42,6 +42,7 @@ mod expiry;
 mod former;
 pub mod genesis;
 mod granting;
+mod idle;
 pub mod ids;
 mod index;
 mod invariants;

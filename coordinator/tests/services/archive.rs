@@ -8,10 +8,12 @@ use matrixai_coordinator::{
     files::OsFiles,
 };
 use matrixai_proto::v1::{ExportLogRequest, cluster_client::ClusterClient};
-use std::{fs, path::Path, sync::Arc};
+use std::{fs, os::unix::fs::FileExt as _, path::Path, sync::Arc};
 
-fn part(folder: &Path, epoch: u64) -> std::path::PathBuf {
-    folder.join("segments").join(format!("{epoch:012}-0000.seg"))
+/// The bytes of a segment in a coordinator's folder, whether it is packed or not; none if it is missing or damaged.
+fn segment(folder: &Path, cluster_id: [u8; 32], epoch: u64) -> Option<Vec<u8>> {
+    let (shelf, _) = Shelf::inspect(Arc::new(OsFiles), &folder.join("segments"), cluster_id).ok()?;
+    Some(shelf.bytes(&shelf.get(epoch)?).collect::<Result<Vec<_>, _>>().ok()?.concat())
 }
 
 /// Audits what a live coordinator exports.
@@ -51,26 +53,26 @@ fn segments_are_attested_fetched_when_lost_and_audited_from_everywhere() {
     }));
     assert!(attested.iter().all(|said| said.segment == attested[0].segment), "{attested:?}");
 
-    // One segment is lost, another damaged at its end: both come back from the others.
-    cluster.members[0].stop();
-    let folder = cluster.members[0].folder.path().to_owned();
-    let whole = fs::read(part(&folder, 2)).unwrap();
-    fs::remove_file(part(&folder, 1)).unwrap();
-    fs::write(part(&folder, 2), &whole[..whole.len() - 1]).unwrap();
-    cluster.members[0].start();
-    cluster.runtime.block_on(eventually("the segments again", || async {
-        (part(&folder, 1).exists() && fs::read(part(&folder, 2)).ok()? == whole).then_some(())
+    let (folder, cluster_id) = (cluster.members[0].folder.path().to_owned(), cluster.cluster_id);
+    let pack = folder.join("segments").join("0000000001.pack");
+    cluster.runtime.block_on(eventually("the first segments in a pack", || async {
+        let unpacked = |epoch: u64| folder.join("segments").join(format!("{epoch:012}-0000.seg")).exists();
+        (pack.exists() && !unpacked(1) && !unpacked(2)).then_some(())
     }));
+    let whole = [1, 2].map(|epoch| segment(&folder, cluster_id, epoch));
+    assert!(whole.iter().all(Option::is_some));
+    let healed = || async { ([1, 2].map(|epoch| segment(&folder, cluster_id, epoch)) == whole).then_some(()) };
 
-    // Damage inside, while it runs: found by reading, and healed.
-    let whole = fs::read(part(&folder, 3)).unwrap();
-    let mut rotten = whole.clone();
-    rotten[whole.len() / 2] ^= 1;
-    fs::write(part(&folder, 3), rotten).unwrap();
-    cluster.runtime.block_on(eventually("the damaged segment again", || async {
-        (fs::read(part(&folder, 3)).ok()? == whole).then_some(())
-    }));
-    assert!(part(&folder, 3).with_extension("seg.damaged").exists());
+    // Damage inside the first record, while the coordinator runs: it is found by reading, and healed.
+    let file = fs::OpenOptions::new().write(true).open(&pack).unwrap();
+    file.write_all_at(&[0xa5; 16], 400).unwrap();
+    cluster.runtime.block_on(eventually("the damaged segment again", healed));
+
+    // The pack loses all but the beginning of its first record: its segments come back from the others.
+    cluster.members[0].stop();
+    file.set_len(100).unwrap();
+    cluster.members[0].start();
+    cluster.runtime.block_on(eventually("the segments again", healed));
 
     let verdict =
         cluster.runtime.block_on(audited(&cluster.members[0].grpc, Auditor::genesis(&cluster.genesis).unwrap()));

@@ -1,7 +1,7 @@
 //! Calls out. Each connection uses the newest certificates, and is refused before a byte is sent when it would leave
 //! this machine in plaintext.
 
-use crate::{Certificates, Stream, is_loopback, node_name};
+use crate::{Certificates, Stream, is_loopback, node_name, racing, watchdog::Watched};
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
@@ -12,11 +12,23 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
+    time::Duration,
 };
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 use tower_service::Service;
+
+/// A connection with keep-alives sends a ping when it has received nothing for this long.
+const PING_AFTER: Duration = Duration::from_secs(2);
+/// It is closed when it has made no progress for this long. That leaves a ping six seconds on a congested link, and a caller time to
+/// connect elsewhere within the 15 s that the manual promises.
+const SILENCE_MAX: Duration = Duration::from_secs(8);
+/// HTTP/2's own limit for the answer to a ping, which may wait behind a transfer. The watchdog decides long before.
+const PING_ANSWER_WAIT: Duration = Duration::from_secs(3_600);
+/// Unsent bytes that the kernel queues for such a connection. With the default of several megabytes, the watchdog would see no progress
+/// while the queue drains over a slow link. Bytes in flight do not count, so fast links are not slowed down.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
 /// How this process calls others: with TLS everywhere, or in plaintext on its own machine.
 #[derive(Debug, Clone, Default)]
@@ -85,7 +97,7 @@ impl Dialer {
                 (Some((Arc::clone(certificates), name)), endpoint.origin(origin))
             }
         };
-        Ok(Line { endpoint: origin.tcp_nodelay(true), connector: Connector { host, port, tls } })
+        Ok(Line { endpoint: origin.tcp_nodelay(true), connector: Connector { host, port, tls, silence_max: None } })
     }
 }
 
@@ -111,6 +123,13 @@ pub fn was_reset(error: &(dyn Error + 'static)) -> bool {
     causes(error)
         .filter_map(|cause| cause.downcast_ref::<h2::Error>())
         .any(|error| error.is_reset() && error.is_remote())
+}
+
+/// Whether a call failed because its connection timed out. What was asked for may have been done.
+pub fn went_silent(error: &(dyn Error + 'static)) -> bool {
+    causes(error)
+        .filter_map(|cause| cause.downcast_ref::<h2::Error>().and_then(h2::Error::get_io).or(cause.downcast_ref()))
+        .any(|error: &io::Error| error.kind() == io::ErrorKind::TimedOut)
 }
 
 /// An error and what caused it, outermost first.
@@ -141,6 +160,18 @@ impl Line {
         Self { endpoint: tune(self.endpoint), ..self }
     }
 
+    /// With keep-alives: a connection that goes silent fails its calls within 8 s, and a lazy channel then dials again.
+    #[must_use]
+    pub fn kept_alive(mut self) -> Self {
+        self.connector.silence_max = Some(SILENCE_MAX);
+        self.tuned(|endpoint| {
+            endpoint
+                .keep_alive_while_idle(true)
+                .http2_keep_alive_interval(PING_AFTER)
+                .keep_alive_timeout(PING_ANSWER_WAIT)
+        })
+    }
+
     /// Dials now.
     ///
     /// # Errors
@@ -161,12 +192,19 @@ pub(crate) struct Connector {
     host: String,
     port: u16,
     tls: Option<(Arc<Certificates>, ServerName<'static>)>,
+    silence_max: Option<Duration>,
 }
 
 impl Connector {
     pub(crate) async fn connect(self) -> io::Result<Stream> {
-        let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
+        let stream = racing::connect(&self.host, self.port).await?;
         stream.set_nodelay(true)?;
+        #[cfg(target_os = "linux")]
+        if self.silence_max.is_some()
+            && let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)
+        {
+            tracing::debug!(%error, "the send queue cannot be limited, so very slow uploads may have to reconnect");
+        }
         let Some((certificates, name)) = self.tls else {
             return here(stream.peer_addr()?).map(|()| Stream::Plaintext(stream));
         };
@@ -185,7 +223,7 @@ fn here(address: SocketAddr) -> io::Result<()> {
 }
 
 impl Service<Uri> for Connector {
-    type Response = TokioIo<Stream>;
+    type Response = TokioIo<Watched<Stream>>;
     type Error = io::Error;
     type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
 
@@ -194,8 +232,8 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        let connector = self.clone();
-        Box::pin(async move { connector.connect().await.map(TokioIo::new) })
+        let (connector, silence_max) = (self.clone(), self.silence_max);
+        Box::pin(async move { Ok(TokioIo::new(Watched::new(connector.connect().await?, silence_max))) })
     }
 }
 

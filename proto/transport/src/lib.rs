@@ -16,15 +16,17 @@ pub mod authority;
 mod certificates;
 mod dial;
 mod places;
+mod racing;
 pub mod settings;
 mod stream;
 #[cfg(all(test, feature = "authority"))]
 mod tests;
+mod watchdog;
 
 pub use accept::{Caller, Incoming, NotTheNode};
 pub use accepted::Accepted;
 pub use certificates::{Certificates, Files, OwnFiles, TlsError};
-pub use dial::{AddressError, Callee, Dialer, Line, distrusted, hung_up, was_reset};
+pub use dial::{AddressError, Callee, Dialer, Line, distrusted, hung_up, was_reset, went_silent};
 pub use places::{Place, Places};
 pub use stream::Stream;
 

@@ -65,6 +65,11 @@ impl TokenSet {
     /// # Errors
     /// As [`TokenSet::new`] and [`TokenSet::fits`], or it is no such file.
     pub fn parse(bytes: &[u8], spec: &LanguageSpec) -> Result<Self, TokenFault> {
+        // The header names five tensors. The library accepts 100 MB, and parsing that would take gigabytes.
+        const HEADER_BYTES_MAX: u64 = 1 << 20;
+        if bytes.first_chunk().is_some_and(|length| u64::from_le_bytes(*length) > HEADER_BYTES_MAX) {
+            return Err(TokenFault::File("its header is longer than 1 MiB".to_owned()));
+        }
         let file = SafeTensors::deserialize(bytes).map_err(|error| TokenFault::File(error.to_string()))?;
         let tensor = |name: &'static str, dtype: Dtype| {
             let found = file.tensor(name).ok().filter(|tensor| tensor.dtype() == dtype);

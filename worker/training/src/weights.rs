@@ -8,8 +8,8 @@ use std::collections::HashMap;
 
 use matrixai_protocol::spec::TrainingSpec;
 use matrixai_protocol::{Hash, sha256};
-use safetensors::SafeTensors;
 use safetensors::tensor::{Dtype, View};
+use safetensors::{SafeTensorError, SafeTensors};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use thiserror::Error;
@@ -178,11 +178,22 @@ pub fn to_safetensors(spec: &TrainingSpec, weights: &Weights, table: Option<Valu
     Ok(safetensors::serialize(tensors, Some(metadata))?)
 }
 
+/// Refuses a safetensors file whose header is longer than 8 MiB. The library accepts 100 MB, and parsing a header can take more than
+/// twenty times its length in memory.
+pub(crate) fn check_header_length(file: &[u8]) -> Result<(), SafeTensorError> {
+    const HEADER_BYTES_MAX: u64 = 8 << 20;
+    match file.first_chunk() {
+        Some(length) if u64::from_le_bytes(*length) > HEADER_BYTES_MAX => Err(SafeTensorError::HeaderTooLarge),
+        _ => Ok(()),
+    }
+}
+
 /// Reads such a file: the spec, the weights, and what it says of a table.
 ///
 /// # Errors
 /// It is no safetensors file, or holds another model than it says.
 pub fn from_safetensors(bytes: &[u8]) -> Result<(TrainingSpec, Weights, Option<Value>), ImportError> {
+    check_header_length(bytes)?;
     let (_, header) = SafeTensors::read_metadata(bytes)?;
     let json = header.metadata().as_ref().and_then(|metadata| metadata.get(ABOUT_KEY)).ok_or(ImportError::About)?;
     let About { spec, table } = serde_json::from_str(json).map_err(|_| ImportError::About)?;

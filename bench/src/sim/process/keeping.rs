@@ -31,6 +31,8 @@ impl Process {
         if let Err(why) = self.keep(batch, out) {
             out.push(Output::NotArchived(why));
         }
+        // As in the product, a failure loses nothing, and the next call tries again.
+        let _ = self.shelf().pack();
     }
 
     fn keep(&mut self, batch: Vec<Committed>, out: &mut Vec<Output>) -> Result<(), String> {

@@ -13,7 +13,6 @@ use matrixai_coordinator::{
 };
 use matrixai_proto::v1::{Acknowledgement, Testimony};
 use matrixai_protocol::Hash;
-use prost::Message as _;
 use std::{
     collections::{BTreeMap, HashMap},
     fs::File,
@@ -128,6 +127,6 @@ fn parse(line: &[u8], cluster_id: &Hash) -> std::result::Result<Option<(u64, Ack
         return Ok(None);
     }
     let bytes = STANDARD.decode(line.acknowledgement).map_err(|error| error.to_string())?;
-    let said = Acknowledgement::decode(bytes.as_slice()).map_err(|error| error.to_string())?;
+    let said = matrixai_proto::bounded::decode::<Acknowledgement>(&bytes).map_err(|error| error.to_string())?;
     Ok(Some((check_acknowledgement(cluster_id, &said)?.index, said)))
 }

@@ -72,7 +72,7 @@ fn open(path: &Path) -> Result<BufReader<File>> {
 
 fn read(path: &Path) -> Result<BlockAudit> {
     let file = serde_json::from_reader(open(path)?.take(FILE_BYTES_MAX)).ok().and_then(|file: Statements| {
-        let block = v1::Block::decode(STANDARD.decode(file.block).ok()?.as_slice()).ok()?;
+        let block = matrixai_proto::bounded::decode::<v1::Block>(&STANDARD.decode(file.block).ok()?).ok()?;
         Some((STANDARD.decode(file.genesis).ok()?, block))
     });
     let none = || CliError::usage(format!("{} is no file of `block show --out`", path.display()));

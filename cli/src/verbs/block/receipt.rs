@@ -98,7 +98,8 @@ pub(crate) fn verify(receipt: &Value) -> Result<([u8; 32], Value, String)> {
     let text = receipt["block"]["proof"]
         .as_str()
         .ok_or_else(|| unproven("it names no block; `matrixai block receipt JOB` writes one that does"))?;
-    let proof = STANDARD.decode(text).ok().and_then(|bytes| v1::ReceiptProof::decode(bytes.as_slice()).ok());
+    let proof =
+        STANDARD.decode(text).ok().and_then(|bytes| matrixai_proto::bounded::decode::<v1::ReceiptProof>(&bytes).ok());
     let proof = proof.ok_or_else(|| unproven("`block.proof` is malformed"))?;
     let proven = proven(&proof, receipt)?;
     if receipt["block"] != block(&proof, &proven) {

@@ -180,7 +180,9 @@ impl ReplicaActor {
         if look {
             let node = self.replica.node();
             let (members, progress) = (node.status().members, node.progress());
-            self.status.send_modify(|view| (view.members, view.progress) = (members, progress));
+            let ledger_ms = self.replica.ledger_ms().unwrap_or(0);
+            self.status
+                .send_modify(|view| (view.members, view.progress, view.ledger_ms) = (members, progress, ledger_ms));
         }
         let gauge = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
         self.metrics.applied_index.set(gauge(figures.applied));

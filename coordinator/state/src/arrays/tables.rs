@@ -60,6 +60,10 @@ room! {
 }
 
 impl Arrays {
+    pub(crate) const fn has_leases(&self) -> bool {
+        !self.leases.is_empty()
+    }
+
     pub(crate) const fn rows(&self) -> &Table<JobId, ArrayRow, 16> {
         &self.rows
     }

@@ -21,6 +21,11 @@ impl Beats {
         &self.newest
     }
 
+    /// Whether a job waits for a beat.
+    pub(crate) const fn is_awaited(&self) -> bool {
+        !self.awaiting.is_empty()
+    }
+
     /// This is the newest beat now.
     pub(crate) fn set(&mut self, beacon: Beacon) {
         *self.newest = beacon;

@@ -46,6 +46,20 @@ impl Drilling {
         &self.units
     }
 
+    /// The machines that have no speed yet.
+    pub(crate) fn newcomer_ids(&self) -> impl Iterator<Item = MachineId> {
+        self.newcomers.iter().map(|(machine, ())| *machine)
+    }
+
+    /// The earliest ledger time at which a beat would draw a unit or a replacement, ms.
+    pub(crate) fn next_draw_ms(&self) -> Option<u64> {
+        if !self.short_units.is_empty() || !self.again.is_empty() {
+            return Some(0);
+        }
+        let open = self.drawing.iter().filter_map(|(id, ())| self.campaigns.get(id));
+        open.map(|row| if row.drawn == 0 { 0 } else { row.drawn_ms.saturating_add(row.interval_ms) }).min()
+    }
+
     /// Whether a campaign has units left.
     pub(crate) const fn goes_on(&self) -> bool {
         !self.drawing.is_empty()

@@ -26,6 +26,11 @@ room! {
 }
 
 impl Ledger {
+    /// The ledger time at which the next held transfer lapses, ms.
+    pub(crate) fn first_hold_expiry_ms(&self) -> Option<u64> {
+        self.hold_expiry.first().map(|((due_ms, _), ())| *due_ms)
+    }
+
     /// What is, or was, held for jobs.
     pub(crate) const fn job_holds(&self) -> &Table<JobId, HoldRow> {
         &self.job_holds

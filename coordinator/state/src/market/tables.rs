@@ -29,6 +29,11 @@ room! {
 }
 
 impl Market {
+    /// Whether a machine is rented, or matching has work left over from earlier entries.
+    pub(crate) const fn has_rentals_or_backlog(&self) -> bool {
+        !self.rented.is_empty() || !self.backlog.is_empty()
+    }
+
     pub(crate) const fn offers(&self) -> &Keyed<OfferRow> {
         &self.offers
     }

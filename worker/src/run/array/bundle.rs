@@ -16,7 +16,6 @@ use matrixai_protocol::{
     Hash,
     array::{BUNDLE_BYTES_MAX, Program, SECRETS_BYTES_MAX, Work, within},
 };
-use prost::Message as _;
 use std::{
     io,
     sync::Arc,
@@ -95,8 +94,8 @@ impl Provisions {
             Some(provisions) => Arc::clone(provisions),
             None => {
                 let bundle = job.fetch(&hash, BUNDLE_BYTES_MAX).await?;
-                let bundle =
-                    v1::Bundle::decode(&*bundle).map_err(|_| Failure::bad_data("its bundle cannot be read"))?;
+                let bundle = matrixai_proto::bounded::decode::<v1::Bundle>(&bundle)
+                    .map_err(|_| Failure::bad_data("its bundle cannot be read"))?;
                 let salt = bundle.salt.clone();
                 Arc::clone(known.insert(Arc::new(match Self::make(job, array, bundle).await {
                     Ok(provisions) => provisions,
@@ -181,7 +180,7 @@ async fn secrets(job: &Job, hash: &[u8]) -> Result<Option<Secrets>, Failure> {
     let unreadable = || Failure::bad_data("its secrets cannot be read");
     let hash = Hash::try_from(hash).map_err(|_| unreadable())?;
     let bytes = job.artifacts.get_unkept(&hash, SECRETS_BYTES_MAX).await.map_err(Failure::unfetched)?;
-    Ok(Some(Secrets { env: v1::Secrets::decode(bytes.as_slice()).map_err(|_| unreadable())?.env }))
+    Ok(Some(Secrets { env: matrixai_proto::bounded::decode::<v1::Secrets>(&bytes).map_err(|_| unreadable())?.env }))
 }
 
 /// The time of fetching, of which a renter pays no more than its bytes should take.

@@ -3,9 +3,11 @@
 
 use super::super::{Failure, Job};
 use crate::agent::{Array, Part};
-use matrixai_proto::v1::{ArrayReport, TaskRecord, TaskRecords};
+use matrixai_proto::{
+    records::of_report,
+    v1::{ArrayReport, TaskRecord},
+};
 use matrixai_protocol::ARTIFACT_BYTES_MAX;
-use prost::Message as _;
 
 /// The records of what is done. What cannot be had runs again.
 pub(super) async fn fetch(job: &Job, array: &Array) -> Vec<TaskRecord> {
@@ -21,13 +23,11 @@ pub(super) async fn fetch(job: &Job, array: &Array) -> Vec<TaskRecord> {
 
 async fn records(job: &Job, array: &Array, part: &Part) -> Result<Vec<TaskRecord>, Failure> {
     let stored = job.fetch(&part.records, ARTIFACT_BYTES_MAX).await?;
-    let stored = TaskRecords::decode(stored.as_ref()).map_err(|error| Failure::BadData(error.to_string()))?;
     let blocks = array.spec.blocks();
     let (first, tasks) = (blocks.start(part.block), blocks.tasks_of(part.block, 1));
-    let mut records: Vec<TaskRecord> =
-        stored.of(&array.job, &ArrayReport { first, tasks, ..ArrayReport::default() }).collect();
+    let report = ArrayReport { first, tasks, ..ArrayReport::default() };
+    let mut records = of_report(&stored, &array.job, &report).map_err(|error| Failure::BadData(error.to_string()))?;
     records.sort_unstable_by_key(|record| record.index);
-    records.dedup_by_key(|record| record.index);
     if records.len() == part.tasks as usize {
         Ok(records)
     } else {

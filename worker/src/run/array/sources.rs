@@ -2,20 +2,20 @@
 
 use super::super::{Failure, Job};
 use crate::coordinators::Backoff;
-use matrixai_proto::v1::{
-    ArrayReport, ListReportsRequest, OutputFile, TaskRecord, TaskRecords, jobs_client::JobsClient,
+use matrixai_proto::{
+    records::of_report,
+    v1::{ArrayReport, ListReportsRequest, OutputFile, TaskRecord, jobs_client::JobsClient},
 };
 use matrixai_protocol::{
     ARTIFACT_BYTES_MAX, Hash,
     array::{FilesOf, within},
 };
-use prost::Message as _;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// Reports that are asked for at once.
 const REPORTS: u32 = 100;
-/// Rounds over all coordinators before none is thought to know.
+/// Rounds in which a coordinator answers without the reports before the search is given up. Rounds during an outage do not count.
 const ROUNDS_MAX: u32 = 8;
 /// How long one has to answer.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -66,8 +66,7 @@ impl<'a> Source<'a> {
             // Nothing was kept.
             Err(_) => return Ok(Some(Vec::new())),
         };
-        let records = TaskRecords::decode(records.as_ref()).map_err(|error| wrong(&error))?;
-        Ok(Some(records.of(&self.of.job, &report).collect()))
+        of_report(&records, &self.of.job, &report).map(Some).map_err(|error| wrong(&error))
     }
 
     /// Reports from the next task on. A coordinator may not have heard of the last ones yet: then another is asked.
@@ -75,10 +74,15 @@ impl<'a> Source<'a> {
         let request = ListReportsRequest { job: self.of.job.to_vec(), from: self.next, limit: REPORTS };
         let coordinators = &self.job.env.coordinators;
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
-        for _ in 0..ROUNDS_MAX {
+        let mut answered_rounds = 0;
+        while answered_rounds < ROUNDS_MAX {
+            let mut answered = false;
             for coordinator in coordinators.around() {
                 let mut client = JobsClient::new(coordinator.channel.clone());
-                if let Ok(Ok(reply)) = timeout(PATIENCE, client.list_reports(request.clone())).await {
+                let Ok(reply) = timeout(PATIENCE, client.list_reports(request.clone())).await else { continue };
+                // Only a failure of the connection has a source. Any other status is a coordinator's answer.
+                answered |= reply.as_ref().err().is_none_or(|status| std::error::Error::source(status).is_none());
+                if let Ok(reply) = reply {
                     let mut reports = reply.into_inner().reports;
                     // A coordinator that is behind may know some of it in part.
                     let whole = reports.iter().take_while(|report| report.done == 0).count();
@@ -88,6 +92,7 @@ impl<'a> Source<'a> {
                     }
                 }
             }
+            answered_rounds += u32::from(answered);
             sleep(backoff.next()).await;
         }
         Err(self.unknown())

@@ -23,7 +23,8 @@ pub(super) fn read(bytes: &[u8], spec: &TrainingSpec) -> Result<Rows, DataFault>
     if spec.feature_scale != 1 {
         return Err(DataFault::Scale { scale: spec.feature_scale });
     }
-    let file = SafeTensors::deserialize(bytes).map_err(|error| DataFault::NotTensors(error.to_string()))?;
+    let file = crate::weights::check_header_length(bytes).and_then(|()| SafeTensors::deserialize(bytes));
+    let file = file.map_err(|error| DataFault::NotTensors(error.to_string()))?;
     let width = spec.features as usize;
     let features = file.tensor("features").ok().filter(|features| {
         features.dtype() == Dtype::F32 && matches!(features.shape(), [rows, columns] if *rows > 0 && *columns == width)

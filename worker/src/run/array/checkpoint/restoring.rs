@@ -12,14 +12,13 @@ use crate::{
     run::{Failure, Job},
 };
 use futures::{StreamExt as _, stream};
-use matrixai_proto::v1::Checkpoint;
+use matrixai_proto::{bounded, v1::Checkpoint};
 use matrixai_protocol::{
     Hash,
     checkpoint::{
         self, FILES_MAX, HEAD_BYTES, MANIFEST_BYTES_MAX, Origin, PART_BYTES_MAX, PARTS_MAX, SET_BYTES_MAX, is_inside,
     },
 };
-use prost::Message as _;
 use std::{
     collections::BTreeSet,
     ffi::OsStr,
@@ -68,7 +67,7 @@ pub(super) type Parts = Vec<(Hash, u32)>;
 /// Reads what names a set, and checks it against everything that it could do here.
 pub(super) fn read(named: &[u8]) -> Result<(Origin, (Files, Parts)), &'static str> {
     let (of, set) = checkpoint::read(named).ok_or("is none")?;
-    let set = Checkpoint::decode(set).map_err(|_| "cannot be read")?;
+    let set: Checkpoint = bounded::decode(set).map_err(|_| "cannot be read")?;
     let bytes: u64 = set.files.iter().fold(0, |sum, file| file.bytes.saturating_add(sum));
     let parts: u64 = set.parts.iter().map(|part| u64::from(part.bytes)).sum();
     if set.files.len() > FILES_MAX || set.parts.len() > PARTS_MAX || bytes > SET_BYTES_MAX || bytes != parts {

@@ -1,0 +1,66 @@
+//! Which coordinator a transfer turns to after a failure, and when it gives up.
+
+use crate::{
+    client::{Client, broke_off},
+    error::{CliError, Code, Result},
+};
+use std::time::Duration;
+use tonic::{Status, transport::Channel};
+
+/// Failures in a row, without any bytes moving in between, that end a transfer.
+const FAILURES_MAX: usize = 10;
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// The attempts of one upload or download.
+#[derive(Debug)]
+pub(super) struct Attempts<'a> {
+    client: &'a Client,
+    /// "upload" or "download", for the error message.
+    what: &'static str,
+    /// The coordinators in the order in which they are tried. Concurrent reads may reorder the client's own list.
+    coordinators: Vec<(&'a str, &'a Channel)>,
+    turn: usize,
+    failures: usize,
+}
+
+impl<'a> Attempts<'a> {
+    pub(super) fn new(client: &'a Client, what: &'static str) -> Self {
+        Self { client, what, coordinators: client.coordinators().collect(), turn: 0, failures: 0 }
+    }
+
+    /// The address and the channel of the coordinator whose turn it is.
+    pub(super) fn coordinator(&self) -> Result<(&'a str, Channel)> {
+        let found = self.coordinators.get(self.turn % self.coordinators.len().max(1));
+        let (address, channel) = found.ok_or_else(|| CliError::usage("no coordinator address was given"))?;
+        Ok((address, Channel::clone(channel)))
+    }
+
+    /// Whether every other coordinator has had its turn.
+    pub(super) fn is_last(&self) -> bool {
+        self.turn + 1 >= self.coordinators.len()
+    }
+
+    /// Bytes have moved, so a long transfer survives any number of interruptions.
+    pub(super) fn progressed(&mut self) {
+        self.failures = 0;
+    }
+
+    /// Chooses the coordinator for the next attempt and waits for it, or gives up.
+    pub(super) async fn failed(&mut self, status: &Status) -> Result<()> {
+        self.failures += 1;
+        if self.failures >= FAILURES_MAX {
+            let why = format!("the {} broke off {FAILURES_MAX} times (last: {})", self.what, status.message());
+            return Err(CliError::new(Code::Unreachable, why));
+        }
+        tokio::time::sleep(PAUSE).await;
+        if broke_off(status) && self.turn.is_multiple_of(self.coordinators.len()) {
+            // Either this coordinator or the whole network is gone. Asking for the status waits out the outage and finds one that answers.
+            self.client.demote(self.coordinator()?.0);
+            self.client.status().await?;
+            self.coordinators = self.client.coordinators().collect();
+        } else {
+            self.turn += 1;
+        }
+        Ok(())
+    }
+}
