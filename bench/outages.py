@@ -46,7 +46,7 @@ def wait_for(what: str, holds: Callable[[], Any]) -> None:
     while not holds():
         if time.monotonic() > deadline:
             raise TimeoutError(f"{what} did not happen within {PATIENCE_S} s")
-        time.sleep(0.25)
+        time.sleep(0.5)
 
 
 class Network:
@@ -278,6 +278,13 @@ def rented(network: Network) -> tuple[Figures, bool]:
         network.call(buyer, "faucet", "50", "--key", "own.key")
         machines[outage_s] = network.start_worker(provider, "own.key", "renters")
 
+    def all_measured() -> bool:
+        listed = network.call("c1", "market", "list", "--all")
+        settled = [row for row in listed if any(not speed["provisional"] for speed in row["measured"])]
+        return len(settled) == len(OUTAGES_S)
+
+    wait_for("the measuring of the machines", all_measured)
+
     def run_through(outage_s: int, run: subprocess.Popen[bytes]) -> Figures:
         network.shell(f"rp{outage_s}", f"sleep 3; ip link set eth0 down; sleep {outage_s}; ip link set eth0 up")
         network.finish(f"b{outage_s}", "run", run)
@@ -291,11 +298,10 @@ def rented(network: Network) -> tuple[Figures, bool]:
 
     with ThreadPoolExecutor(len(OUTAGES_S)) as pool:
         results = {}
-        # Only one offer is open at a time, so each buyer rents the machine that is meant for him.
+        # Only one offer is open at a time, so each buyer rents the machine that is meant for that case.
         for outage_s in sorted(OUTAGES_S, reverse=True):
             offer = ["offer", "make", machines[outage_s], "--price", "1", "--key", "own.key"]
             network.call(f"p{outage_s}", *offer)
-            wait_for("a measured offer", lambda: network.call("c1", "market", "list")["offers"])
             starts = network.folder / f"starts-{outage_s}"
             task = ["--", "sh", "-c", f"echo started >>{starts}; sleep {outage_s + TASK_MARGIN_S}"]
             options = ["--no-copies", "--budget", "1", "--yes", "--key", "own.key"]

@@ -231,7 +231,7 @@ fn older_segments_move_into_one_pack_and_keep_their_bytes() {
     drop(archive);
     assert_eq!(packable(Arc::new(OsFiles), temp.path(), 30).shelf().pack(), Ok(10));
     assert_eq!(names(temp.path()), ["000000000029-0000.seg", "000000000030-0000.seg", PACK]);
-    assert_eq!(lost(temp.path(), 30), []);
+    assert_eq!(lost(temp.path(), 30), [0u64; 0]);
 
     open(temp.path()).shelf().keep_newest(3).unwrap();
     assert!(temp.path().join(PACK).exists(), "the pack still holds segment 28");
@@ -250,7 +250,7 @@ fn a_crash_at_any_byte_of_a_pack_loses_nothing() {
         drop(packable(Arc::new(OsFiles), temp.path(), 4));
         fs::write(temp.path().join(PACK), &pack[..length]).unwrap();
         assert_eq!(open(temp.path()).shelf().pack(), Ok(2), "{length}");
-        assert_eq!(lost(temp.path(), 4), [], "{length}");
+        assert_eq!(lost(temp.path(), 4), [0u64; 0], "{length}");
     }
 }
 
@@ -275,7 +275,7 @@ fn damage_in_a_pack_costs_one_segment_which_a_peer_replaces() {
     peer.shelf().bytes(&peer.shelf().get(epoch).unwrap()).for_each(|piece| incoming.push(&piece.unwrap()).unwrap());
     incoming.finish().unwrap();
     assert_eq!(archive.shelf().pack(), Ok(1));
-    assert_eq!(lost(temp.path(), 6), []);
+    assert_eq!(lost(temp.path(), 6), [0u64; 0]);
 }
 
 #[test]
