@@ -169,12 +169,14 @@ fn movements_csv(movements: &[v1::Movement]) -> String {
 }
 
 /// A line of CSV as RFC 4180 has it. A memo is somebody else's text: one that a spreadsheet would take for a formula is
-/// made plain text.
+/// made plain text, and characters that control a terminal or the direction of writing are replaced.
 fn line(fields: &[String]) -> String {
     let field = |field: &String| {
-        let amount = field.strip_prefix('-').is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
-        let formula = field.starts_with(['=', '+', '-', '@', '\t', '\r']) && !amount;
-        let field = if formula { format!("'{field}") } else { field.clone() };
+        let amount = field.strip_prefix('-').and_then(matrixai_pages::money::parse).is_some();
+        // Some spreadsheets skip leading blanks, and some accept the full-width signs.
+        let formula = field.trim_start().starts_with(['=', '+', '-', '@', '＝', '＋', '－', '＠']) && !amount;
+        let field = field.split('\n').map(output::one_line).collect::<Vec<_>>().join("\n");
+        let field = if formula { format!("'{field}") } else { field };
         if field.contains([',', '"', '\r', '\n']) { format!("\"{}\"", field.replace('"', "\"\"")) } else { field }
     };
     fields.iter().map(field).collect::<Vec<_>>().join(",") + "\r\n"
@@ -297,6 +299,10 @@ mod tests {
             ("=1+1", "a,'=1+1\r\n"),
             ("-1.5", "a,-1.5\r\n"),
             ("-x", "a,'-x\r\n"),
+            ("-1+A1", "a,'-1+A1\r\n"),
+            (" =1+1", "a,' =1+1\r\n"),
+            ("pay\u{202e}001", "a,pay\u{fffd}001\r\n"),
+            ("\u{2067}x\u{1b}[2J", "a,\u{fffd}x\u{fffd}[2J\r\n"),
         ] {
             assert_eq!(line(&["a".to_owned(), memo.to_owned()]), wanted);
         }
