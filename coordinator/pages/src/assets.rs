@@ -7,11 +7,12 @@ macro_rules! files {
     ($($name:literal),*) => { [$(($name, include_str!(concat!("../static/", $name)))),*] };
 }
 
-const FILES: [(&str, &str); 10] = files![
+const FILES: [(&str, &str); 11] = files![
     "style.css",
     "site.js",
     "forms.js",
     "wire.js",
+    "ed25519.js",
     "vault.js",
     "commands.js",
     "wallet.js",

@@ -1,11 +1,13 @@
 // Keys: as files that a password opens, which `matrixai --key` reads too, and in this browser, where no script can read them out.
 
+import { publicKey } from "./ed25519.js";
 import { hex, join, unhex, utf8 } from "./wire.js";
 
 const FORM = "matrixai-key-1";
 const ITERATIONS = 600_000; // OWASP's figure for PBKDF2-HMAC-SHA256
 const ITERATIONS_MAX = 10_000_000;
 const PKCS8 = unhex("302e020100300506032b657004220420"); // what stands before the seed of an Ed25519 key (RFC 8410)
+const PROBE = utf8("MatrixAI/key-check/v1");
 
 const { cluster } = document.body.dataset;
 
@@ -13,13 +15,16 @@ export const random = (length) => crypto.getRandomValues(new Uint8Array(length))
 
 /** The key of a seed, which signs and cannot be exported, and its public key. */
 export async function pair(seed) {
-  const imported = (readable) => crypto.subtle.importKey("pkcs8", join(PKCS8, seed), "Ed25519", readable, ["sign"]);
-  const readable = await (async () => imported(true))().catch(() => {
-    throw new Error("This browser has no Ed25519 keys here. Use a newer one over https, or the pages of `matrixai open`.");
-  });
-  const { x } = await crypto.subtle.exportKey("jwk", readable);
-  const key = Uint8Array.from(atob(x.replaceAll("-", "+").replaceAll("_", "/")), (letter) => letter.charCodeAt(0));
-  return { secret: await imported(false), key };
+  try {
+    const secret = await crypto.subtle.importKey("pkcs8", join(PKCS8, seed), "Ed25519", false, ["sign"]);
+    const key = await publicKey(seed);
+    // The browser's own implementation confirms the pair before any account depends on it.
+    const verifier = await crypto.subtle.importKey("raw", key, "Ed25519", false, ["verify"]);
+    if (await crypto.subtle.verify("Ed25519", verifier, await sign({ secret }, PROBE), PROBE)) return { secret, key };
+  } catch {
+    // Every failure has the same remedy.
+  }
+  throw new Error("This browser has no Ed25519 keys here. Use Firefox 129, Chrome 137, Safari 17 or newer over https, or the pages of `matrixai open`.");
 }
 
 export const sign = async ({ secret }, bytes) => new Uint8Array(await crypto.subtle.sign("Ed25519", secret, bytes));
