@@ -1,6 +1,7 @@
 //! `open`: the web pages on this computer, for its user alone, signed with his key file. No certificate has to be accepted, and no
 //! server trusted.
 
+mod evaluation;
 mod gate;
 mod gateway;
 mod steward;

@@ -7,8 +7,8 @@ use crate::{
     transfer::random,
     verbs::Desk,
 };
-use matrixai_pages::{Keeper, VerbFailure};
-use matrixai_proto::envelope::Signer;
+use matrixai_pages::{CheckpointFit, Keeper, VerbFailure};
+use matrixai_proto::{envelope::Signer, v1};
 use serde_json::Value;
 use std::{
     fs,
@@ -113,6 +113,7 @@ impl Keeper for Steward {
         let _place = self.verbs.acquire().await;
         let mut verb = Command::new("/proc/self/exe");
         verb.args(["--output", "json"]).args(arguments).current_dir(folder).envs(self.environment.clone());
+        // `run` forwards its standard input to the task, and the terminal of `open` is not meant for any job.
         let ran = verb
             .stdin(Stdio::null())
             .kill_on_drop(true)
@@ -126,6 +127,15 @@ impl Keeper for Steward {
             (Some(code), Some(why)) if code != Code::Unknown as i32 => Err(VerbFailure::Refused(for_a_page(why))),
             _ => Err(VerbFailure::Unknown),
         }
+    }
+
+    fn evaluate(
+        &self,
+        spec: &v1::TrainingSpec,
+        dataset: &[u8],
+        checkpoints: &[(u32, Vec<u8>)],
+    ) -> Option<Vec<CheckpointFit>> {
+        super::evaluation::of(spec, dataset, checkpoints)
     }
 }
 

@@ -1,9 +1,20 @@
 """Jobs that start from one's own files."""
 
+import re
+import tarfile
 from collections.abc import Callable
+
+from playwright.sync_api import expect
 
 from network import Network
 from visitor import Visitor
+
+# Notes whether the task's output ever leaves the page. A reload would lose the variable.
+WATCH_OUTPUT = """() => {
+    window.outputVanished = false;
+    const look = () => (window.outputVanished ||= !document.querySelector("#output")?.textContent.includes("begun"));
+    new MutationObserver(look).observe(document.body, { childList: true, subtree: true, characterData: true });
+}"""
 
 
 def test_a_folder_runs_as_it_was_chosen(network: Network, visit: Callable[..., Visitor]) -> None:
@@ -22,8 +33,85 @@ def test_a_folder_runs_as_it_was_chosen(network: Network, visit: Callable[..., V
     buyer.field("The folder").set_input_files(folder)
     buyer.press("Show the plan")
     buyer.sees("2 files", "#plan")
+    buyer.sees("No files will be saved", "#plan")
+    buyer.looks("job-folder-plan")
     buyer.press("Start", "#plan")
     buyer.sees("2 deep/wörter.txt", "#output")
+    buyer.sees("count.sh", "h1")
+    buyer.sees("sh count.sh", "#terms")
+
+    buyer.press("Edit and run again")
+    expect(buyer.field("Command")).to_have_value("sh count.sh")
+    buyer.field("The folder").set_input_files(folder)
+    buyer.field("Command").fill("sh -c 'echo begun; exec sleep 600'")
+    buyer.field("MAI to spend").fill("")
+    buyer.press("Show the plan")
+    buyer.press("Start", "#plan")
+    buyer.sees("begun", "#output")
+    buyer.sees(re.compile(r"Time\s+[1-9]\d* s\s+of all tasks so far"))
+    buyer.page.evaluate(WATCH_OUTPUT)
+    buyer.unfold("Stop")
+    buyer.press("Stop it now")
+    buyer.sees("stopped with its job", "#output")
+    assert buyer.page.evaluate("window.outputVanished") is False
+    buyer.sees(re.compile(r"Run the unfinished tasks.*Stopped\s+1", re.DOTALL))
+    assert not re.search("fail|signal", buyer.page.inner_text("main"), re.IGNORECASE)
+    buyer.looks("job-stopped")
+
+
+def test_a_table_is_trained_under_a_chosen_name_and_predicts(network: Network, visit: Callable[..., Visitor]) -> None:
+    desk = network.computer("analyst")
+    rows = "".join(f"{n * 7 % 200},{'large' if n * 7 % 200 > 99 else 'small'}\n" for n in range(200))
+    (desk.folder / "patients.csv").write_text(f"size,kind\n{rows}")
+    (desk.folder / "new.csv").write_text("size\n3\n190\n")
+    buyer = visit(desk.open())
+    for link in ["Open my account", "Jobs", "New job", "A table"]:
+        buyer.press(link)
+        buyer.sees("Balance", "#who")
+    buyer.sees("Its name, owner, cost and accuracy or loss are public")
+    buyer.field("Your table").set_input_files(desk.folder / "patients.csv")
+    buyer.field("The column to learn").fill("kind")
+    buyer.field("Name, which everybody sees").fill("study")
+    buyer.press("Show the plan")
+    buyer.sees("under the name “study”", "#plan")
+    buyer.looks("job-table-plan")
+    buyer.press("Start", "#plan")
+    buyer.sees("It is done, checked and paid")
+    buyer.sees("Validation loss", "#loss")
+    # This computer's evaluation of the last checkpoint must agree with the network's.
+    validated = re.search(r"(\d+ of \d+ rows) that it was not trained on", buyer.page.inner_text("main"))
+    assert validated
+    buyer.sees(validated[1], "#chart li.validation")
+    refund = re.search(r"[\d.]+ MAI came back", buyer.page.inner_text("main"))
+    assert refund
+
+    buyer.sees("contains your training data", "#usage")
+    with tarfile.open(buyer.saves("download it without the proof")) as archive:
+        names = archive.getnames()
+    assert "study/model.safetensors" in names and not any(name.startswith("study/proof/") for name in names)
+    buyer.field("A table with the same columns").set_input_files(desk.folder / "new.csv")
+    buyer.press("Predict")
+    buyer.sees("predicted 2 rows", "#predictions")
+    buyer.looks("job-table")
+    assert buyer.saves("Download the predictions").read_text().split() == ["size,prediction", "3,small", "190,large"]
+
+    stranger = visit(f"{network.web}/jobs/{buyer.page.url[-40:]}")
+    stranger.sees(validated[1], "#chart li.validation")
+    assert "patients" not in stranger.page.content()
+    stranger.looks("job-table-public")
+
+    buyer.press("My account")
+    buyer.sees(refund[0], "#statement")
+    buyer.unfold("Send money")
+    buyer.field("To the account").fill(network.buyer.run("account", "show")["account"])
+    buyer.page.locator("#send [name=amount]").fill("2")
+    before = float(desk.run("account", "show")["balance"])
+    buyer.press("Send", "#send")
+    buyer.sees("A payment cannot be undone", "#confirm")
+    buyer.looks("account-confirm")
+    assert float(desk.run("account", "show")["balance"]) == before
+    buyer.press("Yes, send 2 MAI")
+    buyer.sees("You spent 2.00 MAI", "#statement")
 
 
 def test_a_language_model_is_planned_trained_and_fetched(network: Network, visit: Callable[..., Visitor]) -> None:

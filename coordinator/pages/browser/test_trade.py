@@ -30,20 +30,22 @@ def test_a_laptop_is_shared_rented_and_trains_a_model(network: Network, visit: C
     provider.makes_account()
     provider.unfold("Rest hours")
     provider.field("Cores at most").fill("1")
-    provider.field("Region").fill("europe")
+    provider.field("Region").fill("US East")
     provider.press("Put into the command")
-    provider.sees("--region europe")
+    provider.sees("--region us-east")
     provider.looks("share-command")
-    # The image is the test's own, whatever crun is installed.
-    laptop.env |= {"MATRIXAI_NO_SERVICE": "1", "MATRIXAI__CONTAINERS__OLD_CRUN": "true"}
+    laptop.env["MATRIXAI_NO_SERVICE"] = "1"
     network.children.callback(laptop.run, "share", "--remove")
-    said = laptop.shell("bash", "-c", provider.page.locator(".command code").inner_text())
+    # Debian's standard installation has wget and no curl.
+    hide_curl = 'command() { [ "$2" != curl ] && builtin command "$@"; }; curl() { return 127; }; '
+    said = laptop.shell("bash", "-c", hide_curl + provider.page.locator(".command code").inner_text())
     machine = said.split("This computer is machine ")[1][:40]
     provider.sees(machine, f"#knock{machine}")
     provider.looks("share-knock")
     provider.press("Yes, add it")
     provider.sees("We suggest")
     provider.looks("share-offer")
+    provider.sees(f"We suggest {provider.field('MAI an hour').input_value()} MAI")
     provider.field("MAI an hour").fill("0,6")
     provider.press("Offer")
     provider.signs(f"Offer machine {machine} for 0.6 MAI an hour")
@@ -57,7 +59,8 @@ def test_a_laptop_is_shared_rented_and_trains_a_model(network: Network, visit: C
     buyer.press("Market")
     buyer.sees("0.60 MAI/h")
     buyer.looks("market")
-    buyer.field("Region").fill("Europe")
+    buyer.field("Runs").select_option("containers")
+    buyer.field("Region").fill("US East")
     buyer.press("Show")
     buyer.sees("1 machine can be rented now with these filters")
     buyer.press("Rent", "#offers")
@@ -72,12 +75,14 @@ def test_a_laptop_is_shared_rented_and_trains_a_model(network: Network, visit: C
     slower.press("Rent for at most")
     slower.sees("You did not get that machine")
     provider.sees("Rented by")
+    buyer.page.goto(buyer.page.url.split("/account")[0] + f"/rent/{machine}")
+    buyer.sees("You are renting this machine")
 
     buyer.press("Run a program on it")
     buyer.field("Image").fill(str(desk.image()))
     script = "echo made > out; echo '<b>task' {index}; exit {index}"
     buyer.field("Command").fill(f'sh -c "{script}"')
-    buyer.field("File or folder to keep").fill("out")
+    buyer.field("Output files to save").fill("out")
     buyer.unfold("Name, repetitions")
     buyer.field("Name, which").fill("W" * 64)
     buyer.field("How often").fill("2")
@@ -151,6 +156,8 @@ def test_a_laptop_is_shared_rented_and_trains_a_model(network: Network, visit: C
     buyer.press("Retry what failed")
     expect(buyer.page).not_to_have_url(first)
     buyer.sees("fees included", "#cost")
+    buyer.press("Jobs")
+    buyer.sees(re.compile(r"0\.\d+ MAI"), "#jobs tbody tr:first-child")
     buyer.press("My account")
     buyer.sees("for your job sh")
 
@@ -166,6 +173,9 @@ def test_a_laptop_is_shared_rented_and_trains_a_model(network: Network, visit: C
     provider.signs("End a rent now")
     provider.sees("Let it work again")
     buyer.sees("You rent nothing now")
+    for place in ["#rents", "#statement"]:
+        buyer.sees("The owner ended this rental at", place)
+    buyer.looks("account-taken-back")
 
     provider.press("Let it work again")
     provider.sees("I need my computer back")

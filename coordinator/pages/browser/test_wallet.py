@@ -26,6 +26,7 @@ def test_from_an_empty_browser_to_a_rent_by_keyboard(network: Network, visit: Ca
     buyer.field("MAI/h at most").fill("0.000001")
     buyer.page.keyboard.press("Enter")
     buyer.sees("Rent for at most 0.00000101 MAI")
+    expect(buyer.field("It must run")).to_have_value("containers")
     for _ in range(20):
         buyer.page.keyboard.press("Tab")
         if buyer.page.evaluate("document.activeElement.textContent").startswith("Rent for"):
@@ -95,6 +96,8 @@ def test_money_moves_once_and_only_as_the_wallet_says(network: Network, visit: C
 
 def test_a_saved_key_works_everywhere_until_it_is_replaced(network: Network, visit: Callable[..., Visitor]) -> None:
     owner, desk = visit(f"{network.web}/account"), network.computer("owner")
+    # Firefox 140 ESR cannot export an imported Ed25519 key.
+    owner.page.evaluate("() => { crypto.subtle.exportKey = () => Promise.reject(new DOMException('OperationError')) }")
     key, recovery = owner.makes_account()
     account = key.stem.removeprefix("matrixai-")
     desk.env |= {"MATRIXAI_KEY": str(key), "MATRIXAI_PASSWORD": PASSWORD}

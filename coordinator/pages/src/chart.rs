@@ -22,28 +22,39 @@ const COLOURS: usize = 4;
 
 /// Most dots and round numbers along the axis before they are thinned out.
 const MARKS_MAX: usize = 40;
-const LABELS_MAX: usize = 12;
+const LABELS_MAX: usize = 7;
 
-/// Share of right answers on the watch rows after each round.
-pub(crate) fn accuracy(rounds: &[v1::RoundFigure], target_e6: u32) -> Html {
-    let points: Vec<(u32, f64)> = rounds
-        .iter()
-        .filter(|round| round.watch_total > 0)
-        .map(|round| (round.round, f64::from(round.watch_correct) / f64::from(round.watch_total)))
-        .collect();
-    let scale = Scale { top: 1.0, written: |share, decimals| format!("{:.decimals$} %", share * 100.0) };
-    let wanted =
-        format!("; the dashed line is the accuracy wanted on the validation rows, {}", units::percent_e6(target_e6));
-    curve("Accuracy on the watch rows", &points, &scale, (target_e6 > 0).then(|| (f64::from(target_e6) / 1e6, wanted)))
+/// One line of a chart: the first of a chart is drawn as the training curve, the second as the validation curve.
+#[derive(Debug)]
+pub(crate) struct Series {
+    pub(crate) name: &'static str,
+    /// Values by round, ascending.
+    pub(crate) points: Vec<(u32, f64)>,
+    /// What the legend adds to the last value, such as its row counts.
+    pub(crate) detail: String,
+    /// False where the values between the points are not known.
+    pub(crate) is_connected: bool,
 }
 
-/// A language model's loss on the watched examples after each round.
-pub(crate) fn loss(rounds: &[v1::RoundFigure]) -> Html {
-    let point = |round: &v1::RoundFigure| Some((round.round, units::loss(round.reading.as_ref()?.loss_e6)));
-    let points: Vec<(u32, f64)> = rounds.iter().filter_map(point).collect();
-    let top = points.iter().fold(1.0, |top, (_, loss)| loss.ceil().max(top));
-    let scale = Scale { top, written: |loss, decimals| format!("{loss:.*}", decimals + 2) };
-    curve("Loss on the watched examples", &points, &scale, None)
+impl Series {
+    pub(crate) fn new(name: &'static str, mut points: Vec<(u32, f64)>, detail: String) -> Self {
+        points.retain(|(_, value)| value.is_finite());
+        Self { name, points, detail, is_connected: true }
+    }
+}
+
+/// Shares from 0 to 1 by round; `target_e6` is the validation accuracy that was ordered, or 0.
+pub(crate) fn accuracy(series: &[Series; 2], target_e6: u32) -> Html {
+    let scale = Scale { top: 1.0, written: |share, decimals| format!("{:.decimals$} %", share * 100.0) };
+    let wanted =
+        format!("The dashed line is the target for the validation accuracy, {}.", units::percent_e6(target_e6));
+    curves(series, &scale, (target_e6 > 0).then(|| (f64::from(target_e6) / 1e6, wanted)))
+}
+
+/// Losses by round.
+pub(crate) fn loss(series: &[Series; 2]) -> Html {
+    let top = series.iter().flat_map(|one| &one.points).fold(1.0, |top, (_, loss)| loss.ceil().max(top));
+    curves(series, &Scale { top, written: |loss, decimals| format!("{loss:.*}", decimals + 2) }, None)
 }
 
 /// The price an hour of each trade, oldest first; `trades` are newest first.
@@ -74,7 +85,7 @@ pub(crate) fn prices(trades: &[v1::Trade]) -> Html {
     };
     let time = |ms: u64, x: f64, anchor: &str| {
         html(
-            "<text x=\"{}\" y=\"{}\" text-anchor=\"{}\">{} UTC</text>",
+            "<text class=\"below\" x=\"{}\" y=\"{}\" text-anchor=\"{}\">{} UTC</text>",
             &[&coordinate(x), &coordinate(HEIGHT - 6.0), &anchor, &units::moment(ms).get(5..16)],
         )
     };
@@ -110,52 +121,64 @@ struct Scale {
 }
 
 /// Values by round; `target` is a level that is aimed at, with the words for it.
-fn curve(name: &str, points: &[(u32, f64)], scale: &Scale, target: Option<(f64, String)>) -> Html {
-    let Some((last_round, last)) = points.last().copied() else {
+fn curves(series: &[Series; 2], scale: &Scale, target: Option<(f64, String)>) -> Html {
+    let rounds = || series.iter().flat_map(|one| &one.points).map(|(round, _)| *round);
+    let Some((first_round, last_round)) = rounds().min().zip(rounds().max()) else {
         return html("<p class=\"empty\">The curve begins with the first round.</p>", &[]);
     };
-    let x = |at: usize| {
-        let steps = (points.len() - 1).max(1) as f64;
-        LEFT + (WIDTH - LEFT - MARGIN) * at as f64 / steps
-    };
+    let span = last_round - first_round;
+    let x = |round: u32| LEFT + (WIDTH - LEFT - MARGIN) * f64::from(round - first_round) / f64::from(span.max(1));
     let y = |value: f64| MARGIN + (HEIGHT - MARGIN - BELOW) * (1.0 - (value / scale.top).clamp(0.0, 1.0));
-    let path: Vec<String> =
-        points.iter().enumerate().map(|(at, (_, share))| format!("{:.1},{:.1}", x(at), y(*share))).collect();
     let levels = [0.0, 0.25, 0.5, 0.75, 1.0].map(|share| share * scale.top);
     let grid: Html = levels.into_iter().map(|level| line(y(level), "axis", &(scale.written)(level, 0))).collect();
-    let dots: Html = every(points.len(), MARKS_MAX)
-        .map(|at| {
-            let (round, share) = points[at];
-            let title = format!("Round {round}: {}", (scale.written)(share, 1));
+    let (mut drawn, mut legend, mut summary) = (Html::default(), Html::default(), Vec::new());
+    for (Series { name, points, detail, is_connected }, class) in series.iter().zip(["training", "validation"]) {
+        let Some((round, last)) = points.last() else { continue };
+        let path: Vec<String> =
+            points.iter().map(|(round, value)| format!("{:.1},{:.1}", x(*round), y(*value))).collect();
+        let path = is_connected.then(|| html("<polyline class=\"curve\" points=\"{}\"/>", &[&path.join(" ")]));
+        let dot = |at: usize| {
+            let (round, value) = points[at];
             html(
-                "<circle class=\"dot\" cx=\"{}\" cy=\"{}\" r=\"4\"><title>{}</title></circle>",
-                &[&coordinate(x(at)), &coordinate(y(share)), &title],
+                "<circle class=\"dot\" cx=\"{}\" cy=\"{}\" r=\"{}\"><title>{} after round {}: {}</title></circle>",
+                &[
+                    &coordinate(x(round)),
+                    &coordinate(y(value)),
+                    &if *is_connected { "4" } else { "7" },
+                    name,
+                    &round,
+                    &(scale.written)(value, 1),
+                ],
             )
-        })
-        .collect();
-    let labels: Html = every(points.len(), LABELS_MAX)
-        .map(|at| {
-            html(
-                "<text x=\"{}\" y=\"{}\" text-anchor=\"middle\">{}</text>",
-                &[&coordinate(x(at)), &coordinate(HEIGHT - 6.0), &points[at].0],
-            )
-        })
-        .collect();
-    let (target, wanted) = target.map(|(level, words)| (line(y(level), "target", ""), words)).unwrap_or_default();
-    let summary = format!("{name}: {} after round {last_round}", (scale.written)(last, 1));
+        };
+        let dots: Html = every(points.len(), MARKS_MAX).map(dot).collect();
+        drawn.push(html("<g class=\"{}\">{}{}</g>", &[&class, &path, &dots]));
+        let detail = if detail.is_empty() { String::new() } else { format!(" ({detail})") };
+        let text = format!("{name}: {} after round {round}{detail}", (scale.written)(*last, 1));
+        legend.push(html("<li class=\"{}\">{}</li>", &[&class, &text]));
+        summary.push(text);
+    }
+    let label = |at: usize| {
+        let round = first_round + at as u32;
+        html(
+            "<text class=\"below\" x=\"{}\" y=\"{}\" text-anchor=\"middle\">{}</text>",
+            &[&coordinate(x(round)), &coordinate(HEIGHT - 6.0), &round],
+        )
+    };
+    let labels: Html = every(span as usize + 1, LABELS_MAX).map(label).collect();
+    let (target, wanted) =
+        target.map(|(level, words)| (line(y(level), "target", ""), html("<li>{}</li>", &[&words]))).unwrap_or_default();
     html(
-        "<svg class=\"chart\" viewBox=\"0 0 {} {}\" role=\"img\" aria-label=\"{}\">{}{}<polyline class=\"curve\" points=\"{}\"/>{}{}</svg>\
-         <p class=\"quiet small\">{}{}.</p>",
+        "<svg class=\"chart\" viewBox=\"0 0 {} {}\" role=\"img\" aria-label=\"{}\">{}{}{}{}</svg><ul class=\"legend\">{}{}</ul>",
         &[
             &coordinate(WIDTH),
             &coordinate(HEIGHT),
-            &summary,
+            &summary.join("; "),
             &grid,
             &target,
-            &path.join(" "),
-            &dots,
+            &drawn,
             &labels,
-            &summary,
+            &legend,
             &wanted,
         ],
     )
@@ -220,8 +243,13 @@ fn coordinate(value: f64) -> String {
 mod tests {
     use super::*;
 
-    fn round(round: u32, watch_correct: u32, watch_total: u32) -> v1::RoundFigure {
-        v1::RoundFigure { round, watch_correct, watch_total, ..Default::default() }
+    fn round(round: u32, correct: u32, total: u32) -> (u32, f64) {
+        (round, f64::from(correct) / f64::from(total))
+    }
+
+    fn accuracy(points: &[(u32, f64)], target_e6: u32) -> Html {
+        let series = [points.to_vec(), Vec::new()].map(|points| Series::new("Accuracy", points, String::new()));
+        super::accuracy(&series, target_e6)
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! What the buttons do: from a form to the commands that the command line would sign for the same wish.
 
 use crate::{
+    capability::Capabilities,
     form::Form,
     money::{self, UNIT},
     problem::{Problem, Result},
@@ -15,8 +16,6 @@ pub(crate) const OPEN_ACCOUNT: &str = "open-account";
 const DRAW: u128 = 25 * UNIT;
 /// An agreement that is so much older than a form may be that form's, if it is sent again.
 const RENT_LATELY_MS: u64 = 60_000;
-/// What an order for whichever machine asks of it.
-pub(crate) const RUNS_PROGRAMS: &str = "programs == \"renters\" || containers == \"renters\"";
 const DAY_MS: u64 = 86_400_000;
 /// How long an offer from a page stands, days.
 pub(crate) const OFFER_DAYS: u64 = 30;
@@ -123,13 +122,11 @@ fn order(form: &Form, now_ms: u64) -> Result<v1::PlaceOrder> {
         total_limit: form.amount("total")?.to_string(),
         duration_s: seconds(form, "for")?,
         interruptible: !form.text("interruptible").is_empty(),
+        query: Capabilities::query(form.text("runs")),
         ..Default::default()
     };
     Ok(match form.text("offer") {
-        "" => {
-            let query = RUNS_PROGRAMS.to_owned();
-            v1::PlaceOrder { expires_ms: now_ms.saturating_add(DAY_MS), query, ..order }
-        }
+        "" => v1::PlaceOrder { expires_ms: now_ms.saturating_add(DAY_MS), ..order },
         _ => v1::PlaceOrder { offer: form.id("offer")?, immediate: true, ..order },
     })
 }

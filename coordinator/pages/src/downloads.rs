@@ -40,15 +40,21 @@ const SIGNING_WAIT: Duration = Duration::from_secs(3);
 /// `GET /jobs/ID/result`: from the keeper a model's folder or all of a program's files, as an archive; from a coordinator the bare weights.
 pub(crate) async fn result(visit: &Visit) -> Result<HttpResponse> {
     let job = ask!(visit.site, JobsClient.get_job, v1::GetJobRequest { job: visit.id("job").await? })?;
-    let name: String =
-        parts::job_name(&job).chars().map(|letter| if letter.is_alphanumeric() { letter } else { '-' }).collect();
+    let name = file_name(&job);
     match visit.site.keeper.as_deref() {
-        Some(keeper) => archive(keeper, &job, &name).await,
+        Some(keeper) => archive(keeper, &job, &name, visit.query.text("proof") != "no").await,
         None if job.model.is_empty() => Err(Problem::absent("This job has made no model.")),
         None => {
             artifacts(visit, &Output::new(visit, &job.id), vec![job.model.clone()], &format!("{name}.weights")).await
         }
     }
+}
+
+/// What a job's archive and the folder in it are called. It needs no quotes in a shell, and cannot pass for an option.
+pub(crate) fn file_name(job: &v1::Job) -> String {
+    let name: String =
+        parts::job_name(job).chars().map(|letter| if letter.is_alphanumeric() { letter } else { '-' }).collect();
+    Some(name.trim_start_matches('-')).filter(|name| !name.is_empty()).unwrap_or("job").to_owned()
 }
 
 /// `GET /jobs/ID/tasks/TASK/FILE`: `stdout`, `stderr`, or a kept file by its place.
@@ -136,8 +142,8 @@ async fn checked(
     }))
 }
 
-/// Has the command line fetch a job's result, and packs its folder.
-async fn archive(keeper: &dyn Keeper, job: &v1::Job, name: &str) -> Result<HttpResponse> {
+/// Has the command line fetch a job's result, and packs its folder. A model's proof contains the training data, so it can be left out.
+async fn archive(keeper: &dyn Keeper, job: &v1::Job, name: &str, with_proof: bool) -> Result<HttpResponse> {
     let failed = |error| Problem::local("pack the result", error);
     let place =
         keeper.scratch().join(hex::encode(random::<8>().map_err(|error| Problem::local("name a folder", error))?));
@@ -151,19 +157,29 @@ async fn archive(keeper: &dyn Keeper, job: &v1::Job, name: &str) -> Result<HttpR
     let fetched = keeper.verb(&verb.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>(), &place).await;
     // That verb writes the model whole, and then says that the job has not settled.
     let fetched = if verb[0] == "job" && place.join(&file).exists() { Ok(()) } else { fetched.map(drop) };
-    let folder = name.to_owned();
+    let (folder, drops_proof) = (name.to_owned(), !with_proof && verb[0] == "proof");
     let packed = web::block(move || {
-        let packed = fetched.map(|()| pack(&place, &folder));
+        let packed = fetched.map(|()| {
+            if drops_proof {
+                fs::remove_dir_all(place.join(&folder).join("proof"))?;
+            }
+            pack(&place, &folder)
+        });
         // The open file outlives its name.
         fs::remove_dir_all(&place).map(|()| packed)
     });
     let packed = packed.await.map_err(|error| Problem::local("pack the result", error))?.map_err(failed)?;
-    let (file, size) = packed?.map_err(failed)?;
-    let chunks = stream::try_unfold(tokio::fs::File::from_std(file), async |mut file| {
+    let (packed, size) = packed?.map_err(failed)?;
+    Ok(self::file(&format!("{name}.tar"), tokio::fs::File::from_std(packed), size))
+}
+
+/// An open file of this computer as a download.
+pub(crate) fn file(name: &str, file: tokio::fs::File, size: u64) -> HttpResponse {
+    let chunks = stream::try_unfold(file, async |mut file| {
         let mut chunk = Vec::with_capacity(CHUNK_BYTES);
         Ok::<_, io::Error>((file.read_buf(&mut chunk).await? > 0).then(|| (Bytes::from(chunk), file)))
     });
-    Ok(attachment(&format!("{name}.tar")).body(SizedStream::new(size, chunks)))
+    attachment(name).body(SizedStream::new(size, chunks))
 }
 
 /// The archive of a folder in `place`, open at its beginning, and its size.

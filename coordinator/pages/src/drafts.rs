@@ -2,16 +2,19 @@
 
 use crate::{
     acting, answer,
+    capability::Capabilities,
     form::Form,
     host::{Keeper, VerbFailure},
     money,
     pages::new_job,
     problem::{Problem, Result},
+    site::ask,
     visit::Visit,
     wish::Wish,
 };
 use actix_web::{HttpResponse, web::Payload};
 use futures::StreamExt as _;
+use matrixai_proto::v1::{self, market_client::MarketClient};
 use std::path::{Component, Path, PathBuf};
 use tokio::{fs, io::AsyncWriteExt as _};
 
@@ -47,18 +50,19 @@ pub(crate) async fn upload(visit: &Visit, mut body: Payload) -> Result<HttpRespo
 pub(crate) async fn plan(visit: &Visit, body: Payload) -> Result<HttpResponse> {
     let form = acting::form(body).await?;
     let wish = Wish::of(&form);
+    check_machine(visit, &form).await?;
     let Some(keeper) = visit.site.keeper.as_deref() else {
         return Ok(answer::page(visit, &new_job::command(visit, &wish.line(&form, form.text("path"))?)));
     };
     let (place, data) = sources(keeper, &form, form.text("once")).await?;
     let planned = run(keeper, wish.arguments(&form, &data)?, &["--plan"], &place).await?;
-    let summary = planned["summary"].as_str().unwrap_or_default();
-    Ok(answer::page(visit, &new_job::plan(&form, summary, &wish.line(&form, &data)?)))
+    Ok(answer::page(visit, &new_job::plan(&form, &planned, &wish.line(&form, &data)?)))
 }
 
 /// `POST /jobs/start`.
 pub(crate) async fn start(visit: &Visit, body: Payload) -> Result<HttpResponse> {
     let (keeper, form) = (acting::keeper(visit)?, acting::form(body).await?);
+    check_machine(visit, &form).await?;
     let (place, data) = sources(keeper, &form, form.text("draft")).await?;
     started(visit, &form, Wish::of(&form).arguments(&form, &data)?, &["--detach", "--yes"], place).await
 }
@@ -71,6 +75,17 @@ pub(crate) async fn retry(visit: &Visit, body: Payload) -> Result<HttpResponse> 
         verb.push(format!("--budget={}", money::exact(form.amount("budget")?)));
     }
     started(visit, &form, (verb, Vec::new()), &[], keeper.scratch().to_owned()).await
+}
+
+/// Refuses a job that the machine which its form names cannot run.
+async fn check_machine(visit: &Visit, form: &Form) -> Result<()> {
+    if form.text("machine").is_empty() {
+        return Ok(());
+    }
+    let request = v1::ExplainMachineRequest { machine: form.id("machine")? };
+    let machine = ask!(visit.site, MarketClient.explain_machine, request)?.machine.unwrap_or_default();
+    // Whoever copies a command from a coordinator's page may run it with the owner's key.
+    Capabilities::new(&machine, visit.is_own(&machine.owner) || visit.account.is_none()).check(form)
 }
 
 /// Runs a verb that submits a job, unless this very form has done so or may have, and leads to the job.
@@ -111,7 +126,8 @@ async fn run(
     keeper.verb(&arguments, place).await
 }
 
-fn folder(keeper: &dyn Keeper, draft: &str) -> Result<PathBuf> {
+/// The folder of a draft, by its 32 hexadecimal digits.
+pub(crate) fn folder(keeper: &dyn Keeper, draft: &str) -> Result<PathBuf> {
     let draft = hex::decode(draft).ok().filter(|draft| draft.len() == 16);
     Ok(keeper
         .scratch()
@@ -119,7 +135,7 @@ fn folder(keeper: &dyn Keeper, draft: &str) -> Result<PathBuf> {
 }
 
 /// The folder in which a job's command runs, and for a training its file there: what the form names by a path, or else what was uploaded.
-async fn sources(keeper: &dyn Keeper, form: &Form, draft: &str) -> Result<(PathBuf, String)> {
+pub(crate) async fn sources(keeper: &dyn Keeper, form: &Form, draft: &str) -> Result<(PathBuf, String)> {
     let (wish, named) = (Wish::of(form), form.text("path"));
     let here = || std::env::current_dir().map_err(|error| Problem::local("find the working folder", error));
     let missing = || Problem::wrong(if wish == Wish::Folder { "Choose a folder." } else { "Choose a file." });

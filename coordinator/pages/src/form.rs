@@ -18,6 +18,11 @@ impl Form {
         Self(Query::<Vec<(String, String)>>::from_query(text).map(Query::into_inner).unwrap_or_default())
     }
 
+    /// A form with these fields.
+    pub(crate) fn of<'a>(fields: impl IntoIterator<Item = (&'a str, String)>) -> Self {
+        Self(fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
+    }
+
     pub(crate) fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }

@@ -48,6 +48,39 @@ pub trait Keeper: fmt::Debug + Send + Sync {
 
     /// Runs a verb of the command line in a folder, and answers its `--output json`.
     async fn verb(&self, arguments: &[String], folder: &Path) -> Result<Value, VerbFailure>;
+
+    /// Evaluates checkpoints of a table's model, given by round and weights, on its data set; none where they do not fit the
+    /// specification. This blocks while it computes.
+    fn evaluate(
+        &self,
+        spec: &v1::TrainingSpec,
+        dataset: &[u8],
+        checkpoints: &[(u32, Vec<u8>)],
+    ) -> Option<Vec<CheckpointFit>>;
+}
+
+/// How well a model fits some rows.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Fit {
+    /// Rows that it classifies correctly; for a regression, the explained share of the variance times the rows.
+    pub correct: u32,
+    /// Rows that were evaluated.
+    pub rows: u32,
+    /// Mean cross-entropy in nats; for a regression, the mean squared error of the standardised value.
+    pub loss: f64,
+    /// Whether the model predicts a number instead of a class.
+    pub is_regression: bool,
+}
+
+/// How well one checkpoint fits the training rows and the validation rows.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct CheckpointFit {
+    /// Rounds before the checkpoint.
+    pub round: u32,
+    /// On rows that it was trained on.
+    pub training: Fit,
+    /// On rows that it was not trained on.
+    pub validation: Fit,
 }
 
 /// Why a verb has not succeeded.

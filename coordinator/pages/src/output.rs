@@ -3,7 +3,7 @@
 use crate::{
     problem::{Problem, Result},
     records,
-    site::{MESSAGE_BYTES_MAX, ask, stale},
+    site::{MESSAGE_BYTES_MAX, Site, ask, stale},
     visit::Visit,
 };
 use actix_web::web;
@@ -108,6 +108,27 @@ impl<'a> Output<'a> {
         });
         picked.await.ok().flatten().ok_or_else(unreadable)
     }
+}
+
+/// A whole artifact of at most `bytes_max` bytes, checked against its hash.
+pub(crate) async fn artifact(site: &Site, request: v1::GetRequest, bytes_max: usize) -> Result<Vec<u8>> {
+    let bytes = whole(ask!(site, ArtifactsClient.get, request.clone())?, bytes_max).await?;
+    if sha256(&[&bytes])[..] == request.sha256 { Ok(bytes) } else { Err(unreadable()) }
+}
+
+/// The reports with failed tasks that arrived at or after a ledger time.
+pub(crate) async fn failed_since(site: &Site, job: &[u8], since_ms: u64) -> Result<Vec<v1::ArrayReport>> {
+    let (mut found, mut from) = (Vec::new(), 0);
+    for _ in 0..LISTS_MAX {
+        let listed =
+            ask!(site, JobsClient.list_reports, v1::ListReportsRequest { job: job.to_vec(), from, limit: REPORTS })?;
+        found.extend(listed.reports.into_iter().filter(|report| report.failed > 0 && report.reported_ms >= since_ms));
+        from = listed.next;
+        if from == 0 {
+            break;
+        }
+    }
+    Ok(found)
 }
 
 fn unreadable() -> Problem {

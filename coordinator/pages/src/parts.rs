@@ -180,7 +180,7 @@ pub(crate) fn badge(state: &str) -> Html {
         | "written" => "good",
         "drilling" | "working" | "rented" | "training" | "running" | "seeding" | "challenging" | "verifying"
         | "leased" | "committed" | "revealed" | "revealing" | "replayed" | "follower" | "tickets" | "drawing"
-        | "writing" | "attesting" => "busy",
+        | "writing" | "attesting" | "connecting" => "busy",
         "waiting" | "candidate" | "lost" | "left" | "unopened" | "void" | "lapsed" | "expired" | "resting"
         | "draining" | "undrawn" | "unanswered" | "unattested" => "warn",
         "rejected" | "failed" | "silent" | "suspended" | "revoked" | "guilty" | "unequal" | "forfeited" | "wrong" => {

@@ -1,7 +1,8 @@
 //! Which address leads where.
 
 use crate::{
-    acting, answer, changes, downloads, drafts, frame::Page, pages, problem::Result, site::Site, visit::Visit,
+    acting, answer, changes, confirm, downloads, drafts, frame::Page, pages, predictions, problem::Result, site::Site,
+    visit::Visit,
 };
 use actix_web::{
     HttpRequest, HttpResponse, Resource, Route, guard,
@@ -38,11 +39,14 @@ pub fn routes(service: &mut ServiceConfig, site: Data<Site>) {
         web::post(), "/jobs/plan" => drafts::plan,
         web::post(), "/jobs/start" => drafts::start,
         web::post(), "/jobs/{id}/retry" => drafts::retry,
+        web::post(), "/jobs/{id}/predict" => predictions::make,
+        web::post(), "/confirm/{deed}" => confirm::page,
         web::put(), "/drafts/{draft}" => drafts::upload,
     }
     visits! {
         reading(), "/jobs/{id}/result" => downloads::result,
         reading(), "/jobs/{id}/tasks/{task}/{file}" => downloads::task_file,
+        reading(), "/predictions/{draft}" => predictions::download,
         reading(), "/api/jobs/{id}/evidence" => downloads::evidence,
     }
     pages! {

@@ -1,6 +1,10 @@
 //! What all requests share: the way to the cluster, the keeper of the key if there is one, and what is remembered between them.
 
-use crate::host::{Gateway, Keeper, Wire};
+use crate::{
+    evaluation::Evaluation,
+    host::{Gateway, Keeper, Wire},
+    submitted::Submitted,
+};
 use matrixai_proto::v1::{self, cluster_client::ClusterClient};
 use matrixai_protocol::Hash;
 use prost::Message as _;
@@ -42,6 +46,11 @@ pub struct Site {
     /// What the keeper has signed for a form, and the job that he has started for one: none where nobody knows.
     pub(crate) signed: Mutex<Remembered<v1::Envelope>>,
     pub(crate) started: Mutex<Remembered<Option<String>>>,
+    /// What the keeper has read of its own jobs, by the hash of the bundle's hash and of the job's id.
+    pub(crate) submitted: Mutex<Remembered<Arc<Submitted>>>,
+    pub(crate) evaluations: Mutex<Remembered<Evaluation>>,
+    /// The turn to hold a data set and its checkpoints in memory.
+    pub(crate) evaluators: Semaphore,
 }
 
 /// What open pages are told.
@@ -86,6 +95,9 @@ impl Site {
             readers: Semaphore::new(READERS_MAX),
             signed: Mutex::new(Remembered(VecDeque::new())),
             started: Mutex::new(Remembered(VecDeque::new())),
+            submitted: Mutex::new(Remembered(VecDeque::new())),
+            evaluations: Mutex::new(Remembered(VecDeque::new())),
+            evaluators: Semaphore::new(1),
         }
     }
 

@@ -7,6 +7,14 @@ use crate::{
     problem::{Problem, Result},
 };
 
+/// How the plan of a job that saves no files begins its warning.
+pub(crate) const NOTHING_SAVED: &str = "No files will be saved";
+/// Programs that run a script, without their version numbers.
+const INTERPRETERS: [&str; 14] =
+    ["bash", "dash", "deno", "julia", "lua", "node", "perl", "php", "pypy", "python", "Rscript", "ruby", "sh", "zsh"];
+/// Longest name of a job, bytes.
+const NAME_BYTES_MAX: usize = 64;
+
 /// What people bring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wish {
@@ -46,27 +54,30 @@ impl Wish {
         let query = machine.as_ref().map(|id| format!("machine == \"{id}\"")).unwrap_or_default();
         let machines = if machine.is_some() { "1" } else { form.text("machines") };
         let field = |name| (name, form.text(name));
+        let command = shlex::split(form.text("command"))
+            .ok_or_else(|| Problem::wrong("In the command a quotation mark is not closed."))?;
+        let name = Some(form.text("name")).filter(|name| !name.is_empty()).or_else(|| script(&command));
+        let name = ("name", name.unwrap_or_default());
         let options: &[(&str, &str)] = match self {
             Self::Image | Self::Folder => &[
                 field("image"),
                 field("requirements"),
-                field("name"),
+                name,
                 field("tasks"),
                 field("cores"),
                 field("gpus"),
-                field("keep"),
                 ("budget", &budget),
             ],
-            Self::Table => &[("data", data), field("label"), ("machines", machines), ("total", &budget)],
+            Self::Table => &[("data", data), field("label"), name, ("machines", machines), ("total", &budget)],
             Self::Language => {
-                &[("data", data), field("model"), field("steps"), ("machines", machines), ("total", &budget)]
+                &[("data", data), name, field("model"), field("steps"), ("machines", machines), ("total", &budget)]
             }
         };
-        let given = options.iter().copied().chain([("where", query.as_str())]).filter(|(_, value)| !value.is_empty());
+        let kept = form.text("keep").split(',').map(|path| ("keep", path.trim())).filter(|_| !trains);
+        let given = options.iter().copied().chain(kept).chain([("where", query.as_str())]);
+        let given = given.filter(|(_, value)| !value.is_empty());
         let mut first = vec![if trains { "train" } else { "run" }.to_owned()];
         first.extend(given.map(|(name, value)| format!("--{name}={value}")));
-        let command = shlex::split(form.text("command"))
-            .ok_or_else(|| Problem::wrong("In the command a quotation mark is not closed."))?;
         match self {
             Self::Image if form.text("image").is_empty() => {
                 return Err(Problem::wrong("Name an image, such as python:3.12."));
@@ -90,6 +101,21 @@ impl Wish {
         Ok((first, last))
     }
 
+    /// Which files a program's tasks save, as a sentence for its plan; none for a training.
+    pub(crate) fn saved_files(self, form: &Form) -> Option<String> {
+        let in_container = !form.text("image").is_empty() || !form.text("requirements").is_empty();
+        Some(match (self, form.text("keep")) {
+            (Self::Table | Self::Language, _) => return None,
+            (Self::Folder, "") if in_container => {
+                "All files that it creates or changes in the folder will be saved.".to_owned()
+            }
+            (_, "") => format!(
+                "{NOTHING_SAVED}, only what it prints. To get files back, name them under “Output files to save”."
+            ),
+            (_, keep) => format!("Only these files will be saved: {keep}."),
+        })
+    }
+
     /// The same as a line for a shell.
     ///
     /// # Errors
@@ -110,6 +136,18 @@ impl Wish {
             .collect::<Vec<_>>()
             .join(" "))
     }
+}
+
+/// The file name of the script that an interpreter is told to run. Job names are public, so code given with `-c` or `-e`, which may
+/// hold tokens, never becomes one.
+fn script(command: &[String]) -> Option<&str> {
+    let (program, arguments) = command.split_first()?;
+    let program = program.rsplit('/').next()?.trim_end_matches(|letter: char| letter.is_ascii_digit() || letter == '.');
+    let script = arguments.iter().find(|word| !["-u", "-m", "-x", "-B", "-O"].contains(&word.as_str()))?;
+    let is_plain =
+        script.chars().all(|letter| letter.is_alphanumeric() || "._-/".contains(letter)) && !script.starts_with('-');
+    let name = script.rsplit('/').next().filter(|name| (1..=NAME_BYTES_MAX).contains(&name.len()));
+    name.filter(|_| is_plain && INTERPRETERS.contains(&program))
 }
 
 #[cfg(test)]
@@ -147,5 +185,33 @@ mod tests {
         ] {
             assert!(line(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn a_job_is_named_after_its_script_and_never_after_code() {
+        for (command, name) in [
+            ("sh count.sh", Some("count.sh")),
+            ("/usr/bin/python3.12 -u src/train.py --token x", Some("train.py")),
+            ("python -m pytest", Some("pytest")),
+            ("sh -c secret", None),
+            ("node -e secret", None),
+            ("login secret", None),
+            ("python", None),
+        ] {
+            assert_eq!(script(&shlex::split(command).unwrap()), name, "{command}");
+        }
+        assert!(line("kind=folder&command=sh+a.sh").unwrap().contains("--name=a.sh"));
+        assert!(line("kind=table&label=a&budget=1&name=study").unwrap().contains("--name=study"));
+    }
+
+    #[test]
+    fn the_plan_says_which_files_are_saved() {
+        let saved = |query| Wish::of(&Form::parse(query)).saved_files(&Form::parse(query)).unwrap();
+        assert!(
+            saved("kind=folder").starts_with(NOTHING_SAVED) && saved("kind=image&image=a").starts_with(NOTHING_SAVED)
+        );
+        assert!(
+            saved("kind=folder&image=a").starts_with("All files") && saved("kind=folder&keep=out").ends_with(": out.")
+        );
     }
 }

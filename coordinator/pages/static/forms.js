@@ -7,7 +7,9 @@ export async function send(form) {
   tell(form, "");
   try {
     const next = await act(form);
-    if (next) return go(next);
+    // A reload would lose the live output of a job until its machines have reported it.
+    if (next && form.getAttribute("action") === "/do/stop-job") document.dispatchEvent(new Event("outdated"));
+    else if (next) return go(next);
   } catch (error) {
     const lost = error instanceof TypeError || error.name === "TimeoutError";
     tell(form, lost ? "No answer came. Press the button again: it is done once at most." : error.message, "error");
@@ -72,7 +74,8 @@ function showBelow(form, page) {
   const card = new DOMParser().parseFromString(page, "text/html").querySelector("main > .card:last-child");
   document.getElementById(card.id)?.remove();
   const shown = document.importNode(card, true);
-  form.closest(".card").after(shown);
+  shown.dataset.added = "";
+  (form.closest(".halves") ?? form.closest(".card")).after(shown);
   form.addEventListener("input", () => shown.remove(), { once: true });
   shown.tabIndex = -1;
   shown.focus();

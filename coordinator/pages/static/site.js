@@ -30,6 +30,8 @@ function localise(root) {
 
 /** Makes an element like another by the fewest changes, so that focus, scrolling, open folds and what was typed stay. */
 function morph(old, fresh) {
+  // The server marks what must stay as the reader first saw it.
+  if (fresh.hasAttribute("data-fixed")) return;
   // Nor does a price change under the reader's finger.
   const readers = (name) => name === "open" || (name === "value" && old.matches("input:not([type=hidden]), [name=once]"));
   for (const { name } of [...old.attributes]) if (!fresh.hasAttribute(name) && !readers(name)) old.removeAttribute(name);
@@ -134,7 +136,12 @@ if (query.has("anew")) location.replace(location.pathname);
 else if (query.has("token")) history.replaceState(null, "", location.pathname);
 localise(document);
 for (const written of document.querySelectorAll("pre.written")) written.scrollTop = written.scrollHeight;
+const narrow = matchMedia("(max-width: 40rem)");
+const foldFilters = () => document.querySelectorAll(".narrow-fold").forEach((fold) => (fold.open = !narrow.matches));
+narrow.addEventListener("change", foldFilters);
+foldFilters();
 
+document.addEventListener("outdated", () => (due = true));
 document.addEventListener("submit", async (event) => {
   const form = event.target;
   if (!form.classList.contains("deed")) return;

@@ -2,7 +2,7 @@
 
 use super::{jobs, keys, machines, orders, statement};
 use crate::{
-    deeds,
+    confirm, deeds,
     frame::{Page, Section},
     html::{Html, html},
     money,
@@ -63,7 +63,11 @@ pub(crate) async fn anybody(visit: &Visit) -> Result<Page> {
             ("Role", &account.role, &html("since {}", &[&parts::moment(account.created_ms)])),
         ]),
         card("machines", "Machines", &owned(visit, &account.id, "It has none.").await?),
-        card("jobs", "Newest jobs", &jobs::list(&newest, "It has submitted none.")),
+        card(
+            "jobs",
+            "Newest jobs",
+            &jobs::list(&newest, &jobs::rents(visit, &newest).await?, "It has submitted none."),
+        ),
     ]);
     Ok(Page::new(Section::Network, title, content))
 }
@@ -113,7 +117,7 @@ fn paying(visit: &Visit, account: &v1::Account) -> Html {
             &"What your machines earn can go to another account, such as one whose key is kept offline. Leave it empty for this one.",
         ),
         widgets::form(
-            "/do/payout",
+            &confirm::action(visit, "payout"),
             &[],
             &input("Pay earnings to", ("account", &hex::encode(&account.payout)), id),
             (Weight::Second, "Set"),
@@ -121,7 +125,11 @@ fn paying(visit: &Visit, account: &v1::Account) -> Html {
     ]);
     stack([
         income,
-        fold("send", "Send money", &widgets::form("/do/send", &[], &sending, (Weight::First, "Send"))),
+        fold(
+            "send",
+            "Send money",
+            &widgets::form(&confirm::action(visit, "send"), &[], &sending, (Weight::First, "Send")),
+        ),
         fold("payout", "Where earnings go", &payout),
     ])
 }

@@ -1,6 +1,7 @@
 //! A machine in a few words, as lists and rents describe it.
 
 use crate::{
+    capability::Capabilities,
     html::{Html, html},
     units,
 };
@@ -88,23 +89,19 @@ pub(super) fn place(machine: &v1::Machine) -> Html {
     html("{}{}", &[&if region.is_empty() { "region not given" } else { region }, &network])
 }
 
-/// Whether somebody who rents it can run anything of his own there; otherwise it only trains.
-pub(super) fn takes_programs(machine: &v1::Machine) -> bool {
-    machine.programs == "renters" || takes_containers(machine)
-}
-
-fn takes_containers(machine: &v1::Machine) -> bool {
-    machine.features.as_ref().is_some_and(|features| features.containers == "renters")
-}
-
 /// What buyers can do with it.
 pub(super) fn uses(machine: &v1::Machine) -> &'static str {
-    match (takes_containers(machine), machine.programs == "renters") {
-        (true, true) => "containers, programs and trainings",
-        (true, false) => "containers and trainings",
-        (false, true) => "programs and trainings",
-        (false, false) => "trainings only",
-    }
+    Capabilities::for_renters(machine).summary()
+}
+
+/// The address of the form that trains a model on it.
+pub(super) fn training_form(machine: &v1::Machine) -> String {
+    format!("/jobs/new?kind=table&machine={}", hex::encode(&machine.id))
+}
+
+/// Whether its worker is connected and it may earn.
+pub(super) fn is_online(machine: &v1::Machine) -> bool {
+    !matches!(machine.status.as_str(), "offline" | "revoked" | "suspended")
 }
 
 #[cfg(test)]

@@ -1,16 +1,22 @@
 //! One job: what is the matter with it and what to do, before everything that its receipt rests on.
 
 mod array;
+mod curves;
 mod language;
+mod stop;
 mod training;
+mod usage;
 
-use super::{new_job::USUAL_BUDGET, orders};
+use super::{jobs, new_job::USUAL_BUDGET, orders};
 use crate::{
+    downloads,
+    evaluation::{self, Evaluation},
     frame::{Page, Section},
     html::{Html, html},
     parts::{self, badge, card, fold, paragraph, stack},
     problem::{Result, sentence},
     site::ask,
+    submitted::Submitted,
     units,
     visit::Visit,
     widgets::{self, Weight},
@@ -21,10 +27,20 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page> {
     let job = ask!(visit.site, JobsClient.get_job, v1::GetJobRequest { job: visit.id("job").await? })?;
     let (id, open) = (hex::encode(&job.id), job.closed_ms == 0);
     let reads = !job.private || visit.is_own(&job.owner) || job.readers.iter().any(|reader| visit.is_own(reader));
-    let rents = rents(visit, &job).await?;
+    let agreements = agreements(visit, &job).await?;
+    let rented = !jobs::rents_of(&job, &agreements).is_empty();
+    let submitted = Submitted::of(visit, &job).await;
+    let mut changes = open || stop::is_winding_down(&job, visit.status.now_ms);
     let (details, result) = match &job.array {
-        Some(array) => array::content(visit, &job, array, (reads, &rents)).await?,
-        None => (training::content(&job), job.state == "settled" || is_unproven(&job)),
+        Some(array) => array::content(visit, &job, array, (reads, &agreements, submitted.as_deref())).await?,
+        None => {
+            let has_model = job.state == "settled" || is_unproven(&job);
+            let evaluation = if reads { evaluation::of(visit, &job).await } else { None };
+            changes |= matches!(evaluation, Some(Evaluation::Running));
+            let usage = (reads && has_model)
+                .then(|| usage::card_of(&job, &downloads::file_name(&job), visit.site.keeper.is_some()));
+            (training::content(&job, evaluation.as_ref(), usage.unwrap_or_default()), has_model)
+        }
     };
     let waits = if open { orders::why(visit, &job.id).await? } else { Html::default() };
     let content = stack([
@@ -37,24 +53,30 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page> {
             "<div id=\"actions\" data-reads=\"{}\">{}</div>",
             &[
                 &(job.private && reads).then_some(id.as_str()),
-                &actions(visit, &job, reads && result, !rents.is_empty()),
+                &actions(
+                    visit,
+                    &job,
+                    reads && result,
+                    rented,
+                    submitted.is_some_and(|of| !of.command.is_empty() || !of.image.is_empty()),
+                ),
             ],
         ),
         if waits.is_empty() { waits } else { card("order", "Why it waits for machines", &waits) },
         details,
     ]);
     let title = format!("{} {}", parts::job_name(&job), units::short(&id));
-    Ok(Page::new(Section::Jobs, title, content).busy(open))
+    Ok(Page::new(Section::Jobs, title, content).busy(changes))
 }
 
-/// For its owner: the machines that a program's job has rented for itself. Its order has its id.
-async fn rents(visit: &Visit, job: &v1::Job) -> Result<Vec<v1::Agreement>> {
+/// For the owner of a program's job: all agreements of that account.
+async fn agreements(visit: &Visit, job: &v1::Job) -> Result<Vec<v1::Agreement>> {
     if job.array.is_none() || !visit.is_own(&job.owner) {
         return Ok(Vec::new());
     }
     let all =
         ask!(visit.site, MarketClient.list_orders, v1::ListOrdersRequest { account: job.owner.clone(), all: true })?;
-    Ok(all.agreements.into_iter().filter(|rent| rent.order == job.id).collect())
+    Ok(all.agreements)
 }
 
 /// Whether a table's training has made its last model, which nobody has checked. That takes a machine of one more owner, who may never come.
@@ -78,7 +100,7 @@ fn standing(job: &v1::Job) -> String {
     .to_owned()
 }
 
-fn actions(visit: &Visit, job: &v1::Job, has_result: bool, rented: bool) -> Html {
+fn actions(visit: &Visit, job: &v1::Job, has_result: bool, rented: bool, can_edit: bool) -> Html {
     let (id, own, keeper) = (hex::encode(&job.id), visit.is_own(&job.owner), visit.site.keeper.is_some());
     let open = job.closed_ms == 0;
     let stop = (open && own).then(|| {
@@ -97,6 +119,7 @@ fn actions(visit: &Visit, job: &v1::Job, has_result: bool, rented: bool) -> Html
     });
     let unfinished =
         own && !open && job.array.as_ref().is_some_and(|array| array.failed > 0 || array.done < array.tasks);
+    let again = if stop::is_stopped(job) { "Run the unfinished tasks" } else { "Retry what failed" };
     let retry = match keeper {
         _ if !unfinished => Html::default(),
         true => {
@@ -105,11 +128,11 @@ fn actions(visit: &Visit, job: &v1::Job, has_result: bool, rented: bool) -> Html
             } else {
                 Html::default()
             };
-            widgets::form(&format!("/jobs/{id}/retry"), &[], &budget, (Weight::First, "Retry what failed"))
+            widgets::form(&format!("/jobs/{id}/retry"), &[], &budget, (Weight::First, again))
         }
         false => fold(
             "retry",
-            "Retry what failed",
+            again,
             &widgets::command(&format!("matrixai job retry {id}{}", if rented { " --budget 1" } else { "" })),
         ),
     };
@@ -134,5 +157,7 @@ fn actions(visit: &Visit, job: &v1::Job, has_result: bool, rented: bool) -> Html
             ),
         ]),
     };
-    html("<div class=\"actions\">{}{}{}</div>", &[&stop, &retry, &download])
+    let edit =
+        can_edit.then(|| html("<a class=\"button second\" href=\"/jobs/new?again={}\">Edit and run again</a>", &[&id]));
+    html("<div class=\"actions\">{}{}{}{}</div>", &[&stop, &retry, &download, &edit])
 }

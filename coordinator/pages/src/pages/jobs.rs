@@ -11,7 +11,8 @@ use crate::{
     visit::Visit,
     widgets::{self, input, kept, select},
 };
-use matrixai_proto::v1::{self, jobs_client::JobsClient};
+use matrixai_proto::v1::{self, jobs_client::JobsClient, market_client::MarketClient};
+use std::collections::BTreeSet;
 
 const PER_PAGE: u32 = 25;
 const STANDINGS: [(&str, &str); 4] =
@@ -48,15 +49,49 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page> {
             &[],
         ),
         widgets::filters("/jobs", &fields, "Show"),
-        card("jobs", if own { "Mine, newest first" } else { "Newest first" }, &list(&found.jobs, none)),
+        card(
+            "jobs",
+            if own { "Mine, newest first" } else { "Newest first" },
+            &list(&found.jobs, &rents(visit, &found.jobs).await?, none),
+        ),
         parts::pager(query, (found.jobs.len(), PER_PAGE), None, found.more),
     ]);
     let running = own && found.jobs.iter().any(|job| job.closed_ms == 0 && job.matched_ms > 0);
     Ok(Page::new(Section::Jobs, "Jobs", content).busy(running))
 }
 
-/// A table of jobs.
-pub(super) fn list(jobs: &[v1::Job], none: &str) -> Html {
+/// The agreements that programs among these jobs have made for themselves.
+pub(super) async fn rents(visit: &Visit, jobs: &[v1::Job]) -> Result<Vec<v1::Agreement>> {
+    let owners: BTreeSet<&Vec<u8>> = jobs.iter().filter(|job| job.array.is_some()).map(|job| &job.owner).collect();
+    let mut found = Vec::new();
+    for owner in owners {
+        let request = v1::ListOrdersRequest { account: owner.clone(), all: true };
+        let all = ask!(visit.site, MarketClient.list_orders, request)?.agreements;
+        found.extend(jobs.iter().filter(|job| job.owner == *owner).flat_map(|job| rents_of(job, &all)).cloned());
+    }
+    Ok(found)
+}
+
+/// A job's order has the job's id, and the order that replaces a lost machine is named by the agreement that lost it.
+pub(super) fn rents_of<'a>(job: &v1::Job, agreements: &'a [v1::Agreement]) -> Vec<&'a v1::Agreement> {
+    let (mut orders, mut found) = (BTreeSet::from([job.id.as_slice()]), Vec::new());
+    loop {
+        let known = found.len();
+        found = agreements.iter().filter(|rent| orders.contains(rent.order.as_slice())).collect();
+        if found.len() == known {
+            return found;
+        }
+        orders.extend(found.iter().map(|rent| rent.again.as_slice()).filter(|order| !order.is_empty()));
+    }
+}
+
+/// What a rent has cost so far, fees included, minor units.
+pub(super) fn rent_cost(rent: &v1::Agreement) -> u128 {
+    money::units(&rent.earned).saturating_add(money::units(&rent.fees))
+}
+
+/// A table of jobs, with their [`rents`].
+pub(super) fn list(jobs: &[v1::Job], rents: &[v1::Agreement], none: &str) -> Html {
     let row = |job: &v1::Job| {
         html(
             "<tr><th scope=\"row\"><a href=\"/jobs/{}\">{}</a></th><td>{}</td><td>{}</td><td class=\"num\">{}</td><td>{}</td></tr>",
@@ -65,7 +100,7 @@ pub(super) fn list(jobs: &[v1::Job], none: &str) -> Html {
                 &parts::job_name(job),
                 &badge(&job.state),
                 &done(job),
-                &cost(job),
+                &cost(job, rents),
                 &parts::moment(job.submitted_ms),
             ],
         )
@@ -76,6 +111,13 @@ pub(super) fn list(jobs: &[v1::Job], none: &str) -> Html {
 
 fn done(job: &v1::Job) -> String {
     match &job.array {
+        Some(array) if job.state == "cancelled" => {
+            format!(
+                "{} of {}, then stopped",
+                array.done.saturating_sub(array.failed),
+                units::count(array.tasks, "task")
+            )
+        }
         Some(array) if array.failed > 0 => {
             format!(
                 "{} of {}, {} failed",
@@ -91,8 +133,18 @@ fn done(job: &v1::Job) -> String {
     }
 }
 
-/// Of a training; a program's rents are in its owner's statement.
-fn cost(job: &v1::Job) -> String {
+fn cost(job: &v1::Job, rents: &[v1::Agreement]) -> String {
+    if job.array.is_some() {
+        let rents = rents_of(job, rents);
+        let total = money::rounded(rents.iter().copied().map(rent_cost).fold(0, u128::saturating_add));
+        return match rents.iter().any(|rent| rent.closed_ms == 0) {
+            // It ran on machines that its owner owns, borrows or rents separately.
+            _ if rents.is_empty() && job.matched_ms > 0 => "no extra cost".to_owned(),
+            _ if rents.is_empty() => String::new(),
+            true => format!("{total} MAI so far"),
+            false => format!("{total} MAI"),
+        };
+    }
     match &job.escrow {
         Some(escrow) if job.closed_ms > 0 && money::units(&escrow.paid) > 0 => {
             format!("{} MAI", money::rounded(money::units(&escrow.paid) + money::units(&escrow.fees)))
@@ -101,5 +153,25 @@ fn cost(job: &v1::Job) -> String {
             format!("at most {} MAI", money::at_most(money::units(&escrow.held)))
         }
         _ => String::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_costs_its_rents_and_their_replacements() {
+        let rent = |order: u8, again: &[u8], earned: &str| v1::Agreement {
+            order: vec![order],
+            again: again.to_vec(),
+            earned: earned.to_owned(),
+            fees: "100000".to_owned(),
+            closed_ms: 1,
+            ..Default::default()
+        };
+        let rents = [rent(2, &[], "5000000"), rent(3, &[], "900000000"), rent(1, &[2], "10000000")];
+        let job = |id| v1::Job { id: vec![id], matched_ms: 1, array: Some(v1::Array::default()), ..Default::default() };
+        assert_eq!([cost(&job(1), &rents), cost(&job(9), &rents)], ["0.0152 MAI", "no extra cost"]);
     }
 }

@@ -2,6 +2,7 @@
 
 use super::{blocks, hardware, owning};
 use crate::{
+    capability::Capabilities,
     chart,
     frame::{Page, Section},
     html::{Html, html},
@@ -29,6 +30,10 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page> {
             "Yours",
             &stack([owning::controls(visit, &found).await?, owning::retirement(visit, &machine)]),
         ),
+        Some(_) if !Capabilities::for_renters(&machine).is_rentable() => html(
+            "<p><a class=\"button\" href=\"{}\">Train a model on it</a></p>",
+            &[&hardware::training_form(&machine)],
+        ),
         Some(offer) => html(
             "<p><a class=\"button\" href=\"/rent/{}\">Rent for {} an hour</a></p>",
             &[&hex::encode(&machine.id), &units::mai(&offer.price_per_hour)],
@@ -37,10 +42,11 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page> {
     };
     let done = found.done_e6.map(|done_e6| parts::progress("Its task", done_e6.into(), 1_000_000));
     // Its owner is told above.
-    let rewards = if own { None } else { blocks::of_machine(visit, &machine.id).await? };
+    let rewards = if own { None } else { blocks::of_machine(visit, &machine).await? };
     let sentences: Html = found
         .sentences
         .iter()
+        .filter(|sentence| !sentence.starts_with(owning::WORKER_REPORTS))
         .map(|sentence| parts::paragraph(&parts::prose(sentence)))
         .chain(done)
         .chain(rewards)

@@ -1,7 +1,8 @@
 //! The market: what a buyer gets, whether he can trust it, and what it costs.
 
-use super::hardware;
+use super::{hardware, share_command};
 use crate::{
+    capability::{self, Capabilities, RENTABLE, REQUIREMENTS},
     chart,
     form::Form,
     frame::{Page, Section},
@@ -21,8 +22,10 @@ const PER_PAGE: u32 = 20;
 const TRADES: u32 = 60;
 
 const HOW: &str = "<ol><li>The most that a rent can cost is set aside from your balance.</li>\
-                   <li>You run a container or train a model. Most machines are paid by the second.</li>\
+                   <li>You run what its row lists: containers, or plain programs on its own system. Most machines are paid by the second.</li>\
                    <li>What you have not used comes back.</li></ol>\
+                   <p>A training needs no rent: it hires its machines by itself. If no machine fits now, an order can wait for one.</p>\
+                   <p><a href=\"/rent\">Rent the next free machine</a></p>\
                    <p class=\"quiet small\">Speed is that of matrix products which other machines have verified. \
                    <a href=\"/drilling\">How it is measured</a></p>";
 
@@ -31,16 +34,26 @@ const SORTS: [(&str, &str); 4] =
 
 pub(crate) async fn page(visit: &Visit) -> Result<Page> {
     let Visit { site, query, status, .. } = visit;
-    let (found, wrong) = match search(query, visit.own_id()) {
-        Ok(request) => (ask!(site, MarketClient.search_offers, request)?, None),
-        Err(problem) => (v1::SearchOffersReply::default(), Some(problem.sentence)),
+    let (found, rentable, wrong) = match search(query, visit.own_id()) {
+        Ok(request) => {
+            let conditions = [request.query.clone(), format!("({RENTABLE})")];
+            let query = conditions.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" && ");
+            let counted = v1::SearchOffersRequest { query, page: 1, per_page: 1, ..request.clone() };
+            let rentable = ask!(site, MarketClient.search_offers, counted)?.total;
+            (ask!(site, MarketClient.search_offers, request)?, rentable, None)
+        }
+        Err(problem) => (v1::SearchOffersReply::default(), 0, Some(problem.sentence)),
     };
     let trades =
         ask!(site, MarketClient.list_trades, v1::ListTradesRequest { limit: TRADES, machine: Vec::new() })?.trades;
     let filtered = query.fields().any(|(name, value)| !["sort", "page", "token"].contains(&name) && !value.is_empty());
+    let training_only = match found.total.saturating_sub(rentable) {
+        0 => String::new(),
+        count => format!(" {} can be used for training only.", units::count(count, "other machine")),
+    };
     let lead = format!(
-        "{} can be rented now{}. The network has measured every speed here; the rest is what the owners say.",
-        units::count(found.total, "machine"),
+        "{} can be rented now{}.{training_only} The network has measured every speed here; the rest is what the owners say.",
+        units::count(rentable, "machine"),
         if filtered { " with these filters" } else { "" },
     );
     let rows: Html = found.listings.iter().map(|listing| row(listing, visit)).collect();
@@ -62,13 +75,14 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page> {
     Ok(Page::new(Section::Market, "Market", content))
 }
 
-/// What the filters ask for. Only numbers go into the query, so nothing that is typed can change its meaning.
+/// What the filters ask for. Only numbers and fixed conditions go into the query, so nothing that is typed can change its meaning.
 fn search(query: &Form, buyer: Vec<u8>) -> Result<v1::SearchOffersRequest> {
     let at_least = [("gpus", "gpus"), ("gpu_memory", "gpu_ram"), ("memory", "ram"), ("for", "rent_max")];
     let at_least = at_least
         .iter()
         .filter_map(|(field, attribute)| Some(format!("{attribute} >= {}", query.number::<u32>(field)?)));
     let mut conditions: Vec<String> = at_least.collect();
+    conditions.extend(capability::condition(query.text("runs")).map(str::to_owned));
     if !query.text("price").is_empty() {
         conditions.push(format!("price <= {}", money::exact(query.amount("price")?.min(u64::MAX.into()))));
     }
@@ -80,7 +94,7 @@ fn search(query: &Form, buyer: Vec<u8>) -> Result<v1::SearchOffersRequest> {
         sort: sort.unwrap_or_default().to_owned(),
         page: query.page(),
         per_page: PER_PAGE,
-        region: query.text("region").to_lowercase(),
+        region: share_command::region(query.text("region")),
         buyer,
     })
 }
@@ -90,7 +104,10 @@ fn filters(query: &Form) -> Html {
         let values = values.iter().map(|value| (value.to_string(), format!("{value}+{unit}")));
         select(label, kept(query, name), &any(values))
     };
+    let runs = REQUIREMENTS.iter().map(|(name, label, _)| (*name, *label));
+    let runs: Vec<(&str, &str)> = [("", "training (any)")].into_iter().chain(runs).collect();
     let fields = stack([
+        select("Runs", kept(query, "runs"), &runs),
         input("Model", kept(query, "model"), "size=\"9\" placeholder=\"RTX 4090\""),
         at_least("GPUs", "gpus", &[1, 2, 4, 8], ""),
         at_least("GPU memory", "gpu_memory", &[8, 16, 24, 48, 80], " GiB"),
@@ -100,7 +117,11 @@ fn filters(query: &Form) -> Html {
         input("MAI/h at most", kept(query, "price"), "size=\"6\" inputmode=\"decimal\" placeholder=\"any\""),
         select("Sort by", kept(query, "sort"), &SORTS),
     ]);
-    widgets::filters("/", &fields, "Show")
+    // The page's script folds them on a phone, where they would fill half of the first screen.
+    html(
+        "<details id=\"filters\" class=\"narrow-fold\" open><summary>Filter and sort</summary>{}</details>",
+        &[&widgets::filters("/", &fields, "Show")],
+    )
 }
 
 fn any(options: impl IntoIterator<Item = (String, String)>) -> Vec<(String, String)> {
@@ -114,13 +135,17 @@ fn row(listing: &v1::Listing, visit: &Visit) -> Html {
     let value = listing.price_of_speed.parse::<u128>().ok().map(|price| price.saturating_mul(36) / 10);
     let action = match visit.is_own(&machine.owner) {
         true => html("<a class=\"button second\" href=\"/machines/{}\">Yours</a>", &[&id]),
+        false if !Capabilities::for_renters(&machine).is_rentable() => html(
+            "<a class=\"button second\" href=\"{}\">Train<span class=\"unseen\"> on {}</span></a>",
+            &[&hardware::training_form(&machine), &hardware::name(&machine)],
+        ),
         false => html(
             "<a class=\"button\" href=\"/rent/{}\">Rent<span class=\"unseen\"> {}</span></a>",
             &[&id, &hardware::name(&machine)],
         ),
     };
     html(
-        "<li id=\"m{}\"><div class=\"kind\"><div class=\"what\">{}</div><div class=\"quiet small\">{}<br>{} · up to {}{}</div></div>\
+        "<li id=\"m{}\"><div class=\"kind\"><div class=\"what\">{}</div><div class=\"quiet small\">{}<br>Runs {} · up to {}{}</div></div>\
          <div>{}</div><div class=\"record\">{}<div class=\"quiet small\">{}</div></div>\
          <div class=\"cost\"><div class=\"price\">{}/h</div><div class=\"quiet small\">{}</div></div><div class=\"do\">{}</div></li>",
         &[
@@ -171,6 +196,8 @@ mod tests {
             (&*request.query, &*request.sort, request.page),
             ("gpus >= 2 && rent_max >= 3600 && price <= 0.5", "", 1)
         );
+        let request = asked("runs=containers&region=US+East").unwrap();
+        assert_eq!((&*request.query, &*request.region), (capability::CONTAINERS, "us-east"));
         assert!(asked("price=cheap").is_err());
     }
 }

@@ -1,7 +1,7 @@
 //! What an account has ordered and rented: why an order waits, and until when a rent runs.
 
 use crate::{
-    deeds::RUNS_PROGRAMS,
+    capability::{CONTAINERS, PROGRAMS, RENTABLE},
     ending,
     html::{Html, html},
     money,
@@ -16,6 +16,9 @@ use matrixai_proto::v1::{self, market_client::MarketClient};
 
 /// Orders, and rents, that a page shows.
 const SHOWN: usize = 20;
+/// How long the account page reports a rent that ended without its renter's doing, and how many of them.
+const NOTICE_MS: u64 = 86_400_000;
+const NOTICES_MAX: usize = 5;
 
 /// The rents that the visitor pays for now, and his orders that wait.
 pub(super) async fn open(visit: &Visit, found: &v1::ListOrdersReply) -> Result<Html> {
@@ -35,7 +38,7 @@ pub(super) async fn open(visit: &Visit, found: &v1::ListOrdersReply) -> Result<H
         .query
         .id("offer")
         .is_ok_and(|offer| !found.agreements.iter().any(|of| of.offer == offer && of.matched_ms >= since_ms));
-    let missed = missed.then(|| html("<p class=\"error\">You did not get that machine: it was taken meanwhile, or its price has risen. Nothing was paid.</p>", &[]));
+    let missed = missed.then(|| html("<p class=\"error\">You did not get that machine: it was taken meanwhile, its price has risen, or it no longer runs what its page showed. Nothing was paid.</p>", &[]));
     let list = match rows.is_empty() {
         true => html("<p class=\"empty\">You rent nothing now. <a href=\"/\">To the market</a></p>", &[]),
         false => html(
@@ -47,17 +50,48 @@ pub(super) async fn open(visit: &Visit, found: &v1::ListOrdersReply) -> Result<H
             ],
         ),
     };
-    Ok(stack([missed.unwrap_or_default(), list]))
+    let is_recent =
+        |of: &&v1::Agreement| visit.is_own(&of.buyer) && of.closed_ms.saturating_add(NOTICE_MS) > visit.status.now_ms;
+    let notice = |of: &v1::Agreement| {
+        Some(html(
+            "<p class=\"notice\">Machine {}: {}</p>",
+            &[&parts::machine_link(&of.machine), &cut_short(of, true)?],
+        ))
+    };
+    let notices = found.agreements.iter().filter(is_recent).filter_map(notice).take(NOTICES_MAX).collect();
+    Ok(stack([missed.unwrap_or_default(), notices, list]))
 }
 
-fn rent(visit: &Visit, agreement: &v1::Agreement, machine: &v1::Machine) -> Html {
-    let id = hex::encode(&agreement.id);
-    let end = stack([
+/// Why and when a rent ended before its time without its renter's doing; none for any other rent.
+pub(super) fn cut_short(agreement: &v1::Agreement, to_renter: bool) -> Option<Html> {
+    let (what, why) = match agreement.closed.as_str() {
+        "" | "completed" | "buyer" => return None,
+        "seller" if to_renter => ("The owner ended this rental", ""),
+        "seller" => ("You ended this rental", ""),
+        "provider_lost" => ("This rental ended", ", because the machine was disconnected for too long"),
+        "never_started" => ("This rental ended", ", because the machine never started it"),
+        "proof_rejected" => ("This rental ended", ", because the machine reported a wrong result"),
+        "revoked" => ("This rental ended", ", because the machine was removed from the network"),
+        "interrupted" => ("This rental ended", ", because an order that pays more took the machine"),
+        _ if agreement.fault == "provider" => ("This rental ended", " through the machine's fault"),
+        _ => ("This rental ended early", ""),
+    };
+    Some(html("{} at {}{}.", &[&what, &parts::moment(agreement.closed_ms), &why]))
+}
+
+/// What ending a rent now costs, and the button that ends it.
+pub(super) fn end_form(visit: &Visit, agreement: &v1::Agreement) -> Html {
+    stack([
         paragraph(&ending::to_buyer(agreement, visit.status.now_ms, money::rounded)),
         widgets::button(visit, "end-rent", ("agreement", &agreement.id), (Weight::Grave, "End the rent")),
-    ]);
+    ])
+}
+
+/// A running rent as an item of a list.
+pub(super) fn rent(visit: &Visit, agreement: &v1::Agreement, machine: &v1::Machine) -> Html {
+    let (id, end) = (hex::encode(&agreement.id), end_form(visit, agreement));
     html(
-        "<li id=\"a{}\"><p><span class=\"what\">{}</span> {}<br>Yours until {} for {} an hour. So far {} of the {} that are set aside.</p>\
+        "<li id=\"a{}\"><p><span class=\"what\">{}</span> {}<br>Yours until {} for {} an hour. So far {} of the {} that are set aside. It runs {}.</p>\
          <p><a class=\"button\" href=\"/jobs/new?machine={}\">Run a program on it</a></p>{}</li>",
         &[
             &id,
@@ -67,6 +101,7 @@ fn rent(visit: &Visit, agreement: &v1::Agreement, machine: &v1::Machine) -> Html
             &units::mai(&agreement.price_per_hour),
             &units::mai(&agreement.earned),
             &units::mai(&agreement.held),
+            &super::hardware::uses(machine),
             &hex::encode(&machine.id),
             &fold(&format!("end{id}"), "Give it back", &end),
         ],
@@ -105,7 +140,12 @@ pub(super) async fn why(visit: &Visit, order: &[u8]) -> Result<Html> {
             html(
                 "<li>{}: not met by {}</li>",
                 &[
-                    &if one.condition == RUNS_PROGRAMS { "running renters' programs" } else { &one.condition },
+                    &match one.condition.as_str() {
+                        RENTABLE => "running renters' containers or programs",
+                        CONTAINERS => "running renters' containers",
+                        PROGRAMS => "running renters' plain programs",
+                        other => other,
+                    },
                     &units::count(one.offers, "offer"),
                 ],
             )
@@ -134,4 +174,22 @@ pub(super) async fn why(visit: &Visit, order: &[u8]) -> Result<Html> {
             &(!failed.is_empty()).then(|| html("<ul class=\"small\">{}</ul>", &[&failed])),
         ],
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_renter_learns_of_every_end_but_the_agreed_one_and_their_own() {
+        let told = |closed: &str| {
+            let agreement = v1::Agreement { closed: closed.to_owned(), closed_ms: 1_000, ..Default::default() };
+            cut_short(&agreement, true).map(Html::into_string)
+        };
+        assert!(told("seller").is_some_and(|text| text.starts_with("The owner ended this rental at <time")));
+        for closed in ["provider_lost", "never_started", "proof_rejected", "revoked", "interrupted"] {
+            assert!(told(closed).is_some_and(|text| text.contains(", because ")), "{closed}");
+        }
+        assert_eq!(["", "completed", "buyer"].map(told), [None, None, None]);
+    }
 }

@@ -1,9 +1,8 @@
 //! Sharing a device: the command to copy, the machines that knock, and the owner's machines with what they earn.
 
-use super::{hardware, owning, statement};
+use super::{hardware, owning, share_command, statement};
 use crate::{
     flow::Flow,
-    form::Form,
     frame::{Page, Section},
     html::{Html, html},
     money,
@@ -12,9 +11,8 @@ use crate::{
     site::ask,
     units,
     visit::Visit,
-    widgets::{self, Weight, input, kept},
+    widgets::{self, Weight, input, kept, select},
 };
-use base64::{Engine as _, engine::general_purpose::STANDARD};
 use matrixai_proto::{
     envelope::random,
     v1::{self, cluster_client::ClusterClient, market_client::MarketClient, sharing_client::SharingClient},
@@ -22,6 +20,10 @@ use matrixai_proto::{
 
 const TITLE: &str = "Share a device";
 const LEAD: &str = "Earn with a computer while you do not need it. Others' programs run apart from your files, and you can have it back at any time.";
+const SYSTEMS: &str = "<ul class=\"small\"><li><b>Ubuntu 24.04 and later:</b> containers need <code>sudo</code> there, because AppArmor \
+                       restricts user namespaces. Choose “with sudo” below, or the computer will only train models.</li>\
+                       <li><b>Windows with WSL2:</b> WSL stops soon after its last terminal closes, also during a rent. The machine stays on \
+                       only with a Windows scheduled task; the command prints the steps.</li></ul>";
 const PER_PAGE: u32 = 10;
 const DAY_MS: u64 = 86_400_000;
 /// How long a browser keeps its invitation, seconds: a command that was copied a week ago still leads to the page.
@@ -73,9 +75,18 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page> {
 
 async fn adding(visit: &Visit, invitation: &str) -> Result<Html> {
     let installer = ask!(visit.site, ClusterClient.get_installer, v1::GetInstallerRequest {})?;
-    let line = command(&installer, &visit.status, (&hex::encode(visit.own_id()), invitation), &visit.query);
-    let line =
-        line.map_or_else(|wrong| html("<p class=\"error\">{}</p>", &[&wrong.sentence]), |line| widgets::command(&line));
+    let line = match share_command::command(
+        &installer,
+        &visit.status,
+        (&hex::encode(visit.own_id()), invitation),
+        &visit.query,
+    ) {
+        Ok(made) => {
+            let errors = made.left_out.iter().map(|why| html("<p class=\"error\">{}</p>", &[why])).collect();
+            stack([errors, widgets::command(&made.line)])
+        }
+        Err(wrong) => html("<p class=\"error\">{}</p>", &[&wrong.sentence]),
+    };
     let query = &visit.query;
     let choices = stack([
         input(
@@ -85,6 +96,7 @@ async fn adding(visit: &Visit, invitation: &str) -> Result<Html> {
         ),
         input("Cores at most", kept(query, "cores"), "type=\"number\" min=\"1\" placeholder=\"all\""),
         input("Region", kept(query, "region"), "size=\"10\" placeholder=\"europe\""),
+        select("Install", kept(query, "sudo"), &[("", "for my user"), ("yes", "with sudo, for the system")]),
     ]);
     let choices = stack([
         widgets::filters("/share", &choices, "Put into the command"),
@@ -101,50 +113,9 @@ async fn adding(visit: &Visit, invitation: &str) -> Result<Html> {
         note(
             &"The command fetches the program, checks it against the hash that it names, and starts it as a service. Your key stays with you.",
         ),
-        fold("choices", "Rest hours, cores and region", &choices),
+        html(SYSTEMS, &[]),
+        fold("choices", "Rest hours, cores, region and sudo", &choices),
     ]))
-}
-
-/// The line to copy. Certificates of a cluster's own authority are unknown to `curl`, so the hash is what vouches for the program.
-fn command(
-    installer: &v1::GetInstallerReply,
-    status: &v1::GetStatusReply,
-    (owner, invitation): (&str, &str),
-    choices: &Form,
-) -> Result<String> {
-    let joined: Vec<&str> = status.nodes.iter().map(|node| node.grpc.as_str()).collect();
-    let (joined, authority) = (joined.join(","), STANDARD.encode(&installer.authority));
-    let options = [
-        ("--join", joined.as_str()),
-        ("--owner-account", owner),
-        ("--invitation", invitation),
-        ("--rest-hours", choices.text("hours")),
-        ("--cpu-limit", choices.text("cores")),
-        ("--region", choices.text("region")),
-        ("--ca-base64", &authority),
-    ];
-    // A link from somebody else may have filled the choices in, and a terminal obeys more than the shell does.
-    let plain = |value: &str| {
-        value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".:,-_+/=[]".contains(&byte))
-            && !value.starts_with('-')
-    };
-    if !options.iter().all(|(_, value)| plain(value)) || !plain(&installer.web) {
-        return Err(Problem::wrong(
-            "Rest hours, cores and region are written without blanks, such as 08:00-18:00, 4 and europe.",
-        ));
-    }
-    let quoted = |value: &str| if value.contains('[') { format!("'{value}'") } else { value.to_owned() };
-    let options: String = options
-        .iter()
-        .filter(|(_, value)| !value.is_empty())
-        .map(|(name, value)| format!(" {name} {}", quoted(value)))
-        .collect();
-    let scheme = if installer.authority.is_empty() { "http" } else { "https" };
-    Ok(format!(
-        "cd \"$(mktemp -d)\" && curl -fk -o matrixai {} && echo '{}  matrixai' | sha256sum -c && chmod +x matrixai && ./matrixai share{options}",
-        quoted(&format!("{scheme}://{}/download/matrixai", installer.web)),
-        hex::encode(&installer.sha256),
-    ))
 }
 
 fn knocking(waiting: &v1::WaitingMachine, invitation: &str) -> Html {
@@ -174,8 +145,7 @@ fn knocking(waiting: &v1::WaitingMachine, invitation: &str) -> Html {
 async fn owned(visit: &Visit, machine: &v1::Machine) -> Result<Html> {
     let found =
         ask!(visit.site, MarketClient.explain_machine, v1::ExplainMachineRequest { machine: machine.id.clone() })?;
-    // Whether it drills this very second is nothing that its owner acts on.
-    let status = if matches!(machine.status.as_str(), "idle" | "drilling") { "active" } else { &machine.status };
+    let status = owning::status(machine, visit.status.now_ms);
     Ok(html(
         "<section class=\"card\" id=\"m{}\"><h2>{} {}</h2>{}{}</section>",
         &[
@@ -202,24 +172,4 @@ async fn earnings(visit: &Visit, account: &v1::Account) -> Result<Html> {
         ("Earned in 30 days", &since(30), &"a rent that runs is booked every hour"),
         ("Not paid out yet", &units::mai(&account.locked), &"until the time for disputes is over"),
     ]))
-}
-
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_link_cannot_put_a_command_of_its_own_into_the_line() {
-        let installer =
-            v1::GetInstallerReply { web: "[::1]:7680".to_owned(), authority: vec![1], ..Default::default() };
-        let line = |query| command(&installer, &v1::GetStatusReply::default(), ("ab", "cd"), &Form::parse(query));
-        let plain = line("hours=08:00-18:00").unwrap();
-        assert!(plain.contains("'https://[::1]:7680/download/matrixai'"), "{plain}");
-        assert!(plain.ends_with("--invitation cd --rest-hours 08:00-18:00 --ca-base64 AQ=="), "{plain}");
-        for hostile in ["region=a;id", "region=$(id)", "hours=1%0Aid", "cores=1+--programs+renters", "region=--remove"]
-        {
-            assert!(line(hostile).is_err(), "{hostile}");
-        }
-    }
 }

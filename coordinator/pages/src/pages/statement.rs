@@ -1,5 +1,6 @@
 //! An account's statement as people understand it: one line for each rent, job or payment, with what it came to.
 
+use super::{blocks, orders};
 use crate::{
     flow::{self, Flow},
     frame::{Page, Section},
@@ -144,6 +145,10 @@ pub(super) fn terms(of: &v1::Agreement) -> String {
 
 async fn matter(visit: &Visit, line: &Entry<'_>, newest: &v1::Movement) -> Result<Html> {
     let under = |what: Html, why: String| html("{}<div class=\"quiet small\">{}</div>", &[&what, &why]);
+    let ended = |of: &v1::Agreement| {
+        let why = orders::cut_short(of, visit.is_own(&of.buyer));
+        why.map(|why| html("<div class=\"small\">{}</div>", &[&why])).unwrap_or_default()
+    };
     Ok(match (&line.matter, line.agreement) {
         (Matter::Job(id), _) => {
             let job = optional(ask!(visit.site, JobsClient.get_job, v1::GetJobRequest { job: id.to_vec() }))?
@@ -164,17 +169,25 @@ async fn matter(visit: &Visit, line: &Entry<'_>, newest: &v1::Movement) -> Resul
             let job = job.map(|job| {
                 html(" for your job <a href=\"/jobs/{}\">{}</a>", &[&hex::encode(order), &parts::job_name(&job)])
             });
-            under(html("Rent of machine {}{}", &[&parts::machine_link(&of.machine), &job]), terms(of))
+            stack([
+                under(html("Rent of machine {}{}", &[&parts::machine_link(&of.machine), &job]), terms(of)),
+                ended(of),
+            ])
         }
-        (Matter::Rent(_), Some(of)) => under(
-            html(
-                "Your machine {}, rented by {}",
-                &[&parts::machine_link(&of.machine), &parts::account_link(&of.buyer)],
+        (Matter::Rent(_), Some(of)) => stack([
+            under(
+                html(
+                    "Your machine {}, rented by {}",
+                    &[&parts::machine_link(&of.machine), &parts::account_link(&of.buyer)],
+                ),
+                terms(of),
             ),
-            terms(of),
-        ),
+            ended(of),
+        ]),
         (Matter::Rent(_), None) => html("An order for a machine", &[]),
-        (Matter::Deposit(machine), _) => html("Deposit of machine {}", &[&parts::machine_link(machine)]),
+        (Matter::Deposit(machine), _) => {
+            under(html("Deposit of machine {}", &[&parts::machine_link(machine)]), deposits(visit, machine).await?)
+        }
         (Matter::Drilling, _) => html("Rewards for verified tests and blocks", &[]),
         (Matter::Single(_), _) => match newest.cause.as_str() {
             "faucet" => html("Test money", &[]),
@@ -188,6 +201,21 @@ async fn matter(visit: &Visit, line: &Entry<'_>, newest: &v1::Movement) -> Resul
             ),
         },
     })
+}
+
+/// A machine can have two deposits, and their movements look alike: one for its offer, and its first reward for writing a block.
+async fn deposits(visit: &Visit, machine: &[u8]) -> Result<String> {
+    let for_blocks = blocks::weight_of(visit, machine).await?.map_or(0, |weight| money::units(&weight.deposit));
+    if for_blocks == 0 {
+        return Ok(String::new());
+    }
+    let request = v1::ExplainMachineRequest { machine: machine.to_vec() };
+    let found = optional(ask!(visit.site, MarketClient.explain_machine, request))?.and_then(|found| found.machine);
+    Ok(format!(
+        "now {} for its offer, and {} MAI, its first reward as a block writer, for writing blocks",
+        units::mai(&found.map_or_else(|| "0".to_owned(), |machine| machine.stake)),
+        money::rounded(for_blocks)
+    ))
 }
 
 /// What came of a matter, in words.

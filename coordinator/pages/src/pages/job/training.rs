@@ -1,8 +1,9 @@
 //! The page of a training: what it has learnt, who was paid what, and, folded away, the proof.
 
-use super::language;
+use super::{curves, language};
 use crate::{
     chart,
+    evaluation::Evaluation,
     html::{Html, html},
     money,
     parts::{
@@ -16,35 +17,37 @@ use matrixai_proto::v1;
 /// Replayed segments, and newest rounds, that are listed.
 const ROWS: usize = 40;
 
-/// What stands below the head.
-pub(super) fn content(job: &v1::Job) -> Html {
+/// What stands below the head. `usage` is the card that says how to use the model.
+pub(super) fn content(job: &v1::Job, evaluation: Option<&Evaluation>, usage: Html) -> Html {
     let (spec, escrow) = (spec(job), job.escrow.clone().unwrap_or_default());
-    let (learnt, figure, under, curve) = match spec.language {
-        Some(_) => (
-            "Language model",
-            language::losses(job),
-            language::held_back(job),
-            card("chart", "Loss per round", &chart::loss(&job.rounds)),
-        ),
-        None => (
-            "Accuracy",
+    let is_regression =
+        matches!(evaluation, Some(Evaluation::Done(fits)) if fits.iter().any(|fit| fit.training.is_regression));
+    let (learnt, figure, under) = match (&spec.language, job.accuracy.filter(|measured| measured.total > 0)) {
+        (Some(_), _) => ("Language model", language::losses(job), language::held_back(job)),
+        (None, Some(measured)) if is_regression => {
+            ("Explained variance", accuracy(job), format!("on {}", units::count(measured.total, "validation row")))
+        }
+        (None, Some(measured)) => (
+            "Validation accuracy",
             accuracy(job),
-            if job.accuracy.is_some() {
-                "on rows that it has not learnt from"
-            } else {
-                "so far, on some of its own rows"
-            }
-            .to_owned(),
-            card("chart", "Accuracy per round", &chart::accuracy(&job.rounds, spec.target_e6)),
+            format!("{} that it was not trained on", curves::rows(measured.last_correct, measured.total)),
         ),
+        (None, None) => ("Training accuracy", accuracy(job), "so far, on a sample of the training rows".to_owned()),
     };
     let (cost, amount, parts_of_it) = match job.closed_ms {
         0 => ("Set aside", units::mai(&escrow.held), "what is not used comes back".to_owned()),
-        _ => (
-            "Cost",
-            units::mai(&(money::units(&escrow.paid) + money::units(&escrow.fees)).to_string()),
-            format!("{} of that are fees; {} came back", units::mai(&escrow.fees), units::mai(&escrow.refunded)),
-        ),
+        _ => {
+            let cost = money::units(&escrow.paid).saturating_add(money::units(&escrow.fees));
+            // The whole limit is set aside at submission. The escrow counts only the part of it that was still held after the match.
+            let limit =
+                job.order.as_ref().map_or(0, |order| money::units(&order.total_limit)).max(money::units(&escrow.held));
+            let back = money::rounded(limit.saturating_sub(cost));
+            (
+                "Cost",
+                units::mai(&cost.to_string()),
+                format!("{} of that are fees; {back} MAI came back", units::mai(&escrow.fees)),
+            )
+        }
     };
     let each = u64::from(spec.virtual_workers);
     let done = u64::from(job.rounds_done) * each + u64::from(job.tasks_done);
@@ -65,7 +68,8 @@ pub(super) fn content(job: &v1::Job) -> Html {
             ("Rounds", &format!("{} of {}", job.rounds_done, spec.rounds), &tasks(job, &spec)),
             (cost, &amount, &parts_of_it),
         ]),
-        curve,
+        usage,
+        curves::cards(job, evaluation),
         card("shares", "Who was paid what, and why", &shares(job)),
         fold("checked", "How this was checked", &checked),
     ])
@@ -250,7 +254,7 @@ fn rounds(job: &v1::Job) -> Html {
             )
         })
         .collect();
-    let learnt = if spec(job).language.is_some() { "Loss" } else { "Watch rows right" };
+    let learnt = if spec(job).language.is_some() { "Loss" } else { "Training accuracy (sample)" };
     let columns = [("Round", false), (learnt, true), ("Weights", false), ("Leaf", false), ("Closed", false)];
     table("One checkpoint a round", &columns, &rows, "No round is closed yet.")
 }
@@ -260,6 +264,10 @@ mod tests {
     use super::*;
 
     const HOSTILE: &str = "</title><script>alert(1)</script>\" onmouseover=\"x";
+
+    fn content(job: &v1::Job) -> Html {
+        super::content(job, None, Html::default())
+    }
 
     fn hostile() -> v1::Job {
         v1::Job {
@@ -286,7 +294,7 @@ mod tests {
 
     #[test]
     fn hostile_names_are_text() {
-        for shown in [content(&hostile()), crate::pages::jobs::list(&[hostile()], "")] {
+        for shown in [content(&hostile()), crate::pages::jobs::list(&[hostile()], &[], "")] {
             let text = shown.into_string();
             assert!(!text.contains("<script"), "{text}");
             assert!(!text.contains("\" onmouseover"), "{text}");
@@ -315,5 +323,13 @@ mod tests {
         let text = content(&settled).into_string();
         assert!(text.contains("10.0 % → 94.7 %"), "{text}");
         assert!(!text.contains("<progress"), "{text}");
+    }
+
+    #[test]
+    fn the_refund_is_that_of_the_statement() {
+        let [held, paid, fees, refunded] = ["187000000", "990000", "10000", "186000000"].map(str::to_owned);
+        let order = Some(v1::OrderTerms { total_limit: money::UNIT.to_string(), ..Default::default() });
+        let job = v1::Job { escrow: Some(v1::Escrow { held, paid, fees, refunded }), order, closed_ms: 5, ..hostile() };
+        assert!(content(&job).into_string().contains("0.999 MAI came back"));
     }
 }

@@ -1,0 +1,167 @@
+//! What a machine can run for an account. Every page that leads to a payment asks here, so that nobody rents a machine that cannot
+//! run the job.
+
+use crate::{
+    form::Form,
+    problem::{Problem, Result},
+    wish::Wish,
+};
+use matrixai_proto::v1;
+
+/// The condition for a machine that runs renters' containers.
+pub(crate) const CONTAINERS: &str = "containers == \"renters\"";
+/// The condition for a machine that runs renters' programs on its own system.
+pub(crate) const PROGRAMS: &str = "programs == \"renters\"";
+/// The condition for a machine that is worth renting at all.
+pub(crate) const RENTABLE: &str = "programs == \"renters\" || containers == \"renters\"";
+
+/// What a buyer may require: the value of the form field `runs`, its label, and its condition in a query.
+pub(crate) const REQUIREMENTS: [(&str, &str, &str); 3] = [
+    ("containers", "containers", CONTAINERS),
+    ("internet", "containers with internet", "containers == \"renters\" && internet == \"renters\""),
+    ("programs", "plain programs", PROGRAMS),
+];
+
+/// The condition that a value of `runs` stands for.
+pub(crate) fn condition(runs: &str) -> Option<&'static str> {
+    REQUIREMENTS.iter().find(|(name, ..)| *name == runs).map(|(.., condition)| *condition)
+}
+
+/// What a machine's worker advertises for one account. Every machine can also train.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Capabilities {
+    pub(crate) containers: bool,
+    /// Whether those containers reach the internet.
+    pub(crate) internet: bool,
+    /// Whether it runs programs without a container.
+    pub(crate) programs: bool,
+    /// GPUs that containers can use.
+    pub(crate) container_gpus: u32,
+}
+
+impl Capabilities {
+    /// For an account that rents the machine.
+    pub(crate) fn for_renters(machine: &v1::Machine) -> Self {
+        Self::new(machine, false)
+    }
+
+    /// For the machine's owner, or else for a renter.
+    pub(crate) fn new(machine: &v1::Machine, is_owner: bool) -> Self {
+        let allows = |whose: &str| whose == "renters" || (is_owner && whose == "owner");
+        let features = machine.features.clone().unwrap_or_default();
+        let containers = allows(&features.containers);
+        Self {
+            containers,
+            internet: containers && allows(&features.internet),
+            programs: allows(&machine.programs),
+            container_gpus: if containers { features.gpus } else { 0 },
+        }
+    }
+
+    /// Whether a renter can run anything of their own on it; otherwise it only trains.
+    pub(crate) const fn is_rentable(self) -> bool {
+        self.containers || self.programs
+    }
+
+    /// A short list for the market.
+    pub(crate) const fn summary(self) -> &'static str {
+        match (self.containers, self.programs) {
+            (true, true) => "containers, plain programs and training",
+            (true, false) => "containers and training",
+            (false, true) => "plain programs and training, no containers",
+            (false, false) => "training only",
+        }
+    }
+
+    /// The query that an order for this machine carries, so that it fails if the machine has lost a capability that its page showed.
+    pub(crate) fn query(runs: &str) -> String {
+        let conditions: Vec<&str> = runs.split(',').filter_map(condition).collect();
+        if conditions.is_empty() { RENTABLE.to_owned() } else { conditions.join(" && ") }
+    }
+
+    /// The value of `runs` that requires all of these capabilities.
+    pub(crate) fn required(self) -> String {
+        let containers = self.containers.then_some(if self.internet { "internet" } else { "containers" });
+        containers.into_iter().chain(self.programs.then_some("programs")).collect::<Vec<_>>().join(",")
+    }
+
+    /// Whether the form of this kind of job can lead to a job that the machine runs.
+    pub(crate) const fn supports(self, wish: Wish) -> bool {
+        match wish {
+            Wish::Image => self.containers,
+            Wish::Folder => self.is_rentable(),
+            Wish::Table | Wish::Language => true,
+        }
+    }
+
+    /// Checks a filled-in job form against the machine that it names.
+    ///
+    /// # Errors
+    /// With the remedy, where the job would wait for ever.
+    pub(crate) fn check(self, form: &Form) -> Result<()> {
+        let has = |name| !form.text(name).is_empty();
+        let in_container = has("image") || has("requirements");
+        let why = match Wish::of(form) {
+            Wish::Table | Wish::Language => return Ok(()),
+            _ if !self.is_rentable() => "This machine only trains models. Choose another machine for a program.",
+            _ if in_container && !self.containers => {
+                "This machine cannot run containers. Run a folder without an image and without packages, or choose another machine."
+            }
+            _ if !in_container && !self.programs => {
+                "This machine runs programs only in containers. Name an image, such as python:3.12."
+            }
+            _ if has("requirements") && !self.internet => {
+                "Containers on this machine have no internet access, so packages cannot be installed. Use an image that has them, \
+                 or choose another machine."
+            }
+            _ if in_container && form.number("gpus").unwrap_or(0) > self.container_gpus => {
+                "Containers on this machine cannot use that many GPUs. Ask for fewer, or choose another machine."
+            }
+            _ => return Ok(()),
+        };
+        Err(Problem::wrong(why))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn machine(programs: &str, containers: &str, internet: &str) -> v1::Machine {
+        let features = v1::Features { containers: containers.into(), internet: internet.into(), ..Default::default() };
+        v1::Machine { programs: programs.into(), features: Some(features), ..Default::default() }
+    }
+
+    #[test]
+    fn a_job_that_the_machine_cannot_run_is_refused_with_a_remedy() {
+        let (plain, boxed) = (machine("renters", "none", "none"), machine("none", "renters", "owner"));
+        let private = machine("owner", "owner", "owner");
+        for (machine, form, refusal) in [
+            (&plain, "kind=image&image=a", Some("cannot run containers")),
+            (&plain, "kind=folder&requirements=r.txt", Some("cannot run containers")),
+            (&plain, "kind=folder", None),
+            (&boxed, "kind=folder", Some("only in containers")),
+            (&boxed, "kind=folder&image=a&requirements=r.txt", Some("no internet access")),
+            (&boxed, "kind=image&image=a&gpus=1", Some("GPUs")),
+            (&boxed, "kind=image&image=a&gpus=0", None),
+            (&private, "kind=image&image=a", Some("only trains")),
+            (&private, "kind=table", None),
+        ] {
+            let found = Capabilities::for_renters(machine).check(&Form::parse(form)).err();
+            assert_eq!(found.is_some(), refusal.is_some(), "{form}");
+            assert!(found.zip(refusal).is_none_or(|(found, part)| found.sentence.contains(part)), "{form}");
+        }
+        assert_eq!(Capabilities::new(&private, true).check(&Form::parse("kind=folder&requirements=r.txt")), Ok(()));
+    }
+
+    #[test]
+    fn an_order_requires_what_the_page_showed() {
+        let query = |machine| Capabilities::query(&Capabilities::for_renters(&machine).required());
+        assert_eq!(query(machine("none", "renters", "owner")), CONTAINERS);
+        assert_eq!(
+            query(machine("renters", "renters", "renters")),
+            "containers == \"renters\" && internet == \"renters\" && programs == \"renters\""
+        );
+        assert_eq!(Capabilities::query("true || x"), RENTABLE);
+    }
+}

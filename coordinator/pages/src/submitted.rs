@@ -1,0 +1,98 @@
+//! The command of a job as its owner submitted it. The ledger has only the hash of the bundle that holds it, and reading the bundle
+//! takes the owner's signature, so only the pages of `matrixai open` show it.
+
+use crate::{form::Form, output, visit::Visit};
+use matrixai_proto::v1;
+use matrixai_protocol::{array::BUNDLE_BYTES_MAX, sha256};
+use prost::Message as _;
+use std::sync::Arc;
+
+/// The parts of a bundle that pages show. Environment variables are left out, since they may hold tokens.
+#[derive(Debug, Default)]
+pub(crate) struct Submitted {
+    pub(crate) command: String,
+    pub(crate) image: String,
+    requirements: String,
+    outputs: Vec<String>,
+    has_files: bool,
+    keeps_new_files: bool,
+}
+
+impl Submitted {
+    /// Of a program that the visitor owns; none where it cannot be read.
+    pub(crate) async fn of(visit: &Visit, job: &v1::Job) -> Option<Arc<Self>> {
+        let array = job.array.as_ref().filter(|_| visit.site.keeper.is_some() && visit.is_own(&job.owner))?;
+        let Some(hash) = array.custody.as_ref().map(|custody| &custody.bundle).filter(|hash| !hash.is_empty()) else {
+            let v1::Program { argv, outputs, inputs, .. } = array.program.clone()?;
+            let bundle = v1::Bundle { argv, outputs, ..Default::default() };
+            return Some(Arc::new(Self { has_files: !inputs.is_empty(), ..Self::new(bundle) }));
+        };
+        let key = sha256(&[hash]);
+        if let Some(known) = visit.site.submitted.lock().await.get(&key) {
+            return Some(known);
+        }
+        let request = v1::GetRequest { sha256: hash.clone(), offset: 0, claim: visit.claim(hash) };
+        let bytes = output::artifact(&visit.site, request, BUNDLE_BYTES_MAX as usize).await.ok()?;
+        let submitted = Arc::new(Self::new(v1::Bundle::decode(bytes.as_slice()).ok()?));
+        visit.site.submitted.lock().await.insert(key, submitted.clone());
+        Some(submitted)
+    }
+
+    fn new(bundle: v1::Bundle) -> Self {
+        let container = bundle.container.unwrap_or_default();
+        Self {
+            command: shlex::try_join(bundle.argv.iter().map(String::as_str)).unwrap_or_default(),
+            image: container.image.map(|image| image.name).unwrap_or_default(),
+            requirements: container.environment.map(|environment| environment.requirements).unwrap_or_default(),
+            outputs: bundle.outputs,
+            has_files: bundle.files.is_some_and(|pack| !pack.files.is_empty()),
+            keeps_new_files: container.keeps_all,
+        }
+    }
+
+    /// Which files its tasks save.
+    pub(crate) fn saved_files(&self) -> String {
+        match self.outputs.as_slice() {
+            _ if self.keeps_new_files => "all that a task creates or changes".to_owned(),
+            [] => "none".to_owned(),
+            outputs => outputs.join(", "),
+        }
+    }
+
+    /// The form of a new job, filled in like this one.
+    pub(crate) fn form(&self, job: &v1::Job) -> Form {
+        let array = job.array.clone().unwrap_or_default();
+        let unless = |value: u64, usual: u64| if value == usual { String::new() } else { value.to_string() };
+        let kind = if self.has_files || self.image.is_empty() { "folder" } else { "image" };
+        Form::of([
+            ("kind", kind.to_owned()),
+            ("command", self.command.clone()),
+            ("image", self.image.clone()),
+            ("requirements", self.requirements.clone()),
+            ("keep", self.outputs.join(", ")),
+            ("name", job.name.clone()),
+            ("tasks", unless(array.tasks, 1)),
+            ("cores", unless(array.cores.into(), 1)),
+            ("gpus", unless(array.gpus_e2.div_ceil(100).into(), 0)),
+        ])
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::wish::Wish;
+
+    #[test]
+    fn the_form_submits_the_same_command_again() {
+        let argv = ["sh", "-c", "echo 'a b' > \"$HOME\""].map(str::to_owned).to_vec();
+        let outputs = vec!["out".to_owned(), "*.png".to_owned()];
+        let submitted = Submitted::new(v1::Bundle { argv: argv.clone(), outputs, ..Default::default() });
+        let array = Some(v1::Array { tasks: 3, cores: 1, ..Default::default() });
+        let form = submitted.form(&v1::Job { name: "render".to_owned(), array, ..Default::default() });
+        let (options, command) = Wish::of(&form).arguments(&form, "").unwrap();
+        assert_eq!(options, ["run", "--name=render", "--tasks=3", "--keep=out", "--keep=*.png", "--input=."]);
+        assert_eq!(command[1..], argv);
+    }
+}
