@@ -14,7 +14,7 @@ pub(crate) use needs::{Needs, Rent, is_budget};
 
 use crate::{
     convert,
-    duration::{short_time, some_time, time},
+    duration::{optional_short_time, short_time, some_time, time},
     error::{CliError, Result},
 };
 use lines::Room;
@@ -156,6 +156,9 @@ pub(crate) struct ArrayFile {
     /// No task runs on two machines at once.
     #[serde(default)]
     pub(crate) no_copies: bool,
+    /// How long an unreachable machine keeps its tasks, seconds; written `10min`. `None` leaves it to the cluster's default.
+    #[serde(default, deserialize_with = "optional_short_time")]
+    pub(crate) away: Option<u32>,
     /// When it is submitted again and again, as cron has it.
     #[serde(default)]
     pub(crate) every: String,
@@ -414,6 +417,7 @@ pub(crate) fn assemble(file: &ArrayFile, base: &Path, places: &BTreeMap<&str, u3
         rent,
         held: file.held,
         no_copies: file.no_copies,
+        away_s: file.away,
         every: every::in_numbers(&file.every)?,
         open: file.open,
         urgent: file.urgent,

@@ -113,6 +113,11 @@ pub(crate) fn short_time<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::E
     in_file(from, short_seconds)
 }
 
+/// [`short_time`] for a key that may be missing.
+pub(crate) fn optional_short_time<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u32>, D::Error> {
+    short_time(from).map(Some)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

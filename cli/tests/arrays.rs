@@ -129,18 +129,6 @@ fn programs_run_where_their_account_has_machines() {
     assert_eq!(ended, (&failed.into(), &end.into(), &code.into()));
     assert_eq!((&tasks[12]["stdout"], &tasks[59]["stdout"]), (&"12\n".into(), &"59\n".into()));
 
-    // Who takes more memory than he asked for is ended, where the system can see to it.
-    let greedy = ["sh", "-c", "head -c 300M /dev/zero | exec tail -c 299M > /dev/null"];
-    let greedy = run(&cluster, &["--memory-mib", "64", "--wait"], &greedy);
-    let groups = Command::new("find").args(["/sys/fs/cgroup", "-name", "programs-*"]).output().unwrap();
-    if !groups.stdout.is_empty() {
-        let (_, said) = greedy.unwrap_err();
-        assert!(said.contains("1 of its tasks failed"), "{said}");
-        let job = cluster.run(&["job", "list"])[0]["job"].as_str().unwrap().to_owned();
-        let task = &cluster.run(&["job", "tasks", &job])[0];
-        assert!(task["stderr"].as_str().unwrap().contains("more memory than the 64 MiB"), "{task}");
-    }
-
     // A gang's tasks are all there at once, each on a core of its own, and know where the others are.
     let meeting = tempfile::tempdir().unwrap();
     fs::set_permissions(meeting.path(), fs::Permissions::from_mode(0o777)).unwrap();
@@ -525,4 +513,22 @@ fn one_machine_runs_many_jobs_side_by_side() {
         value[0]["task"] == 0 && value[0]["stdout"].as_str().unwrap().starts_with("1\n2\n"),
         "one value for scripts"
     );
+}
+
+#[test]
+#[allow(clippy::print_stderr)]
+fn a_task_that_takes_more_memory_than_it_asked_for_is_killed() {
+    let mut cluster = Cluster::found_without_measuring();
+    own_workers(&mut cluster, 1);
+    let greedy = ["sh", "-c", "head -c 300M /dev/zero | exec tail -c 299M > /dev/null"];
+    let greedy = run(&cluster, &["--memory-mib", "64", "--wait"], &greedy);
+    let groups = Command::new("find").args(["/sys/fs/cgroup", "-name", "programs-*"]).output().unwrap();
+    if groups.stdout.is_empty() {
+        return eprintln!("SKIPPED: the worker cannot create cgroups on this machine");
+    }
+    let (_, said) = greedy.unwrap_err();
+    assert!(said.contains("1 of its tasks failed"), "{said}");
+    let job = cluster.run(&["job", "list"])[0]["job"].as_str().unwrap().to_owned();
+    let task = &cluster.run(&["job", "tasks", &job])[0];
+    assert!(task["stderr"].as_str().unwrap().contains("more memory than the 64 MiB"), "{task}");
 }

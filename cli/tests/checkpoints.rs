@@ -36,7 +36,7 @@ fn a_program_goes_on_where_it_was() {
     own_workers(&mut cluster, 2);
 
     // On another machine. Neither the link nor the file that says that the set is whole belongs to it.
-    let job = run(&cluster, &["--no-copies"], "exec sleep 86397").unwrap()["job"].clone();
+    let job = run(&cluster, &["--no-copies", "--away", "1s"], "exec sleep 86397").unwrap()["job"].clone();
     let status = |cluster: &Cluster| cluster.run(&["job", "status", job.as_str().unwrap()]);
     cluster.until("a checkpoint is stored", |cluster| status(cluster)["checkpoint"]["tasks"] == 1);
     let found = status(&cluster);
@@ -76,7 +76,7 @@ fn what_is_saved_at_the_last_moment_counts() {
 fn a_gang_goes_on_together() {
     let mut cluster = Cluster::found();
     own_workers(&mut cluster, 3);
-    let gang = ["--gang", "--tasks", "2", "--per-machine", "1"];
+    let gang = ["--gang", "--tasks", "2", "--per-machine", "1", "--away", "0"];
     let job = run(&cluster, &gang, "exec sleep 86396").unwrap()["job"].clone();
     let status = |cluster: &Cluster| cluster.run(&["job", "status", job.as_str().unwrap()]);
     cluster.until("both have checkpoints", |cluster| status(cluster)["checkpoint"]["tasks"] == 2);

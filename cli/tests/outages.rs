@@ -1,7 +1,10 @@
 //! Clients and workers go on when their connections fall silent, as they do after an address change or when a host drops packets.
 #![allow(clippy::unwrap_used)]
 
-use crate::harness::{Cluster, DEADLINE, PROGRAM, Process, person::Person};
+use crate::{
+    arrays::{own_workers, run, state},
+    harness::{Cluster, DEADLINE, PROGRAM, Process, person::Person},
+};
 use std::{
     fs,
     io::{BufRead as _, BufReader, Read as _, Write as _},
@@ -106,4 +109,30 @@ fn a_run_ends_although_all_connections_and_the_first_coordinator_fall_silent() {
     let cache = cluster.home.path().join("ada-cache").join("matrixai").join("coordinators");
     let remembered = fs::read_to_string(cache).unwrap();
     assert!(!remembered.trim_end().ends_with(&of_client[0].address), "{remembered}");
+}
+
+#[test]
+fn a_task_starts_once_although_its_machine_was_declared_lost() {
+    let mut cluster = Cluster::found_without_measuring();
+    own_workers(&mut cluster, 2);
+    let signals = tempfile::tempdir().unwrap();
+    fs::set_permissions(signals.path(), fs::Permissions::from_mode(0o777)).unwrap();
+    let (starts, go) = (signals.path().join("starts"), signals.path().join("go"));
+    let script = format!("echo >> {}; until [ -e {} ]; do sleep 0.1; done", starts.display(), go.display());
+    let job = run(&cluster, &["--no-copies"], &["sh", "-c", &script]).unwrap();
+    let job = job["job"].as_str().unwrap();
+    cluster.until("the task has started", |_| starts.exists());
+    let machine = state(&cluster, job)["machines"][0]["machine"].clone();
+    let worker = cluster.workers.iter().find(|worker| worker.ready["machine"] == machine).unwrap();
+
+    worker.freeze();
+    cluster.until("the job waits for the machine", |cluster| state(cluster, job).to_string().contains("is unreachable"));
+    // The task ends during the outage, and its result counts afterwards.
+    fs::write(&go, "").unwrap();
+    worker.thaw();
+    cluster.until("the job is completed", |cluster| state(cluster, job)["state"] == "completed");
+    assert_eq!(fs::read_to_string(&starts).unwrap(), "\n");
+
+    let (code, said) = run(&cluster, &["--away", "2d"], &["true"]).unwrap_err();
+    assert!(code == 1 && said.contains("at most a day"), "{said}");
 }

@@ -161,7 +161,10 @@ fn end(assignment: &Assignment, result: Result<(), Failure>) -> End {
         }
         Err(Failure::LostInput(error)) => ("lost_input", error.to_string()),
         Err(Failure::Internal(detail)) => ("internal", detail),
-        Err(Failure::CannotStart(detail)) => ("internal", detail),
+        Err(Failure::CannotStart(detail)) => {
+            let is_known = matches!(&assignment.task, Task::Array(array) if array.accepts_cannot_start);
+            (if is_known { "cannot_start" } else { "internal" }, detail)
+        }
         Err(Failure::Program(detail)) => (PROGRAM, detail),
         Err(Failure::Crashed) => ("crashed", "its worker ended while it ran this".to_owned()),
     };

@@ -241,7 +241,10 @@ pub(crate) struct RunArgs {
     /// Free disk that a task needs, GiB; only in a container it can write no more.
     #[arg(long, value_name = "GIB", default_value_t = 0, help_heading = WHERE)]
     pub(crate) disk_gib: u32,
-    /// Never run a task on two machines at once, also where the last ones are late; after its machine was lost it runs again all the same.
+    /// How long a machine that has become unreachable keeps its tasks, e.g. 30s or 1h, at most 1d [default: 5min]. With 0 they run elsewhere at once.
+    #[arg(long, value_name = "TIME", value_parser = short_seconds, help_heading = WHERE)]
+    pub(crate) away: Option<u32>,
+    /// Never run a task on two machines at once, also where the last ones are late. A task runs again only after its machine has been unreachable for --away.
     #[arg(long, help_heading = WHERE)]
     pub(crate) no_copies: bool,
     /// Rent the best machine for the money, by the second, until the job ends or so many MAI are spent, fees included.

@@ -113,6 +113,8 @@ impl Needs {
     pub(super) fn ask(&self, command: &mut v1::SubmitArray, query: &str) {
         command.query = with(query, &self.of_all);
         if let Some(order) = &mut command.rent {
+            // A rental waits for its machine as long as the job does. In an order, 0 means the default.
+            order.away_s = command.away_s.map_or(0, |away_s| away_s.max(1).into());
             order.query = with(query, &[self.of_all.as_slice(), &self.of_rented].concat());
         }
     }

@@ -110,6 +110,7 @@ pub(super) async fn of_options(desk: &Desk, args: RunArgs, offers_stdin: bool) -
         after_ending: args.after_ending,
         held: args.held,
         no_copies: args.no_copies,
+        away: args.away,
         every: args.every.unwrap_or_default(),
         open: args.open,
         urgent: args.urgent,

@@ -2,7 +2,7 @@
 
 use crate::{
     arrayfile::{Array, Unsent},
-    client::Client,
+    client::{Client, ask},
     error::{CliError, Result},
     transfer::{self, Readers, Store, packing},
 };
@@ -15,9 +15,17 @@ use prost::Message as _;
 const WORK: &str = "command";
 /// Layers that are sent side by side.
 const LAYERS_AT_ONCE: usize = 3;
+/// The first version of the rules in which unreachable machines keep their tasks.
+const RULES_WITH_AWAY: u32 = 5;
 
 /// Refuses arrays that a cluster of an earlier version would publish or misread.
 pub(super) async fn check_cluster(client: &Client, arrays: &[Array]) -> Result<()> {
+    if arrays.iter().any(|array| array.command.away_s.is_some()) {
+        let status = ask!(client, cluster_client::ClusterClient.get_status, v1::GetStatusRequest {})?;
+        if status.rules_version < RULES_WITH_AWAY {
+            return Err(CliError::refused("this cluster is too old for --away: upgrade its coordinators, or run without the option"));
+        }
+    }
     if arrays.iter().all(|array| array.command.custody.is_none()) {
         return Ok(());
     }

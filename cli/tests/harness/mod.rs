@@ -104,6 +104,11 @@ impl Process {
         value.clone_into(&mut self.args[at]);
     }
 
+    /// SIGCONT, after [`Self::freeze`].
+    pub fn thaw(&self) {
+        assert!(Command::new("kill").args(["-CONT", &self.child.id().to_string()]).status().unwrap().success());
+    }
+
     /// SIGSTOP: it hears and says nothing from now on, and its connections stay open.
     pub fn freeze(&self) {
         let stopped = Command::new("kill").args(["-STOP", &self.child.id().to_string()]).status().unwrap();

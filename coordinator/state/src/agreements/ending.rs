@@ -120,6 +120,9 @@ pub(crate) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId
     let array = row.asked.as_deref().and_then(|asked| state.arrays.get(&asked.array?));
     let meant = leaves_freely || reason == CloseReason::Buyer && array.is_some_and(|row| row.state.closed());
     let judged = if meant { CloseReason::Completed } else { reason };
+    // A machine that admits a failed start gives up its pay. If that also cost reliability, buyers could lower it for free with jobs that
+    // the machine lacks something for, and workers would do better to keep silent.
+    let judged = if reason == CloseReason::MachinesFailed { CloseReason::Undecided } else { judged };
     let (again, closed_ms) = (next.as_ref().map(|order| order.id), ctx.now_ms);
     change(state, agreement, |row| {
         (row.online_ms, row.online_since_ms, row.away_since_ms, row.asked) = (online_ms, None, None, None);

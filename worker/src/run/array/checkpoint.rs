@@ -75,7 +75,7 @@ impl Checkpoints {
             attempt: array.attempt,
             folder: checkpoint.folder.clone(),
             gang: array.spec.gang,
-            stores: !array.copy,
+            stores: !array.copy || array.replaces,
             newest: Mutex::new(checkpoint.sets.iter().copied().collect()),
             watches: Mutex::default(),
         });
