@@ -10,6 +10,8 @@ macro_rules! on_path {
             #[cfg(target_arch = "x86_64")]
             Path::Avx512($isa) => $do,
             #[cfg(target_arch = "x86_64")]
+            Path::Avx512Bw($isa) => $do,
+            #[cfg(target_arch = "x86_64")]
             Path::Avx2($isa) => $do,
             #[cfg(target_arch = "aarch64")]
             Path::Neon($isa) => $do,
@@ -38,7 +40,9 @@ pub(crate) use team::Team;
 #[derive(Debug, Clone, Copy)]
 enum Path {
     #[cfg(target_arch = "x86_64")]
-    Avx512(isa::avx512::Avx512),
+    Avx512(isa::avx512::Avx512<true>),
+    #[cfg(target_arch = "x86_64")]
+    Avx512Bw(isa::avx512::Avx512<false>),
     #[cfg(target_arch = "x86_64")]
     Avx2(isa::avx2::Avx2),
     #[cfg(target_arch = "aarch64")]
@@ -59,6 +63,8 @@ impl Fast {
         let mut paths: Vec<Path> = Vec::new();
         #[cfg(target_arch = "x86_64")]
         paths.extend(isa::avx512::Avx512::detect().map(Path::Avx512));
+        #[cfg(target_arch = "x86_64")]
+        paths.extend(isa::avx512::Avx512::detect().map(Path::Avx512Bw));
         #[cfg(target_arch = "x86_64")]
         paths.extend(isa::avx2::Avx2::detect().map(Path::Avx2));
         #[cfg(target_arch = "aarch64")]

@@ -17,6 +17,8 @@ pub(super) mod avx2;
 pub(super) mod avx512;
 #[cfg(target_arch = "aarch64")]
 pub(super) mod neon;
+#[cfg(target_arch = "x86_64")]
+mod x86;
 
 /// Words of the inner product at a time: 16 columns of them are 8 KiB, 32 are 16, and stay in L1.
 pub(super) const DEPTH: usize = 128;

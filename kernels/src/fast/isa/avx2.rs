@@ -14,6 +14,7 @@ use std::arch::x86_64::*;
 
 use matrixai_protocol::philox::GOLDEN;
 
+use super::x86::Level;
 use super::{Arithmetic, BYTES, FUSED, Isa, LINE, PITCH, ROUNDED, Strip};
 use crate::cpu::activate;
 use crate::fill::{MULTIPLIER_A, MULTIPLIER_B, Tensor, to_bytes, to_float};
@@ -31,9 +32,7 @@ pub(in crate::fast) struct Avx2(());
 
 impl Avx2 {
     pub(in crate::fast) fn detect() -> Option<Self> {
-        let has =
-            is_x86_feature_detected!("avx2") && is_x86_feature_detected!("fma") && is_x86_feature_detected!("bmi2");
-        has.then_some(Self(()))
+        Level::Avx2.is_detected().then_some(Self(()))
     }
 }
 
@@ -72,7 +71,7 @@ impl Isa for Avx2 {
 
     fn pack_b(self, rows: &[i8], k: usize, panel: &mut [u32]) {
         // SAFETY: see above.
-        unsafe { pack_b(rows, k, panel) }
+        unsafe { pack_b::<COLUMNS>(rows, k, panel) }
     }
 
     fn multiply(self, arithmetic: Arithmetic, strip: &Strip<'_>, c: &mut [u32]) {
@@ -211,7 +210,7 @@ fn tile<const ROWS: usize, const ARITHMETIC: u8>(
 
 /// Plain code, that the compiler makes vectors of.
 #[target_feature(enable = "avx2")]
-fn pack_a(bytes: &[i8], words: &mut [u32; PITCH]) {
+pub(super) fn pack_a(bytes: &[i8], words: &mut [u32; PITCH]) {
     let word = |low: i8, high: i8| u32::from(i16::from(low) as u16) | u32::from(i16::from(high) as u16) << 16;
     let (pairs, last) = bytes.as_chunks::<2>();
     for (out, &[low, high]) in words.iter_mut().zip(pairs) {
@@ -222,16 +221,16 @@ fn pack_a(bytes: &[i8], words: &mut [u32; PITCH]) {
     }
 }
 
-/// 8 rows by 32 bytes at a time, turned and widened.
+/// 8 rows by 32 bytes at a time, turned and widened. AVX-512 without VNNI uses this too, with its wider panels.
 #[target_feature(enable = "avx2")]
 #[allow(unsafe_code)]
-fn pack_b(rows: &[i8], k: usize, panel: &mut [u32]) {
+pub(super) fn pack_b<const PANEL_COLUMNS: usize>(rows: &[i8], k: usize, panel: &mut [u32]) {
     // Bytes 0 and 1, or 2 and 3, of every lane to the upper halves of 16 bits, from where a shift widens them.
     let first = _mm256_set1_epi32(0x01ff_00ff);
     let second = _mm256_set1_epi32(0x03ff_02ff);
     let lane = _mm256_setr_epi32(0, 0x0404_0404, 0x0808_0808, 0x0c0c_0c0c, 0, 0x0404_0404, 0x0808_0808, 0x0c0c_0c0c);
     let (first, second) = (_mm256_or_si256(first, lane), _mm256_or_si256(second, lane));
-    for (block, words) in panel.chunks_mut(WIDTH / 2 * COLUMNS).enumerate() {
+    for (block, words) in panel.chunks_mut(WIDTH / 2 * PANEL_COLUMNS).enumerate() {
         let from = block * WIDTH;
         for (rows, group) in rows.chunks(LANES * k).zip(0..) {
             let mut lanes = [_mm256_setzero_si256(); LANES];
@@ -246,7 +245,7 @@ fn pack_b(rows: &[i8], k: usize, panel: &mut [u32]) {
             }
             let widened = turn(lanes)
                 .map(|four| [first, second].map(|order| _mm256_srai_epi16::<8>(_mm256_shuffle_epi8(four, order))));
-            for (words, pairs) in words.as_chunks_mut::<COLUMNS>().0.iter_mut().zip(widened.as_flattened()) {
+            for (words, pairs) in words.as_chunks_mut::<PANEL_COLUMNS>().0.iter_mut().zip(widened.as_flattened()) {
                 store(&mut words.as_chunks_mut().0[group], *pairs);
             }
         }
@@ -424,4 +423,29 @@ fn peak<const ARITHMETIC: u8>(steps: u64) -> u64 {
     }
     std::hint::black_box(sums);
     steps * (CHAINS * LANES * 2) as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The layout that AVX-512 without VNNI multiplies, checked on processors that cannot run that product.
+    #[test]
+    #[allow(unsafe_code, clippy::print_stderr)]
+    fn panels_of_32_columns_hold_widened_pairs() {
+        const WIDE: usize = 32;
+        if Avx2::detect().is_none() {
+            return eprintln!("SKIPPED: this processor has no AVX2");
+        }
+        for (columns, k) in [(1, 1), (32, 64), (17, 33), (31, 95), (25usize, 258usize)] {
+            let rows: Vec<i8> = (0..columns * k).map(|at| (at.wrapping_mul(2_654_435_761) >> 7) as i8).collect();
+            let mut panel = vec![0; k.div_ceil(2) * WIDE];
+            // SAFETY: AVX2 was detected above.
+            unsafe { pack_b::<WIDE>(&rows, k, &mut panel) };
+            for (column, row) in rows.chunks(k).enumerate() {
+                let packed = (0..k).map(|q| (panel[q / 2 * WIDE + column] >> (q % 2 * 16)) as i16);
+                assert!(packed.eq(row.iter().map(|&byte| i16::from(byte))), "column {column} of {columns}, k = {k}");
+            }
+        }
+    }
 }

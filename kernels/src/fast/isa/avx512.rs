@@ -1,4 +1,7 @@
-//! AVX-512 with VNNI: Intel's servers since 2019 (Cascade Lake), AMD's since 2022 (Zen 4).
+//! AVX-512: Intel's servers since 2017 (Skylake), with VNNI since 2019 (Cascade Lake), and AMD's since 2022 (Zen 4).
+//!
+//! Only products of bytes need VNNI. Without it they are packed as for AVX2 and multiplied by `vpmaddwd`, at a quarter of the
+//! roofline below. Floats, fills, digests and the memory walk are the same code on both kinds of processor.
 //!
 //! `vpdpbusd` adds four products of an unsigned and a signed byte to each of 16 sums, exactly, modulo 2^32. B is packed
 //! plus 128, which makes it unsigned, and the sums of a row start at -128 times the sum of A's row: (b + 128) * a - 128 * a.
@@ -9,13 +12,17 @@
 //! Roofline of a core with two 512-bit multipliers at f GHz: bytes 256f Gop/s (2 * 16 * 4 * 2), floats fused 64f Gflop/s,
 //! unfused 32f on Intel, whose additions need the same two ports. With one multiplier, or Zen 4's halves, it is half.
 
+mod products;
+
 use std::arch::x86_64::*;
 
 use matrixai_protocol::philox::GOLDEN;
 
-use super::{Arithmetic, BYTES, FUSED, Isa, LINE, PITCH, ROUNDED, Strip};
+use super::x86::Level;
+use super::{Arithmetic, BYTES, FUSED, Isa, PITCH, ROUNDED, Strip, avx2};
 use crate::cpu::activate;
 use crate::fill::{MULTIPLIER_A, MULTIPLIER_B, Tensor};
+use products::{bw, vnni};
 
 /// Lanes of 32 bits in a vector.
 const LANES: usize = 16;
@@ -24,28 +31,24 @@ const COLUMNS: usize = LANES * VECTORS;
 /// Bytes in a vector.
 const WIDTH: usize = 64;
 
-/// Proof that this processor has AVX-512 (F, BW, DQ, VL), VNNI and BMI2.
+/// Proof that this processor has AVX-512 (F, BW, DQ, VL), AVX2, FMA and BMI2, and VNNI if the parameter is true.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::fast) struct Avx512(());
+pub(in crate::fast) struct Avx512<const VNNI: bool>(());
 
-impl Avx512 {
+impl<const VNNI: bool> Avx512<VNNI> {
     pub(in crate::fast) fn detect() -> Option<Self> {
-        let has = is_x86_feature_detected!("avx512f")
-            && is_x86_feature_detected!("avx512bw")
-            && is_x86_feature_detected!("avx512dq")
-            && is_x86_feature_detected!("avx512vl")
-            && is_x86_feature_detected!("avx512vnni")
-            && is_x86_feature_detected!("bmi2");
-        has.then_some(Self(()))
+        let level = if VNNI { Level::Avx512Vnni } else { Level::Avx512 };
+        level.is_detected().then_some(Self(()))
     }
 }
 
 // SAFETY of every call below: `detect` is the only way to an `Avx512`, and found the features that they are compiled for.
+// The functions that are compiled for VNNI (`pack_a` and the module `vnni`) are called only where `VNNI` is true.
 #[allow(unsafe_code)]
-impl Isa for Avx512 {
-    const NAME: &'static str = "avx512";
+impl<const VNNI: bool> Isa for Avx512<VNNI> {
+    const NAME: &'static str = if VNNI { "avx512" } else { "avx512bw" };
     const COLUMNS: usize = COLUMNS;
-    const WORD_BYTES: usize = 4;
+    const WORD_BYTES: usize = if VNNI { 4 } else { 2 };
 
     fn fill_bytes(self, tensor: &Tensor, number: u64, out: &mut [[i8; 16]]) {
         // SAFETY: see above.
@@ -69,21 +72,28 @@ impl Isa for Avx512 {
 
     fn pack_a(self, bytes: &[i8], words: &mut [u32; PITCH]) -> u32 {
         // SAFETY: see above.
-        unsafe { pack_a(bytes, words) }
+        unsafe {
+            if VNNI {
+                return pack_a(bytes, words);
+            }
+            avx2::pack_a(bytes, words);
+        }
+        0
     }
 
     fn pack_b(self, rows: &[i8], k: usize, panel: &mut [u32]) {
         // SAFETY: see above.
-        unsafe { pack_b(rows, k, panel) }
+        unsafe { if VNNI { pack_b(rows, k, panel) } else { avx2::pack_b::<COLUMNS>(rows, k, panel) } }
     }
 
     fn multiply(self, arithmetic: Arithmetic, strip: &Strip<'_>, c: &mut [u32]) {
         // SAFETY: see above.
         unsafe {
             match arithmetic {
-                Arithmetic::Bytes => multiply::<BYTES>(strip, c),
-                Arithmetic::Rounded => multiply::<ROUNDED>(strip, c),
-                Arithmetic::Fused => multiply::<FUSED>(strip, c),
+                Arithmetic::Bytes if VNNI => vnni::multiply::<BYTES>(strip, c),
+                Arithmetic::Bytes => bw::multiply::<BYTES>(strip, c),
+                Arithmetic::Rounded => bw::multiply::<ROUNDED>(strip, c),
+                Arithmetic::Fused => bw::multiply::<FUSED>(strip, c),
             }
         }
     }
@@ -103,9 +113,10 @@ impl Isa for Avx512 {
         // SAFETY: see above.
         unsafe {
             match arithmetic {
-                Arithmetic::Bytes => peak::<BYTES>(steps) * 4,
-                Arithmetic::Rounded => peak::<ROUNDED>(steps),
-                Arithmetic::Fused => peak::<FUSED>(steps),
+                Arithmetic::Bytes if VNNI => vnni::peak::<BYTES>(steps) * 4,
+                Arithmetic::Bytes => bw::peak::<BYTES>(steps) * 2,
+                Arithmetic::Rounded => bw::peak::<ROUNDED>(steps),
+                Arithmetic::Fused => bw::peak::<FUSED>(steps),
             }
         }
     }
@@ -130,85 +141,6 @@ fn store(words: &mut [u32; LANES], value: __m512i) {
 #[target_feature(enable = "avx512f,bmi2")]
 fn run<R>(work: impl FnOnce() -> R) -> R {
     work()
-}
-
-/// What the arithmetic does with one word of A, 16 of B and their sums.
-#[inline]
-#[target_feature(enable = "avx512f,avx512vnni")]
-fn step<const ARITHMETIC: u8>(sum: __m512i, a: __m512i, b: __m512i) -> __m512i {
-    let (floats, x, y) = (_mm512_castsi512_ps(sum), _mm512_castsi512_ps(a), _mm512_castsi512_ps(b));
-    match ARITHMETIC {
-        BYTES => _mm512_dpbusd_epi32(sum, b, a),
-        FUSED => _mm512_castps_si512(_mm512_fmadd_ps(x, y, floats)),
-        _ => _mm512_castps_si512(_mm512_add_ps(floats, _mm512_mul_ps(x, y))),
-    }
-}
-
-#[target_feature(enable = "avx512f,avx512vnni")]
-fn multiply<const ARITHMETIC: u8>(strip: &Strip<'_>, c: &mut [u32]) {
-    let (mut a, mut c) = (strip.a, c);
-    let b = strip.b.as_chunks::<COLUMNS>().0;
-    let mut ahead = strip.next.chunks(b.len() * LINE);
-    // Smaller tiles for the last rows.
-    loop {
-        let next = ahead.next().unwrap_or_default();
-        let rows = if let Some(a) = a.first_chunk() {
-            tile::<12, ARITHMETIC>(a, b, c, strip, next)
-        } else if let Some(a) = a.first_chunk() {
-            tile::<8, ARITHMETIC>(a, b, c, strip, next)
-        } else if let Some(a) = a.first_chunk() {
-            tile::<4, ARITHMETIC>(a, b, c, strip, next)
-        } else if let Some(a) = a.first_chunk() {
-            tile::<1, ARITHMETIC>(a, b, c, strip, next)
-        } else {
-            return;
-        };
-        a = &a[rows..];
-        c = &mut c[rows * strip.stride..];
-    }
-}
-
-/// Returns how many rows it did.
-#[inline]
-#[target_feature(enable = "avx512f,avx512vnni")]
-#[allow(unsafe_code)]
-fn tile<const ROWS: usize, const ARITHMETIC: u8>(
-    a: &[[u32; PITCH]; ROWS],
-    b: &[[u32; COLUMNS]],
-    c: &mut [u32],
-    strip: &Strip<'_>,
-    next: &[u32],
-) -> usize {
-    let mut sums = [[_mm512_setzero_si512(); VECTORS]; ROWS];
-    for (row, sums) in sums.iter_mut().enumerate() {
-        let words = c[row * strip.stride + strip.column..][..COLUMNS].as_chunks().0;
-        *sums = [load(&words[0]), load(&words[1])];
-    }
-    // One line a step, as long as there are any; then the same one again, which costs next to nothing.
-    // An empty slice points at no page, and some processors walk the page tables for every prefetch of that.
-    let (next, pace) = if next.is_empty() { (strip.b.as_ptr(), 0) } else { (next.as_ptr(), LINE) };
-    // Never more than a row of A has: that spares the loop its checks.
-    for (q, b) in b.iter().take(PITCH).enumerate() {
-        // SAFETY: a prefetch reads nothing that the program sees, from whatever address. (Newer compilers know.)
-        #[allow(unused_unsafe)]
-        unsafe {
-            _mm_prefetch::<_MM_HINT_T1>(next.wrapping_add(q * pace).cast())
-        };
-        let b = b.as_chunks().0;
-        let b: [__m512i; VECTORS] = [load(&b[0]), load(&b[1])];
-        for row in 0..ROWS {
-            let a = _mm512_set1_epi32(a[row][q] as i32);
-            for vector in 0..VECTORS {
-                sums[row][vector] = step::<ARITHMETIC>(sums[row][vector], a, b[vector]);
-            }
-        }
-    }
-    for (row, sums) in sums.iter().enumerate() {
-        let words = c[row * strip.stride + strip.column..][..COLUMNS].as_chunks_mut().0;
-        store(&mut words[0], sums[0]);
-        store(&mut words[1], sums[1]);
-    }
-    ROWS
 }
 
 #[target_feature(enable = "avx512f,avx512bw,avx512vl,avx512vnni")]
@@ -396,23 +328,4 @@ fn row_digest(row: u64, column: u64, values: &[u32]) -> u64 {
     let sum = _mm512_reduce_add_epi64(_mm512_add_epi64(sums[0], sums[1])) as u64;
     let done = (values.len() - rest.len()) as u64;
     sum.wrapping_add(crate::digest::of_words(row, column.wrapping_add(done), rest))
-}
-
-/// Sums of the register loops: more than two multipliers have in flight. Every product is with a sum, so that none can be
-/// moved out of the loop.
-const CHAINS: usize = 24;
-
-/// Returns the operations on floats; on bytes they are four times as many.
-#[target_feature(enable = "avx512f,avx512vnni")]
-fn peak<const ARITHMETIC: u8>(steps: u64) -> u64 {
-    // As floats small enough that the sums neither overflow nor vanish.
-    let factor = _mm512_castps_si512(_mm512_set1_ps(std::hint::black_box(1e-9)));
-    let mut sums = [_mm512_castps_si512(_mm512_set1_ps(1.0)); CHAINS];
-    for _ in 0..steps {
-        for sum in &mut sums {
-            *sum = step::<ARITHMETIC>(*sum, *sum, factor);
-        }
-    }
-    std::hint::black_box(sums);
-    steps * (CHAINS * LANES * 2) as u64
 }
