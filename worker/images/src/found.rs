@@ -2,12 +2,11 @@
 
 use crate::{
     archive,
-    credentials::{self, Credentials},
-    digest::{self, Digest},
+    digest::Digest,
     error::{ImageError, fail},
     files::Section,
-    http::Http,
-    manifest::{self, Configuration, Defaults, LayerName, Part, Resolved},
+    lookup::{Described, Lookup, Visibility},
+    manifest::{Configuration, Defaults, LayerName},
     name::{ImageName, Repository},
     registry::Registry,
 };
@@ -32,9 +31,9 @@ pub struct FoundImage {
     /// Of the platform's manifest in a registry, of the configuration in an archive.
     pub digest: Digest,
     pub repository: Option<Repository>,
-    /// It was read without credentials and its registry has a public address, so any machine can pull it.
+    /// It can be read without credentials and its registry has a public address, so any machine can pull it.
     pub public: bool,
-    /// It was read from a registry without credentials.
+    /// It is in a registry that has not asked for credentials. Where a rate limit hides whether it would, `public` is false.
     pub anonymous: bool,
     /// The archive or folder, if it is one.
     pub file: Option<PathBuf>,
@@ -53,9 +52,14 @@ impl FoundImage {
     /// Of several platforms, Linux on `architecture` is taken; a single image is answered whatever its architecture. A registry is
     /// asked anonymously first, then with what `docker login` or `podman login` has stored.
     pub fn find(name: &str, base: &Path, architecture: &str) -> Result<Self, ImageError> {
+        Self::find_with(name, base, architecture, &Lookup::default())
+    }
+
+    /// The same, with the caller's cache and pauses.
+    pub fn find_with(name: &str, base: &Path, architecture: &str, lookup: &Lookup) -> Result<Self, ImageError> {
         match locate(name, base)? {
             Some((path, tag)) => Self::in_file(path, tag, architecture),
-            None => Self::in_registry(&ImageName::parse(name.trim_start_matches("docker://"))?, architecture),
+            None => Self::in_registry(&ImageName::parse(name.trim_start_matches("docker://"))?, architecture, lookup),
         }
     }
 
@@ -73,25 +77,14 @@ impl FoundImage {
         Ok(Self { file: Some(path), ..Self::new(configuration, Source::Files(sections)) })
     }
 
-    fn in_registry(name: &ImageName, architecture: &str) -> Result<Self, ImageError> {
-        let connect = |credentials: Option<Credentials>| Registry::new(&name.repository, Http::free(), credentials);
-        let mut registry = connect(None)?;
-        let (image, anonymous) = match describe(&registry, name, architecture) {
-            Err(refusal) if registry.has_denied() => {
-                let stored = credentials::find(&credentials::files(), &name.repository)
-                    .map_err(|error| ImageError(format!("{refusal}; and {error}")))?;
-                registry = connect(Some(stored.ok_or(refusal)?))?;
-                (describe(&registry, name, architecture)?, false)
-            }
-            described => (described?, true),
-        };
-        let (digest, image) = image;
+    fn in_registry(name: &ImageName, architecture: &str, lookup: &Lookup) -> Result<Self, ImageError> {
+        let Described { registry, digest, image, visibility } = lookup.describe(name, architecture)?;
         Ok(Self {
             digest,
             repository: Some(name.repository.clone()),
-            public: anonymous && registry.is_public(),
-            anonymous,
-            ..Self::new(image.configuration, Source::Registry(registry.clone(), image.blobs))
+            public: visibility == Visibility::Public && registry.is_public(),
+            anonymous: visibility != Visibility::Private,
+            ..Self::new(image.configuration, Source::Registry(registry, image.blobs))
         })
     }
 
@@ -154,17 +147,4 @@ fn locate<'a>(name: &'a str, base: &Path) -> Result<Option<(PathBuf, Option<&'a 
         Some(path) => fail!("{} does not exist: check the path, or write it with `docker save`", path.display()),
         None => Ok(None),
     }
-}
-
-/// The image, and its manifest's digest.
-fn describe(registry: &Registry, name: &ImageName, architecture: &str) -> Result<(Digest, Resolved), ImageError> {
-    let top = match &name.digest {
-        Some(digest) => digest::verify(registry.manifest(&digest::text(digest))?, digest)?,
-        None => registry.manifest(&name.tag)?,
-    };
-    let image = manifest::resolve(manifest::parse(&top, "manifest")?, architecture, |part, digest| match part {
-        Part::Manifest => registry.manifest(&digest::text(digest)),
-        Part::Configuration => registry.config(digest),
-    })?;
-    Ok((image.manifest.unwrap_or_else(|| digest::of(&top)), image))
 }

@@ -4,6 +4,7 @@ use crate::{
     error::{ImageError, fail, quoted},
     name::is_loopback,
     network::{Network, closed_networks},
+    retry::{Cause, Failure},
 };
 use std::{
     io,
@@ -52,6 +53,12 @@ pub(crate) struct Guard {
     pub(crate) exempt: Vec<(String, u16)>,
 }
 
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Method {
+    Get,
+    Head,
+}
+
 pub(crate) struct Answer {
     pub(crate) response: Response<Body>,
     /// It comes from the origin that was asked, and not from one that this redirected to.
@@ -70,16 +77,20 @@ impl Http {
         Self { direct: agent.clone(), outward: agent }
     }
 
-    pub(crate) fn get(
+    pub(crate) fn request(
         &self,
+        method: Method,
         first: &Uri,
         authorization: Option<&str>,
         headers: &[(&str, &str)],
-    ) -> Result<Answer, ImageError> {
+    ) -> Result<Answer, Failure> {
         let mut url = first.clone();
         for _ in 0..=REDIRECTS_MAX {
             let own = url.scheme() == first.scheme() && endpoint(&url) == endpoint(first);
-            let mut call = self.agent(&url).get(&url);
+            let mut call = match method {
+                Method::Get => self.agent(&url).get(&url),
+                Method::Head => self.agent(&url).head(&url),
+            };
             for (name, value) in headers.iter().copied().chain(Some("authorization").zip(authorization.filter(|_| own)))
             {
                 call = call.header(name, value);
@@ -93,7 +104,7 @@ impl Http {
         fail!("{} redirects more than {REDIRECTS_MAX} times: tell its operator", host(first))
     }
 
-    pub(crate) fn post(&self, url: &Uri, form: &[(&str, &str)]) -> Result<Response<Body>, ImageError> {
+    pub(crate) fn post(&self, url: &Uri, form: &[(&str, &str)]) -> Result<Response<Body>, Failure> {
         self.agent(url).post(url).send_form(form.iter().copied()).map_err(|error| unreachable(url, &error))
     }
 
@@ -181,12 +192,26 @@ fn config(proxy: Option<Proxy>) -> Config {
         .build()
 }
 
-fn unreachable(url: &Uri, error: &ureq::Error) -> ImageError {
+fn unreachable(url: &Uri, error: &ureq::Error) -> Failure {
     let (host, port) = endpoint(url);
     let why = match error {
         ureq::Error::Io(error) if error.kind() == io::ErrorKind::PermissionDenied => error.to_string(),
         ureq::Error::BadUri(_) | ureq::Error::Http(_) => "its address or the credentials are malformed".to_owned(),
         error => format!("{error}; check the image's name and the network"),
     };
-    ImageError(format!("{} cannot be reached: {why}", quoted(format!("{host}:{port}"))))
+    let cause = match error {
+        // The guard refuses with the first kind, and rustls reports a bad certificate with the second.
+        ureq::Error::Io(error)
+            if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidData) =>
+        {
+            Cause::Permanent
+        }
+        ureq::Error::Io(_)
+        | ureq::Error::Timeout(_)
+        | ureq::Error::HostNotFound
+        | ureq::Error::ConnectionFailed
+        | ureq::Error::ConnectProxyFailed(_) => Cause::Connection,
+        _ => Cause::Permanent,
+    };
+    Failure::new(cause, format!("{} cannot be reached: {why}", quoted(format!("{host}:{port}"))))
 }

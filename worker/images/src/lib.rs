@@ -3,17 +3,20 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests may unwrap"))]
 
 mod archive;
+mod cache;
 mod credentials;
 mod digest;
 mod error;
 mod files;
 mod found;
 mod http;
+mod lookup;
 mod manifest;
 mod name;
 mod network;
 mod puller;
 mod registry;
+mod retry;
 mod stream;
 mod tree;
 mod unpack;
@@ -21,10 +24,12 @@ mod unpack;
 pub use digest::Digest;
 pub use error::ImageError;
 pub use found::FoundImage;
+pub use lookup::Lookup;
 pub use manifest::{Defaults, LayerName};
 pub use name::Repository;
 pub use network::{Network, closed_networks};
 pub use puller::Puller;
+pub use retry::{Pause, is_transient};
 pub use unpack::{Unpacking, unpack};
 
 /// The same cases in every run.

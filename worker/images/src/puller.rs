@@ -6,7 +6,8 @@ use crate::{
     http::{self, Guard, Http},
     name::{self, Repository},
     network::Network,
-    registry::Registry,
+    registry::{Patience, Registry},
+    retry::Pause,
 };
 use std::io::Read;
 
@@ -15,6 +16,7 @@ use std::io::Read;
 pub struct Puller {
     registries: Vec<String>,
     guard: Guard,
+    pause: Pause,
 }
 
 impl Puller {
@@ -28,10 +30,17 @@ impl Puller {
             // Whoever controls a name could point it anywhere; an address is the owner's own word.
             .filter(|(host, _)| host == "localhost" || name::address(host).is_some())
             .collect();
-        Self { registries, guard: Guard { open: open.to_vec(), exempt } }
+        Self { registries, guard: Guard { open: open.to_vec(), exempt }, pause: Pause::default() }
+    }
+
+    /// The same puller with another way to wait between retries.
+    #[must_use]
+    pub fn pausing(&self, pause: Pause) -> Self {
+        Self { pause, ..self.clone() }
     }
 
     /// The first `bytes` bytes of a blob, resumed where a connection breaks. They are not hashed: [`crate::unpack`] does that.
+    /// Transient failures are retried while the blob is read, and [`crate::is_transient`] recognises the error if they last.
     ///
     /// # Errors
     /// If the registry is not listed, the name is malformed, the registry refuses, or a connection would go to a closed network.
@@ -47,6 +56,7 @@ impl Puller {
             fail!("this machine does not pull from {}: its owner has not listed that registry", quoted(&registry));
         }
         let repository = Repository { registry, name: repository.name.clone() };
-        Registry::new(&repository, Http::guarded(self.guard.clone()), None)?.blob(digest, bytes)
+        let http = Http::guarded(self.guard.clone());
+        Registry::new(&repository, http, None, self.pause.clone(), Patience::Full)?.blob(digest, bytes)
     }
 }

@@ -4,9 +4,10 @@ use crate::{
     credentials::Credentials,
     digest::{self, Digest},
     error::{ImageError, fail},
-    http::{self, Answer, Http},
+    http::{self, Answer, Http, Method},
     manifest::DOCUMENT_BYTES_MAX,
     name::Repository,
+    retry::{self, Backoff, Cause, Failure, Pause, RETRIES_MAX},
 };
 use std::{
     collections::BTreeMap,
@@ -15,6 +16,7 @@ use std::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
+    time::SystemTime,
 };
 use ureq::{
     Body,
@@ -23,27 +25,37 @@ use ureq::{
 
 const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, \
     application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.docker.distribution.manifest.v2+json";
-/// For one blob.
-const RESUMPTIONS_MAX: u32 = 5;
+/// Retries of a user's request to a host that has never answered, whose name is probably mistyped.
+const UNREACHED_RETRIES_MAX: u32 = 2;
 
 pub(crate) struct Registry {
     repository: Repository,
     http: Http,
     credentials: Option<Credentials>,
+    pause: Pause,
+    patience: Patience,
     /// The header that was last accepted.
     authorization: Mutex<Option<String>>,
-    /// It has answered something that other credentials might change.
-    denied: AtomicBool,
+    has_answered: AtomicBool,
+}
+
+/// Which transient failures are retried when an image's description is read. Downloads of layers retry all of them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Patience {
+    Full,
+    /// The caller may have credentials, which are quicker to try than a rate limit is to wait for.
+    ExceptRateLimit,
 }
 
 /// A blob's bytes, over as many connections as it takes.
 struct Download {
     registry: Arc<Registry>,
     digest: Digest,
-    body: Box<dyn Read + Send>,
+    /// The open connection, or why there is none.
+    body: Result<Box<dyn Read + Send>, Failure>,
     read_bytes: u64,
     bytes: u64,
-    resumptions: u32,
+    backoff: Backoff,
 }
 
 impl Registry {
@@ -51,39 +63,85 @@ impl Registry {
         repository: &Repository,
         http: Http,
         credentials: Option<Credentials>,
+        pause: Pause,
+        patience: Patience,
     ) -> Result<Arc<Self>, ImageError> {
         repository.check()?;
-        let repository = repository.clone();
-        Ok(Arc::new(Self { repository, http, credentials, authorization: Mutex::default(), denied: false.into() }))
-    }
-
-    pub(crate) fn has_denied(&self) -> bool {
-        self.denied.load(Ordering::Relaxed)
+        let (repository, authorization) = (repository.clone(), Mutex::default());
+        Ok(Arc::new(Self { repository, http, credentials, pause, patience, authorization, has_answered: false.into() }))
     }
 
     pub(crate) fn is_public(&self) -> bool {
         self.url("").is_ok_and(|url| http::is_public(&url))
     }
 
+    /// The digest that a tag or digest stands for, by a HEAD request, which Docker Hub does not count as a pull. None if the
+    /// registry does not tell: some refuse HEAD, so only a GET can show that the image is private or absent.
+    pub(crate) fn manifest_digest(&self, version: &str) -> Result<Option<Digest>, Failure> {
+        match self.retrying(|| self.request(Method::Head, "manifests", version, &[("accept", MANIFEST_TYPES)])) {
+            Ok(response) => Ok(http::header(&response, "docker-content-digest").and_then(|it| digest::parse(it).ok())),
+            Err(failure) if failure.is_transient() => Err(failure),
+            Err(_) => Ok(None),
+        }
+    }
+
     /// By tag or digest. It is not verified here.
-    pub(crate) fn manifest(&self, version: &str) -> Result<Vec<u8>, ImageError> {
-        self.document(self.get("manifests", version, &[("accept", MANIFEST_TYPES)])?)
+    pub(crate) fn manifest(&self, version: &str) -> Result<Vec<u8>, Failure> {
+        self.retrying(|| {
+            self.document(self.request(Method::Get, "manifests", version, &[("accept", MANIFEST_TYPES)])?)
+        })
     }
 
     /// It is not verified here.
-    pub(crate) fn config(&self, digest: &Digest) -> Result<Vec<u8>, ImageError> {
-        self.document(self.get("blobs", &digest::text(digest), &[])?)
+    pub(crate) fn config(&self, digest: &Digest) -> Result<Vec<u8>, Failure> {
+        self.retrying(|| self.document(self.request(Method::Get, "blobs", &digest::text(digest), &[])?))
     }
 
+    /// Succeeds if this client may read the blob. It asks with GET, as a worker would, and does not read the body.
+    pub(crate) fn has_blob(&self, digest: &Digest) -> Result<(), Failure> {
+        self.retrying(|| self.tail(digest, 0)).map(drop)
+    }
+
+    /// Fails only for a permanent reason. Transient failures are retried when the blob is read.
     pub(crate) fn blob(self: &Arc<Self>, digest: &Digest, bytes: u64) -> Result<Box<dyn Read + Send>, ImageError> {
-        let body = self.tail(digest, 0)?;
-        Ok(Box::new(Download { registry: self.clone(), digest: *digest, body, read_bytes: 0, bytes, resumptions: 0 }))
+        let body = match self.tail(digest, 0) {
+            Err(failure) if !failure.is_transient() => return Err(failure.error),
+            body => body,
+        };
+        let (registry, backoff) = (self.clone(), Backoff::default());
+        Ok(Box::new(Download { registry, digest: *digest, body, read_bytes: 0, bytes, backoff }))
     }
 
-    fn tail(&self, digest: &Digest, from: u64) -> Result<Box<dyn Read + Send>, ImageError> {
+    /// Makes the pause that a first failure calls for. Returns false if no retry is to be made.
+    pub(crate) fn wait_after(&self, failure: &Failure) -> bool {
+        Backoff::default().wait(failure, RETRIES_MAX, &self.pause)
+    }
+
+    fn retrying<T>(&self, attempt: impl Fn() -> Result<T, Failure>) -> Result<T, Failure> {
+        let mut backoff = Backoff::default();
+        loop {
+            let failure = match attempt() {
+                Ok(done) => return Ok(done),
+                Err(failure) => failure,
+            };
+            let retries_max = if failure.cause == Cause::RateLimit && self.patience == Patience::ExceptRateLimit {
+                0
+            } else if self.has_answered.load(Ordering::Relaxed) {
+                RETRIES_MAX
+            } else {
+                UNREACHED_RETRIES_MAX
+            };
+            if !backoff.wait(&failure, retries_max, &self.pause) {
+                return Err(failure);
+            }
+        }
+    }
+
+    fn tail(&self, digest: &Digest, from: u64) -> Result<Box<dyn Read + Send>, Failure> {
         let range = format!("bytes={from}-");
         let headers = [("range", range.as_str())];
-        let response = self.get("blobs", &digest::text(digest), if from == 0 { &[] } else { &headers })?;
+        let response =
+            self.request(Method::Get, "blobs", &digest::text(digest), if from == 0 { &[] } else { &headers })?;
         let start = match response.status().as_u16() {
             206 => http::header(&response, "content-range")
                 .and_then(|range| range.strip_prefix("bytes ")?.split('-').next()?.parse::<u64>().ok()),
@@ -96,27 +154,35 @@ impl Registry {
         // A server that knows no ranges begins again.
         match io::copy(&mut body.by_ref().take(known_bytes), &mut io::sink()) {
             Ok(skipped) if skipped == known_bytes => Ok(Box::new(body)),
-            _ => fail!("the connection to {} broke again: try later", self.repository.registry),
+            Ok(_) => Err(self.broken("the registry sends no more")),
+            Err(error) => Err(self.broken(error)),
         }
     }
 
-    fn get(&self, kind: &str, version: &str, headers: &[(&str, &str)]) -> Result<Response<Body>, ImageError> {
+    fn request(
+        &self,
+        method: Method,
+        kind: &str,
+        version: &str,
+        headers: &[(&str, &str)],
+    ) -> Result<Response<Body>, Failure> {
         let url = self.url(&format!("{kind}/{version}"))?;
         let held = || self.authorization.lock().unwrap_or_else(PoisonError::into_inner);
         let known = held().clone();
-        let Answer { mut response, own } = self.http.get(&url, known.as_deref(), headers)?;
+        let Answer { mut response, own } = self.http.request(method, &url, known.as_deref(), headers)?;
+        self.has_answered.store(true, Ordering::Relaxed);
         // Also when a token has run out. Another host's challenge is not answered: it could ask for the password.
         if own
             && response.status() == 401
             && let Some(fresh) = self.authorize(&url, &response)?
         {
-            response = self.http.get(&url, Some(&fresh), headers)?.response;
+            response = self.http.request(method, &url, Some(&fresh), headers)?.response;
             *held() = Some(fresh);
         }
         self.accepted(response, version)
     }
 
-    fn authorize(&self, url: &Uri, refusal: &Response<Body>) -> Result<Option<String>, ImageError> {
+    fn authorize(&self, url: &Uri, refusal: &Response<Body>) -> Result<Option<String>, Failure> {
         let basic = match &self.credentials {
             Some(Credentials::Basic(encoded)) => Some(format!("Basic {encoded}")),
             Some(Credentials::Refresh(_)) | None => None,
@@ -137,7 +203,7 @@ impl Registry {
             let query: Vec<_> = fields.iter().map(|(name, value)| format!("{name}={}", escaped(value))).collect();
             let joint = if realm.contains('?') { '&' } else { '?' };
             let realm = http::follow(url, &format!("{realm}{joint}{}", query.join("&")))?;
-            self.http.get(&realm, basic.as_deref(), &[])?.response
+            self.http.request(Method::Get, &realm, basic.as_deref(), &[])?.response
         };
         if matches!(response.status().as_u16(), 400..=404) {
             return Ok(None);
@@ -151,34 +217,55 @@ impl Registry {
         }
     }
 
-    fn accepted(&self, response: Response<Body>, what: &str) -> Result<Response<Body>, ImageError> {
+    fn accepted(&self, response: Response<Body>, what: &str) -> Result<Response<Body>, Failure> {
         let Repository { registry, name } = &self.repository;
-        let status = response.status().as_u16();
-        // Some registries hide what is private behind a 404, and most allow more requests to who logs in.
-        self.denied.fetch_or(matches!(status, 401 | 403 | 404 | 429), Ordering::Relaxed);
-        match status {
-            200 | 206 => Ok(response),
-            401 | 403 if self.credentials.is_some() => fail!(
-                "{registry} refuses {name} with the stored credentials too: check the name, or run `docker login {registry}` again"
+        let answers = || format!("{registry} answers {} when asked for {what} of {name}", response.status());
+        let (cause, text) = match response.status().as_u16() {
+            200 | 206 => return Ok(response),
+            401 | 403 if self.credentials.is_some() => (
+                Cause::Denied,
+                format!(
+                    "{registry} refuses {name} with the stored credentials too: check the name, or run `docker login {registry}` again"
+                ),
             ),
-            401 | 403 => fail!(
-                "{registry} has no public image {name}: check the name, or run `docker login {registry}` if it is private"
+            401 | 403 => (
+                Cause::Denied,
+                format!(
+                    "{registry} has no public image {name}: check the name, or run `docker login {registry}` if it is private"
+                ),
             ),
-            404 => fail!("{registry} does not have {what} of {name}: check the image's name and tag"),
-            429 => fail!("{registry} limits how much is pulled from it, and the limit is reached: try later"),
-            _ => fail!("{registry} answers {} when asked for {what} of {name}: try later", response.status()),
-        }
+            404 => {
+                (Cause::Denied, format!("{registry} does not have {what} of {name}: check the image's name and tag"))
+            }
+            429 => (
+                Cause::RateLimit,
+                format!("{registry} limits how much is pulled from it, and the limit is reached: try later"),
+            ),
+            // 501 and 505 say that the server lacks a feature.
+            408 | 500 | 502..=504 | 506..=599 => (Cause::Server, format!("{}: try later", answers())),
+            _ => (Cause::Permanent, format!("{}: check that it is a registry", answers())),
+        };
+        let retry_after =
+            http::header(&response, "retry-after").and_then(|it| retry::retry_after(it, SystemTime::now()));
+        Err(Failure { retry_after, ..Failure::new(cause, text) })
     }
 
-    fn document(&self, response: Response<Body>) -> Result<Vec<u8>, ImageError> {
+    fn document(&self, response: Response<Body>) -> Result<Vec<u8>, Failure> {
         let (registry, mut bytes) = (&self.repository.registry, Vec::new());
         match response.into_body().into_reader().take(DOCUMENT_BYTES_MAX + 1).read_to_end(&mut bytes) {
             Ok(read) if read as u64 <= DOCUMENT_BYTES_MAX => Ok(bytes),
             Ok(_) => {
                 fail!("{registry} sends a description of more than {DOCUMENT_BYTES_MAX} bytes, which no image has")
             }
-            Err(error) => fail!("the connection to {registry} broke ({error}): try again"),
+            Err(error) => Err(self.broken(error)),
         }
+    }
+
+    fn broken(&self, why: impl std::fmt::Display) -> Failure {
+        Failure::new(
+            Cause::Connection,
+            format!("the connection to {} broke ({why}): try again", self.repository.registry),
+        )
     }
 
     fn url(&self, rest: &str) -> Result<Uri, ImageError> {
@@ -193,26 +280,24 @@ impl Read for Download {
         if wanted == 0 {
             return Ok(0);
         }
-        let mut refusal = None;
         loop {
-            let why = match self.body.read(&mut buffer[..wanted]) {
-                Ok(0) => refusal.take().unwrap_or_else(|| "the registry sends no more".to_owned()),
-                Ok(read) => {
+            let failure = match self.body.as_mut().map(|body| body.read(&mut buffer[..wanted])) {
+                Ok(Ok(0)) => self.registry.broken("the registry sends no more"),
+                Ok(Ok(read)) => {
                     self.read_bytes += read as u64;
+                    // A large layer on a poor line breaks often. Only failures without progress between them count.
+                    self.backoff = Backoff::default();
                     return Ok(read);
                 }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => return Err(error),
-                Err(error) => error.to_string(),
+                Ok(Err(error)) if error.kind() == io::ErrorKind::Interrupted => return Err(error),
+                Ok(Err(error)) => self.registry.broken(error),
+                Err(failure) => failure.clone(),
             };
-            if self.resumptions == RESUMPTIONS_MAX {
-                let Self { read_bytes, bytes, .. } = self;
-                return Err(io::Error::other(format!("its download ended after {read_bytes} of {bytes} bytes: {why}")));
+            if !self.backoff.wait(&failure, RETRIES_MAX, &self.registry.pause) {
+                let text = format!("its download ended after {} of {} bytes: {failure}", self.read_bytes, self.bytes);
+                return Err(io::Error::other(Failure::new(failure.cause, text)));
             }
-            self.resumptions += 1;
-            self.body = self.registry.tail(&self.digest, self.read_bytes).unwrap_or_else(|error| {
-                refusal = Some(error.0);
-                Box::new(io::empty())
-            });
+            self.body = self.registry.tail(&self.digest, self.read_bytes);
         }
     }
 }

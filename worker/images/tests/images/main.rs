@@ -6,3 +6,4 @@ mod layers;
 mod made;
 mod mock;
 mod registries;
+mod retries;

@@ -31,7 +31,11 @@ impl Mock {
                     return;
                 }
                 seen.lock().unwrap().push(request.clone());
-                let _ = stream.write_all(&answer(&request));
+                let mut answer = answer(&request);
+                if request.method() == "HEAD" {
+                    answer.truncate(answer.windows(4).position(|end| end == b"\r\n\r\n").map_or(0, |at| at + 4));
+                }
+                let _ = stream.write_all(&answer);
             }
         });
         Self { address, requests, thread: Some(thread) }
@@ -50,6 +54,10 @@ impl Drop for Mock {
 }
 
 impl Request {
+    pub(crate) fn method(&self) -> &str {
+        self.0[0].split(' ').next().unwrap()
+    }
+
     pub(crate) fn path(&self) -> &str {
         self.0[0].split(' ').nth(1).unwrap()
     }
@@ -73,7 +81,7 @@ pub(crate) fn registry() -> impl Fn(&Request) -> Vec<u8> + Send {
     move |request| {
         let version = request.path().rsplit('/').next().unwrap().replace("latest", &latest);
         match blobs.0.get(version.trim_start_matches("sha256:")) {
-            Some(bytes) => reply(200, "", bytes),
+            Some(bytes) => reply(200, &format!("docker-content-digest: {version}\r\n"), bytes),
             None => reply(404, "", b""),
         }
     }

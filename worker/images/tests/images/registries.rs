@@ -1,18 +1,33 @@
 //! Finding and pulling from mock registries.
 
 use crate::{made::*, mock::*};
-use matrixai_images::{FoundImage, ImageError, Puller, Repository};
+use matrixai_images::{FoundImage, ImageError, Lookup, Pause, Puller, Repository};
 use serde_json::json;
-use std::{env, fs, io::Read, os::unix::fs::symlink, path::Path, process::Command};
+use std::{
+    env, fs,
+    os::unix::fs::symlink,
+    path::Path,
+    process::Command,
+    sync::atomic::{AtomicBool, Ordering},
+};
 
 /// `me:password`.
 const BASIC: &str = "Basic bWU6cGFzc3dvcmQ=";
 
-fn find(mock: &Mock, version: &str) -> Result<FoundImage, ImageError> {
-    FoundImage::find(&format!("docker://{}/team/tool{version}", mock.address), Path::new("."), "amd64")
+/// Without a cache, and without retries.
+fn lookup() -> Lookup {
+    Lookup { cache: None, pause: Pause::new(|_, _| false) }
 }
 
-fn repository(mock: &Mock) -> Repository {
+fn find(mock: &Mock, version: &str) -> Result<FoundImage, ImageError> {
+    find_with(mock, version, &lookup())
+}
+
+pub(crate) fn find_with(mock: &Mock, version: &str, lookup: &Lookup) -> Result<FoundImage, ImageError> {
+    FoundImage::find_with(&format!("docker://{}/team/tool{version}", mock.address), Path::new("."), "amd64", lookup)
+}
+
+pub(crate) fn repository(mock: &Mock) -> Repository {
     Repository { registry: mock.address.to_string(), name: "team/tool".into() }
 }
 
@@ -34,7 +49,7 @@ fn an_index_is_resolved_with_an_anonymous_token() {
     let base = tempfile::tempdir().unwrap();
     let name = format!("{}/team/tool", mock.address);
     fs::create_dir_all(base.path().join(&name)).unwrap();
-    assert_eq!(FoundImage::find(&name, base.path(), "amd64").unwrap().digest, found.digest);
+    assert_eq!(FoundImage::find_with(&name, base.path(), "amd64", &lookup()).unwrap().digest, found.digest);
 }
 
 #[test]
@@ -91,6 +106,66 @@ fn stored_credentials_are_tried_second() {
         fs::write(home.join("config.json"), json!({"auths": {&host: {"auth": "bm8="}}}).to_string()).unwrap();
         assert_says(find(&mock, ""), "stored credentials too");
     }
+
+    // Without credentials, a rate limit is waited for.
+    let (inner, limited) = (registry(), AtomicBool::new(true));
+    let mock = Mock::start(move |request| match limited.swap(false, Ordering::Relaxed) {
+        true => reply(429, "retry-after: 9\r\n", b""),
+        false => inner(request),
+    });
+    let pause = Pause::new(|time, _| time.as_secs() == 9);
+    assert!(find_with(&mock, "", &Lookup { cache: None, pause }).unwrap().anonymous);
+
+    // The anonymous rate limit is reached. What anonymous clients get for blobs shows whether the image is public.
+    for (for_blobs, anonymous) in [(200, true), (429, true), (401, false)] {
+        let inner = registry();
+        let mock = Mock::start(move |request| match request.header("authorization") {
+            Some("Bearer secret") => inner(request),
+            sent if request.path().starts_with("/token") => {
+                reply(200, "", if sent == Some(BASIC) { br#"{"token": "secret"}"# } else { br#"{"token": "weak"}"# })
+            }
+            Some(_) => reply(if request.path().contains("/blobs/") { for_blobs } else { 429 }, "", b""),
+            None => reply(401, "www-authenticate: Bearer realm=\"/token\"\r\n", b""),
+        });
+        let settings = json!({"auths": {mock.address.to_string(): {"auth": &BASIC[6..]}}});
+        fs::write(home.join("config.json"), settings.to_string()).unwrap();
+        assert_eq!(find(&mock, "").unwrap().anonymous, anonymous, "{for_blobs}");
+    }
+}
+
+#[test]
+fn a_known_image_costs_one_head_request() {
+    let folder = tempfile::tempdir().unwrap();
+    let lookup = Lookup { cache: Some(folder.path().join("manifests")), ..lookup() };
+    let methods = |mock: &Mock, version: &str| {
+        let before = mock.requests().len();
+        let found = find_with(mock, version, &lookup).unwrap();
+        assert_eq!(found.layers[0].diff_id, sha(&layer("amd64")));
+        (found.digest, mock.requests()[before..].iter().map(Request::method).collect::<Vec<_>>().join(" "))
+    };
+    let mock = Mock::start(registry());
+    let (digest, first) = methods(&mock, "");
+    assert_eq!(first, "HEAD GET GET GET GET");
+    assert_eq!(methods(&mock, ""), (digest, "HEAD".to_owned()));
+    let pinned = format!("@sha256:{}", hex::encode(digest));
+    assert_eq!(methods(&mock, &pinned), (digest, "HEAD".to_owned()));
+
+    fs::write(folder.path().join("manifests").join(hex::encode(digest)), "damaged").unwrap();
+    assert_eq!(methods(&mock, "").1, "HEAD GET");
+    let inner = registry();
+    let without_head =
+        Mock::start(move |request| if request.method() == "HEAD" { reply(405, "", b"") } else { inner(request) });
+    assert_eq!(methods(&without_head, "").1, "HEAD GET");
+    // The cache does not stand in for an image that was deleted.
+    assert_says(find_with(&Mock::start(|_| reply(404, "", b"")), &pinned, &lookup), "does not have");
+
+    let mut blobs = Blobs::default();
+    let moved = blobs.image("arm64")["digest"].as_str().unwrap().to_owned();
+    let retagged = Mock::start(move |request| {
+        let version = request.path().rsplit('/').next().unwrap().replace("latest", &moved);
+        reply(200, &format!("docker-content-digest: {version}\r\n"), &blobs.0[&version[7..]])
+    });
+    assert_eq!(find_with(&retagged, "", &lookup).unwrap().architecture, "arm64");
 }
 
 #[test]
@@ -122,23 +197,4 @@ fn a_puller_is_not_led_into_closed_networks() {
     assert_eq!(other.requests()[0].header("authorization"), None);
     let circle = Mock::start(|_| reply(302, "location: /again\r\n", b""));
     assert_says(pull(&circle, &[], b"blob"), "more than 5 times");
-}
-
-#[test]
-fn a_broken_download_goes_on_a_few_times() {
-    const BLOB: &[u8] = b"0123456789";
-    let breaking = |step: usize| {
-        Mock::start(move |request| {
-            let from = request.header("range").map_or(0, |range| range[6..range.len() - 1].parse().unwrap());
-            let whole = reply(206, &format!("content-range: bytes {from}-9/10\r\n"), &BLOB[from..]);
-            whole[..whole.len() - (10 - from).saturating_sub(step)].to_vec()
-        })
-    };
-    assert_eq!(pull(&breaking(4), &[], BLOB).unwrap(), BLOB);
-    let without_ranges = Mock::start(|request| reply(200, "", &BLOB[..request.header("range").map_or(3, |_| 10)]));
-    assert_eq!(pull(&without_ranges, &[], BLOB).unwrap(), BLOB);
-
-    let mock = breaking(1);
-    let mut blob = Puller::new(&[mock.address.to_string()], &[]).blob(&repository(&mock), &sha(BLOB), 10).unwrap();
-    assert!(blob.read_to_end(&mut Vec::new()).unwrap_err().to_string().contains("after 6 of 10 bytes"));
 }

@@ -1,0 +1,78 @@
+//! Manifests and configurations on the user's disk, by digest. Docker Hub counts every GET of a manifest as a pull.
+//!
+//! The cache only saves requests: a file that is missing, damaged or cannot be written is no error.
+
+use crate::{
+    digest::{self, Digest},
+    manifest::DOCUMENT_BYTES_MAX,
+};
+use std::{
+    env,
+    fs::{self, DirBuilder, File},
+    io::{self, Read},
+    os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
+};
+
+/// An image takes three files of a few kilobytes. Beyond these limits the oldest files are removed.
+const FILES_MAX: usize = 1024;
+const BYTES_MAX: u64 = 64 << 20;
+
+/// `matrixai/manifests` in the user's cache folder.
+pub(crate) fn user_folder() -> Option<PathBuf> {
+    let named = |name| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    Some(named("XDG_CACHE_HOME").or_else(|| Some(named("HOME")?.join(".cache")))?.join("matrixai/manifests"))
+}
+
+/// The document with this digest. It is verified, so processes may write the same file at once.
+pub(crate) fn read(folder: &Path, digest: &Digest) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(folder.join(hex::encode(digest))).ok()?.take(DOCUMENT_BYTES_MAX).read_to_end(&mut bytes).ok()?;
+    digest::verify(bytes, digest).ok()
+}
+
+pub(crate) fn write(folder: &Path, bytes: &[u8]) -> io::Result<()> {
+    // The configuration of a private image may hold secrets in its environment.
+    DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    fs::write(folder.join(hex::encode(digest::of(bytes))), bytes)?;
+    trim(folder, FILES_MAX, BYTES_MAX)
+}
+
+fn trim(folder: &Path, files_max: usize, bytes_max: u64) -> io::Result<()> {
+    let described = |entry: fs::DirEntry| {
+        let found = entry.metadata().ok()?;
+        Some((found.modified().ok()?, found.len(), entry.path()))
+    };
+    let mut files: Vec<_> = fs::read_dir(folder)?.flatten().filter_map(described).collect();
+    files.sort_unstable();
+    let mut total_bytes = 0u64;
+    for (newer, (_, bytes, path)) in files.into_iter().rev().enumerate() {
+        total_bytes = total_bytes.saturating_add(bytes);
+        if newer >= files_max || total_bytes > bytes_max {
+            fs::remove_file(path)?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::{Duration, SystemTime};
+
+    #[test]
+    fn the_oldest_files_go_first() {
+        let folder = tempfile::tempdir().unwrap();
+        let documents = [b"one", b"two", b"six"];
+        for (age, bytes) in (0..).zip(documents) {
+            write(folder.path(), bytes).unwrap();
+            let file = File::open(folder.path().join(hex::encode(digest::of(bytes)))).unwrap();
+            file.set_modified(SystemTime::now() - Duration::from_secs(100 * age)).unwrap();
+        }
+        let kept = || documents.map(|bytes| read(folder.path(), &digest::of(bytes)).is_some());
+        trim(folder.path(), 2, 100).unwrap();
+        assert_eq!(kept(), [true, true, false]);
+        trim(folder.path(), 2, 5).unwrap();
+        assert_eq!(kept(), [true, false, false]);
+    }
+}

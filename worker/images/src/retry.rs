@@ -1,0 +1,128 @@
+//! Which failures of a registry are retried, and after how long.
+
+use crate::error::ImageError;
+use std::{
+    fmt, io,
+    sync::Arc,
+    thread,
+    time::{Duration, SystemTime},
+};
+
+/// The first pause. Each later one is twice as long, so six retries wait 31.5 s in all.
+const FIRST_PAUSE: Duration = Duration::from_millis(500);
+pub(crate) const RETRIES_MAX: u32 = 6;
+/// The longest time that is spent in pauses without progress, whatever `Retry-After` asks for.
+const WAITING_MAX: Duration = Duration::from_secs(120);
+
+/// How a client waits before a retry. The default sleeps.
+#[derive(Clone)]
+pub struct Pause(Arc<Wait>);
+
+type Wait = dyn Fn(Duration, &ImageError) -> bool + Send + Sync;
+
+impl Pause {
+    /// `wait` is given the length of the pause and the failure that causes it. It returns false to give up.
+    pub fn new(wait: impl Fn(Duration, &ImageError) -> bool + Send + Sync + 'static) -> Self {
+        Self(Arc::new(wait))
+    }
+}
+
+impl Default for Pause {
+    fn default() -> Self {
+        Self::new(|time, _| {
+            thread::sleep(time);
+            true
+        })
+    }
+}
+
+impl fmt::Debug for Pause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Pause")
+    }
+}
+
+/// A request that failed.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{error}")]
+pub(crate) struct Failure {
+    pub(crate) error: ImageError,
+    pub(crate) cause: Cause,
+    pub(crate) retry_after: Option<Duration>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// Another attempt would fail in the same way.
+    Permanent,
+    /// 401, 403 or 404: credentials might help, since some registries hide private images behind a 404.
+    Denied,
+    /// 429, which says nothing about the image.
+    RateLimit,
+    /// 408 or 5xx.
+    Server,
+    /// The connection could not be made, or broke.
+    Connection,
+}
+
+impl Failure {
+    pub(crate) fn new(cause: Cause, text: String) -> Self {
+        Self { error: ImageError(text), cause, retry_after: None }
+    }
+
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(self.cause, Cause::RateLimit | Cause::Server | Cause::Connection)
+    }
+}
+
+impl From<ImageError> for Failure {
+    fn from(error: ImageError) -> Self {
+        Self { error, cause: Cause::Permanent, retry_after: None }
+    }
+}
+
+/// Whether reading a blob failed because its registry is unavailable or limits pulls, so that a later attempt may succeed.
+pub fn is_transient(error: &io::Error) -> bool {
+    error.get_ref().and_then(|inner| inner.downcast_ref::<Failure>()).is_some_and(Failure::is_transient)
+}
+
+/// The retries of one request since it last made progress.
+#[derive(Debug, Default)]
+pub(crate) struct Backoff {
+    retries: u32,
+    waited: Duration,
+}
+
+impl Backoff {
+    /// Waits before the next attempt. Returns false if none is to be made.
+    pub(crate) fn wait(&mut self, failure: &Failure, retries_max: u32, pause: &Pause) -> bool {
+        if !failure.is_transient() || self.retries >= retries_max {
+            return false;
+        }
+        let time = failure.retry_after.unwrap_or_default().max(FIRST_PAUSE * (1 << self.retries));
+        self.retries += 1;
+        self.waited = self.waited.saturating_add(time);
+        self.waited <= WAITING_MAX && (pause.0)(time, &failure.error)
+    }
+}
+
+/// The value of `Retry-After`: a number of seconds or a date (RFC 9110, section 10.2.3).
+pub(crate) fn retry_after(header: &str, now: SystemTime) -> Option<Duration> {
+    match header.trim().parse() {
+        Ok(seconds) => Some(Duration::from_secs(seconds)),
+        Err(_) => httpdate::parse_http_date(header.trim()).ok()?.duration_since(now).ok(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retry_after_is_seconds_or_a_date() {
+        let read =
+            |header| retry_after(header, SystemTime::UNIX_EPOCH + Duration::from_secs(10)).map(|it| it.as_secs());
+        assert_eq!([" 7", "Thu, 01 Jan 1970 00:01:00 GMT"].map(read), [Some(7), Some(50)]);
+        assert_eq!(["Thu, 01 Jan 1970 00:00:01 GMT", "-1", "soon", ""].map(read), [None; 4]);
+    }
+}
