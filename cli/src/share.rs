@@ -1,22 +1,26 @@
 //! `share`: makes this computer a machine of an account by one command that holds no secret of that account. It asks the cluster before
 //! it changes anything, and changes only what differs, so that it may be run again at any time.
 
+mod exposure;
 mod places;
 mod runner;
 mod settings;
+mod startup;
 
 use crate::{
     args::ShareArgs,
     client::{Client, ask, dialer},
     error::{CliError, Code, Result},
     output::{self, Format},
+    serve::wrong_setting,
 };
 use matrixai_proto::v1;
 use matrixai_transport::Dialer;
-use matrixai_worker::{Known, READY_FILE};
+use matrixai_worker::{Config, Known, READY_FILE};
 use places::{Places, put, remove};
 use runner::Runner;
 use serde_json::{Value, json};
+use startup::Wsl;
 use std::{
     fs,
     path::Path,
@@ -26,17 +30,17 @@ use std::{
 /// How long a worker may take to test its kernels, its disk and an empty container.
 const READY_WAIT: Duration = Duration::from_secs(120);
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// What is said of a worker that is no service, and how it becomes one where systemd runs and where not.
-const NO_SERVICE: &str = "It is no service: it runs in the background until the computer is shut down, and the same command starts it again.";
-const NO_MANAGER: &str = "To make it one, run `sudo loginctl enable-linger $USER`, and then this command again.";
-const IN_WSL: &str = "In WSL2, write the lines `[boot]` and `systemd=true` to /etc/wsl.conf, run `wsl --shutdown` in Windows, and then this \
-                      command again: it starts with WSL2 from then on.";
 
 /// `ca`: the file of `--tls-ca`.
 pub(crate) fn run(args: &ShareArgs, ca: Option<&Path>, format: Format) -> Result<()> {
-    let places = Places::find(args.no_service, args.remove)?;
-    let Some(owner) = args.owner_account.as_deref() else { return unshare(&places, format) };
-    let ca = settings::authority(args.ca_base64.as_deref(), ca)?;
+    // Without the arguments that name a network, it is run again as it was run last.
+    let no_service = args.no_service || args.join.is_empty() && Places::was_without_service();
+    let places = Places::find(no_service, args.remove)?;
+    if args.remove {
+        return unshare(&places, format);
+    }
+    let (args, ca) = settings::completed(&places, ShareArgs { no_service, ..args.clone() }, ca)?;
+    let (args, owner) = (&args, args.owner_account.as_deref());
     let known = Known::of(&places.data).map_err(local)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| CliError::local("start the runtime", error))?;
@@ -48,6 +52,9 @@ pub(crate) fn run(args: &ShareArgs, ca: Option<&Path>, format: Format) -> Result
         return Err(CliError::refused(why).named("shared_already"));
     }
     let enrolled = matches!(standing, Standing::Enrolled { .. });
+    if !enrolled && owner.is_none() {
+        return Err(CliError::usage(settings::NO_OWNER));
+    }
     let text = settings::text(&places, args, &cluster, enrolled, ca.is_some())?;
 
     let _alone = places.take()?;
@@ -61,6 +68,7 @@ pub(crate) fn run(args: &ShareArgs, ca: Option<&Path>, format: Format) -> Result
     changed |= ca.map_or(Ok(false), |ca| put(&places.ca, ca.as_bytes(), 0o644))?;
     changed |= text.map_or(Ok(false), |text| put(&places.settings, text.as_bytes(), 0o600))?;
     places.link();
+    places.note_service(no_service)?;
     let runner = Runner::of(&places, args.no_service);
     changed |= runner.install(&places)?;
     let ready = places.data.join(READY_FILE);
@@ -73,8 +81,7 @@ pub(crate) fn run(args: &ShareArgs, ca: Option<&Path>, format: Format) -> Result
     if changed || tries_again || !runner.is_running(&places) {
         runner.restart(&places, &ready)?;
     }
-    report(args, &places, runner, wait_for(&places, runner, &ready)?, enrolled, format);
-    Ok(())
+    report(args, &places, runner, wait_for(&places, runner, &ready)?, enrolled, format)
 }
 
 /// What the cluster knows of the machine in the data folder.
@@ -88,11 +95,13 @@ enum Standing {
     Other(String),
 }
 
-/// The cluster's id, and what it knows of the machine; an error unless it knows the owner.
-async fn standing(join: &[String], dialer: Dialer, owner: &str, known: &Known) -> Result<([u8; 32], Standing)> {
+/// The cluster's id, and what it knows of the machine; an error unless it knows the owner. An enrolled machine needs none named.
+async fn standing(join: &[String], dialer: Dialer, owner: Option<&str>, known: &Known) -> Result<([u8; 32], Standing)> {
     let client = Client::connect(join, dialer).await?;
-    let account = v1::GetAccountRequest { account: crate::convert::id(owner)? };
-    ask!(client, accounts_client::AccountsClient.get_account, account.clone())?;
+    let owner = owner.map(crate::convert::id).transpose()?;
+    if let Some(owner) = &owner {
+        ask!(client, accounts_client::AccountsClient.get_account, v1::GetAccountRequest { account: owner.clone() })?;
+    }
     let cluster = client.cluster_id();
     let Some(machine) = known.machine else { return Ok((cluster, Standing::New)) };
     if known.cluster != Some(cluster) {
@@ -107,7 +116,7 @@ async fn standing(join: &[String], dialer: Dialer, owner: &str, known: &Known) -
     let standing = match row {
         None => Standing::New,
         Some(row) if row.status == "revoked" => Standing::Other("is a machine that was revoked".to_owned()),
-        Some(row) if row.owner == account.account => {
+        Some(row) if owner.as_ref().is_none_or(|owner| *owner == row.owner) => {
             Standing::Enrolled { rented: !row.agreement.is_empty() || row.status == "rented" }
         }
         Some(row) => Standing::Other(format!("is shared by account {}", hex::encode(row.owner))),
@@ -145,7 +154,14 @@ fn wait_for(places: &Places, runner: Runner, ready: &Path) -> Result<Value> {
     }
 }
 
-fn report(args: &ShareArgs, places: &Places, runner: Runner, ready: Value, enrolled: bool, format: Format) {
+fn report(
+    args: &ShareArgs,
+    places: &Places,
+    runner: Runner,
+    ready: Value,
+    enrolled: bool,
+    format: Format,
+) -> Result<()> {
     let text = |name: &str| ready[name].as_str().filter(|_| !enrolled || !["link", "invitation"].contains(&name));
     let (machine, command) = (text("machine").unwrap_or_default(), places.command());
     let mut lines = vec![match (text("link"), text("invitation")) {
@@ -155,34 +171,21 @@ fn report(args: &ShareArgs, places: &Places, runner: Runner, ready: Value, enrol
         ),
         _ => format!("This computer is machine {machine}, and yours already."),
     }];
-    lines.push(match text("containers_missing") {
-        None => "Renters get trainings and containers, and nothing of your files.".to_owned(),
-        Some(why) => format!(
-            "It trains, but runs no containers of renters ({}): install uidmap and crun 1.30 or newer \
-             (github.com/containers/crun/releases), then run this again.",
-            output::one_line(why)
-        ),
-    });
-    lines.push(match runner {
-        Runner::System | Runner::User { lingers: true } => "It is a service, and starts with the computer.".to_owned(),
-        Runner::User { lingers: false } => {
-            "It is a service while you are logged in; `sudo loginctl enable-linger $USER` starts it with the computer."
-                .to_owned()
-        }
-        Runner::Detached => NO_SERVICE.to_owned(),
-    });
-    if runner == Runner::Detached && !args.no_service {
-        lines.push(if places::has_systemd() { NO_MANAGER } else { IN_WSL }.to_owned());
-    }
+    let config = Config::load(Some(&places.settings), &[]).map_err(|error| wrong_setting(&error))?;
+    let (wsl, as_root) = (Wsl::detect(), rustix::process::geteuid().is_root());
+    let mut advice = exposure::sentences(&config, &ready, as_root);
+    advice.extend(startup::sentences(runner, args.no_service, places::has_systemd(), wsl.as_ref()));
+    lines.extend(advice.iter().map(|line| line.replace("`matrixai share`", &format!("`{command} share`"))));
     let (data, log) = (places.data.display(), runner.log(places));
     lines.push(format!("\n  settings  {}\n  log       {log}", places.settings.display()));
     lines.push(format!("  pause     {command} worker pause --data {data}\n  remove    {command} share --remove"));
     let value = json!({
         "machine": machine, "enrolled": text("link").is_none(), "invitation": text("invitation"), "link": text("link"),
         "containers_missing": text("containers_missing"), "service": runner.name(), "program": places.program,
-        "settings": places.settings, "data": places.data, "log": log,
+        "settings": places.settings, "data": places.data, "log": log, "wsl_task": wsl.as_ref().map(Wsl::scheduled_task),
     });
     output::show(format, &value, || lines.join("\n"));
+    Ok(())
 }
 
 /// `share --remove`

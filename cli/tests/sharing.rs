@@ -64,6 +64,7 @@ fn one_command_shares_a_computer_which_is_measured_planned_for_and_rented() {
     let share =
         format!("share --join {} --invitation {INVITATION} --cpu-limit 1 --owner-account", cluster.addresses()[0]);
     assert_eq!(me.types(&share, &"9".repeat(40)).status, 1);
+    assert_eq!(me.types("share", "").status, 2, "nothing is saved yet");
     assert_eq!(fs::read_dir(&me.folder).unwrap().count(), 0, "for nobody nothing is installed");
 
     let _shared = Shared(&me);
@@ -71,8 +72,10 @@ fn one_command_shares_a_computer_which_is_measured_planned_for_and_rented() {
     assert_eq!((&first["enrolled"], &first["containers_missing"]), (&false.into(), &Value::Null), "{first}");
     let (id, program) = (first["machine"].as_str().unwrap(), Path::new(first["program"].as_str().unwrap()));
     assert_eq!(fs::metadata(program).unwrap().len(), fs::metadata(PROGRAM).unwrap().len());
-    assert_eq!(me.json("machine enrol --yes", INVITATION)["id"], id);
     let process = || fs::read_to_string(me.folder.join("matrixai-share/worker.pid")).unwrap();
+    let waiting = process();
+    assert_eq!((&me.json("share", "")["invitation"], process()), (&INVITATION.into(), waiting));
+    assert_eq!(me.json("machine enrol --yes", INVITATION)["id"], id);
     let (before, again) = (process(), me.json(&share, &me.account));
     assert_eq!((&again["machine"], &again["enrolled"], process()), (&id.into(), &true.into(), before.clone()));
     assert!(me.types(&share, &buyer.account).stderr.contains("share --remove"));
@@ -102,6 +105,15 @@ fn one_command_shares_a_computer_which_is_measured_planned_for_and_rented() {
     let training = buyer.json("train --label kind --machines 1 --plan --data", table.to_str().unwrap());
     assert!(training["has_machines"] == false && training["summary"].as_str().unwrap().contains("Nobody could check"));
     assert_eq!(buyer.reads(&run("--budget 2 --yes"), ""), "one\n");
+
+    assert!(me.reads("share", "").contains("Renters get trainings and containers, and nothing of your files."));
+    assert_eq!(process(), before);
+    let settings = Path::new(first["settings"].as_str().unwrap());
+    let cautious = fs::read_to_string(settings).unwrap();
+    fs::write(settings, cautious.replace("programs = \"none\"", "programs = \"renters\"")).unwrap();
+    let opened = me.reads("share", "");
+    assert!(opened.contains("directly on this system") && !opened.contains("nothing of your files"), "{opened}");
+    let before = process();
 
     assert_eq!(me.json("share --remove", "")["machine"], id);
     let left = fs::read_dir(first["data"].as_str().unwrap()).unwrap().count();

@@ -2,13 +2,13 @@
 
 use clap::Args;
 
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub(crate) struct ShareArgs {
-    /// Coordinators of the network, host:port separated by commas.
-    #[arg(long, value_name = "ADDRS", value_delimiter = ',', required_unless_present = "remove")]
+    /// Coordinators of the network, host:port separated by commas; needed only the first time.
+    #[arg(long, value_name = "ADDRS", value_delimiter = ',')]
     pub(crate) join: Vec<String>,
-    /// Id of the account that is to own this computer and get what it earns.
-    #[arg(long, value_name = "ID", value_parser = account_id, required_unless_present = "remove")]
+    /// Id of the account that is to own this computer and get what it earns; needed only the first time.
+    #[arg(long, value_name = "ID", value_parser = account_id)]
     pub(crate) owner_account: Option<String>,
     /// 16 hex digits under which that account sees it waiting; made up if absent.
     #[arg(long, value_name = "HEX", value_parser = invitation)]

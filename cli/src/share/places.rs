@@ -13,6 +13,8 @@ use std::{
 pub(super) const NAME: &str = "matrixai-share";
 /// Where the Debian package has the program.
 const PACKAGED: &str = "/usr/bin/matrixai";
+/// In the folder `state`: the note that the owner has asked for no service.
+const NO_SERVICE: &str = "no-service";
 
 #[derive(Debug)]
 pub(super) struct Places {
@@ -57,6 +59,16 @@ impl Places {
             ))),
             _ => Ok(system),
         }
+    }
+
+    /// Whether this user has last shared the computer with `--no-service`.
+    pub(super) fn was_without_service() -> bool {
+        Self::of_user().is_ok_and(|user| user.state.join(NO_SERVICE).exists())
+    }
+
+    pub(super) fn note_service(&self, no_service: bool) -> Result<()> {
+        let note = self.state.join(NO_SERVICE);
+        if no_service { put(&note, b"", 0o644).map(drop) } else { remove(&note) }
     }
 
     fn of_system() -> Self {
@@ -123,6 +135,7 @@ impl Places {
         if self.is_linked() {
             remove(&self.link)?;
         }
+        self.note_service(false)?;
         [&self.ca, &self.settings, &self.program].into_iter().try_for_each(|file| remove(file))?;
         for folder in [self.settings.parent(), self.program.parent(), Some(&self.state)].into_iter().flatten() {
             fs::remove_dir(folder).ok();
