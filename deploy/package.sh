@@ -58,8 +58,8 @@ Version: $version
 Architecture: $machine
 Maintainer: The authors of MatrixAI
 Installed-Size: $(find "$deb" -type f -printf '%s\n' | awk '{ kib += int(($1 + 1023) / 1024) } END { print kib }')
-Depends: $libraries, passwd
-Recommends: crun, passt, nftables, python3-venv
+Depends: $libraries, ca-certificates, passwd
+Recommends: crun, passt, nftables, uidmap, python3-venv
 Section: net
 Priority: optional
 Description: decentralised computing market and job scheduler
