@@ -3,6 +3,7 @@
 //! Three coordinators and some workers run as child processes of this one, each in a folder of its own; everything
 //! that follows — accounts, drilling, offers, the job — is what anyone could type by hand against any cluster.
 
+mod calibration;
 mod children;
 mod founding;
 mod measuring;
@@ -45,7 +46,7 @@ pub(crate) async fn run(args: UpArgs, format: Format) -> Result<()> {
     let stop = tokio::signal::ctrl_c();
     tokio::pin!(stop);
     let outcome = tokio::select! {
-        outcome = main_job(&workers, &job, &home, &mut children, begun) => Some(outcome),
+        outcome = main_job((&workers, !args.exit), &job, &home, &mut children, begun) => Some(outcome),
         _ = &mut stop => None,
     };
     let outcome = match outcome {
@@ -55,6 +56,13 @@ pub(crate) async fn run(args: UpArgs, format: Format) -> Result<()> {
                 if let Err(error) = add_own_machine(&home, &mut children, &receipt.nearby).await {
                     output::note(&format!("`matrixai run` has no machine: {error}"));
                 }
+                output::note(&match &receipt.containers_missing {
+                    None => "The trainers' machines can be rented for containers, on the web page or with `matrixai run --budget`.".to_owned(),
+                    Some(why) => format!(
+                        "{}\nTo rent the trainers' machines for that, fix it and start `matrixai up` again.",
+                        output::one_line(why)
+                    ),
+                });
                 let signpost = signpost.and_then(|signpost| signpost.pointing_at(&receipt.nearby));
                 output::note("The cluster stays up; Ctrl-C ends it.");
                 if signpost.is_some() {
@@ -131,6 +139,8 @@ struct Receipt {
     page: String,
     unmet: Vec<String>,
     nearby: NearbyCluster,
+    /// Why the trainers' machines cannot run all containers of renters, in the worker's words.
+    containers_missing: Option<String>,
 }
 
 impl Receipt {
@@ -152,8 +162,9 @@ fn report(receipt: &Receipt, format: Format) {
     }
 }
 
+/// `rentable` says that the cluster stays up, so that its machines can be rented afterwards.
 async fn main_job(
-    workers: &[f64],
+    (workers, rentable): (&[f64], bool),
     job: &FirstTraining,
     home: &Home,
     children: &mut Children,
@@ -161,13 +172,23 @@ async fn main_job(
 ) -> Result<Receipt> {
     let progress = Progress::start();
     progress.say("starting three coordinators");
+    let limits = workers.to_vec();
+    let calibration = tokio::task::spawn_blocking(move || calibration::units(measuring::KERNELS, &limits));
     let quorum = founding::start(&home.path, children).await?;
     let client = Client::connect(&quorum.grpc(), Dialer::default()).await?;
     let people = people::prepare(&home.path, &client, workers.len()).await?;
     let client = client.reading_as(&people.buyer);
+    let units = calibration.await.map_err(|error| CliError::local("time the kernels", error))?;
+    measuring::hold_off_fixed_units(&client, &people, units[0]).await?;
     progress.say(&format!("starting {} workers", workers.len()));
-    let machines = children.start_workers(&home.path, workers, &client, &people).await?;
-    measuring::measure(&client, &people, &machines, &progress).await?;
+    let started = children.start_workers(&home.path, (workers, rentable), &client, &people).await?;
+    let machines: Vec<String> = started.iter().map(|worker| worker.machine.clone()).collect();
+    people.end_rentals(&client, &machines).await?;
+    progress.say("measuring the machines' speeds");
+    let measuring = Instant::now();
+    measuring::measure(&client, &people, &machines, &units, &progress).await?;
+    let measuring = measuring.elapsed();
+    progress.say(&format!("the machines were measured in {:.1} s", measuring.as_secs_f64()));
     people.offer(&client, &machines, workers).await?;
     people.fund(&client).await?;
     measuring::keep_measuring(&client, &people, &machines).await?;
@@ -177,7 +198,8 @@ async fn main_job(
     let closed = follow(&client, &id, |job| progress.show(job)).await?;
     let closed = verdict::with_digest(&client, closed).await?;
     progress.end();
-    write_up(home, &client, (job, &closed), &quorum, begun).await
+    let receipt = write_up(home, &client, (job, &closed), &quorum, (begun, measuring)).await?;
+    Ok(Receipt { containers_missing: started.into_iter().find_map(|worker| worker.containers_missing), ..receipt })
 }
 
 /// Fetches the model, writes receipt and exports, and judges the whole.
@@ -186,7 +208,7 @@ async fn write_up(
     client: &Client,
     (training, job): (&FirstTraining, &v1::Job),
     quorum: &founding::Quorum,
-    begun: Instant,
+    (begun, measuring): (Instant, Duration),
 ) -> Result<Receipt> {
     let mut value = result::receipt(job);
     let mut page = result::page(job);
@@ -213,6 +235,7 @@ async fn write_up(
     }
     let seconds = begun.elapsed().as_secs_f64();
     value["seconds"] = json!((seconds * 10.0).round() / 10.0);
+    value["measuring_seconds"] = json!((measuring.as_secs_f64() * 10.0).round() / 10.0);
     value["web"] = json!(quorum.web());
     value["cluster"] = json!(quorum.grpc());
     if !unmet.is_empty() {
@@ -237,7 +260,7 @@ async fn write_up(
     export(client, &home.path).await?;
     artifact::write(&home.path.join("receipt.json"), value.to_string().as_bytes())?;
     let nearby = NearbyCluster { cluster: quorum.grpc(), key: home.path.join("keys").join("buyer.key") };
-    Ok(Receipt { value, page, unmet, nearby })
+    Ok(Receipt { value, page, unmet, nearby, containers_missing: None })
 }
 
 async fn export(client: &Client, home: &Path) -> Result<()> {

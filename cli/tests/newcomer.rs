@@ -1,11 +1,12 @@
-//! What somebody meets who has three coordinators and their addresses, and has read nothing else.
+//! What somebody meets who runs `up`, or has three coordinators and their addresses, and has read nothing else.
 #![allow(clippy::unwrap_used)]
 
-use crate::harness::{PROGRAM, Process};
-use serde_json::Value;
+use crate::harness::{PROGRAM, Process, images, person::Person};
+use serde_json::{Value, json};
 use std::{
+    io::{BufRead as _, BufReader},
     path::Path,
-    process::{Command, Output, Stdio},
+    process::{Child, Command, Output, Stdio},
 };
 
 /// Runs a verb in a folder, told of a cluster as by `export MATRIXAI_CLUSTER`.
@@ -62,4 +63,47 @@ fn a_cluster_is_founded_and_a_machine_joins_by_what_the_program_says() {
     assert!(code == 2 && said.contains("--join HOST:PORT is missing"), "{code}: {said}");
     let (code, said) = refusal(home, &cluster, &["worker", "--data", "mine", "--join", &addresses[0]]);
     assert!(code == 2 && said.contains("--owner KEYFILE is missing"), "{code}: {said}");
+}
+
+/// A running `up`, whose children end with it.
+struct Up(Child);
+
+impl Drop for Up {
+    fn drop(&mut self) {
+        self.0.kill().ok();
+        self.0.wait().ok();
+    }
+}
+
+#[test]
+fn the_machines_of_up_are_rented_for_containers_and_never_for_programs_on_the_host() {
+    let home = tempfile::tempdir().unwrap();
+    let folder = home.path().join("project");
+    std::fs::create_dir(&folder).unwrap();
+    let mut env = ["XDG_STATE_HOME", "XDG_CACHE_HOME"].map(|name| (name, home.path().display().to_string())).to_vec();
+    // A variable that is meant for another worker must not open the trainers' host to renters.
+    env.push(("MATRIXAI__PROGRAMS", "renters".to_owned()));
+    let mut renter = Person { account: String::new(), key: home.path().join("renter.key"), folder, env };
+    let mut command = renter.command(PROGRAM);
+    command.args(["up", "--output", "json", "--rounds", "1", "--data", "../up"]);
+    let mut up = Up(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
+    let mut notes = BufReader::new(up.0.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let said: Vec<String> = notes.by_ref().take_while(|line| !line.contains("The cluster stays up")).collect();
+    let said = said.join("\n");
+    assert!(said.contains("can be rented for containers") && !said.contains('…'), "{said}");
+    let receipt = BufReader::new(up.0.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+    let receipt: Value = serde_json::from_str(&receipt).unwrap();
+
+    renter.env.push(("MATRIXAI_CLUSTER", receipt["cluster"][0].as_str().unwrap().to_owned()));
+    renter.env.push(("MATRIXAI_KEY", renter.key.display().to_string()));
+    renter.reads("account new", "");
+    renter.reads("faucet 10", "");
+    let machines = renter.json("machine list", "");
+    for share in receipt["shares"].as_array().unwrap() {
+        let machine = machines.as_array().unwrap().iter().find(|machine| machine["id"] == share["machine"]).unwrap();
+        assert_eq!(machine["measured"].as_array().unwrap().len(), 4, "{machine}");
+    }
+    assert_eq!(renter.types("run --budget 2 --yes -- true", "").status, 1, "nothing runs outside of a container");
+    images::save(&renter.folder.join("image.tar"), &json!({ "Env": ["PATH=/bin"] }));
+    assert_eq!(renter.reads("run --budget 2 --yes --image image.tar -- echo rented", ""), "rented\n");
 }

@@ -26,6 +26,12 @@ const OWN_CPU_LIMIT: &str = "0.25";
 /// Share of their idle time in which workers earn their weight: all of them are on one computer, which has other things to do.
 const OWN_SHARE: &str = "0.1";
 
+/// Any user of this computer can rent a trainer's machine with money from the faucet. So the trainers run no programs on the host, by a
+/// flag, which no variable overrides, and their containers have no network.
+const TRAINER_FLAGS: [&str; 2] = ["--programs", "none"];
+const RENTABLE: [(&str, &str); 2] =
+    [("MATRIXAI__CONTAINERS__WHOSE", "renters"), ("MATRIXAI__CONTAINERS__INTERNET", "none")];
+
 /// What a child prints when it serves.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(super) struct Ready {
@@ -39,6 +45,8 @@ pub(super) struct Ready {
     pub(super) cluster_id: Option<String>,
     #[serde(default)]
     pub(super) machine: String,
+    #[serde(default)]
+    pub(super) containers_missing: Option<String>,
 }
 
 /// Every child of this run, oldest first.
@@ -56,8 +64,14 @@ struct Running {
 }
 
 impl Children {
-    /// Starts one child in `folder` and waits until it serves.
-    pub(super) async fn start(&mut self, name: &str, folder: &Path, args: &[String]) -> Result<Ready> {
+    /// Starts one child in `folder`. The future that it returns waits until the child serves, so several can start at once.
+    pub(super) fn start(
+        &mut self,
+        name: &str,
+        folder: &Path,
+        args: &[String],
+        variables: &[(&str, &str)],
+    ) -> Result<impl Future<Output = Result<Ready>> + use<>> {
         let doing = format!("start {name}");
         fs::create_dir_all(folder).map_err(|error| CliError::local(&doing, error))?;
         let program = std::env::current_exe().map_err(|error| CliError::local(&doing, error))?;
@@ -76,6 +90,7 @@ impl Children {
             .arg("--exit-with-parent")
             .current_dir(folder)
             .envs(models)
+            .envs(variables.iter().copied())
             .envs(is_worker.then_some(("MATRIXAI__OWN_SHARE", OWN_SHARE)))
             .env_remove("MATRIXAI_CLUSTER")
             .env_remove("MATRIXAI_KEY")
@@ -88,54 +103,52 @@ impl Children {
             .spawn()
             .map_err(|error| CliError::local(&doing, error))?;
         let stdout = child.stdout.take().ok_or_else(|| CliError::local(&doing, "it has no output"))?;
-        let mut lines = BufReader::new(stdout).lines();
-        let line = timeout(READY_TIMEOUT, lines.next_line()).await;
         let input = child.stdin.take();
         self.running.push(Running { name: name.to_owned(), child, input });
-        let failed = |why: &str| CliError::local(&doing, format!("{why}; its log is {}", log_path.display()));
-        match line {
-            Ok(Ok(Some(line))) => {
-                // Keep the pipe empty so that a child never blocks on it.
-                tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
-                serde_json::from_str(&line)
-                    .map_err(|error| failed(&format!("its ready line is not understood ({error})")))
+        Ok(async move {
+            let mut lines = BufReader::new(stdout).lines();
+            let failed = |why: &str| CliError::local(&doing, format!("{why}; its log is {}", log_path.display()));
+            match timeout(READY_TIMEOUT, lines.next_line()).await {
+                Ok(Ok(Some(line))) => {
+                    // Keep the pipe empty so that a child never blocks on it.
+                    tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
+                    serde_json::from_str(&line)
+                        .map_err(|error| failed(&format!("its ready line is not understood ({error})")))
+                }
+                Ok(_) => Err(failed("it ended before it served")),
+                Err(_) => Err(failed(&format!("it did not serve within {} s", READY_TIMEOUT.as_secs()))),
             }
-            Ok(_) => Err(failed("it ended before it served")),
-            Err(_) => Err(failed(&format!("it did not serve within {} s", READY_TIMEOUT.as_secs()))),
-        }
+        })
     }
 
-    /// Starts the workers, each with its owner's key in its own folder; answers their machine ids.
+    /// Starts the workers, each with its owner's key in its own folder. If `rentable`, they run renters' containers.
     pub(super) async fn start_workers(
         &mut self,
         home: &Path,
-        limits: &[f64],
+        (limits, rentable): (&[f64], bool),
         client: &Client,
         people: &People,
-    ) -> Result<Vec<String>> {
-        let mut machines = Vec::new();
+    ) -> Result<Vec<Ready>> {
+        let mut starting = Vec::new();
         for (number, limit) in limits.iter().enumerate() {
-            let name = format!("worker-{}", number + 1);
+            let (name, limit) = (format!("worker-{}", number + 1), limit.to_string());
             people.give_owner_key(number, &home.join(&name))?;
-            machines.push(self.start_worker(home, &name, client, &["--cpu-limit", &limit.to_string()]).await?);
+            let args = worker_args(client, &[TRAINER_FLAGS, ["--cpu-limit", &limit]].concat());
+            starting.push(self.start(&name, &home.join(&name), &args, if rentable { &RENTABLE } else { &[] })?);
         }
-        Ok(machines)
+        // One after another, so that each has its own time limit however many share the cores.
+        let mut workers = Vec::new();
+        for ready in starting {
+            workers.push(ready.await?);
+        }
+        Ok(workers)
     }
 
-    /// Makes this computer a machine of the buyer, so that `run` works; answers its id. The trainers' workers run no programs: any user of
-    /// this computer could rent them with money from the faucet.
+    /// Makes this computer a machine of the buyer, so that `run` works without a container; answers its id.
     pub(super) async fn start_own_worker(&mut self, home: &Path, client: &Client) -> Result<String> {
-        let flags = ["--programs", "owner", "--cpu-limit", OWN_CPU_LIMIT];
+        let args = worker_args(client, &["--programs", "owner", "--cpu-limit", OWN_CPU_LIMIT]);
         people::give_key(&keys::read(&home.join("keys").join("buyer.key"))?, &home.join(OWN_WORKER))?;
-        self.start_worker(home, OWN_WORKER, client, &flags).await
-    }
-
-    /// Of a folder that has its owner's key.
-    async fn start_worker(&mut self, home: &Path, name: &str, client: &Client, flags: &[&str]) -> Result<String> {
-        let join = client.addresses().join(",");
-        let args = ["worker", "--join", &join, "--data", "data", "--owner", "owner.key"];
-        let args: Vec<String> = args.iter().chain(flags).map(|arg| (*arg).to_owned()).collect();
-        Ok(self.start(name, &home.join(name), &args).await?.machine)
+        Ok(self.start(OWN_WORKER, &home.join(OWN_WORKER), &args, &[])?.await?.machine)
     }
 
     /// Says which children end, while others go on, until none is left.
@@ -159,4 +172,11 @@ impl Children {
             }
         }
     }
+}
+
+/// For a folder that has its owner's key.
+fn worker_args(client: &Client, flags: &[&str]) -> Vec<String> {
+    let join = client.addresses().join(",");
+    let args = ["worker", "--join", &join, "--data", "data", "--owner", "owner.key"];
+    args.iter().chain(flags).map(|arg| (*arg).to_owned()).collect()
 }

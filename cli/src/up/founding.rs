@@ -14,10 +14,11 @@ use std::path::Path;
 
 const COORDINATORS: usize = 3;
 const FEE_BP: u32 = 100;
-const BEAT_MS: u64 = 500;
-/// MAI that an epoch of four seconds emits, half as much after each week; all of it is for blocks.
-const EMISSION: &str = "0.001";
-const HALVING_EPOCHS: u64 = 151_200;
+/// Every draw waits two beats, and a receipt about ten for its block, so short beats shorten the first run.
+const BEAT_MS: u64 = 250;
+/// MAI that an epoch of two seconds emits, half as much after each week; all of it is for blocks.
+const EMISSION: &str = "0.0005";
+const HALVING_EPOCHS: u64 = 302_400;
 const BLOCK_BP: u32 = 10_000;
 /// MAI that each machine deposits.
 const STAKE: &str = "0.001";
@@ -40,13 +41,14 @@ impl Quorum {
 
 /// Starts the coordinators and founds their cluster unless they are part of one.
 pub(super) async fn start(home: &Path, children: &mut Children) -> Result<Quorum> {
-    let mut members = Vec::new();
+    let mut starting = Vec::new();
     for number in 1..=COORDINATORS {
         let name = format!("coordinator-{number}");
         let args =
             ["coordinator", "--data", "data", "--grpc", "127.0.0.1:0", "--web", "127.0.0.1:0"].map(str::to_owned);
-        members.push(children.start(&name, &home.join(&name), &args).await?);
+        starting.push(children.start(&name, &home.join(&name), &args, &[])?);
     }
+    let members = futures::future::try_join_all(starting).await?;
     let admin = keys::read_or_create(&home.join("keys").join("operator.key"))?;
     match members.iter().find(|member| member.cluster_id.is_some()) {
         None => {

@@ -68,6 +68,20 @@ impl People {
         give_key(signer, folder)
     }
 
+    /// Ends rentals that an earlier run of a kept cluster has left on the trainers' machines: the training needs all of them.
+    pub(super) async fn end_rentals(&self, client: &Client, machines: &[String]) -> Result<()> {
+        let known = lists::machines(client).await?;
+        for ((_, trainer), id) in self.trainers.iter().zip(machines) {
+            let rented = known.iter().find(|machine| hex::encode(&machine.id) == *id && !machine.agreement.is_empty());
+            if let Some(machine) = rented {
+                // A refusal means that the rental has ended meanwhile.
+                let end = v1::EndAgreement { agreement: machine.agreement.clone() };
+                client.submit(trainer, vec![Kind::EndAgreement(end)]).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Every trainer offers its machine, at a price of its own.
     pub(super) async fn offer(&self, client: &Client, machines: &[String], limits: &[f64]) -> Result<()> {
         let now_ms = client.ledger_ms().await?;

@@ -3,6 +3,7 @@
 use crate::{output, verbs::market};
 use indicatif::{ProgressBar, ProgressStyle};
 use matrixai_proto::v1;
+use matrixai_protocol::drilling::Kernel;
 use std::{
     io::IsTerminal as _,
     sync::Mutex,
@@ -11,13 +12,16 @@ use std::{
 
 /// Most lines that a log gets.
 const LOG_INTERVAL: Duration = Duration::from_secs(2);
+/// Most speeds that fit a line.
+const SPEEDS_SHOWN: usize = 3;
 
 /// What a person sees while they wait.
 #[derive(Debug)]
 pub(super) struct Progress {
     bar: ProgressBar,
     plain: bool,
-    said: Mutex<Instant>,
+    /// When a log last got a figure, and which.
+    said: Mutex<(Instant, String)>,
 }
 
 impl Progress {
@@ -25,7 +29,7 @@ impl Progress {
         let plain = !std::io::stderr().is_terminal();
         let bar = if plain { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
         bar.enable_steady_tick(Duration::from_millis(120));
-        Self { bar, plain, said: Mutex::new(Instant::now()) }
+        Self { bar, plain, said: Mutex::new((Instant::now(), String::new())) }
     }
 
     pub(super) fn say(&self, text: &str) {
@@ -35,34 +39,26 @@ impl Progress {
         }
     }
 
-    /// Says a figure that changes often; a log gets it now and then.
+    /// Says a figure that changes often; a log gets it now and then, and never the same one twice in a row.
     fn figure(&self, text: String) {
-        if self.plain && self.due() {
+        if self.plain && self.due(&text) {
             output::note(&text);
         }
         self.bar.set_message(text);
     }
 
-    fn due(&self) -> bool {
+    fn due(&self, text: &str) -> bool {
         let Ok(mut said) = self.said.lock() else { return false };
-        let due = said.elapsed() >= LOG_INTERVAL;
+        let due = said.0.elapsed() >= LOG_INTERVAL && said.1 != text;
         if due {
-            *said = Instant::now();
+            *said = (Instant::now(), text.to_owned());
         }
         due
     }
 
-    pub(super) fn drilling(&self, machines: &[v1::Machine]) {
-        let speeds: Vec<String> = machines
-            .iter()
-            .map(|machine| {
-                market::shown::split_speed(machine).map_or_else(
-                    || "…".to_owned(),
-                    |speed| format!("{} ({})", output::speed(speed.ops_per_s), speed.samples),
-                )
-            })
-            .collect();
-        self.figure(format!("measuring the machines' speeds: {}", speeds.join(", ")));
+    /// `samples` are those that have been taken, and all that are wanted.
+    pub(super) fn measuring(&self, kernel: Kernel, samples: (u32, u32), machines: &[v1::Machine]) {
+        self.figure(measured(kernel, samples, machines));
     }
 
     pub(super) fn job(&self, id: &[u8]) {
@@ -81,5 +77,36 @@ impl Progress {
 
     pub(super) fn end(&self) {
         self.bar.finish_and_clear();
+    }
+}
+
+fn measured(kernel: Kernel, (taken, all): (u32, u32), machines: &[v1::Machine]) -> String {
+    let mut speeds: Vec<u64> = machines.iter().filter_map(market::shown::split_speed).map(|of| of.ops_per_s).collect();
+    speeds.sort_unstable_by(|left, right| right.cmp(left));
+    let shown = match speeds[..] {
+        [] => String::new(),
+        [fastest, .., slowest] if speeds.len() > SPEEDS_SHOWN => {
+            format!("; {} to {}", output::speed(fastest), output::speed(slowest))
+        }
+        _ => format!("; {}", speeds.into_iter().map(output::speed).collect::<Vec<_>>().join(", ")),
+    };
+    format!("measuring {kernel}: {taken} of {all} samples{shown}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn measuring_shows_a_count_and_the_speeds_that_are_known() {
+        let machine = |giga: u64| {
+            let speed = v1::Speed { kernel: "fgemm".to_owned(), ops_per_s: giga * 1_000_000_000, ..Default::default() };
+            v1::Machine { speeds: if giga > 0 { vec![speed] } else { Vec::new() }, ..Default::default() }
+        };
+        let line =
+            |speeds: &[u64]| measured(Kernel::Fgemm, (2, 24), &speeds.iter().copied().map(machine).collect::<Vec<_>>());
+        assert_eq!(line(&[0, 0, 0]), "measuring fgemm: 2 of 24 samples");
+        assert_eq!(line(&[4, 0, 8]), "measuring fgemm: 2 of 24 samples; 8.00 Gop/s, 4.00 Gop/s");
+        assert_eq!(line(&[4, 1, 8, 2]), "measuring fgemm: 2 of 24 samples; 8.00 Gop/s to 1.00 Gop/s");
     }
 }

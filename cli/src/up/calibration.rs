@@ -1,0 +1,142 @@
+//! Sizes the first drilling units by timing each kernel on this computer, so that measuring takes about as long on slow cores as on fast ones.
+
+use matrixai_kernels::{Chosen, Compute as _, Unpaced};
+use matrixai_protocol::drilling::{Kernel, Workload};
+use rustix::time::{ClockId, clock_gettime};
+use std::time::{Duration, Instant};
+
+/// The fastest worker should take this long for a unit, since shorter units mostly measure messages. The second figure holds where
+/// the slowest worker would otherwise take longer than `SLOWEST`. The ledger ignores units that take less than 20 ms.
+const FASTEST: Duration = Duration::from_millis(80);
+const FASTEST_MIN: Duration = Duration::from_millis(25);
+const SLOWEST: Duration = Duration::from_millis(600);
+/// CPU time from which one timing of a kernel is trusted.
+const TIMED: Duration = Duration::from_millis(15);
+/// The credit from which the ledger takes a sample from a unit however quick it was, in micro-ut.
+const ALWAYS_TIMED_MICRO_UT: u128 = 700;
+/// Far more than any core does in `FASTEST`, and within what a workload may have.
+const REPEATS_MAX: u32 = 1_024;
+
+/// A unit of a kernel. Its size is the number of its products, layers or rounds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Unit {
+    pub(super) kernel: Kernel,
+    repeats: u32,
+}
+
+impl Unit {
+    pub(super) fn params(self) -> [u32; 8] {
+        match self.kernel {
+            Kernel::Fgemm | Kernel::Igemm => [512, 512, 512, self.repeats, 0, 0, 0, 0],
+            Kernel::Qmlp => [64, 1024, self.repeats, 10, 0, 0, 0, 0],
+            // Tables of 32 MiB, so that the walk measures memory instead of caches.
+            Kernel::Memwalk => [22, 10, self.repeats, 0, 0, 0, 0, 0],
+            Kernel::Program => [0; 8],
+        }
+    }
+
+    /// A unit for machines with these measured speeds, in operations a second.
+    pub(super) fn fgemm_for(speeds: &[u64]) -> Self {
+        let one = Self { kernel: Kernel::Fgemm, repeats: 1 };
+        let (fastest, slowest) = (speeds.iter().max().unwrap_or(&0), speeds.iter().min().unwrap_or(&0));
+        let repeats = work(*fastest as f64, *slowest as f64) / one.workload().ops() as f64;
+        Self { repeats: (repeats.round() as u32).clamp(1, REPEATS_MAX), ..one }
+    }
+
+    pub(super) fn may_be_too_quick(self) -> bool {
+        self.workload().credit_micro_ut() < ALWAYS_TIMED_MICRO_UT
+    }
+
+    fn workload(self) -> Workload {
+        Workload::new(self.kernel, self.params()).expect("units stay within the limits of workloads")
+    }
+
+    pub(super) fn doubled(self) -> Self {
+        Self { repeats: (2 * self.repeats).min(REPEATS_MAX), ..self }
+    }
+}
+
+/// A unit of each of these kernels for workers with these CPU limits. It computes for some tenths of a second.
+pub(super) fn units<const N: usize>(kernels: [Kernel; N], limits: &[f64]) -> [Unit; N] {
+    let chosen = Chosen::new(1);
+    let budget = budget(limits, std::thread::available_parallelism().map_or(1, usize::from));
+    kernels.map(|kernel| {
+        sized(kernel, budget, |unit| {
+            let (begun, cpu_before) = (Instant::now(), cpu_time());
+            drop(chosen.rows(&unit.workload(), &[0; 32], &mut Unpaced));
+            // The coordinators start meanwhile and may take half of this core. What is lost beyond that is other load on the
+            // computer, which will slow the workers too.
+            cpu_time().saturating_sub(cpu_before).max(begun.elapsed() / 2)
+        })
+    })
+}
+
+/// The CPU time of one unit. Workers whose limits add up to more than the computer's cores each get less than their limit.
+fn budget(limits: &[f64], cores: usize) -> Duration {
+    let share = (cores as f64 / limits.iter().sum::<f64>()).min(1.0);
+    let fastest = limits.iter().copied().fold(0.0, f64::max) * share;
+    let slowest = limits.iter().copied().fold(1.0, f64::min) * share;
+    Duration::from_secs_f64(work(fastest, slowest))
+}
+
+/// The work of one unit for workers that do so much of it in a second.
+fn work(fastest: f64, slowest: f64) -> f64 {
+    (FASTEST.as_secs_f64() * fastest).min(SLOWEST.as_secs_f64() * slowest).max(FASTEST_MIN.as_secs_f64() * fastest)
+}
+
+/// The unit that takes about `budget`, where `time` runs one and returns its CPU time.
+fn sized(kernel: Kernel, budget: Duration, mut time: impl FnMut(Unit) -> Duration) -> Unit {
+    let mut unit = Unit { kernel, repeats: 1 };
+    let mut took = time(unit);
+    while took < TIMED && unit.repeats < REPEATS_MAX {
+        unit = unit.doubled();
+        took = time(unit);
+    }
+    let repeats = (f64::from(unit.repeats) * budget.div_duration_f64(took)).round() as u32;
+    Unit { kernel, repeats: repeats.clamp(1, REPEATS_MAX) }
+}
+
+/// The CPU time of this thread.
+fn cpu_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_unit_takes_the_same_time_on_slow_and_fast_cores() {
+        let repeats = |each_us: u64| {
+            sized(Kernel::Fgemm, FASTEST, |unit| Duration::from_micros(each_us * u64::from(unit.repeats))).repeats
+        };
+        assert_eq!([500, 4_000, 20_000, 300_000, 0].map(repeats), [160, 20, 4, 1, REPEATS_MAX]);
+    }
+
+    #[test]
+    fn the_budget_follows_the_limits_and_the_cores() {
+        let ms = |limits: &[f64], cores| (budget(limits, cores).as_secs_f64() * 1e3).round();
+        assert_eq!(ms(&[1.0, 0.5, 0.25], 2), 80.0);
+        assert_eq!(ms(&[0.5, 0.3, 0.2], 8), 40.0);
+        assert_eq!(ms(&[1.0; 32], 2), 5.0, "32 workers share two cores");
+        assert_eq!(ms(&[1.0, 1.0, 0.05], 8), 30.0, "the slowest takes 600 ms");
+        assert_eq!(ms(&[1.0, 1.0, 0.01], 8), 25.0, "the fastest must still be measurable");
+    }
+
+    #[test]
+    fn later_units_follow_the_measured_speeds() {
+        let unit = |giga: [u64; 3]| Unit::fgemm_for(&giga.map(|speed| speed * 1_000_000_000));
+        assert_eq!([[80, 40, 20], [16, 8, 4], [80, 80, 4], [0; 3]].map(|speeds| unit(speeds).repeats), [24, 5, 9, 1]);
+        assert!(unit([16, 8, 4]).may_be_too_quick() && !unit([80, 40, 20]).may_be_too_quick());
+    }
+
+    #[test]
+    fn the_smallest_and_the_largest_units_are_valid() {
+        for kernel in Kernel::BUILT_IN {
+            for repeats in [1, REPEATS_MAX] {
+                let unit = Unit { kernel, repeats }.doubled();
+                assert!(Workload::new(kernel, unit.params()).is_ok(), "{unit:?}");
+            }
+        }
+    }
+}
