@@ -179,7 +179,7 @@ async fn main_job(
     let people = people::prepare(&home.path, &client, workers.len()).await?;
     let client = client.reading_as(&people.buyer);
     let units = calibration.await.map_err(|error| CliError::local("time the kernels", error))?;
-    measuring::keep_measuring(&client, &people, units[0]).await?;
+    measuring::hold_off_fixed_units(&client, &people, units[0]).await?;
     progress.say(&format!("starting {} workers", workers.len()));
     let started = children.start_workers(&home.path, (workers, rentable), &client, &people).await?;
     let machines: Vec<String> = started.iter().map(|worker| worker.machine.clone()).collect();
@@ -191,6 +191,7 @@ async fn main_job(
     progress.say(&format!("the machines were measured in {:.1} s", measuring.as_secs_f64()));
     people.offer(&client, &machines, workers).await?;
     people.fund(&client).await?;
+    measuring::keep_measuring(&client, &people, &machines).await?;
     progress.say("storing the data on a quorum and submitting the job");
     let id = job.submit(&client, &people.buyer).await?;
     progress.job(&id);

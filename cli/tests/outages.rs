@@ -126,7 +126,8 @@ fn a_task_starts_once_although_its_machine_was_declared_lost() {
     let worker = cluster.workers.iter().find(|worker| worker.ready["machine"] == machine).unwrap();
 
     worker.freeze();
-    cluster.until("the job waits for the machine", |cluster| state(cluster, job).to_string().contains("is unreachable"));
+    cluster
+        .until("the job waits for the machine", |cluster| state(cluster, job).to_string().contains("is unreachable"));
     // The task ends during the outage, and its result counts afterwards.
     fs::write(&go, "").unwrap();
     worker.thaw();

@@ -3,7 +3,7 @@
 use matrixai_kernels::{Chosen, Compute as _, Unpaced};
 use matrixai_protocol::drilling::{Kernel, Workload};
 use rustix::time::{ClockId, clock_gettime};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The fastest worker should take this long for a unit, since shorter units mostly measure messages. The second figure holds where
 /// the slowest worker would otherwise take longer than `SLOWEST`. The ledger ignores units that take less than 20 ms.
@@ -12,6 +12,8 @@ const FASTEST_MIN: Duration = Duration::from_millis(25);
 const SLOWEST: Duration = Duration::from_millis(600);
 /// CPU time from which one timing of a kernel is trusted.
 const TIMED: Duration = Duration::from_millis(15);
+/// The credit from which the ledger takes a sample from a unit however quick it was, in micro-ut.
+const ALWAYS_TIMED_MICRO_UT: u128 = 700;
 /// Far more than any core does in `FASTEST`, and within what a workload may have.
 const REPEATS_MAX: u32 = 1_024;
 
@@ -33,6 +35,22 @@ impl Unit {
         }
     }
 
+    /// A unit for machines with these measured speeds, in operations a second.
+    pub(super) fn fgemm_for(speeds: &[u64]) -> Self {
+        let one = Self { kernel: Kernel::Fgemm, repeats: 1 };
+        let (fastest, slowest) = (speeds.iter().max().unwrap_or(&0), speeds.iter().min().unwrap_or(&0));
+        let repeats = work(*fastest as f64, *slowest as f64) / one.workload().ops() as f64;
+        Self { repeats: (repeats.round() as u32).clamp(1, REPEATS_MAX), ..one }
+    }
+
+    pub(super) fn may_be_too_quick(self) -> bool {
+        self.workload().credit_micro_ut() < ALWAYS_TIMED_MICRO_UT
+    }
+
+    fn workload(self) -> Workload {
+        Workload::new(self.kernel, self.params()).expect("units stay within the limits of workloads")
+    }
+
     pub(super) fn doubled(self) -> Self {
         Self { repeats: (2 * self.repeats).min(REPEATS_MAX), ..self }
     }
@@ -44,10 +62,11 @@ pub(super) fn units<const N: usize>(kernels: [Kernel; N], limits: &[f64]) -> [Un
     let budget = budget(limits, std::thread::available_parallelism().map_or(1, usize::from));
     kernels.map(|kernel| {
         sized(kernel, budget, |unit| {
-            let workload = Workload::new(kernel, unit.params()).expect("units stay within the limits of workloads");
-            let begun = cpu_time();
-            drop(chosen.rows(&workload, &[0; 32], &mut Unpaced));
-            cpu_time().saturating_sub(begun)
+            let (begun, cpu_before) = (Instant::now(), cpu_time());
+            drop(chosen.rows(&unit.workload(), &[0; 32], &mut Unpaced));
+            // The coordinators start meanwhile and may take half of this core. What is lost beyond that is other load on the
+            // computer, which will slow the workers too.
+            cpu_time().saturating_sub(cpu_before).max(begun.elapsed() / 2)
         })
     })
 }
@@ -57,7 +76,12 @@ fn budget(limits: &[f64], cores: usize) -> Duration {
     let share = (cores as f64 / limits.iter().sum::<f64>()).min(1.0);
     let fastest = limits.iter().copied().fold(0.0, f64::max) * share;
     let slowest = limits.iter().copied().fold(1.0, f64::min) * share;
-    FASTEST.mul_f64(fastest).min(SLOWEST.mul_f64(slowest)).max(FASTEST_MIN.mul_f64(fastest))
+    Duration::from_secs_f64(work(fastest, slowest))
+}
+
+/// The work of one unit for workers that do so much of it in a second.
+fn work(fastest: f64, slowest: f64) -> f64 {
+    (FASTEST.as_secs_f64() * fastest).min(SLOWEST.as_secs_f64() * slowest).max(FASTEST_MIN.as_secs_f64() * fastest)
 }
 
 /// The unit that takes about `budget`, where `time` runs one and returns its CPU time.
@@ -72,7 +96,7 @@ fn sized(kernel: Kernel, budget: Duration, mut time: impl FnMut(Unit) -> Duratio
     Unit { kernel, repeats: repeats.clamp(1, REPEATS_MAX) }
 }
 
-/// Of this thread: the coordinators start meanwhile, and must not make the cores look slower than they are.
+/// The CPU time of this thread.
 fn cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
@@ -97,6 +121,13 @@ mod tests {
         assert_eq!(ms(&[1.0; 32], 2), 5.0, "32 workers share two cores");
         assert_eq!(ms(&[1.0, 1.0, 0.05], 8), 30.0, "the slowest takes 600 ms");
         assert_eq!(ms(&[1.0, 1.0, 0.01], 8), 25.0, "the fastest must still be measurable");
+    }
+
+    #[test]
+    fn later_units_follow_the_measured_speeds() {
+        let unit = |giga: [u64; 3]| Unit::fgemm_for(&giga.map(|speed| speed * 1_000_000_000));
+        assert_eq!([[80, 40, 20], [16, 8, 4], [80, 80, 4], [0; 3]].map(|speeds| unit(speeds).repeats), [24, 5, 9, 1]);
+        assert!(unit([16, 8, 4]).may_be_too_quick() && !unit([80, 40, 20]).may_be_too_quick());
     }
 
     #[test]

@@ -5,7 +5,7 @@ use crate::{
     client::Client,
     error::{CliError, Result},
     output,
-    verbs::{drill, lists},
+    verbs::{drill, lists, market},
 };
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::drilling::Kernel;
@@ -62,10 +62,10 @@ pub(super) async fn measure(
                 }
                 tokio::time::sleep(PAUSE).await;
             }
-            // With more machines than a unit takes, chance may leave one short. If none has gained a sample, the unit was too
+            // With more machines than a unit takes, chance may leave one short. If none has gained a sample, the unit may have been too
             // quick to be timed, as it is on a GPU.
             let before = std::mem::replace(&mut lacking, missing(&known, kernel));
-            if lacking == before {
+            if lacking == before && unit.may_be_too_quick() {
                 unit = unit.doubled();
             }
         }
@@ -77,16 +77,27 @@ pub(super) async fn online(client: &Client, machines: &[String]) -> Result<()> {
     wait(client, machines, "come online", |machine| machine.status != "offline").await
 }
 
-/// Publishes the units that follow the speeds while jobs run, unless they are there already.
+/// Keeps a campaign open while the machines are measured; call it before the workers start. While none is open, the cluster gives
+/// newcomers six units of a fixed size, which take a quarter of a slow core most of a minute.
 ///
-/// This comes before the workers start. While no campaign is open, the cluster gives newcomers six units of a fixed size, which take
-/// a quarter of a slow core most of a minute.
-pub(super) async fn keep_measuring(client: &Client, people: &People, unit: Unit) -> Result<()> {
+/// The campaign's second unit is due only after the measuring: units of `fgemm` in between would cost the other kernels their samples.
+pub(super) async fn hold_off_fixed_units(client: &Client, people: &People, unit: Unit) -> Result<()> {
     let campaigns = lists::units(client, 1).await?.campaigns;
     if campaigns.iter().any(|campaign| campaign.interval_ms > 0 && campaign.drawn < campaign.units) {
         return Ok(());
     }
-    publish(client, people, unit, STANDING_UNITS, STANDING_INTERVAL_MS).await.map(drop)
+    publish(client, people, unit, 2, PATIENCE.as_millis() as u64).await.map(drop)
+}
+
+/// Publishes the units that follow the speeds while jobs run, unless they are there already.
+pub(super) async fn keep_measuring(client: &Client, people: &People, machines: &[String]) -> Result<()> {
+    let campaigns = lists::units(client, 1).await?.campaigns;
+    if campaigns.iter().any(|of| of.interval_ms == STANDING_INTERVAL_MS && of.drawn < of.units) {
+        return Ok(());
+    }
+    let known = mine(client, machines).await?;
+    let speeds: Vec<u64> = known.iter().filter_map(market::shown::split_speed).map(|speed| speed.ops_per_s).collect();
+    publish(client, people, Unit::fgemm_for(&speeds), STANDING_UNITS, STANDING_INTERVAL_MS).await.map(drop)
 }
 
 /// Units so that each of the machines is expected to draw `wanted`, each unit going to `REDUNDANCY` of them.

@@ -23,7 +23,9 @@ pub(super) async fn check_cluster(client: &Client, arrays: &[Array]) -> Result<(
     if arrays.iter().any(|array| array.command.away_s.is_some()) {
         let status = ask!(client, cluster_client::ClusterClient.get_status, v1::GetStatusRequest {})?;
         if status.rules_version < RULES_WITH_AWAY {
-            return Err(CliError::refused("this cluster is too old for --away: upgrade its coordinators, or run without the option"));
+            return Err(CliError::refused(
+                "this cluster is too old for --away: upgrade its coordinators, or run without the option",
+            ));
         }
     }
     if arrays.iter().all(|array| array.command.custody.is_none()) {
