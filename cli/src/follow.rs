@@ -21,8 +21,18 @@ pub(crate) fn is_over(job: &v1::Job) -> bool {
 }
 
 /// Follows a job until it is closed, through the loss of a coordinator and through outages of any length.
-pub(crate) async fn follow(client: &Client, id: &[u8], mut seen: impl FnMut(&v1::Job)) -> Result<v1::Job> {
+pub(crate) async fn follow(client: &Client, id: &[u8], seen: impl FnMut(&v1::Job)) -> Result<v1::Job> {
     client.follow_through_outages(id);
+    follow_while_reachable(client, id, seen).await
+}
+
+/// The same, but gives up when no coordinator answers for a while. This suits a cluster that the command has started itself, because
+/// nobody else would restart it.
+pub(crate) async fn follow_while_reachable(
+    client: &Client,
+    id: &[u8],
+    mut seen: impl FnMut(&v1::Job),
+) -> Result<v1::Job> {
     loop {
         let request = v1::GetJobRequest { job: id.to_vec() };
         let mut stream = ask!(client, jobs_client::JobsClient.watch_job, request.clone())?;

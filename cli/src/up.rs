@@ -16,7 +16,7 @@ use crate::{
     args::UpArgs,
     client::{Client, ask},
     error::{CliError, Result},
-    follow::follow,
+    follow::follow_while_reachable,
     language,
     nearby::{NearbyCluster, Signpost},
     output::{self, Format},
@@ -195,7 +195,7 @@ async fn main_job(
     progress.say("storing the data on a quorum and submitting the job");
     let id = job.submit(&client, &people.buyer).await?;
     progress.job(&id);
-    let closed = follow(&client, &id, |job| progress.show(job)).await?;
+    let closed = follow_while_reachable(&client, &id, |job| progress.show(job)).await?;
     let closed = verdict::with_digest(&client, closed).await?;
     progress.end();
     let receipt = write_up(home, &client, (job, &closed), &quorum, (begun, measuring)).await?;
