@@ -63,6 +63,11 @@ pub(crate) fn encode(recipe: &Recipe, inputs: &[f32], outcome: &Outcome) -> Resu
 /// The recipe of a data set that was made from a table; none of any other file.
 #[must_use]
 pub fn recipe_of(bytes: &[u8]) -> Option<Recipe> {
+    // The file may be a stranger's. The library accepts a header of 100 MB, and parsing that would take gigabytes.
+    const HEADER_BYTES_MAX: u64 = 8 << 20;
+    if u64::from_le_bytes(*bytes.first_chunk()?) > HEADER_BYTES_MAX {
+        return None;
+    }
     let (_, header) = SafeTensors::read_metadata(bytes).ok()?;
     serde_json::from_str(header.metadata().as_ref()?.get(RECIPE_KEY)?).ok()
 }

@@ -4,7 +4,6 @@
 use crate::{form::Form, output, visit::Visit};
 use matrixai_proto::v1;
 use matrixai_protocol::{array::BUNDLE_BYTES_MAX, sha256};
-use prost::Message as _;
 use std::sync::Arc;
 
 /// The parts of a bundle that pages show. Environment variables are left out, since they may hold tokens.
@@ -33,7 +32,7 @@ impl Submitted {
         }
         let request = v1::GetRequest { sha256: hash.clone(), offset: 0, claim: visit.claim(hash) };
         let bytes = output::artifact(&visit.site, request, BUNDLE_BYTES_MAX as usize).await.ok()?;
-        let submitted = Arc::new(Self::new(v1::Bundle::decode(bytes.as_slice()).ok()?));
+        let submitted = Arc::new(Self::new(matrixai_proto::bounded::decode(&bytes).ok()?));
         visit.site.submitted.lock().await.insert(key, submitted.clone());
         Some(submitted)
     }

@@ -67,4 +67,8 @@ fn the_model_file_holds_every_tensor_and_the_spec() {
         assert_eq!(from_safetensors(&file).unwrap(), (spec.clone(), weights.clone(), table));
     }
     assert!(from_safetensors(&file[..file.len() - 1]).is_err() && from_safetensors(b"").is_err());
+
+    // This file is sound apart from the length of its header.
+    let oversized = to_safetensors(&spec, &weights, Some("x".repeat(8 << 20).into())).unwrap();
+    assert!(from_safetensors(&oversized).is_err());
 }
