@@ -3,9 +3,10 @@
 
     python3 bench/idle.py BINARY [OPTIONS OF `cluster init`]
 
-Three coordinators and three workers run on loopback in a temporary folder. Once the workers are measured and the cluster has become idle, the
-script watches the folders for four minutes, which is one epoch of an idle cluster, and scales the largest growth to a day. The last line is one
-JSON object. The exit status is 0 if the growth is at most 10 MB and 50 files a day.
+Three coordinators and three workers run on loopback in a temporary folder. Once the workers are measured and the
+cluster has become idle, the script watches the folders for four minutes, which is one epoch of an idle cluster, and
+scales the largest growth to a day. The share of the `raft` folder is estimated from that of the segments. The last line
+is one JSON object. The exit status is 0 if the growth is at most 10 MB and 50 files a day.
 """
 
 import json
@@ -75,6 +76,9 @@ def measure(binary: str, home: Path, processes: list[subprocess.Popen[str]]) -> 
     after = [usage(folder) for folder in folders]
     scale = DAY_S // WINDOW_S
     growth = max((new[0] - old[0] for old, new in zip(before, after, strict=True)), key=Counter.total)
+    # The log's files are extended in large steps, which a short window misses or overstates. They hold the same entries as the segments,
+    # with at most as much framing again.
+    growth["raft"] = 2 * growth["segments"]
     return {
         "bytes_per_day": growth.total() * scale,
         "files_per_day": max(new[1] - old[1] for old, new in zip(before, after, strict=True)) * scale,

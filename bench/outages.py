@@ -24,6 +24,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -285,13 +286,16 @@ def rented(network: Network) -> tuple[Figures, bool]:
 
     wait_for("the measuring of the machines", all_measured)
 
+    def has_started(outage_s: int, run: subprocess.Popen[bytes]) -> bool:
+        return bool(network.output(f"b{outage_s}", "run")) or run.poll() is not None
+
     def run_through(outage_s: int, run: subprocess.Popen[bytes]) -> Figures:
         network.shell(f"rp{outage_s}", f"sleep 3; ip link set eth0 down; sleep {outage_s}; ip link set eth0 up")
         network.finish(f"b{outage_s}", "run", run)
         agreements = network.call(f"b{outage_s}", "order", "list", "--key", "own.key")["agreements"]
         own = [agreement for agreement in agreements if agreement["machine"] == machines[outage_s]]
         return {
-            "starts": len((network.folder / f"starts-{outage_s}").read_text().splitlines()),
+            "starts": network.output(f"b{outage_s}", "run").count("started"),
             "task_s": outage_s + TASK_MARGIN_S,
             "billed_s": round(sum(agreement["online_ms"] for agreement in own) / 1000),
         }
@@ -302,11 +306,10 @@ def rented(network: Network) -> tuple[Figures, bool]:
         for outage_s in sorted(OUTAGES_S, reverse=True):
             offer = ["offer", "make", machines[outage_s], "--price", "1", "--key", "own.key"]
             network.call(f"p{outage_s}", *offer)
-            starts = network.folder / f"starts-{outage_s}"
-            task = ["--", "sh", "-c", f"echo started >>{starts}; sleep {outage_s + TASK_MARGIN_S}"]
+            task = ["--", "sh", "-c", f"echo started; sleep {outage_s + TASK_MARGIN_S}"]
             options = ["--no-copies", "--budget", "1", "--yes", "--key", "own.key"]
             run = network.start(f"b{outage_s}", "run", "run", *options, *task)
-            wait_for("the start of a rented task", lambda: starts.exists() or run.poll() is not None)  # noqa: B023
+            wait_for("the start of a rented task", partial(has_started, outage_s, run))
             results[outage_s] = pool.submit(run_through, outage_s, run)
         figures = {f"outage_{outage_s}_s": results[outage_s].result() for outage_s in OUTAGES_S}
     holds = all(
