@@ -16,6 +16,8 @@ mod language_models;
 mod monitoring;
 mod neighbours;
 mod newcomer;
+mod outages;
+mod piping;
 mod privacy;
 mod programs;
 mod proofs;

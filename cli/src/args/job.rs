@@ -188,6 +188,10 @@ pub(crate) struct RunArgs {
     /// The working folder, instead of the image's.
     #[arg(long, value_name = "PATH", requires = "image", help_heading = CONTAINER)]
     pub(crate) workdir: Option<String>,
+    /// The program that gets the command as its arguments, instead of the image's entrypoint; '' for none. The image's default command is
+    /// then not used.
+    #[arg(long, value_name = "PROGRAM", requires = "image", help_heading = CONTAINER)]
+    pub(crate) entrypoint: Option<String>,
     /// Python packages that each machine installs once, with or without an image. This folder goes along.
     #[arg(long, value_name = "FILE", help_heading = CONTAINER)]
     pub(crate) requirements: Option<PathBuf>,
@@ -237,7 +241,10 @@ pub(crate) struct RunArgs {
     /// Free disk that a task needs, GiB; only in a container it can write no more.
     #[arg(long, value_name = "GIB", default_value_t = 0, help_heading = WHERE)]
     pub(crate) disk_gib: u32,
-    /// Never run a task on two machines at once, also where the last ones are late; after its machine was lost it runs again all the same.
+    /// How long a machine that has become unreachable keeps its tasks, e.g. 30s or 1h, at most 1d [default: 5min]. With 0 they run elsewhere at once.
+    #[arg(long, value_name = "TIME", value_parser = short_seconds, help_heading = WHERE)]
+    pub(crate) away: Option<u32>,
+    /// Never run a task on two machines at once, also where the last ones are late. A task runs again only after its machine has been unreachable for --away.
     #[arg(long, help_heading = WHERE)]
     pub(crate) no_copies: bool,
     /// Rent the best machine for the money, by the second, until the job ends or so many MAI are spent, fees included.
@@ -262,6 +269,10 @@ pub(crate) struct RunArgs {
     /// read-only: a program that changes it copies it first (`cp data.db own.db`).
     #[arg(long, value_name = "PATH", help_heading = FILES)]
     pub(crate) input: Vec<PathBuf>,
+    /// Do not read the standard input. Otherwise `run` forwards piped input to a single task in the foreground, which would consume the input
+    /// of a surrounding `while read` loop.
+    #[arg(long, help_heading = FILES)]
+    pub(crate) no_stdin: bool,
     /// What is kept of each task's folder: a file, e.g. 'out/{index}.png', a folder with all that is in it, or a pattern such as '**/*.png'; may
     /// be repeated. A task that leaves nothing there has failed.
     #[arg(long, value_name = "PATH", help_heading = FILES)]

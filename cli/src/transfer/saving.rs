@@ -29,7 +29,8 @@ pub(crate) async fn save(client: &Client, file: &OutputFile, path: &Path, bar: &
     let before = fs::symlink_metadata(path).ok().filter(fs::Metadata::is_file);
     let is_same = || hashed(&mut File::open(path).ok()?).ok().map(|(hasher, _)| hasher.finish()[..] == file.sha256);
     if !inline && before.as_ref().is_some_and(|found| found.len() == file.bytes) && is_same() == Some(true) {
-        bar.inc(file.bytes);
+        // Bytes that need no transfer leave the total, since counting them would inflate the rate.
+        bar.dec_length(file.bytes);
     } else {
         let folder = path.parent().unwrap_or(Path::new(""));
         fs::create_dir_all(folder).map_err(local)?;
@@ -53,8 +54,15 @@ pub(crate) async fn save(client: &Client, file: &OutputFile, path: &Path, bar: &
         }
         fs::rename(&partial, path).map_err(local)?;
     }
-    if file.executable {
-        fs::set_permissions(path, Permissions::from_mode(0o755)).map_err(local)?;
+    // Whoever may read an executable file may run it, and nobody gains the right to read.
+    let mode = fs::metadata(path).map_err(local)?.permissions().mode() & 0o777;
+    let wanted = if file.executable { mode | (mode & 0o444) >> 2 } else { mode & !0o111 };
+    // Some file systems have one mode for all files, which only matters for a file that is to be run.
+    if wanted != mode
+        && let Err(error) = fs::set_permissions(path, Permissions::from_mode(wanted))
+        && file.executable
+    {
+        return Err(local(error));
     }
     Ok(())
 }
@@ -68,7 +76,7 @@ async fn complete(
 ) -> Result<bool> {
     let local = |error| CliError::local(&format!("write {}", path.display()), error);
     let (mut hasher, mut bytes) = hashed(written).map_err(local)?;
-    bar.inc(bytes);
+    bar.dec_length(bytes);
     let mut skipped = bytes;
     let parts = if file.parts.is_empty() { std::slice::from_ref(&file.sha256) } else { &file.parts };
     for part in parts {

@@ -5,6 +5,7 @@ pub mod client;
 pub mod collector;
 pub mod images;
 pub mod machine;
+pub mod namespaces;
 pub mod person;
 pub mod trainings;
 
@@ -101,6 +102,11 @@ impl Process {
     pub fn set(&mut self, flag: &str, value: &str) {
         let at = self.args.iter().position(|arg| arg == flag).unwrap() + 1;
         value.clone_into(&mut self.args[at]);
+    }
+
+    /// SIGCONT, after [`Self::freeze`].
+    pub fn thaw(&self) {
+        assert!(Command::new("kill").args(["-CONT", &self.child.id().to_string()]).status().unwrap().success());
     }
 
     /// SIGSTOP: it hears and says nothing from now on, and its connections stay open.

@@ -296,7 +296,9 @@ mod tests {
             ("-1.5", "a,-1.5\r\n"),
             ("-x", "a,'-x\r\n"),
             ("-1+A1", "a,'-1+A1\r\n"),
-            ("x\u{202e}y\x1b", "a,x\u{fffd}y\u{fffd}\r\n"),
+            (" =1+1", "a,' =1+1\r\n"),
+            ("pay\u{202e}001", "a,pay\u{fffd}001\r\n"),
+            ("\u{2067}x\u{1b}[2J", "a,\u{fffd}x\u{fffd}[2J\r\n"),
         ] {
             assert_eq!(line(&["a".to_owned(), memo.to_owned()]), wanted);
         }

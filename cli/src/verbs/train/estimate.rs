@@ -10,9 +10,9 @@ const EFFICIENCY_PERCENT: u128 = 60;
 /// Billed time of a segment besides its arithmetic: fetching the weights, storing the delta and reporting it.
 const SEGMENT_OVERHEAD_MS: u128 = 100;
 /// Time of a round that is not billed: combining the deltas and agreeing on the result.
-const ROUND_OVERHEAD_MS: u128 = 300;
+const ROUND_OVERHEAD_MS: u128 = 200;
 /// Time for matching, for the two beacons and for the verdict.
-const START_AND_END_MS: u128 = 4_000;
+const START_AND_END_MS: u128 = 2_000;
 const HOUR_MS: u128 = 3_600_000;
 const BASIS_POINTS: u128 = 10_000;
 

@@ -4,6 +4,7 @@ use super::{
     super::{Failure, Job},
     container::ContainerPlan,
     pack::{self, Unpacked},
+    stdin::StdinSource,
 };
 use crate::{
     agent::Array,
@@ -16,7 +17,6 @@ use matrixai_protocol::{
     Hash,
     array::{BUNDLE_BYTES_MAX, Program, SECRETS_BYTES_MAX, Work, within},
 };
-use prost::Message as _;
 use std::{
     io,
     sync::Arc,
@@ -40,6 +40,7 @@ pub(super) struct Provisions {
     pub(super) container: Option<Arc<ContainerPlan>>,
     /// Whatever tasks make is kept, and nothing is missed.
     pub(super) keeps_all: bool,
+    pub(super) stdin: Option<StdinSource>,
     /// Why no task can start here. It may quote the bundle, so it goes into records, not into the ledger.
     pub(super) obstacle: Option<String>,
 }
@@ -95,8 +96,8 @@ impl Provisions {
             Some(provisions) => Arc::clone(provisions),
             None => {
                 let bundle = job.fetch(&hash, BUNDLE_BYTES_MAX).await?;
-                let bundle =
-                    v1::Bundle::decode(&*bundle).map_err(|_| Failure::bad_data("its bundle cannot be read"))?;
+                let bundle = matrixai_proto::bounded::decode::<v1::Bundle>(&bundle)
+                    .map_err(|_| Failure::bad_data("its bundle cannot be read"))?;
                 let salt = bundle.salt.clone();
                 Arc::clone(known.insert(Arc::new(match Self::make(job, array, bundle).await {
                     Ok(provisions) => provisions,
@@ -115,10 +116,11 @@ impl Provisions {
         host.admit(array, bundle.container.as_ref()).map_err(Setback::Tasks)?;
         let program = program(&bundle).map_err(Setback::Tasks)?;
         let secrets = secrets(job, &bundle.secrets).await?;
-        let v1::Bundle { salt, checkpoint, files, container, .. } = bundle;
+        let v1::Bundle { salt, checkpoint, files, container, stdin, .. } = bundle;
+        let stdin = stdin.filter(|_| array.spec.tasks == 1).map(|input| StdinSource::new(job, array.job, input));
         let keeps_all = container.as_ref().is_some_and(|container| container.keeps_all);
-        let provisions = Self { salt, secrets, keeps_all, ..Self::default() };
-        let (files, meter) = (files.filter(|pack| !pack.files.is_empty()), Meter::start(job));
+        let provisions = Self { salt, secrets, keeps_all, stdin, ..Self::default() };
+        let (files, meter) = (files.filter(|pack| pack.entries() > 0), Meter::start(job));
         let packed = files.iter().flat_map(|pack| &pack.parts).map(|part| u64::from(part.bytes)).sum::<u64>();
         let provisions = match container {
             None => {
@@ -181,7 +183,7 @@ async fn secrets(job: &Job, hash: &[u8]) -> Result<Option<Secrets>, Failure> {
     let unreadable = || Failure::bad_data("its secrets cannot be read");
     let hash = Hash::try_from(hash).map_err(|_| unreadable())?;
     let bytes = job.artifacts.get_unkept(&hash, SECRETS_BYTES_MAX).await.map_err(Failure::unfetched)?;
-    Ok(Some(Secrets { env: v1::Secrets::decode(bytes.as_slice()).map_err(|_| unreadable())?.env }))
+    Ok(Some(Secrets { env: matrixai_proto::bounded::decode::<v1::Secrets>(&bytes).map_err(|_| unreadable())?.env }))
 }
 
 /// The time of fetching, of which a renter pays no more than its bytes should take.
