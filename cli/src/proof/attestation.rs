@@ -16,7 +16,6 @@ use matrixai_proto::{
     v1::{self, jobs_client::JobsClient},
 };
 use matrixai_protocol::Hash;
-use prost::Message as _;
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -91,7 +90,8 @@ impl SignedRecord {
     }
 
     pub(super) fn job(&self) -> Result<v1::Job> {
-        v1::Job::decode(self.record.as_slice()).map_err(|error| unproven(format!("`{RECORD}` is malformed: {error}")))
+        matrixai_proto::bounded::decode(&self.record)
+            .map_err(|error| unproven(format!("`{RECORD}` is malformed: {error}")))
     }
 
     /// Every signature must be right, and more than half of the trusted keys must have one. Answers who signed, in words.
@@ -104,7 +104,7 @@ impl SignedRecord {
             return Err(unproven(format!("the signature of {key:.64} is not over `{RECORD}` and `{GENESIS}`")));
         }
         let (trusted, whose): (BTreeSet<String>, _) = if anchor.coordinators.is_empty() {
-            let genesis = v1::Genesis::decode(self.genesis.as_slice());
+            let genesis = matrixai_proto::bounded::decode::<v1::Genesis>(&self.genesis);
             let genesis = genesis.map_err(|error| unproven(format!("`{GENESIS}` is malformed: {error}")))?;
             (genesis.nodes.iter().map(|node| hex::encode(&node.key)).collect(), "of the genesis")
         } else {
