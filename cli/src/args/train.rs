@@ -17,7 +17,7 @@ pub(crate) struct TrainArgs {
     /// Train on this machine alone, in the same arithmetic: no cluster, no cost, no proof.
     #[arg(long)]
     pub(crate) here: bool,
-    /// Folder for the result; by default the data's name with -model. An earlier result there is replaced.
+    /// Folder for the result; by default the data's name with -model. Only an earlier language model there can be replaced.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) out: Option<PathBuf>,
     /// Threads of --here; by default one a core. They change no bit.

@@ -42,10 +42,15 @@ fn text(usage: Usage<'_>) -> String {
             "the training examples as tokens, which anyone can decode",
         ),
     };
+    // The folder of `up` also holds the cluster's keys, so a perceptron's README names the one file that is needed.
+    let sharing = match usage {
+        Usage::Table(_) | Usage::Integers => "pass on `model.safetensors` alone",
+        Usage::Language => "leave out the `proof` folder",
+    };
     format!(
         "{TITLE}
 **`proof/data` holds {data}.** Whoever gets this folder can read them. To share
-only the model, leave out the `proof` folder: the model works without it.
+only the model, {sharing}: the model works without the proof.
 
 ## Using the model
 

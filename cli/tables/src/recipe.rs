@@ -124,15 +124,22 @@ impl Measure {
             }
         };
         let order = reading.dates.unwrap_or(if *month_first { DateOrder::MonthFirst } else { DateOrder::DayFirst });
-        if let Some(days) = reading.days_in(grid, column, order) {
-            return Ok(Values::Days(days, order));
+        // Unless the user names an order, a table that fits only the other one decides for itself, as in a training.
+        let orders = [Some(order), reading.dates.is_none().then_some(order.other())];
+        let days_in = |order| Some(Values::Days(reading.days_in(grid, column, order)?, order));
+        if let Some(days) = orders.into_iter().flatten().find_map(days_in) {
+            return Ok(days);
         }
         let is_wrong = |(_, cell): &(usize, &str)| !reading.is_missing(cell) && date::read(cell, order).is_none();
         let (row, cell) = grid.column(column).enumerate().find(is_wrong).unwrap_or_default();
         let fault =
             |what: &str| TableFault::at(grid.line(row), &grid.names()[column], format!("{} {what}", shown(cell)));
         Err(match date::read(cell, order.other()) {
-            Some(_) => fault("has its day and month in the other order").or_add(Setting::Dates(order.other())),
+            Some(_) if reading.dates.is_some() => {
+                fault("has its day and month in the other order").or_add(Setting::Dates(order.other()))
+            }
+            Some(_) => fault("has its day and month in the other order, which does not fit the whole column"),
+            None if reading.number(cell).is_some() => fault("is a number, not a date: write dates as 2026-01-31"),
             None => fault("is not a date").or_add(Setting::Missing(cell.to_owned())),
         })
     }

@@ -49,3 +49,23 @@ impl Sheet {
         (self.row, self.column) = (self.row + rows, 0);
     }
 }
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::{Grid, TableText};
+
+    fn rows(cells: &[(usize, usize, &str)], is_workbook: bool) -> usize {
+        let mut sheet = Sheet::default();
+        cells.iter().for_each(|(row, column, value)| sheet.put(*row, *column, value).unwrap());
+        let table = TableText { sheets: vec![sheet.finish()], is_workbook, ..TableText::default() };
+        Grid::with_columns(&table, &["a".to_owned()]).unwrap().rows()
+    }
+
+    #[test]
+    fn rows_without_values_are_rows_for_a_prediction() {
+        assert_eq!(rows(&[(0, 0, "a"), (1, 0, ""), (2, 0, "1"), (3, 0, "")], false), 3, "nulls of Parquet");
+        assert_eq!(rows(&[(0, 0, "a"), (0, 1, "b"), (1, 0, "1"), (4, 1, "2")], true), 4, "gaps of a workbook");
+    }
+}

@@ -77,7 +77,12 @@ impl Reading {
     }
 
     pub(crate) fn number<'a>(&self, cell: &'a str) -> Option<Number<'a>> {
-        let number = number::read(cell, self.decimal)?;
+        let number = number::read(cell, self.decimal).or_else(|| {
+            // East Asian input methods write full-width digits.
+            let ascii = cell.contains(|c| ('０'..='９').contains(&c)).then(|| tidy(cell))?;
+            let value = number::read(&ascii, self.decimal).filter(|number| number.unit.is_empty())?.value;
+            Some(Number { value, unit: "" })
+        })?;
         let value = if self.numbers.contains(&number.value) { f64::NAN } else { number.value };
         Some(Number { value, ..number })
     }

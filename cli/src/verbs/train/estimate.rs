@@ -5,8 +5,6 @@
 
 use matrixai_protocol::{spec::TrainingSpec, split::largest_remainder};
 
-/// A perceptron's small matrices reach this share of a machine's measured `fgemm` speed.
-const EFFICIENCY_PERCENT: u128 = 60;
 /// Billed time of a segment besides its arithmetic: fetching the weights, storing the delta and reporting it.
 const SEGMENT_OVERHEAD_MS: u128 = 100;
 /// Time of a round that is not billed: combining the deltas and agreeing on the result.
@@ -38,8 +36,9 @@ impl Estimate {
         let replays = u128::from(spec.segments().min(u64::from(spec.spot_checks) + 2));
         let (mut round_ms, mut replay_ms, mut price_ms) = (0, 0, 0u128);
         for (machine, share) in machines.iter().zip(largest_remainder(spec.virtual_workers, &speeds)) {
-            let speed = u128::from(machine.ops_per_s.max(1)) * EFFICIENCY_PERCENT;
-            let segment_ms = u128::from(spec.task_ops()) * 1_000 * 100 / speed + SEGMENT_OVERHEAD_MS;
+            // A perceptron trains at about the measured `fgemm` speed.
+            let segment_ms =
+                u128::from(spec.task_ops()) * 1_000 / u128::from(machine.ops_per_s.max(1)) + SEGMENT_OVERHEAD_MS;
             let (training_ms, replaying_ms) =
                 (segment_ms * u128::from(share), segment_ms * replays / machines.len() as u128);
             round_ms = round_ms.max(training_ms);
@@ -51,5 +50,33 @@ impl Estimate {
         let cost = price_ms.saturating_mul(BASIS_POINTS + u128::from(fee_bp)).div_ceil(HOUR_MS * BASIS_POINTS);
         let step = 10u128.pow(cost.checked_ilog10().unwrap_or(0).saturating_sub(1));
         Self { seconds: u64::try_from(all_ms.div_ceil(1_000)).unwrap_or(u64::MAX), cost: cost.next_multiple_of(step) }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use crate::jobfile::{self, DIGITS_CSV_GZ, DIGITS_TOML};
+    use matrixai_protocol::spec::Model;
+
+    #[test]
+    fn segments_replays_and_the_fee_are_paid_for() {
+        let digits = jobfile::assemble(&jobfile::parse(DIGITS_TOML).unwrap(), DIGITS_CSV_GZ.to_vec()).unwrap();
+        // A segment is 6 × 100 × 10 × 100 × 1,000 operations: 600 ms on these machines, and 700 ms with its overhead.
+        let spec = TrainingSpec {
+            features: 100,
+            classes: 10,
+            model: Model::Perceptron { hidden: Vec::new() },
+            batch: 100,
+            steps_per_round: 1_000,
+            virtual_workers: 3,
+            rounds: 10,
+            spot_checks: 1,
+            ..crate::convert::spec(&digits.spec).unwrap()
+        };
+        let machines = [Rate { ops_per_s: 1_000_000_000, price_per_hour: 3_600_000_000 }; 3];
+        // 30 segments and 3 replays at 0.001 MAI a second are 0.0231 MAI, and 0.02541 MAI with a fee of a tenth.
+        assert_eq!(Estimate::of(&spec, &machines, 1_000), Estimate { seconds: 12, cost: 26_000_000 });
     }
 }

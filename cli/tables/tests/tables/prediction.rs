@@ -68,7 +68,14 @@ fn refusals_name_an_option_of_predict() {
     assert_eq!(read(&["age"], text).unwrap_err(), wanted);
     let options = PredictOptions { missing: vec!["unknown".to_owned()], ..PredictOptions::default() };
     assert_eq!(read_with(&["age"], text, &options).unwrap(), (vec![0., 1.], vec![(MissingValue, vec![2])]));
-    assert!(read(&["day"], "day,n\n01/13/1970,1\n").unwrap_err().ends_with("--dates month-first"));
+    let options = PredictOptions { dates: Some(DateOrder::DayFirst), ..PredictOptions::default() };
+    assert!(read_with(&["day"], "day,n\n01/13/1970,1\n", &options).unwrap_err().ends_with("--dates month-first"));
+    assert!(read(&["day"], "day,n\n25569,1\n").unwrap_err().ends_with("write dates as 2026-01-31"));
+}
+
+#[test]
+fn other_notations_than_in_the_training_are_read_where_they_are_unambiguous() {
+    assert_eq!(read(&["age", "day"], "age,day\n４２．５,01/13/1970\n").unwrap(), (vec![0.25, 12.], vec![]));
 }
 
 #[test]
