@@ -13,6 +13,9 @@ use tonic::Status;
 /// Machines whose progress is kept; more are left out, since nothing depends on it.
 const PROGRESS_MAX: usize = 10_000;
 
+/// Characters that are kept of what a worker reports about its containers.
+const REPORT_CHARS_MAX: usize = 1_000;
+
 /// Questions to workers that are open at a time; more are not asked.
 const QUESTIONS_MAX: usize = 1_024;
 
@@ -39,6 +42,7 @@ pub(crate) struct Progress {
 #[derive(Debug, Default)]
 pub(crate) struct Live {
     progress: Mutex<BTreeMap<MachineId, Progress>>,
+    container_reports: Mutex<BTreeMap<MachineId, String>>,
     heard: Mutex<BTreeMap<u64, Instant>>,
     lines: Mutex<BTreeMap<MachineId, Line>>,
     questions: Mutex<Questions>,
@@ -64,6 +68,25 @@ impl Live {
         lock(&self.progress).get(&machine).cloned()
     }
 
+    /// Notes why a machine's worker cannot run containers; `None` forgets it. The text is a stranger's and reaches terminals, so it is
+    /// cut short and loses control characters and direction overrides.
+    pub(crate) fn set_container_report(&self, machine: MachineId, report: Option<&[u8]>) {
+        let is_plain = |c: &char| !c.is_control() && !matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        let mut all = lock(&self.container_reports);
+        all.remove(&machine);
+        if let Some(report) = report.filter(|_| all.len() < PROGRESS_MAX) {
+            all.insert(
+                machine,
+                String::from_utf8_lossy(report).chars().filter(is_plain).take(REPORT_CHARS_MAX).collect(),
+            );
+        }
+    }
+
+    /// That report, if the machine's session is here.
+    pub(crate) fn container_report(&self, machine: MachineId) -> Option<String> {
+        lock(&self.container_reports).get(&machine).cloned()
+    }
+
     /// A machine has a session here.
     pub(crate) fn connected(&self, machine: MachineId, line: &Line) {
         lock(&self.lines).insert(machine, line.clone());
@@ -74,6 +97,7 @@ impl Live {
         let mut lines = lock(&self.lines);
         if lines.get(&machine).is_some_and(|present| present.same_channel(line)) {
             lines.remove(&machine);
+            self.set_container_report(machine, None);
         }
     }
 

@@ -27,10 +27,14 @@ use tokio::{
     time::timeout,
 };
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming, transport::Channel};
+use tonic::{Status, Streaming, metadata::MetadataValue, transport::Channel};
 
 /// The response header in which a coordinator says from which IPv4 address a session comes (`coordinator/src/grpc/agent.rs`).
 const OBSERVED_ADDRESS: &str = "matrixai-observed-address";
+/// The request header in which this worker says why containers do not work here, for its owner's pages.
+const CONTAINERS_MISSING: &str = "matrixai-containers-missing-bin";
+/// Characters of that text that are sent. Headers have a size limit, and exceeding it would fail the session.
+const CONTAINERS_MISSING_CHARS_MAX: usize = 1_000;
 /// Messages that wait to go out. Reports beyond it are sent again by the agent.
 const OUTGOING_MAX: usize = 1_024;
 /// A session is not ended for less silence than this, whatever the coordinator says.
@@ -156,7 +160,13 @@ impl Session<'_> {
         let (outgoing, messages) = mpsc::channel(OUTGOING_MAX);
         outgoing.try_send(WorkerMessage { kind: Some(Outgoing::Hello(hello)) }).map_err(|_| SessionError::Stuck)?;
         let mut client = AgentClient::new(channel);
-        let response = within(patience, client.session(ReceiverStream::new(messages))).await??;
+        let mut request = tonic::Request::new(ReceiverStream::new(messages));
+        let missing = self.containers.capabilities().borrow().missing.clone();
+        if let Some(missing) = missing {
+            let text: String = missing.chars().take(CONTAINERS_MISSING_CHARS_MAX).collect();
+            request.metadata_mut().insert_bin(CONTAINERS_MISSING, MetadataValue::from_bytes(text.as_bytes()));
+        }
+        let response = within(patience, client.session(request)).await??;
         if let Some(address) =
             response.metadata().get(OBSERVED_ADDRESS).and_then(|value| value.to_str().ok()?.parse().ok())
         {

@@ -16,6 +16,8 @@ use tonic::{Request, Response, Status, Streaming};
 /// The response header that tells a worker from which IPv4 address its session comes. Behind NAT that is its router's outside address, which
 /// the worker closes to containers (`worker/src/session.rs`).
 const OBSERVED_ADDRESS: &str = "matrixai-observed-address";
+/// The request header in which a worker says why containers do not work on its machine.
+const CONTAINERS_MISSING: &str = "matrixai-containers-missing-bin";
 /// A stream must bring its hello within this time.
 const HELLO_WAIT: Duration = Duration::from_secs(5);
 
@@ -34,6 +36,7 @@ impl Agent for AgentService {
         request: Request<Streaming<WorkerMessage>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         let observed = request.extensions().get::<Caller>().and_then(|caller| caller.network()?.to_ipv4_mapped());
+        let missing = request.metadata().get_bin(CONTAINERS_MISSING).and_then(|value| value.to_bytes().ok());
         let mut up = request.into_inner();
         let late = |_| Status::deadline_exceeded("the session brought no hello");
         let first = tokio::time::timeout(HELLO_WAIT, up.message()).await.map_err(late)??;
@@ -41,6 +44,7 @@ impl Agent for AgentService {
             return Err(Status::invalid_argument("a session begins with a hello"));
         };
         let (machine, holding) = self.admit(hello).await?;
+        self.shared.live().set_container_report(machine, missing.as_deref());
         let (down, stream) = mpsc::channel(crate::actors::session::DOWN_MAX);
         let opening = Opening { machine, holding, up, down };
         self.shared.running()?.replica.open_session(self.shared.clone(), opening);

@@ -77,7 +77,10 @@ impl Market for MarketService {
         let id = MachineId(convert::id("machine", &request.into_inner().machine)?);
         let row = state.machine(id).ok_or_else(|| convert::unknown("machine", &id))?;
         let done_e6 = self.shared.live().progress(id).map(|task| task.done_e6);
-        Ok(Response::new(ExplainMachineReply { done_e6, ..convert::explained_machine(&state, row) }))
+        let mut reply = ExplainMachineReply { done_e6, ..convert::explained_machine(&state, row) };
+        let report = self.shared.live().container_report(id);
+        reply.sentences.extend(report.map(|report| format!("{}{report}", matrixai_pages::WORKER_REPORTS)));
+        Ok(Response::new(reply))
     }
 
     async fn list_offers(&self, request: Request<ListOffersRequest>) -> Result<Response<ListOffersReply>, Status> {
