@@ -38,7 +38,8 @@ static LOCAL_GAIN: LazyLock<Option<f64>> = LazyLock::new(work::measure_gain);
 pub(crate) async fn train(desk: &Desk, args: TrainArgs) -> Result<()> {
     // Before a model is fetched for minutes.
     let (client, signer) = (desk.client().await?, desk.signer()?);
-    let prepared = tokio::task::block_in_place(|| prepare(&args.wishes))?;
+    let mut prepared = tokio::task::block_in_place(|| prepare(&args.wishes))?;
+    prepared.name = args.market.name.clone().unwrap_or(prepared.name);
     run(desk, (&client, &signer), &prepared, &args.market, args.out.as_deref()).await
 }
 
