@@ -63,6 +63,7 @@ pub(super) fn of_data(corpus: &Corpus, tokens: &TokenSet, examples: &Tokenized, 
     let left_out = report.left_out.iter().map(|(reason, tally)| (tally, format!("left out, {reason}")));
     for (tally, fate) in left_out.chain([
         (&examples.left_out, format!("left out, with nothing to learn within {sequence} tokens")),
+        (&report.with_empty_message, "with an empty message, which stays in the chat".to_owned()),
         (&report.shortened, "with messages after the last answer, which are not used".to_owned()),
         (
             &examples.verbatim,

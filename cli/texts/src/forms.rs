@@ -204,6 +204,9 @@ fn finish(mut chat: Chat, place: Place, report: &mut DataReport) -> Result<Outco
                 report.shortened.add(place);
                 chat.messages.truncate(last + 1);
             }
+            if chat.messages.iter().any(ChatMessage::is_empty) {
+                report.with_empty_message.add(place);
+            }
             Ok(Ok(Passage::Chat(chat)))
         }
     }

@@ -68,8 +68,9 @@ fn read_item(parent: &str, item: &Json, report: &mut DataReport) -> Result<Vec<C
     let wrong = || TextFault::new("a message needs a `role`, such as user or assistant, and a `content`");
     if let Json::List(pair) = item {
         let [first, second] = pair.as_slice() else { return Err(wrong()) };
-        // LangChain writes a message as [role, content]. No question consists of just a role's name.
-        return match first.as_str().and_then(|name| ROLES.iter().find(|(_, names)| names.contains(&name))) {
+        // LangChain writes a message as [role, content]. In Alpaca's history the first text is a question, whatever it says.
+        let name = first.as_str().filter(|_| key_of(parent) != "history");
+        return match name.and_then(|name| ROLES.iter().find(|(_, names)| names.contains(&name))) {
             Some((role, _)) => Ok(vec![ChatMessage::new(role, &text(parent, second, report)?)]),
             None => turn(first, second, report),
         };

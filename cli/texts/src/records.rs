@@ -52,7 +52,11 @@ impl ChatMessage {
 
     /// Whether the message is an answer that the model should learn.
     pub(crate) fn is_target(&self) -> bool {
-        self.role == ASSISTANT && !self.masked && !(self.content.trim().is_empty() && self.tool_calls.is_empty())
+        self.role == ASSISTANT && !self.masked && !self.is_empty()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.content.trim().is_empty() && self.tool_calls.is_empty()
     }
 }
 

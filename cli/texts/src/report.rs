@@ -17,6 +17,8 @@ pub struct DataReport {
     pub left_out: Vec<(&'static str, Tally)>,
     /// Chats that lose the messages after their last answer.
     pub shortened: Tally,
+    /// Chats in which a message has no content.
+    pub with_empty_message: Tally,
 }
 
 /// Distinct names in the order of their first occurrence.

@@ -155,6 +155,10 @@ fn examples_with_nothing_to_learn_are_left_out_and_counted() {
     );
     assert_eq!(passages(&read), [chat(&[("user", "Q"), ("assistant", "A")])]);
     assert_eq!(read.report.shortened.to_string(), "line 7");
+    let odd = file(r#"{"history":[["model","A"],[null,"B"]],"prompt":"Q","completion":"C"}"#);
+    let turns =
+        [("user", "model"), ("assistant", "A"), ("user", ""), ("assistant", "B"), ("user", "Q"), ("assistant", "C")];
+    assert_eq!((passages(&odd), odd.report.with_empty_message.count()), (vec![chat(&turns)], 1));
     let none = DataFile::of_json(r#"{"prompt":"Q","label":"A"}"#).unwrap_err().to_string();
     assert!(none.contains("no example has anything to learn") && none.ends_with("has: prompt, label"), "{none}");
 }
