@@ -5,11 +5,11 @@ use crate::{
     error::Result,
     language::{sampling::Sampler, speaker::Speaker},
     output::{self, Format},
-    text,
+    stdin, text,
 };
 use serde_json::json;
 use std::{
-    io::{self, BufRead as _, IsTerminal as _},
+    io::{self, BufRead as _},
     path::Path,
     sync::mpsc,
     time::{Duration, Instant, UNIX_EPOCH},
@@ -58,13 +58,17 @@ fn prompt_text(argument: Option<&str>) -> Result<String> {
     match argument {
         Some("-") => {}
         None if pipe_has_data() => {}
-        argument => return Ok(argument.unwrap_or_default().to_owned()),
+        None => return Ok(String::new()),
+        Some(prompt) => {
+            stdin::note_unread("the prompt is given as an argument");
+            return Ok(prompt.to_owned());
+        }
     }
     Ok(text::read(Path::new("-"), PROMPT_BYTES_MAX)?.trim_end_matches(['\r', '\n']).to_owned())
 }
 
 fn pipe_has_data() -> bool {
-    if io::stdin().is_terminal() {
+    if !stdin::is_piped() {
         return false;
     }
     let (sender, receiver) = mpsc::channel();
