@@ -122,7 +122,7 @@ def people(browser: Browser, network: Network) -> dict[str, Any]:
     provider, buyer, laptop = Visitor(browser, network.home), Visitor(browser, network.home), network.computer("laptop")
     provider.page.goto(f"{network.web}/account?next=/share")
     provider.makes_account()
-    laptop.env |= {"MATRIXAI_NO_SERVICE": "1", "MATRIXAI__CONTAINERS__OLD_CRUN": "true"}
+    laptop.env |= {"MATRIXAI_NO_SERVICE": "1"}
     network.children.callback(laptop.run, "share", "--remove")
     copied = time.monotonic()
     machine = laptop.shell("bash", "-c", provider.page.locator(".command code").inner_text()).split("is machine ")[1][

@@ -39,6 +39,7 @@ boxed() { matrixai run --image image.tar --no-folder "${@:2}" -- /bin/busybox sh
 ip link add nowhere up type dummy && ip address add 192.0.2.2/24 dev nowhere && ip route add default via 192.0.2.1
 test "$(boxed 'hostname; ls /sys/class/net | wc -l' --internet | xargs)" = "job 2"
 test "$(boxed 'dd if=/dev/zero of=/dev/null bs=300M count=1' --memory 32MiB 2>&1 | grep -c 'more memory')" = 1
+test "$(boxed 'cat /sys/fs/cgroup/memory.max' --memory 32MiB)" = $(((32 + 64) << 20))
 boxed 'sleep 8' --detach
 until_it_holds grep -rqx --include pids.max 4096 /sys/fs/cgroup/system.slice/matrixai-worker.service
 

@@ -161,8 +161,7 @@ fn a_bundle_gets_no_more_than_the_owner_allows_whatever_the_ledger_was_told() {
     story(async {
         let folder = tempfile::tempdir().unwrap();
         let (mut fake, mut config) = cluster(folder.path()).await;
-        (config.programs, config.containers.whose, config.containers.old_crun) =
-            (Programs::Owner, Some(Programs::Renters), true);
+        (config.programs, config.containers.whose) = (Programs::Owner, Some(Programs::Renters));
         let worker = Worker::start(config).await;
         let mut link = fake.session().await;
         let contained = |internet| Some(Container { internet, ..Container::default() });
