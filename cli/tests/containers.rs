@@ -69,6 +69,20 @@ fn an_image_runs_as_it_says_with_the_folder_and_brings_back_what_it_made() {
     let second = format!("run --image root.tar --no-folder --files-of {} -- sh -c", first["job"].as_str().unwrap());
     assert_eq!(me.reads(&second, "cat out/a $HF_HOME/model"), "made\ncached\n");
 
+    // The entrypoint is replaced together with the default command, and input reaches the container.
+    assert_eq!(me.reads("run --image user.tar --no-folder --entrypoint echo", ""), "\n");
+    assert_eq!(me.reads("run --image user.tar --no-folder --entrypoint= -- echo", "plain"), "plain\n");
+    let mut piped = me.command(crate::harness::PROGRAM);
+    piped.args(["run", "--image", "user.tar", "--no-folder", "--", "cat /dev/stdin"]);
+    assert_eq!(piped.stdin(fs::File::open(me.folder.join("notes")).unwrap()).output().unwrap().stdout, b"one\ntwo\n");
+
+    // Links and empty folders go along and come back.
+    fs::create_dir(me.folder.join("results")).unwrap();
+    std::os::unix::fs::symlink("notes", me.folder.join("alias")).unwrap();
+    me.reads("run --image user.tar --", "cat alias > results/copy && mkdir fresh && busybox ln -s results/copy latest");
+    assert_eq!(fs::read_to_string(me.folder.join("latest")).unwrap(), "one\ntwo\n");
+    assert!(me.folder.join("latest").is_symlink() && me.folder.join("fresh").is_dir());
+
     let missing = me.types("run --image root.tar --no-folder -- python", "");
     assert!(missing.status == 127 && missing.stderr.contains("python: No such file"), "{missing:?}");
 }

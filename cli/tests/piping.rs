@@ -36,6 +36,7 @@ fn input_links_and_empty_folders_travel() {
 
     pipes_reach_a_single_task(&me);
     large_input_arrives_whole_in_every_attempt(&me);
+    an_interrupted_input_is_no_success(&cluster, &me);
     links_and_empty_folders_go_and_come_back(&me);
     a_dialogue_outlives_the_leader(&mut cluster, &me, leader);
 }
@@ -73,6 +74,20 @@ fn large_input_arrives_whole_in_every_attempt(me: &Person) {
     assert_eq!(shell(me, &script).0, "small");
     let (_, stderr) = shell(me, &format!("{fails} < large; ! matrixai job retry fails"));
     assert!(stderr.contains("pipe it into `matrixai run` again"), "{stderr}");
+}
+
+fn an_interrupted_input_is_no_success(cluster: &Cluster, me: &Person) {
+    let mut command = me.command(PROGRAM);
+    command.args(["run", "--name", "interrupted", "--retries", "1", "--", "cat"]);
+    let mut run = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    let mut input = run.stdin.take().unwrap();
+    writeln!(input, "half").unwrap();
+    assert_eq!(BufReader::new(run.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap(), "half");
+    assert!(Command::new("kill").args(["-INT", &run.id().to_string()]).status().unwrap().success());
+    assert_eq!(run.wait().unwrap().code(), Some(130));
+    cluster.until("the task has ended", |_| me.json("job tasks interrupted", "")[0].is_object());
+    let task = me.json("job tasks interrupted", "")[0].clone();
+    assert_eq!((&task["end"], &task["stdout"]), (&"incomplete".into(), &"half\n".into()), "{task}");
 }
 
 fn links_and_empty_folders_go_and_come_back(me: &Person) {

@@ -82,7 +82,7 @@ pub(super) async fn explained<T>(
                         reason = rent_ends(order, "nearly ") + ", so no task starts on its machines."
                     }
                     over @ (Rental::UsedUp | Rental::Broken) if reply.fit == 0 => {
-                        let early = "The rent of its machines was ended early (`order list --all` says by whom)";
+                        let early = "the rent of its machines was ended early (`order list --all` says by whom)";
                         let why = if over == Rental::UsedUp { rent_ends(order, "") } else { early.to_owned() };
                         if !std::io::stderr().is_terminal() {
                             return why;
@@ -115,14 +115,14 @@ pub(super) async fn explained<T>(
         Ok(()) => format!("It is stopped; `matrixai job retry {id} --budget MAI` runs its unfinished tasks again"),
         Err(error) => format!("It could not be stopped: {error}"),
     };
-    Err(CliError::refused(format!("job {id} is not finished. {why}. {stopped}")).named("rent_ended"))
+    Err(CliError::refused(format!("job {id} is not finished: {why}. {stopped}")).named("rent_ended"))
 }
 
 /// Says which of its limits a rent has reached, or `nearly` has.
 fn rent_ends(order: &v1::PlaceOrder, nearly: &str) -> String {
     match rental::spends_all(order) {
-        true => format!("It could cost {} MAI, and the budget is {nearly}spent", wire_mai(&order.total_limit)),
-        false => format!("The time for which its machines were rented is {nearly}over"),
+        true => format!("the budget is {nearly}spent ({} MAI)", wire_mai(&order.total_limit)),
+        false => format!("the time for which its machines were rented is {nearly}over"),
     }
 }
 

@@ -29,7 +29,7 @@ pub(super) fn record(task: &v1::TaskRecord) -> Value {
             "stdout": String::from_utf8_lossy(&before.stdout), "stderr": String::from_utf8_lossy(&before.stderr),
         })
     });
-    let file = |file: &v1::OutputFile| json!({ "path": file.path, "bytes": file.bytes, "sha256": hex::encode(&file.sha256), "problem": file.problem });
+    let file = |file: &v1::OutputFile| json!({ "path": file.path, "bytes": file.bytes, "sha256": hex::encode(&file.sha256), "problem": file.problem, "kind": file.kind, "target": file.target });
     let files: Vec<Value> = task.outputs.iter().map(file).collect();
     json!({
         "task": shown(task), "end": task.end, "code": task.code, "attempt": task.attempt, "started_us": task.started_us,

@@ -33,6 +33,8 @@ class JobOptions(TypedDict, total=False):
     platform: str
     workdir: str
     entrypoint: str
+    """Replaces the image's entrypoint and default command; "" removes them."""
+    entrypoint: str
     """The program that replaces the image's own entrypoint."""
     requirements: FilePath
     uv: bool

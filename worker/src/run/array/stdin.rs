@@ -3,7 +3,7 @@
 use super::{super::Job, outcome};
 use crate::{
     coordinators::{Backoff, Coordinators},
-    launcher::{INCOMPLETE, wire::InputChunk},
+    launcher::{EXITED, INCOMPLETE, wire::InputChunk},
     sealer::Sealer,
 };
 use matrixai_proto::v1::{self, ReadStdinReply, ReadStdinRequest, TaskRecord, stdin_client::StdinClient};
@@ -48,8 +48,16 @@ impl std::fmt::Debug for StdinSource {
 #[derive(Debug)]
 enum Fetched {
     Chunk(InputChunk),
-    /// The rest of the input will never come.
-    CutOff,
+    CutOff(CutOff),
+}
+
+/// Why the rest of an input will never come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum CutOff {
+    /// The client has left with input that this run has not received.
+    Abandoned,
+    /// The client cannot be reached. It may never have had any input, as with a silent pipe that it inherited.
+    Unreachable,
 }
 
 /// The input of one run of a task, from its beginning. One chunk is fetched ahead, until this is dropped.
@@ -57,7 +65,7 @@ enum Fetched {
 pub(super) struct StdinFeed {
     fetched: mpsc::Receiver<Fetched>,
     bytes: u64,
-    cut_off: bool,
+    cut_off: Option<CutOff>,
 }
 
 impl StdinSource {
@@ -78,7 +86,7 @@ impl StdinSource {
                 () = sender.closed() => {}
             }
         });
-        StdinFeed { fetched, bytes: 0, cut_off: false }
+        StdinFeed { fetched, bytes: 0, cut_off: None }
     }
 
     async fn fetch(&self, sender: &mpsc::Sender<Fetched>) {
@@ -87,11 +95,14 @@ impl StdinSource {
             let chunk = match self {
                 Self::Bundled(all) => {
                     let end = all.len().min(offset + CHUNK_BYTES);
-                    Some(InputChunk { data: all[offset..end].to_vec(), last: end == all.len() })
+                    Ok(InputChunk { data: all[offset..end].to_vec(), last: end == all.len() })
                 }
                 Self::Streamed(stream) => stream.chunk(offset as u64, &mut coordinator).await,
             };
-            let Some(chunk) = chunk else { return room.send(Fetched::CutOff) };
+            let chunk = match chunk {
+                Ok(chunk) => chunk,
+                Err(why) => return room.send(Fetched::CutOff(why)),
+            };
             let last = chunk.last;
             offset += chunk.data.len();
             room.send(Fetched::Chunk(chunk));
@@ -103,24 +114,28 @@ impl StdinSource {
 }
 
 impl Stream {
-    /// Waits for the input at an offset; `None` if it will never come. `turn` counts failed calls, and selects the coordinator.
-    async fn chunk(&self, offset: u64, turn: &mut usize) -> Option<InputChunk> {
+    /// Waits for the input at an offset. `turn` counts failed calls, and selects the coordinator.
+    async fn chunk(&self, offset: u64, turn: &mut usize) -> Result<InputChunk, CutOff> {
         let (mut backoff, mut absent, mut too_old) = (Backoff::new(PAUSE_MIN, PAUSE_MAX), Duration::ZERO, 0);
         loop {
             let coordinators = self.coordinators.around();
-            let mut client = StdinClient::new(coordinators.get(turn.checked_rem(coordinators.len())?)?.channel.clone());
+            let coordinator = coordinators.iter().cycle().nth(*turn % coordinators.len().max(1));
+            let mut client = StdinClient::new(coordinator.ok_or(CutOff::Unreachable)?.channel.clone());
             let claim = self.sealer.read(&self.job, self.job).ok();
             let (request, called) = (ReadStdinRequest { job: self.job.to_vec(), claim, offset }, Instant::now());
             match timeout(CALL_WAIT, client.read_stdin(request)).await {
                 Ok(Ok(reply)) => {
                     let ReadStdinReply { data, ended, abandoned, client_absent } = reply.into_inner();
                     if ended || !data.is_empty() {
-                        return Some(InputChunk { data, last: ended });
+                        return Ok(InputChunk { data, last: ended });
                     }
                     // Only answered calls count: an outage of this machine says nothing about the client.
                     absent = if client_absent { absent + called.elapsed() } else { Duration::ZERO };
-                    if abandoned || absent >= CLIENT_ABSENT_MAX {
-                        return None;
+                    if abandoned {
+                        return Err(CutOff::Abandoned);
+                    }
+                    if absent >= CLIENT_ABSENT_MAX {
+                        return Err(CutOff::Unreachable);
                     }
                     too_old = 0;
                     backoff.reset();
@@ -131,7 +146,7 @@ impl Stream {
                 Err(_) => {}
             }
             if too_old >= coordinators.len() {
-                return None;
+                return Err(CutOff::Unreachable);
             }
             *turn += 1;
             sleep(backoff.next()).await;
@@ -148,7 +163,9 @@ impl StdinFeed {
                 chunk
             }
             end => {
-                self.cut_off |= matches!(end, Some(Fetched::CutOff));
+                if let Some(Fetched::CutOff(why)) = end {
+                    self.cut_off = Some(why);
+                }
                 InputChunk { data: Vec::new(), last: true }
             }
         }
@@ -157,15 +174,13 @@ impl StdinFeed {
     /// Adds to the record of the task how much input it was given. A result that was computed from a part of the input is no success.
     pub(super) fn conclude(self, record: &mut TaskRecord) {
         record.stdin_bytes = self.bytes;
-        if !self.cut_off {
-            return;
-        }
+        let Some(why) = self.cut_off else { return };
         let remark = format!(
             "matrixai: the standard input was cut off after {} bytes, because `run` no longer forwards it",
             self.bytes
         );
         outcome::remark(record, &remark);
-        if self.bytes > 0 && outcome::succeeded(record) {
+        if (self.bytes > 0 || why == CutOff::Abandoned) && record.end == EXITED {
             INCOMPLETE.clone_into(&mut record.end);
         }
     }
@@ -175,7 +190,6 @@ impl StdinFeed {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::launcher::EXITED;
 
     #[tokio::test]
     async fn every_run_gets_the_input_from_its_beginning() {
@@ -191,14 +205,20 @@ mod tests {
 
     #[tokio::test]
     async fn a_task_does_not_succeed_on_a_part_of_its_input() {
-        let (sender, fetched) = mpsc::channel(2);
-        sender.try_send(Fetched::Chunk(InputChunk { data: b"half".to_vec(), last: false })).unwrap();
-        sender.try_send(Fetched::CutOff).unwrap();
-        let mut feed = StdinFeed { fetched, bytes: 0, cut_off: false };
-        assert_eq!((feed.next().await.last, feed.next().await.last), (false, true));
-        let mut record = TaskRecord { end: EXITED.to_owned(), ..TaskRecord::default() };
-        feed.conclude(&mut record);
-        assert_eq!((record.end.as_str(), record.stdin_bytes), (INCOMPLETE, 4));
-        assert!(String::from_utf8_lossy(&record.stderr).contains("cut off after 4 bytes"));
+        for (received, why, end) in [
+            ("half", CutOff::Unreachable, INCOMPLETE),
+            ("", CutOff::Abandoned, INCOMPLETE),
+            ("", CutOff::Unreachable, EXITED),
+        ] {
+            let (sender, fetched) = mpsc::channel(2);
+            sender.try_send(Fetched::Chunk(InputChunk { data: received.into(), last: false })).unwrap();
+            sender.try_send(Fetched::CutOff(why)).unwrap();
+            let mut feed = StdinFeed { fetched, bytes: 0, cut_off: None };
+            assert_eq!((feed.next().await.last, feed.next().await.last), (false, true));
+            let mut record = TaskRecord { end: EXITED.to_owned(), ..TaskRecord::default() };
+            feed.conclude(&mut record);
+            assert_eq!((record.end.as_str(), record.stdin_bytes), (end, received.len() as u64));
+            assert!(String::from_utf8_lossy(&record.stderr).contains("the standard input was cut off"));
+        }
     }
 }

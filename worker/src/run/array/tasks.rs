@@ -18,7 +18,7 @@ use super::{
 use crate::{
     agent::{Array, Event, Return},
     convert,
-    launcher::{IN_VAIN, SIGNALLED, UNABLE, is_machines, not_started, record_of, wire::Order},
+    launcher::{IN_VAIN, INCOMPLETE, SIGNALLED, UNABLE, is_machines, not_started, record_of, wire::Order},
 };
 use futures::future::try_join_all;
 use matrixai_proto::v1::{self, TaskRecord, command::Kind};
@@ -206,8 +206,14 @@ impl<'a> Tasks<'a> {
                         }
                     }
                     let names = (&self.array.program.outputs[..], self.provisions.keeps_all);
+                    // Up to here only a cut-off standard input makes a task incomplete, and no other attempt would get more of it.
+                    let is_final = self.provisions.stdin.is_some() && record.end == INCOMPLETE;
                     let finished = Finished::take(workplace, answering.home(), names, &order, *record).await;
-                    self.judge(&order, finished).await;
+                    if is_final {
+                        self.hand_on(&order, finished).await;
+                    } else {
+                        self.judge(&order, finished).await;
+                    }
                 }
                 Answer::Behind(order) => {
                     {
