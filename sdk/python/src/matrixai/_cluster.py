@@ -195,7 +195,7 @@ class Cluster:
             total: MAI in all at most, fees included. It is held at once, and what is not used comes back.
             machines: How many.
             duration: How long at most.
-            where: A query that each machine must meet; by default that it runs its renters' programs.
+            where: A query that each machine must meet, besides running renters' programs or containers.
             prefer: An expression of which the highest is taken, instead of the cheapest machines.
             wait: How long to wait for offers; by default only present ones count. Later ones are paid all of `price`.
 
