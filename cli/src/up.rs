@@ -23,7 +23,7 @@ use crate::{
     proof, result,
     verbs::{artifact, audit, block::receipt::add_block},
 };
-use children::Children;
+use children::{Children, Ready};
 use matrixai_proto::v1;
 use matrixai_transport::Dialer;
 use progress::Progress;
@@ -56,13 +56,7 @@ pub(crate) async fn run(args: UpArgs, format: Format) -> Result<()> {
                 if let Err(error) = add_own_machine(&home, &mut children, &receipt.nearby).await {
                     output::note(&format!("`matrixai run` has no machine: {error}"));
                 }
-                output::note(&match &receipt.containers_missing {
-                    None => "The trainers' machines can be rented for containers, on the web page or with `matrixai run --budget`.".to_owned(),
-                    Some(why) => format!(
-                        "{}\nTo rent the trainers' machines for that, fix it and start `matrixai up` again.",
-                        output::one_line(why)
-                    ),
-                });
+                output::note(&receipt.renting);
                 let signpost = signpost.and_then(|signpost| signpost.pointing_at(&receipt.nearby));
                 output::note("The cluster stays up; Ctrl-C ends it.");
                 if signpost.is_some() {
@@ -139,8 +133,8 @@ struct Receipt {
     page: String,
     unmet: Vec<String>,
     nearby: NearbyCluster,
-    /// Why the trainers' machines cannot run all containers of renters, in the worker's words.
-    containers_missing: Option<String>,
+    /// Whether the trainers' machines can be rented, for people.
+    renting: String,
 }
 
 impl Receipt {
@@ -199,7 +193,7 @@ async fn main_job(
     let closed = verdict::with_digest(&client, closed).await?;
     progress.end();
     let receipt = write_up(home, &client, (job, &closed), &quorum, (begun, measuring)).await?;
-    Ok(Receipt { containers_missing: started.into_iter().find_map(|worker| worker.containers_missing), ..receipt })
+    Ok(Receipt { renting: started.first().map(Ready::renting).unwrap_or_default(), ..receipt })
 }
 
 /// Fetches the model, writes receipt and exports, and judges the whole.
@@ -260,7 +254,7 @@ async fn write_up(
     export(client, &home.path).await?;
     artifact::write(&home.path.join("receipt.json"), value.to_string().as_bytes())?;
     let nearby = NearbyCluster { cluster: quorum.grpc(), key: home.path.join("keys").join("buyer.key") };
-    Ok(Receipt { value, page, unmet, nearby, containers_missing: None })
+    Ok(Receipt { value, page, unmet, nearby, renting: String::new() })
 }
 
 async fn export(client: &Client, home: &Path) -> Result<()> {

@@ -59,8 +59,7 @@ fn one_command_shares_a_computer_which_is_measured_planned_for_and_rented() {
     let (mut me, buyer) = (Person::new(&cluster, "me"), Person::new(&cluster, "buyer"));
     let home = me.folder.display().to_string();
     me.env.extend(["HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME"].map(|name| (name, home.clone())));
-    // The image is the test's own, whatever crun is installed.
-    me.env.extend([("MATRIXAI_NO_SERVICE", "1".to_owned()), ("MATRIXAI__CONTAINERS__OLD_CRUN", "true".to_owned())]);
+    me.env.push(("MATRIXAI_NO_SERVICE", "1".to_owned()));
     let share =
         format!("share --join {} --invitation {INVITATION} --cpu-limit 1 --owner-account", cluster.addresses()[0]);
     assert_eq!(me.types(&share, &"9".repeat(40)).status, 1);

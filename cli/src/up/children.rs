@@ -46,7 +46,24 @@ pub(super) struct Ready {
     #[serde(default)]
     pub(super) machine: String,
     #[serde(default)]
-    pub(super) containers_missing: Option<String>,
+    containers: String,
+    #[serde(default)]
+    containers_missing: Option<String>,
+}
+
+impl Ready {
+    /// Says whether a trainer's machine can be rented, with the worker's own words for what is missing.
+    pub(super) fn renting(&self) -> String {
+        let missing = self.containers_missing.as_deref().map(|why| format!(" {}", output::one_line(why)));
+        let missing = missing.unwrap_or_default();
+        if self.containers == "renters" {
+            format!("The trainers' machines can be rented for containers.{missing}")
+        } else {
+            format!(
+                "The trainers' machines can only train, and cannot be rented.{missing} Then start `matrixai up` again."
+            )
+        }
+    }
 }
 
 /// Every child of this run, oldest first.
@@ -179,4 +196,20 @@ fn worker_args(client: &Client, flags: &[&str]) -> Vec<String> {
     let join = client.addresses().join(",");
     let args = ["worker", "--join", &join, "--data", "data", "--owner", "owner.key"];
     args.iter().chain(flags).map(|arg| (*arg).to_owned()).collect()
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_containers_lack_is_passed_on() {
+        let said = |whose: &str| {
+            let line = serde_json::json!({ "containers": whose, "containers_missing": "Install a part." });
+            serde_json::from_value::<Ready>(line).unwrap().renting()
+        };
+        assert!(said("none").contains("cannot be rented. Install a part."));
+        assert!(said("renters").ends_with("can be rented for containers. Install a part."));
+    }
 }
