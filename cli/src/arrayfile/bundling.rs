@@ -12,7 +12,7 @@ use crate::{
         packing::{Packed, Source},
     },
 };
-use matrixai_images::FoundImage;
+use matrixai_images::{FoundImage, Lookup, Pause};
 use matrixai_proto::v1;
 use matrixai_protocol::{
     ARTIFACT_BYTES_MAX,
@@ -247,7 +247,13 @@ fn secrets(file: &ArrayFile) -> Result<Vec<u8>> {
 /// An image, and how its layers reach machines.
 fn find(name: &str, file: &ArrayFile, base: &Path) -> Result<(FoundImage, Layers)> {
     let wanted = file.platform.as_deref().map(architecture).transpose()?;
-    let found = FoundImage::find(name, base, wanted.unwrap_or(ARCHITECTURE));
+    let pause = Pause::new(|time, error| {
+        output::note(&format!("The registry is asked again in {:.1} s ({error}).", time.as_secs_f64()));
+        std::thread::sleep(time);
+        true
+    });
+    let lookup = Lookup { pause, ..Lookup::default() };
+    let found = FoundImage::find_with(name, base, wanted.unwrap_or(ARCHITECTURE), &lookup);
     let mut found = found.map_err(|error| CliError::usage(format!("the image: {error}")).named("bad_image"))?;
     if let Some(entrypoint) = &file.entrypoint {
         // As in Docker: the default command was written for the image's own entrypoint.
