@@ -85,7 +85,7 @@ fn opens_whole(released: &Released) {
     cluster.until("the job goes on", |cluster| {
         cluster.run(&["job", "status", released.interrupted])["state"] == "completed"
     });
-    let said = cluster.text(&["job", "output", released.interrupted]);
+    let said = cluster.text(&["job", "output", released.interrupted, "--key", "me.key"]);
     let lines: Vec<u32> = said.lines().map(|line| line.parse().unwrap()).collect();
     assert_eq!(lines, (0..40).collect::<Vec<u32>>(), "what was done before is there, once");
 
