@@ -292,7 +292,7 @@ def rented(network: Network) -> tuple[Figures, bool]:
     def run_through(outage_s: int, run: subprocess.Popen[bytes]) -> Figures:
         network.shell(f"rp{outage_s}", f"sleep 3; ip link set eth0 down; sleep {outage_s}; ip link set eth0 up")
         network.finish(f"b{outage_s}", "run", run)
-        agreements = network.call(f"b{outage_s}", "order", "list", "--key", "own.key")["agreements"]
+        agreements = network.call(f"b{outage_s}", "order", "list", "--all", "--key", "own.key")["agreements"]
         own = [agreement for agreement in agreements if agreement["machine"] == machines[outage_s]]
         return {
             "starts": network.output(f"b{outage_s}", "run").count("started"),
@@ -313,7 +313,7 @@ def rented(network: Network) -> tuple[Figures, bool]:
             results[outage_s] = pool.submit(run_through, outage_s, run)
         figures = {f"outage_{outage_s}_s": results[outage_s].result() for outage_s in OUTAGES_S}
     holds = all(
-        case["starts"] == 1 and case["billed_s"] <= max(case["task_s"] + BILLING_SLACK_S, RENT_S_MIN)
+        case["starts"] == 1 and 0 < case["billed_s"] <= max(case["task_s"] + BILLING_SLACK_S, RENT_S_MIN)
         for case in figures.values()
     )
     return figures, holds
