@@ -12,6 +12,7 @@ use std::{
     collections::BTreeSet,
     fs::{self, Permissions},
     os::unix::fs::PermissionsExt as _,
+    path::PathBuf,
 };
 
 /// One task at a time, so that each finds what the one before has left.
@@ -195,11 +196,23 @@ fn an_environment_is_built_once_and_without_secrets() {
     );
 }
 
+/// Returns a program that runs crun, and the file whose existence makes it fail instead.
+fn breakable_crun(owner: &Person) -> (PathBuf, PathBuf) {
+    let (crun, broken) = (owner.folder.join("crun"), owner.folder.join("broken"));
+    let fails =
+        format!("[ \"$1\" != --version -a -e {} ] && {{ echo the runtime is broken >&2; exit 1; }}", broken.display());
+    owner.write("crun", &format!("#!/bin/sh\n{fails}\nexec crun \"$@\"\n"));
+    fs::set_permissions(&crun, Permissions::from_mode(0o755)).unwrap();
+    (crun, broken)
+}
+
 #[test]
 fn a_budget_rents_by_the_second_and_nothing_of_the_renter_stays() {
     let mut cluster = Cluster::found();
     let (seller, mut buyer) = (Person::new(&cluster, "seller"), Person::new(&cluster, "buyer"));
-    let data = seller.add_worker(&mut cluster, "cpu_limit = 0.3\n[containers]\nwhose = 'renters'\n");
+    let (crun, broken) = breakable_crun(&seller);
+    let settings = format!("cpu_limit = 0.3\n[containers]\nwhose = 'renters'\ncrun = '{}'\n", crun.display());
+    let data = seller.add_worker(&mut cluster, &settings);
     cluster.measure_workers();
     seller.reads("offer make --price 0.6", &cluster.workers[0].text("machine"));
     buyer.reads("faucet 10", "");
@@ -226,6 +239,16 @@ fn a_budget_rents_by_the_second_and_nothing_of_the_renter_stays() {
     cluster.until("nothing of the renter is left", |_| {
         files_with(&data, "the renter's").is_empty() && files_with(&data, "from the image").is_empty()
     });
+
+    // A machine that has broken since its probe is rented, and is paid nothing.
+    fs::write(broken, "").unwrap();
+    let failed = buyer.types("run --image box.tar --budget 2 -- true", "");
+    assert!(failed.status != 0 && failed.stderr.contains("the runtime is broken"), "{failed:?}");
+    let rents = buyer.json("order list --all", "");
+    let mut earned: Vec<i128> =
+        rents["agreements"].as_array().unwrap().iter().map(|rent| minor(&rent["earned"])).collect();
+    earned.sort_unstable();
+    assert_eq!(earned, [0, minor(&"0.01".into())], "{rents}");
     cluster.assert_conserved();
 }
 
@@ -233,11 +256,7 @@ fn a_budget_rents_by_the_second_and_nothing_of_the_renter_stays() {
 fn only_what_has_started_is_advertised_and_what_breaks_is_withdrawn() {
     let mut cluster = Cluster::found_without_measuring();
     let me = Person::new(&cluster, "me");
-    let (crun, broken) = (me.folder.join("crun"), me.folder.join("broken"));
-    let fails =
-        format!("[ \"$1\" != --version -a -e {} ] && {{ echo the runtime is broken >&2; exit 1; }}", broken.display());
-    me.write("crun", &format!("#!/bin/sh\n{fails}\nexec crun \"$@\"\n"));
-    fs::set_permissions(&crun, Permissions::from_mode(0o755)).unwrap();
+    let (crun, broken) = breakable_crun(&me);
     // Its GPU's device does not exist.
     let card =
         json!({ "name": "0", "containerEdits": { "deviceNodes": [{ "path": "/dev/mock-gpu-that-is-missing" }] } });
