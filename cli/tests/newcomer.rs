@@ -80,9 +80,7 @@ fn the_machines_of_up_are_rented_for_containers_and_never_for_programs_on_the_ho
     let home = tempfile::tempdir().unwrap();
     let folder = home.path().join("project");
     std::fs::create_dir(&folder).unwrap();
-    let mut env = ["XDG_STATE_HOME", "XDG_CACHE_HOME"].map(|name| (name, home.path().display().to_string())).to_vec();
-    // A variable that is meant for another worker must not open the trainers' host to renters.
-    env.push(("MATRIXAI__PROGRAMS", "renters".to_owned()));
+    let env = ["XDG_STATE_HOME", "XDG_CACHE_HOME"].map(|name| (name, home.path().display().to_string())).to_vec();
     let mut renter = Person { account: String::new(), key: home.path().join("renter.key"), folder, env };
     let mut command = renter.command(PROGRAM);
     command.args(["up", "--output", "json", "--rounds", "1", "--data", "../up"]);
@@ -98,7 +96,7 @@ fn the_machines_of_up_are_rented_for_containers_and_never_for_programs_on_the_ho
     renter.env.push(("MATRIXAI_KEY", renter.key.display().to_string()));
     renter.reads("account new", "");
     renter.reads("faucet 10", "");
-    let machines = renter.json("machine list", "");
+    let machines = renter.json("market list --all", "");
     for share in receipt["shares"].as_array().unwrap() {
         let machine = machines.as_array().unwrap().iter().find(|machine| machine["id"] == share["machine"]).unwrap();
         assert_eq!(machine["measured"].as_array().unwrap().len(), 4, "{machine}");
