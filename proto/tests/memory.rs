@@ -118,20 +118,22 @@ fn lists_of_empty_elements_are_refused_before_they_are_allocated() {
     check_refused::<v1::TaskRecord>(&[13]);
     check_refused::<v1::TaskRecord>(&[20, 13]);
     check_refused::<v1::Checkpoint>(&[1]);
-    check_refused::<v1::Checkpoint>(&[2]);
     check_refused::<v1::Bundle>(&[3]);
     check_refused::<v1::Bundle>(&[6, 1]);
-    check_refused::<v1::Bundle>(&[6, 2]);
     check_refused::<v1::Secrets>(&[2]);
     check_refused::<v1::Batch>(&[1]);
 }
 
 #[test]
 fn a_long_message_gets_no_more_than_the_absolute_limit() {
-    // Empty strings stay within the limit for each byte.
+    // Strings and parts are so small that even empty ones stay within the limit for each encoded byte.
     let bytes = field(2, &[]).repeat(3 * ELEMENTS);
-    let (result, peak) = measured(|| bounded::decode::<v1::Bundle>(&bytes).map(drop));
-    assert_eq!(result, Err(BoundedError::TooLarge { limit: 96 << 20 }));
+    let files = field(6, &bytes);
+    let (results, peak) = measured(|| {
+        let bundle = |bytes: &[u8]| bounded::decode::<v1::Bundle>(bytes).map(drop);
+        [bundle(&bytes), bundle(&files), bounded::decode::<v1::Checkpoint>(&bytes).map(drop)]
+    });
+    assert_eq!(results, [const { Err(BoundedError::TooLarge { limit: 96 << 20 }) }; 3]);
     assert!(peak < REFUSED_BYTES_MAX, "{peak}");
 }
 
@@ -159,18 +161,17 @@ fn crafted_records_stay_within_a_memory_cap() {
         v1::TaskRecord { index, outputs, ..Default::default() }
     };
     let bare = |index| v1::TaskRecord { index, ..Default::default() };
-    let artifacts = [
-        flood(&[1]),
-        flood(&[1, 13]),
-        flood(&[1, 20, 13]),
-        encoded((0..1_000).map(small_flood).collect()),
-        encoded((0..50_000).map(bare).collect()),
-    ];
+    let artifacts = [flood(&[1]), flood(&[1, 13]), flood(&[1, 20, 13]), encoded((0..1_000).map(small_flood).collect())];
     for (case, bytes) in artifacts.iter().enumerate() {
         let (result, peak) = measured(|| records::of_report(bytes, b"job", &report(0, u64::MAX)).map(drop));
         assert!(result.is_err(), "case {case}");
         assert!(peak < 32 << 20, "case {case} took {peak} bytes");
     }
+    // Records that are merely empty cost memory only for the tasks that the report covers.
+    let bare = encoded((0..50_000).map(bare).collect());
+    let (result, peak) = measured(|| records::of_report(&bare, b"job", &report(0, 100)).map(|tasks| tasks.len()));
+    assert!(result == Ok(100) && peak < REFUSED_BYTES_MAX, "{result:?} took {peak} bytes");
+    assert!(records::of_report(&bare, b"job", &report(0, u64::MAX)).is_err());
     assert_eq!(records::select(&flood(&[1]), 1, |_| false), Err(RecordsError::TooMany));
 }
 
