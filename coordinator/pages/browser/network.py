@@ -100,7 +100,8 @@ class Network:
         self.program, self.home, self.children, self.cluster = os.path.abspath(program), home, children, ""
         self.buyer = self.computer("up")
         self.up, self.receipt = self.buyer.serve("up", "--data=cluster", "--workers=0.5,0.3,0.2")
-        assert "unmet" not in self.receipt and "error" not in self.receipt, self.receipt
+        problems = self.receipt.get("unmet"), self.receipt.get("error")
+        assert "unmet" not in self.receipt and "error" not in self.receipt, problems
         self.cluster = ",".join(self.receipt["cluster"])
         self.buyer.env |= {"MATRIXAI_CLUSTER": self.cluster, "MATRIXAI_KEY": "cluster/keys/buyer.key"}
         # One that does not lead: what is signed there has to be passed on.

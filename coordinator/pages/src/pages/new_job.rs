@@ -138,16 +138,22 @@ pub(crate) fn plan(draft: &Form, planned: &Value, line: &str) -> Page {
 
 /// A summary of the command line. Its lines that have a title, set off by blanks, become a list of facts.
 fn summarised(summary: &str) -> Html {
-    // Lines without a title go on with the one before.
-    let summary = summary.replace(&format!("\n{:10}", ""), " ");
+    // Indented lines belong to the title before them, and stay lines of their own: they may list machines.
+    const BREAK: &str = "\u{2028}";
+    let summary = summary.replace(&format!("\n{:10}", ""), BREAK);
+    let prose = |text: &str| -> Html {
+        let line =
+            |(at, line): (usize, &str)| html(if at == 0 { "{}" } else { "<br>{}" }, &[&parts::prose(line.trim())]);
+        text.split(BREAK).enumerate().map(line).collect()
+    };
     let lines: Vec<&str> = summary.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let titled = |line: &&str| line.find("  ").is_some_and(|at| at <= TITLE_BYTES_MAX);
     let part = |lines: &[&str]| {
         if !titled(&lines[0]) {
-            return lines.iter().map(|line| paragraph(&parts::prose(line))).collect();
+            return lines.iter().map(|line| paragraph(&prose(line))).collect();
         }
         let rows = lines.iter().filter_map(|line| line.split_once("  "));
-        let rows: Vec<(&str, Html)> = rows.map(|(title, text)| (title, parts::prose(text.trim()))).collect();
+        let rows: Vec<(&str, Html)> = rows.map(|(title, text)| (title, prose(text))).collect();
         parts::facts(&rows.iter().map(|(title, text)| (*title, text as &dyn Part)).collect::<Vec<_>>())
     };
     lines.chunk_by(|one, other| titled(one) == titled(other)).map(part).collect()
@@ -203,7 +209,12 @@ fn program(wish: Wish, (keeper, has_machine): (bool, bool), can: Option<Capabili
                 )
             });
             stack([
-                if keeper { source("The folder", "webkitdirectory") } else { Html::default() },
+                if keeper {
+                    let limits = "A browser uploads no .git folder, links, empty folders or permissions. Type the path if the job needs links, empty folders or executable files.";
+                    stack([source("The folder", "webkitdirectory"), note(&limits)])
+                } else {
+                    Html::default()
+                },
                 input("Command", field("command"), "class=\"id\" required placeholder=\"python train.py\""),
                 image,
                 packages.unwrap_or_default(),
@@ -283,4 +294,15 @@ pub(super) fn source(label: &str, attributes: &'static str) -> Html {
         html("<label>{}<input type=\"file\" data-upload {}></label>", &[&label, &html(attributes, &[])]),
         input("Or its path on this computer", ("path", ""), "class=\"id\""),
     ])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_machines_of_a_plan_stay_on_lines_of_their_own() {
+        let shown = summarised("machines  2\n          a: 1 MAI\n          b: 2 MAI\ncost      3 MAI").into_string();
+        assert!(shown.contains("<dd>2<br>a: 1 MAI<br>b: 2 MAI</dd><dt>cost</dt>"), "{shown}");
+    }
 }
