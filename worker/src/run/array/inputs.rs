@@ -9,7 +9,7 @@ use super::{
     sources::{self, Source},
     texts::Texts,
 };
-use crate::{agent::Array, artifacts::blocking};
+use crate::{agent::Array, artifacts::blocking, hardware::free_disk};
 use matrixai_proto::v1::OutputFile;
 use matrixai_protocol::{
     ARTIFACT_BYTES_MAX,
@@ -182,8 +182,15 @@ impl Store {
             if artifacts.is_empty() {
                 kept.write_all(&file.data).map_err(|error| local(&error))?;
             }
+            // A stranger's record can name one large part any number of times, at no cost to its author.
+            if free_disk(&self.folder.0).is_some_and(|free| free < file.bytes) {
+                return Err(local(&io::ErrorKind::StorageFull.into()));
+            }
+            let mut left = file.bytes;
             for hash in artifacts {
                 let bytes = job.fetch(&hash, ARTIFACT_BYTES_MAX).await?;
+                let longer = || Failure::BadData(format!("the file {path:?} is longer than its record says"));
+                left = left.checked_sub(bytes.len() as u64).ok_or_else(longer)?;
                 kept = blocking(move || kept.write_all(&bytes).map(|()| kept)).await.map_err(|error| local(&error))?;
             }
         }
