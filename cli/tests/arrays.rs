@@ -2,7 +2,7 @@
 //! counts once whatever happens to the machines.
 #![allow(clippy::unwrap_used)]
 
-use crate::harness::{Cluster, PROGRAM, Process};
+use crate::harness::{Cluster, PROGRAM, Process, needs};
 use serde_json::Value;
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
 
@@ -516,7 +516,6 @@ fn one_machine_runs_many_jobs_side_by_side() {
 }
 
 #[test]
-#[allow(clippy::print_stderr)]
 fn a_task_that_takes_more_memory_than_it_asked_for_is_killed() {
     let mut cluster = Cluster::found_without_measuring();
     own_workers(&mut cluster, 1);
@@ -524,7 +523,7 @@ fn a_task_that_takes_more_memory_than_it_asked_for_is_killed() {
     let greedy = run(&cluster, &["--memory-mib", "64", "--wait"], &greedy);
     let groups = Command::new("find").args(["/sys/fs/cgroup", "-name", "programs-*"]).output().unwrap();
     if groups.stdout.is_empty() {
-        return eprintln!("SKIPPED: the worker cannot create cgroups on this machine");
+        return needs::skip("the worker cannot create cgroups on this machine");
     }
     let (_, said) = greedy.unwrap_err();
     assert!(said.contains("1 of its tasks failed"), "{said}");

@@ -4,7 +4,7 @@
 use crate::harness::{
     Cluster,
     images::{self, Podman, Registry},
-    minor,
+    minor, needs,
     person::{Person, files_with},
 };
 use serde_json::{Value, json};
@@ -22,6 +22,9 @@ const SAVES: &str = "[ -e state/n ] || { echo again > state/n; trap 'exit 0' TER
 
 #[test]
 fn an_image_runs_as_it_says_with_the_folder_and_brings_back_what_it_made() {
+    if needs::lacks_containers(&[]) {
+        return;
+    }
     let mut cluster = Cluster::found_without_measuring();
     let me = Person::new(&cluster, "me");
     me.add_worker(&mut cluster, OWN);
@@ -90,6 +93,9 @@ fn an_image_runs_as_it_says_with_the_folder_and_brings_back_what_it_made() {
 
 #[test]
 fn an_engine_runs_the_same_jobs_and_only_its_owners() {
+    if needs::lacks_containers(&["podman", "runc"]) {
+        return;
+    }
     let mut cluster = Cluster::found_without_measuring();
     let (me, podman) = (Person::new(&cluster, "me"), Podman::start(&cluster.home.path().join("podman")));
     // Without the internet, since probing that would have Podman add a bridge to the machine's own network.
@@ -128,6 +134,9 @@ fn an_engine_runs_the_same_jobs_and_only_its_owners() {
 
 #[test]
 fn layers_are_pulled_once_and_only_from_registries_that_the_owner_lists() {
+    if needs::lacks_containers(&["docker-registry", "skopeo"]) {
+        return;
+    }
     let mut cluster = Cluster::found_without_measuring();
     let (me, other) = (Person::new(&cluster, "me"), Person::new(&cluster, "other"));
     let (registry, archive) = (Registry::start(cluster.home.path()), cluster.home.path().join("box.tar"));
@@ -165,6 +174,9 @@ with zipfile.ZipFile("answer-1-py3-none-any.whl", "w") as wheel:
 
 #[test]
 fn an_environment_is_built_once_and_without_secrets() {
+    if needs::lacks_container_network() {
+        return;
+    }
     let mut cluster = Cluster::found_without_measuring();
     let mut me = Person::new(&cluster, "me");
     let data = me.add_worker(&mut cluster, "programs = 'owner'\ncores = 2\n");
@@ -208,6 +220,9 @@ fn breakable_crun(owner: &Person) -> (PathBuf, PathBuf) {
 
 #[test]
 fn a_budget_rents_by_the_second_and_nothing_of_the_renter_stays() {
+    if needs::lacks_containers(&[]) {
+        return;
+    }
     let mut cluster = Cluster::found();
     let (seller, mut buyer) = (Person::new(&cluster, "seller"), Person::new(&cluster, "buyer"));
     let (crun, broken) = breakable_crun(&seller);
@@ -254,6 +269,9 @@ fn a_budget_rents_by_the_second_and_nothing_of_the_renter_stays() {
 
 #[test]
 fn only_what_has_started_is_advertised_and_what_breaks_is_withdrawn() {
+    if needs::lacks_container_network() {
+        return;
+    }
     let mut cluster = Cluster::found_without_measuring();
     let me = Person::new(&cluster, "me");
     let (crun, broken) = breakable_crun(&me);

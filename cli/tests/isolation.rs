@@ -4,7 +4,8 @@
 
 use crate::harness::{
     Cluster, Process, images,
-    namespaces::{Host, isolated, shell, skip},
+    namespaces::{Host, isolated, shell},
+    needs,
     person::Person,
 };
 use serde_json::json;
@@ -18,6 +19,9 @@ use tar::EntryType::{Directory, Fifo, Link, Regular, Symlink};
 
 #[test]
 fn a_container_is_confined_and_its_worker_lives_on() {
+    if needs::lacks_containers(&[]) {
+        return;
+    }
     let mut cluster = Cluster::found_without_measuring();
     let me = Person::new(&cluster, "me");
     let cdi = cluster.home.path().join("cdi");
@@ -78,6 +82,9 @@ fn a_container_is_confined_and_its_worker_lives_on() {
 
 #[test]
 fn no_layer_supplies_a_mount_point() {
+    if needs::lacks_containers(&[]) {
+        return;
+    }
     let mut cluster = Cluster::found_without_measuring();
     let me = Person::new(&cluster, "me");
     // The links of the images aim at this folder of the host, to which every user may write.
@@ -164,10 +171,10 @@ fn listen() -> u16 {
 /// The test's own namespace is the home router and everything behind it. The worker's host is a second namespace.
 #[test]
 fn the_firewall_closes_the_host_its_networks_and_its_routers_outside_address() {
+    if needs::lacks_container_network() {
+        return;
+    }
     isolated("isolation::the_firewall_closes_the_host_its_networks_and_its_routers_outside_address", || {
-        if let Err(error) = fs::OpenOptions::new().read(true).write(true).open("/dev/net/tun") {
-            return skip(&format!("containers have no network without /dev/net/tun: {error}"));
-        }
         let (public, opened, outside, next_outside) = ("198.51.100.1", "10.1.2.3", "203.0.113.9", "203.0.113.10");
         let private = ["10.9.9.9", "172.16.0.9", "100.64.0.9", "169.254.7.7"];
         // The host has a second network, whose addresses are not private: only the host's routes say that it is closed.

@@ -1,7 +1,7 @@
 //! What somebody meets who runs `up`, or has three coordinators and their addresses, and has read nothing else.
 #![allow(clippy::unwrap_used)]
 
-use crate::harness::{PROGRAM, Process, images, person::Person};
+use crate::harness::{PROGRAM, Process, images, needs, person::Person};
 use serde_json::{Value, json};
 use std::{
     io::{BufRead as _, BufReader},
@@ -77,6 +77,9 @@ impl Drop for Up {
 
 #[test]
 fn the_machines_of_up_are_rented_for_containers_and_never_for_programs_on_the_host() {
+    if needs::lacks_containers(&[]) {
+        return;
+    }
     let home = tempfile::tempdir().unwrap();
     let folder = home.path().join("project");
     std::fs::create_dir(&folder).unwrap();

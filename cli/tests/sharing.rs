@@ -1,7 +1,7 @@
 //! Computers that are shared without their owner's key, keys under a password, and what a run would do.
 #![allow(clippy::unwrap_used)]
 
-use crate::harness::{Cluster, PROGRAM, Process, images, person::Person};
+use crate::harness::{Cluster, PROGRAM, Process, images, needs, person::Person};
 use serde_json::{Value, json};
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
@@ -55,6 +55,9 @@ fn a_worker_without_a_key_waits_until_its_owner_has_signed() {
 
 #[test]
 fn one_command_shares_a_computer_which_is_measured_planned_for_and_rented() {
+    if needs::lacks_containers(&[]) {
+        return;
+    }
     let cluster = Cluster::found();
     let (mut me, buyer) = (Person::new(&cluster, "me"), Person::new(&cluster, "buyer"));
     let home = me.folder.display().to_string();

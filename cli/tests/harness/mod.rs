@@ -6,6 +6,7 @@ pub mod collector;
 pub mod images;
 pub mod machine;
 pub mod namespaces;
+pub mod needs;
 pub mod person;
 pub mod trainings;
 

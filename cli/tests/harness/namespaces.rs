@@ -1,6 +1,6 @@
 //! Network namespaces for tests whose traffic is not meant for loopback. They have no link or route to the machine's own network.
 
-use super::{Cluster, Process};
+use super::{Cluster, Process, needs::skip};
 use rustix::{
     process::geteuid,
     thread::{LinkNameSpaceType, move_into_link_name_space},
@@ -8,7 +8,7 @@ use rustix::{
 use std::{
     env,
     fs::File,
-    io::{Read as _, Write as _},
+    io::Read as _,
     os::fd::AsFd as _,
     process::{Child, Command, Stdio},
 };
@@ -39,12 +39,6 @@ pub fn isolated(test: &str, body: impl FnOnce()) {
     let ended = again.stderr(Stdio::inherit()).output().unwrap();
     let report = String::from_utf8_lossy(&ended.stdout);
     assert!(ended.status.success() && report.contains(" 1 passed"), "{report}");
-}
-
-/// Reports that a test cannot run on this machine.
-pub fn skip(why: &str) {
-    // Not with `eprintln!`, whose output the test harness hides when a test passes.
-    std::io::stderr().write_all(format!("SKIPPED: {why}\n").as_bytes()).unwrap();
 }
 
 /// Runs commands that change the network, in the namespace of the calling thread.

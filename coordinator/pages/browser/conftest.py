@@ -1,6 +1,7 @@
 """One cluster and one Chromium for all tests, of the program in `MATRIXAI_BIN`."""
 
 import os
+import shutil
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -23,6 +24,8 @@ def network() -> Iterator[Network]:
 
 @pytest.fixture(scope="session")
 def browser() -> Iterator[Browser]:
+    if shutil.which("chromium") is None:
+        pytest.skip("Chromium is not installed")
     with sync_playwright() as playwright, launch(playwright) as browser:
         yield browser
 
