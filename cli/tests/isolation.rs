@@ -62,7 +62,7 @@ fn a_container_is_confined_and_its_worker_lives_on() {
         assert_eq!(run("--memory 200MiB", script).stdout, format!("{}\nread-only\n", 264 << 20));
     } else {
         assert_eq!(machine["features"]["limits"], false, "the offer says that nothing limits them: {machine}");
-        skip("the limits of containers cannot be tested without control groups");
+        needs::skip("the limits of containers cannot be tested without control groups");
     }
 
     let script = "echo $DRIVER $CUDA_VISIBLE_DEVICES; ls /dev/mock* && echo written > /dev/mock1";
