@@ -34,10 +34,11 @@ mod tests {
         let command = cargo();
         let removed: Vec<&str> = command.get_envs().map(|(name, _)| name.to_str().unwrap()).collect();
         assert!(command.get_envs().all(|(_, value)| value.is_none()));
-        // This test has them of cargo.
-        for name in ["CARGO", "CARGO_MANIFEST_DIR", "CARGO_MANIFEST_PATH", "CARGO_PKG_NAME", "CARGO_PKG_VERSION_PRE"] {
+        // Both cargo and nextest set these for a test.
+        for name in ["CARGO", "CARGO_MANIFEST_DIR", "CARGO_PKG_NAME", "CARGO_PKG_VERSION_PRE"] {
             assert!(removed.contains(&name), "{name} is inherited");
         }
+        assert!(is_of_a_package("CARGO_MANIFEST_PATH"));
         for name in ["CARGO_HOME", "CARGO_TARGET_DIR", "CARGO_ENCODED_RUSTFLAGS", "CARGO_PROFILE_DEV_DEBUG", "PATH"] {
             assert!(!is_of_a_package(name) && !removed.contains(&name), "{name} is lost");
         }

@@ -78,7 +78,7 @@ pub(crate) struct Client {
 impl Client {
     /// Connects to the first of the addresses (host:port) that is part of a cluster.
     pub(crate) async fn connect(addresses: &[String], dialer: Dialer) -> Result<Self> {
-        let remembered = crate::transfer::cache_folder().map(|folder| folder.join("coordinators"));
+        let remembered = crate::cache::cache_folder().map(|folder| folder.join("coordinators"));
         Self::unconnected(addresses, dialer, remembered)?.connected().await
     }
 

@@ -2,6 +2,7 @@
 
 mod args;
 mod arrayfile;
+mod cache;
 mod client;
 mod convert;
 mod duration;

@@ -19,7 +19,7 @@ use matrixai_proto::{
 use matrixai_protocol::{ARTIFACT_BYTES_MAX, Hash, array::Vault};
 use progress::Progress;
 use prost::Message as _;
-use std::{path::PathBuf, sync::Arc};
+use std::sync::Arc;
 use tonic::{Status, Streaming, transport::Channel};
 
 const CHUNK_BYTES: usize = 256 << 10;
@@ -246,13 +246,6 @@ impl<'a> Download<'a> {
             self.attempts.failed(&status).await?;
         }
     }
-}
-
-/// The user's cache folder for this program.
-pub(crate) fn cache_folder() -> Option<PathBuf> {
-    let named = |variable| std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
-    let cache = named("XDG_CACHE_HOME").or_else(|| Some(named("HOME")?.join(".cache")))?;
-    Some(cache.join("matrixai"))
 }
 
 /// Shows on a terminal how far a long transfer is, until it is dropped.

@@ -42,7 +42,7 @@ pub(crate) fn state(cluster: &Cluster, job: &str) -> Value {
 
 #[test]
 fn programs_run_where_their_account_has_machines() {
-    let mut cluster = Cluster::found();
+    let mut cluster = Cluster::found_without_measuring();
     let me = own_workers(&mut cluster, 2);
 
     // Every task with its own end and output, in order.
@@ -233,7 +233,7 @@ fn programs_run_where_their_account_has_machines() {
 /// An owner lets his machine rest: from afar, when it finishes what it has, or on the machine, when it stops at once.
 #[test]
 fn machines_rest_when_their_owner_wants_it() {
-    let mut cluster = Cluster::found();
+    let mut cluster = Cluster::found_without_measuring();
     own_workers(&mut cluster, 1);
     let data = cluster.home.path().join("worker-1/data").display().to_string();
     // It is ready before it is enrolled.
@@ -280,7 +280,7 @@ fn machines_rest_when_their_owner_wants_it() {
 /// also come later.
 #[test]
 fn jobs_follow_each_other() {
-    let mut cluster = Cluster::found();
+    let mut cluster = Cluster::found_without_measuring();
     own_workers(&mut cluster, 1);
     let pipeline = include_str!("../../deploy/examples/pipeline.toml");
     fs::write(cluster.home.path().join("pipeline.toml"), pipeline).unwrap();
@@ -368,7 +368,7 @@ fn jobs_follow_each_other() {
 /// A task's files come back whatever their size, and it sees the GPUs that it asked for; who asks for too much learns why he waits.
 #[test]
 fn tasks_get_what_they_ask_for_and_leave_files() {
-    let mut cluster = Cluster::found();
+    let mut cluster = Cluster::found_without_measuring();
     own_workers(&mut cluster, 1);
     let command =
         ["sh", "-c", "mkdir out; head -c 300000 /dev/zero > out/{index}; echo {index} > small; chmod +x small"];
@@ -425,6 +425,7 @@ fn tasks_get_what_they_ask_for_and_leave_files() {
 /// What a borrower's programs put aside is not for others, and gone with them, where launchers have process numbers of their own.
 #[test]
 fn what_guests_put_aside_goes_with_them() {
+    // Here the tasks share their machines with drilling. The other tests of arrays leave that out, because it takes most of their CPU time.
     let mut cluster = Cluster::found();
     let me = own_workers(&mut cluster, 2);
     let guest = cluster.run(&["account", "new", "--key", "guest.key"])["account"].as_str().unwrap().to_owned();
@@ -454,7 +455,7 @@ fn what_guests_put_aside_goes_with_them() {
 fn machines_that_run_nothing_are_to_blame() {
     // Each is tried three times, and sixteen failures in a row are enough.
     const WORKERS: usize = 6;
-    let mut cluster = Cluster::found();
+    let mut cluster = Cluster::found_without_measuring();
     own_workers(&mut cluster, WORKERS);
     for number in 1..=WORKERS {
         let programs = cluster.home.path().join(format!("worker-{number}/data/programs"));
@@ -488,7 +489,7 @@ fn processes(command: &str) -> usize {
 /// Jobs of one machine that all wait for the last: they end only if it runs them at the same time. What they write is kept, however much it is.
 #[test]
 fn one_machine_runs_many_jobs_side_by_side() {
-    let mut cluster = Cluster::found();
+    let mut cluster = Cluster::found_without_measuring();
     workers_with(&mut cluster, 1, 6);
     // Programs are somebody else there, who must find it.
     let meeting = tempfile::tempdir().unwrap();

@@ -27,6 +27,7 @@ pub mod format;
 pub mod hasher;
 pub mod keeper;
 mod packs;
+mod segment;
 pub mod shelf;
 pub mod store;
 #[cfg(test)]
@@ -35,5 +36,6 @@ pub mod writer;
 
 pub use entry::{Entry, Head};
 pub use hasher::{Sealed, SegmentHasher};
-pub use shelf::{ReadError, Segment, Shelf};
+pub use segment::Segment;
+pub use shelf::{ReadError, Shelf};
 pub use store::{Archive, ArchiveError};

@@ -46,5 +46,5 @@ pub(super) fn note(name: &Hash, parts: &[v1::PackPart]) -> Option<()> {
 }
 
 fn folder() -> Option<PathBuf> {
-    Some(super::cache_folder()?.join("sent"))
+    Some(crate::cache::cache_folder()?.join("sent"))
 }

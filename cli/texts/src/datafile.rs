@@ -1,7 +1,7 @@
 //! Reads files of examples: JSON Lines, JSON lists, delimited tables, and the rows of Parquet files and spreadsheets.
 
 use crate::{
-    fault::{Place, Result, TextFault},
+    fault::{ExamplePosition, Result, TextFault},
     fields::Fields,
     forms::{self, FORMS},
     json::{self, Json},
@@ -46,7 +46,9 @@ impl DataFile {
             let rest = &text[at..];
             match (rest.bytes().next(), listed) {
                 (None, None) => return file.finish(),
-                (None, Some(_)) => return Err(TextFault::new("no JSON: the list has no `]`").at(Place::Line(line))),
+                (None, Some(_)) => {
+                    return Err(TextFault::new("no JSON: the list has no `]`").at(ExamplePosition::Line(line)));
+                }
                 (Some(b']'), Some(_)) => (listed, at) = (None, at + 1),
                 // A list of messages is one example.
                 (Some(b'['), None) if !first_value(&rest[1..]).is_ok_and(|(first, _)| is_message(&first)) => {
@@ -54,14 +56,15 @@ impl DataFile {
                 }
                 _ => {
                     listed = listed.map(|number| number + 1);
-                    let place = listed.map_or(Place::Line(line), |number| Place::Item { line, number });
+                    let place =
+                        listed.map_or(ExamplePosition::Line(line), |number| ExamplePosition::Item { line, number });
                     let (value, length) = first_value(rest).map_err(|fault| fault.at(place))?;
                     at += length;
                     let is_whole_file = is_first && text[at..].trim().is_empty();
                     match is_whole_file.then(|| file.examples_within(&value)).flatten() {
-                        Some(examples) => (1..)
-                            .zip(&examples)
-                            .try_for_each(|(number, example)| file.add(example, Place::Item { line, number }))?,
+                        Some(examples) => (1..).zip(&examples).try_for_each(|(number, example)| {
+                            file.add(example, ExamplePosition::Item { line, number })
+                        })?,
                         None => file.add(&value, place)?,
                     }
                     is_first = false;
@@ -77,7 +80,10 @@ impl DataFile {
     pub fn of_rows(lines: &str) -> Result<Self> {
         let mut file = Self::default();
         for (row, line) in (1..).zip(lines.lines()).filter(|(_, line)| !line.is_empty()) {
-            file.add_row(Json::parse(line).map_err(|fault| fault.at(Place::Row(row)))?, Place::Row(row))?;
+            file.add_row(
+                Json::parse(line).map_err(|fault| fault.at(ExamplePosition::Row(row)))?,
+                ExamplePosition::Row(row),
+            )?;
         }
         file.finish()
     }
@@ -99,7 +105,7 @@ impl DataFile {
         let mut file = Self::default();
         for row in table.records() {
             let row = row.map_err(TextFault::new)?;
-            let place = Place::Line(row.position().map_or(0, |position| position.line() as usize));
+            let place = ExamplePosition::Line(row.position().map_or(0, |position| position.line() as usize));
             if row.iter().all(|cell| cell.trim().is_empty()) {
                 continue;
             }
@@ -117,7 +123,7 @@ impl DataFile {
     }
 
     /// A cell can hold messages only as JSON text.
-    fn add_row(&mut self, mut row: Json, place: Place) -> Result<()> {
+    fn add_row(&mut self, mut row: Json, place: ExamplePosition) -> Result<()> {
         if let Json::Object(cells) = &mut row {
             for (_, cell) in cells.iter_mut().filter(|(_, cell)| cell.as_str().is_some()) {
                 let value = decoded(cell);
@@ -129,7 +135,7 @@ impl DataFile {
         self.add(&row, place)
     }
 
-    fn add(&mut self, example: &Json, place: Place) -> Result<()> {
+    fn add(&mut self, example: &Json, place: ExamplePosition) -> Result<()> {
         match forms::passage(example, place, &mut self.report).map_err(|fault| fault.at(place))? {
             Some(passage) => self.records.push(TextRecord { place, passage }),
             None if self.first_left_out.is_none() => {

@@ -2,7 +2,7 @@
 
 use crate::{
     answers::RenderedChat,
-    fault::{Place, Result, TextFault, quoted},
+    fault::{ExamplePosition, Result, TextFault, quoted},
     records::{Chat, Passage, TextRecord},
     report::Tally,
     template::ChatTemplate,
@@ -70,11 +70,9 @@ impl Tokenized {
         let mut ids: Vec<u32> = Vec::new();
         for (line, text) in (1..).zip(text.lines()) {
             for word in text.split_whitespace() {
-                ids.push(
-                    word.parse().map_err(|_| {
-                        TextFault::new(format!("{:?} is no token id", quoted(word))).at(Place::Line(line))
-                    })?,
-                );
+                ids.push(word.parse().map_err(|_| {
+                    TextFault::new(format!("{:?} is no token id", quoted(word))).at(ExamplePosition::Line(line))
+                })?);
             }
         }
         let sequence = sequence.unwrap_or(ids.len().saturating_sub(1) / batch.max(1)).max(1);
@@ -122,7 +120,7 @@ impl Tokenized {
     fn tokenize_chat(
         &mut self,
         chat: &Chat,
-        place: Place,
+        place: ExamplePosition,
         template: &ChatTemplate,
         tokenizer: &mut ModelTokenizer,
     ) -> Result<(Vec<u32>, Vec<bool>)> {

@@ -17,14 +17,14 @@ impl TextFault {
     }
 
     /// The same fault with its place in front.
-    pub(crate) fn at(self, place: Place) -> Self {
+    pub(crate) fn at(self, place: ExamplePosition) -> Self {
         Self(format!("{place}: {self}"))
     }
 }
 
 /// A position in a data file. All numbers count from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place {
+pub enum ExamplePosition {
     Line(usize),
     /// A row of a Parquet file or a spreadsheet.
     Row(usize),
@@ -35,7 +35,7 @@ pub enum Place {
     },
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for ExamplePosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Line(line) => write!(f, "line {line}"),

@@ -4,7 +4,7 @@
 //! whichever others are present, except where it only repeats another.
 
 use crate::{
-    fault::{Place, Result, TextFault},
+    fault::{ExamplePosition, Result, TextFault},
     fields::{Field, Fields, key_of},
     json::Json,
     messages::{self, decoded, is_message},
@@ -58,7 +58,7 @@ pub(crate) fn are_chat_columns<'a>(names: impl Iterator<Item = &'a str>) -> bool
 }
 
 /// Reads one example. If it has nothing to learn, the report gets the reason and there is no passage.
-pub(crate) fn passage(example: &Json, place: Place, report: &mut DataReport) -> Result<Option<Passage>> {
+pub(crate) fn passage(example: &Json, place: ExamplePosition, report: &mut DataReport) -> Result<Option<Passage>> {
     let outcome = match (Fields::of(example), example) {
         (Some(fields), _) => of_fields(&fields, place, report)?,
         (None, Json::List(items)) if items.first().is_some_and(is_message) => {
@@ -71,7 +71,7 @@ pub(crate) fn passage(example: &Json, place: Place, report: &mut DataReport) -> 
     Ok(outcome.map_err(|reason| report.leave_out(reason, place)).ok())
 }
 
-fn of_fields(fields: &Fields<'_>, place: Place, report: &mut DataReport) -> Result<Outcome> {
+fn of_fields(fields: &Fields<'_>, place: ExamplePosition, report: &mut DataReport) -> Result<Outcome> {
     if let Some(weight) = fields.filled(&["weight"]).filter(|weight| messages::flag(weight.value).is_some())
         && messages::flag(weight.take()) == Some(false)
     {
@@ -191,7 +191,7 @@ fn turns(role: &'static str, field: &Field<'_>, report: &mut DataReport) -> Resu
 }
 
 /// Ends the chat with its last answer, because later messages cannot affect the loss.
-fn finish(mut chat: Chat, place: Place, report: &mut DataReport) -> Result<Outcome> {
+fn finish(mut chat: Chat, place: ExamplePosition, report: &mut DataReport) -> Result<Outcome> {
     let count = chat.messages.len();
     if count > MESSAGES_MAX {
         return Err(TextFault::new(format!("the chat has {count} messages, and may have {MESSAGES_MAX}: split it")));

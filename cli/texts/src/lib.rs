@@ -25,5 +25,5 @@ mod template;
 mod tests;
 pub mod tokenizer;
 
-pub use fault::{Place, TextFault};
+pub use fault::{ExamplePosition, TextFault};
 pub use template::{ChatTemplate, PLAIN_TEMPLATE};

@@ -1,6 +1,6 @@
 //! Training examples as texts and chats, each with its place in its file. [`crate::datafile`] reads them from JSON and tables.
 
-use crate::{fault::Place, json::Json};
+use crate::{fault::ExamplePosition, json::Json};
 
 pub const SYSTEM: &str = "system";
 pub const USER: &str = "user";
@@ -40,7 +40,7 @@ pub enum Passage {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TextRecord {
     /// Where it begins in its file.
-    pub place: Place,
+    pub place: ExamplePosition,
     pub passage: Passage,
 }
 
@@ -77,7 +77,8 @@ pub fn of_prose(text: &str) -> Vec<TextRecord> {
         match records.last_mut() {
             _ if blank => {}
             Some(TextRecord { passage: Passage::Prose(paragraph), .. }) if open => paragraph.extend(["\n", text]),
-            _ => records.push(TextRecord { place: Place::Line(line), passage: Passage::Prose(text.to_owned()) }),
+            _ => records
+                .push(TextRecord { place: ExamplePosition::Line(line), passage: Passage::Prose(text.to_owned()) }),
         }
         open = !blank && !by_line;
     }

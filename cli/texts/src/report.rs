@@ -1,6 +1,6 @@
 //! The parts of a data file that are not trained on as they were written. The summary of a training names all of them.
 
-use crate::fault::{Place, quoted};
+use crate::fault::{ExamplePosition, quoted};
 use std::fmt;
 
 /// The most places and names that are listed. Further ones are only counted or indicated.
@@ -32,11 +32,11 @@ pub struct Names {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tally {
     count: usize,
-    first: Vec<Place>,
+    first: Vec<ExamplePosition>,
 }
 
 impl DataReport {
-    pub(crate) fn leave_out(&mut self, reason: &'static str, place: Place) {
+    pub(crate) fn leave_out(&mut self, reason: &'static str, place: ExamplePosition) {
         match self.left_out.iter_mut().find(|(known, _)| *known == reason) {
             Some((_, tally)) => tally.add(place),
             None => self.left_out.push((reason, Tally { count: 1, first: vec![place] })),
@@ -70,7 +70,7 @@ impl fmt::Display for Names {
 }
 
 impl Tally {
-    pub(crate) fn add(&mut self, place: Place) {
+    pub(crate) fn add(&mut self, place: ExamplePosition) {
         self.count += 1;
         if self.first.len() < PLACES_MAX {
             self.first.push(place);
@@ -86,7 +86,7 @@ impl Tally {
 impl fmt::Display for Tally {
     /// Writes the places.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let places: Vec<String> = self.first.iter().map(Place::to_string).collect();
+        let places: Vec<String> = self.first.iter().map(ExamplePosition::to_string).collect();
         write!(f, "{}{}", places.join(", "), if self.count > self.first.len() { ", …" } else { "" })
     }
 }

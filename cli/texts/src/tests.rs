@@ -5,7 +5,7 @@ mod forms;
 mod templates;
 
 use crate::{
-    Place,
+    ExamplePosition,
     adapter::{self, AdapterConfig},
     config::{self, ModelConfig},
     datafile::DataFile,
@@ -114,8 +114,8 @@ fn targets_are_named_as_peft_names_them() {
 #[test]
 fn prose_and_ids_know_their_lines() {
     let places = |text| records::of_prose(text).iter().map(|record| record.place).collect::<Vec<_>>();
-    assert_eq!(places("a\nb\n\n"), [1, 2].map(Place::Line));
-    assert_eq!(places("a\nb\n \nc"), [1, 4].map(Place::Line));
+    assert_eq!(places("a\nb\n\n"), [1, 2].map(ExamplePosition::Line));
+    assert_eq!(places("a\nb\n \nc"), [1, 4].map(ExamplePosition::Line));
     assert!(Tokenized::of_ids("1\n-2\n", 1, None).unwrap_err().to_string().starts_with("line 2: "));
 }
 

@@ -1,6 +1,10 @@
 //! Training and validation curves of a table's model. The ledger has validation figures only for the first and the last round, so
 //! `matrixai open` fetches the data set and some checkpoints, and evaluates them on the user's computer.
 
+mod progress;
+
+pub(crate) use progress::Evaluation;
+
 use crate::{
     host::{CheckpointFit, Keeper},
     output,
@@ -10,7 +14,7 @@ use crate::{
 use actix_web::web::{self, Data};
 use matrixai_proto::v1;
 use matrixai_protocol::sha256;
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 /// Checkpoints that are evaluated, spread evenly over the rounds.
 const CHECKPOINTS_MAX: usize = 24;
@@ -18,14 +22,6 @@ const CHECKPOINTS_MAX: usize = 24;
 const BYTES_MAX: usize = 64 << 20;
 /// How long a page waits for an evaluation that has just begun, before it is sent without the curves.
 const PAGE_WAIT: Duration = Duration::from_secs(2);
-
-/// How far the evaluation of a job is.
-#[derive(Debug, Clone)]
-pub(crate) enum Evaluation {
-    Running,
-    /// Empty where the data is too large or cannot be read.
-    Done(Arc<[CheckpointFit]>),
-}
 
 /// The evaluation of a closed training on a table, which the first call starts; none on a coordinator's pages.
 pub(crate) async fn of(visit: &Visit, job: &v1::Job) -> Option<Evaluation> {

@@ -15,7 +15,7 @@
 
 use super::{
     format::{self, HEADER_BYTES, SEAL_BYTES},
-    shelf::Segment,
+    segment::Segment,
 };
 use crate::files::{Files, FilesError};
 use matrixai_protocol::{Hash, sha256};

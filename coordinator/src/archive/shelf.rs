@@ -4,7 +4,7 @@
 mod packing;
 
 use super::{
-    Entry, Head,
+    Entry, Head, Segment,
     format::{self, Damage, Decoder, HEADER_BYTES, Item, SEAL_BYTES},
     hasher::Sealed,
 };
@@ -24,26 +24,6 @@ const ENDING: &str = ".seg";
 const DAMAGED: &str = ".damaged";
 /// Bytes read at a time.
 const READ_BYTES: usize = 1 << 20;
-
-/// A sealed segment.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Segment {
-    /// The place that it begins behind.
-    pub before: Head,
-    /// Its end, its hash, how many entries.
-    pub sealed: Sealed,
-    /// Files that it was written as. A segment of one part may have been moved into a pack since.
-    pub parts: u32,
-    /// Bytes of those files.
-    pub bytes: u64,
-}
-
-impl Segment {
-    /// Its number.
-    pub const fn epoch(&self) -> u64 {
-        self.sealed.head.epoch
-    }
-}
 
 /// Why a segment could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -6,7 +6,8 @@
 use super::{
     Entry, Head,
     format::{Damage, Decoder, Item},
-    shelf::{Segment, Shelf},
+    segment::Segment,
+    shelf::Shelf,
     writer::{PART_BYTES, Writer},
 };
 use crate::files::{Files, FilesError};

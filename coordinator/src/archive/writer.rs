@@ -6,7 +6,8 @@ use super::{
     Entry, Head,
     format::{self, Header},
     hasher::{Sealed, SegmentHasher, entry_hash},
-    shelf::{Segment, part_name},
+    segment::Segment,
+    shelf::part_name,
 };
 use crate::files::{Files, FilesError, Growing, UNFINISHED};
 use matrixai_protocol::Hash;

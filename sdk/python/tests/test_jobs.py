@@ -112,7 +112,6 @@ def test_the_program_knows_every_option(cluster: Cluster, tmp_path: Path) -> Non
         "layers": "copy",
         "platform": "linux/amd64",
         "workdir": "/w",
-        "entrypoint": "sh",
         "entrypoint": "/bin/sh",
         "gpu_memory": "24GB..",
         "memory": "1GiB",

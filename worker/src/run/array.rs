@@ -13,6 +13,7 @@ mod leases;
 mod left;
 mod limits;
 mod lines;
+mod made;
 mod outcome;
 mod outputs;
 mod pack;

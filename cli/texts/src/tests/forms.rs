@@ -1,7 +1,7 @@
 //! The forms of data files. The same conversation must give the same chat in each, and no field may vanish without a report.
 
 use crate::{
-    Place,
+    ExamplePosition,
     datafile::{self, DataFile},
     records::{Chat, ChatMessage, Passage},
 };
@@ -53,14 +53,17 @@ fn every_form_gives_the_same_conversation() {
 #[test]
 fn examples_know_their_place_in_any_encoding() {
     for (read, place) in [
-        (DataFile::of_json("\n{\"prompt\":\"Größe, bitte?\",\"completion\":\"42\"}\r\n"), Place::Line(2)),
+        (DataFile::of_json("\n{\"prompt\":\"Größe, bitte?\",\"completion\":\"42\"}\r\n"), ExamplePosition::Line(2)),
         (
             DataFile::of_json("[null,\n\n{\"instruction\":\"Größe, bitte?\",\n\"output\":42},]"),
-            Place::Item { line: 3, number: 2 },
+            ExamplePosition::Item { line: 3, number: 2 },
         ),
-        (DataFile::of_table("\u{feff}id,prompt,completion\r\n1,\"Größe, bitte?\",42\r\n".as_bytes()), Place::Line(2)),
-        (DataFile::of_table(b"Question;Answer\n;\nGr\xf6\xdfe, bitte?;42"), Place::Line(3)),
-        (DataFile::of_rows("\n{\"prompt\":\"Größe, bitte?\",\"completion\":\"42\"}\n"), Place::Row(2)),
+        (
+            DataFile::of_table("\u{feff}id,prompt,completion\r\n1,\"Größe, bitte?\",42\r\n".as_bytes()),
+            ExamplePosition::Line(2),
+        ),
+        (DataFile::of_table(b"Question;Answer\n;\nGr\xf6\xdfe, bitte?;42"), ExamplePosition::Line(3)),
+        (DataFile::of_rows("\n{\"prompt\":\"Größe, bitte?\",\"completion\":\"42\"}\n"), ExamplePosition::Row(2)),
     ] {
         let read = read.unwrap();
         assert_eq!(passages(&read), [chat(&[("user", "Größe, bitte?"), ("assistant", "42")])]);

@@ -34,8 +34,6 @@ class JobOptions(TypedDict, total=False):
     workdir: str
     entrypoint: str
     """Replaces the image's entrypoint and default command; "" removes them."""
-    entrypoint: str
-    """The program that replaces the image's own entrypoint."""
     requirements: FilePath
     uv: bool
     internet: bool

@@ -117,7 +117,9 @@ impl Provisions {
         let program = program(&bundle).map_err(Setback::Tasks)?;
         let secrets = secrets(job, &bundle.secrets).await?;
         let v1::Bundle { salt, checkpoint, files, container, stdin, .. } = bundle;
-        let stdin = stdin.filter(|_| array.spec.tasks == 1).map(|input| StdinSource::new(job, array.job, input));
+        let stdin = stdin
+            .filter(|_| array.spec.tasks == 1)
+            .map(|input| StdinSource::new(array.job, input, &job.env.coordinators, &job.env.sealer));
         let keeps_all = container.as_ref().is_some_and(|container| container.keeps_all);
         let provisions = Self { salt, secrets, keeps_all, stdin, ..Self::default() };
         let (files, meter) = (files.filter(|pack| pack.entries() > 0), Meter::start(job));

@@ -3,11 +3,12 @@
 use super::{
     super::{Failure, Job},
     folder::Workplace,
+    made::open_made,
     outcome::succeeded,
 };
 use crate::{
     artifacts::{ArtifactError, blocking},
-    launcher::{self, INCOMPLETE, KEPT_MAX, NOBODY, fill, fits, left_at, wire::Order},
+    launcher::{self, INCOMPLETE, KEPT_MAX, fill, fits, left_at, wire::Order},
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream::FuturesUnordered};
 use matrixai_container::remove;
@@ -18,9 +19,8 @@ use matrixai_protocol::{
     sha256,
 };
 use std::{
-    fs::{self, File, Metadata},
+    fs::{self, File},
     io::{self, Read as _, Seek as _, SeekFrom},
-    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -226,17 +226,6 @@ impl Finished {
         self.judge(0);
         Ok(self.record)
     }
-}
-
-/// Opens a file that programs have made, or their launcher for them. `apart`: they run as somebody else, who must not have this worker read
-/// others' files for him.
-pub(super) fn open_made(path: &Path, apart: bool) -> io::Result<(File, Metadata)> {
-    let file = launcher::open(path)?;
-    let found = file.metadata()?;
-    if apart && found.uid() != NOBODY {
-        return Err(io::Error::other("this is no file that the program has made"));
-    }
-    Ok((file, found))
 }
 
 /// Why a file is not stored.

@@ -3,7 +3,7 @@
 //! Here is only the beginning of it, which launchers tell each second. What is more they keep in files, of which nothing is read before
 //! somebody asks: a task may write as much as it likes.
 
-use super::outputs::open_made;
+use super::made::open_made;
 use crate::artifacts::blocking;
 use matrixai_proto::v1::{OutputPart, TaskRecord};
 use std::{

@@ -1,6 +1,6 @@
 //! Where a task's standard input comes from: its bundle, or the client that submitted the job (`docs/decisions/0041-standard-input.md`).
 
-use super::{super::Job, outcome};
+use super::outcome;
 use crate::{
     coordinators::{Backoff, Coordinators},
     launcher::{EXITED, INCOMPLETE, wire::InputChunk},
@@ -69,12 +69,16 @@ pub(super) struct StdinFeed {
 }
 
 impl StdinSource {
-    pub(super) fn new(job: &Job, id: [u8; 20], input: v1::StandardInput) -> Self {
+    pub(super) fn new(
+        job: [u8; 20],
+        input: v1::StandardInput,
+        coordinators: &Arc<Coordinators>,
+        sealer: &Arc<Sealer>,
+    ) -> Self {
         if !input.streamed {
             return Self::Bundled(input.data.into());
         }
-        let (coordinators, sealer) = (Arc::clone(&job.env.coordinators), Arc::clone(&job.env.sealer));
-        Self::Streamed(Stream { job: id, coordinators, sealer })
+        Self::Streamed(Stream { job, coordinators: Arc::clone(coordinators), sealer: Arc::clone(sealer) })
     }
 
     /// Starts to fetch the input for a run of the task.

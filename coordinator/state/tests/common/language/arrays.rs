@@ -308,7 +308,8 @@ pub(super) fn fields(world: &World, name: &str, place: &str) -> BTreeMap<&'stati
 /// A text without spaces, and with names in the place of ids.
 fn told(world: &World, text: &str) -> String {
     let name = |text: String, (name, id): (&String, &[u8; 20])| text.replace(&JobId(*id).to_string(), name);
-    world.names.iter().fold(text.replace(' ', "_"), name)
+    let text = world.names.iter().fold(text.replace(' ', "_"), name);
+    ["m1", "m2", "m3"].iter().fold(text, |text, name| text.replace(&world.machine(name).to_string(), name))
 }
 
 /// What each task goes on from: `0:a,1:b`.
