@@ -1,4 +1,4 @@
-//! What somebody meets who runs `up`, or has three coordinators and their addresses, and has read nothing else.
+//! The first steps of a user who runs `up`, or has three coordinators and their addresses, and has read nothing else.
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::{PROGRAM, Process, images, needs, person::Person};

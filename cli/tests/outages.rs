@@ -61,7 +61,7 @@ impl Proxy {
         }
     }
 
-    /// What a new address does to a caller: its connections are dead, and new ones work.
+    /// Imitates an address change: the caller's connections are dead, and new ones work.
     fn silence_open_connections(&self) {
         self.silent_below.store(self.accepted.load(SeqCst), SeqCst);
     }

@@ -1,4 +1,4 @@
-//! What `run` carries between the user and a task besides regular files: standard input, links and empty folders.
+//! `run` carries standard input, links and empty folders between the user and a task.
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::{

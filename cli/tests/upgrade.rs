@@ -95,7 +95,7 @@ fn opens_whole(released: &Released) {
         let statements = audit["statements"].as_array().unwrap();
         assert!(statements.len() == 2 && statements.iter().all(|statement| statement["right"] == true), "{audit}");
     } else {
-        // It has no blocks until its admin begins them.
+        // The cluster has no blocks until its admin begins them.
         assert_eq!(cluster.run(&["cluster", "economy"])["block_bp"], 0);
         cluster.run(&["admin", "blocks", "5000", "--block-epochs", "1", "--key", "operator.key"]);
     }

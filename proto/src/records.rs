@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 const RECORDS_MAX: usize = 1 << 19;
 /// Memory that the lists inside the kept records of one artifact may take together, apart from strings and bytes.
 const OVERHEAD_BYTES_MAX: usize = 128 << 20;
-/// What each kept record is charged against the artifact's allowance. This refuses masses of records of fewer than eight encoded bytes,
+/// The bytes that each kept record is charged against the artifact's allowance. This refuses masses of records of fewer than eight encoded bytes,
 /// which is less than any real one has.
 const RECORD_CHARGE_BYTES: usize = 256;
 /// Number of the field `TaskRecords.tasks`.

@@ -14,7 +14,7 @@ use std::{
     cell::Cell,
 };
 
-/// What a refused message may have cost, bytes.
+/// The most memory that a refused message may have taken, bytes.
 const REFUSED_BYTES_MAX: usize = 1 << 20;
 /// Empty elements in a crafted list: 2 MiB that would decode to between 24 and 500 MiB.
 const ELEMENTS: usize = 1 << 20;

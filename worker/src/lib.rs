@@ -141,11 +141,11 @@ pub struct Ready {
     /// And the page on which he does.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub link: Option<String>,
-    /// Whose containers it has found that it can run: "none", "owner" or "renters".
+    /// The accounts whose containers passed the worker's probe: "none", "owner" or "renters".
     pub containers: &'static str,
-    /// Whose of them can reach the internet, in the same words.
+    /// The accounts whose containers can reach the internet, in the same words.
     pub internet: &'static str,
-    /// What the settings allow for containers but does not work here, with reasons and remedies, in complete sentences.
+    /// The container features that the settings allow but that do not work here, with reasons and remedies, in complete sentences.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub containers_missing: Option<String>,
     /// Where it serves metrics, if it does.

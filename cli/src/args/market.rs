@@ -243,7 +243,7 @@ pub(crate) struct OrderArgs {
     /// Take machines that may be taken back, too (`offer make --reserve`); otherwise only those on demand.
     #[arg(long)]
     pub(crate) interruptible: bool,
-    /// What each machine must be, e.g. 'cores >= 8' (docs/use/queries.md). It must also run the containers or the plain programs of renters,
+    /// The query that each machine must match, e.g. 'cores >= 8' (docs/use/queries.md). It must also run the containers or the plain programs of renters,
     /// unless the query itself mentions `containers` or `programs`.
     #[arg(long = "where", value_name = "QUERY", default_value = "")]
     pub(crate) query: String,

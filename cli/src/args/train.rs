@@ -52,7 +52,7 @@ pub(crate) enum Schedule {
 #[derive(Debug, Clone, Default, PartialEq, Args, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct TrainWishes {
-    /// What it learns: chats or texts in JSON, Parquet, CSV or a spreadsheet, or plain text, also as .gz; or example:stories.
+    /// The training data: chats or texts in JSON, Parquet, CSV or a spreadsheet, or plain text, also as .gz; or example:stories.
     #[arg(long, value_name = "FILE", help_heading = DATA)]
     pub(crate) data: Option<PathBuf>,
     /// Token ids instead, one a line, batch × sequence + 1 of them: every step takes this batch.
@@ -156,7 +156,7 @@ pub(crate) struct GenerateArgs {
     /// The folder of a model or an adapter, or the name of a model at Hugging Face.
     #[arg(value_name = "FOLDER_OR_NAME")]
     pub(crate) model: String,
-    /// What a model with a chat template answers, and any other continues; `-` reads the standard input. Without a prompt or piped
+    /// The prompt, which a model with a chat template answers and any other continues; `-` reads the standard input. Without a prompt or piped
     /// input, the model begins a text of its own.
     pub(crate) prompt: Option<String>,
     /// The model's branch, tag or commit: main by default.

@@ -71,7 +71,7 @@ fn named_folder(folder: &Path, name: &str) -> Result<(Vec<Packed>, Omitted)> {
     scan.run(&walk)
 }
 
-/// What goes along of the folder that a job is started in, but for its image, and what does not.
+/// Lists the paths of a job's folder that are sent, apart from its image, and those that are omitted.
 pub(super) fn along(folder: &Path, image: Option<&Path>) -> Result<(Vec<Packed>, Omitted)> {
     let folder = fs::canonicalize(Path::new(".").join(folder));
     let folder = folder.map_err(|error| CliError::local("read this folder", error))?;
@@ -154,7 +154,7 @@ impl Scan<'_> {
         Ok((files, omitted))
     }
 
-    /// What is sent for a path, or why nothing is.
+    /// Returns the entry that is sent for a path, or the reason why it is omitted.
     fn entry(&self, at: &Path) -> Result<std::result::Result<Packed, &'static str>> {
         let shown = self.shown(at);
         let Some(path) = shown.to_str().filter(|path| path.is_empty() || within(path)).map(str::to_owned) else {

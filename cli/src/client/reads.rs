@@ -26,7 +26,7 @@ const HEDGE_AFTER: Duration = Duration::from_millis(500);
 /// Pause between two rounds once an outage has been announced.
 const OUTAGE_PAUSE: Duration = Duration::from_secs(1);
 
-/// What the concurrent reads of one command share about an outage.
+/// The state of an outage, shared by the concurrent reads of one command.
 #[derive(Debug, Default)]
 pub(super) struct Outage {
     /// The job that the command follows. Such a command never gives up.

@@ -19,7 +19,7 @@ pub(crate) struct Summary {
     pub(crate) notes: Vec<String>,
 }
 
-/// What is expected of a training. Machines and cost are known only with a market.
+/// The estimate for a training. Machines and cost are known only with a market.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Outlook {
     /// A line for each machine.

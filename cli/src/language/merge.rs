@@ -24,7 +24,7 @@ pub(crate) fn is_wanted(args: &TrainArgs) -> bool {
     wishes.merge && wishes.epochs.is_none() && wishes.steps.map_or(has_no_data, |steps| steps == 0)
 }
 
-/// It always runs on this machine, since it takes no step.
+/// A merge always runs on this machine, since it takes no step.
 pub(crate) fn run(args: &TrainArgs) -> Result<Ending> {
     let wishes = &args.wishes;
     let no_adapter =

@@ -35,7 +35,7 @@ pub(super) enum ProvenModel<'a> {
     Bare { examiner: Box<dyn Examiner + 'a>, name: &'static str, bytes: Vec<u8>, perceptron: Option<Perceptron> },
 }
 
-/// What a perceptron's data set says about it.
+/// The facts about a perceptron that follow from its data set.
 pub(super) struct Perceptron {
     /// Present if the data set was made from a table.
     recipe: Option<Recipe>,

@@ -11,7 +11,7 @@ const TITLE: &str = "# A model trained with MatrixAI\n";
 const README_BYTES_MAX: u64 = 16 << 20;
 const PYTHON_PROGRAM: &str = include_str!("../../../deploy/examples/predict.py");
 
-/// What kind of model a folder holds.
+/// The kind of model that a folder holds.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Usage<'a> {
     Table(&'a Recipe),

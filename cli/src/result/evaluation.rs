@@ -1,4 +1,4 @@
-//! What a perceptron's accuracy is worth: the accuracy of a trivial baseline, and the classes that the model never predicts.
+//! Context for a perceptron's accuracy: the accuracy of a trivial baseline, and the classes that the model never predicts.
 //!
 //! The ledger records only the number of correct validation rows. These figures are computed from the data set and the model.
 

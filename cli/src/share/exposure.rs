@@ -1,4 +1,4 @@
-//! What `share` tells an owner about who can run what on the computer. It follows the settings and what the worker has really advertised.
+//! The summary that `share` prints of who may run programs on the computer. It follows the settings and what the worker has really advertised.
 
 use crate::output;
 use matrixai_worker::{Config, config::Programs};

@@ -1,4 +1,4 @@
-//! What `share` tells an owner about when the worker runs, and how to have it start with the computer.
+//! The advice that `share` prints on when the worker runs, and how to have it start with the computer.
 
 use super::{places::NAME, runner::Runner};
 use std::{env, fs, path::Path};

@@ -74,7 +74,7 @@ impl Spool {
         Ok(Self { file, progress, sent, end_wait })
     }
 
-    /// What the job's bundle says about the input; `None` if it has turned out to be empty. A small input that has already ended goes
+    /// Returns the description of the input for the job's bundle; `None` if it has turned out to be empty. A small input that has already ended goes
     /// into the bundle, where it outlives this program.
     pub(crate) async fn for_bundle(&mut self) -> Result<Option<StandardInput>> {
         let wait = if self.progress.borrow().bytes > 0 { self.end_wait.max(PIPE_END_WAIT) } else { self.end_wait };

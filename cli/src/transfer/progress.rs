@@ -1,4 +1,4 @@
-//! What an upload adds to its progress bar. The bar's rate is only right if it counts bytes as they leave, and each of them once.
+//! Counts the bytes of an upload for its progress bar. The bar's rate is only right if it counts bytes as they leave, and each of them once.
 
 use indicatif::ProgressBar;
 use std::sync::{

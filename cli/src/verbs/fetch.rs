@@ -28,7 +28,7 @@ use std::{
 const NAMED_MAX: usize = 20;
 const NAMED_IN_LINE_MAX: usize = 5;
 
-/// What has come of a job's kept files.
+/// The result of fetching a job's output files.
 #[derive(Debug, Default)]
 struct Fetched {
     /// Regular files with their sizes.

@@ -162,7 +162,7 @@ impl Grid {
     }
 }
 
-/// What becomes of rows whose cells are all empty.
+/// The treatment of rows whose cells are all empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum EmptyRows {
     /// A training can learn nothing from them.

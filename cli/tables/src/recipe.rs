@@ -42,7 +42,7 @@ pub struct Feature {
     pub deviation: f64,
 }
 
-/// What is taken from a cell. Texts are compared without case and outer spaces, except in verbatim columns.
+/// The value that is derived from a cell. Texts are compared without case and outer spaces, except in verbatim columns.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Measure {

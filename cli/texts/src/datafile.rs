@@ -91,7 +91,7 @@ impl DataFile {
     /// Reads a table with a header, separated by commas, semicolons, tabs or bars, in any encoding that spreadsheets save.
     ///
     /// # Errors
-    /// It lacks the columns, or a row has another number of cells.
+    /// The table lacks the columns, or a row has another number of cells.
     pub fn of_table(bytes: &[u8]) -> Result<Self> {
         let mut text = matrixai_tables::plain_text(bytes).map_err(TextFault::new)?;
         // Excel's hint at the separator is blanked, and not removed, so that the lines keep their numbers.

@@ -1,4 +1,4 @@
-//! What a machine can run for an account. Every page that leads to a payment asks here, so that nobody rents a machine that cannot
+//! The kinds of work that a machine can run for an account. Every page that leads to a payment asks here, so that nobody rents a machine that cannot
 //! run the job.
 
 use crate::{
@@ -15,7 +15,7 @@ pub(crate) const PROGRAMS: &str = "programs == \"renters\"";
 /// The condition for a machine that is worth renting at all.
 pub(crate) const RENTABLE: &str = "programs == \"renters\" || containers == \"renters\"";
 
-/// What a buyer may require: the value of the form field `runs`, its label, and its condition in a query.
+/// The capabilities that a buyer may require, each with the value of the form field `runs`, its label, and its condition in a query.
 pub(crate) const REQUIREMENTS: [(&str, &str, &str); 3] = [
     ("containers", "containers", CONTAINERS),
     ("internet", "containers with internet", "containers == \"renters\" && internet == \"renters\""),
@@ -27,7 +27,7 @@ pub(crate) fn condition(runs: &str) -> Option<&'static str> {
     REQUIREMENTS.iter().find(|(name, ..)| *name == runs).map(|(.., condition)| *condition)
 }
 
-/// What a machine's worker advertises for one account. Every machine can also train.
+/// The capabilities that a machine's worker advertises for one account. Every machine can also train.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Capabilities {
     pub(crate) containers: bool,

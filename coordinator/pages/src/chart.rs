@@ -30,7 +30,7 @@ pub(crate) struct Series {
     pub(crate) name: &'static str,
     /// Values by round, ascending.
     pub(crate) points: Vec<(u32, f64)>,
-    /// What the legend adds to the last value, such as its row counts.
+    /// The text that the legend adds to the last value, such as its row counts.
     pub(crate) detail: String,
     /// False where the values between the points are not known.
     pub(crate) is_connected: bool,

@@ -50,7 +50,7 @@ pub(crate) async fn result(visit: &Visit) -> Result<HttpResponse> {
     }
 }
 
-/// What a job's archive and the folder in it are called. It needs no quotes in a shell, and cannot pass for an option.
+/// The name of a job's archive and of the folder in it. The name needs no quotes in a shell, and cannot pass for an option.
 pub(crate) fn file_name(job: &v1::Job) -> String {
     let name: String =
         parts::job_name(job).chars().map(|letter| if letter.is_alphanumeric() { letter } else { '-' }).collect();

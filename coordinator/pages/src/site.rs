@@ -46,7 +46,7 @@ pub struct Site {
     /// What the keeper has signed for a form, and the job that he has started for one: none where nobody knows.
     pub(crate) signed: Mutex<Remembered<v1::Envelope>>,
     pub(crate) started: Mutex<Remembered<Option<String>>>,
-    /// What the keeper has read of its own jobs, by the hash of the bundle's hash and of the job's id.
+    /// The commands and evaluations of the user's own jobs, by the hash of the bundle's hash and of the job's id.
     pub(crate) submitted: Mutex<Remembered<Arc<Submitted>>>,
     pub(crate) evaluations: Mutex<Remembered<Evaluation>>,
     /// The turn to hold a data set and its checkpoints in memory.

@@ -1,4 +1,4 @@
-//! What is known of a sealed segment without reading its entries.
+//! The metadata of a sealed segment.
 
 use super::{Head, hasher::Sealed};
 

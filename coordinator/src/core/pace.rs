@@ -18,7 +18,7 @@ const TRAILING_MS_MIN: u64 = 20_000;
 pub(super) struct Pace {
     /// Beats that were applied since the last activity.
     quiet_beats: u64,
-    /// What the state of this log index needs: every beat, and an entry at this ledger time.
+    /// A log index, whether its state needs every beat, and the ledger time at which it next needs an entry.
     needs: Option<(u64, bool, Option<u64>)>,
 }
 

@@ -20,7 +20,7 @@ use tower_service::Service;
 
 /// A connection with keep-alives sends a ping when it has received nothing for this long.
 const PING_AFTER: Duration = Duration::from_secs(2);
-/// It is closed when it has made no progress for this long. That leaves a ping six seconds on a congested link, and a caller time to
+/// A connection is closed when it has made no progress for this long. That leaves a ping six seconds on a congested link, and a caller time to
 /// connect elsewhere within the 15 s that the manual promises.
 const SILENCE_MAX: Duration = Duration::from_secs(8);
 /// HTTP/2's own limit for the answer to a ping, which may wait behind a transfer. The watchdog decides long before.

@@ -118,7 +118,7 @@ impl CdiDevices {
         (0..u32::MAX).find(|number| self.device(&number.to_string()).is_none()).unwrap_or(0)
     }
 
-    /// What these GPUs need, each by its number and, if that is known, its UUID: numbers change when cards do. `count` is the number of GPUs in
+    /// Returns the container edits for these GPUs, each named by its number and, if that is known, its UUID: numbers change when cards do. `count` is the number of GPUs in
     /// the machine. Where the files describe them only together, a container gets all of them or none.
     ///
     /// # Errors

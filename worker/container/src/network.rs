@@ -100,7 +100,7 @@ impl Firewall {
 /// Starts pasta for the namespace. This gives the calling thread mounts of its own, so that the rest of the keeper still sees `/run/user`.
 fn connect(pasta: &Path) -> io::Result<()> {
     let mut namespace = std::path::absolute(NAMESPACE)?;
-    // It goes on in the background once it is connected, and with its outputs: so these are no pipes.
+    // pasta goes on in the background once it is connected, and with its outputs: so these are no pipes.
     let said = File::create("pasta")?;
     if Path::new(USERS_RUN).is_dir() {
         leave(UnshareFlags::NEWNS | UnshareFlags::FS)?;
@@ -114,7 +114,7 @@ fn connect(pasta: &Path) -> io::Result<()> {
     let mut command = Command::new(pasta);
     command.args(["--quiet", "--runas", "0", "--config-net", "--ipv4-only", "--no-map-gw"]);
     command.args(["--dns-forward", NAME_SERVER, "-t", "none", "-u", "none", "-T", "none", "-U", "none"]);
-    // It ends with the keeper's process namespace, and need not watch a file that goes away with this thread.
+    // pasta ends with the keeper's process namespace, and need not watch a file that goes away with this thread.
     command.args(["--no-netns-quit", "--netns-only", "--netns"]).arg(namespace);
     let status =
         command.stdin(Stdio::null()).stdout(said.try_clone()?).stderr(said).status().map_err(doing("pasta"))?;
@@ -122,7 +122,7 @@ fn connect(pasta: &Path) -> io::Result<()> {
         return Ok(());
     }
     let said = fs::read_to_string("pasta")?;
-    // It also complains about every message that no syslog takes.
+    // pasta also complains about every message that no syslog takes.
     let reasons: Vec<&str> = said.lines().filter(|line| !line.ends_with("bytes to syslog")).collect();
     Err(io::Error::other(format!("pasta failed ({status}): {}", reasons.join("; "))))
 }

@@ -1,4 +1,4 @@
-//! What a machine's owner can do when containers do not start there.
+//! Remedies for a machine's owner when containers do not start there.
 
 use crate::ids::HostIds;
 use std::{fs, io};

@@ -31,9 +31,9 @@ pub struct FoundImage {
     /// Of the platform's manifest in a registry, of the configuration in an archive.
     pub digest: Digest,
     pub repository: Option<Repository>,
-    /// It can be read without credentials and its registry has a public address, so any machine can pull it.
+    /// The image can be read without credentials and its registry has a public address, so any machine can pull it.
     pub public: bool,
-    /// It is in a registry that has not asked for credentials. Where a rate limit hides whether it would, `public` is false.
+    /// The image is in a registry that has not asked for credentials. Where a rate limit hides whether it would, `public` is false.
     pub anonymous: bool,
     /// The archive or folder, if it is one.
     pub file: Option<PathBuf>,

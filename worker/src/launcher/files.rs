@@ -43,7 +43,7 @@ pub(super) fn keep(names: &[String], order: &Order, folder: Folder<'_>) -> Vec<O
             Err(problem) => kept.add(name, Some(problem)),
         }
     }
-    // What is asked for by its own name must arrive with its contents, or the task has failed.
+    // A file that is asked for by name must arrive with its contents, or the task has failed.
     for file in kept.files.iter_mut().filter(|file| names.contains(&file.path)) {
         let destination = destination_of(&file.path, &file.target);
         let is_kept = |to: &String| kept.paths.iter().any(|path| Path::new(path).starts_with(to));

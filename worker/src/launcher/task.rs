@@ -47,9 +47,9 @@ pub(crate) const IN_VAIN: &str = "in_vain";
 pub(crate) const BEHIND: &str = "behind";
 /// Its container cannot be used again. No task ends so: a new one has it.
 pub(crate) const SPENT: &str = "spent";
-/// It runs, and has room for the next chunk of its standard input. No task ends so.
+/// The task runs, and has room for the next chunk of its standard input. No task ends so.
 pub(crate) const WANTS_INPUT: &str = "wants_input";
-/// It exited with 0 and lacks a file that was to be kept, or a part of its standard input.
+/// The task exited with 0 and lacks a file that was to be kept, or a part of its standard input.
 pub(crate) const INCOMPLETE: &str = "incomplete";
 
 /// How often a silent task is looked at: how much memory it has, what it left behind. Short ones are looked at, too. Whoever runs longer than that

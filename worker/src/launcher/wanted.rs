@@ -94,7 +94,7 @@ pub(super) fn files(name: &str, folder: Folder<'_>) -> io::Result<Vec<String>> {
     Ok(files)
 }
 
-/// What a task has made in its folder, without Python's caches.
+/// The files that a task has made in its folder, without Python's caches.
 #[derive(Debug, Default)]
 pub(super) struct Made {
     /// As in [`files`]. Where there are too many, these are the nearest to the top.

@@ -1,4 +1,4 @@
-//! What every checker is shown, and how it reports a violation.
+//! The entries that checkers are shown, and the type in which they report a violation.
 
 use matrixai_consensus::Committed;
 use matrixai_state::{Applied, State};
@@ -30,7 +30,7 @@ pub struct Seen<'a> {
     pub node: u64,
     /// The entry.
     pub entry: &'a Committed,
-    /// What it left.
+    /// The results and effects of the entry.
     pub applied: &'a Applied,
 }
 

@@ -78,7 +78,7 @@ impl Destination {
         destination_of(link, &portable_target(&root, link).ok()??)
     }
 
-    /// What is at a path now, provided that all its parents are real folders or do not exist yet.
+    /// Returns the metadata of a path, provided that all its parents are real folders or do not exist yet.
     fn inspect(&self, path: &str) -> Result<Option<Metadata>, Refusal> {
         let (mut at, mut found) = (self.root.clone(), None::<Metadata>);
         for name in Path::new(path) {

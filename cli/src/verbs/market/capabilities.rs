@@ -1,4 +1,4 @@
-//! What a machine runs for whoever rents it.
+//! The kinds of work that a machine runs for its renter.
 
 use crate::arrayfile::RENTERS;
 use matrixai_proto::v1;

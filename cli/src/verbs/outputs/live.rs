@@ -70,7 +70,7 @@ const fn run_of(task: &v1::TaskRecord) -> Run {
     (task.started_us, task.attempt)
 }
 
-/// What is said before the output of a task that runs once more.
+/// The notice that is printed before the output of a task that runs once more.
 fn rerun(task: &v1::TaskRecord) -> String {
     let how = if task.resumed { "resumes from its checkpoint" } else { "runs anew, from its beginning" };
     format!("task {} {how}:", shown(task))

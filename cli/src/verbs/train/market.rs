@@ -1,4 +1,4 @@
-//! What the market would do with a table's training: refuse it, let it wait, or give it machines.
+//! Predicts whether the market would refuse a table's training, let it wait, or give it machines.
 //!
 //! The members of a training have different owners, and a segment is replayed by a machine of neither its owner nor the buyer.
 //! A training therefore needs at least two owners, however few machines it rents.
@@ -131,7 +131,7 @@ impl Market {
         Ok(())
     }
 
-    /// What keeps an order from becoming a proven model now, as a sentence.
+    /// Names the obstacle that keeps an order from becoming a proven model now, as a sentence.
     pub(super) fn lack(&self, spec: &TrainingSpec, order: &v1::OrderTerms) -> Option<String> {
         let (then, offers, needed) = match self.machines(spec, order).len() < order.machines as usize {
             true => ("It would wait", &self.fitting, order.machines),

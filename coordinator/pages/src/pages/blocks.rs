@@ -70,7 +70,7 @@ pub(super) async fn weight_of(visit: &Visit, machine: &[u8]) -> Result<Option<v1
     Ok(ask!(visit.site, BlocksClient.list_weights, request)?.machines.pop())
 }
 
-/// What a machine may expect and has got; nothing for one that never had a weight.
+/// A machine's expected and received block rewards; nothing for one that never had a weight.
 pub(super) async fn of_machine(visit: &Visit, machine: &v1::Machine) -> Result<Option<Html>> {
     let found = weight_of(visit, &machine.id).await?.filter(|of| of.weight > 0 || money::units(&of.earned) > 0);
     Ok(found.map(|of| rewards(&of, hardware::is_online(machine))))

@@ -89,7 +89,7 @@ pub(super) fn place(machine: &v1::Machine) -> Html {
     html("{}{}", &[&if region.is_empty() { "region not given" } else { region }, &network])
 }
 
-/// What buyers can do with it.
+/// The kinds of work that buyers can run on a machine.
 pub(super) fn uses(machine: &v1::Machine) -> &'static str {
     Capabilities::for_renters(machine).summary()
 }

@@ -85,7 +85,7 @@ pub(super) fn rents_of<'a>(job: &v1::Job, agreements: &'a [v1::Agreement]) -> Ve
     }
 }
 
-/// What a rent has cost so far, fees included, minor units.
+/// The cost of a rental so far, fees included, minor units.
 pub(super) fn rent_cost(rent: &v1::Agreement) -> u128 {
     money::units(&rent.earned).saturating_add(money::units(&rent.fees))
 }
@@ -138,7 +138,7 @@ fn cost(job: &v1::Job, rents: &[v1::Agreement]) -> String {
         let rents = rents_of(job, rents);
         let total = money::rounded(rents.iter().copied().map(rent_cost).fold(0, u128::saturating_add));
         return match rents.iter().any(|rent| rent.closed_ms == 0) {
-            // It ran on machines that its owner owns, borrows or rents separately.
+            // The job ran on machines that its owner owns, borrows or rents separately.
             _ if rents.is_empty() && job.matched_ms > 0 => "no extra cost".to_owned(),
             _ if rents.is_empty() => String::new(),
             true => format!("{total} MAI so far"),

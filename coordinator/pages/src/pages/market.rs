@@ -75,7 +75,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page> {
     Ok(Page::new(Section::Market, "Market", content))
 }
 
-/// What the filters ask for. Only numbers and fixed conditions go into the query, so nothing that is typed can change its meaning.
+/// The search that the filters describe. Only numbers and fixed conditions go into the query, so nothing that is typed can change its meaning.
 fn search(query: &Form, buyer: Vec<u8>) -> Result<v1::SearchOffersRequest> {
     let at_least = [("gpus", "gpus"), ("gpu_memory", "gpu_ram"), ("memory", "ram"), ("for", "rent_max")];
     let at_least = at_least

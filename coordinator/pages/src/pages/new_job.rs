@@ -76,7 +76,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page> {
     Ok(Page::new(Section::Jobs, "New job", content).still())
 }
 
-/// What a machine can run for the visitor.
+/// The capabilities that a machine offers the visitor.
 async fn capabilities(visit: &Visit, machine: &[u8]) -> Result<Capabilities> {
     let request = v1::ExplainMachineRequest { machine: machine.to_vec() };
     let machine = ask!(visit.site, MarketClient.explain_machine, request)?.machine.unwrap_or_default();
@@ -107,7 +107,7 @@ async fn earlier(visit: &Visit) -> Result<Option<Form>> {
     Ok(Some(Submitted::of(visit, &job).await.ok_or_else(unreadable)?.form(&job)))
 }
 
-/// What a job would do, and the button that starts it. `draft` are the fields that it came with, and `planned` is the JSON of `--plan`.
+/// The plan of a job, and the button that starts it. `draft` are the fields that it came with, and `planned` is the JSON of `--plan`.
 pub(crate) fn plan(draft: &Form, planned: &Value, line: &str) -> Page {
     let start = match draft.amount("budget") {
         Ok(budget) => format!("Start for at most {} MAI", money::at_most(budget)),

@@ -79,7 +79,7 @@ pub(super) fn cut_short(agreement: &v1::Agreement, to_renter: bool) -> Option<Ht
     Some(html("{} at {}{}.", &[&what, &parts::moment(agreement.closed_ms), &why]))
 }
 
-/// What ending a rent now costs, and the button that ends it.
+/// The cost of ending a rental now, and the button that ends it.
 pub(super) fn end_form(visit: &Visit, agreement: &v1::Agreement) -> Html {
     stack([
         paragraph(&ending::to_buyer(agreement, visit.status.now_ms, money::rounded)),

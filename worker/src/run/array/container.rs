@@ -45,7 +45,7 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(900);
 #[derive(Debug)]
 pub(crate) struct ContainerHost {
     programs: Programs,
-    /// What the settings allow, and what the last probe found of that.
+    /// The capabilities that the settings allow, and those of them that the last probe confirmed.
     allowed: Capabilities,
     working: watch::Sender<Capabilities>,
     /// When the last probe began. It is locked while one runs.
@@ -129,12 +129,12 @@ impl ContainerHost {
         host
     }
 
-    /// What works now. The receiver is notified when a probe finds something else.
+    /// The capabilities that work now. The receiver is notified when a probe finds something else.
     pub(crate) fn capabilities(&self) -> watch::Receiver<Capabilities> {
         self.working.subscribe()
     }
 
-    /// What the ledger is told.
+    /// The features that are declared to the ledger.
     pub(crate) fn features(&self) -> v1::Features {
         advertised(self.features.clone(), &self.working.borrow(), self.programs)
     }

@@ -133,7 +133,7 @@ impl Finished {
         // Programs could have taken the launcher over: where a file is put is not theirs to say.
         let wanted: Vec<String> = names.iter().map(|name| fill(name, order)).collect();
         let is_wanted = |path: &str| wanted.iter().any(|name| name == path || within(path) && fits(name, path));
-        // What is only named is put nowhere.
+        // Entries that only report an omitted path need no storage.
         record
             .outputs
             .retain(|file| is_wanted(&file.path) || file.kind == OutputFile::SKIPPED && !file.problem.is_empty());

@@ -44,7 +44,7 @@ impl std::fmt::Debug for StdinSource {
     }
 }
 
-/// What the fetching task hands on.
+/// A message from the task that fetches the input.
 #[derive(Debug)]
 enum Fetched {
     Chunk(InputChunk),

@@ -32,7 +32,7 @@ const NAME_CHARS: usize = 200;
 const FILES: usize = 20;
 const MEMBERS: usize = 50;
 
-/// What stands below the head, and whether tasks have made files. `reads`: whether the visitor may; `agreements`: all of its
+/// The body of the page, and whether tasks have made files. `reads`: whether the visitor may; `agreements`: all of its
 /// owner's, if that is the visitor.
 pub(super) async fn content(
     visit: &Visit,

@@ -17,7 +17,7 @@ use matrixai_proto::v1;
 /// Replayed segments, and newest rounds, that are listed.
 const ROWS: usize = 40;
 
-/// What stands below the head. `usage` is the card that says how to use the model.
+/// The body of the page. `usage` is the card that says how to use the model.
 pub(super) fn content(job: &v1::Job, evaluation: Option<&Evaluation>, usage: Html) -> Html {
     let (spec, escrow) = (spec(job), job.escrow.clone().unwrap_or_default());
     let is_regression =

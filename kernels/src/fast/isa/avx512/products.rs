@@ -15,7 +15,7 @@ const CHAINS: usize = 24;
 /// Defines `multiply` and `peak` for these target features, around the `dot` of the calling module.
 macro_rules! products {
     ($features:literal) => {
-        /// What the arithmetic does with one word of A, 16 of B and their sums.
+        /// One multiply-add of the arithmetic, with one word of A, 16 of B and their sums.
         #[inline]
         #[target_feature(enable = $features)]
         fn step<const ARITHMETIC: u8>(sum: __m512i, a: __m512i, b: __m512i) -> __m512i {

@@ -233,7 +233,7 @@ mod tests {
         net::TcpListener,
     };
 
-    /// What comes of a pull that a registry answers with these statuses in turn, where the puller retries once.
+    /// The result of a pull that a registry answers with these statuses in turn, where the puller retries once.
     fn setback(statuses: [u16; 2], cancel: &Cancel) -> Setback {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let registry = listener.local_addr().unwrap().to_string();

@@ -18,19 +18,19 @@ use std::{
 
 /// The user of an image that does not run as root.
 const ORDINARY_USER: u32 = 1_000;
-/// What an engine calls the probe's image. It stays there, so that later probes need not load it.
+/// The name of the probe's image in an engine. The image stays there, so that later probes need not load it.
 const IMAGE_NAME: &str = "probe:1";
 
-/// What containers can do on this machine.
+/// The capabilities of containers on this machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Capabilities {
-    /// Whose containers run.
+    /// The accounts whose containers run.
     pub(crate) containers: Programs,
-    /// Whose of them can reach the internet.
+    /// The accounts whose containers can reach the internet.
     pub(crate) internet: Programs,
     /// Whether they get the GPUs that tasks may use. Also true where there are none.
     pub(super) gpus: bool,
-    /// What the settings allow but does not work, with reasons and remedies, in complete sentences.
+    /// The features that the settings allow but that do not work, with reasons and remedies, in complete sentences.
     pub(crate) missing: Option<String>,
 }
 
