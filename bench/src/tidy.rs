@@ -211,7 +211,7 @@ const CIRCLES: [(&str, usize); 11] = [
     ("consensus/src", 6),
     ("kernels/src", 10),
     ("proto/protocol/src", 3),
-    ("bench/src", 16),
+    ("bench/src", 5),
 ];
 
 #[test]
