@@ -5,12 +5,12 @@
 
 use matrixai_state::{Applied, Signer, State};
 
-/// Time between two beats of an idle cluster, ms. With three coordinators that makes about 4 MB a day in the log and the archive. It
+/// Time between two beats of an idle cluster, ms. With three coordinators that makes about 5 MB a day in the log and the archive. It
 /// stays below the minute after which `cluster status` calls the ledger's time and the clocks apart.
 pub(crate) const IDLE_BEAT_MS: u64 = 30_000;
 /// The full rate continues for this many epochs after any activity, so that its entries are promptly sealed and attested.
 const TRAILING_EPOCHS: u64 = 3;
-/// It also continues for at least this long, ms.
+/// The full rate also continues for at least this long, ms.
 const TRAILING_MS_MIN: u64 = 20_000;
 
 /// Whether the cluster is idle, as far as this coordinator has seen.
