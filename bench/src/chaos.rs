@@ -1,57 +1,57 @@
-//! What is needed to break a cluster under load and to say afterwards whether it kept its word.
+//! Clients and consistency checkers for chaos tests, which inject faults into a cluster under load.
 //!
-//! | module | does |
+//! | module | purpose |
 //! |---|---|
-//! | [`clients`] | transfers and linearizable reads at a steady rate, with retries, into a journal |
-//! | [`check`] | the journal against the replicated log and the balances in the end |
-//! | [`windows`] | the journal by itself: an order that explains every answer |
+//! | [`clients`] | sends transfers and linearizable reads at a steady rate, with retries, and records them in a journal |
+//! | [`check`] | checks the journal against the replicated log and the final balances |
+//! | [`windows`] | checks that the journal is linearizable without relying on the log |
 
 pub mod check;
 pub mod clients;
 pub mod windows;
 
-/// A transfer of one minor unit as its client saw it. Times are µs since the run's begin.
+/// A transfer of one minor unit as its client observed it. Times are in microseconds since the start of the run.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sent {
+pub struct SentTransfer {
     /// The envelope's id.
     pub id: [u8; 16],
-    /// Who receives, by place among the sinks.
+    /// The index of the sink account that receives the transfer.
     pub sink: usize,
-    /// When it was first sent.
+    /// The time at which the transfer was first sent.
     pub invoked_us: u64,
-    /// When its outcome came and which log index it named; none if it never came.
+    /// The transfer's acknowledgement, or `None` if none arrived.
     pub acked: Option<Acked>,
 }
 
-/// An outcome as it arrived.
+/// An acknowledgement as the client received it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Acked {
-    /// µs since the run's begin.
+    /// The arrival time, in microseconds since the start of the run.
     pub at_us: u64,
-    /// Log index of the entry.
+    /// The index of the log entry that contains the transfer.
     pub index: u64,
-    /// Which coordinator answered.
-    pub place: usize,
+    /// The index of the coordinator that answered.
+    pub node: usize,
 }
 
-/// A linearizable read of what a sink has received.
+/// A linearizable read of the amount that a sink account has received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Read {
-    /// Whose.
+    /// The index of the sink account that was read.
     pub sink: usize,
-    /// µs since the run's begin.
+    /// The time of the request, in microseconds since the start of the run.
     pub invoked_us: u64,
-    /// As above.
+    /// The time of the response, in microseconds since the start of the run.
     pub answered_us: u64,
-    /// Minor units received by then.
+    /// The minor units that the sink had received.
     pub received: u64,
 }
 
-/// Everything that clients saw.
+/// The history of all operations that the clients observed.
 #[derive(Debug, Clone, Default)]
 pub struct Journal {
-    /// Transfers, in no order.
-    pub sent: Vec<Sent>,
-    /// Reads, in no order.
+    /// The transfers, in no particular order.
+    pub sent: Vec<SentTransfer>,
+    /// The reads, in no particular order.
     pub reads: Vec<Read>,
 }

@@ -1,11 +1,8 @@
-//! Real coordinators as child processes on loopback, each in a folder of its own, ended with this process.
+//! Runs real coordinators as child processes on loopback, each in its own directory.
 //!
-//! A child's standard input is a pipe that this process holds open; it ends when the pipe closes, however this process
-//! ends. A killed coordinator is started again in the same folder and takes the same ports. They lie below those that the
-//! system gives to outgoing connections: otherwise one of the many connections that look for a killed coordinator
-//! sooner or later has its port when it comes back.
+//! Each child exits when its standard input pipe closes, so no child outlives this process. A killed coordinator restarts in the same directory on the same ports. Those ports are below the ephemeral range, because otherwise one of the many reconnection attempts would eventually occupy the port before the coordinator returns.
 
-use crate::{Result, cargo::cargo, doing, measure};
+use crate::{Result, cargo::cargo, with_context, measure};
 use matrixai_coordinator::founding;
 use matrixai_proto::{
     envelope::{self, Signer},
@@ -26,175 +23,174 @@ use std::{
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
-/// The admin's key file, in the folder of the coordinators' folders.
+/// The name of the administrator's key file in the cluster's home directory.
 pub const ADMIN_KEY: &str = "admin.key";
 
 const CONNECT_WAIT: Duration = Duration::from_secs(2);
 const CALL_WAIT: Duration = Duration::from_secs(5);
-/// A quorum elects and applies within this time, however busy the machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// The time within which a quorum must elect a leader and apply the log, even on a busy machine.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(50);
-/// Lowest port of a coordinator, and draws of one before giving up.
-const PORT_LEAST: u16 = 10_000;
+/// The lowest port for a coordinator, followed by the number of random ports to try.
+const PORT_MIN: u16 = 10_000;
 const PORT_TRIES: usize = 1_000;
-/// Time between beats, and beats in an epoch, as `cluster init` founds it: what they cost belongs to the figures.
+/// The beacon interval and the number of beacon rounds per epoch. Both match the defaults of `cluster init`, so that their cost is included in the results.
 const BEAT_MS: u64 = 1_000;
 const EPOCH_BEATS: u32 = 8;
 
-/// What a coordinator says of itself once it serves.
+/// The ready message that a coordinator prints once it is serving.
 #[derive(Debug, Clone, Default, Deserialize)]
-pub struct Ready {
-    /// Its public key, hex.
+pub struct CoordinatorReady {
+    /// The coordinator's public key, in hexadecimal.
     pub node_key: String,
-    /// host:port of its gRPC server.
+    /// The `host:port` of the coordinator's gRPC server.
     pub grpc: String,
-    /// host:port of its web server.
+    /// The `host:port` of the coordinator's web server.
     pub web: String,
-    /// The file of the key that founds a cluster on it; empty once there is one.
+    /// The path of the key that authorises bootstrapping a cluster, or empty if the coordinator already belongs to one.
     #[serde(default)]
     pub founding_key: String,
 }
 
-/// The program under test: `given`, or the `matrixai` of this workspace in the profile of the running program, built
-/// if it is not up to date.
+/// Returns the path of the binary under test. Unless a path is given, this builds the workspace's `matrixai` with the same profile as the running program.
 ///
 /// # Errors
-/// When it cannot be built.
+/// Fails if the binary cannot be found or built.
 pub fn program(given: Option<PathBuf>) -> Result<PathBuf> {
     if let Some(path) = given {
-        return path.canonicalize().map_err(doing("find the program"));
+        return path.canonicalize().map_err(with_context("find the program"));
     }
-    let own = env::current_exe().map_err(doing("find the running program"))?;
-    let folder = own.parent().ok_or("the running program is in no folder")?;
+    let own = env::current_exe().map_err(with_context("find the running program"))?;
+    let directory = own.parent().ok_or("the running program has no parent directory")?;
     let mut build = cargo();
     build.args(["build", "--quiet", "--package", "matrixai"]).current_dir(env!("CARGO_MANIFEST_DIR"));
-    if folder.file_name().is_some_and(|name| name == "release") {
+    if directory.file_name().is_some_and(|name| name == "release") {
         build.arg("--release");
     }
-    if let Some(target) = folder.parent() {
+    if let Some(target) = directory.parent() {
         build.env("CARGO_TARGET_DIR", target);
     }
-    let built = build.status().map_err(doing("build matrixai"))?;
-    if built.success() { Ok(folder.join("matrixai")) } else { Err("matrixai does not build".to_owned()) }
+    let built = build.status().map_err(with_context("build matrixai"))?;
+    if built.success() { Ok(directory.join("matrixai")) } else { Err("building matrixai failed".to_owned()) }
 }
 
-/// One coordinator.
+/// A coordinator child process, which is killed on drop.
 #[derive(Debug)]
 pub struct Coordinator {
     child: Child,
     program: PathBuf,
-    /// Its folder: `data` inside, and `log.txt`.
-    pub folder: PathBuf,
-    /// What it said when it served.
-    pub ready: Ready,
-    /// host:port under which the others and clients reach it.
+    /// The coordinator's directory, which contains `data` and `log.txt`.
+    pub directory: PathBuf,
+    /// The ready message that the coordinator printed.
+    pub ready: CoordinatorReady,
+    /// The `host:port` at which peers and clients reach the coordinator.
     pub address: String,
 }
 
 impl Coordinator {
-    /// Starts one in a folder and waits until it serves.
+    /// Starts a coordinator in a directory and waits until it is serving.
     ///
     /// # Errors
-    /// When it does not.
-    pub fn start(program: &Path, folder: &Path) -> Result<Self> {
-        Self::start_at(program, folder, &free_address()?, &free_address()?)
+    /// Fails if the coordinator does not start.
+    pub fn start(program: &Path, directory: &Path) -> Result<Self> {
+        Self::start_at(program, directory, &free_address()?, &free_address()?)
     }
 
-    fn start_at(program: &Path, folder: &Path, grpc: &str, web: &str) -> Result<Self> {
-        let what = format!("start a coordinator in {}", folder.display());
-        fs::create_dir_all(folder).map_err(doing(&what))?;
-        let log = fs::OpenOptions::new().create(true).append(true).open(folder.join("log.txt"));
+    fn start_at(program: &Path, directory: &Path, grpc: &str, web: &str) -> Result<Self> {
+        let what = format!("start a coordinator in {}", directory.display());
+        fs::create_dir_all(directory).map_err(with_context(&what))?;
+        let log = fs::OpenOptions::new().create(true).append(true).open(directory.join("log.txt"));
         let mut child = Command::new(program)
             .args(["coordinator", "--data", "data", "--grpc", grpc, "--web", web])
             .arg("--exit-with-parent")
-            .current_dir(folder)
+            .current_dir(directory)
             .env_remove("MATRIXAI_CLUSTER")
             .env_remove("MATRIXAI_KEY")
-            // Its people open their accounts at once.
+            // Disable the rate limit for unknown clients, because the benchmark opens all its accounts at once.
             .env("MATRIXAI__STRANGERS__PER_S", "0")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .stderr(log.map_err(doing(&what))?)
+            .stderr(log.map_err(with_context(&what))?)
             .spawn()
-            .map_err(doing(&what))?;
+            .map_err(with_context(&what))?;
         let mut lines = BufReader::new(child.stdout.take().ok_or("a child has no output")?).lines();
         let Some(Ok(line)) = lines.next() else {
-            return Err(format!("{what}: it ended; see its log.txt"));
+            return Err(format!("{what}: the process exited; see its log.txt"));
         };
-        // The pipe stays open and empty, so that the child never blocks on it.
+        // Keep draining the pipe, so that the child never blocks on it.
         std::thread::spawn(move || lines.for_each(drop));
-        let ready: Ready = serde_json::from_str(&line).map_err(doing(&what))?;
+        let ready: CoordinatorReady = serde_json::from_str(&line).map_err(with_context(&what))?;
         let address = ready.grpc.clone();
-        Ok(Self { child, program: program.to_owned(), folder: folder.to_owned(), ready, address })
+        Ok(Self { child, program: program.to_owned(), directory: directory.to_owned(), ready, address })
     }
 
-    /// Its process.
+    /// Returns the coordinator's process ID.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// SIGKILL; returns when the process is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// Fails if the process cannot be signalled or waited for.
     pub fn kill(&mut self) -> Result<()> {
-        self.child.kill().and_then(|()| self.child.wait()).map(|_| ()).map_err(doing("kill a coordinator"))
+        self.child.kill().and_then(|()| self.child.wait()).map(|_| ()).map_err(with_context("kill a coordinator"))
     }
 
-    /// Starts it again after a kill, in the same folder, on the same ports.
+    /// Restarts a killed coordinator in the same directory and on the same ports.
     ///
     /// # Errors
-    /// When it does not come up.
+    /// Fails if the coordinator does not start.
     pub fn restart(&mut self) -> Result<()> {
-        let mut again = Self::start_at(&self.program, &self.folder, &self.ready.grpc, &self.ready.web)?;
+        let mut again = Self::start_at(&self.program, &self.directory, &self.ready.grpc, &self.ready.web)?;
         again.address = std::mem::take(&mut self.address);
         *self = again;
         Ok(())
     }
 
-    /// Ends it as its operator would, and starts another program in the same folder, on the same ports.
+    /// Stops the coordinator with SIGTERM and starts another binary in the same directory and on the same ports.
     ///
     /// # Errors
-    /// When it does not come up.
+    /// Fails if the new coordinator does not start.
     pub fn replace(&mut self, program: &Path) -> Result<()> {
         self.signal(Signal::TERM)?;
-        self.child.wait().map_err(doing("end a coordinator"))?;
+        self.child.wait().map_err(with_context("stop a coordinator"))?;
         program.clone_into(&mut self.program);
         self.restart()
     }
 
-    /// Whether it has ended by itself.
+    /// Returns whether the process has exited.
     #[must_use]
-    pub fn ended(&mut self) -> bool {
+    pub fn has_exited(&mut self) -> bool {
         !matches!(self.child.try_wait(), Ok(None))
     }
 
-    /// SIGSTOP: it stands still and keeps its connections.
+    /// Sends SIGSTOP, so that the coordinator stops responding while its connections stay open.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// Fails if the signal cannot be sent.
     pub fn pause(&self) -> Result<()> {
         self.signal(Signal::STOP)
     }
 
-    /// SIGCONT.
+    /// Sends SIGCONT to resume a paused coordinator.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// Fails if the signal cannot be sent.
     pub fn resume(&self) -> Result<()> {
         self.signal(Signal::CONT)
     }
 
     fn signal(&self, signal: Signal) -> Result<()> {
-        let pid = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw).ok_or("a child without a number")?;
-        kill_process(pid, signal).map_err(doing("signal a coordinator"))
+        let pid = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw).ok_or("the child has no valid process ID")?;
+        kill_process(pid, signal).map_err(with_context("signal a coordinator"))
     }
 
-    /// Its own view of the quorum.
+    /// Returns this coordinator's view of the cluster.
     ///
     /// # Errors
-    /// When it does not answer.
+    /// Fails if the coordinator does not answer.
     pub async fn status(&self) -> Result<GetStatusReply> {
         status(&self.ready.grpc).await
     }
@@ -202,20 +198,20 @@ impl Coordinator {
 
 impl Drop for Coordinator {
     fn drop(&mut self) {
-        // It may have ended before; nothing is left then.
+        // Errors are ignored, because the process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// A loopback address with a port that nobody listens on, and that no outgoing connection is given.
+/// Returns a loopback address with a free port below the ephemeral range.
 fn free_address() -> Result<String> {
-    let range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").map_err(doing("read the port range"))?;
+    let range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").map_err(with_context("read the port range"))?;
     let first = range.split_whitespace().next().and_then(|first| first.parse::<u16>().ok());
-    let below = first.unwrap_or(u16::MAX).saturating_sub(PORT_LEAST).max(1);
+    let below = first.unwrap_or(u16::MAX).saturating_sub(PORT_MIN).max(1);
     for _ in 0..PORT_TRIES {
-        let draw = u16::from_le_bytes(envelope::random().map_err(doing("draw a port"))?);
-        let address = format!("127.0.0.1:{}", PORT_LEAST + draw % below);
+        let draw = u16::from_le_bytes(envelope::random().map_err(with_context("pick a random port"))?);
+        let address = format!("127.0.0.1:{}", PORT_MIN + draw % below);
         if TcpListener::bind(&address).is_ok() {
             return Ok(address);
         }
@@ -223,10 +219,10 @@ fn free_address() -> Result<String> {
     Err(format!("no free port in {PORT_TRIES} tries"))
 }
 
-/// The status of the coordinator at an address.
+/// Returns the status of the coordinator at an address.
 ///
 /// # Errors
-/// When it does not answer.
+/// Fails if the coordinator does not answer.
 pub async fn status(address: &str) -> Result<GetStatusReply> {
     let mut client = ClusterClient::new(channel(address)?);
     match tokio::time::timeout(CALL_WAIT, client.get_status(GetStatusRequest {})).await {
@@ -237,25 +233,25 @@ pub async fn status(address: &str) -> Result<GetStatusReply> {
     }
 }
 
-/// A connection that is made when it is first used, and again when it broke.
+/// Returns a channel that connects on first use and reconnects after a failure.
 ///
 /// # Errors
-/// When the address is none.
+/// Fails if the address is invalid.
 pub fn channel(address: &str) -> Result<Channel> {
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(doing(address))?;
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(with_context(address))?;
     Ok(endpoint.connect_timeout(CONNECT_WAIT).tcp_nodelay(true).connect_lazy())
 }
 
-/// A founded cluster.
+/// A cluster of coordinator processes.
 #[derive(Debug)]
-pub struct Cluster {
-    /// Its coordinators in order of their numbers in genesis.
+pub struct LocalCluster {
+    /// The coordinators, in the order of their node IDs in the genesis.
     pub coordinators: Vec<Coordinator>,
-    /// SHA-256 of its genesis.
+    /// The cluster ID, which is the SHA-256 hash of the genesis.
     pub cluster_id: [u8; 32],
-    /// Its one admin, once it is founded.
+    /// The key of the only administrator, once the cluster has been bootstrapped.
     pub admin: Option<Signer>,
-    /// Deleted when the cluster goes; after the coordinators, which are declared first.
+    /// The home directory. This field is declared last, so that a temporary directory is deleted only after the coordinators have been killed.
     home: Home,
 }
 
@@ -268,53 +264,51 @@ enum Home {
 impl Home {
     fn path(&self) -> &Path {
         match self {
-            Self::Temporary(folder) => folder.path(),
+            Self::Temporary(directory) => directory.path(),
             Self::Kept(path) => path,
         }
     }
 }
 
-impl Cluster {
-    /// Starts `count` coordinators in a fresh folder (under `home` and kept, or a temporary one) without founding
-    /// anything.
+impl LocalCluster {
+    /// Starts `count` coordinators without bootstrapping a cluster. Their directories are created under `home` and kept, or under a temporary directory if `home` is `None`.
     ///
     /// # Errors
-    /// When one does not start.
+    /// Fails if a coordinator does not start.
     pub fn start(program: &Path, count: usize, home: Option<PathBuf>) -> Result<Self> {
         let home = match home {
             Some(path) => Home::Kept(path),
-            None => Home::Temporary(tempfile::tempdir().map_err(doing("make a folder"))?),
+            None => Home::Temporary(tempfile::tempdir().map_err(with_context("create a temporary directory"))?),
         };
         let start = |number| Coordinator::start(program, &home.path().join(format!("coordinator-{number}")));
         let coordinators = (1..=count).map(start).collect::<Result<_>>()?;
         Ok(Self { coordinators, cluster_id: [0; 32], admin: None, home })
     }
 
-    /// The folder that holds the coordinators' folders.
+    /// Returns the directory that contains the coordinators' directories.
     #[must_use]
     pub fn home(&self) -> &Path {
         self.home.path()
     }
 
-    /// Founds a test network whose faucet gives what anybody asks for, and waits until it has a leader. Its admin's key is in
-    /// [`ADMIN_KEY`] in the cluster's folder.
+    /// Bootstraps a test network with a practically unlimited faucet and waits until it has a leader. The administrator's key is written to [`ADMIN_KEY`] in the home directory.
     ///
     /// # Errors
-    /// When a coordinator refuses, or none is elected.
-    pub async fn found(&mut self) -> Result<()> {
+    /// Fails if a coordinator refuses the genesis or no leader is elected.
+    pub async fn bootstrap(&mut self) -> Result<()> {
         let mut nodes = Vec::new();
         for (id, coordinator) in (1..).zip(&self.coordinators) {
-            let key = hex::decode(&coordinator.ready.node_key).map_err(doing("read a node key"))?;
+            let key = hex::decode(&coordinator.ready.node_key).map_err(with_context("read a node key"))?;
             let web = coordinator.ready.web.clone();
             nodes.push(GenesisNode { id, key, grpc: coordinator.address.clone(), web });
         }
-        let random = || envelope::random::<32>().map_err(doing("draw random bytes"));
+        let random = || envelope::random::<32>().map_err(with_context("generate random bytes"));
         let seed = random()?;
-        let admin = Signer::from_seed(seed).map_err(doing("make the admin's key"))?;
+        let admin = Signer::from_seed(seed).map_err(with_context("make the admin's key"))?;
         let options = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).clone();
-        let file = options.open(self.home().join(ADMIN_KEY)).map_err(doing("write the admin's key"))?;
-        writeln!(&file, "{}", hex::encode(seed)).map_err(doing("write the admin's key"))?;
-        let created = SystemTime::now().duration_since(UNIX_EPOCH).map_err(doing("read the clock"))?;
+        let file = options.open(self.home().join(ADMIN_KEY)).map_err(with_context("write the admin's key"))?;
+        writeln!(&file, "{}", hex::encode(seed)).map_err(with_context("write the admin's key"))?;
+        let created = SystemTime::now().duration_since(UNIX_EPOCH).map_err(with_context("read the clock"))?;
         let genesis = Genesis {
             format: 1,
             network: "bench".to_owned(),
@@ -328,35 +322,35 @@ impl Cluster {
             r0: random()?.to_vec(),
             machine_timeout_ms: 3_000,
             epoch_beats: EPOCH_BEATS,
-            created_ms: u64::try_from(created.as_millis()).map_err(doing("read the clock"))?,
+            created_ms: u64::try_from(created.as_millis()).map_err(with_context("read the clock"))?,
             ..Genesis::default()
         }
         .encode_to_vec();
         for coordinator in &self.coordinators {
             let mut client = ClusterClient::new(channel(&coordinator.ready.grpc)?);
-            let founder = fs::read_to_string(&coordinator.ready.founding_key).map_err(doing("read a founding key"))?;
-            let seed = hex::decode(founder.trim()).map_err(doing("read a founding key"))?;
-            let founder = Signer::from_seed(seed.as_slice().try_into().map_err(doing("read a founding key"))?);
-            let founder = founder.map_err(doing("read a founding key"))?;
-            let node = hex::decode(&coordinator.ready.node_key).map_err(doing("read a node key"))?;
+            let founder = fs::read_to_string(&coordinator.ready.founding_key).map_err(with_context("read a bootstrap key"))?;
+            let seed = hex::decode(founder.trim()).map_err(with_context("read a bootstrap key"))?;
+            let founder = Signer::from_seed(seed.as_slice().try_into().map_err(with_context("read a bootstrap key"))?);
+            let founder = founder.map_err(with_context("read a bootstrap key"))?;
+            let node = hex::decode(&coordinator.ready.node_key).map_err(with_context("read a node key"))?;
             let claim = Some(founding::claim(&founder, &node, &genesis));
             let reply = client.init(InitRequest { genesis: genesis.clone(), claim }).await;
-            let reply = reply.map_err(|status| format!("found the cluster: {}", status.message()))?.into_inner();
-            self.cluster_id = reply.cluster_id.as_slice().try_into().map_err(doing("read the cluster's id"))?;
+            let reply = reply.map_err(|status| format!("bootstrap the cluster: {}", status.message()))?.into_inner();
+            self.cluster_id = reply.cluster_id.as_slice().try_into().map_err(with_context("read the cluster's id"))?;
         }
         self.admin = Some(admin);
         self.leader().await.map(|_| ())
     }
 
-    /// The place of the leader among the coordinators, once all that answer agree on one that leads.
+    /// Waits until a coordinator reports that it is the leader, and returns its index.
     ///
     /// # Errors
-    /// When there is none for a minute.
+    /// Fails if there is no leader within a minute.
     pub async fn leader(&self) -> Result<usize> {
         self.until("there is a leader", async || {
-            for (place, coordinator) in self.coordinators.iter().enumerate() {
+            for (node, coordinator) in self.coordinators.iter().enumerate() {
                 match coordinator.status().await {
-                    Ok(status) if status.role == "leader" => return Some(place),
+                    Ok(status) if status.role == "leader" => return Some(node),
                     Ok(_) | Err(_) => {}
                 }
             }
@@ -365,12 +359,12 @@ impl Cluster {
         .await
     }
 
-    /// Waits until all have applied at least this index; answers the applied indexes.
+    /// Waits until all coordinators have applied at least this log index, and returns their applied indexes.
     ///
     /// # Errors
-    /// When one has not within a minute.
+    /// Fails if a coordinator has not caught up within a minute.
     pub async fn applied(&self, index: u64) -> Result<Vec<u64>> {
-        self.until("every coordinator has applied all of it", async || {
+        self.until("every coordinator has applied the log", async || {
             let mut applied = Vec::new();
             for coordinator in &self.coordinators {
                 applied.push(coordinator.status().await.ok().filter(|status| status.applied >= index)?.applied);
@@ -380,10 +374,10 @@ impl Cluster {
         .await
     }
 
-    /// Waits until all have attested the root of one state at this index or later; answers whether the roots are equal.
+    /// Waits until all coordinators have attested a state root at this log index or later, and returns whether the roots are equal.
     ///
     /// # Errors
-    /// When they have not within a minute.
+    /// Fails if the attestations do not arrive within a minute.
     pub async fn roots_equal(&self, index: u64) -> Result<bool> {
         self.until("every coordinator has attested a root", async || {
             let status = self.coordinators.first()?.status().await.ok()?;
@@ -394,32 +388,32 @@ impl Cluster {
         .await
     }
 
-    async fn until<T>(&self, what: &str, look: impl AsyncFn() -> Option<T>) -> Result<T> {
+    async fn until<T>(&self, what: &str, poll: impl AsyncFn() -> Option<T>) -> Result<T> {
         let search = async {
             loop {
-                if let Some(found) = look().await {
+                if let Some(found) = poll().await {
                     return found;
                 }
                 tokio::time::sleep(PAUSE).await;
             }
         };
-        let late = |_| format!("not within {} s: {what}", PATIENCE.as_secs());
-        tokio::time::timeout(PATIENCE, search).await.map_err(late)
+        let late = |_| format!("timed out after {} s waiting until {what}", WAIT_TIMEOUT.as_secs());
+        tokio::time::timeout(WAIT_TIMEOUT, search).await.map_err(late)
     }
 
-    /// Processor time of all coordinators together, seconds.
+    /// Returns the total CPU time of all coordinators, in seconds.
     ///
     /// # Errors
-    /// When one is gone.
+    /// Fails if a coordinator has exited.
     pub fn cpu_s(&self) -> Result<f64> {
         self.coordinators.iter().map(|coordinator| measure::cpu_s(coordinator.pid())).sum()
     }
 
-    /// The sum over all coordinators of a counter behind `/metrics`.
+    /// Returns the sum of a metric from `/metrics` over all coordinators.
     ///
     /// # Errors
-    /// When one does not show it.
-    pub fn counted(&self, metric: &str) -> Result<f64> {
+    /// Fails if a coordinator does not report the metric.
+    pub fn metric_sum(&self, metric: &str) -> Result<f64> {
         self.coordinators.iter().map(|coordinator| measure::scrape(&coordinator.ready.web, metric)).sum()
     }
 }

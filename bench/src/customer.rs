@@ -1,6 +1,6 @@
-//! An account that submits arrays over gRPC, with a connection to the leader.
+//! A benchmark client that submits array jobs to the leader over gRPC.
 
-use crate::{Result, cluster, cluster::Cluster, doing, people::command_id, site::LIFE_MS};
+use crate::{Result, cluster, cluster::LocalCluster, with_context, people::command_id, site::LIFE_MS};
 use futures::future::try_join_all;
 use matrixai_proto::{
     envelope::{COMMANDS, Signer},
@@ -17,43 +17,43 @@ use std::{
 };
 use tonic::transport::Channel;
 
-/// Arrays of an envelope.
+/// The number of array jobs per envelope.
 pub const BATCH: usize = 256;
-/// Jobs that are asked after at once.
-const ASKED_AT_ONCE: usize = 256;
-/// Time between two looks whether one is done.
-const LOOK: Duration = Duration::from_millis(20);
-/// All are done within this time.
-const DONE: Duration = Duration::from_secs(300);
+/// The number of jobs whose status is queried concurrently.
+const CONCURRENT_QUERIES: usize = 256;
+/// The interval at which a job's status is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The time within which all jobs must complete.
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Whoever submits.
+/// An account that submits jobs.
 #[derive(Debug)]
 pub struct Customer {
     signer: Signer,
     cluster_id: [u8; 32],
-    line: Channel,
+    channel: Channel,
     envelopes: AtomicUsize,
 }
 
 impl Customer {
-    /// Signs with a key file in the cluster's folder.
+    /// Connects to the leader, using a key file in the cluster's home directory for signing.
     ///
     /// # Errors
-    /// When there is no such key, or no leader.
-    pub async fn at(cluster: &Cluster, key: &str) -> Result<Self> {
+    /// Fails if the key cannot be read or there is no leader.
+    pub async fn at(cluster: &LocalCluster, key: &str) -> Result<Self> {
         let what = "read the account's key";
-        let seed = fs::read_to_string(cluster.home().join(key)).map_err(doing(what))?;
-        let seed = hex::decode(seed.trim()).map_err(doing(what))?;
-        let signer = Signer::from_seed(seed.as_slice().try_into().map_err(doing(what))?).map_err(doing(what))?;
+        let seed = fs::read_to_string(cluster.home().join(key)).map_err(with_context(what))?;
+        let seed = hex::decode(seed.trim()).map_err(with_context(what))?;
+        let signer = Signer::from_seed(seed.as_slice().try_into().map_err(with_context(what))?).map_err(with_context(what))?;
         let leader = &cluster.coordinators[cluster.leader().await?];
-        let line = cluster::channel(&leader.ready.grpc)?;
-        Ok(Self { signer, cluster_id: cluster.cluster_id, line, envelopes: AtomicUsize::default() })
+        let channel = cluster::channel(&leader.ready.grpc)?;
+        Ok(Self { signer, cluster_id: cluster.cluster_id, channel, envelopes: AtomicUsize::default() })
     }
 
-    /// Submits so many equal arrays, [`BATCH`] an envelope and all envelopes at once; answers their ids.
+    /// Submits `count` identical array jobs in concurrent envelopes of [`BATCH`] jobs each, and returns their IDs.
     ///
     /// # Errors
-    /// When one is refused, or nobody answers.
+    /// Fails if a job is refused or the leader does not answer.
     pub async fn submit(&self, count: usize, array: SubmitArray) -> Result<Vec<Vec<u8>>> {
         let command = Command { kind: Some(Kind::SubmitArray(Box::new(array))) };
         let envelopes = (0..count).step_by(BATCH).map(|from| {
@@ -65,9 +65,9 @@ impl Customer {
 
     async fn send(&self, payload: Vec<u8>) -> Result<Vec<Vec<u8>>> {
         let number = self.envelopes.fetch_add(1, Ordering::Relaxed);
-        let expires_ms = unix().as_millis() as u64 + LIFE_MS;
+        let expires_ms = unix_time().as_millis() as u64 + LIFE_MS;
         let envelope = self.signer.seal(self.cluster_id, COMMANDS, command_id(1, number), expires_ms, payload);
-        let reply = LedgerClient::new(self.line.clone()).submit(SubmitRequest { envelope: Some(envelope) }).await;
+        let reply = LedgerClient::new(self.channel.clone()).submit(SubmitRequest { envelope: Some(envelope) }).await;
         let outcomes = reply.map_err(|status| format!("submit jobs: {}", status.message()))?.into_inner().outcomes;
         match outcomes.iter().find(|outcome| outcome.code != 0) {
             Some(refused) => Err(format!("submit jobs: {}", refused.name)),
@@ -75,14 +75,14 @@ impl Customer {
         }
     }
 
-    /// Waits until every one of these is completed; answers how long that took from the first submission on, by the ledger, seconds.
+    /// Waits until all the jobs have completed, and returns the ledger time in seconds from the first submission to the last completion.
     ///
     /// # Errors
-    /// When one fails, or they are not done in time.
-    pub async fn all_done(&self, jobs: &[Vec<u8>]) -> Result<f64> {
+    /// Fails if a job fails or does not complete in time.
+    pub async fn wait_for_all(&self, jobs: &[Vec<u8>]) -> Result<f64> {
         let (mut first, mut last) = (u64::MAX, 0);
-        // Those of one account go first that came first.
-        for some in jobs.rchunks(ASKED_AT_ONCE) {
+        // An account's jobs run in submission order, so waiting for the last ones first needs the least polling.
+        for some in jobs.rchunks(CONCURRENT_QUERIES) {
             for done in try_join_all(some.iter().map(|job| self.done(job))).await? {
                 (first, last) = (first.min(done.submitted_ms), last.max(done.closed_ms));
             }
@@ -91,22 +91,22 @@ impl Customer {
     }
 
     async fn done(&self, job: &[u8]) -> Result<Job> {
-        let (mut client, begun) = (JobsClient::new(self.line.clone()), Instant::now());
+        let (mut client, started) = (JobsClient::new(self.channel.clone()), Instant::now());
         loop {
             let found = client.get_job(GetJobRequest { job: job.to_vec() }).await;
-            let found = found.map_err(|status| format!("look at a job: {}", status.message()))?.into_inner();
+            let found = found.map_err(|status| format!("get a job's status: {}", status.message()))?.into_inner();
             match found.state.as_str() {
                 "completed" => return Ok(found),
                 "failed" | "cancelled" => return Err(format!("a job is {}", found.state)),
-                _ if begun.elapsed() > DONE => return Err("not all jobs are done".to_owned()),
-                _ => tokio::time::sleep(LOOK).await,
+                _ if started.elapsed() > COMPLETION_TIMEOUT => return Err("timed out waiting for the jobs to complete".to_owned()),
+                _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }
 }
 
-/// Time by the clock on the wall, as the workers on this machine have it.
+/// Returns the wall-clock time since the Unix epoch, which workers on this machine share.
 #[must_use]
-pub fn unix() -> Duration {
+pub fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

@@ -1,49 +1,47 @@
-//! Small disks of their own for coordinators, so that one can be filled without harming the machine: ext4 in an image file
-//! on the real disk, mounted through a loop device. Needs root and loop devices; where there are none, there is no
-//! such fault, and the run says so.
+//! Gives each coordinator a small disk that can be filled without harming the host. Each disk is an ext4 image file mounted through a loop device. This needs root and loop devices, and without them the run reports the fault as skipped.
 
-use crate::{Result, doing};
+use crate::{Result, with_context};
 use std::{
     fs,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
 
-/// Size of a disk; the image is sparse, and holds the log, its archive and snapshots of a long run.
+/// The size of a disk in bytes. The image is sparse and large enough for the log, archive and snapshots of a long run.
 const DISK_BYTES: u64 = 8 << 30;
-/// Ballast is laid down in pieces of these sizes, MiB and then KiB, until not even the smallest fits.
+/// The sizes of the ballast files that fill a disk, from largest to smallest.
 const PIECES: [&str; 5] = ["256MiB", "16MiB", "1MiB", "64KiB", "4KiB"];
-/// Pieces of one size, more than fit.
+/// The maximum number of ballast files of each size, which is more than can fit.
 const PIECES_MAX: usize = 64;
 
-/// A mounted disk; unmounted when it goes.
+/// A mounted disk image, which is unmounted on drop.
 #[derive(Debug)]
 pub struct Disk {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Disk {
-    /// Mounts a new one at `folder`, with its image beside it.
+    /// Creates a disk image next to the given directory and mounts it there.
     ///
     /// # Errors
-    /// When the system does not permit it.
-    pub fn mount(folder: &Path) -> Result<Self> {
-        fs::create_dir_all(folder).map_err(doing("make a folder"))?;
-        let image = folder.with_extension("img");
-        let file = fs::File::create(&image).map_err(doing("make a disk's image"))?;
-        file.set_len(DISK_BYTES).map_err(doing("make a disk's image"))?;
+    /// Fails if the system does not permit loop mounts.
+    pub fn mount(directory: &Path) -> Result<Self> {
+        fs::create_dir_all(directory).map_err(with_context("create a directory"))?;
+        let image = directory.with_extension("img");
+        let file = fs::File::create(&image).map_err(with_context("make a disk's image"))?;
+        file.set_len(DISK_BYTES).map_err(with_context("make a disk's image"))?;
         call("mkfs.ext4", &["-q".as_ref(), "-m".as_ref(), "0".as_ref(), image.as_ref()])?;
-        call("mount", &["-o".as_ref(), "loop".as_ref(), image.as_ref(), folder.as_ref()])?;
-        Ok(Self { folder: folder.to_owned() })
+        call("mount", &["-o".as_ref(), "loop".as_ref(), image.as_ref(), directory.as_ref()])?;
+        Ok(Self { directory: directory.to_owned() })
     }
 
-    /// Leaves no block free.
+    /// Fills the disk until no block is free.
     ///
     /// # Errors
-    /// When a file cannot even be named.
+    /// Fails if the ballast directory cannot be created.
     pub fn fill(&self) -> Result<()> {
         let ballast = self.ballast();
-        fs::create_dir_all(&ballast).map_err(doing("fill a disk"))?;
+        fs::create_dir_all(&ballast).map_err(with_context("fill a disk"))?;
         for size in PIECES {
             for number in 0..PIECES_MAX {
                 let piece = ballast.join(format!("{size}-{number}"));
@@ -55,28 +53,28 @@ impl Disk {
         Ok(())
     }
 
-    /// Makes room again.
+    /// Frees the space by deleting the ballast files.
     ///
     /// # Errors
-    /// When the system refuses.
+    /// Fails if the files cannot be deleted.
     pub fn free(&self) -> Result<()> {
-        fs::remove_dir_all(self.ballast()).map_err(doing("make room on a disk"))
+        fs::remove_dir_all(self.ballast()).map_err(with_context("free space on a disk"))
     }
 
     fn ballast(&self) -> PathBuf {
-        self.folder.join("ballast")
+        self.directory.join("ballast")
     }
 }
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // A lazy unmount succeeds even if a process is just ending.
-        let _ = call("umount", &["--lazy".as_ref(), self.folder.as_ref()]);
+        // A lazy unmount succeeds even if a process that uses the disk is still exiting.
+        let _ = call("umount", &["--lazy".as_ref(), self.directory.as_ref()]);
     }
 }
 
 fn call(program: &str, arguments: &[&std::ffi::OsStr]) -> Result<()> {
-    let output = Command::new(program).args(arguments).stdin(Stdio::null()).output().map_err(doing(program))?;
+    let output = Command::new(program).args(arguments).stdin(Stdio::null()).output().map_err(with_context(program))?;
     if output.status.success() {
         return Ok(());
     }

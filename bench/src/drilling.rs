@@ -1,11 +1,8 @@
-//! Drilling against machines that cheat: how much they are credited for what they did not compute, what it costs the honest,
-//! and who is named for it.
+//! Simulates drilling with cheating machines. The simulation measures the credit that cheaters get for work they did not do, the cost to honest machines, and which machines are identified as cheaters.
 //!
-//! The state machine is the product's, driven by its log; "computing" is a hash of a unit's seed, the same on every machine, and
-//! whoever reveals anything else has not computed. Each machine has an owner of its own, as strangers do: that colluders are one
-//! party is what nobody can see.
+//! The product's state machine is driven through its log. The correct result of a work unit is modelled as a hash of its seed, so any other revealed digest counts as fabricated. Each machine has a separate owner, so the protocol cannot tell that colluders belong together.
 //!
-//! The machines have no agent, unlike those of `sim::worker`: cheats go by who else holds a unit and has committed to what.
+//! Unlike the machines of `sim::worker`, these machines have no agent, because cheating strategies depend on who else holds a unit and what they have committed to.
 
 mod kinds;
 pub(crate) mod network;
@@ -20,84 +17,84 @@ use matrixai_state::{
     drilling::{ReplicaState, UnitState},
     ids::{MachineId, UnitId},
 };
-use network::{Network, Speaker};
+use network::{Network, Sender};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::sim::{drills, rng::Rng};
 
-/// Units of one campaign.
+/// The maximum number of work units per campaign.
 const CAMPAIGN_UNITS: u32 = 10_000;
-/// An `igemm` of class S: 0.004971 ut.
+/// The parameters of an `igemm` of size class S, which is worth 0.004971 ut.
 const PARAMS: [u32; 8] = [1024, 1024, 1024, 16, 0, 0, 0, 0];
-/// Machines that a beat draws first where there are at least so many (docs/decisions/0016).
-const GATHERED: u64 = 32;
-const GATHERED_OF_MIN: u64 = 128;
-/// Ledger time between two looks at what machines have ready, ms.
+/// The size of the pool of machines that each beacon round samples first, followed by the smallest network in which it does so (docs/decisions/0016).
+const POOL_SIZE: u64 = 32;
+const POOL_NETWORK_MIN: u64 = 128;
+/// The ledger time between two simulation steps, in milliseconds.
 const STEP_MS: u64 = 500;
-/// Steps without anything new after which nothing more comes.
+/// The number of idle steps after which the simulation ends.
 const QUIET_STEPS: u32 = 2 * 35;
-/// Units that may be open at a time, at most.
+/// The maximum number of work units that can be open at once.
 const UNITS_OPEN_MAX: usize = 10_000;
-/// Drills that may wait for a machine, and those that it computes together: what a griefer spoils at most.
+/// The number of units that may be queued for a machine plus those it computes concurrently, which bounds how many units a griefer can spoil.
 const IN_FLIGHT_MAX: u64 = 16 + 8;
 
-/// What is tried.
+/// The parameters of a drilling simulation.
 #[derive(Debug, Clone)]
-pub struct Trial {
-    /// Units that are drawn.
+pub struct DrillingTrial {
+    /// The number of work units to publish.
     pub units: u32,
-    /// Machines that are there.
+    /// The number of machines.
     pub machines: usize,
-    /// Machines a unit is given to.
+    /// The number of machines that compute each unit.
     pub redundancy: u32,
-    /// Shares of the machines that are of a kind; the others are honest.
+    /// The share of the machines that follow each cheating strategy. All other machines are honest.
     pub kinds: Vec<(Kind, f64)>,
-    /// What each machine has deposited, in units' credit.
+    /// Each machine's deposit, as a multiple of one unit's credit.
     pub deposit: u32,
-    /// Decides everything else.
+    /// The seed for all random choices.
     pub seed: u64,
 }
 
-/// What came of it; amounts in micro-ut.
+/// The results of a drilling simulation. Amounts are in micro-ut.
 #[derive(Debug, Clone, Default)]
-pub struct Outcome {
-    /// Credited for results that nobody computed.
+pub struct DrillingOutcome {
+    /// The credit paid for results that were never computed.
     pub undeserved: f64,
-    /// What colluders can expect: the credit of all units times C(C,m)/C(N,m) at each draw; and one standard deviation.
+    /// The undeserved credit that colluders can expect, which is each unit's credit times the probability C(C,m)/C(N,m) that they form its whole quorum.
     pub expected_undeserved: f64,
-    /// See `expected_undeserved`.
+    /// The standard deviation of the undeserved credit.
     pub deviation: f64,
-    /// Credit that honest machines lost because others were wrong.
+    /// The credit that honest machines lost because others submitted wrong results.
     pub lost_honest: f64,
-    /// The most that this may be: (m - 1) × difficulty × units in flight, for each machine that was wrong.
+    /// The upper bound on the honest machines' loss, which is (m - 1) × difficulty × units in flight for each cheating machine.
     pub lost_honest_max: f64,
-    /// What cheating brought: undeserved credit, less the deposits of those who are suspended for it.
+    /// The cheaters' profit, which is the undeserved credit minus the deposits of suspended cheaters.
     pub profit: f64,
-    /// Machines that spoiled a unit, and those of them that are named for it.
+    /// The number of machines that spoiled a work unit.
     pub culprits: usize,
-    /// See `culprits`.
+    /// The number of those machines that the ledger identifies as being at fault.
     pub named: usize,
-    /// Honest machines that are suspended: there must be none.
+    /// The number of honest machines that were suspended, which must be zero.
     pub framed: usize,
-    /// Units by their verdicts.
+    /// The number of accepted work units.
     pub accepted: u64,
-    /// See `accepted`.
+    /// The number of rejected work units.
     pub rejected: u64,
-    /// See `accepted`.
+    /// The number of void or undecided work units.
     pub void: u64,
-    /// Envelopes that machines sent for a replica.
+    /// The mean number of envelopes that machines sent per replica of a unit.
     pub envelopes_per_replica: f64,
 }
 
-impl Outcome {
-    /// Whether all is as it must be.
+impl DrillingOutcome {
+    /// Returns whether all results are within their required bounds.
     pub fn holds(&self) -> bool {
         let by_chance = (self.undeserved - self.expected_undeserved).abs() <= 3.0 * self.deviation;
         by_chance && self.framed == 0 && self.named == self.culprits && self.lost_honest <= self.lost_honest_max
     }
 
-    /// For the last line of the program.
+    /// Returns the results as JSON for the benchmark's last line of output.
     pub fn to_json(&self) -> Value {
         let ut = |micro: f64| micro / 1e6;
         json!({
@@ -114,57 +111,57 @@ impl Outcome {
 struct Machine {
     id: MachineId,
     kind: Kind,
-    /// What it committed to, by unit, and whether it computed that.
+    /// The digest that the machine committed to for each unit, and whether it really computed that digest.
     digests: BTreeMap<UnitId, (Hash, bool)>,
 }
 
 struct Run {
     network: Network,
     machines: Vec<Machine>,
-    places: BTreeMap<MachineId, usize>,
+    indices: BTreeMap<MachineId, usize>,
     rng: Rng,
     redundancy: u64,
     deposit: u32,
     envelopes: u64,
-    /// Units that were seen, and what colluders could expect of them.
+    /// The units that have already been included in the colluders' expected credit.
     drawn: BTreeSet<UnitId>,
-    /// Machines that compute in this step.
+    /// The machines that are computing during this step.
     computing: BTreeSet<MachineId>,
-    outcome: Outcome,
+    outcome: DrillingOutcome,
 }
 
-impl Trial {
-    /// Runs until every unit is decided and nothing is left to be found out.
+impl DrillingTrial {
+    /// Runs the simulation until every unit is decided and no inquiry is open.
     ///
     /// # Panics
-    /// When the state refuses what it should not, or comes to no end.
-    pub fn run(&self) -> Outcome {
+    /// Panics if the state machine refuses a valid command or the simulation does not terminate.
+    pub fn run(&self) -> DrillingOutcome {
         let mut run = Run::new(self);
         let mut left = self.units;
         while left > 0 {
             run.network.publish(PARAMS, left.min(CAMPAIGN_UNITS), self.redundancy, 0);
             left -= left.min(CAMPAIGN_UNITS);
         }
-        // A unit may wait for what a silent machine holds up, three times over.
+        // The limit allows each unit to be held up three times by an unresponsive machine.
         let steps_max = 4_000 + 20 * u64::from(self.units);
         let mut quiet = 0;
         for step in 0.. {
-            assert!(step < steps_max, "it comes to no end; so far {}", run.outcome.to_json());
+            assert!(step < steps_max, "the simulation does not terminate; results so far: {}", run.outcome.to_json());
             quiet = if run.is_quiet() { quiet + 1 } else { 0 };
-            // What was disputed is offered to others for half a minute.
+            // A disputed unit is offered to other machines for half a minute, so the simulation waits that long.
             if quiet > QUIET_STEPS {
                 break;
             }
             run.step();
         }
-        run.judge();
+        run.evaluate();
         run.outcome
     }
 }
 
 impl Run {
-    fn new(trial: &Trial) -> Self {
-        let mut network = Network::found(trial.seed);
+    fn new(trial: &DrillingTrial) -> Self {
+        let mut network = Network::bootstrap(trial.seed);
         let mut kinds: Vec<Kind> = Vec::with_capacity(trial.machines);
         for (kind, share) in &trial.kinds {
             let count = (share * trial.machines as f64).round() as usize;
@@ -175,61 +172,61 @@ impl Run {
             .zip(kinds)
             .map(|(number, kind)| Machine { id: network.join(number), kind, digests: BTreeMap::new() })
             .collect();
-        let places = machines.iter().enumerate().map(|(at, machine)| (machine.id, at)).collect();
+        let indices = machines.iter().enumerate().map(|(at, machine)| (machine.id, at)).collect();
         Self {
             network,
             machines,
-            places,
+            indices,
             rng: Rng::new(trial.seed),
             redundancy: trial.redundancy.into(),
             deposit: trial.deposit,
             envelopes: 0,
             drawn: BTreeSet::new(),
             computing: BTreeSet::new(),
-            outcome: Outcome::default(),
+            outcome: DrillingOutcome::default(),
         }
     }
 
-    /// Whether everything that was published is drawn, and everything that was drawn decided.
+    /// Returns whether all published units have been assigned and decided.
     fn is_quiet(&self) -> bool {
         let state = &self.network.state;
         let open = state.newest_units().take(UNITS_OPEN_MAX).any(|unit| !unit.state.decided());
         !open && state.campaigns().all(|row| row.drawn == row.units)
     }
 
-    /// Half a second: every second a beat, then whatever machines and coordinators have to say.
+    /// Advances half a second. A beacon round happens every second, and then machines and the coordinator send their reports.
     fn step(&mut self) {
         self.network.now_ms += STEP_MS;
         let mut owed = self.network.beat_if_due();
-        // What they were given a step ago has been computed by now.
+        // Units that were assigned in the previous step have now been computed.
         owed.extend(std::mem::take(&mut self.computing));
-        self.expect();
-        // Commitments, reveals, rows: each may lead to the next.
+        self.add_expected_credit();
+        // Commitments, reveals and row challenges can each trigger the next, so repeat until nothing is pending.
         while !owed.is_empty() {
-            let mut said = Vec::new();
+            let mut messages = Vec::new();
             for machine in std::mem::take(&mut owed) {
-                let Some(at) = self.places.get(&machine).copied() else { continue };
+                let Some(at) = self.indices.get(&machine).copied() else { continue };
                 let owed = self.network.state.owed(machine);
                 let kinds: Vec<command::Kind> =
                     owed.iter().filter_map(|assignment| self.report(at, assignment)).collect();
-                // What a worker has to say at the same time it says in one envelope.
+                // A worker sends all its simultaneous reports in one envelope.
                 if !kinds.is_empty() {
-                    said.push((Speaker::Machine(machine), kinds));
+                    messages.push((Sender::Machine(machine), kinds));
                 }
             }
-            self.envelopes += said.len() as u64;
-            said.extend(self.network.findings());
-            if said.is_empty() {
+            self.envelopes += messages.len() as u64;
+            messages.extend(self.network.findings());
+            if messages.is_empty() {
                 return;
             }
-            owed = self.network.say(said);
+            owed = self.network.submit(messages);
         }
     }
 
-    /// What a machine says about an assignment, if anything.
+    /// Returns a machine's response to an assignment, if it has one.
     fn report(&mut self, at: usize, assignment: &Assignment) -> Option<command::Kind> {
         match &assignment.task {
-            Task::Drill { unit, .. } if self.began_now(at, *unit) => {
+            Task::Drill { unit, .. } if self.assigned_this_step(at, *unit) => {
                 self.computing.insert(self.machines[at].id);
                 None
             }
@@ -241,13 +238,13 @@ impl Run {
                     Act::Compute => (truth, true),
                     Act::Fabricate => (sha256(&[b"random", seed, &key]), false),
                     Act::Agree => (sha256(&[b"agreed", seed]), false),
-                    // An old result, or whatever stands in another's commitment: it says nothing about this unit.
+                    // The machine reuses an old result or copies another's commitment, which has no relation to this unit.
                     Act::Repeat => {
                         (self.machines[at].digests.values().next().map_or(key, |(digest, _)| *digest), false)
                     }
                 };
                 self.machines[at].digests.insert(*unit, (digest, computed));
-                let copied = (self.machines[at].kind == Kind::Copier).then(|| self.anothers(*unit)).flatten();
+                let copied = (self.machines[at].kind == Kind::Copier).then(|| self.copied_commitment(*unit)).flatten();
                 let commitment = copied.unwrap_or_else(|| self.network.commitment(*unit, &key, &digest)).to_vec();
                 Some(command::Kind::CommitUnit(v1::CommitUnit { unit: unit.0.to_vec(), attempt: *attempt, commitment }))
             }
@@ -272,43 +269,43 @@ impl Run {
         }
     }
 
-    /// Whether a machine was given a unit in this step.
-    fn began_now(&self, at: usize, unit: UnitId) -> bool {
+    /// Returns whether the unit was assigned to the machine in this step.
+    fn assigned_this_step(&self, at: usize, unit: UnitId) -> bool {
         let replicas = self.network.state.unit(unit).into_iter().flat_map(|row| &row.replicas);
         let mut mine = replicas.rev().filter(|replica| replica.machine == self.machines[at].id);
         mine.next().is_some_and(|replica| replica.granted_ms >= self.network.now_ms)
     }
 
-    /// Kinds of those who hold a unit: colluders know each other.
+    /// Returns the strategies of the machines in a unit's quorum, which colluders are assumed to know.
     fn quorum(&self, unit: UnitId) -> Vec<Kind> {
         let row = self.network.state.unit(unit);
         let active = row.into_iter().flat_map(|row| row.active());
-        active.map(|replica| self.machines[self.places[&replica.machine]].kind).collect()
+        active.map(|replica| self.machines[self.indices[&replica.machine]].kind).collect()
     }
 
-    /// A commitment to the unit that another machine has made.
-    fn anothers(&self, unit: UnitId) -> Option<Hash> {
+    /// Returns a commitment that another machine has made for the unit.
+    fn copied_commitment(&self, unit: UnitId) -> Option<Hash> {
         self.network.state.unit(unit)?.replicas.iter().find_map(|replica| replica.commitment)
     }
 
-    /// Adds what colluders could expect of the units that were drawn just now.
-    fn expect(&mut self) {
+    /// Adds the colluders' expected credit for the newly assigned units.
+    fn add_expected_credit(&mut self) {
         let state = &self.network.state;
         let new: Vec<UnitId> =
             state.newest_units().map(|unit| unit.id).take_while(|unit| !self.drawn.contains(unit)).collect();
         if new.is_empty() {
             return;
         }
-        let there = |machine: &&Machine| state.machine(machine.id).is_some_and(|row| row.available());
+        let is_available = |machine: &&Machine| state.machine(machine.id).is_some_and(|row| row.available());
         let (mut all, mut colluders) = (0u64, 0u64);
-        for machine in self.machines.iter().filter(there) {
+        for machine in self.machines.iter().filter(is_available) {
             all += 1;
             colluders += u64::from(machine.kind == Kind::Colluder);
         }
-        let chance = all_of_them(colluders, all, self.redundancy);
+        let chance = quorum_capture_probability(colluders, all, self.redundancy);
         let others = new.len().saturating_sub(1) as f64;
         let together =
-            if all >= GATHERED_OF_MIN { both_of_them(colluders, all, self.redundancy) } else { chance * chance };
+            if all >= POOL_NETWORK_MIN { double_capture_probability(colluders, all, self.redundancy) } else { chance * chance };
         for unit in new {
             let worth = self.redundancy as f64 * self.credit(unit);
             self.outcome.expected_undeserved += chance * worth;
@@ -322,8 +319,8 @@ impl Run {
         self.network.state.unit(unit).map_or(0.0, |unit| unit.workload.credit_micro_ut() as f64)
     }
 
-    /// Looks at how it ended.
-    fn judge(&mut self) {
+    /// Computes the results from the final state.
+    fn evaluate(&mut self) {
         let state = &self.network.state;
         let suspended = |machine: &MachineId| state.machine(*machine).is_some_and(|row| row.proven_wrong());
         let (mut culprits, mut named) = (BTreeSet::new(), BTreeSet::new());
@@ -339,7 +336,7 @@ impl Run {
             }
             for replica in &unit.replicas {
                 replicas += 1;
-                let machine = &self.machines[self.places[&replica.machine]];
+                let machine = &self.machines[self.indices[&replica.machine]];
                 let fabricated = machine.digests.get(&unit.id).is_some_and(|(_, computed)| !computed);
                 let silent = replica.state == ReplicaState::Forfeited;
                 let earned = unit.earned_micro_ut(replica) as f64;
@@ -368,16 +365,16 @@ impl Run {
     }
 }
 
-/// The chance that all machines of a quorum are of one party: C(party, m) / C(all, m).
-fn all_of_them(party: u64, all: u64, quorum: u64) -> f64 {
+/// Returns the probability that a whole quorum belongs to one party, C(party, m) / C(all, m).
+fn quorum_capture_probability(party: u64, all: u64, quorum: u64) -> f64 {
     (0..quorum).map(|drawn| party.saturating_sub(drawn) as f64 / all.saturating_sub(drawn).max(1) as f64).product()
 }
 
-/// The chance that this is so for two units of one beat, whose quorums are from the same [`GATHERED`] machines.
-fn both_of_them(party: u64, all: u64, quorum: u64) -> f64 {
-    // By how many of those gathered are of the party, one drawn after another.
+/// Returns the probability that one party controls the quorums of two units in the same beacon round, which are sampled from the same pool of [`POOL_SIZE`] machines.
+fn double_capture_probability(party: u64, all: u64, quorum: u64) -> f64 {
+    // Build the distribution of the number of the party's machines in the pool, one draw at a time.
     let mut chances = vec![1.0];
-    for drawn in 0..GATHERED {
+    for drawn in 0..POOL_SIZE {
         let mut next = vec![0.0; chances.len() + 1];
         for (of_party, chance) in (0u64..).zip(&chances) {
             let hit = party.saturating_sub(of_party) as f64 / (all - drawn) as f64;
@@ -386,5 +383,5 @@ fn both_of_them(party: u64, all: u64, quorum: u64) -> f64 {
         }
         chances = next;
     }
-    (0u64..).zip(chances).map(|(of_party, chance)| chance * all_of_them(of_party, GATHERED, quorum).powi(2)).sum()
+    (0u64..).zip(chances).map(|(of_party, chance)| chance * quorum_capture_probability(of_party, POOL_SIZE, quorum).powi(2)).sum()
 }

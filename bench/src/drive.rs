@@ -1,6 +1,4 @@
-//! The loops that put load on a server, by unary calls or over streams. *Closed*: so many clients, each with one call in flight, for saturation.
-//! *Open*: calls begin at fixed times whatever became of the earlier ones, and a latency counts from the time at which its
-//! call was to begin, so that a stall is seen by every call it delayed (no coordinated omission).
+//! Load generation over unary calls or streams. In a *closed loop*, a fixed number of clients each keep one call in flight, which measures saturation throughput. In an *open loop*, calls start on a fixed schedule and latency is measured from the scheduled time, which avoids coordinated omission.
 
 mod streamed;
 
@@ -22,31 +20,31 @@ use std::{
 };
 use tokio::task::JoinSet;
 
-/// How long after the end of a run a call may still be tried again before it is given up.
+/// The time after the end of a run during which a failed call is still retried.
 const GRACE: Duration = Duration::from_secs(30);
-/// Pause of a client that was refused, before it asks again.
+/// The pause before a client retries a refused call.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// What a run was.
+/// The statistics of a load run.
 #[derive(Debug, Clone, Default)]
-pub struct Tally {
-    /// Commands decided.
+pub struct RunStats {
+    /// The number of commands that were decided.
     pub commands: u64,
-    /// Calls answered.
+    /// The number of calls that were answered.
     pub calls: u64,
-    /// Calls that failed and were made again, by the code or refusal.
+    /// The number of failed calls, by status code or refusal name.
     pub errors: BTreeMap<String, u64>,
-    /// Newest log index of an answer.
+    /// The highest log index in any response.
     pub index: u64,
-    /// Of each call.
+    /// The latency of each call.
     pub latencies: Latencies,
-    /// From the first call to the last answer.
+    /// The time from the first call to the last response.
     pub elapsed: Duration,
 }
 
-impl Tally {
-    /// Adds what another counted; how long both took is the caller's to say.
-    pub(crate) fn join(&mut self, other: Self) {
+impl RunStats {
+    /// Merges another client's statistics into these. The caller must set the elapsed time.
+    pub(crate) fn merge(&mut self, other: Self) {
         self.commands += other.commands;
         self.calls += other.calls;
         for (name, count) in other.errors {
@@ -72,78 +70,78 @@ impl Tally {
         *self.errors.entry(name).or_default() += 1;
     }
 
-    /// Commands a second.
+    /// Returns the throughput in commands per second.
     #[must_use]
     pub fn per_s(&self) -> f64 {
         self.commands as f64 / self.elapsed.as_secs_f64().max(f64::MIN_POSITIVE)
     }
 
-    /// Failures of any kind.
+    /// Returns the total number of failed calls.
     #[must_use]
     pub fn errors(&self) -> u64 {
         self.errors.values().sum()
     }
 }
 
-/// What every client of a run shares.
+/// The configuration that all clients of a run share.
 #[derive(Debug)]
-pub struct Run {
-    /// Where to.
+pub struct LoadRun {
+    /// The route to the server under load.
     pub route: Arc<Route>,
-    /// The method's path.
+    /// The path of the gRPC method.
     pub path: &'static str,
-    /// Requests, each sent once (and again until it is answered).
+    /// The requests to send. Each is retried until it is answered.
     pub work: Vec<Ready>,
-    /// How an answer is read.
+    /// The function that parses a response.
     pub read: Reader,
-    /// Clients, which is calls in flight.
+    /// The number of clients, which equals the number of calls in flight.
     pub clients: usize,
-    /// How long new calls begin.
+    /// The duration for which new calls are started.
     pub length: Duration,
 }
 
-/// When calls begin.
+/// The schedule on which calls start.
 #[derive(Debug, Clone, Copy)]
-pub enum Pace {
-    /// As soon as an earlier one of the client's was answered.
+pub enum LoadMode {
+    /// Each client starts a call as soon as its previous one is answered.
     Closed,
-    /// So many a second.
+    /// Calls start at this fixed rate per second.
     Open(f64),
 }
 
-/// Runs unary calls until the time is over or the work is done.
-pub async fn unary(run: Run, pace: Pace) -> Tally {
+/// Sends unary calls until the time is up or all requests have been sent.
+pub async fn unary(run: LoadRun, mode: LoadMode) -> RunStats {
     let (clients, run) = (run.clients, Arc::new(run));
-    let (next, begun) = (Arc::new(AtomicUsize::new(0)), Instant::now());
+    let (next, started) = (Arc::new(AtomicUsize::new(0)), Instant::now());
     let mut tasks = JoinSet::new();
     for client in 0..clients {
-        tasks.spawn(one_client(run.clone(), next.clone(), begun, client, pace));
+        tasks.spawn(one_client(run.clone(), next.clone(), started, client, mode));
     }
-    gather(tasks, begun).await
+    gather(tasks, started).await
 }
 
-async fn gather(mut tasks: JoinSet<Tally>, begun: Instant) -> Tally {
-    let mut all = Tally::default();
+async fn gather(mut tasks: JoinSet<RunStats>, started: Instant) -> RunStats {
+    let mut all = RunStats::default();
     while let Some(ended) = tasks.join_next().await {
         match ended {
-            Ok(tally) => all.join(tally),
-            Err(error) => all.failed(format!("a client ended: {error}")),
+            Ok(stats) => all.merge(stats),
+            Err(error) => all.failed(format!("a client task failed: {error}")),
         }
     }
-    all.elapsed = begun.elapsed();
+    all.elapsed = started.elapsed();
     all
 }
 
-async fn one_client(run: Arc<Run>, next: Arc<AtomicUsize>, begun: Instant, client: usize, pace: Pace) -> Tally {
-    let mut tally = Tally::default();
-    while begun.elapsed() < run.length {
+async fn one_client(run: Arc<LoadRun>, next: Arc<AtomicUsize>, started: Instant, client: usize, mode: LoadMode) -> RunStats {
+    let mut stats = RunStats::default();
+    while started.elapsed() < run.length {
         let number = next.fetch_add(1, Ordering::Relaxed);
         let Some(Ready { request, commands }) = run.work.get(number) else { break };
-        let from = match pace {
-            Pace::Closed => Instant::now(),
-            Pace::Open(per_s) => {
-                let due = begun + Duration::from_secs_f64(number as f64 / per_s);
-                if due > begun + run.length {
+        let from = match mode {
+            LoadMode::Closed => Instant::now(),
+            LoadMode::Open(per_s) => {
+                let due = started + Duration::from_secs_f64(number as f64 / per_s);
+                if due > started + run.length {
                     break;
                 }
                 tokio::time::sleep_until(due.into()).await;
@@ -151,22 +149,22 @@ async fn one_client(run: Arc<Run>, next: Arc<AtomicUsize>, begun: Instant, clien
             }
         };
         loop {
-            let (place, lane) = run.route.lane(client);
-            match wire::unary(lane, run.path, request.clone()).await {
+            let (node, channel) = run.route.lane(client);
+            match wire::unary(channel, run.path, request.clone()).await {
                 Ok(answer) => {
-                    tally.answered(*commands, (run.read)(&answer), from.elapsed());
+                    stats.answered(*commands, (run.read)(&answer), from.elapsed());
                     break;
                 }
                 Err(status) => {
-                    tally.failed(format!("{:?}", status.code()));
-                    if begun.elapsed() > run.length + GRACE {
-                        return tally;
+                    stats.failed(format!("{:?}", status.code()));
+                    if started.elapsed() > run.length + GRACE {
+                        return stats;
                     }
-                    run.route.refused(place, &status);
+                    run.route.refused(node, &status);
                     tokio::time::sleep(PAUSE).await;
                 }
             }
         }
     }
-    tally
+    stats
 }

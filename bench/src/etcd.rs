@@ -1,7 +1,6 @@
-//! etcd beside our coordinators: three members on the same disk and loopback, its defaults (every write synced), and its
-//! gRPC messages as far as they are needed here. The field numbers are etcd's `rpc.proto` and `kv.proto`.
+//! Runs etcd for comparison with the coordinators, as three members on the same disk and loopback with default settings (every write is synced). The module defines the gRPC messages that the benchmark needs, with field numbers from etcd's `rpc.proto` and `kv.proto`.
 
-use crate::{Result, cluster, doing, people::Ready, wire};
+use crate::{Result, cluster, with_context, people::Ready, wire};
 use prost::{Message, bytes::Bytes};
 use std::{
     fs,
@@ -11,16 +10,16 @@ use std::{
     time::Duration,
 };
 
-/// Path of a put.
+/// The gRPC path of etcd's put method.
 pub const PUT: &str = "/etcdserverpb.KV/Put";
-/// Path of a transaction.
+/// The gRPC path of etcd's transaction method.
 pub const TXN: &str = "/etcdserverpb.KV/Txn";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
-/// Operations of one transaction: etcd's default limit.
+/// The number of operations per transaction, which is etcd's default limit.
 pub const TXN_PUTS: usize = 128;
-/// Keys that are written over and over, as the transfers go between as many accounts.
+/// The size of a key in bytes. The benchmark overwrites as many keys as the transfer benchmark has accounts.
 const KEY_BYTES: usize = 32;
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Clone, PartialEq, Message)]
@@ -51,7 +50,7 @@ struct ResponseHeader {
     revision: i64,
 }
 
-/// Of a put (field 1 is the header there too) and of a transaction.
+/// The response to a put or a transaction, both of which have the header in field 1.
 #[derive(Clone, PartialEq, Message)]
 struct Response {
     #[prost(message, optional, tag = "1")]
@@ -66,44 +65,44 @@ struct StatusResponse {
     leader: u64,
 }
 
-/// Three members as child processes.
+/// A three-member etcd cluster of child processes.
 #[derive(Debug)]
 pub struct Etcd {
     members: Vec<Child>,
-    /// host:port of each member's client address.
+    /// The client address of each member, as `host:port`.
     pub addresses: Vec<String>,
 }
 
 impl Etcd {
-    /// Starts three members in folders under `home` and waits until they have a leader.
+    /// Starts three members in directories under `home` and waits until they have a leader.
     ///
     /// # Errors
-    /// When `etcd` is not installed, or none leads within half a minute.
+    /// Fails if `etcd` is not installed or no leader is elected within half a minute.
     pub async fn start(home: &Path) -> Result<Self> {
         let (clients, peers) = (free_addresses(3)?, free_addresses(3)?);
         let all: Vec<String> =
             peers.iter().enumerate().map(|(number, peer)| format!("member-{number}=http://{peer}")).collect();
         let mut members = Vec::new();
         for (number, (client, peer)) in clients.iter().zip(&peers).enumerate() {
-            let folder = home.join(format!("etcd-{number}"));
-            fs::create_dir_all(&folder).map_err(doing("make etcd's folder"))?;
-            let log = fs::File::create(folder.join("log.txt")).map_err(doing("make etcd's log"))?;
+            let directory = home.join(format!("etcd-{number}"));
+            fs::create_dir_all(&directory).map_err(with_context("create etcd's directory"))?;
+            let log = fs::File::create(directory.join("log.txt")).map_err(with_context("make etcd's log"))?;
             let child = Command::new("etcd")
                 .args(["--name", &format!("member-{number}"), "--data-dir"])
-                .arg(folder.join("data"))
+                .arg(directory.join("data"))
                 .args(["--listen-client-urls", &format!("http://{client}")])
                 .args(["--advertise-client-urls", &format!("http://{client}")])
                 .args(["--listen-peer-urls", &format!("http://{peer}")])
                 .args(["--initial-advertise-peer-urls", &format!("http://{peer}")])
                 .args(["--initial-cluster", &all.join(",")])
                 .args(["--initial-cluster-state", "new", "--logger", "zap", "--log-level", "warn"])
-                // A run writes more than the default of 2 GB.
+                // A run writes more than etcd's default quota of 2 GB.
                 .args(["--quota-backend-bytes", "8589934592"])
                 .stdin(Stdio::null())
                 .stdout(Stdio::null())
                 .stderr(log)
                 .spawn()
-                .map_err(doing("start etcd"))?;
+                .map_err(with_context("start etcd"))?;
             members.push(child);
         }
         let etcd = Self { members, addresses: clients };
@@ -111,10 +110,10 @@ impl Etcd {
         Ok(etcd)
     }
 
-    /// The place of the leader among the addresses.
+    /// Returns the index of the leader among the addresses.
     ///
     /// # Errors
-    /// When none leads within half a minute.
+    /// Fails if no leader is elected within half a minute.
     pub async fn leader(&self) -> Result<usize> {
         let search = async {
             loop {
@@ -130,10 +129,10 @@ impl Etcd {
                 tokio::time::sleep(PAUSE).await;
             }
         };
-        tokio::time::timeout(PATIENCE, search).await.map_err(|_| "etcd elects no leader".to_owned())
+        tokio::time::timeout(WAIT_TIMEOUT, search).await.map_err(|_| "etcd did not elect a leader".to_owned())
     }
 
-    /// Process numbers of the members.
+    /// Returns the process IDs of the members.
     #[must_use]
     pub fn pids(&self) -> Vec<u32> {
         self.members.iter().map(Child::id).collect()
@@ -143,21 +142,21 @@ impl Etcd {
 impl Drop for Etcd {
     fn drop(&mut self) {
         for member in &mut self.members {
-            // It may have ended before; nothing is left then.
+            // Errors are ignored, because the process may already have exited.
             let _ = member.kill();
             let _ = member.wait();
         }
     }
 }
 
-/// Puts as large as our envelopes: one of `keys` keys each, key and value together `bytes` long.
+/// Builds put requests of the same size as our envelopes. Each writes one of `keys` keys, and key and value together have `bytes` bytes.
 #[must_use]
 pub fn puts(run: u64, count: usize, keys: usize, bytes: usize) -> Vec<Ready> {
     let mut random = crate::people::Random::new(run, 0);
     (0..count).map(|_| ready(&put(random.below(keys), bytes), 1)).collect()
 }
 
-/// Transactions of [`TXN_PUTS`] puts each, of different keys (etcd refuses one key twice).
+/// Builds transactions of [`TXN_PUTS`] puts each. The keys within a transaction are distinct, because etcd rejects duplicates.
 #[must_use]
 pub fn transactions(run: u64, count: usize, keys: usize, bytes: usize) -> Vec<Ready> {
     let mut random = crate::people::Random::new(run, 1);
@@ -169,7 +168,7 @@ pub fn transactions(run: u64, count: usize, keys: usize, bytes: usize) -> Vec<Re
     (0..count).map(transaction).collect()
 }
 
-/// Reads an answer: the store's revision.
+/// Parses a response and returns the store's revision.
 pub fn revision(answer: &Bytes) -> Result<u64> {
     let response = Response::decode(answer.clone()).map_err(|error| error.to_string())?;
     response.header.and_then(|header| u64::try_from(header.revision).ok()).ok_or_else(|| "no revision".to_owned())
@@ -184,11 +183,11 @@ fn ready(message: &impl Message, commands: u32) -> Ready {
     Ready { request: message.encode_to_vec().into(), commands }
 }
 
-/// Addresses whose ports were free a moment ago: etcd cannot pick its own.
+/// Returns addresses whose ports were just free, because etcd cannot pick its own ports.
 fn free_addresses(count: usize) -> Result<Vec<String>> {
     let listeners: Vec<TcpListener> = (0..count)
-        .map(|_| TcpListener::bind("127.0.0.1:0").map_err(doing("find a free port")))
+        .map(|_| TcpListener::bind("127.0.0.1:0").map_err(with_context("find a free port")))
         .collect::<Result<_>>()?;
-    let address = |listener: &TcpListener| listener.local_addr().map_err(doing("find a free port"));
+    let address = |listener: &TcpListener| listener.local_addr().map_err(with_context("find a free port"));
     listeners.iter().map(|listener| address(listener).map(|address| address.to_string())).collect()
 }

@@ -1,10 +1,6 @@
-//! A market on a running cluster: accounts that offer machines and order machines of each other, and the signed envelopes that
-//! keep it busy.
+//! A market workload for a running cluster, in which accounts offer machines and order them from each other.
 //!
-//! Of 100 commands 6 are new orders, 3 are orders that take what is there or end, 6 cancel, and 85 change a limit or a price, of
-//! orders and offers by halves: a book of market makers. A match rents its machine for a second; its agent says that it has
-//! begun; then it is to be had again. What an envelope says follows from its number, so that all can be signed ahead and at
-//! once.
+//! The command mix models market makers. Of 100 commands, 6 place resting orders, 3 place immediate-or-cancel orders, 6 cancel, and 85 amend an order's limit or an offer's price in equal parts. A match rents a machine for one second, its agent reports the start, and the machine then becomes available again. Each envelope's contents depend only on its number, so all envelopes can be signed in advance and in parallel.
 
 use crate::{
     Result,
@@ -18,45 +14,45 @@ use matrixai_state::{
     market::ORDER_MACHINES_MAX,
 };
 
-/// Orders of each account that wait throughout a run.
+/// The number of orders per account that stay in the book throughout a run.
 const WAITING: usize = 32;
-/// Offers ask from this price up in so many steps; orders offer from a little less.
+/// The lowest offer price. Offers range upwards from here in `STEPS` steps, and order limits start slightly lower.
 const PRICE: u64 = 1_000_000_000;
 const STEPS: usize = 390;
 const STEP: u64 = 1_000;
 const BELOW: u64 = 375_000;
-/// Covers a machine for a second at the highest price, and the fee.
+/// An amount that covers one machine for a second at the highest price, including the fee.
 const SECOND: u64 = 300_000;
-/// An order is cancelled so many envelopes of its buyer after it was placed: that one is decided by then.
+/// The number of a buyer's envelopes between placing an order and cancelling it, which ensures that the order has been committed.
 const GAP: usize = 16;
-/// Life of what is ordered for a run beyond the run, ms.
+/// The time by which a run's resting orders outlive the run, in milliseconds.
 const ORDER_MS: u64 = 60_000;
 
-/// Of every hundred commands, those that place orders, those that place some that do not rest, and those that cancel.
+/// The number of commands per hundred that place resting orders, followed by those for immediate orders and for cancellations.
 const PLACE: usize = 6;
-const AT_ONCE: usize = 3;
+const IMMEDIATE: usize = 3;
 const CANCEL: usize = 6;
 
-/// Accounts with machines on offer.
+/// A set of accounts with machines on offer.
 #[derive(Debug)]
 pub struct Exchange {
-    /// The machines.
+    /// The machines that are offered.
     pub fleet: Fleet,
-    /// The run that made the offers.
+    /// The number of the run that created the offers.
     offered: u64,
 }
 
 impl Exchange {
-    /// Of machines that are to be offered by the envelopes of [`Exchange::offers`] under this run.
+    /// Creates an exchange whose machines will be offered by the envelopes of [`Exchange::offers`] under this run number.
     #[must_use]
     pub const fn new(fleet: Fleet, run: u64) -> Self {
         Self { fleet, offered: run }
     }
 
-    /// An envelope of each account that offers its machines.
+    /// Returns one envelope per account that offers the account's machines.
     ///
     /// # Errors
-    /// When they cannot be signed.
+    /// Fails if the envelopes cannot be signed.
     pub fn offers(&self, people: &People, expires_ms: u64) -> Result<Vec<Ready>> {
         in_parallel(people.len(), &|owner| {
             let mut random = Random::new(self.offered, owner as u64);
@@ -75,10 +71,10 @@ impl Exchange {
         })
     }
 
-    /// An envelope of each account that places the orders which wait throughout a run of so many seconds.
+    /// Returns one envelope per account that places the orders which stay in the book throughout a run of the given length.
     ///
     /// # Errors
-    /// When they cannot be signed.
+    /// Fails if the envelopes cannot be signed.
     pub fn waiting(&self, people: &People, run: u64, seconds: f64, now_ms: u64) -> Result<Vec<Ready>> {
         let until_ms = now_ms + (seconds * 1e3) as u64 + ORDER_MS;
         in_parallel(people.len(), &|buyer| {
@@ -88,10 +84,10 @@ impl Exchange {
         })
     }
 
-    /// The envelopes of a run, of all accounts in turn; `waiting` is the run under which its waiting orders are placed.
+    /// Returns a run's envelopes, rotating through the accounts. `waiting` is the run number under which the resting orders were placed.
     ///
     /// # Errors
-    /// When they cannot be signed.
+    /// Fails if the envelopes cannot be signed.
     pub fn orders(
         &self,
         people: &People,
@@ -108,13 +104,13 @@ impl Exchange {
                     let before = number.checked_sub(GAP * people.len());
                     match (position % 100, before) {
                         (0..PLACE, _) => place(&mut random, expires_ms, false),
-                        (at, _) if at < PLACE + AT_ONCE => place(&mut random, expires_ms, true),
-                        (at, Some(before)) if at < PLACE + AT_ONCE + CANCEL => {
-                            let order = made(people, by, run, before, position - PLACE - AT_ONCE, "order");
+                        (at, _) if at < PLACE + IMMEDIATE => place(&mut random, expires_ms, true),
+                        (at, Some(before)) if at < PLACE + IMMEDIATE + CANCEL => {
+                            let order = created_id(people, by, run, before, position - PLACE - IMMEDIATE, "order");
                             Kind::CancelOrder(CancelOrder { order })
                         }
                         (at, _) if at % 2 == 0 => {
-                            let order = made(people, by, waiting, by, random.below(WAITING), "order");
+                            let order = created_id(people, by, waiting, by, random.below(WAITING), "order");
                             Kind::AmendOrder(AmendOrder {
                                 order,
                                 machines: ORDER_MACHINES_MAX,
@@ -125,7 +121,7 @@ impl Exchange {
                         }
                         _ => {
                             let offers = self.fleet.machines[by].len();
-                            let offer = made(people, by, self.offered, by, random.below(offers), "offer");
+                            let offer = created_id(people, by, self.offered, by, random.below(offers), "offer");
                             Kind::AmendOffer(AmendOffer {
                                 offer,
                                 price_per_hour: price(&mut random),
@@ -140,12 +136,12 @@ impl Exchange {
     }
 }
 
-/// What a command of an envelope made.
-fn made(people: &People, by: usize, run: u64, number: usize, position: usize, kind: &str) -> Vec<u8> {
+/// Returns the ID of the order or offer that a command in an envelope created.
+fn created_id(people: &People, by: usize, run: u64, number: usize, position: usize, kind: &str) -> Vec<u8> {
     made_id(kind, &people.key(by), &command_id(run, number), position as u32).to_vec()
 }
 
-/// An order for as many machines as one may want, so that those which are changed again and again are never filled.
+/// Builds an order for the maximum number of machines, so that repeatedly amended orders are never filled completely.
 fn place(random: &mut Random, expires_ms: u64, immediate: bool) -> Kind {
     Kind::PlaceOrder(PlaceOrder {
         machines: ORDER_MACHINES_MAX,

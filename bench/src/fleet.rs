@@ -1,10 +1,9 @@
-//! Machines on a running cluster: a session each over gRPC, with the shipped agent behind it. Only the computing is left out, as
-//! in the simulator: a drilling unit's result is a hash of its seed, the same on every machine.
+//! Simulated machines for a running cluster, each with a real gRPC session and the real worker agent. As in the simulator, only the computation is replaced: a work unit's result is a hash of its seed.
 
 use crate::{
     Result,
-    cluster::{Cluster, channel},
-    doing,
+    cluster::{LocalCluster, channel},
+    with_context,
     people::People,
     report::note,
     sim::worker::{Wish, Worker},
@@ -36,30 +35,30 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming, transport::Channel};
 
-/// How fast a machine seems to compute: a small unit takes it an eighth of a second.
+/// The simulated speed in operations per second, at which a small work unit takes an eighth of a second.
 const OPS_PER_S: u64 = 1 << 28;
-/// Time between two looks of an agent at what it has to send again.
+/// The interval at which an agent checks for messages to resend.
 const TICK: Duration = Duration::from_secs(1);
-/// Messages of a session that wait to go out.
+/// The capacity of a session's outgoing message queue.
 const OUTGOING_MAX: usize = 64;
-/// Sessions that share a connection, and machines that join at a time.
-const SESSIONS_A_CONNECTION: usize = 1_000;
+/// The number of sessions per connection, followed by the number of machines that join concurrently.
+const SESSIONS_PER_CONNECTION: usize = 1_000;
 const JOINING: usize = 512;
-/// What measures a machine's network seems to take so long: more of it would be sent to one that is quick.
-const FILLING: Duration = Duration::from_millis(150);
-/// How long a machine tries to join, and its pause between two attempts.
-const PATIENCE: Duration = Duration::from_secs(50);
-const AGAIN: Duration = Duration::from_millis(500);
-/// Life of what is signed here, ms.
+/// The simulated duration of a bandwidth probe. A faster reply would make the coordinator send more probe data.
+const PROBE_DURATION: Duration = Duration::from_millis(150);
+/// The time for which a machine tries to join, followed by the pause between attempts.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(50);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// The lifetime of the envelopes signed here, in milliseconds.
 const LIFE_MS: u64 = 60_000;
-/// What every machine claims to have.
+/// The hardware that every machine claims to have.
 const CORES: u32 = 8;
 const RAM_BYTES: u64 = 32 << 30;
 
-/// Machines in session; the sessions end with this.
+/// A set of connected machines, whose sessions end when this value is dropped.
 #[derive(Debug)]
 pub struct Fleet {
-    /// The machines of each of the people, in their order.
+    /// The machine IDs of each account, in account order.
     pub machines: Vec<Vec<MachineId>>,
     sessions: JoinSet<()>,
     rented: Arc<AtomicU64>,
@@ -67,49 +66,48 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    /// Enrols so many machines of each of the people, and keeps them in session, with the coordinators in turn. A connection carries
-    /// a thousand of them: this process may not open a file for each.
+    /// Enrols `each` machines per account and keeps their sessions open, spread over the coordinators. A thousand sessions share a connection, because the process cannot open a file descriptor for each.
     ///
     /// # Errors
-    /// When a coordinator does not welcome one.
-    pub async fn enrol(cluster: &Cluster, people: &People, each: usize) -> Result<Self> {
+    /// Fails if a coordinator does not accept a session.
+    pub async fn enrol(cluster: &LocalCluster, people: &People, each: usize) -> Result<Self> {
         let mut fleet =
             Self { machines: Vec::new(), sessions: JoinSet::new(), rented: Arc::default(), broken: Arc::default() };
         let (all, places) = (people.len() * each, cluster.coordinators.len());
-        let lines = all.div_ceil(SESSIONS_A_CONNECTION).max(places);
-        let lines = (0..lines).map(|line| channel(&cluster.coordinators[line % places].ready.grpc));
-        let lines = lines.collect::<Result<Vec<Channel>>>()?;
+        let connections = all.div_ceil(SESSIONS_PER_CONNECTION).max(places);
+        let connections = (0..connections).map(|connection| channel(&cluster.coordinators[connection % places].ready.grpc));
+        let connections = connections.collect::<Result<Vec<Channel>>>()?;
         let join = |number: usize| {
-            let line = lines[number % lines.len()].clone();
-            Machine::join(line, cluster.cluster_id, people, number / each, [&fleet.rented, &fleet.broken])
+            let connection = connections[number % connections.len()].clone();
+            Machine::join(connection, cluster.cluster_id, people, number / each, [&fleet.rented, &fleet.broken])
         };
         let mut joined = stream::iter((0..all).map(join)).buffered(JOINING);
         let mut ids = Vec::with_capacity(all);
         while let Some(machine) = joined.try_next().await? {
             ids.push(machine.worker.machine);
-            fleet.sessions.spawn(machine.live());
+            fleet.sessions.spawn(machine.run());
         }
         drop(joined);
         fleet.machines = ids.chunks(each.max(1)).map(<[MachineId]>::to_vec).collect();
         Ok(fleet)
     }
 
-    /// Times that a machine was rented so far.
+    /// Returns the number of rentals that have started so far.
     #[must_use]
     pub fn rented(&self) -> u64 {
         self.rented.load(Ordering::Relaxed)
     }
 
-    /// Sessions that ended, each of which its machine opened again.
+    /// Returns the number of sessions that broke and had to be reopened.
     #[must_use]
     pub fn broken(&self) -> u64 {
         self.broken.load(Ordering::Relaxed)
     }
 }
 
-/// Opens a session; answers both its ends and the ledger's time.
+/// Opens a session and returns its outgoing and incoming streams and the ledger time.
 async fn session(
-    line: Channel,
+    connection: Channel,
     signer: &Signer,
     cluster_id: [u8; 32],
     enrolment: Option<Envelope>,
@@ -122,55 +120,55 @@ async fn session(
     let (up, messages) = mpsc::channel(OUTGOING_MAX);
     let gone = |_| Status::unavailable("the session ended at once");
     up.send(WorkerMessage { kind: Some(Up::Hello(hello)) }).await.map_err(gone)?;
-    let mut down = AgentClient::new(line).session(ReceiverStream::new(messages)).await?.into_inner();
+    let mut down = AgentClient::new(connection).session(ReceiverStream::new(messages)).await?.into_inner();
     match down.message().await?.and_then(|message| message.kind) {
         Some(Down::Welcome(welcome)) => Ok((up, down, welcome.now_ms)),
-        _ => Err(Status::unavailable("it was not welcomed")),
+        _ => Err(Status::unavailable("the coordinator did not send a welcome message")),
     }
 }
 
 struct Machine {
-    line: Channel,
+    connection: Channel,
     signer: Signer,
     cluster_id: [u8; 32],
     worker: Worker,
     up: mpsc::Sender<WorkerMessage>,
     down: Streaming<CoordinatorMessage>,
-    /// What the worker waits for, by when.
-    later: BTreeSet<(Instant, u64)>,
+    /// The worker's pending timers, ordered by deadline.
+    timers: BTreeSet<(Instant, u64)>,
     since: Instant,
     rented: Arc<AtomicU64>,
     broken: Arc<AtomicU64>,
-    /// What measures its network has come since the last ping.
+    /// Whether bandwidth probe data has arrived since the last ping.
     filled: bool,
 }
 
 impl Machine {
     async fn join(
-        line: Channel,
+        connection: Channel,
         cluster_id: [u8; 32],
         people: &People,
         owner: usize,
         [rented, broken]: [&Arc<AtomicU64>; 2],
     ) -> Result<Self> {
         let what = "enrol a machine";
-        let signer = Signer::generate().map_err(doing(what))?;
+        let signer = Signer::generate().map_err(with_context(what))?;
         let possession = [b"MatrixAI/enrol/v1".as_slice(), &cluster_id, &people.account(owner).0].concat();
         let enrol = Kind::EnrolMachine(EnrolMachine {
             machine_key: signer.public_key().to_vec(),
             possession: signer.sign_raw(&possession).to_vec(),
             inventory: Some(Inventory { cores: CORES, ram_bytes: RAM_BYTES, ..Inventory::default() }),
         });
-        let random = || envelope::random().map_err(doing(what));
+        let random = || envelope::random().map_err(with_context(what));
         let enrolment = people.seal(owner, &[enrol], random()?, expires_ms()?);
-        let begun = Instant::now();
+        let started = Instant::now();
         let (up, down, now_ms) = loop {
-            match session(line.clone(), &signer, cluster_id, Some(enrolment.clone())).await {
+            match session(connection.clone(), &signer, cluster_id, Some(enrolment.clone())).await {
                 Ok(open) => break open,
-                // As a worker does: another coordinator may lead by now, and the same enrolment counts once.
-                Err(status) if begun.elapsed() < PATIENCE => {
-                    note(&format!("{what}: {}; it asks again", status.message()));
-                    tokio::time::sleep(AGAIN).await;
+                // Retry as a real worker does. Another coordinator may be the leader by now, and a repeated enrolment is idempotent.
+                Err(status) if started.elapsed() < WAIT_TIMEOUT => {
+                    note(&format!("{what}: {}; retrying", status.message()));
+                    tokio::time::sleep(RETRY_PAUSE).await;
                 }
                 Err(status) => return Err(format!("{what}: {}", status.message())),
             }
@@ -179,23 +177,23 @@ impl Machine {
         let since = Instant::now();
         let (rented, broken, later) = (Arc::clone(rented), Arc::clone(broken), BTreeSet::new());
         let mut machine =
-            Self { line, signer, cluster_id, worker, up, down, later, since, rented, broken, filled: false };
-        let wishes = machine.worker.connected(Some(now_ms), 0);
-        machine.fulfil(wishes).await?;
+            Self { connection, signer, cluster_id, worker, up, down, timers: later, since, rented, broken, filled: false };
+        let actions = machine.worker.connected(Some(now_ms), 0);
+        machine.perform(actions).await?;
         Ok(machine)
     }
 
-    /// For as long as the fleet is there, in one session after the other.
-    async fn live(mut self) {
+    /// Keeps the machine connected for the fleet's lifetime, reconnecting whenever a session ends.
+    async fn run(mut self) {
         loop {
-            self.attend().await;
+            self.run_session().await;
             self.broken.fetch_add(1, Ordering::Relaxed);
             loop {
-                tokio::time::sleep(AGAIN).await;
-                if let Ok((up, down, now_ms)) = session(self.line.clone(), &self.signer, self.cluster_id, None).await {
+                tokio::time::sleep(RETRY_PAUSE).await;
+                if let Ok((up, down, now_ms)) = session(self.connection.clone(), &self.signer, self.cluster_id, None).await {
                     (self.up, self.down, self.filled) = (up, down, false);
-                    let wishes = self.worker.connected(Some(now_ms), self.now());
-                    if self.fulfil(wishes).await.is_ok() {
+                    let actions = self.worker.connected(Some(now_ms), self.now());
+                    if self.perform(actions).await.is_ok() {
                         break;
                     }
                 }
@@ -203,36 +201,36 @@ impl Machine {
         }
     }
 
-    /// Until the session ends.
-    async fn attend(&mut self) {
+    /// Handles messages and timers until the session ends.
+    async fn run_session(&mut self) {
         let mut ticks = interval(TICK);
         loop {
-            let due = self.later.first().copied();
-            let wishes = tokio::select! {
+            let due = self.timers.first().copied();
+            let actions = tokio::select! {
                 message = self.down.message() => match message {
-                    Ok(Some(CoordinatorMessage { kind: Some(kind) })) => self.hear(kind),
+                    Ok(Some(CoordinatorMessage { kind: Some(kind) })) => self.on_message(kind),
                     Ok(Some(CoordinatorMessage { kind: None })) => Vec::new(),
                     Ok(None) | Err(_) => return,
                 },
                 () = sleep_until(due.map_or(self.since, |(at, _)| at)), if due.is_some() => {
-                    let number = self.later.pop_first().map_or(0, |(_, number)| number);
+                    let number = self.timers.pop_first().map_or(0, |(_, number)| number);
                     self.worker.later(number, self.now())
                 }
                 _ = ticks.tick() => self.worker.tick(self.now()),
             };
-            if self.fulfil(wishes).await.is_err() {
+            if self.perform(actions).await.is_err() {
                 return;
             }
         }
     }
 
-    fn hear(&mut self, message: Down) -> Vec<Wish> {
+    fn on_message(&mut self, message: Down) -> Vec<Wish> {
         let now = self.now();
         match message {
-            // A full session is a dead one: the coordinator ends it.
+            // A pong is dropped if the queue is full, because such a session is dead and the coordinator will end it.
             Down::Ping(ping) if ping.filling.is_empty() => {
                 let (up, pong) = (self.up.clone(), Up::Pong(Pong { nonce: ping.nonce }));
-                let pause = std::mem::take(&mut self.filled).then_some(FILLING);
+                let pause = std::mem::take(&mut self.filled).then_some(PROBE_DURATION);
                 let answer = move || drop(up.try_send(WorkerMessage { kind: Some(pong) }));
                 match pause {
                     None => answer(),
@@ -249,7 +247,7 @@ impl Machine {
                 Err(_) => Vec::new(),
             },
             Down::Assignment(assignment) => {
-                // An assignment is sent once a session.
+                // Each assignment is sent only once per session, so each rental is counted once.
                 let begins = matches!(assignment.task, Some(Task::Begin(_)));
                 self.rented.fetch_add(begins.into(), Ordering::Relaxed);
                 self.worker.assigned(assignment, now)
@@ -259,30 +257,30 @@ impl Machine {
         }
     }
 
-    async fn fulfil(&mut self, wishes: Vec<Wish>) -> Result<()> {
-        for wish in wishes {
-            match wish {
+    async fn perform(&mut self, actions: Vec<Wish>) -> Result<()> {
+        for action in actions {
+            match action {
                 Wish::Later { after_us, number } => {
-                    self.later.insert((Instant::now() + Duration::from_micros(after_us), number));
+                    self.timers.insert((Instant::now() + Duration::from_micros(after_us), number));
                 }
                 Wish::Send { id, payload } => {
                     let report = self.signer.seal(self.cluster_id, COMMANDS, id, expires_ms()?, payload);
                     let message = WorkerMessage { kind: Some(Up::Envelope(report)) };
-                    self.up.send(message).await.map_err(doing("report"))?;
+                    self.up.send(message).await.map_err(with_context("report"))?;
                 }
             }
         }
         Ok(())
     }
 
-    /// The agent's own time, ms.
+    /// Returns the agent's local time in milliseconds.
     fn now(&self) -> u64 {
         self.since.elapsed().as_millis() as u64
     }
 }
 
-/// Coordinators on this machine have its clock.
+/// Returns the expiry time for a new envelope. The coordinators run on this machine, so they share its clock.
 fn expires_ms() -> Result<u64> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_err(doing("read the clock"))?;
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_err(with_context("read the clock"))?;
     Ok(now.as_millis() as u64 + LIFE_MS)
 }

@@ -1,7 +1,6 @@
-//! Programs that last, on machines that are measured and spot-checked meanwhile: how many runs are lost although no machine is.
+//! Simulates long-running programs on machines that are benchmarked and spot-checked at the same time, and counts the runs that are lost without a machine failure.
 //!
-//! The state machine is the coordinators', driven by its log, and each machine has the shipped agent; there is neither raft nor a disk,
-//! and "computing" is waiting. Each machine has an owner of its own, whose array keeps it busy.
+//! The coordinators' state machine is driven through its log, and each machine runs the real worker agent. There is no Raft and no disk, and computation is modelled as waiting. Each machine has its own owner, whose array job keeps it busy.
 
 use crate::{
     drilling::network::{Network, owner},
@@ -23,62 +22,62 @@ use prost::Message as _;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// An `igemm` of class S, and operations a second with which it takes four seconds.
+/// The parameters of an `igemm` of size class S, followed by the speed at which it takes four seconds.
 const PARAMS: [u32; 8] = [1024, 1024, 1024, 16, 0, 0, 0, 0];
 const OPS_PER_S: u64 = 1 << 33;
-/// Units of one campaign, and machines that each is given to.
+/// The number of work units per campaign, followed by the number of machines per unit.
 const CAMPAIGN_UNITS: u32 = 10_000;
 const REDUNDANCY: u32 = 3;
-/// Cores that each machine has, and each program takes.
+/// The number of cores of each machine, all of which each program uses.
 const CORES: u32 = 4;
-/// Programs of a machine's array: more than it runs in a year.
+/// The number of tasks in each machine's array job, which is more than it can run in a year.
 const TASKS: u64 = 100_000;
-/// How long a message takes, and how often the coordinators look whether a beat is due.
+/// The message latency, followed by the interval at which the coordinator checks whether a beacon round is due.
 const LATENCY_US: Micros = 50_000;
 const BEAT_US: Micros = 1_000_000;
-/// How long after something happened a worker looks at what it has held back: what goes along with others, and sets of commitments.
-const LOOKS_US: [Micros; 2] = [300_000, 5_100_000];
+/// The delays after an event at which a worker flushes its deferred messages: first piggybacked reports, then batches of commitments.
+const TICK_DELAYS_US: [Micros; 2] = [300_000, 5_100_000];
 
-/// What is tried.
+/// The parameters of a simulation of long-running programs.
 #[derive(Debug, Clone, Copy)]
-pub struct Trial {
-    /// Machines that are there.
+pub struct LongRunTrial {
+    /// The number of machines.
     pub machines: u64,
-    /// How long, hours.
+    /// The simulated time, in hours.
     pub hours: u64,
-    /// The shortest and the longest program, seconds.
+    /// The durations of the shortest and the longest program, in seconds.
     pub lasts_s: (u64, u64),
-    /// Time between two drilling units, seconds.
+    /// The interval between two drilling work units, in seconds.
     pub unit_every_s: u64,
 }
 
-/// What came of it.
+/// The results of a simulation of long-running programs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Figures {
-    /// Programs that ended by themselves, as the ledger counts them.
+pub struct LongRunStats {
+    /// The number of programs that the ledger records as completed.
     pub ended: u64,
-    /// Runs that were ended under way, or whose end the ledger did not take.
+    /// The number of runs that were aborted or whose completion report was refused.
     pub lost: u64,
-    /// Drilling units that were accepted.
+    /// The number of accepted drilling work units.
     pub units: u64,
-    /// Lists of rows that machines were asked for.
+    /// The number of row challenges that machines received.
     pub asked: u64,
-    /// The longest time from such a question to the answer, ms.
+    /// The longest time that a machine took to answer a row challenge, in milliseconds.
     pub longest_ms: u64,
-    /// Times that a machine was late with it, and that one was suspended.
+    /// The number of times that a machine was late in answering a row challenge.
     pub silent: u64,
-    /// See `silent`.
+    /// The number of times that a machine was suspended.
     pub suspended: u64,
 }
 
-impl Figures {
-    /// Whether nothing was lost, and there was something to lose.
+impl LongRunStats {
+    /// Returns whether the simulation exercised programs, drilling and row challenges without losing anything.
     pub fn holds(&self) -> bool {
         let tried = self.ended > 0 && self.units > 0 && self.asked > 0;
         tried && (self.lost, self.silent, self.suspended) == (0, 0, 0)
     }
 
-    /// For the last line of the program.
+    /// Returns the results as JSON for the benchmark's last line of output.
     pub fn to_json(&self) -> Value {
         json!({
             "ended": self.ended, "lost": self.lost, "units": self.units, "asked": self.asked, "longest_ms": self.longest_ms,
@@ -89,52 +88,52 @@ impl Figures {
 
 #[derive(Debug)]
 enum Event {
-    /// Time for the coordinators to look around.
+    /// The coordinator performs its periodic work.
     Beat,
-    /// Something of a worker's own.
-    Later { worker: usize, number: u64 },
-    /// A worker looks at what it has held back.
-    Look(usize),
+    /// A worker's timer fires.
+    Timer { worker: usize, number: u64 },
+    /// A worker flushes its deferred messages.
+    Tick(usize),
     /// An envelope reaches the log.
     Report { worker: usize, id: [u8; 16], payload: Vec<u8> },
-    /// A worker hears of it.
-    Told { worker: usize, told: Told },
+    /// A message from the coordinator reaches a worker.
+    Notification { worker: usize, notification: Notification },
 }
 
 #[derive(Debug)]
-enum Told {
+enum Notification {
     Assigned(Box<Assignment>),
     Withdrawn(String),
     Acked([u8; 16], Vec<v1::Outcome>),
 }
 
 struct Run {
-    trial: Trial,
+    trial: LongRunTrial,
     network: Network,
     began_ms: u64,
     workers: Vec<Worker>,
-    places: BTreeMap<MachineId, usize>,
-    /// The array of each machine's owner.
+    indices: BTreeMap<MachineId, usize>,
+    /// The array job of each machine's owner.
     jobs: Vec<JobId>,
-    /// Keys that each worker has been sent.
+    /// The keys of the assignments that each worker has received.
     sent: Vec<BTreeSet<String>>,
-    /// Since when each list of rows is asked for, microseconds.
+    /// The start time of each open row challenge, in microseconds.
     asked: BTreeMap<String, Micros>,
     queue: Queue<Event>,
     events: u64,
     now: Micros,
-    figures: Figures,
+    stats: LongRunStats,
 }
 
-impl Trial {
-    /// Runs for so long.
+impl LongRunTrial {
+    /// Runs the simulation for the configured time.
     ///
     /// # Errors
-    /// When the state is broken.
+    /// Fails if a state invariant is violated.
     ///
     /// # Panics
-    /// When the state refuses what it should not.
-    pub fn run(&self) -> crate::Result<Figures> {
+    /// Panics if the state machine refuses a valid command.
+    pub fn run(&self) -> crate::Result<LongRunStats> {
         let mut run = Run::new(*self);
         run.begin();
         let end_us = self.hours * 3_600 * 1_000_000;
@@ -143,25 +142,25 @@ impl Trial {
             run.network.now_ms = run.began_ms + now / 1_000;
             run.on(event);
         }
-        run.judge()
+        run.evaluate()
     }
 }
 
 impl Run {
-    fn new(trial: Trial) -> Self {
-        let mut network = Network::found(1);
+    fn new(trial: LongRunTrial) -> Self {
+        let mut network = Network::bootstrap(1);
         let cluster_id = *network.state.cluster_id();
-        let (least_s, most_s) = trial.lasts_s;
+        let (shortest_s, longest_s) = trial.lasts_s;
         let machines: Vec<MachineId> = (0..trial.machines).map(|number| network.join(number)).collect();
         let worker = |machine: &MachineId| {
             let worker = Worker::honest(network.key(*machine), &cluster_id, OPS_PER_S);
-            worker.with_programs(least_s * 1_000_000, most_s * 1_000_000)
+            worker.with_programs(shortest_s * 1_000_000, longest_s * 1_000_000)
         };
         Self {
             trial,
             began_ms: network.now_ms,
             workers: machines.iter().map(worker).collect(),
-            places: machines.iter().enumerate().map(|(place, machine)| (*machine, place)).collect(),
+            indices: machines.iter().enumerate().map(|(place, machine)| (*machine, place)).collect(),
             sent: vec![BTreeSet::new(); machines.len()],
             jobs: Vec::new(),
             network,
@@ -169,7 +168,7 @@ impl Run {
             queue: Queue::default(),
             events: 0,
             now: 0,
-            figures: Figures::default(),
+            stats: LongRunStats::default(),
         }
     }
 
@@ -189,8 +188,8 @@ impl Run {
             let (_, outcomes) = self.network.relay(owner(number), id, payload.encode_to_vec());
             let [Outcome::Done { id: Some(job) }] = outcomes[..] else { panic!("no array: {outcomes:?}") };
             self.jobs.push(JobId(job));
-            let wishes = self.workers[worker].connected(Some(self.began_ms), 0);
-            self.fulfil(worker, wishes);
+            let actions = self.workers[worker].connected(Some(self.began_ms), 0);
+            self.perform(worker, actions);
         }
         self.after(0, Event::Beat);
     }
@@ -202,49 +201,49 @@ impl Run {
 
     fn on(&mut self, event: Event) {
         let now_ms = self.now / 1_000;
-        let (worker, wishes) = match event {
+        let (worker, actions) = match event {
             Event::Beat => return self.beat(),
             Event::Report { worker, id, payload } => return self.report(worker, id, payload),
-            Event::Look(worker) => {
-                let wishes = self.workers[worker].tick(now_ms);
-                return self.fulfil(worker, wishes);
+            Event::Tick(worker) => {
+                let actions = self.workers[worker].tick(now_ms);
+                return self.perform(worker, actions);
             }
-            Event::Later { worker, number } => (worker, self.workers[worker].later(number, now_ms)),
-            Event::Told { worker, told } => {
+            Event::Timer { worker, number } => (worker, self.workers[worker].later(number, now_ms)),
+            Event::Notification { worker, notification } => {
                 let of = &mut self.workers[worker];
-                let wishes = match told {
-                    Told::Assigned(assignment) => {
+                let actions = match notification {
+                    Notification::Assigned(assignment) => {
                         of.assigned(wire_assignment(*assignment, self.began_ms + now_ms), now_ms)
                     }
-                    Told::Withdrawn(key) => of.withdrawn(key, now_ms),
-                    Told::Acked(id, outcomes) => of.acked(id, outcomes, now_ms),
+                    Notification::Withdrawn(key) => of.withdrawn(key, now_ms),
+                    Notification::Acked(id, outcomes) => of.acked(id, outcomes, now_ms),
                 };
-                (worker, wishes)
+                (worker, actions)
             }
         };
-        self.fulfil(worker, wishes);
-        LOOKS_US.into_iter().for_each(|after_us| self.after(after_us, Event::Look(worker)));
+        self.perform(worker, actions);
+        TICK_DELAYS_US.into_iter().for_each(|after_us| self.after(after_us, Event::Tick(worker)));
     }
 
-    fn fulfil(&mut self, worker: usize, wishes: Vec<Wish>) {
-        for wish in wishes {
-            match wish {
-                Wish::Later { after_us, number } => self.after(after_us, Event::Later { worker, number }),
+    fn perform(&mut self, worker: usize, actions: Vec<Wish>) {
+        for action in actions {
+            match action {
+                Wish::Later { after_us, number } => self.after(after_us, Event::Timer { worker, number }),
                 Wish::Send { id, payload } => self.after(LATENCY_US, Event::Report { worker, id, payload }),
             }
         }
     }
 
-    /// Every second a beat; what it draws, what is to be found out, and more units once all are drawn.
+    /// Runs once a second to apply a beacon round, report inquiry findings, and publish more units when all have been assigned.
     fn beat(&mut self) {
         self.after(BEAT_US, Event::Beat);
         if self.network.state.campaigns().all(|row| row.drawn == row.units) {
             self.network.publish(PARAMS, CAMPAIGN_UNITS, REDUNDANCY, self.trial.unit_every_s * 1_000);
         }
         let owed = self.network.beat_if_due();
-        self.tell(owed);
-        let owed = self.network.say(self.network.findings());
-        self.tell(owed);
+        self.notify(owed);
+        let owed = self.network.submit(self.network.findings());
+        self.notify(owed);
     }
 
     fn report(&mut self, worker: usize, id: [u8; 16], payload: Vec<u8>) {
@@ -253,46 +252,46 @@ impl Run {
             v1::Batch::decode(payload.as_slice()).is_ok_and(|batch| batch.commands.iter().any(reports_programs));
         let (owed, outcomes) = self.network.relay(self.workers[worker].key, id, payload);
         let refused = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Refused(_))).count() as u64;
-        self.figures.lost += if programs { refused } else { 0 };
+        self.stats.lost += if programs { refused } else { 0 };
         let outcomes = outcomes.iter().map(wire_outcome).collect();
-        self.after(LATENCY_US, Event::Told { worker, told: Told::Acked(id, outcomes) });
-        self.tell(owed);
+        self.after(LATENCY_US, Event::Notification { worker, notification: Notification::Acked(id, outcomes) });
+        self.notify(owed);
     }
 
-    /// Tells workers what they are owed now and were not, and the other way round, as their coordinators do.
-    fn tell(&mut self, machines: BTreeSet<MachineId>) {
+    /// Sends workers their new assignments and withdraws the obsolete ones, as a coordinator does.
+    fn notify(&mut self, machines: BTreeSet<MachineId>) {
         for machine in machines {
-            let Some(worker) = self.places.get(&machine).copied() else { continue };
+            let Some(worker) = self.indices.get(&machine).copied() else { continue };
             let owed = self.network.state.owed(machine);
             let keys: BTreeSet<String> = owed.iter().map(|assignment| assignment.key.clone()).collect();
             let before = std::mem::replace(&mut self.sent[worker], keys);
             for assignment in owed.into_iter().filter(|assignment| !before.contains(&assignment.key)) {
                 if let Task::ShowRows { .. } = assignment.task {
-                    self.figures.asked += 1;
+                    self.stats.asked += 1;
                     self.asked.insert(format!("{worker}/{}", assignment.key), self.now);
                 }
-                let told = Told::Assigned(Box::new(assignment));
-                self.after(LATENCY_US, Event::Told { worker, told });
+                let notification = Notification::Assigned(Box::new(assignment));
+                self.after(LATENCY_US, Event::Notification { worker, notification });
             }
             let gone: Vec<String> = before.difference(&self.sent[worker]).cloned().collect();
             for key in gone {
                 if let Some(since) = self.asked.remove(&format!("{worker}/{key}")) {
-                    self.figures.longest_ms = self.figures.longest_ms.max((self.now - since) / 1_000);
+                    self.stats.longest_ms = self.stats.longest_ms.max((self.now - since) / 1_000);
                 }
-                self.after(LATENCY_US, Event::Told { worker, told: Told::Withdrawn(key) });
+                self.after(LATENCY_US, Event::Notification { worker, notification: Notification::Withdrawn(key) });
             }
         }
     }
 
-    fn judge(mut self) -> crate::Result<Figures> {
+    fn evaluate(mut self) -> crate::Result<LongRunStats> {
         let state = &self.network.state;
-        state.check_invariants().map_err(|why| format!("the state is broken: {why}"))?;
+        state.check_invariants().map_err(|reason| format!("a state invariant is violated: {reason}"))?;
         let count = |kind: &str| self.network.events.get(kind).copied().unwrap_or(0);
-        self.figures.ended = self.jobs.iter().filter_map(|job| state.array(*job)).map(|row| row.done).sum();
-        self.figures.units = count("unit.accepted");
-        (self.figures.silent, self.figures.suspended) = (count("machine.silent"), count("machine.suspended"));
-        self.figures.lost += self.workers.iter().filter_map(Worker::programs).map(|of: &Programs| of.lost).sum::<u64>();
-        Ok(self.figures)
+        self.stats.ended = self.jobs.iter().filter_map(|job| state.array(*job)).map(|row| row.done).sum();
+        self.stats.units = count("unit.accepted");
+        (self.stats.silent, self.stats.suspended) = (count("machine.silent"), count("machine.suspended"));
+        self.stats.lost += self.workers.iter().filter_map(Worker::programs).map(|of: &Programs| of.lost).sum::<u64>();
+        Ok(self.stats)
     }
 }
 
@@ -302,9 +301,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn measuring_costs_no_machine_what_it_runs() {
-        let trial = Trial { machines: 24, hours: 12, lasts_s: (120, 3_600), unit_every_s: 20 };
-        let figures = trial.run().unwrap();
-        assert!(figures.holds() && figures.longest_ms < 1_000, "{figures:?}");
+    fn benchmarking_does_not_interrupt_running_programs() {
+        let trial = LongRunTrial { machines: 24, hours: 12, lasts_s: (120, 3_600), unit_every_s: 20 };
+        let stats = trial.run().unwrap();
+        assert!(stats.holds() && stats.longest_ms < 1_000, "{stats:?}");
     }
 }

@@ -10,7 +10,7 @@ pub mod weighing;
 use crate::sim::worker::blocks::statement;
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{
-    lottery::{self, Runner, SEATS},
+    lottery::{self, Contender, SEATS},
     vrf,
 };
 use matrixai_state::blocks::{BlockRow, BlockStage};
@@ -194,10 +194,10 @@ impl Strategy {
 
 /// Who wins each seat where every ticket takes part.
 fn winners(network: &Network, alpha: &[u8; 32], row: &BlockRow) -> [Option<usize>; SEATS] {
-    let mut best: [Option<(Runner, usize)>; SEATS] = [None; SEATS];
+    let mut best: [Option<(Contender, usize)>; SEATS] = [None; SEATS];
     for (at, machine) in network.machines.iter().enumerate() {
         let output = vrf::proof_to_output(&vrf::prove(machine.seed(), alpha)).expect("a proof has an output");
-        let runners = lottery::runners(&machine.public_key(), &output, network.weight(at), row.total_weight);
+        let runners = lottery::contenders(&machine.public_key(), &output, network.weight(at), row.total_weight);
         for (best, runner) in best.iter_mut().zip(runners) {
             if let Some(runner) = runner.filter(|runner| best.is_none_or(|(other, _)| runner.beats(&other))) {
                 *best = Some((runner, at));

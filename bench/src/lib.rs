@@ -1,43 +1,42 @@
-//! Drives the product from outside: comparisons, load, chaos, and the repository's own tidy test. Nothing imports this
-//! package.
+//! Benchmarks, load generators, chaos tests, the deterministic simulator and the repository's tidy checks. This package drives the product from outside, and no other package depends on it.
 //!
-//! | module | does |
+//! | module | purpose |
 //! |---|---|
-//! | `cargo` | cargo, started by what cargo has started |
-//! | [`cluster`] | real coordinators as child processes: founded, killed, paused, restarted, measured |
-//! | [`desk`] | the command line and workers on such a cluster |
+//! | `cargo` | runs cargo from a program that cargo itself started |
+//! | [`cluster`] | bootstraps, kills, pauses, restarts and measures real coordinator processes |
+//! | [`cli_driver`] | runs subcommands and workers against such a cluster |
 //! | [`customer`] | an account that submits jobs to such a cluster |
-//! | [`people`] | accounts and signed envelopes, made before a clock starts |
-//! | [`wire`] | gRPC with messages that are encoded already |
-//! | [`route`] | which coordinator leads |
-//! | [`drive`] | closed and open loops of unary calls and streams |
-//! | [`measure`] | percentiles, processor time, figures behind `/metrics` |
-//! | [`site`] | a founded cluster with open accounts, and measured runs on it |
-//! | [`fleet`], [`exchange`] | machines in session with it, and a market of signed orders |
-//! | [`chaos`] | clients with a journal, and the judge of it |
-//! | [`proxy`], [`disk`] | cuts between coordinators, disks that can be filled |
-//! | [`etcd`] | three members of etcd, and its messages |
-//! | [`population`], [`furniture`] | a state with many accounts, machines and jobs, and the log entries that keep it busy |
-//! | [`sim`] | whole clusters on one thread from one seed, with everything that can go wrong |
-//! | [`market`] | the matching engine by itself, the naive matcher, and crowds that trade |
-//! | [`drilling`] | machines that cheat at drilling, and what comes of it |
-//! | [`incentives`] | machines that cheat at blocks, and what they earn |
-//! | [`hours`] | programs that last, on machines that are measured meanwhile |
-//! | [`makespan`] | an array on simulated machines, against the best schedule there could be |
-//! | [`timing`] | a thread's processor time, memory, medians |
+//! | [`people`] | accounts and signed envelopes, prepared before timing starts |
+//! | [`wire`] | gRPC calls with pre-encoded messages |
+//! | [`route`] | tracks which coordinator is the leader |
+//! | [`drive`] | closed-loop and open-loop load over unary calls and streams |
+//! | [`measure`] | percentiles, CPU time and metrics from `/metrics` |
+//! | [`testbed`] | a bootstrapped cluster with open accounts, and measured runs against it |
+//! | [`fleet`], [`exchange`] | simulated machines with real sessions, and a market of signed orders |
+//! | [`chaos`] | clients that record a history, and checkers for that history |
+//! | [`proxy`], [`disk`] | network partitions between coordinators, and disks that can be filled |
+//! | [`etcd`] | a three-member etcd cluster and its messages |
+//! | [`population`], [`fixtures`] | a state with many accounts, machines and jobs, and log entries to apply to it |
+//! | [`sim`] | deterministic simulation of whole clusters on one thread, with fault injection |
+//! | [`market`] | the matching engine in isolation, a naive reference matcher and generated workloads |
+//! | [`drilling`] | simulates machines that cheat at drilling, and measures the consequences |
+//! | [`incentives`] | simulates machines that cheat at writing blocks, and measures their earnings |
+//! | [`hours`] | simulates long-running programs on machines that are benchmarked at the same time |
+//! | [`makespan`] | compares an array job on simulated machines with the best possible schedule |
+//! | [`timing`] | a thread's CPU time, memory use and medians |
 
 mod cargo;
 pub mod chaos;
 pub mod cluster;
 pub mod customer;
-pub mod desk;
+pub mod cli_driver;
 pub mod disk;
 pub mod drilling;
 pub mod drive;
 pub mod etcd;
 pub mod exchange;
 pub mod fleet;
-pub mod furniture;
+pub mod fixtures;
 pub mod hours;
 pub mod incentives;
 pub mod makespan;
@@ -55,10 +54,10 @@ mod tidy;
 pub mod timing;
 pub mod wire;
 
-/// What went wrong, as a sentence that begins with what was tried.
+/// A result whose error is a message that starts with the operation that failed.
 pub type Result<T> = std::result::Result<T, String>;
 
-/// Names what was tried in front of an error.
-pub fn doing<E: std::fmt::Display>(what: &str) -> impl Fn(E) -> String + '_ {
-    move |error| format!("{what}: {error}")
+/// Returns a function that prefixes an error with the operation that failed.
+pub fn with_context<E: std::fmt::Display>(operation: &str) -> impl Fn(E) -> String + '_ {
+    move |error| format!("{operation}: {error}")
 }

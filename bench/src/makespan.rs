@@ -143,7 +143,7 @@ enum Event {
     /// A machine learns what it is owed.
     Owed(usize, Vec<Assignment>),
     /// A machine has done a task that it began under this number.
-    Done { machine: usize, lease: String, task: u32, begun: u64 },
+    Done { machine: usize, lease: String, task: u32, started: u64 },
     /// It is time to report.
     Report { machine: usize, lease: String },
     /// A machine that has begun everything has had the time to say so.
@@ -245,7 +245,7 @@ impl<'a> Run<'a> {
             self.on(event);
             let Some(row) = self.all.state.array(self.job) else { return Err("the array is gone".to_owned()) };
             if row.state.closed() {
-                self.all.state.check_invariants().map_err(|why| format!("the state is broken: {why}"))?;
+                self.all.state.check_invariants().map_err(|reason| format!("the state is broken: {reason}"))?;
                 let all = row.done == self.trial.tasks.len() as u64 && row.failed == 0;
                 return if all { Ok(now) } else { Err(format!("{} tasks are done, {}", row.done, row.reason)) };
             }
@@ -270,7 +270,7 @@ impl<'a> Run<'a> {
                 self.apply(said);
             }
             Event::Owed(machine, owed) => self.owed(machine, &owed),
-            Event::Done { machine, lease, task, begun } => self.done(machine, &lease, task, begun),
+            Event::Done { machine, lease, task, started } => self.done(machine, &lease, task, started),
             Event::Room(machine) => self.tell_room(machine),
             Event::Report { machine, lease } => {
                 self.report(machine, &lease);
@@ -366,19 +366,19 @@ impl<'a> Run<'a> {
             let task = lease.next;
             lease.next += 1;
             self.count += 1;
-            let begun = self.count;
+            let started = self.count;
             let main = lease.job[..] == self.job.0[..];
             let lease = lease.key.clone();
-            machine.running.push((begun, lease.clone()));
+            machine.running.push((started, lease.clone()));
             if main && at < self.trial.lacking {
-                self.at(self.now + FAILS_US, Event::Done { machine: at, lease, task, begun });
+                self.at(self.now + FAILS_US, Event::Done { machine: at, lease, task, started });
                 continue;
             }
             // A tenth more or less each time.
             let noise = 1.0 + normal(&mut self.rng) * 0.1;
             let work = if main { self.trial.tasks[task as usize] * noise.max(0.1) } else { self.trial.busy };
             if let Some(when) = self.trial.paces[at].done(self.now, work) {
-                self.at(when, Event::Done { machine: at, lease, task, begun });
+                self.at(when, Event::Done { machine: at, lease, task, started });
             }
         }
     }
@@ -394,9 +394,9 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn done(&mut self, at: usize, key: &str, task: u32, begun: u64) {
+    fn done(&mut self, at: usize, key: &str, task: u32, started: u64) {
         let machine = &mut self.machines[at];
-        let Some(place) = machine.running.iter().position(|(running, _)| *running == begun) else { return };
+        let Some(place) = machine.running.iter().position(|(running, _)| *running == started) else { return };
         machine.running.swap_remove(place);
         let lease = machine.leases.iter_mut().find(|lease| lease.key == key);
         if let Some(lease) = lease {

@@ -1,6 +1,6 @@
 //! Figures about a run: percentiles of latencies, processor time of processes, counters behind `/metrics`.
 
-use crate::{Result, doing};
+use crate::{Result, with_context};
 use std::{
     fs,
     io::{Read as _, Write as _},
@@ -75,7 +75,7 @@ pub fn rounded(value: f64) -> f64 {
 /// When there is no such process.
 pub fn cpu_s(pid: u32) -> Result<f64> {
     let path = format!("/proc/{pid}/stat");
-    let text = fs::read_to_string(&path).map_err(doing(&path))?;
+    let text = fs::read_to_string(&path).map_err(with_context(&path))?;
     // The second field is the name in brackets and may hold blanks; user and system time are the 14th and 15th.
     let after_name = text.rsplit(')').next().unwrap_or_default();
     let fields: Vec<&str> = after_name.split_whitespace().collect();
@@ -92,7 +92,7 @@ pub fn cpu_s(pid: u32) -> Result<f64> {
 /// When there is no such process.
 pub fn rss_bytes(pid: u32) -> Result<u64> {
     let path = format!("/proc/{pid}/status");
-    let text = fs::read_to_string(&path).map_err(doing(&path))?;
+    let text = fs::read_to_string(&path).map_err(with_context(&path))?;
     let anonymous = text.lines().find_map(|line| line.strip_prefix("RssAnon:"));
     let kib = anonymous.and_then(|rest| rest.trim().strip_suffix(" kB")?.trim().parse::<u64>().ok());
     kib.map(|kib| kib << 10).ok_or_else(|| format!("{path}: memory is not where it was expected"))
@@ -104,11 +104,11 @@ pub fn rss_bytes(pid: u32) -> Result<u64> {
 /// When the page cannot be read, or has no such metric.
 pub fn scrape(web: &str, metric: &str) -> Result<f64> {
     let what = format!("read http://{web}/metrics");
-    let mut stream = TcpStream::connect(web).map_err(doing(&what))?;
-    stream.set_read_timeout(Some(SCRAPE_WAIT)).map_err(doing(&what))?;
-    write!(stream, "GET /metrics HTTP/1.0\r\nHost: {web}\r\n\r\n").map_err(doing(&what))?;
+    let mut stream = TcpStream::connect(web).map_err(with_context(&what))?;
+    stream.set_read_timeout(Some(SCRAPE_WAIT)).map_err(with_context(&what))?;
+    write!(stream, "GET /metrics HTTP/1.0\r\nHost: {web}\r\n\r\n").map_err(with_context(&what))?;
     let mut page = String::new();
-    stream.read_to_string(&mut page).map_err(doing(&what))?;
+    stream.read_to_string(&mut page).map_err(with_context(&what))?;
     let series = page.lines().filter_map(|line| line.strip_prefix(metric));
     let values: Vec<f64> = series
         .filter(|rest| rest.starts_with([' ', '{']))

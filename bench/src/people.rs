@@ -1,6 +1,6 @@
 //! Accounts and signed envelopes, made before a clock starts, so that a run measures the cluster and not the signing.
 
-use crate::{Result, doing};
+use crate::{Result, with_context};
 use matrixai_proto::{
     envelope::{self, COMMANDS, Signer},
     v1::{Batch, Command, CreateAccount, Envelope, FaucetDraw, SubmitRequest, Transfer, command::Kind},
@@ -46,12 +46,12 @@ impl People {
     /// # Errors
     /// When the system gives no random bytes.
     pub fn new(cluster_id: [u8; 32], count: usize) -> Result<Self> {
-        let base: [u8; 24] = envelope::random().map_err(doing("draw a seed"))?;
+        let base: [u8; 24] = envelope::random().map_err(with_context("draw a seed"))?;
         let make = |number: usize| {
             let mut seed = [0; 32];
             seed[..24].copy_from_slice(&base);
             seed[24..].copy_from_slice(&(number as u64).to_le_bytes());
-            Signer::from_seed(seed).map_err(doing("make a key"))
+            Signer::from_seed(seed).map_err(with_context("make a key"))
         };
         let signers = in_parallel(count, &make)?;
         let ids = signers.iter().map(|signer| AccountId::of_key(&cluster_id, &signer.public_key())).collect();

@@ -1,7 +1,7 @@
 //! TCP proxies on loopback, one before each coordinator, through which the others and the clients reach it. A cut stops what
 //! passes between two parties without closing anything, as a network does; when it heals, what was held goes on.
 
-use crate::{Result, doing};
+use crate::{Result, with_context};
 use std::{
     collections::BTreeSet,
     fs,
@@ -65,8 +65,8 @@ impl Proxies {
         let pids = Arc::new(Mutex::new(Vec::new()));
         let (mut addresses, mut tasks) = (Vec::new(), Vec::new());
         for (place, target) in targets.into_iter().enumerate() {
-            let listener = TcpListener::bind("127.0.0.1:0").await.map_err(doing("start a proxy"))?;
-            let address = listener.local_addr().map_err(doing("start a proxy"))?;
+            let listener = TcpListener::bind("127.0.0.1:0").await.map_err(with_context("start a proxy"))?;
+            let address = listener.local_addr().map_err(with_context("start a proxy"))?;
             addresses.push(address.to_string());
             let door = Door { place, target, port: address.port(), cuts: watched.clone(), pids: pids.clone() };
             tasks.push(tokio::spawn(door.serve(listener)));

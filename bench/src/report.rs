@@ -21,8 +21,8 @@ pub fn finish(result: crate::Result<(Value, bool)>) -> ExitCode {
             println!("{value}");
             if good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
-        Err(why) => {
-            eprintln!("error: {why}");
+        Err(reason) => {
+            eprintln!("error: {reason}");
             ExitCode::from(2)
         }
     }
@@ -34,5 +34,5 @@ pub fn finish(result: crate::Result<(Value, bool)>) -> ExitCode {
 /// Those of the work, or when the system gives no threads.
 pub fn on_runtime<T>(work: impl Future<Output = crate::Result<T>>) -> crate::Result<T> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    runtime.map_err(crate::doing("start the runtime"))?.block_on(work)
+    runtime.map_err(crate::with_context("start the runtime"))?.block_on(work)
 }

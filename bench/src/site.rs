@@ -3,9 +3,9 @@
 
 use crate::{
     Result,
-    cluster::{self, Cluster},
-    doing,
-    drive::{self, Pace, Run, Tally},
+    cluster::{self, LocalCluster},
+    with_context,
+    drive::{self, LoadMode, LoadRun, RunStats},
     exchange::Exchange,
     fleet::Fleet,
     measure::cpu_s,
@@ -68,7 +68,7 @@ pub struct Shape {
     /// Commands an envelope over streams; none for unary calls of one command.
     pub batch: Option<u32>,
     /// When calls begin, which are envelopes where they are streamed.
-    pub pace: Pace,
+    pub pace: LoadMode,
     /// A pause before the measured run, s.
     pub pause: f64,
 }
@@ -77,7 +77,7 @@ pub struct Shape {
 #[derive(Debug, Clone)]
 pub struct Measured {
     /// Commands, latencies, failures.
-    pub tally: Tally,
+    pub tally: RunStats,
     /// Processor time of all coordinators together, µs a command.
     pub members_us: f64,
     /// Processor time of this process, µs a command.
@@ -116,7 +116,7 @@ impl Measured {
         self.roots_equal &= next.roots_equal;
         self.rented += next.rented;
         self.tally.elapsed += next.tally.elapsed;
-        self.tally.join(next.tally);
+        self.tally.merge(next.tally);
         self
     }
 }
@@ -125,7 +125,7 @@ impl Measured {
 #[derive(Debug)]
 pub struct Site {
     /// The coordinators.
-    pub cluster: Cluster,
+    pub cluster: LocalCluster,
     people: People,
     connections: usize,
     runs: u64,
@@ -139,17 +139,17 @@ impl Site {
     /// # Errors
     /// When any of it fails.
     pub async fn open(program: &Path, home: Option<PathBuf>, accounts: usize, connections: usize) -> Result<Self> {
-        let mut cluster = Cluster::start(program, 3, home)?;
-        cluster.found().await?;
+        let mut cluster = LocalCluster::start(program, 3, home)?;
+        cluster.bootstrap().await?;
         let people = People::new(cluster.cluster_id, accounts)?;
         let site = Self { cluster, people, connections, runs: 0, exchange: None };
-        let begun = Instant::now();
+        let started = Instant::now();
         let openings = site.people.openings(site.expires().await?)?;
         let opened = site.stream(openings, OPENING_IN_FLIGHT, None).await?;
         if opened.commands != 2 * accounts as u64 {
             return Err(format!("open the accounts: {:?}", opened.errors));
         }
-        note(&format!("{accounts} accounts opened in {:.1} s", begun.elapsed().as_secs_f64()));
+        note(&format!("{accounts} accounts opened in {:.1} s", started.elapsed().as_secs_f64()));
         Ok(site)
     }
 
@@ -158,7 +158,7 @@ impl Site {
     /// # Errors
     /// When any of it fails.
     pub async fn trade(&mut self, each: usize) -> Result<()> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let fleet = Fleet::enrol(&self.cluster, &self.people, each).await?;
         let machines = self.people.len() * each;
         let units = machines * UNITS_A_MACHINE / REDUNDANCY as usize;
@@ -183,12 +183,12 @@ impl Site {
         self.done(exchange.offers(&self.people, self.expires().await?)?).await?;
         self.exchange = Some(exchange);
         while self.on_offer().await? < machines {
-            if begun.elapsed() > DRILLED {
+            if started.elapsed() > DRILLED {
                 return Err(format!("not all of {machines} machines are measured and offered"));
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        note(&format!("{machines} machines measured and offered in {:.1} s", begun.elapsed().as_secs_f64()));
+        note(&format!("{machines} machines measured and offered in {:.1} s", started.elapsed().as_secs_f64()));
         Ok(())
     }
 
@@ -225,17 +225,17 @@ impl Site {
     pub async fn measure(&mut self, shape: &Shape) -> Result<Measured> {
         let batch = f64::from(shape.batch.unwrap_or(1));
         let most_per_s = match (shape.pace, shape.batch, &self.exchange) {
-            (Pace::Open(per_s), _, _) => per_s,
-            (Pace::Closed, None, _) => UNARY_PER_S,
-            (Pace::Closed, Some(_), None) => STREAMED_PER_S / batch,
-            (Pace::Closed, Some(_), Some(_)) => ORDERS_PER_S / batch,
+            (LoadMode::Open(per_s), _, _) => per_s,
+            (LoadMode::Closed, None, _) => UNARY_PER_S,
+            (LoadMode::Closed, Some(_), None) => STREAMED_PER_S / batch,
+            (LoadMode::Closed, Some(_), Some(_)) => ORDERS_PER_S / batch,
         };
         let warm = self.sign((most_per_s * shape.warm).ceil() as usize + shape.clients, shape, shape.warm).await?;
         let warm = self.run(warm, shape, shape.warm).await?;
         note(&format!("warm-up: {:.0} commands/s", warm.per_s()));
         let calls_per_s = match shape.pace {
-            Pace::Open(per_s) => per_s,
-            Pace::Closed => MARGIN * warm.calls as f64 / warm.elapsed.as_secs_f64(),
+            LoadMode::Open(per_s) => per_s,
+            LoadMode::Closed => MARGIN * warm.calls as f64 / warm.elapsed.as_secs_f64(),
         };
         let work =
             self.sign((calls_per_s * shape.seconds).ceil() as usize + shape.clients, shape, shape.seconds).await?;
@@ -248,10 +248,10 @@ impl Site {
         let own = || cpu_s(std::process::id());
         let rented = || self.exchange.as_ref().map_or(0, |exchange| exchange.fleet.rented());
         let rented_before = rented();
-        let (members_before, own_before, syncs_before) = (self.cluster.cpu_s()?, own()?, self.cluster.counted(SYNCS)?);
+        let (members_before, own_before, syncs_before) = (self.cluster.cpu_s()?, own()?, self.cluster.metric_sum(SYNCS)?);
         let tally = self.run(work, shape, shape.seconds).await?;
         let (members, own) = (self.cluster.cpu_s()? - members_before, own()? - own_before);
-        let syncs = self.cluster.counted(SYNCS)? - syncs_before;
+        let syncs = self.cluster.metric_sum(SYNCS)? - syncs_before;
         let us_per_command = |seconds: f64| seconds * 1e6 / tally.commands.max(1) as f64;
         Ok(Measured {
             members_us: us_per_command(members),
@@ -281,7 +281,7 @@ impl Site {
 
     /// Signs what a run of so many seconds sends. Of orders, those that wait throughout the run are placed now.
     async fn sign(&mut self, calls: usize, shape: &Shape, seconds: f64) -> Result<Vec<Ready>> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let (batch, expires_ms) = (shape.batch.unwrap_or(1), self.expires().await?);
         self.runs += 2;
         let (waiting, run) = (self.runs - 1, self.runs);
@@ -294,15 +294,15 @@ impl Site {
                 work
             }
         };
-        note(&format!("{} envelopes signed in {:.1} s", work.len(), begun.elapsed().as_secs_f64()));
+        note(&format!("{} envelopes signed in {:.1} s", work.len(), started.elapsed().as_secs_f64()));
         Ok(work)
     }
 
-    async fn run(&self, work: Vec<Ready>, shape: &Shape, seconds: f64) -> Result<Tally> {
+    async fn run(&self, work: Vec<Ready>, shape: &Shape, seconds: f64) -> Result<RunStats> {
         if shape.batch.is_some() {
             return self.stream(work, shape.clients, Some((seconds, shape.pace))).await;
         }
-        let run = Run {
+        let run = LoadRun {
             route: self.route(self.connections).await?,
             path: SUBMIT,
             work,
@@ -314,10 +314,10 @@ impl Site {
     }
 
     /// Streams envelopes for so many seconds at a pace, or all of them as fast as they are decided.
-    async fn stream(&self, work: Vec<Ready>, in_flight: usize, timed: Option<(f64, Pace)>) -> Result<Tally> {
+    async fn stream(&self, work: Vec<Ready>, in_flight: usize, timed: Option<(f64, LoadMode)>) -> Result<RunStats> {
         let streams = self.connections.min(in_flight);
-        let (seconds, pace) = timed.unwrap_or((3_600.0, Pace::Closed));
-        let run = Run {
+        let (seconds, pace) = timed.unwrap_or((3_600.0, LoadMode::Closed));
+        let run = LoadRun {
             route: self.route(streams).await?,
             path: STREAM,
             work,
@@ -339,7 +339,7 @@ impl Site {
 /// # Errors
 /// The refusal's name.
 pub fn decided(answer: &Bytes) -> Result<u64> {
-    let reply = SubmitReply::decode(answer.clone()).map_err(doing("read an answer"))?;
+    let reply = SubmitReply::decode(answer.clone()).map_err(with_context("read an answer"))?;
     match reply.outcomes.iter().find(|outcome| outcome.code != 0) {
         Some(refused) => Err(refused.name.clone()),
         None => Ok(reply.index),
@@ -355,7 +355,7 @@ fn verify_us(work: &[Ready]) -> Result<f64> {
     let (known, before) = (KnownKeys::default(), thread_cpu_us());
     for batch in envelopes.chunks(VERIFIED_TOGETHER) {
         for result in envelope::verify_all(batch, &known) {
-            result.map_err(doing("check an own signature"))?;
+            result.map_err(with_context("check an own signature"))?;
         }
     }
     Ok((thread_cpu_us() - before) / envelopes.len().max(1) as f64)

@@ -150,8 +150,8 @@ fn the_pure_packages_name_no_clock_file_or_thread() {
         "SystemTime",
         "Instant::now",
     ];
-    for folder in ["coordinator/state/src", "proto/protocol/src"] {
-        for path in sources().into_iter().filter(|path| path.starts_with(root().join(folder))) {
+    for directory in ["coordinator/state/src", "proto/protocol/src"] {
+        for path in sources().into_iter().filter(|path| path.starts_with(root().join(directory))) {
             let text = fs::read_to_string(&path).unwrap();
             let code: String =
                 text.lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n");

@@ -395,7 +395,7 @@ fn may_be_done(status: &Status) -> bool {
 /// Nobody said what became of a command.
 fn unknown(envelope: &v1::Envelope, last: &str) -> CliError {
     let bytes = envelope.encode_to_vec();
-    let until = calendar::moment(envelope.expires_ms);
+    let until = calendar::format_utc(envelope.expires_ms);
     let ask = if bytes.len() <= RESENT_BYTES_MAX {
         format!("`matrixai resend {}` asks what became of it, and does it once at most", hex::encode(&bytes))
     } else {

@@ -7,7 +7,7 @@ use std::{path::Path, time::Instant};
 
 /// Does a verb, and exports its spans if the environment names a collector. No verb fails for the sake of a trace.
 pub(crate) async fn exported<T>(verb: impl Future<Output = T>) -> T {
-    let started = Collector::named("", Path::new("")).map(|collector| Traces::start(&collector, "matrixai-cli", None));
+    let started = Collector::configured("", Path::new("")).map(|collector| Traces::start(&collector, "matrixai-cli", None));
     let traces =
         started.and_then(|traces| traces.inspect_err(|error| output::note(&format!("no traces: {error}"))).ok());
     let done = verb.await;
@@ -35,6 +35,6 @@ impl Submitting {
     pub(crate) fn end(&self, outcomes: &[v1::Outcome]) {
         let made = outcomes.iter().zip(&self.jobs).filter(|(outcome, is_job)| **is_job && outcome.code == 0);
         let jobs = made.filter_map(|(outcome, _)| outcome.id.as_slice().try_into().ok());
-        jobs.filter_map(|job| JobSpan::begun(job, "submit", self.begun.elapsed())).for_each(JobSpan::end);
+        jobs.filter_map(|job| JobSpan::begin_backdated(job, "submit", self.begun.elapsed())).for_each(JobSpan::end);
     }
 }

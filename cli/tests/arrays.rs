@@ -42,7 +42,7 @@ pub(crate) fn state(cluster: &Cluster, job: &str) -> Value {
 
 #[test]
 fn programs_run_where_their_account_has_machines() {
-    let mut cluster = Cluster::found_without_measuring();
+    let mut cluster = Cluster::bootstrap_without_measuring();
     let me = own_workers(&mut cluster, 2);
 
     // Every task with its own end and output, in order.
@@ -233,7 +233,7 @@ fn programs_run_where_their_account_has_machines() {
 /// An owner lets his machine rest: from afar, when it finishes what it has, or on the machine, when it stops at once.
 #[test]
 fn machines_rest_when_their_owner_wants_it() {
-    let mut cluster = Cluster::found_without_measuring();
+    let mut cluster = Cluster::bootstrap_without_measuring();
     own_workers(&mut cluster, 1);
     let data = cluster.home.path().join("worker-1/data").display().to_string();
     // It is ready before it is enrolled.
@@ -280,7 +280,7 @@ fn machines_rest_when_their_owner_wants_it() {
 /// also come later.
 #[test]
 fn jobs_follow_each_other() {
-    let mut cluster = Cluster::found_without_measuring();
+    let mut cluster = Cluster::bootstrap_without_measuring();
     own_workers(&mut cluster, 1);
     let pipeline = include_str!("../../deploy/examples/pipeline.toml");
     fs::write(cluster.home.path().join("pipeline.toml"), pipeline).unwrap();
@@ -360,7 +360,7 @@ fn jobs_follow_each_other() {
     let known = state(&cluster, &nightly);
     assert!(known["state"] == "scheduled" && known["reason"].as_str().unwrap().contains("03:30:00 UTC"), "{known}");
     let (code, said) = run(&cluster, &["--every", "30 25 * * *"], &["true"]).unwrap_err();
-    assert!(code == 1 && said.contains("\"25\" is no hour"), "{said}");
+    assert!(code == 1 && said.contains("\"25\" is not a valid hour"), "{said}");
     cluster.run(&["job", "cancel", &nightly, "--key", KEY]);
     assert_eq!(state(&cluster, &nightly)["state"], "cancelled");
 }
@@ -368,7 +368,7 @@ fn jobs_follow_each_other() {
 /// A task's files come back whatever their size, and it sees the GPUs that it asked for; who asks for too much learns why he waits.
 #[test]
 fn tasks_get_what_they_ask_for_and_leave_files() {
-    let mut cluster = Cluster::found_without_measuring();
+    let mut cluster = Cluster::bootstrap_without_measuring();
     own_workers(&mut cluster, 1);
     let command =
         ["sh", "-c", "mkdir out; head -c 300000 /dev/zero > out/{index}; echo {index} > small; chmod +x small"];
@@ -426,7 +426,7 @@ fn tasks_get_what_they_ask_for_and_leave_files() {
 #[test]
 fn what_guests_put_aside_goes_with_them() {
     // Here the tasks share their machines with drilling. The other tests of arrays leave that out, because it takes most of their CPU time.
-    let mut cluster = Cluster::found();
+    let mut cluster = Cluster::bootstrap();
     let me = own_workers(&mut cluster, 2);
     let guest = cluster.run(&["account", "new", "--key", "guest.key"])["account"].as_str().unwrap().to_owned();
     cluster.run(&["machine", "lend", &guest, "--key", KEY]);
@@ -455,7 +455,7 @@ fn what_guests_put_aside_goes_with_them() {
 fn machines_that_run_nothing_are_to_blame() {
     // Each is tried three times, and sixteen failures in a row are enough.
     const WORKERS: usize = 6;
-    let mut cluster = Cluster::found_without_measuring();
+    let mut cluster = Cluster::bootstrap_without_measuring();
     own_workers(&mut cluster, WORKERS);
     for number in 1..=WORKERS {
         let programs = cluster.home.path().join(format!("worker-{number}/data/programs"));
@@ -489,7 +489,7 @@ fn processes(command: &str) -> usize {
 /// Jobs of one machine that all wait for the last: they end only if it runs them at the same time. What they write is kept, however much it is.
 #[test]
 fn one_machine_runs_many_jobs_side_by_side() {
-    let mut cluster = Cluster::found_without_measuring();
+    let mut cluster = Cluster::bootstrap_without_measuring();
     workers_with(&mut cluster, 1, 6);
     // Programs are somebody else there, who must find it.
     let meeting = tempfile::tempdir().unwrap();
@@ -518,7 +518,7 @@ fn one_machine_runs_many_jobs_side_by_side() {
 
 #[test]
 fn a_task_that_takes_more_memory_than_it_asked_for_is_killed() {
-    let mut cluster = Cluster::found_without_measuring();
+    let mut cluster = Cluster::bootstrap_without_measuring();
     own_workers(&mut cluster, 1);
     let greedy = ["sh", "-c", "head -c 300M /dev/zero | exec tail -c 299M > /dev/null"];
     let greedy = run(&cluster, &["--memory-mib", "64", "--wait"], &greedy);

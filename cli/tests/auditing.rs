@@ -15,7 +15,7 @@ fn index(cluster: &Cluster) -> u64 {
 
 #[test]
 fn coordinators_that_go_back_to_an_older_log_are_proven_to_have_lied() {
-    let mut cluster = Cluster::found_without_measuring();
+    let mut cluster = Cluster::bootstrap_without_measuring();
     let home = cluster.home.path().to_owned();
     let keeping = |verb: &[&'static str]| [verb, &["--acknowledgements", "kept.jsonl"]].concat();
     let folders = |name: &str| [1, 2, 3].map(|number| home.join(format!("coordinator-{number}/{name}")));
@@ -42,7 +42,7 @@ fn coordinators_that_go_back_to_an_older_log_are_proven_to_have_lied() {
         fs::remove_dir_all(data).and_then(|()| fs::rename(older, data)).unwrap();
     }
     cluster.coordinators.iter_mut().for_each(Process::restart);
-    assert!(auditor.end().contains("a lie is proven"));
+    assert!(auditor.wait_for_exit().contains("a lie is proven"));
 
     cluster.until("the other log is as long", |cluster| index(cluster) >= paid_at);
     let (code, said) = cluster.attempt(&keeping(&["auditor", "--exit", "--out", "proofs"])).unwrap_err();

@@ -26,7 +26,7 @@ fn with_a_liar(cluster: &Cluster, file: &Value) -> Value {
 
 #[test]
 fn workers_write_the_block_that_holds_a_receipt() {
-    let mut cluster = Cluster::found();
+    let mut cluster = Cluster::bootstrap();
     cluster.add_workers(&["0.25", "0.25"]);
     let home = cluster.home.path().to_owned();
     let read = |name: &str| serde_json::from_slice::<Value>(&fs::read(home.join(name)).unwrap()).unwrap();
@@ -75,7 +75,7 @@ pub(crate) fn newest_written(cluster: &Cluster) -> u64 {
 #[test]
 fn blocks_pay_and_go_on_through_kills_and_a_change_of_coordinators() {
     let economy = ["--emission", "1", "--halving-epochs", "1000", "--block-bp", "5000", "--block-epochs", "1"];
-    let mut cluster = Cluster::found_with(&economy);
+    let mut cluster = Cluster::bootstrap_with(&economy);
     cluster.add_workers(&["0.25", "0.25"]);
     cluster.until("a block is written", |cluster| newest_written(cluster) > 0);
     let (leader, before) = (cluster.leader(), newest_written(&cluster));

@@ -6,7 +6,7 @@ use std::{os::unix::fs::PermissionsExt as _, process::Command};
 
 #[test]
 fn a_job_by_hand_and_what_is_refused() {
-    let mut cluster = Cluster::found_with_tls();
+    let mut cluster = Cluster::bootstrap_with_tls();
     cluster.add_workers(&["0.5", "0.5", "0.5"]);
     let job = cluster.submit(3, 60, 3);
     let id = hex::encode(&job);

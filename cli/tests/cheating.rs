@@ -5,7 +5,7 @@
 use crate::harness::{
     Cluster,
     client::Client,
-    machine::{Habit, Liar, Machine, SALT},
+    machine::{Behaviour, Liar, Machine, SALT},
     trainings::{Trainings, put},
 };
 use matrixai_kernels::{Chosen, Compute as _, Unpaced};
@@ -39,8 +39,8 @@ const SMALL: [&str; 2] = ["igemm", "64,64,64,1"];
 /// Commits to what another machine has committed to.
 struct Copier;
 
-impl Habit for Copier {
-    async fn says(&self, machine: &Machine, task: Task) -> Option<Kind> {
+impl Behaviour for Copier {
+    async fn respond(&self, machine: &Machine, task: Task) -> Option<Kind> {
         let Task::Drill(drill) = task else { return None };
         let commitment = anothers(machine, &drill.unit).await.unwrap_or_else(|| machine.commitment(&drill.unit));
         Some(Kind::CommitUnit(CommitUnit { unit: drill.unit, attempt: drill.attempt, commitment }))
@@ -134,8 +134,8 @@ impl Driller {
     }
 }
 
-impl Habit for Driller {
-    async fn says(&self, machine: &Machine, task: Task) -> Option<Kind> {
+impl Behaviour for Driller {
+    async fn respond(&self, machine: &Machine, task: Task) -> Option<Kind> {
         Some(match task {
             Task::Drill(drill) => {
                 let found = self.finds(machine, &drill).await;
@@ -160,7 +160,7 @@ impl Habit for Driller {
 
 #[test]
 fn cheats_are_named_and_the_honest_stay() {
-    let mut cluster = Cluster::found_without_measuring();
+    let mut cluster = Cluster::bootstrap_without_measuring();
     cluster.add_workers(&["0.3", "0.3", "0.3"]);
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let (liar, _) = enrol(&runtime, &cluster, Liar { model: Vec::new() });
@@ -236,7 +236,7 @@ fn nothing_else_pays(cluster: &Cluster, runtime: &Runtime) {
 #[test]
 fn who_colludes_cannot_choose_its_units() {
     const UNITS: usize = 56;
-    let mut cluster = Cluster::found_without_measuring();
+    let mut cluster = Cluster::bootstrap_without_measuring();
     cluster.add_workers(&["0.2", "0.2", "0.2"]);
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let _others = [Way::Claimer, Way::Claimer].map(|way| enrol(&runtime, &cluster, Driller::new(way)));
@@ -293,13 +293,13 @@ fn who_colludes_cannot_choose_its_units() {
 /// that it made alone is replayed by two others.
 #[test]
 fn who_makes_models_up_is_not_paid() {
-    let mut cluster = Cluster::found_without_measuring();
+    let mut cluster = Cluster::bootstrap_without_measuring();
     cluster.add_workers(&["0.3", "0.3", "0.3"]);
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let trainings = Trainings::new(&cluster);
     // Four numbers: a weight and a bias for each of two classes.
     let (model, _) = put(&cluster, &[0; 16]);
-    Machine::taken_over(&mut cluster, 2).serve(&runtime, Liar { model });
+    Machine::take_over(&mut cluster, 2).serve(&runtime, Liar { model });
     let [honest, liar] = [0, 2].map(|worker| cluster.workers[worker].text("machine"));
 
     let two = trainings.submit(|_, order| {
@@ -340,7 +340,7 @@ fn parts(cluster: &Cluster, machine: &str) -> Vec<Value> {
 }
 
 /// Lets a cheat join with an account and a key of its own; answers its machine, and what ends its session.
-fn enrol(runtime: &Runtime, cluster: &Cluster, habit: impl Habit) -> (String, AbortHandle) {
+fn enrol(runtime: &Runtime, cluster: &Cluster, habit: impl Behaviour) -> (String, AbortHandle) {
     let (cluster_id, addresses) = (cluster.id(), cluster.addresses());
     let owner = Client::new(cluster_id, &addresses);
     let signer = Signer::generate().unwrap();
@@ -351,7 +351,7 @@ fn enrol(runtime: &Runtime, cluster: &Cluster, habit: impl Habit) -> (String, Ab
         let inventory = Some(Inventory { cores: 128, ram_bytes: 1 << 40, gpus, ..Inventory::default() });
         let machine_key = signer.public_key().to_vec();
         let enrol = Kind::EnrolMachine(EnrolMachine { machine_key, possession, inventory });
-        owner.done(vec![enrol]).await.outcomes[0].id.clone()
+        owner.execute(vec![enrol]).await.outcomes[0].id.clone()
     });
     let session = Machine { signer, cluster_id, address: addresses[0].clone() }.serve(runtime, habit);
     (hex::encode(machine), session)

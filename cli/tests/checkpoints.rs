@@ -32,7 +32,7 @@ fn holder(cluster: &Cluster, status: &Value) -> usize {
 
 #[test]
 fn a_program_goes_on_where_it_was() {
-    let mut cluster = Cluster::found_without_measuring();
+    let mut cluster = Cluster::bootstrap_without_measuring();
     own_workers(&mut cluster, 2);
 
     // On another machine. Neither the link nor the file that says that the set is whole belongs to it.
@@ -59,7 +59,7 @@ fn a_program_goes_on_where_it_was() {
 
 #[test]
 fn what_is_saved_at_the_last_moment_counts() {
-    let mut cluster = Cluster::found_without_measuring();
+    let mut cluster = Cluster::bootstrap_without_measuring();
     own_workers(&mut cluster, 2);
     let saves = "trap 'echo 8 > sub/step; touch $MATRIXAI_CHECKPOINT.whole; exit 0' TERM; while :; do sleep 0.1; done";
     let job = run(&cluster, &["--no-copies"], saves).unwrap()["job"].clone();
@@ -74,7 +74,7 @@ fn what_is_saved_at_the_last_moment_counts() {
 
 #[test]
 fn a_gang_goes_on_together() {
-    let mut cluster = Cluster::found_without_measuring();
+    let mut cluster = Cluster::bootstrap_without_measuring();
     own_workers(&mut cluster, 3);
     let gang = ["--gang", "--tasks", "2", "--per-machine", "1", "--away", "0"];
     let job = run(&cluster, &gang, "exec sleep 86396").unwrap()["job"].clone();

@@ -25,12 +25,12 @@ fn an_image_runs_as_it_says_with_the_folder_and_brings_back_what_it_made() {
     if needs::lacks_containers(&[]) {
         return;
     }
-    let mut cluster = Cluster::found_without_measuring();
+    let mut cluster = Cluster::bootstrap_without_measuring();
     let me = Person::new(&cluster, "me");
     me.add_worker(&mut cluster, OWN);
     let config = json!({ "Env": ["PATH=/bin", "WHO=image"], "WorkingDir": "/srv", "Entrypoint": ["sh", "-c"], "Cmd": ["echo its own"], "User": "1234" });
-    images::save(&me.folder.join("user.tar"), &config);
-    assert_eq!(me.reads("run --image user.tar", ""), "its own\n");
+    images::save(&me.directory.join("user.tar"), &config);
+    assert_eq!(me.stdout_of("run --image user.tar", ""), "its own\n");
 
     for (path, text) in [
         ("code/train.sh", "echo trained > code/log; exit 7"),
@@ -41,23 +41,23 @@ fn an_image_runs_as_it_says_with_the_folder_and_brings_back_what_it_made() {
         me.write(path, text);
     }
     let script = "cat greeting; echo $WHO $(id -u) $(pwd); ls -A . /old; echo two >> notes; dd if=/dev/zero of=model bs=1k count=200; sh code/train.sh";
-    let ended = me.types("run --image user.tar --", script);
+    let ended = me.run("run --image user.tar --", script);
     assert_eq!(
         (ended.status, ended.stdout.as_str()),
         (7, "from the image\nimage 1234 /srv\n.:\n.gitignore\ncode\ngreeting\nnotes\n"),
         "{ended:?}"
     );
-    let back = ["notes", "code/log", "model"].map(|path| fs::read(me.folder.join(path)).unwrap());
+    let back = ["notes", "code/log", "model"].map(|path| fs::read(me.directory.join(path)).unwrap());
     assert_eq!(back, [b"one\ntwo\n".to_vec(), b"trained\n".to_vec(), vec![0; 200 << 10]], "{ended:?}");
-    assert_eq!(fs::read_to_string(me.folder.join(".matrixai-replaced/notes")).unwrap(), "one\n");
-    assert_eq!(me.reads("run --image user.tar --", "ls -A"), ".gitignore\ncode\ngreeting\nmodel\nnotes\n");
-    assert!(!me.folder.join("greeting").exists(), "what it has not made stays in the image");
+    assert_eq!(fs::read_to_string(me.directory.join(".matrixai-replaced/notes")).unwrap(), "one\n");
+    assert_eq!(me.stdout_of("run --image user.tar --", "ls -A"), ".gitignore\ncode\ngreeting\nmodel\nnotes\n");
+    assert!(!me.directory.join("greeting").exists(), "what it has not made stays in the image");
 
     // One container runs task after task, until one changes what cannot be taken back. The start of its first process tells which it is.
-    images::save(&me.folder.join("root.tar"), &json!({ "Env": ["PATH=/bin"] }));
+    images::save(&me.directory.join("root.tar"), &json!({ "Env": ["PATH=/bin"] }));
     let script = "ls /left /tmp/left /dev/shm/left left 2> /dev/null; cat /srv/greeting; busybox pidof sleep; busybox cut -d' ' -f22 /proc/1/stat; \
         mkdir -p /left/a; touch /tmp/left /dev/shm/left left; busybox setsid sleep 600 & [ {index} = 2 ] && echo changed > /srv/greeting; true";
-    let written = me.reads("run --image root.tar --no-folder --tasks 6 -- sh -c", script);
+    let written = me.stdout_of("run --image root.tar --no-folder --tasks 6 -- sh -c", script);
     let (greetings, starts): (Vec<&str>, Vec<&str>) = written.lines().partition(|line| *line == "from the image");
     assert_eq!((greetings.len(), starts.len()), (6, 6), "{written}");
     assert_eq!(starts.iter().collect::<BTreeSet<_>>().len(), 2, "{written}");
@@ -71,23 +71,23 @@ fn an_image_runs_as_it_says_with_the_folder_and_brings_back_what_it_made() {
     );
     assert_eq!(first["results"][0]["stdout"], "again\n", "{first}");
     let second = format!("run --image root.tar --no-folder --files-of {} -- sh -c", first["job"].as_str().unwrap());
-    assert_eq!(me.reads(&second, "cat out/a $HF_HOME/model"), "made\ncached\n");
+    assert_eq!(me.stdout_of(&second, "cat out/a $HF_HOME/model"), "made\ncached\n");
 
     // The entrypoint is replaced together with the default command, and input reaches the container.
-    assert_eq!(me.reads("run --image user.tar --no-folder --entrypoint echo", ""), "\n");
-    assert_eq!(me.reads("run --image user.tar --no-folder --entrypoint= -- echo", "plain"), "plain\n");
+    assert_eq!(me.stdout_of("run --image user.tar --no-folder --entrypoint echo", ""), "\n");
+    assert_eq!(me.stdout_of("run --image user.tar --no-folder --entrypoint= -- echo", "plain"), "plain\n");
     let mut piped = me.command(crate::harness::PROGRAM);
     piped.args(["run", "--image", "user.tar", "--no-folder", "--", "cat /dev/stdin"]);
-    assert_eq!(piped.stdin(fs::File::open(me.folder.join("notes")).unwrap()).output().unwrap().stdout, b"one\ntwo\n");
+    assert_eq!(piped.stdin(fs::File::open(me.directory.join("notes")).unwrap()).output().unwrap().stdout, b"one\ntwo\n");
 
     // Links and empty folders go along and come back.
-    fs::create_dir(me.folder.join("results")).unwrap();
-    std::os::unix::fs::symlink("notes", me.folder.join("alias")).unwrap();
-    me.reads("run --image user.tar --", "cat alias > results/copy && mkdir fresh && busybox ln -s results/copy latest");
-    assert_eq!(fs::read_to_string(me.folder.join("latest")).unwrap(), "one\ntwo\n");
-    assert!(me.folder.join("latest").is_symlink() && me.folder.join("fresh").is_dir());
+    fs::create_dir(me.directory.join("results")).unwrap();
+    std::os::unix::fs::symlink("notes", me.directory.join("alias")).unwrap();
+    me.stdout_of("run --image user.tar --", "cat alias > results/copy && mkdir fresh && busybox ln -s results/copy latest");
+    assert_eq!(fs::read_to_string(me.directory.join("latest")).unwrap(), "one\ntwo\n");
+    assert!(me.directory.join("latest").is_symlink() && me.directory.join("fresh").is_dir());
 
-    let missing = me.types("run --image root.tar --no-folder -- python", "");
+    let missing = me.run("run --image root.tar --no-folder -- python", "");
     assert!(missing.status == 127 && missing.stderr.contains("python: No such file"), "{missing:?}");
 }
 
@@ -96,7 +96,7 @@ fn an_engine_runs_the_same_jobs_and_only_its_owners() {
     if needs::lacks_containers(&["podman", "runc"]) {
         return;
     }
-    let mut cluster = Cluster::found_without_measuring();
+    let mut cluster = Cluster::bootstrap_without_measuring();
     let (me, podman) = (Person::new(&cluster, "me"), Podman::start(&cluster.home.path().join("podman")));
     // Without the internet, since probing that would have Podman add a bridge to the machine's own network.
     me.add_worker(
@@ -107,7 +107,7 @@ fn an_engine_runs_the_same_jobs_and_only_its_owners() {
         ),
     );
     images::save(
-        &me.folder.join("box.tar"),
+        &me.directory.join("box.tar"),
         &json!({ "Env": ["PATH=/bin"], "WorkingDir": "/srv", "Entrypoint": ["sh", "-c"], "User": "1234" }),
     );
     me.write("code/notes", "one\n");
@@ -118,18 +118,18 @@ fn an_engine_runs_the_same_jobs_and_only_its_owners() {
     assert_eq!(ran["fetched"], json!([{ "path": "code/notes", "bytes": 8 }, { "path": "model", "bytes": 200 << 10 }]));
 
     let script = &format!("{SAVES}; cat state/n > out");
-    me.reads("run --image box.tar --no-folder --checkpoint state --time-limit-s 5 --retries 1 --keep out --", script);
-    assert_eq!(fs::read_to_string(me.folder.join("out")).unwrap(), "again\n");
+    me.stdout_of("run --image box.tar --no-folder --checkpoint state --time-limit-s 5 --retries 1 --keep out --", script);
+    assert_eq!(fs::read_to_string(me.directory.join("out")).unwrap(), "again\n");
     assert_eq!(
-        me.reads("run --image box.tar --no-folder --tasks 3 --", "ls left; touch left; echo {index}"),
+        me.stdout_of("run --image box.tar --no-folder --tasks 3 --", "ls left; touch left; echo {index}"),
         "0\n1\n2\n"
     );
 
     let features = &me.json("machine list", "")[0]["features"];
     let whose =
-        if podman.says(&["info", "--format", "{{.Host.Security.Rootless}}"]) == "true\n" { "renters" } else { "owner" };
+        if podman.run(&["info", "--format", "{{.Host.Security.Rootless}}"]) == "true\n" { "renters" } else { "owner" };
     assert_eq!((&features["containers"], &features["internet"]), (&whose.into(), &"none".into()), "{features}");
-    cluster.until("no container is left", |_| podman.says(&["ps", "--all", "--quiet"]).is_empty());
+    cluster.until("no container is left", |_| podman.run(&["ps", "--all", "--quiet"]).is_empty());
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn layers_are_pulled_once_and_only_from_registries_that_the_owner_lists() {
     if needs::lacks_containers(&["docker-registry", "skopeo"]) {
         return;
     }
-    let mut cluster = Cluster::found_without_measuring();
+    let mut cluster = Cluster::bootstrap_without_measuring();
     let (me, other) = (Person::new(&cluster, "me"), Person::new(&cluster, "other"));
     let (registry, archive) = (Registry::start(cluster.home.path()), cluster.home.path().join("box.tar"));
     images::save(&archive, &json!({ "Env": ["PATH=/bin"], "Cmd": ["cat", "srv/greeting"] }));
@@ -146,10 +146,10 @@ fn layers_are_pulled_once_and_only_from_registries_that_the_owner_lists() {
     other.add_worker(&mut cluster, OWN);
 
     let pulled = format!("run --image {name} --layers pull");
-    let refused = other.types(&pulled, "");
+    let refused = other.run(&pulled, "");
     assert!(refused.status == 127 && refused.stderr.contains("has not listed that registry"), "{refused:?}");
-    assert_eq!(other.reads(&format!("run --image {name}"), ""), "from the image\n", "a copy needs no registry");
-    assert_eq!(me.reads(&pulled, ""), "from the image\n");
+    assert_eq!(other.stdout_of(&format!("run --image {name}"), ""), "from the image\n", "a copy needs no registry");
+    assert_eq!(me.stdout_of(&pulled, ""), "from the image\n");
 
     // Its layers outlive the worker, and need no registry then.
     let job = me.json(&format!("job run --held --image {name} --layers pull"), "");
@@ -157,8 +157,8 @@ fn layers_are_pulled_once_and_only_from_registries_that_the_owner_lists() {
     cluster.workers[0].kill();
     cluster.workers[0].restart();
     let job = job["job"].as_str().unwrap();
-    me.reads("job release", job);
-    assert_eq!(me.reads("job output --follow", job), "from the image\n");
+    me.stdout_of("job release", job);
+    assert_eq!(me.stdout_of("job output --follow", job), "from the image\n");
     assert_eq!(fs::read_dir(data.join("layers")).unwrap().count(), 2);
 }
 
@@ -177,23 +177,23 @@ fn an_environment_is_built_once_and_without_secrets() {
     if needs::lacks_container_network() {
         return;
     }
-    let mut cluster = Cluster::found_without_measuring();
+    let mut cluster = Cluster::bootstrap_without_measuring();
     let mut me = Person::new(&cluster, "me");
     let data = me.add_worker(&mut cluster, "programs = 'owner'\ncores = 2\n");
     assert!(me.command("python3").args(["-c", PACKAGE]).status().unwrap().success());
     me.write("requirements.txt", "--no-index\n./answer-1-py3-none-any.whl\n");
     me.write("ask.py", "import answer, os\nprint(answer.VALUE, os.access(answer.__file__, os.W_OK))\n");
     assert_eq!(
-        me.reads("run --requirements requirements.txt --tasks 20 -- python ask.py", ""),
+        me.stdout_of("run --requirements requirements.txt --tasks 20 -- python ask.py", ""),
         "42 False\n".repeat(20)
     );
-    assert_eq!(me.reads("run --requirements requirements.txt -- python ask.py", ""), "42 False\n");
+    assert_eq!(me.stdout_of("run --requirements requirements.txt -- python ask.py", ""), "42 False\n");
     let log = fs::read_to_string(data.with_file_name("log.txt")).unwrap();
     assert_eq!(log.matches("building a Python environment").count(), 1, "{log}");
 
     assert!(me.command("python3").args(["-c", &PACKAGE.replace("42", "43")]).status().unwrap().success());
     assert_eq!(
-        me.reads("run --requirements requirements.txt -- python ask.py", ""),
+        me.stdout_of("run --requirements requirements.txt -- python ask.py", ""),
         "43 False\n",
         "a package of the folder has changed"
     );
@@ -201,7 +201,7 @@ fn an_environment_is_built_once_and_without_secrets() {
     // pip would put the secret in the place of its name.
     me.env.push(("PLACE", "./answer-1-py3-none-any.whl".to_owned()));
     me.write("other.txt", "--no-index\n${PLACE}\n");
-    let failed = me.types("run --requirements other.txt --secret PLACE -- python ask.py", "");
+    let failed = me.run("run --requirements other.txt --secret PLACE -- python ask.py", "");
     assert!(
         failed.status == 127 && failed.stderr.contains("cannot be built") && failed.stderr.contains("${PLACE}"),
         "{failed:?}"
@@ -210,7 +210,7 @@ fn an_environment_is_built_once_and_without_secrets() {
 
 /// Returns a program that runs crun, and the file whose existence makes it fail instead.
 fn breakable_crun(owner: &Person) -> (PathBuf, PathBuf) {
-    let (crun, broken) = (owner.folder.join("crun"), owner.folder.join("broken"));
+    let (crun, broken) = (owner.directory.join("crun"), owner.directory.join("broken"));
     let fails =
         format!("[ \"$1\" != --version -a -e {} ] && {{ echo the runtime is broken >&2; exit 1; }}", broken.display());
     owner.write("crun", &format!("#!/bin/sh\n{fails}\nexec crun \"$@\"\n"));
@@ -223,21 +223,21 @@ fn a_budget_rents_by_the_second_and_nothing_of_the_renter_stays() {
     if needs::lacks_containers(&[]) {
         return;
     }
-    let mut cluster = Cluster::found();
+    let mut cluster = Cluster::bootstrap();
     let (seller, mut buyer) = (Person::new(&cluster, "seller"), Person::new(&cluster, "buyer"));
     let (crun, broken) = breakable_crun(&seller);
     let settings = format!("cpu_limit = 0.3\n[containers]\nwhose = 'renters'\ncrun = '{}'\n", crun.display());
     let data = seller.add_worker(&mut cluster, &settings);
     cluster.measure_workers();
-    seller.reads("offer make --price 0.6", &cluster.workers[0].text("machine"));
-    buyer.reads("faucet 10", "");
-    images::save(&buyer.folder.join("box.tar"), &json!({ "Env": ["PATH=/bin"] }));
+    seller.stdout_of("offer make --price 0.6", &cluster.workers[0].text("machine"));
+    buyer.stdout_of("faucet 10", "");
+    images::save(&buyer.directory.join("box.tar"), &json!({ "Env": ["PATH=/bin"] }));
     buyer.write("data.txt", "the renter's rows");
     buyer.env.push(("TOKEN", "the renter's token".to_owned()));
 
-    let hungry = buyer.types("run --image box.tar --gpus 1 --budget 2 -- true", "");
+    let hungry = buyer.run("run --image box.tar --gpus 1 --budget 2 -- true", "");
     assert!(hungry.status != 0 && hungry.stderr.contains("otherwise right has `gpus >= 1`"), "{hungry:?}");
-    let ended = buyer.types(
+    let ended = buyer.run(
         "run --image box.tar --secret TOKEN --budget 2 -- sh -c",
         "cat data.txt > $MATRIXAI_CACHE/kept; cat data.txt; echo $TOKEN",
     );
@@ -257,7 +257,7 @@ fn a_budget_rents_by_the_second_and_nothing_of_the_renter_stays() {
 
     // A machine that has broken since its probe is rented, and is paid nothing.
     fs::write(broken, "").unwrap();
-    let failed = buyer.types("run --image box.tar --budget 2 -- true", "");
+    let failed = buyer.run("run --image box.tar --budget 2 -- true", "");
     assert!(failed.status != 0 && failed.stderr.contains("the runtime is broken"), "{failed:?}");
     let rents = buyer.json("order list --all", "");
     let mut earned: Vec<i128> =
@@ -272,7 +272,7 @@ fn only_what_has_started_is_advertised_and_what_breaks_is_withdrawn() {
     if needs::lacks_container_network() {
         return;
     }
-    let mut cluster = Cluster::found_without_measuring();
+    let mut cluster = Cluster::bootstrap_without_measuring();
     let me = Person::new(&cluster, "me");
     let (crun, broken) = breakable_crun(&me);
     // Its GPU's device does not exist.
@@ -282,7 +282,7 @@ fn only_what_has_started_is_advertised_and_what_breaks_is_withdrawn() {
     let settings = format!(
         "{OWN}task_gpus = '0'\n[containers]\ninternet = 'none'\nold_crun = true\ncrun = '{}'\ncdi = ['{}']\n",
         crun.display(),
-        me.folder.join("cdi").display()
+        me.directory.join("cdi").display()
     );
     let data = me.add_worker(&mut cluster, &settings);
     let missing = cluster.workers[0].text("containers_missing");
@@ -290,8 +290,8 @@ fn only_what_has_started_is_advertised_and_what_breaks_is_withdrawn() {
         missing.starts_with("Containers run, but without GPUs: ") && missing.contains("mock-gpu-that-is-missing"),
         "{missing}"
     );
-    images::save(&me.folder.join("box.tar"), &json!({ "Env": ["PATH=/bin"] }));
-    assert_eq!(me.reads("run --image box.tar --no-folder -- echo", "works"), "works\n");
+    images::save(&me.directory.join("box.tar"), &json!({ "Env": ["PATH=/bin"] }));
+    assert_eq!(me.stdout_of("run --image box.tar --no-folder -- echo", "works"), "works\n");
     let features = || -> Value { me.json("machine list", "")[0]["features"].clone() };
     assert_eq!((&features()["containers"], &features()["gpus"]), (&"owner".into(), &0.into()));
 
@@ -299,7 +299,7 @@ fn only_what_has_started_is_advertised_and_what_breaks_is_withdrawn() {
     me.write("broken", "");
     let job = me.json("job run --image box.tar --no-folder -- echo", "later");
     let job = job["job"].as_str().unwrap();
-    cluster.hear("job.lease_failed", job);
+    cluster.wait_for_event("job.lease_failed", job);
     cluster.until("containers are withdrawn", |_| features()["containers"] == "none");
     let reason = "Containers cannot run on this machine: the runtime is broken.";
     assert!(fs::read_to_string(data.with_file_name("log.txt")).unwrap().contains(reason));
@@ -310,5 +310,5 @@ fn only_what_has_started_is_advertised_and_what_breaks_is_withdrawn() {
     fs::remove_file(broken).unwrap();
     cluster.workers[0].terminate();
     cluster.workers[0].restart();
-    assert_eq!(me.reads("job output --follow", job), "later\n");
+    assert_eq!(me.stdout_of("job output --follow", job), "later\n");
 }

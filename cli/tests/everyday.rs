@@ -50,7 +50,7 @@ fn error_of(output: &Output) -> Value {
 
 #[test]
 fn what_people_type_first_does_what_they_expect() {
-    let mut cluster = Cluster::found_without_measuring();
+    let mut cluster = Cluster::bootstrap_without_measuring();
     let me = own_workers(&mut cluster, 1);
 
     programs_seem_to_run_here(&cluster);

@@ -22,7 +22,7 @@ fn a_container_is_confined_and_its_worker_lives_on() {
     if needs::lacks_containers(&[]) {
         return;
     }
-    let mut cluster = Cluster::found_without_measuring();
+    let mut cluster = Cluster::bootstrap_without_measuring();
     let me = Person::new(&cluster, "me");
     let cdi = cluster.home.path().join("cdi");
     let card = |name: &str, host: &str| json!({ "name": name, "containerEdits": { "deviceNodes": [{ "path": format!("/dev/mock{name}"), "hostPath": host }] } });
@@ -34,8 +34,8 @@ fn a_container_is_confined_and_its_worker_lives_on() {
         cdi.display()
     );
     me.add_worker(&mut cluster, &settings);
-    images::save(&me.folder.join("box.tar"), &json!({ "Env": ["PATH=/bin"], "Entrypoint": ["sh", "-c"] }));
-    let run = |options: &str, script: &str| me.types(&format!("run --image box.tar --no-folder {options} --"), script);
+    images::save(&me.directory.join("box.tar"), &json!({ "Env": ["PATH=/bin"], "Entrypoint": ["sh", "-c"] }));
+    let run = |options: &str, script: &str| me.run(&format!("run --image box.tar --no-folder {options} --"), script);
 
     let script = format!(
         "id -u; mount -t tmpfs none /srv || unshare -U true || ls {} || cat /proc/1/environ || echo refused; df -m /dev/shm",
@@ -85,7 +85,7 @@ fn no_layer_supplies_a_mount_point() {
     if needs::lacks_containers(&[]) {
         return;
     }
-    let mut cluster = Cluster::found_without_measuring();
+    let mut cluster = Cluster::bootstrap_without_measuring();
     let me = Person::new(&cluster, "me");
     // The links of the images aim at this folder of the host, to which every user may write.
     let decoy = tempfile::tempdir().unwrap();
@@ -95,18 +95,18 @@ fn no_layer_supplies_a_mount_point() {
     let library = json!({ "hostPath": "/etc/passwd", "containerPath": "/lib/mock/libmock.so" });
     let card = json!({ "name": "0", "containerEdits": { "deviceNodes": [{ "path": "/dev/mock0", "hostPath": "/dev/zero" }], "mounts": [library] } });
     me.write("cdi/mock.json", &json!({ "kind": "mock.example/gpu", "devices": [card] }).to_string());
-    let cdi = me.folder.join("cdi");
+    let cdi = me.directory.join("cdi");
     me.add_worker(
         &mut cluster,
         &format!("programs = 'owner'\ntask_gpus = '0'\n[containers]\ncdi = ['{}']\n", cdi.display()),
     );
     let run = |working_dir: &str, layers: &[images::Layer<'_>], script: &str| {
         images::save_with(
-            &me.folder.join("box.tar"),
+            &me.directory.join("box.tar"),
             &json!({ "Env": ["PATH=/bin"], "WorkingDir": working_dir }),
             layers,
         );
-        let ended = me.types("run --image box.tar --no-folder --gpus 1 -- sh -c", script);
+        let ended = me.run("run --image box.tar --no-folder --gpus 1 -- sh -c", script);
         assert_eq!(fs::read_dir(decoy.path()).unwrap().count(), 0, "{layers:?}");
         ended
     };
@@ -207,25 +207,25 @@ fn the_firewall_closes_the_host_its_networks_and_its_routers_outside_address() {
             assert_eq!(answer, "reached", "{target:?}");
         }
 
-        let (cluster, ca) = Cluster::found_alone_at(public);
+        let (cluster, ca) = Cluster::bootstrap_single_at(public);
         let mut me = Person::new(&cluster, "me");
         me.env.push(("MATRIXAI_TLS_CA", ca.clone()));
         me.write("worker/worker.toml", &format!("programs = 'owner'\n[containers]\nopen_networks = ['{opened}']\n"));
         let (join, key, folder) =
-            (cluster.addresses().join(","), me.key.display().to_string(), me.folder.join("worker"));
+            (cluster.addresses().join(","), me.key.display().to_string(), me.directory.join("worker"));
         let args =
             ["worker", "--join", &join, "--data", "data", "--owner", &key, "--config", "worker.toml", "--tls-ca", &ca];
         // Not started from a thread in the namespace, because the worker may end with the thread that started it.
         let enter = [&format!("--net=/proc/{}/ns/net", host.id()), crate::harness::PROGRAM];
         let worker = Process::attempt("nsenter".as_ref(), &folder, &[&enter[..], &args].concat()).unwrap();
         assert_eq!(worker.ready["containers_missing"], json!(null));
-        images::save(&me.folder.join("box.tar"), &json!({ "Env": ["PATH=/bin"], "Entrypoint": ["sh", "-c"] }));
+        images::save(&me.directory.join("box.tar"), &json!({ "Env": ["PATH=/bin"], "Entrypoint": ["sh", "-c"] }));
         // pasta accepts a connection only after the listener has. All are tried at once, because a rejected one takes a second.
         let attempt =
             |(address, port): &(&str, u16)| format!("nc -w 60 {address} {port} -e /bin/echo && echo {address} & ");
         let attempts: String = targets.iter().map(attempt).collect();
         let script = format!("({attempts} wait) | busybox sort; busybox ip link set lo down || echo confined");
-        let reached = |options: &str| me.reads(&format!("run --image box.tar --no-folder {options} --"), &script);
+        let reached = |options: &str| me.stdout_of(&format!("run --image box.tar --no-folder {options} --"), &script);
 
         assert_eq!(reached(""), "confined\n");
         assert_eq!(reached("--internet"), format!("{opened}\n{public}\n{next_outside}\nconfined\n"));

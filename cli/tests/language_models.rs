@@ -5,7 +5,7 @@ use crate::{
     cheating::status,
     harness::{
         Cluster,
-        machine::{Habit, Machine, SALT},
+        machine::{Behaviour, Machine, SALT},
         minor,
     },
     proofs,
@@ -40,7 +40,7 @@ fn buyer(cluster: &Cluster, line: &str) -> Result<Value, (i32, String)> {
 
 /// A cluster without workers, and a buyer who has money, examples and the job's file.
 fn with_buyer() -> Cluster {
-    let cluster = Cluster::found_without_measuring();
+    let cluster = Cluster::bootstrap_without_measuring();
     let home = cluster.home.path();
     let line = |first: usize| {
         let words: Vec<&str> = WORDS.iter().cycle().skip(first).take(12).copied().collect();
@@ -110,8 +110,8 @@ struct Spoiler {
     delta: Option<Vec<u8>>,
 }
 
-impl Habit for Spoiler {
-    async fn says(&self, machine: &Machine, task: Task) -> Option<Kind> {
+impl Behaviour for Spoiler {
+    async fn respond(&self, machine: &Machine, task: Task) -> Option<Kind> {
         match task {
             Task::Train(train) => Some(Kind::TaskDone(TaskDone {
                 job: train.context?.job,
@@ -140,7 +140,7 @@ fn who_withholds_a_delta_or_feigns_a_divergence_is_named_and_the_model_is_made()
     cluster.add_workers(&["0.3"; 4]);
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     for (worker, delta) in [(2, None), (3, Some(delta::diverged(3)))] {
-        Machine::taken_over(&mut cluster, worker).serve(&runtime, Spoiler { delta });
+        Machine::take_over(&mut cluster, worker).serve(&runtime, Spoiler { delta });
     }
     let train = "train --data counting.jsonl --layers 1 --width 32 --steps 80 --machines 4 --rounds 2 --out counter";
     let receipt = buyer(&cluster, train).unwrap();

@@ -12,7 +12,7 @@ const TASKS_PER_ROUND: usize = 28;
 
 #[test]
 fn shares_follow_a_machine_that_becomes_slower() {
-    let mut cluster = Cluster::found();
+    let mut cluster = Cluster::bootstrap();
     cluster.add_workers(&["0.6", "0.3", "0.3"]);
     // Long beside the moments in which a limited worker computes at full speed.
     let standing = ["drill", "publish", "fgemm", "512,512,512,24,0", "--units", "1000", "--interval-ms", "600"];

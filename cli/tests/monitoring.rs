@@ -3,7 +3,7 @@
 
 use crate::harness::{
     Cluster, PROGRAM, Process,
-    collector::{Collector, word},
+    collector::{Collector, string_attribute},
     minor,
 };
 use serde_json::Value;
@@ -77,7 +77,7 @@ fn jobs_are_traced_through_all_processes_and_counted_once() {
     let folder = tempfile::tempdir().unwrap();
     let mut collector = Collector::start(folder.path());
     let settings = format!("[telemetry]\notlp_endpoint = '{}'\notlp_ca = {:?}\n", collector.endpoint, collector.ca);
-    let mut cluster = Cluster::found_without_measuring_with(&settings);
+    let mut cluster = Cluster::bootstrap_without_measuring_with(&settings);
     cluster.leader();
     all_say(&cluster, "matrixai_jobs{state=\"settled\"}", 0.0);
     let owners = ["ada", "bob", "cleo"];
@@ -117,7 +117,7 @@ fn trains(cluster: &Cluster, collector: &mut Collector) -> Vec<u8> {
     let file = cluster.write_job(3, 20, 3);
     let job = submit(cluster, collector, &["job", "submit", file.to_str().unwrap(), "--key", "buyer.key"]);
     let root = collector.span(&job, "matrixai-coordinator", "job");
-    assert_eq!((word(&root.attributes, "outcome").as_str(), root.parent_span_id.len()), ("settled", 0));
+    assert_eq!((string_attribute(&root.attributes, "outcome").as_str(), root.parent_span_id.len()), ("settled", 0));
     for (service, name) in [
         ("matrixai-cli", "submit"),
         ("matrixai-coordinator", "job.submitted"),
@@ -130,7 +130,7 @@ fn trains(cluster: &Cluster, collector: &mut Collector) -> Vec<u8> {
         assert_eq!(collector.span(&job, service, name).parent_span_id, root.span_id, "{name}");
     }
     let replay = collector.span(&job, "matrixai-worker", "replay");
-    assert!(cluster.workers.iter().any(|worker| worker.text("machine") == word(&replay.attributes, "machine")));
+    assert!(cluster.workers.iter().any(|worker| worker.text("machine") == string_attribute(&replay.attributes, "machine")));
     assert!((root.start_time_unix_nano..root.end_time_unix_nano).contains(&replay.start_time_unix_nano));
 
     all_say(cluster, "matrixai_jobs{state=\"settled\"}", 1.0);

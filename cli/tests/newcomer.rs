@@ -84,7 +84,7 @@ fn the_machines_of_up_are_rented_for_containers_and_never_for_programs_on_the_ho
     let folder = home.path().join("project");
     std::fs::create_dir(&folder).unwrap();
     let env = ["XDG_STATE_HOME", "XDG_CACHE_HOME"].map(|name| (name, home.path().display().to_string())).to_vec();
-    let mut renter = Person { account: String::new(), key: home.path().join("renter.key"), folder, env };
+    let mut renter = Person { account: String::new(), key: home.path().join("renter.key"), directory: folder, env };
     let mut command = renter.command(PROGRAM);
     command.args(["up", "--output", "json", "--rounds", "1", "--data", "../up"]);
     let mut up = Up(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
@@ -97,14 +97,14 @@ fn the_machines_of_up_are_rented_for_containers_and_never_for_programs_on_the_ho
 
     renter.env.push(("MATRIXAI_CLUSTER", receipt["cluster"][0].as_str().unwrap().to_owned()));
     renter.env.push(("MATRIXAI_KEY", renter.key.display().to_string()));
-    renter.reads("account new", "");
-    renter.reads("faucet 10", "");
+    renter.stdout_of("account new", "");
+    renter.stdout_of("faucet 10", "");
     let machines = renter.json("market list --all", "");
     for share in receipt["shares"].as_array().unwrap() {
         let machine = machines.as_array().unwrap().iter().find(|machine| machine["id"] == share["machine"]).unwrap();
         assert_eq!(machine["measured"].as_array().unwrap().len(), 4, "{machine}");
     }
-    assert_eq!(renter.types("run --budget 2 --yes -- true", "").status, 1, "nothing runs outside of a container");
-    images::save(&renter.folder.join("image.tar"), &json!({ "Env": ["PATH=/bin"] }));
-    assert_eq!(renter.reads("run --budget 2 --yes --image image.tar -- echo rented", ""), "rented\n");
+    assert_eq!(renter.run("run --budget 2 --yes -- true", "").status, 1, "nothing runs outside of a container");
+    images::save(&renter.directory.join("image.tar"), &json!({ "Env": ["PATH=/bin"] }));
+    assert_eq!(renter.stdout_of("run --budget 2 --yes --image image.tar -- echo rented", ""), "rented\n");
 }

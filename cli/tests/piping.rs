@@ -25,7 +25,7 @@ fn shell(me: &Person, script: &str) -> (String, String) {
 
 #[test]
 fn input_links_and_empty_folders_travel() {
-    let mut cluster = Cluster::found_without_measuring();
+    let mut cluster = Cluster::bootstrap_without_measuring();
     let mut me = Person::new(&cluster, "me");
     // The client knows one follower, and the worker has its session with the other.
     let (leader, addresses) = (cluster.leader(), cluster.addresses());
@@ -62,7 +62,7 @@ fn pipes_reach_a_single_task(me: &Person) {
 
 fn large_input_arrives_whole_in_every_attempt(me: &Person) {
     let input: Vec<u8> = (0..6u32 << 20).map(|at| (at.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
-    fs::write(me.folder.join("large"), &input).unwrap();
+    fs::write(me.directory.join("large"), &input).unwrap();
     let script = "cat large | matrixai run --retries 1 -- sh -c 'test $MATRIXAI_ATTEMPT = 2 && exec sha256sum; head -c 700000 > /dev/null; false'";
     assert_eq!(shell(me, script).0, format!("{}  -\n", hex::encode(sha256(&[&input]))));
 
@@ -92,22 +92,22 @@ fn an_interrupted_input_is_no_success(cluster: &Cluster, me: &Person) {
 
 fn links_and_empty_folders_go_and_come_back(me: &Person) {
     me.write("data/base", "read through a link\n");
-    fs::create_dir(me.folder.join("data/empty")).unwrap();
-    symlink("base", me.folder.join("data/link")).unwrap();
-    symlink("..", me.folder.join("data/up")).unwrap();
+    fs::create_dir(me.directory.join("data/empty")).unwrap();
+    symlink("base", me.directory.join("data/link")).unwrap();
+    symlink("..", me.directory.join("data/up")).unwrap();
     let script = "test -d data/empty && test -L data/link && cat data/link && mkdir -p out/empty && cd out && echo true > tool && \
         chmod +x tool && ln -s $PWD/tool latest && ln -s /etc outside";
-    let ran = me.types("run --name maker --input data --keep out -- sh -c", script);
+    let ran = me.run("run --name maker --input data --keep out -- sh -c", script);
     assert_eq!((ran.status, ran.stdout.as_str()), (0, "read through a link\n"), "{ran:?}");
     assert!(ran.stderr.contains("not sent: data/up (a link that leads out"), "{ran:?}");
 
-    let fetched = me.types("fetch maker -o got", "");
+    let fetched = me.run("fetch maker -o got", "");
     assert!(fetched.status == 0 && fetched.stderr.contains("out/outside (it is a link that leads out"), "{fetched:?}");
-    let out = me.folder.join("got/out");
+    let out = me.directory.join("got/out");
     assert_eq!(fs::read_link(out.join("latest")).unwrap(), Path::new("tool"));
     assert!(out.join("empty").is_dir() && !out.join("outside").is_symlink());
     assert_ne!(fs::metadata(out.join("tool")).unwrap().permissions().mode() & 0o100, 0);
-    assert_eq!(me.reads("run --files-of maker -- sh -c", "test -d out/empty && cat out/latest"), "true\n");
+    assert_eq!(me.stdout_of("run --files-of maker -- sh -c", "test -d out/empty && cat out/latest"), "true\n");
 }
 
 /// The pipe stays open throughout, and is silent when the task starts and when it ends.

@@ -13,7 +13,7 @@ const SECRET: &str = "hf_0123456789";
 
 #[test]
 fn a_stranger_sees_nothing_until_he_is_named() {
-    let mut cluster = Cluster::found_without_measuring();
+    let mut cluster = Cluster::bootstrap_without_measuring();
     let (mut me, stranger) = (Person::new(&cluster, "me"), Person::new(&cluster, "stranger"));
     // Of two machines the first gives a task back that fails, and tells the ledger why.
     let data = [(); 2].map(|()| me.add_worker(&mut cluster, "programs = 'owner'\n"));
@@ -32,13 +32,13 @@ fn a_stranger_sees_nothing_until_he_is_named() {
     me.write("lines", "confidential line\n");
     let script = "cat confidential/rows; echo $NOTE {line} $TOKEN; echo ${#TOKEN} > confidential.out; echo confidential error >&2; exit 3";
     let options = "run --env NOTE=confidential --secret TOKEN --input confidential --each-line lines --keep confidential.out -- sh -c";
-    let ended = me.types(options, script);
+    let ended = me.run(options, script);
     let written = "confidential rows\nconfidential confidential line ***\n";
     assert_eq!((ended.status, ended.stdout.as_str()), (3, written), "{ended:?}");
     let job = me.json("job list --mine", "")[0]["job"].as_str().unwrap().to_owned();
     for verb in ["job status", "job watch"] {
         assert!(
-            me.types(&format!("--output json {verb}"), &job).stdout.contains("$NOTE"),
+            me.run(&format!("--output json {verb}"), &job).stdout.contains("$NOTE"),
             "its owner reads the command by {verb}"
         );
     }
@@ -55,28 +55,28 @@ fn a_stranger_sees_nothing_until_he_is_named() {
         "job verify",
     ];
     for (verb, output) in verbs.into_iter().flat_map(|verb| [(verb, "table"), (verb, "json")]) {
-        let seen = stranger.types(&format!("--output {output} {verb}"), &job);
+        let seen = stranger.run(&format!("--output {output} {verb}"), &job);
         assert!(!format!("{seen:?}").contains(MINE), "{verb}: {seen:?}");
     }
-    assert!(stranger.types("job output", &job).stderr.contains("private"));
-    stranger.reads("audit export --out audit", "");
-    assert!(!files_with(&stranger.folder, &job).is_empty(), "the audit has the job");
-    assert_eq!(files_with(&stranger.folder, MINE), [""; 0]);
+    assert!(stranger.run("job output", &job).stderr.contains("private"));
+    stranger.stdout_of("audit export --out audit", "");
+    assert!(!files_with(&stranger.directory, &job).is_empty(), "the audit has the job");
+    assert_eq!(files_with(&stranger.directory, MINE), [""; 0]);
     // Coordinators hold the secret's artifact, and nothing else has it.
     let with_secret = files_with(cluster.home.path(), SECRET);
     assert!(!with_secret.is_empty() && with_secret.iter().all(|file| file.contains("/artifacts/")), "{with_secret:?}");
     assert!(data.iter().all(|data| files_with(data, SECRET).is_empty()));
 
-    me.reads(&format!("job share {job}"), &stranger.account);
-    assert_eq!(stranger.reads("job output", &job), written);
-    stranger.reads("job fetch -o got", &job);
+    me.stdout_of(&format!("job share {job}"), &stranger.account);
+    assert_eq!(stranger.stdout_of("job output", &job), written);
+    stranger.stdout_of("job fetch -o got", &job);
     assert_eq!(
-        fs::read_to_string(stranger.folder.join("got/confidential.out")).unwrap(),
+        fs::read_to_string(stranger.directory.join("got/confidential.out")).unwrap(),
         format!("{}\n", SECRET.len())
     );
-    me.reads(&format!("job share --end {job}"), &stranger.account);
-    assert_ne!(stranger.types("job output", &job).status, 0);
+    me.stdout_of(&format!("job share --end {job}"), &stranger.account);
+    assert_ne!(stranger.run("job output", &job).status, 0);
 
     let shown = me.json("run --public --secret TOKEN -- sh -c", "echo for all $TOKEN");
-    assert_eq!(stranger.reads("job output", shown["job"].as_str().unwrap()), "for all ***\n");
+    assert_eq!(stranger.stdout_of("job output", shown["job"].as_str().unwrap()), "for all ***\n");
 }

@@ -7,7 +7,7 @@ use crate::{
     harness::{
         Cluster,
         client::Client,
-        machine::{Habit, Machine, SALT},
+        machine::{Behaviour, Machine, SALT},
     },
 };
 use matrixai_kernels::{Chosen, Compute as _, Unpaced};
@@ -43,8 +43,8 @@ impl Forger {
     }
 }
 
-impl Habit for Forger {
-    async fn says(&self, machine: &Machine, task: Task) -> Option<Kind> {
+impl Behaviour for Forger {
+    async fn respond(&self, machine: &Machine, task: Task) -> Option<Kind> {
         Some(match task {
             Task::Drill(drill) => {
                 let (workload, seed) =
@@ -72,7 +72,7 @@ impl Habit for Forger {
 
 #[test]
 fn a_projects_program_is_drilled_for_its_money() {
-    let mut cluster = Cluster::found();
+    let mut cluster = Cluster::bootstrap();
     cluster.add_workers(&["0.5", "0.5", "0.5"]);
     cluster.run(&["account", "new", "--key", PROJECT]);
     cluster.run(&["faucet", "100", "--key", PROJECT]);
@@ -120,14 +120,14 @@ fn a_projects_program_is_drilled_for_its_money() {
         somebody.open(1_000_000_000).await;
         let action = Some(AdminAction { kind: Some(admin_action::Kind::PublishCampaign(campaign)) });
         let expires_ms = cluster.status(0)["now_ms"].as_u64().unwrap() + 3_600_000;
-        somebody.done(vec![Kind::Propose(Propose { action, expires_ms })]).await.outcomes[0].id.clone()
+        somebody.execute(vec![Kind::Propose(Propose { action, expires_ms })]).await.outcomes[0].id.clone()
     });
     let refused = cluster.attempt(&["admin", "approve", &hex::encode(proposal), "--key", "operator.key"]);
     let (_, why) = refused.unwrap_err();
     assert!(why.contains("a row takes 8879000 steps in 1 pages of memory, and the campaign says 17758000"), "{why}");
 
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    Machine::taken_over(&mut cluster, 2).serve(&runtime, Forger { kernels: Chosen::new(1), digests: Mutex::default() });
+    Machine::take_over(&mut cluster, 2).serve(&runtime, Forger { kernels: Chosen::new(1), digests: Mutex::default() });
     let forger = cluster.workers[2].text("machine");
     cluster.until("the machine is back", |cluster| status(cluster, &forger) != "offline");
     let publish = ["drill", "publish", "program", ROWS, "--program", file, "--key", "operator.key"];

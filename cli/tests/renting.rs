@@ -25,7 +25,7 @@ const GRACE_MS: u64 = 60_000;
 
 #[test]
 fn every_end_happens_with_real_workers() {
-    let mut cluster = Cluster::found_disputable(&DISPUTE_S.to_string());
+    let mut cluster = Cluster::bootstrap_with_dispute_period(&DISPUTE_S.to_string());
     cluster.add_workers(&["0.3", "0.3", "0.3"]);
     for key in [BUYER, RIVAL] {
         cluster.run(&["account", "new", "--key", key]);
@@ -63,7 +63,7 @@ fn outbid(cluster: &Cluster) -> (String, String) {
 /// Whoever was taken the machine had his notice, paid for it, and has the rest back; then it was the next one's.
 fn after_the_notice(cluster: &Cluster, first: &str, next: &str) {
     let agreed = agreement(cluster, first, "it is there", |row| !row.is_null());
-    cluster.hear("agreement.closed", agreed["agreement"].as_str().unwrap());
+    cluster.wait_for_event("agreement.closed", agreed["agreement"].as_str().unwrap());
     let first = closed(cluster, first);
     assert_eq!((&first["closed"], &first["fault"]), (&"interrupted".into(), &"nobody".into()), "{first}");
     let [online, started, over] = ["online_ms", "started_ms", "closed_ms"].map(|field| first[field].as_u64().unwrap());
@@ -132,7 +132,7 @@ fn never_started(cluster: &Cluster) {
 /// The machine has a worker again, one that lies about a drilling unit while it is rented.
 fn proof_rejected(cluster: &mut Cluster) {
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    Machine::taken_over(cluster, 2).serve(&runtime, Liar { model: Vec::new() });
+    Machine::take_over(cluster, 2).serve(&runtime, Liar { model: Vec::new() });
     let machine = cluster.workers[2].text("machine");
     cluster.run(&["offer", "make", &machine, "--price", "0.7", "--key", "trainer-3.key"]);
     let lies = rent(cluster, &["--where", &format!("machine == \"{machine}\""), "--for", "600s"]);

@@ -87,7 +87,7 @@ fn open_many(client: &Client) -> Vec<u8> {
                 last = random::<20>().unwrap().to_vec();
                 Kind::Transfer(Transfer { to: last.clone(), amount: "1".to_owned(), memo: String::new(), open: true })
             };
-            client.done((0..OPENED_AT_ONCE).map(open).collect()).await;
+            client.execute((0..OPENED_AT_ONCE).map(open).collect()).await;
         }
     });
     last
@@ -104,7 +104,7 @@ fn files(folder: &Path, ending: &str) -> Vec<(PathBuf, u64)> {
 #[test]
 fn a_member_behind_a_cut_log_fetches_the_state_and_goes_on_where_it_was_killed() {
     let width = Arc::new(Width::default());
-    let mut cluster = Cluster::found_behind("[snapshots]\ntail_entries = 10\n", |address| door(address, &width));
+    let mut cluster = Cluster::bootstrap_behind_proxy("[snapshots]\ntail_entries = 10\n", |address| door(address, &width));
     let away = (cluster.leader() + 1) % 3;
     let others: Vec<usize> = (0..3).filter(|place| *place != away).collect();
     let folder = |place: usize| cluster.home.path().join(format!("coordinator-{}", place + 1));

@@ -142,7 +142,7 @@ pub fn run(config: Config) -> Result<(), Error> {
     let (stop, stopping) = watch::channel(false);
     let (ready, is_ready) = oneshot::channel();
     let level = config.log.level.clone();
-    let collector = Collector::named(&config.telemetry.otlp_endpoint, &config.telemetry.otlp_ca);
+    let collector = Collector::configured(&config.telemetry.otlp_endpoint, &config.telemetry.otlp_ca);
     on_system(async move {
         let telemetry = Telemetry::start(&level, collector.as_ref(), &config.data)?;
         let signals = tokio::spawn(watch_signals(stop)?);

@@ -12,7 +12,7 @@ use matrixai_proto::{
     v1::{self, assignment::Task as Wire, command::Kind},
 };
 use matrixai_protocol::{
-    array::{ArrayError, Custody, Program, within},
+    array::{ArrayError, Custody, Program, is_contained_path},
     blocks::own_workload,
     drilling::{Workload, WorkloadError},
     spec::{SpecError, TrainingSpec},
@@ -169,7 +169,7 @@ fn array_task(wire: v1::ArrayTask) -> Result<Array, BadAssignment> {
     let checkpoint = checkpoint(&wanted.checkpoint, &wire.checkpoints)?;
     let program = Program::try_from(wanted)?;
     program.validate()?;
-    if wire.first >= wire.end || wire.end > spec.blocks().count() {
+    if wire.first >= wire.end || wire.end > spec.chunks().count() {
         return Err(BadAssignment::Range("a block"));
     }
     let (job, owner) = (bytes("job", &wire.job)?, bytes("owner", &wire.owner)?);
@@ -210,7 +210,7 @@ fn checkpoint(folder: &str, sets: &[v1::TaskCheckpoint]) -> Result<Option<Checkp
     if folder.is_empty() {
         return Ok(None);
     }
-    if !within(folder) {
+    if !is_contained_path(folder) {
         return Err(ArrayError::Path { path: folder.to_owned() }.into());
     }
     let sets = sets.iter().map(|set| Ok((set.task, bytes("manifest", &set.manifest)?)));

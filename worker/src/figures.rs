@@ -1,6 +1,6 @@
 //! What a worker counts while it works, whether anybody asks or not: its sessions, and its assignments by kind.
 
-use matrixai_telemetry::Sheet;
+use matrixai_telemetry::MetricsPage;
 use std::{
     collections::BTreeMap,
     sync::{Mutex, MutexGuard, PoisonError},
@@ -47,17 +47,17 @@ impl Figures {
         *counts.ended.entry([kind, outcome]).or_default() += 1.0;
     }
 
-    pub(crate) fn write(&self, sheet: &mut Sheet) {
+    pub(crate) fn write(&self, sheet: &mut MetricsPage) {
         let counts = self.counts();
         let by_kind = |of: &BTreeMap<&str, f64>| KINDS.map(|kind| (kind, of.get(kind).copied().unwrap_or(0.0)));
-        sheet.one("matrixai_worker_connected", "1 while it has a session with a coordinator", counts.connected.into());
-        sheet.one("matrixai_worker_sessions_total", "Sessions that began", counts.sessions);
-        sheet.by("matrixai_worker_assignments", "Assignments that run now", "kind", by_kind(&counts.running));
+        sheet.add("matrixai_worker_connected", "1 while it has a session with a coordinator", counts.connected.into());
+        sheet.add("matrixai_worker_sessions_total", "Sessions that began", counts.sessions);
+        sheet.add_labelled("matrixai_worker_assignments", "Assignments that run now", "kind", by_kind(&counts.running));
         let help = "Time that assignments took, counted at their ends";
-        sheet.by("matrixai_worker_busy_seconds_total", help, "kind", by_kind(&counts.busy_s));
+        sheet.add_labelled("matrixai_worker_busy_seconds_total", help, "kind", by_kind(&counts.busy_s));
         let all = KINDS.into_iter().flat_map(|kind| OUTCOMES.map(|outcome| [kind, outcome]));
         let ended = all.map(|labels| (labels, counts.ended.get(&labels).copied().unwrap_or(0.0)));
-        sheet.by_two("matrixai_worker_assignments_ended_total", "Assignments that ended", ["kind", "outcome"], ended);
+        sheet.add_with_two_labels("matrixai_worker_assignments_ended_total", "Assignments that ended", ["kind", "outcome"], ended);
     }
 
     fn counts(&self) -> MutexGuard<'_, Counts> {

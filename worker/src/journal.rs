@@ -10,7 +10,7 @@ use crate::agent::Report;
 use crate::identity::IdentityError;
 use matrixai_protocol::{
     Hash,
-    blocks::{BlockHeader, DOUBLES_COUNT_MS},
+    blocks::{BlockHeader, EQUIVOCATION_WINDOW_MS},
 };
 use std::{
     fs::{self, File},
@@ -188,7 +188,7 @@ impl Journal {
             (&self.commitments, COMMITMENTS_KEPT_MS),
             (&self.traces, TRACES_KEPT_MS),
             (&self.reports, REPORTS_KEPT_MS),
-            (&self.blocks, 2 * DOUBLES_COUNT_MS),
+            (&self.blocks, 2 * EQUIVOCATION_WINDOW_MS),
         ] {
             for row in tree {
                 let (key, value) = row.map_err(failed("read from"))?;

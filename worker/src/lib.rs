@@ -186,7 +186,7 @@ pub fn run(config: Config) -> Result<(), Error> {
     });
     system.block_on(async {
         let stop = signals()?;
-        let collector = Collector::named(&config.telemetry.otlp_endpoint, &config.telemetry.otlp_ca);
+        let collector = Collector::configured(&config.telemetry.otlp_endpoint, &config.telemetry.otlp_ca);
         let traces = collector.map(|to| Traces::start(&to, "matrixai-worker", Some(&config.data))).transpose()?;
         let served = serve(config, say_ready, stop).await;
         if let Some(traces) = traces {

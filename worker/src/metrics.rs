@@ -13,7 +13,7 @@ use crate::{
     run::Env,
 };
 use earnings::Earnings;
-use matrixai_telemetry::{MetricsServer, PemFiles, ServeError, Sheet};
+use matrixai_telemetry::{MetricsServer, PemFiles, ServeError, MetricsPage};
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -93,10 +93,10 @@ impl Sources {
             Standing::Paused { .. } => "paused",
         };
         let standings = ["works", "drains", "paused"].map(|standing| (standing, f64::from(standing == now)));
-        sheet.by("matrixai_worker_standing", "1 for what its owner and its settings let it do", "standing", standings);
+        sheet.add_labelled("matrixai_worker_standing", "1 for what its owner and its settings let it do", "standing", standings);
         let free = env.workplace.room_left().cores;
         let cores = [("free", free.into()), ("taken", joined.cores.saturating_sub(free).into())];
-        sheet.by("matrixai_worker_task_cores", "Cores for programs, by whether a task has them", "state", cores);
+        sheet.add_labelled("matrixai_worker_task_cores", "Cores for programs, by whether a task has them", "state", cores);
         let machine = machine_id(env.sealer.cluster_id(), &env.machine_key);
         let coordinator = env.coordinators.around().into_iter().next().filter(|_| self.figures.is_connected());
         drop(env);
@@ -110,14 +110,14 @@ impl Sources {
 }
 
 /// Reads files.
-fn of_machine(data: &Path) -> Sheet {
-    let mut sheet = Sheet::of_process("worker", data);
+fn of_machine(data: &Path) -> MetricsPage {
+    let mut sheet = MetricsPage::for_process("worker", data);
     let loads = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let load = loads.split(' ').next().and_then(|load| load.parse().ok()).unwrap_or(f64::NAN);
-    sheet.one("matrixai_worker_load", "Load average of the whole machine over a minute", load);
-    sheet.one("matrixai_worker_cores", "Cores of the machine", hardware::cores().into());
-    sheet.one("matrixai_worker_memory_free_bytes", "Memory that could be filled now", hardware::free_bytes() as f64);
+    sheet.add("matrixai_worker_load", "Load average of the whole machine over a minute", load);
+    sheet.add("matrixai_worker_cores", "Cores of the machine", hardware::cores().into());
+    sheet.add("matrixai_worker_memory_free_bytes", "Memory that could be filled now", hardware::free_bytes() as f64);
     let celsius = rest::celsius().map_or(f64::NAN, f64::from);
-    sheet.one("matrixai_worker_temperature_celsius", "Hottest sensor of the processor, NaN without any", celsius);
+    sheet.add("matrixai_worker_temperature_celsius", "Hottest sensor of the processor, NaN without any", celsius);
     sheet
 }

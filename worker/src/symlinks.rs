@@ -4,7 +4,7 @@
 //! folders. If none of those parents is itself a link, such a target cannot leave the folder tree. Senders convert links to this form, and
 //! receivers accept no other.
 
-use matrixai_protocol::array::within;
+use matrixai_protocol::array::is_contained_path;
 use std::{
     fs, io,
     path::{Component, Path, PathBuf},
@@ -37,7 +37,7 @@ pub fn portable_target(root: &Path, path: &str) -> io::Result<Option<String>> {
 
 /// The path, relative to the root, that the link at `path` names; empty for the root itself. `None` if the target is not portable.
 pub fn destination_of(path: &str, target: &str) -> Option<String> {
-    if !within(path) || target.is_empty() {
+    if !is_contained_path(path) || target.is_empty() {
         return None;
     }
     let mut names: Vec<&str> = path.split('/').collect();
@@ -48,10 +48,10 @@ pub fn destination_of(path: &str, target: &str) -> Option<String> {
             names.pop()?;
         }
         for part in parts {
-            names.push(within(part).then_some(part)?);
+            names.push(is_contained_path(part).then_some(part)?);
         }
     }
-    Some(names.join("/")).filter(|destination| destination.is_empty() || within(destination))
+    Some(names.join("/")).filter(|destination| destination.is_empty() || is_contained_path(destination))
 }
 
 /// An absolute path without `.` and `..`, by its text alone.

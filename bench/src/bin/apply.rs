@@ -1,13 +1,8 @@
-//! How fast one core applies the log: transfers, and transfers in two phases, one and 256 to an envelope; the ledger's core
-//! alone; and how the cost grows with the accounts.
+//! Measures how fast one core applies the log, and how the cost grows with the number of accounts. The benchmark covers plain and two-phase transfers, with 1 and 256 commands per envelope, and the ledger core alone.
 //!
-//! `cargo run --release -p matrixai-bench --bin apply [-- --accounts 1000000 --rounds 9]`. Rounds of the three sizes
-//! alternate, so that whatever else the machine does disturbs all alike; a figure is the median of its rounds, in CPU time
-//! of the applying thread. Making the entries is not counted, dropping what apply returns is.
+//! Run `cargo run --release -p matrixai-bench --bin apply [-- --accounts 1000000 --rounds 9]`. Rounds of the three sizes are interleaved, so that background load affects all of them equally. Each result is the median over the rounds of the applying thread's CPU time, which excludes building the entries and includes dropping the results.
 //!
-//! What limits it: accounts are drawn uniformly, the worst case for caches, and without huge pages address translation takes as
-//! long as the memory access. Batches mostly spend their time parsing, hashing and recording outcomes; single envelopes also need
-//! an index insertion each. Keep the prefetch loops bare: extra work there made batches a third slower.
+//! Accounts are sampled uniformly, which is the worst case for caches, and without huge pages address translation takes as long as the memory access. Batches spend most of their time parsing, hashing and recording outcomes, and single envelopes also need an index insertion each. Keep the prefetch loops minimal, because extra work there made batches a third slower.
 #![allow(clippy::print_stdout)]
 
 use matrixai_bench::{
@@ -17,28 +12,28 @@ use matrixai_bench::{
 use matrixai_state::{measure, money::Money};
 use serde_json::json;
 
-/// As in the product's binary: how memory lies decides much of what is measured here.
+/// The benchmark uses the product's allocator, because memory layout strongly affects the results.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Transfers of one entry.
+/// The number of transfers in a log entry.
 const PER_ENTRY: usize = 1_024;
-/// Transfers of a batched envelope.
+/// The number of transfers in a batched envelope.
 const BATCH: usize = 256;
-/// Entries of a round.
+/// The number of log entries in a round.
 const ENTRIES: usize = 200;
-/// Ledger time between entries, ms: as many envelopes are remembered as arrive in an envelope's life.
+/// The ledger time between entries in milliseconds, which determines how many envelopes the deduplication window holds.
 const ADVANCE_MS: u64 = 60;
 
 fn main() {
-    let argument = |name: &str, otherwise: usize| {
+    let argument = |name: &str, default: usize| {
         let mut words = std::env::args().skip_while(|word| word != name);
-        words.nth(1).map_or(otherwise, |word| word.parse().unwrap_or_else(|_| panic!("{name} wants a number")))
+        words.nth(1).map_or(default, |word| word.parse().unwrap_or_else(|_| panic!("{name} needs a number")))
     };
     let (accounts, rounds) = (argument("--accounts", 1_000_000), argument("--rounds", 9));
     let sizes = [accounts / 100, accounts / 10, accounts];
     let mut populations: Vec<Population> = sizes.iter().map(|size| Population::new(*size)).collect();
-    // Idempotency is on: fill every window before the clock starts.
+    // Fill every deduplication window before timing starts, so that the benchmark measures the steady state.
     let filling = usize::try_from(LIFE_MS / ADVANCE_MS).unwrap_or(usize::MAX);
     for population in &mut populations {
         for _ in 0..filling {
@@ -69,9 +64,9 @@ fn main() {
             core.push(core_ns(population));
         }
     }
-    let figures = |rounds: Vec<Vec<f64>>| -> Vec<f64> { rounds.into_iter().map(median).collect() };
-    let (single, batched, core) = (figures(single), figures(batched), figures(core));
-    let (two_phase, two_phase_batched) = (figures(two_phase), figures(two_phase_batched));
+    let medians = |rounds: Vec<Vec<f64>>| -> Vec<f64> { rounds.into_iter().map(median).collect() };
+    let (single, batched, core) = (medians(single), medians(batched), medians(core));
+    let (two_phase, two_phase_batched) = (medians(two_phase), medians(two_phase_batched));
     let growth = |ns: &[f64]| json!({ "ns_per_command": ns, "growth": ns[ns.len() - 1] / ns[0] });
     println!(
         "{}",
@@ -96,13 +91,13 @@ fn main() {
     );
 }
 
-/// Entries of first and second phases: `make` is told the share of an entry (1 or 0) that holds, and posts what is open.
+/// Builds entries of two-phase transfers. `make` posts the open holds and creates new ones if its first argument is 1, which it is for all but the last entry.
 fn two_phases(mut make: impl FnMut(usize, &mut Vec<Posting>) -> Vec<u8>) -> Vec<Vec<u8>> {
     let mut open = Vec::new();
     (0..=ENTRIES).map(|entry| make(usize::from(entry < ENTRIES), &mut open)).collect()
 }
 
-/// Transfers by the ledger's core alone; CPU nanoseconds each.
+/// Returns the CPU time per transfer in nanoseconds when only the ledger core is used.
 fn core_ns(population: &mut Population) -> f64 {
     let amount = Money::minor(100).expect("it is a small amount");
     let pairs: Vec<_> = (0..PER_ENTRY * ENTRIES).map(|_| population.pair()).collect();
@@ -116,7 +111,7 @@ fn core_ns(population: &mut Population) -> f64 {
     from.cpu_ns() as f64 / transfers.len() as f64
 }
 
-/// Applies the entries; CPU nanoseconds a command.
+/// Applies the entries and returns the CPU time per command in nanoseconds.
 fn ns_per_command(population: &mut Population, entries: Vec<Vec<u8>>) -> f64 {
     let from = Moment::now();
     let commands: usize = entries.iter().map(|entry| population.apply(entry)).sum();

@@ -1,10 +1,6 @@
-//! What the archive costs and how fast an audit is: signed transfers in a log, sealed into segments on a disk, then audited
-//! from genesis.
+//! Measures the size of the log archive and the speed of an audit. The benchmark writes signed transfers to archive files on disk and then audits them from the genesis.
 //!
-//! `cargo run --release -p matrixai-bench --bin archive -- [--commands N] [--batch B] [--entry E] [--accounts A]`: N transfers
-//! (200,000), B to an envelope and a signature (1), E envelopes to a log entry (64), between A accounts (1,000). With one
-//! command to an envelope the envelope has 256 bytes. Prints one JSON object on its last line; bytes are per million
-//! commands, `deflate` is what the first MiB of the first segment would shrink to.
+//! Run `cargo run --release -p matrixai-bench --bin archive -- [--commands N] [--batch B] [--entry E] [--accounts A]` for N transfers (200,000) between A accounts (1,000), with B commands per signed envelope (1) and E envelopes per log entry (64). An envelope with a single command has 256 bytes. The last line of output is a JSON object, in which sizes are bytes per million commands and `deflate` is the compression ratio of the first MiB of the first archive file.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 use flate2::{Compression, write::DeflateEncoder};
@@ -22,9 +18,9 @@ use prost::Message as _;
 use std::{error::Error, io::Write as _, path::Path, sync::Arc, time::Instant};
 
 const START_MS: u64 = 1_900_000_000_000;
-/// Entries of a segment: an epoch of some seconds.
+/// The number of log entries in an archive file, which corresponds to an epoch of a few seconds.
 const SEGMENT_ENTRIES: u64 = 1_000;
-/// Bytes of an envelope with one transfer.
+/// The size of an envelope with one transfer, in bytes.
 const UNARY_BYTES: usize = 256;
 
 struct Options {
@@ -38,8 +34,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let options = options()?;
     let genesis = genesis()?;
     let cluster = cluster_id(&genesis);
-    let folder = tempfile::tempdir()?;
-    let mut writer = Writer::new(folder.path(), cluster)?;
+    let directory = tempfile::tempdir()?;
+    let mut writer = Writer::new(directory.path(), cluster)?;
     let signers = (0..options.accounts).map(signer).collect::<Result<Vec<_>, _>>()?;
     for few in signers.chunks(256) {
         writer.commit(few.iter().map(|signer| opening(signer, cluster)).collect())?;
@@ -67,7 +63,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let seal_s = writer.seal_s;
 
     let started = Instant::now();
-    let (shelf, broken) = Shelf::inspect(Arc::new(OsFiles), folder.path(), cluster)?;
+    let (shelf, broken) = Shelf::inspect(Arc::new(OsFiles), directory.path(), cluster)?;
     let deflated = deflated(&shelf)?;
     let auditor = Auditor::genesis(&genesis)?;
     let verdict = run(auditor, source::segments(&shelf, Head::genesis(cluster), broken), |progress| {
@@ -104,7 +100,7 @@ fn options() -> Result<Options, Box<dyn Error>> {
     Ok(options)
 }
 
-/// The log's writer, and its archive.
+/// Generates log entries and appends them to an archive.
 struct Writer {
     archive: Archive,
     index: u64,
@@ -114,8 +110,8 @@ struct Writer {
 }
 
 impl Writer {
-    fn new(folder: &Path, cluster: [u8; 32]) -> Result<Self, Box<dyn Error>> {
-        let archive = Archive::open(Arc::new(OsFiles), folder, cluster)?;
+    fn new(directory: &Path, cluster: [u8; 32]) -> Result<Self, Box<dyn Error>> {
+        let archive = Archive::open(Arc::new(OsFiles), directory, cluster)?;
         Ok(Self { archive, index: 0, epoch: 1, log_bytes: 0, seal_s: 0.0 })
     }
 
@@ -134,7 +130,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Seals what is open with a leader's empty entry.
+    /// Seals the open archive file by appending an empty entry, as a leader would.
     fn close(&mut self) -> Result<(), Box<dyn Error>> {
         self.index += 1;
         self.archive.closed(self.epoch, self.index);
@@ -180,7 +176,7 @@ fn opening(signer: &Signer, cluster: [u8; 32]) -> Vec<u8> {
     seal(signer, cluster, u64::MAX, kinds)
 }
 
-/// An envelope of `count` transfers, the `made`th of the log and those after it.
+/// Builds an envelope with `count` transfers, starting with transfer number `made`.
 fn transfers(signers: &[Signer], cluster: [u8; 32], made: u64, count: u64) -> Vec<u8> {
     let number = usize::try_from(made / count.max(1)).unwrap_or(0);
     let from = &signers[number % signers.len()];
@@ -201,7 +197,7 @@ fn seal(signer: &Signer, cluster: [u8; 32], number: u64, kinds: Vec<Kind>) -> Ve
     signer.seal(cluster, COMMANDS, id, START_MS + 500_000, payload).encode_to_vec()
 }
 
-/// What is left of the first segment's first MiB under deflate at its default level, as a part of it.
+/// Returns the compression ratio of the first MiB of the first archive file under deflate at its default level.
 fn deflated(shelf: &Shelf) -> Result<f64, Box<dyn Error>> {
     let Some((first, _)) = shelf.ends() else { return Ok(1.0) };
     let Some(piece) = shelf.bytes(&first).next() else { return Ok(1.0) };

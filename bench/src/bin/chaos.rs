@@ -1,26 +1,22 @@
-//! Breaks three real coordinators under client load: kill -9 of the leader and of all, SIGSTOP, cuts through proxies, a full
-//! disk, and checks at the end that nothing acknowledged was lost, nothing was done twice, and every client saw one order.
+//! Injects faults into three real coordinators under client load: kill -9 of the leader and of all nodes, SIGSTOP, network partitions through proxies, and a full disk. At the end it checks that no acknowledged command was lost or applied twice, and that all clients observed a single order.
 //!
-//! `cargo run --release -p matrixai-bench --bin chaos -- --kills 50` prints one JSON object on its last line; status 0
-//! only when everything held. With `--upgrade-from PROGRAM` the cluster is that program's first, and its coordinators get this one's, one
-//! after the other, before anything is broken.
+//! `cargo run --release -p matrixai-bench --bin chaos -- --kills 50` prints a JSON object on its last line and exits with status 0 only if all checks pass. With `--upgrade-from PROGRAM`, the cluster is bootstrapped with that binary and receives a rolling upgrade before any fault is injected.
 //!
-//! A pause is timed from the fault to another coordinator's next acknowledgement, as seen by 64 clients. Their history must be
-//! linearizable and match the exported log. Without loop devices, `full_disk` is reported as skipped.
+//! Downtime is measured from the fault to the next acknowledgement by another coordinator, as seen by 64 clients. The clients' history must be linearizable and match the exported log. Without loop devices, `full_disk` is reported as skipped.
 
 use clap::Parser;
 use matrixai_bench::{
     Result,
     chaos::{
         Journal,
-        check::judge,
-        clients::{self, Field, SINKS},
+        check::check_journal,
+        clients::{self, SharedClientState, SINKS},
         windows::search_all,
     },
-    cluster::{self, Cluster},
+    cluster::{self, LocalCluster},
     disk::Disk,
-    doing,
-    drive::{self, Pace},
+    with_context,
+    drive::{self, LoadMode},
     measure::{Latencies, rounded},
     people::People,
     proxy::{Cuts, Proxies},
@@ -41,43 +37,42 @@ use std::{
 };
 use tokio::{sync::watch, time::timeout};
 
-/// Longest that a cluster may take to answer again after any single fault.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// Acknowledged commands between two kills, at least.
+/// The maximum time that the cluster may take to respond again after a single fault.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The minimum number of acknowledged commands between two kills.
 const ACKED_PER_KILL: u64 = 100;
-/// How far a coordinator's applied index may be behind when the next fault comes.
-const BEHIND_MAX: u64 = 50;
-/// How long a paused or cut leader stays so after others have answered.
+/// The maximum number of entries by which a coordinator may lag when the next fault is injected.
+const LAG_MAX: u64 = 50;
+/// The time for which a leader stays paused or partitioned after another coordinator has responded.
 const LINGER: Duration = Duration::from_millis(500);
-/// Longest that a leader with a full disk may go on in the room that its log has laid aside (2 MiB).
+/// The maximum time that a leader with a full disk may keep running on its log's preallocated space (2 MiB).
 const FULL_DISK_WAIT: Duration = Duration::from_secs(60);
-/// Time between two looks at a coordinator with a full disk.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// Largest message of an export.
+/// The interval at which a coordinator with a full disk is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The maximum size of a message in a log export, in bytes.
 const EXPORT_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug, Parser)]
 struct Args {
-    /// Kills of the leader. After every fifth comes a pause, after every fifth a cut, after every tenth a kill of all
-    /// three, and in the middle a full disk.
+    /// Number of times to kill the leader. Every fifth kill is followed by a pause, every fifth by a network partition, and every tenth by a kill of all three coordinators. A disk is filled halfway through.
     #[arg(long, default_value_t = 10)]
     kills: u32,
-    /// Clients, each with one call in flight.
+    /// Number of clients, each with one call in flight.
     #[arg(long, default_value_t = 64)]
     clients: usize,
-    /// Commands a second; without it, half of what a closed loop of as many clients reaches.
+    /// Commands per second. The default is half of the closed-loop throughput with the same number of clients.
     #[arg(long)]
     rate: Option<f64>,
-    /// Accounts.
+    /// Number of accounts.
     #[arg(long, default_value_t = 1_024)]
     accounts: usize,
-    /// Keep the coordinators' folders here.
+    /// Directory in which to keep the coordinators' data after the run.
     #[arg(long)]
     home: Option<PathBuf>,
-    /// The `matrixai` of a released version, with which the cluster is founded.
+    /// Bootstrap the cluster with this released `matrixai` binary, then upgrade it.
     #[arg(long)]
     upgrade_from: Option<PathBuf>,
-    /// The program under test, instead of building this workspace's.
+    /// Test this binary instead of building the workspace's.
     #[arg(long)]
     binary: Option<PathBuf>,
 }
@@ -88,18 +83,18 @@ fn main() -> ExitCode {
 
 async fn chaos(args: Args) -> Result<(Value, bool)> {
     let program = cluster::program(args.binary.clone())?;
-    let temporary = tempfile::tempdir().map_err(doing("make a folder"))?;
+    let temporary = tempfile::tempdir().map_err(with_context("create a temporary directory"))?;
     let home = args.home.clone().unwrap_or_else(|| temporary.path().to_owned());
     let mount = |number: usize| Disk::mount(&home.join(format!("coordinator-{number}")));
     let disks: Result<Vec<Disk>> = (1..=3).map(mount).collect();
-    let mut cluster = Cluster::start(args.upgrade_from.as_ref().unwrap_or(&program), 3, Some(home))?;
+    let mut cluster = LocalCluster::start(args.upgrade_from.as_ref().unwrap_or(&program), 3, Some(home))?;
     let targets = cluster.coordinators.iter().map(|one| one.ready.grpc.clone()).collect();
     let proxies = Proxies::start(targets).await?;
     for (coordinator, address) in cluster.coordinators.iter_mut().zip(&proxies.addresses) {
         coordinator.address.clone_from(address);
     }
     proxies.know(cluster.coordinators.iter().map(|one| one.pid()).collect());
-    cluster.found().await?;
+    cluster.bootstrap().await?;
 
     let people = People::new(cluster.cluster_id, args.accounts.max(2 * SINKS))?;
     let leader = cluster.leader().await?;
@@ -109,29 +104,29 @@ async fn chaos(args: Args) -> Result<(Value, bool)> {
     let per_s = args.rate.unwrap_or(saturation / 2.0);
     note(&format!("saturation {saturation:.0}/s with {} clients; the load is {per_s:.0}/s", args.clients));
 
-    let field = Arc::new(Field::new(people, route, ledger_ms));
+    let shared = Arc::new(SharedClientState::new(people, route, ledger_ms));
     let (stop, stopped) = watch::channel(false);
-    let load = tokio::spawn(clients::run(field.clone(), args.clients, per_s, stopped));
-    let mut breaker =
-        Breaker { cluster, proxies, field: field.clone(), faults: Faults::default(), disks, kills: args.kills };
+    let load = tokio::spawn(clients::run(shared.clone(), args.clients, per_s, stopped));
+    let mut injector =
+        FaultInjector { cluster, proxies, shared: shared.clone(), faults: Faults::default(), disks, kills: args.kills };
     if args.upgrade_from.is_some() {
-        breaker.upgrade(&program).await?;
+        injector.upgrade(&program).await?;
     }
-    breaker.all().await?;
+    injector.inject_all().await?;
     stop.send_replace(true);
-    let (journal, refusals) = load.await.map_err(doing("end the clients"))?;
-    let Breaker { cluster, faults, .. } = breaker;
+    let (journal, refusals) = load.await.map_err(with_context("stop the clients"))?;
+    let FaultInjector { cluster, faults, .. } = injector;
 
-    let received = received(&field).await?;
+    let received = received(&shared).await?;
     let log = log(&cluster).await?;
-    let verdict = judge(&journal, &log, &received);
+    let verdict = check_journal(&journal, &log, &received);
     let windows = search_all(&journal, &log);
     let newest = log.last().map_or(0, |(index, _)| *index);
     cluster.applied(newest).await?;
     let roots_equal = cluster.roots_equal(newest).await?;
-    let linearizable = verdict.disorder.is_empty() && windows.disorder.is_empty() && windows.undecided == 0;
-    let good = verdict.good() && linearizable && refusals.is_empty() && roots_equal;
-    for sentence in verdict.disorder.iter().chain(&windows.disorder).chain(&refusals).take(10) {
+    let linearizable = verdict.violations.is_empty() && windows.violations.is_empty() && windows.undecided == 0;
+    let good = verdict.passed() && linearizable && refusals.is_empty() && roots_equal;
+    for sentence in verdict.violations.iter().chain(&windows.violations).chain(&refusals).take(10) {
         note(sentence);
     }
     let Faults { mut failover, mut paused, mut cut, mut all, upgrade, full_disk } = faults;
@@ -159,10 +154,10 @@ async fn chaos(args: Args) -> Result<(Value, bool)> {
     Ok((result, good))
 }
 
-/// Opens the accounts, and answers how many transfers a second a closed loop reaches.
+/// Opens the accounts and returns the closed-loop throughput in transfers per second.
 async fn open(people: &People, route: &Arc<Route>, ledger_ms: u64, clients: usize) -> Result<f64> {
     let expires_ms = ledger_ms + site::LIFE_MS;
-    let run = |work, seconds| drive::Run {
+    let run = |work, seconds| drive::LoadRun {
         route: route.clone(),
         path: site::SUBMIT,
         work,
@@ -170,16 +165,16 @@ async fn open(people: &People, route: &Arc<Route>, ledger_ms: u64, clients: usiz
         clients,
         length: Duration::from_secs_f64(seconds),
     };
-    let opened = drive::unary(run(people.openings(expires_ms)?, 600.0), Pace::Closed).await;
+    let opened = drive::unary(run(people.openings(expires_ms)?, 600.0), LoadMode::Closed).await;
     if opened.commands != 2 * people.len() as u64 {
         return Err(format!("open the accounts: {:?}", opened.errors));
     }
-    // Between the payers only: what the sinks receive is counted.
+    // These transfers avoid the sink accounts, whose balances are checked later.
     let work = people.transfers_among(SINKS, 2, 120_000, 1, expires_ms)?;
-    Ok(drive::unary(run(work, 3.0), Pace::Closed).await.per_s())
+    Ok(drive::unary(run(work, 3.0), LoadMode::Closed).await.per_s())
 }
 
-/// The longest time without an acknowledgement between two points in time, µs.
+/// Returns the longest gap between acknowledgements within a time range, in microseconds.
 fn longest_pause_us(journal: &Journal, (from, to): (u64, u64)) -> u64 {
     let acked = journal.sent.iter().filter_map(|sent| Some(sent.acked?.at_us));
     let mut times: Vec<u64> = acked.filter(|at| (from..=to).contains(at)).chain([from, to]).collect();
@@ -187,24 +182,24 @@ fn longest_pause_us(journal: &Journal, (from, to): (u64, u64)) -> u64 {
     times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(0)
 }
 
-/// What each sink has received in the end.
-async fn received(field: &Field) -> Result<Vec<u64>> {
+/// Returns the final amount that each sink account has received.
+async fn received(shared: &SharedClientState) -> Result<Vec<u64>> {
     let mut all = Vec::new();
     for sink in 0..SINKS {
         let ask = async {
             loop {
-                if let Ok(received) = field.received(sink, 0).await {
+                if let Ok(received) = shared.received(sink, 0).await {
                     return received;
                 }
             }
         };
-        all.push(timeout(PATIENCE, ask).await.map_err(|_| "the cluster does not answer in the end".to_owned())?);
+        all.push(timeout(WAIT_TIMEOUT, ask).await.map_err(|_| "the cluster did not answer the final balance query".to_owned())?);
     }
     Ok(all)
 }
 
-/// The ids of all envelopes in the log with their entries' indexes, in order.
-async fn log(cluster: &Cluster) -> Result<Vec<(u64, [u8; 16])>> {
+/// Returns the ID of every envelope in the log with the index of its entry, in log order.
+async fn log(cluster: &LocalCluster) -> Result<Vec<(u64, [u8; 16])>> {
     let leader = &cluster.coordinators[cluster.leader().await?];
     let client = ClusterClient::new(cluster::channel(&leader.ready.grpc)?);
     let request = ExportLogRequest { from_index: 1, to_index: 0 };
@@ -216,83 +211,83 @@ async fn log(cluster: &Cluster) -> Result<Vec<(u64, [u8; 16])>> {
             return Err(format!("export the log: entry {} follows entry {}", one.index, expected - 1));
         }
         expected += 1;
-        let entry = LogEntry::decode(one.entry.as_slice()).map_err(doing("read an entry"))?;
+        let entry = LogEntry::decode(one.entry.as_slice()).map_err(with_context("read an entry"))?;
         for bytes in entry.envelopes {
-            let envelope = Envelope::decode(bytes.as_slice()).map_err(doing("read an envelope"))?;
+            let envelope = Envelope::decode(bytes.as_slice()).map_err(with_context("read an envelope"))?;
             ids.extend(<[u8; 16]>::try_from(envelope.command_id.as_slice()).map(|id| (one.index, id)));
         }
     }
     Ok(ids)
 }
 
-/// How long each fault kept the next acknowledgement away.
+/// The downtime that each fault caused, measured until the next acknowledgement.
 #[derive(Debug, Default)]
 struct Faults {
     failover: Latencies,
     paused: Latencies,
     cut: Latencies,
     all: Latencies,
-    /// From when to when coordinators got a new program, µs.
+    /// The start and end of the rolling upgrade, in microseconds.
     upgrade: Option<(u64, u64)>,
     full_disk: Value,
 }
 
-/// The one who breaks things.
-struct Breaker {
-    cluster: Cluster,
+/// Injects faults into the cluster and records the resulting downtime.
+struct FaultInjector {
+    cluster: LocalCluster,
     proxies: Proxies,
-    field: Arc<Field>,
+    shared: Arc<SharedClientState>,
     faults: Faults,
     disks: Result<Vec<Disk>>,
     kills: u32,
 }
 
-impl Breaker {
-    async fn all(&mut self) -> Result<()> {
+impl FaultInjector {
+    async fn inject_all(&mut self) -> Result<()> {
         for kill in 1..=self.kills {
             self.kill_leader().await?;
             match kill % 10 {
                 1 | 6 => self.pause_leader().await?,
-                2 | 7 => self.cut_leader().await?,
+                2 | 7 => self.partition_leader().await?,
                 3 => self.kill_all().await?,
                 _ => {}
             }
             if kill == self.kills.div_ceil(2) {
                 self.faults.full_disk = self.fill_leaders_disk().await?;
             }
-            note(&format!("{kill} of {}: {} acknowledged", self.kills, self.field.acknowledged()));
+            note(&format!("{kill} of {}: {} acknowledged", self.kills, self.shared.acknowledged()));
         }
         self.steady().await.map(|_| ())
     }
 
-    /// Gives each coordinator a new program, and waits after each until clients are answered again.
+    /// Upgrades each coordinator in turn, waiting after each until clients are served again.
     async fn upgrade(&mut self, program: &Path) -> Result<()> {
-        let from = self.field.now_us();
-        for place in 0..self.cluster.coordinators.len() {
+        let from = self.shared.now_us();
+        for node in 0..self.cluster.coordinators.len() {
             self.proxies.know(self.cluster.coordinators.iter().map(|one| one.pid()).collect());
-            let enough = self.field.acknowledged() + ACKED_PER_KILL;
-            self.within("commands are acknowledged again", self.field.acked_in_all(enough)).await?;
-            let before = self.field.acknowledged();
-            self.cluster.coordinators[place].replace(program)?;
+            let enough = self.shared.acknowledged() + ACKED_PER_KILL;
+            self.with_timeout("commands are acknowledged again", self.shared.acked_in_all(enough)).await?;
+            let before = self.shared.acknowledged();
+            self.cluster.coordinators[node].replace(program)?;
             self.proxies.know(self.cluster.coordinators.iter().map(|one| one.pid()).collect());
-            self.within("a command is acknowledged", self.field.acked_in_all(before + 1)).await?;
-            note(&format!("coordinator {} has the new program", place + 1));
+            self.with_timeout("a command is acknowledged", self.shared.acked_in_all(before + 1)).await?;
+            note(&format!("coordinator {} is upgraded", node + 1));
         }
-        // The last one is there once the cluster goes by the new rules.
-        let enough = self.field.acknowledged() + ACKED_PER_KILL;
-        self.within("commands are acknowledged again", self.field.acked_in_all(enough)).await?;
-        self.faults.upgrade = Some((from, self.field.now_us()));
+        // The upgrade is complete once the cluster runs under the new rules version.
+        let enough = self.shared.acknowledged() + ACKED_PER_KILL;
+        self.with_timeout("commands are acknowledged again", self.shared.acked_in_all(enough)).await?;
+        self.faults.upgrade = Some((from, self.shared.now_us()));
         Ok(())
     }
 
-    /// Waits until everybody is there and has caught up and enough was acknowledged; answers who leads.
+    /// Waits until all coordinators have caught up and enough commands were acknowledged, then returns the leader's index.
     async fn steady(&mut self) -> Result<usize> {
         self.proxies.know(self.cluster.coordinators.iter().map(|one| one.pid()).collect());
-        let enough = self.field.acknowledged() + ACKED_PER_KILL;
-        self.within("commands are acknowledged again", self.field.acked_in_all(enough)).await?;
+        let enough = self.shared.acknowledged() + ACKED_PER_KILL;
+        self.with_timeout("commands are acknowledged again", self.shared.acked_in_all(enough)).await?;
         let leader = self.cluster.leader().await?;
         let applied = self.cluster.coordinators[leader].status().await?.applied;
-        self.cluster.applied(applied.saturating_sub(BEHIND_MAX)).await?;
+        self.cluster.applied(applied.saturating_sub(LAG_MAX)).await?;
         self.cluster.leader().await
     }
 
@@ -309,21 +304,21 @@ impl Breaker {
         let leader = self.steady().await?;
         let (since, waiting) = self.watch(leader);
         self.cluster.coordinators[leader].pause()?;
-        let away = self.answered(since, waiting).await;
+        let downtime = self.answered(since, waiting).await;
         tokio::time::sleep(LINGER).await;
         self.cluster.coordinators[leader].resume()?;
-        self.faults.paused.push(away?);
+        self.faults.paused.push(downtime?);
         Ok(())
     }
 
-    async fn cut_leader(&mut self) -> Result<()> {
+    async fn partition_leader(&mut self) -> Result<()> {
         let leader = self.steady().await?;
         let (since, waiting) = self.watch(leader);
         self.proxies.cut(Cuts::around(leader, self.cluster.coordinators.len()));
-        let away = self.answered(since, waiting).await;
+        let downtime = self.answered(since, waiting).await;
         tokio::time::sleep(LINGER).await;
         self.proxies.cut(Cuts::default());
-        self.faults.cut.push(away?);
+        self.faults.cut.push(downtime?);
         Ok(())
     }
 
@@ -336,41 +331,40 @@ impl Breaker {
         for coordinator in &mut self.cluster.coordinators {
             coordinator.restart()?;
         }
-        let away = self.answered(since, waiting).await?;
-        self.faults.all.push(away);
+        let downtime = self.answered(since, waiting).await?;
+        self.faults.all.push(downtime);
         Ok(())
     }
 
-    /// Fills the leader's disk, waits until it says so and another one answers, makes room again and waits until it follows.
-    /// The log has some room laid aside, so the leader may go on for a moment. One that ended has not kept its word.
+    /// Fills the leader's disk, waits until the leader reports this and another coordinator responds, then frees the space and waits for recovery. The leader may continue briefly on its log's preallocated space. A coordinator that exits fails the test.
     async fn fill_leaders_disk(&mut self) -> Result<Value> {
         let leader = self.steady().await?;
-        if let Err(why) = &self.disks {
-            return Ok(json!(format!("skipped: {why}")));
+        if let Err(reason) = &self.disks {
+            return Ok(json!(format!("skipped: {reason}")));
         }
         let (_, elsewhere) = self.watch(leader);
         self.fill(leader, true)?;
         let served = async {
-            let (refused_us, lacks) = self.said_full(leader).await?;
-            let answered_us = self.within("another coordinator answers", elsewhere).await?;
+            let (refused_us, lacks) = self.wait_for_disk_full(leader).await?;
+            let answered_us = self.with_timeout("another coordinator answers", elsewhere).await?;
             Result::Ok((refused_us, lacks, answered_us))
         }
         .await;
         self.fill(leader, false)?;
         let (refused_us, lacks, answered_us) = served?;
-        let freed_us = self.field.now_us();
+        let freed_us = self.shared.now_us();
         let whole = async {
             while !matches!(
                 self.cluster.coordinators[leader].status().await,
                 Ok(GetStatusReply { disk_full: None, .. })
             ) {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        self.within("the disk has room again", whole).await?;
-        let recovered_us = self.field.now_us() - freed_us;
-        if self.cluster.coordinators[leader].ended() {
-            return Err("the coordinator with the full disk ended".to_owned());
+        self.with_timeout("the disk has free space again", whole).await?;
+        let recovered_us = self.shared.now_us() - freed_us;
+        if self.cluster.coordinators[leader].has_exited() {
+            return Err("the coordinator with the full disk exited".to_owned());
         }
         Ok(json!({
             "next_ack_elsewhere_ms": rounded(answered_us.saturating_sub(refused_us) as f64 / 1e3),
@@ -380,43 +374,43 @@ impl Breaker {
         }))
     }
 
-    fn fill(&self, place: usize, full: bool) -> Result<()> {
+    fn fill(&self, node: usize, full: bool) -> Result<()> {
         match &self.disks {
-            Ok(disks) if full => disks[place].fill(),
-            Ok(disks) => disks[place].free(),
-            Err(why) => Err(why.clone()),
+            Ok(disks) if full => disks[node].fill(),
+            Ok(disks) => disks[node].free(),
+            Err(reason) => Err(reason.clone()),
         }
     }
 
-    /// What a coordinator lacks once it says that its disk is full, and when it last said that it is not, µs.
-    async fn said_full(&mut self, place: usize) -> Result<(u64, DiskFull)> {
-        let (begun, mut had_room_us) = (Instant::now(), self.field.now_us());
-        while begun.elapsed() < FULL_DISK_WAIT {
-            let asked_us = self.field.now_us();
-            match self.cluster.coordinators[place].status().await.map(|status| status.disk_full) {
+    /// Waits until a coordinator reports a full disk. Returns the last time it reported free space, in microseconds, and the details of the shortage.
+    async fn wait_for_disk_full(&mut self, node: usize) -> Result<(u64, DiskFull)> {
+        let (started, mut had_room_us) = (Instant::now(), self.shared.now_us());
+        while started.elapsed() < FULL_DISK_WAIT {
+            let asked_us = self.shared.now_us();
+            match self.cluster.coordinators[node].status().await.map(|status| status.disk_full) {
                 Ok(Some(lacks)) => return Ok((had_room_us, lacks)),
                 Ok(None) => had_room_us = asked_us,
-                Err(_) if self.cluster.coordinators[place].ended() => {
-                    return Err("the coordinator with the full disk ended; see its log.txt".to_owned());
+                Err(_) if self.cluster.coordinators[node].has_exited() => {
+                    return Err("the coordinator with the full disk exited; see its log.txt".to_owned());
                 }
                 Err(_) => {}
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Err(format!("a leader with a full disk went on for {} s", FULL_DISK_WAIT.as_secs()))
+        Err(format!("the leader still did not report its full disk after {} s", FULL_DISK_WAIT.as_secs()))
     }
 
-    /// From now on, and the wait for an acknowledgement by another coordinator than `than`.
+    /// Returns the current time and a future that resolves at the next acknowledgement by a coordinator other than `than`.
     fn watch(&self, than: usize) -> (u64, impl Future<Output = u64> + use<>) {
-        (self.field.now_us(), self.field.acked_elsewhere(than))
+        (self.shared.now_us(), self.shared.acked_elsewhere(than))
     }
 
     async fn answered(&self, since: u64, waiting: impl Future<Output = u64>) -> Result<Duration> {
-        let at = self.within("another coordinator answers", waiting).await?;
+        let at = self.with_timeout("another coordinator answers", waiting).await?;
         Ok(Duration::from_micros(at.saturating_sub(since)))
     }
 
-    async fn within<T>(&self, what: &str, wait: impl Future<Output = T>) -> Result<T> {
-        timeout(PATIENCE, wait).await.map_err(|_| format!("not within {} s: {what}", PATIENCE.as_secs()))
+    async fn with_timeout<T>(&self, what: &str, wait: impl Future<Output = T>) -> Result<T> {
+        timeout(WAIT_TIMEOUT, wait).await.map_err(|_| format!("timed out after {} s waiting until {what}", WAIT_TIMEOUT.as_secs()))
     }
 }

@@ -1,13 +1,11 @@
-//! etcd and ours in turn on one machine: three members each, the same disk, connections and calls in flight, one
-//! generator. Each round starts both afresh. Run by `bench/peers/etcd.sh`, which installs etcd first.
+//! Compares etcd with MatrixAI on one machine. Both run three members on the same disk, with the same load generator, connections and concurrency, and each round restarts both. `bench/peers/etcd.sh` installs etcd and runs this benchmark.
 //!
-//! What limits ours: twice etcd's rate allows 92 µs per transfer. The generator needs 32 and the members 88, including about 30 for
-//! gRPC and 34 for a signature, which etcd does not check. 25 times its rate allows 7 µs, and a batched transfer needs 10.
+//! Twice etcd's rate would allow 92 µs of CPU time per transfer. The generator needs 32 µs and the coordinators 88 µs, including about 30 µs for gRPC and 34 µs for a signature check, which etcd does not perform. 25 times etcd's rate would allow 7 µs, and a batched transfer needs 10 µs.
 
 use clap::Parser;
 use matrixai_bench::{
-    Result, cluster, doing,
-    drive::{self, Pace, Run, Tally},
+    Result, cluster, with_context,
+    drive::{self, LoadMode, LoadRun, RunStats},
     etcd::{self, Etcd, TXN_PUTS},
     measure::{cpu_s, median, rounded},
     people::{ENVELOPE_BYTES, Ready},
@@ -19,45 +17,45 @@ use matrixai_bench::{
 use serde_json::{Value, json};
 use std::{path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
 
-/// Commands a signature, for the split of the processor time.
+/// The numbers of commands per signature for which CPU time is broken down.
 const SPLIT: [u32; 3] = [1, 100, 8_192];
-/// Envelopes in flight when each carries hundreds of commands: enough to fill every entry, without minutes of queue.
+/// The number of batched envelopes in flight, which is enough to fill every log entry without building a long queue.
 const STREAMED_IN_FLIGHT: usize = 64;
 const LARGE_IN_FLIGHT: usize = 16;
-/// Puts a second that are made ready for a run; etcd reaches a fraction.
+/// The number of put requests prepared per second of a run, which is well above etcd's throughput.
 const PUTS_PER_S: f64 = 60_000.0;
 const TXNS_PER_S: f64 = 4_000.0;
 
 #[derive(Debug, Parser)]
 struct Args {
-    /// Rounds; each figure is the median of them.
+    /// Number of rounds. Each result is the median over the rounds.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Unary calls in flight.
+    /// Number of unary calls in flight.
     #[arg(long, default_value_t = 1_000)]
     clients: usize,
-    /// Connections to the leader.
+    /// Number of connections to the leader.
     #[arg(long, default_value_t = 8)]
     connections: usize,
-    /// Length of each measured run.
+    /// Duration of each measured run, in seconds.
     #[arg(long, default_value_t = 10.0)]
     seconds: f64,
-    /// Length of the run before each.
+    /// Duration of the warm-up before each run, in seconds.
     #[arg(long, default_value_t = 3.0)]
     warm: f64,
-    /// Commands an envelope of the streamed run.
+    /// Commands per envelope in the streamed run.
     #[arg(long, default_value_t = 256)]
     batch: u32,
-    /// Accounts, and keys of etcd.
+    /// Number of accounts, and of keys in etcd.
     #[arg(long, default_value_t = 20_000)]
     accounts: usize,
-    /// Transactions of 128 puts in flight.
+    /// Number of etcd transactions in flight, each with 128 puts.
     #[arg(long, default_value_t = 64)]
     transactions: usize,
-    /// Without the runs that split the processor time by commands a signature.
+    /// Skip the runs that break down CPU time by commands per signature.
     #[arg(long)]
     no_split: bool,
-    /// The program under test, instead of building this workspace's.
+    /// Test this binary instead of building the workspace's.
     #[arg(long)]
     binary: Option<PathBuf>,
 }
@@ -110,7 +108,7 @@ async fn compare(args: Args) -> Result<(Value, bool)> {
 }
 
 async fn etcd_round(args: &Args, rounds: &mut Rounds) -> Result<()> {
-    let home = tempfile::tempdir().map_err(doing("make a folder"))?;
+    let home = tempfile::tempdir().map_err(with_context("create a temporary directory"))?;
     let etcd = Etcd::start(home.path()).await?;
     let count = |per_s: f64, seconds: f64| (per_s * seconds) as usize;
     let puts = |run, seconds| etcd::puts(run, count(PUTS_PER_S, seconds), args.accounts, ENVELOPE_BYTES);
@@ -136,9 +134,9 @@ async fn peer_run(
     work: Vec<Ready>,
     clients: usize,
     seconds: f64,
-) -> Result<Tally> {
+) -> Result<RunStats> {
     let signed = work.len() as u64;
-    let run = Run {
+    let run = LoadRun {
         route: Arc::new(Route::new(etcd.addresses.clone(), args.connections, etcd.leader().await?)?),
         path,
         work,
@@ -146,39 +144,39 @@ async fn peer_run(
         clients,
         length: Duration::from_secs_f64(seconds),
     };
-    let tally = drive::unary(run, Pace::Closed).await;
+    let tally = drive::unary(run, LoadMode::Closed).await;
     if tally.errors() > 0 {
         return Err(format!("etcd refused: {:?}", tally.errors));
     }
     if tally.calls == signed {
-        return Err("etcd was faster than what was made ready for it".to_owned());
+        return Err("etcd used up all prepared requests before the run ended".to_owned());
     }
     Ok(tally)
 }
 
 async fn our_round(args: &Args, program: &std::path::Path, rounds: &mut Rounds) -> Result<bool> {
-    let mut site = Site::open(program, None, args.accounts, args.connections).await?;
-    let unary = site.measure(&shape(args, None)).await?;
+    let mut testbed = Site::open(program, None, args.accounts, args.connections).await?;
+    let unary = testbed.measure(&shape(args, None)).await?;
     rounds.unary.push(unary.tally.per_s());
     rounds.unary_us.push(unary.members_us);
-    let streamed = site.measure(&shape(args, Some(args.batch))).await?;
+    let streamed = testbed.measure(&shape(args, Some(args.batch))).await?;
     rounds.streamed.push(streamed.tally.per_s());
     rounds.streamed_us.push(streamed.members_us);
     Ok(all_good(&[unary, streamed]))
 }
 
-/// Where the processor time goes, by commands a signature.
+/// Breaks down the CPU time for several numbers of commands per signature.
 async fn split(args: &Args, program: &std::path::Path) -> Result<(Vec<Value>, bool)> {
     let (mut rows, mut good) = (Vec::new(), true);
     for batch in SPLIT {
-        let mut site = Site::open(program, None, args.accounts, args.connections).await?;
+        let mut testbed = Site::open(program, None, args.accounts, args.connections).await?;
         let in_flight = match batch {
             1 => args.clients,
-            // Two megabytes each: more than these would find the leader's queue full.
+            // Each envelope has two megabytes, so more of them in flight would overflow the leader's queue.
             8_192.. => LARGE_IN_FLIGHT,
             _ => STREAMED_IN_FLIGHT,
         };
-        let measured = site.measure(&Shape { clients: in_flight, ..shape(args, Some(batch)) }).await?;
+        let measured = testbed.measure(&Shape { clients: in_flight, ..shape(args, Some(batch)) }).await?;
         rows.push(json!({
             "commands_per_signature": batch,
             "per_s": rounded(measured.tally.per_s()),
@@ -193,7 +191,7 @@ async fn split(args: &Args, program: &std::path::Path) -> Result<(Vec<Value>, bo
 
 fn shape(args: &Args, batch: Option<u32>) -> Shape {
     let clients = if batch.is_some() { STREAMED_IN_FLIGHT } else { args.clients };
-    Shape { clients, seconds: args.seconds, warm: args.warm, batch, pace: Pace::Closed, pause: 0.0 }
+    Shape { clients, seconds: args.seconds, warm: args.warm, batch, pace: LoadMode::Closed, pause: 0.0 }
 }
 
 fn all_good(runs: &[Measured]) -> bool {

@@ -1,10 +1,9 @@
-//! How many runs of programs are lost although no machine is, where the network measures and spot-checks the machines meanwhile.
+//! Counts program runs that are lost without any machine failure while the network benchmarks and spot-checks the machines.
 //!
-//! `cargo run --release -p matrixai-bench --bin hours [-- --machines 1000 --hours 168 --shortest 2 --longest 60 --unit-every 10]`. The last
-//! line is JSON; the exit status is 1 if a run was lost, a machine was late with its rows, or nothing was tried.
+//! Run `cargo run --release -p matrixai-bench --bin hours [-- --machines 1000 --hours 168 --shortest 2 --longest 60 --unit-every 10]`. The last line of output is JSON. The exit status is 1 if a run was lost, a machine answered a row challenge late, or the simulation exercised nothing.
 
 use clap::Parser;
-use matrixai_bench::{Result, hours::Trial, report};
+use matrixai_bench::{Result, hours::LongRunTrial, report};
 use serde_json::Value;
 use std::process::ExitCode;
 
@@ -12,16 +11,16 @@ use std::process::ExitCode;
 struct Args {
     #[arg(long, default_value_t = 1_000)]
     machines: u64,
-    /// Simulated time, hours.
+    /// Simulated time, in hours.
     #[arg(long, default_value_t = 168)]
     hours: u64,
-    /// The shortest program, minutes.
+    /// Duration of the shortest program, in minutes.
     #[arg(long, default_value_t = 2)]
     shortest: u64,
-    /// The longest, minutes.
+    /// Duration of the longest program, in minutes.
     #[arg(long, default_value_t = 60)]
     longest: u64,
-    /// Time between two drilling units, seconds.
+    /// Interval between two drilling work units, in seconds.
     #[arg(long, default_value_t = 10)]
     unit_every: u64,
 }
@@ -33,8 +32,8 @@ fn main() -> ExitCode {
 fn run(args: &Args) -> Result<(Value, bool)> {
     let Args { machines, hours, shortest, longest, unit_every: unit_every_s } = *args;
     if shortest > longest {
-        return Err("the shortest program lasts longer than the longest".to_owned());
+        return Err("--shortest must not exceed --longest".to_owned());
     }
-    let figures = Trial { machines, hours, lasts_s: (shortest * 60, longest * 60), unit_every_s }.run()?;
-    Ok((figures.to_json(), figures.holds()))
+    let stats = LongRunTrial { machines, hours, lasts_s: (shortest * 60, longest * 60), unit_every_s }.run()?;
+    Ok((stats.to_json(), stats.holds()))
 }

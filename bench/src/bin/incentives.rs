@@ -1,8 +1,6 @@
-//! What a liar earns by blocks, and what checking one costs.
+//! Measures the block rewards that dishonest machines earn, and the cost of checking a block.
 //!
-//! `cargo run --release -p matrixai-bench --bin incentives -- [--blocks 200] [--machines 30] [--accounts 10000] [--epochs 75]`. A line for
-//! each strategy, with a tenth and with a third of the machines; the last line is JSON. The exit status is 1 if a strategy gains more than
-//! the rules allow, or checking 1,000 commands a second takes more than 5 % of a core.
+//! Run `cargo run --release -p matrixai-bench --bin incentives -- [--blocks 200] [--machines 30] [--accounts 10000] [--epochs 75]`. The program prints a line for each strategy, played by a tenth and by a third of the machines, and then a line of JSON. The exit status is 1 if a strategy gains more than the rules allow, or if checking 1,000 commands per second takes more than 5 % of a core.
 
 use clap::Parser;
 use matrixai_bench::{
@@ -17,15 +15,15 @@ const CHECKING_MAX: f64 = 0.05;
 
 #[derive(Debug, Parser)]
 struct Args {
-    /// Blocks for each strategy.
+    /// Number of blocks to simulate for each strategy.
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..))]
     blocks: u64,
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u16).range(10..))]
     machines: u16,
-    /// Of the state whose block is checked.
+    /// Number of accounts in the state used to measure the cost of checking a block.
     #[arg(long, default_value_t = 10_000)]
     accounts: u64,
-    /// Of that block, eight seconds each.
+    /// Number of eight-second epochs in the block that is checked.
     #[arg(long, default_value_t = 75, value_parser = clap::value_parser!(u32).range(2..=1_000))]
     epochs: u32,
 }

@@ -1,19 +1,16 @@
-//! Jobs of one task each, from their submission to their last report: three real coordinators, real workers.
+//! Measures single-task jobs from submission to their final report, using three real coordinators and real workers.
 //!
-//! `cargo run --release -p matrixai-bench --bin jobs -- --jobs 20000` submits as many, 256 an envelope, and waits until all are done:
-//! `jobs_per_s`. Then it submits one at a time, at a steady rate, each with a process (`true`), and takes from the tasks' records when it
-//! began: `start_p50_ms`, `start_p99_ms`. The last line is one JSON object; status 0 only when every job was completed.
+//! `cargo run --release -p matrixai-bench --bin jobs -- --jobs 20000` submits that many jobs, 256 per envelope, and waits for all of them to get `jobs_per_s`. It then submits jobs that run `true` one at a time at a steady rate, and reads their start times from the task records to get `start_p50_ms` and `start_p99_ms`. The last line of output is a JSON object, and the exit status is 0 only if every job completed.
 //!
-//! What limits it: each job needs a round trip through the log, on a disk that all coordinators share. Over half of its CPU time is
-//! in the kernel (thread switches, sockets, fresh pages), and none of our functions exceeds 2 % (`perf record -a`).
+//! Throughput is limited because each job needs a round trip through the log, on a disk that all coordinators share. Over half of the CPU time is spent in the kernel (context switches, sockets and page faults), and none of our functions exceeds 2 % (`perf record -a`).
 
 use clap::Parser;
 use futures::future::try_join_all;
 use matrixai_bench::{
     Result,
-    cluster::{self, Cluster},
-    customer::{BATCH, Customer, unix},
-    desk::Desk,
+    cluster::{self, LocalCluster},
+    customer::{BATCH, Customer, unix_time},
+    cli_driver::CliDriver,
     measure::{Latencies, cpu_s, median, rounded},
     report::{self, note},
 };
@@ -29,21 +26,21 @@ const OWNER: &str = "owner.key";
 
 #[derive(Debug, Parser)]
 struct Args {
-    /// Jobs of a round.
+    /// Number of jobs per round.
     #[arg(long, default_value_t = 20_000)]
     jobs: usize,
-    /// Rounds, one after the other; the figure is their median.
+    /// Number of consecutive rounds. The result is their median.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Workers, each a process of its own with one slot.
+    /// Number of worker processes, each with one slot.
     #[arg(long, default_value_t = 2)]
     workers: usize,
-    /// Jobs a second of those whose start is timed, and how many.
+    /// Submission rate, in jobs per second, while start latency is measured on `--timed` jobs.
     #[arg(long, default_value_t = 100.0)]
     rate: f64,
     #[arg(long, default_value_t = 1_000)]
     timed: usize,
-    /// The program under test, instead of building this workspace's.
+    /// Test this binary instead of building the workspace's.
     #[arg(long)]
     binary: Option<PathBuf>,
 }
@@ -55,29 +52,29 @@ fn main() -> ExitCode {
 
 async fn run(args: &Args) -> Result<(Value, bool)> {
     let program = cluster::program(args.binary.clone())?;
-    let mut cluster = Cluster::start(&program, 3, None)?;
-    cluster.found().await?;
-    let desk = Desk::at(&cluster, &program);
-    desk.verb(OWNER, &["account", "new"], &[])?;
-    let takes = ["--cores", "1", "--programs", "owner"];
-    let workers = (1..=args.workers).map(|number| desk.worker(number, OWNER, &takes)).collect::<Result<Vec<_>>>()?;
+    let mut cluster = LocalCluster::start(&program, 3, None)?;
+    cluster.bootstrap().await?;
+    let cli = CliDriver::at(&cluster, &program);
+    cli.run(OWNER, &["account", "new"], &[])?;
+    let worker_flags = ["--cores", "1", "--programs", "owner"];
+    let workers = (1..=args.workers).map(|number| cli.worker(number, OWNER, &worker_flags)).collect::<Result<Vec<_>>>()?;
     let customer = Customer::at(&cluster, OWNER).await?;
-    customer.all_done(&customer.submit(BATCH, one(&[])).await?).await?;
+    customer.wait_for_all(&customer.submit(BATCH, one(&[])).await?).await?;
     let spent = || -> Result<f64> {
         let workers = workers.iter().map(|worker| cpu_s(worker.pid())).sum::<Result<f64>>()?;
         Ok(workers + cluster.cpu_s()?)
     };
     let (mut rates, mut costs) = (Vec::new(), Vec::new());
     for round in 1..=args.rounds {
-        let (before, begun) = (spent()?, Instant::now());
+        let (before, started) = (spent()?, Instant::now());
         let ids = customer.submit(args.jobs, one(&[])).await?;
-        let submitted = begun.elapsed().as_secs_f64();
-        customer.all_done(&ids[ids.len() - 1..]).await?;
+        let submitted = started.elapsed().as_secs_f64();
+        customer.wait_for_all(&ids[ids.len() - 1..]).await?;
         costs.push((spent()? - before) * 1e6 / args.jobs as f64);
-        rates.push(args.jobs as f64 / customer.all_done(&ids).await?);
+        rates.push(args.jobs as f64 / customer.wait_for_all(&ids).await?);
         note(&format!("round {round}: submitted in {submitted:.2} s, {:.0} jobs a second", rates[round - 1]));
     }
-    let mut starts = starts(&customer, &desk, args).await?;
+    let mut starts = starts(&customer, &cli, args).await?;
     let value = json!({
         "jobs_per_s": median(&rates).round(), "cpu_us_per_job": rounded(median(&costs)),
         "start_p50_ms": rounded(starts.percentile_ms(0.5)), "start_p99_ms": rounded(starts.percentile_ms(0.99)),
@@ -85,26 +82,26 @@ async fn run(args: &Args) -> Result<(Value, bool)> {
     Ok((value, true))
 }
 
-/// A job of one task.
+/// Builds a job with a single task.
 fn one(program: &[&str]) -> SubmitArray {
     let argv = program.iter().map(|part| (*part).to_owned()).collect();
     let program = Some(Program { argv, ..Program::default() });
     SubmitArray { name: "one".to_owned(), tasks: 1, program, ..SubmitArray::default() }
 }
 
-/// How long after their submission began jobs start that come at a steady rate.
-async fn starts(customer: &Customer, desk: &Desk<'_>, args: &Args) -> Result<Latencies> {
+/// Submits jobs at a steady rate and returns the latencies from submission to start.
+async fn starts(customer: &Customer, cli: &CliDriver<'_>, args: &Args) -> Result<Latencies> {
     let begun = Instant::now();
     let timed = (0..args.timed).map(|number| async move {
         tokio::time::sleep_until((begun + Duration::from_secs_f64(number as f64 / args.rate)).into()).await;
-        let since = unix();
+        let since = unix_time();
         Ok::<_, String>((since, customer.submit(1, one(&["true"])).await?.concat()))
     });
     let timed = try_join_all(timed).await?;
-    customer.all_done(&timed.iter().map(|(_, job)| job.clone()).collect::<Vec<_>>()).await?;
+    customer.wait_for_all(&timed.iter().map(|(_, job)| job.clone()).collect::<Vec<_>>()).await?;
     let mut latencies = Latencies::default();
     for (since, job) in timed {
-        let tasks = desk.verb(OWNER, &["job", "tasks", &hex::encode(job)], &[])?;
+        let tasks = cli.run(OWNER, &["job", "tasks", &hex::encode(job)], &[])?;
         let started = tasks[0]["started_us"].as_u64().ok_or("a task has no record")?;
         latencies.push(Duration::from_micros(started).saturating_sub(since));
     }

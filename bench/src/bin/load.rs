@@ -1,17 +1,13 @@
-//! Load on three real coordinators: signed transfers between many accounts, or orders on a market, unary or streamed, closed or
-//! open loop.
+//! Generates load on three real coordinators, as signed transfers between many accounts or as market orders. Calls are unary or streamed, in a closed or an open loop.
 //!
-//! `cargo run --release -p matrixai-bench --bin load -- --clients 1000 --seconds 30` prints one JSON object on its last
-//! line; status 0 only when everything was decided as wanted, all replicas applied it, and their roots are equal.
-//! `-- --orders --rate 20000 --seconds 30` does the same with orders (`bench/src/exchange.rs`), 256 an envelope.
+//! `cargo run --release -p matrixai-bench --bin load -- --clients 1000 --seconds 30` prints a JSON object on its last line. The exit status is 0 only if every command had the expected outcome, all replicas applied it, and their state roots are equal. `-- --orders --rate 20000 --seconds 30` does the same with orders (`bench/src/exchange.rs`), 256 per envelope.
 //!
-//! It signs in advance, and envelopes live ten minutes, so longer runs need `--rounds`. With `--rate`, latency counts from when a
-//! call was due. A lower thread priority for roots and snapshots made the orders' p99 worse.
+//! Envelopes are signed in advance and expire after ten minutes, so longer runs need `--rounds`. With `--rate`, latency is measured from a call's scheduled time. Lowering the priority of the threads that compute roots and snapshots made the orders' p99 latency worse.
 
 use clap::Parser;
 use matrixai_bench::{
     Result, cluster,
-    drive::Pace,
+    drive::LoadMode,
     measure::rounded,
     report,
     site::{Measured, Shape, Site},
@@ -21,56 +17,54 @@ use std::{path::PathBuf, process::ExitCode};
 
 const ACCOUNTS: usize = 20_000;
 const MAKERS: usize = 16;
-const ORDERS_AN_ENVELOPE: u32 = 256;
+const ORDERS_PER_ENVELOPE: u32 = 256;
 
 #[derive(Debug, Parser)]
 struct Args {
-    /// Calls (streamed: envelopes) in flight.
+    /// Number of calls in flight, or of envelopes when streaming.
     #[arg(long, default_value_t = 1_000)]
     clients: usize,
-    /// Length of the measured run.
+    /// Duration of the measured run, in seconds.
     #[arg(long, default_value_t = 10.0)]
     seconds: f64,
-    /// Measured runs, one after the other, each with envelopes of its own: they live ten minutes at most.
+    /// Number of consecutive measured runs. Each run signs new envelopes, because envelopes expire after ten minutes.
     #[arg(long, default_value_t = 1)]
     rounds: u32,
-    /// Length of the run before it, which also tells how much is to be signed.
+    /// Duration of the warm-up in seconds. The warm-up also determines how many envelopes to sign.
     #[arg(long, default_value_t = 3.0)]
     warm: f64,
-    /// Commands an envelope, sent over streams; without it, unary calls of one command each.
+    /// Stream envelopes with this many commands each. By default, each command is a unary call.
     #[arg(long)]
     batch: Option<u32>,
-    /// Orders on a market of machines instead of transfers; 256 an envelope unless `--batch` says otherwise.
+    /// Send market orders instead of transfers, 256 per envelope unless `--batch` is given.
     #[arg(long)]
     orders: bool,
-    /// Machines on that market. Each match rents one for a second.
+    /// Number of machines on the market. Each match rents a machine for one second.
     #[arg(long, default_value_t = 64, requires = "orders")]
     machines: usize,
-    /// Open loop: so many commands a second, and a latency counts from when its call (streamed: envelope) was due.
+    /// Run an open loop at this many commands per second, measuring latency from each call's scheduled time.
     #[arg(long)]
     rate: Option<f64>,
-    /// Accounts that pay each other, 20,000 unless it is said. A million take minutes to open (one signature each), so the
-    /// default is smaller; what the number of accounts costs a command is `--bin apply`'s to measure. A market has 16, which
-    /// share the machines.
+    /// Number of accounts. The default is 20,000 for transfers, and 16 for orders, where the accounts share the machines. Opening a million accounts takes minutes, so use `--bin apply` to measure how the number of accounts affects a command's cost.
     #[arg(long)]
     accounts: Option<usize>,
-    /// Connections to the leader.
+    /// Number of connections to the leader.
     #[arg(long, default_value_t = 8)]
     connections: usize,
-    /// Keep the coordinators' folders here.
+    /// Directory in which to keep the coordinators' data after the run.
     #[arg(long)]
     home: Option<PathBuf>,
-    /// The program under test, instead of building this workspace's.
+    /// Test this binary instead of building the workspace's.
     #[arg(long)]
     binary: Option<PathBuf>,
-    /// Say each coordinator's process number and wait this long before the measured run, for a profiler to attach.
+    /// Print each coordinator's process ID and wait this many seconds before the measured run, so that a profiler can attach.
     #[arg(long, default_value_t = 0.0)]
     pause: f64,
 }
 
 impl Args {
     fn batch(&self) -> Option<u32> {
-        self.batch.or(self.orders.then_some(ORDERS_AN_ENVELOPE))
+        self.batch.or(self.orders.then_some(ORDERS_PER_ENVELOPE))
     }
 
     fn accounts(&self) -> usize {
@@ -85,24 +79,24 @@ fn main() -> ExitCode {
 
 async fn load(args: &Args) -> Result<(Value, bool)> {
     let program = cluster::program(args.binary.clone())?;
-    let mut site = Site::open(&program, args.home.clone(), args.accounts(), args.connections).await?;
+    let mut testbed = Site::open(&program, args.home.clone(), args.accounts(), args.connections).await?;
     if args.orders {
-        site.trade(args.machines.div_ceil(args.accounts())).await?;
+        testbed.trade(args.machines.div_ceil(args.accounts())).await?;
     }
     let shape = Shape {
         clients: args.clients,
         seconds: args.seconds,
         warm: args.warm,
         batch: args.batch(),
-        pace: args.rate.map_or(Pace::Closed, |per_s| Pace::Open(per_s / f64::from(args.batch().unwrap_or(1)))),
+        pace: args.rate.map_or(LoadMode::Closed, |per_s| LoadMode::Open(per_s / f64::from(args.batch().unwrap_or(1)))),
         pause: args.pause,
     };
-    let term = site.term().await?;
-    let mut measured = site.measure(&shape).await?;
+    let term = testbed.term().await?;
+    let mut measured = testbed.measure(&shape).await?;
     for _ in 1..args.rounds {
-        measured = measured.and(site.measure(&shape).await?);
+        measured = measured.and(testbed.measure(&shape).await?);
     }
-    let leader_changes = site.term().await? - term;
+    let leader_changes = testbed.term().await? - term;
     let good = measured.good();
     Ok((result(args, measured, leader_changes), good))
 }

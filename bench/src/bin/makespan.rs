@@ -1,10 +1,8 @@
-//! How much longer an array takes than the best schedule that there could be, on simulated machines of unlike speeds.
+//! Compares an array job's makespan with the best possible schedule, on simulated machines of different speeds.
 //!
-//! `cargo run --release -p matrixai-bench --bin makespan [-- --trials 40]`. What is scheduled is the state machine of the
-//! coordinators (`bench/src/makespan.rs`). The last line is `{scenario: [mean, 95th percentile]}` of the time over its lower bound. `cores_at_best` is
-//! the same for an order of tasks without any delay, by who does not know which of them are long.
+//! Run `cargo run --release -p matrixai-bench --bin makespan [-- --trials 40]`. The scheduler under test is the coordinators' state machine (`bench/src/makespan.rs`). The last line of output is `{scenario: [mean, 95th percentile]}` of the ratio between the makespan and its lower bound. `cores_at_best` is the same ratio for a zero-latency greedy scheduler that does not know which tasks are long.
 //!
-//! The cases simulate 4,096 tasks on 16 machines and depend only on seeds. In the case "cores", even `cores_at_best` is 1.10.
+//! The scenarios simulate 4,096 tasks on 16 machines and depend only on their seeds. In the scenario "cores", even `cores_at_best` is 1.10.
 
 use clap::Parser;
 use matrixai_bench::{
@@ -19,41 +17,41 @@ use std::process::ExitCode;
 
 const MACHINES: usize = 16;
 const TASKS: usize = 4_096;
-/// What all machines together need for all tasks, microseconds.
+/// The time that all machines together need for all tasks, in microseconds.
 const BOUND_US: f64 = 100e6;
-/// The fastest machine is so much faster than the slowest.
+/// The maximum speed ratio between the fastest and the slowest machine.
 const SPREAD: f64 = 32.0;
 
 #[derive(Debug, Parser)]
 struct Args {
-    /// Trials of each scenario.
+    /// Number of trials per scenario.
     #[arg(long, default_value_t = 40)]
     trials: u64,
-    /// Only this scenario.
+    /// Run only this scenario.
     #[arg(long)]
     only: Option<String>,
-    /// The first trial.
+    /// Seed of the first trial.
     #[arg(long, default_value_t = 1)]
     from: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Scenario {
-    /// Equal machines.
+    /// All machines have the same speed.
     Homogeneous,
-    /// Speeds spread over 1 to 32.
+    /// Machine speeds vary by a factor of up to 32.
     Heterogeneous,
-    /// So, and each gets another speed after a while.
+    /// Speeds vary, and each machine's speed changes during the run.
     MisEstimated,
-    /// So, and two fall to 15 % of theirs in the middle.
+    /// Speeds vary, and two machines slow down to 15 % during the run.
     Stragglers,
-    /// So, and two are lost on the way.
+    /// Speeds vary, and two machines fail during the run.
     Deaths,
-    /// Speeds spread, and tasks of which a few are most of the work.
+    /// Speeds vary, and task lengths are Pareto-distributed, so a few tasks make up most of the work.
     Pareto,
-    /// Equal machines of eight cores, and one task in fifty takes five times as long.
+    /// All machines have eight equal cores, and one task in fifty takes five times as long.
     Cores,
-    /// 1,000 tasks on twenty equal machines, of which two lack the program and the others are busy at first: over the time without these two.
+    /// 1,000 tasks run on twenty equal machines, of which two lack the program while the others are busy at first. The baseline is the makespan without those two.
     Lacking,
 }
 
@@ -116,32 +114,32 @@ fn main() -> ExitCode {
 }
 
 fn run(args: &Args) -> Result<(Value, bool)> {
-    let mut figures = Map::new();
+    let mut results = Map::new();
     for (name, scenario) in ALL.into_iter().filter(|(name, _)| args.only.as_deref().is_none_or(|only| only == *name)) {
         if scenario == Scenario::Cores {
             let best = |seed| {
                 let trial = scenario.trial(seed);
                 Ok(trial.next_to_free_us() as f64 / trial.bound_us())
             };
-            figures.insert(format!("{name}_at_best"), summary(args, best)?);
+            results.insert(format!("{name}_at_best"), summary(args, best)?);
         }
         let one = |seed| {
             let trial = scenario.trial(seed);
-            let took = trial.run(seed).map_err(|why| format!("{name}, trial {seed}: {why}"))?;
-            let least = match scenario {
+            let took = trial.run(seed).map_err(|reason| format!("{name}, trial {seed}: {reason}"))?;
+            let lower_bound = match scenario {
                 Scenario::Lacking => trial.without_lacking().run(seed)? as f64,
                 _ => trial.bound_us(),
             };
-            Ok(took as f64 / least)
+            Ok(took as f64 / lower_bound)
         };
         let found = summary(args, one)?;
-        note(&format!("{name}: {} on average, {} in 19 of 20", found[0], found[1]));
-        figures.insert(name.to_owned(), found);
+        note(&format!("{name}: mean {}, 95th percentile {}", found[0], found[1]));
+        results.insert(name.to_owned(), found);
     }
-    Ok((Value::Object(figures), true))
+    Ok((Value::Object(results), true))
 }
 
-/// Mean and 95th percentile over all trials.
+/// Returns the mean and the 95th percentile over all trials.
 fn summary(args: &Args, one: impl Fn(u64) -> Result<f64>) -> Result<Value> {
     let mut ratios = (args.from..args.from + args.trials).map(one).collect::<Result<Vec<f64>>>()?;
     ratios.sort_unstable_by(f64::total_cmp);

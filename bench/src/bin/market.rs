@@ -1,14 +1,10 @@
-//! How fast the matching engine is, and whether it does what the naive matcher does.
+//! Measures the speed of the matching engine and checks it against a naive reference matcher.
 //!
-//! `cargo run --release -p matrixai-bench --bin market [-- --commands 1000000 --rounds 5 --check 1000000 --explain 10000
-//! --seed 1]`. One core, CPU time of the
-//! thread; a crowd is recorded before the clock starts and replayed on a fresh market each round; a figure is the median of
-//! the rounds. `plain_apply_per_s` is the state machine with all that belongs to it. `match_p99_us` is by the wall clock around each command of a round of its own. The naive matcher takes the
-//! same crowds in small, and `--check` commands of a crowd that does anything; the exit status is 1 if it differs. It also judges
-//! what `market explain` names on `--explain` random books; `explain_ms` is the CPU time of one explanation on 100,000 offers.
+//! Run `cargo run --release -p matrixai-bench --bin market [-- --commands 1000000 --rounds 5 --check 1000000 --explain 10000 --seed 1]`. A workload is recorded before timing starts and replayed on a fresh market in each round, and each result is the median CPU time on one core. `plain_apply_per_s` includes the whole state machine. `match_p99_us` is the wall-clock time per command, measured in a separate round.
 //!
-//! For random commands through the whole state machine: `MATRIXAI_COMMANDS=1000000 cargo test --release -p matrixai-state
-//! --features measure --test state nothing_that`
+//! The naive matcher runs smaller versions of the same workloads and `--check` random commands, and the exit status is 1 if its trades differ. It also verifies the suggestions of `market explain` on `--explain` random order books. `explain_ms` is the CPU time of one explanation with 100,000 offers.
+//!
+//! To run random commands through the whole state machine, use `MATRIXAI_COMMANDS=1000000 cargo test --release -p matrixai-state --features measure --test state`.
 #![allow(clippy::print_stdout)]
 
 use matrixai_bench::{
@@ -19,31 +15,31 @@ use matrixai_state::market::query::Query;
 use serde_json::json;
 use std::{process::ExitCode, time::Instant};
 
-/// As in the product's binary: how memory lies decides much of what is measured here.
+/// The benchmark uses the product's allocator, because memory layout strongly affects the results.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Commands after which a market that is compared begins anew, so that it stays small enough for the naive matcher.
+/// The number of commands after which a compared market is reset, so that it stays small enough for the naive matcher.
 const EPISODE: usize = 500;
 
 const QUERIES: Crowd = Crowd { mix: Mix::Queries, offers: 100_000, orders: 10_000, queries: 1_200, commands: 0 };
 const PLAIN: Crowd = Crowd { mix: Mix::Plain, offers: 500, orders: 500, queries: 1, commands: 0 };
 
 fn main() -> ExitCode {
-    let argument = |name: &str, otherwise: usize| {
+    let argument = |name: &str, default: usize| {
         let mut words = std::env::args().skip_while(|word| word != name);
-        words.nth(1).map_or(otherwise, |word| word.parse().unwrap_or_else(|_| panic!("{name} wants a number")))
+        words.nth(1).map_or(default, |word| word.parse().unwrap_or_else(|_| panic!("{name} needs a number")))
     };
     let (commands, rounds) = (argument("--commands", 1_000_000), argument("--rounds", 5));
     let (checked, seed) = (argument("--check", 20_000), argument("--seed", 1) as u64);
     let books = argument("--explain", 2_000) as u32;
 
-    let crowd = Crowd { commands, ..QUERIES }.record(seed);
-    let with_queries = measure(&crowd, rounds);
-    drop(crowd);
-    let crowd = Crowd { commands, ..PLAIN }.record(seed);
-    let plain = measure(&crowd, rounds);
-    drop(crowd);
+    let workload = Crowd { commands, ..QUERIES }.record(seed);
+    let with_queries = measure(&workload, rounds);
+    drop(workload);
+    let workload = Crowd { commands, ..PLAIN }.record(seed);
+    let plain = measure(&workload, rounds);
+    drop(workload);
 
     let applied = Applied::record(commands, seed);
     let applied_ns = median((0..rounds.max(1)).map(|_| applied.ns()).collect());
@@ -88,31 +84,31 @@ fn main() -> ExitCode {
 }
 
 struct Measured {
-    /// CPU time of a command.
+    /// The CPU time per command, in nanoseconds.
     ns: f64,
     p99_us: f64,
     max_us: f64,
-    /// Commands that traded, of all.
+    /// The fraction of commands that caused a trade.
     traded: f64,
-    /// Orders that wait at the end.
+    /// The number of orders still in the book at the end.
     waiting: usize,
 }
 
-fn measure(crowd: &Crowded, rounds: usize) -> Measured {
+fn measure(workload: &Crowded, rounds: usize) -> Measured {
     let mut ns = Vec::new();
     let mut trades = Vec::new();
     for _ in 0..rounds.max(1) {
-        let mut market = filled(crowd);
+        let mut market = filled(workload);
         let from = Moment::now();
-        for command in &crowd.stream {
+        for command in &workload.stream {
             trades.clear();
             market.apply(command, &mut trades);
         }
-        ns.push(from.cpu_ns() as f64 / crowd.stream.len() as f64);
+        ns.push(from.cpu_ns() as f64 / workload.stream.len() as f64);
     }
-    let (mut market, mut traded) = (filled(crowd), 0usize);
-    let mut took = Vec::with_capacity(crowd.stream.len());
-    for command in &crowd.stream {
+    let (mut market, mut traded) = (filled(workload), 0usize);
+    let mut took = Vec::with_capacity(workload.stream.len());
+    for command in &workload.stream {
         trades.clear();
         let from = Instant::now();
         market.apply(command, &mut trades);
@@ -122,7 +118,7 @@ fn measure(crowd: &Crowded, rounds: usize) -> Measured {
     took.sort_unstable();
     let us =
         |share: f64| took.get((took.len() as f64 * share) as usize).or(took.last()).map_or(0.0, |ns| *ns as f64 / 1e3);
-    let placed = crowd.setup.iter().chain(&crowd.stream).filter_map(|command| match command {
+    let placed = workload.setup.iter().chain(&workload.stream).filter_map(|command| match command {
         Command::Place { id, .. } => Some(*id),
         _ => None,
     });
@@ -130,23 +126,23 @@ fn measure(crowd: &Crowded, rounds: usize) -> Measured {
         ns: median(ns),
         p99_us: us(0.99),
         max_us: us(1.0),
-        traded: traded as f64 / crowd.stream.len() as f64,
+        traded: traded as f64 / workload.stream.len() as f64,
         waiting: placed.filter(|id| market.waits(*id)).count(),
     }
 }
 
-fn filled(crowd: &Crowded) -> Fast {
-    let (mut market, mut trades) = (Fast::new(&crowd.queries), Vec::new());
-    for command in &crowd.setup {
+fn filled(workload: &Crowded) -> Fast {
+    let (mut market, mut trades) = (Fast::new(&workload.queries), Vec::new());
+    for command in &workload.setup {
         trades.clear();
         market.apply(command, &mut trades);
     }
     market
 }
 
-/// Whether engine and naive matcher trade alike, command by command. If not, it prints commands of which none can be left out.
-fn compare(crowd: Crowd, seed: u64) -> bool {
-    let Crowded { queries, setup, stream } = crowd.record(seed);
+/// Returns whether the engine and the naive matcher produce the same trades for every command. If not, prints a minimal failing sequence.
+fn compare(workload: Crowd, seed: u64) -> bool {
+    let Crowded { queries, setup, stream } = workload.record(seed);
     let mut commands: Vec<Command> = setup.into_iter().chain(stream).collect();
     let Some(Difference { at: first, .. }) = difference(&queries, &commands) else { return true };
     commands.truncate(first + 1);
@@ -172,7 +168,7 @@ fn compare(crowd: Crowd, seed: u64) -> bool {
     false
 }
 
-/// The first command by which they trade differently, and what each trades.
+/// The first command on which the engine and the naive matcher differ, with the trades of each.
 struct Difference {
     at: usize,
     ours: Vec<Trade>,

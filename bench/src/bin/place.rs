@@ -1,12 +1,8 @@
-//! How many leases of arrays a core grants on ten thousand unlike machines, where each array says in three clauses what a machine must be.
+//! Measures how many array leases one core can assign on ten thousand heterogeneous machines, where each array job has a three-clause machine query.
 //!
-//! `cargo run --release -p matrixai-bench --bin place [-- --machines 10000 --rounds 5]`. Machines report their leases through
-//! `State::apply`, a thousand reports an entry, and get the next ones; whenever an array has nothing left, another takes its place, so that as many
-//! tasks as before wait or run. A placement is a lease, however many tasks it has. What is measured is the CPU time of the applying thread
-//! with all that belongs to it, reports and submissions included; rounds of the three sizes alternate, a figure is the median of its rounds.
+//! Run `cargo run --release -p matrixai-bench --bin place [-- --machines 10000 --rounds 5]`. Machines report their leases through `State::apply`, a thousand reports per entry, and receive new ones. Each exhausted job is replaced, so the number of live tasks stays constant. A placement is one lease, regardless of its number of tasks. The result is the median CPU time of the applying thread, including reports and submissions, over interleaved rounds of the three sizes.
 //!
-//! What limits it: two thirds of the time go to waiting for memory, in 110 to 160 row lookups per lease. Caching row positions
-//! saves up to a sixth; further prefetching saved nothing.
+//! Two thirds of the time is spent waiting for memory, in 110 to 160 row lookups per lease. Caching row positions saves up to a sixth, and further prefetching saved nothing.
 #![allow(clippy::print_stdout)]
 
 use matrixai_bench::{
@@ -23,30 +19,30 @@ use matrixai_state::{
 use serde_json::json;
 use std::collections::BTreeMap;
 
-/// As in the product's binary: how memory lies decides much of what is measured here.
+/// The benchmark uses the product's allocator, because memory layout strongly affects the results.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Tasks that wait or run.
+/// The numbers of pending or running tasks that are compared.
 const LIVE: [u64; 3] = [10_000, 100_000, 1_000_000];
-/// Arrays at a time.
+/// The number of concurrent array jobs.
 const ARRAYS: u64 = 20;
-/// Reports of an entry, and the ledger time until the next one, ms.
+/// The number of reports per log entry, followed by the ledger time between entries in milliseconds.
 const REPORTS: usize = 1_000;
 const ADVANCE_MS: u64 = 100;
-/// Entries of a round.
+/// The number of log entries in a round.
 const ENTRIES: usize = 100;
 const REGIONS: [&str; 5] = ["africa", "america", "asia", "europe", "oceania"];
 
 struct Network {
     all: Population,
     machines: Vec<([u8; 32], MachineId)>,
-    /// The machine that reports next.
+    /// The index of the machine that reports next.
     next: usize,
-    /// Tasks of an array.
+    /// The number of tasks in each array job.
     tasks: u64,
     submitted: u64,
-    /// Arrays, and the leases that were granted of each.
+    /// The number of leases assigned so far for each array job.
     arrays: BTreeMap<JobId, u64>,
     leases: u64,
     cpu_ns: u64,
@@ -57,7 +53,7 @@ impl Network {
         let mut all = Population::new(1);
         let mut known = Vec::with_capacity(machines);
         for number in 0..machines as u64 {
-            // 4 to 32 cores, 8 to 256 GiB, in every combination.
+            // The machines cover every combination of 4 to 32 cores and 8 to 256 GiB.
             let inventory = Inventory {
                 cores: 4 << (number % 4),
                 ram_bytes: (8 << 30) << (number / 4 % 6),
@@ -78,7 +74,7 @@ impl Network {
         network
     }
 
-    /// Submits an array for each that has nothing left to lease.
+    /// Replaces each array job that has no tasks left to lease.
     fn refill(&mut self) {
         let state = &self.all.state;
         self.arrays.retain(|job, _| state.array(*job).is_some_and(|row| row.waiting > 0));
@@ -99,9 +95,9 @@ impl Network {
         }
     }
 
-    /// Applies one entry by the clock, and counts the leases that it granted.
-    fn apply(&mut self, said: Vec<([u8; 32], Kind)>) {
-        let envelopes = said.into_iter().map(|(key, kind)| self.all.envelope_of(key, vec![command(kind)])).collect();
+    /// Applies and times one log entry, and counts the leases that it assigned.
+    fn apply(&mut self, commands: Vec<([u8; 32], Kind)>) {
+        let envelopes = commands.into_iter().map(|(key, kind)| self.all.envelope_of(key, vec![command(kind)])).collect();
         let entry = self.all.entry(envelopes, ADVANCE_MS);
         let from = Moment::now();
         let applied = self.all.state.apply(self.all.state.index() + 1, &entry);
@@ -124,9 +120,9 @@ impl Network {
         }
     }
 
-    /// The next machines that have leases report the first of them.
+    /// Lets the next machines that hold leases each report their first lease as done.
     fn work(&mut self) {
-        let mut said = Vec::with_capacity(REPORTS);
+        let mut commands = Vec::with_capacity(REPORTS);
         for _ in 0..self.machines.len() {
             let (key, id) = self.machines[self.next];
             self.next = (self.next + 1) % self.machines.len();
@@ -137,16 +133,16 @@ impl Network {
             let Some((job, attempt, first, end)) = lease else { continue };
             let (job, count, root) = (job.0.to_vec(), end - first, vec![5; 32]);
             let done = v1::BlocksDone { job, attempt, first, count, root, ..v1::BlocksDone::default() };
-            said.push((key, Kind::BlocksDone(done)));
-            if said.len() == REPORTS {
+            commands.push((key, Kind::BlocksDone(done)));
+            if commands.len() == REPORTS {
                 break;
             }
         }
-        self.apply(said);
+        self.apply(commands);
         self.refill();
     }
 
-    /// CPU nanoseconds a placement.
+    /// Runs one round and returns the CPU time per placement in nanoseconds.
     fn round(&mut self) -> f64 {
         let (leases, cpu_ns) = (self.leases, self.cpu_ns);
         (0..ENTRIES).for_each(|_| self.work());
@@ -155,14 +151,14 @@ impl Network {
 }
 
 fn main() {
-    let argument = |name: &str, otherwise: usize| {
+    let argument = |name: &str, default: usize| {
         let mut words = std::env::args().skip_while(|word| word != name);
-        words.nth(1).map_or(otherwise, |word| word.parse().unwrap_or_else(|_| panic!("{name} wants a number")))
+        words.nth(1).map_or(default, |word| word.parse().unwrap_or_else(|_| panic!("{name} needs a number")))
     };
     let (machines, rounds) = (argument("--machines", 10_000), argument("--rounds", 5));
     let mut networks = LIVE.map(|live| Network::new(machines, live));
     let mut ns: [Vec<f64>; 3] = Default::default();
-    // The first round fills what the others find.
+    // The first round is a warm-up that brings the state to its steady size.
     networks.iter_mut().for_each(|network| {
         network.round();
     });
@@ -170,7 +166,7 @@ fn main() {
         networks.iter_mut().zip(&mut ns).for_each(|(network, ns)| ns.push(network.round()));
     }
     for network in &networks {
-        network.all.state.check_invariants().unwrap_or_else(|why| panic!("the state is broken: {why}"));
+        network.all.state.check_invariants().unwrap_or_else(|reason| panic!("a state invariant is violated: {reason}"));
     }
     let ns = ns.map(median);
     let per_s: BTreeMap<String, f64> = LIVE.iter().map(u64::to_string).zip(ns.iter().map(|ns| 1e9 / ns)).collect();

@@ -1,13 +1,8 @@
-//! `sim --seeds N [--from S] [--kept]`: runs seeds of the simulator (`--kept`: first those that found a bug once) and prints
-//! one JSON object on the last line. Exits 1 on a violation, with its story and the command that replays it, and when many seeds
-//! have left out a kind of command.
+//! `sim --seeds N [--from S] [--kept]` runs the deterministic simulator on a range of seeds and prints a JSON object on the last line. `--kept` first runs the regression seeds, which found bugs in the past. The exit status is 1 on an invariant violation, which is printed with a replay command, or if a long run never sent some kind of command.
 //!
-//! Built with the feature `plants`: `--plant NAME` plants a bug first, `--plant list` names them, and `--plant all` looks for
-//! each of them in turn, a process each, until its first violation.
+//! With the feature `plants`, `--plant NAME` injects a known bug and `--plant list` lists those bugs. `--plant all` runs a process for each bug until the simulator detects it.
 //!
-//! What limits its speed: it does the product's own work three to five times, and no part exceeds 16 %. Full link-time
-//! optimisation, native instructions and profile guidance together save 17 %; thin LTO saves nothing. The development profile runs
-//! 140 times as fast as real time.
+//! The simulator does the product's own work three to five times over, and no part exceeds 16 % of its time. Full link-time optimisation, native instructions and profile-guided optimisation together save 17 %, and thin LTO saves nothing. The development profile runs 140 times as fast as real time.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 #[cfg(test)]
@@ -21,13 +16,13 @@ use std::{
     time::Instant,
 };
 
-/// A fifth of a simulated second went into glibc's allocator.
+/// With glibc's allocator, a fifth of the simulation time was spent on allocation.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// So many seeds see every kind of command.
+/// The number of seeds after which every kind of command must have been sent.
 const ALL_SENT_AFTER: u64 = 200;
-/// Seeds between two lines of progress.
+/// The number of seeds between two progress lines.
 const PROGRESS_EVERY: u64 = 100;
 
 struct Args {
@@ -39,21 +34,21 @@ struct Args {
 }
 
 fn main() -> ExitCode {
-    // What one world gives back the next one wants, and zeroes were a twentieth of a world's time.
+    // Keep freed memory for the next simulation, because zeroing fresh pages took a twentieth of the run time.
     if let Err(error) = memory::keep() {
-        eprintln!("begin again as a process that keeps its memory: {error}");
+        eprintln!("cannot re-execute the process with memory retention enabled: {error}");
     }
     let args = match parse(std::env::args().skip(1)) {
         Ok(args) => args,
-        Err(why) => {
-            eprintln!("{why}\nusage: sim --seeds N [--from S] [--kept] [--keep-going] [--plant NAME|list|all]");
+        Err(reason) => {
+            eprintln!("{reason}\nusage: sim --seeds N [--from S] [--kept] [--keep-going] [--plant NAME|list|all]");
             return ExitCode::from(2);
         }
     };
     match args.plant.as_deref() {
         None => {}
         Some(_) if !plants::POSSIBLE => {
-            eprintln!("no bugs can be planted in this build: build it with --features plants");
+            eprintln!("this build cannot inject bugs: rebuild it with --features plants");
             return ExitCode::from(2);
         }
         Some("list") => {
@@ -63,7 +58,7 @@ fn main() -> ExitCode {
         Some("all") => return find_all(&args),
         Some(name) if plants::plant(name) => {}
         Some(name) => {
-            eprintln!("there is no plant {name:?}; --plant list names them");
+            eprintln!("there is no injected bug named {name:?}; use --plant list to see the names");
             return ExitCode::from(2);
         }
     }
@@ -72,9 +67,9 @@ fn main() -> ExitCode {
     std::panic::set_hook(Box::new(move |info| {
         eprintln!("{info}");
         if let Some(seed) = campaign::current_seed() {
-            // Raft's own assertions are violations too; the release profile aborts on them, so the story is told here.
+            // Raft's own assertions also count as violations. The release profile aborts on a panic, so the hook has to report it.
             eprintln!("violation: a panic\nreplay: {}", replay(seed, plant.as_deref()));
-            // What other threads have counted is lost with them.
+            // The totals that other threads have collected are lost when the process exits.
             let mut found = summary(&Totals::default(), started.elapsed().as_secs_f64());
             found["violations"] = json!(1);
             found["failing_seeds"] = json!([seed]);
@@ -91,12 +86,12 @@ fn main() -> ExitCode {
     let kept = campaign::kept().filter(|_| args.kept);
     let seeds: Vec<u64> = kept.chain(args.from..args.from.saturating_add(args.seeds)).collect();
     let totals = campaign::run(&seeds, !args.keep_going, &progress);
-    totals.failures.iter().for_each(|failure| tell(failure, args.plant.as_deref()));
+    totals.failures.iter().for_each(|failure| print_failure(failure, args.plant.as_deref()));
     eprintln!("{:#}", totals.coverage.to_json());
     println!("{}", summary(&totals, started.elapsed().as_secs_f64()));
     let unsent = if totals.seeds >= ALL_SENT_AFTER { totals.coverage.unsent() } else { Vec::new() };
     if !unsent.is_empty() {
-        eprintln!("nobody has sent {}: the people of the simulator must learn it", unsent.join(", "));
+        eprintln!("no seed sent {}: teach the simulated users to send these commands", unsent.join(", "));
     }
     if totals.failures.is_empty() && unsent.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(1) }
 }
@@ -106,7 +101,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Args, String> {
     while let Some(flag) = args.next() {
         let mut number = || {
             let value = args.next().ok_or_else(|| format!("{flag} needs a number"))?;
-            value.parse().map_err(|_| format!("{value:?} is no number"))
+            value.parse().map_err(|_| format!("{value:?} is not a number"))
         };
         match flag.as_str() {
             "--seeds" => parsed.seeds = number()?,
@@ -114,18 +109,18 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Args, String> {
             "--kept" => parsed.kept = true,
             "--keep-going" => parsed.keep_going = true,
             "--plant" => parsed.plant = Some(args.next().ok_or("--plant needs a name, list or all")?),
-            _ => return Err(format!("there is no flag {flag:?}")),
+            _ => return Err(format!("unknown flag {flag:?}")),
         }
     }
     Ok(parsed)
 }
 
-/// Looks for every bug that can be planted; 1 if the seeds do not suffice for one.
+/// Checks that the simulator detects every injected bug. Returns exit status 1 if the seeds miss one.
 fn find_all(args: &Args) -> ExitCode {
     let mut found = serde_json::Map::new();
     for name in plants::names() {
-        let seed = find(name, args).unwrap_or_else(|why| {
-            eprintln!("{name}: {why}");
+        let seed = find(name, args).unwrap_or_else(|reason| {
+            eprintln!("{name}: {reason}");
             serde_json::Value::Null
         });
         found.insert(name.to_owned(), seed);
@@ -135,7 +130,7 @@ fn find_all(args: &Args) -> ExitCode {
     if all { ExitCode::SUCCESS } else { ExitCode::from(1) }
 }
 
-/// The first seed that finds a planted bug; null when none does.
+/// Returns the first seed that detects an injected bug, or null if none does.
 fn find(name: &str, args: &Args) -> Result<serde_json::Value, String> {
     let this = std::env::current_exe().map_err(|error| error.to_string())?;
     let (seeds, from) = (args.seeds.to_string(), args.from.to_string());
@@ -157,7 +152,7 @@ fn replay(seed: u64, plant: Option<&str>) -> String {
     format!("cargo run --release -p matrixai-bench --bin sim{features} -- --seeds 1 --from {seed}{plant}")
 }
 
-fn tell(failure: &Failure, plant: Option<&str>) {
+fn print_failure(failure: &Failure, plant: Option<&str>) {
     let Failure { seed, violation, at_us } = failure;
     eprintln!("violation of \"{}\" at {:.6} s of seed {seed}:", violation.invariant, *at_us as f64 / 1e6);
     eprintln!("  {}\nreplay: {}", violation.story, replay(*seed, plant));

@@ -1,17 +1,12 @@
-//! What a snapshot costs the thread that applies: while it is encoded on another thread, pages that it shares are copied
-//! before they are written.
+//! Measures how much a snapshot slows the applying thread. While another thread encodes the snapshot, shared pages must be copied before they are written.
 //!
-//! `cargo run --release -p matrixai-bench --bin snapshot [-- --accounts 1000000 --jobs 1000000 --arrays 10000 --machines 100000 --rounds 5]`.
-//! The state is made through the log. A round applies the same number of entries twice, once while no view is alive and
-//! once from the moment at which a view is taken, chunks being made of it on another thread and thrown away; figures are
-//! the median of the rounds. At the end one snapshot is loaded, and must have the root.
+//! Run `cargo run --release -p matrixai-bench --bin snapshot [-- --accounts 1000000 --jobs 1000000 --arrays 10000 --machines 100000 --rounds 5]`. The state is built through the log. Each round applies the same number of entries twice, once without a snapshot and once while another thread encodes a snapshot and discards the chunks. Results are medians over the rounds. At the end, one snapshot is loaded and must have the same state root.
 //!
-//! What limits it: the slowest entry copies 2,048 shared pages. Pages of 16 rows or smaller page groups slow every later entry, and
-//! releasing memory (`MIMALLOC_PURGE_DELAY=10`) raises it to 28 ms.
+//! The slowest entry copies 2,048 shared pages. Pages of 16 rows or smaller page groups slow down every later entry, and releasing memory (`MIMALLOC_PURGE_DELAY=10`) raises the slowest entry to 28 ms.
 #![allow(clippy::print_stdout)]
 
 use matrixai_bench::{
-    furniture,
+    fixtures,
     population::{LIFE_MS, Population},
     timing::{Moment, median, resident_bytes},
 };
@@ -20,18 +15,18 @@ use matrixai_state::snapshot::{Chunks, Loader};
 use serde_json::json;
 use std::{thread, time::Instant};
 
-/// As in the product's binary.
+/// The benchmark uses the same allocator as the product.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Transfers of one entry, which is a batch here: what one call of `State::apply` does.
+/// The number of transfers in a log entry, which one call of `State::apply` processes.
 const PER_ENTRY: usize = 1_024;
-/// Entries of a run.
+/// The number of log entries in a run.
 const ENTRIES: usize = 400;
-/// Ledger time between entries, ms.
+/// The ledger time between entries, in milliseconds.
 const ADVANCE_MS: u64 = 60;
 
-/// What a run of entries cost.
+/// The timings of one run of log entries.
 struct Run {
     cpu_ms_per_entry: f64,
     cpu_ms_max: f64,
@@ -39,27 +34,27 @@ struct Run {
 }
 
 fn main() {
-    memory::keep().expect("it begins as a coordinator does");
-    let argument = |name: &str, otherwise: usize| {
+    memory::keep().expect("memory retention can be enabled, as in a coordinator");
+    let argument = |name: &str, default: usize| {
         let mut words = std::env::args().skip_while(|word| word != name);
-        words.nth(1).map_or(otherwise, |word| word.parse().unwrap_or_else(|_| panic!("{name} wants a number")))
+        words.nth(1).map_or(default, |word| word.parse().unwrap_or_else(|_| panic!("{name} needs a number")))
     };
-    let begun = resident_bytes();
+    let started = resident_bytes();
     let mut all = Population::new(argument("--accounts", 1_000_000));
     let with_accounts = resident_bytes();
-    furniture::machines(&mut all, argument("--machines", 100_000));
+    fixtures::machines(&mut all, argument("--machines", 100_000));
     let with_machines = resident_bytes();
     let jobs = argument("--jobs", 1_000_000);
-    furniture::jobs(&mut all, jobs);
+    fixtures::jobs(&mut all, jobs);
     let with_jobs = resident_bytes();
-    furniture::arrays(&mut all, argument("--arrays", 10_000), 10_000);
-    // Full windows, and every expiry that the making left behind.
+    fixtures::arrays(&mut all, argument("--arrays", 10_000), 10_000);
+    // Fill the deduplication windows and let all expiries from the set-up phase pass.
     let filling = usize::try_from(LIFE_MS / ADVANCE_MS).unwrap_or(usize::MAX) + 200;
     for _ in 0..filling {
         let entry = all.singles(PER_ENTRY, ADVANCE_MS);
         all.apply(&entry);
     }
-    let mut figures: [Vec<f64>; 7] = Default::default();
+    let mut samples: [Vec<f64>; 7] = Default::default();
     let mut bytes = 0;
     for _ in 0..argument("--rounds", 5) {
         let alone = run(&mut all, || ());
@@ -93,7 +88,7 @@ fn main() {
             clone_ms,
             seconds,
         ];
-        figures.iter_mut().zip(values).for_each(|(all, value)| all.push(value));
+        samples.iter_mut().zip(values).for_each(|(all, value)| all.push(value));
     }
     let root = all.state.root();
     let mut loader = Loader::new();
@@ -102,12 +97,12 @@ fn main() {
     let loaded = loader.finish().expect("the snapshot is whole");
     assert_eq!(loaded.root(), root, "a snapshot keeps the root");
     let copied_s = from.elapsed().as_secs_f64();
-    let [alone, added, cpu_max, gap_alone, gap_with, clone, encode] = figures.map(median);
+    let [alone, added, cpu_max, gap_alone, gap_with, clone, encode] = samples.map(median);
     let per = |bytes: u64, count: usize| bytes.checked_div(count as u64).unwrap_or_default();
     println!(
         "{}",
         json!({
-            "state": furniture::census(&all.state),
+            "state": fixtures::census(&all.state),
             "entry": "1,024 single transfers of 256 bytes",
             "apply_cpu_ms_per_entry": alone,
             "added_cpu_ms_per_entry": added,
@@ -118,13 +113,13 @@ fn main() {
             "encode_s": encode,
             "snapshot_bytes": bytes,
             "encode_and_load_s": copied_s,
-            "bytes_per_account": per(with_accounts - begun, all.keys.len()),
+            "bytes_per_account": per(with_accounts - started, all.keys.len()),
             "bytes_per_job": per(with_jobs - with_machines, jobs),
         })
     );
 }
 
-/// Applies a run of entries; `then` is called before the first.
+/// Applies and times a run of entries, calling `then` before the first.
 fn run(all: &mut Population, then: impl FnOnce()) -> Run {
     let entries: Vec<Vec<u8>> = (0..ENTRIES).map(|_| all.singles(PER_ENTRY, ADVANCE_MS)).collect();
     then();

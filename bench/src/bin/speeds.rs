@@ -1,18 +1,15 @@
-//! Whether the speeds that drilling measures are true: workers limited to known shares of a core, on three real coordinators.
+//! Checks the accuracy of the speeds that drilling measures, using workers limited to known shares of a core and three real coordinators.
 //!
-//! `cargo run --release -p matrixai-bench --bin speeds [-- --rounds N]` gives machines 0.6, 0.3 and 0.15 of a core, has them drilled, then changes
-//! the shares of the last two and has them drilled by five more units. The truth is the first machine's speed times what the others' shares are of its own: all
-//! together take one core, so that they and the coordinators get what they are to have also on a machine with two. The last line is one JSON object: the largest error of each part, and by how much speeds had followed after five units; status 0 only within 15 %.
+//! `cargo run --release -p matrixai-bench --bin speeds [-- --rounds N]` limits three machines to 0.6, 0.3 and 0.15 of a core and measures them. It then changes the last two limits and measures again with five more work units. A machine's true speed is the first machine's speed scaled by the ratio of their limits. The limits sum to about one core, so that the workers and coordinators all get their share on a two-core host. The last line of output is a JSON object with the largest error before and after the change, and the exit status is 0 only if both are within 15 %.
 //!
-//! The error is 17 % with units of 0.1 s, up to 20 % when a core changes speed, and up to 37 % when workers sleep in slices of 20
-//! ms instead of 190. Longer slices do not help.
+//! The error is 17 % with work units of 0.1 s, up to 20 % when a core changes speed, and up to 37 % when workers sleep in slices of 20 ms instead of 190 ms. Longer slices do not help.
 
 use clap::Parser;
 use matrixai_bench::{
     Result,
-    cluster::{self, ADMIN_KEY, Cluster},
-    desk::{Desk, Worker},
-    doing,
+    cluster::{self, ADMIN_KEY, LocalCluster},
+    cli_driver::{CliDriver, WorkerProcess},
+    with_context,
     measure::{median, rounded},
     report::{self, note},
 };
@@ -26,30 +23,29 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Parts of what the first machine has, at first and after the change.
+/// Each machine's CPU share relative to the first machine, before and after the change.
 const SHARES: [(f64, f64); 3] = [(1.0, 1.0), (0.5, 0.2), (0.25, 0.6)];
-/// An `fgemm` of so many rounds of this size takes a fifth of a second on a whole core: units are to take 0.2 to 2 s (protocol.md §4.3a), or what
-/// committing takes shows.
+/// The matrix dimension of the `fgemm` units. Their number of rounds is chosen so that a unit takes 0.2 s on a full core, because units should take 0.2 to 2 s (protocol.md §4.3a) for commit latency not to distort the result.
 const SIZE: u32 = 512;
 const UNIT_S: f64 = 0.2;
-/// Rounds of the units by which that is found out.
+/// The number of rounds in the work units used for calibration.
 const FIRST_ROUNDS: u32 = 24;
-/// Units that make a speed reliable.
+/// The number of work units needed for a reliable speed.
 const UNITS: u32 = 5;
-/// How far a speed may be off.
+/// The maximum relative error of a measured speed.
 const ERROR_MAX: f64 = 0.15;
-const PATIENCE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Parser)]
 struct Args {
-    /// How often the shares are changed and changed back; figures are medians.
+    /// Number of times to change the CPU limits and restore them. Results are medians.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// What the first machine has of a core.
+    /// CPU limit of the first machine, as a fraction of a core.
     #[arg(long, default_value_t = 0.6)]
     whole: f64,
-    /// The program under test, instead of building this workspace's.
+    /// Test this binary instead of building the workspace's.
     #[arg(long)]
     binary: Option<PathBuf>,
 }
@@ -73,14 +69,14 @@ async fn speeds(address: &str) -> Result<Speeds> {
     Ok(machines.iter().map(|machine| (hex::encode(&machine.id), speed(machine))).collect())
 }
 
-/// Has every machine compute so many more units of so many rounds, and answers the speeds then.
-async fn drill(desk: &Desk<'_>, address: &str, units: u32, rounds: u32) -> Result<Speeds> {
+/// Makes every machine compute `units` more work units of `rounds` rounds each, and returns the resulting speeds.
+async fn drill(cli: &CliDriver<'_>, address: &str, units: u32, rounds: u32) -> Result<Speeds> {
     let before = speeds(address).await?;
     let count = units.to_string();
     let unit = format!("{SIZE},{SIZE},{SIZE},{rounds}");
-    desk.verb(ADMIN_KEY, &["drill", "publish", "fgemm", &unit, "--units", &count, "--redundancy", "3"], &[])?;
-    let begun = Instant::now();
-    while begun.elapsed() < PATIENCE {
+    cli.run(ADMIN_KEY, &["drill", "publish", "fgemm", &unit, "--units", &count, "--redundancy", "3"], &[])?;
+    let started = Instant::now();
+    while started.elapsed() < WAIT_TIMEOUT {
         let now = speeds(address).await?;
         let more = |(machine, (_, samples)): (&String, &(f64, u32))| {
             *samples >= before.get(machine).map_or(0, |(_, samples)| *samples) + units
@@ -90,12 +86,12 @@ async fn drill(desk: &Desk<'_>, address: &str, units: u32, rounds: u32) -> Resul
         }
         tokio::time::sleep(PAUSE).await;
     }
-    Err(format!("not every machine computed {units} units within {} s", PATIENCE.as_secs()))
+    Err(format!("not every machine computed {units} units within {} s", WAIT_TIMEOUT.as_secs()))
 }
 
-/// The largest distance of a measured share from the true one, as a part of it.
-fn error(workers: &[Worker], speeds: &Speeds, share: impl Fn(usize) -> f64) -> f64 {
-    let speed = |worker: &Worker| speeds.get(&worker.machine).map_or(0.0, |(speed, _)| *speed);
+/// Returns the largest relative error between a machine's measured and true speed share.
+fn error(workers: &[WorkerProcess], speeds: &Speeds, share: impl Fn(usize) -> f64) -> f64 {
+    let speed = |worker: &WorkerProcess| speeds.get(&worker.machine).map_or(0.0, |(speed, _)| *speed);
     let whole = speed(&workers[0]);
     let errors = workers.iter().enumerate().map(|(at, worker)| (speed(worker) / whole / share(at) - 1.0).abs());
     errors.fold(0.0, f64::max)
@@ -103,19 +99,19 @@ fn error(workers: &[Worker], speeds: &Speeds, share: impl Fn(usize) -> f64) -> f
 
 async fn run(args: &Args) -> Result<(serde_json::Value, bool)> {
     let program = cluster::program(args.binary.clone())?;
-    let mut cluster = Cluster::start(&program, 3, None)?;
-    cluster.found().await?;
-    let desk = Desk::at(&cluster, &program);
+    let mut cluster = LocalCluster::start(&program, 3, None)?;
+    cluster.bootstrap().await?;
+    let cli = CliDriver::at(&cluster, &program);
     let mut workers = Vec::new();
     for (at, (share, _)) in SHARES.iter().enumerate() {
-        // Each of an owner of its own, since members of a quorum have none in common.
+        // Each machine needs a separate owner, because the members of a quorum must not share one.
         let owner = format!("owner-{at}.key");
-        desk.verb(&owner, &["account", "new"], &[])?;
-        workers.push(desk.worker(at, &owner, &["--cpu-limit", &(share * args.whole).to_string()])?);
+        cli.run(&owner, &["account", "new"], &[])?;
+        workers.push(cli.worker(at, &owner, &["--cpu-limit", &(share * args.whole).to_string()])?);
     }
     let address = cluster.coordinators[0].ready.grpc.clone();
     let whole =
-        drill(&desk, &address, UNITS, FIRST_ROUNDS).await?.get(&workers[0].machine).map_or(0.0, |(speed, _)| *speed);
+        drill(&cli, &address, UNITS, FIRST_ROUNDS).await?.get(&workers[0].machine).map_or(0.0, |(speed, _)| *speed);
     let unit_rounds = (UNIT_S * whole / args.whole / (2.0 * f64::from(SIZE).powi(3))).ceil().max(1.0) as u32;
     let (mut first, mut changed) = (Vec::new(), Vec::new());
     for round in 1..=args.rounds {
@@ -123,11 +119,11 @@ async fn run(args: &Args) -> Result<(serde_json::Value, bool)> {
             let share = |at: usize| if after { SHARES[at].1 } else { SHARES[at].0 };
             for (at, worker) in workers.iter().enumerate() {
                 fs::write(worker.data.join("limit"), format!("{}\n", share(at) * args.whole))
-                    .map_err(doing("change a limit"))?;
+                    .map_err(with_context("change a limit"))?;
             }
-            let measured = drill(&desk, &address, UNITS, unit_rounds).await?;
+            let measured = drill(&cli, &address, UNITS, unit_rounds).await?;
             errors.push(error(&workers, &measured, share));
-            let speed = |worker: &Worker| measured.get(&worker.machine).map_or(0.0, |(speed, _)| *speed / 1e9);
+            let speed = |worker: &WorkerProcess| measured.get(&worker.machine).map_or(0.0, |(speed, _)| *speed / 1e9);
             let speeds: Vec<String> = workers.iter().map(|worker| format!("{:.1}", speed(worker))).collect();
             note(&format!("round {round}: {} Gop/s", speeds.join(", ")));
         }

@@ -1,8 +1,6 @@
-//! What machines that only are there cost: three real coordinators, and so many sessions with the shipped agent behind each.
+//! Measures the cost of idle machines, using three real coordinators and many sessions that each run the real worker agent.
 //!
-//! `cargo run --release -p matrixai-bench --bin swarm -- --workers 100000` enrols them, waits until the ledger counts all as online,
-//! and measures for a while. Sessions share connections, since a process may not open a file for each. The last line is one JSON
-//! object; status 0 only when all stayed.
+//! `cargo run --release -p matrixai-bench --bin swarm -- --workers 100000` enrols the machines, waits until the ledger counts all of them as online, and then measures. Sessions share connections, because the process cannot open a file descriptor for each. The last line of output is a JSON object, and the exit status is 0 only if all machines stayed online.
 
 use clap::Parser;
 use matrixai_bench::{
@@ -18,23 +16,23 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Machines of an account.
-const EACH: usize = 1_000;
-/// What every coordinator shows of machines that are there and have nothing to do.
+/// The number of machines per account.
+const MACHINES_PER_ACCOUNT: usize = 1_000;
+/// The metric in which every coordinator counts the machines that are online and idle.
 const ONLINE: &str = "matrixai_machines{status=\"idle\"}";
-/// All are online within this time, and whatever their coming has caused is over after that.
-const JOINED: Duration = Duration::from_secs(600);
-const SETTLED: Duration = Duration::from_secs(5);
+/// The time within which all machines must be online, followed by the time allowed for the load of joining to subside.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(600);
+const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Parser)]
 struct Args {
-    /// Machines in session.
+    /// Number of connected machines.
     #[arg(long, default_value_t = 10_000)]
     workers: usize,
-    /// Length of the measurement.
+    /// Duration of the measurement, in seconds.
     #[arg(long, default_value_t = 30.0)]
     seconds: f64,
-    /// The program under test, instead of building this workspace's.
+    /// Test this binary instead of building the workspace's.
     #[arg(long)]
     binary: Option<PathBuf>,
 }
@@ -46,30 +44,30 @@ fn main() -> ExitCode {
 
 async fn run(args: &Args) -> Result<(Value, bool)> {
     let program = cluster::program(args.binary.clone())?;
-    let site = Site::open(&program, None, args.workers.div_ceil(EACH), 8).await?;
-    let begun = Instant::now();
-    let fleet = site.join(EACH.min(args.workers)).await?;
+    let testbed = Site::open(&program, None, args.workers.div_ceil(MACHINES_PER_ACCOUNT), 8).await?;
+    let started = Instant::now();
+    let fleet = testbed.join(MACHINES_PER_ACCOUNT.min(args.workers)).await?;
     let workers = fleet.machines.iter().map(Vec::len).sum::<usize>();
-    let all_online = async || site.cluster.counted(ONLINE).map(|online| online >= (workers * 3) as f64);
+    let all_online = async || testbed.cluster.metric_sum(ONLINE).map(|online| online >= (workers * 3) as f64);
     while !all_online().await? {
-        if begun.elapsed() > JOINED {
+        if started.elapsed() > JOIN_TIMEOUT {
             return Err(format!("{workers} machines joined, not all are online; {} sessions broke", fleet.broken()));
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    note(&format!("{workers} machines online after {:.1} s", begun.elapsed().as_secs_f64()));
-    tokio::time::sleep(SETTLED).await;
+    note(&format!("{workers} machines online after {:.1} s", started.elapsed().as_secs_f64()));
+    tokio::time::sleep(SETTLE_TIME).await;
     let broken = fleet.broken();
     let own = || cpu_s(std::process::id());
-    let (before, own_before, since) = (site.cluster.cpu_s()?, own()?, Instant::now());
+    let (before, own_before, since) = (testbed.cluster.cpu_s()?, own()?, Instant::now());
     tokio::time::sleep(Duration::from_secs_f64(args.seconds)).await;
     let took = since.elapsed().as_secs_f64();
-    let (cores, own_cores) = ((site.cluster.cpu_s()? - before) / took, (own()? - own_before) / took);
-    let rss: u64 = site.cluster.coordinators.iter().map(|one| rss_bytes(one.pid())).sum::<Result<u64>>()?;
-    let there = all_online().await? && fleet.broken() == broken;
+    let (cores, own_cores) = ((testbed.cluster.cpu_s()? - before) / took, (own()? - own_before) / took);
+    let rss: u64 = testbed.cluster.coordinators.iter().map(|one| rss_bytes(one.pid())).sum::<Result<u64>>()?;
+    let all_stayed_online = all_online().await? && fleet.broken() == broken;
     let value = json!({
         "workers": workers, "cpu_cores": rounded(cores), "rss_bytes": rss, "client_cores": rounded(own_cores),
-        "online_after_s": rounded(since.duration_since(begun).as_secs_f64()), "broken_joining": broken, "broken": fleet.broken() - broken,
+        "online_after_s": rounded(since.duration_since(started).as_secs_f64()), "broken_joining": broken, "broken": fleet.broken() - broken,
     });
-    Ok((value, there))
+    Ok((value, all_stayed_online))
 }

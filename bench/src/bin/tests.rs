@@ -1,5 +1,4 @@
-//! Whole simulations in small, of what the benchmarks run at length. In the library's own tests they would have all of the coordinators'
-//! code compiled once more.
+//! Short versions of the simulations that the benchmarks run at full length. As unit tests of the library, they would cause all of the coordinator's code to be compiled a second time.
 #![allow(clippy::unwrap_used)]
 
 mod campaign;

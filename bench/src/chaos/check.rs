@@ -1,45 +1,41 @@
-//! Judges a journal. The replicated log is the witness: it is one order of all commands, so a history is linearizable if
-//! that order agrees with real time and every read fits into it. Finding a witness proves linearizability; and since
-//! this log is the order in which the replicas really applied everything, the lack of one is a violation, never an
-//! "unknown".
+//! Checks a client journal with the replicated log as the witness. The log is a total order of all commands, so the history is linearizable if that order agrees with real time and every read fits into it. The log is also the order in which the replicas really applied the commands, so a mismatch is always a violation and never an unknown result.
 
-use super::{Journal, Read, Sent};
+use super::{Journal, Read, SentTransfer};
 use std::collections::BTreeMap;
 
-/// What was found.
+/// The result of checking a journal against the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Verdict {
-    /// Transfers that were acknowledged.
+pub struct JournalVerdict {
+    /// The number of acknowledged transfers.
     pub acknowledged: u64,
-    /// Acknowledged, but not in the log, or not at the index that was named, or missing from a balance.
+    /// The number of acknowledged transfers that are missing from the log or from a balance, or that appear at a different log index.
     pub lost: u64,
-    /// Minor units that sinks have beyond one for each transfer in the log.
+    /// The minor units that the sinks hold in excess of one for each transfer in the log.
     pub doubled: u64,
-    /// What contradicts real time, the first few, as sentences.
-    pub disorder: Vec<String>,
+    /// Descriptions of the first few violations of real-time order.
+    pub violations: Vec<String>,
 }
 
-impl Verdict {
-    /// Whether everything held.
+impl JournalVerdict {
+    /// Returns whether all checks passed.
     #[must_use]
-    pub fn good(&self) -> bool {
-        self.lost == 0 && self.doubled == 0 && self.disorder.is_empty()
+    pub fn passed(&self) -> bool {
+        self.lost == 0 && self.doubled == 0 && self.violations.is_empty()
     }
 }
 
-/// Sentences kept about disorder.
-const DISORDER_MAX: usize = 10;
+/// The maximum number of ordering violations that are reported.
+const VIOLATIONS_MAX: usize = 10;
 
-/// Judges a journal by the log (ids of transfers with their index, in order; later copies of an id are retries and
-/// change nothing) and by what each sink has received in the end.
+/// Checks a journal against the log and the sinks' final balances. `log` lists transfer IDs with their entry indexes in order, and later copies of an ID are retries that have no effect.
 #[must_use]
-pub fn judge(journal: &Journal, log: &[(u64, [u8; 16])], received: &[u64]) -> Verdict {
+pub fn check_journal(journal: &Journal, log: &[(u64, [u8; 16])], received: &[u64]) -> JournalVerdict {
     let mut position: BTreeMap<[u8; 16], (usize, u64)> = BTreeMap::new();
     for (place, (index, id)) in log.iter().enumerate() {
         position.entry(*id).or_insert((place, *index));
     }
-    let mut verdict = Verdict::default();
-    let mut ordered: Vec<(usize, &Sent)> = Vec::new();
+    let mut verdict = JournalVerdict::default();
+    let mut ordered: Vec<(usize, &SentTransfer)> = Vec::new();
     for sent in &journal.sent {
         let found = position.get(&sent.id);
         if let Some(acked) = sent.acked {
@@ -61,8 +57,8 @@ pub fn judge(journal: &Journal, log: &[(u64, [u8; 16])], received: &[u64]) -> Ve
         verdict.lost += expected.saturating_sub(*received);
     }
 
-    writes_in_real_time(&ordered, &mut verdict.disorder);
-    let mut by_sink: BTreeMap<usize, (Vec<&Sent>, Vec<&Read>)> = BTreeMap::new();
+    writes_in_real_time(&ordered, &mut verdict.violations);
+    let mut by_sink: BTreeMap<usize, (Vec<&SentTransfer>, Vec<&Read>)> = BTreeMap::new();
     for (_, sent) in ordered {
         by_sink.entry(sent.sink).or_default().0.push(sent);
     }
@@ -70,30 +66,28 @@ pub fn judge(journal: &Journal, log: &[(u64, [u8; 16])], received: &[u64]) -> Ve
         by_sink.entry(read.sink).or_default().1.push(read);
     }
     for (sink, (writes, mut reads)) in by_sink {
-        reads_fit(sink, &writes, &mut reads, &mut verdict.disorder);
+        reads_fit(sink, &writes, &mut reads, &mut verdict.violations);
     }
-    verdict.disorder.truncate(DISORDER_MAX);
+    verdict.violations.truncate(VIOLATIONS_MAX);
     verdict
 }
 
-/// No transfer may come after one in the log that was sent only when the first had been acknowledged.
-fn writes_in_real_time(ordered: &[(usize, &Sent)], disorder: &mut Vec<String>) {
+/// Checks that no transfer appears in the log before another that was acknowledged before the first was sent.
+fn writes_in_real_time(ordered: &[(usize, &SentTransfer)], violations: &mut Vec<String>) {
     let mut newest_invoked = 0;
     for (place, sent) in ordered {
         if let Some(acked) = sent.acked
             && newest_invoked > acked.at_us
         {
-            disorder.push(format!("the transfer at {place} was acknowledged before one ahead of it was sent"));
+            violations.push(format!("the transfer at {place} was acknowledged before one ahead of it was sent"));
         }
         newest_invoked = newest_invoked.max(sent.invoked_us);
     }
 }
 
-/// A read of n fits between the n-th and the next credit of its sink: every earlier credit was sent before the read
-/// ended, every later one was not acknowledged before it began, and reads do not go back. Pairs that agree with
-/// real time make a whole order that does.
-fn reads_fit(sink: usize, writes: &[&Sent], reads: &mut [&Read], disorder: &mut Vec<String>) {
-    // Over the first n writes: when the last of them was sent. From write n on: when the first was acknowledged.
+/// Checks that each read of the value n fits between the sink's n-th credit and the next. Every earlier credit must have been sent before the read ended, no later credit may have been acknowledged before the read began, and reads must be monotonic. If all pairs agree with real time, so does the whole order.
+fn reads_fit(sink: usize, writes: &[&SentTransfer], reads: &mut [&Read], violations: &mut Vec<String>) {
+    // `sent_by[n]` is the latest send time of the first n writes, and `acked_from[n]` is the earliest acknowledgement of the remaining writes.
     let mut sent_by = vec![0];
     for write in writes {
         sent_by.push(write.invoked_us.max(*sent_by.last().unwrap_or(&0)));
@@ -108,23 +102,23 @@ fn reads_fit(sink: usize, writes: &[&Sent], reads: &mut [&Read], disorder: &mut 
     reads.sort_by_key(|read| read.invoked_us);
     let mut answered: Vec<&Read> = reads.to_vec();
     answered.sort_by_key(|read| read.answered_us);
-    let (mut ended, mut most_seen) = (answered.into_iter().peekable(), 0);
+    let (mut ended, mut highest_seen) = (answered.into_iter().peekable(), 0);
     for read in reads.iter() {
         let Some(n) = usize::try_from(read.received).ok().filter(|n| *n <= writes.len()) else {
-            disorder.push(format!("sink {sink} was read as {}, more than it was ever sent", read.received));
+            violations.push(format!("sink {sink} was read as {}, more than it was ever sent", read.received));
             continue;
         };
         if sent_by[n] > read.answered_us {
-            disorder.push(format!("sink {sink} was read as {n} before the {n}th transfer was sent"));
+            violations.push(format!("sink {sink} was read as {n} before the {n}th transfer was sent"));
         }
         if acked_from[n] < read.invoked_us {
-            disorder.push(format!("sink {sink} was read as {n} after a later transfer had been acknowledged"));
+            violations.push(format!("sink {sink} was read as {n} after a later transfer had been acknowledged"));
         }
         while let Some(earlier) = ended.next_if(|earlier| earlier.answered_us < read.invoked_us) {
-            most_seen = most_seen.max(earlier.received);
+            highest_seen = highest_seen.max(earlier.received);
         }
-        if most_seen > read.received {
-            disorder.push(format!("sink {sink} was read as {n} after it had been read as {most_seen}"));
+        if highest_seen > read.received {
+            violations.push(format!("sink {sink} was read as {n} after it had been read as {highest_seen}"));
         }
     }
 }
@@ -134,9 +128,9 @@ mod tests {
     use super::super::Acked;
     use super::*;
 
-    fn sent(name: u8, invoked_us: u64, acked: Option<(u64, u64)>) -> Sent {
-        let acked = acked.map(|(at_us, index)| Acked { at_us, index, place: 0 });
-        Sent { id: [name; 16], sink: 0, invoked_us, acked }
+    fn sent(name: u8, invoked_us: u64, acked: Option<(u64, u64)>) -> SentTransfer {
+        let acked = acked.map(|(at_us, index)| Acked { at_us, index, node: 0 });
+        SentTransfer { id: [name; 16], sink: 0, invoked_us, acked }
     }
 
     fn read(invoked_us: u64, answered_us: u64, received: u64) -> Read {
@@ -151,31 +145,31 @@ mod tests {
     fn a_good_history_is_good() {
         let sent = vec![sent(1, 0, Some((10, 5))), sent(2, 5, Some((20, 5))), sent(3, 15, None)];
         let reads = vec![read(0, 1, 0), read(11, 19, 2), read(30, 40, 3)];
-        let verdict = judge(&Journal { sent, reads }, &log(&[(5, 1), (5, 2), (6, 3), (7, 1)]), &[3]);
-        assert!(verdict.good(), "{verdict:?}");
+        let verdict = check_journal(&Journal { sent, reads }, &log(&[(5, 1), (5, 2), (6, 3), (7, 1)]), &[3]);
+        assert!(verdict.passed(), "{verdict:?}");
         assert_eq!(verdict.acknowledged, 2);
     }
 
     #[test]
-    fn what_was_acknowledged_and_is_gone_is_lost() {
+    fn a_missing_acknowledged_transfer_counts_as_lost() {
         let journal = Journal { sent: vec![sent(1, 0, Some((10, 5))), sent(2, 0, Some((10, 6)))], reads: Vec::new() };
-        assert_eq!(judge(&journal, &log(&[(5, 1)]), &[1]).lost, 1);
-        assert_eq!(judge(&journal, &log(&[(5, 1), (7, 2)]), &[2]).lost, 1, "another index was named");
-        assert_eq!(judge(&journal, &log(&[(5, 1), (6, 2)]), &[1]).lost, 1, "a balance lacks one");
-        assert_eq!(judge(&journal, &log(&[(5, 1), (6, 2)]), &[3]).doubled, 1);
+        assert_eq!(check_journal(&journal, &log(&[(5, 1)]), &[1]).lost, 1);
+        assert_eq!(check_journal(&journal, &log(&[(5, 1), (7, 2)]), &[2]).lost, 1, "another index was named");
+        assert_eq!(check_journal(&journal, &log(&[(5, 1), (6, 2)]), &[1]).lost, 1, "a balance lacks one");
+        assert_eq!(check_journal(&journal, &log(&[(5, 1), (6, 2)]), &[3]).doubled, 1);
     }
 
     #[test]
     fn an_order_against_real_time_is_seen() {
         let journal = Journal { sent: vec![sent(1, 0, Some((10, 6))), sent(2, 20, Some((30, 5)))], reads: Vec::new() };
-        assert!(!judge(&journal, &log(&[(5, 2), (6, 1)]), &[2]).good());
+        assert!(!check_journal(&journal, &log(&[(5, 2), (6, 1)]), &[2]).passed());
     }
 
     #[test]
     fn a_stale_read_an_early_one_and_one_that_goes_back_are_seen() {
         let writes = || vec![sent(1, 0, Some((10, 5))), sent(2, 50, Some((60, 6)))];
         let order = log(&[(5, 1), (6, 2)]);
-        let found = |reads| judge(&Journal { sent: writes(), reads }, &order, &[2]).disorder.len();
+        let found = |reads| check_journal(&Journal { sent: writes(), reads }, &order, &[2]).violations.len();
         assert_eq!(found(vec![read(20, 30, 1), read(55, 58, 1), read(59, 90, 2)]), 0);
         assert_eq!(found(vec![read(20, 30, 0)]), 1, "stale");
         assert_eq!(found(vec![read(20, 30, 2)]), 1, "early");

@@ -1,46 +1,42 @@
-//! Judges a journal by itself, without the log: for each sink there is an order of its transfers and reads that agrees with
-//! real time and explains every answer, searched as the simulator does it (Wing, Gong and Lowe).
+//! Checks that a journal is linearizable without relying on the log. For each sink, the checker searches for an order of transfers and reads that agrees with real time and explains every response, using the simulator's algorithm (Wing, Gong and Lowe).
 //!
-//! A sink's history is cut wherever nothing on it was under way: in any order that agrees with real time, everything
-//! before such a moment comes before everything behind it, and what the sink holds there is known. So the windows between
-//! the cuts can be searched one by one, and together they prove the whole. A transfer that nobody was answered may have
-//! happened at any later time or never: nothing behind it is cut. The log's order is only the first thing tried.
+//! A sink's history is split into windows at every moment when no operation is in flight. Any valid order keeps the operations before such a moment ahead of those after it, and the balance there is known, so the windows can be searched independently. An unanswered transfer may take effect at any later time or never, so the history is not split after it. The log's order is used only as a search hint.
 
-use super::{Journal, Read, Sent};
+use super::{Journal, Read, SentTransfer};
 use crate::sim::checks::linear::{Does, Found, Op, search};
 use std::collections::BTreeMap;
 
-/// Steps of the search for one window; a window that needs more stays undecided, which the run counts as a failure.
+/// The maximum number of search steps per window. A window that needs more is undecided, which fails the run.
 const STEPS_MAX: u64 = 3_000_000;
 
-/// What was found.
+/// The result of searching all windows of a journal.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Windows {
-    /// Windows that were searched.
+    /// The number of windows that were searched.
     pub searched: u64,
-    /// Operations of the longest.
+    /// The number of operations in the longest window.
     pub longest: usize,
-    /// Windows that no order explains, as sentences.
-    pub disorder: Vec<String>,
-    /// Windows that the search gave up.
+    /// Descriptions of the windows that are not linearizable.
+    pub violations: Vec<String>,
+    /// The number of windows for which the search gave up.
     pub undecided: u64,
 }
 
-/// What clients did to one sink, each transfer with its place in the log.
+/// The operations on one sink, with each transfer's position in the log.
 #[derive(Debug, Default)]
-struct Touched<'a> {
-    sent: Vec<(&'a Sent, u64)>,
+struct SinkHistory<'a> {
+    sent: Vec<(&'a SentTransfer, u64)>,
     reads: Vec<&'a Read>,
 }
 
-/// Searches every window of every sink. `log` says what to try first: ids of transfers, in the log's order.
+/// Searches every window of every sink. `log` lists transfer IDs in log order, which the search tries first.
 #[must_use]
 pub fn search_all(journal: &Journal, log: &[(u64, [u8; 16])]) -> Windows {
     let mut places: BTreeMap<[u8; 16], u64> = BTreeMap::new();
     for (place, (_, id)) in (0..).zip(log) {
         places.entry(*id).or_insert(place);
     }
-    let mut sinks: BTreeMap<usize, Touched<'_>> = BTreeMap::new();
+    let mut sinks: BTreeMap<usize, SinkHistory<'_>> = BTreeMap::new();
     for sent in &journal.sent {
         let hint = places.get(&sent.id).copied().unwrap_or(u64::MAX);
         sinks.entry(sent.sink).or_default().sent.push((sent, hint));
@@ -49,15 +45,15 @@ pub fn search_all(journal: &Journal, log: &[(u64, [u8; 16])]) -> Windows {
         sinks.entry(read.sink).or_default().reads.push(read);
     }
     let mut found = Windows::default();
-    for (sink, touched) in sinks {
+    for (sink, history) in sinks {
         let mut before = 0;
-        for window in cut(operations(touched)) {
+        for window in split_windows(operations(history)) {
             found.searched += 1;
             found.longest = found.longest.max(window.len());
             match search(before, &window, STEPS_MAX) {
                 Found::Order => {}
                 Found::Undecided => found.undecided += 1,
-                Found::None { explained, stuck } => found.disorder.push(format!(
+                Found::None { explained, stuck } => found.violations.push(format!(
                     "no order explains what clients saw of sink {sink}: {explained} of {} operations can be ordered, not \
                      {stuck:?}",
                     window.len()
@@ -69,14 +65,13 @@ pub fn search_all(journal: &Journal, log: &[(u64, [u8; 16])]) -> Windows {
     found
 }
 
-/// A sink's operations with unique times, in the order in which they were asked for. What ended in the microsecond in which
-/// something else began counts as at the same time.
-fn operations(Touched { sent, reads }: Touched<'_>) -> Vec<Op> {
+/// Returns a sink's operations in invocation order, with unique timestamps. A response and an invocation in the same microsecond count as concurrent.
+fn operations(SinkHistory { sent, reads }: SinkHistory<'_>) -> Vec<Op> {
     let mut credits: Vec<(u64, Option<u64>, Does, u64)> = sent
         .into_iter()
         .map(|(sent, hint)| (sent.invoked_us, sent.acked.map(|acked| acked.at_us), Does::Credit(1), hint))
         .collect();
-    // A read of n comes right behind the n-th transfer of the log.
+    // A read of the value n is tried directly after the n-th transfer in the log.
     credits.sort_unstable_by_key(|(.., hint)| *hint);
     let behind = |count: u64| {
         let newest = usize::try_from(count).ok().and_then(|count| count.checked_sub(1)).and_then(|at| credits.get(at));
@@ -103,8 +98,8 @@ fn operations(Touched { sent, reads }: Touched<'_>) -> Vec<Op> {
     ops
 }
 
-/// Cuts operations, in the order of their calls, where everything before has been answered.
-fn cut(ops: Vec<Op>) -> Vec<Vec<Op>> {
+/// Splits operations, given in invocation order, at each point where all earlier operations have been answered.
+fn split_windows(ops: Vec<Op>) -> Vec<Vec<Op>> {
     let mut windows: Vec<Vec<Op>> = Vec::new();
     let mut busy_until = 0;
     for op in ops {
@@ -122,9 +117,9 @@ mod tests {
     use super::super::Acked;
     use super::*;
 
-    fn sent(name: u8, invoked_us: u64, acked_us: Option<u64>) -> Sent {
-        let acked = acked_us.map(|at_us| Acked { at_us, index: 1, place: 0 });
-        Sent { id: [name; 16], sink: 0, invoked_us, acked }
+    fn sent(name: u8, invoked_us: u64, acked_us: Option<u64>) -> SentTransfer {
+        let acked = acked_us.map(|at_us| Acked { at_us, index: 1, node: 0 });
+        SentTransfer { id: [name; 16], sink: 0, invoked_us, acked }
     }
 
     fn read(invoked_us: u64, answered_us: u64, received: u64) -> Read {
@@ -137,15 +132,15 @@ mod tests {
     }
 
     #[test]
-    fn what_an_order_explains_is_good_and_windows_are_cut_where_nothing_is_under_way() {
+    fn linearizable_histories_pass_and_split_at_quiescent_points() {
         let good = found(vec![read(20, 30, 1), read(55, 58, 1), read(59, 90, 2), read(110, 120, 3), read(130, 140, 3)]);
-        assert_eq!((good.disorder, good.undecided, good.searched, good.longest), (Vec::new(), 0, 4, 3));
-        assert!(found(vec![read(110, 120, 2), read(130, 140, 3)]).disorder.is_empty(), "the unknown may come late");
-        assert!(found(vec![read(10, 20, 0)]).disorder.is_empty(), "in one microsecond is at the same time");
+        assert_eq!((good.violations, good.undecided, good.searched, good.longest), (Vec::new(), 0, 4, 3));
+        assert!(found(vec![read(110, 120, 2), read(130, 140, 3)]).violations.is_empty(), "the unknown may come late");
+        assert!(found(vec![read(10, 20, 0)]).violations.is_empty(), "in one microsecond is at the same time");
     }
 
     #[test]
-    fn what_no_order_explains_is_seen() {
+    fn non_linearizable_histories_are_detected() {
         for (reads, what) in [
             (vec![read(20, 30, 0)], "stale"),
             (vec![read(20, 30, 2)], "early"),
@@ -153,7 +148,7 @@ mod tests {
             (vec![read(70, 71, 3)], "out of nothing"),
             (vec![read(110, 120, 3), read(130, 140, 2)], "the unknown undone"),
         ] {
-            assert_eq!(found(reads).disorder.len(), 1, "{what}");
+            assert_eq!(found(reads).violations.len(), 1, "{what}");
         }
     }
 }

@@ -1,31 +1,31 @@
-//! Ways to drill, honest and not.
+//! Honest and dishonest drilling strategies.
 
 use crate::sim::rng::Rng;
 use std::str::FromStr;
 
-/// A griefer is wrong in one unit of so many.
+/// A griefer submits a wrong result for one unit in this many.
 const GRIEF_ONE_IN: u64 = 10;
 
-/// How a machine behaves.
+/// The strategy that a simulated machine follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Computes and reveals.
+    /// The machine computes each unit and reveals the result.
     Honest,
-    /// Reveals random digests.
+    /// The machine reveals random digests.
     Liar,
-    /// Commits to what another has committed to.
+    /// The machine copies another machine's commitment.
     Copier,
-    /// Has a wrong row now and then.
+    /// The machine occasionally submits a wrong row.
     Griefer,
-    /// Never reveals.
+    /// The machine commits but never reveals.
     Sleeper,
-    /// Claims more than it has, and computes what it is given.
+    /// The machine overstates its hardware but computes its units correctly.
     Claimer,
-    /// Reveals a result of an earlier unit.
+    /// The machine reveals the result of an earlier unit.
     Replayer,
-    /// Commits late, or as early as it can.
+    /// The machine manipulates its timing by committing late or as early as possible.
     SlowWalker,
-    /// Agrees on a result with the others of its party, where a quorum has nobody else, and computes otherwise.
+    /// The machine fabricates an agreed result when its whole quorum consists of colluders, and computes honestly otherwise.
     Colluder,
 }
 
@@ -43,23 +43,23 @@ impl FromStr for Kind {
             "replayer" => Self::Replayer,
             "slow-walker" => Self::SlowWalker,
             "colluder" => Self::Colluder,
-            _ => return Err(format!("there is no kind {text:?}")),
+            _ => return Err(format!("unknown kind of machine {text:?}")),
         })
     }
 }
 
-/// What a machine does with a unit.
+/// The way in which a machine produces its result for one unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Act {
     Compute,
     Fabricate,
-    /// Fabricates what others of its party fabricate.
+    /// The machine fabricates the same result as its fellow colluders.
     Agree,
     Repeat,
 }
 
 impl Kind {
-    /// Knowing who else holds the unit.
+    /// Chooses the machine's action, given the strategies of the unit's quorum.
     pub(super) fn act(self, quorum: &[Kind], rng: &mut Rng) -> Act {
         match self {
             Self::Honest | Self::Sleeper | Self::Claimer | Self::SlowWalker => Act::Compute,

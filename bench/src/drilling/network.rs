@@ -1,4 +1,4 @@
-//! A network of one coordinator and many machines, each with an owner of its own, by its log alone.
+//! A simulated network with one coordinator and many separately owned machines, driven only through the log.
 
 use crate::{population::owed, sim::drills};
 use matrixai_proto::{
@@ -13,9 +13,9 @@ use matrixai_state::{
 use prost::Message as _;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The only node: a majority by itself.
+/// The only coordinator, which forms a majority by itself.
 const NODE: NodeId = NodeId(1);
-/// What hides every digest: here nobody guesses.
+/// The salt of every commitment. A constant suffices because no simulated machine tries to guess a digest.
 pub(super) const SALT: Hash = [9; 32];
 
 const NODE_SEED: [u8; 32] = [1; 32];
@@ -23,12 +23,12 @@ const ADMIN: [u8; 32] = [2; 32];
 const START_MS: u64 = 1_800_000_000_000;
 const BEAT_MS: u64 = 1_000;
 const LIFE_MS: u64 = 10_000;
-/// Envelopes of an entry: some 250 bytes each.
+/// The maximum number of envelopes per log entry. Each envelope has about 250 bytes.
 const ENVELOPES_MAX: usize = 2_048;
 
-/// Who says something.
+/// The sender of an envelope.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Speaker {
+pub(crate) enum Sender {
     Node,
     Machine(MachineId),
 }
@@ -36,15 +36,15 @@ pub(crate) enum Speaker {
 pub(crate) struct Network {
     pub(crate) state: State,
     pub(crate) now_ms: u64,
-    /// How often each kind of event happened.
+    /// The number of events of each kind so far.
     pub(crate) events: BTreeMap<&'static str, u64>,
     beat_at_ms: u64,
     envelopes: u64,
 }
 
 impl Network {
-    /// `seed` decides what its beacon says.
-    pub(crate) fn found(seed: u64) -> Self {
+    /// Bootstraps a network whose beacon values are determined by `seed`.
+    pub(crate) fn bootstrap(seed: u64) -> Self {
         let node = vrf::public_key(&NODE_SEED).to_vec();
         let node = v1::GenesisNode { id: NODE.0, key: node, grpc: "127.0.0.1:1".into(), web: "127.0.0.1:2".into() };
         let genesis = v1::Genesis {
@@ -66,7 +66,7 @@ impl Network {
         Self { state, now_ms: START_MS, events: BTreeMap::new(), beat_at_ms: START_MS, envelopes: 0 }
     }
 
-    /// One more machine, of a new owner, and online.
+    /// Enrols a machine under a new owner and brings it online.
     pub(crate) fn join(&mut self, number: u64) -> MachineId {
         let machine_key = sha256(&[b"machine", &number.to_le_bytes()]);
         let machine = MachineId::of_key(self.state.cluster_id(), &machine_key);
@@ -84,7 +84,7 @@ impl Network {
         machine
     }
 
-    /// A campaign whose units are drawn so long after each other, ms.
+    /// Publishes a campaign whose units are assigned `interval_ms` apart.
     pub(crate) fn publish(&mut self, params: [u32; 8], units: u32, redundancy: u32, interval_ms: u64) {
         let campaign = v1::PublishCampaign {
             kernel: "igemm".into(),
@@ -101,7 +101,7 @@ impl Network {
         assert!(refused.is_empty(), "{refused:?}");
     }
 
-    /// The next beat if it is time, or an entry in which time passes; answers whose dues have changed.
+    /// Applies the next beacon round if it is due, or else an empty entry that advances time. Returns the machines whose assignments changed.
     pub(crate) fn beat_if_due(&mut self) -> BTreeSet<MachineId> {
         if self.now_ms < self.beat_at_ms {
             return self.apply(Vec::new()).0;
@@ -117,15 +117,15 @@ impl Network {
         owed
     }
 
-    /// What is said at the same time, each by one envelope; answers whose dues have changed. Cheats are refused now and then.
-    pub(crate) fn say(&mut self, said: Vec<(Speaker, Vec<Kind>)>) -> BTreeSet<MachineId> {
+    /// Applies simultaneous messages, one envelope each, and returns the machines whose assignments changed. Refusals are ignored, because cheaters cause some.
+    pub(crate) fn submit(&mut self, messages: Vec<(Sender, Vec<Kind>)>) -> BTreeSet<MachineId> {
         let mut changed = BTreeSet::new();
-        let envelopes: Vec<Vec<u8>> = said
+        let envelopes: Vec<Vec<u8>> = messages
             .into_iter()
-            .map(|(speaker, kinds)| {
-                let key = match speaker {
-                    Speaker::Node => vrf::public_key(&NODE_SEED),
-                    Speaker::Machine(machine) => self.key(machine),
+            .map(|(sender, kinds)| {
+                let key = match sender {
+                    Sender::Node => vrf::public_key(&NODE_SEED),
+                    Sender::Machine(machine) => self.key(machine),
                 };
                 self.envelope(key, kinds)
             })
@@ -136,17 +136,17 @@ impl Network {
         changed
     }
 
-    /// What the coordinator has found out about units whose machines disagree.
-    pub(crate) fn findings(&self) -> Vec<(Speaker, Vec<Kind>)> {
+    /// Returns the coordinator's findings on the units whose machines disagree.
+    pub(crate) fn findings(&self) -> Vec<(Sender, Vec<Kind>)> {
         let cases = self.state.cases(NODE).map(|case| {
             let (unit, wrong) = (case.unit.0.to_vec(), drills::wrong(&case));
             let finding = v1::ReportFinding { unit, shown: case.shown, wrong, row: 0 };
-            (Speaker::Node, vec![Kind::ReportFinding(finding)])
+            (Sender::Node, vec![Kind::ReportFinding(finding)])
         });
         cases.collect()
     }
 
-    /// One envelope as somebody made it; answers whose dues have changed, and what became of its commands.
+    /// Applies an envelope with the given ID and payload. Returns the machines whose assignments changed and the commands' outcomes.
     pub(crate) fn relay(&mut self, key: Hash, id: [u8; 16], payload: Vec<u8>) -> (BTreeSet<MachineId>, Vec<Outcome>) {
         let envelope = self.sealed(key, id.to_vec(), payload);
         let applied = self.applied(vec![envelope]);
@@ -154,7 +154,7 @@ impl Network {
         (owed(&applied.effects), outcomes)
     }
 
-    /// A machine's key.
+    /// Returns a machine's public key.
     pub(crate) fn key(&self, machine: MachineId) -> Hash {
         self.state.machine(machine).map(|row| row.key).unwrap_or_default()
     }
@@ -200,7 +200,7 @@ impl Network {
     }
 }
 
-/// The key of a machine's owner, by the machine's number.
+/// Returns the public key of the owner of machine `number`.
 pub(crate) fn owner(number: u64) -> Hash {
     sha256(&[b"owner", &number.to_le_bytes()])
 }

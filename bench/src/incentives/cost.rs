@@ -65,13 +65,13 @@ pub fn of_checking(accounts: u64, commands_per_s: u64, epochs: u32) -> Result<f6
     let mut loader = BlockLoader::default();
     Chunks::new(start.clone(), Vec::new()).try_for_each(|chunk| loader.push(&chunk))?;
     let mut checker = loader.finish(&cluster_id)?;
-    let begun = thread_seconds();
+    let started = thread_seconds();
     for (index, entry) in (start.index() + 1..).zip(network.log.iter().flatten()) {
         checker.apply(index, entry)?;
     }
     let row = network.state.open_block().ok_or("no block was cut")?;
     let found = checker.finish(&row.header)?;
-    let took = thread_seconds() - begun;
+    let took = thread_seconds() - started;
     if found != (row.header_with(&network.findings.0), network.findings.0.secret) {
         return Err("the checker has found another block than the coordinators".to_owned());
     }

@@ -5,7 +5,7 @@ use matrixai_proto::{
     envelope::{COMMANDS, Signer, signed_bytes},
     v1::{self, command::Kind},
 };
-use matrixai_protocol::{Hash, beacon, blocks::own_workload, power::REST, sha256, vrf};
+use matrixai_protocol::{Hash, beacon, blocks::own_workload, power::DECAY_FLOOR, sha256, vrf};
 use matrixai_state::{
     Applied, State, Task,
     blocks::{BlockFindings, BlockRow, BlockStage, scribe::Scribe},
@@ -114,7 +114,7 @@ impl Network {
     /// Machines that all have nearly the same weight, which outlasts its hour; no block is open.
     pub(super) fn weighed(machines: usize) -> Self {
         let mut network = Self::new(machines, 1);
-        let is_light = |network: &Self, machine: usize| network.weight(machine) < 2 * REST;
+        let is_light = |network: &Self, machine: usize| network.weight(machine) < 2 * DECAY_FLOOR;
         while (0..machines).any(|machine| is_light(&network, machine)) {
             let lacking: Vec<usize> = (0..machines).filter(|machine| is_light(&network, *machine)).collect();
             for machine in lacking {

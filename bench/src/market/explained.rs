@@ -7,7 +7,7 @@
 
 use super::{Command, Naive};
 use crate::{
-    furniture,
+    fixtures,
     population::{Population, command},
     sim::rng::Rng,
     timing::{Moment, median},
@@ -329,7 +329,7 @@ fn order(all: &mut Population, rng: &mut Rng) -> Option<Asked> {
         };
         Kind::SubmitTraining(v1::SubmitTraining {
             name: "book".into(),
-            spec: Some(furniture::spec()),
+            spec: Some(fixtures::spec()),
             order: Some(order),
             vault: Vec::new(),
         })

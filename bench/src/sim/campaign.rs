@@ -73,7 +73,7 @@ pub fn current_seed() -> Option<u64> {
 
 /// A folder for the names of simulated files: on a memory file system where there is one, since some of what raft-engine does
 /// there cannot be kept from the machine.
-fn folder(seed: u64) -> PathBuf {
+fn directory(seed: u64) -> PathBuf {
     let memory = PathBuf::from("/dev/shm");
     let base = if memory.is_dir() { memory } else { std::env::temp_dir() };
     base.join(format!("matrixai-sim-{}-{seed}", std::process::id()))
@@ -85,12 +85,12 @@ fn folder(seed: u64) -> PathBuf {
 /// The first violation, with its seed.
 pub fn run_seed(seed: u64) -> Result<Summary, Failure> {
     SEED.with(|cell| cell.set(Some(seed)));
-    let folder = folder(seed);
+    let directory = directory(seed);
     let failed = |violation, at_us| {
-        let _ = std::fs::remove_dir_all(&folder);
+        let _ = std::fs::remove_dir_all(&directory);
         Failure { seed, violation, at_us }
     };
-    let mut world = World::new(seed, folder.clone()).map_err(|violation| failed(violation, 0))?;
+    let mut world = World::new(seed, directory.clone()).map_err(|violation| failed(violation, 0))?;
     let summary = world.run().map_err(|violation| failed(violation, world.now()));
     SEED.with(|cell| cell.set(None));
     summary

@@ -291,18 +291,18 @@ impl Disk {
     }
 
     /// Makes the last file below a folder one that cannot be read any more; answers whether there was one.
-    pub fn spoil_last(&self, folder: &Path) -> bool {
+    pub fn spoil_last(&self, directory: &Path) -> bool {
         let mut inner = self.lock();
-        let last = inner.names.iter().rfind(|(path, _)| path.starts_with(folder)).map(|(_, file)| *file);
+        let last = inner.names.iter().rfind(|(path, _)| path.starts_with(directory)).map(|(_, file)| *file);
         last.and_then(|file| inner.files.get_mut(&file)).map(|file| file.unreadable = true).is_some()
     }
 
     /// Flips one bit in the files under a folder of a machine without power, where everything is safe; answers whether there
     /// was one.
-    pub fn flip_bit(&self, folder: &Path) -> bool {
+    pub fn flip_bit(&self, directory: &Path) -> bool {
         let mut inner = self.lock();
         let mut rng = inner.rng.fork(2);
-        let below = inner.names.iter().filter(|(path, _)| path.starts_with(folder)).map(|(_, file)| *file);
+        let below = inner.names.iter().filter(|(path, _)| path.starts_with(directory)).map(|(_, file)| *file);
         let full = |file: &u64| inner.files.get(file).is_some_and(|file| !file.live.is_empty());
         let files: Vec<u64> = below.filter(full).collect();
         if files.is_empty() {
@@ -329,16 +329,16 @@ impl Disk {
     ///
     /// # Errors
     /// Those of the real folder.
-    pub fn mirror(&self, folder: &Path) -> io::Result<()> {
-        fs::create_dir_all(folder)?;
+    pub fn mirror(&self, directory: &Path) -> io::Result<()> {
+        fs::create_dir_all(directory)?;
         let inner = self.lock();
-        for entry in fs::read_dir(folder)? {
+        for entry in fs::read_dir(directory)? {
             let path = entry?.path();
             if !inner.names.contains_key(&path) {
                 fs::remove_file(&path)?;
             }
         }
-        for path in inner.names.keys().filter(|path| path.parent() == Some(folder)) {
+        for path in inner.names.keys().filter(|path| path.parent() == Some(directory)) {
             if !path.exists() {
                 fs::File::create(path)?;
             }

@@ -148,16 +148,16 @@ impl Process {
     ///
     /// # Errors
     /// Why it cannot start.
-    pub fn start(me: &Identity, disk: &Disk, folder: &Path, boot: u64, now: u64) -> Result<Self, String> {
-        let log = folder.join("raft");
+    pub fn start(me: &Identity, disk: &Disk, directory: &Path, boot: u64, now: u64) -> Result<Self, String> {
+        let log = directory.join("raft");
         disk.mirror(&log).map_err(|error| error.to_string())?;
         let genesis = State::genesis(&me.genesis).map_err(|error| error.to_string())?;
         let founding = genesis.founding();
         let (beat_ms, machine_timeout_ms) = (founding.beat_ms, founding.machine_timeout_ms);
         let files: Arc<dyn Files> = Arc::new(disk.clone());
-        let archive = Archive::open(files.clone(), &folder.join("segments"), *genesis.cluster_id());
+        let archive = Archive::open(files.clone(), &directory.join("segments"), *genesis.cluster_id());
         let archive = archive.map_err(|error| error.to_string())?;
-        let snapshots = Snapshots::open(files, &folder.join("snapshots")).map_err(|error| error.to_string())?;
+        let snapshots = Snapshots::open(files, &directory.join("snapshots")).map_err(|error| error.to_string())?;
         let (state, start, newest) = snapshots.beginning(genesis, &me.voters)?;
         let store =
             EngineStore::open_with_file_system(&log, Arc::new(disk.clone())).map_err(|error| error.to_string())?;

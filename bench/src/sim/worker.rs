@@ -260,13 +260,13 @@ impl Worker {
         if !self.up {
             return Vec::new();
         }
-        let mut wishes = Vec::new();
+        let mut actions = Vec::new();
         for action in self.agent.on(event, now) {
             match action {
                 Action::Run(assignment) => match &assignment.task {
-                    Task::Array(_) if self.programs.is_some() => self.run_program(&assignment, now, &mut wishes),
-                    Task::Block(work) => self.run_for_blocks(&assignment.key, work, &mut wishes),
-                    _ => self.run(&assignment, &mut wishes),
+                    Task::Array(_) if self.programs.is_some() => self.run_program(&assignment, now, &mut actions),
+                    Task::Block(work) => self.run_for_blocks(&assignment.key, work, &mut actions),
+                    _ => self.run(&assignment, &mut actions),
                 },
                 Action::Cancel { key } => {
                     if let Some(programs) = &mut self.programs
@@ -281,13 +281,13 @@ impl Worker {
                         | Later::Draining { key: of } => *of != key,
                         Later::Recalled { .. } | Later::Declared { .. } => true,
                     });
-                    self.after(RECALL_US, Later::Finished { key, end: End::Stopped }, &mut wishes);
+                    self.after(RECALL_US, Later::Finished { key, end: End::Stopped }, &mut actions);
                 }
                 Action::Recall(assignment) => {
                     let report = self.secrets.open(&self.key, self.habits, &assignment);
-                    self.after(RECALL_US, Later::Recalled { key: assignment.key, report }, &mut wishes);
+                    self.after(RECALL_US, Later::Recalled { key: assignment.key, report }, &mut actions);
                 }
-                Action::Send { id, report } => wishes.push(Wish::Send { id, payload: report.payload }),
+                Action::Send { id, report } => actions.push(Wish::Send { id, payload: report.payload }),
                 Action::Forget { key, part } => {
                     self.journal.remove(&(key, part));
                 }
@@ -297,23 +297,23 @@ impl Worker {
                     if std::mem::replace(&mut self.said_ms, since_ms) != since_ms {
                         let room = Kind::DeclareRoom(v1::DeclareRoom { cores: 2, ..v1::DeclareRoom::default() });
                         let report = convert::report(&format!("room/{now_ms}"), 0, room);
-                        self.after(RECALL_US, Later::Declared { report }, &mut wishes);
+                        self.after(RECALL_US, Later::Declared { report }, &mut actions);
                     }
                 }
                 Action::Progress { .. } | Action::Parted | Action::Note(_) => {}
             }
         }
-        wishes
+        actions
     }
 
-    fn after(&mut self, after_us: Micros, later: Later, wishes: &mut Vec<Wish>) {
+    fn after(&mut self, after_us: Micros, later: Later, actions: &mut Vec<Wish>) {
         self.next += 1;
         self.later.insert(self.next, later);
-        wishes.push(Wish::Later { after_us, number: self.next });
+        actions.push(Wish::Later { after_us, number: self.next });
     }
 
     /// A lease of one program, which begins when those before it are over.
-    fn run_program(&mut self, assignment: &Assignment, now: u64, wishes: &mut Vec<Wish>) {
+    fn run_program(&mut self, assignment: &Assignment, now: u64, actions: &mut Vec<Wish>) {
         let (key, now_us) = (assignment.key.clone(), now * 1_000);
         let reports = self.secrets.compute(&self.key, self.habits, assignment);
         let Some(programs) = &mut self.programs else { return };
@@ -326,23 +326,23 @@ impl Worker {
         programs.begins_us.insert(key.clone(), begins_us);
         let over_us = programs.free_us - now_us;
         // Everything of it has begun.
-        self.after(RECALL_US, Later::Draining { key: key.clone() }, wishes);
+        self.after(RECALL_US, Later::Draining { key: key.clone() }, actions);
         for report in reports {
-            self.after(over_us, Later::Produced { key: key.clone(), report }, wishes);
+            self.after(over_us, Later::Produced { key: key.clone(), report }, actions);
         }
-        self.after(over_us + 1, Later::Finished { key, end: End::Done }, wishes);
+        self.after(over_us + 1, Later::Finished { key, end: End::Done }, actions);
     }
 
-    fn run_for_blocks(&mut self, key: &str, work: &BlockWork, wishes: &mut Vec<Wish>) {
+    fn run_for_blocks(&mut self, key: &str, work: &BlockWork, actions: &mut Vec<Wish>) {
         let took_us =
             if matches!(work, BlockWork::OwnUnit { .. }) { OWN_UNIT_US } else { REDUCE_US * self.habits.slow };
         if let Some(kind) = self.scrivener.as_ref().and_then(|scrivener| scrivener.report(self.habits, work)) {
-            self.after(took_us, Later::Produced { key: key.to_owned(), report: convert::report(key, 0, kind) }, wishes);
+            self.after(took_us, Later::Produced { key: key.to_owned(), report: convert::report(key, 0, kind) }, actions);
         }
-        self.after(took_us + 1, Later::Finished { key: key.to_owned(), end: End::Done }, wishes);
+        self.after(took_us + 1, Later::Finished { key: key.to_owned(), end: End::Done }, actions);
     }
 
-    fn run(&mut self, assignment: &Assignment, wishes: &mut Vec<Wish>) {
+    fn run(&mut self, assignment: &Assignment, actions: &mut Vec<Wish>) {
         let key = assignment.key.clone();
         let ops = match &assignment.task {
             Task::Drill(drill) => drill.workload.ops(),
@@ -363,17 +363,17 @@ impl Worker {
         let mut at_us = 0;
         if let Task::Array(array) = &assignment.task {
             // Its last tasks have begun halfway.
-            self.after(each_us / 2, Later::Draining { key: key.clone() }, wishes);
+            self.after(each_us / 2, Later::Draining { key: key.clone() }, actions);
             if array.checkpoint.is_some() {
                 let report = report::checkpoint(array, &self.key);
-                self.after(each_us / 4, Later::Declared { report }, wishes);
+                self.after(each_us / 4, Later::Declared { report }, actions);
             }
         }
         for report in self.secrets.compute(&self.key, self.habits, assignment) {
             at_us += each_us;
-            self.after(at_us, Later::Produced { key: key.clone(), report }, wishes);
+            self.after(at_us, Later::Produced { key: key.clone(), report }, actions);
         }
-        self.after(at_us + 1, Later::Finished { key, end: End::Done }, wishes);
+        self.after(at_us + 1, Later::Finished { key, end: End::Done }, actions);
     }
 }
 

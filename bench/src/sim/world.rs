@@ -123,7 +123,7 @@ pub(super) enum Event {
     /// The admins look after the coordinators.
     Operate,
     /// A coordinator is told that another one does not listen to it.
-    Refused { node: u64, by: u64, why: PeerRefusal },
+    Refused { node: u64, by: u64, reason: PeerRefusal },
     /// A node is started again.
     Restart { node: u64 },
     /// A worker is started again.
@@ -162,7 +162,7 @@ pub(super) struct Host {
     identity: Identity,
     clock: Clock,
     disk: Disk,
-    folder: PathBuf,
+    directory: PathBuf,
     process: Option<Process>,
     life: u64,
     /// Whom it sends to.
@@ -183,13 +183,13 @@ pub(super) struct Host {
 
 impl Host {
     /// A machine with an empty disk.
-    fn new(identity: Identity, folder: &Path, rng: &mut Rng) -> Self {
+    fn new(identity: Identity, directory: &Path, rng: &mut Rng) -> Self {
         let id = identity.id;
         Self {
             identity,
             clock: Clock::new(&mut rng.fork(10 + id)),
             disk: Disk::new(rng.fork(20 + id)),
-            folder: folder.join(format!("n{id}")),
+            directory: directory.join(format!("n{id}")),
             process: None,
             life: 0,
             links: Vec::new(),
@@ -245,7 +245,7 @@ pub struct World {
     hunted: Option<u64>,
     snapshots: u64,
     installed: u64,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 /// What a seed came to.
@@ -282,7 +282,7 @@ impl World {
     ///
     /// # Errors
     /// A node that does not start.
-    pub fn new(seed: u64, folder: PathBuf) -> Result<Self, Violation> {
+    pub fn new(seed: u64, directory: PathBuf) -> Result<Self, Violation> {
         let mut rng = Rng::new(seed);
         let count = if rng.one_in(8) { 5 } else { 3 };
         let genesis = Arc::new(found::genesis(count));
@@ -292,7 +292,7 @@ impl World {
         let hosts = (1..=count).map(|id| {
             let (genesis, voters) = (genesis.clone(), voters.clone());
             let identity = Identity { id, key_seed: found::node_seed(id), genesis, voters, told: Vec::new() };
-            Host::new(identity, &folder, &mut rng)
+            Host::new(identity, &directory, &mut rng)
         });
         let hosts = hosts.collect();
         let machines = rng.between(4, MACHINES_MAX);
@@ -329,7 +329,7 @@ impl World {
             hunted: None,
             snapshots: 0,
             installed: 0,
-            folder,
+            directory,
         };
         (1..=count).try_for_each(|node| world.start(node))?;
         world.begin();
@@ -427,7 +427,7 @@ impl World {
             Event::Hunted { node } => self.hunted(node),
             Event::Segments { node } => self.fetch_segment(node),
             Event::Operate => self.operate(),
-            Event::Refused { node, by, why } => self.on(node, [Input::Core(core::Event::Refused { by, why })]),
+            Event::Refused { node, by, reason } => self.on(node, [Input::Core(core::Event::Refused { by, why: reason })]),
             Event::Restart { node } => self.restart(node),
             Event::WorkerRestart { worker } => self.restart_worker(worker),
             Event::Heal => self.heal(),

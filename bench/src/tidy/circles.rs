@@ -126,15 +126,15 @@ impl Package {
     }
 
     /// `folder`: where the files of its own modules are.
-    fn add(&mut self, at: Names, file: &Path, folder: &Path) {
+    fn add(&mut self, at: Names, file: &Path, directory: &Path) {
         let mut module = Module { file: file.to_owned(), ..Module::default() };
         module.read(fs::read_to_string(file).unwrap().parse().unwrap());
         for child in &module.children {
-            let path = folder.join(format!("{child}.rs"));
+            let path = directory.join(format!("{child}.rs"));
             // One may be elsewhere, by an attribute.
             if path.exists() {
                 let at = at.iter().chain([child]).cloned().collect();
-                self.add(at, &path, &folder.join(child));
+                self.add(at, &path, &directory.join(child));
             }
         }
         self.0.insert(at, module);

@@ -16,7 +16,7 @@ use matrixai_images::{FoundImage, Lookup, Pause};
 use matrixai_proto::v1;
 use matrixai_protocol::{
     ARTIFACT_BYTES_MAX,
-    array::{ArrayError, PARTS_MAX, Program, SECRETS_BYTES_MAX, Work, within},
+    array::{ArrayError, PARTS_MAX, Program, SECRETS_BYTES_MAX, Work, is_contained_path},
     sha256,
 };
 use prost::Message as _;
@@ -187,7 +187,7 @@ fn check_program(name: &str, program: &v1::Program, inputs: &[Packed]) -> Result
         |why: &dyn fmt::Display| CliError::refused(format!("{name}: refused (bad_array): {why}")).named("bad_array");
     Program::try_from(program.clone()).map_err(|why| refused(&why))?.validate().map_err(|why| refused(&why))?;
     let checkpoint = Some(&program.checkpoint).filter(|folder| !folder.is_empty());
-    if let Some(path) = inputs.iter().map(|file| &file.path).chain(checkpoint).find(|path| !within(path)) {
+    if let Some(path) = inputs.iter().map(|file| &file.path).chain(checkpoint).find(|path| !is_contained_path(path)) {
         return Err(refused(&ArrayError::Path { path: path.clone() }));
     }
     let mut paths = BTreeSet::new();

@@ -6,7 +6,7 @@ use crate::{
     transfer::packing::{Packed, Source},
 };
 use matrixai_proto::v1;
-use matrixai_protocol::{Sha256, array::within};
+use matrixai_protocol::{Sha256, array::is_contained_path};
 use std::{
     collections::BTreeMap,
     path::{Component, Path, PathBuf},
@@ -62,7 +62,7 @@ pub(super) fn of_project(base: &Path) -> Result<Wanted> {
 }
 
 fn wanted(requirements: String, files: BTreeMap<String, Vec<u8>>) -> Wanted {
-    let mut hasher = Sha256::after(format!("{requirements}\0").as_bytes());
+    let mut hasher = Sha256::with_prefix(format!("{requirements}\0").as_bytes());
     let mut packed = Vec::new();
     for (path, bytes) in files {
         hasher.update(format!("{path}\0{}\0", bytes.len()).as_bytes());
@@ -96,7 +96,7 @@ fn inside(path: &Path) -> Option<String> {
             Component::RootDir | Component::Prefix(_) => return None,
         }
     }
-    plain.to_str().filter(|path| within(path)).map(str::to_owned)
+    plain.to_str().filter(|path| is_contained_path(path)).map(str::to_owned)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use crate::{
 };
 use ignore::WalkBuilder;
 use indicatif::HumanBytes;
-use matrixai_protocol::array::{PACK_FILES_MAX, PATH_BYTES_MAX, within};
+use matrixai_protocol::array::{PACK_FILES_MAX, PATH_BYTES_MAX, is_contained_path};
 use matrixai_worker::symlinks::portable_target;
 use rustix::fs::Access;
 use std::{
@@ -157,7 +157,7 @@ impl Scan<'_> {
     /// Returns the entry that is sent for a path, or the reason why it is omitted.
     fn entry(&self, at: &Path) -> Result<std::result::Result<Packed, &'static str>> {
         let shown = self.shown(at);
-        let Some(path) = shown.to_str().filter(|path| path.is_empty() || within(path)).map(str::to_owned) else {
+        let Some(path) = shown.to_str().filter(|path| path.is_empty() || is_contained_path(path)).map(str::to_owned) else {
             if !self.is_named {
                 return Ok(Err("the path is too long or not UTF-8, or has control characters or backslashes"));
             }

@@ -171,7 +171,7 @@ pub(crate) async fn submit(
 
 /// Memory and disk of a member, as a query.
 fn needs(language: &LanguageSpec, dataset_bytes: u64) -> String {
-    let kept = ROUNDS_KEPT * (8 * language.trained() + 3 * delta::bytes(language));
+    let kept = ROUNDS_KEPT * (8 * language.trainable_parameters() + 3 * delta::bytes(language));
     let [ram, disk] = [language.memory_bytes(), language.start_bytes() + kept].map(|bytes| bytes + dataset_bytes);
     format!("ram >= {}GiB && disk >= {}GiB", ram.div_ceil(1 << 30), disk.div_ceil(1 << 30))
 }

@@ -37,7 +37,7 @@ impl Estimate {
             transfer_s(machine, language.start_bytes() + spec.dataset_bytes) + compute_s(machine, work.loading)
         };
         let (segment, checkpoint) = (work.segment(spec.steps_per_round, spec.batch), work.checkpoint(language.watched));
-        let (rounds, delta, weights) = (f64::from(spec.rounds), delta::bytes(language), 4 * language.trained());
+        let (rounds, delta, weights) = (f64::from(spec.rounds), delta::bytes(language), 4 * language.trainable_parameters());
         let slowest = |seconds: &dyn Fn(&Candidate) -> f64| crew.members.iter().map(seconds).fold(0.0, f64::max);
         let rent = |machine: &Candidate, seconds: f64| machine.price.saturating_mul((seconds * 1e3) as u128) / 1_000;
 

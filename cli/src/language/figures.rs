@@ -5,7 +5,7 @@ use crate::{
     error::{CliError, Result},
 };
 use matrixai_protocol::{
-    language::{AdamW, Decline, Decoder, E12, Family, Lora, RANK_MAX, RateSchedule, SEQUENCE_MAX, VOCABULARY_MAX},
+    language::{AdamW, RateDecay, Decoder, E12, Family, Lora, RANK_MAX, RateSchedule, SEQUENCE_MAX, VOCABULARY_MAX},
     spec::BATCH_MAX,
 };
 use matrixai_texts::{adapter, scratch::VOCABULARY_MIN};
@@ -163,9 +163,9 @@ pub(super) fn schedule(wishes: &TrainWishes, decoder: &Decoder, examples: usize)
     let steps = wishes.steps.unwrap_or(((passes * pass - 1e-6).ceil() as u32).max(1));
     within("steps", steps.into(), 1.0, STEPS_MAX.into())?;
     let (decline, warmup) = match wishes.schedule.unwrap_or(Schedule::Cosine) {
-        Schedule::Constant => (Decline::Constant, 0),
-        Schedule::Linear => (Decline::Linear, steps / 20),
-        Schedule::Cosine => (Decline::Cosine, steps / 20),
+        Schedule::Constant => (RateDecay::Constant, 0),
+        Schedule::Linear => (RateDecay::Linear, steps / 20),
+        Schedule::Cosine => (RateDecay::Cosine, steps / 20),
     };
     let (peak, floor) = (wishes.learning_rate.unwrap_or(rate), wishes.min_rate.unwrap_or(0.0));
     let warmup_steps = wishes.warmup.unwrap_or(warmup);

@@ -64,7 +64,7 @@ pub(crate) fn train(args: &TrainArgs) -> Result<Ending> {
     let mut value = json!({
         "losses": steps.losses,
         "tokens_per_s": steps.tokens_per_s(),
-        "parameters": course.language.trained(),
+        "parameters": course.language.trainable_parameters(),
         "model_parameters": course.language.decoder.parameters(),
         "examples": prepared.tokens.trained_on(),
         "tokens": steps.tokens,
@@ -108,7 +108,7 @@ pub(crate) fn train(args: &TrainArgs) -> Result<Ending> {
 
 fn check_memory(language: &LanguageSpec) -> Result<()> {
     // Of a cluster's four copies for checkpoint, outer momentum and deltas, one is needed: the best weights, or the saved file.
-    let bytes = language.memory_bytes() - 3 * 4 * language.trained();
+    let bytes = language.memory_bytes() - 3 * 4 * language.trainable_parameters();
     loading::check_memory(bytes, "take a shorter --sequence, a smaller model, or adapters instead of all weights")
 }
 

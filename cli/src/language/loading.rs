@@ -9,7 +9,7 @@ use indicatif::HumanBytes;
 use matrixai_language::transformer::Transformer;
 use matrixai_protocol::{
     Hash,
-    language::{AdamW, Decline, Decoder, FILE_BYTES_MAX, LanguageSpec, Lora, RateSchedule, SEQUENCE_MAX},
+    language::{AdamW, RateDecay, Decoder, FILE_BYTES_MAX, LanguageSpec, Lora, RateSchedule, SEQUENCE_MAX},
 };
 use std::path::PathBuf;
 
@@ -57,7 +57,7 @@ pub(super) fn untrained_spec(decoder: Decoder, lora: Option<Lora>) -> LanguageSp
         schedule: RateSchedule {
             peak_e12: 1,
             floor_e12: 0,
-            decline: Decline::Constant,
+            decline: RateDecay::Constant,
             steps: 1,
             warmup_steps: 0,
             round_warmup_steps: 0,

@@ -4,7 +4,7 @@ use super::{corpus::Corpus, pretrained::Pretrained, work};
 use crate::output::count;
 use indicatif::HumanCount;
 use matrixai_language::tokens::TokenSet;
-use matrixai_protocol::language::{Decline, E12, LanguageSpec, RateSchedule};
+use matrixai_protocol::language::{RateDecay, E12, LanguageSpec, RateSchedule};
 use matrixai_texts::{adapter, examples::Tokenized};
 
 pub(super) fn line(label: &str, text: &str) -> String {
@@ -33,7 +33,7 @@ pub(super) fn of_model(model: Option<&Pretrained>, language: &LanguageSpec) -> V
                 adapter::names(decoder.family, &lora.targets).join(", ")
             };
             let alpha = lora.alpha_e12 as f64 / E12 as f64;
-            format!("LoRA of rank {}, alpha {alpha}, on {targets}: {}", lora.rank, parameters(language.trained()))
+            format!("LoRA of rank {}, alpha {alpha}, on {targets}: {}", lora.rank, parameters(language.trainable_parameters()))
         },
     );
     let mut lines =
@@ -86,9 +86,9 @@ pub(super) fn of_data(corpus: &Corpus, tokens: &TokenSet, examples: &Tokenized, 
 pub(super) fn of_steps(schedule: &RateSchedule, batch: u32, examples: usize) -> String {
     let passes = f64::from(schedule.steps) * f64::from(batch) / examples as f64;
     let decline = match schedule.decline {
-        Decline::Constant => "constant",
-        Decline::Linear => "linear",
-        Decline::Cosine => "cosine",
+        RateDecay::Constant => "constant",
+        RateDecay::Linear => "linear",
+        RateDecay::Cosine => "cosine",
     };
     let (steps, rate) = (HumanCount(schedule.steps.into()), schedule.peak_e12 as f64 / E12 as f64);
     line(

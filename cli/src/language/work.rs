@@ -58,7 +58,7 @@ impl Work {
     pub(super) fn of(language: &LanguageSpec, counted_share: f64) -> Self {
         let decoder = &language.decoder;
         let (width, vocabulary) = (f64::from(decoder.width), f64::from(decoder.vocabulary));
-        let (trained, all) = (language.trained() as f64, decoder.parameters() as f64);
+        let (trained, all) = (language.trainable_parameters() as f64, decoder.parameters() as f64);
         let (ops_per_weight, frozen) = if language.lora.is_some() { (4.0, all) } else { (6.0, 0.0) };
         let skipped = (1.0 - counted_share) * ops_per_weight * vocabulary * width;
         let between_products =

@@ -101,7 +101,7 @@ fn rent(data: &Path, ca: Option<&PathBuf>) -> Option<v1::Agreement> {
 
 /// Until when it is rented, what its owner loses by being away, and what by ending the rent.
 fn consequences(rent: &v1::Agreement, goes_on: bool) -> String {
-    let (until, id, earned) = (calendar::moment(rent.end_ms), short(&rent.id), wire_mai(&rent.earned));
+    let (until, id, earned) = (calendar::format_utc(rent.end_ms), short(&rent.id), wire_mai(&rent.earned));
     let meanwhile = if goes_on {
         "Its buyer has it until then, and may begin new tasks; `worker pause` frees it at once."
     } else {

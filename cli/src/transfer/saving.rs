@@ -8,7 +8,7 @@ use crate::{
 };
 use indicatif::ProgressBar;
 use matrixai_proto::v1::OutputFile;
-use matrixai_protocol::{Sha256, array::KEPT_BYTES_MAX};
+use matrixai_protocol::{Sha256, array::SAVED_BYTES_MAX};
 use rustix::fs::OFlags;
 use std::{
     fs::{self, File, OpenOptions, Permissions},
@@ -22,7 +22,7 @@ const READ_BYTES: usize = 1 << 20;
 /// Writes a file, in place of one that is there.
 pub(crate) async fn save(client: &Client, file: &OutputFile, path: &Path, bar: &ProgressBar) -> Result<()> {
     let local = |error| CliError::local(&format!("write {}", path.display()), error);
-    if file.bytes > KEPT_BYTES_MAX {
+    if file.bytes > SAVED_BYTES_MAX {
         return Err(CliError::refused(format!("a machine says that {} has more bytes than are kept", file.path)));
     }
     let inline = file.data.len() as u64 == file.bytes;

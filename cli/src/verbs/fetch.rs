@@ -14,7 +14,7 @@ use crate::{
 use destination::{Destination, REPLACED, Refusal};
 use indicatif::HumanBytes;
 use matrixai_proto::v1::{self, OutputFile, TaskRecord};
-use matrixai_protocol::array::{place_among, within};
+use matrixai_protocol::array::{task_file_path, is_contained_path};
 use matrixai_worker::symlinks::destination_of;
 use serde_json::{Value, json};
 use std::{
@@ -222,8 +222,8 @@ fn unwritten(path: &str, error: io::Error) -> CliError {
 
 /// Where a file belongs. Its machine says how it is called, and must not choose a place on this one.
 fn place(tasks: u64, task: &TaskRecord, file: &OutputFile) -> std::result::Result<String, Refusal> {
-    let place = place_among(tasks, records::shown(task), &file.path);
-    if within(&place) { Ok(place) } else { Err("its path leaves the folder") }
+    let place = task_file_path(tasks, records::shown(task), &file.path);
+    if is_contained_path(&place) { Ok(place) } else { Err("its path leaves the folder") }
 }
 
 #[cfg(test)]

@@ -156,7 +156,7 @@ async fn make(desk: &Desk, offer: v1::MakeOffer, yes: bool) -> Result<()> {
             1 => "\nThis machine has another offer (`offer list --mine`): whoever takes one has it.".to_owned(),
             _ => format!("\nThis machine has {others} other offers (`offer list --mine`): whoever takes one has it."),
         };
-        let until = calendar::moment(expires_ms);
+        let until = calendar::format_utc(expires_ms);
         let runs = runs.map(|runs| format!("\n{}", runs.sentence())).unwrap_or_default();
         format!("offered until {until} UTC (--valid): {id}{runs}{taken}{}{others}", locked.unwrap_or_default())
     });

@@ -67,7 +67,7 @@ pub(crate) async fn run(desk: &Desk, verb: OrderVerb) -> Result<()> {
                     until_ms => {
                         format!(
                             "; the fee stays on hold until {} UTC, when disputes are over",
-                            calendar::moment(until_ms)
+                            calendar::format_utc(until_ms)
                         )
                     }
                 };
@@ -81,7 +81,7 @@ pub(crate) async fn run(desk: &Desk, verb: OrderVerb) -> Result<()> {
             let agreement = desk.id(Of::Agreement, &agreement).await?;
             let renew = v1::RenewAgreement { agreement: agreement.clone(), duration_s: for_s };
             let renewed = change(desk, &agreement, Kind::RenewAgreement(renew), |row| {
-                format!("renewed until {} UTC, for {} MAI in all", calendar::moment(row.end_ms), wire_mai(&row.held))
+                format!("renewed until {} UTC, for {} MAI in all", calendar::format_utc(row.end_ms), wire_mai(&row.held))
             })
             .await;
             let option = ("bad_duration", format!("--for {}", duration::written(for_s)));
@@ -332,7 +332,7 @@ fn agreement_row(agreement: &v1::Agreement, away: bool) -> Vec<String> {
         wire_mai(&agreement.earned),
         wire_mai(&agreement.locked),
         wire_mai(&agreement.held),
-        calendar::moment(if agreement.closed_ms > 0 { agreement.closed_ms } else { agreement.end_ms }),
+        calendar::format_utc(if agreement.closed_ms > 0 { agreement.closed_ms } else { agreement.end_ms }),
         match (agreement.closed.as_str(), agreement.started_ms) {
             ("", _) if agreement.notice_ms > 0 => "is taken back".to_owned(),
             ("", _) if agreement.waits => "waits for the notice".to_owned(),

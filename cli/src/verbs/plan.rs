@@ -86,7 +86,7 @@ pub(super) async fn running(desk: &Desk, client: &Client, job: Vec<u8>) -> Resul
         let row = |lease: &v1::TaskLease| {
             let last = lease.first + lease.tasks.saturating_sub(1);
             let tasks = if lease.tasks == 1 { last.to_string() } else { format!("{} to {last}", lease.first) };
-            let [since, expected] = [lease.since_ms, lease.expected_ms].map(calendar::moment);
+            let [since, expected] = [lease.since_ms, lease.expected_ms].map(calendar::format_utc);
             vec![
                 tasks,
                 short(&lease.machine),

@@ -1,4 +1,4 @@
-//! A person's program that signs commands and brings each to its end, whoever leads.
+//! A test client that signs commands and retries them across coordinators until they are committed.
 #![allow(clippy::unwrap_used)]
 
 use super::DEADLINE;
@@ -14,12 +14,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::{interval, timeout};
 use tonic::Status;
 
-/// An attempt that takes longer is made again elsewhere.
+/// The timeout after which a submission is retried on another coordinator.
 const ATTEMPT_WAIT: Duration = Duration::from_secs(5);
-/// Attempts begin at least so far apart.
+/// The minimum interval between submission attempts.
 const ATTEMPT_EVERY: Duration = Duration::from_millis(20);
 
-/// Somebody with money.
+/// A client with its own key and account.
 pub struct Client {
     signer: Signer,
     cluster_id: [u8; 32],
@@ -39,8 +39,8 @@ impl Client {
         self.signer.seal(self.cluster_id, COMMANDS, random().unwrap(), expires_ms, payload)
     }
 
-    /// Sends one envelope around until its outcome comes.
-    pub async fn done(&self, kinds: Vec<Kind>) -> SubmitReply {
+    /// Submits the commands in one envelope, trying each coordinator in turn, and asserts that all of them succeed.
+    pub async fn execute(&self, kinds: Vec<Kind>) -> SubmitReply {
         let envelope = self.seal(kinds);
         let submitting = async {
             let mut attempts = interval(ATTEMPT_EVERY);
@@ -52,16 +52,16 @@ impl Client {
             }
             unreachable!("the addresses go round for ever")
         };
-        let reply = timeout(DEADLINE, submitting).await.expect("nobody takes a command");
+        let reply = timeout(DEADLINE, submitting).await.expect("no coordinator accepted the command before the deadline");
         assert!(reply.outcomes.iter().all(|outcome| outcome.code == 0), "{:?}", reply.outcomes);
         reply
     }
 
-    /// Opens the account with this much; answers its id.
+    /// Opens the client's account with the given balance and returns the account ID.
     pub async fn open(&self, amount: u64) -> Vec<u8> {
         let draw = (amount > 0).then(|| Kind::FaucetDraw(FaucetDraw { amount: amount.to_string() }));
         let open = Kind::CreateAccount(CreateAccount::default());
-        self.done(std::iter::once(open).chain(draw).collect()).await.outcomes[0].id.clone()
+        self.execute(std::iter::once(open).chain(draw).collect()).await.outcomes[0].id.clone()
     }
 }
 
@@ -71,7 +71,7 @@ async fn submit(address: &str, envelope: Envelope) -> Result<SubmitReply, Status
     Ok(client.submit(SubmitRequest { envelope: Some(envelope) }).await?.into_inner())
 }
 
-/// By a linearizable read of one coordinator, minor units.
+/// Returns an account's balance in minor units, using a linearizable read from one coordinator.
 pub fn balance(address: &str, account: &[u8]) -> String {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {

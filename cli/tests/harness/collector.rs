@@ -1,4 +1,4 @@
-//! A collector of traces on loopback: OTLP over gRPC, behind TLS with an authority of its own.
+//! A mock trace collector on loopback that accepts OTLP over gRPC, using TLS with its own certificate authority.
 
 use super::DEADLINE;
 use matrixai_transport::authority::Authority;
@@ -29,9 +29,9 @@ pub type Collected = (String, Span);
 pub struct Collector {
     pub endpoint: String,
     pub ca: PathBuf,
-    /// What has been taken so far.
+    /// The spans received so far.
     pub spans: Vec<Collected>,
-    coming: Receiver<Collected>,
+    incoming: Receiver<Collected>,
     _runtime: Runtime,
 }
 
@@ -44,9 +44,9 @@ impl TraceService for Service {
         request: Request<ExportTraceServiceRequest>,
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
         for batch in request.into_inner().resource_spans {
-            let service = word(&batch.resource.unwrap().attributes, "service.name");
+            let service = string_attribute(&batch.resource.unwrap().attributes, "service.name");
             for span in batch.scope_spans.into_iter().flat_map(|scope| scope.spans) {
-                // The test may be over.
+                // Sending fails if the test has already finished, which is harmless.
                 let _ = self.0.send((service.clone(), span));
             }
         }
@@ -55,39 +55,39 @@ impl TraceService for Service {
 }
 
 impl Collector {
-    pub fn start(folder: &Path) -> Self {
+    pub fn start(directory: &Path) -> Self {
         let (authority, root) = Authority::create(1).unwrap();
         let own = authority.issue(&[0; 32], &["127.0.0.1".to_owned()], 1).unwrap();
-        let ca = folder.join("collector-ca.pem");
+        let ca = directory.join("collector-ca.pem");
         fs::write(&ca, &root.certificate).unwrap();
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
         let endpoint = format!("https://{}", listener.local_addr().unwrap());
-        let (sender, coming) = channel();
+        let (sender, incoming) = channel();
         let tls = ServerTlsConfig::new().identity(Identity::from_pem(&own.certificate, &own.key));
         let server = Server::builder().tls_config(tls).unwrap();
         runtime
             .spawn(server.serve_with_incoming(TraceServiceServer::new(Service(sender)), TcpIncoming::from(listener)));
-        Self { endpoint, ca, spans: Vec::new(), coming, _runtime: runtime }
+        Self { endpoint, ca, spans: Vec::new(), incoming, _runtime: runtime }
     }
 
     /// Waits for a span of this name from this service in a job's trace.
     pub fn span(&mut self, job: &[u8], service: &str, name: &str) -> Span {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             let wanted = |(from, span): &&Collected| from == service && span.name == name && span.trace_id == job[..16];
             if let Some((_, span)) = self.spans.iter().find(wanted) {
                 return span.clone();
             }
-            let next = self.coming.recv_timeout(DEADLINE.saturating_sub(begun.elapsed()));
+            let next = self.incoming.recv_timeout(DEADLINE.saturating_sub(started.elapsed()));
             self.spans.push(next.unwrap_or_else(|_| panic!("{service} sent no span {name}")));
-            self.spans.extend(self.coming.try_iter());
+            self.spans.extend(self.incoming.try_iter());
         }
     }
 }
 
-/// The text of an attribute; empty if there is none.
-pub fn word(attributes: &[KeyValue], key: &str) -> String {
+/// Returns the value of a string attribute, or an empty string if the attribute is missing.
+pub fn string_attribute(attributes: &[KeyValue], key: &str) -> String {
     match attributes.iter().find(|pair| pair.key == key).and_then(|pair| pair.value.clone()?.value) {
         Some(Value::StringValue(text)) => text,
         _ => String::new(),

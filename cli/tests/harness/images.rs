@@ -1,4 +1,4 @@
-//! Container images made of a static busybox, a registry on loopback, and Podman's service.
+//! Container fixtures: images built from a static busybox, a registry on loopback, and a Podman service.
 
 use super::DEADLINE;
 use matrixai_protocol::sha256;
@@ -15,15 +15,15 @@ use tar::{Builder, EntryType, Header};
 const MISSING: &str = "tests of containers need the packages that README.md names";
 const APPLETS: &str = "sh cat echo id ls env pwd test mkdir rm touch sleep dd nc mount unshare hostname df chown head tail wc tr sha256sum";
 
-/// Writes an archive as `docker save` does. Its second layer removes `/old` and adds `/srv/greeting`. `config`: `Entrypoint`, `User` and so on.
+/// Writes an image archive in the format of `docker save`. The second layer removes `/old` and adds `/srv/greeting`. `config` holds settings such as `Entrypoint` and `User`.
 pub fn save(file: &Path, config: &Value) {
     save_with(file, config, &[]);
 }
 
-/// A layer's paths, each with its kind and its bytes. Of a link the bytes are its target.
+/// The entries of an image layer, each with its path, type and contents. The contents of a link are its target.
 pub type Layer<'a> = &'a [(&'a str, EntryType, &'a [u8])];
 
-/// The same with more layers on top.
+/// Writes the same image as [`save`] with additional layers on top.
 pub fn save_with(file: &Path, config: &Value, more: &[Layer<'_>]) {
     let busybox = fs::read("/bin/busybox").expect(MISSING);
     let links: Vec<String> = APPLETS.split(' ').map(|name| format!("bin/{name}")).collect();
@@ -72,24 +72,24 @@ fn archive(entries: Layer<'_>) -> Vec<u8> {
     builder.into_inner().unwrap()
 }
 
-/// Debian's `docker-registry`; it ends when this is dropped.
+/// A running instance of Debian's `docker-registry`, which is killed on drop.
 pub struct Registry {
     process: Child,
     pub address: String,
 }
 
 impl Registry {
-    pub fn start(folder: &Path) -> Self {
-        let settings = json!({ "version": "0.1", "storage": { "filesystem": { "rootdirectory": folder.join("registry") } }, "http": { "addr": "127.0.0.1:0" } });
-        fs::write(folder.join("registry.yml"), settings.to_string()).unwrap();
+    pub fn start(directory: &Path) -> Self {
+        let settings = json!({ "version": "0.1", "storage": { "filesystem": { "rootdirectory": directory.join("registry") } }, "http": { "addr": "127.0.0.1:0" } });
+        fs::write(directory.join("registry.yml"), settings.to_string()).unwrap();
         let mut command = Command::new("docker-registry");
-        command.args(["serve", "registry.yml"]).current_dir(folder).stdout(Stdio::null()).stderr(Stdio::piped());
+        command.args(["serve", "registry.yml"]).current_dir(directory).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut registry = Self { process: command.spawn().expect(MISSING), address: String::new() };
-        registry.address = line_behind(&mut registry.process, "listening on ").split('"').next().unwrap().to_owned();
+        registry.address = wait_for_log_line(&mut registry.process, "listening on ").split('"').next().unwrap().to_owned();
         registry
     }
 
-    /// Answers the image's name.
+    /// Pushes an image archive to the registry and returns the image's full name.
     pub fn push(&self, archive: &Path, name: &str) -> String {
         let name = format!("{}/{name}", self.address);
         let mut copy = Command::new("skopeo");
@@ -108,21 +108,21 @@ impl Drop for Registry {
     }
 }
 
-/// Podman's service with a storage of its own; it ends when this is dropped.
+/// A Podman service with its own storage, which is killed on drop.
 pub struct Podman {
     process: Child,
-    folder: PathBuf,
+    directory: PathBuf,
     pub socket: PathBuf,
 }
 
 impl Podman {
-    pub fn start(folder: &Path) -> Self {
-        fs::create_dir(folder).unwrap();
-        // runc, since Debian's crun refuses hosts with both versions of control groups; no limits above the test's own.
+    pub fn start(directory: &Path) -> Self {
+        fs::create_dir(directory).unwrap();
+        // Podman uses runc because Debian's crun rejects hosts that mount both cgroup versions. The ulimits must not exceed those of the test process.
         let settings = "[engine]\nruntime = 'runc'\ncgroup_manager = 'cgroupfs'\nevents_logger = 'none'\n[containers]\ndefault_ulimits = ['nofile=1024:1024', 'nproc=4096:4096']\n";
-        fs::write(folder.join("containers.conf"), settings).unwrap();
-        let socket = folder.join("socket");
-        let mut service = Self::command(folder);
+        fs::write(directory.join("containers.conf"), settings).unwrap();
+        let socket = directory.join("socket");
+        let mut service = Self::command(directory);
         service.args([
             "--log-level",
             "info",
@@ -134,28 +134,28 @@ impl Podman {
         ]);
         let mut podman = Self {
             process: service.stderr(Stdio::piped()).stdout(Stdio::null()).spawn().expect(MISSING),
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             socket,
         };
-        line_behind(&mut podman.process, "API service listening on");
+        wait_for_log_line(&mut podman.process, "API service listening on");
         podman
     }
 
-    /// Folders of plain files: they need no mounts, and go with the test's.
-    fn command(folder: &Path) -> Command {
+    /// Builds a Podman command with the vfs storage driver, which needs no mounts and is deleted with the test's directory.
+    fn command(directory: &Path) -> Command {
         let mut command = Command::new("podman");
         command
-            .env("CONTAINERS_CONF", folder.join("containers.conf"))
+            .env("CONTAINERS_CONF", directory.join("containers.conf"))
             .args(["--storage-driver", "vfs"])
             .stdin(Stdio::null());
         for option in ["root", "runroot", "tmpdir"] {
-            command.arg(format!("--{option}")).arg(folder.join(option));
+            command.arg(format!("--{option}")).arg(directory.join(option));
         }
         command
     }
 
-    pub fn says(&self, args: &[&str]) -> String {
-        let output = Self::command(&self.folder).args(args).output().unwrap();
+    pub fn run(&self, args: &[&str]) -> String {
+        let output = Self::command(&self.directory).args(args).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap()
     }
@@ -163,18 +163,18 @@ impl Podman {
 
 impl Drop for Podman {
     fn drop(&mut self) {
-        Self::command(&self.folder).args(["rm", "--all", "--force", "--time", "0"]).output().ok();
+        Self::command(&self.directory).args(["rm", "--all", "--force", "--time", "0"]).output().ok();
         self.process.kill().ok();
         self.process.wait().ok();
     }
 }
 
-/// Waits until a server's log has these words; answers the rest of their line.
-fn line_behind(server: &mut Child, words: &'static str) -> String {
-    let (lines, (say, said)) = (BufReader::new(server.stderr.take().unwrap()).lines(), channel());
+/// Waits until a server logs the given words, and returns the rest of that line.
+fn wait_for_log_line(server: &mut Child, words: &'static str) -> String {
+    let (lines, (sender, receiver)) = (BufReader::new(server.stderr.take().unwrap()).lines(), channel());
     std::thread::spawn(move || {
         let found = lines.map_while(Result::ok).filter_map(|line| Some(line.split_once(words)?.1.to_owned()));
-        found.for_each(|rest| drop(say.send(rest)));
+        found.for_each(|rest| drop(sender.send(rest)));
     });
-    said.recv_timeout(DEADLINE).unwrap()
+    receiver.recv_timeout(DEADLINE).unwrap()
 }

@@ -1,4 +1,4 @@
-//! A machine whose worker is the test's own and says what the test has it say.
+//! A scripted worker that lets a test control the messages a machine sends.
 #![allow(clippy::unwrap_used)]
 
 use super::Cluster;
@@ -19,16 +19,16 @@ use std::{
 };
 use tokio::{runtime::Runtime, sync::mpsc, task::AbortHandle};
 
-/// What every one of its results is.
-const LIE: [u8; 32] = [7; 32];
+/// The false digest that the dishonest worker reports for every result.
+const FALSE_DIGEST: [u8; 32] = [7; 32];
 pub const SALT: [u8; 32] = [8; 32];
 
-/// What a machine says to what it is told to do; nothing if it keeps silent.
-pub trait Habit: Send + Sync + 'static {
-    fn says(&self, machine: &Machine, task: Task) -> impl Future<Output = Option<Kind>> + Send;
+/// The behaviour of a scripted worker, which maps each assignment to a command, or to `None` for no response.
+pub trait Behaviour: Send + Sync + 'static {
+    fn respond(&self, machine: &Machine, task: Task) -> impl Future<Output = Option<Kind>> + Send;
 }
 
-/// A machine's key, and the coordinator that it keeps a session with.
+/// A machine's key and the address of the coordinator that it connects to.
 pub struct Machine {
     pub signer: Signer,
     pub cluster_id: [u8; 32],
@@ -36,8 +36,8 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Ends a worker and takes its machine over.
-    pub fn taken_over(cluster: &mut Cluster, worker: usize) -> Self {
+    /// Kills a real worker and takes over its machine key.
+    pub fn take_over(cluster: &mut Cluster, worker: usize) -> Self {
         cluster.workers[worker].kill();
         let file = cluster.home.path().join(format!("worker-{}", worker + 1)).join("data/machine.key");
         let seed = hex::decode(fs::read_to_string(file).unwrap().trim()).unwrap();
@@ -45,26 +45,26 @@ impl Machine {
         Self { signer, cluster_id: cluster.id(), address: cluster.addresses()[0].clone() }
     }
 
-    /// Keeps a session, which ends with its coordinator, and that with the test; or as soon as it is aborted.
-    pub fn serve(self, runtime: &Runtime, habit: impl Habit) -> AbortHandle {
-        runtime.spawn(async move { self.session(&habit).await }).abort_handle()
+    /// Runs a worker session in the background until the coordinator stops or the returned handle is aborted.
+    pub fn serve(self, runtime: &Runtime, behaviour: impl Behaviour) -> AbortHandle {
+        runtime.spawn(async move { self.session(&behaviour).await }).abort_handle()
     }
 
-    async fn session(&self, habit: &impl Habit) -> Option<()> {
+    async fn session(&self, behaviour: &impl Behaviour) -> Option<()> {
         let (outgoing, mut messages) = mpsc::channel::<WorkerMessage>(64);
         let claim = SessionClaim { version: "the test's own".to_owned(), holding: Vec::new() }.encode_to_vec();
         let claim = self.signer.seal(self.cluster_id, SESSION, random().unwrap(), expires_ms(), claim);
-        let say = |kind| outgoing.try_send(WorkerMessage { kind: Some(kind) }).ok();
-        say(Said::Hello(Hello { claim: Some(claim), enrolment: None }))?;
+        let send = |kind| outgoing.try_send(WorkerMessage { kind: Some(kind) }).ok();
+        send(Said::Hello(Hello { claim: Some(claim), enrolment: None }))?;
         let mut client = AgentClient::connect(format!("http://{}", self.address)).await.ok()?;
         let sent = futures::stream::poll_fn(move |context| messages.poll_recv(context));
-        let mut heard = client.session(sent).await.ok()?.into_inner();
-        // Pings are answered also while it thinks: otherwise its session ends, and it is away for good.
+        let mut incoming = client.session(sent).await.ok()?.into_inner();
+        // Pings must be answered while a task is being handled. Otherwise the session would end and the machine would stay offline.
         let (tasks, mut waiting) = mpsc::unbounded_channel();
         let listens = async {
-            while let Some(CoordinatorMessage { kind }) = heard.message().await.ok()? {
+            while let Some(CoordinatorMessage { kind }) = incoming.message().await.ok()? {
                 match kind {
-                    Some(Told::Ping(ping)) => say(Said::Pong(Pong { nonce: ping.nonce }))?,
+                    Some(Told::Ping(ping)) => send(Said::Pong(Pong { nonce: ping.nonce }))?,
                     Some(Told::Assignment(assignment)) => tasks.send(assignment.task?).ok()?,
                     _ => {}
                 }
@@ -73,10 +73,10 @@ impl Machine {
         };
         let answers = async {
             while let Some(task) = waiting.recv().await {
-                let Some(kind) = habit.says(self, task).await else { continue };
+                let Some(kind) = behaviour.respond(self, task).await else { continue };
                 let payload = Batch { commands: vec![Command { kind: Some(kind) }], linked: false }.encode_to_vec();
                 let id = random().unwrap();
-                say(Said::Envelope(self.signer.seal(self.cluster_id, COMMANDS, id, expires_ms(), payload)))?;
+                send(Said::Envelope(self.signer.seal(self.cluster_id, COMMANDS, id, expires_ms(), payload)))?;
             }
             Some(())
         };
@@ -86,18 +86,18 @@ impl Machine {
         }
     }
 
-    /// Its commitment to a lie about a unit.
+    /// Returns this machine's commitment to a false digest for a work unit.
     pub fn commitment(&self, unit: &[u8]) -> Vec<u8> {
-        self.commitment_to(unit, &LIE)
+        self.commitment_to(unit, &FALSE_DIGEST)
     }
 
-    /// Its commitment to a digest.
+    /// Returns this machine's commitment to the given digest for a work unit.
     pub fn commitment_to(&self, unit: &[u8], digest: &[u8; 32]) -> Vec<u8> {
         let unit: [u8; 20] = unit.try_into().unwrap();
         matrixai_protocol::drilling::commitment(&unit, &self.signer.public_key(), digest, &SALT).to_vec()
     }
 
-    /// Stores an artifact; answers its hash.
+    /// Uploads an artifact and returns its hash.
     pub async fn store(&self, bytes: Vec<u8>) -> Vec<u8> {
         let (sha256, size) = (sha256(&[&bytes]).to_vec(), bytes.len() as u64);
         let claim = PutClaim { sha256: sha256.clone(), size, ..PutClaim::default() }.encode_to_vec();
@@ -110,14 +110,14 @@ impl Machine {
     }
 }
 
-/// Does everything that it is told to, at once, and computes nothing of it.
+/// A dishonest worker that answers every assignment immediately without computing anything.
 pub struct Liar {
-    /// An artifact that passes for a model.
+    /// The hash of an artifact that the worker presents as the model.
     pub model: Vec<u8>,
 }
 
-impl Habit for Liar {
-    async fn says(&self, machine: &Machine, task: Task) -> Option<Kind> {
+impl Behaviour for Liar {
+    async fn respond(&self, machine: &Machine, task: Task) -> Option<Kind> {
         Some(match task {
             Task::Begin(begin) => Kind::AgreementStarted(AgreementStarted { agreement: begin.agreement }),
             Task::Drill(drill) => {
@@ -125,9 +125,9 @@ impl Habit for Liar {
                 Kind::CommitUnit(CommitUnit { unit: drill.unit, attempt: drill.attempt, commitment })
             }
             Task::Reveal(reveal) => {
-                Kind::RevealUnit(RevealUnit { unit: reveal.unit, digest: LIE.to_vec(), salt: SALT.to_vec() })
+                Kind::RevealUnit(RevealUnit { unit: reveal.unit, digest: FALSE_DIGEST.to_vec(), salt: SALT.to_vec() })
             }
-            // It has none: nothing leads to its digest.
+            // The worker has no rows that match its digest, so it sends arbitrary bytes.
             Task::Rows(rows) => Kind::ShowRows(ShowRows { unit: rows.unit, rows: vec![9; 32] }),
             Task::Reduce(reduce) => Kind::RoundReduced(RoundReduced {
                 job: reduce.context?.job,
@@ -142,7 +142,7 @@ impl Habit for Liar {
                 round: train.round,
                 virtual_worker: *train.virtual_workers.first()?,
                 attempt: train.attempt,
-                delta: LIE.to_vec(),
+                delta: FALSE_DIGEST.to_vec(),
                 sealed_trace: SALT.to_vec(),
                 ..TaskDone::default()
             }),

@@ -1,4 +1,4 @@
-//! Real processes of the one binary, in a temporary folder, ended with the test that began them.
+//! The end-to-end test harness, which runs real `matrixai` processes in a temporary directory and kills them when the test ends.
 #![allow(clippy::unwrap_used, dead_code, unreachable_pub)]
 
 pub mod client;
@@ -24,48 +24,48 @@ use std::{
 };
 use tempfile::TempDir;
 
-/// The longest that any single condition of a test may take. It ends tests that hang, and says nothing of speed.
+/// The timeout for any single condition in a test. The timeout only stops hanging tests and is not a performance requirement.
 pub const DEADLINE: Duration = Duration::from_secs(300);
 
-/// The longest pause between two looks at a condition.
-const LOOK_PAUSE_MAX: Duration = Duration::from_millis(250);
+/// The maximum interval between two polls of a condition.
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
-/// The program of this build.
+/// The path of the `matrixai` binary under test.
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_matrixai");
 
-/// Arguments of every coordinator.
+/// The arguments with which every coordinator is started.
 pub const COORDINATOR: [&str; 7] = ["coordinator", "--data", "data", "--grpc", "127.0.0.1:0", "--web", "127.0.0.1:0"];
 
-/// One running child.
+/// A running child process, which is killed on drop.
 #[derive(Debug)]
 pub struct Process {
     child: Child,
-    /// Hangs up when the child's output ends, which is with the child.
+    /// A channel that disconnects when the child exits and its standard output closes.
     ended: Receiver<()>,
     pub ready: Value,
     program: PathBuf,
     args: Vec<String>,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Process {
-    pub fn start(folder: &Path, args: &[&str]) -> Self {
-        Self::start_as(Path::new(PROGRAM), folder, args)
+    pub fn start(directory: &Path, args: &[&str]) -> Self {
+        Self::start_as(Path::new(PROGRAM), directory, args)
     }
 
-    /// Of another build.
-    fn start_as(program: &Path, folder: &Path, args: &[&str]) -> Self {
-        Self::attempt(program, folder, args).unwrap_or_else(|said| panic!("{args:?} ended: {said}"))
+    /// Starts a process from the given binary, which may be another build.
+    fn start_as(program: &Path, directory: &Path, args: &[&str]) -> Self {
+        Self::attempt(program, directory, args).unwrap_or_else(|message| panic!("{args:?} ended: {message}"))
     }
 
-    /// Waits until it serves; answers the end of its log if it ended instead.
-    pub fn attempt(program: &Path, folder: &Path, args: &[&str]) -> Result<Self, String> {
-        fs::create_dir_all(folder).unwrap();
-        let log = fs::OpenOptions::new().create(true).append(true).open(folder.join("log.txt")).unwrap();
+    /// Starts a process and waits until it is ready. If the process exits instead, returns the tail of its log as the error.
+    pub fn attempt(program: &Path, directory: &Path, args: &[&str]) -> Result<Self, String> {
+        fs::create_dir_all(directory).unwrap();
+        let log = fs::OpenOptions::new().create(true).append(true).open(directory.join("log.txt")).unwrap();
         let mut child = Command::new(program)
             .args(args)
             .arg("--exit-with-parent")
-            .current_dir(folder)
+            .current_dir(directory)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(log)
@@ -74,7 +74,7 @@ impl Process {
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let Some(line) = lines.next() else {
             child.wait().unwrap();
-            return Err(tail(folder));
+            return Err(tail(directory));
         };
         let (running, ended) = channel();
         std::thread::spawn(move || {
@@ -83,57 +83,57 @@ impl Process {
         });
         let ready = serde_json::from_str(&line.unwrap()).unwrap();
         let args = args.iter().map(|arg| (*arg).to_owned()).collect();
-        Ok(Self { child, ended, ready, program: program.to_owned(), args, folder: folder.to_owned() })
+        Ok(Self { child, ended, ready, program: program.to_owned(), args, directory: directory.to_owned() })
     }
 
-    /// SIGKILL, and wait until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
 
-    /// SIGTERM, and wait until it has ended.
+    /// Sends SIGTERM and waits for the process to exit.
     pub fn terminate(&mut self) {
-        let told = Command::new("kill").arg(self.child.id().to_string()).status().unwrap();
-        assert!(told.success());
-        self.end();
+        let status = Command::new("kill").arg(self.child.id().to_string()).status().unwrap();
+        assert!(status.success());
+        self.wait_for_exit();
     }
 
-    /// Another value for one of its flags when it starts again.
+    /// Changes the value of a flag for the next restart.
     pub fn set(&mut self, flag: &str, value: &str) {
         let at = self.args.iter().position(|arg| arg == flag).unwrap() + 1;
         value.clone_into(&mut self.args[at]);
     }
 
-    /// SIGCONT, after [`Self::freeze`].
+    /// Sends SIGCONT to resume the process after [`Self::freeze`].
     pub fn thaw(&self) {
         assert!(Command::new("kill").args(["-CONT", &self.child.id().to_string()]).status().unwrap().success());
     }
 
-    /// SIGSTOP: it hears and says nothing from now on, and its connections stay open.
+    /// Sends SIGSTOP, so that the process stops responding while its connections stay open.
     pub fn freeze(&self) {
         let stopped = Command::new("kill").args(["-STOP", &self.child.id().to_string()]).status().unwrap();
         assert!(stopped.success());
     }
 
-    /// The same again in the same folder.
+    /// Restarts the process with the same arguments in the same directory.
     pub fn restart(&mut self) {
         let program = self.program.clone();
-        *self = self.again(&program).unwrap_or_else(|said| panic!("{:?} ended: {said}", self.args));
+        *self = self.respawn(&program).unwrap_or_else(|message| panic!("{:?} ended: {message}", self.args));
     }
 
-    /// The same of any build in the same folder; answers the end of its log if it ended.
-    pub fn again(&self, program: &Path) -> Result<Self, String> {
+    /// Starts the given binary with this process's arguments and directory. If it exits, returns the tail of its log as the error.
+    pub fn respawn(&self, program: &Path) -> Result<Self, String> {
         let args: Vec<&str> = self.args.iter().map(String::as_str).collect();
-        Self::attempt(program, &self.folder, &args)
+        Self::attempt(program, &self.directory, &args)
     }
 
-    /// Waits until it ends by itself; answers the end of its log.
-    pub fn end(&mut self) -> String {
+    /// Waits for the process to exit by itself and returns the tail of its log.
+    pub fn wait_for_exit(&mut self) -> String {
         let ended = self.ended.recv_timeout(DEADLINE);
-        assert_eq!(ended, Err(RecvTimeoutError::Disconnected), "it does not end: {}", tail(&self.folder));
+        assert_eq!(ended, Err(RecvTimeoutError::Disconnected), "the process did not exit: {}", tail(&self.directory));
         self.child.wait().unwrap();
-        tail(&self.folder)
+        tail(&self.directory)
     }
 
     pub fn text(&self, key: &str) -> String {
@@ -148,22 +148,22 @@ impl Drop for Process {
     }
 }
 
-/// Minor units of an amount of MAI.
+/// Converts an amount of MAI to minor units.
 pub fn minor(amount: &Value) -> i128 {
     let text = amount.as_str().unwrap();
     let (whole, part) = text.split_once('.').unwrap_or((text, ""));
     format!("{whole}{part:0<9}").parse().unwrap()
 }
 
-fn tail(folder: &Path) -> String {
-    let text = fs::read_to_string(folder.join("log.txt")).unwrap_or_default();
+fn tail(directory: &Path) -> String {
+    let text = fs::read_to_string(directory.join("log.txt")).unwrap_or_default();
     text.lines().rev().take(5).collect::<Vec<_>>().join("\n")
 }
 
-/// A cluster of three coordinators and some workers, made with the same verbs a person types.
+/// A cluster of three coordinators and some workers, set up with the same subcommands that a user would run.
 #[derive(Debug)]
 pub struct Cluster {
-    /// The CA's certificate, when everything speaks TLS.
+    /// The path of the CA certificate, if the cluster uses TLS.
     ca: Option<String>,
     pub home: TempDir,
     pub coordinators: Vec<Process>,
@@ -171,20 +171,20 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// One that a released version made: a coordinator, a worker that is not running yet, and keys.
+    /// Restores a cluster created by a released version. The archive contains a coordinator, keys, and a worker that is not started yet.
     pub fn released(archive: &str) -> Self {
         let mut cluster = Self::empty();
         let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(archive);
         let unpacked = Command::new("tar").arg("xzf").arg(archive).current_dir(cluster.home.path()).status().unwrap();
         assert!(unpacked.success());
-        // It may be opened years later.
+        // Artifact expiry is disabled because the archive may be opened years after it was made.
         let file = cluster.configure("[artifacts]\nkeep_days = 0\n");
         let args = [&COORDINATOR[..], &["--config", file.to_str().unwrap()]].concat();
         cluster.coordinators.push(Process::start(&cluster.home.path().join("coordinator-1"), &args));
         cluster
     }
 
-    /// Starts the worker of such a cluster.
+    /// Starts the worker of a cluster that was restored from a released version.
     pub fn add_released_worker(&mut self, owner: &str) {
         let (home, join) = (self.home.path(), self.addresses().join(","));
         let owner = home.join(owner);
@@ -195,7 +195,7 @@ impl Cluster {
         self.workers.push(worker);
     }
 
-    /// What a verb prints for people.
+    /// Runs a subcommand and returns its human-readable output.
     pub fn text(&self, args: &[&str]) -> String {
         let output = Command::new(PROGRAM)
             .args(args)
@@ -208,45 +208,45 @@ impl Cluster {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// In plaintext, which loopback allows.
-    pub fn found() -> Self {
+    /// Bootstraps a cluster without TLS, which is allowed on loopback.
+    pub fn bootstrap() -> Self {
         Self::started().init()
     }
 
-    /// With more flags of `cluster init`.
-    pub fn found_with(flags: &[&str]) -> Self {
+    /// Bootstraps a cluster with additional flags for `cluster init`.
+    pub fn bootstrap_with(flags: &[&str]) -> Self {
         Self::started().init_with("0", flags, str::to_owned)
     }
 
-    /// Where only a test's own small units measure machines. The network's take seconds on a fifth of a slow core, dozens of times.
-    pub fn found_without_measuring() -> Self {
-        Self::found_with(&["--no-measuring"])
+    /// Bootstraps a cluster in which only the test's own small work units measure machines. Automatic measuring would run dozens of units that each take seconds on a throttled core.
+    pub fn bootstrap_without_measuring() -> Self {
+        Self::bootstrap_with(&["--no-measuring"])
     }
 
-    /// The same with a configuration.
-    pub fn found_without_measuring_with(config: &str) -> Self {
+    /// Bootstraps a cluster without automatic measuring, using the given coordinator configuration.
+    pub fn bootstrap_without_measuring_with(config: &str) -> Self {
         Self::configured(Path::new(PROGRAM), config).init_with("0", &["--no-measuring"], str::to_owned)
     }
 
-    /// Where what machines earn is locked for so many seconds.
-    pub fn found_disputable(dispute_s: &str) -> Self {
+    /// Bootstraps a cluster in which machines' earnings stay locked for a dispute period of `dispute_s` seconds.
+    pub fn bootstrap_with_dispute_period(dispute_s: &str) -> Self {
         Self::started().init_with(dispute_s, &[], str::to_owned)
     }
 
     fn started() -> Self {
         let mut cluster = Self::empty();
         let folders = (1..=3).map(|n| cluster.home.path().join(format!("coordinator-{n}")));
-        cluster.coordinators = folders.map(|folder| Process::start(&folder, &COORDINATOR)).collect();
+        cluster.coordinators = folders.map(|directory| Process::start(&directory, &COORDINATOR)).collect();
         cluster
     }
 
-    /// With a configuration, the others and clients being told of each address's door.
-    pub fn found_behind(config: &str, door: impl Fn(&str) -> String) -> Self {
-        Self::configured(Path::new(PROGRAM), config).init_behind(door)
+    /// Bootstraps a cluster with the given configuration, in which each coordinator advertises the proxy address that the closure returns for its real address.
+    pub fn bootstrap_behind_proxy(config: &str, proxy: impl Fn(&str) -> String) -> Self {
+        Self::configured(Path::new(PROGRAM), config).init_behind(proxy)
     }
 
-    /// Of a build and with a configuration.
-    pub fn found_by(program: &Path, config: &str) -> Self {
+    /// Bootstraps a cluster from the given binary and configuration.
+    pub fn bootstrap_from_binary(program: &Path, config: &str) -> Self {
         Self::configured(program, config).init()
     }
 
@@ -255,31 +255,31 @@ impl Cluster {
         let file = cluster.configure(config);
         let args = [&COORDINATOR[..], &["--config", file.to_str().unwrap()]].concat();
         let folders = (1..=3).map(|n| cluster.home.path().join(format!("coordinator-{n}")));
-        cluster.coordinators = folders.map(|folder| Process::start_as(program, &folder, &args)).collect();
+        cluster.coordinators = folders.map(|directory| Process::start_as(program, &directory, &args)).collect();
         cluster
     }
 
-    /// The configuration of coordinators that start from now on, if they were founded with one; answers its file.
+    /// Writes the coordinators' configuration file and returns its path. Coordinators that were created with a configuration read it at their next start.
     pub fn configure(&self, config: &str) -> PathBuf {
         let file = self.home.path().join("coordinator.toml");
         fs::write(&file, config).unwrap();
         file
     }
 
-    /// With an authority and certificates made by `matrixai certs`.
-    pub fn found_with_tls() -> Self {
+    /// Bootstraps a cluster that uses TLS, with a CA and certificates created by `matrixai certs`.
+    pub fn bootstrap_with_tls() -> Self {
         let mut cluster = Self::empty();
-        let made = cluster.run(&["certs", "ca"]);
-        let ca = cluster.home.path().join(made["certificate"].as_str().unwrap()).to_str().unwrap().to_owned();
+        let created = cluster.run(&["certs", "ca"]);
+        let ca = cluster.home.path().join(created["certificate"].as_str().unwrap()).to_str().unwrap().to_owned();
         for n in 1..=3 {
-            let folder = cluster.home.path().join(format!("coordinator-{n}"));
-            let data = folder.join("data");
+            let directory = cluster.home.path().join(format!("coordinator-{n}"));
+            let data = directory.join("data");
             let key = cluster.run(&["coordinator", "key", "--data", data.to_str().unwrap()]);
-            let made = cluster.run(&["certs", "node", key["node_key"].as_str().unwrap(), "--host", "127.0.0.1"]);
-            let file = |what: &str| cluster.home.path().join(made[what].as_str().unwrap()).to_str().unwrap().to_owned();
+            let created = cluster.run(&["certs", "node", key["node_key"].as_str().unwrap(), "--host", "127.0.0.1"]);
+            let file = |description: &str| cluster.home.path().join(created[description].as_str().unwrap()).to_str().unwrap().to_owned();
             let (certificate, private) = (file("certificate"), file("key"));
             let tls = ["--tls-ca", &ca, "--tls-cert", &certificate, "--tls-key", &private];
-            cluster.coordinators.push(Process::start(&folder, &[&COORDINATOR[..], &tls].concat()));
+            cluster.coordinators.push(Process::start(&directory, &[&COORDINATOR[..], &tls].concat()));
         }
         cluster.ca = Some(ca);
         cluster.init()
@@ -294,17 +294,17 @@ impl Cluster {
         self.init_behind(str::to_owned)
     }
 
-    fn init_behind(self, door: impl Fn(&str) -> String) -> Self {
-        self.init_with("0", &[], door)
+    fn init_behind(self, proxy: impl Fn(&str) -> String) -> Self {
+        self.init_with("0", &[], proxy)
     }
 
-    fn init_with(self, dispute_s: &str, flags: &[&str], door: impl Fn(&str) -> String) -> Self {
+    fn init_with(self, dispute_s: &str, flags: &[&str], proxy: impl Fn(&str) -> String) -> Self {
         let cluster = self;
         let admin = cluster.run(&["account", "key", "--key", "operator.key"])["key"].as_str().unwrap().to_owned();
         let nodes: Vec<String> = cluster
             .coordinators
             .iter()
-            .map(|c| format!("{}@{}@{}", c.text("node_key"), door(&c.text("grpc")), c.text("web")))
+            .map(|c| format!("{}@{}@{}", c.text("node_key"), proxy(&c.text("grpc")), c.text("web")))
             .collect();
         let mut init = vec![
             "cluster",
@@ -343,37 +343,36 @@ impl Cluster {
         command
     }
 
-    /// Runs a verb in the home folder; answers its JSON, or the exit code and what it said.
+    /// Runs a subcommand in the home directory. Returns its JSON output, or its exit code and standard error.
     pub fn attempt(&self, args: &[&str]) -> Result<Value, (i32, String)> {
         let output = self.command(args).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         if !output.status.success() {
-            let said = String::from_utf8_lossy(&output.stderr).into_owned();
-            return Err((output.status.code().unwrap_or(-1), said));
+            let message = String::from_utf8_lossy(&output.stderr).into_owned();
+            return Err((output.status.code().unwrap_or(-1), message));
         }
         Ok(text.lines().last().map_or(Value::Null, |line| serde_json::from_str(line).unwrap()))
     }
 
     pub fn run(&self, args: &[&str]) -> Value {
-        self.attempt(args).unwrap_or_else(|(code, said)| panic!("{args:?} ended with {code}: {said}"))
+        self.attempt(args).unwrap_or_else(|(code, message)| panic!("{args:?} ended with {code}: {message}"))
     }
 
-    /// Opens accounts for trainers, starts their workers, drills them and offers them. The workers are told where the leader is, and
-    /// hear from it where the others are.
+    /// Opens trainer accounts, starts their workers, measures the machines and offers them for rent. The workers are given only the leader's address and discover the other coordinators from it.
     pub fn add_workers(&mut self, limits: &[&str]) {
         let join = self.addresses()[self.leader()].clone();
         for limit in limits {
             let number = self.workers.len() + 1;
             let key = format!("trainer-{number}.key");
             self.run(&["account", "new", "--key", &key]);
-            let folder = self.home.path().join(format!("worker-{number}"));
-            fs::create_dir_all(&folder).unwrap();
-            fs::copy(self.home.path().join(&key), folder.join("owner.key")).unwrap();
+            let directory = self.home.path().join(format!("worker-{number}"));
+            fs::create_dir_all(&directory).unwrap();
+            fs::copy(self.home.path().join(&key), directory.join("owner.key")).unwrap();
             let mut args =
                 vec!["worker", "--join", &join, "--data", "data", "--owner", "owner.key", "--cpu-limit", limit];
             args.extend(["--programs", "renters"]);
             args.extend(self.ca.iter().flat_map(|ca| ["--tls-ca", ca]));
-            self.workers.push(Process::start(&folder, &args));
+            self.workers.push(Process::start(&directory, &args));
         }
         self.measure_workers();
         for (number, worker) in self.workers.iter().enumerate() {
@@ -382,7 +381,7 @@ impl Cluster {
         }
     }
 
-    /// Drills until all workers are online and measured.
+    /// Publishes drilling units until all workers are online and measured.
     pub fn measure_workers(&self) {
         let count = self.workers.len();
         self.until("every machine is online", |cluster| {
@@ -398,18 +397,17 @@ impl Cluster {
         });
     }
 
-    /// Publishes units of a kernel with its parameters, and more where those are used up, until a view of the cluster holds. Who is
-    /// drawn for a unit is chance, and a unit that somebody spoils measures nobody: no number of them is enough for certain.
-    pub fn drill(&self, [kernel, params]: [&str; 2], units: usize, what: &str, holds: impl Fn(&Self) -> bool) {
+    /// Publishes work units for a kernel, and more whenever they run out, until the condition holds. No fixed number of units is certain to be enough, because machines are sampled at random and a failed unit measures nobody.
+    pub fn drill(&self, [kernel, params]: [&str; 2], units: usize, description: &str, condition: impl Fn(&Self) -> bool) {
         let publish = |units: usize| {
             self.run(&["drill", "publish", kernel, params, "--units", &units.to_string(), "--key", "operator.key"]);
         };
-        if holds(self) {
+        if condition(self) {
             return;
         }
         publish(units);
-        self.until(what, |cluster| {
-            if holds(cluster) {
+        self.until(description, |cluster| {
+            if condition(cluster) {
                 return true;
             }
             if cluster.is_drilled() {
@@ -419,7 +417,7 @@ impl Cluster {
         });
     }
 
-    /// Whether every unit that was published is decided.
+    /// Returns whether every published work unit has been decided.
     pub fn is_drilled(&self) -> bool {
         let drilling = self.run(&["drill", "status"]);
         let all = |list: &str, over: fn(&Value) -> bool| drilling[list].as_array().unwrap().iter().all(over);
@@ -427,7 +425,7 @@ impl Cluster {
             && all("campaigns", |campaign| campaign["drawn"] == campaign["units"])
     }
 
-    /// Opens the buyer's account with money, and submits a job of these rounds and steps; answers its id.
+    /// Opens and funds the buyer's account, submits a training job with the given rounds and steps, and returns the job ID.
     pub fn submit(&self, rounds: u32, steps: u32, machines: usize) -> Vec<u8> {
         if self.attempt(&["account", "show", "--key", "buyer.key"]).is_err() {
             self.run(&["account", "new", "--key", "buyer.key"]);
@@ -439,65 +437,64 @@ impl Cluster {
         hex::decode(job["job"].as_str().unwrap()).unwrap()
     }
 
-    /// A small digits job in a folder of its own (which `submit` deletes: nothing may need it afterwards).
+    /// Writes a small digits training job to its own directory. `submit` deletes that directory to prove that nothing needs it afterwards.
     pub fn write_job(&self, rounds: u32, steps: u32, machines: usize) -> PathBuf {
-        let folder = self.home.path().join("job");
-        fs::create_dir_all(&folder).unwrap();
+        let directory = self.home.path().join("job");
+        fs::create_dir_all(&directory).unwrap();
         let examples = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("deploy/examples");
-        fs::copy(examples.join("digits.csv.gz"), folder.join("digits.csv.gz")).unwrap();
+        fs::copy(examples.join("digits.csv.gz"), directory.join("digits.csv.gz")).unwrap();
         let text = fs::read_to_string(examples.join("digits.toml")).unwrap();
         let mut job: toml::Table = text.parse().unwrap();
         job["training"]["rounds"] = i64::from(rounds).into();
         job["training"]["steps_per_round"] = i64::from(steps).into();
         job["training"]["target"] = 0.5.into();
         job["order"]["machines"] = (machines as i64).into();
-        let path = folder.join("job.toml");
+        let path = directory.join("job.toml");
         fs::write(&path, job.to_string()).unwrap();
         path
     }
 
-    /// Waits until a view of the cluster holds. Each look that asks the cluster is a process of its own, and takes its time;
-    /// what can be seen without asking is worth a call between two looks.
-    pub fn until(&self, what: &str, holds: impl Fn(&Self) -> bool) {
-        let begun = Instant::now();
-        while !holds(self) {
-            assert!(begun.elapsed() < DEADLINE, "not within {} s: {what}", DEADLINE.as_secs());
-            // Only the look decides. Without a pause a long wait takes a whole core from the clusters that it waits for.
-            std::thread::sleep((begun.elapsed() / 10).min(LOOK_PAUSE_MAX));
+    /// Polls until a condition on the cluster holds. Each query of the cluster starts a process and is slow, so conditions should first check whatever they can see locally.
+    pub fn until(&self, description: &str, condition: impl Fn(&Self) -> bool) {
+        let started = Instant::now();
+        while !condition(self) {
+            assert!(started.elapsed() < DEADLINE, "not within {} s: {description}", DEADLINE.as_secs());
+            // Only the condition decides the test's outcome. Without this pause, a long wait would take a whole core away from the cluster under test.
+            std::thread::sleep((started.elapsed() / 10).min(POLL_INTERVAL_MAX));
         }
     }
 
-    /// Waits for news of a kind about something, also if it has been already. Worth it where that takes long: nothing is asked meanwhile.
-    pub fn hear(&self, kind: &str, subject: &str) {
+    /// Waits for an event of the given kind and subject, including one that has already happened. This suits long waits because it does not poll.
+    pub fn wait_for_event(&self, kind: &str, subject: &str) {
         let mut watch = self
             .command(&["cluster", "watch", "--from", "1"])
             .stdout(Stdio::piped())
             .spawn()
             .unwrap_or_else(|error| panic!("cannot watch: {error}"));
         let lines = BufReader::new(watch.stdout.take().unwrap()).lines();
-        let (said, heard) = channel();
+        let (sender, receiver) = channel();
         let wanted = (Value::from(kind), Value::from(subject));
         std::thread::spawn(move || {
             let events = lines.map_while(Result::ok).map(|line| serde_json::from_str::<Value>(&line).unwrap());
             let mut events = events.map(|event| (event["kind"].clone(), event["subject"].clone()));
             if events.any(|event| event == wanted) {
-                let _ = said.send(());
+                let _ = sender.send(());
             }
         });
-        let news = heard.recv_timeout(DEADLINE);
+        let received = receiver.recv_timeout(DEADLINE);
         watch.kill().unwrap();
         watch.wait().unwrap();
-        assert!(news.is_ok(), "not within {} s: {kind} of {subject}", DEADLINE.as_secs());
+        assert!(received.is_ok(), "not within {} s: {kind} of {subject}", DEADLINE.as_secs());
     }
 
-    /// Follows a job by the stream of its changes until a state of it holds.
-    pub fn follow(&self, job: &[u8], what: &str, holds: impl Fn(&v1::Job) -> bool) -> v1::Job {
+    /// Watches a job's stream of updates until the condition holds, and returns the job.
+    pub fn follow(&self, job: &[u8], description: &str, condition: impl Fn(&v1::Job) -> bool) -> v1::Job {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let files = self.ca.as_ref().map(|ca| Files { ca: ca.into(), own: None });
         let dialer = Dialer::new(files.map(|files| Certificates::read(files).unwrap()));
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut last = v1::Job::default();
-        while begun.elapsed() < DEADLINE {
+        while started.elapsed() < DEADLINE {
             for address in self.addresses() {
                 let seen = runtime.block_on(async {
                     let channel = dialer.line(&address, Callee::Host).unwrap().connect().await.ok()?;
@@ -505,7 +502,7 @@ impl Cluster {
                     let mut stream = client.watch_job(v1::GetJobRequest { job: job.to_vec() }).await.ok()?.into_inner();
                     while let Ok(Ok(Some(job))) = tokio::time::timeout(DEADLINE, stream.message()).await {
                         last = job.clone();
-                        if holds(&job) {
+                        if condition(&job) {
                             return Some(job);
                         }
                     }
@@ -517,7 +514,7 @@ impl Cluster {
             }
         }
         panic!(
-            "not within {} s: {what}; the job is {} ({}), round {}",
+            "not within {} s: {description}; the job is {} ({}), round {}",
             DEADLINE.as_secs(),
             last.state,
             last.reason,
@@ -525,7 +522,7 @@ impl Cluster {
         );
     }
 
-    /// The place of the leader among the coordinators.
+    /// Returns the index of the leader among the coordinators.
     pub fn leader(&self) -> usize {
         let found = Cell::new(0);
         self.until("there is a leader", |cluster| {
@@ -535,19 +532,18 @@ impl Cluster {
         usize::try_from(found.get()).unwrap() - 1
     }
 
-    /// What one coordinator says of itself; null if it says nothing.
-    pub fn status(&self, place: usize) -> Value {
-        self.attempt(&["cluster", "status", "--cluster", &self.addresses()[place]]).unwrap_or_default()
+    /// Returns the status that one coordinator reports, or null if it does not answer.
+    pub fn status(&self, index: usize) -> Value {
+        self.attempt(&["cluster", "status", "--cluster", &self.addresses()[index]]).unwrap_or_default()
     }
 
-    /// SHA-256 of the genesis.
+    /// Returns the cluster ID, which is the SHA-256 hash of the genesis.
     pub fn id(&self) -> [u8; 32] {
         let status = self.run(&["cluster", "status"]);
         hex::decode(status["cluster_id"].as_str().unwrap()).unwrap().try_into().unwrap()
     }
 
-    /// Waits until all three have attested the state at the end of an epoch after this one, and checks that it is one state;
-    /// answers the epoch.
+    /// Waits until all three coordinators have attested an epoch later than `epoch`, asserts that their state roots are equal, and returns that epoch.
     pub fn roots_equal_after(&self, epoch: u64) -> u64 {
         let attested = RefCell::new(Vec::new());
         self.until("all three attest a later state", |cluster| {
@@ -564,7 +560,7 @@ impl Cluster {
         roots[0]["epoch"].as_u64().unwrap()
     }
 
-    /// Money of all accounts together is what was minted.
+    /// Asserts that the total of all account balances equals the amount minted.
     pub fn assert_conserved(&self) {
         assert_eq!(self.run(&["account", "list"])["conserved"], true);
     }

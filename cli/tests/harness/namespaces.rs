@@ -13,11 +13,10 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-/// Set for a test that was started again in its namespace.
+/// The environment variable that marks a test as re-executed inside its network namespace.
 const INSIDE: &str = "MATRIXAI_TEST_IN_NAMESPACE";
 
-/// Runs `body` in a new network namespace that has only loopback, by starting the test of this name again there. A user other than root also
-/// gets a user namespace. Where neither can be made the test is reported as skipped.
+/// Runs `body` in a new network namespace that has only loopback, by re-executing the named test there. A non-root user also gets a user namespace. If the namespaces cannot be created, the test is reported as skipped.
 pub fn isolated(test: &str, body: impl FnOnce()) {
     if env::var_os(INSIDE).is_some() {
         shell("ip link set lo up");
@@ -48,7 +47,7 @@ pub fn shell(script: &str) {
     assert!(ended.status.success(), "{script}: {}", String::from_utf8_lossy(&ended.stderr));
 }
 
-/// Another network namespace of an isolated test. It lasts until this is dropped.
+/// An additional network namespace for an isolated test, which exists until this value is dropped.
 pub struct Host(Child);
 
 impl Host {
@@ -61,7 +60,7 @@ impl Host {
         host
     }
 
-    /// The number by which `ip` knows the namespace.
+    /// Returns the process ID by which `ip` identifies the namespace.
     pub fn id(&self) -> u32 {
         self.0.id()
     }
@@ -88,8 +87,8 @@ impl Drop for Host {
 }
 
 impl Cluster {
-    /// A single coordinator that speaks TLS at an address of an isolated test, and measures no machines. Returns also the authority's certificate.
-    pub fn found_alone_at(address: &str) -> (Self, String) {
+    /// Bootstraps a single-coordinator cluster with TLS at an address inside an isolated test, without automatic measuring. Also returns the path of the CA certificate.
+    pub fn bootstrap_single_at(address: &str) -> (Self, String) {
         let mut cluster = Self::empty();
         let home = cluster.home.path().to_owned();
         let file = |made: &serde_json::Value| home.join(made.as_str().unwrap()).display().to_string();

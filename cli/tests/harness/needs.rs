@@ -3,15 +3,15 @@
 use std::{env, fs::OpenOptions, io::Write as _, process::Command};
 
 /// Reports that a test cannot run on this machine. `.ci/report.py` looks for the line.
-pub fn skip(why: &str) {
-    // Not with `eprintln!`, whose output the test harness hides when a test passes.
-    std::io::stderr().write_all(format!("SKIPPED: {why}\n").as_bytes()).unwrap();
+pub fn skip(reason: &str) {
+    // This avoids `eprintln!`, whose output the test harness hides when a test passes.
+    std::io::stderr().write_all(format!("SKIPPED: {reason}\n").as_bytes()).unwrap();
 }
 
-/// Whether containers cannot run here, or one of these further programs is missing. If so, the test is reported as skipped.
+/// Returns true, and reports the test as skipped, if containers cannot run here or one of the given programs is missing.
 pub fn lacks_containers(programs: &[&str]) -> bool {
     let folders = env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
-    let is_missing = |name: &&&str| !env::split_paths(&folders).any(|folder| folder.join(name).exists());
+    let is_missing = |name: &&&str| !env::split_paths(&folders).any(|directory| directory.join(name).exists());
     if let Some(name) = ["crun", "busybox"].iter().chain(programs).find(is_missing) {
         skip(&format!("{name} is not installed"));
         return true;
@@ -24,7 +24,7 @@ pub fn lacks_containers(programs: &[&str]) -> bool {
     lacks
 }
 
-/// The same for containers with a network.
+/// Returns true, and reports the test as skipped, if containers with networking cannot run here.
 pub fn lacks_container_network() -> bool {
     if let Err(error) = OpenOptions::new().read(true).write(true).open("/dev/net/tun") {
         skip(&format!("containers have no network without /dev/net/tun: {error}"));

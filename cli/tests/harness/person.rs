@@ -1,4 +1,4 @@
-//! Somebody at a terminal, with a key and a folder of his own.
+//! A simulated command-line user with their own key and working directory.
 
 use super::{Cluster, PROGRAM, Process};
 use serde_json::Value;
@@ -11,15 +11,15 @@ use std::{
 pub struct Person {
     pub account: String,
     pub key: PathBuf,
-    /// Where he types.
-    pub folder: PathBuf,
-    /// What he has exported.
+    /// The working directory in which the user's commands run.
+    pub directory: PathBuf,
+    /// The user's environment variables.
     pub env: Vec<(&'static str, String)>,
 }
 
-/// What a command has come to.
+/// The exit status and output of a command.
 #[derive(Debug)]
-pub struct Ended {
+pub struct CommandOutput {
     pub status: i32,
     pub stdout: String,
     pub stderr: String,
@@ -36,35 +36,35 @@ impl Person {
             ("MATRIXAI_KEY", path(&key)),
             ("XDG_CACHE_HOME", path(&format!("{name}-cache"))),
         ];
-        Self { account, key: home.join(key), folder: home.join(name), env }
+        Self { account, key: home.join(key), directory: home.join(name), env }
     }
 
-    /// Starts a worker of his with these settings; answers its data folder.
+    /// Starts a worker owned by this user with the given settings, and returns its data directory.
     pub fn add_worker(&self, cluster: &mut Cluster, settings: &str) -> PathBuf {
-        let folder = cluster.home.path().join(format!("worker-{}", cluster.workers.len() + 1));
-        fs::create_dir(&folder).unwrap();
-        fs::write(folder.join("worker.toml"), settings).unwrap();
+        let directory = cluster.home.path().join(format!("worker-{}", cluster.workers.len() + 1));
+        fs::create_dir(&directory).unwrap();
+        fs::write(directory.join("worker.toml"), settings).unwrap();
         let (join, key) = (cluster.addresses().join(","), self.key.display().to_string());
         cluster.workers.push(Process::start(
-            &folder,
+            &directory,
             &["worker", "--join", &join, "--data", "data", "--owner", &key, "--config", "worker.toml"],
         ));
-        folder.join("data")
+        directory.join("data")
     }
 
     pub fn write(&self, path: &str, text: &str) {
-        fs::create_dir_all(self.folder.join(path).parent().unwrap()).unwrap();
-        fs::write(self.folder.join(path), text).unwrap();
+        fs::create_dir_all(self.directory.join(path).parent().unwrap()).unwrap();
+        fs::write(self.directory.join(path), text).unwrap();
     }
 
     pub fn command(&self, program: impl AsRef<Path>) -> Command {
         let mut command = Command::new(program.as_ref());
-        command.envs(self.env.clone()).current_dir(&self.folder).stdin(Stdio::null());
+        command.envs(self.env.clone()).current_dir(&self.directory).stdin(Stdio::null());
         command
     }
 
-    /// `matrixai WORDS LAST`, where only `last` may have spaces, and is left out if it is empty.
-    pub fn types(&self, words: &str, last: &str) -> Ended {
+    /// Runs `matrixai WORDS LAST`. Only `last` may contain spaces, and it is omitted if empty.
+    pub fn run(&self, words: &str, last: &str) -> CommandOutput {
         let output = self
             .command(PROGRAM)
             .args(words.split_whitespace())
@@ -72,24 +72,24 @@ impl Person {
             .output()
             .unwrap();
         let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-        Ended { status: output.status.code().unwrap_or(-1), stdout, stderr }
+        CommandOutput { status: output.status.code().unwrap_or(-1), stdout, stderr }
     }
 
-    /// The output of a command that succeeds.
-    pub fn reads(&self, words: &str, last: &str) -> String {
-        let ended = self.types(words, last);
+    /// Runs a command, asserts that it succeeds and returns its standard output.
+    pub fn stdout_of(&self, words: &str, last: &str) -> String {
+        let ended = self.run(words, last);
         assert_eq!(ended.status, 0, "{words} {last}: {ended:?}");
         ended.stdout
     }
 
     pub fn json(&self, words: &str, last: &str) -> Value {
-        serde_json::from_str(self.reads(&format!("--output json {words}"), last).lines().last().unwrap()).unwrap()
+        serde_json::from_str(self.stdout_of(&format!("--output json {words}"), last).lines().last().unwrap()).unwrap()
     }
 }
 
-/// The files below a folder that have these bytes in them.
-pub fn files_with(folder: &Path, text: &str) -> Vec<String> {
+/// Returns the files below a directory that contain the given text.
+pub fn files_with(directory: &Path, text: &str) -> Vec<String> {
     let found =
-        Command::new("grep").args(["-rlF", "--devices=skip", "--no-messages", text]).arg(folder).output().unwrap();
+        Command::new("grep").args(["-rlF", "--devices=skip", "--no-messages", text]).arg(directory).output().unwrap();
     String::from_utf8_lossy(&found.stdout).lines().map(str::to_owned).collect()
 }

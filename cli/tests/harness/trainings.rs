@@ -1,4 +1,4 @@
-//! Trainings of a moment on terms of a test's choice, and what both sides' statements say of those that nobody is paid for.
+//! Helpers that submit tiny training jobs with custom terms and check the account statements of jobs that end unpaid.
 #![allow(clippy::unwrap_used)]
 
 use super::{Cluster, client::Client, minor};
@@ -6,7 +6,7 @@ use matrixai_proto::v1::{CancelJob, Job, OrderTerms, SubmitTraining, TrainingSpe
 use std::fs;
 use tokio::runtime::{Builder, Runtime};
 
-/// An account that pays for them, and their data.
+/// A funded account and a data set for submitting tiny training jobs.
 pub struct Trainings {
     runtime: Runtime,
     client: Client,
@@ -20,12 +20,12 @@ impl Trainings {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let client = Client::new(cluster.id(), &cluster.addresses());
         let account = hex::encode(runtime.block_on(client.open(10_000_000_000)));
-        // One feature, which is the label.
+        // The data set has a single feature, which equals the label.
         let (dataset, dataset_bytes) = put(cluster, "0,0\n1,1\n".repeat(20).as_bytes());
         Self { runtime, client, account, dataset, dataset_bytes }
     }
 
-    /// Submits one on any machine; `change` says what is different.
+    /// Submits a training job that accepts any machine, after `change` has adjusted the specification and the order.
     pub fn submit(&self, change: impl FnOnce(&mut TrainingSpec, &mut OrderTerms)) -> Vec<u8> {
         let mut spec = TrainingSpec {
             dataset: self.dataset.clone(),
@@ -52,14 +52,14 @@ impl Trainings {
         };
         change(&mut spec, &mut order);
         let job = SubmitTraining { name: "a moment".into(), spec: Some(spec), order: Some(order), vault: Vec::new() };
-        self.runtime.block_on(self.client.done(vec![Kind::SubmitTraining(job)])).outcomes[0].id.clone()
+        self.runtime.block_on(self.client.execute(vec![Kind::SubmitTraining(job)])).outcomes[0].id.clone()
     }
 
     pub fn cancel(&self, job: &[u8]) {
-        self.runtime.block_on(self.client.done(vec![Kind::CancelJob(CancelJob { job: job.to_vec() })]));
+        self.runtime.block_on(self.client.execute(vec![Kind::CancelJob(CancelJob { job: job.to_vec() })]));
     }
 
-    /// Waits until one is closed for this reason. What was held for it went back, and no trainer's statement names it.
+    /// Waits until the job closes for the given reason, then asserts that its hold was refunded and that no trainer's statement mentions it.
     pub fn ends_unpaid(&self, cluster: &Cluster, job: &[u8], closed: &str, fault: &str) -> Job {
         let ended = cluster.follow(job, closed, |job| !job.closed.is_empty());
         assert_eq!((&*ended.closed, &*ended.fault), (closed, fault), "{}", ended.reason);
@@ -81,7 +81,7 @@ impl Trainings {
     }
 }
 
-/// Stores bytes with the verb for it; answers their hash and length.
+/// Uploads bytes with `artifact put`, and returns their hash and length.
 pub fn put(cluster: &Cluster, bytes: &[u8]) -> (Vec<u8>, u64) {
     fs::write(cluster.home.path().join("artifact"), bytes).unwrap();
     let put = cluster.run(&["artifact", "put", "artifact", "--key", "trainer-1.key"]);

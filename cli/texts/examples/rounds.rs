@@ -17,7 +17,7 @@ use matrixai_language::{
     transformer::Transformer,
 };
 use matrixai_protocol::{
-    language::{AdamW, Decline, Decoder, E12, LanguageSpec, RateSchedule},
+    language::{AdamW, RateDecay, Decoder, E12, LanguageSpec, RateSchedule},
     spec::TrainingSpec,
 };
 use matrixai_texts::{
@@ -68,7 +68,7 @@ fn ordered(case: &str, steps: u32, decoder: &Decoder, tokens: &TokenSet, seed: u
     let schedule = RateSchedule {
         peak_e12: 3 * E12 / 1000,
         floor_e12: 0,
-        decline: Decline::Cosine,
+        decline: RateDecay::Cosine,
         steps: steps_per_round * rounds,
         warmup_steps: steps_per_round * rounds / 20,
         round_warmup_steps: if carried { 0 } else { steps_per_round.div_ceil(10) },

@@ -40,7 +40,7 @@ pub fn to_buyer(row: &v1::Agreement, now_ms: u64, mai: fn(u128) -> String) -> St
         "{begins}. It costs {} MAI at most and the fee on that: the hour that has begun is paid, until {} UTC. What is left of the {held} \
          MAI set aside is yours again. Your reliability as a buyer suffers.",
         mai(cost),
-        calendar::moment(hour_ends_ms)
+        calendar::format_utc(hour_ends_ms)
     )
 }
 
@@ -50,7 +50,7 @@ pub fn to_seller(row: &v1::Agreement, mai: fn(u128) -> String) -> String {
         "This takes machine {} back from whoever rents it until {} UTC. You have earned {} MAI by it, and nothing more from now on. \
          Your reliability and the machine's suffer.",
         short_hex(&row.machine),
-        calendar::moment(row.end_ms),
+        calendar::format_utc(row.end_ms),
         mai(units(&row.earned))
     )
 }

@@ -94,7 +94,7 @@ pub(crate) fn ago(then_ms: u64, now_ms: u64) -> String {
 
 /// A point in time, in UTC: `2026-11-22 10:41:26`; a dash for none.
 pub(crate) fn moment(ms: u64) -> String {
-    if ms == 0 { "–".to_owned() } else { calendar::moment(ms) }
+    if ms == 0 { "–".to_owned() } else { calendar::format_utc(ms) }
 }
 
 /// The beginning of an id or hash, enough to tell a few apart.

@@ -34,7 +34,7 @@ pub struct SegmentHasher {
 impl SegmentHasher {
     /// The segment that begins behind this place.
     pub fn after(before: Head) -> Self {
-        Self { before, content: Sha256::after(CONTENT_DOMAIN), entries: 0 }
+        Self { before, content: Sha256::with_prefix(CONTENT_DOMAIN), entries: 0 }
     }
 
     /// The place that the segment begins behind.

@@ -6,7 +6,7 @@ use matrixai_proto::{
     envelope::Signer,
     v1::{self, command::Kind},
 };
-use matrixai_protocol::lottery::{Runner, SEATS};
+use matrixai_protocol::lottery::{Contender, SEATS};
 use matrixai_state::{
     State,
     blocks::{BlockFindings, BlockRow, BlockStage},
@@ -24,14 +24,14 @@ const FINDINGS_KEPT: usize = 4;
 pub struct ShownTicket {
     pub ticket: v1::EnterTicket,
     /// In each race for which it is promising.
-    pub runners: [Option<Runner>; SEATS],
+    pub runners: [Option<Contender>; SEATS],
 }
 
 #[derive(Debug)]
 pub(super) struct Blocks {
     me: NodeId,
     /// The best ticket that was shown for each seat, of the newest block for which any was.
-    shown: [Option<(Runner, v1::EnterTicket)>; SEATS],
+    shown: [Option<(Contender, v1::EnterTicket)>; SEATS],
     findings: BTreeMap<u64, BlockFindings>,
     said_at: BTreeMap<Subject, u64>,
 }

@@ -86,7 +86,7 @@ fn wire_task(task: Task) -> Wire {
             attempt,
             first,
             end,
-            block_tasks: spec.blocks().block_tasks,
+            block_tasks: spec.chunks().block_tasks,
             program: Some(v1::Program { checkpoint, ..(&program).into() }),
             copy,
             replaces,

@@ -12,7 +12,7 @@ use matrixai_state::{
     money::MAI,
     roots::EpochRow,
 };
-use matrixai_telemetry::Sheet;
+use matrixai_telemetry::MetricsPage;
 use std::{
     collections::BTreeMap,
     time::{Duration, Instant},
@@ -46,24 +46,24 @@ const CLASSES: [&str; 4] = ["laptop", "workstation", "accelerator", UNMEASURED];
 /// The last count, and until when it stands.
 #[derive(Debug, Default)]
 pub(super) struct Census {
-    sheet: Sheet,
+    sheet: MetricsPage,
     until: Option<Instant>,
 }
 
 impl Census {
     /// The figures of this state, or of one not long ago.
-    pub(super) fn of(&mut self, state: &State) -> &Sheet {
+    pub(super) fn of(&mut self, state: &State) -> &MetricsPage {
         self.kept(Instant::now, || count(state))
     }
 
-    fn kept(&mut self, now: impl Fn() -> Instant, count: impl FnOnce() -> Sheet) -> &Sheet {
+    fn kept(&mut self, now: impl Fn() -> Instant, count: impl FnOnce() -> MetricsPage) -> &MetricsPage {
         let begun = now();
         if self.until.is_none_or(|until| begun >= until) {
             self.sheet = count();
             let ended = now();
             let took = ended - begun;
             self.until = Some(ended + (took * KEPT_TIMES).min(KEPT_MAX));
-            self.sheet.one(
+            self.sheet.add(
                 "matrixai_census_seconds",
                 "Time that counting the replicated figures took",
                 took.as_secs_f64(),
@@ -75,15 +75,15 @@ impl Census {
 
 /// A sheet whose help texts all say how to read them.
 #[derive(Default)]
-struct Replicated(Sheet);
+struct Replicated(MetricsPage);
 
 impl Replicated {
     fn one(&mut self, name: &str, help: &str, value: f64) {
-        self.0.one(name, &Self::help(help), value);
+        self.0.add(name, &Self::help(help), value);
     }
 
     fn by<'a>(&mut self, name: &str, help: &str, label: &str, values: impl IntoIterator<Item = (&'a str, f64)>) {
-        self.0.by(name, &Self::help(help), label, values);
+        self.0.add_labelled(name, &Self::help(help), label, values);
     }
 
     fn help(help: &str) -> String {
@@ -91,7 +91,7 @@ impl Replicated {
     }
 }
 
-fn count(state: &State) -> Sheet {
+fn count(state: &State) -> MetricsPage {
     let mut sheet = Replicated::default();
     roots(state, &mut sheet);
     money(state, &mut sheet);
@@ -104,7 +104,7 @@ fn count(state: &State) -> Sheet {
 fn roots(state: &State, sheet: &mut Replicated) {
     // The one figure of which a coordinator that has gone wrong must not hide the others'.
     let help = "1 while all attestations of the recent epochs agree on state and log, else 0. Replicated: use min";
-    sheet.0.one("matrixai_roots_equal", help, state.epochs().all(is_agreed).into());
+    sheet.0.add("matrixai_roots_equal", help, state.epochs().all(is_agreed).into());
     sheet.one("matrixai_closed_epochs", "Epochs that have closed", state.closed_epochs() as f64);
     let attested = state.epochs().rev().find(|row| row.root().is_some()).map_or(0, |row| row.epoch);
     sheet.one("matrixai_attested_epoch", "Newest epoch whose root a majority has attested", attested as f64);
@@ -137,7 +137,7 @@ fn money(state: &State, sheet: &mut Replicated) {
     }
     let conserved = minted.checked_sub(burned) == free.checked_add(held);
     let help = "1 while all balances and holds are exactly what was minted and not burned, else 0. Replicated: use min";
-    sheet.0.one("matrixai_money_conserved", help, conserved.into());
+    sheet.0.add("matrixai_money_conserved", help, conserved.into());
 }
 
 fn market(state: &State, sheet: &mut Replicated) {
@@ -224,7 +224,7 @@ mod tests {
             let count = || {
                 counted = true;
                 clock.set(clock.get() + Duration::from_millis(takes_ms));
-                Sheet::default()
+                MetricsPage::default()
             };
             census.kept(|| clock.get(), count);
             counted

@@ -129,7 +129,7 @@ impl Happenings {
             (TRAINING, "matched") | (ARRAY, "running") => {
                 let waited = since(life.submitted_ms);
                 self.wait_seconds.with_label_values(&[life.kind]).observe(waited.as_secs_f64());
-                if let Some(span) = JobSpan::begun(job.0, "wait", waited) {
+                if let Some(span) = JobSpan::begin_backdated(job.0, "wait", waited) {
                     span.end();
                 }
             }
@@ -140,7 +140,7 @@ impl Happenings {
                 }
                 self.of_replays(state, job);
                 if let Some(span) = JobSpan::root(job.0, since(life.submitted_ms)) {
-                    span.word("kind", life.kind).end_as(life.state, matches!(what, "expired" | "failed" | "rejected"));
+                    span.label("kind", life.kind).end_as(life.state, matches!(what, "expired" | "failed" | "rejected"));
                 }
             }
             _ => {}

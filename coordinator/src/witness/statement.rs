@@ -8,7 +8,7 @@ use matrixai_protocol::{Hash, Sha256, blocks::is_signed, inclusion, sha256};
 
 /// A decision's leaf. Every field goes in with its length.
 pub(super) fn leaf(decision: &Decision) -> Hash {
-    let mut hasher = Sha256::after(b"\0MatrixAI/decision/v1");
+    let mut hasher = Sha256::with_prefix(b"\0MatrixAI/decision/v1");
     let mut field = |bytes: &[u8]| {
         hasher.update(&(bytes.len() as u32).to_le_bytes());
         hasher.update(bytes);

@@ -4,7 +4,7 @@
 use crate::sim::{Sim, jobs::*, reports};
 use matrixai_proto::v1;
 use matrixai_protocol::{
-    language::{AdamW, Decline, Decoder, E12, Family, LanguageSpec, RateSchedule, spot_checks},
+    language::{AdamW, RateDecay, Decoder, E12, Family, LanguageSpec, RateSchedule, spot_checks},
     spec::TrainingSpec,
 };
 use matrixai_state::{
@@ -36,7 +36,7 @@ fn spec(virtual_workers: u32, rounds: u32, patience: u32) -> v1::TrainingSpec {
     let schedule = RateSchedule {
         peak_e12: E12 / 100,
         floor_e12: 0,
-        decline: Decline::Cosine,
+        decline: RateDecay::Cosine,
         steps: 40 * rounds,
         warmup_steps: 0,
         round_warmup_steps: 4,

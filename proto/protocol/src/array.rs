@@ -1,130 +1,156 @@
-//! Arrays: one program run for every index, and how its tasks are cut into blocks, which are leased and reported whole.
+//! Array jobs (task arrays) run one program once for each index. Their tasks are divided into chunks, and each chunk is leased and reported as a whole.
 //!
-//! A million tasks are never a million records: the ledger knows blocks, at most [`BLOCKS_MAX`] of them, and of each report a
-//! Merkle root over the hashes of its blocks' results. What a task printed and how long it took is in an artifact.
+//! The ledger does not store one record per task. It tracks at most [`CHUNKS_MAX`] chunks, and for each report it stores a Merkle root over the hashes of the chunks' results. A task's output and running time are stored in an artifact.
 
 mod custody;
-mod form;
+mod resources;
 mod program;
 
 pub use custody::{BUNDLE_BYTES_MAX, Custody, PACK_FILES_MAX, PACK_PART_BYTES_MAX, SECRETS_BYTES_MAX, Vault};
 
-pub use form::{
-    CORES_MAX, DISK_GIB, FORMS_MAX, Form, GPU_E2, GPUS_MAX, RESOURCE_MAX, RESOURCE_NAME_BYTES_MAX, RESOURCES_MAX,
-    Resources, Room, WEIGHT_MAX, check_resources, is_host,
+pub use resources::{
+    CORES_MAX, DISK_GIB, VARIANTS_MAX, ResourceVariant, GPU_E2, GPUS_MAX, RESOURCE_MAX, RESOURCE_NAME_BYTES_MAX, RESOURCES_MAX,
+    Resources, Capacity, WEIGHT_MAX, check_resources, is_host,
 };
 
-pub use program::{FilesOf, InputFile, Program, Work, place_among, within};
+pub use program::{FilesOf, InputFile, Program, Work, task_file_path, is_contained_path};
 
 use crate::{ARTIFACT_BYTES_MAX, Hash, cron::CronError, sha256, training::merkle_root};
 use serde::{Deserialize, Serialize};
 
-/// Tasks of an array.
+/// The maximum number of tasks in an array job.
 pub const TASKS_MAX: u64 = 100_000_000;
-/// Blocks of an array.
-pub const BLOCKS_MAX: u64 = 65_536;
-/// Arguments, variables or input files of a program.
+/// The maximum number of chunks in an array job.
+pub const CHUNKS_MAX: u64 = 65_536;
+/// The maximum number of arguments, environment variables, input files or output files of a program.
 pub const PARTS_MAX: usize = 1_024;
-/// Files of other jobs that a task may find.
+/// The maximum number of files that a task may receive from other jobs.
 pub const FILES_MAX: u64 = 65_536;
-/// Tasks of a gang.
+/// The maximum number of tasks in a gang.
 pub const GANG_TASKS_MAX: u64 = 1_024;
-/// Longest time that an array may have from its submission to its completion: a year.
+/// The longest deadline that an array job may set, in seconds after its submission (one year).
 pub const WITHIN_S_MAX: u32 = 365 * 86_400;
-/// Longest time limit: 30 days.
+/// The longest time limit of a task, in seconds (30 days).
 pub const TIME_LIMIT_S_MAX: u32 = 30 * 86_400;
-/// Longest notice before tasks are stopped for an urgent job: 12 hours, as for machines that may be taken back.
+/// The longest grace period before an urgent job preempts a task, in seconds (12 hours, the same as for preemptible rentals).
 pub const GRACE_S_MAX: u32 = 43_200;
-/// Notice that tasks have unless their array says otherwise, seconds.
+/// The default grace period of a task that is asked to stop, in seconds.
 pub const GRACE_S_DEFAULT: u32 = 30;
-/// How long a job waits for an unreachable machine unless it says otherwise, seconds. A router restarts in less.
-pub const AWAY_S_DEFAULT: u32 = 300;
-/// The longest wait that a job may ask for, seconds (a day).
-pub const AWAY_S_MAX: u32 = 86_400;
-/// Longest notice before any other end, seconds: a machine waits for it.
+/// The default time that a job waits for an unreachable machine, in seconds. This is long enough for a router to restart.
+pub const OFFLINE_S_DEFAULT: u32 = 300;
+/// The longest time that a job may wait for an unreachable machine, in seconds (one day).
+pub const OFFLINE_S_MAX: u32 = 86_400;
+/// The longest grace period when a task is stopped for a reason other than preemption, in seconds. The limit is short because the machine has to wait for the task.
 pub const NOTICE_S_MAX: u32 = 300;
-/// Further attempts of a task.
+/// The maximum number of retries of a task.
 pub const RETRIES_MAX: u32 = 100;
-/// Highest priority.
+/// The highest priority that an array job may have.
 pub const PRIORITY_MAX: u32 = 1_000;
-/// Longest path of a file, bytes.
+/// The maximum length of a file path, in bytes.
 pub const PATH_BYTES_MAX: usize = 255;
-/// All files that are kept of a task, bytes.
-pub const KEPT_BYTES_MAX: u64 = 256 << 30;
-/// What is kept of each of its outputs, and the largest kept file that is a single artifact, bytes.
+/// The maximum total size of a task's saved output files, in bytes.
+pub const SAVED_BYTES_MAX: u64 = 256 << 30;
+/// The maximum number of bytes saved from each output stream of a task. This is also the size of the largest output file that is stored as a single artifact.
 pub const OUTPUT_BYTES_MAX: u64 = ARTIFACT_BYTES_MAX;
 
-/// Everything that is fixed when an array is submitted.
+/// The former name of [`CHUNKS_MAX`].
+#[deprecated(note = "renamed to `CHUNKS_MAX`")]
+pub const BLOCKS_MAX: u64 = CHUNKS_MAX;
+/// The former name of [`VARIANTS_MAX`].
+#[deprecated(note = "renamed to `VARIANTS_MAX`")]
+pub const FORMS_MAX: usize = VARIANTS_MAX;
+/// The former name of [`SAVED_BYTES_MAX`].
+#[deprecated(note = "renamed to `SAVED_BYTES_MAX`")]
+pub const KEPT_BYTES_MAX: u64 = SAVED_BYTES_MAX;
+/// The former name of [`OFFLINE_S_DEFAULT`].
+#[deprecated(note = "renamed to `OFFLINE_S_DEFAULT`")]
+pub const AWAY_S_DEFAULT: u32 = OFFLINE_S_DEFAULT;
+/// The former name of [`OFFLINE_S_MAX`].
+#[deprecated(note = "renamed to `OFFLINE_S_MAX`")]
+pub const AWAY_S_MAX: u32 = OFFLINE_S_MAX;
+/// The former name of [`Capacity`].
+#[deprecated(note = "renamed to `Capacity`")]
+pub type Room = Capacity;
+/// The former name of [`ResourceVariant`].
+#[deprecated(note = "renamed to `ResourceVariant`")]
+pub type Form = ResourceVariant;
+/// The former name of [`TaskChunks`].
+#[deprecated(note = "renamed to `TaskChunks`")]
+pub type Blocks = TaskChunks;
+
+/// The parameters that are fixed when an array job is submitted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArraySpec {
-    /// How many tasks: their indices go from 0 to one less.
+    /// The number of tasks. Task indices run from 0 to `tasks - 1`.
     pub tasks: u64,
-    /// What a task takes of its machine.
-    pub form: Form,
-    /// What it may take instead.
-    pub others: Vec<Form>,
-    /// Tasks that one machine runs at once at most; 0: as many as it has room for.
+    /// The resources that each task requests.
+    pub form: ResourceVariant,
+    /// Alternative resource requests that a task may run with instead.
+    pub others: Vec<ResourceVariant>,
+    /// The maximum number of tasks that run concurrently on one machine, or 0 for as many as fit.
     pub per_machine: u32,
-    /// Memory that a task may take, bytes; 0: what there is.
+    /// The memory limit of each task in bytes, or 0 for no limit.
     pub memory_bytes: u64,
-    /// Longest time that it may run, seconds; 0: no limit.
+    /// The time limit of each task in seconds, or 0 for no limit.
     pub time_limit_s: u32,
-    /// How often a task that failed is tried again.
+    /// The number of times that a failed task is retried.
     pub retries: u32,
-    /// The array ends when so many tasks have failed; 0: never.
+    /// The number of failed tasks after which the job is stopped, or 0 for no limit.
     pub stop_after_fails: u64,
-    /// The higher goes first.
+    /// The scheduling priority. Jobs with a higher value are scheduled first.
     pub priority: u32,
-    /// How long its tasks may go on when they are told to end for an urgent job, seconds; see also `notice_s`.
+    /// The grace period of tasks that an urgent job preempts, in seconds. See also `notice_s`.
     pub grace_s: u32,
-    /// The array ends when it is not completed so long after its submission, seconds; 0: never.
+    /// The deadline in seconds after submission at which an unfinished job is stopped, or 0 for no deadline.
     pub within_s: u32,
-    /// It ends when its first tasks were lost with their machines so often; 0: never.
+    /// The job is stopped once its first tasks have been lost to machine failures this many times. The value 0 means no limit.
     pub crashes_max: u32,
-    /// Whether its tasks run all at once or not at all.
+    /// Whether the tasks are gang-scheduled, so that either all of them run at once or none does.
     pub gang: bool,
-    /// Whether each task keeps to cores of its own.
+    /// Whether each task is pinned to its own CPU cores.
     pub pinned: bool,
 }
 
-/// What is wrong with an array.
+/// The reason why an array job's specification is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ArrayError {
-    /// A figure is out of range.
+    /// A parameter is out of range.
     #[error("{name} is {value}, must be {min} to {max}")]
     Range { name: &'static str, value: u64, min: u64, max: u64 },
-    /// A text that no program can be given.
-    #[error("{what} is empty, or has a character that it cannot have")]
+    /// A string cannot be passed to a program.
+    #[error("{what} is empty or contains a character that is not allowed")]
     Text { what: &'static str },
-    /// A path that leaves the working folder, or is too long.
-    #[error("{path:?} must be a path within the working folder, of at most {PATH_BYTES_MAX} bytes")]
+    /// A path leads outside the working directory or is too long.
+    #[error("{path:?} must be a relative path inside the working directory, at most {PATH_BYTES_MAX} bytes long")]
     Path { path: String },
-    /// Two inputs, or two outputs, under one path.
+    /// Two inputs or two outputs have the same path.
     #[error("two files have the path {path:?}")]
     Twice { path: String },
-    /// A resource without a proper name.
-    #[error("{name:?} names no resource: write 1 to {RESOURCE_NAME_BYTES_MAX} of a-z, 0-9, - and _")]
+    /// A custom resource has an invalid name.
+    #[error("{name:?} is not a valid resource name: use 1 to {RESOURCE_NAME_BYTES_MAX} characters from a-z, 0-9, - and _")]
     Resource { name: String },
-    /// Times that are none.
+    /// The cron schedule is invalid.
     #[error(transparent)]
     Every(#[from] CronError),
-    /// A program, and a kernel.
-    #[error("tasks drill a kernel, not a program: name that as what they run")]
+    /// The job asks to drill the `program` kernel, which array tasks cannot do.
+    #[error("tasks can only drill a built-in kernel; to run a program, give it as the job's command")]
     DrillsProgram,
-    #[error("a task runs a program or drills, not both")]
+    #[error("a task can either run a program or drill a kernel, but not both")]
     Both,
-    /// One GPU and a half.
-    #[error("gpus must be a part of one in hundredths, or up to {GPUS_MAX} whole ones")]
+    /// The GPU request is neither a fraction of one GPU nor an allowed whole number.
+    #[error("gpus must be a fraction of one GPU in steps of 0.01, or a whole number up to {GPUS_MAX}")]
     Gpus,
 }
 
 impl ArraySpec {
+    /// Checks that every parameter is within its limits.
+    ///
     /// # Errors
-    /// Names the first figure out of range, its value and the range.
+    /// Reports the first parameter that is out of range, with its value and the allowed range.
     pub fn validate(&self) -> Result<(), ArrayError> {
         check("tasks", self.tasks, 1, TASKS_MAX)?;
-        check("the number of forms", (self.others.len() as u64).saturating_add(1), 1, FORMS_MAX as u64)?;
-        self.forms().try_for_each(Form::validate)?;
+        check("the number of resource variants", (self.others.len() as u64).saturating_add(1), 1, VARIANTS_MAX as u64)?;
+        self.variants().try_for_each(ResourceVariant::validate)?;
         check("time_limit_s", self.time_limit_s, 0, TIME_LIMIT_S_MAX)?;
         check("retries", self.retries, 0, RETRIES_MAX)?;
         check("grace_s", self.grace_s, 0, GRACE_S_MAX)?;
@@ -136,62 +162,62 @@ impl ArraySpec {
         Ok(())
     }
 
-    /// How long its tasks may go on when they are told to end for anything else than an urgent job, seconds.
+    /// Returns the grace period in seconds for tasks that are stopped for a reason other than preemption by an urgent job.
     #[must_use]
     pub const fn notice_s(&self) -> u32 {
         if self.grace_s < NOTICE_S_MAX { self.grace_s } else { NOTICE_S_MAX }
     }
 
-    /// What a task may take, the first choice first.
-    pub fn forms(&self) -> impl Iterator<Item = &Form> {
+    /// Returns the resource variants that a task may run with, starting with the preferred one.
+    pub fn variants(&self) -> impl Iterator<Item = &ResourceVariant> {
         std::iter::once(&self.form).chain(&self.others)
     }
 
-    /// The forms in which tasks run at once where there is so much room and memory; none if not even one does.
+    /// Returns the resource variant of each task that can run concurrently with the given capacity and memory. The result is empty if no task fits.
     #[must_use]
-    pub fn forms_at_once(&self, room: &Room, ram_bytes: u64) -> Vec<&Form> {
-        let forms: Vec<&Form> = self.forms().collect();
-        let planned = form::plan(&forms, room).into_iter();
+    pub fn concurrent_variants(&self, capacity: &Capacity, ram_bytes: u64) -> Vec<&ResourceVariant> {
+        let forms: Vec<&ResourceVariant> = self.variants().collect();
+        let planned = resources::plan(&forms, capacity).into_iter();
         let all = planned.flat_map(|(at, tasks)| std::iter::repeat_n(forms.get(at).copied(), tasks as usize)).flatten();
-        all.take(self.most_at_once(ram_bytes) as usize).collect()
+        all.take(self.concurrency_limit(ram_bytes) as usize).collect()
     }
 
-    /// Tasks that run at once where there is so much room and memory; 0 if not even one can.
+    /// Returns the number of tasks that can run concurrently with the given capacity and memory, or 0 if no task fits.
     #[must_use]
-    pub fn at_once(&self, room: &Room, ram_bytes: u64) -> u32 {
+    pub fn concurrency(&self, capacity: &Capacity, ram_bytes: u64) -> u32 {
         let tasks = if self.others.is_empty() {
-            self.form.at_once(room)
+            self.form.concurrency(capacity)
         } else {
-            let forms: Vec<&Form> = self.forms().collect();
-            form::plan(&forms, room).into_iter().fold(0u32, |sum, (_, tasks)| sum.saturating_add(tasks))
+            let forms: Vec<&ResourceVariant> = self.variants().collect();
+            resources::plan(&forms, capacity).into_iter().fold(0u32, |sum, (_, tasks)| sum.saturating_add(tasks))
         };
-        tasks.min(self.most_at_once(ram_bytes))
+        tasks.min(self.concurrency_limit(ram_bytes))
     }
 
-    /// What is left of a machine's room and memory, bytes, when so many tasks run there; or as many as there is room for.
+    /// Returns a machine's remaining capacity and memory in bytes once `tasks` tasks run on it, or as many of them as fit.
     #[must_use]
-    pub fn leaves(&self, room: &Room, ram_bytes: u64, tasks: u64) -> (Room, u64) {
-        let mut begun = self.forms_at_once(room, ram_bytes);
-        begun.truncate(usize::try_from(tasks).unwrap_or(usize::MAX));
-        let mut left = room.clone();
-        for form in self.forms() {
-            let alike = begun.iter().filter(|of| std::ptr::eq(**of, form)).count();
-            left.take(form, u32::try_from(alike).unwrap_or(u32::MAX));
+    pub fn remaining_capacity(&self, capacity: &Capacity, ram_bytes: u64, tasks: u64) -> (Capacity, u64) {
+        let mut started = self.concurrent_variants(capacity, ram_bytes);
+        started.truncate(usize::try_from(tasks).unwrap_or(usize::MAX));
+        let mut left = capacity.clone();
+        for form in self.variants() {
+            let matching = started.iter().filter(|of| std::ptr::eq(**of, form)).count();
+            left.take(form, u32::try_from(matching).unwrap_or(u32::MAX));
         }
-        (left, ram_bytes.saturating_sub(self.memory_bytes.saturating_mul(begun.len() as u64)))
+        (left, ram_bytes.saturating_sub(self.memory_bytes.saturating_mul(started.len() as u64)))
     }
 
-    /// By what the array allows one machine, and by its memory.
-    fn most_at_once(&self, ram_bytes: u64) -> u32 {
+    /// Returns the limit on concurrent tasks that follows from `per_machine` and from the machine's memory.
+    fn concurrency_limit(&self, ram_bytes: u64) -> u32 {
         let by_memory = ram_bytes.checked_div(self.memory_bytes).unwrap_or(u64::MAX);
         let allowed = if self.per_machine == 0 { u32::MAX } else { self.per_machine };
         allowed.min(u32::try_from(by_memory).unwrap_or(u32::MAX))
     }
 
-    /// How the tasks are cut.
+    /// Returns the division of the job's tasks into chunks.
     #[must_use]
-    pub const fn blocks(&self) -> Blocks {
-        Blocks::of(self.tasks)
+    pub const fn chunks(&self) -> TaskChunks {
+        TaskChunks::of(self.tasks)
     }
 }
 
@@ -200,64 +226,63 @@ fn check(name: &'static str, value: impl Into<u64>, min: u64, max: impl Into<u64
     if (min..=max).contains(&value) { Ok(()) } else { Err(ArrayError::Range { name, value, min, max }) }
 }
 
-/// Tasks in runs of equal length; the last one may be shorter.
+/// The division of an array job's tasks into chunks of equal length. The last chunk may be shorter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Blocks {
-    /// How many tasks there are.
+pub struct TaskChunks {
+    /// The total number of tasks.
     pub tasks: u64,
-    /// Tasks of a block, at least 1.
+    /// The number of tasks in each chunk, which is at least 1.
     pub block_tasks: u32,
 }
 
-impl Blocks {
-    /// As few tasks to a block as [`BLOCKS_MAX`] allows.
+impl TaskChunks {
+    /// Divides the tasks into the smallest chunks that [`CHUNKS_MAX`] allows.
     #[must_use]
     pub const fn of(tasks: u64) -> Self {
-        let block_tasks = tasks.div_ceil(BLOCKS_MAX);
+        let block_tasks = tasks.div_ceil(CHUNKS_MAX);
         Self { tasks, block_tasks: if block_tasks == 0 { 1 } else { block_tasks as u32 } }
     }
 
-    /// How many blocks there are.
+    /// Returns the number of chunks.
     #[must_use]
     pub const fn count(self) -> u32 {
         self.tasks.div_ceil(self.block_tasks as u64) as u32
     }
 
-    /// Index of a block's first task; behind the last block the number of tasks.
+    /// Returns the index of a chunk's first task, or the total number of tasks for a chunk beyond the last.
     #[must_use]
-    pub const fn start(self, block: u32) -> u64 {
-        let start = (block as u64).saturating_mul(self.block_tasks as u64);
+    pub const fn start(self, chunk: u32) -> u64 {
+        let start = (chunk as u64).saturating_mul(self.block_tasks as u64);
         if start < self.tasks { start } else { self.tasks }
     }
 
-    /// How many tasks some blocks have.
+    /// Returns the number of tasks in `count` consecutive chunks, starting at chunk `first`.
     #[must_use]
     pub const fn tasks_of(self, first: u32, count: u32) -> u64 {
         self.start(first.saturating_add(count)).saturating_sub(self.start(first))
     }
 }
 
-/// The seed of a task that drills: H("MatrixAI/range/v1" || job || index LE64).
+/// Returns the seed of a drilling task: H("MatrixAI/range/v1" || job || index LE64).
 #[must_use]
 pub fn range_seed(job: &[u8; 20], index: u64) -> Hash {
     sha256(&[b"MatrixAI/range/v1", job, &index.to_le_bytes()])
 }
 
-/// What came of a task as far as two honest machines agree on it.
+/// The part of a task's result on which two honest machines agree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TaskResult {
-    /// 0 exited, 1 ended by a signal, 2 took too long, 3 could not be started, 4 lacks a file.
+    /// How the task ended: 0 if it exited, 1 if a signal killed it, 2 if it timed out, 3 if it could not be started, and 4 if a file is missing.
     pub end: u8,
-    /// Exit code or signal.
+    /// The exit code or the signal number.
     pub code: i32,
-    /// SHA-256 of what it wrote to its standard output, and of the hashes of its files.
+    /// The SHA-256 hash of the task's standard output and of the hashes of its output files.
     pub stdout: Hash,
 }
 
-/// The hash of a block's results, a leaf of its report's tree: H(0x00 || "MatrixAI/block/v1" || first index LE64 || for each
-/// task: end, code LE32, stdout's hash).
+/// Returns the hash of a chunk's results, which is a leaf of the report's Merkle tree: H(0x00 || "MatrixAI/block/v1" || first index LE64 || for each task: end, code LE32, stdout's hash).
 #[must_use]
-pub fn block_hash(first: u64, results: &[TaskResult]) -> Hash {
+pub fn chunk_hash(first: u64, results: &[TaskResult]) -> Hash {
     let mut bytes = Vec::with_capacity(results.len().saturating_mul(37));
     for result in results {
         bytes.push(result.end);
@@ -267,10 +292,75 @@ pub fn block_hash(first: u64, results: &[TaskResult]) -> Hash {
     sha256(&[&[0], b"MatrixAI/block/v1", &first.to_le_bytes(), &bytes])
 }
 
-/// The root that a report names: an RFC 6962 tree over the hashes of its blocks.
+/// Returns the Merkle root (RFC 6962) over the chunk hashes of a report.
 #[must_use]
-pub fn report_root(blocks: &[Hash]) -> Hash {
-    merkle_root(blocks)
+pub fn report_root(chunks: &[Hash]) -> Hash {
+    merkle_root(chunks)
+}
+
+/// The former name of [`chunk_hash`].
+#[deprecated(note = "renamed to `chunk_hash`")]
+#[must_use]
+pub fn block_hash(first: u64, results: &[TaskResult]) -> Hash {
+    chunk_hash(first, results)
+}
+
+/// The former name of [`task_file_path`].
+#[deprecated(note = "renamed to `task_file_path`")]
+#[must_use]
+pub fn place_among(tasks: u64, index: u64, path: &str) -> String {
+    task_file_path(tasks, index, path)
+}
+
+/// The former name of [`is_contained_path`].
+#[deprecated(note = "renamed to `is_contained_path`")]
+#[must_use]
+pub fn within(path: &str) -> bool {
+    is_contained_path(path)
+}
+
+impl ArraySpec {
+    /// The former name of [`ArraySpec::chunks`].
+    #[deprecated(note = "renamed to `chunks`")]
+    #[must_use]
+    pub const fn blocks(&self) -> TaskChunks {
+        self.chunks()
+    }
+
+    /// The former name of [`ArraySpec::variants`].
+    #[deprecated(note = "renamed to `variants`")]
+    pub fn forms(&self) -> impl Iterator<Item = &ResourceVariant> {
+        self.variants()
+    }
+
+    /// The former name of [`ArraySpec::concurrent_variants`].
+    #[deprecated(note = "renamed to `concurrent_variants`")]
+    #[must_use]
+    pub fn forms_at_once(&self, capacity: &Capacity, ram_bytes: u64) -> Vec<&ResourceVariant> {
+        self.concurrent_variants(capacity, ram_bytes)
+    }
+
+    /// The former name of [`ArraySpec::concurrency`].
+    #[deprecated(note = "renamed to `concurrency`")]
+    #[must_use]
+    pub fn at_once(&self, capacity: &Capacity, ram_bytes: u64) -> u32 {
+        self.concurrency(capacity, ram_bytes)
+    }
+
+    /// The former name of [`ArraySpec::remaining_capacity`].
+    #[deprecated(note = "renamed to `remaining_capacity`")]
+    #[must_use]
+    pub fn leaves(&self, capacity: &Capacity, ram_bytes: u64, tasks: u64) -> (Capacity, u64) {
+        self.remaining_capacity(capacity, ram_bytes, tasks)
+    }
+}
+
+impl ResourceVariant {
+    /// The former name of [`ResourceVariant::from_wire`].
+    #[deprecated(note = "renamed to `from_wire`")]
+    pub fn said(cores: u32, gpus_e2: u32, resources: impl IntoIterator<Item = (String, u32)>, weight: u32) -> Self {
+        Self::from_wire(cores, gpus_e2, resources, weight)
+    }
 }
 
 #[cfg(test)]
@@ -282,35 +372,35 @@ mod tests {
     }
 
     #[test]
-    fn blocks_cover_every_task_once() {
+    fn chunks_cover_every_task_once() {
         for tasks in [1, 2, 65_535, 65_536, 65_537, 1_000_000, 99_999_999, TASKS_MAX] {
-            let blocks = spec(tasks).blocks();
+            let blocks = spec(tasks).chunks();
             let count = blocks.count();
-            assert!((1..=BLOCKS_MAX as u32).contains(&count), "{tasks}");
+            assert!((1..=CHUNKS_MAX as u32).contains(&count), "{tasks}");
             assert_eq!(blocks.tasks_of(0, count), tasks);
             assert_eq!((0..count).map(|block| blocks.tasks_of(block, 1)).sum::<u64>(), tasks);
             assert!(blocks.tasks_of(count - 1, 1) > 0 && blocks.tasks_of(count, 1) == 0);
         }
-        assert_eq!(spec(65_536).blocks().block_tasks, 1);
-        assert_eq!(spec(1_000_000).blocks().block_tasks, 16);
+        assert_eq!(spec(65_536).chunks().block_tasks, 1);
+        assert_eq!(spec(1_000_000).chunks().block_tasks, 16);
     }
 
     #[test]
-    fn figures_out_of_range_are_named() {
+    fn errors_name_the_parameter_that_is_out_of_range() {
         assert!(spec(1).validate().is_ok());
-        let with = |form: Form| ArraySpec { others: vec![form], ..spec(1) };
+        let with = |form: ResourceVariant| ArraySpec { others: vec![form], ..spec(1) };
         for (wrong, name) in [
             (spec(0), "tasks"),
             (spec(TASKS_MAX + 1), "tasks"),
             (ArraySpec { retries: 101, ..spec(1) }, "retries"),
             (ArraySpec { gang: true, ..spec(1_025) }, "the number of tasks in a gang"),
-            (ArraySpec { others: vec![Form::default(); 4], ..spec(1) }, "the number of forms"),
-            (with(Form { cores: 0, ..Form::default() }), "cores"),
-            (with(Form { weight: 0, ..Form::default() }), "weight"),
-            (with(Form { gpus_e2: 150, ..Form::default() }), "gpus"),
-            (with(Form { gpus_e2: 1_700, ..Form::default() }), "gpus"),
-            (with(Form { resources: [("A".to_owned(), 1)].into(), ..Form::default() }), "\"A\""),
-            (with(Form { resources: [("a".to_owned(), 0)].into(), ..Form::default() }), "the amount of a resource"),
+            (ArraySpec { others: vec![ResourceVariant::default(); 4], ..spec(1) }, "the number of resource variants"),
+            (with(ResourceVariant { cores: 0, ..ResourceVariant::default() }), "cores"),
+            (with(ResourceVariant { weight: 0, ..ResourceVariant::default() }), "weight"),
+            (with(ResourceVariant { gpus_e2: 150, ..ResourceVariant::default() }), "gpus"),
+            (with(ResourceVariant { gpus_e2: 1_700, ..ResourceVariant::default() }), "gpus"),
+            (with(ResourceVariant { resources: [("A".to_owned(), 1)].into(), ..ResourceVariant::default() }), "\"A\""),
+            (with(ResourceVariant { resources: [("a".to_owned(), 0)].into(), ..ResourceVariant::default() }), "the amount of a resource"),
         ] {
             let error = wrong.validate().expect_err("it is out of range");
             assert!(error.to_string().starts_with(name));
@@ -318,37 +408,37 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_may_have_fewer_than_fit() {
-        let room = Room { cores: 8, gpus: 1, resources: Resources::new() };
-        let with_gpu = Form { gpus_e2: 100, weight: 5, ..Form::default() };
-        let all = ArraySpec { form: with_gpu.clone(), others: vec![Form::default()], ..spec(9) };
+    fn per_machine_limit_and_memory_reduce_concurrency() {
+        let capacity = Capacity { cores: 8, gpus: 1, resources: Resources::new() };
+        let with_gpu = ResourceVariant { gpus_e2: 100, weight: 5, ..ResourceVariant::default() };
+        let all = ArraySpec { form: with_gpu.clone(), others: vec![ResourceVariant::default()], ..spec(9) };
         let both = |spec: &ArraySpec, ram_bytes| {
-            (spec.at_once(&room, ram_bytes), spec.forms_at_once(&room, ram_bytes).into_iter().cloned().collect())
+            (spec.concurrency(&capacity, ram_bytes), spec.concurrent_variants(&capacity, ram_bytes).into_iter().cloned().collect())
         };
-        assert_eq!(both(&all, 0), (8, [vec![with_gpu.clone()], vec![Form::default(); 7]].concat()));
+        assert_eq!(both(&all, 0), (8, [vec![with_gpu.clone()], vec![ResourceVariant::default(); 7]].concat()));
         let few = ArraySpec { per_machine: 2, ..all.clone() };
-        assert_eq!(both(&few, u64::MAX), (2, vec![with_gpu.clone(), Form::default()]));
-        // As many as there is memory for.
+        assert_eq!(both(&few, u64::MAX), (2, vec![with_gpu.clone(), ResourceVariant::default()]));
+        // Memory also limits the number of concurrent tasks.
         let large = ArraySpec { memory_bytes: 5, ..all };
-        assert_eq!([0, 4, 5, 19, 99].map(|ram_bytes| large.at_once(&room, ram_bytes)), [0, 0, 1, 3, 8]);
+        assert_eq!([0, 4, 5, 19, 99].map(|ram_bytes| large.concurrency(&capacity, ram_bytes)), [0, 0, 1, 3, 8]);
         assert_eq!(both(&large, 5), (1, vec![with_gpu]));
     }
 
     #[test]
-    fn tasks_leave_what_they_do_not_take() {
-        let room = Room { cores: 8, gpus: 2, resources: [("licence".to_owned(), 3)].into() };
-        let form = Form { cores: 2, gpus_e2: 50, resources: [("licence".to_owned(), 1)].into(), weight: 1 };
+    fn remaining_capacity_excludes_running_tasks() {
+        let capacity = Capacity { cores: 8, gpus: 2, resources: [("licence".to_owned(), 3)].into() };
+        let form = ResourceVariant { cores: 2, gpus_e2: 50, resources: [("licence".to_owned(), 1)].into(), weight: 1 };
         let one = ArraySpec { form, memory_bytes: 10, ..spec(9) };
         let left = |tasks| {
-            let (room, memory) = one.leaves(&room, 100, tasks);
-            (room.cores, room.gpus, room.resources["licence"], memory)
+            let (capacity, memory) = one.remaining_capacity(&capacity, 100, tasks);
+            (capacity.cores, capacity.gpus, capacity.resources["licence"], memory)
         };
         assert_eq!([left(0), left(1), left(2)], [(8, 2, 3, 100), (6, 1, 2, 90), (4, 1, 1, 80)]);
         assert_eq!(left(99), (2, 0, 0, 70), "more do not fit");
     }
 
     #[test]
-    fn files_stay_in_their_folder() {
+    fn paths_must_stay_inside_the_working_directory() {
         let program = |paths: &[&str]| Program {
             inputs: paths
                 .iter()
@@ -365,7 +455,7 @@ mod tests {
         assert!(program(&["a", "a"]).validate().is_err());
         let keeps = |path: &str| Program { outputs: vec![path.to_owned()], ..Program::default() };
         assert!(keeps("out/{index}.png").validate().is_ok() && keeps("../{index}").validate().is_err());
-        assert_eq!((place_among(1, 0, "a"), place_among(2, 7, "b/a")), ("a".to_owned(), "7/b/a".to_owned()));
+        assert_eq!((task_file_path(1, 0, "a"), task_file_path(2, 7, "b/a")), ("a".to_owned(), "7/b/a".to_owned()));
         let bad = Program { work: Work::Command(vec![String::new()]), ..Program::default() };
         assert!(bad.validate().is_err());
         let bad = Program { env: vec![("A=B".to_owned(), String::new())], ..Program::default() };
@@ -373,11 +463,11 @@ mod tests {
     }
 
     #[test]
-    fn results_are_hashed_with_their_place() {
+    fn chunk_hashes_depend_on_the_first_index() {
         let nothing = TaskResult { end: 0, code: 0, stdout: sha256(&[]) };
-        let hash = block_hash(0, &[nothing; 2]);
-        assert_ne!(hash, block_hash(2, &[nothing; 2]));
-        assert_ne!(hash, block_hash(0, &[nothing, TaskResult { code: 1, ..nothing }]));
+        let hash = chunk_hash(0, &[nothing; 2]);
+        assert_ne!(hash, chunk_hash(2, &[nothing; 2]));
+        assert_ne!(hash, chunk_hash(0, &[nothing, TaskResult { code: 1, ..nothing }]));
         assert_eq!(report_root(&[hash]), hash);
     }
 }

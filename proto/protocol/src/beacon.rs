@@ -1,15 +1,14 @@
-//! The ledger's randomness (§0a): a chain R_0, R_1, … that no single party can choose or foresee. Each beat hashes the
-//! VRF outputs of a majority of the coordinators into the next R.
+//! The ledger's randomness beacon (§0a) is a chain of values R_0, R_1, … that no single party can choose or predict. Each beacon round hashes the VRF outputs of a majority of the coordinators into the next value.
 
 use crate::{Hash, sha256};
 
-/// What the shares of beat `b` prove: it contains R of the beat before, so nobody can share earlier.
+/// Returns the VRF input for beacon round `b`. The input contains the previous round's value, so nobody can compute a share in advance.
 #[must_use]
 pub fn alpha(chain_id: &Hash, b: u64, prev: &Hash) -> Hash {
     sha256(&[b"MatrixAI/beacon/v1", chain_id, &b.to_le_bytes(), prev])
 }
 
-/// R after a beat, from the shares' outputs in order of node id.
+/// Returns the next beacon value from the previous value and the shares' VRF outputs, ordered by node ID.
 #[must_use]
 pub fn next(prev: &Hash, betas: &[[u8; 64]]) -> Hash {
     let mut parts: Vec<&[u8]> = Vec::with_capacity(betas.len() + 1);

@@ -1,4 +1,4 @@
-//! What machines compute to have a weight (§6.1), and what writers and coordinators sign of a block (§6.3, §6.5).
+//! The work units that machines compute to earn weight (§6.1), and the parts of a block that writers and coordinators sign (§6.3, §6.5).
 
 use crate::{
     Hash, Sha256,
@@ -9,14 +9,18 @@ use crate::{
 use ring::signature::{ED25519, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
 
-/// Sizes of a machine's own units. Each has twice the operations of the one before, from 2^29.
+/// The number of sizes of the work units that a machine computes alone. The smallest has 2^29 operations, and each further size doubles that.
 pub const OWN_SIZES: u32 = 17;
-/// For so long after its end a second statement on a block costs the deposit, ms. Writers remember longer what they have signed.
-pub const DOUBLES_COUNT_MS: u64 = 7 * 86_400_000;
-/// Times that the matrices of own units double their side, from 512.
+/// The time after a block's end, in milliseconds, during which signing a second statement about the block forfeits the writer's deposit. Writers remember their signatures for longer than this.
+pub const EQUIVOCATION_WINDOW_MS: u64 = 7 * 86_400_000;
+/// The maximum number of times that the matrix dimension of a machine's own work units doubles, starting from 512.
 const SIDE_DOUBLINGS_MAX: u32 = 4;
 
-/// The `igemm` that an own unit of a size is; none for a size that there is not.
+/// The former name of [`EQUIVOCATION_WINDOW_MS`].
+#[deprecated(note = "renamed to `EQUIVOCATION_WINDOW_MS`")]
+pub const DOUBLES_COUNT_MS: u64 = EQUIVOCATION_WINDOW_MS;
+
+/// Returns the `igemm` workload for a machine's own work unit of the given size, or `None` if the size is out of range.
 #[must_use]
 pub fn own_workload(size: u32) -> Option<Workload> {
     if size >= OWN_SIZES {
@@ -27,36 +31,36 @@ pub fn own_workload(size: u32) -> Option<Workload> {
     Workload::new(Kernel::Igemm, [side, side, side, products, 0, 0, 0, 0]).ok()
 }
 
-/// What the inputs of a machine's own unit are made from. No other machine has them, so no result can be shared.
+/// Returns the input seed of a work unit that a machine computes alone. The seed depends on the machine's key, so machines cannot share results.
 #[must_use]
 pub fn own_seed(cluster_id: &Hash, key: &[u8; 32], number: u64) -> Hash {
     sha256(&[b"MatrixAI/PoH/own/v1", cluster_id, key, &number.to_le_bytes()])
 }
 
-/// What a block says.
+/// The header of a block, which covers a range of the replicated log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockHeader {
     pub number: u64,
-    /// The hash of the last block that was written; the cluster's id before the first.
+    /// The hash of the previous block that was written, or the cluster ID for the first block.
     pub parent: Hash,
-    /// It covers the entries behind the first of these indexes, up to the second.
+    /// The block covers the log entries with indexes above `behind`, up to and including `through`.
     pub behind: u64,
     pub through: u64,
-    /// The hash of those entries.
+    /// The hash of the log entries that the block covers.
     pub log: Hash,
-    /// The state's root behind them.
+    /// The state root after the block's last entry was applied.
     pub root: Hash,
-    /// What its tickets prove.
+    /// The VRF input of the lottery tickets for this block.
     pub alpha: Hash,
-    /// The trainings that closed in it, and the RFC 6962 root over their [`TrainingReceipt::leaf`].
+    /// The number of training jobs that closed in this block. `receipts_root` is the Merkle root (RFC 6962) over their [`TrainingReceipt::leaf`] values.
     pub receipts: u64,
     pub receipts_root: Hash,
-    /// The keys of the machines that were drawn; zeros for an empty seat.
+    /// The keys of the machines elected to write the block. An empty seat is all zeros.
     pub writers: [[u8; 32]; SEATS],
 }
 
 impl BlockHeader {
-    /// What coordinators sign.
+    /// Returns the block hash, which coordinators sign.
     #[must_use]
     pub fn hash(&self, cluster_id: &Hash) -> Hash {
         let numbers = [self.number, self.behind, self.through, self.receipts].map(u64::to_le_bytes);
@@ -66,31 +70,31 @@ impl BlockHeader {
     }
 }
 
-/// Shows that the machine of a key knows a block's secret, and tells no other machine what that is.
+/// Returns a hash which proves that the machine with this key knows a block's secret, without revealing the secret to other machines.
 #[must_use]
 pub fn proof_of_checking(key: &[u8; 32], secret: &Hash) -> Hash {
     sha256(&[key, secret])
 }
 
-/// What a writer signs: the block's hash, its ticket and its proof of checking.
+/// Returns the hash that a block writer signs. The hash covers the block hash, the writer's ticket and its proof of checking.
 #[must_use]
 pub fn statement(block: &Hash, ticket: &[u8], checked: &Hash) -> Hash {
     sha256(&[b"MatrixAI/PoH/statement/v1", block, checked, ticket])
 }
 
-/// What coordinators sign to hand over to others, whose keys are ascending. Handovers are numbered from 1.
+/// Returns the hash that coordinators sign to hand over to a new set of coordinators, whose keys must be in ascending order. Handovers are numbered from 1.
 #[must_use]
 pub fn handover(cluster_id: &Hash, number: u64, keys: &[[u8; 32]]) -> Hash {
     sha256(&[b"MatrixAI/PoH/handover/v1", cluster_id, &number.to_le_bytes(), keys.as_flattened()])
 }
 
-/// Whether this is a key's ed25519 signature of one of the hashes above. Whatever else keys sign is longer than a hash.
+/// Verifies an Ed25519 signature over one of this module's hashes. All other signed messages are longer than a hash, so the two cannot be confused.
 #[must_use]
 pub fn is_signed(key: &[u8; 32], hash: &Hash, signature: &[u8]) -> bool {
     UnparsedPublicKey::new(&ED25519, key).verify(hash, signature).is_ok()
 }
 
-/// What a block keeps of a closed training. Amounts are minor units, and a hash that there is not is empty.
+/// The record of a closed training job in a block. Amounts are in minor units, and a missing hash is empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TrainingReceipt {
     pub job: Vec<u8>,
@@ -100,19 +104,19 @@ pub struct TrainingReceipt {
     pub dataset: Vec<u8>,
     pub model: Vec<u8>,
     pub proof_root: Vec<u8>,
-    /// Held, paid, fees and refunded.
+    /// The amounts held, paid, charged as fees and refunded.
     pub escrow: [u128; 4],
-    /// Right answers of the first model and of the last, and the rows asked.
+    /// The numbers of correct predictions by the initial and the final model, and the number of rows evaluated.
     pub accuracy: [u32; 3],
-    /// Each machine with its tasks and its pay.
+    /// The ID, task count and payment of each machine.
     pub shares: Vec<(Vec<u8>, u32, u128)>,
 }
 
 impl TrainingReceipt {
-    /// Its leaf in a block's tree. Every field goes in with its length.
+    /// Returns the receipt's leaf in the block's Merkle tree. Every field is hashed with a length prefix.
     #[must_use]
     pub fn leaf(&self) -> Hash {
-        let mut hasher = Sha256::after(b"\0MatrixAI/PoH/receipt/v1");
+        let mut hasher = Sha256::with_prefix(b"\0MatrixAI/PoH/receipt/v1");
         let mut field = |bytes: &[u8]| {
             hasher.update(&(bytes.len() as u64).to_le_bytes());
             hasher.update(bytes);

@@ -1,17 +1,16 @@
-//! Ledger time as people read it: the same date wherever it is shown.
+//! Formats ledger timestamps in UTC, so that every component displays the same date.
 
 const DAY_MS: u64 = 86_400_000;
 
-/// A point in time in UTC, `2026-11-22 10:41:26`, of milliseconds since 1970.
+/// Formats milliseconds since the Unix epoch as a UTC time such as `2026-11-22 10:41:26`.
 #[must_use]
-pub fn moment(ms: u64) -> String {
+pub fn format_utc(ms: u64) -> String {
     let (year, month, day) = civil(ms / DAY_MS);
     let second = ms % DAY_MS / 1_000;
     format!("{year:04}-{month:02}-{day:02} {:02}:{:02}:{:02}", second / 3_600, second / 60 % 60, second % 60)
 }
 
-/// Year, month and day of a number of days since 1970-01-01 in the Gregorian calendar: days are counted from a March,
-/// so that a leap day ends its year, in eras of 400 years, which all have the same length.
+/// Converts days since 1970-01-01 to a Gregorian year, month and day. The algorithm starts each year in March, so that a leap day comes last, and works in 400-year cycles, which all have the same length.
 pub(crate) fn civil(days: u64) -> (u64, u64, u64) {
     let shifted = days + 719_468;
     let (era, of_era) = (shifted / 146_097, shifted % 146_097);
@@ -23,12 +22,19 @@ pub(crate) fn civil(days: u64) -> (u64, u64, u64) {
     (era * 400 + year_of_era + u64::from(month <= 2), month, day)
 }
 
+/// The former name of [`format_utc`].
+#[deprecated(note = "renamed to `format_utc`")]
+#[must_use]
+pub fn moment(ms: u64) -> String {
+    format_utc(ms)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_calendar_knows_leap_years() {
+    fn formatting_handles_leap_years() {
         for (ms, wanted) in [
             (0, "1970-01-01 00:00:00"),
             (951_782_400_000, "2000-02-29 00:00:00"),
@@ -37,7 +43,7 @@ mod tests {
             (4_107_542_399_000, "2100-02-28 23:59:59"),
             (4_107_542_400_000, "2100-03-01 00:00:00"),
         ] {
-            assert_eq!(moment(ms), wanted);
+            assert_eq!(format_utc(ms), wanted);
         }
     }
 }

@@ -1,52 +1,54 @@
-//! Checkpoints: sets of files that tasks of arrays leave, and how their artifacts are told from all others.
+//! Checkpoints are sets of files that array tasks save. This module defines their limits and distinguishes their artifacts from all others.
 //!
-//! A set's files, in the order of their paths, are one stream of bytes, which is cut into parts. Each part is an artifact, and another one names
-//! the files and the parts. All of them begin with a head that says whose they are: so no file that somebody has stored for something else has the
-//! hash of a part, and a coordinator can remove the parts of a task's earlier sets without asking who else needs them.
+//! A checkpoint's files are concatenated in path order, and the resulting byte stream is split into parts. Each part is an artifact, and a manifest artifact lists the files and parts. All of these artifacts start with a header that identifies the task. A file stored for another purpose therefore never has the same hash as a part, and a coordinator can delete a task's earlier checkpoints without counting references.
 
-/// Files of a set.
+/// The maximum number of files in a checkpoint.
 pub const FILES_MAX: usize = 65_536;
-/// Bytes of a set: 8 billion parameters with what an optimiser keeps of each.
+/// The maximum size of a checkpoint in bytes, which is enough for 8 billion parameters with their optimiser state.
 pub const SET_BYTES_MAX: u64 = 128 << 30;
-/// Parts of a set.
+/// The maximum number of parts in a checkpoint.
 pub const PARTS_MAX: usize = 65_536;
-/// Bytes of a part.
+/// The maximum size of one checkpoint part, in bytes.
 pub const PART_BYTES_MAX: u32 = 16 << 20;
-/// Longest path of a file within the folder, bytes.
+/// The maximum length of a path inside the checkpoint directory, in bytes.
 pub const PATH_BYTES_MAX: usize = 1_024;
-/// Bytes of the artifact that names a set's files and parts.
+/// The maximum size of the manifest that lists a checkpoint's files and parts, in bytes.
 pub const MANIFEST_BYTES_MAX: u64 = 96 << 20;
-/// How long a task's sets are apart at least, ms: of two that are closer the older one gives way.
-pub const APART_MS: u64 = 60_000;
+/// The minimum interval between a task's retained checkpoints, in milliseconds. If two are closer together, the older one is dropped.
+pub const INTERVAL_MS_MIN: u64 = 60_000;
 
-/// What a head begins with.
-const MARK: [u8; 16] = *b"MatrixAI/part/1\n";
-/// Bytes of a head.
+/// The magic bytes at the start of a checkpoint artifact's header.
+const MAGIC: [u8; 16] = *b"MatrixAI/part/1\n";
+/// The size of a checkpoint artifact's header, in bytes.
 pub const HEAD_BYTES: usize = 16 + 20 + 8;
 
-/// Whose parts some are: an array, and the place of the task in it.
+/// The former name of [`INTERVAL_MS_MIN`].
+#[deprecated(note = "renamed to `INTERVAL_MS_MIN`")]
+pub const APART_MS: u64 = INTERVAL_MS_MIN;
+
+/// The owner of a checkpoint: the ID of an array job and the task's position in it.
 pub type Origin = ([u8; 20], u64);
 
-/// What an artifact of a task's checkpoints begins with.
+/// Returns the header with which every artifact of a task's checkpoints starts.
 #[must_use]
 pub fn head((job, task): Origin) -> [u8; HEAD_BYTES] {
     let mut head = [0; HEAD_BYTES];
-    head[..16].copy_from_slice(&MARK);
+    head[..16].copy_from_slice(&MAGIC);
     head[16..36].copy_from_slice(&job);
     head[36..].copy_from_slice(&task.to_le_bytes());
     head
 }
 
-/// Whose artifact this is, if it belongs to checkpoints; and what is behind its head.
+/// Parses a checkpoint artifact into its owner and its payload. Returns `None` for any other artifact.
 #[must_use]
 pub fn read(artifact: &[u8]) -> Option<(Origin, &[u8])> {
     let (mark, rest) = artifact.split_first_chunk::<16>()?;
     let (job, rest) = rest.split_first_chunk::<20>()?;
     let (task, rest) = rest.split_first_chunk::<8>()?;
-    (*mark == MARK).then_some(((*job, u64::from_le_bytes(*task)), rest))
+    (*mark == MAGIC).then_some(((*job, u64::from_le_bytes(*task)), rest))
 }
 
-/// Whether a path names something within the folder that it begins in.
+/// Returns whether a relative path stays inside its base directory.
 #[must_use]
 pub fn is_inside(path: &[u8]) -> bool {
     let name = |name: &[u8]| !matches!(name, b"" | b"." | b"..") && !name.contains(&0);
@@ -58,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_head_says_whose_a_part_is() {
+    fn the_header_identifies_the_owner_of_a_part() {
         let origin = ([7; 20], 300);
         let artifact = [&head(origin)[..], b"weights"].concat();
         assert_eq!(read(&artifact), Some((origin, &b"weights"[..])));

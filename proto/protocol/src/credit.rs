@@ -1,17 +1,15 @@
-//! What an operation is worth in ut, the unit of computing power (§4.1): 1 ut is 4.32e11 operations of a reference
-//! core's Whetstone, and kappa turns a kernel's operations into those. Protocol constants: changing one changes the
-//! rules.
+//! Converts operation counts to ut, the unit of computing power (§4.1). One ut is 4.32e11 Whetstone operations of a reference core, and the factor kappa converts a kernel's operations to Whetstone operations. These values are protocol constants, so changing one changes the network's rules.
 
-/// kappa of dense arithmetic (igemm, fgemm, qmlp and training flops), 1/16, in 2^-32.
+/// The credit factor kappa for dense arithmetic (igemm, fgemm, qmlp and training), which is 1/16, in Q32 fixed point.
 pub const KAPPA_DENSE_Q32: u64 = 1 << 28;
-/// kappa of one random read of memwalk, 64, in 2^-32.
+/// The credit factor kappa for one random memory read of memwalk, which is 64, in Q32 fixed point.
 pub const KAPPA_READ_Q32: u64 = 64 << 32;
-/// kappa of one step of a program's, 2, in 2^-32: compiled, a program earns what kernels do, interpreted a quarter of it.
+/// The credit factor kappa for one step of a drilling program, which is 2, in Q32 fixed point. A compiled program earns as much as the built-in kernels, and an interpreted one a quarter of that.
 pub const KAPPA_STEP_Q32: u64 = 2 << 32;
-/// Reference operations in one ut.
+/// The number of reference (Whetstone) operations in one ut.
 pub const OPS_PER_UT: u128 = 432_000_000_000;
 
-/// floor(ops * kappa * 10^6 / (4.32e11 * 2^32)) micro-ut; exact for every `ops`.
+/// Returns the credit in micro-ut, floor(ops * kappa * 10^6 / (4.32e11 * 2^32)). The result is exact for every `ops`.
 #[must_use]
 pub const fn credit_micro_ut(ops: u64, kappa_q32: u64) -> u128 {
     // 10^6 / 4.32e11 = 1 / 432,000 exactly, which keeps the product within u128 (64 + 38 bits).

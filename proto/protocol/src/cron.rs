@@ -1,47 +1,48 @@
-//! Times that come again and again, as the five fields of cron say them, in UTC.
+//! Recurring schedules in the five-field cron syntax, evaluated in UTC.
 
 use crate::calendar::civil;
 use serde::{Deserialize, Serialize};
 
 const MINUTE_MS: u64 = 60_000;
 const DAY_MINUTES: u64 = 1_440;
-/// The longest way from one 29 February to the next leads over a century without one: eight years.
-const DAYS_SEEN_MAX: u64 = 8 * 366;
+/// The number of days to search for the next match. Two leap days can be eight years apart when a century year is not a leap year.
+const SEARCH_DAYS_MAX: u64 = 8 * 366;
 
-/// Minutes of a day, and days, at which something is done.
+/// A parsed cron schedule.
 ///
-/// `minute hour day month weekday`, each `*`, or numbers, ranges and steps with commas between them: `*/15`, `8-18/2`, `0,30`. Sunday is 0 or
-/// 7. Where both days are restricted either is enough (POSIX, `crontab`).
+/// The syntax is `minute hour day month weekday`. Each field is `*` or a comma-separated list of numbers, ranges and steps, such as `*/15`, `8-18/2` or `0,30`. Sunday is 0 or 7. If both the day and the weekday are restricted, matching either one is enough, as in POSIX `crontab`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cron {
-    /// Bits by number, as those below.
+    /// A bit mask in which bit n is set if minute n matches. The following fields are bit masks of the same kind.
     minutes: u64,
     hours: u64,
     days: u64,
     months: u64,
-    /// Sunday is 0.
+    /// A bit mask of the matching weekdays, in which Sunday is bit 0.
     weekdays: u64,
-    /// Whether a day may be right by its weekday alone.
+    /// Whether a date matches when either its day of the month or its weekday does.
     either: bool,
 }
 
-/// Why a text says no times.
+/// The reason why a cron expression is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CronError {
-    /// Too few or too many fields.
-    #[error("{0:?} does not say when: write minute, hour, day, month and weekday in UTC, like \"30 3 * * 1-5\"")]
+    /// The expression does not have exactly five fields.
+    #[error("{0:?} is not a cron schedule: give the minute, hour, day, month and weekday in UTC, such as \"30 3 * * 1-5\"")]
     Fields(String),
-    /// A field that is none.
-    #[error("{text:?} is no {name}: write numbers from {min} to {max}, ranges and steps, like {min}-{max}/2, or *")]
+    /// A field is malformed or out of range.
+    #[error("{text:?} is not a valid {name}: use *, numbers from {min} to {max}, or ranges and steps such as {min}-{max}/2")]
     Field { name: &'static str, text: String, min: u32, max: u32 },
-    /// 30 February.
-    #[error("there is no such day")]
+    /// The schedule matches only dates that do not exist, such as 30 February.
+    #[error("the schedule never runs, because there is no such day")]
     Never,
 }
 
 impl Cron {
+    /// Parses a five-field cron expression.
+    ///
     /// # Errors
-    /// Names the field that cannot be read, and what it may be.
+    /// Reports the field that is invalid and the values that it accepts.
     pub fn parse(text: &str) -> Result<Self, CronError> {
         let fields: Vec<&str> = text.split_ascii_whitespace().collect();
         let [minute, hour, day, month, weekday] = fields[..] else { return Err(CronError::Fields(text.to_owned())) };
@@ -57,49 +58,49 @@ impl Cron {
         cron.next(0).map(|_| cron).ok_or(CronError::Never)
     }
 
-    /// The next such time, in milliseconds since 1970; none if there is none for years.
+    /// Returns the first matching time after `after_ms`, in milliseconds since the Unix epoch, or `None` if there is none within eight years.
     #[must_use]
     pub fn next(&self, after_ms: u64) -> Option<u64> {
         let first = after_ms / MINUTE_MS + 1;
         let today = first / DAY_MINUTES;
-        (today..=today + DAYS_SEEN_MAX).filter(|day| self.is_on(*day)).find_map(|day| {
+        (today..=today + SEARCH_DAYS_MAX).filter(|day| self.matches_day(*day)).find_map(|day| {
             let from = first.saturating_sub(day * DAY_MINUTES);
-            let minute = (from..DAY_MINUTES).find(|minute| self.is_at(*minute))?;
+            let minute = (from..DAY_MINUTES).find(|minute| self.matches_minute(*minute))?;
             (day * DAY_MINUTES + minute).checked_mul(MINUTE_MS)
         })
     }
 
-    /// Whether something is done on this day since 1970, which began on a Thursday.
-    fn is_on(&self, days: u64) -> bool {
+    /// Returns whether the schedule matches a date, given as days since 1970-01-01, which was a Thursday.
+    fn matches_day(&self, days: u64) -> bool {
         let (_, month, day) = civil(days);
-        let (by_day, by_weekday) = (has(self.days, day), has(self.weekdays, (days + 4) % 7));
-        has(self.months, month) && if self.either { by_day || by_weekday } else { by_day && by_weekday }
+        let (by_day, by_weekday) = (has_bit(self.days, day), has_bit(self.weekdays, (days + 4) % 7));
+        has_bit(self.months, month) && if self.either { by_day || by_weekday } else { by_day && by_weekday }
     }
 
-    fn is_at(&self, minute: u64) -> bool {
-        has(self.hours, minute / 60) && has(self.minutes, minute % 60)
+    fn matches_minute(&self, minute: u64) -> bool {
+        has_bit(self.hours, minute / 60) && has_bit(self.minutes, minute % 60)
     }
 }
 
-fn has(bits: u64, number: u64) -> bool {
+fn has_bit(bits: u64, number: u64) -> bool {
     bits >> number & 1 == 1
 }
 
-/// The numbers that a field names.
+/// Parses one cron field into a bit mask of the values that it matches.
 fn field(name: &'static str, text: &str, min: u32, max: u32) -> Result<u64, CronError> {
-    let wrong = || CronError::Field { name, text: text.to_owned(), min, max };
+    let invalid = || CronError::Field { name, text: text.to_owned(), min, max };
     text.split(',').try_fold(0, |bits, part| {
         let (range, step) = part.split_once('/').map_or((part, None), |(range, step)| (range, Some(step)));
         let number = |text: &str| text.parse::<u32>().ok().filter(|number| (min..=max).contains(number));
         let ends = match (range, range.split_once('-')) {
             ("*", _) => Some((min, max)),
             (_, Some((first, last))) => number(first).zip(number(last)),
-            // From one number on in steps, or only that.
+            // A single number with a step means "from this number to the maximum". Without a step it matches only itself.
             (_, None) => number(range).map(|first| (first, if step.is_some() { max } else { first })),
         };
-        let (first, last) = ends.filter(|(first, last)| first <= last).ok_or_else(wrong)?;
+        let (first, last) = ends.filter(|(first, last)| first <= last).ok_or_else(invalid)?;
         let step =
-            step.map_or(Some(1), |step| step.parse::<usize>().ok().filter(|step| *step > 0)).ok_or_else(wrong)?;
+            step.map_or(Some(1), |step| step.parse::<usize>().ok().filter(|step| *step > 0)).ok_or_else(invalid)?;
         Ok((first..=last).step_by(step).fold(bits, |bits, number| bits | 1 << number))
     })
 }
@@ -108,13 +109,13 @@ fn field(name: &'static str, text: &str, min: u32, max: u32) -> Result<u64, Cron
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::calendar::moment;
+    use crate::calendar::format_utc;
 
     #[test]
     fn the_next_time_is_found() {
-        // A Sunday.
+        // The reference time is on a Sunday.
         let now_ms = 1_797_789_600_000;
-        assert_eq!(moment(now_ms), "2026-12-20 18:00:00");
+        assert_eq!(format_utc(now_ms), "2026-12-20 18:00:00");
         for (cron, wanted) in [
             ("* * * * *", "2026-12-20 18:01:00"),
             ("*/15 * * * *", "2026-12-20 18:15:00"),
@@ -125,33 +126,33 @@ mod tests {
             ("0 0 1 1 *", "2027-01-01 00:00:00"),
             ("0 0 31 * *", "2026-12-31 00:00:00"),
             ("0 0 29 2 *", "2028-02-29 00:00:00"),
-            // A Tuesday, or the 24th; and with one star both.
+            // The first schedule matches a Tuesday or the 24th. When one of the two fields starts with `*`, both must match.
             ("0 0 24 * 2", "2026-12-22 00:00:00"),
             ("0 0 */2 * 2", "2026-12-29 00:00:00"),
         ] {
-            assert_eq!(moment(Cron::parse(cron).unwrap().next(now_ms).unwrap()), wanted, "{cron}");
+            assert_eq!(format_utc(Cron::parse(cron).unwrap().next(now_ms).unwrap()), wanted, "{cron}");
         }
-        // 2100 is no leap year.
+        // The year 2100 is not a leap year.
         let leap = Cron::parse("0 0 29 2 *").unwrap().next(3_981_398_400_000).unwrap();
-        assert_eq!(moment(leap), "2104-02-29 00:00:00");
+        assert_eq!(format_utc(leap), "2104-02-29 00:00:00");
         assert_eq!(Cron::parse("* * * * *").unwrap().next(u64::MAX), None);
     }
 
     #[test]
-    fn what_is_no_time_is_named() {
-        for (cron, why) in [
+    fn errors_name_the_invalid_field() {
+        for (cron, expected) in [
             ("", "30 3 * * 1-5"),
             ("* * * *", "minute, hour, day"),
-            ("60 * * * *", "\"60\" is no minute"),
-            ("* 5-3 * * *", "\"5-3\" is no hour"),
-            ("* * 0 * *", "is no day"),
-            ("* * * 1,13 *", "\"1,13\" is no month"),
-            ("* * * * */0", "is no weekday"),
-            ("* * * * mon", "is no weekday"),
+            ("60 * * * *", "\"60\" is not a valid minute"),
+            ("* 5-3 * * *", "\"5-3\" is not a valid hour"),
+            ("* * 0 * *", "is not a valid day"),
+            ("* * * 1,13 *", "\"1,13\" is not a valid month"),
+            ("* * * * */0", "is not a valid weekday"),
+            ("* * * * mon", "is not a valid weekday"),
             ("0 0 30 2 *", "there is no such day"),
         ] {
             let error = Cron::parse(cron).unwrap_err().to_string();
-            assert!(error.contains(why), "{cron}: {error}");
+            assert!(error.contains(expected), "{cron}: {error}");
         }
     }
 }

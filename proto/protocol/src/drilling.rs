@@ -1,5 +1,4 @@
-//! Proof of drilling (§1): which problems there are, what they cost and are worth, how they are seeded, and how answers
-//! are committed to. The kernels themselves are in the package `kernels`; here is what a coordinator must know.
+//! Proof of drilling, the protocol's verified benchmarking (§1). This module defines the workloads, their cost and credit, their seeds and the commitments to their results, which is all that a coordinator needs. The kernels are implemented in the package `kernels`.
 
 use std::fmt;
 
@@ -9,55 +8,55 @@ use crate::credit::{KAPPA_DENSE_Q32, KAPPA_READ_Q32, KAPPA_STEP_Q32, credit_micr
 use crate::philox::{Draw, key_of, mix64};
 use crate::{Hash, Sha256, sha256};
 
-/// First 16 bytes of every header.
+/// The domain tag in the first 16 bytes of every workload header.
 const HEADER_TAG: &[u8; 16] = b"MatrixAI/PoD/v1\0";
-/// Bytes of a header: tag 16, kernel 8, seed 32, parameters 8 x 4.
+/// The size of a workload header in bytes: 16 for the tag, 8 for the kernel, 32 for the seed and 8 x 4 for the parameters.
 pub const HEADER_BYTES: usize = 88;
-/// Most memory that a workload may need, in bytes, unless it is to measure the memory.
+/// The maximum memory that a workload may need, in bytes, unless its purpose is to measure memory.
 pub const MEMORY_BYTES_MAX: u64 = 4 << 30;
-/// Most bytes of a memwalk, which may measure memory.
+/// The maximum memory of a memwalk workload in bytes. The limit is higher because memwalk is used to measure memory.
 pub const TABLES_BYTES_MAX: u64 = 128 << 30;
-/// Lanes of a memwalk that is made to fill memory, as a power of two.
+/// The base-2 logarithm of the number of lanes in a memwalk that is sized to fill memory.
 const FILLING_Q: u32 = 10;
-/// Most operations that a workload may have.
+/// The maximum number of operations in a workload.
 pub const OPS_MAX: u64 = 1 << 50;
-/// Longest inner product of bytes whose sum fits an i32: 128 * 128 * 131071 < 2^31.
+/// The maximum length of an int8 dot product whose sum fits in an `i32`: 128 * 128 * 131071 < 2^31.
 pub const IGEMM_K_MAX: u32 = 131_071;
-/// Widest layer of qmlp: the sum and its rounding term stay within an i32.
+/// The maximum layer width of qmlp, chosen so that the sum and its rounding term fit in an `i32`.
 pub const QMLP_WIDTH_MAX: u32 = 65_536;
-/// Words of one lane's block in memwalk (§1.5). Below it, recomputing an element costs little more than storing it.
+/// The minimum number of words in one lane's block of memwalk (§1.5). With shorter blocks, recomputing an element would cost little more than storing it.
 pub const MEMWALK_BLOCK_MIN: u64 = 1024;
-/// Tables under 2^20 words fit a cache and are test sizes; they may have shorter blocks, as the published vector has.
+/// Tables with fewer than 2^20 words fit in the CPU cache and serve only as tests. Such tables may have shorter blocks, as the published test vector does.
 const MEMWALK_TEST_P: u32 = 20;
 const MEMWALK_TEST_BLOCK_MIN: u64 = 128;
 
-/// Steps that a program's rows are counted in.
+/// The unit in which a drilling program's steps per row are counted.
 pub const STEPS: u64 = 1_000;
-/// Most memory of a program, in pages of 64 KiB.
+/// The maximum memory of a drilling program, in pages of 64 KiB.
 pub const PAGES_MAX: u32 = 256;
-/// Longest program, in bytes.
+/// The maximum size of a drilling program, in bytes.
 pub const PROGRAM_BYTES_MAX: u64 = 64 << 10;
-/// Words of a program's hash among the parameters.
-const NAME_WORDS: usize = 5;
+/// The number of workload parameters that hold a prefix of the program's hash.
+const HASH_PREFIX_WORDS: usize = 5;
 
 /// The drilling kernels (§1.5).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kernel {
-    /// Exact int8 matrix product.
+    /// An exact int8 matrix multiplication.
     Igemm,
-    /// Ordered f32 matrix product.
+    /// An f32 matrix multiplication with a fixed summation order.
     Fgemm,
-    /// Dependent random reads.
+    /// A chain of dependent random memory reads.
     Memwalk,
-    /// Quantised multi-layer perceptron.
+    /// A quantised multilayer perceptron (MLP).
     Qmlp,
-    /// Whatever a project's program computes, which admins have approved (docs/decisions/0020-programs-as-units.md).
+    /// A project's own program that the administrators have approved (docs/decisions/0020-programs-as-units.md).
     Program,
 }
 
 impl Kernel {
-    /// Those of the specification, in its order: what every machine knows without being given a program.
+    /// The kernels that every machine can run without downloading a program, in the order of the specification.
     pub const BUILT_IN: [Kernel; 4] = [Kernel::Igemm, Kernel::Fgemm, Kernel::Memwalk, Kernel::Qmlp];
 
     #[must_use]
@@ -71,13 +70,13 @@ impl Kernel {
         }
     }
 
-    /// The kernel of that name; `None` for any other text.
+    /// Returns the kernel with the given name, or `None` if there is no such kernel.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         Self::BUILT_IN.into_iter().chain([Kernel::Program]).find(|kernel| kernel.as_str() == text)
     }
 
-    /// The name, padded with zeros: part of the header.
+    /// Returns the kernel's name padded with zeros, as it appears in the workload header.
     #[must_use]
     pub fn tag(self) -> [u8; 8] {
         let mut tag = [0; 8];
@@ -93,10 +92,10 @@ impl fmt::Display for Kernel {
     }
 }
 
-/// Parameters of a kernel.
+/// The number of parameters of a kernel.
 pub const PARAMS: usize = 8;
 
-/// Why parameters do not make a workload.
+/// The reason why a kernel name and its parameters do not form a valid workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum WorkloadError {
     #[error("the kernel must be igemm, fgemm, memwalk, qmlp or program")]
@@ -115,7 +114,7 @@ pub enum WorkloadError {
     Block { words: u64, min: u64 },
 }
 
-/// A kernel with parameters in range: what remains to be said is the seed.
+/// A kernel with validated parameters. Together with a seed, a workload fully determines a computation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "RawWorkload", into = "RawWorkload")]
 pub struct Workload {
@@ -123,7 +122,7 @@ pub struct Workload {
     params: [u32; 8],
 }
 
-/// `Workload` as others write it, before it is checked.
+/// The serialised form of a `Workload`, before validation.
 #[derive(Serialize, Deserialize)]
 struct RawWorkload {
     kernel: Kernel,
@@ -143,7 +142,7 @@ impl From<Workload> for RawWorkload {
     }
 }
 
-/// What parameters cost, before anyone knows that it is bounded.
+/// The cost of a set of kernel parameters, in integers wide enough to hold it before the limits are checked.
 struct Cost {
     ops: u128,
     rows: u128,
@@ -151,10 +150,10 @@ struct Cost {
 }
 
 impl Workload {
-    /// From a kernel's name and those of its parameters that are said; the rest are 0.
+    /// Builds a workload from a kernel's name and its leading parameters. The remaining parameters are 0.
     ///
     /// # Errors
-    /// When there is no such kernel, or see [`Workload::new`].
+    /// Fails if the kernel is unknown or there are too many parameters, and otherwise as [`Workload::new`] does.
     pub fn named(kernel: &str, given: &[u32]) -> Result<Self, WorkloadError> {
         let kernel = Kernel::parse(kernel).ok_or(WorkloadError::Kernel)?;
         let mut params = [0; PARAMS];
@@ -162,34 +161,33 @@ impl Workload {
         Self::new(kernel, params)
     }
 
-    /// Units of a program with this hash: so many rows, each of `steps` times a thousand steps ([`STEPS`]) in `pages` of memory.
+    /// Builds a workload that runs the program with this hash for `rows` rows. Each row takes `steps` thousand steps ([`STEPS`]) and `pages` pages of memory.
     ///
     /// # Errors
-    /// As [`Workload::new`].
+    /// Fails as [`Workload::new`] does.
     pub fn of_program(program: &Hash, rows: u32, steps: u32, pages: u32) -> Result<Self, WorkloadError> {
         let [a, b, c, d, e] = name(program);
         Self::new(Kernel::Program, [a, b, c, d, e, rows, steps, pages])
     }
 
-    /// Whether it is of the program with this hash.
+    /// Returns whether the workload runs the program with this hash.
     #[must_use]
     pub fn is_of(&self, program: &Hash) -> bool {
-        self.kernel == Kernel::Program && self.params[..NAME_WORDS] == name(program)
+        self.kernel == Kernel::Program && self.params[..HASH_PREFIX_WORDS] == name(program)
     }
 
-    /// Steps of each row of a program, in thousands, and its memory in pages; 0 of any other kernel.
+    /// Returns a program's steps per row in thousands and its memory in pages, or zeros for any other kernel.
     #[must_use]
     pub const fn steps_and_pages(&self) -> (u32, u32) {
         if matches!(self.kernel, Kernel::Program) { (self.params[6], self.params[7]) } else { (0, 0) }
     }
 
-    /// Parameters, by kernel (the rest must be 0): igemm m,n,k,T; fgemm m,n,k,T,fma; memwalk p,q,R,e; qmlp b,d,D,s; program five words
-    /// of its hash, rows, thousands of steps, pages.
+    /// Builds a workload from a kernel and its parameters, of which the unused ones must be 0. The parameters are m, n, k, T for igemm; m, n, k, T, fma for fgemm; p, q, R, e for memwalk; and b, d, D, s for qmlp. A program takes five words of its hash, then rows, thousands of steps, and pages.
     ///
     /// # Errors
-    /// Says which parameter is out of range, or that memory or operations exceed their limits.
+    /// Fails if a parameter is out of range, or if the memory or the operation count exceeds its limit.
     pub fn new(kernel: Kernel, params: [u32; 8]) -> Result<Self, WorkloadError> {
-        // (name, smallest, largest) of each parameter used.
+        // Each entry gives the name, minimum and maximum of a parameter.
         let ranges: &[(&'static str, u32, u32)] = match kernel {
             Kernel::Igemm => &[("m", 1, 1 << 20), ("n", 1, 1 << 20), ("k", 1, IGEMM_K_MAX), ("T", 1, 1 << 20)],
             Kernel::Fgemm => {
@@ -230,20 +228,20 @@ impl Workload {
         Ok(Self { kernel, params })
     }
 
-    /// The largest memwalk of one round that needs no more than `bytes` of memory: 97 to 100 % of them from 16 MiB on.
+    /// Returns the largest single-round memwalk that fits in `bytes` of memory. From 16 MiB upwards, the workload uses 97 to 100 % of that memory.
     #[must_use]
     pub fn filling(bytes: u64) -> Option<Self> {
         let sizes = (8..=32).rev().flat_map(|p| (0..32).rev().map(move |e| [p, FILLING_Q, 1, e, 0, 0, 0, 0]));
         sizes.filter_map(|params| Self::new(Kernel::Memwalk, params).ok()).find(|of| of.memory_bytes() <= bytes)
     }
 
-    /// Whether it is there to measure a machine's memory: it needs more than anybody may be asked for.
+    /// Returns whether the workload serves to measure a machine's memory, which is the case when it needs more than ordinary workloads may.
     #[must_use]
     pub fn measures_memory(&self) -> bool {
         self.memory_bytes() > MEMORY_BYTES_MAX
     }
 
-    /// Words of each table of a memwalk: 2^p, and e 32ths of it more.
+    /// Returns the number of words in each memwalk table, which is 2^p * (1 + e/32).
     #[must_use]
     pub const fn table_words(&self) -> u64 {
         table_words(&self.params)
@@ -259,26 +257,25 @@ impl Workload {
         &self.params
     }
 
-    /// Difficulty: arithmetic operations; of memwalk random reads, of a program steps. At most `OPS_MAX`.
+    /// Returns the workload's difficulty, which is at most `OPS_MAX`. The difficulty counts arithmetic operations, or random reads for memwalk, or steps for a program.
     #[must_use]
     pub fn ops(&self) -> u64 {
         cost(self.kernel, &self.params).ops as u64
     }
 
-    /// Row digests that the digest is made of.
+    /// Returns the number of row digests that make up the result's digest.
     #[must_use]
     pub fn rows(&self) -> u64 {
         cost(self.kernel, &self.params).rows as u64
     }
 
-    /// Bytes of inputs, one product's output and row digests that exist at a time. An implementation may use a small
-    /// multiple of it (wider copies of inputs); the tables of memwalk are exact.
+    /// Returns the bytes needed at one time for the inputs, one product's output and the row digests. An implementation may use a small multiple of this for widened copies of the inputs, but the size of memwalk's tables is exact.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         cost(self.kernel, &self.params).bytes as u64
     }
 
-    /// What each member of a quorum earns for it, in micro-ut (§4.1).
+    /// Returns the credit that each member of a quorum earns for the workload, in micro-ut (§4.1).
     #[must_use]
     pub fn credit_micro_ut(&self) -> u128 {
         let kappa = match self.kernel {
@@ -289,7 +286,7 @@ impl Workload {
         credit_micro_ut(self.ops(), kappa)
     }
 
-    /// What seeds the inputs and begins the digest: tag, kernel, seed, parameters (§1.3).
+    /// Returns the header that seeds the inputs and prefixes the digest. The header consists of the tag, kernel, seed and parameters (§1.3).
     #[must_use]
     pub fn header(&self, seed: &[u8; 32]) -> [u8; HEADER_BYTES] {
         let mut header = [0; HEADER_BYTES];
@@ -302,15 +299,15 @@ impl Workload {
         header
     }
 
-    /// Philox key of a header: the first 8 bytes of its hash.
+    /// Returns the Philox key for a header, which is the first 8 bytes of the header's hash.
     #[must_use]
     pub fn key(header: &[u8; HEADER_BYTES]) -> [u32; 2] {
         key_of(&sha256(&[header]))
     }
 }
 
-/// What a program is called among the parameters: the first 160 bits of its hash.
-fn name(program: &Hash) -> [u32; NAME_WORDS] {
+/// Returns the first 160 bits of a program's hash, which identify the program in the workload's parameters.
+fn name(program: &Hash) -> [u32; HASH_PREFIX_WORDS] {
     let (words, _) = program.as_chunks::<4>();
     std::array::from_fn(|at| u32::from_le_bytes(words[at]))
 }
@@ -323,13 +320,13 @@ const fn table_words(params: &[u32; PARAMS]) -> u64 {
 fn check_blocks(params: &[u32; PARAMS]) -> Result<(), WorkloadError> {
     let [p, q, _, e, ..] = *params;
     let words = table_words(params) >> q;
-    // Tables that are no power of two have long blocks: those are whole, and multiples of 32 words.
+    // A table whose size is not a power of two must have long blocks, so that each block is a whole multiple of 32 words.
     let min = if p < MEMWALK_TEST_P && e == 0 { MEMWALK_TEST_BLOCK_MIN } else { MEMWALK_BLOCK_MIN };
     let words = if e == 0 { words } else { (1 << p) >> q };
     if words < min { Err(WorkloadError::Block { words, min }) } else { Ok(()) }
 }
 
-/// Sums of §1.5 in u128, so that no parameter can overflow them.
+/// Evaluates the cost formulas of §1.5 in `u128`, so that no parameter value can cause an overflow.
 fn cost(kernel: Kernel, params: &[u32; 8]) -> Cost {
     let [a, b, c, d, ..] = params.map(u128::from);
     match kernel {
@@ -360,9 +357,7 @@ fn cost(kernel: Kernel, params: &[u32; 8]) -> Cost {
     }
 }
 
-/// Digest of one output row (§1.4): the sum of mixed (position, value) pairs. Not linear in the values, so there is no
-/// shortcut past the product; independent of order, so lanes may sum as they please. Values are 32-bit patterns; at
-/// most 2^32 columns.
+/// Returns the digest of one output row (§1.4), which is the sum of the mixed (position, value) pairs. The digest is not linear in the values, so it cannot be obtained without computing the product. It is independent of summation order, so lanes may add in any order. Values are 32-bit patterns, and a row has at most 2^32 columns.
 #[must_use]
 pub fn row_digest(row: u64, values: impl IntoIterator<Item = u32>) -> u64 {
     values.into_iter().enumerate().fold(0, |sum, (column, value)| {
@@ -371,35 +366,35 @@ pub fn row_digest(row: u64, values: impl IntoIterator<Item = u32>) -> u64 {
     })
 }
 
-/// Digest of a result: H(header || row digests, little-endian).
+/// Returns the digest of a result: H(header || row digests, little-endian).
 #[must_use]
 pub fn digest(header: &[u8], rows: &[u64]) -> Hash {
-    let mut hasher = Sha256::after(header);
+    let mut hasher = Sha256::with_prefix(header);
     for row in rows {
         hasher.update(&row.to_le_bytes());
     }
     hasher.finish()
 }
 
-/// Commitment to a digest (§1.1 step 2). The machine's key is inside, so a copier cannot replay it.
+/// Returns the commitment to a digest (§1.1 step 2). The commitment includes the machine's key, so another machine cannot copy it.
 #[must_use]
 pub fn commitment(unit: &[u8; 20], key: &[u8; 32], digest: &Hash, salt: &[u8; 32]) -> Hash {
     sha256(&[b"MatrixAI/PoD/commit/v1", unit, key, digest, salt])
 }
 
-/// Seed of a unit, from the beacon's R when it is drawn: nobody can compute ahead.
+/// Returns a work unit's seed, derived from the beacon value at the time of assignment, so that nobody can compute the result in advance.
 #[must_use]
 pub fn unit_seed(r: &Hash, unit: &[u8; 20]) -> [u8; 32] {
     sha256(&[b"MatrixAI/PoD/seed/v1", r, unit])
 }
 
-/// Draws of the spot check that comes with a unit (§1.2, canaries): whether there is one, and of which unit.
+/// Returns the random stream that decides whether a work unit comes with a spot check, and which unit is checked (§1.2, canaries).
 #[must_use]
 pub fn canary_draw(r: &Hash, unit: &[u8; 20]) -> Draw {
     Draw::new(&sha256(&[b"MatrixAI/PoD/canary/v1", r, unit]), 0)
 }
 
-/// Draws of a unit's quorum (§1.1 step 1).
+/// Returns the random stream that selects a work unit's quorum (§1.1 step 1).
 #[must_use]
 pub fn assignment_draw(r: &Hash, unit: &[u8; 20]) -> Draw {
     Draw::new(&sha256(&[b"MatrixAI/PoD/assign/v1", r, unit]), 0)
@@ -416,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn names_go_both_ways() {
+    fn kernel_names_round_trip() {
         for kernel in Kernel::BUILT_IN.into_iter().chain([Kernel::Program]) {
             assert_eq!(Kernel::parse(kernel.as_str()), Some(kernel));
         }
@@ -437,7 +432,7 @@ mod tests {
 
     #[test]
     fn sizes_of_the_specification() {
-        // Class S of §1.8.
+        // These are the workloads of size class S in §1.8.
         let igemm = workload(Kernel::Igemm, &[1024, 1024, 1024, 16]).unwrap();
         assert_eq!((igemm.ops(), igemm.rows()), (34_359_738_368, 16_384));
         let fgemm = workload(Kernel::Fgemm, &[1024, 1024, 1024, 8]).unwrap();
@@ -447,14 +442,14 @@ mod tests {
         assert_eq!(memwalk.memory_bytes(), (128 << 20) + (8 << 10));
         let qmlp = workload(Kernel::Qmlp, &[256, 1024, 16, 10]).unwrap();
         assert_eq!((qmlp.ops(), qmlp.rows()), (8_589_934_592, 256));
-        // Class L fits too.
+        // The workloads of size class L are also within the limits.
         workload(Kernel::Igemm, &[8192, 8192, 8192, 64]).unwrap();
         workload(Kernel::Memwalk, &[27, 17, 8]).unwrap();
         workload(Kernel::Qmlp, &[8192, 4096, 64, 11]).unwrap();
     }
 
     #[test]
-    fn a_walk_fills_any_memory() {
+    fn memwalk_can_be_sized_to_fill_any_memory() {
         for bytes in [20 << 20, 3_000_000_000, 15 << 30, 16_777_216_000, 64 << 30] {
             let workload = Workload::filling(bytes).unwrap();
             assert!(workload.memory_bytes() <= bytes && workload.memory_bytes() * 100 >= bytes * 96, "{workload:?}");
@@ -485,23 +480,23 @@ mod tests {
 
     #[test]
     fn parameters_out_of_range_are_named() {
-        let says = |kernel, params: &[u32], expect: &str| {
+        let assert_error = |kernel, params: &[u32], expect: &str| {
             assert_eq!(workload(kernel, params).unwrap_err().to_string(), expect);
         };
-        says(Kernel::Igemm, &[1, 1, 131_072, 1], "parameter k of igemm is 131072, must be 1 to 131071");
-        says(Kernel::Igemm, &[0, 1, 1, 1], "parameter m of igemm is 0, must be 1 to 1048576");
-        says(Kernel::Igemm, &[1, 1, 1, 1, 1], "parameter 4 of igemm is not used and must be 0");
-        says(Kernel::Fgemm, &[1, 1, 1, 1, 2], "parameter fma of fgemm is 2, must be 0 to 1");
-        says(Kernel::Memwalk, &[33, 10, 1], "parameter p of memwalk is 33, must be 8 to 32");
-        says(Kernel::Memwalk, &[20, 11, 1], "memwalk blocks of 512 words are too short: at least 1024");
-        says(Kernel::Memwalk, &[12, 6, 1], "memwalk blocks of 64 words are too short: at least 128");
-        says(Kernel::Memwalk, &[12, 3, 1, 1], "memwalk blocks of 512 words are too short: at least 1024");
-        says(
+        assert_error(Kernel::Igemm, &[1, 1, 131_072, 1], "parameter k of igemm is 131072, must be 1 to 131071");
+        assert_error(Kernel::Igemm, &[0, 1, 1, 1], "parameter m of igemm is 0, must be 1 to 1048576");
+        assert_error(Kernel::Igemm, &[1, 1, 1, 1, 1], "parameter 4 of igemm is not used and must be 0");
+        assert_error(Kernel::Fgemm, &[1, 1, 1, 1, 2], "parameter fma of fgemm is 2, must be 0 to 1");
+        assert_error(Kernel::Memwalk, &[33, 10, 1], "parameter p of memwalk is 33, must be 8 to 32");
+        assert_error(Kernel::Memwalk, &[20, 11, 1], "memwalk blocks of 512 words are too short: at least 1024");
+        assert_error(Kernel::Memwalk, &[12, 6, 1], "memwalk blocks of 64 words are too short: at least 128");
+        assert_error(Kernel::Memwalk, &[12, 3, 1, 1], "memwalk blocks of 512 words are too short: at least 1024");
+        assert_error(
             Kernel::Fgemm,
             &[32_768, 65_536, 1, 1],
             "fgemm would need 8590589952 bytes of memory, more than 4294967296",
         );
-        says(
+        assert_error(
             Kernel::Fgemm,
             &[8192, 8192, 8192, 2048],
             "fgemm would take 2251799813685248 operations, more than 1125899906842624",
@@ -509,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn serde_checks_what_it_reads() {
+    fn deserialisation_validates_workloads() {
         fn reads<T: for<'a> Deserialize<'a>>() {}
         reads::<Workload>();
         let raw = RawWorkload { kernel: Kernel::Igemm, params: [0; 8] };

@@ -1,16 +1,16 @@
-//! Proofs that a leaf is in a Merkle tree (RFC 6962 §2.1.1), for the trees of [`merkle_root`].
+//! Merkle inclusion proofs (RFC 6962 §2.1.1) for the trees that [`merkle_root`] computes.
 
 use crate::{Hash, training::merkle_root};
 
-/// All nodes of a tree, so that a path costs no hashing.
+/// A Merkle tree that stores all its nodes, so that producing an inclusion proof needs no hashing.
 #[derive(Debug, Clone)]
 pub struct MerkleTree {
-    /// The leaves first. The last node of an odd level is also the last of the next, which gives the shape of RFC 6962.
+    /// The levels of the tree, starting with the leaves. The last node of an odd-sized level is promoted to the next level, which gives the tree shape of RFC 6962.
     levels: Vec<Vec<Hash>>,
 }
 
 impl MerkleTree {
-    /// Over leaves that are hashed already.
+    /// Builds a tree from leaves that are already hashed.
     #[must_use]
     pub fn new(leaves: Vec<Hash>) -> Self {
         let above = |level: &Vec<Hash>| (level.len() > 1).then(|| level.chunks(2).map(merkle_root).collect());
@@ -22,24 +22,24 @@ impl MerkleTree {
         merkle_root(self.levels.last().map_or(&[], Vec::as_slice))
     }
 
-    /// The hashes beside the way from the leaf at a place to the root, the lowest first.
+    /// Returns the audit path of the leaf at an index: the sibling hashes from the leaf up to the root.
     #[must_use]
-    pub fn path(&self, place: usize) -> Vec<Hash> {
-        (0..).zip(&self.levels).filter_map(|(height, level)| level.get((place >> height) ^ 1)).copied().collect()
+    pub fn path(&self, index: usize) -> Vec<Hash> {
+        (0..).zip(&self.levels).filter_map(|(height, level)| level.get((index >> height) ^ 1)).copied().collect()
     }
 }
 
-/// The root of a tree of `count` leaves that has this one at a place; none if the path cannot be of such a tree.
+/// Computes the root of a tree with `count` leaves from one leaf, its index and its audit path. Returns `None` if the path does not fit such a tree.
 #[must_use]
-pub fn root(leaf: &Hash, place: u64, count: u64, path: &[Hash]) -> Option<Hash> {
-    if place >= count {
+pub fn root(leaf: &Hash, index: u64, count: u64, path: &[Hash]) -> Option<Hash> {
+    if index >= count {
         return None;
     }
-    let Some((beside, below)) = path.split_last() else { return (count == 1).then_some(*leaf) };
+    let Some((sibling, below)) = path.split_last() else { return (count == 1).then_some(*leaf) };
     let left = 1 << (count - 1).checked_ilog2()?;
-    Some(merkle_root(&match place.checked_sub(left) {
-        None => [root(leaf, place, left, below)?, *beside],
-        Some(place) => [*beside, root(leaf, place, count - left, below)?],
+    Some(merkle_root(&match index.checked_sub(left) {
+        None => [root(leaf, index, left, below)?, *sibling],
+        Some(index) => [*sibling, root(leaf, index, count - left, below)?],
     }))
 }
 
@@ -49,18 +49,18 @@ mod tests {
     use crate::sha256;
 
     #[test]
-    fn a_path_leads_to_the_root_from_its_own_leaf_and_place_alone() {
+    fn a_path_verifies_only_for_its_own_leaf_and_index() {
         for count in 1..=33_u64 {
             let leaves: Vec<Hash> = (0..count).map(|at| sha256(&[&[0], &at.to_le_bytes()])).collect();
             let (tree, top) = (MerkleTree::new(leaves.clone()), Some(merkle_root(&leaves)));
             assert_eq!(Some(tree.root()), top);
-            for (place, leaf) in (0..).zip(&leaves) {
-                let path = tree.path(place as usize);
-                assert_eq!(root(leaf, place, count, &path), top);
-                assert_ne!(root(&[7; 32], place, count, &path), top);
-                assert_ne!(root(leaf, place + 1, count, &path), top);
-                assert_eq!(root(leaf, place, count, &[path.as_slice(), &[*leaf]].concat()), None);
-                assert!(path.is_empty() || root(leaf, place, count, &path[1..]).is_none());
+            for (index, leaf) in (0..).zip(&leaves) {
+                let path = tree.path(index as usize);
+                assert_eq!(root(leaf, index, count, &path), top);
+                assert_ne!(root(&[7; 32], index, count, &path), top);
+                assert_ne!(root(leaf, index + 1, count, &path), top);
+                assert_eq!(root(leaf, index, count, &[path.as_slice(), &[*leaf]].concat()), None);
+                assert!(path.is_empty() || root(leaf, index, count, &path[1..]).is_none());
             }
         }
     }

@@ -1,9 +1,6 @@
-//! The formulas that every part of MatrixAI must agree on to the bit: random numbers, commitments, the beacon, training
-//! proofs, splitting. They live in a package of their own because coordinators decide by them, workers compute by them
-//! and auditors check by them; whoever disagreed on one would pay or be paid wrongly.
+//! The formulas that every part of MatrixAI must compute bit-identically: random numbers, commitments, the randomness beacon, proofs of training and proportional splitting. These formulas have their own package because coordinators, workers and auditors all depend on them, and any disagreement would lead to wrong payments.
 //!
-//! Absent by design: I/O, clocks, floats, randomness of our own, and any knowledge of the wire. Numbers are integers;
-//! a section sign in a comment refers to the protocol document (v1).
+//! By design, this package has no I/O, clocks, floating-point arithmetic, source of randomness or knowledge of the wire format. All numbers are integers. A section sign in a comment refers to the protocol document (v1).
 #![forbid(unsafe_code)]
 #![deny(clippy::float_arithmetic)]
 
@@ -33,10 +30,10 @@ use std::fmt;
 /// A SHA-256 value.
 pub type Hash = [u8; 32];
 
-/// Largest artifact, bytes: what a user stores, and what tasks leave.
+/// The maximum size of an artifact in bytes, whether a user uploads it or a task produces it.
 pub const ARTIFACT_BYTES_MAX: u64 = 1 << 30;
 
-/// SHA-256 of the parts laid end to end. Callers keep the encoding unambiguous: a domain tag first, fixed widths after.
+/// Returns the SHA-256 hash of the concatenated parts. Callers must keep the encoding unambiguous by passing a domain tag first and fixed-width fields after it.
 #[must_use]
 pub fn sha256(parts: &[&[u8]]) -> Hash {
     let mut hasher = Sha256::new();
@@ -46,37 +43,45 @@ pub fn sha256(parts: &[&[u8]]) -> Hash {
     hasher.finish()
 }
 
-/// SHA-256 of bytes that come one after the other. Hashing is a good part of what coordinators do, and *ring* takes about half as long as the plain
-/// code of others where a processor has no instructions for it.
+/// An incremental SHA-256 hasher. Coordinators spend much of their time hashing, and on CPUs without SHA instructions *ring* takes about half as long as the portable code of other libraries.
 #[derive(Clone)]
 pub struct Sha256(Context);
 
 impl Sha256 {
-    /// Of nothing yet.
+    /// Creates a hasher with no input.
     #[must_use]
     pub fn new() -> Self {
         Self(Context::new(&SHA256))
     }
 
-    /// Of these bytes so far.
+    /// Creates a hasher that has already consumed `bytes`.
     #[must_use]
-    pub fn after(bytes: &[u8]) -> Self {
+    pub fn with_prefix(bytes: &[u8]) -> Self {
         let mut hasher = Self::new();
         hasher.update(bytes);
         hasher
     }
 
-    /// Takes in more.
+    /// Feeds more bytes to the hasher.
     pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
 
-    /// The hash of all of them.
+    /// Returns the hash of all input.
     #[must_use]
     pub fn finish(self) -> Hash {
         let mut hash = [0; 32];
         hash.copy_from_slice(self.0.finish().as_ref());
         hash
+    }
+}
+
+impl Sha256 {
+    /// The former name of [`Sha256::with_prefix`].
+    #[deprecated(note = "renamed to `with_prefix`")]
+    #[must_use]
+    pub fn after(bytes: &[u8]) -> Self {
+        Self::with_prefix(bytes)
     }
 }
 
@@ -94,9 +99,9 @@ impl fmt::Debug for Sha256 {
 
 #[cfg(test)]
 pub(crate) mod test_support {
-    //! Hex, written twice nowhere.
+    //! Hexadecimal encoding and decoding shared by this package's tests.
 
-    /// Bytes of a hex string; test vectors only.
+    /// Decodes a hexadecimal test vector.
     pub(crate) fn unhex(text: &str) -> Vec<u8> {
         assert!(text.len().is_multiple_of(2), "odd hex");
         text.as_bytes().chunks(2).map(|pair| nibble(pair[0]) << 4 | nibble(pair[1])).collect()

@@ -1,13 +1,13 @@
-//! Figures of a training that are outside their limits.
+//! Range checks and errors for the parameters of a training job.
 
-/// Why a training cannot be run.
+/// The reason why a training job's specification is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
     #[error("{name} is {value}, must be {min} to {max}")]
     Range { name: &'static str, value: u64, min: u64, max: u64 },
-    #[error("{layers} hidden layers, at most {most}")]
+    #[error("the model has {layers} hidden layers, but at most {most} are allowed")]
     Layers { layers: usize, most: usize },
-    /// Figures that are each in range and do not go together.
+    /// The parameters are each in range but are inconsistent with one another.
     #[error("{0}")]
     Misfit(&'static str),
 }
@@ -17,6 +17,6 @@ pub(crate) fn check(name: &'static str, value: impl Into<u64>, min: u64, max: im
     if (min..=max).contains(&value) { Ok(()) } else { Err(SpecError::Range { name, value, min, max }) }
 }
 
-pub(crate) const fn require(holds: bool, otherwise: &'static str) -> Result<(), SpecError> {
-    if holds { Ok(()) } else { Err(SpecError::Misfit(otherwise)) }
+pub(crate) const fn require(condition: bool, message: &'static str) -> Result<(), SpecError> {
+    if condition { Ok(()) } else { Err(SpecError::Misfit(message)) }
 }

@@ -1,7 +1,6 @@
-//! Who writes a block (§6.2) and who is paid for it (§6.4): races among machines by weight, and a running sum for all of them.
+//! The election of block writers (§6.2) and the distribution of block rewards (§6.4). Writers win weighted races, and all machines are paid through a running sum of the reward per unit of weight.
 //!
-//! A ticket gives a machine of weight w a time L/w in each race, where L is exponentially distributed. The least of several such times
-//! is distributed like the time of one machine with all their weight, so splitting or merging machines changes nobody's chances.
+//! In each race, a ticket gives a machine of weight w the finishing time L/w, where L is exponentially distributed. The minimum of several such times has the same distribution as the time of one machine with their combined weight, so splitting or merging machines does not change anybody's chances.
 
 #[cfg(test)]
 mod tests;
@@ -9,32 +8,32 @@ mod tests;
 use crate::{Hash, sha256, vrf::OUTPUT_BYTES};
 use serde::{Deserialize, Serialize};
 
-/// Writers of a block. Each is drawn by a race of its own: the first four of one race would reward splitting.
+/// The number of writers of a block. Each seat has its own race, because taking the top four of a single race would reward splitting a machine.
 pub const SEATS: usize = 4;
-/// A seat is paid one part in so many of a block's reward.
+/// Each block writer receives `1 / SEAT_PARTS` of the block reward.
 pub const SEAT_PARTS: u64 = 10;
-/// Largest weight of one machine: its product with a logarithm fits 128 bits.
+/// The maximum weight of one machine, chosen so that its product with a logarithm fits in 128 bits.
 pub const WEIGHT_MAX: u64 = 1 << 62;
-/// Bits behind a unit of money in the running sum.
+/// The number of fractional bits in the running sum's fixed-point amounts.
 pub const FRACTION_BITS: u32 = 32;
-/// Bits behind the point of a logarithm.
+/// The number of fractional bits in a fixed-point logarithm.
 const LOG_BITS: u32 = 56;
-/// The time by which a race is over, in units of 1/W. A seat stays empty once in 2^(64 · share of the weight that is online).
-const PROMISING: u128 = 64;
+/// The cut-off time of a race, in units of 1/W for the total weight W. A seat stays empty with probability 2^(−64 · share of the weight that is online).
+const CUTOFF_TIME: u128 = 64;
 
-/// The randomness of a draw, from R of the beat before and the outputs of all present voters in order of node.
+/// Returns the randomness of an election, derived from the previous beacon value and the VRF outputs of all participating voters in node order.
 #[must_use]
 pub fn randomness(before: &Hash, outputs: &[[u8; OUTPUT_BYTES]]) -> Hash {
     sha256(&[b"MatrixAI/PoH/draw/v1", before, outputs.as_flattened()])
 }
 
-/// What the tickets of a block prove.
+/// Returns the VRF input of the lottery tickets for a block.
 #[must_use]
 pub fn alpha(cluster_id: &Hash, number: u64, randomness: &Hash, weights_root: &Hash) -> Hash {
     sha256(&[b"MatrixAI/PoH/alpha/v1", cluster_id, &number.to_le_bytes(), randomness, weights_root])
 }
 
-/// L of a ticket in each of the races, from its VRF output.
+/// Derives a ticket's exponentially distributed value L for each race from its VRF output.
 #[must_use]
 pub fn logs(output: &[u8; OUTPUT_BYTES]) -> [u64; SEATS] {
     let hash = sha256(&[b"MatrixAI/PoH/ticket/v1", output]);
@@ -42,7 +41,7 @@ pub fn logs(output: &[u8; OUTPUT_BYTES]) -> [u64; SEATS] {
     std::array::from_fn(|seat| log(u64::from_le_bytes(words[seat])))
 }
 
-/// −log2((2U + 1) / 2^65) in units of 2^-56. Each squaring of the mantissa gives one more bit of its logarithm.
+/// Returns −log2((2U + 1) / 2^65) in units of 2^-56. Each squaring of the mantissa yields one more bit of the logarithm.
 fn log(uniform: u64) -> u64 {
     let odd = 2 * u128::from(uniform) + 1;
     let exponent = odd.ilog2();
@@ -57,47 +56,47 @@ fn log(uniform: u64) -> u64 {
     (65 << LOG_BITS) - logarithm
 }
 
-/// A machine in one race.
+/// A machine that competes in the race for one block writer's seat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Runner {
+pub struct Contender {
     pub key: [u8; 32],
     pub weight: u64,
-    /// One of its ticket's [`logs`].
+    /// The ticket's value for this race, which is one of its [`logs`].
     pub log: u64,
 }
 
-impl Runner {
-    /// Whether its L/w is smaller than the other's; of equal ones the smaller key wins.
+impl Contender {
+    /// Returns whether this machine's time L/w is smaller than the other's. A tie goes to the smaller key.
     #[must_use]
     pub fn beats(&self, other: &Self) -> bool {
         let scaled = |one: &Self, by: &Self| (u128::from(one.log) * u128::from(by.weight), one.key);
         scaled(self, other) < scaled(other, self)
     }
 
-    /// Whether it may win among machines of this total weight. About 44 do in a race, however many machines there are.
+    /// Returns whether this machine finishes before the cut-off, given the total weight. About 44 machines do so in each race, regardless of how many take part.
     #[must_use]
     pub fn is_promising(&self, total: u64) -> bool {
-        u128::from(self.log) * u128::from(total) < (PROMISING * u128::from(self.weight)) << LOG_BITS
+        u128::from(self.log) * u128::from(total) < (CUTOFF_TIME * u128::from(self.weight)) << LOG_BITS
     }
 }
 
-/// A ticket in each race for which it is promising.
+/// Returns a ticket's entry in each race, or `None` for the races in which it misses the cut-off.
 #[must_use]
-pub fn runners(key: &[u8; 32], output: &[u8; OUTPUT_BYTES], weight: u64, total: u64) -> [Option<Runner>; SEATS] {
-    logs(output).map(|log| Some(Runner { key: *key, weight, log }).filter(|runner| runner.is_promising(total)))
+pub fn contenders(key: &[u8; 32], output: &[u8; OUTPUT_BYTES], weight: u64, total: u64) -> [Option<Contender>; SEATS] {
+    logs(output).map(|log| Some(Contender { key: *key, weight, log }).filter(|runner| runner.is_promising(total)))
 }
 
-/// What one unit of weight has earned since the beginning. All money there can be is below 2^90 units, so nothing here reaches 2^122.
+/// The cumulative reward per unit of weight since genesis. The total money supply is below 2^90 units, so no value here reaches 2^122.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunningSum {
-    /// In 2^-32 units of money.
+    /// The cumulative reward per unit of weight, in 2^-32 units of money.
     pub sum: u128,
-    /// What the last division left over.
+    /// The remainder of the last division, which is carried into the next.
     pub carried: u128,
 }
 
 impl RunningSum {
-    /// Shares an amount out among a total weight; `false`, and nothing changes, if that is 0.
+    /// Distributes an amount over a total weight. Returns `false` and changes nothing if the total weight is 0.
     pub fn raise(&mut self, amount: u128, total: u128) -> bool {
         let whole = (amount << FRACTION_BITS) + self.carried;
         let Some(each) = whole.checked_div(total) else { return false };
@@ -106,25 +105,40 @@ impl RunningSum {
     }
 }
 
-/// How far one machine has been paid of the [`RunningSum`].
+/// The point in the [`RunningSum`] up to which one machine has been paid.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Settled {
+pub struct RewardPosition {
     since: u128,
-    /// Less than a unit of money, in 2^-32.
+    /// The unpaid fraction of a unit of money, in units of 2^-32.
     fraction: u32,
 }
 
-impl Settled {
-    /// What a machine is owed that has had this weight since it was settled, in 2^-32 units of money.
+impl RewardPosition {
+    /// Returns the unpaid reward of a machine that has had this weight since its last settlement, in 2^-32 units of money.
     #[must_use]
     pub fn owed(&self, weight: u64, running: &RunningSum) -> u128 {
         u128::from(weight) * (running.sum - self.since) + u128::from(self.fraction)
     }
 
-    /// Takes the whole units out of what it is owed. Must be called before its weight changes.
+    /// Removes the whole units from the unpaid reward and returns them. This method must be called before the machine's weight changes.
     pub fn settle(&mut self, weight: u64, running: &RunningSum) -> u128 {
         let owed = self.owed(weight, running);
         *self = Self { since: running.sum, fraction: owed as u32 };
         owed >> FRACTION_BITS
     }
+}
+
+/// The former name of [`Contender`].
+#[deprecated(note = "renamed to `Contender`")]
+pub type Runner = Contender;
+
+/// The former name of [`RewardPosition`].
+#[deprecated(note = "renamed to `RewardPosition`")]
+pub type Settled = RewardPosition;
+
+/// The former name of [`contenders`].
+#[deprecated(note = "renamed to `contenders`")]
+#[must_use]
+pub fn runners(key: &[u8; 32], output: &[u8; OUTPUT_BYTES], weight: u64, total: u64) -> [Option<Contender>; SEATS] {
+    contenders(key, output, weight, total)
 }

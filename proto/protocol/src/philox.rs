@@ -1,7 +1,6 @@
-//! Philox4x32-10: the one source of pseudo-random numbers (§1.3). It is counter based, so any block can be made without
-//! the ones before it: tasks split, rows are recomputed alone, and a GPU fills tensors in parallel with the same bits.
+//! Philox4x32-10 is the protocol's only pseudo-random number generator (§1.3). The generator is counter-based, so any block can be computed without the preceding ones. This lets tasks be split, rows be recomputed individually, and a GPU fill tensors in parallel with identical bits.
 //!
-//! `Draw` turns it into a stream for drawing lots: machines, segments, orders of rows.
+//! `Draw` turns the generator into a stream for sampling machines, segments and row orders.
 
 use crate::Hash;
 
@@ -11,10 +10,10 @@ const MULTIPLIER_B: u32 = 0xCD9E_8D57;
 const WEYL_0: u32 = 0x9E37_79B9;
 const WEYL_1: u32 = 0xBB67_AE85;
 
-/// 2^64 divided by the golden ratio, odd: the step of SplitMix64.
+/// The increment of SplitMix64, which is 2^64 divided by the golden ratio and rounded to an odd number.
 pub const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
 
-/// Philox4x32-10 under one key (Salmon et al., SC'11).
+/// The Philox4x32-10 generator with a fixed key (Salmon et al., SC'11).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Philox {
     key: [u32; 2],
@@ -26,13 +25,13 @@ impl Philox {
         Self { key }
     }
 
-    /// Keyed with the first 8 bytes of the hash, as two little-endian words.
+    /// Creates a generator whose key is the first 8 bytes of the hash, read as two little-endian words.
     #[must_use]
     pub fn from_hash(hash: &Hash) -> Self {
         Self::new(key_of(hash))
     }
 
-    /// The block of one counter.
+    /// Returns the four random words for a counter value.
     #[inline]
     #[must_use]
     pub const fn block(&self, ctr: [u32; 4]) -> [u32; 4] {
@@ -51,7 +50,7 @@ impl Philox {
     }
 }
 
-/// The first 8 bytes of a hash as a Philox key.
+/// Returns the first 8 bytes of a hash as a Philox key.
 #[must_use]
 pub fn key_of(hash: &Hash) -> [u32; 2] {
     let word = |at: usize| u32::from_le_bytes([hash[at], hash[at + 1], hash[at + 2], hash[at + 3]]);
@@ -67,7 +66,7 @@ pub const fn mix64(z: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// A stream of draws: blocks of Philox with counters (n_lo, n_hi, stream, 0), n = 0, 1, …, word after word.
+/// A deterministic random stream. The stream yields the words of the Philox blocks with counters (n_lo, n_hi, stream, 0) for n = 0, 1, ….
 #[derive(Debug, Clone)]
 pub struct Draw {
     philox: Philox,
@@ -78,7 +77,7 @@ pub struct Draw {
 }
 
 impl Draw {
-    /// A stream keyed with the first 8 bytes of the hash. Streams of different numbers are independent.
+    /// Creates a stream keyed with the first 8 bytes of the hash. Streams with different numbers are independent.
     #[must_use]
     pub fn new(hash: &Hash, stream: u32) -> Self {
         Self { philox: Philox::from_hash(hash), stream, block: 0, words: [0; 4], used: 4 }
@@ -94,19 +93,18 @@ impl Draw {
         self.words[self.used - 1]
     }
 
-    /// Two words, the low one first.
+    /// Returns the next two words as a `u64`, with the first word in the low half.
     pub fn next_u64(&mut self) -> u64 {
         let low = self.next_u32();
         u64::from(self.next_u32()) << 32 | u64::from(low)
     }
 
-    /// Uniform below `n`, by Lemire's multiplication with rejection ("Fast Random Integer Generation in an Interval",
-    /// TOMACS 2019), so exactly uniform. 0 for `n` = 0, without a draw.
+    /// Returns an exactly uniform integer below `n`, using Lemire's multiplication with rejection ("Fast Random Integer Generation in an Interval", TOMACS 2019). For `n` = 0, returns 0 without advancing the stream.
     pub fn below(&mut self, n: u64) -> u64 {
         if n == 0 {
             return 0;
         }
-        // 2^64 mod n: products whose low half falls under it would favour some results.
+        // The threshold is 2^64 mod n. Accepting products whose low half is below it would bias the result.
         let biased = n.wrapping_neg() % n;
         loop {
             let product = u128::from(self.next_u64()) * u128::from(n);
@@ -116,15 +114,14 @@ impl Draw {
         }
     }
 
-    /// Fisher–Yates, from the last item down.
+    /// Shuffles the items with the Fisher–Yates algorithm, working down from the last item.
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
             items.swap(last, self.below(last as u64 + 1) as usize);
         }
     }
 
-    /// `count` different numbers below `n` in the order drawn, rejecting repeats; all of them if `count` exceeds `n`.
-    /// Meant for `count` well under `n`: drawing nearly all of a large `n` takes about n ln n draws.
+    /// Samples `count` distinct integers below `n` by rejection and returns them in sampling order. If `count` exceeds `n`, all integers below `n` are returned. `count` should be much smaller than `n`, because sampling nearly all values takes about n ln n draws.
     pub fn draw_distinct(&mut self, n: u64, count: usize) -> Vec<u64> {
         let wanted = count.min(usize::try_from(n).unwrap_or(usize::MAX));
         let mut seen = std::collections::BTreeSet::new();

@@ -1,75 +1,76 @@
-//! Effective computing power (§4.2, §4.3): what was earned a day, lately. It halves every week in which nothing is earned,
-//! in steps of one hour, so that everybody who has the same credits has the same figure to the last bit.
+//! Effective computing power (§4.2, §4.3) is an exponential moving average of the credit earned per day, with a half-life of one week. The average is updated in hourly integer steps, so the same credits always give a bit-identical result.
 //!
-//! Averages are in units of 2^-20 ut a day. With λ = 2^(-1/168) and c earned in an hour (2^-20 ut),
+//! Averages are in units of 2^-20 ut per day. With λ = 2^(-1/168) and c the credit earned in an hour (in 2^-20 ut), the update is
 //!
 //! ```text
 //! E ← round(λ · E) + round((1 − λ) · 24 · c)
 //! ```
 //!
-//! which BOINC calls the recent average credit; 200 ut a day are the work of one gigaflop a second.
+//! BOINC calls this the recent average credit. A machine that sustains one GFLOPS earns 200 ut per day.
 
 use serde::{Deserialize, Serialize};
 
-/// Length of an accounting hour, ms. Hours are counted from 1970 on.
+/// The length of an accounting hour in milliseconds. Hours are counted from the Unix epoch.
 pub const HOUR_MS: u64 = 3_600_000;
-/// One ut (a day) in the unit of averages.
+/// One ut per day, in the fixed-point unit of the averages.
 pub const UT: u64 = 1 << 20;
-/// Averages up to here stay as they are: what an hour takes of them is rounded away. 0.00012 ut a day.
-pub const REST: u64 = 121;
+/// The value at which an average stops decaying, because the hourly decay rounds to zero. The value equals 0.00012 ut per day.
+pub const DECAY_FLOOR: u64 = 121;
 
-/// λ and 1 − λ in 2^-64; their sum is 2^64.
-const KEPT_Q64: u128 = 0xfef2_29e3_445e_42db;
-const GAINED_Q64: u128 = 0x010d_d61c_bba1_bd25;
+/// The hourly decay factor λ, followed by 1 − λ, both in units of 2^-64. Their sum is 2^64.
+const DECAY_Q64: u128 = 0xfef2_29e3_445e_42db;
+const GAIN_Q64: u128 = 0x010d_d61c_bba1_bd25;
 const HALF_Q64: u128 = 1 << 63;
 const HOURS_A_DAY: u128 = 24;
 const MICRO: u128 = 1_000_000;
 
-/// What an average is after one more hour, in which `earned` (2^-20 ut) was earned.
+/// The former name of [`DECAY_FLOOR`].
+#[deprecated(note = "renamed to `DECAY_FLOOR`")]
+pub const REST: u64 = DECAY_FLOOR;
+
+/// Advances a moving average by one hour in which `earned` (in 2^-20 ut) was earned.
 #[must_use]
 pub const fn after_hour(average: u64, earned: u64) -> u64 {
-    let kept = (average as u128 * KEPT_Q64 + HALF_Q64) >> 64;
-    let gained = (HOURS_A_DAY * earned as u128 * GAINED_Q64 + HALF_Q64) >> 64;
-    narrow(kept + gained)
+    let kept = (average as u128 * DECAY_Q64 + HALF_Q64) >> 64;
+    let gained = (HOURS_A_DAY * earned as u128 * GAIN_Q64 + HALF_Q64) >> 64;
+    saturate(kept + gained)
 }
 
-/// Micro-ut as 2^-20 ut, rounded to the nearest.
+/// Converts micro-ut to units of 2^-20 ut, rounding to the nearest.
 #[must_use]
 pub const fn from_micro(micro_ut: u64) -> u64 {
-    narrow(((micro_ut as u128 * UT as u128) + MICRO / 2) / MICRO)
+    saturate(((micro_ut as u128 * UT as u128) + MICRO / 2) / MICRO)
 }
 
-/// 2^-20 ut as micro-ut, rounded down.
+/// Converts units of 2^-20 ut to micro-ut, rounding down.
 #[must_use]
 pub const fn to_micro(units: u64) -> u64 {
-    narrow(units as u128 * MICRO / UT as u128)
+    saturate(units as u128 * MICRO / UT as u128)
 }
 
-/// The operations a second (of the reference core's Whetstone) that somebody contributes who earns so much a day: E/200
-/// gigaflops.
+/// Converts an average daily credit E to Whetstone operations per second on the reference core, which is E/200 GFLOPS.
 #[must_use]
 pub const fn ops_per_s(average: u64) -> u64 {
-    narrow(average as u128 * (1_000_000_000 / 200) / UT as u128)
+    saturate(average as u128 * (1_000_000_000 / 200) / UT as u128)
 }
 
-const fn narrow(wide: u128) -> u64 {
+const fn saturate(wide: u128) -> u64 {
     if wide > u64::MAX as u128 { u64::MAX } else { wide as u64 }
 }
 
-/// An average that can be held up while its owner has no chance to earn.
+/// A moving average whose decay can be suspended while its owner has no opportunity to earn.
 ///
-/// A hold must not be a way to gain: whoever is held all the time, and still earns something, would otherwise collect it
-/// without end. So the plain average goes on underneath, and what is held rises only when that overtakes it.
+/// Suspension must not be profitable: a machine that is always suspended but still earns something would otherwise accumulate power without bound. The ordinary average therefore continues in the background, and the suspended value rises only when the ordinary one exceeds it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Average {
-    /// What counts.
+    /// The effective value of the average.
     pub value: u64,
-    /// What it would be had it never been held; at most `value`.
+    /// The value that the average would have if its decay had never been suspended. It never exceeds `value`.
     plain: u64,
 }
 
 impl Average {
-    /// One more hour, in which so much was earned; `held`: in which it does not fall.
+    /// Advances the average by one hour in which `earned` was earned. If `held` is true, the average does not decay in that hour.
     #[must_use]
     pub const fn after_hour(self, earned: u64, held: bool) -> Self {
         let plain = after_hour(self.plain, earned);
@@ -83,29 +84,28 @@ impl Average {
         Self { value, plain }
     }
 
-    /// Whether hours without credit change nothing of it any more.
+    /// Returns whether the average has decayed so far that further hours without credit no longer change it.
     #[must_use]
-    pub const fn rests(self) -> bool {
-        self.value <= REST
+    pub const fn is_at_floor(self) -> bool {
+        self.value <= DECAY_FLOOR
     }
 }
 
-/// How drilling and training make one figure.
+/// The formula that combines drilling power D and training power T into effective power.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Combination {
-    /// 0.4 D + 0.6 T.
+    /// The formula 0.4 D + 0.6 T.
     #[default]
     Additive,
-    /// 0.4 D + 0.6 T·D: what a damaged copy of the first paper says. Two machines of one owner are worth less than one
-    /// twice as big, and training without drilling is worth nothing.
+    /// The formula 0.4 D + 0.6 T·D, as printed in a damaged copy of the original paper. Under this formula two machines are worth less than one of twice the size, and training without drilling is worth nothing.
     LiteralProduct,
 }
 
 impl Combination {
-    /// All of them.
+    /// All combination formulas.
     pub const ALL: [Combination; 2] = [Combination::Additive, Combination::LiteralProduct];
 
-    /// Its name in genesis and in proposals.
+    /// Returns the formula's name as used in the genesis and in proposals.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -115,15 +115,24 @@ impl Combination {
     }
 }
 
-/// How much of what a machine earned counts.
+/// The policy that determines how much of a machine's credit counts towards its effective power.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PowerPolicy {
-    /// How the two kinds are put together.
+    /// The formula that combines drilling power and training power.
     pub combination: Combination,
-    /// Training counts up to so many times the drilling, …
+    /// Training power is capped at this multiple of the drilling power, plus `training_free_ut`.
     pub training_times: u32,
-    /// … and so much more, ut a day. Whoever orders its own trainings pays itself; drilling nobody can order.
+    /// The training power that counts without any drilling, in ut per day. The cap exists because an owner can order training jobs from their own machines, whereas nobody can order drilling.
     pub training_free_ut: u32,
+}
+
+impl Average {
+    /// The former name of [`Average::is_at_floor`].
+    #[deprecated(note = "renamed to `is_at_floor`")]
+    #[must_use]
+    pub const fn rests(self) -> bool {
+        self.is_at_floor()
+    }
 }
 
 impl Default for PowerPolicy {
@@ -133,7 +142,7 @@ impl Default for PowerPolicy {
 }
 
 impl PowerPolicy {
-    /// The effective power of a machine with these averages, 2^-20 ut a day, rounded down.
+    /// Returns the effective power of a machine with these averages, in 2^-20 ut per day, rounded down.
     #[must_use]
     pub fn effective(&self, drilling: u64, training: u64) -> u64 {
         let (drilled, one) = (u128::from(drilling), u128::from(UT));
@@ -143,8 +152,8 @@ impl PowerPolicy {
             Combination::Additive => trained,
             Combination::LiteralProduct => (trained * drilled) / one,
         };
-        // 0.4 and 0.6.
-        narrow((2 * drilled).saturating_add(trained.saturating_mul(3)) / 5)
+        // The weights are 2/5 = 0.4 and 3/5 = 0.6.
+        saturate((2 * drilled).saturating_add(trained.saturating_mul(3)) / 5)
     }
 }
 
@@ -152,7 +161,7 @@ impl PowerPolicy {
 mod tests {
     use super::*;
 
-    /// 1 ut every hour for two weeks, then nothing.
+    /// Checks the known answers for earning 1 ut every hour for two weeks and nothing afterwards.
     fn known_answers(mut step: impl FnMut(u64, u64) -> u64) {
         let mut average = 0;
         for hour in 1..=672 {
@@ -169,13 +178,13 @@ mod tests {
 
     #[test]
     fn averages_have_their_known_answers() {
-        assert_eq!(KEPT_Q64 + GAINED_Q64, 1 << 64);
+        assert_eq!(DECAY_Q64 + GAIN_Q64, 1 << 64);
         known_answers(after_hour);
     }
 
     #[test]
     fn averages_follow_the_formula_in_reals() {
-        // BOINC's doubles for the same credits.
+        // Compare with BOINC's double-precision formula for the same credits.
         let mut average = 0;
         let mut real = 0.0_f64;
         let kept = 0.5_f64.powf(1.0 / 168.0);
@@ -195,8 +204,8 @@ mod tests {
             assert!(next <= average);
             average = next;
         }
-        assert_eq!(average, REST);
-        assert_eq!((after_hour(REST, 0), after_hour(REST + 1, 0)), (REST, REST));
+        assert_eq!(average, DECAY_FLOOR);
+        assert_eq!((after_hour(DECAY_FLOOR, 0), after_hour(DECAY_FLOOR + 1, 0)), (DECAY_FLOOR, DECAY_FLOOR));
         assert_eq!(after_hour(u64::MAX, u64::MAX), u64::MAX);
         assert_eq!((from_micro(1_000_000), to_micro(UT), from_micro(u64::MAX)), (UT, 1_000_000, u64::MAX));
     }
@@ -209,12 +218,12 @@ mod tests {
             held.value
         });
         let before = held.value;
-        // Held for a month with a tenth of what it once earned: as it was.
+        // With decay suspended for a month and a tenth of the earlier earnings, the average stays unchanged.
         for _ in 0..720 {
             held = held.after_hour(UT / 10, true);
             assert_eq!(held.value, before);
         }
-        // Held for a year with as much: never more than somebody who is not held.
+        // With decay suspended for a year at full earnings, the average never gains more than an ordinary one.
         let mut plain = held.plain;
         for _ in 0..8_760 {
             held = held.after_hour(UT, true);
@@ -223,7 +232,7 @@ mod tests {
         }
         assert!(held.value <= 24 * UT);
         let free = held.after_hour(0, false);
-        assert!(free.value < held.value && !free.rests());
+        assert!(free.value < held.value && !free.is_at_floor());
     }
 
     #[test]
@@ -231,7 +240,7 @@ mod tests {
         let additive = PowerPolicy::default();
         assert_eq!(additive.effective(10 * UT, 20 * UT), 16 * UT);
         assert_eq!(additive.effective(0, 20 * UT), 12 * UT);
-        // The cap: 10 D + 2,000.
+        // Training power is capped at 10 D + 2,000.
         assert_eq!(additive.effective(0, 1_000_000 * UT), 1_200 * UT);
         assert_eq!(additive.effective(100 * UT, 1_000_000 * UT), 1_840 * UT);
         let product = PowerPolicy { combination: Combination::LiteralProduct, ..additive };
@@ -240,7 +249,7 @@ mod tests {
         assert_eq!(product.effective(u64::MAX, u64::MAX), u64::MAX);
         let uncapped = PowerPolicy { training_times: u32::MAX, ..additive };
         assert_eq!(uncapped.effective(u64::MAX, u64::MAX), u64::MAX);
-        // A gigaflop a second, day and night, is 200 ut a day.
+        // A sustained rate of one GFLOPS corresponds to 200 ut per day.
         assert_eq!(ops_per_s(200 * UT), 1_000_000_000);
     }
 }

@@ -1,68 +1,72 @@
-//! What machines report of a language model's segments and checkpoints besides their hashes (§2.8).
+//! The measurements that machines report about a language model's segments and checkpoints, in addition to their hashes (§2.8).
 
 use crate::philox::Draw;
 use crate::{Hash, sha256};
 use serde::{Deserialize, Serialize};
 
-/// Places in a segment at which its state is hashed, at most. Each costs 12 bytes of hashing a trained number.
-pub const STATIONS_MAX: u32 = 8;
-/// Steps between two of them, at least.
+/// The maximum number of points in a segment at which the training state is hashed. Each point hashes 12 bytes per trainable parameter.
+pub const TRACE_POINTS_MAX: u32 = 8;
+/// The minimum number of steps between two hashed points of a segment's trace.
 const STRIDE_MIN: u32 = 4;
-/// Segments that are replayed in addition when one of the six conditions fails.
+/// The number of additional segments that are replayed when one of the six plausibility conditions of a proof fails.
 pub const FURTHER_CHECKS: usize = 8;
 
-/// What all members read off a checkpoint, and must agree on.
+/// The former name of [`TRACE_POINTS_MAX`].
+#[deprecated(note = "renamed to `TRACE_POINTS_MAX`")]
+pub const STATIONS_MAX: u32 = TRACE_POINTS_MAX;
+
+/// The measurements of a checkpoint, on which all machines of a training job must agree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointReading {
-    /// SHA-256 of the excerpt artifact: the numbers that the six conditions read.
+    /// The SHA-256 hash of the excerpt artifact, which contains the weights that the six plausibility conditions examine.
     pub excerpt: Hash,
-    /// Mean loss a token on the watched examples that are trained on, in millionths of a nat.
+    /// The mean loss per token on the evaluated training examples, in millionths of a nat.
     pub loss_e6: u32,
-    /// The same on those held back, if any are.
+    /// The mean loss per token on the evaluated validation examples, if there is a validation set.
     pub held_back_loss_e6: Option<u32>,
-    /// Steps of the round that were finished before a weight became NaN or infinite. The checkpoint is then the one before, and the last.
+    /// The number of steps completed in the round before a weight became NaN or infinite. In that case the checkpoint repeats the previous one and ends the training.
     pub diverged_at: Option<u32>,
 }
 
 impl CheckpointReading {
-    /// What stands for the outer momentum's hash in a leaf of the chain, so that the leaf binds this reading, too.
+    /// Returns the hash that replaces the outer momentum's hash in a leaf of the checkpoint chain, so that the leaf also commits to these measurements.
     #[must_use]
     pub fn bound_to(&self, momentum: &Hash) -> Hash {
-        let figures = [Some(self.loss_e6), self.held_back_loss_e6, self.diverged_at];
-        let figures = figures.map(|figure| figure.map_or(u64::MAX, u64::from).to_le_bytes());
-        sha256(&[b"MatrixAI/PoT/reading/v1", momentum, &self.excerpt, figures.as_flattened()])
+        let values = [Some(self.loss_e6), self.held_back_loss_e6, self.diverged_at];
+        let values = values.map(|value| value.map_or(u64::MAX, u64::from).to_le_bytes());
+        sha256(&[b"MatrixAI/PoT/reading/v1", momentum, &self.excerpt, values.as_flattened()])
     }
 }
 
-/// Steps between two stations of a segment's trace; the last step is one, too.
+/// Returns the number of steps between two hashed points of a segment's trace. The last step is always hashed as well.
 #[must_use]
 pub fn stride(steps: u32) -> u32 {
-    steps.div_ceil(STATIONS_MAX).max(STRIDE_MIN)
+    steps.div_ceil(TRACE_POINTS_MAX).max(STRIDE_MIN)
 }
 
-/// The public mark of a leaf of a trace. It shows where two traces part, and does not give the sealed root away.
+/// Returns the public fingerprint of a trace leaf. Fingerprints show where two traces diverge without revealing the sealed root.
 #[must_use]
 pub fn mark(leaf: &Hash) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = sha256(&[b"MatrixAI/PoT/mark/v1", leaf]);
     u64::from_le_bytes([a, b, c, d, e, f, g, h])
 }
 
-/// The first and the last step, from 1, of the first stretch behind which two traces of a segment differ.
+/// Returns the first and last step (counted from 1) of the first interval after which two traces of a segment differ.
 #[must_use]
 pub fn first_difference(steps: u32, claimed: &[u64], replayed: &[u64]) -> Option<(u32, u32)> {
-    let station = (0..STATIONS_MAX).find(|&station| claimed.get(station as usize) != replayed.get(station as usize))?;
-    let before = station.saturating_mul(stride(steps));
+    let point = (0..TRACE_POINTS_MAX).find(|&point| claimed.get(point as usize) != replayed.get(point as usize))?;
+    let before = point.saturating_mul(stride(steps));
     Some((before.saturating_add(1).min(steps), before.saturating_add(stride(steps)).min(steps)))
 }
 
-/// The segments that a failed condition adds to those drawn (ascending), ascending.
+/// Samples the additional segments to replay after a plausibility condition has failed. Both the segments already sampled and the result are in ascending order.
 #[must_use]
-pub fn further(rho: &Hash, segments: u64, drawn: &[u64]) -> Vec<u64> {
-    let others = segments.saturating_sub(drawn.len() as u64);
+pub fn further(rho: &Hash, segments: u64, sampled: &[u64]) -> Vec<u64> {
+    let others = segments.saturating_sub(sampled.len() as u64);
     let count = others.min(FURTHER_CHECKS as u64) as usize;
-    let places = Draw::new(rho, 1).draw_distinct(others, count);
-    let segment = |place: u64| drawn.iter().fold(place, |segment, &taken| segment + u64::from(taken <= segment));
-    let mut further: Vec<u64> = places.into_iter().map(segment).collect();
+    let indices = Draw::new(rho, 1).draw_distinct(others, count);
+    let segment = |index: u64| sampled.iter().fold(index, |segment, &taken| segment + u64::from(taken <= segment));
+    let mut further: Vec<u64> = indices.into_iter().map(segment).collect();
     further.sort_unstable();
     further
 }
@@ -72,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn traces_name_the_steps_in_which_they_part() {
+    fn the_first_differing_interval_is_located() {
         assert_eq!(first_difference(240, &[1, 2, 3], &[1, 2, 3]), None);
         assert_eq!(first_difference(240, &[1, 2, 3], &[9, 9, 9]), Some((1, 30)));
         assert_eq!(first_difference(240, &[1, 2], &[1, 2, 3]), Some((61, 90)));
@@ -91,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leaf_binds_every_figure() {
+    fn a_leaf_binds_every_measurement() {
         let reading = CheckpointReading { excerpt: [1; 32], loss_e6: 5, held_back_loss_e6: None, diverged_at: None };
         for other in [
             CheckpointReading { excerpt: [2; 32], ..reading },

@@ -1,5 +1,4 @@
-//! What a buyer fixes before a training starts (§2.2): data, shape, every hyper-parameter, and how it is cut up. The
-//! trainers choose nothing. Fractions are integers in millionths, so that no machine rounds them differently.
+//! The specification that a buyer fixes before a training job starts (§2.2): the data, the architecture, every hyperparameter and the division into segments. The training machines have no choices to make. Fractions are integers in millionths, so that no machine rounds them differently.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +8,7 @@ pub use crate::limit::SpecError;
 use crate::limit::{check, require};
 use crate::{ARTIFACT_BYTES_MAX, Hash};
 
-/// One, in millionths.
+/// The value 1 in millionths.
 pub const E6: u32 = 1_000_000;
 
 pub const DATASET_BYTES_MAX: u64 = 256 << 20;
@@ -24,63 +23,63 @@ pub const ROUNDS_MAX: u32 = 1000;
 pub const STEPS_PER_ROUND_MAX: u32 = 10_000;
 pub const SPOT_CHECKS_MAX: u32 = 1024;
 pub const VALIDATE_EVERY_MAX: u32 = 1000;
-/// Largest learning or outer rate: ten.
+/// The maximum inner or outer learning rate (10), in millionths.
 pub const RATE_E6_MAX: u32 = 10 * E6;
-/// Largest gradient norm that clipping may allow: a thousand.
+/// The maximum gradient clipping threshold (1,000), in millionths.
 pub const CLIP_NORM_E6_MAX: u32 = 1000 * E6;
 
-/// What is trained. Another kind of model is another variant.
+/// The type of model to train. Each supported type has its own variant.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Model {
-    /// Layers that are fully connected.
+    /// A multilayer perceptron (MLP) of fully connected layers.
     Perceptron {
-        /// Widths of the hidden ones.
+        /// The widths of the hidden layers.
         hidden: Vec<u32>,
     },
-    /// A transformer that predicts the next token.
+    /// A decoder-only transformer that predicts the next token.
     Language(Box<LanguageSpec>),
 }
 
-/// A training, cut into virtual workers. The figures of rows, of inner SGD and the target are a perceptron's, and 0 otherwise.
+/// The specification of a training job, whose work is divided among virtual workers in the style of DiLoCo. The parameters for table rows, inner SGD and target accuracy apply only to MLPs and are 0 for other models.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrainingSpec {
     /// SHA-256 of the data set artifact.
     pub dataset: Hash,
     pub dataset_bytes: u64,
-    /// Features per row, and number of classes.
+    /// The number of features per row. `classes` is the number of distinct labels.
     pub features: u32,
     pub classes: u32,
-    /// Features are divided by this.
+    /// The divisor by which feature values are scaled.
     pub feature_scale: u32,
-    /// Every n-th row (n-1, 2n-1, …) validates.
+    /// Every n-th row (n-1, 2n-1, …) belongs to the validation set.
     pub validate_every: u32,
-    /// What is trained.
+    /// The model to train.
     pub model: Model,
-    /// Inner SGD, in millionths.
+    /// The learning rate of the inner SGD optimiser, followed by its momentum and weight decay, all in millionths.
     pub learning_rate_e6: u32,
     pub momentum_e6: u32,
     pub weight_decay_e6: u32,
-    /// Largest gradient norm in millionths; 0: no clipping.
+    /// The gradient clipping threshold in millionths, or 0 for no clipping.
     pub clip_norm_e6: u32,
     pub batch: u32,
-    /// Virtual workers V.
+    /// The number of virtual workers, V.
     pub virtual_workers: u32,
-    /// Rounds R.
+    /// The number of rounds, R.
     pub rounds: u32,
-    /// Steps of one virtual worker in a round.
+    /// The number of optimiser steps that each virtual worker takes in a round.
     pub steps_per_round: u32,
-    /// Outer Nesterov step, in millionths.
+    /// The learning rate of the outer Nesterov optimiser, followed by its momentum, both in millionths.
     pub outer_rate_e6: u32,
     pub outer_momentum_e6: u32,
-    /// Wanted share of right answers on the validation rows, in millionths.
+    /// The target accuracy on the validation set, in millionths.
     pub target_e6: u32,
     pub seed: u64,
-    /// Segments drawn for replay besides the first and the last.
+    /// The number of segments that are sampled for replay in addition to the first and the last.
     pub spot_checks: u32,
 }
 
 impl TrainingSpec {
-    /// A language model's training as one segment of `language.schedule.steps` steps: on one machine, or to be cut into rounds.
+    /// Builds a language model's training job as a single segment of `language.schedule.steps` steps. The job can run on one machine or be divided into rounds later.
     #[must_use]
     pub fn of_language(language: LanguageSpec, dataset: &[u8], batch: u32, seed: u64) -> Self {
         Self {
@@ -107,10 +106,10 @@ impl TrainingSpec {
         }
     }
 
-    /// Checks every figure against a cluster's limits. The other methods expect a spec that passed.
+    /// Checks every parameter against the cluster's limits. The other methods assume that validation has succeeded.
     ///
     /// # Errors
-    /// Names the first figure out of range, its value and the range.
+    /// Reports the first parameter that is out of range, with its value and the allowed range.
     pub fn validate(&self) -> Result<(), SpecError> {
         check("dataset_bytes", self.dataset_bytes, 1, DATASET_BYTES_MAX)?;
         match &self.model {
@@ -143,18 +142,18 @@ impl TrainingSpec {
     }
 
     fn validate_language(&self, language: &LanguageSpec) -> Result<(), SpecError> {
-        let of_rows = [self.features, self.classes, self.feature_scale, self.validate_every, self.target_e6];
-        let of_sgd = [self.learning_rate_e6, self.momentum_e6, self.weight_decay_e6, self.clip_norm_e6];
-        require(of_rows == [0; 5] && of_sgd == [0; 4], "a language model has none of a perceptron's figures")?;
+        let table_parameters = [self.features, self.classes, self.feature_scale, self.validate_every, self.target_e6];
+        let sgd_parameters = [self.learning_rate_e6, self.momentum_e6, self.weight_decay_e6, self.clip_norm_e6];
+        require(table_parameters == [0; 5] && sgd_parameters == [0; 4], "the MLP parameters must all be 0 when training a language model")?;
         language.validate()?;
-        check("trained parameters", language.trained(), 1, TRAINED_MAX)?;
+        check("the number of trainable parameters", language.trainable_parameters(), 1, TRAINED_MAX)?;
         let mut files = language.buyers_files();
-        files.try_for_each(|file| check("bytes of a file that no hub has", file.bytes, 1, ARTIFACT_BYTES_MAX))?;
-        check("operations of a segment", self.task_ops(), 0, 1u64 << 60)?;
+        files.try_for_each(|file| check("the size in bytes of an uploaded model file", file.bytes, 1, ARTIFACT_BYTES_MAX))?;
+        check("the number of operations per segment", self.task_ops(), 0, 1u64 << 60)?;
         check("spot_checks", self.spot_checks, spot_checks(self.segments()).into(), SPOT_CHECKS_MAX)
     }
 
-    /// What only a language model's training has.
+    /// Returns the language model's hyperparameters, or `None` for an MLP.
     #[must_use]
     pub fn language(&self) -> Option<&LanguageSpec> {
         match &self.model {
@@ -163,7 +162,7 @@ impl TrainingSpec {
         }
     }
 
-    /// Widths of a perceptron's hidden layers.
+    /// Returns the widths of an MLP's hidden layers.
     #[must_use]
     pub fn hidden(&self) -> &[u32] {
         match &self.model {
@@ -172,7 +171,7 @@ impl TrainingSpec {
         }
     }
 
-    /// (inputs, outputs) of each layer of a perceptron, the last one giving a figure per class.
+    /// Returns the input and output dimensions of each MLP layer. The last layer has one output per class.
     #[must_use]
     pub fn layer_dims(&self) -> Vec<(u32, u32)> {
         let inputs = std::iter::once(self.features).chain(self.hidden().iter().copied());
@@ -180,18 +179,17 @@ impl TrainingSpec {
         inputs.zip(outputs).collect()
     }
 
-    /// Numbers that are trained.
+    /// Returns the number of trainable parameters.
     #[must_use]
     pub fn parameters(&self) -> u64 {
         let of_layer = |&(inputs, outputs): &(u32, u32)| u64::from(outputs) * (u64::from(inputs) + 1);
         match &self.model {
             Model::Perceptron { .. } => self.layer_dims().iter().map(of_layer).sum(),
-            Model::Language(language) => language.trained(),
+            Model::Language(language) => language.trainable_parameters(),
         }
     }
 
-    /// Operations of one task, a virtual worker's round: those of an example, for a perceptron 3 * sum of 2 * in * out, times batch and
-    /// steps (§4.3).
+    /// Returns the operations of one task, which is one virtual worker's round (§4.3). The count is the operations per example times the batch size and the steps. For an MLP, an example takes 3 times the sum of 2 * inputs * outputs over the layers.
     #[must_use]
     pub fn task_ops(&self) -> u64 {
         let of_layer = |&(inputs, outputs): &(u32, u32)| 6 * u64::from(inputs) * u64::from(outputs);
@@ -202,13 +200,13 @@ impl TrainingSpec {
         example.saturating_mul(u64::from(self.batch) * u64::from(self.steps_per_round))
     }
 
-    /// What one verified task earns its machine, in micro-ut (§4.1, kappa 1/16).
+    /// Returns the credit that a machine earns for one verified task, in micro-ut (§4.1, kappa 1/16).
     #[must_use]
     pub fn credit_micro_ut(&self) -> u128 {
         crate::credit::credit_micro_ut(self.task_ops(), KAPPA_DENSE_Q32)
     }
 
-    /// V * R: what can be challenged.
+    /// Returns the number of segments that can be challenged, which is virtual workers times rounds.
     #[must_use]
     pub fn segments(&self) -> u64 {
         u64::from(self.virtual_workers) * u64::from(self.rounds)
@@ -273,30 +271,30 @@ mod tests {
     }
 
     #[test]
-    fn figures_out_of_range_are_named() {
-        let says = |change: fn(&mut TrainingSpec), expect: &str| {
+    fn errors_name_the_parameter_that_is_out_of_range() {
+        let assert_error = |change: fn(&mut TrainingSpec), expect: &str| {
             let mut spec = digits();
             change(&mut spec);
             assert_eq!(spec.validate().err().map(|e| e.to_string()).as_deref(), Some(expect));
         };
-        says(|s| s.dataset_bytes = 0, "dataset_bytes is 0, must be 1 to 268435456");
-        says(|s| s.features = 4097, "features is 4097, must be 1 to 4096");
-        says(|s| s.classes = 1, "classes is 1, must be 2 to 1000");
-        says(|s| s.feature_scale = 0, "feature_scale is 0, must be 1 to 16777216");
-        says(|s| s.validate_every = 1, "validate_every is 1, must be 2 to 1000");
-        says(|s| s.model = Model::Perceptron { hidden: vec![1; 5] }, "5 hidden layers, at most 4");
-        says(|s| s.model = Model::Perceptron { hidden: vec![8, 0] }, "hidden width is 0, must be 1 to 4096");
-        says(|s| s.learning_rate_e6 = 0, "learning_rate_e6 is 0, must be 1 to 10000000");
-        says(|s| s.momentum_e6 = E6, "momentum_e6 is 1000000, must be 0 to 999999");
-        says(|s| s.weight_decay_e6 = E6 + 1, "weight_decay_e6 is 1000001, must be 0 to 1000000");
-        says(|s| s.clip_norm_e6 = u32::MAX, "clip_norm_e6 is 4294967295, must be 0 to 1000000000");
-        says(|s| s.batch = 1025, "batch is 1025, must be 1 to 1024");
-        says(|s| s.virtual_workers = 257, "virtual_workers is 257, must be 1 to 256");
-        says(|s| s.rounds = 0, "rounds is 0, must be 1 to 1000");
-        says(|s| s.steps_per_round = 10_001, "steps_per_round is 10001, must be 1 to 10000");
-        says(|s| s.outer_rate_e6 = 0, "outer_rate_e6 is 0, must be 1 to 10000000");
-        says(|s| s.outer_momentum_e6 = E6, "outer_momentum_e6 is 1000000, must be 0 to 999999");
-        says(|s| s.target_e6 = E6 + 1, "target_e6 is 1000001, must be 0 to 1000000");
-        says(|s| s.spot_checks = 1025, "spot_checks is 1025, must be 0 to 1024");
+        assert_error(|s| s.dataset_bytes = 0, "dataset_bytes is 0, must be 1 to 268435456");
+        assert_error(|s| s.features = 4097, "features is 4097, must be 1 to 4096");
+        assert_error(|s| s.classes = 1, "classes is 1, must be 2 to 1000");
+        assert_error(|s| s.feature_scale = 0, "feature_scale is 0, must be 1 to 16777216");
+        assert_error(|s| s.validate_every = 1, "validate_every is 1, must be 2 to 1000");
+        assert_error(|s| s.model = Model::Perceptron { hidden: vec![1; 5] }, "the model has 5 hidden layers, but at most 4 are allowed");
+        assert_error(|s| s.model = Model::Perceptron { hidden: vec![8, 0] }, "hidden width is 0, must be 1 to 4096");
+        assert_error(|s| s.learning_rate_e6 = 0, "learning_rate_e6 is 0, must be 1 to 10000000");
+        assert_error(|s| s.momentum_e6 = E6, "momentum_e6 is 1000000, must be 0 to 999999");
+        assert_error(|s| s.weight_decay_e6 = E6 + 1, "weight_decay_e6 is 1000001, must be 0 to 1000000");
+        assert_error(|s| s.clip_norm_e6 = u32::MAX, "clip_norm_e6 is 4294967295, must be 0 to 1000000000");
+        assert_error(|s| s.batch = 1025, "batch is 1025, must be 1 to 1024");
+        assert_error(|s| s.virtual_workers = 257, "virtual_workers is 257, must be 1 to 256");
+        assert_error(|s| s.rounds = 0, "rounds is 0, must be 1 to 1000");
+        assert_error(|s| s.steps_per_round = 10_001, "steps_per_round is 10001, must be 1 to 10000");
+        assert_error(|s| s.outer_rate_e6 = 0, "outer_rate_e6 is 0, must be 1 to 10000000");
+        assert_error(|s| s.outer_momentum_e6 = E6, "outer_momentum_e6 is 1000000, must be 0 to 999999");
+        assert_error(|s| s.target_e6 = E6 + 1, "target_e6 is 1000001, must be 0 to 1000000");
+        assert_error(|s| s.spot_checks = 1025, "spot_checks is 1025, must be 0 to 1024");
     }
 }

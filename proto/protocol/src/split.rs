@@ -1,8 +1,6 @@
-//! Dividing whole things in proportion: a round's virtual workers over machines by their speed, money over shares.
+//! Proportional division of integers, used to distribute a round's virtual workers over machines by speed and to divide money into shares.
 
-/// Largest remainder (Hamilton): each index gets floor(total * w / W), and what is left goes one each to the largest
-/// remainders, equal remainders to the lower index. Exact for all inputs, sums to `total`; a zero weight gets 0. With
-/// no positive weight there is nobody to give to and every share is 0.
+/// Divides `total` by the largest remainder (Hamilton) method. Each index receives floor(total * w / W), and the leftover units go to the largest remainders, with ties going to the lower index. The result is exact for all inputs and sums to `total`, and a zero weight receives 0. If no weight is positive, every share is 0.
 #[must_use]
 pub fn largest_remainder(total: u32, weights: &[u64]) -> Vec<u32> {
     let sum: u128 = weights.iter().map(|&w| u128::from(w)).sum();
@@ -10,13 +8,13 @@ pub fn largest_remainder(total: u32, weights: &[u64]) -> Vec<u32> {
         return vec![0; weights.len()];
     }
     let products: Vec<u128> = weights.iter().map(|&w| u128::from(total) * u128::from(w)).collect();
-    // A quotient is at most `total`, so it fits.
+    // Each quotient is at most `total`, so it fits in a `u32`.
     let mut shares: Vec<u32> = products.iter().map(|product| (product / sum) as u32).collect();
     let left = total - shares.iter().sum::<u32>();
 
     let mut order: Vec<usize> = (0..weights.len()).collect();
     order.sort_by(|&a, &b| (products[b] % sum).cmp(&(products[a] % sum)).then(a.cmp(&b)));
-    // Remainders sum to left * sum and each is under sum: at least `left` are positive, so no zero weight is reached.
+    // The remainders sum to `left * sum` and each is below `sum`. At least `left` of them are therefore positive, so no zero weight receives a unit.
     for &index in order.iter().take(left as usize) {
         shares[index] += 1;
     }
@@ -33,9 +31,9 @@ mod tests {
             assert_eq!(largest_remainder(total, weights), expect, "{total} by {weights:?}");
         };
         check(28, &[1, 1, 2], &[7, 7, 14]);
-        // 12.6, 8.4, 7: the larger remainder gets the one left.
+        // The quotas are 12.6, 8.4 and 7, so the leftover unit goes to the first.
         check(28, &[45, 30, 25], &[13, 8, 7]);
-        // Equal remainders: the lower indices.
+        // With equal remainders, the lower indices receive the leftover units.
         check(5, &[1, 1, 1], &[2, 2, 1]);
         check(1, &[1, 1], &[1, 0]);
         check(3, &[0, 7, 0], &[0, 3, 0]);

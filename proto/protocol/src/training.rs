@@ -1,33 +1,29 @@
-//! Proof of training (§2): seeds, the chain of checkpoints, the seal on a step trace, and the challenge.
+//! Proof of training (§2): seeds, the checkpoint chain, the commitment to a step trace, and the challenge.
 //!
-//! A training is V virtual workers times R rounds; one virtual worker's round is a *segment*, number round * V + v.
-//! Everything random comes from sigma, which contains R of the beacon after the match: nobody chooses it.
+//! A training job consists of V virtual workers and R rounds. One virtual worker's round is a *segment*, numbered round * V + v. All randomness derives from the seed sigma, which includes the beacon value that follows the order's match, so nobody can choose it.
 
 use crate::philox::Draw;
 use crate::{Hash, sha256};
 
-/// The `v` of the seed that makes the first weights.
+/// The virtual worker number that is reserved for the seed of the initial weights.
 pub const SIGMA_INIT: u32 = 0xffff_ffff;
-/// Prefixes of RFC 6962: a leaf can never be taken for a node.
+/// The domain separation prefixes of RFC 6962, which prevent a leaf from being mistaken for an inner node.
 const LEAF: &[u8] = &[0x00];
 const NODE: &[u8] = &[0x01];
 
-/// Seed of a virtual worker of a job (§2.2).
+/// Returns the seed of one virtual worker of a job (§2.2).
 #[must_use]
 pub fn sigma(job: &[u8; 20], v: u32, r: &Hash) -> Hash {
     sha256(&[b"MatrixAI/PoT/seed/v1", job, &v.to_le_bytes(), r])
 }
 
-/// Leaf `i` of the chain (§2.4): weights and optimiser state after round `i`, bound to the leaf before; that of leaf 0
-/// is all zeros. `step` is `i` times the steps of a round.
+/// Returns leaf `i` of the checkpoint chain (§2.4). The leaf commits to the weights and optimiser state after round `i` and to the previous leaf, which is all zeros for leaf 0. `step` is `i` times the steps per round.
 #[must_use]
 pub fn leaf(i: u64, step: u64, weights: &Hash, opt: &Hash, prev: &Hash) -> Hash {
     sha256(&[LEAF, b"ckpt", &i.to_le_bytes(), &step.to_le_bytes(), weights, opt, prev])
 }
 
-/// Hash of the optimiser's state after a round: the outer momentum, then for each virtual worker in order its delta and
-/// the key of the machine that computed it. `deltas` and `machine_keys` are of one length (both empty for round 0);
-/// what the longer has too much is not hashed.
+/// Returns the hash of the optimiser state after a round. The hash covers the outer momentum and then, for each virtual worker in order, its delta and the key of the machine that computed it. `deltas` and `machine_keys` must have the same length (both are empty for round 0), and any excess elements are ignored.
 #[must_use]
 pub fn optstate_hash(momentum: &Hash, deltas: &[Hash], machine_keys: &[[u8; 32]]) -> Hash {
     let mut parts: Vec<&[u8]> = vec![b"MatrixAI/PoT/opt/v1", momentum];
@@ -38,13 +34,13 @@ pub fn optstate_hash(momentum: &Hash, deltas: &[Hash], machine_keys: &[[u8; 32]]
     sha256(&parts)
 }
 
-/// Root of the RFC 6962 tree over hashes that are leaf hashes already; of nothing, the hash of nothing.
+/// Returns the Merkle root (RFC 6962) over leaves that are already hashed. The root of an empty list is the hash of the empty string.
 #[must_use]
 pub fn merkle_root(leaves: &[Hash]) -> Hash {
     match leaves {
         [] => sha256(&[]),
         [only] => *only,
-        // The left tree is the largest full one that leaves something to its right.
+        // The left subtree is the largest perfect tree that leaves at least one leaf for the right subtree.
         more => {
             let (left, right) = more.split_at(more.len().next_power_of_two() / 2);
             sha256(&[NODE, &merkle_root(left), &merkle_root(right)])
@@ -52,27 +48,25 @@ pub fn merkle_root(leaves: &[Hash]) -> Hash {
     }
 }
 
-/// Leaf `j` of a segment's trace: weights and inner momentum after step `j`.
+/// Returns leaf `j` of a segment's trace, which commits to the weights and inner momentum after step `j`.
 #[must_use]
 pub fn trace_leaf(j: u64, weights: &Hash, momentum: &Hash) -> Hash {
     sha256(&[LEAF, b"step", &j.to_le_bytes(), weights, momentum])
 }
 
-/// Seal on a segment's trace root. The salt keeps it shut until a verifier has posted its own root, so a root can be
-/// neither copied from it nor fitted to it.
+/// Returns the commitment to a segment's trace root. The salt hides the root until a verifier has posted its own, so the verifier can neither copy the root nor adapt its result to it.
 #[must_use]
 pub fn seal(job: &[u8; 20], round: u32, v: u32, key: &[u8; 32], trace_root: &Hash, salt: &[u8; 32]) -> Hash {
     sha256(&[b"MatrixAI/PoT/seal/v1", job, &round.to_le_bytes(), &v.to_le_bytes(), key, trace_root, salt])
 }
 
-/// rho of a job (§2.4): contains R after the commit, so that re-committing cannot grind for a lucky challenge.
+/// Returns a job's challenge seed rho (§2.4). The seed includes the beacon value that follows the commit, so a trainer cannot grind for a favourable challenge by committing again.
 #[must_use]
 pub fn challenge(chain_id: &Hash, job: &[u8; 20], root: &Hash, r: &Hash) -> Hash {
     sha256(&[b"MatrixAI/PoT/challenge/v1", chain_id, job, root, r])
 }
 
-/// Segments to be replayed, ascending: the first, the last, and `spot` others drawn without repeats from those between;
-/// all of them where there are no more than that.
+/// Returns the segments to replay in ascending order: the first, the last, and `spot` others sampled without replacement. If there are no more segments than that, all are returned.
 #[must_use]
 pub fn challenged(rho: &Hash, segments: u64, spot: u32) -> Vec<u64> {
     let Some(between) = segments.checked_sub(2) else {
@@ -88,7 +82,7 @@ pub fn challenged(rho: &Hash, segments: u64, spot: u32) -> Vec<u64> {
     chosen
 }
 
-/// Draws of the verifier of a challenged segment; another attempt draws afresh.
+/// Returns the random stream that elects the verifier of a challenged segment. Each attempt has an independent stream.
 #[must_use]
 pub fn verifier_draw(rho: &Hash, segment: u64, attempt: u32) -> Draw {
     Draw::new(&sha256(&[b"MatrixAI/PoT/verifier/v1", rho, &segment.to_le_bytes(), &attempt.to_le_bytes()]), 0)
@@ -103,7 +97,7 @@ mod tests {
         (0..count).map(|i| sha256(&[LEAF, &[i]])).collect()
     }
 
-    /// RFC 6962 §2.1, read literally: k is the largest power of two smaller than n.
+    /// A literal implementation of RFC 6962 §2.1, where k is the largest power of two smaller than n.
     fn literal_root(leaves: &[Hash]) -> Hash {
         match leaves.len() {
             0 => sha256(&[]),
@@ -150,7 +144,7 @@ mod tests {
         assert_ne!(second, leaf(1, 60, &weights, &opt(&[[6; 32], [5; 32]]), &first));
         assert_ne!(second, leaf(1, 60, &weights, &opt(&[[5; 32], [6; 32]]), &zero));
         assert_ne!(second, leaf(1, 61, &weights, &opt(&[[5; 32], [6; 32]]), &first));
-        // A leaf is no trace leaf and no node.
+        // Domain separation keeps a trace leaf distinct from an inner node.
         assert_ne!(trace_leaf(0, &weights, &momentum), sha256(&[NODE, &weights, &momentum]));
     }
 
@@ -193,7 +187,7 @@ mod tests {
             }
         }
         assert_eq!((counts[0], counts[11]), (2000, 2000));
-        // 600 each on average; five standard deviations.
+        // The expected count is 600, and the bounds are five standard deviations away.
         assert!(counts[1..11].iter().all(|c| (495..705).contains(c)), "{counts:?}");
     }
 

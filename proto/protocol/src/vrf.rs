@@ -1,10 +1,8 @@
-//! ECVRF-EDWARDS25519-SHA512-TAI of RFC 9381 (§3.1): a key's one provable random output for each input.
+//! The verifiable random function ECVRF-EDWARDS25519-SHA512-TAI of RFC 9381, which gives each key exactly one provable random output per input (§3.1).
 //!
-//! Our own, because the published crates accept s >= q or loose point encodings; proofs enter hashes, so each must have
-//! exactly one spelling. Try-and-increment takes time that depends on alpha alone, and alpha is public.
+//! This is our own implementation because the published crates accept s >= q or non-canonical point encodings. Proofs are hashed, so each must have exactly one encoding. The running time of try-and-increment depends only on alpha, which is public.
 //!
-//! A proof is verified by whoever takes it in and again by whoever acts on it (a coordinator that proposes a beat, and applies it), so
-//! the newest right ones are remembered.
+//! A proof is verified once when it is received and again when it is used, for example by a coordinator that proposes a beacon round and then applies it. The most recent valid proofs are therefore cached.
 
 use curve25519_dalek::edwards::{CompressedEdwardsY, EdwardsPoint};
 use curve25519_dalek::scalar::{Scalar, clamp_integer};
@@ -15,18 +13,18 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-/// Bytes of a proof: Gamma 32, c 16, s 32.
+/// The size of a VRF proof in bytes: 32 for Gamma, 16 for c and 32 for s.
 pub const PROOF_BYTES: usize = 80;
-/// Bytes of an output.
+/// The size of a VRF output, in bytes.
 pub const OUTPUT_BYTES: usize = 64;
 
-/// Right proofs that are remembered: those of the last beats, for a few tens of kilobytes.
-const REMEMBERED_MAX: usize = 256;
+/// The number of valid proofs in the cache, which covers the last few beacon rounds in a few tens of kilobytes.
+const CACHE_ENTRIES_MAX: usize = 256;
 
 const SUITE: u8 = 0x03;
 const CHALLENGE_BYTES: usize = 16;
 
-/// The secret half of an ed25519 seed: scalar, nonce prefix, and the encoded public key.
+/// An expanded Ed25519 secret key: the scalar, the nonce prefix and the encoded public key.
 struct Secret {
     x: Scalar,
     prefix: [u8; 32],
@@ -51,7 +49,7 @@ pub fn public_key(seed: &[u8; 32]) -> [u8; 32] {
 #[must_use]
 pub fn prove(seed: &[u8; 32], alpha: &[u8]) -> [u8; PROOF_BYTES] {
     let secret = Secret::expand(seed);
-    // Each try fails with probability one half: all 256 fail for no alpha that anyone will ever see.
+    // Each attempt fails with probability one half, so the chance that all 256 fail is negligible.
     let h = encode_to_curve(&secret.public, alpha).expect("one of 256 candidates is a point");
     let h_bytes = h.compress().to_bytes();
     let gamma = secret.x * h;
@@ -67,33 +65,32 @@ pub fn prove(seed: &[u8; 32], alpha: &[u8]) -> [u8; PROOF_BYTES] {
     proof
 }
 
-/// The output of `alpha` if the proof is right (RFC 9381 §5.3, with key validation). `None` otherwise, which includes
-/// every encoding that is not the only one: s >= q, y >= p, a negative zero, a wrong length, a key of small order.
+/// Verifies a proof and returns the VRF output for `alpha` (RFC 9381 §5.3, with key validation). Returns `None` for an invalid proof, which includes every non-canonical encoding (s >= q, y >= p or a negative zero), a wrong length and a key of small order.
 #[must_use]
 pub fn verify(key: &[u8; 32], alpha: &[u8], proof: &[u8]) -> Option<[u8; OUTPUT_BYTES]> {
     let proof: &[u8; PROOF_BYTES] = proof.try_into().ok()?;
-    // Of fixed length but for the last: no two claims have one name.
+    // Only the last part has a variable length, so distinct inputs have distinct cache keys.
     let claim = sha512(&[key, proof, alpha]);
-    let known = remembered().iter().rev().find(|(other, _)| *other == claim).map(|(_, output)| *output);
+    let known = verified_cache().iter().rev().find(|(other, _)| *other == claim).map(|(_, output)| *output);
     if known.is_some() {
         return known;
     }
-    let output = verify_anew(key, alpha, proof)?;
-    let mut right = remembered();
-    if right.len() == REMEMBERED_MAX {
-        right.pop_front();
+    let output = verify_uncached(key, alpha, proof)?;
+    let mut cache = verified_cache();
+    if cache.len() == CACHE_ENTRIES_MAX {
+        cache.pop_front();
     }
-    right.push_back((claim, output));
+    cache.push_back((claim, output));
     Some(output)
 }
 
-/// Claims that were right, by their hash, with their outputs.
-fn remembered() -> MutexGuard<'static, VecDeque<([u8; 64], [u8; OUTPUT_BYTES])>> {
-    static RIGHT: Mutex<VecDeque<([u8; 64], [u8; OUTPUT_BYTES])>> = Mutex::new(VecDeque::new());
-    RIGHT.lock().unwrap_or_else(PoisonError::into_inner)
+/// Locks the cache, which maps the hash of each verified (key, proof, input) triple to its output.
+fn verified_cache() -> MutexGuard<'static, VecDeque<([u8; 64], [u8; OUTPUT_BYTES])>> {
+    static CACHE: Mutex<VecDeque<([u8; 64], [u8; OUTPUT_BYTES])>> = Mutex::new(VecDeque::new());
+    CACHE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn verify_anew(key: &[u8; 32], alpha: &[u8], proof: &[u8; PROOF_BYTES]) -> Option<[u8; OUTPUT_BYTES]> {
+fn verify_uncached(key: &[u8; 32], alpha: &[u8], proof: &[u8; PROOF_BYTES]) -> Option<[u8; OUTPUT_BYTES]> {
     let gamma_bytes: [u8; 32] = proof[..32].try_into().ok()?;
     let c: [u8; CHALLENGE_BYTES] = proof[32..48].try_into().ok()?;
     let s_bytes: [u8; 32] = proof[48..].try_into().ok()?;
@@ -112,7 +109,7 @@ fn verify_anew(key: &[u8; 32], alpha: &[u8], proof: &[u8; PROOF_BYTES]) -> Optio
     (challenge(key, &h.compress().to_bytes(), &gamma_bytes, &u, &v) == c).then(|| output(&gamma))
 }
 
-/// The output that a valid proof gives (RFC 9381 §5.2). `None` if Gamma is not a canonical point; proves nothing.
+/// Returns the output of a proof without verifying the proof (RFC 9381 §5.2), or `None` if Gamma is not a canonical point.
 #[must_use]
 pub fn proof_to_output(proof: &[u8; PROOF_BYTES]) -> Option<[u8; OUTPUT_BYTES]> {
     let gamma_bytes: [u8; 32] = proof[..32].try_into().ok()?;
@@ -132,7 +129,7 @@ fn encode_to_curve(public: &[u8; 32], alpha: &[u8]) -> Option<EdwardsPoint> {
     })
 }
 
-/// RFC 9381 §5.4.3.
+/// Generates the challenge as specified in RFC 9381 §5.4.3.
 fn challenge(
     public: &[u8; 32],
     h: &[u8; 32],
@@ -146,12 +143,12 @@ fn challenge(
     c
 }
 
-/// RFC 8032 §5.1.3, strictly: only the encoding that compressing gives back. The library takes y >= p and -0 as well.
+/// Decodes a point strictly as in RFC 8032 §5.1.3, accepting only the canonical encoding. The library alone would also accept y >= p and negative zero.
 fn decode_point(bytes: &[u8; 32]) -> Option<EdwardsPoint> {
     if is_canonical(bytes) { CompressedEdwardsY(*bytes).decompress() } else { None }
 }
 
-/// Whether y < p = 2^255 - 19, and x is no negative zero: x = 0 belongs to y = 1 and y = -1 alone.
+/// Returns whether y < p = 2^255 - 19 and x is not a negative zero. Only y = 1 and y = -1 have x = 0.
 fn is_canonical(bytes: &[u8; 32]) -> bool {
     let [low, middle @ .., high] = bytes;
     let (sign, high) = (high >> 7, high & 0x7f);
@@ -254,16 +251,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_is_this_very_claim() {
+    fn the_cache_matches_only_identical_inputs() {
         let key = public_key(&[9; 32]);
-        let proofs: Vec<_> = (0..REMEMBERED_MAX as u32 + 8).map(|at| prove(&[9; 32], &at.to_le_bytes())).collect();
+        let proofs: Vec<_> = (0..CACHE_ENTRIES_MAX as u32 + 8).map(|at| prove(&[9; 32], &at.to_le_bytes())).collect();
         for round in 0..2 {
             for (at, proof) in (0_u32..).zip(&proofs) {
                 assert_eq!(verify(&key, &at.to_le_bytes(), proof), proof_to_output(proof), "{at} in round {round}");
                 assert_eq!(verify(&key, &(at + 1).to_le_bytes(), proof), None);
             }
         }
-        assert!(remembered().len() <= REMEMBERED_MAX);
+        assert!(verified_cache().len() <= CACHE_ENTRIES_MAX);
     }
 
     #[test]
@@ -290,7 +287,7 @@ mod tests {
         }
     }
 
-    /// y + p for the y that leave room below 2^255: 0 to 18.
+    /// Returns the non-canonical encoding y + p, which fits below 2^255 for y from 0 to 18.
     fn non_canonical(y: u8) -> [u8; 32] {
         let mut bytes = [0xff; 32];
         bytes[0] = 0xed + y;
@@ -309,9 +306,9 @@ mod tests {
             assert_eq!(verify(&public_key(&seed), &alpha, &tampered), None);
             assert_eq!(verify(&bytes, &alpha, &proof), None);
         }
-        // The library would take some of them: the check is ours.
+        // The library accepts some of these encodings, so the rejection comes from our own check.
         assert!(CompressedEdwardsY(non_canonical(1)).decompress().is_some());
-        // Negative zero: x = 0 has one sign only.
+        // A negative zero is rejected, because x = 0 has only one valid sign.
         let mut negative_zero = [0; 32];
         (negative_zero[0], negative_zero[31]) = (1, 0x80);
         assert!(decode_point(&negative_zero).is_none());
@@ -339,8 +336,7 @@ mod tests {
 
     #[test]
     fn keys_of_small_order_are_refused() {
-        // A forger who knows no secret takes Gamma = 0 and s = k, which closes both equations whenever cY = 0; with Y of
-        // order 8 at most, every eighth k does.
+        // A forger without the secret key can choose Gamma = 0 and s = k, which satisfies both equations whenever cY = 0. If Y has order at most 8, one k in eight works.
         let alpha = b"beat";
         for torsion in EIGHT_TORSION {
             let key = torsion.compress().to_bytes();
@@ -363,7 +359,7 @@ mod tests {
 
     #[test]
     fn lottery_known_answer() {
-        // §3.2: the key of example 16 on the input of epoch 7 of a network called matrixai-devnet.
+        // The test vector of §3.2 uses the key of example 16 and the input for epoch 7 of a network called matrixai-devnet.
         let (seed, ..) = example(0);
         let mut chain_id = [0; 32];
         chain_id[..15].copy_from_slice(b"matrixai-devnet");

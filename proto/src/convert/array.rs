@@ -3,7 +3,7 @@
 use super::{BadMessage, bytes, optional};
 use crate::v1;
 use matrixai_protocol::{
-    array::{ArrayError, ArraySpec, Custody, FilesOf, Form, InputFile, Program, Resources, Work},
+    array::{ArrayError, ArraySpec, Custody, FilesOf, ResourceVariant, InputFile, Program, Resources, Work},
     drilling::Workload,
 };
 
@@ -19,7 +19,7 @@ macro_rules! has_figures {
                 let resources = resources(&self.resources)?;
                 Ok(ArraySpec {
                     tasks: self.tasks,
-                    form: Form::said(self.cores, self.gpus_e2, resources, self.weight),
+                    form: Form::from_wire(self.cores, self.gpus_e2, resources, self.weight),
                     others: self.others.iter().map(Form::try_from).collect::<Result<_, _>>()?,
                     per_machine: self.per_machine,
                     memory_bytes: self.memory_bytes,
@@ -78,18 +78,18 @@ pub fn resources(all: &[v1::Resource]) -> Result<Resources, BadMessage> {
     if resources.len() == all.len() { Ok(resources) } else { Err(BadMessage::Twice) }
 }
 
-impl TryFrom<&v1::Form> for Form {
+impl TryFrom<&v1::Form> for ResourceVariant {
     type Error = BadMessage;
 
     fn try_from(wire: &v1::Form) -> Result<Self, BadMessage> {
         let v1::Form { cores, gpus_e2, resources, weight } = wire;
-        Ok(Self::said(*cores, *gpus_e2, self::resources(resources)?, *weight))
+        Ok(Self::from_wire(*cores, *gpus_e2, self::resources(resources)?, *weight))
     }
 }
 
-impl From<&Form> for v1::Form {
-    fn from(form: &Form) -> Self {
-        let Form { cores, gpus_e2, resources, weight } = form;
+impl From<&ResourceVariant> for v1::Form {
+    fn from(form: &ResourceVariant) -> Self {
+        let ResourceVariant { cores, gpus_e2, resources, weight } = form;
         Self { cores: *cores, gpus_e2: *gpus_e2, resources: v1::Resource::all(resources), weight: *weight }
     }
 }
@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn figures_and_programs_come_back_whole() {
-        let form = |cores| Form { cores, gpus_e2: 50, resources: [("radio".to_owned(), 2)].into(), weight: 3 };
+        let form = |cores| ResourceVariant { cores, gpus_e2: 50, resources: [("radio".to_owned(), 2)].into(), weight: 3 };
         let spec = ArraySpec {
             tasks: 1,
             form: form(4),

@@ -1,4 +1,4 @@
-//! The way of spans to a collector: OTLP over gRPC, in batches. A collector that is slow or away loses spans and holds up no work.
+//! Exports spans to an OpenTelemetry collector in batches, using OTLP over gRPC. If the collector is slow or unreachable, spans are dropped and no work is delayed.
 
 use crate::job;
 use opentelemetry::{KeyValue, trace::TracerProvider as _};
@@ -16,37 +16,37 @@ use std::{
     time::Duration,
 };
 
-/// How long a shutdown waits for the last spans to leave.
+/// The time that shutdown waits for the remaining spans to be sent.
 const FLUSH_WAIT: Duration = Duration::from_secs(3);
 /// How long one export may take before its spans are dropped.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A collector that cannot be used.
+/// An error in the configuration of the trace collector.
 #[derive(Debug, thiserror::Error)]
-#[error("OTLP endpoint {endpoint}: {what}")]
+#[error("OTLP endpoint {endpoint}: {reason}")]
 pub struct ExportError {
     endpoint: String,
-    what: String,
+    reason: String,
 }
 
-/// Where traces go.
+/// The OpenTelemetry collector that receives traces.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Collector {
     endpoint: String,
-    /// Who vouches for it over `https`; none for the authorities of this machine.
+    /// The CA certificate that verifies an `https` endpoint, or `None` to use the system's root certificates.
     ca: Option<PathBuf>,
 }
 
 impl Collector {
-    /// As the settings say, or where they are empty as the variables do that every program of OpenTelemetry reads. None if neither names one.
-    pub fn named(endpoint: &str, ca: &Path) -> Option<Self> {
-        Self::among(endpoint, ca, |name| std::env::var(name).ok())
+    /// Returns the collector from the settings, falling back to the standard OpenTelemetry environment variables for empty settings. Returns `None` if no endpoint is configured.
+    pub fn configured(endpoint: &str, ca: &Path) -> Option<Self> {
+        Self::resolve(endpoint, ca, |name| std::env::var(name).ok())
     }
 
-    fn among(endpoint: &str, ca: &Path, variable: impl Fn(&str) -> Option<String>) -> Option<Self> {
+    fn resolve(endpoint: &str, ca: &Path, variable: impl Fn(&str) -> Option<String>) -> Option<Self> {
         let first = |configured: &str, name: &str| {
-            let said = ["TRACES_", ""].into_iter().filter_map(|of| variable(&format!("OTEL_EXPORTER_OTLP_{of}{name}")));
-            let all = std::iter::once(configured.to_owned()).chain(said);
+            let from_env = ["TRACES_", ""].into_iter().filter_map(|of| variable(&format!("OTEL_EXPORTER_OTLP_{of}{name}")));
+            let all = std::iter::once(configured.to_owned()).chain(from_env);
             all.map(|text| text.trim().to_owned()).find(|text| !text.is_empty())
         };
         let ca = first(&ca.to_string_lossy(), "CERTIFICATE").map(PathBuf::from);
@@ -69,19 +69,18 @@ impl Collector {
     }
 }
 
-/// The export of this process's spans; ends with [`Traces::shutdown`].
+/// The exporter of this process's spans. Call [`Traces::shutdown`] to flush and stop it.
 #[derive(Debug)]
 pub struct Traces(SdkTracerProvider);
 
 impl Traces {
-    /// Starts it for the process that has this data folder, if it has one. Must be called inside the tokio runtime, since the
-    /// connection lives there.
+    /// Starts exporting spans. The name of the data directory, if given, becomes the service instance ID. This function must be called inside the Tokio runtime, which drives the connection.
     ///
     /// # Errors
-    /// When the address or the certificate cannot be used. Nothing is dialled yet.
+    /// Fails if the endpoint or the certificate is invalid. No connection is attempted yet.
     pub fn start(collector: &Collector, service: &'static str, data: Option<&Path>) -> Result<Self, ExportError> {
         let exporter =
-            collector.exporter().map_err(|what| ExportError { endpoint: collector.endpoint.clone(), what })?;
+            collector.exporter().map_err(|reason| ExportError { endpoint: collector.endpoint.clone(), reason })?;
         let instance = data.and_then(Path::file_name).map(|name| name.to_string_lossy().into_owned());
         let resource = Resource::builder()
             .with_service_name(service)
@@ -89,19 +88,19 @@ impl Traces {
             .with_attributes(instance.map(|name| KeyValue::new("service.instance.id", name)))
             .build();
         let provider = SdkTracerProvider::builder().with_batch_exporter(exporter).with_resource(resource);
-        let traces = Self(provider.with_id_generator(job::Ids).build());
-        job::export_by(traces.tracer());
+        let traces = Self(provider.with_id_generator(job::JobIdGenerator).build());
+        job::install_tracer(traces.tracer());
         Ok(traces)
     }
 
-    /// For spans that belong to no job.
+    /// Returns a tracer for spans that do not belong to a job.
     pub fn tracer(&self) -> SdkTracer {
         self.0.tracer("matrixai")
     }
 
     /// Sends the last spans and closes the exporter.
     pub async fn shutdown(self) {
-        // It blocks, and so must not be on a thread that carries its connection.
+        // Shutdown blocks, so it must not run on a thread that drives the exporter's connection.
         match tokio::task::spawn_blocking(move || self.0.shutdown_with_timeout(FLUSH_WAIT)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, "the last traces could not be sent"),
@@ -117,28 +116,28 @@ mod tests {
     use crate::JobSpan;
 
     fn at(endpoint: &str, ca: &str) -> Collector {
-        Collector::among(endpoint, Path::new(ca), |_| None).unwrap()
+        Collector::resolve(endpoint, Path::new(ca), |_| None).unwrap()
     }
 
     #[test]
-    fn what_is_configured_goes_before_the_environment() {
-        let said = |name: &str| match name {
+    fn settings_take_precedence_over_the_environment() {
+        let from_env = |name: &str| match name {
             "OTEL_EXPORTER_OTLP_ENDPOINT" => Some("https://there:4317".to_owned()),
             "OTEL_EXPORTER_OTLP_CERTIFICATE" => Some("all.pem".to_owned()),
             "OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE" => Some("traces.pem".to_owned()),
             _ => None,
         };
-        let named = |endpoint, ca| Collector::among(endpoint, Path::new(ca), said).unwrap();
+        let named = |endpoint, ca| Collector::resolve(endpoint, Path::new(ca), from_env).unwrap();
         assert_eq!(named("http://here:4317", "own.pem"), at("http://here:4317", "own.pem"));
         assert_eq!(named("", ""), at("https://there:4317", "traces.pem"));
-        assert_eq!(Collector::among(" ", Path::new("own.pem"), |_| None), None);
+        assert_eq!(Collector::resolve(" ", Path::new("own.pem"), |_| None), None);
     }
 
     #[tokio::test]
     async fn wrong_settings_are_named() {
-        let says = |endpoint, ca| Traces::start(&at(endpoint, ca), "test", None).unwrap_err().to_string();
-        assert!(says("not an address", "").contains("not an address"));
-        assert!(says("https://localhost:4317", "/missing/ca.pem").contains("/missing/ca.pem"));
+        let error_for = |endpoint, ca| Traces::start(&at(endpoint, ca), "test", None).unwrap_err().to_string();
+        assert!(error_for("not an address", "").contains("not an address"));
+        assert!(error_for("https://localhost:4317", "/missing/ca.pem").contains("/missing/ca.pem"));
     }
 
     #[tokio::test(flavor = "multi_thread")]

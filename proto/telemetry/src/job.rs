@@ -1,6 +1,4 @@
-//! One trace for each job, across processes that pass no context to each other: everybody knows the job's id, and its first 16 bytes are
-//! the trace's id, its last 8 that of the root span. So neither the log nor the protocol carries anything for traces, and a trace
-//! survives changes of leader and restarts.
+//! One distributed trace per job, without context propagation. Every process derives the trace ID from the first 16 bytes of the job ID and the root span ID from its last 8 bytes. Neither the log nor the protocol carries tracing data, and a trace survives leader changes and restarts.
 
 use opentelemetry::{
     Context, KeyValue, Value,
@@ -18,15 +16,15 @@ use std::{
 static TRACER: OnceLock<SdkTracer> = OnceLock::new();
 
 thread_local! {
-    /// The ids of the root that this thread is making: the SDK takes ids from its generator alone.
+    /// The IDs for the root span that this thread is creating. The SDK accepts IDs only from its generator, so they are passed this way.
     static ROOT: Cell<Option<(TraceId, SpanId)>> = const { Cell::new(None) };
 }
 
-/// Random ids, but for the roots of jobs.
+/// An ID generator that returns fixed IDs for a job's root span and random IDs otherwise.
 #[derive(Debug)]
-pub(crate) struct Ids;
+pub(crate) struct JobIdGenerator;
 
-impl IdGenerator for Ids {
+impl IdGenerator for JobIdGenerator {
     fn new_trace_id(&self) -> TraceId {
         ROOT.get().map_or_else(|| RandomIdGenerator::default().new_trace_id(), |(trace, _)| trace)
     }
@@ -36,31 +34,31 @@ impl IdGenerator for Ids {
     }
 }
 
-/// From now on there are spans of jobs.
-pub(crate) fn export_by(tracer: SdkTracer) {
-    // A process has one collector.
+/// Installs the tracer that exports job spans.
+pub(crate) fn install_tracer(tracer: SdkTracer) {
+    // A process has only one collector, so a second tracer is ignored.
     let _ = TRACER.set(tracer);
 }
 
-/// Something that is done for a job. There is none in a process that exports no traces.
+/// A tracing span for one step of a job. The constructors return `None` in a process that does not export traces.
 #[derive(Debug)]
 pub struct JobSpan(Span);
 
 impl JobSpan {
-    /// A step that begins now.
+    /// Starts a span for a step that begins now.
     pub fn begin(job: [u8; 20], name: &'static str) -> Option<Self> {
-        Self::begun(job, name, Duration::ZERO)
+        Self::begin_backdated(job, name, Duration::ZERO)
     }
 
-    /// A step that began so long ago.
-    pub fn begun(job: [u8; 20], name: &'static str, ago: Duration) -> Option<Self> {
+    /// Starts a span for a step that began `ago` before now.
+    pub fn begin_backdated(job: [u8; 20], name: &'static str, ago: Duration) -> Option<Self> {
         let tracer = TRACER.get()?;
         let (trace, root) = ids(job);
         let parent = SpanContext::new(trace, root, TraceFlags::SAMPLED, true, TraceState::NONE);
         Some(Self(builder(name, ago).start_with_context(tracer, &Context::new().with_remote_span_context(parent))))
     }
 
-    /// The whole job, which all steps are under; made once, when it closes.
+    /// Creates the root span that covers the whole job. The root span is created once, when the job closes.
     pub fn root(job: [u8; 20], ago: Duration) -> Option<Self> {
         let tracer = TRACER.get()?;
         ROOT.set(Some(ids(job)));
@@ -69,35 +67,35 @@ impl JobSpan {
         Some(Self(span).id("job", &job))
     }
 
-    /// With a figure.
+    /// Adds a numeric attribute.
     #[must_use]
     pub fn number(self, key: &'static str, value: impl Into<u64>) -> Self {
         self.with(key, i64::try_from(value.into()).unwrap_or(i64::MAX))
     }
 
-    /// With one of the program's own words.
+    /// Adds an attribute whose value is a static string.
     #[must_use]
-    pub fn word(self, key: &'static str, value: &'static str) -> Self {
+    pub fn label(self, key: &'static str, value: &'static str) -> Self {
         self.with(key, value)
     }
 
-    /// With an id, in hex.
+    /// Adds an attribute whose value is an ID in hexadecimal.
     #[must_use]
     pub fn id(self, key: &'static str, id: &[u8; 20]) -> Self {
         self.with(key, id.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
     }
 
-    /// It went well.
+    /// Ends the span successfully.
     pub fn end(mut self) {
         self.0.end();
     }
 
-    /// It ended so, and was an error if it `failed`.
+    /// Ends the span with the given outcome, and marks it as an error if `failed` is true.
     pub fn end_as(mut self, outcome: &'static str, failed: bool) {
         if failed {
             self.0.set_status(Status::error(outcome));
         }
-        self.word("outcome", outcome).end();
+        self.label("outcome", outcome).end();
     }
 
     fn with(mut self, key: &'static str, value: impl Into<Value>) -> Self {

@@ -1,15 +1,14 @@
-//! What coordinators, workers and the command line share in order to be watched: one trace for each job ([`JobSpan`]), the way to a
-//! collector ([`Traces`]), and pages for Prometheus ([`Sheet`], [`MetricsServer`]).
+//! Observability shared by coordinators, workers and the command line: one trace per job ([`JobSpan`]), export to an OpenTelemetry collector ([`Traces`]), and Prometheus metrics ([`MetricsPage`], [`MetricsServer`]).
 //!
-//! It is given numbers and constant words only, so nothing that a user wrote can leave through it.
+//! The API accepts only numbers and static strings, so user-supplied text cannot leak through telemetry.
 
 mod export;
 mod job;
 mod process;
 mod server;
-mod sheet;
+mod metrics_page;
 
 pub use export::{Collector, ExportError, Traces};
 pub use job::JobSpan;
 pub use server::{MetricsServer, PemFiles, ServeError};
-pub use sheet::Sheet;
+pub use metrics_page::MetricsPage;

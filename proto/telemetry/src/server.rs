@@ -1,5 +1,4 @@
-//! `GET /metrics` and nothing else, for a process that has no web server: one request a connection, few at once, each within a
-//! time. Like every other connection it is TLS or stays on loopback.
+//! A minimal HTTP server for `GET /metrics`, for processes that have no web server. The server handles one request per connection and limits the number and duration of connections. Like all other listeners, it requires TLS unless it is bound to loopback.
 
 use rustls::{
     ServerConfig,
@@ -14,59 +13,59 @@ use tokio::{
 };
 use tokio_rustls::TlsAcceptor;
 
-/// Connections at once; others wait in the system's queue.
+/// The maximum number of concurrent connections. Further connections wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 32;
-/// Longest life of a connection.
-const CONNECTION_WAIT: Duration = Duration::from_secs(5);
-/// Longest request, bytes.
+/// The maximum lifetime of a connection.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum size of a request, in bytes.
 const REQUEST_BYTES_MAX: u64 = 8 << 10;
-/// Pause after a connection could not be taken, as when no file is left.
+/// The pause after `accept` fails, for example because the process has run out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Why metrics cannot be served.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    /// The address is none, or is taken.
-    #[error("serve metrics at {0}: {1}")]
+    /// The listen address is invalid or already in use.
+    #[error("cannot serve metrics at {0}: {1}")]
     Listen(String, #[source] io::Error),
-    /// It is outside this machine, without TLS.
+    /// The listen address is not a loopback address, and TLS is not configured.
     #[error(
         "metrics at {0} could be read from other machines, which needs TLS: set telemetry.metrics_cert and \
          telemetry.metrics_key, or listen on 127.0.0.1"
     )]
     Plaintext(SocketAddr),
-    /// The certificate or its key.
-    #[error("serve metrics with {}: {}", .0.display(), .1)]
+    /// The TLS certificate or its private key cannot be used.
+    #[error("cannot serve metrics with the TLS file {}: {}", .0.display(), .1)]
     Tls(PathBuf, String),
 }
 
-/// A certificate and its private key. They are read for each connection, so renewed ones count at once.
+/// The paths of a TLS certificate and its private key. The files are read for each connection, so a renewed certificate takes effect immediately.
 #[derive(Debug, Clone)]
 pub struct PemFiles {
-    /// The certificate, and whatever leads from it to an authority.
+    /// The certificate chain file.
     pub cert: PathBuf,
-    /// Its key.
+    /// The private key file.
     pub key: PathBuf,
 }
 
 impl PemFiles {
     #[allow(deprecated, reason = "ring has no post-quantum key exchange, and is our only crypto library")]
     fn acceptor(&self) -> Result<TlsAcceptor, ServeError> {
-        let wrong = |file: &PathBuf, what: String| ServeError::Tls(file.clone(), what);
+        let tls_error = |file: &PathBuf, reason: String| ServeError::Tls(file.clone(), reason);
         let chain = CertificateDer::pem_file_iter(&self.cert).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-        let chain = chain.map_err(|error| wrong(&self.cert, error.to_string()))?;
-        // The parser's error may quote the file.
+        let chain = chain.map_err(|error| tls_error(&self.cert, error.to_string()))?;
+        // The parser's error is discarded because it could quote the private key.
         let key = PrivateKeyDer::from_pem_file(&self.key)
-            .map_err(|_| wrong(&self.key, "no private key can be read from it".to_owned()))?;
+            .map_err(|_| tls_error(&self.key, "the file contains no readable private key".to_owned()))?;
         let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_protocol_versions(&[&rustls::version::TLS13])
             .and_then(|config| config.with_no_client_auth().with_single_cert(chain, key))
-            .map_err(|error| wrong(&self.cert, error.to_string()))?;
+            .map_err(|error| tls_error(&self.cert, error.to_string()))?;
         Ok(Arc::new(config).into())
     }
 }
 
-/// A server that runs until this is dropped.
+/// A metrics server that runs until it is dropped.
 #[derive(Debug)]
 pub struct MetricsServer {
     address: SocketAddr,
@@ -74,10 +73,10 @@ pub struct MetricsServer {
 }
 
 impl MetricsServer {
-    /// Listens at `host:port`, and answers with what `page` makes.
+    /// Listens at `host:port` and answers each scrape with the text that `page` returns.
     ///
     /// # Errors
-    /// [`ServeError`] says which setting cannot work.
+    /// Returns a [`ServeError`] that identifies the invalid setting.
     pub async fn start<F: Future<Output = String> + Send + 'static>(
         at: &str,
         tls: Option<PemFiles>,
@@ -98,7 +97,7 @@ impl MetricsServer {
         Ok(Self { address, _accepting: accepting })
     }
 
-    /// Where it listens.
+    /// Returns the address on which the server listens.
     pub const fn address(&self) -> SocketAddr {
         self.address
     }
@@ -111,29 +110,29 @@ async fn accept<F: Future<Output = String> + Send + 'static>(
 ) {
     let mut open = JoinSet::new();
     loop {
-        // Those that have ended count until they are taken out.
+        // Finished connections count towards the limit until they are joined.
         if open.len() >= CONNECTIONS_MAX {
             open.join_next().await;
         }
         match listener.accept().await {
-            Ok((stream, _)) => drop(open.spawn(timeout(CONNECTION_WAIT, greet(stream, tls.clone(), page.clone())))),
+            Ok((stream, _)) => drop(open.spawn(timeout(CONNECTION_TIMEOUT, handle_connection(stream, tls.clone(), page.clone())))),
             Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
         }
     }
 }
 
-async fn greet<F: Future<Output = String>>(
+async fn handle_connection<F: Future<Output = String>>(
     stream: TcpStream,
     tls: Option<PemFiles>,
     page: Arc<impl Fn() -> F>,
 ) -> io::Result<()> {
-    let Some(files) = tls else { return answer(stream, &*page).await };
+    let Some(files) = tls else { return respond(stream, &*page).await };
     let acceptor = tokio::task::spawn_blocking(move || files.acceptor()).await?;
-    let acceptor = acceptor.inspect_err(|error| tracing::warn!(%error, "no metrics")).map_err(io::Error::other)?;
-    answer(acceptor.accept(stream).await?, &*page).await
+    let acceptor = acceptor.inspect_err(|error| tracing::warn!(%error, "cannot serve metrics because the TLS files failed to load")).map_err(io::Error::other)?;
+    respond(acceptor.accept(stream).await?, &*page).await
 }
 
-async fn answer<F: Future<Output = String>>(
+async fn respond<F: Future<Output = String>>(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     page: &impl Fn() -> F,
 ) -> io::Result<()> {
@@ -147,7 +146,7 @@ async fn answer<F: Future<Output = String>>(
     let (status, body) = if head.starts_with("GET /metrics ") || head.starts_with("GET /metrics?") {
         ("200 OK", page().await)
     } else {
-        ("404 Not Found", "There is only GET /metrics.\n".to_owned())
+        ("404 Not Found", "Not found. This server only answers GET /metrics.\n".to_owned())
     };
     let text = format!(
         "HTTP/1.1 {status}\r\ncontent-type: text/plain; version=0.0.4; charset=utf-8\r\ncontent-length: {}\r\n\
@@ -167,17 +166,17 @@ mod tests {
         MetricsServer::start(at, tls, || async { "a 1\n".to_owned() }).await
     }
 
-    /// What comes back until the connection ends, in whatever way.
+    /// Sends a request and returns everything received until the connection closes or fails.
     async fn ask(server: &MetricsServer, request: &str) -> String {
         let mut stream = TcpStream::connect(server.address()).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.ok();
-        answer
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.ok();
+        response
     }
 
     #[tokio::test]
-    async fn it_serves_one_page_to_more_callers_than_it_has_places() {
+    async fn serves_more_requests_than_the_connection_limit() {
         let server = start("127.0.0.1:0", None).await.unwrap();
         let _silent = TcpStream::connect(server.address()).await.unwrap();
         for _ in 0..2 * CONNECTIONS_MAX {

@@ -12,7 +12,7 @@ use matrixai_language::{
 };
 use matrixai_protocol::{
     drilling::{Kernel, Workload},
-    language::{AdamW, Decline, Decoder, Family, LanguageSpec, RateSchedule},
+    language::{AdamW, RateDecay, Decoder, Family, LanguageSpec, RateSchedule},
 };
 use std::time::Instant;
 
@@ -80,7 +80,7 @@ fn steps(decoder: Decoder, length: usize, threads: usize) {
     let schedule = RateSchedule {
         peak_e12: 1,
         floor_e12: 0,
-        decline: Decline::Constant,
+        decline: RateDecay::Constant,
         steps: 1,
         warmup_steps: 0,
         round_warmup_steps: 0,

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::symlinks::{destination_of, portable_target};
 use matrixai_proto::v1::OutputFile;
-use matrixai_protocol::array::{KEPT_BYTES_MAX, within};
+use matrixai_protocol::array::{SAVED_BYTES_MAX, is_contained_path};
 use rustix::fs::OFlags;
 use std::{
     collections::BTreeSet,
@@ -37,7 +37,7 @@ pub(super) fn keep(names: &[String], order: &Order, folder: Folder<'_>) -> Vec<O
     for name in names.iter().cloned() {
         match wanted::files(&name, folder) {
             Ok(found) => found.into_iter().for_each(|path| kept.add(path, None)),
-            Err(_) if within(&name) && folder.shown.is_some_and(|shown| shown.join(&name).is_file()) => {
+            Err(_) if is_contained_path(&name) && folder.shown.is_some_and(|shown| shown.join(&name).is_file()) => {
                 kept.add(name, None)
             }
             Err(problem) => kept.add(name, Some(problem)),
@@ -91,7 +91,7 @@ struct Kept<'a> {
 impl<'a> Kept<'a> {
     fn new(order: &'a Order, folder: Folder<'a>) -> Self {
         let (files, paths) = Default::default();
-        Self { order, folder, files, paths, small: ALL_SMALL_BYTES_MAX, all: KEPT_BYTES_MAX }
+        Self { order, folder, files, paths, small: ALL_SMALL_BYTES_MAX, all: SAVED_BYTES_MAX }
     }
 
     fn add(&mut self, path: String, problem: Option<io::Error>) {
@@ -113,7 +113,7 @@ impl<'a> Kept<'a> {
     }
 
     fn take(&mut self, file: &mut OutputFile) -> io::Result<()> {
-        if !within(&file.path) {
+        if !is_contained_path(&file.path) {
             OutputFile::SKIPPED.clone_into(&mut file.kind);
             return Err(io::Error::other(
                 "this is no path that can be kept: it is too long, or has strange characters",
@@ -136,7 +136,7 @@ impl<'a> Kept<'a> {
             return Ok(());
         }
         let left = self.all.checked_sub(found.len());
-        self.all = left.ok_or_else(|| io::Error::other(format!("all files have more than {KEPT_BYTES_MAX} bytes")))?;
+        self.all = left.ok_or_else(|| io::Error::other(format!("all files have more than {SAVED_BYTES_MAX} bytes")))?;
         (file.bytes, file.executable) = (found.len(), found.permissions().mode() & ANY_MAY_RUN != 0);
         if found.len() > SMALL_BYTES_MAX.min(self.small) {
             let left_at = left_at(self.order, self.files.len());

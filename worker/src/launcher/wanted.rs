@@ -1,6 +1,6 @@
 //! What of a task's folder is to be kept: a file, a folder with all that is in it, or whatever a pattern fits.
 
-use matrixai_protocol::array::within;
+use matrixai_protocol::array::is_contained_path;
 use std::{
     collections::{BTreeSet, VecDeque},
     fs::{self, Metadata},
@@ -57,7 +57,7 @@ impl<'a> Folder<'a> {
 /// # Errors
 /// When there is none, or too many, or somebody has closed a folder.
 pub(super) fn files(name: &str, folder: Folder<'_>) -> io::Result<Vec<String>> {
-    if !within(name) {
+    if !is_contained_path(name) {
         return Err(io::Error::other("this is no path within the working folder"));
     }
     let found = fs::symlink_metadata(folder.made.join(name));

@@ -2,7 +2,7 @@
 //! anybody may, and decides nothing by the answer.
 
 use matrixai_proto::v1::{self, accounts_client::AccountsClient, market_client::MarketClient};
-use matrixai_telemetry::Sheet;
+use matrixai_telemetry::MetricsPage;
 use std::time::{Duration, Instant};
 use tonic::{Status, transport::Channel};
 
@@ -62,7 +62,7 @@ impl Earnings {
         Ok(())
     }
 
-    pub(super) fn write(&self, sheet: &mut Sheet) {
+    pub(super) fn write(&self, sheet: &mut MetricsPage) {
         let rent = self.machine.agreement.as_ref();
         let of_rent = |amount: fn(&v1::Agreement) -> &str| rent.map_or(0.0, |rent| mai(amount(rent)));
         let power = self.machine.machine.as_ref().map_or(f64::NAN, |machine| machine.power_micro_ut as f64 / 1e6);
@@ -82,7 +82,7 @@ impl Earnings {
             ("matrixai_worker_owner_locked_mai", "Earned by those machines and not paid yet", mai(&self.owner.locked)),
             ("matrixai_worker_owner_balance_mai", "Free money of its owner", mai(&self.owner.balance)),
         ] {
-            sheet.one(name, help, value);
+            sheet.add(name, help, value);
         }
     }
 }

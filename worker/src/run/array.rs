@@ -46,7 +46,7 @@ use inputs::Inputs;
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{
     Hash,
-    array::{Blocks, TaskResult, Work, block_hash, report_root},
+    array::{TaskChunks, TaskResult, Work, chunk_hash, report_root},
     sha256,
 };
 use outputs::RECORDS_WAITING_MAX;
@@ -67,7 +67,7 @@ const BLOCKS_AT_ONCE: u32 = 1_024;
 const HERE_MAX: u64 = 256;
 
 pub(super) async fn run(job: &Job, array: &Array) -> Result<(), Failure> {
-    let blocks = array.spec.blocks();
+    let blocks = array.spec.chunks();
     if array.since_ms < job.birth.ms && (array.spec.gang || job.birth.after_crash) {
         // The others of a gang run without its part; and whatever ends workers must not do so for ever.
         return Err(Failure::Crashed);
@@ -123,7 +123,7 @@ async fn tell(job: &Job, reports: Vec<Report>, ran_us: u64, done_e6: u32) -> Res
 }
 
 /// Tasks without a program: what is measured is everything around them.
-async fn do_nothing(job: &Job, array: &Array, blocks: Blocks) -> Result<(), Failure> {
+async fn do_nothing(job: &Job, array: &Array, blocks: TaskChunks) -> Result<(), Failure> {
     let left = array.left();
     let tasks: u64 = left.iter().map(|run| blocks.tasks_of(run.start, run.end - run.start)).sum();
     let hash = move |go_on: &mut dyn FnMut() -> bool| {
@@ -178,7 +178,7 @@ impl Began {
 }
 
 /// The hashes of blocks whose tasks did nothing; none if somebody does not go on.
-fn nothing_of(blocks: Blocks, all: Range<u32>, go_on: &mut dyn FnMut() -> bool) -> Option<Vec<Hash>> {
+fn nothing_of(blocks: TaskChunks, all: Range<u32>, go_on: &mut dyn FnMut() -> bool) -> Option<Vec<Hash>> {
     let nothing = TaskResult { end: 0, code: 0, stdout: sha256(&[]) };
     let (first, mut results) = (all.start, Vec::new());
     let hashes = all.map(|block| {
@@ -186,7 +186,7 @@ fn nothing_of(blocks: Blocks, all: Range<u32>, go_on: &mut dyn FnMut() -> bool) 
             return None;
         }
         results.resize(usize::try_from(blocks.tasks_of(block, 1)).unwrap_or(0), nothing);
-        Some(block_hash(blocks.start(block), &results))
+        Some(chunk_hash(blocks.start(block), &results))
     });
     hashes.collect()
 }

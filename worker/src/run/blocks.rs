@@ -67,7 +67,7 @@ async fn own_unit(job: &Job, number: u64, size: u32, workload: Workload) -> Resu
 
 async fn ticket(job: &Job, block: u64, alpha: &Hash, (weight, total): (u64, u64)) {
     let (key, proof) = (job.env.machine_key, job.env.sealer.ticket(alpha));
-    let runners = vrf::proof_to_output(&proof).map(|output| lottery::runners(&key, &output, weight, total));
+    let runners = vrf::proof_to_output(&proof).map(|output| lottery::contenders(&key, &output, weight, total));
     if runners.iter().flatten().all(Option::is_none) {
         return;
     }

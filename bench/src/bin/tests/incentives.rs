@@ -1,4 +1,4 @@
-//! Every way to cheat at blocks, for a few of them. (`bench --bin incentives` plays many.)
+//! Simulates every block cheating strategy for a few blocks. `bench --bin incentives` simulates many.
 
 use matrixai_bench::incentives::{Strategy, cost, weighing::Weighing};
 
@@ -14,7 +14,7 @@ fn no_strategy_gains_more_than_checking_costs_and_those_that_should_lose_do() {
 }
 
 #[test]
-fn no_way_to_come_by_weight_gains_and_each_is_near_its_formula() {
+fn no_weight_strategy_is_profitable_and_each_matches_its_formula() {
     for weighing in Weighing::ALL {
         let (formula, profit) = (weighing.formula(), weighing.play(2));
         assert!(profit <= 0.0 && profit <= formula + 0.01, "{weighing:?}: {profit}");

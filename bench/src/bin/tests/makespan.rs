@@ -1,22 +1,22 @@
-//! Arrays on simulated machines that change and die.
+//! Tests array jobs on simulated machines that change speed or fail.
 
 use matrixai_bench::{
     makespan::{Pace, Trial, uniform},
     sim::rng::Rng,
 };
 
-/// The last blocks of slow machines are asked for again and again, by machines that are no faster: they must not go round.
+/// Machines that are no faster keep trying to steal the last chunks of slow machines. Those chunks must eventually run instead of circulating forever.
 #[test]
-fn blocks_that_are_given_back_are_run_by_somebody() {
+fn stolen_chunks_are_eventually_run() {
     for seed in 1..40 {
         let mut rng = Rng::new(seed);
         let paces = (0..6).map(|_| Pace(vec![(0, 1.0), (20_000_000, uniform(&mut rng).powi(4))])).collect();
         let trial = Trial { paces, tasks: vec![1_000_000.0; 150], cores: 1, ..Trial::default() };
-        trial.run(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+        trial.run(seed).unwrap_or_else(|reason| panic!("seed {seed}: {reason}"));
     }
 }
 
-/// All machines but one die, one after the other, and one of those that stay is slow: every task counts once.
+/// Seven machines fail one after another, and one of the two survivors is slow. Every task must still be counted exactly once.
 #[test]
 fn every_task_is_done_whatever_becomes_of_the_machines() {
     let dies = |at: u64| Pace(vec![(0, 1.0), (at * 5_000_000, 0.0)]);
@@ -27,9 +27,9 @@ fn every_task_is_done_whatever_becomes_of_the_machines() {
     assert!((took as f64) < 1.3 * trial.bound_us(), "{took} of {}", trial.bound_us());
 }
 
-/// One long task in each of the first leases: the other cores go on without them.
+/// Each of the first leases contains one long task, and the other cores must continue without waiting for it.
 #[test]
-fn a_long_task_keeps_one_core() {
+fn a_long_task_blocks_only_one_core() {
     let mut tasks = vec![200_000.0; 400];
     (tasks[3], tasks[12]) = (10_000_000.0, 10_000_000.0);
     let trial = Trial { paces: vec![Pace(vec![(0, 1.0)])], tasks, cores: 8, ..Trial::default() };
@@ -37,7 +37,7 @@ fn a_long_task_keeps_one_core() {
     assert!((took as f64) < 1.5 * trial.bound_us(), "{took} of {}", trial.bound_us());
 }
 
-/// One machine in ten lacks the program, and all others are busy when the array comes: it does not run through the tasks meanwhile.
+/// One machine in ten lacks the program, and all others are busy when the job arrives. The faulty machine must not use up the tasks in the meantime.
 #[test]
 fn a_machine_that_lacks_the_program_costs_no_task_and_little_time() {
     let paces = vec![Pace(vec![(0, 1.0)]); 10];

@@ -28,8 +28,8 @@ impl Process {
     pub(super) fn archive(&mut self, out: &mut Vec<Output>) {
         let Some(batch) = self.archiving.pop_front() else { return };
         // A full disk drops what was begun; it is wanted again.
-        if let Err(why) = self.keep(batch, out) {
-            out.push(Output::NotArchived(why));
+        if let Err(reason) = self.keep(batch, out) {
+            out.push(Output::NotArchived(reason));
         }
         // As in the product, a failure loses nothing, and the next call tries again.
         let _ = self.shelf().pack();

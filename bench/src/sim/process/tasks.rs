@@ -135,8 +135,8 @@ impl Process {
                 out.push(Output::Restored(index));
                 Some(Input::Applied(batch))
             }
-            Err(why) => {
-                out.push(Output::Stop(format!("restore the snapshot of entry {index}: {why}")));
+            Err(reason) => {
+                out.push(Output::Stop(format!("restore the snapshot of entry {index}: {reason}")));
                 None
             }
         }

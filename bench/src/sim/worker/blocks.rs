@@ -37,7 +37,7 @@ impl Scrivener {
             }
             BlockWork::Ticket { block, alpha, weight, total_weight } => {
                 let proof = vrf::prove(&self.seed, alpha);
-                lottery::runners(&key, &vrf::proof_to_output(&proof)?, *weight, *total_weight)
+                lottery::contenders(&key, &vrf::proof_to_output(&proof)?, *weight, *total_weight)
                     .iter()
                     .flatten()
                     .next()?;

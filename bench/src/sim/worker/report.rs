@@ -123,7 +123,7 @@ impl Secrets {
                 let halves: Vec<Range<u32>> = halves.filter(|run| !run.is_empty()).collect();
                 // Where blocks have several tasks, a first one is done before the rest.
                 let part =
-                    halves.first().filter(|_| array.any_order && !array.copy && array.spec.blocks().block_tasks > 1);
+                    halves.first().filter(|_| array.any_order && !array.copy && array.spec.chunks().block_tasks > 1);
                 let part = part.map(|run| {
                     let (job, attempt, block) = (array.job.to_vec(), array.attempt, run.start);
                     let (root, records) = (sha256(&[b"part"]).to_vec(), sha256(&[b"records"]).to_vec());
@@ -203,7 +203,7 @@ fn segment_salt(key: &Hash, job: &[u8; 20], round: u32, virtual_worker: u32) -> 
 
 /// What the first task of a lease has left in its checkpoint folder.
 pub(super) fn checkpoint(array: &Array, key: &Hash) -> Report {
-    let task = array.spec.blocks().start(array.first);
+    let task = array.spec.chunks().start(array.first);
     let saved = v1::SaveCheckpoint {
         job: array.job.to_vec(),
         attempt: array.attempt,

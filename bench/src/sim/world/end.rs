@@ -51,7 +51,7 @@ impl World {
         self.compare_archives()?;
         self.checks.linear.check(&self.checks.roots)?;
         // The folder holds names only; one that stays is removed by the next run.
-        let _ = std::fs::remove_dir_all(&self.folder);
+        let _ = std::fs::remove_dir_all(&self.directory);
         Ok(Summary {
             commands: self.clients.commands,
             faults: self.faults,

@@ -237,7 +237,7 @@ impl World {
         }
         self.crash(node, true);
         let host = self.host(node);
-        let spoilt = host.disk.spoil_last(&host.folder.join("snapshots"));
+        let spoilt = host.disk.spoil_last(&host.directory.join("snapshots"));
         let down = self.plan.down();
         self.after(down, Event::Restart { node });
         spoilt
@@ -264,8 +264,8 @@ impl World {
         }
         self.crash(node, true);
         let host = self.host(node);
-        let (disk, folder) = (host.disk.clone(), host.folder.clone());
-        host.flipped = disk.flip_bit(&folder);
+        let (disk, directory) = (host.disk.clone(), host.directory.clone());
+        host.flipped = disk.flip_bit(&directory);
         let down = self.plan.down();
         self.after(down, Event::Restart { node });
         true

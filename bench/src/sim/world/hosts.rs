@@ -54,7 +54,7 @@ impl World {
         host.life += 1;
         let disk = host.disk.next_life();
         let monotonic = host.clock.now_ms(at);
-        match Process::start(&host.identity, &disk, &host.folder, boot, monotonic) {
+        match Process::start(&host.identity, &disk, &host.directory, boot, monotonic) {
             Ok(process) => {
                 let index = process.view().index();
                 host.process = Some(process);
@@ -72,16 +72,16 @@ impl World {
                 Ok(())
             }
             // It says what it lacks and ends; whoever keeps it running starts it again.
-            Err(why) if host.disk.is_short() && NO_SPACE.iter().any(|text| why.contains(text)) => {
+            Err(reason) if host.disk.is_short() && NO_SPACE.iter().any(|text| reason.contains(text)) => {
                 self.coverage.point("a start on a full disk was given up");
                 self.crash(node, false);
                 let pause = self.plan.down();
                 self.after(pause, Event::Restart { node });
                 Ok(())
             }
-            Err(why) => Err(Violation {
+            Err(reason) => Err(Violation {
                 invariant: "a node starts again on its own disk",
-                story: format!("node {node} at {} us: {why}", self.now),
+                story: format!("node {node} at {} us: {reason}", self.now),
             }),
         }
     }
@@ -250,10 +250,10 @@ impl World {
         if self.postponed(to, || Event::Frame { to, frame: frame.clone() }) {
             return Ok(());
         }
-        if let Some(why) = self.refusal(to, frame.from) {
+        if let Some(reason) = self.refusal(to, frame.from) {
             let delay = self.net.delay();
             if !self.net.is_cut(to, frame.from) {
-                self.after(delay, Event::Refused { node: frame.from, by: to, why });
+                self.after(delay, Event::Refused { node: frame.from, by: to, reason });
             }
             return Ok(());
         }
@@ -265,13 +265,13 @@ impl World {
 
     /// Why a node does not listen to another one.
     fn refusal(&mut self, node: u64, from: u64) -> Option<PeerRefusal> {
-        let (why, point) = match self.host(node).process.as_ref()?.admits(from).err()? {
+        let (reason, point) = match self.host(node).process.as_ref()?.admits(from).err()? {
             NotAdmitted::Removed => (PeerRefusal::Removed, "a removed coordinator was refused"),
             NotAdmitted::Stranger { knows } => (PeerRefusal::Stranger { knows }, "a stranger was refused"),
             NotAdmitted::Impostor => unreachable!("frames come from those whose number they name"),
         };
         self.coverage.point(point);
-        Some(why)
+        Some(reason)
     }
 
     pub(super) fn submit(&mut self, node: u64, envelopes: Vec<(Asker, Waiting)>) -> Verdict {

@@ -39,8 +39,8 @@ impl World {
         let newest = others.last().copied().filter(|_| self.rng.one_in(2));
         let to = newest.unwrap_or_else(|| *self.rng.pick(&others));
         let Some(leader) = self.leader() else { return };
-        let begun = self.host(leader).process.as_mut().is_some_and(|process| process.transfer_leader(to));
-        if begun {
+        let started = self.host(leader).process.as_mut().is_some_and(|process| process.transfer_leader(to));
+        if started {
             self.coverage.point("the leader's office is handed over");
         }
     }
@@ -62,7 +62,7 @@ impl World {
             let (genesis, voters) = (first.genesis.clone(), first.voters.clone());
             let told = self.told_by(node, state).into_iter().filter(|other| other.id != id).collect();
             let identity = Identity { id, key_seed: seed.unwrap_or_default(), genesis, voters, told };
-            let mut host = Host::new(identity, &self.folder, &mut self.rng);
+            let mut host = Host::new(identity, &self.directory, &mut self.rng);
             host.gone = seed.is_none();
             self.hosts.push(host);
             self.coverage.point("a coordinator was added");

@@ -25,9 +25,9 @@ impl World {
         self.now / 1_000
     }
 
-    fn wishes(&mut self, worker: usize, wishes: Vec<Wish>) {
-        for wish in wishes {
-            match wish {
+    fn actions(&mut self, worker: usize, actions: Vec<Wish>) {
+        for action in actions {
+            match action {
                 Wish::Later { after_us, number } => self.after(after_us, Event::WorkerLater { worker, number }),
                 Wish::Send { id, payload } => self.carry_report(worker, id, payload),
             }
@@ -81,15 +81,15 @@ impl World {
     pub(super) fn worker_tick(&mut self, worker: usize) -> Verdict {
         self.after(WORKER_TICK_US, Event::WorkerTick { worker });
         let now = self.worker_ms();
-        let wishes = self.workers[worker].tick(now);
-        self.wishes(worker, wishes);
+        let actions = self.workers[worker].tick(now);
+        self.actions(worker, actions);
         Ok(())
     }
 
     pub(super) fn worker_later(&mut self, worker: usize, number: u64) -> Verdict {
         let now = self.worker_ms();
-        let wishes = self.workers[worker].later(number, now);
-        self.wishes(worker, wishes);
+        let actions = self.workers[worker].later(number, now);
+        self.actions(worker, actions);
         Ok(())
     }
 
@@ -173,7 +173,7 @@ impl World {
             self.workers[worker].knows(found);
         }
         let worker_of = &mut self.workers[worker];
-        let wishes = match told {
+        let actions = match told {
             Told::Welcome { ledger_ms } => worker_of.connected(Some(ledger_ms), now),
             Told::Message(ToWorker::Assign { assignment, now_ms }) => {
                 worker_of.assigned(wire_assignment(*assignment, now_ms), now)
@@ -186,7 +186,7 @@ impl World {
                 return Ok(());
             }
         };
-        self.wishes(worker, wishes);
+        self.actions(worker, actions);
         Ok(())
     }
 
@@ -194,10 +194,10 @@ impl World {
     fn lose_session(&mut self, worker: usize) {
         let now = self.worker_ms();
         self.workers[worker].session = None;
-        let wishes = self.workers[worker].connected(None, now);
+        let actions = self.workers[worker].connected(None, now);
         let pause = self.rng.between(DIAL_US.0, DIAL_US.1);
         self.dial_after(pause, worker);
-        self.wishes(worker, wishes);
+        self.actions(worker, actions);
     }
 
     /// All sessions of a node end with it.

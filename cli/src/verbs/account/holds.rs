@@ -55,7 +55,7 @@ fn row(hold: &v1::Hold) -> Vec<String> {
         hex::encode(&hold.payer),
         hex::encode(&hold.to),
         wire_mai(&hold.amount),
-        calendar::moment(hold.expires_ms),
+        calendar::format_utc(hold.expires_ms),
         hold.memo.clone(),
     ]
 }

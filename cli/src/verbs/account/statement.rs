@@ -119,7 +119,7 @@ fn table(movements: &[v1::Movement]) -> String {
         let id = id.get(..10).unwrap_or(&id);
         vec![
             movement.sequence.to_string(),
-            calendar::moment(movement.now_ms),
+            calendar::format_utc(movement.now_ms),
             movement.cause.clone(),
             wire_mai(&movement.balance_change),
             wire_mai(&movement.held_change),
@@ -152,7 +152,7 @@ fn movements_csv(movements: &[v1::Movement]) -> String {
             movement.sequence.to_string(),
             movement.index.to_string(),
             movement.now_ms.to_string(),
-            calendar::moment(movement.now_ms),
+            calendar::format_utc(movement.now_ms),
             movement.cause.clone(),
             wire_mai(&movement.balance_change),
             wire_mai(&movement.held_change),

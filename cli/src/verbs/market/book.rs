@@ -49,7 +49,7 @@ pub(super) async fn history(desk: &Desk, limit: u32) -> Result<()> {
     output::show(desk.format, &Value::Array(values), || {
         let row = |trade: &v1::Trade| {
             vec![
-                calendar::moment(trade.matched_ms),
+                calendar::format_utc(trade.matched_ms),
                 wire_mai(&trade.price_per_hour),
                 short(&trade.machine),
                 if trade.job.is_empty() { "machines".to_owned() } else { "a job".to_owned() },

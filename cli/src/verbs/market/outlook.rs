@@ -50,7 +50,7 @@ pub(super) async fn explain(desk: &Desk, offer: &str) -> Result<()> {
         let rows = found
             .taken
             .iter()
-            .map(|one| vec![short(&one.order), wire_mai(&one.price_per_hour), calendar::moment(one.matched_ms)]);
+            .map(|one| vec![short(&one.order), wire_mai(&one.price_per_hour), calendar::format_utc(one.matched_ms)]);
         let head = ["order that went to a like machine for less", "at MAI/h", "on (UTC)"];
         let taken = output::table(&head, &rows.collect::<Vec<_>>());
         let price = match &winning {

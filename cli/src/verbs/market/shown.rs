@@ -60,7 +60,7 @@ pub(crate) fn offers_table(offers: &[v1::Offer]) -> String {
             short(&offer.machine),
             wire_mai(&offer.price_per_hour),
             rent_text(offer),
-            calendar::moment(offer.expires_ms),
+            calendar::format_utc(offer.expires_ms),
             terms_text(offer),
             disk_text(offer),
             offer.status.clone(),

@@ -3,7 +3,7 @@
 use super::requests::{id, unknown};
 use crate::edge::wire_outcome;
 use matrixai_proto::v1;
-use matrixai_protocol::array::Blocks;
+use matrixai_protocol::array::TaskChunks;
 use matrixai_state::{
     State,
     arrays::{ArrayLease, ArrayRow, Group, PartRow, Place, ReportRow, Standing, TrialRow},
@@ -43,7 +43,7 @@ pub(crate) fn array(state: &State, row: &ArrayRow, whole: bool) -> v1::Job {
 }
 
 fn figures(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {
-    let blocks = row.spec.blocks();
+    let blocks = row.spec.chunks();
     let mut has: BTreeMap<MachineId, u64> = BTreeMap::new();
     if whole {
         for (attempt, lease) in state.array_leases(row.id) {
@@ -161,7 +161,7 @@ fn outlook(state: &State, row: &ArrayRow) -> v1::ExplainArrayReply {
 }
 
 fn leases(state: &State, row: &ArrayRow) -> Vec<v1::TaskLease> {
-    let blocks = row.spec.blocks();
+    let blocks = row.spec.chunks();
     let lease = |(attempt, lease): (u32, &ArrayLease)| v1::TaskLease {
         machine: lease.machine.0.to_vec(),
         first: blocks.start(lease.first),
@@ -190,7 +190,7 @@ fn place(of: Place) -> v1::Place {
 
 /// What was reported of an array's tasks from one on, and where the next call goes on.
 pub(crate) fn reports(state: &State, id: JobId, from: u64, limit: usize) -> Option<v1::ListReportsReply> {
-    let blocks = state.array(id)?.spec.blocks();
+    let blocks = state.array(id)?.spec.chunks();
     let block = u32::try_from(from / u64::from(blocks.block_tasks)).unwrap_or(u32::MAX);
     let whole = state.array_reports(id, block).map(|(first, row)| report(blocks, first, row));
     let whole = whole.filter(|report| report.first.saturating_add(report.tasks) > from).take(limit);
@@ -218,7 +218,7 @@ pub(crate) fn part(job: JobId, attempt: u32, block: u32, row: &PartRow) -> v1::B
 }
 
 /// The same as a report of the whole block that lacks some tasks.
-fn in_part(blocks: Blocks, block: u32, row: &PartRow) -> v1::ArrayReport {
+fn in_part(blocks: TaskChunks, block: u32, row: &PartRow) -> v1::ArrayReport {
     v1::ArrayReport {
         first: blocks.start(block),
         tasks: blocks.tasks_of(block, 1),
@@ -231,7 +231,7 @@ fn in_part(blocks: Blocks, block: u32, row: &PartRow) -> v1::ArrayReport {
     }
 }
 
-fn report(blocks: Blocks, first: u32, row: &ReportRow) -> v1::ArrayReport {
+fn report(blocks: TaskChunks, first: u32, row: &ReportRow) -> v1::ArrayReport {
     v1::ArrayReport {
         first: blocks.start(first),
         tasks: blocks.tasks_of(first, row.count),

@@ -1,7 +1,7 @@
 //! Blocks, and what machines weigh.
 
 use matrixai_proto::v1;
-use matrixai_protocol::lottery::Runner;
+use matrixai_protocol::lottery::Contender;
 use matrixai_state::{
     State,
     blocks::{BlockRow, BlockVote, WeightRow},
@@ -10,7 +10,7 @@ use matrixai_state::{
 use std::cmp::Reverse;
 
 pub(crate) fn block(state: &State, row: &BlockRow) -> v1::Block {
-    let seat = |seat: &Runner| v1::BlockSeat {
+    let seat = |seat: &Contender| v1::BlockSeat {
         machine: MachineId::of_key(state.cluster_id(), &seat.key).0.to_vec(),
         weight: seat.weight,
         verdict: match row.statement_of(&seat.key) {

@@ -110,9 +110,9 @@ fn begun(state: &mut State, machine: MachineId, job: JobId, attempt: u32) {
     let (Some(row), Some(lease)) = (state.arrays.rows.get(&job), state.arrays.leases.get(&(job, attempt))) else {
         return;
     };
-    let tasks = row.spec.blocks().tasks_of(lease.first, lease.end.saturating_sub(lease.first));
+    let tasks = row.spec.chunks().tasks_of(lease.first, lease.end.saturating_sub(lease.first));
     let spare = state.arrays.capacities.get(&machine).and_then(|row| row.spare.as_ref());
-    let left = spare.map(|spare| row.spec.leaves(&spare.room, spare.memory_bytes, tasks));
+    let left = spare.map(|spare| row.spec.remaining_capacity(&spare.room, spare.memory_bytes, tasks));
     let left = left.map(|(room, memory_bytes)| Spare { room, memory_bytes });
     parallel_leases::set(state, machine, left);
     if let Some(row) = state.arrays.capacities.get_mut(&machine) {

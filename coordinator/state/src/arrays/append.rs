@@ -8,7 +8,7 @@ use crate::{
     outcome::{Detail, Outcome, Refusal},
     state::State,
 };
-use matrixai_protocol::array::{BLOCKS_MAX, PARTS_MAX};
+use matrixai_protocol::array::{CHUNKS_MAX, PARTS_MAX};
 
 /// Appends tasks, whose indices go on from the last. Refused for a job that takes none, for too many, and for lines where the others have none or the
 /// other way round, in this order.
@@ -29,7 +29,7 @@ pub(crate) fn append(state: &mut State, ctx: &mut Context, owner: AccountId, cmd
     let first = row.spec.tasks;
     let tasks = first.saturating_add(cmd.tasks.into());
     // With more, a block would have several tasks, and the last one could not grow.
-    if tasks > BLOCKS_MAX {
+    if tasks > CHUNKS_MAX {
         return bad("an open job has at most 65,536 tasks");
     }
     if cmd.tasks == 0 && !cmd.last {

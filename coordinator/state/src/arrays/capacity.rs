@@ -11,7 +11,7 @@ use crate::{
     rows::arrays::{CapacityRow, Spare},
     state::State,
 };
-use matrixai_protocol::array::{CORES_MAX, GPUS_MAX, Room, check_resources, is_host};
+use matrixai_protocol::array::{CORES_MAX, GPUS_MAX, Capacity, check_resources, is_host};
 
 /// Longest name of a GPU's model, bytes.
 const MODEL_BYTES_MAX: usize = 128;
@@ -106,7 +106,7 @@ pub(crate) fn declare_room(state: &mut State, ctx: &mut Context, machine: Machin
     let Some(row) = state.arrays.capacities.get_mut(&machine).filter(|_| works) else { return Outcome::DONE };
     // No more than it has.
     let (cores, gpus) = (cmd.room.cores.min(row.room.cores), cmd.room.gpus.min(row.room.gpus));
-    let room = Room { cores, gpus, resources: cmd.room.resources.clone() };
+    let room = Capacity { cores, gpus, resources: cmd.room.resources.clone() };
     row.beside = u16::try_from(row.ahead.len()).unwrap_or(u16::MAX);
     parallel_leases::set(state, machine, Some(Spare { room, memory_bytes: cmd.memory_bytes }));
     ctx.look_for_work(machine);

@@ -19,8 +19,8 @@ use crate::{
     state::State,
 };
 use matrixai_protocol::{
-    array::{ArrayError, BLOCKS_MAX, Program, within},
-    checkpoint::{APART_MS, SET_BYTES_MAX},
+    array::{ArrayError, CHUNKS_MAX, Program, is_contained_path},
+    checkpoint::{INTERVAL_MS_MIN, SET_BYTES_MAX},
 };
 use std::ops::Range;
 
@@ -40,7 +40,7 @@ pub(crate) fn save(state: &mut State, ctx: &Context, machine: MachineId, cmd: &S
     let Some(lease) = state.arrays.leases.get(&(job, cmd.attempt)).filter(holds) else {
         return Refusal::StaleAttempt.into();
     };
-    let blocks = row.spec.blocks();
+    let blocks = row.spec.chunks();
     let has = (blocks.start(lease.first)..blocks.start(lease.end)).contains(&task);
     if !has || !state.arrays.checkpoint_folders.contains(&job) || cmd.bytes > SET_BYTES_MAX {
         return Refusal::BadCheckpoint.into();
@@ -74,7 +74,7 @@ pub(crate) fn save(state: &mut State, ctx: &Context, machine: MachineId, cmd: &S
 fn make_room(kept: &mut Vec<CheckpointRow>, common_ms: Option<u64>) {
     let needed = |set: &CheckpointRow| common_ms.is_some_and(|at_ms| set.was_there(at_ms));
     let soon = match kept.as_slice() {
-        [.., before, newest] => newest.saved_ms.saturating_sub(before.saved_ms) < APART_MS,
+        [.., before, newest] => newest.saved_ms.saturating_sub(before.saved_ms) < INTERVAL_MS_MIN,
         _ => false,
     };
     let mut places: Vec<usize> = (0..kept.len()).collect();
@@ -151,10 +151,10 @@ pub(super) fn check(
     if folder.is_empty() {
         return if of.is_some() { bad(&"only a job with a checkpoint folder goes on from others") } else { Ok(()) };
     }
-    if !within(folder) {
+    if !is_contained_path(folder) {
         return bad(&ArrayError::Path { path: folder.to_owned() });
     }
-    if !program.work.runs_program() || tasks > BLOCKS_MAX {
+    if !program.work.runs_program() || tasks > CHUNKS_MAX {
         return bad(&"checkpoints are kept of programs, in jobs of at most 65,536 tasks");
     }
     let Some((of, places)) = of else { return Ok(()) };
@@ -189,7 +189,7 @@ pub(super) fn done(state: &mut State, job: JobId, blocks: Range<u32>) {
         return;
     }
     if let Some(row) = state.arrays.rows.get(&job).filter(|row| !row.spec.gang) {
-        let all = row.spec.blocks();
+        let all = row.spec.chunks();
         forget(state, job, all.start(blocks.start)..all.start(blocks.end));
     }
 }

@@ -74,7 +74,7 @@ pub(super) fn gather(state: &State, row: &ArrayRow, machine: MachineId) -> Optio
     if let Some(liking) = Liking::of(state, row.id) {
         liking.sort(state, &mut others);
     }
-    let (mut left, mut lent, mut machines) = (row.spec.blocks().count(), Lent::default(), Vec::new());
+    let (mut left, mut lent, mut machines) = (row.spec.chunks().count(), Lent::default(), Vec::new());
     for machine in iter::once(machine).chain(others) {
         if left > 0 && lent.admits(state, row.owner, machine, true) {
             let tasks = at_once(state, row.id, machine).min(left);
@@ -102,7 +102,7 @@ pub(super) fn begins_ms(state: &State, row: &ArrayRow) -> Option<u64> {
     });
     let mut free: Vec<(u64, u32)> = free.collect();
     free.sort_unstable();
-    let mut left = row.spec.blocks().count();
+    let mut left = row.spec.chunks().count();
     free.into_iter().find_map(|(free_ms, tasks)| {
         left = left.saturating_sub(tasks);
         (left == 0).then_some(free_ms)
@@ -148,7 +148,7 @@ pub(super) fn begin_anew(state: &mut State, ctx: &mut Context, job: JobId) {
     }
     let Some(row) = state.arrays.rows.get_mut(&job) else { return };
     (row.done, row.failed, row.judged_ms) = (0, 0, 0);
-    let blocks = row.spec.blocks().count();
+    let blocks = row.spec.chunks().count();
     ctx.event("job.anew", job, format!("Gang {job} begins anew: it lacks a task."));
     lease::put_waiting(state, job, 0, blocks);
     for (attempt, machine) in leased {
@@ -170,7 +170,7 @@ pub(super) fn part_ended(state: &mut State, ctx: &mut Context, job: JobId, attem
 
 /// Under which name or address each of a gang's tasks is reached, by their indices; empty where its machine says none.
 pub(super) fn hosts(state: &State, row: &ArrayRow) -> Vec<String> {
-    let mut hosts = vec![String::new(); row.spec.blocks().count() as usize];
+    let mut hosts = vec![String::new(); row.spec.chunks().count() as usize];
     let leased = state.array_leases(row.id).map(|(_, lease)| (lease.first..lease.end, lease.machine));
     let reported = state.array_reports(row.id, 0);
     let reported = reported.map(|(first, report)| (first..first.saturating_add(report.count), report.machine));

@@ -148,7 +148,7 @@ pub(super) fn grant(
     }
     (member.counted, member.leases) = (true, member.leases.saturating_add(1));
     let Range { start: first, end } = blocks;
-    let tasks = row.spec.blocks().tasks_of(first, end.saturating_sub(first));
+    let tasks = row.spec.chunks().tasks_of(first, end.saturating_sub(first));
     let deadline_ms =
         begins_ms.map_or(0, |begins_ms| deadline_ms(row, tasks, start.at_once, begins_ms.saturating_add(delays_ms)));
     let attempt = row.attempts;

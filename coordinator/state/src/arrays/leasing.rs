@@ -55,7 +55,7 @@ pub(crate) fn granted(state: &mut State, ctx: &Context, job: JobId, attempt: u32
         return Some(lease.deadline_ms);
     }
     // Nobody knew how long those before it would take.
-    let tasks = row.spec.blocks().tasks_of(lease.first, lease.end.saturating_sub(lease.first));
+    let tasks = row.spec.chunks().tasks_of(lease.first, lease.end.saturating_sub(lease.first));
     let begins_ms = ctx.now_ms.saturating_add(lease::delays_ms(state, job, lease.machine));
     let deadline_ms = lease::deadline_ms(row, tasks, at_once(state, job, lease.machine), begins_ms);
     state.arrays.leases.get_mut(&(job, attempt))?.deadline_ms = deadline_ms;
@@ -77,7 +77,7 @@ pub(super) fn take(
     let member = state.arrays.members.get(&(job, machine)).copied().unwrap_or_default();
     let others_wait = sharing::others_wait(state, machine, state.arrays.rows.get(&job)?.owner);
     let row = state.arrays.rows.get_mut(&job)?;
-    let most = most.div_ceil(row.spec.blocks().block_tasks.max(1));
+    let most = most.div_ceil(row.spec.chunks().block_tasks.max(1));
     let count = share(row, &member, start.at_once, others_wait).min(waiting).min(most);
     row.waiting = row.waiting.saturating_sub(count);
     let end = first.saturating_add(count);
@@ -91,7 +91,7 @@ pub(super) fn take(
 
 /// How many blocks a machine gets that runs so many tasks at once. `others_wait`: for it, in their turn.
 fn share(row: &ArrayRow, member: &ArrayMember, at_once: u32, others_wait: bool) -> u32 {
-    let block_tasks = row.spec.blocks().block_tasks;
+    let block_tasks = row.spec.chunks().block_tasks;
     let least = at_once.div_ceil(block_tasks).max(1);
     if member.speed == 0 {
         return least;

@@ -16,7 +16,7 @@ use crate::{
     outcome::{Detail, Outcome, Refusal},
     state::State,
 };
-use matrixai_protocol::calendar::moment;
+use matrixai_protocol::calendar::format_utc;
 use std::{iter, ops::RangeInclusive};
 
 /// Largest weight.
@@ -137,7 +137,7 @@ pub(super) fn limited(state: &State, user: AccountId) -> Option<String> {
     let loans: Vec<&LoanRow> =
         lenders(state, user).filter_map(|owner| state.arrays.loans.get(&(owner, user))).collect();
     if let Some(row) = loans.iter().find(|row| !row.has_hours(now_ms)) {
-        let (most, from) = (row.hours_max, moment(row.hours_ms(now_ms)));
+        let (most, from) = (row.hours_max, format_utc(row.hours_ms(now_ms)));
         return Some(format!(
             "It has used the {most} core hours that it is lent (`machine loans`), of which half count after a day: it goes on at {from} UTC or later."
         ));

@@ -56,7 +56,7 @@ pub(super) fn crashed(state: &mut State, ctx: &mut Context, job: JobId, attempt:
     if let Some(first) = first.filter(|_| most > 0) {
         let crashes = state.arrays.crashes.get(&(job, first)).map_or(1, |crashes| crashes.saturating_add(1));
         if crashes >= most {
-            let task = state.arrays.rows.get(&job).map_or(0, |row| row.spec.blocks().start(first));
+            let task = state.arrays.rows.get(&job).map_or(0, |row| row.spec.chunks().start(first));
             let why = format!("Machines were lost {crashes} times while they ran its tasks from {task} on.");
             lease::forget(state, job, attempt);
             return close::close(state, ctx, job, CloseReason::MachinesFailed, &why);

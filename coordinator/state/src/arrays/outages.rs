@@ -27,7 +27,7 @@ use crate::{
     },
     state::State,
 };
-use matrixai_protocol::array::AWAY_S_DEFAULT;
+use matrixai_protocol::array::OFFLINE_S_DEFAULT;
 
 /// Suspended leases of one job that an idle machine examines.
 const SEEN_MAX: usize = 256;
@@ -35,7 +35,7 @@ const SEEN_MAX: usize = 256;
 impl State {
     /// How long an unreachable machine keeps the tasks of a job, seconds.
     pub fn away_s(&self, job: JobId) -> u32 {
-        self.arrays.away.get(&job).copied().unwrap_or(AWAY_S_DEFAULT)
+        self.arrays.away.get(&job).copied().unwrap_or(OFFLINE_S_DEFAULT)
     }
 
     /// The same in milliseconds.
@@ -56,7 +56,7 @@ impl State {
 
 /// Stores the wait of a new job. Only waits other than the default take a row.
 pub(super) fn configure(state: &mut State, job: JobId, away_s: u32) {
-    if away_s != AWAY_S_DEFAULT {
+    if away_s != OFFLINE_S_DEFAULT {
         state.arrays.away.insert(job, away_s);
     }
 }
@@ -150,7 +150,7 @@ pub(super) fn copy(state: &mut State, ctx: &mut Context, job: JobId, machine: Ma
         let (first, count) = remaining::of(state, job, attempt, lease.first, lease.end).into_iter().next()?;
         Some((attempt, first, count))
     })?;
-    let count = count.min(at_once.div_ceil(row.spec.blocks().block_tasks.max(1)));
+    let count = count.min(at_once.div_ceil(row.spec.chunks().block_tasks.max(1)));
     let blocks = first..first.saturating_add(count);
     let copy = lease::grant(state, ctx, job, machine, blocks, Some(attempt), Start::now(at_once))?;
     state.arrays.leases.get_mut(&(job, attempt))?.twin = Some(Twin::Copy(copy));

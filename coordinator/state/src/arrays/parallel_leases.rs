@@ -30,7 +30,7 @@ pub(crate) fn drop_ahead(state: &mut State, machine: MachineId, job: JobId, atte
 pub(super) fn room_for(state: &State, job: JobId, machine: MachineId) -> u32 {
     let spare = state.arrays.capacities.get(&machine).and_then(|row| row.spare.as_ref());
     let array = state.arrays.rows.get(&job);
-    spare.zip(array).map_or(0, |(spare, array)| array.spec.at_once(&spare.room, spare.memory_bytes))
+    spare.zip(array).map_or(0, |(spare, array)| array.spec.concurrency(&spare.room, spare.memory_bytes))
 }
 
 /// Notes what a machine's tasks leave of it. Whoever has it finds it when an array is submitted, as long as that is something.

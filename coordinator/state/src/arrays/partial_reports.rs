@@ -55,7 +55,7 @@ pub(super) fn told(state: &State, job: JobId, first: u32, end: u32) -> Vec<(u32,
 pub(super) fn check(state: &State, row: &ArrayRow) -> Result<u64, String> {
     let mut tasks = 0u64;
     for (block, part) in state.array_parts(row.id, 0) {
-        let whole = u64::from(part.tasks) >= row.spec.blocks().tasks_of(block, 1);
+        let whole = u64::from(part.tasks) >= row.spec.chunks().tasks_of(block, 1);
         let known = whole || remaining::is_reported(state, row.id, block);
         ensure(!known, || format!("block {block} of array {} is whole, and there is a part of it", row.id))?;
         tasks = tasks.saturating_add(part.tasks.into());

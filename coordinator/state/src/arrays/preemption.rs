@@ -20,7 +20,7 @@ pub(super) const SOON_MS: u64 = 1_000;
 /// Has tasks stopped for what waits of an urgent array, unless enough of them are to stop already.
 pub(super) fn make_room(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(row) = state.arrays.rows.get(&job).filter(|row| row.urgent && row.may_run()) else { return };
-    let (owner, priority, blocks) = (row.owner, row.spec.priority, row.spec.blocks());
+    let (owner, priority, blocks) = (row.owner, row.spec.priority, row.spec.chunks());
     let gang = row.spec.gang;
     // What a machine has behind others waits, too.
     let behind = state

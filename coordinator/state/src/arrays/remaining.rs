@@ -20,7 +20,7 @@ impl State {
         let Some((row, lease)) = self.arrays.rows.get(&job).zip(self.arrays.leases.get(&(job, attempt))) else {
             return 0;
         };
-        let blocks = row.spec.blocks();
+        let blocks = row.spec.chunks();
         let left = self.array_left(job, attempt).into_iter().map(|(first, count)| blocks.tasks_of(first, count));
         left.fold(0, u64::saturating_add).saturating_sub(tasks(self, job, lease.first, lease.end))
     }
@@ -156,7 +156,7 @@ pub(super) fn take_back_all(state: &mut State, job: JobId, blocks: Range<u32>) {
 pub(super) fn take_back(state: &mut State, job: JobId, first: u32) -> u32 {
     let Some(report) = state.arrays.reports.remove(&(job, first)) else { return 0 };
     if let Some(row) = state.arrays.rows.get_mut(&job) {
-        row.done = row.done.saturating_sub(row.spec.blocks().tasks_of(first, report.count));
+        row.done = row.done.saturating_sub(row.spec.chunks().tasks_of(first, report.count));
         row.failed = row.failed.saturating_sub(report.failed);
     }
     report.count

@@ -56,7 +56,7 @@ pub(crate) fn blocks_done(state: &mut State, ctx: &mut Context, machine: Machine
     if cmd.first < lease.first || !is_new && remaining::has_reported(state, job, machine, cmd.first..end) {
         return Refusal::AlreadyDone.into();
     }
-    let tasks = row.spec.blocks().tasks_of(cmd.first, cmd.count);
+    let tasks = row.spec.chunks().tasks_of(cmd.first, cmd.count);
     let copies = lease.original().is_some();
     // A report cannot be taken apart: one that holds some of these blocks and others stays, and of several blocks each can be reported by itself.
     let apart = is_new || remaining::is_apart(state, job, cmd.first..end);
@@ -207,7 +207,7 @@ pub(crate) fn block_part(state: &mut State, ctx: &mut Context, machine: MachineI
     if remaining::is_reported(state, job, block) || known.is_some_and(|known| known.tasks >= cmd.tasks) {
         return Refusal::AlreadyDone.into();
     }
-    let all = row.spec.blocks().tasks_of(block, 1);
+    let all = row.spec.chunks().tasks_of(block, 1);
     let left = remaining::of(state, job, attempt, block, block.saturating_add(1));
     let has = (lease.first..lease.end).contains(&block) && lease.original().is_none() && !left.is_empty();
     if !has || cmd.tasks == 0 || u64::from(cmd.tasks) >= all || cmd.failed > cmd.tasks {

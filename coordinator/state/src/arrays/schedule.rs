@@ -17,7 +17,7 @@ use crate::{
 };
 use matrixai_protocol::{
     array::{ArrayError, Program},
-    calendar::moment,
+    calendar::format_utc,
     cron::{Cron, CronError},
 };
 
@@ -97,7 +97,7 @@ fn submit_next(state: &mut State, ctx: &mut Context, row: ArrayRow, schedule: &S
 
 /// When an array is submitted next, for people.
 pub(super) fn outlook(schedule: &ScheduleRow) -> String {
-    let next = format!("It is submitted next at {} UTC.", moment(schedule.next_ms));
+    let next = format!("It is submitted next at {} UTC.", format_utc(schedule.next_ms));
     match schedule.refused.as_str() {
         "" => next,
         why => format!("{next} The last time it could not be: {why}."),

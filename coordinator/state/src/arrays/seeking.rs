@@ -129,7 +129,7 @@ pub(super) fn allows(state: &State, needs: &Needs<'_>, machine: &MachineRow) -> 
     let network = if needs.spec.gang { on_its_system } else { true };
     features.containers.has(own)
         && network
-        && (features.gpus > 0 || needs.spec.forms().any(|form| form.gpus_e2 == 0))
+        && (features.gpus > 0 || needs.spec.variants().any(|form| form.gpus_e2 == 0))
         && (!custody.internet || features.internet.has(own))
         && (custody.arch.is_empty() || custody.arch == features.arch)
 }
@@ -147,7 +147,7 @@ pub(super) fn has_failed(state: &State, job: JobId, machine: MachineId) -> bool 
 
 /// Tasks that a machine runs at once of what it has; 0 if not even one.
 pub(super) fn at_once_on(spec: &ArraySpec, machine: &MachineRow, has: &CapacityRow) -> u32 {
-    spec.at_once(&has.room, machine.inventory.ram_bytes)
+    spec.concurrency(&has.room, machine.inventory.ram_bytes)
 }
 
 /// Tasks of an array that a machine runs at once.

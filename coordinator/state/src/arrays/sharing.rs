@@ -33,7 +33,7 @@ pub(super) fn make_way(state: &mut State, ctx: &mut Context, job: JobId) {
     if !matters_more && !shares {
         return;
     }
-    let mut wanted = u64::from(row.spec.blocks().block_tasks).saturating_mul(row.waiting.into());
+    let mut wanted = u64::from(row.spec.chunks().block_tasks).saturating_mul(row.waiting.into());
     let mut asked = Vec::new();
     for machine in lending::crew(state, owner).take(SEEN_MAX) {
         if wanted == 0 {

@@ -22,7 +22,7 @@ use crate::{
     rows::arrays::expected_ms,
     state::State,
 };
-use matrixai_protocol::array::Blocks;
+use matrixai_protocol::array::TaskChunks;
 use std::ops::Range;
 
 /// Arrays, and leases of each, that an idle machine looks at.
@@ -67,7 +67,7 @@ enum Relief {
 
 /// A machine without work, and how quickly it would run an array's blocks.
 struct Helper {
-    blocks: Blocks,
+    blocks: TaskChunks,
     at_once: u32,
     speed: u64,
 }
@@ -84,7 +84,7 @@ impl Helper {
 fn relieve(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId) -> Relief {
     // What a gang has left of it is of no use to others.
     let Some(row) = state.arrays.rows.get(&job).filter(|row| !row.spec.gang) else { return Relief::None };
-    let (copies, blocks) = (row.copies, row.spec.blocks());
+    let (copies, blocks) = (row.copies, row.spec.chunks());
     let (at_once, speed) = (at_once(state, job, machine), speed(state, job, machine));
     let helper = Helper { blocks, at_once, speed };
     let least_ms = ASKING_MS.saturating_add(helper.takes_ms(&(0..0)));
@@ -264,7 +264,7 @@ pub(crate) fn blocks_returned(
         }
         return Outcome::DONE;
     }
-    let mut tasks = row.spec.blocks().tasks_of(end, lease.end.saturating_sub(end));
+    let mut tasks = row.spec.chunks().tasks_of(end, lease.end.saturating_sub(end));
     // Returned blocks that a copy has must not be leased a third time.
     let copy = lease.copy().and_then(|copy| Some((copy, *state.arrays.leases.get(&(job, copy))?)));
     if let Some((copy, overlapping)) = copy.filter(|(_, copy)| copy.end > end) {

@@ -13,7 +13,7 @@ use crate::{
     outcome::{Detail, Outcome, Refusal},
     state::State,
 };
-use matrixai_protocol::array::{AWAY_S_MAX, BLOCKS_MAX, Custody, FILES_MAX, FilesOf, Program, Work};
+use matrixai_protocol::array::{OFFLINE_S_MAX, CHUNKS_MAX, Custody, FILES_MAX, FilesOf, Program, Work};
 use std::collections::BTreeSet;
 
 /// Longest name of an architecture, bytes.
@@ -47,7 +47,7 @@ pub(crate) fn submit(state: &mut State, ctx: &mut Context, owner: AccountId, cmd
     let after = after.into_iter().chain(after_commands.into_iter().map(here)).chain(files_of.iter().copied());
     let before: BTreeSet<JobId> = after.collect();
     let bad = |why| Refusal::BadArray(Detail::new(why)).into();
-    if away_s > AWAY_S_MAX {
+    if away_s > OFFLINE_S_MAX {
         return bad("a job waits at most a day (86,400 s) for an unreachable machine");
     }
     if after_ending != Ending::Completed && (before.is_empty() || !files_of.is_empty()) {
@@ -59,7 +59,7 @@ pub(crate) fn submit(state: &mut State, ctx: &mut Context, owner: AccountId, cmd
         Ok(after) => after,
         Err(refusal) => return refusal.into(),
     };
-    if is_open && (spec.tasks > BLOCKS_MAX || program.indices.is_some()) {
+    if is_open && (spec.tasks > CHUNKS_MAX || program.indices.is_some()) {
         return bad("an open job has at most 65,536 tasks, with indices from 0 on");
     }
     if is_open && spec.gang {
@@ -186,7 +186,7 @@ pub(super) fn open(
     }
     let tasks = row.spec.tasks;
     ctx.event("job.submitted", id, format!("Account {owner} submitted array {id}, {:?}: {tasks} tasks.", row.name));
-    let blocks = row.spec.blocks().count();
+    let blocks = row.spec.chunks().count();
     row.after = u32::try_from(after.len()).unwrap_or(u32::MAX);
     let each_of = row.each_of;
     if each_of.is_none() {

@@ -109,5 +109,5 @@ pub(super) fn not_yet(state: &State, row: &ArrayRow) -> u64 {
 
 /// The same in runs of blocks.
 pub(super) fn locked(state: &State, row: &ArrayRow) -> Vec<(u32, u32)> {
-    row.each_of.map_or_else(Vec::new, |before| remaining::unreported(state, before, 0, row.spec.blocks().count()))
+    row.each_of.map_or_else(Vec::new, |before| remaining::unreported(state, before, 0, row.spec.chunks().count()))
 }

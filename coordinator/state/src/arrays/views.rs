@@ -62,7 +62,7 @@ impl State {
         if !row.state.is_live() {
             return 0;
         }
-        let blocks = row.spec.blocks();
+        let blocks = row.spec.chunks();
         // Only the last block may be shorter, and waits in the last run if it does.
         let last = self.arrays.waiting.range((row.id, 0)..=(row.id, u32::MAX)).next_back();
         let waiting = last.map_or(0, |((_, first), count)| {
@@ -148,7 +148,7 @@ impl State {
 
     /// The machine that has a task of an array, if one has. A machine that is online goes before one that is unreachable.
     pub fn machine_of(&self, row: &ArrayRow, task: u64) -> Option<MachineId> {
-        let block = u32::try_from(task.checked_div(row.spec.blocks().block_tasks.into())?).ok()?;
+        let block = u32::try_from(task.checked_div(row.spec.chunks().block_tasks.into())?).ok()?;
         if remaining::is_reported(self, row.id, block) {
             return None;
         }
@@ -278,7 +278,7 @@ fn forbidden(state: &State, row: &ArrayRow) -> String {
     let (with, option) = match (row.spec.gang, custody.internet) {
         (true, _) => (" in gangs", " and `--programs`"),
         (false, true) => (" with the internet", " and `--internet`"),
-        (false, false) if row.spec.forms().all(|form| form.gpus_e2 > 0) => (" with GPUs", ""),
+        (false, false) if row.spec.variants().all(|form| form.gpus_e2 > 0) => (" with GPUs", ""),
         (false, false) => ("", ""),
     };
     format!(
@@ -358,7 +358,7 @@ pub(crate) fn owed(state: &State, job: JobId, attempt: u32) -> Option<Assignment
     let checkpoints = if checkpoint.is_empty() {
         Vec::new()
     } else {
-        let blocks = spec.blocks();
+        let blocks = spec.chunks();
         let sets = state.checkpoints_of(job, blocks.start(first)..blocks.start(end));
         sets.into_iter().map(|(task, set)| (task, set.manifest)).collect()
     };
@@ -458,7 +458,7 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
 
 fn check_array(state: &State, row: &ArrayRow) -> Result<(), String> {
     let id = row.id;
-    let blocks = row.spec.blocks();
+    let blocks = row.spec.chunks();
     let runs = state.arrays.waiting.range((id, 0)..=(id, u32::MAX)).map(|((_, first), count)| (*first, *count));
     let waiting: Vec<(u32, u32)> = runs.collect();
     let count: u32 = waiting.iter().map(|(_, count)| count).fold(0, |sum, count| sum.saturating_add(*count));

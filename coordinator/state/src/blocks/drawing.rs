@@ -12,7 +12,7 @@ use crate::{
     state::State,
 };
 use matrixai_protocol::{
-    lottery::{self, Runner, SEATS},
+    lottery::{self, Contender, SEATS},
     vrf,
 };
 use std::collections::BTreeSet;
@@ -27,12 +27,12 @@ impl State {
     ///
     /// # Errors
     /// `block_closed` unless that block takes tickets; `bad_ticket` for a proof that is not the machine's, or is promising for no seat.
-    pub fn ticket(&self, block: u64, machine: MachineId, proof: &[u8]) -> Result<[Option<Runner>; SEATS], Refusal> {
+    pub fn ticket(&self, block: u64, machine: MachineId, proof: &[u8]) -> Result<[Option<Contender>; SEATS], Refusal> {
         let row = self.block(block).filter(|row| row.stage == BlockStage::Tickets).ok_or(Refusal::BlockClosed)?;
         let weight = self.ticket_weight(machine).ok_or(Refusal::BadTicket)?;
         let key = self.machines.get(&machine).ok_or(Refusal::BadTicket)?.key;
         let output = vrf::verify(&key, &row.header.alpha, proof).ok_or(Refusal::BadTicket)?;
-        let runners = lottery::runners(&key, &output, weight, row.total_weight);
+        let runners = lottery::contenders(&key, &output, weight, row.total_weight);
         if runners.iter().any(Option::is_some) { Ok(runners) } else { Err(Refusal::BadTicket) }
     }
 
@@ -45,7 +45,7 @@ impl State {
 
 impl BlockRow {
     /// Whether a ticket is better than the best that the log has for a seat.
-    pub fn lacks(&self, seat: usize, runner: &Runner) -> bool {
+    pub fn lacks(&self, seat: usize, runner: &Contender) -> bool {
         self.seats.get(seat).is_some_and(|best| best.is_none_or(|best| runner.beats(&best)))
     }
 }

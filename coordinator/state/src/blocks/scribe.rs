@@ -100,7 +100,7 @@ impl Scribe {
     }
 
     fn all(&self, domain: &[u8], of: impl Fn(&Stretch) -> &Sha256) -> Hash {
-        let mut all = Sha256::after(domain);
+        let mut all = Sha256::with_prefix(domain);
         self.stretches.iter().for_each(|stretch| all.update(&of(stretch).clone().finish()));
         all.finish()
     }
@@ -108,6 +108,6 @@ impl Scribe {
 
 impl Stretch {
     fn behind(start: State) -> Self {
-        Self { start, log: Sha256::new(), roots: Sha256::after(b"MatrixAI/PoH/secret/v1") }
+        Self { start, log: Sha256::new(), roots: Sha256::with_prefix(b"MatrixAI/PoH/secret/v1") }
     }
 }

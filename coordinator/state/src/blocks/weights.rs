@@ -15,14 +15,14 @@ use crate::{
 };
 use matrixai_protocol::{
     lottery::{FRACTION_BITS, WEIGHT_MAX},
-    power::{HOUR_MS, REST, after_hour, from_micro},
+    power::{HOUR_MS, DECAY_FLOOR, after_hour, from_micro},
 };
 
 impl WeightRow {
     /// Closes the hours that are over, and answers the weight with the open one.
     fn weigh(&mut self, now_ms: u64) -> u64 {
         let hour = now_ms / HOUR_MS;
-        while self.hour < hour && (self.average > REST || self.credit > 0) {
+        while self.hour < hour && (self.average > DECAY_FLOOR || self.credit > 0) {
             self.average = after_hour(self.average, std::mem::take(&mut self.credit));
             self.hour = self.hour.saturating_add(1);
         }
@@ -30,7 +30,7 @@ impl WeightRow {
         // An average that rests never falls to nothing, and keys are free.
         match after_hour(self.average, self.credit) {
             weight if self.credit > 0 => weight.clamp(1, WEIGHT_MAX),
-            ..=REST => 0,
+            ..=DECAY_FLOOR => 0,
             weight => weight.min(WEIGHT_MAX),
         }
     }

@@ -65,7 +65,7 @@ pub(super) fn write(state: &mut State, ctx: &mut Context, statement: WriterState
     if let Some(first) = row.statement_of(&key) {
         // After a restore numbers come again, with other draws.
         let of_this_draw = [first.header.alpha, header.alpha] == [row.header.alpha; 2];
-        let in_time = ctx.now_ms.saturating_sub(row.ended_ms) < blocks::DOUBLES_COUNT_MS;
+        let in_time = ctx.now_ms.saturating_sub(row.ended_ms) < blocks::EQUIVOCATION_WINDOW_MS;
         let doubles = first.header != header && of_this_draw && in_time;
         if doubles && state.blocks.rows.get_mut(&header.number).is_some_and(|row| row.doubled.insert(key)) {
             let text = format!("Machine {machine} has signed two blocks of number {}.", header.number);

@@ -5,7 +5,7 @@ use crate::{
     ids::{AccountId, Hash, JobId},
     market::query::{Preference, Query},
 };
-use matrixai_protocol::array::{ArraySpec, Custody, Program, Room};
+use matrixai_protocol::array::{ArraySpec, Custody, Program, Capacity};
 use serde::{Deserialize, Serialize};
 
 /// Opens an array.
@@ -271,7 +271,7 @@ impl Ending {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeclareCapacity {
     /// What tasks may use; without cores it takes no arrays.
-    pub room: Room,
+    pub room: Capacity,
     /// Whose programs it runs.
     pub programs: Programs,
     /// Under which name or address others reach it; may be empty.
@@ -313,7 +313,7 @@ pub struct Features {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeclareRoom {
     /// What more of them may use.
-    pub room: Room,
+    pub room: Capacity,
     /// Memory, bytes.
     pub memory_bytes: u64,
 }

@@ -11,7 +11,7 @@ use crate::{
     outcome::Refusal,
 };
 use matrixai_proto::{convert::resources, v1};
-use matrixai_protocol::array::{AWAY_S_DEFAULT, GRACE_S_DEFAULT, Program, Room};
+use matrixai_protocol::array::{OFFLINE_S_DEFAULT, GRACE_S_DEFAULT, Program, Capacity};
 
 pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {
     let mut spec = c.figures()?;
@@ -53,7 +53,7 @@ pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {
             .then(|| job(&c.checkpoints_of).map(|of| (of, c.checkpoint_tasks)))
             .transpose()?,
         custody: c.custody.map(TryInto::try_into).transpose()?,
-        away_s: c.away_s.unwrap_or(AWAY_S_DEFAULT),
+        away_s: c.away_s.unwrap_or(OFFLINE_S_DEFAULT),
     })
 }
 
@@ -125,14 +125,14 @@ pub(super) fn save_checkpoint(c: &v1::SaveCheckpoint) -> Result<SaveCheckpoint, 
 }
 
 pub(super) fn room(c: v1::DeclareRoom) -> Result<DeclareRoom, Refusal> {
-    let room = Room { cores: c.cores, gpus: c.gpus, resources: resources(&c.resources)? };
+    let room = Capacity { cores: c.cores, gpus: c.gpus, resources: resources(&c.resources)? };
     Ok(DeclareRoom { room, memory_bytes: c.memory_bytes })
 }
 
 pub(super) fn capacity(c: v1::DeclareCapacity) -> Result<DeclareCapacity, Refusal> {
     let programs = Programs::ALL.into_iter().find(|programs| programs.as_str() == c.programs);
     let programs = programs.ok_or_else(|| malformed("programs must be none, owner or renters"))?;
-    let room = Room { cores: c.cores, gpus: c.gpus, resources: resources(&c.resources)? };
+    let room = Capacity { cores: c.cores, gpus: c.gpus, resources: resources(&c.resources)? };
     let v1::DeclareCapacity { host, rests, leaves, undrilled, free_bytes, said_ms, .. } = c;
     let features = c.features.map(|features| self::features(*features).map(Box::new)).transpose()?;
     Ok(DeclareCapacity { room, programs, host, rests, leaves, undrilled, free_bytes, said_ms, features })

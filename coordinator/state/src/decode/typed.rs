@@ -21,7 +21,7 @@ use crate::{
     rows::blocks::BlockPolicy,
 };
 use matrixai_proto::v1::{self, command::Kind};
-use matrixai_protocol::{drilling::Kernel, reading::STATIONS_MAX};
+use matrixai_protocol::{drilling::Kernel, reading::TRACE_POINTS_MAX};
 
 /// Models that a verifier makes again at most: that behind a round, and before the first one the initial one.
 const REMADE_MAX: usize = 2;
@@ -101,7 +101,7 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
             attempt: c.attempt,
             delta: array("delta", &c.delta)?,
             sealed_trace: array("sealed_trace", &c.sealed_trace)?,
-            marks: c.marks.into_iter().take(STATIONS_MAX as usize).collect(),
+            marks: c.marks.into_iter().take(TRACE_POINTS_MAX as usize).collect(),
             cpu_us: c.cpu_us,
         }),
         Kind::RoundReduced(c) => Command::RoundReduced(RoundReduced {
@@ -128,7 +128,7 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
             last_correct: c.last_correct,
             validation_total: c.validation_total,
             condition_failed: c.condition_failed,
-            marks: c.marks.into_iter().take(STATIONS_MAX as usize).collect(),
+            marks: c.marks.into_iter().take(TRACE_POINTS_MAX as usize).collect(),
             cpu_us: c.cpu_us,
             remade: c.remade.iter().take(REMADE_MAX).map(|hash| array("remade", hash)).collect::<Result<_, _>>()?,
         }),

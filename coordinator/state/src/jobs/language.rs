@@ -23,7 +23,7 @@ pub(super) fn fusing(order: &OrderTerms) -> Option<OrderTerms> {
 pub(crate) fn transfer_ms(spec: &TrainingSpec) -> u64 {
     let Some(language) = spec.language() else { return 0 };
     let copies = u64::from(spec.virtual_workers).saturating_add(3);
-    let numbers = language.trained().saturating_mul(4).saturating_mul(copies);
+    let numbers = language.trainable_parameters().saturating_mul(4).saturating_mul(copies);
     numbers.saturating_add(language.start_bytes()).saturating_add(spec.dataset_bytes) / LINK_BYTES_PER_MS
 }
 

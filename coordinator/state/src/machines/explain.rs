@@ -8,7 +8,7 @@ use crate::{
     power::speeds,
     state::State,
 };
-use matrixai_protocol::calendar::moment;
+use matrixai_protocol::calendar::format_utc;
 
 impl State {
     /// What keeps a machine from work, or what it does; then what it could do besides.
@@ -41,7 +41,7 @@ impl State {
     /// Why it gets no drilling for a while.
     fn not_drawn(&self, row: &MachineRow) -> Option<String> {
         let power = self.power.get(&row.id).filter(|power| power.drawn_from_ms() > self.head.now_ms())?;
-        let (times, from) = (power.missed, moment(power.drawn_from_ms()));
+        let (times, from) = (power.missed, format_utc(power.drawn_from_ms()));
         Some(format!(
             "It let others wait for its part of a drilling unit {times} times in a row, and gets none before {from} UTC."
         ))
@@ -56,7 +56,7 @@ impl State {
             return Some(format!(
                 "It is rented under agreement {} until {} UTC.",
                 agreement.id,
-                moment(agreement.end_ms)
+                format_utc(agreement.end_ms)
             ));
         }
         if !speeds::has_fgemm(self, row.id) {
@@ -110,7 +110,7 @@ fn out_of_work(row: &MachineRow) -> Option<String> {
         format!(
             "No coordinator has heard of it since {} UTC: does its worker run, was it paused (`worker resume`), and does it reach the \
              coordinators?",
-            moment(row.seen_ms)
+            format_utc(row.seen_ms)
         )
     } else {
         return None;

@@ -50,7 +50,7 @@ impl Effective {
     /// Whether there is nothing to lose and nothing to add.
     const fn rests(&self) -> bool {
         let earned = self.open.drilling_micro_ut != 0 || self.open.training_micro_ut != 0;
-        !earned && self.drilling.rests() && self.training.rests()
+        !earned && self.drilling.is_at_floor() && self.training.is_at_floor()
     }
 
     /// When the open hour's close is made up for at the latest, ms.

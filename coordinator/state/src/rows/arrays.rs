@@ -7,7 +7,7 @@ use crate::{
     market::query::{Query, preference::Preference},
 };
 use matrixai_protocol::{
-    array::{ArraySpec, Room},
+    array::{ArraySpec, Capacity},
     cron::Cron,
 };
 use serde::{Deserialize, Serialize};
@@ -194,7 +194,7 @@ pub struct ReportRow {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CapacityRow {
     /// What tasks may use.
-    pub room: Room,
+    pub room: Capacity,
     /// Under which name or address others reach it; empty if that is not known.
     pub host: String,
     /// Memory that nobody used when it said so, bytes.
@@ -435,7 +435,7 @@ impl LoanRow {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spare {
     /// Cores, GPUs and everything else that has a name.
-    pub(crate) room: Room,
+    pub(crate) room: Capacity,
     /// Memory, bytes.
     pub(crate) memory_bytes: u64,
 }

@@ -6,7 +6,7 @@ use crate::{
 };
 use matrixai_protocol::{
     blocks::BlockHeader,
-    lottery::{Runner, RunningSum, SEATS, Settled},
+    lottery::{Contender, RunningSum, SEATS, RewardPosition},
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -178,7 +178,7 @@ pub struct BlockRow {
     /// Those who have signed the draw.
     pub signed: BTreeSet<NodeId>,
     /// The best ticket of each race.
-    pub seats: [Option<Runner>; SEATS],
+    pub seats: [Option<Contender>; SEATS],
     /// One of each writer, in the order of the log.
     pub statements: Vec<WriterStatement>,
     /// Writers that have signed another block of this number, too.
@@ -200,7 +200,7 @@ pub struct WeightRow {
     pub(crate) credit: u64,
     /// The newest block since whose cut the weight has changed, and what it was at that cut.
     pub(crate) fixed: (u64, u64),
-    pub(crate) settled: Settled,
+    pub(crate) settled: RewardPosition,
     /// Ledger time of its timer, ms.
     pub(crate) due_ms: Option<u64>,
     /// Seats that it was paid for.

@@ -1,33 +1,33 @@
-//! Who reads a job's files, what the scheduler knows of its bundle, and how large bundles may be.
+//! Access control for a job's files, the scheduler's view of the job's bundle, and the size limits of bundles.
 
 use crate::Hash;
 use serde::{Deserialize, Serialize};
 
-/// Largest bundle, bytes.
+/// The maximum size of a bundle artifact, in bytes.
 pub const BUNDLE_BYTES_MAX: u64 = 64 << 20;
-/// Largest part of a bundle's files and layers, or of a kept file that is no single artifact, bytes.
+/// The maximum size in bytes of one part of a bundle's files and image layers, or of an output file that is too large for a single artifact.
 pub const PACK_PART_BYTES_MAX: u32 = 16 << 20;
-/// Files in a bundle.
+/// The maximum number of files in a bundle.
 pub const PACK_FILES_MAX: usize = 500_000;
-/// All secrets of a job, bytes.
+/// The maximum total size of a job's secrets, in bytes.
 pub const SECRETS_BYTES_MAX: u64 = 1 << 20;
 
-/// Random bytes that name the private artifacts of a job, together with its owner. They are no secret.
+/// A random identifier that, together with the job's owner, names the job's private artifacts. The identifier is not a secret.
 pub type Vault = [u8; 16];
 
-/// What the ledger knows of a job that is private or has a bundle.
+/// The information that the ledger stores about a job that is private or has a bundle.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Custody {
-    /// Its vault, which jobs that try it again share.
+    /// The vault that holds the job's private artifacts. Retries of the job share the same vault.
     pub vault: Vault,
-    /// Whether anybody reads what it is given and makes, but for its secrets.
+    /// Whether anybody may read the job's inputs and outputs. Secrets always stay private.
     pub public: bool,
-    /// The artifact with its command line, environment and files.
+    /// The artifact that contains the job's command line, environment and files.
     pub bundle: Option<Hash>,
-    /// Whether its tasks run in containers.
+    /// Whether the job's tasks run in containers.
     pub container: bool,
-    /// The architecture of their image as OCI names it; empty for any.
+    /// The OCI name of the container image's CPU architecture, or empty for any architecture.
     pub arch: String,
-    /// Whether they need the internet.
+    /// Whether the job's tasks need internet access.
     pub internet: bool,
 }

@@ -1,4 +1,4 @@
-//! What the tasks of an array do, and the files that they find and leave.
+//! The work that an array job's tasks perform, and their input and output files.
 
 use super::{ArrayError, PARTS_MAX, PATH_BYTES_MAX, check};
 use crate::{
@@ -8,80 +8,79 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// What a task does. Another kind of job is another variant: whatever decides by this then no longer compiles. Variants are
-/// stored by their place, so a new one goes last.
+/// The kind of work that a task performs. Adding a variant for a new kind of job deliberately breaks every exhaustive match. Variants are serialised by index, so a new one must go last.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Work {
-    /// Nothing: what comes of it is its line, if it has one.
+    /// The task runs nothing. Its result is its input line, if it has one.
     #[default]
     Nothing,
-    /// It runs a program with these arguments, its name first.
+    /// The task runs this command line, whose first element is the program.
     Command(Vec<String>),
-    /// It computes a kernel with a seed of its own ([`super::range_seed`]).
+    /// The task computes a drilling kernel with its own seed ([`super::range_seed`]).
     Drill(Workload),
-    /// It runs what a bundle says, of which the ledger has only the hash ([`super::Custody::bundle`]).
+    /// The task runs the command in a bundle. The ledger stores only the bundle's hash ([`super::Custody::bundle`]).
     Bundle,
 }
 
-/// What tasks do, and what they find and leave.
+/// The work, environment, inputs and outputs of an array job's tasks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Program {
-    /// What each of them does.
+    /// The work that each task performs.
     pub work: Work,
-    /// Names and values of its environment.
+    /// The names and values of the environment variables.
     pub env: Vec<(String, String)>,
-    /// Files in its working folder.
+    /// The files that are placed in each task's working directory.
     pub inputs: Vec<InputFile>,
-    /// An artifact with a line for each task.
+    /// An artifact with one input line for each task.
     pub lines: Option<Hash>,
-    /// More of them, with a line for each task that was appended, by the first.
+    /// Artifacts with the input lines of tasks that were appended later, each with the index of its first task.
     pub more_lines: Vec<(u64, Hash)>,
-    /// An artifact with a line for each task that says which index it stands for; none: its own.
+    /// An artifact with one line for each task that gives the index the task stands for. If `None`, each task uses its own index.
     pub indices: Option<Hash>,
-    /// Files of its working folder that are kept when it has ended, with places for index and line.
+    /// The files in the working directory that are saved when a task ends. Paths may contain placeholders for the task's index and input line.
     pub outputs: Vec<String>,
-    /// Jobs whose files are in its working folder.
+    /// The jobs whose output files are placed in each task's working directory.
     pub files_of: Vec<FilesOf>,
-    /// The job of which each task follows the one of its index, and has that one's files in its working folder.
+    /// The job on which this one depends task by task. Each task waits for the task with the same index and receives its output files.
     pub each_of: Option<FilesOf>,
 }
 
-/// A job whose tasks' files another one finds.
+/// A job whose output files are inputs of another job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FilesOf {
-    /// Which job.
+    /// The ID of the job that produces the files.
     pub job: [u8; 20],
-    /// How many tasks it has: so many must be found.
+    /// The number of tasks in that job. The outputs of all of them must be present.
     pub tasks: u64,
 }
 
 impl FilesOf {
-    /// Where a file of one of its tasks is put: in a folder named by the task's index where there are several.
+    /// Returns the destination of a task's output file. If the job has several tasks, the file goes into a directory named after the task's index.
     #[must_use]
     pub fn place(&self, index: u64, path: &str) -> String {
-        place_among(self.tasks, index, path)
+        task_file_path(self.tasks, index, path)
     }
 }
 
-/// Where a task's file is put beside those of others: in a folder named by the task's index, if there are several tasks.
+/// Returns the path of a task's file among the files of all tasks. If there are several tasks, the file goes into a directory named after the task's index.
 #[must_use]
-pub fn place_among(tasks: u64, index: u64, path: &str) -> String {
+pub fn task_file_path(tasks: u64, index: u64, path: &str) -> String {
     if tasks == 1 { path.to_owned() } else { format!("{index}/{path}") }
 }
 
-/// A file that a task finds in its working folder.
+/// A file that is placed in a task's working directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InputFile {
-    /// Relative to that folder.
+    /// The file's path relative to the working directory.
     pub path: String,
-    /// SHA-256 of the artifact.
+    /// The SHA-256 hash of the artifact with the file's contents.
     pub sha256: Hash,
-    /// Whether it may be run.
+    /// Whether the file is executable.
     pub executable: bool,
 }
 
 impl Work {
-    /// The name of its kind: on the wire, in JSON, and as the key of a job file.
+    /// Returns the name of this kind of work, as used on the wire, in JSON and as a key in job files.
     #[must_use]
     pub const fn kind(&self) -> &'static str {
         match self {
@@ -92,7 +91,7 @@ impl Work {
         }
     }
 
-    /// Whether it is a program of the submitter's, which the owner of a machine has to allow.
+    /// Returns whether the task runs code supplied by the submitter, which the machine's owner must permit.
     #[must_use]
     pub const fn runs_program(&self) -> bool {
         match self {
@@ -109,7 +108,7 @@ impl Work {
                 text("the program's name", argv.first().is_some_and(|name| !name.is_empty()))?;
                 text("an argument", !argv.iter().any(|text| text.contains('\0')))
             }
-            // A kernel of a project is a program by another name.
+            // The `program` kernel would run user code without the permission that programs need.
             Self::Drill(workload) if workload.kernel() == Kernel::Program => Err(ArrayError::DrillsProgram),
             Self::Drill(_) => Ok(()),
         }
@@ -117,8 +116,10 @@ impl Work {
 }
 
 impl Program {
+    /// Checks the command, the environment and the file paths.
+    ///
     /// # Errors
-    /// Says what cannot be run, or where an input would leave its folder.
+    /// Fails if the command cannot be run, a limit is exceeded, or a path is duplicated or leads outside the working directory.
     pub fn validate(&self) -> Result<(), ArrayError> {
         self.work.validate()?;
         let parts = [("env", self.env.len()), ("inputs", self.inputs.len())];
@@ -128,20 +129,20 @@ impl Program {
             text("a variable's value", !value.contains('\0'))?;
         }
         check("outputs", self.outputs.len() as u64, 0, PARTS_MAX as u64)?;
-        distinct(self.inputs.iter().map(|input| input.path.as_str()))?;
-        distinct(self.outputs.iter().map(String::as_str))
+        check_paths(self.inputs.iter().map(|input| input.path.as_str()))?;
+        check_paths(self.outputs.iter().map(String::as_str))
     }
 }
 
-fn text(what: &'static str, fine: bool) -> Result<(), ArrayError> {
-    if fine { Ok(()) } else { Err(ArrayError::Text { what }) }
+fn text(what: &'static str, is_valid: bool) -> Result<(), ArrayError> {
+    if is_valid { Ok(()) } else { Err(ArrayError::Text { what }) }
 }
 
-/// Whether all of these are paths within a folder, and each is there once.
-fn distinct<'a>(paths: impl Iterator<Item = &'a str>) -> Result<(), ArrayError> {
+/// Checks that all paths are unique and stay inside the working directory.
+fn check_paths<'a>(paths: impl Iterator<Item = &'a str>) -> Result<(), ArrayError> {
     let mut seen = BTreeSet::new();
     for path in paths {
-        if !within(path) {
+        if !is_contained_path(path) {
             return Err(ArrayError::Path { path: path.to_owned() });
         }
         if !seen.insert(path) {
@@ -151,15 +152,15 @@ fn distinct<'a>(paths: impl Iterator<Item = &'a str>) -> Result<(), ArrayError> 
     Ok(())
 }
 
-/// Whether a path stays within the folder that it begins in.
+/// Returns whether a relative path stays inside its base directory, is short enough and contains no control characters.
 #[must_use]
-pub fn within(path: &str) -> bool {
-    let name = |name: &str| !matches!(name, "" | "." | "..") && !name.contains(|c| c == '\\' || steers(c));
+pub fn is_contained_path(path: &str) -> bool {
+    let name = |name: &str| !matches!(name, "" | "." | "..") && !name.contains(|c| c == '\\' || is_display_control(c));
     path.len() <= PATH_BYTES_MAX && path.split('/').all(name)
 }
 
-/// Whether a character acts on whoever shows it: ends lines, steers terminals, or turns the direction of what follows.
-fn steers(character: char) -> bool {
+/// Returns whether a character affects how text is displayed, as line breaks, terminal escapes and bidirectional overrides do.
+fn is_display_control(character: char) -> bool {
     character.is_control()
         || matches!(character, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }

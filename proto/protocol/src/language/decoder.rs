@@ -1,4 +1,4 @@
-//! The shape of a transformer that predicts the next token: everything of a `config.json` that changes its arithmetic.
+//! The architecture of a decoder-only transformer, with every setting of a `config.json` that affects its arithmetic.
 
 use crate::limit::{SpecError, check, require};
 use serde::{Deserialize, Serialize};
@@ -11,12 +11,12 @@ pub const LAYERS_MAX: u32 = 256;
 pub const HEADS_MAX: u32 = 256;
 pub const HEAD_WIDTH_MAX: u32 = 1024;
 
-/// What the layers are made of, and what their tensors are called.
+/// The model family, which determines the layer types and the tensor names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Family {
-    /// Learned positions, LayerNorm, GELU, biases everywhere, one product for queries, keys and values.
+    /// Learned position embeddings, LayerNorm, GELU, biases in every layer and a fused QKV projection.
     Gpt2,
-    /// Rotary positions, RMSNorm, SwiGLU, grouped heads: also SmolLM2 and Qwen 2.5.
+    /// Rotary position embeddings (RoPE), RMSNorm, SwiGLU and grouped-query attention. This family includes SmolLM2 and Qwen 2.5.
     Llama,
 }
 
@@ -36,29 +36,29 @@ pub enum Projection {
 pub struct Decoder {
     pub family: Family,
     pub vocabulary: u32,
-    /// The longest sequence that it takes, tokens.
+    /// The maximum context length, in tokens.
     pub positions: u32,
-    /// Numbers a token in the residual stream.
+    /// The hidden size, which is the width of the residual stream.
     pub width: u32,
     pub layers: u32,
-    /// Heads of queries; those of keys and values, of which each serves a group; numbers a head.
+    /// The number of query heads. `key_heads` is the number of key-value heads, each of which serves a group of query heads, and `head_width` is the dimension of a head.
     pub heads: u32,
     pub key_heads: u32,
     pub head_width: u32,
-    /// Numbers a token within the feed-forward part.
+    /// The intermediate size of the feed-forward network.
     pub inner: u32,
-    /// What norms add under their root, in units of 10⁻¹².
+    /// The epsilon that normalisation layers add under the square root, in units of 10⁻¹².
     pub norm_epsilon_e12: u64,
-    /// Base of the rotary angles; 0 with learned positions.
+    /// The base frequency (theta) of RoPE, or 0 for learned position embeddings.
     pub rotary_base: u64,
-    /// The projections that have a bias, ascending.
+    /// The projections that have a bias, in ascending order.
     pub biased: Vec<Projection>,
-    /// Whether the head is the embedding.
+    /// Whether the output head shares its weights with the token embedding.
     pub tied: bool,
 }
 
 impl Family {
-    /// The linear layers of a block, ascending.
+    /// Returns the linear layers of a transformer block, in ascending order.
     #[must_use]
     pub const fn projections(self) -> &'static [Projection] {
         use Projection::{Down, Gate, Key, Output, Query, Up, Value};
@@ -68,17 +68,17 @@ impl Family {
         }
     }
 
-    /// Whether these are projections of this family, ascending and each once.
+    /// Returns whether the projections belong to this family and are in strictly ascending order.
     pub(super) fn has(self, projections: &[Projection]) -> bool {
         projections.is_sorted_by(|a, b| a < b) && projections.iter().all(|one| self.projections().contains(one))
     }
 }
 
 impl Decoder {
-    /// The other methods expect a decoder that passed.
+    /// Validates the architecture. The other methods assume that validation has succeeded.
     ///
     /// # Errors
-    /// Names the first figure that is out of range, or does not go with the others.
+    /// Reports the first parameter that is out of range or inconsistent with the others.
     pub fn validate(&self) -> Result<(), SpecError> {
         check("vocabulary", self.vocabulary, 2, VOCABULARY_MAX)?;
         check("positions", self.positions, 1, POSITIONS_MAX)?;
@@ -90,12 +90,12 @@ impl Decoder {
         check("inner", self.inner, 1, INNER_MAX)?;
         check("norm_epsilon_e12", self.norm_epsilon_e12, 1, 10u64.pow(12))?;
         require(self.heads.is_multiple_of(self.key_heads), "heads must be a multiple of key_heads")?;
-        require(self.family.has(&self.biased), "biased must name projections of this family, ascending")?;
+        require(self.family.has(&self.biased), "biased must list projections of this model family in ascending order")?;
         match self.family {
             Family::Gpt2 => {
-                require(self.key_heads == self.heads, "GPT-2's family has no grouped heads")?;
+                require(self.key_heads == self.heads, "GPT-2 models do not support grouped-query attention")?;
                 require(self.heads * self.head_width == self.width, "heads times head_width must be the width")?;
-                require(self.biased == self.family.projections(), "GPT-2's family has biases everywhere")?;
+                require(self.biased == self.family.projections(), "GPT-2 models must have a bias in every projection")?;
                 check("rotary_base", self.rotary_base, 0, 0u64)
             }
             Family::Llama => {
@@ -105,7 +105,7 @@ impl Decoder {
         }
     }
 
-    /// (inputs, outputs) of a projection of this family.
+    /// Returns the input and output dimensions of a projection.
     #[must_use]
     pub const fn dims(&self, projection: Projection) -> (u32, u32) {
         let (queries, keys) = (self.heads * self.head_width, self.key_heads * self.head_width);
@@ -119,7 +119,7 @@ impl Decoder {
         }
     }
 
-    /// Weights that each token is multiplied with: the blocks' matrices and the head.
+    /// Returns the number of weights that each token is multiplied by, which are those of the blocks' matrices and the output head.
     #[must_use]
     pub fn multiplied(&self) -> u64 {
         let matrices = self.family.projections().iter().map(|projection| self.dims(*projection));
@@ -127,7 +127,7 @@ impl Decoder {
         block * u64::from(self.layers) + u64::from(self.vocabulary) * u64::from(self.width)
     }
 
-    /// All its numbers; a tied head counts once.
+    /// Returns the total number of parameters. A tied output head is counted once.
     #[must_use]
     pub fn parameters(&self) -> u64 {
         let (width, layers) = (u64::from(self.width), u64::from(self.layers));

@@ -1,4 +1,4 @@
-//! The files that a language model starts from, and where machines get them.
+//! The weight files from which a language model's training starts, and the sources from which machines download them.
 
 use crate::Hash;
 use crate::limit::{SpecError, check, require};
@@ -11,54 +11,56 @@ const NAME_BYTES_MAX: usize = 96;
 /// A safetensors file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ModelFile {
-    /// Without a folder.
+    /// The file name, without a directory.
     pub name: String,
     pub sha256: Hash,
     pub bytes: u64,
 }
 
-/// A model at the hub that each machine's owner has chosen.
+/// A model on a model hub. Each machine's owner chooses which hub the machine uses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HubModel {
-    /// `owner/model`, or `model` alone.
+    /// The repository name, either `owner/model` or just `model`.
     pub name: String,
-    /// A commit, a branch or a tag. The files' hashes decide, whatever it points at.
+    /// A commit, branch or tag. The files are verified by hash, whatever the revision points to.
     pub revision: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BaseModel {
-    /// None: the buyer has stored the files as artifacts.
+    /// The model's location on a hub, or `None` if the buyer has uploaded the files as artifacts.
     pub hub: Option<HubModel>,
-    /// In the order in which their tensors count.
+    /// The weight files, in the order in which their tensors are read.
     pub files: Vec<ModelFile>,
 }
 
 impl ModelFile {
     pub(super) fn validate(&self) -> Result<(), SpecError> {
-        require(is_plain(&self.name), "a file's name must be letters, digits, '.', '-' and '_'")?;
-        check("bytes of a model's file", self.bytes, 1, FILE_BYTES_MAX)
+        require(is_plain(&self.name), "a model file's name may contain only letters, digits, '.', '-' and '_'")?;
+        check("the size of a model file in bytes", self.bytes, 1, FILE_BYTES_MAX)
     }
 }
 
 impl HubModel {
+    /// Checks that the name and the revision are safe to use in URLs and paths.
+    ///
     /// # Errors
-    /// A name or a revision that could lead elsewhere in a URL or a path.
+    /// Fails if the name or the revision could allow path traversal.
     pub fn validate(&self) -> Result<(), SpecError> {
-        require(self.name.splitn(2, '/').all(is_plain), "a model at a hub is named owner/model")?;
-        require(is_plain(&self.revision), "a revision must be letters, digits, '.', '-' and '_'")
+        require(self.name.splitn(2, '/').all(is_plain), "the name of a hub model must have the form owner/model")?;
+        require(is_plain(&self.revision), "a model revision may contain only letters, digits, '.', '-' and '_'")
     }
 }
 
 impl BaseModel {
     pub(super) fn validate(&self) -> Result<(), SpecError> {
         self.hub.iter().try_for_each(HubModel::validate)?;
-        check("files of the base model", self.files.len() as u64, 1, FILES_MAX)?;
+        check("the number of files in the base model", self.files.len() as u64, 1, FILES_MAX)?;
         self.files.iter().try_for_each(ModelFile::validate)
     }
 }
 
-/// Whether a name is one harmless step of a path.
+/// Returns whether a name is a single path component that cannot cause path traversal.
 #[must_use]
 pub fn is_plain(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len())

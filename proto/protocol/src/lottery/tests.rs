@@ -1,23 +1,23 @@
-//! Known answers of the lottery and of the running sum, and that seats and income go by weight.
+//! Known-answer tests for the block writer lottery and the running sum, and statistical tests that seats and income are proportional to weight.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use super::*;
 use crate::{test_support::hex, vrf};
 
-/// The key and the output of machine `number`, whose secret key is that byte 32 times.
+/// Returns the public key and VRF output of machine `number`, whose secret key is that byte repeated 32 times.
 fn ticket(number: u8, alpha: &Hash) -> ([u8; 32], [u8; OUTPUT_BYTES]) {
     (vrf::public_key(&[number; 32]), vrf::proof_to_output(&vrf::prove(&[number; 32], alpha)).unwrap())
 }
 
-/// The places of the machines that win the seats.
+/// Returns the indices of the machines that win the seats.
 fn winners(weights: &[u64], ticket: impl Fn(usize) -> ([u8; 32], [u8; OUTPUT_BYTES])) -> [usize; SEATS] {
     let total = weights.iter().sum();
-    let mut best: [Option<(Runner, usize)>; SEATS] = [None; SEATS];
-    for (place, weight) in weights.iter().enumerate() {
-        let (key, output) = ticket(place);
-        for (best, runner) in best.iter_mut().zip(runners(&key, &output, *weight, total)) {
+    let mut best: [Option<(Contender, usize)>; SEATS] = [None; SEATS];
+    for (index, weight) in weights.iter().enumerate() {
+        let (key, output) = ticket(index);
+        for (best, runner) in best.iter_mut().zip(contenders(&key, &output, *weight, total)) {
             if let Some(runner) = runner.filter(|runner| best.is_none_or(|(other, _)| runner.beats(&other))) {
-                *best = Some((runner, place));
+                *best = Some((runner, index));
             }
         }
     }
@@ -52,7 +52,7 @@ fn races_have_their_known_orders() {
         for (seat, wanted) in orders.into_iter().enumerate() {
             let runner = |(number, weight)| {
                 let (key, output) = ticket(number, &alpha);
-                (number, Runner { key, weight, log: logs(&output)[seat] })
+                (number, Contender { key, weight, log: logs(&output)[seat] })
             };
             let all: Vec<_> = (1..).zip([300, 500, 700, 1_100, 1_900]).map(runner).collect();
             let mut order = all.clone();
@@ -64,11 +64,11 @@ fn races_have_their_known_orders() {
 
 #[test]
 fn the_extremes_neither_overflow_nor_tie() {
-    let slow = Runner { key: [1; 32], weight: WEIGHT_MAX, log: log(0) };
-    assert!(slow.beats(&Runner { key: [2; 32], ..slow }) && !slow.beats(&slow));
+    let slow = Contender { key: [1; 32], weight: WEIGHT_MAX, log: log(0) };
+    assert!(slow.beats(&Contender { key: [2; 32], ..slow }) && !slow.beats(&slow));
     assert!(!slow.is_promising(WEIGHT_MAX) && !slow.is_promising(u64::MAX));
-    assert!(Runner { log: log(1), ..slow }.is_promising(WEIGHT_MAX));
-    assert!(!Runner { weight: 0, log: 0, ..slow }.is_promising(0));
+    assert!(Contender { log: log(1), ..slow }.is_promising(WEIGHT_MAX));
+    assert!(!Contender { weight: 0, log: 0, ..slow }.is_promising(0));
 }
 
 #[test]
@@ -77,15 +77,15 @@ fn seats_go_by_weight_in_two_thousand_draws_of_real_proofs() {
     let mut won = [0.0_f64; 10];
     for draw in 0..2_000_u64 {
         let alpha = sha256(&[&draw.to_le_bytes()]);
-        winners(&weights, |place| ticket(place as u8, &alpha)).into_iter().for_each(|place| won[place] += 1.0);
+        winners(&weights, |index| ticket(index as u8, &alpha)).into_iter().for_each(|index| won[index] += 1.0);
     }
-    let due = weights.map(|weight| 8_000.0 * weight as f64 / weights.iter().sum::<u64>() as f64);
-    let chi2 = won.iter().zip(due).map(|(won, due)| (won - due).powi(2) / due).sum::<f64>() / 9.0;
+    let expected = weights.map(|weight| 8_000.0 * weight as f64 / weights.iter().sum::<u64>() as f64);
+    let chi2 = won.iter().zip(expected).map(|(won, expected)| (won - expected).powi(2) / expected).sum::<f64>() / 9.0;
     println!("chi²/dof {chi2:.2}");
     assert!((0.23..=2.2).contains(&chi2), "chi²/dof {chi2}: {won:?}");
 }
 
-/// Outputs are hashes here: those of proofs are as uniform, and cost a hundred times as much.
+/// This test uses hashes in place of VRF outputs, which are equally uniform but a hundred times as expensive.
 #[test]
 fn a_machine_split_into_a_hundred_has_the_same_seats_and_income() {
     const BLOCKS: u64 = 2_000;
@@ -94,18 +94,18 @@ fn a_machine_split_into_a_hundred_has_the_same_seats_and_income() {
         let weights = [vec![20_000 / machines as u64; machines], vec![8_000; 10]].concat();
         let (mut seats, mut running) = (0, RunningSum::default());
         for block in 0..BLOCKS {
-            let ticket = |place: usize| {
-                let hash = sha256(&[&block.to_le_bytes(), &place.to_le_bytes(), &machines.to_le_bytes()]);
-                ([place as u8; 32], [hash, hash].as_flattened().try_into().unwrap())
+            let ticket = |index: usize| {
+                let hash = sha256(&[&block.to_le_bytes(), &index.to_le_bytes(), &machines.to_le_bytes()]);
+                ([index as u8; 32], [hash, hash].as_flattened().try_into().unwrap())
             };
-            seats += winners(&weights, ticket).into_iter().filter(|place| *place < machines).count() as u128;
+            seats += winners(&weights, ticket).into_iter().filter(|index| *index < machines).count() as u128;
             running.raise(REWARD - 4 * REWARD / 10, 100_000);
         }
-        let by_weight = weights[..machines].iter().map(|weight| Settled::default().settle(*weight, &running));
+        let by_weight = weights[..machines].iter().map(|weight| RewardPosition::default().settle(*weight, &running));
         (seats as f64, (seats * REWARD / 10 + by_weight.sum::<u128>()) as f64)
     };
     let (one, hundred) = (earned(1), earned(100));
-    // Of the difference of two counts, each of 8,000 races that are won once in five.
+    // This is the standard deviation of the difference between two win counts, each over 8,000 races with a win probability of 0.2.
     let sigma = (2.0 * 8_000.0 * 0.2 * 0.8_f64).sqrt();
     println!("seats and income of one machine {one:?}, of a hundred {hundred:?}; σ of seats {sigma:.0}");
     assert!((one.0 - hundred.0).abs() <= 3.0 * sigma, "{one:?} and {hundred:?}");
@@ -114,7 +114,7 @@ fn a_machine_split_into_a_hundred_has_the_same_seats_and_income() {
 
 #[test]
 fn the_running_sum_has_its_known_answers() {
-    let (mut running, mut rows) = (RunningSum::default(), [Settled::default(); 3]);
+    let (mut running, mut rows) = (RunningSum::default(), [RewardPosition::default(); 3]);
     let mut block = |total| {
         assert!(running.raise(603, total));
         running
@@ -129,13 +129,13 @@ fn the_running_sum_has_its_known_answers() {
 
 #[test]
 fn nothing_is_lost_while_weights_change_and_all_money_is_shared_out() {
-    let (mut running, mut rows) = (RunningSum::default(), [(0_u64, Settled::default()); 7]);
+    let (mut running, mut rows) = (RunningSum::default(), [(0_u64, RewardPosition::default()); 7]);
     let (mut shared, mut paid) = (0, 0);
     for block in 0..20_000_u64 {
-        let dice = u64::from_le_bytes(*sha256(&[&block.to_le_bytes()]).first_chunk().unwrap());
-        let (weight, settled) = &mut rows[dice as usize % 7];
+        let random = u64::from_le_bytes(*sha256(&[&block.to_le_bytes()]).first_chunk().unwrap());
+        let (weight, settled) = &mut rows[random as usize % 7];
         paid += settled.settle(*weight, &running);
-        *weight = (dice >> 2).checked_shr(dice as u32 % 90).unwrap_or(0);
+        *weight = (random >> 2).checked_shr(random as u32 % 90).unwrap_or(0);
         let amount = (10_u128.pow(27) / 8_000) >> (block / 4_000);
         if running.raise(amount, rows.iter().map(|(weight, _)| u128::from(*weight)).sum()) {
             shared += amount;

@@ -29,7 +29,7 @@ pub struct DeltaSum {
 impl DeltaSum {
     #[must_use]
     pub fn new(course: &Course<'_>) -> Self {
-        Self { sum: vec![0.0; course.language.trained() as usize], diverged_at: None }
+        Self { sum: vec![0.0; course.language.trainable_parameters() as usize], diverged_at: None }
     }
 
     /// # Errors

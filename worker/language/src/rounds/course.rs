@@ -82,7 +82,7 @@ impl<'a> Course<'a> {
     /// The runs of the trained numbers that excerpts hold, ascending.
     #[must_use]
     pub fn shown(&self) -> Vec<Range<usize>> {
-        let numbers = self.language.trained() as usize;
+        let numbers = self.language.trainable_parameters() as usize;
         let runs = self.drawn(b"shown", numbers.div_ceil(RUN), SHOWN_RUNS);
         runs.into_iter().map(|run| run * RUN..numbers.min((run + 1) * RUN)).collect()
     }

@@ -25,7 +25,7 @@ pub struct BadDelta;
 /// Bytes of the delta of a segment that did not diverge.
 #[must_use]
 pub fn bytes(spec: &LanguageSpec) -> u64 {
-    let numbers = spec.trained();
+    let numbers = spec.trainable_parameters();
     1 + if spec.lora.is_some() { 4 * numbers } else { numbers + 4 * numbers.div_ceil(GROUP as u64) }
 }
 

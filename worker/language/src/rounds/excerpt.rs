@@ -48,7 +48,7 @@ impl Excerpt {
             shown.iter().map(|run| run.start / RUN).zip(numbers.chunks(RUN).map(tree::leaf)).collect();
         let (others, []) = hashes.as_chunks() else { return Err(BadExcerpt) };
         let mut others = others.iter().copied();
-        let runs = (course.language.trained() as usize).div_ceil(RUN);
+        let runs = (course.language.trainable_parameters() as usize).div_ceil(RUN);
         let root = tree::root_of_shown(0, runs, &leaves, &mut others).ok_or(BadExcerpt)?;
         if others.next().is_none() { Ok(Self { numbers, root }) } else { Err(BadExcerpt) }
     }

@@ -14,7 +14,7 @@ use crate::{
 };
 use matrixai_kernels::{Pace, Stopped, Unpaced};
 use matrixai_protocol::{
-    language::{AdamW, Decline, Decoder, E12, Family, LanguageSpec, RateSchedule},
+    language::{AdamW, RateDecay, Decoder, E12, Family, LanguageSpec, RateSchedule},
     philox::Draw,
     spec::TrainingSpec,
 };
@@ -47,7 +47,7 @@ fn context(tokens: &TokenSet) -> Context {
     let schedule = RateSchedule {
         peak_e12: E12 / 200,
         floor_e12: E12 / 2000,
-        decline: Decline::Cosine,
+        decline: RateDecay::Cosine,
         steps: 30,
         warmup_steps: 0,
         round_warmup_steps: 2,
@@ -132,7 +132,7 @@ fn a_segment_that_diverges_leaves_the_checkpoint_as_it_was() {
     let tokens = tokens();
     let context = context(&tokens);
     let course = Course::new(&context, &tokens);
-    let start = LanguageCheckpoint::first(&vec![f32::MAX; course.language.trained() as usize]);
+    let start = LanguageCheckpoint::first(&vec![f32::MAX; course.language.trainable_parameters() as usize]);
     let ended = segment::run(&course, &mut model(&course, 1), start.weights.as_slice(), (0, 0), &mut Unpaced).unwrap();
     let mut sum = DeltaSum::new(&course);
     sum.add(&course, &delta::diverged(7)).unwrap();

@@ -8,7 +8,7 @@ use matrixai_language::{
 };
 use matrixai_protocol::{
     language::{
-        AdamW, BaseModel, Decline, Decoder, E12, Family, LanguageSpec, Lora, ModelFile, RateSchedule, spot_checks,
+        AdamW, BaseModel, RateDecay, Decoder, E12, Family, LanguageSpec, Lora, ModelFile, RateSchedule, spot_checks,
     },
     philox::{Draw, mix64},
     sha256,
@@ -66,7 +66,7 @@ impl Trial {
             schedule: RateSchedule {
                 peak_e12,
                 floor_e12: one_of(draw, &[0, peak_e12 / 10]),
-                decline: one_of(draw, &[Decline::Constant, Decline::Linear, Decline::Cosine]),
+                decline: one_of(draw, &[RateDecay::Constant, RateDecay::Linear, RateDecay::Cosine]),
                 steps: rounds * steps_per_round,
                 warmup_steps: one_of(draw, &[0, 6]),
                 round_warmup_steps: one_of(draw, &[0, 2]),

@@ -9,7 +9,7 @@ use crate::{
     ConditionVerdict::{Holds, NotApplicable, TooFew},
     audit::{self, Examiner as _, Exhibit, Flaw, LanguageExaminer, Transcript},
 };
-use matrixai_protocol::language::{Decline, E12};
+use matrixai_protocol::language::{RateDecay, E12};
 
 /// Every check that computes, on a transcript of a training from scratch.
 fn audited(case: &Case, transcript: &Transcript) -> Result<(), Flaw> {
@@ -89,7 +89,7 @@ fn a_divergence_is_a_result_and_no_repeated_checkpoint() {
     let mut trial = Trial::drawn(Method::Scratch, 1);
     (trial.context.spec.rounds, trial.context.spec.steps_per_round) = (1, 40);
     let language = trial.language_mut();
-    (language.schedule.peak_e12, language.schedule.decline) = (10 * E12, Decline::Constant);
+    (language.schedule.peak_e12, language.schedule.decline) = (10 * E12, RateDecay::Constant);
     language.optimiser.weight_decay_e12 = 10 * E12;
     let case = Work::trained(&trial).commit(&trial);
     assert!(case.transcript.readings[1].diverged_at.is_some());

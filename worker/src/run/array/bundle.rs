@@ -15,7 +15,7 @@ use crate::{
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{
     Hash,
-    array::{BUNDLE_BYTES_MAX, Program, SECRETS_BYTES_MAX, Work, within},
+    array::{BUNDLE_BYTES_MAX, Program, SECRETS_BYTES_MAX, Work, is_contained_path},
 };
 use std::{
     io,
@@ -164,7 +164,7 @@ fn program(bundle: &v1::Bundle) -> Result<Program, String> {
     if argv.is_empty() {
         return Err("neither the job nor its image names a command: write one behind `--`".to_owned());
     }
-    if !bundle.checkpoint.is_empty() && !within(&bundle.checkpoint) {
+    if !bundle.checkpoint.is_empty() && !is_contained_path(&bundle.checkpoint) {
         return Err(format!("{:?} is no path within the working folder", bundle.checkpoint));
     }
     let keeps_all = container.is_some_and(|container| container.keeps_all);

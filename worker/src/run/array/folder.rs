@@ -19,7 +19,7 @@ use crate::{
 };
 use matrixai_container::remove;
 use matrixai_proto::v1;
-use matrixai_protocol::array::{ArraySpec, CORES_MAX, Form, Resources, Room};
+use matrixai_protocol::array::{ArraySpec, CORES_MAX, ResourceVariant, Resources, Capacity};
 use std::{
     collections::BTreeMap,
     fs::{self, DirBuilder, Permissions},
@@ -164,7 +164,7 @@ impl Workplace {
     }
 
     /// Waits for what else a task takes; it is its launcher's until this is dropped. All wait in the order of the names, so none for each other.
-    pub(super) async fn resources(&self, form: &Form) -> Vec<OwnedSemaphorePermit> {
+    pub(super) async fn resources(&self, form: &ResourceVariant) -> Vec<OwnedSemaphorePermit> {
         let mut taken = Vec::new();
         for (name, amount) in &form.resources {
             if let Some(free) = self.free.get(name) {
@@ -198,26 +198,26 @@ impl Workplace {
     }
 
     /// Waits for the GPUs of a task to be free; they are its launcher's until this is dropped.
-    pub(super) async fn cards(&self, form: &Form) -> Taken {
+    pub(super) async fn cards(&self, form: &ResourceVariant) -> Taken {
         self.cards.take(form.gpus_e2).await
     }
 
     /// Whether there are the GPUs that a task takes, and everything else but cores.
     pub(super) fn suffices(&self, spec: &ArraySpec) -> bool {
-        spec.at_once(&self.room_of(CORES_MAX), u64::MAX) > 0
+        spec.concurrency(&self.room_of(CORES_MAX), u64::MAX) > 0
     }
 
     /// What each of the tasks takes that run at once.
-    pub(super) fn forms<'a>(&self, spec: &'a ArraySpec) -> Vec<&'a Form> {
+    pub(super) fn forms<'a>(&self, spec: &'a ArraySpec) -> Vec<&'a ResourceVariant> {
         // The tasks of a gang begin together, whatever the ledger thought that there is: they would wait for each other for ever.
         let ram_bytes = if spec.gang { u64::MAX } else { self.ram_bytes };
-        let forms = spec.forms_at_once(&self.room_of(self.cores.count()), ram_bytes);
+        let forms = spec.concurrent_variants(&self.room_of(self.cores.count()), ram_bytes);
         // With less than it takes it has all that there is.
         if forms.is_empty() { vec![&spec.form] } else { forms }
     }
 
-    fn room_of(&self, cores: u32) -> Room {
-        Room { cores, gpus: self.cards.count(), resources: (*self.supply).clone() }
+    fn room_of(&self, cores: u32) -> Capacity {
+        Capacity { cores, gpus: self.cards.count(), resources: (*self.supply).clone() }
     }
 
     /// Waits until a file may be taken out of its task's folder; others may wait for that until this is dropped.

@@ -123,7 +123,7 @@ async fn shared(job: &Job, array: &Array) -> Result<Option<Arc<Shared>>, Failure
 /// Fetches the files of those tasks that the tasks of a lease follow.
 async fn each(job: &Job, array: &Array, texts: &Texts) -> Result<Option<Arc<Each>>, Failure> {
     let Some(of) = array.program.each_of else { return Ok(None) };
-    let blocks = array.spec.blocks();
+    let blocks = array.spec.chunks();
     let leased = blocks.start(array.first)..blocks.start(array.end);
     let mut wanted: BTreeSet<u64> = leased.map(|index| texts.stands_for(index).unwrap_or(index)).collect();
     let (mut store, mut files, mut barred) = (Store::new(job)?, BTreeMap::new(), BTreeSet::new());

@@ -2,7 +2,7 @@
 
 use super::{ending::Ending, left::Left};
 use crate::agent::{Array, Return};
-use matrixai_protocol::array::Blocks;
+use matrixai_protocol::array::TaskChunks;
 use std::{
     collections::VecDeque,
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
@@ -37,13 +37,13 @@ enum State {
     /// It has not begun, and ends before this block when it does.
     Cut(u32),
     /// It runs, or is over. With the notice that its job wants, seconds.
-    Begun(Blocks, Weak<Mutex<Left>>, u32),
+    Begun(TaskChunks, Weak<Mutex<Left>>, u32),
 }
 
 impl Leases {
     /// A lease begins, without what was given back.
     pub(super) fn begin(&self, array: &Array, left: &Arc<Mutex<Left>>) {
-        let blocks = array.spec.blocks();
+        let blocks = array.spec.chunks();
         let begun = State::Begun(blocks, Arc::downgrade(left), array.spec.grace_s);
         let (before, stopping) = self.replace(array.job, array.attempt, begun);
         let mut left = left.lock().unwrap_or_else(PoisonError::into_inner);
@@ -135,7 +135,7 @@ impl Leases {
 }
 
 /// Has a lease end before this block, or behind the last that has begun: a block is reported whole. Answers which that is.
-fn cut(left: &mut Left, blocks: Blocks, from: u32) -> u32 {
+fn cut(left: &mut Left, blocks: TaskChunks, from: u32) -> u32 {
     let begun = left.next.div_ceil(u64::from(blocks.block_tasks.max(1)));
     let end = u32::try_from(begun).unwrap_or(u32::MAX).max(from);
     left.end = left.end.min(blocks.start(end));
@@ -152,7 +152,7 @@ mod tests {
 
     /// A lease of blocks 10 to 20, of two tasks each.
     fn lease(attempt: u32) -> Array {
-        let tasks = 2 * matrixai_protocol::array::BLOCKS_MAX;
+        let tasks = 2 * matrixai_protocol::array::CHUNKS_MAX;
         let spec = ArraySpec { tasks, ..ArraySpec::default() };
         let program = Arc::new(Program::default());
         Array {

@@ -62,7 +62,7 @@ impl Left {
 
     /// The tasks of a lease that are not reported, but for those that are known to be done.
     pub(super) fn of(array: &Array, known: &[TaskRecord]) -> Self {
-        let blocks = array.spec.blocks();
+        let blocks = array.spec.chunks();
         let mut left = Self::new(blocks.start(array.first), blocks.start(array.end));
         let mut passed: Vec<Range<u64>> = known.iter().map(|record| record.index..record.index + 1).collect();
         let mut behind = array.first;

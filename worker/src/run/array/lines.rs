@@ -17,7 +17,7 @@ const AT_ONCE: usize = 4_096;
 
 /// One after the other on the computing thread.
 pub(super) async fn run(job: &Job, array: &Array) -> Result<(), Failure> {
-    let blocks = array.spec.blocks();
+    let blocks = array.spec.chunks();
     let texts = Arc::new(Texts::fetch(job, array).await?);
     let left = Arc::new(Mutex::new(Left::of(array, &[])));
     job.env.leases.begin(array, &left);

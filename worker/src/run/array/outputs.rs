@@ -15,7 +15,7 @@ use matrixai_container::remove;
 use matrixai_proto::v1::{OutputFile, TaskRecord};
 use matrixai_protocol::{
     Hash, Sha256,
-    array::{KEPT_BYTES_MAX, OUTPUT_BYTES_MAX, PACK_PART_BYTES_MAX, within},
+    array::{SAVED_BYTES_MAX, OUTPUT_BYTES_MAX, PACK_PART_BYTES_MAX, is_contained_path},
     sha256,
 };
 use std::{
@@ -132,7 +132,7 @@ impl Finished {
     ) -> Self {
         // Programs could have taken the launcher over: where a file is put is not theirs to say.
         let wanted: Vec<String> = names.iter().map(|name| fill(name, order)).collect();
-        let is_wanted = |path: &str| wanted.iter().any(|name| name == path || within(path) && fits(name, path));
+        let is_wanted = |path: &str| wanted.iter().any(|name| name == path || is_contained_path(path) && fits(name, path));
         // Entries that only report an omitted path need no storage.
         record
             .outputs
@@ -255,7 +255,7 @@ impl Taken {
     /// Stores it as one artifact, or in parts where it is too large for that, and says so in `named`.
     async fn store(self, job: &Job, named: &mut OutputFile) -> Result<(), Unstored> {
         let (file, found) = open_made(&self.path, job.apart)?;
-        let most = if matches!(self.which, Which::Kept(_)) { KEPT_BYTES_MAX } else { OUTPUT_BYTES_MAX };
+        let most = if matches!(self.which, Which::Kept(_)) { SAVED_BYTES_MAX } else { OUTPUT_BYTES_MAX };
         if found.len() > most {
             return Err(Unstored::File(format!("it has more than {most} bytes")));
         }

@@ -11,7 +11,7 @@ use futures::{StreamExt as _, stream};
 use matrixai_proto::v1::{Pack, PackPart, PackedFile, PackedLink};
 use matrixai_protocol::{
     Hash,
-    array::{PACK_FILES_MAX, PACK_PART_BYTES_MAX, within},
+    array::{PACK_FILES_MAX, PACK_PART_BYTES_MAX, is_contained_path},
     sha256,
 };
 use prost::Message as _;
@@ -57,8 +57,8 @@ pub(super) async fn unpack(job: &Job, pack: Option<Pack>, used: Use) -> Result<O
     let bytes = files.iter().fold(0u64, |sum, file| sum.saturating_add(file.bytes));
     if entries > PACK_FILES_MAX
         || bytes != parts.iter().map(|part| u64::from(part.bytes)).sum::<u64>()
-        || !files.iter().all(|file| within(&file.path))
-        || !folders.iter().all(|folder| within(folder))
+        || !files.iter().all(|file| is_contained_path(&file.path))
+        || !folders.iter().all(|folder| is_contained_path(folder))
         || !links.iter().all(|link| destination_of(&link.path, &link.target).is_some())
     {
         return Err(Failure::bad_data(

@@ -23,7 +23,7 @@ pub(super) async fn fetch(job: &Job, array: &Array) -> Vec<TaskRecord> {
 
 async fn records(job: &Job, array: &Array, part: &Part) -> Result<Vec<TaskRecord>, Failure> {
     let stored = job.fetch(&part.records, ARTIFACT_BYTES_MAX).await?;
-    let blocks = array.spec.blocks();
+    let blocks = array.spec.chunks();
     let (first, tasks) = (blocks.start(part.block), blocks.tasks_of(part.block, 1));
     let report = ArrayReport { first, tasks, ..ArrayReport::default() };
     let mut records = of_report(&stored, &array.job, &report).map_err(|error| Failure::BadData(error.to_string()))?;

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 
 /// One after the other on the computing thread.
 pub(super) async fn run(job: &Job, array: &Array, workload: Workload) -> Result<(), Failure> {
-    let blocks = array.spec.blocks();
+    let blocks = array.spec.chunks();
     let texts = Texts::fetch(job, array).await?;
     let left = Arc::new(Mutex::new(Left::of(array, &[])));
     job.env.leases.begin(array, &left);

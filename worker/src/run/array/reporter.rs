@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{agent::Array, convert, launcher};
 use matrixai_proto::v1::{self, command::Kind};
-use matrixai_protocol::array::{Blocks, TaskResult, block_hash, report_root};
+use matrixai_protocol::array::{TaskChunks, TaskResult, chunk_hash, report_root};
 use prost::Message as _;
 use rustix::process::Signal;
 use std::{collections::BTreeMap, ops::Range, time::Duration};
@@ -39,7 +39,7 @@ const RECORDS_BYTES_MAX: usize = 16 << 20;
 pub(super) struct Reporter<'a> {
     job: &'a Job,
     array: &'a Array,
-    blocks: Blocks,
+    blocks: TaskChunks,
     /// Hashed with each result.
     salt: &'a [u8],
     /// Runs of blocks that are not reported.
@@ -63,7 +63,7 @@ struct Open {
 }
 
 impl<'a> Reporter<'a> {
-    pub(super) fn new(job: &'a Job, array: &'a Array, blocks: Blocks, salt: &'a [u8]) -> Self {
+    pub(super) fn new(job: &'a Job, array: &'a Array, blocks: TaskChunks, salt: &'a [u8]) -> Self {
         Self { job, array, blocks, salt, left: array.left(), open: BTreeMap::new(), bytes: 0, due: None }
     }
 
@@ -242,7 +242,7 @@ impl<'a> Reporter<'a> {
             tasks: open.tasks.len() as u32,
             failed: open.tasks.iter().filter(|task| !succeeded(task)).count() as u32,
             ran_us: open.tasks.iter().map(|task| task.ran_us).sum(),
-            root: block_hash(self.blocks.start(block), &results).to_vec(),
+            root: chunk_hash(self.blocks.start(block), &results).to_vec(),
             records: Vec::new(),
         })
     }
@@ -256,7 +256,7 @@ impl<'a> Reporter<'a> {
             tasks.sort_unstable_by_key(|task| task.index);
             failed += tasks.iter().filter(|task| !succeeded(task)).count() as u64;
             ran_us += tasks.iter().map(|task| task.ran_us).sum::<u64>();
-            hashes.push(block_hash(
+            hashes.push(chunk_hash(
                 self.blocks.start(block),
                 &tasks.iter().map(|task| result(task, self.salt)).collect::<Vec<_>>(),
             ));

@@ -8,7 +8,7 @@ use matrixai_proto::{
 };
 use matrixai_protocol::{
     ARTIFACT_BYTES_MAX, Hash,
-    array::{FilesOf, within},
+    array::{FilesOf, is_contained_path},
 };
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -118,7 +118,7 @@ pub(super) fn files(of: &FilesOf, task: TaskRecord) -> Result<Vec<(String, Outpu
     let index = task.stands_for.unwrap_or(task.index);
     let place = |file: OutputFile| {
         let place = of.place(index, &file.path);
-        if within(&place) { Ok((place, file)) } else { Err(wrong(&format!("{place:?} is no path within a folder"))) }
+        if is_contained_path(&place) { Ok((place, file)) } else { Err(wrong(&format!("{place:?} is no path within a folder"))) }
     };
     let travels = |file: &OutputFile| match file.kind.as_str() {
         "" => file.problem.is_empty(),

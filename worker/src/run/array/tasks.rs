@@ -22,7 +22,7 @@ use crate::{
 };
 use futures::future::try_join_all;
 use matrixai_proto::v1::{self, TaskRecord, command::Kind};
-use matrixai_protocol::array::Form;
+use matrixai_protocol::array::ResourceVariant;
 use rustix::process::Signal;
 use std::{
     io,
@@ -116,7 +116,7 @@ impl<'a> Tasks<'a> {
             return Err(Failure::Internal("this machine has not the GPUs and resources that a task needs".to_owned()));
         }
         let forms = workplace.forms(&self.array.spec);
-        let tasks = self.array.spec.blocks().tasks_of(self.array.first, self.array.end - self.array.first);
+        let tasks = self.array.spec.chunks().tasks_of(self.array.first, self.array.end - self.array.first);
         let tasks = usize::try_from(tasks).unwrap_or(usize::MAX);
         try_join_all(forms.into_iter().take(tasks).map(|form| self.run_some(form))).await?;
         let left = self.left();
@@ -129,7 +129,7 @@ impl<'a> Tasks<'a> {
     }
 
     /// Has one launcher run tasks until none is left.
-    async fn run_some(&self, form: &Form) -> Result<(), Failure> {
+    async fn run_some(&self, form: &ResourceVariant) -> Result<(), Failure> {
         let workplace = &self.job.env.workplace;
         let mut ending = self.left().ending.listen();
         let room = tokio::select! {
@@ -305,7 +305,7 @@ impl<'a> Tasks<'a> {
     }
 
     /// Waits for what a task takes of this machine.
-    async fn room(&self, form: &Form) -> Room {
+    async fn room(&self, form: &ResourceVariant) -> Room {
         let workplace = &self.job.env.workplace;
         let place = workplace.place(self.array).await;
         let cores = workplace.cores(form.cores).await;
@@ -360,7 +360,7 @@ impl<'a> Tasks<'a> {
     async fn give_back(&self, order: &Order, detail: String) {
         // Until something succeeds nothing more begins: others can have the room.
         self.job.mailbox.tell(Event::Draining { key: self.job.key.to_string() }).await;
-        if self.array.spec.blocks().block_tasks > 1 {
+        if self.array.spec.chunks().block_tasks > 1 {
             // Its block goes with the rest of the lease, unless the program works here after all.
             self.left().again.push((order.index, order.attempt));
             return;

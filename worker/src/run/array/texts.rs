@@ -21,7 +21,7 @@ impl Texts {
     pub(super) async fn fetch(job: &Job, array: &Array) -> Result<Self, Failure> {
         let tasks = array.spec.tasks;
         let (mut lines, mut indices) = (Vec::new(), None);
-        let blocks = array.spec.blocks();
+        let blocks = array.spec.chunks();
         let mut leased = blocks.start(array.first)..blocks.start(array.end);
         // As many lines as the highest index needs.
         let mut needed = tasks;

@@ -77,7 +77,7 @@ pub(super) fn spec(decoder: Decoder, files: usize, targets: &[Projection]) -> La
         schedule: RateSchedule {
             peak_e12: 1,
             floor_e12: 0,
-            decline: Decline::Constant,
+            decline: RateDecay::Constant,
             steps: 1,
             warmup_steps: 0,
             round_warmup_steps: 0,

@@ -105,7 +105,7 @@ fn check(spec: &LanguageSpec, lengths: &[usize], known: &str) {
     for instructions in Instructions::available() {
         for threads in if instructions.fuses() { 1..=3 } else { 2..=2 } {
             let mut model = model(spec, Crew::new(instructions, threads));
-            assert_eq!(model.trained().len() as u64, spec.trained());
+            assert_eq!(model.trained().len() as u64, spec.trainable_parameters());
             assert_eq!(train(&mut model, &texts.batch()), defined, "{instructions:?} on {threads} threads");
         }
     }

@@ -79,7 +79,7 @@ fn saved_models_and_adapters_come_back_and_merging_keeps_the_logits() {
         let spec = spec(decoder.clone(), 1, decoder.family.projections());
         let mut adapted = open(&spec, &[&base]).unwrap();
         assert!(adapted.to_merged_safetensors() == base, "a new adapter changes nothing");
-        adapted.restart(&noise(1, spec.trained() as usize).iter().map(|x| x / 8.0).collect::<Vec<_>>());
+        adapted.restart(&noise(1, spec.trainable_parameters() as usize).iter().map(|x| x / 8.0).collect::<Vec<_>>());
         // The library writes it in another order, as peft does.
         let sorted =
             safetensors::serialize(SafeTensors::deserialize(&adapted.to_safetensors()).unwrap().tensors(), None)

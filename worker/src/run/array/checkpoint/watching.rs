@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{artifacts::blocking, run::array::folder::TaskFolder, submit};
 use matrixai_proto::v1::{SaveCheckpoint, command::Kind};
-use matrixai_protocol::checkpoint::APART_MS;
+use matrixai_protocol::checkpoint::INTERVAL_MS_MIN;
 use std::{
     io,
     sync::Arc,
@@ -26,7 +26,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(3_600);
 
 /// How long after a gang's task has stored a set the ledger hears that the folder still has it; twice as long each time.
 const CONFIRMED_AFTER_MIN: Duration = Duration::from_secs(2);
-const CONFIRMED_AFTER_MAX: Duration = Duration::from_millis(APART_MS);
+const CONFIRMED_AFTER_MAX: Duration = Duration::from_millis(INTERVAL_MS_MIN);
 
 /// The folder of a task that runs. Dropped, nothing more of it is stored.
 #[derive(Debug)]
@@ -141,7 +141,7 @@ impl Watcher {
 
     /// At most one set begins in each minute of the ledger's time: so those of a gang begin together, wherever its tasks run.
     fn may_store(&self, ended: Option<Ended>) -> bool {
-        ended.is_some() || self.lease.job.env.sealer.now_ms() / APART_MS > self.last_ms / APART_MS
+        ended.is_some() || self.lease.job.env.sealer.now_ms() / INTERVAL_MS_MIN > self.last_ms / INTERVAL_MS_MIN
     }
 
     async fn look(&self) -> io::Result<Look> {

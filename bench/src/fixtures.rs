@@ -1,16 +1,16 @@
-//! What a busy network has besides accounts: machines with an offer each, and jobs that wait. All made through the log.
+//! Fills a benchmark state with machines, offers and pending jobs, all created through the log.
 
 use crate::population::{Population, command};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::sha256;
 use matrixai_state::{State, ids::MachineId};
 
-/// Machines of one owner: a multiple of [`BATCH`], since an envelope has one account.
+/// The number of machines per owner. It must be a multiple of [`BATCH`], because an envelope belongs to one account.
 const MACHINES_PER_OWNER: usize = 8_192;
-/// Commands of an envelope, envelopes of an entry.
+/// The number of machines per envelope, followed by the number of envelopes per log entry.
 const BATCH: usize = 64;
 const ENVELOPES: usize = 64;
-/// What an hour of one costs: 1,000 MAI.
+/// The hourly price of a machine, which is 1,000 MAI.
 const PRICE: &str = "1000000000000";
 
 /// Enrols machines and makes an offer for each.
@@ -43,12 +43,12 @@ pub fn machines(all: &mut Population, count: usize) {
     }
 }
 
-/// Submits jobs of one task each, one an account, that wait for a machine.
+/// Submits single-task jobs that stay pending, one per account.
 pub fn jobs(all: &mut Population, count: usize) {
     arrays(all, count, 1);
 }
 
-/// Submits arrays of so many tasks, one an account, that wait for machines.
+/// Submits array jobs of `tasks` tasks that stay pending, one per account.
 pub fn arrays(all: &mut Population, count: usize, tasks: u64) {
     let accounts = all.keys.len();
     for from in (0..count).step_by(1_024) {
@@ -82,7 +82,7 @@ fn inventory() -> v1::Inventory {
     }
 }
 
-/// A small training.
+/// Returns the specification of a small training job.
 pub(crate) fn spec() -> v1::TrainingSpec {
     v1::TrainingSpec {
         dataset: vec![9; 32],
@@ -105,7 +105,7 @@ pub(crate) fn spec() -> v1::TrainingSpec {
     }
 }
 
-/// What a state holds, for the report.
+/// Returns the number of rows of each kind in a state, for the benchmark report.
 pub fn census(state: &State) -> serde_json::Value {
     serde_json::json!({
         "accounts": state.accounts().count(),
