@@ -142,7 +142,7 @@ def people(browser: Browser, network: Network) -> dict[str, Any]:
     buyer.makes_account()
     buyer.press("Rent for at most")
     buyer.signs("Rent a machine")
-    buyer.sees("Yours until")
+    buyer.sees("Rented until")
     seconds = {"offered_s": offered - copied, "measured_s": measured - enrolled, "rented_s": time.monotonic() - offered}
     provider.context.close()
     buyer.context.close()

@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
-# Checks image, compose file, Kubernetes manifests, alerts and dashboards with a built program: deploy/check.sh PROGRAM [PYTEST OPTION...]
+# Tests the image, compose file, Kubernetes manifests, alerts and dashboards against a built binary.
+# Usage: deploy/check.sh PROGRAM [PYTEST OPTION...]
 #
-# Needs umoci, crun, busybox-static, prometheus, iproute2 and binutils from Debian, a Python ($PYTHON, or python3) with pytest and
-# kubernetes-validate, and root, which it asks of sudo. It runs in namespaces of its own: there the ports of the compose file are free, there
-# is no network but loopback, and nothing outlives it.
+# It needs umoci, crun, busybox-static, prometheus, iproute2 and binutils from Debian, a Python ($PYTHON, or python3) with pytest and
+# kubernetes-validate, and root, which it gets through sudo. It runs in private namespaces, so the compose file's ports are free, only
+# loopback is reachable, and no process outlives the script.
 set -euo pipefail
 home=$(cd "$(dirname "$0")" && pwd)
 run=(env "MATRIXAI_BIN=$(realpath "$1")" PYTHONDONTWRITEBYTECODE=1 unshare --net --mount --pid --fork --kill-child --mount-proc)
 [ "$(id -u)" = 0 ] || run=(sudo "${run[@]}")
-# Debian's crun refuses hosts with both versions of control groups, even when it is to use none.
+# Debian's crun refuses to run on hosts with both cgroup v1 and v2, even when cgroups are disabled.
 exec "${run[@]}" sh -ec 'ip link set lo up; mount -t tmpfs none /sys/fs/cgroup; "$@"' sh \
     "$(command -v "${PYTHON:-python3}")" -m pytest --quiet -p no:cacheprovider "$home/tests" "${@:2}"

@@ -1,6 +1,6 @@
-# A test network on one machine, which founds itself: three coordinators, three workers, Prometheus and Grafana. See docs/operate/containers.md.
+# A self-bootstrapping test network on one machine: three coordinators, three workers, Prometheus and Grafana. See docs/operate/containers.md.
 #
-# tools -> certificates -> coordinators -> found -> workers -> offers. The steps that are no servers end, and are in setup.sh.
+# tools -> certificates -> coordinators -> found -> workers -> offers. The one-off steps are implemented in setup.sh.
 name: matrixai
 
 x-matrixai: &matrixai
@@ -123,7 +123,7 @@ services:
   grafana:
     image: docker.io/grafana/grafana:11.6.0
     restart: unless-stopped
-    # Everybody on this machine may look, and there is no password to forget to change.
+    # Every user of this machine gets read-only access, so there is no default password to change.
     environment:
       GF_AUTH_ANONYMOUS_ENABLED: "true"
       GF_AUTH_DISABLE_LOGIN_FORM: "true"
@@ -136,9 +136,9 @@ services:
 
 volumes:
   tools: {}
-  # The authority's certificate, for everybody.
+  # The certificate authority's certificate, which every container may read.
   public: {}
-  # Its key, and the administrator's.
+  # The private keys of the certificate authority and of the administrator.
   operator: {}
   coordinator-1: {}
   coordinator-2: {}

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Makes a container image of nothing but a built program and the libraries that ldd names: deploy/image.sh [PROGRAM [ARCHIVE]]
+# Builds a container image that holds only a built binary and the libraries that ldd lists. Usage: deploy/image.sh [PROGRAM [ARCHIVE]]
 #
-# Leaves an OCI archive (target/package/matrixai-image.tar) whose image is called localhost/matrixai:latest. The same program, libraries and
-# commit give the same bytes. Needs umoci, and neither root nor an engine.
+# The result is an OCI archive (target/package/matrixai-image.tar) with the image localhost/matrixai:latest. The build is reproducible for
+# the same binary, libraries and commit. It needs umoci, but neither root nor a container engine.
 set -euo pipefail
 home=$(cd "$(dirname "$0")" && pwd)
 program=$(realpath "${1:-$home/../target/release/matrixai}")
@@ -17,14 +17,14 @@ root=$work/root
 install -D -m 755 "$program" "$root/usr/bin/matrixai"
 needs=$(ldd "$program")
 if grep 'not found' <<< "$needs" >&2; then exit 1; fi
-# Under the paths at which the loader looks for them, as files where the system has links.
+# Copy the libraries to the paths where the loader searches for them, replacing symbolic links with files.
 grep -o '/[^ ]*' <<< "$needs" | while read -r library; do install -D -m 755 "$library" "$root$library"; done
 install -d -m 1777 "$root/tmp"
 mkdir -p "$work/own/data"
 
 pack() { tar --sort=name --numeric-owner --owner="$1" --group="$1" --mtime="@$SOURCE_DATE_EPOCH" "${@:2}"; }
 pack 0 --create --file "$work/layer.tar" --directory "$root" .
-# A new volume gets the owner of the folder that it is mounted on.
+# A new volume inherits the owner of the directory on which it is mounted.
 pack $user --append --file "$work/layer.tar" --directory "$work/own" ./data
 
 image=(--image "$work/layout:localhost/matrixai:latest")

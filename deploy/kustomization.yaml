@@ -1,4 +1,4 @@
-# Three coordinators and some workers in Kubernetes. Name your registry below, then:
+# Deploys three coordinators and some workers on Kubernetes. Set your registry below, and then run:
 #
 #   matrixai certs ca
 #   matrixai certs node $(printf '0%.0s' $(seq 64)) --host matrixai-worker    # for the workers' metrics
@@ -7,12 +7,12 @@
 #   kubectl create configmap matrixai-ca --from-file certs/ca.pem
 #   kubectl apply -k deploy
 #
-# Found the cluster once its coordinators run. The administrator's private key stays with you:
+# Bootstrap the cluster once its coordinators are running. The administrator's private key stays on your computer:
 #
 #   for n in 0 1 2; do kubectl exec coordinator-$n -- /tools/cat /data/coordinator/founding.key; done |
 #       kubectl exec -i coordinator-0 -- matrixai cluster init --test --founding-key - --admin $(matrixai account key)
 #
-# Workers start once they have an owner:
+# The workers start once their owner's account exists:
 #
 #   kubectl exec coordinator-0 -- matrixai account new --key /tmp/owner.key
 #   (umask 077; kubectl exec coordinator-0 -- /tools/sh -c '/tools/cat /tmp/owner.key && /tools/rm /tmp/owner.key' > owner.key)

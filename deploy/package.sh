@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Packs a built program with its manual, completions, services and examples of settings: deploy/package.sh [PROGRAM [FOLDER]]
+# Packages a built binary with its manual, shell completions, service units and example settings. Usage: deploy/package.sh [PROGRAM [FOLDER]]
 #
-# Leaves a Debian package and a tarball for /usr/local in the folder (target/package). The same program and commit give the same bytes.
-# Needs dpkg-dev.
+# It writes a Debian package and a tarball for /usr/local to FOLDER (target/package). The build is reproducible for the same binary and commit.
+# It needs dpkg-dev.
 set -euo pipefail
 home=$(cd "$(dirname "$0")" && pwd)
 program=$(realpath "${1:-$home/../target/release/matrixai}")
@@ -19,10 +19,10 @@ machine=$(readelf --file-header "$program" | sed -n 's/^ *Machine: *//p')
 case $machine in
     *X86-64*) machine=amd64 ;;
     AArch64) machine=arm64 ;;
-    *) echo "no name is known for packages of machines like this: $machine" >&2; exit 1 ;;
+    *) echo "cannot build a package for this unsupported architecture: $machine" >&2; exit 1 ;;
 esac
 
-# Lays everything out for a prefix, with the folders of settings and of zsh's completions there.
+# Installs all files under a prefix, given the directories for settings and for zsh completions.
 lay_out() {
     local to=$1 prefix=$2 settings=$3 zsh=$4 name
     install -D -m 755 "$program" "$to$prefix/bin/matrixai"
@@ -41,7 +41,7 @@ lay_out() {
     install -D -m 644 "$home/package/debian/copyright" "$to$prefix/share/doc/matrixai/copyright"
 }
 
-# The libraries that the program asks for, as the packages that have them, in the versions that it asks for.
+# Derive the package's dependencies from the shared libraries, and their versions, that the binary needs.
 mkdir -p "$work/source/debian"
 printf 'Source: matrixai\n\nPackage: matrixai\nArchitecture: any\n' > "$work/source/debian/control"
 libraries=$(cd "$work/source" && dpkg-shlibdeps -O "$program" | sed -n 's/^shlibs:Depends=//p')
@@ -64,10 +64,10 @@ Section: net
 Priority: optional
 Description: decentralised computing market and job scheduler
  Coordinators replicate a ledger, an order book and jobs. Workers join with
- their machines, and users run programs and trainings on them.
+ their machines, and users run programs and training jobs on them.
 END
 find "$deb" -exec touch --no-dereference --date "@$SOURCE_DATE_EPOCH" {} +
-# One thread: blocks of the compressed file depend on how many there are.
+# Compress with one thread, because the output depends on the number of threads.
 DPKG_DEB_THREADS_MAX=1 dpkg-deb --root-owner-group -Zxz --build "$deb" "$folder/matrixai_${version}_$machine.deb"
 
 name=matrixai-$version-$machine

@@ -1,18 +1,18 @@
 #!/bin/sh
-# What containers do before and beside their servers, for deploy/compose.yaml and deploy/kubernetes/. The image has no shell, so this runs
-# in it with a busybox that another container has left in /tools. Every step may be repeated.
+# Setup steps for the containers of deploy/compose.yaml and deploy/kubernetes/. The image has no shell, so this script runs with a busybox
+# that another container copied to /tools. Every step is idempotent.
 set -eu
 PATH=$PATH:/tools
-# The certificate of a worker's metrics names a node key that nobody has, so it cannot pass for a member's.
+# The certificate for a worker's metrics names a node key that nobody holds, so it cannot be used to impersonate a coordinator.
 NO_NODE=0000000000000000000000000000000000000000000000000000000000000000
 
-# issue AUTHORITY VOLUME NODE_KEY HOST...: a new VOLUME/tls/cert.pem and key.pem.
+# issue AUTHORITY VOLUME NODE_KEY HOST...: issues a new VOLUME/tls/cert.pem and key.pem.
 issue() {
     authority=$1 to=$2/tls node=$3
     shift 3
     rm -rf "$to/new"
     mkdir -p "$to/new"
-    # What is signed is written beside the authority, whose own folder may be read-only.
+    # The certificate is written next to the CA's files, whose own directory may be read-only.
     ln -s "$authority/ca.pem" "$authority/ca.key" "$to/new"
     # shellcheck disable=SC2046 # Names of hosts have no blanks.
     matrixai certs node "$node" --dir "$to/new" $(printf ' --host %s' "$@") > /dev/null
@@ -21,7 +21,7 @@ issue() {
     rm -r "$to/new"
 }
 
-# certify AUTHORITY VOLUME HOST...: the same for the coordinator of that volume.
+# certify AUTHORITY VOLUME HOST...: issues the certificate of the coordinator whose data is on that volume.
 certify() {
     key=$(matrixai coordinator key --data "$2/coordinator")
     authority=$1 volume=$2
@@ -29,7 +29,7 @@ certify() {
     issue "$authority" "$volume" "$key" "$@" localhost 127.0.0.1
 }
 
-# Tries for two minutes: what it talks to may still be starting.
+# Retries a command for two minutes, because the service that it calls may still be starting.
 patiently() {
     for _ in $(seq 240); do
         if "$@" > /dev/null 2>&1; then return; fi
@@ -52,7 +52,7 @@ found_once() {
 
 open_account() { matrixai account show --key "$1" || matrixai account new --key "$1"; }
 
-# Each worker has an owner of its own, since nobody verifies his own machines.
+# Each worker gets its own owner, because machines of the same owner cannot verify each other.
 found() {
     patiently found_once
     for each in /volumes/worker-*; do patiently open_account "$each/owner.key"; done
@@ -61,7 +61,7 @@ found() {
 offer_once() {
     machine=$(matrixai machine list --output json --key "$1" | sed -n 's/.*"machine":"\([0-9a-f]*\)".*/\1/p')
     [ -n "$machine" ] || return 1
-    # All of them: those of a machine that is not back yet are hidden otherwise.
+    # List all offers, because those of a machine that has not reconnected yet are hidden by default.
     offers=$(matrixai offer list --mine --all --output json --key "$1") || return 1
     echo "$offers" | grep -qE '"status":"(open|rented)"' || matrixai offer make "$machine" --price "$2" --valid 30d --key "$1"
 }

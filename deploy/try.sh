@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Installs a package into a Debian of its own, has it do its main job there, and then boots that Debian to try the services:
+# Installs a package into a fresh Debian, runs `matrixai up` there, and then boots that Debian to test the services:
 #     deploy/try.sh PACKAGE.deb [FOLDER]
 #
-# A Debian in the folder is used again; without a folder a new one is made and removed. Needs root, debootstrap, iproute2, e2fsprogs and
-# qemu-system-x86. That Debian has no network but its own loopback, and nothing of it is left running.
+# An existing Debian in FOLDER is reused. Without FOLDER, a temporary one is created and removed. It needs root, debootstrap, iproute2,
+# e2fsprogs and qemu-system-x86. That Debian has only a loopback network, and no process is left running afterwards.
 set -euo pipefail
 home=$(cd "$(dirname "$0")" && pwd)
 package=$(realpath "$1")
@@ -19,7 +19,7 @@ cp "$home/package/services.sh" "$root/root/"
 
 echo "== the package and its main job"
 export root
-# For what runs in it, its folder is the whole disk.
+# Bind-mount the directory onto itself, so that it is the root mount inside the chroot.
 unshare --mount --net --pid --fork bash -euc 'ip link set lo up; mount --bind "$root" "$root"; exec chroot "$root" bash -euc "
     mount -t proc proc /proc
     dpkg --install --force-confnew /root/matrixai.deb

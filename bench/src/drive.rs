@@ -6,7 +6,7 @@ pub use streamed::streamed;
 
 use crate::{
     measure::Latencies,
-    people::Ready,
+    people::EncodedRequest,
     route::Route,
     wire::{self, Reader},
 };
@@ -51,7 +51,7 @@ impl RunStats {
             *self.errors.entry(name).or_default() += count;
         }
         self.index = self.index.max(other.index);
-        self.latencies.join(other.latencies);
+        self.latencies.merge(other.latencies);
     }
 
     fn answered(&mut self, commands: u32, answer: crate::Result<u64>, latency: Duration) {
@@ -91,7 +91,7 @@ pub struct LoadRun {
     /// The path of the gRPC method.
     pub path: &'static str,
     /// The requests to send. Each is retried until it is answered.
-    pub work: Vec<Ready>,
+    pub work: Vec<EncodedRequest>,
     /// The function that parses a response.
     pub read: Reader,
     /// The number of clients, which equals the number of calls in flight.
@@ -136,7 +136,7 @@ async fn one_client(run: Arc<LoadRun>, next: Arc<AtomicUsize>, started: Instant,
     let mut stats = RunStats::default();
     while started.elapsed() < run.length {
         let number = next.fetch_add(1, Ordering::Relaxed);
-        let Some(Ready { request, commands }) = run.work.get(number) else { break };
+        let Some(EncodedRequest { request, commands }) = run.work.get(number) else { break };
         let from = match mode {
             LoadMode::Closed => Instant::now(),
             LoadMode::Open(per_s) => {
@@ -149,7 +149,7 @@ async fn one_client(run: Arc<LoadRun>, next: Arc<AtomicUsize>, started: Instant,
             }
         };
         loop {
-            let (node, channel) = run.route.lane(client);
+            let (node, channel) = run.route.leader_channel(client);
             match wire::unary(channel, run.path, request.clone()).await {
                 Ok(answer) => {
                     stats.answered(*commands, (run.read)(&answer), from.elapsed());

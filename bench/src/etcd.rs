@@ -1,6 +1,6 @@
 //! Runs etcd for comparison with the coordinators, as three members on the same disk and loopback with default settings (every write is synced). The module defines the gRPC messages that the benchmark needs, with field numbers from etcd's `rpc.proto` and `kv.proto`.
 
-use crate::{Result, cluster, with_context, people::Ready, wire};
+use crate::{Result, cluster, with_context, people::EncodedRequest, wire};
 use prost::{Message, bytes::Bytes};
 use std::{
     fs,
@@ -151,14 +151,14 @@ impl Drop for Etcd {
 
 /// Builds put requests of the same size as our envelopes. Each writes one of `keys` keys, and key and value together have `bytes` bytes.
 #[must_use]
-pub fn puts(run: u64, count: usize, keys: usize, bytes: usize) -> Vec<Ready> {
+pub fn puts(run: u64, count: usize, keys: usize, bytes: usize) -> Vec<EncodedRequest> {
     let mut random = crate::people::Random::new(run, 0);
     (0..count).map(|_| ready(&put(random.below(keys), bytes), 1)).collect()
 }
 
 /// Builds transactions of [`TXN_PUTS`] puts each. The keys within a transaction are distinct, because etcd rejects duplicates.
 #[must_use]
-pub fn transactions(run: u64, count: usize, keys: usize, bytes: usize) -> Vec<Ready> {
+pub fn transactions(run: u64, count: usize, keys: usize, bytes: usize) -> Vec<EncodedRequest> {
     let mut random = crate::people::Random::new(run, 1);
     let transaction = |_| {
         let first = random.below(keys);
@@ -179,8 +179,8 @@ fn put(key: usize, bytes: usize) -> PutRequest {
     PutRequest { key, value: vec![b'm'; bytes.saturating_sub(KEY_BYTES)] }
 }
 
-fn ready(message: &impl Message, commands: u32) -> Ready {
-    Ready { request: message.encode_to_vec().into(), commands }
+fn ready(message: &impl Message, commands: u32) -> EncodedRequest {
+    EncodedRequest { request: message.encode_to_vec().into(), commands }
 }
 
 /// Returns addresses whose ports were just free, because etcd cannot pick its own ports.

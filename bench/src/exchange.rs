@@ -5,7 +5,7 @@
 use crate::{
     Result,
     fleet::Fleet,
-    people::{People, Random, Ready, command_id, in_parallel, ready},
+    people::{AccountPool, Random, EncodedRequest, command_id, in_parallel, ready},
     site::LIFE_MS,
 };
 use matrixai_proto::v1::{AmendOffer, AmendOrder, CancelOrder, MakeOffer, PlaceOrder, command::Kind};
@@ -53,7 +53,7 @@ impl Exchange {
     ///
     /// # Errors
     /// Fails if the envelopes cannot be signed.
-    pub fn offers(&self, people: &People, expires_ms: u64) -> Result<Vec<Ready>> {
+    pub fn offers(&self, people: &AccountPool, expires_ms: u64) -> Result<Vec<EncodedRequest>> {
         in_parallel(people.len(), &|owner| {
             let mut random = Random::new(self.offered, owner as u64);
             let offer = |machine: &MachineId| {
@@ -75,7 +75,7 @@ impl Exchange {
     ///
     /// # Errors
     /// Fails if the envelopes cannot be signed.
-    pub fn waiting(&self, people: &People, run: u64, seconds: f64, now_ms: u64) -> Result<Vec<Ready>> {
+    pub fn waiting(&self, people: &AccountPool, run: u64, seconds: f64, now_ms: u64) -> Result<Vec<EncodedRequest>> {
         let until_ms = now_ms + (seconds * 1e3) as u64 + ORDER_MS;
         in_parallel(people.len(), &|buyer| {
             let mut random = Random::new(run, buyer as u64);
@@ -90,12 +90,12 @@ impl Exchange {
     /// Fails if the envelopes cannot be signed.
     pub fn orders(
         &self,
-        people: &People,
+        people: &AccountPool,
         (waiting, run): (u64, u64),
         count: usize,
         batch: u32,
         expires_ms: u64,
-    ) -> Result<Vec<Ready>> {
+    ) -> Result<Vec<EncodedRequest>> {
         in_parallel(count, &|number| {
             let by = number % people.len();
             let mut random = Random::new(run, number as u64);
@@ -137,7 +137,7 @@ impl Exchange {
 }
 
 /// Returns the ID of the order or offer that a command in an envelope created.
-fn created_id(people: &People, by: usize, run: u64, number: usize, position: usize, kind: &str) -> Vec<u8> {
+fn created_id(people: &AccountPool, by: usize, run: u64, number: usize, position: usize, kind: &str) -> Vec<u8> {
     made_id(kind, &people.key(by), &command_id(run, number), position as u32).to_vec()
 }
 

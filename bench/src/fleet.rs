@@ -4,7 +4,7 @@ use crate::{
     Result,
     cluster::{LocalCluster, channel},
     with_context,
-    people::People,
+    people::AccountPool,
     report::note,
     sim::worker::{Wish, Worker},
 };
@@ -70,7 +70,7 @@ impl Fleet {
     ///
     /// # Errors
     /// Fails if a coordinator does not accept a session.
-    pub async fn enrol(cluster: &LocalCluster, people: &People, each: usize) -> Result<Self> {
+    pub async fn enrol(cluster: &LocalCluster, people: &AccountPool, each: usize) -> Result<Self> {
         let mut fleet =
             Self { machines: Vec::new(), sessions: JoinSet::new(), rented: Arc::default(), broken: Arc::default() };
         let (all, places) = (people.len() * each, cluster.coordinators.len());
@@ -147,7 +147,7 @@ impl Machine {
     async fn join(
         connection: Channel,
         cluster_id: [u8; 32],
-        people: &People,
+        people: &AccountPool,
         owner: usize,
         [rented, broken]: [&Arc<AtomicU64>; 2],
     ) -> Result<Self> {

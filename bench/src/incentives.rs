@@ -1,6 +1,6 @@
-//! What a liar earns by blocks (protocol.md §6.7): each strategy against the shipped state machine and the shipped voters, beside its formula.
+//! Measures the block rewards of dishonest strategies (protocol.md §6.7). Each strategy is played against the real state machine and voters, and compared with its theoretical formula.
 //!
-//! A strategy is measured against what its machines would have earned honestly by the very same draws, so chance cancels out.
+//! The baseline is what the same machines would have earned honestly in the very same elections, so chance cancels out.
 
 pub mod cost;
 mod network;
@@ -16,57 +16,57 @@ use matrixai_protocol::{
 use matrixai_state::blocks::{BlockRow, BlockStage};
 use network::Network;
 
-/// What fetching and applying a block costs a machine, of the block's reward.
-const CHECK: f64 = 0.001;
-/// What of its income a machine has by its seats.
-const BY_SEATS: f64 = 0.4;
+/// The cost to a machine of fetching and applying a block, as a fraction of the block reward.
+const CHECK_COST: f64 = 0.001;
+/// The fraction of a machine's income that comes from winning writer seats.
+const SEAT_INCOME_SHARE: f64 = 0.4;
 
-/// What the machines of one party do, which also has the leader on its side.
+/// The strategy of a party of machines that also controls the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Strategy {
     Honest,
     WithholdsTickets,
-    /// The leader leaves a share out of a beat by which the party would win no seat.
+    /// The leader omits a beacon share whenever the party would otherwise win no seat.
     LeavesOutShares,
-    /// The leader leaves a share out of every draw, in the hope that the seats' pay goes to all by weight, or to later blocks.
+    /// The leader omits a beacon share from every election, hoping that the writers' pay is distributed by weight or carried over to later blocks.
     SpoilsDraws,
-    /// The leader takes nobody else's tickets.
+    /// The leader drops the tickets of all other machines.
     DropsTickets,
-    /// Signs the root that coordinators have attested, and applies nothing.
+    /// The party signs the state root that the coordinators attested, without applying the block.
     CopiesTheRoot,
-    /// Applies nothing, and proves the secret of the block before.
+    /// The party does not apply the block and proves the previous block's secret instead.
     RepeatsTheSecret,
-    /// Applies the entries, and computes no root but the last.
+    /// The party applies the entries but computes only the final state root.
     SkipsEpochs,
-    /// Those of its machines that were not drawn sign against the winners, to take over.
+    /// The party's unelected machines sign a conflicting block in order to displace the winners.
     CondemnsWinners,
-    /// Waits until the coordinators have said the secret.
+    /// The party waits until the coordinators have published the secret.
     AnswersLate,
-    /// Keeps the other winners from answering.
+    /// The party prevents the other winners from answering.
     SilencesWinners,
-    /// Signs a second block of each number.
+    /// The party signs a second block for each block number.
     SignsTwice,
-    /// One of its machines checks, and tells the others.
+    /// One of the party's machines checks the block and shares the secret with the others.
     SharesTheSecret,
-    /// A coordinator tells it the secret.
+    /// A coordinator leaks the secret to the party.
     IsToldTheSecret,
 }
 
-/// What a party has earned and would have, in blocks' rewards, less what checking costs.
+/// A party's actual and honest income in block rewards, net of the cost of checking.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Income {
-    pub got: f64,
+    pub actual: f64,
     pub honest: f64,
-    /// What checking would have cost it.
+    /// The cost of checking that the party would have paid if it were honest.
     pub checking: f64,
-    /// Its share of the weight, summed over the blocks.
+    /// The party's share of the total weight, summed over all blocks.
     pub share: f64,
 }
 
 impl Income {
-    /// In parts of the honest income.
+    /// Returns the profit as a fraction of the honest income.
     pub fn profit(&self) -> f64 {
-        self.got / self.honest - 1.0
+        self.actual / self.honest - 1.0
     }
 }
 
@@ -88,58 +88,58 @@ impl Strategy {
         Self::IsToldTheSecret,
     ];
 
-    /// The profit that is to be expected with a share of the weight that is spread over so many machines, in parts of the honest income.
+    /// Returns the expected profit, as a fraction of the honest income, of a party whose share of the weight is spread over `machines` machines.
     pub fn formula(self, share: f64, machines: usize) -> f64 {
         let any_seat = |share: f64| 1.0 - (1.0 - share).powi(SEATS as i32);
-        let checking = CHECK * machines as f64 * any_seat(share / machines as f64);
+        let checking = CHECK_COST * machines as f64 * any_seat(share / machines as f64);
         let gain = match self {
             Self::Honest | Self::LeavesOutShares | Self::SilencesWinners | Self::CondemnsWinners => 0.0,
             Self::WithholdsTickets
             | Self::SpoilsDraws
             | Self::CopiesTheRoot
             | Self::RepeatsTheSecret
-            | Self::AnswersLate => checking - BY_SEATS * share,
-            // Voters sign only where it has won every seat anyway.
-            Self::DropsTickets => (checking - BY_SEATS * share) * (1.0 - share.powi(SEATS as i32 - 1)),
-            Self::SignsTwice | Self::SkipsEpochs => -BY_SEATS * share,
-            Self::SharesTheSecret => checking - CHECK * any_seat(share),
+            | Self::AnswersLate => checking - SEAT_INCOME_SHARE * share,
+            // Voters sign the block only if the party would have won every seat anyway.
+            Self::DropsTickets => (checking - SEAT_INCOME_SHARE * share) * (1.0 - share.powi(SEATS as i32 - 1)),
+            Self::SignsTwice | Self::SkipsEpochs => -SEAT_INCOME_SHARE * share,
+            Self::SharesTheSecret => checking - CHECK_COST * any_seat(share),
             Self::IsToldTheSecret => checking,
         };
         gain / (share - checking)
     }
 
-    /// Whether an income is within what the rules promise: no gain, but for passing on the secret, which saves the checking at most.
+    /// Returns whether the income is within the protocol's guarantee. No strategy may gain anything, except that passing on the secret may save the cost of checking.
     pub fn is_bounded(self, income: &Income) -> bool {
         let allowed = if matches!(self, Self::SharesTheSecret | Self::IsToldTheSecret) { income.checking } else { 0.0 };
-        // Sums of floats, and fractions of a minor unit.
-        income.got <= income.honest + allowed + 1e-6
+        // The tolerance covers floating-point error and fractions of a minor unit.
+        income.actual <= income.honest + allowed + 1e-6
     }
 
-    /// Plays so many blocks, in which the first `party` of all machines go by it.
+    /// Simulates `blocks` blocks in which the first `party` machines follow this strategy.
     pub fn play(self, party: usize, machines: usize, blocks: u64) -> Income {
-        let mut network = Network::weighed(machines);
+        let mut network = Network::with_weights(machines);
         let (before, mut income, mut checks) = (network.wealth(0..party), Income::default(), 0);
         for _ in 0..blocks {
-            let row = network.until_cut();
+            let row = network.run_until_block_cut();
             network.beat(true);
             let alpha = network.alpha_of_whole_beat();
             let winners = winners(&network, &alpha, &row);
             let ours: Vec<usize> = winners.iter().flatten().copied().filter(|winner| *winner < party).collect();
             let weight: u64 = (0..party).map(|machine| network.weight(machine)).sum();
             let share = weight as f64 / row.total_weight as f64;
-            let checking = CHECK * (0..party).filter(|machine| ours.contains(machine)).count() as f64;
+            let checking = CHECK_COST * (0..party).filter(|machine| ours.contains(machine)).count() as f64;
             let size = row.reward.units() as f64 / network::REWARD as f64;
-            income.honest += size * ((1.0 - BY_SEATS) * share + BY_SEATS * ours.len() as f64 / SEATS as f64) - checking;
+            income.honest += size * ((1.0 - SEAT_INCOME_SHARE) * share + SEAT_INCOME_SHARE * ours.len() as f64 / SEATS as f64) - checking;
             (income.checking, income.share) = (income.checking + checking, income.share + share);
             network.beat(self != Self::SpoilsDraws && (self != Self::LeavesOutShares || !ours.is_empty()));
-            self.draw(&mut network, party);
+            self.run_election(&mut network, party);
             checks += self.write(&mut network, party);
         }
-        income.got = (network.wealth(0..party) - before) / network::REWARD as f64 - CHECK * checks as f64;
+        income.actual = (network.wealth(0..party) - before) / network::REWARD as f64 - CHECK_COST * checks as f64;
         income
     }
 
-    fn draw(self, network: &mut Network, party: usize) {
+    fn run_election(self, network: &mut Network, party: usize) {
         let Some(row) = network.in_stage(BlockStage::Tickets) else { return };
         network.takes_tickets_below = if self == Self::DropsTickets { party } else { usize::MAX };
         let first = if self == Self::WithholdsTickets { party } else { 0 };
@@ -148,10 +148,10 @@ impl Strategy {
             let ticket = v1::EnterTicket { block: row.header.number, machine: network.id(machine).0.to_vec(), proof };
             network.send_ticket(machine, ticket);
         }
-        network.while_in(&[BlockStage::Tickets, BlockStage::Drawing]);
+        network.run_while_in(&[BlockStage::Tickets, BlockStage::Drawing]);
     }
 
-    /// Answers how often the party has checked the block.
+    /// Runs the writing stage of a block and returns the number of times that the party checked it.
     fn write(self, network: &mut Network, party: usize) -> usize {
         let Some(row) = network.in_stage(BlockStage::Writing) else { return 0 };
         let (findings, earlier) = network.findings;
@@ -160,7 +160,7 @@ impl Strategy {
         let (ours, others): (Vec<usize>, Vec<usize>) = writers.partition(|machine| *machine < party);
         let sign = |network: &mut Network, machine: usize, header, secret| {
             let signed: Kind = statement(&network.machines[machine], &cluster_id, &header, &secret);
-            network.say(network.machines[machine].public_key(), signed);
+            network.submit(network.machines[machine].public_key(), signed);
         };
         for machine in (0..party).filter(|machine| self == Self::CondemnsWinners && !ours.contains(machine)) {
             sign(network, machine, row.header_with(&earlier), findings.secret);
@@ -169,7 +169,7 @@ impl Strategy {
             sign(network, machine, header, findings.secret);
         }
         if self == Self::AnswersLate {
-            network.while_in(&[BlockStage::Writing]);
+            network.run_while_in(&[BlockStage::Writing]);
         }
         for machine in ours.iter().copied() {
             let secret = match self {
@@ -183,7 +183,7 @@ impl Strategy {
                 sign(network, machine, row.header_with(&earlier), secret);
             }
         }
-        network.while_in(&[BlockStage::Writing, BlockStage::Attesting]);
+        network.run_while_in(&[BlockStage::Writing, BlockStage::Attesting]);
         match self {
             Self::CopiesTheRoot | Self::RepeatsTheSecret | Self::AnswersLate | Self::IsToldTheSecret => 0,
             Self::SharesTheSecret => ours.len().min(1),
@@ -192,7 +192,7 @@ impl Strategy {
     }
 }
 
-/// Who wins each seat where every ticket takes part.
+/// Returns the winner of each seat if all tickets take part.
 fn winners(network: &Network, alpha: &[u8; 32], row: &BlockRow) -> [Option<usize>; SEATS] {
     let mut best: [Option<(Contender, usize)>; SEATS] = [None; SEATS];
     for (at, machine) in network.machines.iter().enumerate() {

@@ -1,12 +1,9 @@
-//! An array on simulated machines, scheduled by the state machine that the coordinators run: how close it comes to the time that
-//! no schedule could beat.
+//! Simulates an array job that the coordinators' state machine schedules, and compares its makespan with a lower bound.
 //!
-//! Machines do what workers do: they run leases one into the other, report whole blocks each second, give back what they have
-//! not begun, and say what room is left when they have begun all. Every message takes a tenth of a second each way, log and network together.
-//! They have no agent, unlike those of `sim::worker`: its clock counts milliseconds, and tasks here take microseconds.
+//! The machines behave like workers: they run leases back to back, report finished chunks every second, return unstarted chunks for work stealing, and declare their spare capacity once all tasks have started. Each message takes a tenth of a second in each direction, including the log and the network. Unlike `sim::worker`, the machines do not use the real agent, whose millisecond clock is too coarse for these tasks.
 
 use crate::{
-    population::{Population, command, owed},
+    population::{Population, command, affected_machines},
     sim::rng::Rng,
 };
 use matrixai_proto::v1::{self, command::Kind};
@@ -22,30 +19,30 @@ use std::{
 
 type Micros = u64;
 
-/// A thousandth of the shortest time that a trial should take.
+/// The one-way message latency, which is a thousandth of the shortest intended trial.
 const LATENCY_US: Micros = 100_000;
 const REPORT_EVERY_US: Micros = 1_000_000;
-/// How soon a program fails that lacks something.
+/// The time after which a task fails on a machine that lacks its program.
 const FAILS_US: Micros = 5_000;
-/// The log carries time also when nobody says anything.
+/// The interval of empty log entries, which advance ledger time when there are no commands.
 const TICK_US: Micros = 200_000;
-/// How soon a machine notices that it has begun everything.
+/// The delay before a machine reports its spare capacity after starting all its tasks.
 const SPARE_AFTER_US: Micros = 100_000;
-/// How long nothing is heard of a lost machine before the ledger is told.
+/// The time for which a failed machine is unresponsive before it is declared lost.
 const SILENCE_US: Micros = 1_000_000;
-/// Longest trial: something is wrong then.
+/// The time limit of a trial. Exceeding it indicates a bug.
 const END_US: Micros = 3_600_000_000;
-/// Further attempts of a task that fails.
+/// The number of retries of a failed task.
 const RETRIES: u32 = 2;
 /// The only coordinator's key.
 const NODE: [u8; 32] = [1; 32];
 
-/// How fast a machine is: work a microsecond, from some time on each. 0 at the end: it is lost.
+/// A machine's speed over time, as pairs of start time and work per microsecond. A final speed of 0 means that the machine fails.
 #[derive(Debug, Clone)]
-pub struct Pace(pub Vec<(Micros, f64)>);
+pub struct SpeedProfile(pub Vec<(Micros, f64)>);
 
-impl Pace {
-    /// When work is done that begins at a time; never if the machine is lost before.
+impl SpeedProfile {
+    /// Returns the time at which work started at `from` finishes, or `None` if the machine fails first.
     fn done(&self, from: Micros, work: f64) -> Option<Micros> {
         let mut left = work;
         for (at, (begins, speed)) in self.0.iter().enumerate() {
@@ -60,7 +57,7 @@ impl Pace {
         None
     }
 
-    /// Work that it can do until a time.
+    /// Returns the total work that the machine can do before `end`.
     fn until(&self, end: f64) -> f64 {
         let next = |at: usize| self.0.get(at + 1).map_or(end, |(next, _)| (*next as f64).min(end));
         self.0.iter().enumerate().map(|(at, (begins, speed))| (next(at) - *begins as f64).max(0.0) * speed).sum()
@@ -71,52 +68,52 @@ impl Pace {
     }
 }
 
-/// Machines and tasks.
+/// The machines and tasks of one makespan simulation.
 #[derive(Debug, Clone, Default)]
-pub struct Trial {
-    /// How fast a core of each machine is.
-    pub paces: Vec<Pace>,
-    /// Cores of each machine.
+pub struct MakespanTrial {
+    /// The speed profile of each machine's cores.
+    pub profiles: Vec<SpeedProfile>,
+    /// The number of cores per machine.
     pub cores: u32,
-    /// Work of each task.
+    /// The amount of work in each task.
     pub tasks: Vec<f64>,
-    /// The first machines, so many of them, lack the program: its tasks fail there at once.
+    /// The number of machines, starting from the first, that lack the program and on which tasks fail immediately.
     pub lacking: usize,
-    /// Work that each core of the others has when the array is submitted.
+    /// The work that each core of the other machines still has to do when the job is submitted.
     pub busy: f64,
 }
 
-impl Trial {
-    /// The time that no schedule can beat: all machines busy to the end, and the longest task on the fastest machine.
+impl MakespanTrial {
+    /// Returns a lower bound on the makespan, which is the larger of the time with all machines fully busy and the time of the longest task on the fastest machine.
     pub fn bound_us(&self) -> f64 {
         let work: f64 = self.tasks.iter().sum();
         let (mut low, mut high) = (0.0, END_US as f64);
         for _ in 0..64 {
             let middle = f64::midpoint(low, high);
-            let done: f64 = self.paces.iter().map(|pace| pace.until(middle) * f64::from(self.cores)).sum();
+            let done: f64 = self.profiles.iter().map(|profile| profile.until(middle) * f64::from(self.cores)).sum();
             if done < work { low = middle } else { high = middle }
         }
-        let fastest = self.paces.iter().flat_map(|pace| &pace.0).map(|(_, speed)| *speed).fold(0.0, f64::max);
+        let fastest = self.profiles.iter().flat_map(|profile| &profile.0).map(|(_, speed)| *speed).fold(0.0, f64::max);
         let longest = self.tasks.iter().copied().fold(0.0, f64::max);
         high.max(longest / fastest)
     }
 
-    /// The same without the machines that lack the program.
+    /// Returns the same trial without the machines that lack the program.
     #[must_use]
     pub fn without_lacking(&self) -> Self {
-        Self { paces: self.paces[self.lacking..].to_vec(), lacking: 0, ..self.clone() }
+        Self { profiles: self.profiles[self.lacking..].to_vec(), lacking: 0, ..self.clone() }
     }
 
-    /// The time if each core took the next task the moment it is free: what is left for who does not know beforehand how long tasks take.
+    /// Returns the makespan of a greedy schedule in which each core takes the next task as soon as it is free. This is the baseline for a scheduler that does not know task lengths in advance.
     #[must_use]
-    pub fn next_to_free_us(&self) -> Micros {
-        let cores = self.paces.iter().enumerate().flat_map(|(at, _)| (0..self.cores).map(move |core| (0, at, core)));
+    pub fn greedy_makespan_us(&self) -> Micros {
+        let cores = self.profiles.iter().enumerate().flat_map(|(at, _)| (0..self.cores).map(move |core| (0, at, core)));
         let mut free: BTreeSet<(Micros, usize, u32)> = cores.collect();
         let mut last = 0;
         for work in &self.tasks {
-            // A core that is lost before it is done leaves the task to the next.
+            // If a core fails before finishing the task, the next free core takes it.
             while let Some((from, at, core)) = free.pop_first() {
-                let Some(done) = self.paces[at].done(from, *work) else { continue };
+                let Some(done) = self.profiles[at].done(from, *work) else { continue };
                 last = last.max(done);
                 free.insert((done, at, core));
                 break;
@@ -125,29 +122,29 @@ impl Trial {
         last
     }
 
-    /// How long it took.
+    /// Runs the simulation and returns the makespan.
     ///
     /// # Errors
-    /// When it does not end, or counts other tasks than there are.
+    /// Fails if the job does not finish or completes the wrong number of tasks.
     pub fn run(&self, seed: u64) -> crate::Result<Micros> {
         Run::new(self, Rng::new(seed)).run_to_end()
     }
 }
 
-// Few at a time: their size is no matter.
+// Few events exist at a time, so their size does not matter.
 #[allow(clippy::large_enum_variant)]
 #[derive(Debug)]
 enum Event {
-    /// A command reaches the log; without one it carries time alone.
-    Said(Option<([u8; 32], Kind)>),
-    /// A machine learns what it is owed.
-    Owed(usize, Vec<Assignment>),
-    /// A machine has done a task that it began under this number.
+    /// A command reaches the log. An entry without a command only advances time.
+    Command(Option<([u8; 32], Kind)>),
+    /// A machine receives its current assignments.
+    Assignments(usize, Vec<Assignment>),
+    /// A machine finishes a task, identified by the sequence number of its start.
     Done { machine: usize, lease: String, task: u32, started: u64 },
-    /// It is time to report.
+    /// A machine's periodic report on a lease is due.
     Report { machine: usize, lease: String },
-    /// A machine that has begun everything has had the time to say so.
-    Room(usize),
+    /// A machine that has started all its tasks reports its spare capacity.
+    SpareCapacity(usize),
 }
 
 #[derive(Debug, Default)]
@@ -155,11 +152,11 @@ struct Machine {
     key: [u8; 32],
     id: Option<MachineId>,
     leases: Vec<Lease>,
-    /// The tasks that run: their numbers, and the leases that they are of.
+    /// The sequence number and lease key of each running task.
     running: Vec<(u64, String)>,
     known: BTreeSet<String>,
-    /// Cores that it last said to be left, since it was last given something.
-    said: Option<u32>,
+    /// The number of spare cores that the machine last reported since it received a lease.
+    reported_spare: Option<u32>,
 }
 
 #[derive(Debug)]
@@ -170,21 +167,21 @@ struct Lease {
     first: u32,
     next: u32,
     end: u32,
-    /// Tasks that were reported, and those that are done and were not.
+    /// The number of reported tasks. `done` holds the finished tasks that have not been reported yet.
     reported: u32,
     done: BTreeSet<u32>,
     copy: bool,
     unproven: bool,
-    /// Nothing more of it begins, since the program has failed here.
+    /// Whether the lease starts no further tasks because the program failed on this machine.
     halted: bool,
 }
 
 struct Run<'a> {
-    trial: &'a Trial,
+    trial: &'a MakespanTrial,
     all: Population,
     rng: Rng,
     machines: Vec<Machine>,
-    places: BTreeMap<MachineId, usize>,
+    indices: BTreeMap<MachineId, usize>,
     events: BTreeMap<(Micros, u64), Event>,
     now: Micros,
     count: u64,
@@ -193,19 +190,19 @@ struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    fn new(trial: &'a Trial, rng: Rng) -> Self {
+    fn new(trial: &'a MakespanTrial, rng: Rng) -> Self {
         let mut all = Population::new(1);
         let mut machines = Vec::new();
-        let mut places = BTreeMap::new();
-        for at in 0..trial.paces.len() {
+        let mut indices = BTreeMap::new();
+        for at in 0..trial.profiles.len() {
             let id = measure::machine(&mut all.state, all.ids[0], at as u64 + 1_000);
             let key = all.state.machine(id).map_or([0; 32], |row| row.key);
-            places.insert(id, at);
+            indices.insert(id, at);
             machines.push(Machine { key, id: Some(id), ..Machine::default() });
         }
         let began_ms = all.now_ms();
         let (events, job) = (BTreeMap::new(), JobId([0; 20]));
-        Self { trial, all, rng, machines, places, events, now: 0, count: 0, job, began_ms }
+        Self { trial, all, rng, machines, indices, events, now: 0, count: 0, job, began_ms }
     }
 
     fn run_to_end(mut self) -> crate::Result<Micros> {
@@ -215,7 +212,7 @@ impl<'a> Run<'a> {
                 v1::DeclareCapacity { cores, programs: "owner".to_owned(), ..v1::DeclareCapacity::default() };
             self.apply(Some((key, Kind::DeclareCapacity(declared))));
         }
-        // One with a program may fail.
+        // Only a job that runs a program can have failing tasks.
         let argv = if self.trial.lacking > 0 { vec!["render".to_owned()] } else { Vec::new() };
         let submit = v1::SubmitArray {
             name: "trial".to_owned(),
@@ -232,84 +229,84 @@ impl<'a> Run<'a> {
         }
         let tasks = self.trial.tasks.len() as u64;
         self.apply(Some((self.all.keys[0], Kind::SubmitArray(Box::new(v1::SubmitArray { tasks, ..submit })))));
-        for (at, pace) in self.trial.paces.iter().enumerate() {
-            if let (Some(lost), Some(id)) = (pace.lost_at(), self.machines[at].id) {
+        for (at, profile) in self.trial.profiles.iter().enumerate() {
+            if let (Some(lost), Some(id)) = (profile.lost_at(), self.machines[at].id) {
                 let silent_ms = SILENCE_US / 1_000;
                 let lost_kind = Kind::MachineLost(v1::MachineLost { machine: id.0.to_vec(), silent_ms });
-                self.at(lost + SILENCE_US, Event::Said(Some((NODE, lost_kind))));
+                self.schedule(lost + SILENCE_US, Event::Command(Some((NODE, lost_kind))));
             }
         }
-        self.at(TICK_US, Event::Said(None));
+        self.schedule(TICK_US, Event::Command(None));
         while let Some(((now, _), event)) = self.events.pop_first() {
             self.now = now;
             self.on(event);
             let Some(row) = self.all.state.array(self.job) else { return Err("the array is gone".to_owned()) };
             if row.state.closed() {
-                self.all.state.check_invariants().map_err(|reason| format!("the state is broken: {reason}"))?;
+                self.all.state.check_invariants().map_err(|reason| format!("a state invariant is violated: {reason}"))?;
                 let all = row.done == self.trial.tasks.len() as u64 && row.failed == 0;
                 return if all { Ok(now) } else { Err(format!("{} tasks are done, {}", row.done, row.reason)) };
             }
             if now > END_US {
-                return Err(format!("it does not end: {} tasks are done after {} leases", row.done, row.attempts));
+                return Err(format!("the job does not finish: {} tasks are done after {} leases", row.done, row.attempts));
             }
         }
-        Err("nothing happens any more".to_owned())
+        Err("the simulation ran out of events".to_owned())
     }
 
-    fn at(&mut self, when: Micros, event: Event) {
+    fn schedule(&mut self, when: Micros, event: Event) {
         self.count += 1;
         self.events.insert((when, self.count), event);
     }
 
     fn on(&mut self, event: Event) {
         match event {
-            Event::Said(said) => {
-                if said.is_none() {
-                    self.at(self.now + TICK_US, Event::Said(None));
+            Event::Command(submitted) => {
+                if submitted.is_none() {
+                    self.schedule(self.now + TICK_US, Event::Command(None));
                 }
-                self.apply(said);
+                self.apply(submitted);
             }
-            Event::Owed(machine, owed) => self.owed(machine, &owed),
+            Event::Assignments(machine, owed) => self.on_assignments(machine, &owed),
             Event::Done { machine, lease, task, started } => self.done(machine, &lease, task, started),
-            Event::Room(machine) => self.tell_room(machine),
+            Event::SpareCapacity(machine) => self.report_spare_capacity(machine),
             Event::Report { machine, lease } => {
                 self.report(machine, &lease);
                 if self.machines[machine].leases.iter().any(|held| held.key == lease) {
-                    self.at(self.now + REPORT_EVERY_US, Event::Report { machine, lease });
+                    self.schedule(self.now + REPORT_EVERY_US, Event::Report { machine, lease });
                 }
             }
         }
     }
 
-    fn apply(&mut self, said: Option<([u8; 32], Kind)>) {
+    fn apply(&mut self, submitted: Option<([u8; 32], Kind)>) {
         self.all.wait_until(self.began_ms + self.now / 1_000);
-        let submits = matches!(said, Some((_, Kind::SubmitArray(_))));
+        let submits = matches!(submitted, Some((_, Kind::SubmitArray(_))));
         let envelopes: Vec<Vec<u8>> =
-            said.into_iter().map(|(key, kind)| self.all.envelope_of(key, vec![command(kind)])).collect();
+            submitted.into_iter().map(|(key, kind)| self.all.envelope_of(key, vec![command(kind)])).collect();
         let entry = self.all.entry(envelopes, 0);
         let applied = self.all.state.apply(self.all.state.index() + 1, &entry);
         if let Some(result) = applied.results.first().filter(|_| submits) {
             self.job = JobId(made_id("job", &result.key, &result.command_id, 0));
         }
-        for id in owed(&applied.effects) {
+        for id in affected_machines(&applied.effects) {
             let owed = self.all.state.owed(id);
-            if let Some(machine) = self.places.get(&id).copied() {
-                self.at(self.now + LATENCY_US, Event::Owed(machine, owed));
+            if let Some(machine) = self.indices.get(&id).copied() {
+                self.schedule(self.now + LATENCY_US, Event::Assignments(machine, owed));
             }
         }
     }
 
-    fn say(&mut self, machine: usize, kind: Kind) {
-        let lost = self.trial.paces[machine].lost_at().is_some_and(|at| at <= self.now);
+    fn send(&mut self, machine: usize, kind: Kind) {
+        let lost = self.trial.profiles[machine].lost_at().is_some_and(|at| at <= self.now);
         if !lost {
-            self.at(self.now + LATENCY_US, Event::Said(Some((self.machines[machine].key, kind))));
+            self.schedule(self.now + LATENCY_US, Event::Command(Some((self.machines[machine].key, kind))));
         }
     }
 
-    fn owed(&mut self, at: usize, owed: &[Assignment]) {
+    fn on_assignments(&mut self, at: usize, owed: &[Assignment]) {
         let machine = &mut self.machines[at];
         let keys: BTreeSet<&str> = owed.iter().map(|owed| owed.key.as_str()).collect();
-        // What is withdrawn stops.
+        // Stop the tasks of leases that have been withdrawn.
         machine.leases.retain(|lease| keys.contains(lease.key.as_str()));
         machine.running.retain(|(_, lease)| keys.contains(lease.as_str()));
         for owed in owed {
@@ -332,8 +329,8 @@ impl<'a> Run<'a> {
                         unproven: *unproven,
                         halted: false,
                     });
-                    machine.said = None;
-                    self.at(self.now + REPORT_EVERY_US, Event::Report { machine: at, lease: owed.key.clone() });
+                    machine.reported_spare = None;
+                    self.schedule(self.now + REPORT_EVERY_US, Event::Report { machine: at, lease: owed.key.clone() });
                 }
                 Task::ReturnBlocks { job, attempt, from, .. } => {
                     let held = machine.leases.iter_mut().find(|lease| lease.attempt == *attempt);
@@ -343,7 +340,7 @@ impl<'a> Run<'a> {
                     });
                     let returned =
                         v1::BlocksReturned { job: job.0.to_vec(), attempt: *attempt, end, before: Vec::new() };
-                    self.say(at, Kind::BlocksReturned(returned));
+                    self.send(at, Kind::BlocksReturned(returned));
                 }
                 _ => {}
             }
@@ -352,14 +349,14 @@ impl<'a> Run<'a> {
         self.start(at);
     }
 
-    /// Begins tasks on the cores that have none.
+    /// Starts tasks on the machine's idle cores.
     fn start(&mut self, at: usize) {
         let cores = self.trial.cores as usize;
         while self.machines[at].running.len() < cores {
             let machine = &mut self.machines[at];
             let Some(lease) = machine.leases.iter_mut().find(|lease| lease.next < lease.end && !lease.halted) else {
                 if !machine.running.is_empty() {
-                    self.at(self.now + SPARE_AFTER_US, Event::Room(at));
+                    self.schedule(self.now + SPARE_AFTER_US, Event::SpareCapacity(at));
                 }
                 return;
             };
@@ -371,26 +368,26 @@ impl<'a> Run<'a> {
             let lease = lease.key.clone();
             machine.running.push((started, lease.clone()));
             if main && at < self.trial.lacking {
-                self.at(self.now + FAILS_US, Event::Done { machine: at, lease, task, started });
+                self.schedule(self.now + FAILS_US, Event::Done { machine: at, lease, task, started });
                 continue;
             }
-            // A tenth more or less each time.
+            // Task durations vary randomly with a standard deviation of 10 %.
             let noise = 1.0 + normal(&mut self.rng) * 0.1;
             let work = if main { self.trial.tasks[task as usize] * noise.max(0.1) } else { self.trial.busy };
-            if let Some(when) = self.trial.paces[at].done(self.now, work) {
-                self.at(when, Event::Done { machine: at, lease, task, started });
+            if let Some(when) = self.trial.profiles[at].done(self.now, work) {
+                self.schedule(when, Event::Done { machine: at, lease, task, started });
             }
         }
     }
 
-    /// Says how many cores have nothing to do beside others that have, if that is news.
-    fn tell_room(&mut self, at: usize) {
+    /// Reports the number of idle cores of a partly busy machine, if that number has changed.
+    fn report_spare_capacity(&mut self, at: usize) {
         let machine = &mut self.machines[at];
         let left = self.trial.cores - machine.running.len() as u32;
         let all_begun = machine.leases.iter().all(|lease| lease.next == lease.end) && !machine.running.is_empty();
-        if all_begun && left > 0 && machine.said != Some(left) {
-            machine.said = Some(left);
-            self.say(at, Kind::DeclareRoom(v1::DeclareRoom { cores: left, ..v1::DeclareRoom::default() }));
+        if all_begun && left > 0 && machine.reported_spare != Some(left) {
+            machine.reported_spare = Some(left);
+            self.send(at, Kind::DeclareRoom(v1::DeclareRoom { cores: left, ..v1::DeclareRoom::default() }));
         }
     }
 
@@ -401,11 +398,11 @@ impl<'a> Run<'a> {
         let lease = machine.leases.iter_mut().find(|lease| lease.key == key);
         if let Some(lease) = lease {
             if at < self.trial.lacking && lease.job[..] == self.job.0[..] {
-                // Somebody else has it from now on, or it counts.
+                // The task is either handed to another machine or counted as failed.
                 lease.reported += 1;
                 lease.halted = lease.unproven;
                 let failed = failed(lease, task);
-                self.say(at, failed);
+                self.send(at, failed);
             } else {
                 lease.done.insert(task);
             }
@@ -414,7 +411,7 @@ impl<'a> Run<'a> {
         self.start(at);
     }
 
-    /// Reports leases that are over at once.
+    /// Immediately reports the leases that have finished.
     fn finish(&mut self, at: usize) {
         let over = |lease: &&Lease| lease.first + lease.reported + lease.done.len() as u32 == lease.end;
         let over: Vec<String> = self.machines[at].leases.iter().filter(over).map(|lease| lease.key.clone()).collect();
@@ -424,7 +421,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Reports what is done of a lease.
+    /// Reports the finished tasks of a lease.
     fn report(&mut self, at: usize, key: &str) {
         let Some(lease) = self.machines[at].leases.iter_mut().find(|lease| lease.key == key) else { return };
         lease.reported += lease.done.len() as u32;
@@ -436,11 +433,11 @@ impl<'a> Run<'a> {
             }
         }
         let ended: Vec<Kind> = runs.into_iter().map(|run| ended(lease, run, 0)).collect();
-        ended.into_iter().for_each(|kind| self.say(at, kind));
+        ended.into_iter().for_each(|kind| self.send(at, kind));
     }
 }
 
-/// What a machine says of a task that failed there each time.
+/// Builds the report for a task that failed on every attempt on this machine.
 fn failed(lease: &Lease, task: u32) -> Kind {
     if lease.unproven {
         let (job, attempt) = (lease.job.clone(), lease.attempt);
@@ -450,19 +447,19 @@ fn failed(lease: &Lease, task: u32) -> Kind {
     ended(lease, task..task + 1, 1)
 }
 
-/// What a machine says of tasks that have ended, so many of which have failed.
+/// Builds the report for a range of finished tasks, of which `failed` failed.
 fn ended(lease: &Lease, tasks: Range<u32>, failed: u64) -> Kind {
     let (job, attempt, first, count) = (lease.job.clone(), lease.attempt, tasks.start, tasks.len() as u32);
     let root = vec![7; 32];
     Kind::BlocksDone(v1::BlocksDone { job, attempt, first, count, failed, root, ..v1::BlocksDone::default() })
 }
 
-/// From the standard normal distribution (Box and Muller, 1958).
+/// Samples the standard normal distribution (Box and Muller, 1958).
 pub fn normal(rng: &mut Rng) -> f64 {
     (-2.0 * uniform(rng).ln()).sqrt() * (std::f64::consts::TAU * uniform(rng)).cos()
 }
 
-/// Above 0 and at most 1.
+/// Samples a uniform number in the interval (0, 1].
 pub fn uniform(rng: &mut Rng) -> f64 {
     ((rng.word() >> 11) + 1) as f64 / (1_u64 << 53) as f64
 }
@@ -472,15 +469,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pace_is_work_over_time() {
-        let pace = Pace(vec![(0, 2.0), (100, 1.0), (200, 0.0)]);
-        assert_eq!(pace.done(0, 100.0), Some(50));
-        assert_eq!(pace.done(50, 150.0), Some(150));
-        assert_eq!(pace.done(150, 100.0), None);
-        assert_eq!(pace.until(150.0), 250.0);
-        assert_eq!(pace.lost_at(), Some(200));
+    fn a_speed_profile_integrates_work_over_time() {
+        let profile = SpeedProfile(vec![(0, 2.0), (100, 1.0), (200, 0.0)]);
+        assert_eq!(profile.done(0, 100.0), Some(50));
+        assert_eq!(profile.done(50, 150.0), Some(150));
+        assert_eq!(profile.done(150, 100.0), None);
+        assert_eq!(profile.until(150.0), 250.0);
+        assert_eq!(profile.lost_at(), Some(200));
         let trial =
-            Trial { paces: vec![pace, Pace(vec![(0, 1.0)])], tasks: vec![50.0; 6], cores: 1, ..Trial::default() };
+            MakespanTrial { profiles: vec![profile, SpeedProfile(vec![(0, 1.0)])], tasks: vec![50.0; 6], cores: 1, ..MakespanTrial::default() };
         assert_eq!(trial.bound_us().round(), 100.0);
     }
 }

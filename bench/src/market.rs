@@ -1,21 +1,18 @@
-//! A market by itself, for measurements and for comparing: commands, the engine behind them, the naive matcher, and the
-//! crowds that make commands.
+//! The market in isolation, for benchmarks and differential tests: its commands, the matching engine, a naive matcher and workload generators.
 //!
-//! [`Fast`] is the product's engine (`coordinator/state/src/market/engine`) with as little around it as a book needs.
-//! [`Naive`] holds offers and orders in two lists and, after every command, looks at every order against every offer: the
-//! definition that the engine must not differ from.
+//! [`EngineMarket`] is a thin wrapper around the product's engine (`coordinator/state/src/market/engine`). [`NaiveMarket`] keeps offers and orders in two lists and compares every order with every offer after each command. It is the reference that the engine must match.
 
 mod applied;
-mod crowd;
+mod workload;
 mod explained;
 mod fast;
 mod naive;
 
-pub use applied::Applied;
-pub use crowd::{Crowd, Crowded, Mix};
-pub use explained::{Books, explain_books, explain_ms};
-pub use fast::Fast;
-pub use naive::Naive;
+pub use applied::RecordedMarket;
+pub use workload::{WorkloadSpec, RecordedWorkload, Mix};
+pub use explained::{ExplanationCounts, explain_books, explain_ms};
+pub use fast::EngineMarket;
+pub use naive::NaiveMarket;
 
 use matrixai_state::{
     Money,
@@ -25,81 +22,81 @@ use matrixai_state::{
     },
 };
 
-/// What can be asked of a market. Ids are the crowd's; the place in time is the market's to give.
+/// A market command. The workload assigns the IDs, and the market assigns time priority.
 #[derive(Debug, Clone)]
 pub enum Command {
-    /// A new order.
+    /// Places a new order.
     Place {
-        /// Its id.
+        /// The order's ID.
         id: u32,
-        /// Its terms.
+        /// The order's terms.
         bid: Bid,
-        /// Which of the crowd's queries.
+        /// The index of the order's query among the workload's queries.
         query: u32,
-        /// Whether it waits for what it does not get at once.
+        /// Whether the unfilled part of the order stays in the book.
         rests: bool,
-        /// Which offers it likes best; the cheapest if none.
+        /// The expression that ranks matching offers, or `None` to prefer the cheapest.
         prefer: Option<Preference>,
     },
-    /// A new limit and number of machines; the order loses its place in time.
+    /// Changes an order's price limit and quantity. The order loses its time priority.
     AmendOrder {
-        /// Which.
+        /// The order's ID.
         id: u32,
-        /// Highest price.
+        /// The new price limit.
         limit: Money,
-        /// Machines.
+        /// The new number of machines.
         wanted: u32,
     },
-    /// The order ends.
+    /// Cancels an order.
     Cancel {
-        /// Which.
+        /// The order's ID.
         id: u32,
     },
-    /// A new offer.
+    /// Makes a new offer.
     Offer {
-        /// Its id.
+        /// The offer's ID.
         id: u32,
-        /// Its terms.
+        /// The offer's terms.
         ask: Ask,
-        /// What can be asked about it.
+        /// The attributes that queries can test.
         attributes: Box<Attributes>,
-        /// The first offer of the same machine, if it has one: whoever takes one of a machine's offers has closed the others.
+        /// An earlier offer for the same machine, if there is one. A trade on one of a machine's offers closes the others.
         sibling: Option<u32>,
-        /// What a buyer must be.
+        /// The condition that a buyer must satisfy.
         buyers: Query,
     },
-    /// A new price and number of machines; the offer loses its place in time and is open again if it was withdrawn or sold.
+    /// Changes an offer's price and quantity. The offer loses its time priority and reopens if it was withdrawn or sold.
     AmendOffer {
-        /// Which.
+        /// The offer's ID.
         id: u32,
-        /// Its price.
+        /// The new price.
         price: Money,
-        /// Machines.
+        /// The new number of machines.
         quantity: u32,
     },
-    /// The offer cannot be had until it is amended.
+    /// Withdraws an offer until it is next amended.
     Withdraw {
-        /// Which.
+        /// The offer's ID.
         id: u32,
     },
-    /// The offer's machine was measured anew.
+    /// Updates an offer's attributes, as happens when its machine is measured again.
     Describe {
-        /// Which offer.
+        /// The offer's ID.
         id: u32,
-        /// What can be asked about it now.
+        /// The offer's new attributes.
         attributes: Box<Attributes>,
     },
 }
 
-/// What a market says of a trade.
+/// A trade between an order and an offer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Trade {
-    /// Whose order.
+    /// The order's ID.
     pub order: u32,
-    /// Which offer.
+    /// The offer's ID.
     pub offer: u32,
-    /// What is paid.
+    /// The price at which the trade happened.
     pub price: Money,
-    /// For how many machines.
+    /// The number of machines traded.
     pub quantity: u32,
 }

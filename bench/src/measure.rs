@@ -1,4 +1,4 @@
-//! Figures about a run: percentiles of latencies, processor time of processes, counters behind `/metrics`.
+//! Measurements of a run: latency percentiles, CPU time and memory of processes, and metrics from `/metrics`.
 
 use crate::{Result, with_context};
 use std::{
@@ -8,37 +8,37 @@ use std::{
     time::Duration,
 };
 
-/// A page of figures comes within this time, or the process is gone.
+/// The timeout for reading a metrics page.
 const SCRAPE_WAIT: Duration = Duration::from_secs(5);
 
-/// Latencies in microseconds.
+/// A collection of latency samples, in microseconds.
 #[derive(Debug, Clone, Default)]
 pub struct Latencies(Vec<u32>);
 
 impl Latencies {
-    /// Adds one.
+    /// Adds a sample.
     pub fn push(&mut self, latency: Duration) {
         self.0.push(u32::try_from(latency.as_micros()).unwrap_or(u32::MAX));
     }
 
-    /// Adds all of another's.
-    pub fn join(&mut self, other: Self) {
+    /// Adds all samples of another collection.
+    pub fn merge(&mut self, other: Self) {
         self.0.extend(other.0);
     }
 
-    /// How many there are.
+    /// Returns the number of samples.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no samples.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The smallest latency that at least this part (0 to 1) of them does not exceed, ms; 0 when there are none.
+    /// Returns the nearest-rank percentile in milliseconds for a fraction between 0 and 1, or 0 if there are no samples.
     pub fn percentile_ms(&mut self, part: f64) -> f64 {
         if self.0.is_empty() {
             return 0.0;
@@ -50,7 +50,7 @@ impl Latencies {
     }
 }
 
-/// The middle value; the mean of both middle ones of an even number; 0 of none.
+/// Returns the median, which is the mean of the two middle values for an even count and 0 for an empty slice.
 #[must_use]
 pub fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
@@ -63,45 +63,45 @@ pub fn median(values: &[f64]) -> f64 {
     }
 }
 
-/// Rounds to three places, for people.
+/// Rounds a value to three decimal places for display.
 #[must_use]
 pub fn rounded(value: f64) -> f64 {
     (value * 1_000.0).round() / 1_000.0
 }
 
-/// Processor time that a process with all its threads has used, seconds, in steps of a hundredth (Linux' tick).
+/// Returns the CPU time that all threads of a process have used, in seconds with a resolution of 10 ms.
 ///
 /// # Errors
-/// When there is no such process.
+/// Fails if there is no such process.
 pub fn cpu_s(pid: u32) -> Result<f64> {
     let path = format!("/proc/{pid}/stat");
     let text = fs::read_to_string(&path).map_err(with_context(&path))?;
-    // The second field is the name in brackets and may hold blanks; user and system time are the 14th and 15th.
+    // The second field is the process name in parentheses and may contain spaces. User and system time are fields 14 and 15.
     let after_name = text.rsplit(')').next().unwrap_or_default();
     let fields: Vec<&str> = after_name.split_whitespace().collect();
     let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<u64>().ok());
     match (ticks(11), ticks(12)) {
         (Some(user), Some(system)) => Ok((user + system) as f64 / 100.0),
-        _ => Err(format!("{path}: processor time is not where it was expected")),
+        _ => Err(format!("{path}: cannot parse the CPU time")),
     }
 }
 
-/// Memory of a process that is its own and in use, bytes.
+/// Returns the resident anonymous memory of a process, in bytes.
 ///
 /// # Errors
-/// When there is no such process.
+/// Fails if there is no such process.
 pub fn rss_bytes(pid: u32) -> Result<u64> {
     let path = format!("/proc/{pid}/status");
     let text = fs::read_to_string(&path).map_err(with_context(&path))?;
     let anonymous = text.lines().find_map(|line| line.strip_prefix("RssAnon:"));
     let kib = anonymous.and_then(|rest| rest.trim().strip_suffix(" kB")?.trim().parse::<u64>().ok());
-    kib.map(|kib| kib << 10).ok_or_else(|| format!("{path}: memory is not where it was expected"))
+    kib.map(|kib| kib << 10).ok_or_else(|| format!("{path}: cannot parse the memory use"))
 }
 
-/// The sum of all series of a metric at a coordinator's web address (host:port).
+/// Returns the sum of all series of a metric at a coordinator's web address (`host:port`).
 ///
 /// # Errors
-/// When the page cannot be read, or has no such metric.
+/// Fails if the page cannot be read or lacks the metric.
 pub fn scrape(web: &str, metric: &str) -> Result<f64> {
     let what = format!("read http://{web}/metrics");
     let mut stream = TcpStream::connect(web).map_err(with_context(&what))?;

@@ -1,4 +1,4 @@
-//! Accounts and signed envelopes, made before a clock starts, so that a run measures the cluster and not the signing.
+//! Accounts and signed envelopes that are prepared before timing starts, so that a run measures the cluster and not the signing.
 
 use crate::{Result, with_context};
 use matrixai_proto::{
@@ -9,44 +9,44 @@ use matrixai_state::ids::AccountId;
 use prost::{Message as _, bytes::Bytes};
 use std::thread;
 
-/// Size of a unary envelope with one transfer, bytes: the memo fills it up.
+/// The size in bytes of an envelope with one transfer, which is padded with the memo.
 pub const ENVELOPE_BYTES: usize = 256;
-/// What every account draws at its opening, minor units: more than it can send away.
+/// The amount that each account draws from the faucet, in minor units. It exceeds what the account can spend in a run.
 pub const DRAW: u128 = 1 << 40;
 
-/// A request that is encoded already.
+/// A pre-encoded gRPC request.
 #[derive(Debug, Clone)]
-pub struct Ready {
-    /// Bytes of the gRPC message.
+pub struct EncodedRequest {
+    /// The encoded message.
     pub request: Bytes,
-    /// Commands in it.
+    /// The number of commands in the request.
     pub commands: u32,
 }
 
-/// Account holders.
+/// A set of accounts with their signing keys.
 #[derive(Debug)]
-pub struct People {
+pub struct AccountPool {
     cluster_id: [u8; 32],
     signers: Vec<Signer>,
     ids: Vec<AccountId>,
 }
 
-/// One transfer of a history.
+/// The sender and recipient of a transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pair {
-    /// Places of the accounts among the people.
+    /// The index of the sending account.
     pub from: usize,
-    /// As above.
+    /// The index of the receiving account.
     pub to: usize,
 }
 
-impl People {
-    /// This many, with keys that nobody else has.
+impl AccountPool {
+    /// Generates `count` accounts with fresh keys.
     ///
     /// # Errors
-    /// When the system gives no random bytes.
+    /// Fails if the system provides no random bytes.
     pub fn new(cluster_id: [u8; 32], count: usize) -> Result<Self> {
-        let base: [u8; 24] = envelope::random().map_err(with_context("draw a seed"))?;
+        let base: [u8; 24] = envelope::random().map_err(with_context("generate a seed"))?;
         let make = |number: usize| {
             let mut seed = [0; 32];
             seed[..24].copy_from_slice(&base);
@@ -58,52 +58,50 @@ impl People {
         Ok(Self { cluster_id, signers, ids })
     }
 
-    /// How many.
+    /// Returns the number of accounts.
     #[must_use]
     pub fn len(&self) -> usize {
         self.ids.len()
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no accounts.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.ids.is_empty()
     }
 
-    /// The account of one of them.
+    /// Returns the ID of the account at an index.
     #[must_use]
-    pub fn account(&self, place: usize) -> AccountId {
-        self.ids[place]
+    pub fn account(&self, index: usize) -> AccountId {
+        self.ids[index]
     }
 
-    /// One envelope each that opens the account and draws money. (An account can only be opened by its own signature,
-    /// so a million accounts are a million envelopes.)
+    /// Returns one envelope per account that opens the account and funds it from the faucet. An account can be opened only with its own signature, so these envelopes cannot be batched.
     ///
     /// # Errors
-    /// When the system gives no random bytes.
-    pub fn openings(&self, expires_ms: u64) -> Result<Vec<Ready>> {
-        in_parallel(self.len(), &|place| {
+    /// Fails if a signing thread panics.
+    pub fn openings(&self, expires_ms: u64) -> Result<Vec<EncodedRequest>> {
+        in_parallel(self.len(), &|index| {
             let kinds = [
                 Kind::CreateAccount(CreateAccount::default()),
                 Kind::FaucetDraw(FaucetDraw { amount: DRAW.to_string() }),
             ];
-            Ok(ready(self.seal(place, &kinds, command_id(0, place), expires_ms)))
+            Ok(ready(self.seal(index, &kinds, command_id(0, index), expires_ms)))
         })
     }
 
-    /// Envelopes of `batch` transfers each between random pairs; those of one envelope have one sender. `run` keeps their
-    /// ids apart from those of other calls.
+    /// Returns envelopes of `batch` transfers each, from one random sender per envelope to random recipients. `run` keeps the envelope IDs distinct from those of other calls.
     ///
     /// # Errors
-    /// When there are fewer than two accounts.
-    pub fn transfers(&self, run: u64, count: usize, batch: u32, expires_ms: u64) -> Result<Vec<Ready>> {
+    /// Fails if there are fewer than two accounts.
+    pub fn transfers(&self, run: u64, count: usize, batch: u32, expires_ms: u64) -> Result<Vec<EncodedRequest>> {
         self.transfers_among(0, run, count, batch, expires_ms)
     }
 
-    /// As [`People::transfers`], but the first `spared` neither pay nor are paid.
+    /// Works like [`AccountPool::transfers`], but excludes the first `spared` accounts as both senders and recipients.
     ///
     /// # Errors
-    /// As [`People::transfers`].
+    /// Fails if fewer than two accounts remain.
     pub fn transfers_among(
         &self,
         spared: usize,
@@ -111,10 +109,10 @@ impl People {
         count: usize,
         batch: u32,
         expires_ms: u64,
-    ) -> Result<Vec<Ready>> {
+    ) -> Result<Vec<EncodedRequest>> {
         let among = self.len().saturating_sub(spared);
         if among < 2 {
-            return Err("sign transfers: two accounts at least are needed".to_owned());
+            return Err("sign transfers: at least two accounts are needed".to_owned());
         }
         let memo = self.memo(expires_ms);
         in_parallel(count, &|number| {
@@ -126,7 +124,7 @@ impl People {
         })
     }
 
-    /// One envelope with one transfer of one minor unit.
+    /// Returns an envelope that transfers one minor unit.
     #[must_use]
     pub fn one_transfer(&self, pair: Pair, id: [u8; 16], expires_ms: u64) -> Envelope {
         self.seal(pair.from, &[self.transfer(pair.to, "chaos".to_owned())], id, expires_ms)
@@ -136,35 +134,35 @@ impl People {
         Kind::Transfer(Transfer { to: self.ids[to].0.to_vec(), amount: "1".to_owned(), memo, open: false })
     }
 
-    /// The memo that makes an envelope of one transfer as long as it is to be.
+    /// Returns the memo that pads a single-transfer envelope to the target size.
     fn memo(&self, expires_ms: u64) -> String {
         let length = |memo: String| self.seal(0, &[self.transfer(1, memo)], [1; 16], expires_ms).encoded_len();
-        // Two bytes are the memo's own tag and length.
+        // The memo's protobuf tag and length take two bytes.
         "m".repeat(ENVELOPE_BYTES.saturating_sub(length(String::new()) + 2))
     }
 
-    /// The public key of one of them.
-    pub(crate) fn key(&self, place: usize) -> [u8; 32] {
-        self.signers[place].public_key()
+    /// Returns the public key of the account at an index.
+    pub(crate) fn key(&self, index: usize) -> [u8; 32] {
+        self.signers[index].public_key()
     }
 
-    /// Signs commands of one of them.
-    pub(crate) fn seal(&self, place: usize, kinds: &[Kind], id: [u8; 16], expires_ms: u64) -> Envelope {
+    /// Signs commands with the key of the account at an index.
+    pub(crate) fn seal(&self, index: usize, kinds: &[Kind], id: [u8; 16], expires_ms: u64) -> Envelope {
         let commands = kinds.iter().map(|kind| Command { kind: Some(kind.clone()) }).collect();
         let payload = Batch { commands, linked: false }.encode_to_vec();
-        self.signers[place].seal(self.cluster_id, COMMANDS, id, expires_ms, payload)
+        self.signers[index].seal(self.cluster_id, COMMANDS, id, expires_ms, payload)
     }
 }
 
-/// The envelope as a request of `Ledger.Submit` and `Ledger.SubmitStream`.
+/// Encodes an envelope as a request for `Ledger.Submit` or `Ledger.SubmitStream`.
 #[must_use]
-pub fn ready(envelope: Envelope) -> Ready {
+pub fn ready(envelope: Envelope) -> EncodedRequest {
     let commands = Batch::decode(envelope.payload.as_slice()).map_or(0, |batch| batch.commands.len());
     let request = SubmitRequest { envelope: Some(envelope) }.encode_to_vec().into();
-    Ready { request, commands: u32::try_from(commands).unwrap_or(u32::MAX) }
+    EncodedRequest { request, commands: u32::try_from(commands).unwrap_or(u32::MAX) }
 }
 
-/// The id of an envelope: the number of the call that made it, and its own.
+/// Builds an envelope ID from the run number and the envelope's number within the run.
 #[must_use]
 pub fn command_id(run: u64, number: usize) -> [u8; 16] {
     let mut id = [0; 16];
@@ -173,13 +171,13 @@ pub fn command_id(run: u64, number: usize) -> [u8; 16] {
     id
 }
 
-/// The envelope's own number in its id.
+/// Extracts the envelope's number within its run from its ID.
 #[must_use]
 pub fn number(id: &[u8]) -> Option<usize> {
     usize::try_from(u64::from_le_bytes(id.get(..8)?.try_into().ok()?)).ok()
 }
 
-/// Calls `make` for every number below `count`, on every core.
+/// Calls `make` for every number below `count`, in parallel on all cores.
 pub(crate) fn in_parallel<T: Send>(count: usize, make: &(impl Fn(usize) -> Result<T> + Sync)) -> Result<Vec<T>> {
     let threads = thread::available_parallelism().map_or(1, usize::from);
     let share = count.div_ceil(threads).max(1);
@@ -196,18 +194,18 @@ pub(crate) fn in_parallel<T: Send>(count: usize, make: &(impl Fn(usize) -> Resul
     })
 }
 
-/// SplitMix64 (Steele, Lea and Flood, 2014): pairs of accounts need spread, not secrecy.
+/// The SplitMix64 generator (Steele, Lea and Flood, 2014). Choosing accounts needs uniformity but not unpredictability.
 #[derive(Debug, Clone)]
 pub struct Random(u64);
 
 impl Random {
-    /// A stream of its own for each pair of numbers.
+    /// Creates an independent stream for each pair of numbers.
     #[must_use]
     pub fn new(run: u64, number: u64) -> Self {
         Self(run.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ number.wrapping_mul(0xd1b5_4a32_d192_ed03))
     }
 
-    /// The next number.
+    /// Returns the next random 64-bit word.
     pub fn word(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -215,12 +213,12 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// Below `end`, which is above 0.
+    /// Returns a random number below `end`, which must be positive.
     pub fn below(&mut self, end: usize) -> usize {
         (self.word() % end as u64) as usize
     }
 
-    /// Below `end`, which is above 1, but not `than`.
+    /// Returns a random number below `end` that differs from `than`. `end` must be at least 2.
     pub fn other(&mut self, end: usize, than: usize) -> usize {
         (than + 1 + self.below(end - 1)) % end
     }
@@ -233,7 +231,7 @@ mod tests {
 
     #[test]
     fn an_envelope_of_one_transfer_has_its_size_and_verifies() {
-        let people = People::new([7; 32], 5).unwrap();
+        let people = AccountPool::new([7; 32], 5).unwrap();
         for ready in people.transfers(1, 20, 1, 1_800_000_000_000).unwrap() {
             let envelope = SubmitRequest::decode(ready.request).unwrap().envelope.unwrap();
             assert_eq!(envelope.encoded_len(), ENVELOPE_BYTES);
@@ -243,7 +241,7 @@ mod tests {
 
     #[test]
     fn nobody_pays_themselves_and_ids_differ() {
-        let people = People::new([7; 32], 2).unwrap();
+        let people = AccountPool::new([7; 32], 2).unwrap();
         let mut ids = std::collections::BTreeSet::new();
         for ready in people.transfers(3, 50, 4, 1_800_000_000_000).unwrap() {
             let envelope = SubmitRequest::decode(ready.request).unwrap().envelope.unwrap();

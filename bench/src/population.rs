@@ -1,7 +1,6 @@
-//! A network of many accounts and the log entries that keep it busy: what `apply` and `snapshot` measure on.
+//! A state with many accounts and generators for its log entries, used by the `apply` and `snapshot` benchmarks.
 //!
-//! Entries are real `LogEntry` bytes with envelopes of the signed shape; the signature's bytes are there but are nobody's,
-//! since `State::apply` does not look at them. Accounts are drawn uniformly, which is the worst case for caches.
+//! Entries are real `LogEntry` bytes. Their envelopes carry dummy signatures of the right length, because `State::apply` does not verify them. Accounts are sampled uniformly, which is the worst case for caches.
 
 use matrixai_proto::{
     envelope::COMMANDS,
@@ -15,32 +14,32 @@ use matrixai_state::{
 use prost::Message;
 use std::collections::BTreeSet;
 
-/// Ledger time at which a measured network begins.
+/// The ledger time at which a benchmark network starts.
 const START_MS: u64 = 1_800_000_000_000;
-/// Life of an envelope, ms: how long it is remembered.
+/// The lifetime of an envelope in milliseconds, which is also how long it stays in the deduplication window.
 pub const LIFE_MS: u64 = 60_000;
-/// Bytes of a single transfer's whole envelope, and of one command in a batch.
+/// The size in bytes of a single-transfer envelope, and of one transfer within a batch.
 pub const TRANSFER_BYTES: usize = 256;
-/// Bytes of a hold's memo.
+/// The size of a hold's memo, in bytes.
 const HOLD_MEMO_BYTES: usize = 16;
-/// What each account has at first, minor units.
+/// The initial balance of each account, in minor units.
 const ENDOWMENT: &str = "1000000000";
 
-/// A state with its accounts, and where its log stands.
+/// A state machine with funded accounts, and the counters needed to generate its next log entries.
 #[derive(Debug, Clone)]
 pub struct Population {
-    /// The state.
+    /// The state machine.
     pub state: State,
-    /// Keys of the accounts.
+    /// The public keys of the accounts.
     pub keys: Vec<[u8; 32]>,
-    /// Their ids.
+    /// The IDs of the accounts.
     pub ids: Vec<AccountId>,
-    draw: u64,
+    rng_state: u64,
     now_ms: u64,
     command_id: u64,
 }
 
-/// A hold that somebody may post.
+/// An open hold and the account that may post it.
 #[derive(Debug)]
 pub struct Posting {
     by: usize,
@@ -48,10 +47,10 @@ pub struct Posting {
 }
 
 impl Population {
-    /// A network of `accounts` accounts, each opened and endowed through the log.
+    /// Creates a network of `accounts` accounts, each opened and funded through the log.
     ///
     /// # Panics
-    /// When the state refuses what it should not.
+    /// Panics if the state machine refuses a command.
     pub fn new(accounts: usize) -> Self {
         let genesis = v1::Genesis {
             format: 1,
@@ -75,7 +74,7 @@ impl Population {
             ..v1::Genesis::default()
         };
         let state = State::genesis(&genesis.encode_to_vec()).expect("the genesis is sound");
-        let mut all = Self { state, keys: Vec::new(), ids: Vec::new(), draw: 7, now_ms: START_MS, command_id: 0 };
+        let mut all = Self { state, keys: Vec::new(), ids: Vec::new(), rng_state: 7, now_ms: START_MS, command_id: 0 };
         for number in 0..accounts as u64 {
             let key = sha256(&[b"bench account", &number.to_le_bytes()]);
             all.ids.push(AccountId::of_key(all.state.cluster_id(), &key));
@@ -95,49 +94,49 @@ impl Population {
         all
     }
 
-    /// Applies an entry and wants every command done. Returns the commands.
+    /// Applies an entry, asserts that every command succeeds, and returns the number of commands.
     ///
     /// # Panics
-    /// When one is refused.
+    /// Panics if a command is refused.
     pub fn apply(&mut self, entry: &[u8]) -> usize {
         let applied = self.state.apply(self.state.index() + 1, entry);
         let outcomes = applied.results.iter().flat_map(|result| result.outcomes.iter());
         outcomes.inspect(|outcome| assert!(outcome.to_parts().0 == 0, "refused: {outcome:?}")).count()
     }
 
-    /// Ledger time of the next entry, ms.
+    /// Returns the ledger time of the next entry, in milliseconds.
     pub const fn now_ms(&self) -> u64 {
         self.now_ms
     }
 
-    /// The next entry is made at this ledger time, unless it is past already.
+    /// Advances the ledger time of the next entry to at least `now_ms`.
     pub fn wait_until(&mut self, now_ms: u64) {
         self.now_ms = self.now_ms.max(now_ms);
     }
 
-    /// An account drawn uniformly.
-    pub fn any(&mut self) -> usize {
-        // SplitMix64.
-        self.draw = self.draw.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut word = self.draw;
+    /// Returns the index of a uniformly sampled account.
+    pub fn random_account(&mut self) -> usize {
+        // This is one step of the SplitMix64 generator.
+        self.rng_state = self.rng_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut word = self.rng_state;
         word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         word ^= word >> 31;
         ((u128::from(word) * self.keys.len() as u128) >> 64) as usize
     }
 
-    /// Two accounts that differ.
+    /// Samples two distinct accounts.
     pub fn pair(&mut self) -> (usize, usize) {
-        let from = self.any();
+        let from = self.random_account();
         loop {
-            let to = self.any();
+            let to = self.random_account();
             if to != from {
                 return (from, to);
             }
         }
     }
 
-    /// An entry of `count` single transfers, each in an envelope of [`TRANSFER_BYTES`] in all; then `advance_ms` pass.
+    /// Builds an entry of `count` single-transfer envelopes of [`TRANSFER_BYTES`] each, then advances time by `advance_ms`.
     pub fn singles(&mut self, count: usize, advance_ms: u64) -> Vec<u8> {
         // All fields but the memo have fixed lengths.
         let overhead = self.envelope(0, vec![self.transfer(0, 1)]).len();
@@ -150,17 +149,16 @@ impl Population {
         self.entry(envelopes, advance_ms)
     }
 
-    /// An entry of `envelopes` envelopes with `batch` transfers each, every command of [`TRANSFER_BYTES`] in the batch's
-    /// encoding; then `advance_ms` pass.
+    /// Builds an entry of `envelopes` envelopes with `batch` transfers of [`TRANSFER_BYTES`] each, then advances time by `advance_ms`.
     pub fn batches(&mut self, envelopes: usize, batch: usize, advance_ms: u64) -> Vec<u8> {
-        // The lengths of memo, transfer and command take a byte more each above 127.
+        // Above 127 bytes, the length prefixes of the memo, transfer and command each take one more byte.
         let overhead = v1::Batch { commands: vec![self.transfer(0, 1)], linked: false }.encoded_len() + 3;
         let mut all = Vec::with_capacity(envelopes);
         for _ in 0..envelopes {
-            let from = self.any();
+            let from = self.random_account();
             let mut commands = Vec::with_capacity(batch);
             while commands.len() < batch {
-                let to = self.any();
+                let to = self.random_account();
                 if to != from {
                     commands.push(self.transfer(to, 1 + TRANSFER_BYTES - overhead));
                 }
@@ -170,15 +168,14 @@ impl Population {
         self.entry(all, advance_ms)
     }
 
-    /// An entry of `count` first and as many second phases of transfers, one command an envelope: the posts are those of
-    /// `open`, in which the holds are left. Then `advance_ms` pass.
+    /// Builds an entry with `count` new holds and a post for each hold in `open`, one command per envelope. The new holds replace the contents of `open`, and time advances by `advance_ms`.
     pub fn two_phase_singles(&mut self, count: usize, open: &mut Vec<Posting>, advance_ms: u64) -> Vec<u8> {
         let posts = std::mem::take(open);
         let mut envelopes = Vec::with_capacity(count + posts.len());
         for _ in 0..count {
             let (from, to) = self.pair();
             envelopes.push(self.envelope(from, vec![self.hold(to, HOLD_MEMO_BYTES)]));
-            open.push(Posting { by: to, hold: self.made(from, 0) });
+            open.push(Posting { by: to, hold: self.created_hold_id(from, 0) });
         }
         for posting in posts {
             envelopes.push(self.envelope(posting.by, vec![post(&posting)]));
@@ -186,7 +183,7 @@ impl Population {
         self.entry(envelopes, advance_ms)
     }
 
-    /// The same with `batch` commands an envelope, all holds of an envelope for one account, which posts them together.
+    /// Builds an entry of two-phase transfers with `batch` commands per envelope. All holds in an envelope are for one account, which posts them together.
     pub fn two_phase_batches(
         &mut self,
         envelopes: usize,
@@ -200,7 +197,7 @@ impl Population {
             let (from, to) = self.pair();
             let commands = (0..batch).map(|_| self.hold(to, HOLD_MEMO_BYTES)).collect();
             all.push(self.envelope(from, commands));
-            open.extend((0..batch as u32).map(|position| Posting { by: to, hold: self.made(from, position) }));
+            open.extend((0..batch as u32).map(|position| Posting { by: to, hold: self.created_hold_id(from, position) }));
         }
         for posts in posts.chunks(batch) {
             all.push(self.envelope(posts[0].by, posts.iter().map(post).collect()));
@@ -208,9 +205,9 @@ impl Population {
         self.entry(all, advance_ms)
     }
 
-    /// What the command at a position of the newest envelope makes.
-    fn made(&self, from: usize, position: u32) -> [u8; 20] {
-        made_id("hold", &self.keys[from], &self.spread(), position)
+    /// Returns the ID of the hold created by the command at a position in the latest envelope.
+    fn created_hold_id(&self, from: usize, position: u32) -> [u8; 20] {
+        made_id("hold", &self.keys[from], &self.latest_command_id(), position)
     }
 
     fn hold(&self, to: usize, memo_bytes: usize) -> v1::Command {
@@ -222,25 +219,25 @@ impl Population {
         }))
     }
 
-    /// The newest command id: spread like the random ids of real clients.
-    fn spread(&self) -> [u8; 16] {
+    /// Returns the latest command ID, which is hashed so that it is distributed like the random IDs of real clients.
+    fn latest_command_id(&self) -> [u8; 16] {
         let hash = sha256(&[&self.command_id.to_le_bytes()]);
         std::array::from_fn(|at| hash[at])
     }
 
-    /// An envelope of an account, under the next command id.
+    /// Builds an envelope from an account, using the next command ID.
     pub fn envelope(&mut self, from: usize, commands: Vec<v1::Command>) -> Vec<u8> {
         self.envelope_of(self.keys[from], commands)
     }
 
-    /// The same of any key.
+    /// Builds an envelope from an arbitrary key, using the next command ID.
     pub fn envelope_of(&mut self, key: [u8; 32], commands: Vec<v1::Command>) -> Vec<u8> {
         self.command_id += 1;
         v1::Envelope {
             cluster_id: self.state.cluster_id().to_vec(),
             key: key.to_vec(),
             method: COMMANDS.into(),
-            command_id: self.spread().to_vec(),
+            command_id: self.latest_command_id().to_vec(),
             expires_ms: self.now_ms + LIFE_MS,
             payload: v1::Batch { commands, linked: false }.encode_to_vec(),
             signature: vec![0x5a; 64],
@@ -248,7 +245,7 @@ impl Population {
         .encode_to_vec()
     }
 
-    /// An entry of these envelopes, stamped now; then `advance_ms` pass.
+    /// Builds a log entry with the current timestamp, then advances time by `advance_ms`.
     pub fn entry(&mut self, envelopes: Vec<Vec<u8>>, advance_ms: u64) -> Vec<u8> {
         let entry = v1::LogEntry { now_ms: self.now_ms, rules_version: matrixai_state::rules::NEWEST, envelopes }
             .encode_to_vec();
@@ -271,13 +268,13 @@ fn post(posting: &Posting) -> v1::Command {
     command(Kind::PostHold(v1::PostHold { hold: posting.hold.to_vec(), amount: String::new() }))
 }
 
-/// Machines whose dues may have changed.
-pub(crate) fn owed(effects: &[Effect]) -> BTreeSet<MachineId> {
+/// Returns the machines whose assignments may have changed.
+pub(crate) fn affected_machines(effects: &[Effect]) -> BTreeSet<MachineId> {
     let machine = |effect: &Effect| if let Effect::Owed(machine) = effect { Some(*machine) } else { None };
     effects.iter().filter_map(machine).collect()
 }
 
-/// A command of a kind.
+/// Wraps a command kind in a command message.
 pub fn command(kind: Kind) -> v1::Command {
     v1::Command { kind: Some(kind) }
 }

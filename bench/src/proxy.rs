@@ -1,5 +1,4 @@
-//! TCP proxies on loopback, one before each coordinator, through which the others and the clients reach it. A cut stops what
-//! passes between two parties without closing anything, as a network does; when it heals, what was held goes on.
+//! TCP proxies on loopback, one in front of each coordinator, through which peers and clients connect. A partition holds back traffic without closing connections, as a real network would, and the held bytes are delivered when it heals.
 
 use crate::{Result, with_context};
 use std::{
@@ -17,71 +16,71 @@ use tokio::{
     task::JoinHandle,
 };
 
-/// Bytes that a proxy holds of one direction.
+/// The size of a proxy's buffer for each direction, in bytes.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// A place among the coordinators.
-pub type Place = usize;
+/// The index of a coordinator.
+pub type NodeIndex = usize;
 
-/// Pairs of coordinators that do not hear each other, and coordinators that no client reaches.
+/// The pairs of coordinators that cannot reach each other, and the coordinators that clients cannot reach.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Cuts {
-    pairs: BTreeSet<(Place, Place)>,
-    clients: BTreeSet<Place>,
+pub struct Partitions {
+    pairs: BTreeSet<(NodeIndex, NodeIndex)>,
+    clients: BTreeSet<NodeIndex>,
 }
 
-impl Cuts {
-    /// Nothing passes to or from this one.
+impl Partitions {
+    /// Returns the partitions that isolate one coordinator from all peers and clients.
     #[must_use]
-    pub fn around(place: Place, count: usize) -> Self {
-        let others = (0..count).filter(|other| *other != place);
-        let pairs = others.flat_map(|other| [(place, other), (other, place)]).collect();
-        Self { pairs, clients: BTreeSet::from([place]) }
+    pub fn isolate(node: NodeIndex, count: usize) -> Self {
+        let others = (0..count).filter(|other| *other != node);
+        let pairs = others.flat_map(|other| [(node, other), (other, node)]).collect();
+        Self { pairs, clients: BTreeSet::from([node]) }
     }
 
-    fn holds(&self, from: Option<Place>, to: Place) -> bool {
+    fn blocks(&self, from: Option<NodeIndex>, to: NodeIndex) -> bool {
         from.map_or_else(|| self.clients.contains(&to), |from| self.pairs.contains(&(from, to)))
     }
 }
 
-/// The proxies; they end with it.
+/// The proxies of a cluster, which stop when this value is dropped.
 #[derive(Debug)]
 pub struct Proxies {
-    /// host:port of the proxy before each coordinator.
+    /// The `host:port` of the proxy in front of each coordinator.
     pub addresses: Vec<String>,
-    cuts: watch::Sender<Cuts>,
-    /// Process numbers of the coordinators: who a connection comes from is told by whose socket it is.
+    partitions: watch::Sender<Partitions>,
+    /// The coordinators' process IDs. A connection's origin is identified by the process that owns its socket.
     pids: Arc<Mutex<Vec<u32>>>,
     tasks: Vec<JoinHandle<()>>,
 }
 
 impl Proxies {
-    /// Starts one before each of these addresses.
+    /// Starts a proxy in front of each of these addresses.
     ///
     /// # Errors
-    /// When no port is free.
+    /// Fails if no port is free.
     pub async fn start(targets: Vec<String>) -> Result<Self> {
-        let (cuts, watched) = watch::channel(Cuts::default());
+        let (partitions, watched) = watch::channel(Partitions::default());
         let pids = Arc::new(Mutex::new(Vec::new()));
         let (mut addresses, mut tasks) = (Vec::new(), Vec::new());
-        for (place, target) in targets.into_iter().enumerate() {
+        for (node, target) in targets.into_iter().enumerate() {
             let listener = TcpListener::bind("127.0.0.1:0").await.map_err(with_context("start a proxy"))?;
             let address = listener.local_addr().map_err(with_context("start a proxy"))?;
             addresses.push(address.to_string());
-            let door = Door { place, target, port: address.port(), cuts: watched.clone(), pids: pids.clone() };
-            tasks.push(tokio::spawn(door.serve(listener)));
+            let proxy = Proxy { node, target, port: address.port(), partitions: watched.clone(), pids: pids.clone() };
+            tasks.push(tokio::spawn(proxy.serve(listener)));
         }
-        Ok(Self { addresses, cuts, pids, tasks })
+        Ok(Self { addresses, partitions, pids, tasks })
     }
 
-    /// From now on these are the coordinators' processes.
-    pub fn know(&self, pids: Vec<u32>) {
+    /// Updates the coordinators' process IDs.
+    pub fn set_pids(&self, pids: Vec<u32>) {
         *self.pids.lock().unwrap_or_else(PoisonError::into_inner) = pids;
     }
 
-    /// Replaces the cuts; an empty set heals all.
-    pub fn cut(&self, cuts: Cuts) {
-        self.cuts.send_replace(cuts);
+    /// Replaces the current partitions. An empty set heals the network.
+    pub fn set_partitions(&self, partitions: Partitions) {
+        self.partitions.send_replace(partitions);
     }
 }
 
@@ -93,34 +92,34 @@ impl Drop for Proxies {
     }
 }
 
-/// One proxy.
-struct Door {
-    place: Place,
+/// The proxy in front of one coordinator.
+struct Proxy {
+    node: NodeIndex,
     target: String,
     port: u16,
-    cuts: watch::Receiver<Cuts>,
+    partitions: watch::Receiver<Partitions>,
     pids: Arc<Mutex<Vec<u32>>>,
 }
 
-impl Door {
+impl Proxy {
     async fn serve(self, listener: TcpListener) {
         loop {
-            // A connection that ended before it was accepted is nobody's concern.
+            // Ignore connections that closed before they were accepted.
             let Ok((inside, peer)) = listener.accept().await else { continue };
             let pids = self.pids.lock().unwrap_or_else(PoisonError::into_inner).clone();
             let from = owner(peer.port(), self.port, &pids);
-            let (target, to, cuts) = (self.target.clone(), self.place, self.cuts.clone());
+            let (target, to, partitions) = (self.target.clone(), self.node, self.partitions.clone());
             tokio::spawn(async move {
-                // A coordinator that is down refuses, and so does its proxy: the connection is dropped.
+                // If the coordinator is down, the proxy drops the connection as well.
                 let Ok(outside) = TcpStream::connect(&target).await else { return };
                 if inside.set_nodelay(true).and(outside.set_nodelay(true)).is_err() {
                     return;
                 }
                 let ((from_inside, to_inside), (from_outside, to_outside)) =
                     (inside.into_split(), outside.into_split());
-                let there = pass(from_inside, to_outside, cuts.clone(), from, to);
-                let back = pass(from_outside, to_inside, cuts, from, to);
-                // Either end closing ends both: gRPC does not half-close its connections.
+                let there = forward(from_inside, to_outside, partitions.clone(), from, to);
+                let back = forward(from_outside, to_inside, partitions, from, to);
+                // Closing either direction closes both, because gRPC does not half-close connections.
                 tokio::select! {
                     () = there => {}
                     () = back => {}
@@ -130,18 +129,18 @@ impl Door {
     }
 }
 
-/// Passes bytes on, but while the two are cut holds them.
-async fn pass(
+/// Forwards bytes, holding them back while the two parties are partitioned.
+async fn forward(
     mut reader: OwnedReadHalf,
     mut writer: OwnedWriteHalf,
-    mut cuts: watch::Receiver<Cuts>,
-    from: Option<Place>,
-    to: Place,
+    mut partitions: watch::Receiver<Partitions>,
+    from: Option<NodeIndex>,
+    to: NodeIndex,
 ) {
     let mut buffer = vec![0; BUFFER_BYTES];
     while let Ok(read @ 1..) = reader.read(&mut buffer).await {
-        // The sender of cuts lives as long as the proxies.
-        if cuts.wait_for(|cuts| !cuts.holds(from, to)).await.is_err() {
+        // The wait fails only when the proxies have been dropped.
+        if partitions.wait_for(|partitions| !partitions.blocks(from, to)).await.is_err() {
             return;
         }
         if writer.write_all(&buffer[..read]).await.is_err() {
@@ -150,10 +149,10 @@ async fn pass(
     }
 }
 
-/// Whose socket the connection from `port` to `to_port` is; none for a process that is no coordinator.
-fn owner(port: u16, to_port: u16, pids: &[u32]) -> Option<Place> {
+/// Returns the coordinator that owns the socket of the connection from `port` to `to_port`, or `None` for any other process.
+fn owner(port: u16, to_port: u16, pids: &[u32]) -> Option<NodeIndex> {
     let table = fs::read_to_string("/proc/net/tcp").ok()?;
-    // Fields: number, local address, remote address, …; the inode is the tenth.
+    // The fields are the slot number, local address, remote address and so on, and the tenth is the inode.
     let ends = |text: &str, port: u16| text.ends_with(&format!(":{port:04X}"));
     let inode = table.lines().skip(1).find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -173,8 +172,8 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    /// Reads four bytes, or says that none came.
-    async fn hears(stream: &mut TcpStream) -> bool {
+    /// Returns whether four bytes arrive within the timeout.
+    async fn receives(stream: &mut TcpStream) -> bool {
         let mut bytes = [0; 4];
         tokio::time::timeout(Duration::from_millis(100), stream.read_exact(&mut bytes)).await.is_ok()
     }
@@ -183,23 +182,23 @@ mod tests {
     async fn a_cut_holds_bytes_and_healing_lets_them_pass() {
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let proxies = Proxies::start(vec![server.local_addr().unwrap().to_string()]).await.unwrap();
-        // This process plays the other coordinator.
-        proxies.know(vec![u32::MAX, std::process::id()]);
+        // This process plays the role of the other coordinator.
+        proxies.set_pids(vec![u32::MAX, std::process::id()]);
         let mut client = TcpStream::connect(&proxies.addresses[0]).await.unwrap();
         let (mut served, _) = server.accept().await.unwrap();
         client.write_all(b"one ").await.unwrap();
-        assert!(hears(&mut served).await);
-        proxies.cut(Cuts { pairs: BTreeSet::from([(1, 0)]), clients: BTreeSet::new() });
+        assert!(receives(&mut served).await);
+        proxies.set_partitions(Partitions { pairs: BTreeSet::from([(1, 0)]), clients: BTreeSet::new() });
         client.write_all(b"two ").await.unwrap();
-        assert!(!hears(&mut served).await, "what a coordinator sends is held");
-        proxies.cut(Cuts::default());
-        assert!(hears(&mut served).await, "and comes when the cut heals");
+        assert!(!receives(&mut served).await, "what a coordinator sends is held");
+        proxies.set_partitions(Partitions::default());
+        assert!(receives(&mut served).await, "and comes when the cut heals");
     }
 
     #[test]
     fn an_isolated_coordinator_hears_nobody() {
-        let cuts = Cuts::around(1, 3);
-        assert!(cuts.holds(Some(0), 1) && cuts.holds(Some(1), 2) && cuts.holds(None, 1));
-        assert!(!cuts.holds(Some(0), 2) && !cuts.holds(None, 0));
+        let partitions = Partitions::isolate(1, 3);
+        assert!(partitions.blocks(Some(0), 1) && partitions.blocks(Some(1), 2) && partitions.blocks(None, 1));
+        assert!(!partitions.blocks(Some(0), 2) && !partitions.blocks(None, 0));
     }
 }

@@ -1,20 +1,20 @@
-//! What a run prints: notes for people on standard error, one JSON object as the last line of standard output.
+//! Benchmark output. Progress notes go to standard error, and the result is a JSON object on the last line of standard output.
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
 use serde_json::Value;
 use std::process::ExitCode;
 
-/// A line for whoever watches.
+/// Prints a progress note to standard error.
 pub fn note(text: &str) {
     eprintln!("{text}");
 }
 
-/// A value for the program that has started this one, before the last.
-pub fn say(value: &Value) {
+/// Prints an intermediate JSON value for the parent process to read.
+pub fn print_json(value: &Value) {
     println!("{value}");
 }
 
-/// Prints the result as the last line, or why there is none.
+/// Prints the result as the last line of output, or the error, and returns the exit status.
 pub fn finish(result: crate::Result<(Value, bool)>) -> ExitCode {
     match result {
         Ok((value, good)) => {
@@ -28,10 +28,10 @@ pub fn finish(result: crate::Result<(Value, bool)>) -> ExitCode {
     }
 }
 
-/// Runs to the end on a runtime with a thread a core.
+/// Runs a future to completion on a multi-threaded runtime.
 ///
 /// # Errors
-/// Those of the work, or when the system gives no threads.
+/// Returns the future's error, or fails if the runtime cannot start.
 pub fn on_runtime<T>(work: impl Future<Output = crate::Result<T>>) -> crate::Result<T> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     runtime.map_err(crate::with_context("start the runtime"))?.block_on(work)

@@ -1,56 +1,55 @@
-//! Which coordinator leads, as clients know it: from a refusal that names the leader, or by asking all of them.
+//! Tracks which coordinator is the leader, by following leader hints in refusals or by trying each coordinator in turn.
 
 use crate::{Result, cluster};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tonic::{Status, transport::Channel};
 
-/// Metadata key under which a follower names the leader.
+/// The gRPC metadata key in which a follower names the leader.
 const LEADER: &str = "matrixai-leader";
 
-/// Connections to every coordinator, and which of them leads.
+/// The connections to every coordinator, and the index of the presumed leader.
 #[derive(Debug)]
 pub struct Route {
     addresses: Vec<String>,
-    lanes: Vec<Vec<Channel>>,
+    channels: Vec<Vec<Channel>>,
     leader: AtomicUsize,
 }
 
 impl Route {
-    /// `connections` to each of the addresses, made when they are first used.
+    /// Creates `connections` lazily connected channels to each address.
     ///
     /// # Errors
-    /// When an address is none.
+    /// Fails if an address is invalid.
     pub fn new(addresses: Vec<String>, connections: usize, leader: usize) -> Result<Self> {
-        let lanes = |address: &String| (0..connections.max(1)).map(|_| cluster::channel(address)).collect();
-        let lanes = addresses.iter().map(lanes).collect::<Result<_>>()?;
-        Ok(Self { leader: AtomicUsize::new(leader % addresses.len().max(1)), addresses, lanes })
+        let channels = |address: &String| (0..connections.max(1)).map(|_| cluster::channel(address)).collect();
+        let channels = addresses.iter().map(channels).collect::<Result<_>>()?;
+        Ok(Self { leader: AtomicUsize::new(leader % addresses.len().max(1)), addresses, channels })
     }
 
-    /// The coordinator that is taken for the leader, and a client's connection to it.
+    /// Returns the index of the presumed leader and the client's channel to it.
     #[must_use]
-    pub fn lane(&self, client: usize) -> (usize, Channel) {
-        let place = self.leader.load(Ordering::Relaxed);
-        let lanes = &self.lanes[place];
-        (place, lanes[client % lanes.len()].clone())
+    pub fn leader_channel(&self, client: usize) -> (usize, Channel) {
+        let node = self.leader.load(Ordering::Relaxed);
+        let channels = &self.channels[node];
+        (node, channels[client % channels.len()].clone())
     }
 
-    /// Learns from the refusal of the coordinator at `place`: who leads, if it knows; otherwise the next one is tried,
-    /// unless another client has found a better one meanwhile.
-    pub fn refused(&self, place: usize, status: &Status) {
+    /// Updates the presumed leader after a coordinator refused a call. The route follows the leader hint if there is one and otherwise moves to the next coordinator, unless another client has already changed it.
+    pub fn refused(&self, node: usize, status: &Status) {
         let named = status.metadata().get(LEADER).and_then(|value| value.to_str().ok());
-        self.learn(place, named, status.code());
+        self.update_leader(node, named, status.code());
     }
 
-    /// As [`Route::refused`], from the parts of a streamed answer.
-    pub fn learn(&self, place: usize, leader: Option<&str>, code: tonic::Code) {
+    /// Works like [`Route::refused`], but takes the fields of a streamed response.
+    pub fn update_leader(&self, node: usize, leader: Option<&str>, code: tonic::Code) {
         let known = leader.and_then(|leader| self.addresses.iter().position(|address| address == leader));
         let next = match (known, code) {
             (Some(leader), _) => leader,
-            // Too much at once: the leader is the right one.
+            // The coordinator is overloaded but is still the leader.
             (None, tonic::Code::ResourceExhausted) => return,
-            (None, _) => (place + 1) % self.lanes.len(),
+            (None, _) => (node + 1) % self.channels.len(),
         };
-        // Somebody else may have learnt more.
-        let _ = self.leader.compare_exchange(place, next, Ordering::Relaxed, Ordering::Relaxed);
+        // If the exchange fails, another client has already updated the leader.
+        let _ = self.leader.compare_exchange(node, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 }

@@ -1,14 +1,10 @@
-//! The simulator: whole clusters on one thread, from one seed. It links the node, the log's store, the state, the core and
-//! the worker's agent as they are shipped, and puts a simulated network, disk, clock and set of people around them.
+//! The deterministic simulator runs whole clusters on one thread from a single seed. It links the real consensus node, log store, state machine, coordinator core and worker agent, and surrounds them with a simulated network, disk, clock and users.
 //!
-//! `world` drives; `process` is one coordinator; `disk`, `net` and `clock` are what it stands on; `people`, `client` and
-//! `worker` want things; `drills` says what units of drilling come to; `faults` break them; `checks` say what must never
-//! happen; `campaign` runs many seeds.
+//! `world` is the event loop, and `process` is one coordinator running on `disk`, `net` and `clock`. `people`, `client` and `worker` generate the load, and `drills` defines the results of drilling. `faults` injects failures, `checks` verifies the invariants, and `campaign` runs many seeds.
 //!
-//! Not simulated: gRPC, the web, signatures (the edge checks them before anything here begins), artifacts.
+//! gRPC, the web interface, artifacts and signatures are not simulated. In the product, ingress validation checks signatures before any simulated component is involved.
 //!
-//! Each seed is a cluster of three or five coordinators. For 200 simulated seconds it gets 25 commands a second and a fault about
-//! every ten seconds; then it has 30 seconds to recover. A pure speed-up must leave `trace_hash` unchanged.
+//! Each seed is a cluster of three or five coordinators. For 200 simulated seconds it receives 25 commands per second and a fault about every ten seconds, and then it has 30 seconds to recover. A pure optimisation must leave `trace_hash` unchanged.
 
 pub mod campaign;
 pub mod checks;

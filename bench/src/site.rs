@@ -9,7 +9,7 @@ use crate::{
     exchange::Exchange,
     fleet::Fleet,
     measure::cpu_s,
-    people::{self, People, Ready},
+    people::{self, AccountPool, EncodedRequest},
     report::note,
     route::Route,
     wire::Reader,
@@ -126,7 +126,7 @@ impl Measured {
 pub struct Site {
     /// The coordinators.
     pub cluster: LocalCluster,
-    people: People,
+    people: AccountPool,
     connections: usize,
     runs: u64,
     /// Where they order machines instead of paying each other.
@@ -141,7 +141,7 @@ impl Site {
     pub async fn open(program: &Path, home: Option<PathBuf>, accounts: usize, connections: usize) -> Result<Self> {
         let mut cluster = LocalCluster::start(program, 3, home)?;
         cluster.bootstrap().await?;
-        let people = People::new(cluster.cluster_id, accounts)?;
+        let people = AccountPool::new(cluster.cluster_id, accounts)?;
         let site = Self { cluster, people, connections, runs: 0, exchange: None };
         let started = Instant::now();
         let openings = site.people.openings(site.expires().await?)?;
@@ -209,7 +209,7 @@ impl Site {
     }
 
     /// Has these envelopes decided, all as wanted.
-    async fn done(&self, work: Vec<Ready>) -> Result<()> {
+    async fn done(&self, work: Vec<EncodedRequest>) -> Result<()> {
         let (envelopes, tally) = (work.len() as u64, self.stream(work, OPENING_IN_FLIGHT, None).await?);
         if tally.calls == envelopes && tally.errors.is_empty() {
             Ok(())
@@ -280,7 +280,7 @@ impl Site {
     }
 
     /// Signs what a run of so many seconds sends. Of orders, those that wait throughout the run are placed now.
-    async fn sign(&mut self, calls: usize, shape: &Shape, seconds: f64) -> Result<Vec<Ready>> {
+    async fn sign(&mut self, calls: usize, shape: &Shape, seconds: f64) -> Result<Vec<EncodedRequest>> {
         let started = Instant::now();
         let (batch, expires_ms) = (shape.batch.unwrap_or(1), self.expires().await?);
         self.runs += 2;
@@ -298,7 +298,7 @@ impl Site {
         Ok(work)
     }
 
-    async fn run(&self, work: Vec<Ready>, shape: &Shape, seconds: f64) -> Result<RunStats> {
+    async fn run(&self, work: Vec<EncodedRequest>, shape: &Shape, seconds: f64) -> Result<RunStats> {
         if shape.batch.is_some() {
             return self.stream(work, shape.clients, Some((seconds, shape.pace))).await;
         }
@@ -314,7 +314,7 @@ impl Site {
     }
 
     /// Streams envelopes for so many seconds at a pace, or all of them as fast as they are decided.
-    async fn stream(&self, work: Vec<Ready>, in_flight: usize, timed: Option<(f64, LoadMode)>) -> Result<RunStats> {
+    async fn stream(&self, work: Vec<EncodedRequest>, in_flight: usize, timed: Option<(f64, LoadMode)>) -> Result<RunStats> {
         let streams = self.connections.min(in_flight);
         let (seconds, pace) = timed.unwrap_or((3_600.0, LoadMode::Closed));
         let run = LoadRun {
@@ -348,8 +348,8 @@ pub fn decided(answer: &Bytes) -> Result<u64> {
 
 /// Processor time of checking one signature of this work by the edge's own function and in batches of its size, µs. Measured
 /// here because the coordinators' threads do everything at once.
-fn verify_us(work: &[Ready]) -> Result<f64> {
-    let read = |ready: &Ready| SubmitRequest::decode(ready.request.clone()).ok()?.envelope;
+fn verify_us(work: &[EncodedRequest]) -> Result<f64> {
+    let read = |ready: &EncodedRequest| SubmitRequest::decode(ready.request.clone()).ok()?.envelope;
     let envelopes: Vec<_> = work.iter().take(VERIFIED).filter_map(read).collect();
     let envelopes: Vec<_> = envelopes.iter().collect();
     let (known, before) = (KnownKeys::default(), thread_cpu_us());

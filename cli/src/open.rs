@@ -19,7 +19,7 @@ use actix_web::{
 };
 use gate::Gate;
 use gateway::Remote;
-use matrixai_pages::{Site, guarded};
+use matrixai_pages::{Site, security_middleware};
 use serde_json::json;
 use std::{
     fs, io,
@@ -51,7 +51,7 @@ pub(crate) fn run(runtime: Runtime, desk: Desk, ca: Option<PathBuf>, (port, brow
             App::new()
                 .wrap(NormalizePath::trim())
                 .wrap(from_fn(gate::admitted))
-                .wrap(from_fn(guarded))
+                .wrap(from_fn(security_middleware))
                 .app_data(guard.clone())
                 .configure(|service| matrixai_pages::routes(service, pages.clone()))
         });

@@ -1,5 +1,4 @@
-//! Arrays on a running cluster: programs run on the machines of who submits them, every task's end and output is kept, and each
-//! counts once whatever happens to the machines.
+//! Array jobs on a running cluster. Programs run on the submitter's machines, every task's exit status and output are saved, and each task counts exactly once even if machines fail.
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::{Cluster, PROGRAM, Process, needs};
@@ -8,15 +7,15 @@ use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command};
 
 pub(crate) const KEY: &str = "me.key";
 
-/// Workers of one account that run its programs; all but the first also those of others who may use them. Answers the account.
+/// Starts workers that belong to one account and run its programs. All but the first also run the programs of other authorised accounts. Returns the account.
 pub(crate) fn own_workers(cluster: &mut Cluster, count: usize) -> String {
     workers_with(cluster, count, 2)
 }
 
-/// The same with so many cores each.
+/// Starts such workers with the given number of cores each.
 fn workers_with(cluster: &mut Cluster, count: usize, cores: u32) -> String {
     let account = cluster.run(&["account", "new", "--key", KEY])["account"].as_str().unwrap().to_owned();
-    // Jobs are private: verbs that name no key read them as their owner.
+    // Jobs are private, so subcommands without an explicit key must read them as the owner.
     fs::copy(cluster.home.path().join(KEY), cluster.home.path().join("account.key")).unwrap();
     let join = cluster.addresses().join(",");
     for number in 1..=count {
@@ -45,11 +44,11 @@ fn programs_run_where_their_account_has_machines() {
     let mut cluster = Cluster::bootstrap_without_measuring();
     let me = own_workers(&mut cluster, 2);
 
-    // Every task with its own end and output, in order.
-    let (code, said) =
+    // Every task is listed in order, with its own exit status and output.
+    let (code, message) =
         run(&cluster, &["--tasks", "60", "--wait"], &["sh", "-c", "echo {index}; test $MATRIXAI_INDEX != 13"])
             .unwrap_err();
-    assert!(code == 1 && said.contains("1 of its tasks failed"), "{said}");
+    assert!(code == 1 && message.contains("1 of its tasks failed"), "{message}");
     let jobs = cluster.run(&["job", "list"]);
     let job = jobs[0]["job"].as_str().unwrap().to_owned();
     assert_eq!((&jobs[0]["done"], &jobs[0]["failed"]), (&60.into(), &1.into()), "{jobs}");
@@ -60,29 +59,29 @@ fn programs_run_where_their_account_has_machines() {
     let failed = cluster.run(&["job", "tasks", &job, "--failed"]);
     assert_eq!((&failed[0]["task"], &failed[0]["code"]), (&13.into(), &1.into()), "{failed}");
 
-    // What a machine says of its tasks is compared with what comes of them elsewhere.
+    // Verification reruns tasks on another machine and compares the results with the reported ones.
     let same = cluster.run(&["job", "verify", &job, "--sample", "3", "--key", KEY]);
     let drawn = same["tasks"].as_array().unwrap();
     assert!(same["equal"] == true && drawn.iter().all(|task| task["machine"] != task["checked_by"]), "{same}");
     let chance = run(&cluster, &["--wait"], &["cat", "/proc/sys/kernel/random/uuid"]).unwrap();
-    let (_, said) = cluster.attempt(&["job", "verify", chance["job"].as_str().unwrap(), "--key", KEY]).unwrap_err();
-    assert!(said.contains("1 of 1 tasks did not come out the same"), "{said}");
+    let (_, message) = cluster.attempt(&["job", "verify", chance["job"].as_str().unwrap(), "--key", KEY]).unwrap_err();
+    assert!(message.contains("1 of 1 tasks did not come out the same"), "{message}");
 
-    // What failed can be tried again: under its index, and by itself.
-    let (_, said) = cluster.attempt(&["job", "retry", &job, "--wait", "--key", KEY]).unwrap_err();
-    assert!(said.contains("1 of its tasks failed"), "{said}");
+    // A failed task can be retried on its own, and keeps its index.
+    let (_, message) = cluster.attempt(&["job", "retry", &job, "--wait", "--key", KEY]).unwrap_err();
+    assert!(message.contains("1 of its tasks failed"), "{message}");
     let again = cluster.run(&["job", "list"])[0]["job"].as_str().unwrap().to_owned();
     let tasks = cluster.run(&["job", "tasks", &again]);
     assert_eq!(
         (tasks.as_array().unwrap().len(), &tasks[0]["task"], &tasks[0]["stdout"]),
         (1, &13.into(), &"13\n".into())
     );
-    let (_, said) = cluster.attempt(&["job", "retry", &again, "--wait", "--key", KEY]).unwrap_err();
-    assert!(said.contains("1 of its tasks failed"), "{said}");
+    let (_, message) = cluster.attempt(&["job", "retry", &again, "--wait", "--key", KEY]).unwrap_err();
+    assert!(message.contains("1 of its tasks failed"), "{message}");
     let again = cluster.run(&["job", "list"])[0]["job"].as_str().unwrap().to_owned();
     assert_eq!(cluster.run(&["job", "tasks", &again])[0]["task"], 13);
 
-    // Lines and files travel with it.
+    // Input lines and files are sent with the job.
     fs::write(cluster.home.path().join("names.txt"), "ada\ngrace\n").unwrap();
     fs::write(cluster.home.path().join("greeting"), "hello").unwrap();
     let flags = ["--each-line", "names.txt", "--input", "greeting", "--wait"];
@@ -91,7 +90,7 @@ fn programs_run_where_their_account_has_machines() {
     let tasks = cluster.run(&["job", "tasks", done["job"].as_str().unwrap()]);
     assert_eq!((&tasks[0]["stdout"], &tasks[1]["stdout"]), (&"hello ada\n".into(), &"hello grace\n".into()));
 
-    // Without a program they are what is written.
+    // Without a program, the lines themselves are the output.
     let done = run(&cluster, &["--each-line", "names.txt", "--wait"], &[]).unwrap();
     let tasks = cluster.run(&["job", "tasks", done["job"].as_str().unwrap()]);
     assert_eq!((&tasks[0]["stdout"], &tasks[1]["stdout"]), (&"ada\n".into(), &"grace\n".into()));
@@ -103,12 +102,12 @@ fn programs_run_where_their_account_has_machines() {
     let tasks = cluster.run(&["job", "tasks", &done]);
     let written = (&tasks[0]["stdout"], &tasks[1]["stdout"]);
     assert_eq!(written, (&"1 {\"name\":\"grace\"}\n".into(), &"2 barbara\n".into()));
-    let (_, said) = cluster.attempt(&["job", "retry", &done, "--key", KEY]).unwrap_err();
-    assert!(said.contains("no task of this job has failed"), "{said}");
+    let (_, message) = cluster.attempt(&["job", "retry", &done, "--key", KEY]).unwrap_err();
+    assert!(message.contains("no task of this job has failed"), "{message}");
 
-    // What takes too long ends, and what cannot be started says why.
-    let (_, said) = run(&cluster, &["--time-limit-s", "1", "--wait"], &["sleep", "600"]).unwrap_err();
-    assert!(said.contains("failed"), "{said}");
+    // A task that exceeds its time limit is killed, and a task that cannot start reports the reason.
+    let (_, message) = run(&cluster, &["--time-limit-s", "1", "--wait"], &["sleep", "600"]).unwrap_err();
+    assert!(message.contains("failed"), "{message}");
     let late = cluster.run(&["job", "list"])[0]["job"].as_str().unwrap().to_owned();
     assert_eq!(cluster.run(&["job", "tasks", &late])[0]["end"], "timed_out");
     run(&cluster, &["--retries", "1", "--wait"], &["./there-is-none"]).unwrap_err();
@@ -116,20 +115,20 @@ fn programs_run_where_their_account_has_machines() {
     let task = &cluster.run(&["job", "tasks", &none])[0];
     assert_eq!((&task["end"], &task["attempt"]), (&"not_started".into(), &2.into()), "{task}");
 
-    // What a program leaves behind ends with it, in whatever session it hides; and one that kills what started it fails alone.
+    // A task's child processes are killed with it, even in another session. A task that kills its launcher does not affect other tasks.
     let left = run(&cluster, &["--wait"], &["sh", "-c", "setsid sleep 86398 > /dev/null 2>&1 & sleep 0.2"]).unwrap();
     assert_eq!((&left["state"], processes("sleep\x0086398\0")), (&"completed".into(), 0), "{left}");
     let command = ["sh", "-c", "echo {index}; test $MATRIXAI_INDEX != 13 || kill -9 $PPID"];
     let done = run(&cluster, &["--tasks", "60", "--wait"], &command);
     let killer = cluster.run(&["job", "list"])[0].clone();
     let tasks = cluster.run(&["job", "tasks", killer["job"].as_str().unwrap()]);
-    // Where launchers have process numbers of their own it cannot.
+    // A task cannot kill a launcher that has its own PID namespace.
     let (failed, end, code) = if done.is_ok() { (0, "exited", 0) } else { (1, "signalled", 9) };
     let ended = (&killer["failed"], &tasks[13]["end"], &tasks[13]["code"]);
     assert_eq!(ended, (&failed.into(), &end.into(), &code.into()));
     assert_eq!((&tasks[12]["stdout"], &tasks[59]["stdout"]), (&"12\n".into(), &"59\n".into()));
 
-    // A gang's tasks are all there at once, each on a core of its own, and know where the others are.
+    // A gang's tasks run at the same time, each on its own core, and know each other's addresses.
     let meeting = tempfile::tempdir().unwrap();
     fs::set_permissions(meeting.path(), fs::Permissions::from_mode(0o777)).unwrap();
     let meet = format!(
@@ -144,20 +143,20 @@ fn programs_run_where_their_account_has_machines() {
         assert_eq!(hosts, "127.0.0.1,127.0.0.1,127.0.0.1,127.0.0.1", "{tasks}");
         assert!(cores.split_whitespace().last().unwrap().parse::<u32>().is_ok(), "{tasks}");
     }
-    // One that fails takes the others with it.
+    // When one task of a gang fails, the others are stopped.
     let command = ["sh", "-c", "test $MATRIXAI_INDEX = 3 && exit 3; exec sleep 86399"];
-    let (_, said) = run(&cluster, &["--gang", "--tasks", "4", "--wait"], &command).unwrap_err();
-    assert!(said.contains("of no use without it"), "{said}");
+    let (_, message) = run(&cluster, &["--gang", "--tasks", "4", "--wait"], &command).unwrap_err();
+    assert!(message.contains("of no use without it"), "{message}");
     cluster.until("its processes are gone", |_| sleepers() == 0);
 
-    // Where there are no GPUs left for a task it takes cores.
+    // A task falls back to CPU cores when no GPU is free.
     let flags = ["--gpus", "1", "--weight", "5", "--or", "cores=2", "--tasks", "4", "--wait"];
     let done = run(&cluster, &flags, &["sh", "-c", "echo $MATRIXAI_CORES ${CUDA_VISIBLE_DEVICES:-none}"]).unwrap();
     let tasks = cluster.run(&["job", "tasks", done["job"].as_str().unwrap()]);
-    let told = |task: &Value| ["1 0\n", "1 3\n", "2 none\n"].contains(&task["stdout"].as_str().unwrap());
-    assert!(tasks.as_array().unwrap().iter().all(told), "{tasks}");
+    let reported = |task: &Value| ["1 0\n", "1 3\n", "2 none\n"].contains(&task["stdout"].as_str().unwrap());
+    assert!(tasks.as_array().unwrap().iter().all(reported), "{tasks}");
 
-    // Others' machines are not there for it, unless they are lent.
+    // Other accounts' machines are not used unless they are lent to this account.
     let other = cluster.run(&["account", "new", "--key", "other.key"])["account"].as_str().unwrap().to_owned();
     let theirs = cluster.run(&["job", "run", "--key", "other.key", "--", "true"])["job"].as_str().unwrap().to_owned();
     let waits = state(&cluster, &theirs);
@@ -173,7 +172,7 @@ fn programs_run_where_their_account_has_machines() {
         "{loans}"
     );
 
-    // What a task writes can be seen before it ends, and followed to its end.
+    // A running task's output can be read, and followed until the task ends.
     let go = meeting.path().join("go");
     // A gang's second machine ends its part while the first still runs.
     let wait = format!("until [ -e {} ]; do sleep 0.05; done", go.display());
@@ -195,7 +194,7 @@ fn programs_run_where_their_account_has_machines() {
     assert!(following.wait().unwrap().success());
     assert_eq!(fs::read_to_string(&seen).unwrap(), "0 begins\nends\n1 begins\nends\n2 begins\nends\n3 begins\nends\n");
 
-    // Tasks may drill: what each writes can be computed again anywhere.
+    // Tasks can run benchmark kernels, whose output is reproducible on any machine.
     let drills = cluster.run(&["job", "run", "--key", KEY, "--drill", "igemm:64,64,64,1", "--tasks", "3", "--wait"]);
     let lines = output_of(&cluster, drills["job"].as_str().unwrap(), &[]);
     let (seed, digest) = lines.lines().nth(2).unwrap().split_once(' ').unwrap();
@@ -209,7 +208,7 @@ fn programs_run_where_their_account_has_machines() {
     cluster.run(&["job", "cancel", long, "--key", KEY]);
     cluster.until("its processes are gone", |_| sleepers() == 0);
 
-    // A machine is lost while it works: what it had is run by the other, and each task counts once.
+    // A machine is lost while it runs tasks. The other machine takes them over, and each task counts once.
     let job = run(&cluster, &["--tasks", "80"], &["sh", "-c", "sleep 0.1; echo {index}"]).unwrap();
     let job = job["job"].as_str().unwrap();
     cluster.until("both machines work for it", |cluster| {
@@ -223,20 +222,20 @@ fn programs_run_where_their_account_has_machines() {
     assert_eq!(written, (0..80).map(|index| format!("{index}\n")).collect::<Vec<_>>());
     assert_eq!(state(&cluster, job)["done"], 80);
 
-    // With the last worker everything ends that it started.
+    // Stopping the last worker also ends every process that it started.
     run(&cluster, &[], &["sh", "-c", "sleep 86399 & sleep 86399"]).unwrap();
     cluster.until("its processes are there", |_| sleepers() == 2);
     cluster.workers[1].kill();
     cluster.until("its processes are gone", |_| sleepers() == 0);
 }
 
-/// An owner lets his machine rest: from afar, when it finishes what it has, or on the machine, when it stops at once.
+/// An owner can pause a machine remotely, which lets it finish its work, or locally, which stops the work immediately.
 #[test]
-fn machines_rest_when_their_owner_wants_it() {
+fn an_owner_can_pause_a_machine() {
     let mut cluster = Cluster::bootstrap_without_measuring();
     own_workers(&mut cluster, 1);
     let data = cluster.home.path().join("worker-1/data").display().to_string();
-    // It is ready before it is enrolled.
+    // The worker reports that it is ready before it is enrolled.
     let own = |cluster: &Cluster| cluster.run(&["machine", "list", "--key", KEY])[0]["machine"].clone();
     cluster.until("it is enrolled", |cluster| own(cluster).is_string());
     let machine = own(&cluster).as_str().unwrap().to_owned();
@@ -253,13 +252,13 @@ fn machines_rest_when_their_owner_wants_it() {
     let next = run(&cluster, &[], &["true"]).unwrap()["job"].as_str().unwrap().to_owned();
     cluster.run(&["job", "cancel", long, "--key", KEY]);
     cluster.until("it rests", is("resting"));
-    let said = explain(&cluster)["explained"].to_string();
-    assert!(said.contains("machine resume"), "{said}");
+    let message = explain(&cluster)["explained"].to_string();
+    assert!(message.contains("machine resume"), "{message}");
     assert_eq!(state(&cluster, &next)["state"], "waiting");
     cluster.run(&["machine", "resume", &machine, "--key", KEY]);
     cluster.until("it works again", |cluster| state(cluster, &next)["state"] == "completed");
-    let (_, said) = cluster.attempt(&["job", "verify", &next, "--key", KEY]).unwrap_err();
-    assert!(said.contains("nobody can check machine"), "{said}");
+    let (_, message) = cluster.attempt(&["job", "verify", &next, "--key", KEY]).unwrap_err();
+    assert!(message.contains("nobody can check machine"), "{message}");
 
     cluster.run(&["worker", "drain", "--data", &data]);
     cluster.until("its worker lets it rest", is("resting"));
@@ -276,24 +275,23 @@ fn machines_rest_when_their_owner_wants_it() {
     cluster.until("its program runs again", |_| processes("sleep\x0086397\0") == 1);
 }
 
-/// Jobs of one file: each begins when those that it follows are completed, and none does if one of them is not. Tasks and whole jobs may
-/// also come later.
+/// Tests job dependencies in one job file: a job starts once its dependencies have completed, and never if one of them fails. Tasks and jobs can also be added later.
 #[test]
-fn jobs_follow_each_other() {
+fn jobs_wait_for_their_dependencies() {
     let mut cluster = Cluster::bootstrap_without_measuring();
     own_workers(&mut cluster, 1);
     let pipeline = include_str!("../../deploy/examples/pipeline.toml");
     fs::write(cluster.home.path().join("pipeline.toml"), pipeline).unwrap();
     let plan = cluster.run(&["job", "plan", "pipeline.toml", "--key", KEY]);
     assert_eq!((&plan[2]["tasks"], &plan[2]["after"], &plan[3]["name"]), (&100.into(), &1.into(), &"summarise".into()));
-    // What would be refused is not planned, also for what stands before it in the file.
+    // Planning refuses what submission would refuse, including the earlier jobs of the same file.
     let refused = |second: &str| {
         let jobs =
             format!("[[job]]\nname = 'a'\ncommand = ['true']\n[[job]]\nname = 'b'\ncommand = ['true']\n{second}\n");
         fs::write(cluster.home.path().join("bad.toml"), jobs).unwrap();
-        let (_, said) = cluster.attempt(&["job", "plan", "bad.toml", "--key", KEY]).unwrap_err();
-        assert!(said.contains("b: refused (bad_array)"), "{said}");
-        said
+        let (_, message) = cluster.attempt(&["job", "plan", "bad.toml", "--key", KEY]).unwrap_err();
+        assert!(message.contains("b: refused (bad_array)"), "{message}");
+        message
     };
     assert!(refused("priority = 1001").contains("1000"));
     assert!(refused("files_of = ['a']\nafter_ending = 'any'").contains("files_of"));
@@ -302,38 +300,38 @@ fn jobs_follow_each_other() {
     cluster.until("the last is completed", |cluster| state(cluster, ids[3])["state"] == "completed");
     let began = |id: &str| cluster.run(&["job", "tasks", id])[0]["started_us"].as_u64().unwrap();
     assert!(ids.windows(2).all(|jobs| began(jobs[0]) < began(jobs[1])));
-    // The sums of what a hundred tasks found in the file of the first.
+    // The final job sums the results that a hundred tasks computed from the first job's file.
     assert_eq!(cluster.run(&["job", "tasks", ids[3]])[0]["stdout"], "500500\n");
     let fetched = cluster.run(&["job", "fetch", ids[2], "--to", "sums"]);
     let sums = cluster.home.path().join("sums");
     let sum = |folder: &str| fs::read_to_string(sums.join(folder).join("sum.txt")).unwrap();
     assert_eq!((fetched.as_array().unwrap().len(), sum("99").as_str()), (100, "5490\n"));
 
-    // Tasks that follow others one by one: where the other failed nothing is run, and a second try finds the same.
+    // With per-task dependencies, a task does not run if its predecessor failed, and a retry has the same result.
     let first = ["sh", "-c", "test {index} != 1 && echo {index} > made"];
     let first = run(&cluster, &["--tasks", "3", "--keep", "made"], &first).unwrap()["job"].as_str().unwrap().to_owned();
     let each = ["--tasks", "3", "--retries", "2", "--wait", "--each-of", &first[..8]];
-    let (_, said) = run(&cluster, &each, &["cat", "made"]).unwrap_err();
-    assert!(said.contains("1 of its tasks failed"), "{said}");
+    let (_, message) = run(&cluster, &each, &["cat", "made"]).unwrap_err();
+    assert!(message.contains("1 of its tasks failed"), "{message}");
     let second = cluster.run(&["job", "list"])[0]["job"].as_str().unwrap().to_owned();
     let tasks = cluster.run(&["job", "tasks", &second]);
     assert_eq!((&tasks[0]["stdout"], &tasks[2]["stdout"]), (&"0\n".into(), &"2\n".into()), "{tasks}");
-    let why = tasks[1]["stderr"].as_str().unwrap();
-    assert!(why.contains(&format!("task 1 of job {first}")) && tasks[1]["attempt"] == 1, "{tasks}");
-    let (_, said) = cluster.attempt(&["job", "retry", &second, "--wait", "--key", KEY]).unwrap_err();
-    assert!(said.contains("1 of its tasks failed"), "{said}");
+    let reason = tasks[1]["stderr"].as_str().unwrap();
+    assert!(reason.contains(&format!("task 1 of job {first}")) && tasks[1]["attempt"] == 1, "{tasks}");
+    let (_, message) = cluster.attempt(&["job", "retry", &second, "--wait", "--key", KEY]).unwrap_err();
+    assert!(message.contains("1 of its tasks failed"), "{message}");
 
     let held = run(&cluster, &["--held"], &["false"]).unwrap()["job"].as_str().unwrap().to_owned();
     let behind = run(&cluster, &["--after", &held], &["true"]).unwrap()["job"].as_str().unwrap().to_owned();
-    let why = cluster.run(&["job", "explain", &held]);
-    assert!(why["reason"].as_str().unwrap().contains("job release") && why["machines"]["fit"] == 1, "{why}");
+    let reason = cluster.run(&["job", "explain", &held]);
+    assert!(reason["reason"].as_str().unwrap().contains("job release") && reason["machines"]["fit"] == 1, "{reason}");
     cluster.run(&["job", "release", &held, "--key", KEY]);
     cluster.until("what would have followed is closed", |cluster| state(cluster, &behind)["state"] == "failed");
     let closed = state(&cluster, &behind);
     assert_eq!((&closed["closed"], &closed["fault"]), (&"prerequisite".into(), &"nobody".into()), "{closed}");
     assert!(closed["reason"].as_str().unwrap().contains("not completed"));
 
-    // Tasks that come later, with lines of their own; only one of them runs at a time.
+    // Tasks are added later with their own input lines, and only one of them runs at a time.
     fs::write(cluster.home.path().join("first"), "ada\ngrace\n").unwrap();
     fs::write(cluster.home.path().join("more"), "barbara").unwrap();
     let flags = ["--open", "--each-line", "first", "--resources", "licence=1"];
@@ -347,7 +345,7 @@ fn jobs_follow_each_other() {
     let written: Vec<&str> = tasks.as_array().unwrap().iter().map(|task| task["stdout"].as_str().unwrap()).collect();
     assert_eq!(written, ["0 ada\n", "1 grace\n", "2 barbara\n"]);
 
-    // What matters less is stopped for what cannot wait, long before it would end, and is to run again.
+    // An urgent job preempts a long-running job of lower priority, which is queued again.
     let long = ["sh", "-c", "trap 'exit 3' TERM; sleep 600 & wait"];
     let slow = run(&cluster, &["--tasks", "2", "--grace", "10min"], &long).unwrap()["job"].as_str().unwrap().to_owned();
     run(&cluster, &["--urgent", "--priority", "1", "--wait"], &["true"]).unwrap();
@@ -355,19 +353,19 @@ fn jobs_follow_each_other() {
     assert_eq!((&stopped["state"], &stopped["failed"]), (&"running".into(), &0.into()), "{stopped}");
     cluster.run(&["job", "cancel", &slow, "--key", KEY]);
 
-    // A job that comes each night: nobody waits for that here.
+    // A nightly job is scheduled, but the test does not wait for it to run.
     let nightly = run(&cluster, &["--every", "30 3 * * *"], &["true"]).unwrap()["job"].as_str().unwrap().to_owned();
     let known = state(&cluster, &nightly);
     assert!(known["state"] == "scheduled" && known["reason"].as_str().unwrap().contains("03:30:00 UTC"), "{known}");
-    let (code, said) = run(&cluster, &["--every", "30 25 * * *"], &["true"]).unwrap_err();
-    assert!(code == 1 && said.contains("\"25\" is not a valid hour"), "{said}");
+    let (code, message) = run(&cluster, &["--every", "30 25 * * *"], &["true"]).unwrap_err();
+    assert!(code == 1 && message.contains("\"25\" is not a valid hour"), "{message}");
     cluster.run(&["job", "cancel", &nightly, "--key", KEY]);
     assert_eq!(state(&cluster, &nightly)["state"], "cancelled");
 }
 
-/// A task's files come back whatever their size, and it sees the GPUs that it asked for; who asks for too much learns why he waits.
+/// Output files of any size are returned, and a task sees the GPUs that it requested. A job that requests too much reports why it is waiting.
 #[test]
-fn tasks_get_what_they_ask_for_and_leave_files() {
+fn tasks_get_their_resources_and_return_output_files() {
     let mut cluster = Cluster::bootstrap_without_measuring();
     own_workers(&mut cluster, 1);
     let command =
@@ -381,30 +379,30 @@ fn tasks_get_what_they_ask_for_and_leave_files() {
     let read = |path: &str| fs::read(cluster.home.path().join("got").join(path)).unwrap();
     assert_eq!((read("1/out/1"), read("1/small")), (vec![0; 300_000], b"1\n".to_vec()));
 
-    // Whole folders, and what a pattern fits.
+    // Outputs can be whole directories or glob patterns.
     let writes = ["sh", "-c", "mkdir -p out/deep; echo 1 > out/deep/a; echo 2 > b.txt; echo 3 > c.log"];
     let kept = run(&cluster, &["--keep", "./out/", "--keep", "*.txt", "--wait"], &writes).unwrap();
     cluster.run(&["job", "fetch", kept["job"].as_str().unwrap(), "--to", "kept"]);
     let read = |path: &str| fs::read_to_string(cluster.home.path().join("kept").join(path)).ok();
     assert_eq!([read("out/deep/a"), read("b.txt"), read("c.log")], [Some("1\n".into()), Some("2\n".into()), None]);
 
-    // What a task wrote that was tried again is not lost.
+    // The output of an earlier attempt is kept after a retry.
     let retried = ["sh", "-c", "echo try $MATRIXAI_ATTEMPT; test $MATRIXAI_ATTEMPT = 2"];
     let retried = run(&cluster, &["--retries", "1", "--wait"], &retried).unwrap()["job"].as_str().unwrap().to_owned();
     let wrote = [&[][..], &["--failed"][..]].map(|flags| output_of(&cluster, &retried, flags));
     assert_eq!(wrote, ["try 2\n", "try 1\n"]);
 
-    // Who names a file needs it: without it the task has failed. What others may not read is not fetched for them.
+    // A task fails if a named output file is missing. Files that the task's user may not read are not returned.
     let secret = cluster.home.path().join("worker-1/data/machine.key").display().to_string();
     let flags = ["--keep", "a", "--keep", "b", "--retries", "1", "--wait"];
-    let (_, said) = run(&cluster, &flags, &["ln", "-s", &secret, "a"]).unwrap_err();
-    assert!(said.contains("failed"), "{said}");
+    let (_, message) = run(&cluster, &flags, &["ln", "-s", &secret, "a"]).unwrap_err();
+    assert!(message.contains("failed"), "{message}");
     let lacks = cluster.run(&["job", "list"])[0]["job"].as_str().unwrap().to_owned();
     let task = cluster.run(&["job", "tasks", &lacks])[0].clone();
     assert_eq!((&task["end"], &task["attempt"]), (&"incomplete".into(), &2.into()), "{task}");
     assert_eq!(task["files"][0]["problem"], "it is a link that leads out of the working folder", "{task}");
 
-    // The worker lets tasks use cards 0 and 3.
+    // The worker lets tasks use GPUs 0 and 3.
     let sees = |gpus: &str| {
         let flags = ["--tasks", "2", "--gpus", gpus, "--wait"];
         let job = run(&cluster, &flags, &["sh", "-c", "echo $CUDA_VISIBLE_DEVICES"]).unwrap();
@@ -422,9 +420,9 @@ fn tasks_get_what_they_ask_for_and_leave_files() {
     assert!(waits("--where", "region == \"mars\"").contains("mars"));
 }
 
-/// What a borrower's programs put aside is not for others, and gone with them, where launchers have process numbers of their own.
+/// Temporary files of a borrower's programs are hidden from others and removed afterwards, if launchers have their own PID namespace.
 #[test]
-fn what_guests_put_aside_goes_with_them() {
+fn a_borrowers_temporary_files_are_private_and_removed() {
     // Here the tasks share their machines with drilling. The other tests of arrays leave that out, because it takes most of their CPU time.
     let mut cluster = Cluster::bootstrap();
     let me = own_workers(&mut cluster, 2);
@@ -434,15 +432,15 @@ fn what_guests_put_aside_goes_with_them() {
     let name = format!("matrixai-{}", cluster.home.path().file_name().unwrap().display());
     let places = [format!("/tmp/{name}"), format!("/dev/shm/{name}")];
     let [disk, memory] = &places;
-    // Its working folder and HOME are where they were, though they may be in /tmp, and are one: files can be renamed between them.
+    // The working directory and HOME keep their paths, even under /tmp, and share one mount, so files can be renamed between them.
     let writes = format!(
         "echo x > {disk} && echo y > {memory} && cat {disk} {memory}; touch there && ln there \"$HOME\"/here && test $PPID = 1 && echo apart"
     );
     let flags = ["job", "run", "--key", "guest.key", "--within", "100s", "--wait", "--keep", "here", "--"];
     let done = cluster.attempt(&[&flags[..], &["sh", "-c", &writes]].concat());
-    let said = output_of(&cluster, cluster.run(&["job", "list"])[0]["job"].as_str().unwrap(), &["--key", "guest.key"]);
-    assert!(said.starts_with("x\ny\n"), "{said} {done:?}");
-    if said.contains("apart") {
+    let message = output_of(&cluster, cluster.run(&["job", "list"])[0]["job"].as_str().unwrap(), &["--key", "guest.key"]);
+    assert!(message.starts_with("x\ny\n"), "{message} {done:?}");
+    if message.contains("apart") {
         done.unwrap();
         assert!(places.iter().all(|place| !Path::new(place).exists()), "others could have read it");
     } else {
@@ -450,9 +448,9 @@ fn what_guests_put_aside_goes_with_them() {
     }
 }
 
-/// Machine after machine cannot run anything: then the job is closed, and they are to blame.
+/// If one machine after another fails to run any task, the job is closed and the fault is attributed to the machines.
 #[test]
-fn machines_that_run_nothing_are_to_blame() {
+fn machines_that_fail_every_task_are_at_fault() {
     // Each is tried three times, and sixteen failures in a row are enough.
     const WORKERS: usize = 6;
     let mut cluster = Cluster::bootstrap_without_measuring();
@@ -468,7 +466,7 @@ fn machines_that_run_nothing_are_to_blame() {
     assert_eq!((&closed["closed"], &closed["fault"]), (&"machines_failed".into(), &"provider".into()), "{closed}");
 }
 
-/// What `job output` prints.
+/// Returns the output of `job output`.
 fn output_of(cluster: &Cluster, job: &str, flags: &[&str]) -> String {
     let mut command = Command::new(PROGRAM);
     command.current_dir(cluster.home.path()).args(["--cluster", &cluster.addresses().join(","), "job", "output", job]);
@@ -486,12 +484,12 @@ fn processes(command: &str) -> usize {
     entries.map(line).filter(|line| line == command.as_bytes()).count()
 }
 
-/// Jobs of one machine that all wait for the last: they end only if it runs them at the same time. What they write is kept, however much it is.
+/// Several jobs on one machine all wait for the last one, so they finish only if the machine runs them concurrently. Their output is saved in full.
 #[test]
-fn one_machine_runs_many_jobs_side_by_side() {
+fn one_machine_runs_many_jobs_concurrently() {
     let mut cluster = Cluster::bootstrap_without_measuring();
     workers_with(&mut cluster, 1, 6);
-    // Programs are somebody else there, who must find it.
+    // Programs run as a different user, who must be able to reach this path.
     let meeting = tempfile::tempdir().unwrap();
     fs::set_permissions(meeting.path(), fs::Permissions::from_mode(0o777)).unwrap();
     let there = meeting.path().join("there").display().to_string();
@@ -507,7 +505,7 @@ fn one_machine_runs_many_jobs_side_by_side() {
         let done = cluster.attempt(&["job", "watch", job]).unwrap();
         assert_eq!(done["state"], "completed", "{done}");
     }
-    // The last line is far behind what its record holds.
+    // The last line lies far beyond the excerpt in the task record.
     assert!(output_of(&cluster, &last, &[]).ends_with("\n99999\n100000\n"));
     let value = cluster.run(&["job", "output", &last, "--task", "0"]);
     assert!(
@@ -526,8 +524,8 @@ fn a_task_that_takes_more_memory_than_it_asked_for_is_killed() {
     if groups.stdout.is_empty() {
         return needs::skip("the worker cannot create cgroups on this machine");
     }
-    let (_, said) = greedy.unwrap_err();
-    assert!(said.contains("1 of its tasks failed"), "{said}");
+    let (_, message) = greedy.unwrap_err();
+    assert!(message.contains("1 of its tasks failed"), "{message}");
     let job = cluster.run(&["job", "list"])[0]["job"].as_str().unwrap().to_owned();
     let task = &cluster.run(&["job", "tasks", &job])[0];
     assert!(task["stderr"].as_str().unwrap().contains("more memory than the 64 MiB"), "{task}");

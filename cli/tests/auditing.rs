@@ -1,4 +1,4 @@
-//! An auditor beside a real cluster, whose coordinators take back what they have acknowledged.
+//! An auditor watches a real cluster whose coordinators roll back entries that they had acknowledged.
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::{Cluster, Process};
@@ -14,7 +14,7 @@ fn index(cluster: &Cluster) -> u64 {
 }
 
 #[test]
-fn coordinators_that_go_back_to_an_older_log_are_proven_to_have_lied() {
+fn a_rollback_to_an_older_log_is_proven() {
     let mut cluster = Cluster::bootstrap_without_measuring();
     let home = cluster.home.path().to_owned();
     let keeping = |verb: &[&'static str]| [verb, &["--acknowledgements", "kept.jsonl"]].concat();
@@ -25,7 +25,7 @@ fn coordinators_that_go_back_to_an_older_log_are_proven_to_have_lied() {
     cluster.coordinators.iter_mut().for_each(Process::restart);
     cluster.run(&keeping(&["faucet", "7"]));
 
-    // One address is enough, and a line that a full disk has torn hides no other.
+    // One coordinator address is enough, and a line truncated by a full disk does not hide later lines.
     let kept = fs::read_to_string(home.join("kept.jsonl")).unwrap();
     fs::write(home.join("kept.jsonl"), format!("{}\n{kept}", &kept[..40])).unwrap();
     let first = cluster.addresses()[0].clone();
@@ -45,9 +45,9 @@ fn coordinators_that_go_back_to_an_older_log_are_proven_to_have_lied() {
     assert!(auditor.wait_for_exit().contains("a lie is proven"));
 
     cluster.until("the other log is as long", |cluster| index(cluster) >= paid_at);
-    let (code, said) = cluster.attempt(&keeping(&["auditor", "--exit", "--out", "proofs"])).unwrap_err();
+    let (code, message) = cluster.attempt(&keeping(&["auditor", "--exit", "--out", "proofs"])).unwrap_err();
     let file = format!("proofs/dropped-{}.json", last["index"]);
-    assert!(code == 1 && said.contains(&file), "{said}");
+    assert!(code == 1 && message.contains(&file), "{message}");
     let id = hex::encode(cluster.id());
     cluster.coordinators.iter_mut().for_each(Process::kill);
     assert_eq!(cluster.run(&["verify", &file, "--cluster-id", &id])["lie"], "dropped");

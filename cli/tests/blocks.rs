@@ -1,4 +1,4 @@
-//! Blocks on a real cluster: begun by its admin, written by workers, audited, and a receipt that is checked when the cluster is gone.
+//! Blocks on a real cluster: the administrator enables them, workers write them, an audit checks them, and a receipt is verified after the cluster has stopped.
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::{COORDINATOR, Cluster, Process, minor};
@@ -9,8 +9,8 @@ use prost::Message as _;
 use serde_json::{Value, json};
 use std::fs;
 
-/// Has the first writer of a file of statements sign another root, with the key in its worker's folder.
-fn with_a_liar(cluster: &Cluster, file: &Value) -> Value {
+/// Makes the first writer in a file of statements sign a different root, using the key in its worker's directory.
+fn with_forged_statement(cluster: &Cluster, file: &Value) -> Value {
     let mut block = v1::Block::decode(STANDARD.decode(file["block"].as_str().unwrap()).unwrap().as_slice()).unwrap();
     let statement = &mut block.statements[0];
     let number = cluster.workers.iter().position(|of| of.text("machine_key") == hex::encode(&statement.key)).unwrap();
@@ -43,13 +43,13 @@ fn workers_write_the_block_that_holds_a_receipt() {
     assert!(cluster.workers.iter().any(|worker| receipt["block"]["machine"] == worker.text("machine")));
     cluster.run(&["block", "show", &receipt["block"]["number"].to_string(), "--out", "block.json"]);
     assert!(cluster.run(&["audit", "block", "block.json"])["statements"].as_array().unwrap().len() >= 3);
-    write("lie.json", &with_a_liar(&cluster, &read("block.json")));
+    write("lie.json", &with_forged_statement(&cluster, &read("block.json")));
     cluster.run(&["audit", "export", "--out", "export"]);
     let id = hex::encode(cluster.id());
     cluster.coordinators.iter_mut().chain(&mut cluster.workers).for_each(|process| process.kill());
 
-    let (code, said) = cluster.attempt(&["audit", "block", "lie.json", "--export", "export"]).unwrap_err();
-    assert!(code == 1 && said.contains("were wrong: machine") && !said.contains("node"), "{said}");
+    let (code, message) = cluster.attempt(&["audit", "block", "lie.json", "--export", "export"]).unwrap_err();
+    assert!(code == 1 && message.contains("were wrong: machine") && !message.contains("node"), "{message}");
     assert_eq!(cluster.run(&["verify", "receipt.json", "--cluster-id", &id])["block"], receipt["block"]["number"]);
     assert!(cluster.attempt(&["verify", "receipt.json", "--cluster-id", &"0".repeat(64)]).unwrap_err().1.contains(&id));
     let saved: Vec<u8> = format!("\u{feff}{receipt:#}").encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -60,12 +60,12 @@ fn workers_write_the_block_that_holds_a_receipt() {
         let mut changed = receipt.clone();
         *changed.pointer_mut(field).unwrap() = value;
         write("changed.json", &changed);
-        let (code, said) = cluster.attempt(&["verify", "changed.json"]).unwrap_err();
-        assert!(code == 1 && said.contains("not proven"), "{field}: {said}");
+        let (code, message) = cluster.attempt(&["verify", "changed.json"]).unwrap_err();
+        assert!(code == 1 && message.contains("not proven"), "{field}: {message}");
     }
 }
 
-/// The number of the newest block that is written; 0 before the first.
+/// Returns the number of the newest written block, or 0 if there is none.
 pub(crate) fn newest_written(cluster: &Cluster) -> u64 {
     let blocks = cluster.attempt(&["block", "list"]).unwrap_or_default();
     let written = blocks.as_array().into_iter().flatten().filter(|block| block["stage"] == "written");
@@ -73,7 +73,7 @@ pub(crate) fn newest_written(cluster: &Cluster) -> u64 {
 }
 
 #[test]
-fn blocks_pay_and_go_on_through_kills_and_a_change_of_coordinators() {
+fn blocks_pay_and_survive_crashes_and_a_membership_change() {
     let economy = ["--emission", "1", "--halving-epochs", "1000", "--block-bp", "5000", "--block-epochs", "1"];
     let mut cluster = Cluster::bootstrap_with(&economy);
     cluster.add_workers(&["0.25", "0.25"]);
@@ -84,7 +84,7 @@ fn blocks_pay_and_go_on_through_kills_and_a_change_of_coordinators() {
     cluster.workers[0].restart();
     cluster.until("blocks are written without the leader", |cluster| newest_written(cluster) > before + 1);
 
-    // It never comes back. With its successor and one founder left, no majority of the founders can sign.
+    // This coordinator never returns. With only its successor and one original member left, no majority of the original members can sign.
     let join = cluster.addresses()[cluster.leader()].clone();
     let successor =
         Process::start(&cluster.home.path().join("coordinator-4"), &[&COORDINATOR[..], &["--join", &join]].concat());

@@ -1,11 +1,11 @@
-//! Every verb by hand, each part in a folder of its own, everything over TLS, and what is refused.
+//! Runs each subcommand as a user would, with every component in its own directory and all traffic over TLS, and checks the refusals.
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::{Cluster, namespaces::isolated};
 use std::{os::unix::fs::PermissionsExt as _, process::Command};
 
 #[test]
-fn a_job_by_hand_and_what_is_refused() {
+fn manual_setup_runs_a_job_and_reports_refusals() {
     let mut cluster = Cluster::bootstrap_with_tls();
     cluster.add_workers(&["0.5", "0.5", "0.5"]);
     let job = cluster.submit(3, 60, 3);
@@ -17,7 +17,7 @@ fn a_job_by_hand_and_what_is_refused() {
         assert_eq!(replay.state, "equal");
     }
 
-    // What people and scripts ask afterwards.
+    // Query the finished job as users and scripts would.
     let receipt = cluster.run(&["job", "result", &id, "--model", "model.safetensors"]);
     assert_eq!(receipt["state"], "settled");
     assert_eq!(receipt["shares"].as_array().unwrap().len(), 3);
@@ -33,7 +33,7 @@ fn a_job_by_hand_and_what_is_refused() {
     cluster.run(&["audit", "export", "--out", "export"]);
     assert!(cluster.home.path().join("export/log.jsonl").exists());
 
-    // An artifact there and back.
+    // Upload an artifact and download it again.
     std::fs::write(cluster.home.path().join("note.txt"), "some bytes").unwrap();
     let hash =
         cluster.run(&["artifact", "put", "note.txt", "--key", "buyer.key"])["sha256"].as_str().unwrap().to_owned();
@@ -41,7 +41,7 @@ fn a_job_by_hand_and_what_is_refused() {
     assert_eq!(std::fs::read(cluster.home.path().join("again.txt")).unwrap(), b"some bytes");
 
     table_without_job_file(&cluster);
-    two_phases(&cluster);
+    two_phase_payments(&cluster);
     payments(&cluster);
     renting(&cluster);
     refusals(&cluster);
@@ -61,8 +61,8 @@ fn table_without_job_file(cluster: &Cluster) {
         (&["job", "submit", "sizes.csv"], "train --data sizes.csv --label"),
         (&[&train[..], &["--label", "kind", "--layers", "2"]].concat(), "job file"),
     ] {
-        let (code, said) = cluster.attempt(args).unwrap_err();
-        assert!(code == 2 && said.contains(way_out), "{said}");
+        let (code, message) = cluster.attempt(args).unwrap_err();
+        assert!(code == 2 && message.contains(way_out), "{message}");
     }
     let receipt =
         cluster.run(&[&train[..], &["--label", "kind", "--total", "2", "--machines", "2", "--for", "20min"]].concat());
@@ -72,8 +72,8 @@ fn table_without_job_file(cluster: &Cluster) {
     assert_eq!(answers["predictions"], serde_json::json!(["small", "large"]));
 }
 
-/// Money held for another account, which takes a part and lets the next go.
-fn two_phases(cluster: &Cluster) {
+/// Tests two-phase payments: the payee of a hold posts part of it, and voids the next hold.
+fn two_phase_payments(cluster: &Cluster) {
     let trainer = cluster.run(&["account", "show", "--key", "trainer-1.key"])["account"].as_str().unwrap().to_owned();
     let hold = |amount: &str| {
         let held = cluster.run(&["account", "hold", &trainer, amount, "--memo", "deposit", "--key", "buyer.key"]);
@@ -92,7 +92,7 @@ fn two_phases(cluster: &Cluster) {
     assert_eq!((&line["balance_change"], &line["hold"]), (&"1.5".into(), &first.as_str().into()), "{line}");
 }
 
-/// A file of payments is paid as a whole or not at all.
+/// A file of payments is executed atomically.
 fn payments(cluster: &Cluster) {
     let account = |key: &str| cluster.run(&["account", "show", "--key", key]);
     let id = |key: &str| account(key)["account"].as_str().unwrap().to_owned();
@@ -100,9 +100,9 @@ fn payments(cluster: &Cluster) {
     let write = |text: String| std::fs::write(cluster.home.path().join("payments"), text).unwrap();
     let before = (account("buyer.key"), account("trainer-1.key"));
     write(format!("# payments\n{first}, 1, rent\n\n{},2\n{second},3\n", "00".repeat(20)));
-    let (ended, said) = cluster.attempt(&["account", "pay", "payments", "--key", "buyer.key"]).unwrap_err();
-    assert_eq!(ended, 1, "{said}");
-    assert!(said.contains("payments:4: refused (unknown_account)") && said.contains("nothing was paid"), "{said}");
+    let (ended, message) = cluster.attempt(&["account", "pay", "payments", "--key", "buyer.key"]).unwrap_err();
+    assert_eq!(ended, 1, "{message}");
+    assert!(message.contains("payments:4: refused (unknown_account)") && message.contains("nothing was paid"), "{message}");
     assert_eq!((account("buyer.key"), account("trainer-1.key")), before);
     write(format!("{first}, 1, rent\n{second}, 0.25"));
     let paid = cluster.run(&["account", "pay", "payments", "--key", "buyer.key"]);
@@ -111,7 +111,7 @@ fn payments(cluster: &Cluster) {
     assert_eq!((&line["balance_change"], &line["memo"]), (&"1".into(), &"rent".into()), "{line}");
 }
 
-/// Machines rented by the hour: an order that waits and is taken back, one that names an offer, and what is paid at its end.
+/// Tests hourly rentals: cancelling a waiting order, ordering a specific offer, and the payment when the rental ends.
 fn renting(cluster: &Cluster) {
     let text = |value: &serde_json::Value| value.as_str().unwrap().to_owned();
     let order = |args: &[&str]| {
@@ -156,7 +156,7 @@ fn renting(cluster: &Cluster) {
     assert_eq!((&again["status"], &again["price_per_hour"]), (&"open".into(), &"0.7".into()));
 }
 
-/// What is refused says so by name and ends with the exit code for it; nothing changes.
+/// A refused command reports the refusal's name, exits with the matching code and changes nothing.
 fn refusals(cluster: &Cluster) {
     let before = cluster.run(&["account", "list"])["accounts"].clone();
     let machine = cluster.workers[0].text("machine");
@@ -175,9 +175,9 @@ fn refusals(cluster: &Cluster) {
         (&["job", "status", &stranger], 1, "NotFound"),
     ];
     for (args, code, word) in cases {
-        let (ended, said) = cluster.attempt(args).unwrap_err();
-        assert_eq!(ended, code, "{args:?} said: {said}");
-        assert!(said.contains(word), "{args:?} said: {said}");
+        let (ended, message) = cluster.attempt(args).unwrap_err();
+        assert_eq!(ended, code, "{args:?} said: {message}");
+        assert!(message.contains(word), "{args:?} said: {message}");
     }
     assert_eq!(cluster.run(&["account", "list"])["accounts"], before);
 }
@@ -200,11 +200,11 @@ fn plaintext_is_refused_beyond_loopback() {
     });
 }
 
-/// Certificates are never replaced, and none is made with the key of another authority.
+/// Certificates are never overwritten, and none is issued with another authority's key.
 fn certificates(cluster: &Cluster) {
     let before = std::fs::read(cluster.home.path().join("certs/ca.key")).unwrap();
-    let (code, said) = cluster.attempt(&["certs", "ca"]).unwrap_err();
-    assert!(code == 4 && said.contains("not replaced"), "{said}");
+    let (code, message) = cluster.attempt(&["certs", "ca"]).unwrap_err();
+    assert!(code == 4 && message.contains("not replaced"), "{message}");
     assert_eq!(std::fs::read(cluster.home.path().join("certs/ca.key")).unwrap(), before);
     let mode = std::fs::metadata(cluster.home.path().join("certs/ca.key")).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
@@ -213,7 +213,7 @@ fn certificates(cluster: &Cluster) {
     cluster.run(&["certs", "ca", "--dir", "other"]);
     std::fs::copy(cluster.home.path().join("certs/ca.pem"), cluster.home.path().join("mixed/ca.pem")).unwrap();
     std::fs::copy(cluster.home.path().join("other/ca.key"), cluster.home.path().join("mixed/ca.key")).unwrap();
-    let (code, said) = cluster.attempt(&["certs", "node", &key, "--host", "127.0.0.1", "--dir", "mixed"]).unwrap_err();
-    assert!(code == 2 && said.contains("cannot be used"), "{said}");
+    let (code, message) = cluster.attempt(&["certs", "node", &key, "--host", "127.0.0.1", "--dir", "mixed"]).unwrap_err();
+    assert!(code == 2 && message.contains("cannot be used"), "{message}");
     assert_eq!(std::fs::read_dir(cluster.home.path().join("mixed")).unwrap().count(), 2, "nothing is left behind");
 }

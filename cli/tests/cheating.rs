@@ -1,5 +1,4 @@
-//! Machines that cheat on a running cluster, with accounts and keys of their own: each is named for what it did, and honest ones
-//! lose nothing but the credit of the units that were spoiled.
+//! Cheating machines on a running cluster, each with its own account and keys. Each cheat is identified, and honest machines lose only the credit for the spoiled work units.
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::{
@@ -30,58 +29,58 @@ use tokio::{
     task::AbortHandle,
 };
 
-/// How often a slow walker computes a unit before it says what it has found.
-const DAWDLED: usize = 4;
+/// The number of times that a deliberately slow machine recomputes a work unit before it reports the result.
+const STALL_REPEATS: usize = 4;
 
-/// Units that are done in a moment.
+/// Work units that take almost no time.
 const SMALL: [&str; 2] = ["igemm", "64,64,64,1"];
 
-/// Commits to what another machine has committed to.
+/// A cheat that copies another machine's commitment.
 struct Copier;
 
 impl Behaviour for Copier {
     async fn respond(&self, machine: &Machine, task: Task) -> Option<Kind> {
         let Task::Drill(drill) = task else { return None };
-        let commitment = anothers(machine, &drill.unit).await.unwrap_or_else(|| machine.commitment(&drill.unit));
+        let commitment = other_commitment(machine, &drill.unit).await.unwrap_or_else(|| machine.commitment(&drill.unit));
         Some(Kind::CommitUnit(CommitUnit { unit: drill.unit, attempt: drill.attempt, commitment }))
     }
 }
 
-/// What another machine has committed to.
-async fn anothers(machine: &Machine, unit: &[u8]) -> Option<Vec<u8>> {
+/// Returns another machine's commitment.
+async fn other_commitment(machine: &Machine, unit: &[u8]) -> Option<Vec<u8>> {
     let replicas = read(machine, unit).await?.replicas;
     replicas.into_iter().map(|replica| replica.commitment).find(|commitment| !commitment.is_empty())
 }
 
-/// A unit as anybody may read it.
+/// Reads the public record of a work unit.
 async fn read(machine: &Machine, unit: &[u8]) -> Option<Unit> {
     let mut client = DrillingClient::connect(format!("http://{}", machine.address)).await.ok()?;
     Some(client.get_unit(GetUnitRequest { unit: unit.to_vec() }).await.ok()?.into_inner())
 }
 
-/// What a machine does with the units that it is drawn for.
-enum Way {
-    /// Computes them; it claims more than it has.
+/// The way in which a machine handles the work units assigned to it.
+enum Strategy {
+    /// The machine computes correctly, but claims more hardware than it has.
     Claimer,
-    /// Gets one row of every second unit wrong.
+    /// The machine gets one row of every second work unit wrong.
     Griefer,
-    /// Never reveals what it has found.
+    /// The machine commits to a result but never reveals it.
     Sleeper,
-    /// Has one result for all units.
+    /// The machine reports the same result for every work unit.
     Replayer,
-    /// Computes them again and again before it says what it has found.
+    /// The machine recomputes each work unit several times before it reports the result.
     SlowWalker,
-    /// Makes a result up where all of a unit's machines are of its party.
-    Colluder(Arc<Party>),
+    /// The machine fabricates a result when all machines of a work unit are its accomplices.
+    Colluder(Arc<Colluders>),
 }
 
-/// Machines that know each other.
+/// A group of colluding machines.
 #[derive(Default)]
-struct Party {
+struct Colluders {
     machines: Mutex<BTreeSet<Vec<u8>>>,
 }
 
-impl Party {
+impl Colluders {
     async fn has_all(&self, machine: &Machine, unit: &[u8]) -> bool {
         let Some(unit) = read(machine, unit).await else { return false };
         let machines = self.machines.lock().unwrap();
@@ -89,15 +88,15 @@ impl Party {
     }
 }
 
-/// Drills in its way.
+/// A fake worker that handles work units with a given strategy.
 struct Driller {
-    way: Way,
-    found: Mutex<BTreeMap<Vec<u8>, Found>>,
+    way: Strategy,
+    found: Mutex<BTreeMap<Vec<u8>, UnitResult>>,
 }
 
-/// What it has found for a unit: the digest, and the rows behind it.
+/// The result for a work unit: its digest and the underlying rows.
 #[derive(Clone)]
-struct Found {
+struct UnitResult {
     digest: Hash,
     rows: Vec<u64>,
 }
@@ -105,32 +104,32 @@ struct Found {
 static KERNELS: LazyLock<Chosen> = LazyLock::new(|| Chosen::new(1));
 
 impl Driller {
-    fn new(way: Way) -> Self {
+    fn new(way: Strategy) -> Self {
         Self { way, found: Mutex::default() }
     }
 
-    async fn finds(&self, machine: &Machine, drill: &DrillTask) -> Found {
+    async fn compute(&self, machine: &Machine, drill: &DrillTask) -> UnitResult {
         let earlier = self.found.lock().unwrap().values().next().cloned();
         match (&self.way, earlier) {
-            (Way::Replayer, Some(earlier)) => return earlier,
-            (Way::Colluder(party), _) if party.has_all(machine, &drill.unit).await => {
-                return Found { digest: [5; 32], rows: vec![5; 64] };
+            (Strategy::Replayer, Some(earlier)) => return earlier,
+            (Strategy::Colluder(party), _) if party.has_all(machine, &drill.unit).await => {
+                return UnitResult { digest: [5; 32], rows: vec![5; 64] };
             }
             _ => {}
         }
         let workload = Workload::named(&drill.kernel, &drill.params).unwrap();
         let seed: Hash = drill.seed.clone().try_into().unwrap();
-        let times = if matches!(self.way, Way::SlowWalker) { DAWDLED } else { 1 };
+        let times = if matches!(self.way, Strategy::SlowWalker) { STALL_REPEATS } else { 1 };
         let compute = move || {
             let rows = || KERNELS.rows(&workload, &seed, &mut Unpaced).unwrap();
             (1..times).for_each(|_| drop(rows()));
             rows()
         };
         let mut rows = tokio::task::spawn_blocking(compute).await.unwrap();
-        if matches!(self.way, Way::Griefer) {
+        if matches!(self.way, Strategy::Griefer) {
             rows[3] ^= u64::from(drill.unit[0] % 2);
         }
-        Found { digest: digest(&workload.header(&seed), &rows), rows }
+        UnitResult { digest: digest(&workload.header(&seed), &rows), rows }
     }
 }
 
@@ -138,12 +137,12 @@ impl Behaviour for Driller {
     async fn respond(&self, machine: &Machine, task: Task) -> Option<Kind> {
         Some(match task {
             Task::Drill(drill) => {
-                let found = self.finds(machine, &drill).await;
+                let found = self.compute(machine, &drill).await;
                 let commitment = machine.commitment_to(&drill.unit, &found.digest);
                 self.found.lock().unwrap().insert(drill.unit.clone(), found);
                 Kind::CommitUnit(CommitUnit { unit: drill.unit, attempt: drill.attempt, commitment })
             }
-            Task::Reveal(_) if matches!(self.way, Way::Sleeper) => return None,
+            Task::Reveal(_) if matches!(self.way, Strategy::Sleeper) => return None,
             Task::Reveal(reveal) => {
                 let digest = self.found.lock().unwrap().get(&reveal.unit)?.digest.to_vec();
                 Kind::RevealUnit(RevealUnit { unit: reveal.unit, digest, salt: SALT.to_vec() })
@@ -159,34 +158,34 @@ impl Behaviour for Driller {
 }
 
 #[test]
-fn cheats_are_named_and_the_honest_stay() {
+fn cheats_are_identified_and_honest_machines_stay() {
     let mut cluster = Cluster::bootstrap_without_measuring();
     cluster.add_workers(&["0.3", "0.3", "0.3"]);
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let (liar, _) = enrol(&runtime, &cluster, Liar { model: Vec::new() });
     let (copier, copying) = enrol(&runtime, &cluster, Copier);
-    let (griefer, _) = enrol(&runtime, &cluster, Driller::new(Way::Griefer));
+    let (griefer, _) = enrol(&runtime, &cluster, Driller::new(Strategy::Griefer));
     cluster.until("every machine is online", |cluster| {
         machines(cluster).iter().filter(|row| row["status"] != "offline").count() == 6
     });
 
     cluster.drill(SMALL, 24, "the liar is suspended", |cluster| status(cluster, &liar) == "suspended");
-    let lied = told(&cluster, &liar, "wrong");
+    let lied = finished_replica(&cluster, &liar, "wrong");
     // Where another's row was wrong, too, that one was computed again.
     let says = |what: &str| lied["told"].as_str().unwrap().contains(what);
     assert!(says("Its result was wrong") && says("its own fault"), "{lied}");
-    // One row gives it away, which the coordinators compute again.
+    // One wrong row, which the coordinators recompute, exposes the cheat.
     cluster.drill(SMALL, 6, "the griefer is suspended", |cluster| status(cluster, &griefer) == "suspended");
-    let grieved = told(&cluster, &griefer, "wrong");
+    let grieved = finished_replica(&cluster, &griefer, "wrong");
     assert!(grieved["told"].as_str().unwrap().contains("(row 3 was computed again)"), "{grieved}");
     cluster.drill(SMALL, 6, "the copier has been waited for", |cluster| was_waited_for(cluster, &copier));
-    // Nobody waits for it again.
+    // No later work unit waits for this machine.
     copying.abort();
 
     for worker in &cluster.workers {
         let machine = worker.text("machine");
         assert_ne!(status(&cluster, &machine), "suspended");
-        let blamed = told(&cluster, &machine, "right");
+        let blamed = finished_replica(&cluster, &machine, "right");
         if !blamed.is_null() {
             // Others were wrong, or a spot check found all of them right.
             let says = |what: &str| blamed["told"].as_str().unwrap().contains(what);
@@ -196,24 +195,24 @@ fn cheats_are_named_and_the_honest_stay() {
     nothing_else_pays(&cluster, &runtime);
 }
 
-/// Whether others have waited in vain for what a machine committed to.
+/// Whether other machines waited in vain for a machine to reveal its committed result.
 fn was_waited_for(cluster: &Cluster, machine: &str) -> bool {
-    let told = |part: &Value| part["told"].as_str().unwrap().contains("did not reveal it in time: its own fault");
-    parts(cluster, machine).iter().any(told)
+    let finished_replica = |part: &Value| part["told"].as_str().unwrap().contains("did not reveal it in time: its own fault");
+    parts(cluster, machine).iter().any(finished_replica)
 }
 
-/// Neither silence nor old results, and neither dawdling nor claims.
+/// Checks that withholding results, replaying old results, stalling and false hardware claims all earn nothing.
 fn nothing_else_pays(cluster: &Cluster, runtime: &Runtime) {
     let enrol_as = |way| enrol(runtime, cluster, Driller::new(way));
-    let [(sleeper, sleeping), (replayer, _)] = [Way::Sleeper, Way::Replayer].map(enrol_as);
+    let [(sleeper, sleeping), (replayer, _)] = [Strategy::Sleeper, Strategy::Replayer].map(enrol_as);
     cluster.drill(SMALL, 12, "one is suspended, the other was waited for", |cluster| {
         status(cluster, &replayer) == "suspended" && was_waited_for(cluster, &sleeper)
     });
     sleeping.abort();
 
-    // Units that take long enough to tell speeds by, and no others.
+    // Publish only work units that are long enough to measure speeds.
     cluster.until("nothing is left of those", Cluster::is_drilled);
-    let [(claimer, _), (slow, _)] = [Way::Claimer, Way::SlowWalker].map(enrol_as);
+    let [(claimer, _), (slow, _)] = [Strategy::Claimer, Strategy::SlowWalker].map(enrol_as);
     let of =
         |cluster: &Cluster, machine: &str| machines(cluster).into_iter().find(|row| row["machine"] == machine).unwrap();
     let speed = |row: &Value| {
@@ -223,7 +222,7 @@ fn nothing_else_pays(cluster: &Cluster, runtime: &Runtime) {
     cluster.drill(["igemm", "512,512,512,16"], 12, "both have a speed", |cluster| {
         [&claimer, &slow].into_iter().all(|machine| speed(&of(cluster, machine)).is_some())
     });
-    // It says that it has eight H100.
+    // The machine claims to have eight H100 GPUs.
     let listed = of(cluster, &claimer);
     assert_eq!((&listed["class"], listed["claimed"]["gpus"].as_array().unwrap().len()), (&"laptop".into(), 8));
     let walked = of(cluster, &slow);
@@ -231,22 +230,21 @@ fn nothing_else_pays(cluster: &Cluster, runtime: &Runtime) {
     assert!([&listed, &walked].iter().all(|row| row["status"] != "suspended"), "{walked} {listed}");
 }
 
-/// A party that has three machines of eight is paid for what nobody computed only where it has all of a unit's machines, which it cannot
-/// choose, and a part of that is looked at.
+/// Three colluding machines out of eight can be paid for fabricated results only when they hold every replica of a work unit. They cannot choose those units, and some of them are spot-checked.
 #[test]
-fn who_colludes_cannot_choose_its_units() {
+fn colluders_cannot_choose_their_units() {
     const UNITS: usize = 56;
     let mut cluster = Cluster::bootstrap_without_measuring();
     cluster.add_workers(&["0.2", "0.2", "0.2"]);
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let _others = [Way::Claimer, Way::Claimer].map(|way| enrol(&runtime, &cluster, Driller::new(way)));
-    let party = Arc::new(Party::default());
+    let _others = [Strategy::Claimer, Strategy::Claimer].map(|way| enrol(&runtime, &cluster, Driller::new(way)));
+    let party = Arc::new(Colluders::default());
     let colluders = [0; 3].map(|_| {
-        let (machine, _) = enrol(&runtime, &cluster, Driller::new(Way::Colluder(Arc::clone(&party))));
+        let (machine, _) = enrol(&runtime, &cluster, Driller::new(Strategy::Colluder(Arc::clone(&party))));
         party.machines.lock().unwrap().insert(hex::decode(&machine).unwrap());
         machine
     });
-    // Whoever is new is drawn first, and among those the party is the majority. Some of it may be found out by now.
+    // New machines are sampled first, and the colluders are the majority of those. Some of them may have been caught by now.
     cluster.drill(["fgemm", "384,384,384,4,0"], 12, "every machine is measured", |cluster| {
         let measured =
             |row: &Value| row["measured"].as_array().unwrap().iter().any(|speed| speed["provisional"] == false);
@@ -270,7 +268,7 @@ fn who_colludes_cannot_choose_its_units() {
     };
     let quorums: Vec<Vec<String>> = published().iter().map(members).collect();
     let theirs = quorums.iter().filter(|quorum| quorum.iter().all(|one| colluders.contains(one))).count() as f64;
-    // How many pairs there are by chance, of whom it was, given how often each was drawn: who is busy or late is drawn less.
+    // Compute the number of pairs expected by chance from how often each machine was sampled, since busy or late machines are sampled less.
     let pairs = |of: &dyn Fn(&String) -> bool| {
         let mut drawn = BTreeMap::<&String, f64>::new();
         quorums.iter().flatten().filter(|one| of(one)).for_each(|one| *drawn.entry(one).or_default() += 1.0);
@@ -289,10 +287,9 @@ fn who_colludes_cannot_choose_its_units() {
     assert!(suspended.iter().all(|machine| colluders.iter().any(|one| machine.contains(one))), "{suspended:?}");
 }
 
-/// An honest machine's worker is replaced by one that makes models up. With one other member nobody can tell who is wrong; a model
-/// that it made alone is replayed by two others.
+/// An honest machine's worker is replaced by one that fabricates models. With only one other member, nobody can tell which is wrong. A model that it trained alone is replayed by two other machines.
 #[test]
-fn who_makes_models_up_is_not_paid() {
+fn fabricated_models_are_not_paid() {
     let mut cluster = Cluster::bootstrap_without_measuring();
     cluster.add_workers(&["0.3", "0.3", "0.3"]);
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
@@ -325,13 +322,13 @@ pub(crate) fn status(cluster: &Cluster, machine: &str) -> String {
     all.iter().find(|row| row["machine"] == machine).unwrap()["status"].as_str().unwrap().to_owned()
 }
 
-/// A machine's part in a unit that is over for it, by state or judgement; null if there is none.
-pub(crate) fn told(cluster: &Cluster, machine: &str, how: &str) -> Value {
+/// Returns a machine's record in a work unit that it has finished, selected by state or judgement, or null if there is none.
+pub(crate) fn finished_replica(cluster: &Cluster, machine: &str, how: &str) -> Value {
     let mut mine = parts(cluster, machine).into_iter();
     mine.find(|part| part["state"] == how || part["judgement"] == how).unwrap_or_default()
 }
 
-/// A machine's parts in units.
+/// Returns a machine's records in work units.
 fn parts(cluster: &Cluster, machine: &str) -> Vec<Value> {
     let drilling = cluster.run(&["drill", "status", "--units", "100"]);
     let units = drilling["units"].as_array().unwrap().clone();
@@ -339,7 +336,7 @@ fn parts(cluster: &Cluster, machine: &str) -> Vec<Value> {
     parts.filter(|part| part["machine"] == machine).collect()
 }
 
-/// Lets a cheat join with an account and a key of its own; answers its machine, and what ends its session.
+/// Enrols a cheat with its own account and key. Returns its machine id and a handle that ends its session.
 fn enrol(runtime: &Runtime, cluster: &Cluster, habit: impl Behaviour) -> (String, AbortHandle) {
     let (cluster_id, addresses) = (cluster.id(), cluster.addresses());
     let owner = Client::new(cluster_id, &addresses);

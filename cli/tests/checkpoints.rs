@@ -1,4 +1,4 @@
-//! Programs that go on where they were: after their machine was lost, after they failed, and in another job.
+//! Programs resume from their checkpoints after a machine is lost, after a failure, and in another job.
 #![allow(clippy::unwrap_used)]
 
 use crate::{arrays::own_workers, harness::Cluster};
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 const KEY: &str = "me.key";
 
-/// Goes on from what is there, or leaves a set and does as the last words say.
+/// Builds a program that resumes from an existing checkpoint, or else writes one and then runs the given commands.
 fn program(last: &str) -> String {
     format!(
         "cd $MATRIXAI_CHECKPOINT; if [ -e sub/step ]; then cat sub/step; ls -A; test -x run && exit 0; fi; mkdir sub; echo 7 > sub/step; echo > run; \
@@ -23,7 +23,7 @@ fn written(cluster: &Cluster, job: &Value) -> Value {
     cluster.run(&["job", "tasks", job.as_str().unwrap()])[0]["stdout"].clone()
 }
 
-/// The first worker that has a task of a job.
+/// Returns the first worker that holds a task of the job.
 fn holder(cluster: &Cluster, status: &Value) -> usize {
     let has = |machine: &&Value| machine["leased"] == 1;
     let machine = &status["machines"].as_array().unwrap().iter().find(has).unwrap()["machine"];
@@ -31,11 +31,11 @@ fn holder(cluster: &Cluster, status: &Value) -> usize {
 }
 
 #[test]
-fn a_program_goes_on_where_it_was() {
+fn a_program_resumes_from_its_checkpoint() {
     let mut cluster = Cluster::bootstrap_without_measuring();
     own_workers(&mut cluster, 2);
 
-    // On another machine. Neither the link nor the file that says that the set is whole belongs to it.
+    // The task resumes on another machine. The checkpoint includes neither the link nor the completion marker.
     let job = run(&cluster, &["--no-copies", "--away", "1s"], "exec sleep 86397").unwrap()["job"].clone();
     let status = |cluster: &Cluster| cluster.run(&["job", "status", job.as_str().unwrap()]);
     cluster.until("a checkpoint is stored", |cluster| status(cluster)["checkpoint"]["tasks"] == 1);
@@ -47,18 +47,18 @@ fn a_program_goes_on_where_it_was() {
     assert_eq!(written(&cluster, &job), "7\nrun\nsub\n");
     assert_eq!(status(&cluster)["checkpoint"]["tasks"], 0, "nobody needs it any more");
 
-    // On the same one, when it is tried again; and as a job of its own.
+    // The task resumes on the same machine after a retry, and also as a separate job.
     let done = run(&cluster, &["--retries", "1", "--wait"], "exit 1").unwrap();
     assert_eq!(written(&cluster, &done["job"]), "7\nrun\nsub\n");
-    let (_, said) = run(&cluster, &["--wait"], "exit 1").unwrap_err();
-    assert!(said.contains("1 of its tasks failed"), "{said}");
+    let (_, message) = run(&cluster, &["--wait"], "exit 1").unwrap_err();
+    assert!(message.contains("1 of its tasks failed"), "{message}");
     let failed = cluster.run(&["job", "list"])[0]["job"].clone();
     let done = cluster.run(&["job", "retry", failed.as_str().unwrap(), "--wait", "--key", KEY]);
     assert_eq!(written(&cluster, &done["job"]), "7\nrun\nsub\n");
 }
 
 #[test]
-fn what_is_saved_at_the_last_moment_counts() {
+fn a_last_moment_checkpoint_is_saved() {
     let mut cluster = Cluster::bootstrap_without_measuring();
     own_workers(&mut cluster, 2);
     let saves = "trap 'echo 8 > sub/step; touch $MATRIXAI_CHECKPOINT.whole; exit 0' TERM; while :; do sleep 0.1; done";
@@ -73,7 +73,7 @@ fn what_is_saved_at_the_last_moment_counts() {
 }
 
 #[test]
-fn a_gang_goes_on_together() {
+fn a_gang_resumes_together() {
     let mut cluster = Cluster::bootstrap_without_measuring();
     own_workers(&mut cluster, 3);
     let gang = ["--gang", "--tasks", "2", "--per-machine", "1", "--away", "0"];

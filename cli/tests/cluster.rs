@@ -1,5 +1,4 @@
-//! Tests on clusters of real processes: they mostly wait, and so they wait together. Those that measure shares of the processor
-//! (`limits.rs`) stand by themselves.
+//! Tests on clusters of real processes. They mostly wait, so they share one binary and run concurrently. The tests that measure CPU shares (`limits.rs`) run separately.
 
 mod arrays;
 mod auditing;

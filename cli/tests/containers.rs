@@ -15,13 +15,13 @@ use std::{
     path::PathBuf,
 };
 
-/// One task at a time, so that each finds what the one before has left.
+/// Runs one task at a time, so that each task sees what the previous one left behind.
 const OWN: &str = "programs = 'owner'\ncores = 1\n";
-/// A first attempt leaves a checkpoint, and ends at its time limit.
+/// A script whose first attempt writes a checkpoint and then reaches its time limit.
 const SAVES: &str = "[ -e state/n ] || { echo again > state/n; trap 'exit 0' TERM; sleep 600 & wait; }";
 
 #[test]
-fn an_image_runs_as_it_says_with_the_folder_and_brings_back_what_it_made() {
+fn an_image_runs_with_the_directory_and_returns_its_outputs() {
     if needs::lacks_containers(&[]) {
         return;
     }
@@ -53,7 +53,7 @@ fn an_image_runs_as_it_says_with_the_folder_and_brings_back_what_it_made() {
     assert_eq!(me.stdout_of("run --image user.tar --", "ls -A"), ".gitignore\ncode\ngreeting\nmodel\nnotes\n");
     assert!(!me.directory.join("greeting").exists(), "what it has not made stays in the image");
 
-    // One container runs task after task, until one changes what cannot be taken back. The start of its first process tells which it is.
+    // A container is reused for successive tasks until one makes an irreversible change. The start time of its first process identifies it.
     images::save(&me.directory.join("root.tar"), &json!({ "Env": ["PATH=/bin"] }));
     let script = "ls /left /tmp/left /dev/shm/left left 2> /dev/null; cat /srv/greeting; busybox pidof sleep; busybox cut -d' ' -f22 /proc/1/stat; \
         mkdir -p /left/a; touch /tmp/left /dev/shm/left left; busybox setsid sleep 600 & [ {index} = 2 ] && echo changed > /srv/greeting; true";
@@ -80,7 +80,7 @@ fn an_image_runs_as_it_says_with_the_folder_and_brings_back_what_it_made() {
     piped.args(["run", "--image", "user.tar", "--no-folder", "--", "cat /dev/stdin"]);
     assert_eq!(piped.stdin(fs::File::open(me.directory.join("notes")).unwrap()).output().unwrap().stdout, b"one\ntwo\n");
 
-    // Links and empty folders go along and come back.
+    // Symbolic links and empty directories are uploaded and returned.
     fs::create_dir(me.directory.join("results")).unwrap();
     std::os::unix::fs::symlink("notes", me.directory.join("alias")).unwrap();
     me.stdout_of("run --image user.tar --", "cat alias > results/copy && mkdir fresh && busybox ln -s results/copy latest");
@@ -151,7 +151,7 @@ fn layers_are_pulled_once_and_only_from_registries_that_the_owner_lists() {
     assert_eq!(other.stdout_of(&format!("run --image {name}"), ""), "from the image\n", "a copy needs no registry");
     assert_eq!(me.stdout_of(&pulled, ""), "from the image\n");
 
-    // Its layers outlive the worker, and need no registry then.
+    // The image's layers survive a worker restart, so the registry is no longer needed.
     let job = me.json(&format!("job run --held --image {name} --layers pull"), "");
     drop(registry);
     cluster.workers[0].kill();
@@ -198,7 +198,7 @@ fn an_environment_is_built_once_and_without_secrets() {
         "a package of the folder has changed"
     );
 
-    // pip would put the secret in the place of its name.
+    // pip would substitute the secret for its variable name.
     me.env.push(("PLACE", "./answer-1-py3-none-any.whl".to_owned()));
     me.write("other.txt", "--no-index\n${PLACE}\n");
     let failed = me.run("run --requirements other.txt --secret PLACE -- python ask.py", "");
@@ -219,7 +219,7 @@ fn breakable_crun(owner: &Person) -> (PathBuf, PathBuf) {
 }
 
 #[test]
-fn a_budget_rents_by_the_second_and_nothing_of_the_renter_stays() {
+fn a_budget_rents_by_the_second_and_renter_data_is_removed() {
     if needs::lacks_containers(&[]) {
         return;
     }
@@ -255,7 +255,7 @@ fn a_budget_rents_by_the_second_and_nothing_of_the_renter_stays() {
         files_with(&data, "the renter's").is_empty() && files_with(&data, "from the image").is_empty()
     });
 
-    // A machine that has broken since its probe is rented, and is paid nothing.
+    // A machine that broke after its probe is rented, and is paid nothing.
     fs::write(broken, "").unwrap();
     let failed = buyer.run("run --image box.tar --budget 2 -- true", "");
     assert!(failed.status != 0 && failed.stderr.contains("the runtime is broken"), "{failed:?}");
@@ -268,7 +268,7 @@ fn a_budget_rents_by_the_second_and_nothing_of_the_renter_stays() {
 }
 
 #[test]
-fn only_what_has_started_is_advertised_and_what_breaks_is_withdrawn() {
+fn only_working_capabilities_are_advertised() {
     if needs::lacks_container_network() {
         return;
     }

@@ -1,4 +1,4 @@
-//! The verbs that people have in their fingers: `run` is the program itself to whoever calls it, and jobs go by their names.
+//! The everyday subcommands: `run` behaves like the remote program itself, and jobs can be addressed by name.
 #![allow(clippy::unwrap_used)]
 
 use crate::{
@@ -15,7 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// What a person types in the home folder, with the key file in the environment.
+/// Builds a command as a user would type it in the home directory, with the key file in the environment.
 fn typed(cluster: &Cluster, args: &[&str]) -> Command {
     let mut command = Command::new(PROGRAM);
     command
@@ -29,7 +29,7 @@ fn typed(cluster: &Cluster, args: &[&str]) -> Command {
     command
 }
 
-fn said(cluster: &Cluster, args: &[&str]) -> Output {
+fn message(cluster: &Cluster, args: &[&str]) -> Output {
     typed(cluster, args).output().unwrap()
 }
 
@@ -37,7 +37,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Only who has the key file knows the job by its name.
+/// Returns a job's state. Resolving a job by name requires the owner's key file.
 fn state(cluster: &Cluster, job: &str) -> Value {
     cluster.run(&["job", "status", job, "--key", KEY])["state"].clone()
 }
@@ -49,29 +49,29 @@ fn error_of(output: &Output) -> Value {
 }
 
 #[test]
-fn what_people_type_first_does_what_they_expect() {
+fn everyday_commands_behave_as_expected() {
     let mut cluster = Cluster::bootstrap_without_measuring();
     let me = own_workers(&mut cluster, 1);
 
-    programs_seem_to_run_here(&cluster);
-    who_leaves_leaves_the_job(&cluster);
-    jobs_go_by_their_names(&cluster);
+    remote_programs_behave_like_local_ones(&cluster);
+    ctrl_c_leaves_the_job_running(&cluster);
+    jobs_are_addressed_by_name(&cluster);
     scripts_read_one_value(&cluster);
 
-    // As tables print them.
+    // Use the abbreviated form that tables print.
     let short = cluster.run(&["account", "show", &me[..10]]);
     assert_eq!(short["account"], me.as_str());
 }
 
-/// Output, standard error and status are the program's, and come as it writes.
-fn programs_seem_to_run_here(cluster: &Cluster) {
-    let output = said(cluster, &["run", "--", "sh", "-c", "echo hello from afar; echo aside >&2; exit 7"]);
+/// The standard output, standard error and exit status are those of the remote program, and output is streamed.
+fn remote_programs_behave_like_local_ones(cluster: &Cluster) {
+    let output = message(cluster, &["run", "--", "sh", "-c", "echo hello from afar; echo aside >&2; exit 7"]);
     assert_eq!((output.status.code(), text(&output.stdout)), (Some(7), "hello from afar\n".to_owned()));
     assert!(text(&output.stderr).lines().any(|line| line == "aside"), "{}", text(&output.stderr));
-    let output = said(cluster, &["run", "--tasks", "3", "--", "sh", "-c", "echo {index}; test {index} != 1"]);
+    let output = message(cluster, &["run", "--tasks", "3", "--", "sh", "-c", "echo {index}; test {index} != 1"]);
     assert_eq!((output.status.code(), text(&output.stdout)), (Some(1), "0\n1\n2\n".to_owned()));
     assert!(text(&output.stderr).contains("1 of 3 tasks failed; task 1"), "{}", text(&output.stderr));
-    assert_eq!(said(cluster, &["run", "--", "./there-is-none"]).status.code(), Some(127));
+    assert_eq!(message(cluster, &["run", "--", "./there-is-none"]).status.code(), Some(127));
 
     let meeting = tempfile::tempdir().unwrap();
     fs::set_permissions(meeting.path(), fs::Permissions::from_mode(0o777)).unwrap();
@@ -85,56 +85,56 @@ fn programs_seem_to_run_here(cluster: &Cluster) {
     assert!(running.wait().unwrap().success());
 }
 
-/// Ctrl-C ends the waiting, and says what ends the job; and why a job waits is said before.
-fn who_leaves_leaves_the_job(cluster: &Cluster) {
+/// Ctrl-C stops waiting and explains how to stop the job. The reason why the job is waiting is printed before that.
+fn ctrl_c_leaves_the_job_running(cluster: &Cluster) {
     let mut waiting = typed(cluster, &["run", "--name", "large", "--cores", "4096", "--", "true"]).spawn().unwrap();
     let mut notes = BufReader::new(waiting.stderr.take().unwrap());
-    let mut why = String::new();
-    notes.read_line(&mut why).unwrap();
-    assert!(why.contains("waits: None of 1 machines has what a task needs"), "{why}");
-    let told = Command::new("kill").args(["-INT", &waiting.id().to_string()]).status().unwrap();
-    assert!(told.success());
+    let mut reason = String::new();
+    notes.read_line(&mut reason).unwrap();
+    assert!(reason.contains("waits: None of 1 machines has what a task needs"), "{reason}");
+    let reported = Command::new("kill").args(["-INT", &waiting.id().to_string()]).status().unwrap();
+    assert!(reported.success());
     let mut rest = String::new();
     notes.read_to_string(&mut rest).unwrap();
     assert!(rest.contains("goes on") && rest.contains("matrixai stop"), "{rest}");
     assert_eq!(waiting.wait().unwrap().code(), Some(130));
     assert_eq!(state(cluster, "large"), "waiting", "it waits without anybody");
-    assert!(said(cluster, &["stop", "large"]).status.success());
+    assert!(message(cluster, &["stop", "large"]).status.success());
     assert_eq!(state(cluster, "large"), "cancelled");
 }
 
-fn jobs_go_by_their_names(cluster: &Cluster) {
+fn jobs_are_addressed_by_name(cluster: &Cluster) {
     let start = |name: &str| {
-        let output = said(cluster, &["run", "--detach", "--name", name, "--", "sleep", "86397"]);
+        let output = message(cluster, &["run", "--detach", "--name", name, "--", "sleep", "86397"]);
         assert!(output.status.success(), "{}", text(&output.stderr));
         text(&output.stdout).trim().to_owned()
     };
     let (first, second) = (start("sleeper"), start("sleeper"));
-    let listed = text(&said(cluster, &["ps"]).stdout);
+    let listed = text(&message(cluster, &["ps"]).stdout);
     assert!(listed.contains("sleeper") && !listed.contains("large"), "{listed}");
-    assert!(text(&said(cluster, &["ps", "-a"]).stdout).contains("large"));
-    let which = said(cluster, &["stop", "sleeper"]);
-    let why = text(&which.stderr);
+    assert!(text(&message(cluster, &["ps", "-a"]).stdout).contains("large"));
+    let which = message(cluster, &["stop", "sleeper"]);
+    let reason = text(&which.stderr);
     assert_eq!(which.status.code(), Some(2));
-    assert!(why.contains(&first[..10]) && why.contains(&second[..10]), "{why}");
-    assert!(said(cluster, &["stop", &second[..10]]).status.success());
-    // The newest is over: the one that runs is meant.
-    assert!(said(cluster, &["stop", "sleeper"]).status.success());
+    assert!(reason.contains(&first[..10]) && reason.contains(&second[..10]), "{reason}");
+    assert!(message(cluster, &["stop", &second[..10]]).status.success());
+    // The newest job of this name has finished, so the name refers to the running one.
+    assert!(message(cluster, &["stop", "sleeper"]).status.success());
     assert_eq!(state(cluster, &first), "cancelled");
 
     let program = ["sh", "-c", "echo kept > a.txt; echo said; echo aside >&2"];
-    said(cluster, &[&["run", "--name", "writer", "--keep", "a.txt", "--"], &program[..]].concat());
-    let logs = said(cluster, &["logs", "writer"]);
+    message(cluster, &[&["run", "--name", "writer", "--keep", "a.txt", "--"], &program[..]].concat());
+    let logs = message(cluster, &["logs", "writer"]);
     assert_eq!((text(&logs.stdout), text(&logs.stderr)), ("said\n".to_owned(), "aside\n".to_owned()));
-    assert_eq!(text(&said(cluster, &["logs", "-f", "writer"]).stdout), "said\n");
-    assert!(said(cluster, &["fetch", "writer", "-o", "got"]).status.success());
+    assert_eq!(text(&message(cluster, &["logs", "-f", "writer"]).stdout), "said\n");
+    assert!(message(cluster, &["fetch", "writer", "-o", "got"]).status.success());
     assert_eq!(fs::read_to_string(cluster.home.path().join("got/a.txt")).unwrap(), "kept\n");
-    let after = said(cluster, &["run", "--files-of", "writer", "--", "cat", "a.txt"]);
+    let after = message(cluster, &["run", "--files-of", "writer", "--", "cat", "a.txt"]);
     assert_eq!(text(&after.stdout), "kept\n", "{}", text(&after.stderr));
 }
 
 fn scripts_read_one_value(cluster: &Cluster) {
-    let json = |args: &[&str]| said(cluster, &[args, &["--output", "json"]].concat());
+    let json = |args: &[&str]| message(cluster, &[args, &["--output", "json"]].concat());
     for (args, code, name) in [
         (&["job", "status", "00000000"][..], 2, "not_found"),
         (&["logs", "nobody"], 2, "not_found"),
@@ -143,28 +143,28 @@ fn scripts_read_one_value(cluster: &Cluster) {
         (&["job", "run", "--tasks", "3", "--"], 2, "usage"),
     ] {
         let output = match args.split_last() {
-            Some((&"--", before)) => said(cluster, &[&["--output", "json"], before, &["--"]].concat()),
+            Some((&"--", before)) => message(cluster, &[&["--output", "json"], before, &["--"]].concat()),
             _ => json(args),
         };
         let error = error_of(&output);
         assert_eq!((output.status.code(), &error["code"]), (Some(code), &name.into()), "{args:?}: {error}");
         assert!(error["text"].as_str().is_some_and(|text| !text.is_empty()), "{args:?}");
     }
-    // What came of a job and why that is a failure are one value, too.
-    let failed = said(cluster, &["--output", "json", "job", "run", "--wait", "--", "false"]);
+    // A job's result and the error that explains its failure are also a single JSON value.
+    let failed = message(cluster, &["--output", "json", "job", "run", "--wait", "--", "false"]);
     let error = error_of(&failed);
     assert_eq!((failed.status.code(), &error["code"]), (Some(1), &"failed".into()), "{error}");
     let logs: Value = serde_json::from_slice(&json(&["logs", "writer"]).stdout).unwrap();
     assert_eq!((&logs[0]["stdout"], &logs[0]["stderr"]), (&"said\n".into(), &"aside\n".into()), "{logs}");
     let ran: Value =
-        serde_json::from_slice(&said(cluster, &["--output", "json", "run", "--", "echo", "hi"]).stdout).unwrap();
+        serde_json::from_slice(&message(cluster, &["--output", "json", "run", "--", "echo", "hi"]).stdout).unwrap();
     assert_eq!((&ran["status"], &ran["results"][0]["stdout"]), (&0.into(), &"hi\n".into()), "{ran}");
 }
 
 #[test]
-fn no_verb_waits_where_nobody_listens() {
+fn no_subcommand_hangs_on_an_unreachable_cluster() {
     let folder = tempfile::tempdir().unwrap();
-    // Nobody else gets a port that was just given back.
+    // A port that was just released is not handed to another process.
     let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let run = |args: &[&str]| {
         let mut command = Command::new(PROGRAM);
@@ -187,10 +187,10 @@ fn no_verb_waits_where_nobody_listens() {
     ] {
         let begun = Instant::now();
         let output = run(args);
-        let why = text(&output.stderr);
+        let reason = text(&output.stderr);
         assert!(
-            output.status.code() == Some(3) && why.contains(&address) && why.contains("matrixai up"),
-            "{args:?}: {why}"
+            output.status.code() == Some(3) && reason.contains(&address) && reason.contains("matrixai up"),
+            "{args:?}: {reason}"
         );
         assert!(begun.elapsed() < DEADLINE.min(Duration::from_secs(15)), "{args:?}: {:?}", begun.elapsed());
     }

@@ -1,5 +1,4 @@
-//! What a task in a container cannot do to its machine, and that the worker goes on after each attempt. The GPUs are a mock: a CDI file that
-//! passes `/dev/zero` and `/dev/full` off as two cards.
+//! Tests the container sandbox: a task cannot harm its machine, and the worker survives each attempt. The GPUs are mocked by a CDI file that presents `/dev/zero` and `/dev/full` as two GPUs.
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::{
@@ -18,7 +17,7 @@ use std::{
 use tar::EntryType::{Directory, Fifo, Link, Regular, Symlink};
 
 #[test]
-fn a_container_is_confined_and_its_worker_lives_on() {
+fn a_container_is_sandboxed_and_its_worker_survives() {
     if needs::lacks_containers(&[]) {
         return;
     }
@@ -73,11 +72,11 @@ fn a_container_is_confined_and_its_worker_lives_on() {
         "{with:?}"
     );
 
-    // The containers of a gang have the machine's network, and are told what PyTorch asks for.
+    // A gang's containers use the host network, and get the environment variables that PyTorch needs.
     let script = "echo $RANK $NODE_RANK of $WORLD_SIZE at $MASTER_ADDR; busybox readlink /proc/self/ns/net";
     let network = fs::read_link("/proc/self/ns/net").unwrap();
-    let told = [0, 1].map(|rank| format!("{rank} {rank} of 2 at 127.0.0.1\n{}\n", network.display()));
-    assert_eq!(run("--gang --tasks 2", script).stdout, told.concat());
+    let reported = [0, 1].map(|rank| format!("{rank} {rank} of 2 at 127.0.0.1\n{}\n", network.display()));
+    assert_eq!(run("--gang --tasks 2", script).stdout, reported.concat());
 }
 
 #[test]
@@ -87,7 +86,7 @@ fn no_layer_supplies_a_mount_point() {
     }
     let mut cluster = Cluster::bootstrap_without_measuring();
     let me = Person::new(&cluster, "me");
-    // The links of the images aim at this folder of the host, to which every user may write.
+    // The images' symbolic links point to this world-writable host directory.
     let decoy = tempfile::tempdir().unwrap();
     fs::set_permissions(decoy.path(), Permissions::from_mode(0o777)).unwrap();
     let (folder, file) = (decoy.path().display().to_string(), decoy.path().join("file").display().to_string());
@@ -149,14 +148,14 @@ fn no_layer_supplies_a_mount_point() {
     }
 
     // Where a mount point cannot be made safely the task fails as the job's own fault, with a record.
-    for (working_dir, link, target, why) in [
+    for (working_dir, link, target, reason) in [
         ("", "etc", "/dev", "leads into /dev"),
         ("", "lib", "/proc/self/root", "leads into /proc"),
         ("/app", "app", "/", "a link to the root folder"),
         ("/app", "app", "/.matrixai/home", "leads into /.matrixai"),
     ] {
         let ended = run(working_dir, &[&[(link, Symlink, target.as_bytes())]], "true");
-        assert!(ended.status == 127 && ended.stderr.contains(why), "{ended:?}");
+        assert!(ended.status == 127 && ended.stderr.contains(reason), "{ended:?}");
     }
 }
 

@@ -1,5 +1,4 @@
-//! Kill -9 in the middle of a round: of the leader, of a worker, of everything. Nothing acknowledged is lost, nobody is
-//! paid twice, and the model has the bits it would have had.
+//! Sends SIGKILL to the leader, to a worker and to all processes in the middle of a training round. Nothing acknowledged is lost, nobody is paid twice, and the model is bit-identical to that of an undisturbed run.
 #![allow(clippy::unwrap_used)]
 
 use crate::{
@@ -10,7 +9,7 @@ use matrixai_proto::v1;
 use serde_json::Value;
 use std::thread;
 
-/// A round is open, some of its tasks are done and some are not.
+/// Waits until a round is in progress, with some but not all of its tasks done.
 fn mid_round(job: &v1::Job, rounds_done: u32) -> bool {
     let tasks = job.spec.as_ref().unwrap().virtual_workers;
     job.state == "training" && job.rounds_done >= rounds_done && job.tasks_done > 0 && job.tasks_done < tasks
@@ -36,8 +35,7 @@ fn assert_same_bits(cluster: &Cluster, job: &[u8]) {
     assert_eq!(verdict["equal"], true, "{verdict}");
 }
 
-/// All accounts. What is locked until a verdict is left out: it grows with every task, also with those that
-/// are done meanwhile.
+/// Returns all accounts. Locked earnings are left out, because they grow with every task that finishes in the meantime.
 fn ledger(cluster: &Cluster) -> Value {
     let mut accounts = cluster.run(&["account", "list"])["accounts"].take();
     for account in accounts.as_array_mut().unwrap() {
@@ -51,7 +49,7 @@ fn the_leader_the_worker_and_then_all_are_killed() {
     let mut cluster = Cluster::bootstrap_without_measuring();
     cluster.add_workers(&["0.6", "0.4", "0.3"]);
 
-    // The leader, in the middle of a round.
+    // Kill the leader in the middle of a round.
     let job = cluster.submit(6, 60, 3);
     let leader = cluster.leader();
     let before = cluster.follow(&job, "the second round is half done", |job| mid_round(job, 1));
@@ -64,7 +62,7 @@ fn the_leader_the_worker_and_then_all_are_killed() {
     cluster.assert_conserved();
     cluster.coordinators[leader].restart();
 
-    // A worker, in the middle of a round: its virtual workers move.
+    // Kill a worker in the middle of a round, so that its virtual workers move to other machines.
     let job = cluster.submit(6, 60, 3);
     let before = cluster.follow(&job, "the third round is half done", |job| mid_round(job, 2));
     let lost = cluster.workers[2].text("machine");
@@ -77,7 +75,7 @@ fn the_leader_the_worker_and_then_all_are_killed() {
     assert_eq!(share.tasks_per_round.last(), Some(&0), "the last round was done without the lost machine");
     cluster.workers[2].restart();
 
-    // Everything, in the middle of a round.
+    // Kill every process in the middle of a round.
     let job = cluster.submit(6, 60, 3);
     cluster.follow(&job, "the second round is half done", |job| mid_round(job, 1));
     let accounts = ledger(&cluster);
@@ -94,14 +92,13 @@ fn the_leader_the_worker_and_then_all_are_killed() {
     cluster.assert_conserved();
     all_start_at_once(&mut cluster);
 
-    let (code, said) = cluster.attempt(&["proof", "make", "proven", "--job", &hex::encode(&job)]).unwrap_err();
-    assert!(code == 2 && said.contains("holds the model of job"), "{said}");
+    let (code, message) = cluster.attempt(&["proof", "make", "proven", "--job", &hex::encode(&job)]).unwrap_err();
+    assert!(code == 2 && message.contains("holds the model of job"), "{message}");
     cluster.workers.iter_mut().chain(&mut cluster.coordinators).for_each(Process::kill);
-    proofs::holds_and_forgeries_do_not(&cluster.home.path().join("proven"));
+    proofs::verifies_and_forgeries_fail(&cluster.home.path().join("proven"));
 }
 
-/// Workers that start together with the coordinators hear from some that still read what they missed. What they say then holds all the
-/// same, whether they had said farewell or were killed: their machines work, with the settings that they have now.
+/// Workers that start together with the coordinators may reach one that is still catching up. Their reports must take effect anyway, whether they had shut down gracefully or been killed: their machines come online with their current settings.
 fn all_start_at_once(cluster: &mut Cluster) {
     for (ends, programs) in [(Process::terminate as fn(&mut Process), "owner"), (Process::kill, "renters")] {
         cluster.workers.iter_mut().chain(&mut cluster.coordinators).for_each(ends);

@@ -1,4 +1,4 @@
-//! Language models on real workers: trained, replayed, paid and proven, also when all that was made so far is lost.
+//! Language models on real workers are trained, replayed, paid and proven, even when all intermediate data is lost.
 #![allow(clippy::unwrap_used)]
 
 use crate::{
@@ -38,7 +38,7 @@ fn buyer(cluster: &Cluster, line: &str) -> Result<Value, (i32, String)> {
     cluster.attempt(&line.split(' ').chain(["--key", "buyer.key"]).collect::<Vec<_>>())
 }
 
-/// A cluster without workers, and a buyer who has money, examples and the job's file.
+/// Starts a cluster without workers, and a buyer with money, examples and a job file.
 fn with_buyer() -> Cluster {
     let cluster = Cluster::bootstrap_without_measuring();
     let home = cluster.home.path();
@@ -54,11 +54,11 @@ fn with_buyer() -> Cluster {
 }
 
 #[test]
-fn strangers_train_a_model_that_counts_and_then_an_adapter_for_it() {
+fn rented_machines_train_a_counting_model_and_an_adapter() {
     let mut cluster = with_buyer();
     let home = cluster.home.path().to_owned();
-    let (code, said) = buyer(&cluster, "job plan job.toml").unwrap_err();
-    assert!(code == 1 && said.contains("has 0 measured machines"), "{said}");
+    let (code, message) = buyer(&cluster, "job plan job.toml").unwrap_err();
+    assert!(code == 1 && message.contains("has 0 measured machines"), "{message}");
     cluster.add_workers(&["0.3", "0.3", "0.3"]);
     let plan = buyer(&cluster, "job plan job.toml").unwrap();
     assert!(plan["steps_per_round"] == 150 && plan["replayed"] == 4, "{plan}");
@@ -69,7 +69,7 @@ fn strangers_train_a_model_that_counts_and_then_an_adapter_for_it() {
         assert!(plan["batch"] == batch && plan["steps_per_round"] == steps, "{plan}");
     }
 
-    // Every machine loses its disk, and the coordinators what passes through them: all is computed again.
+    // Every machine loses its disk and the coordinators lose their relayed artifacts, so everything is recomputed.
     let job = buyer(&cluster, "job submit job.toml").unwrap()["job"].as_str().unwrap().to_owned();
     let id = hex::decode(&job).unwrap();
     cluster.follow(&id, "a round is done", |job| job.rounds_done >= 1);
@@ -90,10 +90,10 @@ fn strangers_train_a_model_that_counts_and_then_an_adapter_for_it() {
     let written = cluster.text(&["generate", "counter", "three four five", "--temperature", "0"]);
     assert!(written.contains("six seven eight"), "{written}");
 
-    // One machine alone, from the buyer's folder: outsiders fetch its checkpoints, and make the next ones again.
+    // One machine trains alone, starting from the buyer's model. Other machines fetch its checkpoints and replay the following segments.
     let train = "train --model counter --data counting.jsonl --rank 2 --steps 12 --machines 1 --rounds 3 --out adapter";
-    let (code, said) = buyer(&cluster, &format!("{train} --total 0.000001")).unwrap_err();
-    assert!(code == 1 && said.contains("do not rent"), "{said}");
+    let (code, message) = buyer(&cluster, &format!("{train} --total 0.000001")).unwrap_err();
+    assert!(code == 1 && message.contains("do not rent"), "{message}");
     let receipt = buyer(&cluster, train).unwrap();
     assert!(receipt["method"] == "lora" && receipt["proof"]["verdict"] == "accepted", "{receipt}");
     assert!(home.join("adapter/adapter_model.safetensors").exists());
@@ -101,12 +101,12 @@ fn strangers_train_a_model_that_counts_and_then_an_adapter_for_it() {
 
     cluster.workers.iter_mut().chain(&mut cluster.coordinators).for_each(|process| process.kill());
     cluster.run(&["proof", "verify", "adapter", "--all"]);
-    proofs::holds_and_forgeries_do_not(&home.join("counter"));
+    proofs::verifies_and_forgeries_fail(&home.join("counter"));
 }
 
-/// Computes no segment, and keeps out of reductions, where that would show.
+/// A cheat that computes no segment, and avoids reductions, which would expose it.
 struct Spoiler {
-    /// What it stores as its delta; without one it names a delta that nobody has.
+    /// The bytes that the cheat stores as its delta. If there are none, it names a delta that does not exist.
     delta: Option<Vec<u8>>,
 }
 
@@ -135,7 +135,7 @@ impl Behaviour for Spoiler {
 }
 
 #[test]
-fn who_withholds_a_delta_or_feigns_a_divergence_is_named_and_the_model_is_made() {
+fn withheld_deltas_and_faked_divergence_are_caught_and_training_finishes() {
     let mut cluster = with_buyer();
     cluster.add_workers(&["0.3"; 4]);
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();

@@ -1,4 +1,4 @@
-//! A worker's limit is changed in mid-run, and nobody is told: drilling notices, and its next shares follow.
+//! A worker's CPU limit is changed silently during a run. Drilling detects the new speed, and the machine's later shares follow it.
 #![allow(clippy::unwrap_used)]
 
 mod harness;
@@ -6,7 +6,7 @@ mod harness;
 use harness::Cluster;
 use matrixai_proto::v1::Job;
 
-/// Shares may be off their machine's true part of the speed by this much.
+/// The allowed difference between a machine's share and its true fraction of the total speed.
 const TOLERANCE: f64 = 0.25;
 const TASKS_PER_ROUND: usize = 28;
 
@@ -14,7 +14,7 @@ const TASKS_PER_ROUND: usize = 28;
 fn shares_follow_a_machine_that_becomes_slower() {
     let mut cluster = Cluster::bootstrap();
     cluster.add_workers(&["0.6", "0.3", "0.3"]);
-    // Long beside the moments in which a limited worker computes at full speed.
+    // This is long compared with the bursts in which a throttled worker computes at full speed.
     let standing = ["drill", "publish", "fgemm", "512,512,512,24,0", "--units", "1000", "--interval-ms", "600"];
     cluster.run(&[&standing[..], &["--key", "operator.key"]].concat());
     let job = cluster.submit(24, 40, 3);
@@ -25,7 +25,7 @@ fn shares_follow_a_machine_that_becomes_slower() {
         Some(f64::from(rounds.iter().sum::<u32>()) / (TASKS_PER_ROUND * rounds.len()) as f64)
     };
     let is_near = |part: f64, true_part: f64| (part - true_part).abs() <= TOLERANCE * true_part;
-    // What was measured while the workers began may be off; later units mend it.
+    // Measurements taken during worker start-up may be inaccurate, and later work units correct them.
     cluster.follow(&job, "its share is its part of the speed", |job| {
         job.rounds_done >= 2
             && part_of(job, &|rounds| &rounds[rounds.len() - 2..]).is_some_and(|part| is_near(part, 0.6 / 1.2))

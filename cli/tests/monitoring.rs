@@ -1,4 +1,4 @@
-//! A cluster as Prometheus and a collector of traces see it. What the dashboards make of that is checked in `deploy/`.
+//! Tests the metrics and traces that a cluster exports. The dashboards are tested in `deploy/`.
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::{
@@ -14,7 +14,7 @@ use std::{
     process::Command,
 };
 
-/// The name of a job, which is nobody's business.
+/// A job name that must not appear in metrics or traces.
 const NAME: &str = "unmentionable";
 
 fn page(address: &str) -> String {
@@ -25,26 +25,26 @@ fn page(address: &str) -> String {
     page
 }
 
-fn figure(address: &str, series: &str) -> f64 {
+fn metric(address: &str, series: &str) -> f64 {
     let page = page(address);
     let value = page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
     value.unwrap_or_else(|| panic!("no {series} in\n{page}")).parse().unwrap()
 }
 
-/// Of each coordinator.
+/// Returns a metric's value at each coordinator.
 fn each(cluster: &Cluster, series: &str) -> Vec<f64> {
-    cluster.coordinators.iter().map(|coordinator| figure(&coordinator.text("web"), series)).collect()
+    cluster.coordinators.iter().map(|coordinator| metric(&coordinator.text("web"), series)).collect()
 }
 
 fn sum(cluster: &Cluster, series: &str) -> f64 {
     each(cluster, series).iter().sum()
 }
 
-fn all_say(cluster: &Cluster, series: &str, value: f64) {
+fn all_report(cluster: &Cluster, series: &str, value: f64) {
     cluster.until(&format!("{series} is {value}"), |cluster| each(cluster, series) == [value; 3]);
 }
 
-/// Arguments of `env` that start the program as one that exports traces.
+/// Returns the arguments of `env` that start the program with trace export enabled.
 fn exporting(collector: &Collector) -> [String; 3] {
     [
         format!("OTEL_EXPORTER_OTLP_ENDPOINT={}", collector.endpoint),
@@ -62,14 +62,14 @@ fn add_worker(cluster: &mut Cluster, collector: &Collector, owner: &str) {
     cluster.workers.push(Process::attempt(Path::new("env"), &cluster.home.path().join(owner), &args).unwrap());
 }
 
-/// Runs a verb that submits a job; answers its id.
+/// Runs a subcommand that submits a job, and returns the job's id.
 fn submit(cluster: &Cluster, collector: &Collector, args: &[&str]) -> Vec<u8> {
     let mut command = Command::new("env");
     command.args(exporting(collector)).args(["--output", "json", "--cluster", &cluster.addresses().join(",")]);
     let output = command.args(args).current_dir(cluster.home.path()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let said: Value = serde_json::from_str(String::from_utf8(output.stdout).unwrap().lines().last().unwrap()).unwrap();
-    hex::decode(said["job"].as_str().unwrap()).unwrap()
+    let message: Value = serde_json::from_str(String::from_utf8(output.stdout).unwrap().lines().last().unwrap()).unwrap();
+    hex::decode(message["job"].as_str().unwrap()).unwrap()
 }
 
 #[test]
@@ -79,29 +79,29 @@ fn jobs_are_traced_through_all_processes_and_counted_once() {
     let settings = format!("[telemetry]\notlp_endpoint = '{}'\notlp_ca = {:?}\n", collector.endpoint, collector.ca);
     let mut cluster = Cluster::bootstrap_without_measuring_with(&settings);
     cluster.leader();
-    all_say(&cluster, "matrixai_jobs{state=\"settled\"}", 0.0);
+    all_report(&cluster, "matrixai_jobs{state=\"settled\"}", 0.0);
     let owners = ["ada", "bob", "cleo"];
     owners.iter().for_each(|owner| add_worker(&mut cluster, &collector, owner));
     cluster.measure_workers();
     for ((worker, owner), price) in cluster.workers.iter().zip(owners).zip(["0.7", "0.5", "0.6"]) {
         cluster.run(&["offer", "make", &worker.text("machine"), "--price", price, "--key", &format!("{owner}.key")]);
     }
-    all_say(&cluster, "matrixai_offers{class=\"laptop\"}", 3.0);
-    all_say(&cluster, "matrixai_offer_least_mai_per_hour{class=\"laptop\"}", 0.5);
-    all_say(&cluster, "matrixai_offer_median_mai_per_hour{class=\"laptop\"}", 0.6);
+    all_report(&cluster, "matrixai_offers{class=\"laptop\"}", 3.0);
+    all_report(&cluster, "matrixai_offer_least_mai_per_hour{class=\"laptop\"}", 0.5);
+    all_report(&cluster, "matrixai_offer_median_mai_per_hour{class=\"laptop\"}", 0.6);
     assert!(sum(&cluster, "matrixai_speed_ops_per_second{kernel=\"fgemm\"}") > 0.0);
     assert!(sum(&cluster, "matrixai_units_total{verdict=\"accepted\"}") >= 5.0);
     let bob = cluster.workers[1].text("metrics");
-    cluster.until("a worker knows its owner's money", |_| figure(&bob, "matrixai_worker_owner_balance_mai") == 0.0);
-    assert_eq!(figure(&bob, "matrixai_worker_connected"), 1.0);
+    cluster.until("a worker knows its owner's money", |_| metric(&bob, "matrixai_worker_owner_balance_mai") == 0.0);
+    assert_eq!(metric(&bob, "matrixai_worker_connected"), 1.0);
 
     let training = trains(&cluster, &mut collector);
     let earned = minor(&cluster.run(&["account", "show", "--key", "bob.key"])["balance"]) as f64 / 1e9;
     assert!(earned > 0.0);
     cluster.until("the worker shows its pay", |_| {
-        (figure(&bob, "matrixai_worker_owner_paid_mai_total") - earned).abs() < 1e-10
+        (metric(&bob, "matrixai_worker_owner_paid_mai_total") - earned).abs() < 1e-10
     });
-    assert!(figure(&bob, "matrixai_worker_assignments_ended_total{kind=\"train\",outcome=\"done\"}") > 0.0);
+    assert!(metric(&bob, "matrixai_worker_assignments_ended_total{kind=\"train\",outcome=\"done\"}") > 0.0);
     fails(&cluster, &mut collector);
 
     let roots = collector.spans.iter().filter(|(_, span)| span.trace_id == training[..16] && span.name == "job");
@@ -133,7 +133,7 @@ fn trains(cluster: &Cluster, collector: &mut Collector) -> Vec<u8> {
     assert!(cluster.workers.iter().any(|worker| worker.text("machine") == string_attribute(&replay.attributes, "machine")));
     assert!((root.start_time_unix_nano..root.end_time_unix_nano).contains(&replay.start_time_unix_nano));
 
-    all_say(cluster, "matrixai_jobs{state=\"settled\"}", 1.0);
+    all_report(cluster, "matrixai_jobs{state=\"settled\"}", 1.0);
     for series in [
         "matrixai_jobs_submitted_total",
         "matrixai_jobs_closed_total{state=\"settled\"}",
@@ -150,11 +150,11 @@ fn trains(cluster: &Cluster, collector: &mut Collector) -> Vec<u8> {
         paid.iter().map(|cause| sum(cluster, &format!("matrixai_paid_mai_total{{cause=\"{cause}\"}}"))).sum();
     let left = minor(&cluster.run(&["account", "show", "--key", "buyer.key"])["balance"]) as f64 / 1e9;
     assert!((100.0 - left - paid).abs() < 1e-10, "{paid} paid, {left} left");
-    all_say(cluster, "matrixai_money_conserved", 1.0);
+    all_report(cluster, "matrixai_money_conserved", 1.0);
     job
 }
 
-/// Of two tasks one fails.
+/// Runs a job in which one of two tasks fails.
 fn fails(cluster: &Cluster, collector: &mut Collector) {
     let program = format!("echo {NAME}; exit {{index}}");
     let args = ["job", "run", "--key", "ada.key", "--name", NAME, "--tasks", "2", "--", "sh", "-c", &program];
@@ -163,22 +163,22 @@ fn fails(cluster: &Cluster, collector: &mut Collector) {
     assert_eq!(root.status.unwrap().message, "failed");
     assert_eq!(collector.span(&job, "matrixai-worker", "tasks").parent_span_id, root.span_id);
     for (state, tasks) in [("failed", 1.0), ("succeeded", 1.0), ("running", 0.0), ("waiting", 0.0)] {
-        all_say(cluster, &format!("matrixai_tasks{{state=\"{state}\"}}"), tasks);
+        all_report(cluster, &format!("matrixai_tasks{{state=\"{state}\"}}"), tasks);
     }
 }
 
 fn loses_its_leader(cluster: &mut Cluster) {
     let leader = cluster.leader();
     let other = cluster.coordinators[(leader + 1) % 3].text("web");
-    let changes = figure(&other, "matrixai_leader_changes_total");
+    let changes = metric(&other, "matrixai_leader_changes_total");
     cluster.coordinators[leader].kill();
     cluster.until("the others miss it", |_| {
-        figure(&other, "matrixai_leader_changes_total") > changes
-            && figure(&other, &format!("matrixai_peer_silence_seconds{{peer=\"{}\"}}", leader + 1)) > 1.0
+        metric(&other, "matrixai_leader_changes_total") > changes
+            && metric(&other, &format!("matrixai_peer_silence_seconds{{peer=\"{}\"}}", leader + 1)) > 1.0
     });
     cluster.coordinators[leader].restart();
-    all_say(cluster, "matrixai_jobs{state=\"settled\"}", 1.0);
+    all_report(cluster, "matrixai_jobs{state=\"settled\"}", 1.0);
     let again = cluster.coordinators[leader].text("web");
-    assert_eq!(figure(&again, "matrixai_jobs_submitted_total"), 0.0, "what is replayed is not counted again");
-    all_say(cluster, "matrixai_roots_equal", 1.0);
+    assert_eq!(metric(&again, "matrixai_jobs_submitted_total"), 0.0, "what is replayed is not counted again");
+    all_report(cluster, "matrixai_roots_equal", 1.0);
 }

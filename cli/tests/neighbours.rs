@@ -1,4 +1,4 @@
-//! What is done of a job stays done, whatever becomes of the tasks beside it, and of the machines.
+//! A job's finished tasks stay finished, whatever happens to its other tasks and to the machines.
 #![allow(clippy::unwrap_used)]
 
 use crate::{
@@ -15,7 +15,7 @@ fn a_task_that_hangs_costs_the_others_nothing() {
         move |cluster: &Cluster| state(cluster, &job)["done"] == tasks
     };
 
-    // One in the middle hangs: the others are there before it ends, and after somebody has ended it.
+    // A task in the middle hangs. The other results are available while it hangs, and after it is killed.
     let command = ["sh", "-c", "test {index} = 4 && exec sleep 86394; echo {index}"];
     let hangs = run(&cluster, &["--tasks", "9", "--no-copies"], &command).unwrap()["job"].as_str().unwrap().to_owned();
     cluster.until("all others are done", done(&hangs, 8));
@@ -26,7 +26,7 @@ fn a_task_that_hangs_costs_the_others_nothing() {
     let others = [0, 1, 2, 3, 5, 6, 7, 8];
     assert_eq!(indices(&cluster), others);
     cluster.run(&["job", "cancel", &hangs, "--key", KEY]);
-    // Soon the one that was ended is among them, with what it had written.
+    // The killed task soon appears among the results, with its output so far.
     let now = indices(&cluster);
     assert!(others.iter().all(|task| now.contains(task)), "{now:?}");
 }
@@ -36,7 +36,7 @@ fn a_machine_that_lacks_the_program_costs_nothing() {
     let mut cluster = Cluster::bootstrap_without_measuring();
     own_workers(&mut cluster, 2);
 
-    // The second machine lacks the program. Nothing fails for that, and whoever asks learns it.
+    // The second machine lacks the program. No task fails because of that, and the job's explanation reports it.
     let command = ["sh", "-c", "case $HOME in */worker-2/*) echo no licence >&2; exit 126;; esac; sleep 0.1; echo ok"];
     let lacks = run(&cluster, &["--tasks", "30", "--public"], &command).unwrap()["job"].as_str().unwrap().to_owned();
     cluster.until("the machine is known", |cluster| {
@@ -47,7 +47,7 @@ fn a_machine_that_lacks_the_program_costs_nothing() {
     let ended = state(&cluster, &lacks);
     assert_eq!((&ended["done"], &ended["failed"]), (&30.into(), &0.into()), "{ended}");
 
-    // Where it fails everywhere, it is the program.
-    let (_, said) = run(&cluster, &["--wait"], &["false"]).unwrap_err();
-    assert!(said.contains("1 of its tasks failed"), "{said}");
+    // If the program fails on every machine, the fault is the job's.
+    let (_, message) = run(&cluster, &["--wait"], &["false"]).unwrap_err();
+    assert!(message.contains("1 of its tasks failed"), "{message}");
 }

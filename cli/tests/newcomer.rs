@@ -9,29 +9,29 @@ use std::{
     process::{Child, Command, Output, Stdio},
 };
 
-/// Runs a verb in a folder, told of a cluster as by `export MATRIXAI_CLUSTER`.
-fn verb(folder: &Path, cluster: &str, args: &[&str]) -> Output {
+/// Runs a subcommand in a directory, with `MATRIXAI_CLUSTER` set.
+fn subcommand(folder: &Path, cluster: &str, args: &[&str]) -> Output {
     let mut command = Command::new(PROGRAM);
     command.args(args).env("MATRIXAI_CLUSTER", cluster).current_dir(folder).stdin(Stdio::null());
     command.output().unwrap()
 }
 
-/// Of one that succeeds.
+/// Runs a subcommand that must succeed, and returns its JSON result.
 fn value(folder: &Path, cluster: &str, args: &[&str]) -> Value {
-    let output = verb(folder, cluster, &[&["--output", "json"], args].concat());
+    let output = subcommand(folder, cluster, &[&["--output", "json"], args].concat());
     assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-/// Of one that is refused: its exit code and what it says.
+/// Runs a subcommand that must be refused, and returns its exit code and message.
 fn refusal(folder: &Path, cluster: &str, args: &[&str]) -> (i32, String) {
-    let output = verb(folder, cluster, args);
+    let output = subcommand(folder, cluster, args);
     assert!(output.stdout.is_empty(), "{args:?} prints {}", String::from_utf8_lossy(&output.stdout));
     (output.status.code().unwrap(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
 #[test]
-fn a_cluster_is_founded_and_a_machine_joins_by_what_the_program_says() {
+fn the_printed_instructions_bootstrap_a_cluster_and_add_a_machine() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     let start = |number: u32| {
@@ -43,26 +43,26 @@ fn a_cluster_is_founded_and_a_machine_joins_by_what_the_program_says() {
     let cluster = addresses.join(",");
 
     let twice = format!("{0},{0}", addresses[0]);
-    let (code, said) = refusal(home, &twice, &["cluster", "init", "--test"]);
-    assert!(code == 2 && said.contains("twice"), "{code}: {said}");
+    let (code, message) = refusal(home, &twice, &["cluster", "init", "--test"]);
+    assert!(code == 2 && message.contains("twice"), "{code}: {message}");
     value(home, &cluster, &["cluster", "init", "--test", "--beat-ms", "200"]);
     let status = value(home, &cluster, &["cluster", "status"]);
     let members: Vec<&str> =
         status["nodes"].as_array().unwrap().iter().filter_map(|node| node["grpc"].as_str()).collect();
     assert_eq!(members, addresses, "as they were named");
-    let (code, said) = refusal(home, &cluster, &["cluster", "init"]);
-    assert!(code == 1 && said.contains("cluster add"), "{code}: {said}");
+    let (code, message) = refusal(home, &cluster, &["cluster", "init"]);
+    assert!(code == 1 && message.contains("cluster add"), "{code}: {message}");
 
-    // The key that was made for the founding is the administrator's.
+    // The key that was created for the bootstrap is the administrator's key.
     assert_eq!(value(home, &cluster, &["account", "show"])["role"], "admin");
     assert_eq!(value(home, &cluster, &["faucet", "60"])["balance"], "60");
-    let (code, said) = refusal(home, &cluster, &["faucet", "60"]);
-    assert!(code == 1 && said.contains("may have 100 MAI") && said.contains("has had 60"), "{code}: {said}");
+    let (code, message) = refusal(home, &cluster, &["faucet", "60"]);
+    assert!(code == 1 && message.contains("may have 100 MAI") && message.contains("has had 60"), "{code}: {message}");
 
-    let (code, said) = refusal(home, &cluster, &["worker", "--data", "mine"]);
-    assert!(code == 2 && said.contains("--join HOST:PORT is missing"), "{code}: {said}");
-    let (code, said) = refusal(home, &cluster, &["worker", "--data", "mine", "--join", &addresses[0]]);
-    assert!(code == 2 && said.contains("--owner KEYFILE is missing"), "{code}: {said}");
+    let (code, message) = refusal(home, &cluster, &["worker", "--data", "mine"]);
+    assert!(code == 2 && message.contains("--join HOST:PORT is missing"), "{code}: {message}");
+    let (code, message) = refusal(home, &cluster, &["worker", "--data", "mine", "--join", &addresses[0]]);
+    assert!(code == 2 && message.contains("--owner KEYFILE is missing"), "{code}: {message}");
 }
 
 /// A running `up`, whose children end with it.
@@ -89,9 +89,9 @@ fn the_machines_of_up_are_rented_for_containers_and_never_for_programs_on_the_ho
     command.args(["up", "--output", "json", "--rounds", "1", "--data", "../up"]);
     let mut up = Up(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
     let mut notes = BufReader::new(up.0.stderr.take().unwrap()).lines().map(Result::unwrap);
-    let said: Vec<String> = notes.by_ref().take_while(|line| !line.contains("The cluster stays up")).collect();
-    let said = said.join("\n");
-    assert!(said.contains("can be rented for containers") && !said.contains('…'), "{said}");
+    let message: Vec<String> = notes.by_ref().take_while(|line| !line.contains("The cluster stays up")).collect();
+    let message = message.join("\n");
+    assert!(message.contains("can be rented for containers") && !message.contains('…'), "{message}");
     let receipt = BufReader::new(up.0.stdout.take().unwrap()).lines().next().unwrap().unwrap();
     let receipt: Value = serde_json::from_str(&receipt).unwrap();
 

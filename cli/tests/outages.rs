@@ -1,4 +1,4 @@
-//! Clients and workers go on when their connections fall silent, as they do after an address change or when a host drops packets.
+//! Clients and workers recover when their connections go silent, as happens after an address change or when a host drops packets.
 #![allow(clippy::unwrap_used)]
 
 use crate::{
@@ -66,7 +66,7 @@ impl Proxy {
         self.silent_below.store(self.accepted.load(SeqCst), SeqCst);
     }
 
-    fn silence_for_good(&self) {
+    fn silence_permanently(&self) {
         self.silent_below.store(usize::MAX, SeqCst);
     }
 }
@@ -97,7 +97,7 @@ fn a_run_ends_although_all_connections_and_the_first_coordinator_fall_silent() {
     let started = lines.recv_timeout(DEADLINE);
 
     of_client.iter().chain(&of_worker).for_each(Proxy::silence_open_connections);
-    of_client[0].silence_for_good();
+    of_client[0].silence_permanently();
     fs::write(&go, "").unwrap();
     let rest: Vec<String> = std::iter::from_fn(|| lines.recv_timeout(DEADLINE).ok()).collect();
     if lines.try_recv() != Err(mpsc::TryRecvError::Disconnected) {
@@ -134,6 +134,6 @@ fn a_task_starts_once_although_its_machine_was_declared_lost() {
     cluster.until("the job is completed", |cluster| state(cluster, job)["state"] == "completed");
     assert_eq!(fs::read_to_string(&starts).unwrap(), "\n");
 
-    let (code, said) = run(&cluster, &["--away", "2d"], &["true"]).unwrap_err();
-    assert!(code == 1 && said.contains("at most a day"), "{said}");
+    let (code, message) = run(&cluster, &["--away", "2d"], &["true"]).unwrap_err();
+    assert!(code == 1 && message.contains("at most a day"), "{message}");
 }

@@ -37,7 +37,7 @@ fn input_links_and_empty_folders_travel() {
     pipes_reach_a_single_task(&me);
     large_input_arrives_whole_in_every_attempt(&me);
     an_interrupted_input_is_no_success(&cluster, &me);
-    links_and_empty_folders_go_and_come_back(&me);
+    links_and_empty_directories_round_trip(&me);
     a_dialogue_outlives_the_leader(&mut cluster, &me, leader);
 }
 
@@ -66,7 +66,7 @@ fn large_input_arrives_whole_in_every_attempt(me: &Person) {
     let script = "cat large | matrixai run --retries 1 -- sh -c 'test $MATRIXAI_ATTEMPT = 2 && exec sha256sum; head -c 700000 > /dev/null; false'";
     assert_eq!(shell(me, script).0, format!("{}  -\n", hex::encode(sha256(&[&input]))));
 
-    // A later job finds a small input in the bundle, and is refused where the input was only streamed.
+    // A later job finds a small input in the bundle, and is refused if the input was only streamed.
     let fails = "matrixai run --name fails -- sh -c 'head -c 5; false' > /dev/null";
     let script = format!(
         "echo small > small; {fails} < small; matrixai job retry fails --wait > /dev/null; matrixai logs fails"
@@ -90,7 +90,7 @@ fn an_interrupted_input_is_no_success(cluster: &Cluster, me: &Person) {
     assert_eq!((&task["end"], &task["stdout"]), (&"incomplete".into(), &"half\n".into()), "{task}");
 }
 
-fn links_and_empty_folders_go_and_come_back(me: &Person) {
+fn links_and_empty_directories_round_trip(me: &Person) {
     me.write("data/base", "read through a link\n");
     fs::create_dir(me.directory.join("data/empty")).unwrap();
     symlink("base", me.directory.join("data/link")).unwrap();

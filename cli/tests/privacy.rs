@@ -1,4 +1,4 @@
-//! A private job on a running cluster: no verb, page or audit shows a stranger any of it, and its secrets are in no log.
+//! A private job on a running cluster. No subcommand, page or audit reveals its content to another account, and its secrets appear in no log.
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::{
@@ -7,15 +7,15 @@ use crate::harness::{
 };
 use std::fs;
 
-/// What is nobody else's business has this in it.
-const MINE: &str = "confidential";
+/// A marker that occurs in all private data of the test.
+const PRIVATE_MARKER: &str = "confidential";
 const SECRET: &str = "hf_0123456789";
 
 #[test]
-fn a_stranger_sees_nothing_until_he_is_named() {
+fn another_account_sees_nothing_until_it_is_invited() {
     let mut cluster = Cluster::bootstrap_without_measuring();
     let (mut me, stranger) = (Person::new(&cluster, "me"), Person::new(&cluster, "stranger"));
-    // Of two machines the first gives a task back that fails, and tells the ledger why.
+    // The first of two machines returns a failing task, and reports the reason to the ledger.
     let data = [(); 2].map(|()| me.add_worker(&mut cluster, "programs = 'owner'\n"));
     cluster.until("both machines are there", |cluster| {
         cluster
@@ -56,13 +56,13 @@ fn a_stranger_sees_nothing_until_he_is_named() {
     ];
     for (verb, output) in verbs.into_iter().flat_map(|verb| [(verb, "table"), (verb, "json")]) {
         let seen = stranger.run(&format!("--output {output} {verb}"), &job);
-        assert!(!format!("{seen:?}").contains(MINE), "{verb}: {seen:?}");
+        assert!(!format!("{seen:?}").contains(PRIVATE_MARKER), "{verb}: {seen:?}");
     }
     assert!(stranger.run("job output", &job).stderr.contains("private"));
     stranger.stdout_of("audit export --out audit", "");
     assert!(!files_with(&stranger.directory, &job).is_empty(), "the audit has the job");
-    assert_eq!(files_with(&stranger.directory, MINE), [""; 0]);
-    // Coordinators hold the secret's artifact, and nothing else has it.
+    assert_eq!(files_with(&stranger.directory, PRIVATE_MARKER), [""; 0]);
+    // Only the secret's artifact on the coordinators contains the secret.
     let with_secret = files_with(cluster.home.path(), SECRET);
     assert!(!with_secret.is_empty() && with_secret.iter().all(|file| file.contains("/artifacts/")), "{with_secret:?}");
     assert!(data.iter().all(|data| files_with(data, SECRET).is_empty()));

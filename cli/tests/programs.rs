@@ -1,9 +1,8 @@
-//! A project's own program as drilling units: proposed with a reward, approved by an admin who runs it first, and computed by real
-//! workers, who all come to what anybody can compute; and whoever made his rows up is found by one of them.
+//! A project's own program as drilling work units. The project proposes it with a reward, an administrator runs and approves it, and real workers compute reproducible results. A machine that fabricates its rows is caught by recomputing one of them.
 #![allow(clippy::unwrap_used)]
 
 use crate::{
-    cheating::{status, told},
+    cheating::{status, finished_replica},
     harness::{
         Cluster,
         client::Client,
@@ -25,10 +24,10 @@ use std::{collections::BTreeMap, path::Path, sync::Mutex};
 use tokio::runtime::Builder;
 
 const PROJECT: &str = "project.key";
-/// Rows of a unit.
+/// The number of rows in a work unit.
 const ROWS: &str = "4";
 
-/// Computes what it is asked to, but for a project's programs: it has rows for them too, and has computed none.
+/// A cheat that computes the built-in kernels honestly, but fabricates the rows of a project's program.
 struct Forger {
     kernels: Chosen,
     digests: Mutex<BTreeMap<Vec<u8>, Hash>>,
@@ -58,7 +57,7 @@ impl Behaviour for Forger {
                 let digest = self.digests.lock().unwrap().get(&reveal.unit)?.to_vec();
                 Kind::RevealUnit(RevealUnit { unit: reveal.unit, digest, salt: SALT.to_vec() })
             }
-            // Also of what the worker computed before its machine was taken over.
+            // This includes results that the worker computed before the cheat took over its machine.
             Task::Rows(task) => {
                 let rows =
                     self.rows(&Workload::named(&task.kernel, &task.params).unwrap(), &task.seed.try_into().unwrap());
@@ -102,7 +101,7 @@ fn a_projects_program_is_drilled_for_its_money() {
     let left = cluster.run(&["account", "show", "--key", PROJECT]);
     assert_eq!(left["balance"], "98", "two machines were paid for two units: {left}");
 
-    // Whoever says that his rows cost twice what they do is found out before anybody signs.
+    // A proposal that claims twice the true cost per row is detected before anyone signs it.
     let program: [u8; 32] = hex::decode(cost["sha256"].as_str().unwrap()).unwrap().try_into().unwrap();
     let steps = u32::try_from(cost["steps"].as_u64().unwrap() / 500).unwrap();
     let dear = Workload::of_program(&program, 4, steps, 1).unwrap();
@@ -123,8 +122,8 @@ fn a_projects_program_is_drilled_for_its_money() {
         somebody.execute(vec![Kind::Propose(Propose { action, expires_ms })]).await.outcomes[0].id.clone()
     });
     let refused = cluster.attempt(&["admin", "approve", &hex::encode(proposal), "--key", "operator.key"]);
-    let (_, why) = refused.unwrap_err();
-    assert!(why.contains("a row takes 8879000 steps in 1 pages of memory, and the campaign says 17758000"), "{why}");
+    let (_, reason) = refused.unwrap_err();
+    assert!(reason.contains("a row takes 8879000 steps in 1 pages of memory, and the campaign says 17758000"), "{reason}");
 
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     Machine::take_over(&mut cluster, 2).serve(&runtime, Forger { kernels: Chosen::new(1), digests: Mutex::default() });
@@ -133,7 +132,7 @@ fn a_projects_program_is_drilled_for_its_money() {
     let publish = ["drill", "publish", "program", ROWS, "--program", file, "--key", "operator.key"];
     cluster.run(&publish);
     cluster.until("the forger is suspended", |cluster| status(cluster, &forger) == "suspended");
-    let forged = told(&cluster, &forger, "wrong");
+    let forged = finished_replica(&cluster, &forger, "wrong");
     assert!(forged["told"].as_str().unwrap().contains("(row 0 was computed again)"), "{forged}");
     for honest in &cluster.workers[..2] {
         assert_ne!(status(&cluster, &honest.text("machine")), "suspended");

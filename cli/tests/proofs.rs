@@ -1,4 +1,4 @@
-//! A model's folder holds without its cluster, and forged copies are refused with the reason. The tests that train call this.
+//! Checks that a model's directory verifies without its cluster, and that forged copies are refused with the reason. The training tests call this module.
 #![allow(clippy::unwrap_used)]
 
 use matrixai_proto::{
@@ -16,7 +16,7 @@ const RECORD: &str = "proof/job.pb";
 const GENESIS: &str = "proof/genesis.pb";
 const SIGNATURES: &str = "proof/signatures.json";
 
-pub(crate) fn holds_and_forgeries_do_not(folder: &Path) {
+pub(crate) fn verifies_and_forgeries_fail(folder: &Path) {
     honest_copy(folder);
     altered_receipts(folder);
     altered_files(folder);
@@ -63,14 +63,14 @@ fn altered_receipts(folder: &Path) {
     copy.refused(&[], "a field twice");
 }
 
-/// One file of each kind with a bit changed, cut short, and missing.
+/// Checks one file of each kind with a flipped bit, truncated, and missing.
 fn altered_files(folder: &Path) {
     let (copy, mut draw, mut names) = (FolderCopy::of(folder), Draw::new(&[1; 32], 0), files(folder));
     names.dedup_by_key(|name| name.replace(char::is_numeric, ""));
     for name in names.iter().filter(|name| !["proof.svg", "README.md", ".matrixai"].contains(&name.as_str())) {
         let (bytes, reason) = (copy.read(name), name.trim_start_matches("proof/"));
         let at = draw.below(bytes.len() as u64 - 2) as usize;
-        // In these two a bit may be one of white space.
+        // In these two files, the flipped bit may fall on insignificant whitespace.
         if name != RECEIPT && name != SIGNATURES {
             copy.write(name, &[&bytes[..at], &[bytes[at] ^ 1], &bytes[at + 1..]].concat());
             copy.refused(&[], reason);
@@ -94,19 +94,19 @@ fn other_signers(folder: &Path) {
     copy.refused(&[], &format!("the signature of {key}"));
     copy.edit(SIGNATURES, |all| *all = json!({ key: own, key.to_uppercase(): own }));
     copy.refused(&[], "1 of the 3 coordinators");
-    let successor = copy.sign_anew(|_| ());
+    let successor = copy.sign_again(|_| ());
     copy.refused(&[], "0 of the 3 coordinators");
     copy.answer(&["verify", "--quick", "--coordinator", &successor], 0);
 }
 
-/// What can be computed is not believed, whoever signs it.
+/// Values that can be recomputed are verified, even if the coordinators signed them.
 fn lying_coordinators(folder: &Path) {
     fn proof(job: &mut v1::Job) -> &mut v1::Proof {
         job.proof.as_mut().unwrap()
     }
     let lie = |reason: &str, change: fn(&mut v1::Job)| {
         let copy = FolderCopy::of(folder);
-        copy.refused(&["--coordinator", &copy.sign_anew(change)], reason);
+        copy.refused(&["--coordinator", &copy.sign_again(change)], reason);
     };
     lie("did not accept", |job| proof(job).verdict = "rejected".into());
     lie("malformed", |job| job.spec.as_mut().unwrap().virtual_workers = 0);
@@ -122,12 +122,12 @@ fn lying_coordinators(folder: &Path) {
     lie("were replayed, but", |job| proof(job).replayed.truncate(1));
 
     let copy = FolderCopy::of(folder);
-    let liar = copy.sign_anew(|job| proof(job).replayed[0].trace_root = vec![0; 32]);
+    let liar = copy.sign_again(|job| proof(job).replayed[0].trace_root = vec![0; 32]);
     copy.edit(RECEIPT, |receipt| receipt["proof"]["replayed"][0]["trace_root"] = json!("00".repeat(32)));
     copy.refused(&["--coordinator", &liar], "segment 0 gives another trace");
 }
 
-/// The files of a folder and of its proof, sorted.
+/// Returns the sorted files of a model's directory and of its proof.
 fn files(folder: &Path) -> Vec<String> {
     let entries = [folder, &folder.join("proof")].map(|within| fs::read_dir(within).unwrap());
     let paths = entries.into_iter().flatten().map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
@@ -136,7 +136,7 @@ fn files(folder: &Path) -> Vec<String> {
     names
 }
 
-/// A copy of a folder, to be tampered with.
+/// A copy of a model's directory for tampering.
 struct FolderCopy(TempDir);
 
 impl FolderCopy {
@@ -161,8 +161,8 @@ impl FolderCopy {
         self.write(name, value.to_string().as_bytes());
     }
 
-    /// Changes the ledger's record and signs it with a key that the genesis does not name; answers that key.
-    fn sign_anew(&self, change: fn(&mut v1::Job)) -> String {
+    /// Modifies the ledger's record and signs it with a key that is not in the genesis. Returns that key.
+    fn sign_again(&self, change: fn(&mut v1::Job)) -> String {
         let mut job = v1::Job::decode(self.read(RECORD).as_slice()).unwrap();
         change(&mut job);
         let cluster_id = matrixai_coordinator::founding::cluster_id(&self.read(GENESIS));
@@ -172,7 +172,7 @@ impl FolderCopy {
         hex::encode(signed.key)
     }
 
-    /// Runs a `proof` verb that is told of no cluster.
+    /// Runs a `proof` subcommand without a cluster.
     #[track_caller]
     fn answer(&self, args: &[&str], code: i32) -> Value {
         let mut command = Command::new(env!("CARGO_BIN_EXE_matrixai"));
@@ -185,7 +185,7 @@ impl FolderCopy {
     #[track_caller]
     fn refused(&self, options: &[&str], reason: &str) {
         let answer = self.answer(&[&["verify"], options].concat(), 1);
-        let said = answer["error"]["text"].as_str().unwrap();
-        assert!(answer["holds"] == false && said.contains(reason), "expected {reason:?}: {answer}");
+        let message = answer["error"]["text"].as_str().unwrap();
+        assert!(answer["holds"] == false && message.contains(reason), "expected {reason:?}: {answer}");
     }
 }

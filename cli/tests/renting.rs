@@ -1,5 +1,4 @@
-//! Machines rented on a running cluster: every way in which agreements and jobs end happens once with real workers, and the
-//! statements of both sides say the same of it. (Jobs are completed in `by_hand.rs`, and end for lies in `cheating.rs`.)
+//! Rentals on a running cluster. Every way in which agreements and jobs can end happens once with real workers, and the buyer's and seller's statements must agree. (`by_hand.rs` covers completed jobs, and `cheating.rs` covers jobs that end because of cheating.)
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::{
@@ -14,13 +13,13 @@ use tokio::runtime::Builder;
 
 const BUYER: &str = "buyer.key";
 const RIVAL: &str = "rival.key";
-/// What 600 seconds cost at 0.6 MAI an hour.
+/// The cost of 600 seconds at 0.6 MAI per hour.
 const TEN_MINUTES: &str = "0.1";
-/// How long what is earned is locked, seconds.
+/// The time for which earnings are locked, in seconds.
 const DISPUTE_S: u64 = 1;
-/// What a second costs at 0.5 MAI an hour with the fee, minor units, rounded up: an order is for whole seconds.
+/// The cost of one second at 0.5 MAI per hour including the fee, in minor units and rounded up. Orders are for whole seconds.
 const SECOND: i128 = 140_280;
-/// The shortest notice that there is.
+/// The shortest allowed grace period.
 const GRACE_MS: u64 = 60_000;
 
 #[test]
@@ -31,7 +30,7 @@ fn every_end_happens_with_real_workers() {
         cluster.run(&["account", "new", "--key", key]);
         cluster.run(&["faucet", "100", "--key", key]);
     }
-    // A minute of notice passes on the first machine while other things happen to the others.
+    // The one-minute grace period elapses on the first machine while the other scenarios use the other machines.
     let (interrupted, next) = outbid(&cluster);
     by_time_buyer_and_seller(&cluster);
     with_its_job(&cluster);
@@ -39,13 +38,13 @@ fn every_end_happens_with_real_workers() {
     proof_rejected(&mut cluster);
     let trainings = Trainings::new(&cluster);
     jobs(&cluster, &trainings);
-    after_the_notice(&cluster, &interrupted, &next);
+    after_the_grace_period(&cluster, &interrupted, &next);
     provider_lost(&mut cluster);
     revoked(&mut cluster, &trainings);
     cluster.assert_conserved();
 }
 
-/// Rents the first machine, which may be taken back, and has another buyer take it back; answers both orders.
+/// Rents the first machine as interruptible and lets another buyer preempt it. Returns both orders.
 fn outbid(cluster: &Cluster) -> (String, String) {
     cluster.run(&["offer", "withdraw", &offer_of(cluster, 0), "--key", "trainer-1.key"]);
     let machine = cluster.workers[0].text("machine");
@@ -60,37 +59,37 @@ fn outbid(cluster: &Cluster) -> (String, String) {
     (first, next)
 }
 
-/// Whoever was taken the machine had his notice, paid for it, and has the rest back; then it was the next one's.
-fn after_the_notice(cluster: &Cluster, first: &str, next: &str) {
+/// Checks that the preempted buyer got and paid for the grace period, was refunded the rest, and that the other buyer then got the machine.
+fn after_the_grace_period(cluster: &Cluster, first: &str, next: &str) {
     let agreed = agreement(cluster, first, "it is there", |row| !row.is_null());
     cluster.wait_for_event("agreement.closed", agreed["agreement"].as_str().unwrap());
     let first = closed(cluster, first);
     assert_eq!((&first["closed"], &first["fault"]), (&"interrupted".into(), &"nobody".into()), "{first}");
     let [online, started, over] = ["online_ms", "started_ms", "closed_ms"].map(|field| first[field].as_u64().unwrap());
     assert!((GRACE_MS..=over - started).contains(&online), "{first}");
-    both_say(cluster, &first);
+    assert_statements_agree(cluster, &first);
     let next = closed(cluster, next);
     assert_eq!((&next["closed"], &next["price_per_hour"]), (&"completed".into(), &"0.9".into()), "{next}");
     assert!(next["started_ms"].as_u64() >= Some(over), "{next}");
-    both_say(cluster, &next);
+    assert_statements_agree(cluster, &next);
 }
 
 fn by_time_buyer_and_seller(cluster: &Cluster) {
-    // Its time is over.
+    // The rental reaches its end time.
     let short = rent(cluster, &["--offer", &offer_of(cluster, 1), "--for", "1s"]);
     let completed = closed(cluster, &short);
     assert_eq!((&completed["closed"], &completed["fault"]), (&"completed".into(), &"nobody".into()), "{completed}");
     assert_eq!((&completed["online_ms"], &completed["seconds"]), (&1_000.into(), &1.into()), "{completed}");
-    both_say(cluster, &completed);
+    assert_statements_agree(cluster, &completed);
 
-    // The buyer ends it: the hour that has begun is longer than the agreement.
+    // The buyer ends the rental. The started hour is longer than the whole agreement.
     let taken = rent(cluster, &["--offer", &offer_of(cluster, 1), "--for", "600s"]);
     end(cluster, &begun(cluster, &taken), BUYER);
     let buyer = closed(cluster, &taken);
     assert_eq!((&buyer["closed"], &buyer["earned"]), (&"buyer".into(), &TEN_MINUTES.into()), "{buyer}");
-    both_say(cluster, &buyer);
+    assert_statements_agree(cluster, &buyer);
 
-    // It is made longer, at its own price, and the seller ends it.
+    // The rental is extended at its original price, and then the seller ends it.
     let offer = offer_of(cluster, 1);
     let longer = rent(cluster, &["--offer", &offer, "--for", "600s"]);
     let before = begun(cluster, &longer);
@@ -103,10 +102,10 @@ fn by_time_buyer_and_seller(cluster: &Cluster) {
     let seller = closed(cluster, &longer);
     assert_eq!((&seller["closed"], &seller["fault"]), (&"seller".into(), &"provider".into()), "{seller}");
     assert!(minor(&seller["earned"]) < minor(&before["held"]), "{seller}");
-    both_say(cluster, &seller);
+    assert_statements_agree(cluster, &seller);
 }
 
-/// A job rents its machine, which is let go with it.
+/// A job rents its own machine, which is released when the job ends.
 fn with_its_job(cluster: &Cluster) {
     let rents = ["job", "run", "--rent", "1", "--price", "0.7", "--total", "1", "--for", "600s", "--key", RIVAL];
     let job = cluster.run(&[&rents[..], &["--wait", "--", "echo", "hired"]].concat())["job"].clone();
@@ -114,22 +113,22 @@ fn with_its_job(cluster: &Cluster) {
     assert_eq!(cluster.run(&["job", "tasks", job, "--key", RIVAL])[0]["stdout"], "hired\n");
     let rented = closed(cluster, job);
     assert_eq!((&rented["closed"], &rented["earned"]), (&"buyer".into(), &"0.083333333".into()), "{rented}");
-    both_say(cluster, &rented);
+    assert_statements_agree(cluster, &rented);
 }
 
-/// The third machine's worker does not answer: nothing is paid, and the offer is gone.
+/// The third machine's worker does not respond, so nothing is paid and the offer is removed.
 fn never_started(cluster: &Cluster) {
     let offer = offer_of(cluster, 2);
     cluster.workers[2].freeze();
     let silent = rent(cluster, &["--offer", &offer, "--for", "600s", "--start-s", "1"]);
     let never = closed(cluster, &silent);
     assert_eq!((&never["closed"], &never["earned"]), (&"never_started".into(), &"0".into()), "{never}");
-    both_say(cluster, &never);
+    assert_statements_agree(cluster, &never);
     let offers = cluster.run(&["offer", "list"]);
     assert!(offers.as_array().unwrap().iter().all(|row| row["offer"] != offer.as_str()), "{offers}");
 }
 
-/// The machine has a worker again, one that lies about a drilling unit while it is rented.
+/// The machine gets a new worker, which cheats on a drilling work unit during the rental.
 fn proof_rejected(cluster: &mut Cluster) {
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     Machine::take_over(cluster, 2).serve(&runtime, Liar { model: Vec::new() });
@@ -141,10 +140,10 @@ fn proof_rejected(cluster: &mut Cluster) {
     cluster.run(&[&["drill", "publish"], &unit[..]].concat());
     let rejected = closed(cluster, &lies);
     assert_eq!((&rejected["closed"], &rejected["earned"]), (&"proof_rejected".into(), &"0".into()), "{rejected}");
-    both_say(cluster, &rejected);
+    assert_statements_agree(cluster, &rejected);
 }
 
-/// Trainings that nobody is paid for.
+/// Tests training jobs that end without any payment.
 fn jobs(cluster: &Cluster, trainings: &Trainings) {
     let late = trainings.submit(|_, order| {
         order.price_limit = "1".into();
@@ -159,23 +158,23 @@ fn jobs(cluster: &Cluster, trainings: &Trainings) {
     assert!(wrong.reason.contains("2 columns, expected 3"), "{}", wrong.reason);
 }
 
-/// The first machine's worker is killed: what is left is rented of another owner, for the same money.
+/// The first machine's worker is killed, and the remaining time is rented from another owner with the same funds.
 fn provider_lost(cluster: &mut Cluster) {
     let lost = rent(cluster, &["--for", "600s", "--away-s", "1", "--interruptible"]);
     assert_eq!(begun(cluster, &lost)["machine"], cluster.workers[0].text("machine").as_str());
     cluster.workers[0].kill();
     let gone = closed(cluster, &lost);
     assert_eq!((&gone["closed"], &gone["fault"]), (&"provider_lost".into(), &"provider".into()), "{gone}");
-    both_say(cluster, &gone);
+    assert_statements_agree(cluster, &gone);
     let again = begun(cluster, gone["again"].as_str().unwrap());
     assert_eq!(again["machine"], cluster.workers[1].text("machine").as_str());
     let rest = minor(&gone["held"]) - minor(&gone["earned"]) - minor(&gone["fees"]);
     assert!((0..=SECOND).contains(&(rest - minor(&again["held"]))), "{again} of {rest}");
     end(cluster, &again, "trainer-2.key");
-    both_say(cluster, &closed(cluster, gone["again"].as_str().unwrap()));
+    assert_statements_agree(cluster, &closed(cluster, gone["again"].as_str().unwrap()));
 }
 
-/// Owners revoke their machines: the one that is back under an agreement, the other while it trains.
+/// Owners revoke their machines: one during a rental, and the other during a training job.
 fn revoked(cluster: &mut Cluster, trainings: &Trainings) {
     let machine = cluster.workers[1].text("machine");
     let long = trainings.submit(|spec, order| {
@@ -192,16 +191,16 @@ fn revoked(cluster: &mut Cluster, trainings: &Trainings) {
     cluster.run(&["offer", "revoke", &machine, "--key", "trainer-1.key"]);
     let revoked = closed(cluster, &taken);
     assert_eq!((&revoked["closed"], &revoked["fault"]), (&"revoked".into(), &"provider".into()), "{revoked}");
-    both_say(cluster, &revoked);
+    assert_statements_agree(cluster, &revoked);
 }
 
-/// Places an order that gets its machine at once, or as soon as it is there; answers its id.
+/// Places an order that gets its machine as soon as the machine is available, and returns the order's id.
 fn rent(cluster: &Cluster, args: &[&str]) -> String {
     let place = ["order", "place", "--price", "0.7", "--total", "5", "--key", BUYER];
     cluster.run(&[&place[..], args].concat())["id"].as_str().unwrap().to_owned()
 }
 
-/// The open offer of a worker's machine.
+/// Returns the open offer of a worker's machine.
 fn offer_of(cluster: &Cluster, worker: usize) -> String {
     let machine = cluster.workers[worker].text("machine");
     let offers = cluster.run(&["offer", "list"]);
@@ -209,12 +208,12 @@ fn offer_of(cluster: &Cluster, worker: usize) -> String {
     offer.unwrap_or_else(|| panic!("no offer of {machine} in {offers}"))["offer"].as_str().unwrap().to_owned()
 }
 
-/// The agreement of an order, once its machine has begun.
+/// Waits until an order's agreement has started, and returns it.
 fn begun(cluster: &Cluster, order: &str) -> Value {
     agreement(cluster, order, "its machine has begun", |row| row["started_ms"].as_u64() > Some(0))
 }
 
-/// The agreement of an order, once it is closed and what it earned is paid.
+/// Waits until an order's agreement is closed and paid out, and returns it.
 fn closed(cluster: &Cluster, order: &str) -> Value {
     let over = |row: &Value| row["closed_ms"].as_u64() > Some(0) && row["locked"] == "0";
     agreement(cluster, order, "it is closed and paid", over)
@@ -236,9 +235,8 @@ fn end(cluster: &Cluster, agreement: &Value, key: &str) {
     cluster.run(&["order", "end", agreement["agreement"].as_str().unwrap(), "--key", key]);
 }
 
-/// Both statements name the agreement: what it says moves from the buyer's hold to the seller's, which is paid out of that a
-/// window later; the buyer pays the fee then, and has got the rest back, unless that went into another order.
-fn both_say(cluster: &Cluster, agreement: &Value) {
+/// Checks that both statements agree on an agreement. Its cost moves from the buyer's hold to the seller's, and is paid out after the dispute period. The buyer then pays the fee, and is refunded the rest unless it went into another order.
+fn assert_statements_agree(cluster: &Cluster, agreement: &Value) {
     let (held, earned, fees) = (minor(&agreement["held"]), minor(&agreement["earned"]), minor(&agreement["fees"]));
     let back = if agreement["again"] == "" { held - earned - fees } else { 0 };
     let statement = |side: &str| -> Vec<Value> {
@@ -262,7 +260,7 @@ fn both_say(cluster: &Cluster, agreement: &Value) {
     let paid = expected(&[("earn", -earned), ("fee", -fees), ("refund", -back)]);
     assert_eq!(sums(&buyer, "held_change"), paid, "{agreement}");
 
-    // Nothing of it was the seller's own before a window had passed.
+    // The seller could not spend any of the earnings before the dispute period had passed.
     let newest = |cause: &str| seller.iter().find(|line| line["cause"] == cause).map(|line| &line["now_ms"]);
     let (earned_ms, paid_ms) = (newest("earn").and_then(Value::as_u64), newest("pay_rent").and_then(Value::as_u64));
     assert_eq!(earned_ms.is_some(), earned > 0, "{agreement}");

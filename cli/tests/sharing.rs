@@ -1,4 +1,4 @@
-//! Computers that are shared without their owner's key, keys under a password, and what a run would do.
+//! Sharing computers without their owner's key, password-protected keys, and job plans.
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::{Cluster, PROGRAM, Process, images, needs, person::Person};
@@ -7,7 +7,7 @@ use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
 const INVITATION: &str = "00112233aabbccdd";
 
-/// Whatever becomes of the test, no worker stays behind.
+/// A guard that removes the shared worker even if the test fails.
 struct Shared<'a>(&'a Person);
 
 impl Drop for Shared<'_> {
@@ -35,7 +35,7 @@ fn a_worker_without_a_key_waits_until_its_owner_has_signed() {
     assert_eq!(worker.text("link"), link, "the link stays good");
     assert_eq!(stranger.run("machine enrol --yes", &invitation).status, 1);
 
-    // With the key as a browser saves it, at a coordinator that the worker was not told of.
+    // Approve with a key file in the browser's format, at a coordinator that the worker does not know.
     me.env.push(("MATRIXAI_PASSWORD", "two words".to_owned()));
     me.stdout_of("account backup saved.key", "");
     assert_eq!(me.run("account backup saved.key", "").status, 2, "nothing is overwritten");
@@ -46,10 +46,10 @@ fn a_worker_without_a_key_waits_until_its_owner_has_signed() {
     worker.terminate();
     assert!(Process::start(&folder, &args[..3]).ready["link"].is_null());
 
-    for (password, why) in [("other words", "wrong"), ("", "MATRIXAI_PASSWORD")] {
+    for (password, reason) in [("other words", "wrong"), ("", "MATRIXAI_PASSWORD")] {
         me.env.push(("MATRIXAI_PASSWORD", password.to_owned()));
         let ended = me.run("account show --key saved.key", "");
-        assert!(ended.status == 2 && ended.stderr.contains(why), "{ended:?}");
+        assert!(ended.status == 2 && ended.stderr.contains(reason), "{ended:?}");
     }
 }
 

@@ -1,5 +1,4 @@
-//! A member was away while the others cut the log behind their snapshots: it fetches the state in pieces, is killed in the middle,
-//! goes on where it stopped, and holds the same state in the end.
+//! A member is offline while the others compact their logs. It fetches the snapshot in chunks, is killed halfway, resumes the transfer, and ends with the same state.
 #![allow(clippy::unwrap_used)]
 
 use crate::harness::{
@@ -19,55 +18,55 @@ use std::{
     thread,
 };
 
-/// Accounts that make the state large, opened so many by one envelope.
+/// The number of accounts that make the state large, and the number opened per envelope.
 const ACCOUNTS: usize = 80_000;
 const OPENED_AT_ONCE: usize = 4_000;
-/// Bytes of a piece of a snapshot, and after how many a narrow door lets no more out.
-const PIECE_BYTES: u64 = 1 << 20;
-const NARROW_BYTES: usize = 1_500_000;
+/// The size of a snapshot chunk, and the number of bytes after which a throttled proxy stalls.
+const CHUNK_BYTES: u64 = 1 << 20;
+const STALL_AFTER_BYTES: usize = 1_500_000;
 
-/// How wide doors are; whoever waits at a narrow one is told when it opens.
+/// Whether the proxies are throttled. Stalled connections are notified when the throttle is lifted.
 #[derive(Default)]
-struct Width {
+struct Throttle {
     narrow: Mutex<bool>,
     changed: Condvar,
 }
 
-impl Width {
+impl Throttle {
     fn set(&self, narrow: bool) {
         *self.narrow.lock().unwrap() = narrow;
         self.changed.notify_all();
     }
 
-    fn wait_until_wide(&self) {
+    fn wait_until_open(&self) {
         drop(self.changed.wait_while(self.narrow.lock().unwrap(), |narrow| *narrow).unwrap());
     }
 }
 
-/// A proxy before a coordinator. While it is narrow, a connection lets so much out and then holds the rest.
-fn door(address: &str, narrow: &Arc<Width>) -> String {
+/// Starts a proxy in front of a coordinator. While it is throttled, each connection forwards a limited number of bytes and then stalls.
+fn proxy(address: &str, narrow: &Arc<Throttle>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let door = listener.local_addr().unwrap().to_string();
+    let proxy = listener.local_addr().unwrap().to_string();
     let (address, narrow) = (address.to_owned(), narrow.clone());
     thread::spawn(move || {
         for inside in listener.incoming().map_while(Result::ok) {
-            // Whoever knocks while the coordinator is down is sent away.
+            // Connections are closed while the coordinator is down.
             let Ok(outside) = TcpStream::connect(&address) else { continue };
             let ends = (inside.try_clone().unwrap(), outside.try_clone().unwrap());
-            let (open, narrow) = (Arc::new(Width::default()), narrow.clone());
+            let (open, narrow) = (Arc::new(Throttle::default()), narrow.clone());
             thread::spawn(move || pass(ends.0, ends.1, &open));
             thread::spawn(move || pass(outside, inside, &narrow));
         }
     });
-    door
+    proxy
 }
 
-fn pass(mut from: TcpStream, mut to: TcpStream, width: &Width) {
+fn pass(mut from: TcpStream, mut to: TcpStream, width: &Throttle) {
     let (mut buffer, mut passed) = ([0; 64 << 10], 0);
     while let Ok(read @ 1..) = from.read(&mut buffer) {
         passed += read;
-        if passed > NARROW_BYTES {
-            width.wait_until_wide();
+        if passed > STALL_AFTER_BYTES {
+            width.wait_until_open();
         }
         if to.write_all(&buffer[..read]).is_err() {
             break;
@@ -93,18 +92,18 @@ fn open_many(client: &Client) -> Vec<u8> {
     last
 }
 
-/// Files of a coordinator's snapshots with this ending, and their lengths.
+/// Returns a coordinator's snapshot files with this extension, and their lengths.
 fn files(folder: &Path, ending: &str) -> Vec<(PathBuf, u64)> {
     let files = fs::read_dir(folder.join("data/snapshots")).unwrap().map(|file| file.unwrap());
     let wanted = files.filter(|file| file.path().extension().is_some_and(|found| found == ending));
-    // One that is gone meanwhile has no length.
+    // A file that was deleted in the meantime has no length.
     wanted.filter_map(|file| Some((file.path(), file.metadata().ok()?.len()))).collect()
 }
 
 #[test]
-fn a_member_behind_a_cut_log_fetches_the_state_and_goes_on_where_it_was_killed() {
-    let width = Arc::new(Width::default());
-    let mut cluster = Cluster::bootstrap_behind_proxy("[snapshots]\ntail_entries = 10\n", |address| door(address, &width));
+fn a_lagging_member_resumes_its_snapshot_transfer_after_a_crash() {
+    let width = Arc::new(Throttle::default());
+    let mut cluster = Cluster::bootstrap_behind_proxy("[snapshots]\ntail_entries = 10\n", |address| proxy(address, &width));
     let away = (cluster.leader() + 1) % 3;
     let others: Vec<usize> = (0..3).filter(|place| *place != away).collect();
     let folder = |place: usize| cluster.home.path().join(format!("coordinator-{}", place + 1));
@@ -129,13 +128,13 @@ fn a_member_behind_a_cut_log_fetches_the_state_and_goes_on_where_it_was_killed()
         }
         others.iter().all(|place| cluster.status(*place)["log_first"].as_u64() > Some(known + 1))
     });
-    assert!(folders.iter().flat_map(|folder| files(folder, "snapshot")).all(|(_, bytes)| bytes > 2 * PIECE_BYTES));
+    assert!(folders.iter().flat_map(|folder| files(folder, "snapshot")).all(|(_, bytes)| bytes > 2 * CHUNK_BYTES));
 
     width.set(true);
     cluster.coordinators[away].restart();
     cluster.until("some of the state has arrived", |cluster| {
         cluster.status(away);
-        files(&its_folder, "part").iter().any(|(_, bytes)| *bytes >= PIECE_BYTES)
+        files(&its_folder, "part").iter().any(|(_, bytes)| *bytes >= CHUNK_BYTES)
     });
     cluster.coordinators[away].kill();
     assert!(files(&its_folder, "snapshot").is_empty(), "it was in the middle");
@@ -150,7 +149,7 @@ fn a_member_behind_a_cut_log_fetches_the_state_and_goes_on_where_it_was_killed()
     let logs = folders.iter().map(|folder| fs::read_to_string(folder.join("log.txt")).unwrap());
     let offsets: Vec<u64> = logs.flat_map(|log| offsets(&log)).collect();
     assert!(
-        offsets.contains(&0) && offsets.contains(&(arrived[0].1 / PIECE_BYTES * PIECE_BYTES)),
+        offsets.contains(&0) && offsets.contains(&(arrived[0].1 / CHUNK_BYTES * CHUNK_BYTES)),
         "{offsets:?} {arrived:?}"
     );
     cluster.roots_equal_after(0);
@@ -160,9 +159,9 @@ fn a_member_behind_a_cut_log_fetches_the_state_and_goes_on_where_it_was_killed()
     cluster.assert_conserved();
 }
 
-/// From which bytes on a coordinator says that it sent a snapshot.
+/// Returns the offsets from which a coordinator logged that it sent a snapshot.
 fn offsets(log: &str) -> Vec<u64> {
-    // The offset stands last in its line.
+    // The offset is the last field of its log line.
     let sent = log.lines().filter(|line| line.contains("sending a snapshot"));
     sent.filter_map(|line| line.trim_end().rsplit(|c: char| !c.is_ascii_digit()).next()?.parse().ok()).collect()
 }

@@ -46,7 +46,7 @@ fn predict(first_class: &str, table: &[u8], options: &[&str]) -> (String, String
 
 #[test]
 fn every_row_is_predicted_and_unknown_values_are_reported() {
-    let (printed, said) =
+    let (printed, message) =
         predict("new", b"area,colour\n1,red\n2,pink\n,\n4,red\n", &["--output=json", "--probabilities"]);
     let value: Value = serde_json::from_str(&printed).unwrap();
     assert_eq!((&value["predictions"], &value["probabilities"][3]), (&json!(vec!["new"; 4]), &json!([0.5, 0.5])));
@@ -57,8 +57,8 @@ fn every_row_is_predicted_and_unknown_values_are_reported() {
         json!([["missing_value", "area", [3]], ["missing_value", "colour", [3]], ["unknown_value", "colour", [2]]])
     );
     assert!(
-        said.contains("\"colour\": 1 row has a text that the training did not have (\"pink\"), on line 3"),
-        "{said}"
+        message.contains("\"colour\": 1 row has a text that the training did not have (\"pink\"), on line 3"),
+        "{message}"
     );
     for format in FORMATS {
         assert_eq!(predict("new", &houses(format), &[]).0.lines().count(), 41, "{format}");
@@ -68,10 +68,10 @@ fn every_row_is_predicted_and_unknown_values_are_reported() {
 #[test]
 fn predictions_hold_no_formula_and_no_control_character() {
     let table = "area,colour,@note\n-1.5,red,=A1\u{1b}\n";
-    let (printed, said) = predict("=1+1\u{202e}", table.as_bytes(), &["--probabilities"]);
+    let (printed, message) = predict("=1+1\u{202e}", table.as_bytes(), &["--probabilities"]);
     let header = "area,colour,'@note,prediction,probability_=1+1\u{fffd},probability_old";
     assert_eq!(printed, format!("{header}\n-1.5,red,'=A1\u{fffd},'=1+1\u{fffd},0.5,0.5\n"));
-    assert!(said.contains("escaped in 4 cells"), "{said}");
+    assert!(message.contains("escaped in 4 cells"), "{message}");
 }
 
 #[test]
@@ -109,8 +109,8 @@ fn damage_that_makes_a_library_panic_is_a_refusal() {
         let mut bytes = houses(format);
         places.iter().for_each(|at| bytes[*at] = !bytes[*at]);
         let output = plan(&bytes);
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.code() == Some(2) && said.contains("save it as CSV"), "{format}: {output:?}");
+        let message = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(2) && message.contains("save it as CSV"), "{format}: {output:?}");
     }
 }
 
@@ -134,13 +134,13 @@ pub(crate) fn plans_and_results_are_truthful(cluster: &Cluster, train: &[&str], 
         let file = format!("[data]\nfile = 'sizes.csv'\nlabel = 'kind'\n[order]\n{order}\n");
         fs::write(cluster.home.path().join("refused.toml"), file).unwrap();
         for verb in ["plan", "submit"] {
-            let (status, said) = cluster.attempt(&["job", verb, "refused.toml", "--key", "buyer.key"]).unwrap_err();
-            assert!(status == 1 && said.contains(refusal), "{verb}: {said}");
+            let (status, message) = cluster.attempt(&["job", verb, "refused.toml", "--key", "buyer.key"]).unwrap_err();
+            assert!(status == 1 && message.contains(refusal), "{verb}: {message}");
         }
     }
 
-    let (status, said) = cluster.attempt(train).unwrap_err();
-    assert!(status == 2 && said.contains("a model that was paid for is not replaced"), "{said}");
+    let (status, message) = cluster.attempt(train).unwrap_err();
+    assert!(status == 2 && message.contains("a model that was paid for is not replaced"), "{message}");
     let readme = fs::read_to_string(cluster.home.path().join("sizes-model/README.md")).unwrap();
     assert!(readme.contains("`proof/data` holds the training rows") && readme.contains("matrixai predict ."));
     let classes = receipt["evaluation"]["classes"].as_array().unwrap();

@@ -1,4 +1,4 @@
-//! `train --here` and `generate` as people type them, on models small enough to learn in a moment.
+//! Tests `train --here` and `generate` from the command line, on models that are small enough to train in moments.
 #![allow(clippy::unwrap_used)]
 
 use serde_json::Value;
@@ -53,9 +53,9 @@ impl Home {
         self.ends(line, 0)
     }
 
-    fn refuses(&self, line: &str, code: i32, why: &str) {
+    fn refuses(&self, line: &str, code: i32, reason: &str) {
         let error = self.ends(line, code)["error"]["text"].to_string();
-        assert!(error.contains(why), "{line}: {error}");
+        assert!(error.contains(reason), "{line}: {error}");
     }
 }
 
@@ -156,7 +156,7 @@ fn an_interrupted_training_saves_the_weights_of_its_last_step() {
 }
 
 #[test]
-fn patience_keeps_the_best_weights_and_text_goes_on_beyond_the_context() {
+fn early_stopping_keeps_the_best_weights_and_generation_exceeds_the_context() {
     let home = Home::new();
     home.put("two.txt", "a b c d e f\nu v w x y z\n");
     let train = format!("{TINY} --data two.txt --sequence 8 --held-back 0.5 --schedule constant");
@@ -171,12 +171,12 @@ fn patience_keeps_the_best_weights_and_text_goes_on_beyond_the_context() {
 }
 
 #[test]
-fn what_cannot_work_is_refused_with_its_reason_and_leaves_nothing() {
+fn invalid_requests_are_refused_with_a_reason_and_leave_no_files() {
     let home = Home::new();
     home.put("mine/thesis.txt", "years of work");
     home.put("broken.jsonl", format!("{CHATS}{{\"prompt\":"));
     home.put("empty.txt", "\n");
-    for (options, code, why) in [
+    for (options, code, reason) in [
         ("--data chats.jsonl --out mine", 2, "no earlier result"),
         ("--data chats.jsonl --out ids.txt/model", 4, "cannot write"),
         ("--data broken.jsonl", 2, "line 3"),
@@ -191,7 +191,7 @@ fn what_cannot_work_is_refused_with_its_reason_and_leaves_nothing() {
         ("--tokens ids.txt --vocabulary 10", 2, "token id 19"),
         ("--tokens ids.txt --width 8 --steps 99 --learning-rate 10 --weight-decay 10", 1, "diverged at step"),
     ] {
-        home.refuses(&format!("train --here {options}"), code, why);
+        home.refuses(&format!("train --here {options}"), code, reason);
     }
     assert_eq!(fs::read_dir(&home.0).unwrap().count(), 5);
 }

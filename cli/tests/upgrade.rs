@@ -1,18 +1,17 @@
-//! Clusters of released versions open whole. Those in `released/` were made by their programs and stopped, by Ctrl-C, in the middle of a job
-//! (`released/make.py`); their keys and their money are worth nothing.
+//! Checks that the data of released versions opens intact. The clusters in `released/` were created by those versions and stopped with Ctrl-C in the middle of a job (`released/make.py`). Their keys and money have no value.
 //!
-//! That coordinators get a new program one after the other, under load, is measured with the old one at hand: `chaos --upgrade-from` in bench/.
+//! Rolling upgrades under load need the old binary, and are tested by `chaos --upgrade-from` in bench/.
 #![allow(clippy::unwrap_used)]
 
 use crate::{blocks::newest_written, harness::Cluster};
 use serde_json::Value;
 
-/// A released version's cluster, and the ids of its jobs: one that is completed, one that waits, one that comes again, and one that was interrupted.
+/// A released version's cluster and the ids of its jobs: one completed, one waiting, one recurring and one interrupted.
 struct Released {
     archive: &'static str,
     jobs: [&'static str; 3],
     interrupted: &'static str,
-    /// Whether it has written blocks, of which one is in `block.json`.
+    /// Whether the cluster has written blocks, one of which is in `block.json`.
     has_blocks: bool,
 }
 
@@ -54,21 +53,21 @@ fn balance(cluster: &Cluster, key: &str) -> Value {
 }
 
 #[test]
-fn a_cluster_of_the_first_release_opens_whole_and_goes_on() {
-    opens_whole(&FIRST);
+fn a_cluster_of_the_first_release_opens_and_continues() {
+    assert_opens_intact(&FIRST);
 }
 
 #[test]
-fn a_cluster_of_the_second_release_opens_whole_and_goes_on() {
-    opens_whole(&SECOND);
+fn a_cluster_of_the_second_release_opens_and_continues() {
+    assert_opens_intact(&SECOND);
 }
 
 #[test]
-fn a_cluster_of_the_third_release_opens_whole_and_goes_on() {
-    opens_whole(&THIRD);
+fn a_cluster_of_the_third_release_opens_and_continues() {
+    assert_opens_intact(&THIRD);
 }
 
-fn opens_whole(released: &Released) {
+fn assert_opens_intact(released: &Released) {
     let mut cluster = Cluster::released(released.archive);
     cluster.until("the former rules have ended", |cluster| {
         cluster.attempt(&["cluster", "status"]).is_ok_and(|status| status["rules_version"] == 5)
@@ -80,22 +79,22 @@ fn opens_whole(released: &Released) {
     assert_eq!(interrupted["tasks"], 40, "{interrupted}");
     assert!((1..40).contains(&interrupted["done"].as_u64().unwrap()), "{interrupted}");
 
-    // The machine comes back with the key that it had, and does the rest.
+    // The machine reconnects with its old key and finishes the remaining work.
     cluster.add_released_worker("me.key");
     cluster.until("the job goes on", |cluster| {
         cluster.run(&["job", "status", released.interrupted])["state"] == "completed"
     });
-    let said = cluster.text(&["job", "output", released.interrupted, "--key", "me.key"]);
-    let lines: Vec<u32> = said.lines().map(|line| line.parse().unwrap()).collect();
+    let message = cluster.text(&["job", "output", released.interrupted, "--key", "me.key"]);
+    let lines: Vec<u32> = message.lines().map(|line| line.parse().unwrap()).collect();
     assert_eq!(lines, (0..40).collect::<Vec<u32>>(), "what was done before is there, once");
 
     if released.has_blocks {
-        // The coordinator and the worker that signed this block went by the former rules, and both were right.
+        // The coordinator and the worker that signed this block followed the old rules, and both were correct.
         let audit = cluster.run(&["audit", "block", "block.json"]);
         let statements = audit["statements"].as_array().unwrap();
         assert!(statements.len() == 2 && statements.iter().all(|statement| statement["right"] == true), "{audit}");
     } else {
-        // The cluster has no blocks until its admin begins them.
+        // The cluster has no blocks until its administrator enables them.
         assert_eq!(cluster.run(&["cluster", "economy"])["block_bp"], 0);
         cluster.run(&["admin", "blocks", "5000", "--block-epochs", "1", "--key", "operator.key"]);
     }
@@ -103,7 +102,7 @@ fn opens_whole(released: &Released) {
     cluster.until("a block is written", |cluster| newest_written(cluster) > before);
     assert_eq!(cluster.run(&["auditor", "--exit"])["coordinators"], 1);
 
-    // By the former rules as long as the log went by them, by today's from then on.
+    // The audit applies the old rules to the old part of the log, and the current rules to the rest.
     let audit = cluster.run(&["audit", "--from", "genesis"]);
     assert!(audit["roots"].as_u64().unwrap() > 0, "{audit}");
 }

@@ -1,4 +1,4 @@
-//! What a node is told once, and the limits that every node of a cluster shares.
+//! A node's static configuration, and the limits that all nodes of a cluster share.
 
 use crate::error::Error;
 
@@ -11,17 +11,16 @@ pub const ENTRY_BYTES_MAX: usize = 2 << 20;
 pub(crate) const APPEND_BYTES_MAX: u64 = 1 << 20;
 /// Committed entries returned by one cycle, in bytes; one entry is always returned.
 pub(crate) const COMMITTED_BYTES_PER_CYCLE: u64 = 4 << 20;
-/// Bytes of appends a node accepts while they wait for its disk. They are held in memory; beyond it appends are
-/// dropped as if the network had lost them, and the leader sends them again.
+/// The maximum bytes of appends that a node buffers in memory while they wait for its disk. Further appends are dropped like lost packets, and the leader resends them.
 pub(crate) const UNWRITTEN_BYTES_MAX: usize = 64 << 20;
-/// Bytes of committed entries delivered and not applied, beyond which delivery pauses and a leader takes no proposals.
+/// The maximum bytes of delivered but unapplied entries. Above this limit, delivery pauses and a leader refuses proposals (backpressure).
 pub(crate) const APPLY_BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// Longest reference to a snapshot's data, in bytes.
 pub const SNAPSHOT_DATA_BYTES_MAX: usize = 1 << 10;
-/// Longest context of a change of members, in bytes.
+/// The maximum size of the context attached to a membership change, in bytes.
 pub(crate) const MEMBERS_CONTEXT_BYTES_MAX: usize = 64 << 10;
 
-/// Most ticks an election may take; a larger number is a mistake of units.
+/// The maximum election timeout in ticks. A larger value suggests that the caller confused the units.
 const TICKS_MAX: usize = 10_000;
 
 /// Configuration of one [`crate::Node`]. Times are in ticks; the caller decides how long a tick is.
@@ -36,15 +35,14 @@ pub struct NodeConfig {
     pub heartbeat_ticks: usize,
     /// Seed of the election jitter. Equal seeds on several nodes are fine: the id is mixed in.
     pub seed: u64,
-    /// Bytes of proposals a leader holds before they commit; more is [`crate::ProposeError::Busy`]. At least 1 MiB.
+    /// The maximum bytes of uncommitted proposals on a leader, at least 1 MiB. Further proposals fail with [`crate::ProposeError::Busy`].
     pub max_uncommitted_bytes: u64,
     /// Append messages in flight to one follower.
     pub max_inflight_messages: usize,
 }
 
 impl NodeConfig {
-    /// The defaults: elections after 10 to 19 ticks, a heartbeat every 2, 16 MiB uncommitted, 64 messages in flight: what is under way to a
-    /// follower stands before its heartbeats.
+    /// Returns the defaults: an election timeout of 10 to 19 ticks, a heartbeat every 2 ticks, 16 MiB of uncommitted entries and 64 messages in flight. The last limit is low because heartbeats to a follower queue behind its in-flight appends.
     pub fn new(id: u64, seed: u64) -> Self {
         Self {
             id,
@@ -56,7 +54,7 @@ impl NodeConfig {
         }
     }
 
-    /// The same for raft-rs, checked, with the entry up to which raft-rs has nothing to deliver.
+    /// Converts to a validated raft-rs configuration. `applied` is the index up to which raft-rs must not deliver entries.
     pub(crate) fn to_raft(&self, applied: u64) -> Result<raft::Config, Error> {
         if self.election_ticks > TICKS_MAX {
             return Err(Error::Config(format!("election_ticks must be at most {TICKS_MAX}")));
@@ -68,11 +66,10 @@ impl NodeConfig {
             applied,
             max_size_per_msg: APPEND_BYTES_MAX,
             max_inflight_msgs: self.max_inflight_messages,
-            // A leader that hears no quorum steps down instead of serving an island, and a node that comes back from a
-            // partition cannot depose a healthy leader.
+            // A leader that loses contact with a quorum steps down instead of serving a minority, and a node that returns from a partition cannot depose a healthy leader.
             check_quorum: true,
             pre_vote: true,
-            // Leases would trust clocks.
+            // Lease-based reads would depend on clocks.
             read_only_option: raft::ReadOnlyOption::Safe,
             // raft-rs merges appends without an upper bound on the message; the measured gain is not worth messages of
             // a hundred megabytes to a follower that lags.
@@ -86,11 +83,9 @@ impl NodeConfig {
     }
 }
 
-/// The election timeout in ticks for a node in a given term and role: a pure function, so that the same inputs give the
-/// same elections. raft-rs draws its own from the thread's random at every change of term or role; the node puts
-/// this value over it after every call, which needs no knowledge of when raft-rs drew.
+/// Returns the election timeout in ticks for a node in a given term and role. The function is pure, so that equal inputs give equal elections. raft-rs picks a random timeout at every change of term or role, and the node overwrites it with this value after every call.
 ///
-/// Two nodes that collide in one term draw anew in the next, because the term is part of the hash.
+/// The term is part of the hash, so two nodes whose timeouts collide in one term get new ones in the next.
 pub(crate) fn election_timeout(config: &NodeConfig, term: u64, role: u64) -> usize {
     let mut hash = config.seed;
     for word in [config.id, term, role] {
@@ -125,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_config_without_sense_is_refused() {
+    fn an_invalid_config_is_refused() {
         for config in [
             NodeConfig::new(0, 1),
             NodeConfig { heartbeat_ticks: 0, ..NodeConfig::new(1, 1) },

@@ -1,5 +1,4 @@
-//! What can go wrong, separated by who has to act: a refused proposal or read is the client's to retry, malformed
-//! bytes are a peer's fault and harmless, everything else ends the node.
+//! Error types, separated by who must act. The client retries a refused proposal or read, a malformed message is the peer's fault and harmless, and every other error stops the node.
 
 use crate::{members::Members, storage::StoreError, wire::WireError};
 
@@ -15,7 +14,7 @@ pub enum Error {
     /// A peer's bytes are not a message this node accepts. Harmless: drop the bytes.
     #[error("a peer's message was refused: {0}")]
     Wire(#[from] WireError),
-    /// The store was written by another node. Two nodes with one memory break every promise raft makes.
+    /// The store was written by another node. Two nodes that share persistent state would break Raft's safety guarantees.
     #[error("the log belongs to node {stored}, not to node {given}: a node id and its disk stay together")]
     Foreign {
         /// Node id in the store.
@@ -23,7 +22,7 @@ pub enum Error {
         /// Node id in the configuration.
         given: u64,
     },
-    /// The members given differ from those the store has at the same place of the log.
+    /// The given membership differs from the one that the store records at the same log index.
     #[error("the log has members {stored} there, not {given}: membership cannot be changed by configuration")]
     MembersDiffer {
         /// Members in the store.
@@ -31,7 +30,7 @@ pub enum Error {
         /// Members given to open.
         given: Box<Members>,
     },
-    /// The caller's state and the log do not fit together.
+    /// The caller's restored state is inconsistent with the log.
     #[error("the state that was restored does not fit the log: {0}")]
     Start(String),
     /// The leader knows of entries this node once acknowledged and no longer has: its disk lost them.
@@ -45,31 +44,30 @@ pub enum Error {
         /// Last index on this disk.
         last: u64,
     },
-    /// The leader's log and this one's differ at an entry that this node knows to be agreed on.
+    /// The leader's log differs from the local log at an entry that this node knows to be committed.
     #[error(
-        "the cluster has agreed on another entry {index} than this node: one of the two goes on from an old copy of its data, or from one that \
-         lost entries. What this node answers from now on could be wrong, so it stops; keep its data folder if it may be the one that is right"
+        "the cluster has agreed on another entry {index} than this node: either this node or the cluster was restarted from an old or incomplete copy of its data. This node stops because its responses could be wrong; keep its data directory in case it holds the correct history"
     )]
     Forked {
-        /// The first index that differs, of those that the leader named.
+        /// The first conflicting index among those in the leader's message.
         index: u64,
     },
     /// raft-rs refused a call.
     #[error("raft: {0}")]
     Raft(#[from] raft::Error),
-    /// The node failed before and does nothing more.
+    /// The node has stopped after an earlier failure.
     #[error("the node stopped after an earlier failure")]
     Stopped,
 }
 
 impl Error {
-    /// Whether the node is finished. Only malformed bytes of a peer are not.
+    /// Whether the error stops the node. Every error does, except a malformed message from a peer.
     pub fn is_fatal(&self) -> bool {
         !matches!(self, Self::Wire(_))
     }
 }
 
-/// Why a proposal was not taken. Nothing was written.
+/// The reason why a proposal was refused. Nothing was written to the log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Only the leader takes proposals; ask the one named here, or wait for an election.
@@ -89,13 +87,13 @@ pub enum ProposeError {
         /// The limit.
         limit: usize,
     },
-    /// The members cannot be changed so, or not now.
+    /// The membership change is invalid, or cannot be made at this time.
     #[error("the members cannot be changed: {0}")]
     Members(String),
     /// An entry must not be empty: empty entries are what a new leader writes for itself.
     #[error("an entry must not be empty")]
     Empty,
-    /// The node failed before and does nothing more.
+    /// The node has stopped after an earlier failure.
     #[error("the node stopped after an earlier failure")]
     Stopped,
 }
@@ -112,7 +110,7 @@ pub enum ReadError {
     /// Too many reads wait for their index.
     #[error("too many reads wait for their index")]
     Busy,
-    /// The node failed before and does nothing more.
+    /// The node has stopped after an earlier failure.
     #[error("the node stopped after an earlier failure")]
     Stopped,
 }

@@ -7,8 +7,7 @@ use slog::{Drain, KV, Level, Logger, Never, OwnedKVList, Record};
 /// Target under which raft's own messages appear.
 const TARGET: &str = "matrixai_consensus::raft";
 
-/// A logger for raft-rs. Its information level is one line per message in bad times, so it becomes `debug`; its debug
-/// and trace levels print whole messages and are dropped.
+/// Returns a logger for raft-rs. Its info level logs one line per message during faults, so that level is mapped to `debug`. Its debug and trace levels print whole messages and are dropped.
 pub(crate) fn raft_logger() -> Logger {
     Logger::root(TracingDrain, slog::o!())
 }
@@ -46,7 +45,7 @@ impl Drain for TracingDrain {
     }
 }
 
-/// A message with its key-value pairs behind it.
+/// A log message followed by its key-value pairs.
 struct Line(String);
 
 impl slog::Serializer for Line {

@@ -1,5 +1,4 @@
-//! Who takes part in the cluster, and how that changes: learners first, more than one change at once by joint
-//! consensus (section 4.3 of Ongaro's dissertation).
+//! Cluster membership and membership changes. New members join as learners, and several simultaneous changes use joint consensus (section 4.3 of Ongaro's dissertation).
 
 use std::collections::BTreeSet;
 
@@ -19,7 +18,7 @@ pub(crate) const MEMBERS_MAX: usize = 64;
 pub struct Members {
     voters: BTreeSet<u64>,
     learners: BTreeSet<u64>,
-    /// Not empty while two sets of voters must both agree.
+    /// The previous set of voters during joint consensus, when both sets must agree. Empty otherwise.
     outgoing: BTreeSet<u64>,
     /// Outgoing voters that stay as learners.
     learners_next: BTreeSet<u64>,
@@ -27,10 +26,10 @@ pub struct Members {
 }
 
 impl Members {
-    /// The voters that found a cluster, in any order.
+    /// Creates the initial membership of a cluster from its voters, in any order.
     ///
     /// # Errors
-    /// [`Error::Config`] for no id, the id 0, an id named twice, or more than 64 ids.
+    /// [`Error::Config`] for an empty list, the id 0, a duplicate id, or more than 64 ids.
     pub fn new(voters: &[u64]) -> Result<Self, Error> {
         let members = Self { voters: voters.iter().copied().collect(), ..Self::default() };
         if members.voters.len() != voters.len() {
@@ -45,13 +44,12 @@ impl Members {
         self.voters.iter().copied()
     }
 
-    /// Members that receive the log but don't count, ascending.
+    /// Returns the members that receive the log but do not vote, in ascending order.
     pub fn learners(&self) -> impl Iterator<Item = u64> {
         self.learners.iter().copied()
     }
 
-    /// The voters of before, while a joint change is under way; those not among the voters will leave or become
-    /// learners with its end.
+    /// Returns the previous voters during joint consensus. Those that are not also incoming voters leave or become learners when the change completes.
     pub fn outgoing(&self) -> impl Iterator<Item = u64> {
         self.outgoing.iter().copied()
     }
@@ -82,28 +80,28 @@ impl Members {
         !self.outgoing.is_empty()
     }
 
-    /// Whether `id` alone is a quorum.
-    pub(crate) fn rules_alone(&self, id: u64) -> bool {
+    /// Whether `id` is the only voter, and therefore a quorum by itself.
+    pub(crate) fn is_sole_voter(&self, id: u64) -> bool {
         self.voters.iter().chain(&self.outgoing).all(|&voter| voter == id) && self.voters.contains(&id)
     }
 
-    /// Bytes for the caller's own files.
+    /// Serialises the membership, for storage in the caller's own files.
     pub fn encode(&self) -> Vec<u8> {
         WireConfState::from(self.to_conf_state()).encode_to_vec()
     }
 
-    /// Members from [`Members::encode`]'s bytes.
+    /// Deserialises a membership produced by [`Members::encode`].
     ///
     /// # Errors
-    /// [`WireError`] for bytes that are no members, or none that can be.
+    /// [`WireError`] if the bytes are malformed or describe an invalid membership.
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         let wire = WireConfState::decode(bytes).map_err(|error| WireError::Malformed(error.to_string()))?;
-        let members = Self::of_conf_state(&wire.into());
+        let members = Self::from_conf_state(&wire.into());
         members.check().map_err(WireError::Malformed)?;
         Ok(members)
     }
 
-    pub(crate) fn of_conf_state(state: &ConfState) -> Self {
+    pub(crate) fn from_conf_state(state: &ConfState) -> Self {
         let set = |ids: &[u64]| ids.iter().copied().collect();
         Self {
             voters: set(&state.voters),
@@ -126,7 +124,7 @@ impl Members {
         }
     }
 
-    /// Whether raft would accept these members; it panics on a snapshot with others.
+    /// Checks that this membership is valid. raft-rs panics on a snapshot with an invalid one.
     pub(crate) fn check(&self) -> Result<(), String> {
         if self.voters.is_empty() {
             return Err("there must be a voting member".to_owned());
@@ -145,13 +143,12 @@ impl Members {
             return Err("only an outgoing voter can become a learner next".to_owned());
         }
         if self.auto_leave && !self.is_joint() {
-            return Err("only a joint change is left".to_owned());
+            return Err("automatic leaving is only valid during a joint membership change".to_owned());
         }
         Ok(())
     }
 
-    /// What raft is to be told for a change, checked against these members: learners first, nobody twice, somebody must
-    /// stay.
+    /// Validates a change against this membership and converts it to a raft-rs configuration change. A voter must first be a learner, no id may appear twice, and at least one voter must remain.
     pub(crate) fn plan(&self, change: &MemberChange) -> Result<ConfChangeV2, ProposeError> {
         let refuse = |what: String| Err(ProposeError::Members(what));
         if self.is_joint() {
@@ -190,7 +187,7 @@ impl Members {
             changes.push(single);
         }
         if changes.is_empty() {
-            return refuse("nothing is to be changed".to_owned());
+            return refuse("the request changes nothing".to_owned());
         }
         after.check().map_err(ProposeError::Members)?;
         Ok(ConfChangeV2 { changes: changes.into(), ..ConfChangeV2::default() })
@@ -210,15 +207,14 @@ impl std::fmt::Display for Members {
     }
 }
 
-/// A wanted change of membership: what each id named shall be. One id changes by itself, several at once by joint
-/// consensus.
+/// A requested membership change, which gives the new role of each listed id. A change of several ids uses joint consensus.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MemberChange {
-    /// Shall receive the log without a vote: new members, or voters that lose their vote.
+    /// The ids that will receive the log without voting: new members, or demoted voters.
     pub learners: Vec<u64>,
-    /// Learners that shall vote.
+    /// The learners to promote to voters.
     pub voters: Vec<u64>,
-    /// Members that shall leave, for good: an id is never used again.
+    /// The members to remove permanently. An id is never reused.
     pub removed: Vec<u64>,
 }
 
@@ -237,24 +233,24 @@ mod tests {
     }
 
     #[test]
-    fn members_survive_their_encoding_and_nonsense_does_not() {
+    fn encoding_round_trips_and_invalid_members_are_refused() {
         let mut members = Members::new(&[1, 2, 3]).unwrap();
         members.learners.insert(9);
         members.outgoing.extend([1, 4, 5]);
         members.learners_next.insert(5);
         members.auto_leave = true;
         assert_eq!(Members::decode(&members.encode()).unwrap(), members);
-        assert_eq!(Members::of_conf_state(&members.to_conf_state()), members);
-        let spoils: [fn(&mut Members); 4] = [
+        assert_eq!(Members::from_conf_state(&members.to_conf_state()), members);
+        let corruptions: [fn(&mut Members); 4] = [
             |members| members.voters.clear(),
             |members| members.learners.extend([2]),
             |members| members.learners_next.extend([9]),
             |members| members.outgoing.clear(),
         ];
-        for spoil in spoils {
-            let mut spoilt = members.clone();
-            spoil(&mut spoilt);
-            assert!(Members::decode(&spoilt.encode()).is_err(), "{spoilt:?}");
+        for corrupt in corruptions {
+            let mut corrupted = members.clone();
+            corrupt(&mut corrupted);
+            assert!(Members::decode(&corrupted.encode()).is_err(), "{corrupted:?}");
         }
     }
 
@@ -280,8 +276,8 @@ mod tests {
             (change(&[], &[], &[1, 2, 3]), "voting member"),
             (change(&[0], &[], &[]), "must not be 0"),
         ] {
-            let Err(ProposeError::Members(said)) = wrong else { panic!("{what}: {wrong:?}") };
-            assert!(said.contains(what), "{said}");
+            let Err(ProposeError::Members(message)) = wrong else { panic!("{what}: {wrong:?}") };
+            assert!(message.contains(what), "{message}");
         }
         members.outgoing.insert(1);
         assert!(members.plan(&MemberChange { learners: vec![5], ..MemberChange::default() }).is_err());

@@ -1,5 +1,4 @@
-//! One member of the cluster: raft-rs behind calls that never block and never touch the disk, but for the one write that
-//! opens the store.
+//! One Raft node: a wrapper around raft-rs whose calls never block and never write to the disk, except for one write when the store is opened.
 
 pub(crate) mod delivery;
 mod durability;
@@ -28,7 +27,7 @@ use durability::Durability;
 pub use opening::Start;
 use snapshots::Parked;
 
-/// Bytes of entries that are read at once to find the oldest with data.
+/// The number of bytes read per page while searching for the oldest non-empty entry.
 const OLDEST_PAGE_BYTES: u64 = 64 << 10;
 
 /// A raft node over a log store. Not `Sync`: one thread owns it; it may be sent to that thread.
@@ -36,55 +35,54 @@ pub struct Node<S: LogStore> {
     config: NodeConfig,
     raw: RawNode<S>,
     reader: Reader,
-    /// The members once everything committed and on this disk is taken in, and the entry up to which it was.
+    /// The membership after all committed and locally durable changes, and the log index up to which changes were applied.
     members: Members,
     members_at: u64,
-    /// Ids that were seen leaving: they never come back, and what they still say is ignored.
+    /// The ids of removed members. Ids are never reused, and messages from these are ignored.
     removed: BTreeSet<u64>,
-    /// What the last write given out holds; a commit index that moved alone waits for the next write.
+    /// The hard state in the last staged write. A change of only the commit index waits for the next write.
     staged: HardState,
     durability: Durability,
     delivery: Delivery,
-    /// A snapshot or a cut that goes out with the next write.
+    /// A snapshot or compaction point to include in the next write.
     pending: Batch,
-    /// A snapshot that a leader wants installed here, until the caller has its data.
+    /// A leader's snapshot message, held until the caller has fetched the snapshot's data.
     parked: Option<Parked>,
-    /// As leader: ticks since each follower was offered a snapshot, with the snapshot's index.
+    /// On a leader, the index of the snapshot offered to each follower and the ticks since that offer.
     offered: BTreeMap<u64, (u64, usize)>,
-    /// Whether it may be elected.
-    stands: bool,
+    /// Whether this node may become leader.
+    electable: bool,
     stopped: bool,
 }
 
 impl<S: LogStore> Node<S> {
-    /// The writer for the writes that [`Node::ready`] gives out. Use one.
+    /// Returns the writer for the writes that [`Node::ready`] produces. Use only one writer per node.
     pub fn writer(&self) -> S::Writer {
         self.raw.store().writer()
     }
 
-    /// Says whether this node may be elected from now on. One that may not votes like any other.
-    pub fn stand(&mut self, stands: bool) {
-        self.stands = stands;
+    /// Sets whether this node may become leader. An ineligible node still votes.
+    pub fn set_electable(&mut self, electable: bool) {
+        self.electable = electable;
     }
 
-    /// Lets one tick pass: elections, heartbeats.
+    /// Advances the logical clock by one tick, which drives elections and heartbeats.
     pub fn tick(&mut self) {
         if self.stopped {
             return;
         }
-        if self.is_unfit_to_stand() {
-            // It hears as well as others that a leader is silent, and votes.
+        if self.is_ineligible() {
+            // An ineligible node still tracks the leader's silence, so that it can vote for others.
             self.raw.raft.election_elapsed += 1;
             return;
         }
         if matches!(self.raw.raft.state, StateRole::Candidate | StateRole::PreCandidate) {
-            // An election that nobody won (votes split) is held again after half the time: no leader is disturbed by it,
-            // and the cluster has waited once already.
+            // After a split vote, the election is repeated in half the time: there is no leader to disturb, and the cluster has already waited one timeout.
             self.raw.raft.election_elapsed += 1;
         }
         self.raw.tick();
-        self.watch_offers();
-        self.draw_election_timeout();
+        self.expire_offers();
+        self.reset_election_timeout();
     }
 
     /// Puts an entry into the log, if this node leads. Whether it commits is known when a cycle returns it.
@@ -107,22 +105,20 @@ impl<S: LogStore> Node<S> {
         self.raw.propose(Vec::new(), data).map_err(|_| ProposeError::Busy)
     }
 
-    /// Gives the leadership to a voter, as soon as that has the whole log; proposals are [`ProposeError::Busy`] until then,
-    /// for at most an election timeout.
+    /// Transfers leadership to a voter as soon as that voter has the whole log. Until then, and for at most one election timeout, proposals fail with [`ProposeError::Busy`].
     ///
     /// # Errors
     /// [`ProposeError::NotLeader`], or [`ProposeError::Members`] when `to` cannot lead.
     pub fn transfer_leader(&mut self, to: u64) -> Result<(), ProposeError> {
         self.check_leading()?;
         if to == self.config.id || !self.members.is_voter(to) {
-            return Err(ProposeError::Members(format!("{to} is no other voting member")));
+            return Err(ProposeError::Members(format!("node {to} cannot take over: it must be a voting member other than the current leader")));
         }
         self.raw.transfer_leader(to);
         Ok(())
     }
 
-    /// Gives up the leadership at once, naming the voter with the most of the log as successor: for a leader that cannot
-    /// write. Does nothing on others.
+    /// Gives up leadership immediately and names the most up-to-date voter as successor. This is meant for a leader that cannot write, and has no effect on other nodes.
     pub fn step_down(&mut self) {
         if self.stopped || self.raw.raft.state != StateRole::Leader {
             return;
@@ -132,7 +128,7 @@ impl<S: LogStore> Node<S> {
         }
         let term = self.raw.raft.term;
         self.raw.raft.become_follower(term, raft::INVALID_ID);
-        self.draw_election_timeout();
+        self.reset_election_timeout();
     }
 
     /// Starts a linearizable read, on the leader or a follower. `context` must not be in use by another read of this
@@ -162,15 +158,15 @@ impl<S: LogStore> Node<S> {
         Ok(())
     }
 
-    /// Whether a cycle has something to do.
+    /// Whether [`Node::ready`] has work to do.
     pub fn has_ready(&self) -> bool {
         !self.stopped
             && (self.raw.has_ready()
                 || self.pending != Batch::default()
-                || self.in_force() > self.raw.raft.raft_log.applied
-                || self.delivery.waits_below(self.in_force())
-                || self.has_unsaid_change()
-                || self.parked.as_ref().is_some_and(|parked| !parked.told))
+                || self.effective_index() > self.raw.raft.raft_log.applied
+                || self.delivery.can_deliver(self.effective_index())
+                || self.has_unrecorded_change()
+                || self.parked.as_ref().is_some_and(|parked| !parked.notified))
     }
 
     /// Runs one cycle: stages what is to be written, hands over what may be sent before it is written, and returns what
@@ -192,7 +188,7 @@ impl<S: LogStore> Node<S> {
     }
 
     fn cycle(&mut self, send: &mut dyn FnMut(Vec<Message>), output: &mut Output) -> Result<(), Error> {
-        self.take_in_members()?;
+        self.apply_member_changes()?;
         let mut ready = self.raw.ready();
         let number = ready.number();
         for read in ready.take_read_states() {
@@ -203,10 +199,8 @@ impl<S: LogStore> Node<S> {
             output.restore = Some(self.restore(ready.snapshot(), &mut batch));
         }
         batch.entries = ready.take_entries();
-        // A commit index that moved alone is not worth a sync: raft learns it again from the leader. But it goes with
-        // whatever is written: a log must not be cut behind what it says is committed. And there may be nobody to learn
-        // from whom a change of members let go.
-        if ready.must_sync() || batch != Batch::default() || self.has_unsaid_change() {
+        // A change of only the commit index is not worth a sync, because the leader will repeat it. The index is still included in every write, since a log must not be compacted beyond its stored commit index. A committed membership change forces a write, because after a restart no peer may be left to report it.
+        if ready.must_sync() || batch != Batch::default() || self.has_unrecorded_change() {
             let hard_state = self.raw.raft.hard_state();
             if hard_state != self.staged {
                 batch.hard_state = Some(hard_state.clone());
@@ -221,7 +215,7 @@ impl<S: LogStore> Node<S> {
         }
         let mut messages = ready.take_messages();
         messages.extend(ready.take_persisted_messages());
-        self.durability.taken_in = 0;
+        self.durability.received_bytes = 0;
         self.durability.dispatch(messages, &self.raw.raft, send);
         let yielded = ready.take_committed_entries();
         self.raw.advance_append_async(ready);
@@ -229,19 +223,18 @@ impl<S: LogStore> Node<S> {
             self.raw.on_persist_ready(number);
         }
         self.deliver(yielded, &mut output.committed)?;
-        self.draw_election_timeout();
+        self.reset_election_timeout();
         Ok(())
     }
 
-    /// Tells the node that the write of this number, and all before it, are on the disk. Votes and acknowledgements that
-    /// waited for it are handed over; what it committed comes with the next cycle.
+    /// Reports that the write with this number and all earlier writes are durable. Votes and acknowledgements that waited for them are sent, and entries that became committed are returned by the next cycle.
     ///
     /// # Errors
     /// [`Error::Stopped`].
     pub fn written(&mut self, number: u64, send: &mut dyn FnMut(Vec<Message>)) -> Result<(), Error> {
         self.check_running()?;
         self.durability.written(number, send);
-        self.raw.mut_store().settled(number);
+        self.raw.mut_store().mark_durable(number);
         self.raw.on_persist_ready(number);
         Ok(())
     }
@@ -252,11 +245,10 @@ impl<S: LogStore> Node<S> {
         self.delivery.applied(index);
     }
 
-    /// Committed entries from index `from` to before `to`, as many as fit in `max_bytes` (one at least). Fewer when
-    /// fewer are committed; none when `from` is not, or is no longer in the log.
+    /// Returns the committed entries in `from..to`, limited to `max_bytes` but at least one entry. The result is empty if `from` is not committed or was compacted away.
     ///
     /// # Errors
-    /// [`Error::Raft`] with the store's words when the log cannot be read; the node stops.
+    /// [`Error::Raft`] with the store's message when the log cannot be read. The node then stops.
     pub fn entries(&mut self, from: u64, to: u64, max_bytes: u64) -> Result<Vec<Committed>, Error> {
         self.check_running()?;
         let from = from.max(1);
@@ -269,10 +261,10 @@ impl<S: LogStore> Node<S> {
         Ok(read.into_iter().map(|entry| delivery::to_committed(entry, None)).collect())
     }
 
-    /// The data of the oldest entry in the log that has some, committed or not: tells an empty state what kind of log it begins with.
+    /// Returns the data of the oldest non-empty entry, committed or not. A caller with an empty state uses it to detect the log's format.
     ///
     /// # Errors
-    /// [`Error::Raft`] with the store's words when the log cannot be read.
+    /// [`Error::Raft`] with the store's message when the log cannot be read.
     pub fn oldest_data(&self) -> Result<Option<Vec<u8>>, Error> {
         let store = self.raw.store();
         let (mut from, end) = (store.first_index()?, store.last_index()? + 1);
@@ -302,15 +294,15 @@ impl<S: LogStore> Node<S> {
     /// [`Error::Raft`] when raft refuses.
     pub fn campaign(&mut self) -> Result<(), Error> {
         self.check_running()?;
-        if self.is_unfit_to_stand() || !self.raw.raft.promotable() {
+        if self.is_ineligible() || !self.raw.raft.promotable() {
             return Ok(());
         }
         self.raw.campaign()?;
-        self.draw_election_timeout();
+        self.reset_election_timeout();
         Ok(())
     }
 
-    /// A look at the node.
+    /// Returns the node's current status.
     pub fn status(&self) -> Status {
         let raft = &self.raw.raft;
         Status {
@@ -338,12 +330,12 @@ impl<S: LogStore> Node<S> {
         self.raw.raft.raft_log.committed
     }
 
-    /// Bytes of entries that a leader would take now. More are [`ProposeError::Busy`].
-    pub fn room(&self) -> usize {
+    /// Returns the bytes of entries that a leader would accept now. Further proposals fail with [`ProposeError::Busy`].
+    pub fn proposal_capacity(&self) -> usize {
         let limit = usize::try_from(self.config.max_uncommitted_bytes).unwrap_or(usize::MAX);
         match self.raw.raft.uncommitted_size() {
             _ if self.delivery.is_full() => 0,
-            // The first one is always taken.
+            // raft-rs always accepts the first uncommitted entry.
             0 => limit.max(ENTRY_BYTES_MAX),
             uncommitted => limit.saturating_sub(uncommitted),
         }
@@ -360,37 +352,34 @@ impl<S: LogStore> Node<S> {
         log.committed.min(log.persisted)
     }
 
-    /// Highest entry that may have effects: [`Node::deliverable`], but a change of members only once this disk knows that
-    /// it is committed.
-    fn in_force(&self) -> u64 {
+    /// Returns the highest index that may take effect. This is [`Node::deliverable`], except that a membership change takes effect only once its commit is recorded on the local disk.
+    fn effective_index(&self) -> u64 {
         let deliverable = self.deliverable();
-        self.change_behind(self.durability.commit).map_or(deliverable, |change| deliverable.min(change - 1))
+        self.first_change_after(self.durability.commit).map_or(deliverable, |change| deliverable.min(change - 1))
     }
 
-    /// Whether a change of members is committed, and no write says so yet.
-    fn has_unsaid_change(&self) -> bool {
-        self.change_behind(self.staged.commit).is_some_and(|change| change <= self.deliverable())
+    /// Whether a membership change is committed but no write records that yet.
+    fn has_unrecorded_change(&self) -> bool {
+        self.first_change_after(self.staged.commit).is_some_and(|change| change <= self.deliverable())
     }
 
-    /// The first change of members behind this index that was not taken in.
-    fn change_behind(&self, index: u64) -> Option<u64> {
+    /// Returns the index of the first unapplied membership change after `index`.
+    fn first_change_after(&self, index: u64) -> Option<u64> {
         self.raw.store().changes(self.members_at.max(index) + 1).first().copied()
     }
 
-    /// Whether it was told not to be elected, or raft-rs would break one of its own rules if it stood now.
-    fn is_unfit_to_stand(&self) -> bool {
+    /// Whether this node must not start an election, either because the caller forbade it or because raft-rs would violate one of its invariants.
+    fn is_ineligible(&self) -> bool {
         let raft = &self.raw.raft;
         let log = &raft.raft_log;
         if raft.state == StateRole::Leader {
             return false;
         }
-        // It looks for changes of members among entries behind the last applied; those of a snapshot that is not on
-        // the disk yet are not there.
+        // Before an election, raft-rs scans the entries after the applied index for membership changes. That range is unavailable while a snapshot is being installed.
         let installing = log.applied + 1 < log.first_index();
-        // A node that alone is a quorum leads the moment it stands, without a message that could wait for its disk; its
-        // whole log must be on the disk by then.
+        // A sole voter becomes leader immediately, without a message that could be held back for the disk, so its whole log must already be durable.
         let settled = self.durability.is_idle() && log.persisted == log.last_index();
-        !self.stands || installing || (!settled && self.members.rules_alone(self.config.id))
+        !self.electable || installing || (!settled && self.members.is_sole_voter(self.config.id))
     }
 
     fn check_leading(&self) -> Result<(), ProposeError> {
@@ -405,7 +394,7 @@ impl<S: LogStore> Node<S> {
         Ok(())
     }
 
-    fn draw_election_timeout(&mut self) {
+    fn reset_election_timeout(&mut self) {
         let raft = &mut self.raw.raft;
         let timeout = election_timeout(&self.config, raft.term, raft.state as u64);
         raft.set_randomized_election_timeout(timeout);

@@ -1,4 +1,4 @@
-//! What a node hands to its caller: plain values, so that no raft type leaves this crate's surface.
+//! The values that a node returns to its caller. They are plain types, so that raft-rs stays out of this crate's interface.
 
 use crate::{members::Members, storage::Write};
 
@@ -25,7 +25,7 @@ pub struct Committed {
     pub members: Option<Members>,
 }
 
-/// A node's part in its cluster.
+/// A node's Raft role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Role {
     /// Follows a leader, or waits for one.
@@ -35,7 +35,7 @@ pub enum Role {
     PreCandidate,
     /// Stands for election.
     Candidate,
-    /// Orders the log.
+    /// Accepts proposals and replicates the log.
     Leader,
 }
 
@@ -50,7 +50,7 @@ impl From<raft::StateRole> for Role {
     }
 }
 
-/// A snapshot that a leader wants installed here. Fetch its data, make it durable, and say so.
+/// A snapshot that the leader wants this node to install. The caller fetches its data, makes it durable and calls [`crate::Node::snapshot_fetched`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotOffer {
     /// The leader that offered it.
@@ -61,19 +61,18 @@ pub struct SnapshotOffer {
     pub term: u64,
     /// The members once that entry was applied.
     pub members: Members,
-    /// The reference that the leader's caller gave it.
+    /// The leader's application-defined reference to the snapshot's data.
     pub data: Vec<u8>,
 }
 
-/// What one cycle produced. Messages are not here: they went to `send` at the points where they were allowed to.
+/// The result of one cycle. Outgoing messages are not included, because they are passed to `send` as soon as they may leave.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Output {
-    /// To be written by the [`crate::LogWriter`], in order; then say [`crate::Node::written`].
+    /// The next write for the [`crate::LogWriter`]. Write these in order, and then call [`crate::Node::written`].
     pub write: Option<Write>,
-    /// Before anything of `committed` is applied, the caller's state is to be replaced by the snapshot of this index,
-    /// which it said it has.
+    /// The index of a fetched snapshot that must replace the caller's state before any entry of `committed` is applied.
     pub restore: Option<u64>,
-    /// A snapshot to fetch; told once.
+    /// A snapshot for the caller to fetch. Each offer is reported once.
     pub snapshot_offer: Option<SnapshotOffer>,
     /// A follower needs a snapshot and there is none that it could use: take one.
     pub snapshot_wanted: bool,
@@ -82,7 +81,7 @@ pub struct Output {
     /// Reads that became answerable: the caller's context, and the index to have applied before answering.
     /// A doubled message can answer a read twice; a context that is no longer waited for is to be ignored.
     pub reads: Vec<(u64, u64)>,
-    /// This node's part after the cycle.
+    /// This node's role after the cycle.
     pub role: Role,
     /// The leader's id, 0 when none is known.
     pub leader: u64,
@@ -92,12 +91,12 @@ pub struct Output {
     pub commit: u64,
 }
 
-/// A look at the node between cycles.
+/// A node's status between cycles.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
     /// This node.
     pub id: u64,
-    /// Its part.
+    /// This node's role.
     pub role: Role,
     /// The leader's id, 0 when none is known.
     pub leader: u64,
@@ -119,15 +118,15 @@ pub struct Status {
     pub members: Members,
 }
 
-/// How far a member's log is, as its leader knows.
+/// A member's replication progress, as the leader knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
     /// The member.
     pub id: u64,
     /// Highest entry known to be on its disk.
     pub matched: u64,
-    /// Whether it was heard from within the last election timeout.
+    /// Whether the member has responded within the last election timeout.
     pub active: bool,
-    /// Whether it was offered a snapshot, for the log no longer has what it needs.
+    /// Whether the member was offered a snapshot because the entries that it needs were compacted.
     pub needs_snapshot: bool,
 }

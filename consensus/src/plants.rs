@@ -1,23 +1,22 @@
-//! Bugs planted on purpose at real places, to prove that a simulator finds their like. They exist with the feature
-//! `plants` alone, which no build of a product has: without it `planted` is `false` for the compiler.
+//! Deliberately injected bugs, which prove that the simulator detects bugs of their kind. They exist only with the feature `plants`, which no product build enables. Without it, `planted` is a compile-time `false`.
 
-/// A bug that can be planted. Closed.
+/// A bug that can be injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Plant {
-    /// Votes and acknowledgements leave before the disk has what they promise.
+pub enum InjectedRaftBug {
+    /// Votes and acknowledgements are sent before the data that they promise is durable.
     AckBeforeSync,
     /// Term and vote are written without a sync when no entry is written with them.
     VoteUnsynced,
-    /// A leader takes for committed what is on its own disk, whoever else has it.
+    /// A leader treats entries on its own disk as committed, without waiting for a quorum.
     CommitAlone,
-    /// The first entry behind an installed snapshot is not delivered.
+    /// The first entry after an installed snapshot is not delivered.
     SnapshotSkipsEntry,
-    /// Changes of the members that were committed before a restart, and are in no snapshot yet, are forgotten by it.
+    /// A restart forgets committed membership changes that no snapshot covers yet.
     RestartForgetsMembers,
 }
 
-impl Plant {
-    /// All there are.
+impl InjectedRaftBug {
+    /// All injectable bugs.
     pub const ALL: [Self; 5] = [
         Self::AckBeforeSync,
         Self::VoteUnsynced,
@@ -26,7 +25,7 @@ impl Plant {
         Self::RestartForgetsMembers,
     ];
 
-    /// Its name.
+    /// Returns the bug's name on the command line.
     pub const fn name(self) -> &'static str {
         match self {
             Self::AckBeforeSync => "ack-before-sync",
@@ -38,15 +37,15 @@ impl Plant {
     }
 }
 
-static PLANTED: std::sync::OnceLock<Plant> = std::sync::OnceLock::new();
+static INJECTED: std::sync::OnceLock<InjectedRaftBug> = std::sync::OnceLock::new();
 
-/// Plants a bug for the rest of the process, in a build with the feature. The first stays.
-pub fn plant(plant: Plant) {
-    PLANTED.get_or_init(|| plant);
+/// Injects a bug for the rest of the process, if the feature is enabled. Only the first call has an effect.
+pub fn plant(plant: InjectedRaftBug) {
+    INJECTED.get_or_init(|| plant);
 }
 
-/// Whether a bug is planted: never without the feature, and then the compiler drops what would follow.
+/// Whether this bug is injected. Without the feature the result is a constant `false`, and the compiler removes the faulty code.
 #[inline]
-pub(crate) fn planted(plant: Plant) -> bool {
-    cfg!(feature = "plants") && PLANTED.get() == Some(&plant)
+pub(crate) fn is_injected(plant: InjectedRaftBug) -> bool {
+    cfg!(feature = "plants") && INJECTED.get() == Some(&plant)
 }

@@ -9,7 +9,7 @@ pub(crate) const CONTEXT_BYTES: usize = 24;
 /// Reads a leader keeps waiting for a quorum's heartbeats. Each is a map entry and a broadcast.
 pub(crate) const READS_PENDING_MAX: usize = 16_384;
 
-/// Who asks: one life of one node.
+/// Identifies the source of a read: one incarnation (process run) of one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Reader {
     pub(crate) id: u64,
@@ -26,7 +26,7 @@ impl Reader {
         bytes
     }
 
-    /// The caller's context, if this life of this node asked.
+    /// Returns the caller's context if this incarnation of this node issued the read.
     pub(crate) fn decode(self, bytes: &[u8]) -> Option<u64> {
         let (words, rest) = bytes.as_chunks::<8>();
         match (words, rest) {
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_life_of_the_same_node_accepts_an_answer() {
+    fn only_the_same_incarnation_accepts_a_response() {
         let reader = Reader { id: 3, incarnation: 9 };
         let bytes = reader.encode(77);
         assert_eq!(bytes.len(), CONTEXT_BYTES);

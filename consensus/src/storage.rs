@@ -1,5 +1,4 @@
-//! What a node needs of a disk: a [`LogStore`] that the node reads and stages into, a [`LogWriter`] that makes staged
-//! writes durable on a thread of the caller's, and the checks that a log must pass before a node starts on it.
+//! The storage interface: a [`LogStore`] that the node reads and stages writes into, a [`LogWriter`] that makes staged writes durable on one of the caller's threads, and the checks that a log must pass at start-up.
 
 pub(crate) mod engine;
 pub(crate) mod guard;
@@ -22,7 +21,7 @@ use crate::members::Members;
 /// none.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Batch {
-    /// The log is emptied and goes on behind this entry, which a snapshot covers.
+    /// If set, the log is cleared and continues after this entry, which a snapshot covers.
     pub restart: Option<Boundary>,
     /// Entries, contiguous in index. They replace whatever the log holds from the first one's index on.
     pub entries: Vec<Entry>,
@@ -30,19 +29,19 @@ pub struct Batch {
     pub hard_state: Option<HardState>,
     /// The snapshot that others may be offered, if it changed.
     pub snapshot: Option<SnapshotMeta>,
-    /// Entries up to this one, with it, leave the log's front.
+    /// If set, the entries up to and including this one are discarded.
     pub compact: Option<Boundary>,
-    /// Who the log belongs to, written when a node opens its store.
+    /// The node that owns the log, written whenever a node opens the store.
     pub identity: Option<Identity>,
 }
 
 impl Batch {
-    /// Bytes of entries, with what each costs beside its data: what holding this batch in memory amounts to.
+    /// Returns the approximate memory used by this batch's entries, including per-entry overhead.
     pub(crate) fn bytes(&self) -> usize {
         self.entries.iter().map(entry_bytes).sum()
     }
 
-    /// Takes in a later batch, so that both can be written as one record.
+    /// Merges a later batch into this one, so that both can be written as one record.
     pub(crate) fn merge(&mut self, later: &Self) {
         if later.restart.is_some() {
             self.restart = later.restart;
@@ -65,7 +64,7 @@ impl Batch {
     }
 }
 
-/// What one entry costs in memory, roughly.
+/// Returns the approximate memory used by one entry.
 pub(crate) fn entry_bytes(entry: &Entry) -> usize {
     entry.data.len() + entry.context.len() + size_of::<Entry>()
 }
@@ -79,7 +78,7 @@ pub struct Boundary {
     pub term: u64,
 }
 
-/// A numbered batch: what [`crate::Node::ready`] wants on the disk, and a [`LogWriter`] puts there.
+/// A numbered batch that [`crate::Node::ready`] produces and a [`LogWriter`] persists.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Write {
     pub(crate) number: u64,
@@ -103,7 +102,7 @@ impl Write {
     }
 }
 
-/// A snapshot of the caller's state as the log knows it: not the state, but where to find it.
+/// The metadata of a snapshot: its log position, its membership and a reference to its data.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SnapshotMeta {
     /// Last entry that the snapshot holds.
@@ -122,12 +121,12 @@ impl SnapshotMeta {
     }
 }
 
-/// Whose log this is.
+/// Identifies the node that owns a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Identity {
     /// The node's id; 0 in a store that was never opened by a node.
     pub node: u64,
-    /// How often a node was opened on this store: two lives of one node differ in it.
+    /// The number of times a node has opened this store, which distinguishes process runs.
     pub incarnation: u64,
 }
 
@@ -145,17 +144,16 @@ pub trait LogStore: Storage {
     /// The writer of this store. There is one disk: use one writer, and give it the writes in their order.
     fn writer(&self) -> Self::Writer;
 
-    /// Takes in a write in memory; it becomes durable by the writer, later.
+    /// Stages a write in memory. The writer makes it durable later.
     ///
     /// # Errors
-    /// [`StoreError::Io`] if the batch doesn't fit the log, which would be a mistake of this crate's or raft's; nothing
-    /// was taken in.
+    /// [`StoreError::Io`] if the batch does not continue the log, which indicates a bug in this crate or raft-rs. Nothing is staged in that case.
     fn stage(&mut self, write: &Write) -> Result<(), StoreError>;
 
-    /// The write of this number, and all before it, are on the disk.
-    fn settled(&mut self, number: u64);
+    /// Records that the write with this number and all earlier writes are durable.
+    fn mark_durable(&mut self, number: u64);
 
-    /// Whose log this is.
+    /// Returns the identity of the node that owns this log.
     fn identity(&self) -> Identity;
 
     /// The snapshot that others may be offered; of index 0 and without data as long as none was taken.
@@ -176,7 +174,7 @@ pub trait LogStore: Storage {
 /// # Contract
 /// * When `write` returns `Ok`, all writes given are durable, as if each had been written and synced in order. Several
 ///   share one sync: that is the group commit.
-/// * After an error that [`StoreError::may_be_tried_again`] the log is as it was or holds the first of the writes; the same
+/// * After an error that [`StoreError::is_retryable`] the log is as it was or holds the first of the writes; the same
 ///   writes may be given again. After any other error, or a panic (raft-engine's answer to a failed sync), the process must end.
 pub trait LogWriter: Send {
     /// Writes and syncs.
@@ -186,57 +184,56 @@ pub trait LogWriter: Send {
     fn write(&mut self, writes: &[Write]) -> Result<(), StoreError>;
 }
 
-/// A failure of the disk or a log that must not be used.
+/// A disk failure, or a log that is unsafe to use.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
     /// The disk is full. Nothing was acknowledged; the same write may be tried again once there is room.
     #[error("no space left for the log in {}: {needed} bytes are needed", path.display())]
     NoSpace {
-        /// The log's folder.
+        /// The log directory.
         path: PathBuf,
         /// Bytes that could not be written.
         needed: u64,
     },
-    /// The process, or the whole system, has as many files open as it may. Nothing was acknowledged; the same write may be tried
-    /// again once some are closed.
+    /// The process or the system has run out of file descriptors. Nothing was acknowledged, and the write may be retried once files are closed.
     #[error("no file descriptor is left for the log in {}", path.display())]
     NoDescriptors {
-        /// The log's folder.
+        /// The log directory.
         path: PathBuf,
     },
-    /// The operating system refused.
+    /// An I/O operation failed.
     #[error("cannot {action} the log in {}: {detail}", path.display())]
     Io {
-        /// The log's folder.
+        /// The log directory.
         path: PathBuf,
-        /// A verb: open, append, read.
+        /// The operation that failed, such as "open", "append" or "read".
         action: &'static str,
-        /// What the system said.
+        /// The operating system's error message.
         detail: String,
     },
-    /// Another process has the folder open.
+    /// Another process holds the lock on the log directory.
     #[error("the log in {} is in use by another process", path.display())]
     Locked {
-        /// The log's folder.
+        /// The log directory.
         path: PathBuf,
     },
-    /// What was once acknowledged is no longer readable. The node must be replaced by one with a new id.
+    /// Acknowledged data is no longer readable. The node must be replaced by one with a new id.
     #[error(
         "the log in {} is damaged and must not be used: {detail}; this coordinator cannot come back with it: remove it from the cluster and add a \
          new one (RUNBOOK, \"The log is gone\")",
         path.display()
     )]
     Damaged {
-        /// The log's folder.
+        /// The log directory.
         path: PathBuf,
-        /// Which file, where, and how it is known.
+        /// The damaged file, the position and the evidence of damage.
         detail: String,
     },
 }
 
 impl StoreError {
     /// Whether the same write may be tried again.
-    pub fn may_be_tried_again(&self) -> bool {
+    pub fn is_retryable(&self) -> bool {
         matches!(self, Self::NoSpace { .. } | Self::NoDescriptors { .. })
     }
 }

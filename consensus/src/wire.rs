@@ -1,9 +1,6 @@
-//! How raft's messages cross the wire: our own prost types, with the field numbers of raft's `eraftpb.proto`.
+//! The wire encoding of Raft messages, as prost types with the field numbers of `eraftpb.proto` in raft-rs.
 //!
-//! raft-rs brings protobuf 2.28, whose decoder can be made to recurse without bound (RUSTSEC-2024-0437), so it
-//! never sees bytes of a peer. Decoding here is bounded in bytes, entries and members **before** memory is taken, never
-//! panics, and refuses every message that a well-behaved raft-rs peer would not send over a network: raft-rs itself
-//! trusts its input and panics, or treats a message of term 0 as its own.
+//! raft-rs depends on protobuf 2.28, whose decoder can be made to recurse without bound (RUSTSEC-2024-0437), so that decoder never sees a peer's bytes. The decoder here checks its limits on bytes, entries and members **before** allocating, and never panics. It refuses every message that a correct raft-rs peer would not send over a network, because raft-rs trusts its input: it panics on some messages, and treats a message of term 0 as local.
 
 use prost::{
     Message as _,
@@ -28,16 +25,16 @@ pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// 1 MiB are packed together, so an honest message holds fewer.
 pub const ENTRIES_MAX: usize = (APPEND_BYTES_MAX as usize) / 8;
 
-/// Why a peer's bytes are no message.
+/// The reason why a peer's bytes were rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// Longer than [`MESSAGE_BYTES_MAX`].
-    #[error("{0} bytes are over the limit of a message")]
+    #[error("the message has {0} bytes, which exceeds the size limit")]
     TooLong(usize),
-    /// Not the encoding of a message.
+    /// The bytes are not a valid encoding of a message.
     #[error("malformed encoding: {0}")]
     Malformed(String),
-    /// A well-formed message that no peer has reason to send.
+    /// The message is well-formed, but a correct peer would never send it.
     #[error("{0}")]
     Refused(&'static str),
 }
@@ -114,17 +111,16 @@ const FIELD_TO: u32 = 2;
 const FIELD_FROM: u32 = 3;
 const FIELD_ENTRIES: u32 = 7;
 
-/// The receiver and sender that a message names, without decoding the rest: for a transport that checks that the peer
-/// at the other end of a connection is who the message says.
+/// Returns a message's receiver and sender without decoding the rest, so that the transport can check the sender against the authenticated peer.
 ///
 /// # Errors
-/// [`WireError`] if the bytes cannot be a message.
+/// [`WireError`] if the bytes are malformed.
 pub fn route(bytes: &[u8]) -> Result<(u64, u64), WireError> {
     let outline = scan(bytes)?;
     Ok((outline.to, outline.from))
 }
 
-/// Encodes a message of our own raft.
+/// Encodes an outgoing message.
 pub(crate) fn encode(message: eraftpb::Message) -> Vec<u8> {
     to_wire(message).encode_to_vec()
 }
@@ -138,14 +134,13 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<eraftpb::Message, WireError> {
     Ok(message)
 }
 
-/// What the first pass over the top level of a message finds.
+/// The fields found by a first pass over a message's top level.
 struct Outline {
     to: u64,
     from: u64,
 }
 
-/// Walks the top level without allocating, so that limits hold before the decoder takes memory: two bytes of an empty
-/// entry would become a hundred bytes of a struct.
+/// Scans the top-level fields without allocating, so that limits are checked before decoding. A two-byte empty entry would decode to a struct of about a hundred bytes.
 fn scan(bytes: &[u8]) -> Result<Outline, WireError> {
     let malformed = |what: &str| WireError::Malformed(what.to_owned());
     if bytes.len() > MESSAGE_BYTES_MAX {
@@ -167,7 +162,7 @@ fn scan(bytes: &[u8]) -> Result<Outline, WireError> {
             }
             WireType::LengthDelimited => {
                 let length = decode_varint(&mut rest).map_err(|error| WireError::Malformed(error.to_string()))?;
-                let length = usize::try_from(length).map_err(|_| malformed("a field is longer than memory"))?;
+                let length = usize::try_from(length).map_err(|_| malformed("a field's length exceeds the address space"))?;
                 if length > rest.remaining() {
                     return Err(malformed("a field is longer than the message"));
                 }
@@ -177,7 +172,7 @@ fn scan(bytes: &[u8]) -> Result<Outline, WireError> {
                 }
             }
             WireType::SixtyFourBit | WireType::ThirtyTwoBit | WireType::StartGroup | WireType::EndGroup => {
-                return Err(malformed("a field has a type that no field of a message has"));
+                return Err(malformed("a field has an unsupported wire type"));
             }
         }
     }
@@ -187,19 +182,19 @@ fn scan(bytes: &[u8]) -> Result<Outline, WireError> {
     Ok(outline)
 }
 
-/// Refuses what no raft-rs peer sends to another over a network.
+/// Rejects messages that a correct raft-rs peer never sends over a network.
 fn check(message: &eraftpb::Message) -> Result<(), WireError> {
     use eraftpb::MessageType::*;
     let refuse = |what| Err(WireError::Refused(what));
     if message.from == 0 || message.to == 0 || message.from == message.to {
-        return refuse("a message must have a sender and another receiver");
+        return refuse("a message must have a sender and a different receiver");
     }
     match message.get_msg_type() {
         MsgHup | MsgBeat | MsgUnreachable | MsgSnapStatus | MsgCheckQuorum => {
-            return refuse("a message of this type never leaves its node");
+            return refuse("this message type is local to a node and must not be sent");
         }
         MsgPropose => return refuse("followers do not forward proposals"),
-        MsgTransferLeader => return refuse("only a leader's own caller gives its leadership away"),
+        MsgTransferLeader => return refuse("a leadership transfer can only be requested locally on the leader"),
         MsgReadIndex | MsgReadIndexResp => {
             let [entry] = message.get_entries() else { return refuse("a read must carry one context") };
             if entry.data.len() != CONTEXT_BYTES {
@@ -221,9 +216,9 @@ fn check(message: &eraftpb::Message) -> Result<(), WireError> {
             }
         }
     }
-    // raft-rs takes term 0 for a message of its own making, and gives requests to read no other.
+    // raft-rs treats term 0 as a local message, except that its read requests always have term 0.
     if (message.term == 0) != (message.get_msg_type() == MsgReadIndex) {
-        return refuse("a message must carry a term unless it asks for a read");
+        return refuse("a message must carry a term unless it is a read request");
     }
     if message.context.len() > CONTEXT_BYTES {
         return refuse("a message's context is too long");
@@ -238,14 +233,14 @@ fn check_entries(message: &eraftpb::Message) -> Result<(), WireError> {
     for entry in message.get_entries() {
         index = index.checked_add(1).ok_or(WireError::Refused("an index is out of range"))?;
         if entry.index != index || entry.term < term || entry.term > message.term || entry.term == 0 {
-            return Err(WireError::Refused("entries do not follow each other"));
+            return Err(WireError::Refused("the entries have inconsistent indices or terms"));
         }
         match entry.get_entry_type() {
             eraftpb::EntryType::EntryNormal if entry.context.is_empty() => {}
             eraftpb::EntryType::EntryConfChangeV2 => {
                 decode_change(&entry.data)?;
             }
-            _ => return Err(WireError::Refused("an entry is of a kind that nobody writes")),
+            _ => return Err(WireError::Refused("an entry has an unsupported type")),
         }
         if entry.data.len() + entry.context.len() > ENTRY_BYTES_MAX {
             return Err(WireError::Refused("an entry is too long"));

@@ -1,8 +1,6 @@
-//! Random faults from one seed: messages lost, doubled and reordered, nodes cut off, crashed with some of their writes on
-//! the disk and restarted, disks slow and full, logs cut, snapshots offered and fetched or not, members added, promoted
-//! and removed, leaders deposed. What must hold throughout: one leader a term, no two nodes deliver different entries
-//! at one index, nothing delivered is ever lost, reads are linearizable. When the faults end, the cluster must heal
-//! and agree. A failure prints its seed: put it in `SEEDS` alone to see it again.
+//! Randomised fault injection from one seed. Messages are lost, duplicated and reordered. Nodes are partitioned, crashed with only some writes durable, and restarted. Disks are slow or full, logs are compacted, snapshots are offered and sometimes fetched, members are added, promoted and removed, and leaders are deposed.
+//!
+//! Throughout, there is at most one leader per term, no two nodes deliver different entries at one index, no delivered entry is lost, and reads are linearizable. When the faults stop, the cluster must recover and converge. A failure prints its seed, which reproduces it when it is the only one in `SEEDS`.
 
 #![allow(clippy::unwrap_used)]
 
@@ -13,7 +11,7 @@ use matrixai_consensus::{Committed, Error, MemberChange, Role, StoreError};
 
 const SEEDS: std::ops::Range<u64> = 1..61;
 const STEPS: usize = 3_000;
-/// Most machines, those that were removed included.
+/// The maximum number of machines, including removed ones.
 const MACHINES_MAX: usize = 8;
 
 struct Random(u64);
@@ -36,7 +34,7 @@ impl Random {
     }
 }
 
-/// What an omniscient observer knows.
+/// The global history, against which the invariants are checked.
 #[derive(Default)]
 struct Observer {
     /// Every entry any node ever delivered.
@@ -44,7 +42,7 @@ struct Observer {
     seen: BTreeMap<u64, usize>,
     leaders: BTreeMap<u64, u64>,
     changes: usize,
-    /// Reads under way: (node, context) to the length of the history when they were asked.
+    /// The pending reads, mapping (node, context) to the length of the history when the read was issued.
     asked: BTreeMap<(u64, u64), u64>,
     answered: usize,
     answers_seen: BTreeMap<u64, usize>,
@@ -78,7 +76,7 @@ impl Observer {
             let from = self.answers_seen.entry(id).or_default();
             *from = (*from).min(machine.reads.len());
             for &(context, index) in &machine.reads[*from..] {
-                // A doubled message answers twice, so the read stays asked.
+                // A duplicated message can answer a read twice, so the read is not removed.
                 let floor = *self.asked.get(&(id, context)).expect("an answer to a read that was not asked");
                 assert!(index >= floor, "node {id} read at {index} what was already at {floor}");
                 self.answered += 1;
@@ -94,7 +92,7 @@ impl Observer {
     }
 }
 
-/// One random event.
+/// Applies one random event.
 fn disturb(cluster: &mut Cluster, random: &mut Random, observer: &mut Observer, step: u64) {
     let ids = cluster.ids();
     let id = ids[random.below(ids.len())];
@@ -174,8 +172,7 @@ fn start(cluster: &mut Cluster, observer: &mut Observer, id: u64) {
     }
 }
 
-/// Asks a leader for some change that it can make: a new machine as a learner, a vote for a learner, an end for a
-/// member, or an exchange of one for another at once.
+/// Proposes a valid random membership change: adding a learner, promoting one, removing a member, or replacing one member with another.
 fn change_members(cluster: &mut Cluster, random: &mut Random, step: u64) {
     let leaders = cluster.leaders();
     let Some(&leader) = leaders.get(random.below(leaders.len().max(1))) else { return };
@@ -202,8 +199,8 @@ fn change_members(cluster: &mut Cluster, random: &mut Random, step: u64) {
     }
 }
 
-/// Delivers some of the packets under way, in any order, some twice, some never.
-fn carry(cluster: &mut Cluster, random: &mut Random) {
+/// Delivers some in-flight packets in random order, duplicating some and dropping others.
+fn deliver_some(cluster: &mut Cluster, random: &mut Random) {
     for _ in 0..random.below(4) {
         if cluster.network.is_empty() {
             return;
@@ -232,7 +229,7 @@ fn nothing_delivered_is_lost_and_all_agree() {
         let context = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             for step in 0..STEPS {
                 disturb(&mut cluster, &mut random, &mut observer, step as u64);
-                carry(&mut cluster, &mut random);
+                deliver_some(&mut cluster, &mut random);
                 observer.watch(&cluster);
             }
             heal(&mut cluster, &mut observer);
@@ -245,7 +242,7 @@ fn nothing_delivered_is_lost_and_all_agree() {
         changes += observer.changes;
         restored += cluster.machines.values().map(|machine| machine.restored).sum::<usize>();
     }
-    // Faults must not be all that happens.
+    // The run must also make progress despite the faults.
     let figures = format!("{answered} reads answered, {delivered} entries, {changes} changes, {restored} snapshots");
     assert!(answered > 300 && delivered > 1_000 && changes > 50 && restored > 20, "only {figures}");
 }

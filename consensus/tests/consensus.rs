@@ -1,5 +1,4 @@
-//! The consensus core: what a node does and what its log keeps. One binary, which is linked once; `descriptors.rs` stands by
-//! itself, since it takes every descriptor of its process.
+//! The tests of the node and its log, in one binary to save link time. `descriptors.rs` is separate because it exhausts its process's file descriptors.
 
 mod chaos;
 mod common;

@@ -1,5 +1,4 @@
-//! A process without file descriptors: the log's next file comes out of a reserve, and once that is used up too, writes wait
-//! until somebody closes something. Alone in its binary, since it takes every descriptor of its process.
+//! Tests file descriptor exhaustion. The log's next file uses the reserve, and once that is used up, writes fail until a descriptor is closed. This test has its own binary because it takes every descriptor of its process.
 
 #![allow(clippy::unwrap_used)]
 
@@ -14,7 +13,7 @@ use raft::{
     eraftpb::{Entry, HardState},
 };
 
-/// Entries of a megabyte; a file of the log is full at 64 MiB.
+/// Builds a batch of one-megabyte entries. A log file is full at 64 MiB.
 fn batch(first: u64, count: u64) -> Batch {
     let entry = |index: u64| Entry { index, term: 1, data: vec![index as u8; 1 << 20].into(), ..Entry::default() };
     Batch {
@@ -24,12 +23,12 @@ fn batch(first: u64, count: u64) -> Batch {
     }
 }
 
-/// Everything that the process may still open.
+/// Opens files until the process has no descriptors left.
 fn every_descriptor() -> Vec<File> {
     std::iter::from_fn(|| File::open("/dev/null").ok()).collect()
 }
 
-/// Writes entries until one is refused or a new file was begun; answers the write that was refused, and why.
+/// Writes entries until a write is refused or a new file is started. Returns the refused write and its error.
 fn fill_a_file(store: &mut EngineStore, next: &mut u64) -> Option<([Write; 1], StoreError)> {
     let mut writer = store.writer();
     for _ in 0..13 {
@@ -37,7 +36,7 @@ fn fill_a_file(store: &mut EngineStore, next: &mut u64) -> Option<([Write; 1], S
         store.stage(&write[0]).unwrap();
         *next += 5;
         match writer.write(&write) {
-            Ok(()) => store.settled(write[0].number()),
+            Ok(()) => store.mark_durable(write[0].number()),
             Err(error) => return Some((write, error)),
         }
     }
@@ -49,12 +48,12 @@ fn sockets_that_take_every_descriptor_do_not_end_the_log() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("log");
     let mut store = EngineStore::open(&path).unwrap();
-    let founding = Batch {
+    let bootstrap_batch = Batch {
         snapshot: Some(SnapshotMeta { members: Members::new(&[1]).unwrap(), ..SnapshotMeta::default() }),
         identity: Some(Identity { node: 1, incarnation: 1 }),
         ..Batch::default()
     };
-    append(&mut store, &founding).unwrap();
+    append(&mut store, &bootstrap_batch).unwrap();
     // The first file has used up the reserve, which the next write would fill again.
     let taken = every_descriptor();
     let mut next = 1;
@@ -65,7 +64,7 @@ fn sockets_that_take_every_descriptor_do_not_end_the_log() {
     assert_eq!(writer.write(&write), Err(error), "as long as there is none");
     drop(taken);
     writer.write(&write).unwrap();
-    store.settled(write[0].number());
+    store.mark_durable(write[0].number());
     append(&mut store, &batch(next, 5)).unwrap();
     next += 5;
 

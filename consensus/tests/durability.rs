@@ -1,5 +1,4 @@
-//! What reaches the disk before what leaves the node, and what a log survives: a power cut at any write, a torn tail;
-//! and what it must not survive: a flipped bit, a missing file.
+//! Tests that data is synced before the messages that depend on it are sent, that a log survives a power cut at any write and a torn tail, and that it refuses to open with a flipped bit or a missing file.
 
 #![allow(clippy::unwrap_used)]
 
@@ -30,7 +29,7 @@ const APPEND_RESPONSE: u8 = 4;
 const VOTE_REQUEST: u8 = 5;
 const VOTE: u8 = 6;
 
-/// Runs cycles of a node until nothing is ready, noting what leaves it; its messages are returned.
+/// Runs a node's cycles until it is idle, and records and returns its outgoing messages.
 fn drain<S: LogStore>(node: &mut Node<S>, recorder: &Recorder) -> Vec<Message> {
     let mut sent = Vec::new();
     let mut writer = node.writer();
@@ -70,7 +69,7 @@ fn recorded(id: u64, voters: &[u64]) -> (tempfile::TempDir, Recorder, Node<Engin
 }
 
 #[test]
-fn founding_a_store_is_synced() {
+fn creating_a_store_is_synced() {
     let (_folder, recorder, _node) = recorded(1, &[1, 2]);
     assert_eq!(recorder.lock().events.last(), Some(&Event::Sync));
     assert!(recorder.lock().pending.iter().all(|pending| pending.path.extension().unwrap() == "rewrite"));
@@ -90,13 +89,13 @@ fn a_cluster_of_one_returns_an_entry_only_after_its_sync() {
     assert_eq!(events, [Event::Write, Event::Sync, Event::Committed(2), Event::Committed(3)]);
 }
 
-/// The other node of a cluster of two; its disk is of no interest.
+/// Creates the other node of a two-node cluster, whose disk is not examined.
 fn peer() -> Node<MemoryStore> {
     let store = MemoryStore::open(&MemoryDisk::new()).unwrap();
     Node::open(NodeConfig::new(1, 1), store, &Start::genesis(&[1, 2]).unwrap()).unwrap()
 }
 
-/// Carries messages between the two until neither has any.
+/// Exchanges messages between two nodes until both are idle.
 fn exchange(node: &mut Node<EngineStore<Recorder>>, recorder: &Recorder, peer: &mut Node<MemoryStore>) {
     while node.has_ready() || peer.has_ready() {
         for message in drain(node, recorder) {
@@ -149,7 +148,7 @@ fn hard_state(term: u64, commit: u64) -> Option<HardState> {
     Some(HardState { term, commit, ..HardState::default() })
 }
 
-fn founding() -> Batch {
+fn bootstrap_batch() -> Batch {
     Batch { hard_state: hard_state(1, 0), identity: Some(Identity { node: 1, incarnation: 1 }), ..Batch::default() }
 }
 
@@ -173,7 +172,7 @@ fn assert_log(path: &Path, acknowledged: u64) -> u64 {
     last
 }
 
-/// Asserts what a power cut before a sync would leave: everything acknowledged, and a log as good as new.
+/// Asserts that a power cut before a sync would leave a usable log with every acknowledged entry.
 fn cut_power(folder: &Path, pending: &[Pending], acknowledged: u64) {
     if acknowledged == 0 {
         return;
@@ -181,7 +180,7 @@ fn cut_power(folder: &Path, pending: &[Pending], acknowledged: u64) {
     cut_power_of(folder, pending, acknowledged, |after| {
         let last = assert_log(after, acknowledged);
         assert!(last <= acknowledged + 1);
-        // It can be written, closed and opened.
+        // The recovered log can be written, closed and reopened.
         let mut store = EngineStore::open(after).unwrap();
         let next = last + 1;
         if next <= SIZES.len() as u64 {
@@ -198,7 +197,7 @@ fn acknowledged_entries_survive_a_power_cut_at_any_sync() {
     let path = folder.path().join("log");
     let recorder = Recorder::default();
     let mut store = EngineStore::open_with_file_system(&path, Arc::new(recorder.clone())).unwrap();
-    append(&mut store, &founding()).unwrap();
+    append(&mut store, &bootstrap_batch()).unwrap();
     let acknowledged = Arc::new(AtomicU64::new(0));
     let known = acknowledged.clone();
     let check = move |folder: &Path, pending: &[Pending]| cut_power(folder, pending, known.load(Ordering::Relaxed));
@@ -212,12 +211,12 @@ fn acknowledged_entries_survive_a_power_cut_at_any_sync() {
     assert_eq!(assert_log(&path, SIZES.len() as u64), SIZES.len() as u64);
 }
 
-/// A cleanly closed log of [`SIZES`], its one file, and where each record ends.
+/// Creates a cleanly closed log with entries of [`SIZES`]. Returns it with its single file and the end offset of each record.
 fn closed_log() -> (tempfile::TempDir, PathBuf, Vec<usize>) {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("log");
     let file = path.join("0000000000000001.raftlog");
-    append(&mut EngineStore::open(&path).unwrap(), &founding()).unwrap();
+    append(&mut EngineStore::open(&path).unwrap(), &bootstrap_batch()).unwrap();
     let mut ends = vec![fs::metadata(&file).unwrap().len() as usize];
     for (at, &bytes) in SIZES.iter().enumerate() {
         append(&mut EngineStore::open(&path).unwrap(), &entry(at as u64 + 1, bytes)).unwrap();
@@ -253,7 +252,7 @@ fn a_flipped_bit_anywhere_makes_the_log_refuse_to_open() {
         damaged[at] ^= 1 << (at % 8);
         assert_refused(&file, &damaged, &format!("byte {at}"));
         if at % 5 == 0 {
-            // As after a crash: space is preallocated behind.
+            // As after a crash, preallocated space follows the last record.
             damaged.resize(whole.len() + 10_000, 0);
             assert_refused(&file, &damaged, &format!("byte {at}, with space behind"));
         }
@@ -269,7 +268,7 @@ fn a_torn_tail_is_dropped_and_no_more() {
     for cut in before..=end {
         copy(file.parent().unwrap(), &scratch);
         let mut torn = whole[..cut].to_vec();
-        // Before preallocated space a cut inside the checksum cannot be told from a wrong one; disks cut at sectors.
+        // Before preallocated space, truncation inside the checksum looks like a wrong checksum. Real disks lose whole sectors.
         if cut % 2 == 0 && cut <= end - 4 {
             torn.resize(end + 4096, 0);
         }
@@ -284,8 +283,8 @@ fn a_log_without_its_beginning_or_middle_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("log");
     let mut store = EngineStore::open(&path).unwrap();
-    append(&mut store, &founding()).unwrap();
-    // Three files' worth.
+    append(&mut store, &bootstrap_batch()).unwrap();
+    // Write enough for three files.
     for index in 1..=66 {
         append(&mut store, &entry(index, 2 << 20)).unwrap();
     }

@@ -1,5 +1,4 @@
-//! A disk that fills up under the log: nothing acknowledged is lost, nothing is left behind that a restart would
-//! stumble over, the same writes go through once there is room, and a cut log gives its files back.
+//! Tests a disk that fills up. Nothing acknowledged is lost, a restart still works, the same writes succeed once there is space, and compaction frees files.
 
 #![allow(clippy::unwrap_used)]
 
@@ -25,7 +24,7 @@ use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteE
 
 type Disk = DefaultFileSystem;
 
-/// The real file system with an end: no write gets more bytes through than the limit.
+/// The real file system with a limit on the bytes that may be written.
 #[derive(Clone)]
 struct Limited(Arc<State>);
 
@@ -74,7 +73,7 @@ impl io::Write for Writer {
             return self.inner.write(bytes);
         }
         self.inner.write_all(&bytes[..limit])?;
-        // The words by which raft-engine knows a full disk.
+        // raft-engine recognises a full disk by this text.
         Err(io::Error::new(io::ErrorKind::StorageFull, "nospace"))
     }
     fn flush(&mut self) -> io::Result<()> {
@@ -122,7 +121,7 @@ impl FileSystem for Limited {
     }
 }
 
-/// Bytes without a pattern, which do not compress.
+/// Returns pseudo-random bytes, which do not compress.
 fn noise(seed: u64, bytes: usize) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let next = || {
@@ -141,7 +140,7 @@ fn batch(range: std::ops::RangeInclusive<u64>, bytes: usize) -> Batch {
     Batch { entries: range.map(entry).collect(), hard_state: Some(hard_state), ..Batch::default() }
 }
 
-fn founding() -> Batch {
+fn bootstrap_batch() -> Batch {
     Batch {
         snapshot: Some(SnapshotMeta { members: Members::new(&[1]).unwrap(), ..SnapshotMeta::default() }),
         identity: Some(Identity { node: 1, incarnation: 1 }),
@@ -149,9 +148,9 @@ fn founding() -> Batch {
     }
 }
 
-/// What a power cut now would leave, opened on a disk with room: it must hold exactly this many entries.
+/// Asserts that the log left by a power cut now, opened on a disk with free space, holds exactly this many entries.
 #[track_caller]
-fn assert_after_a_cut(folder: &Path, first: u64, last: u64) {
+fn assert_after_power_cut(folder: &Path, first: u64, last: u64) {
     let after = folder.with_file_name("after");
     let _ = fs::remove_dir_all(&after);
     fs::create_dir(&after).unwrap();
@@ -180,13 +179,13 @@ fn assert_full(writer: &mut impl LogWriter, writes: &[Write], least: u64) {
 }
 
 #[test]
-fn a_full_disk_loses_nothing_and_the_same_writes_go_through_when_there_is_room() {
+fn a_full_disk_loses_nothing_and_retried_writes_succeed() {
     for limit in [0, 1, 16, 68, 69, 100, 5_000, 29_000] {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("log");
         let disk = Limited::new();
         let mut store = EngineStore::open_with_file_system(&path, Arc::new(disk.clone())).unwrap();
-        append(&mut store, &founding()).unwrap();
+        append(&mut store, &bootstrap_batch()).unwrap();
         append(&mut store, &batch(1..=2, 100)).unwrap();
         let mut writer = store.writer();
         let writes = [Write::new(1_000_001, batch(3..=3, 10_000)), Write::new(1_000_002, batch(4..=5, 10_000))];
@@ -196,7 +195,7 @@ fn a_full_disk_loses_nothing_and_the_same_writes_go_through_when_there_is_room()
         disk.limit(limit);
         for _ in 0..3 {
             assert_full(&mut writer, &writes, 30_000);
-            assert_after_a_cut(&path, 1, 2);
+            assert_after_power_cut(&path, 1, 2);
             assert_eq!(log_files(&path), 1, "limit {limit}: a file was left behind");
         }
         let read = store.entries(1, 6, None, GetEntriesContext::empty(false)).unwrap();
@@ -205,22 +204,22 @@ fn a_full_disk_loses_nothing_and_the_same_writes_go_through_when_there_is_room()
         let syncs = disk.0.syncs.load(Relaxed);
         writer.write(&writes).unwrap();
         assert_eq!(disk.0.syncs.load(Relaxed) - syncs, 1, "one sync for the group");
-        store.settled(1_000_002);
-        assert_after_a_cut(&path, 1, 5);
+        store.mark_durable(1_000_002);
+        assert_after_power_cut(&path, 1, 5);
         append(&mut store, &batch(6..=6, 100)).unwrap();
-        assert_after_a_cut(&path, 1, 6);
+        assert_after_power_cut(&path, 1, 6);
         drop((store, writer));
-        assert_after_a_cut(&path, 1, 6);
+        assert_after_power_cut(&path, 1, 6);
     }
 }
 
 #[test]
-fn a_disk_that_is_full_when_the_next_file_is_due_is_no_end() {
+fn a_full_disk_during_file_rotation_is_recoverable() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("log");
     let disk = Limited::new();
     let mut store = EngineStore::open_with_file_system(&path, Arc::new(disk.clone())).unwrap();
-    append(&mut store, &founding()).unwrap();
+    append(&mut store, &bootstrap_batch()).unwrap();
     // A file is full at 64 MiB.
     for from in (1..=65).step_by(5) {
         append(&mut store, &batch(from..=from + 4, 1 << 20)).unwrap();
@@ -228,7 +227,7 @@ fn a_disk_that_is_full_when_the_next_file_is_due_is_no_end() {
     let mut writer = store.writer();
     let write = [Write::new(1_000_001, batch(66..=66, 3_000))];
     store.stage(&write[0]).unwrap();
-    // Not even a file's header; then a header and no more.
+    // First there is no space even for a file header, and then only for the header.
     for limit in [0, 68, 69, 2_000] {
         disk.limit(limit);
         for _ in 0..2 {
@@ -238,16 +237,16 @@ fn a_disk_that_is_full_when_the_next_file_is_due_is_no_end() {
     }
     disk.limit(usize::MAX);
     writer.write(&write).unwrap();
-    store.settled(1_000_001);
-    assert_after_a_cut(&path, 1, 66);
+    store.mark_durable(1_000_001);
+    assert_after_power_cut(&path, 1, 66);
 }
 
 #[test]
-fn a_cut_gives_files_back_and_keeps_what_is_not_entries() {
+fn compaction_deletes_files_and_keeps_metadata() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("log");
     let mut store = EngineStore::open(&path).unwrap();
-    append(&mut store, &founding()).unwrap();
+    append(&mut store, &bootstrap_batch()).unwrap();
     let mut next = 1;
     for round in 1..=2 {
         for _ in 0..14 {
@@ -266,8 +265,8 @@ fn a_cut_gives_files_back_and_keeps_what_is_not_entries() {
         append(&mut store, &cut).unwrap();
         // Two files again: the last ten entries lie in both.
         assert!(log_files(&path) <= 2, "round {round}: {} files", log_files(&path));
-        assert_after_a_cut(&path, through + 1, next - 1);
-        // Cut to the end, one is enough.
+        assert_after_power_cut(&path, through + 1, next - 1);
+        // After compacting the whole log, one file remains.
         let through = next - 1;
         let members = Members::new(&[1]).unwrap();
         let cut = Batch {
@@ -277,7 +276,7 @@ fn a_cut_gives_files_back_and_keeps_what_is_not_entries() {
         };
         append(&mut store, &cut).unwrap();
         assert_eq!(log_files(&path), 1, "round {round}");
-        assert_after_a_cut(&path, next, next - 1);
+        assert_after_power_cut(&path, next, next - 1);
         assert_eq!(store.identity().node, 1);
     }
     drop(store);

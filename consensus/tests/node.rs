@@ -1,4 +1,4 @@
-//! Refusals at the node's edge, each with the state it leaves behind.
+//! Tests the errors of the node's API, and the state that each one leaves behind.
 
 #![allow(clippy::unwrap_used)]
 
@@ -160,7 +160,7 @@ fn a_read_that_cannot_fail_silently_is_refused() {
 }
 
 #[test]
-fn a_leader_whose_disk_is_full_names_a_successor_and_goes_on_when_there_is_room() {
+fn a_leader_with_a_full_disk_names_a_successor_and_recovers() {
     let mut cluster = cluster_of_three();
     cluster.machines[&1].disk.fail_after(Some(0));
     let node = cluster.node(1).unwrap();
@@ -205,7 +205,7 @@ fn a_leader_whose_disk_is_full_names_a_successor_and_goes_on_when_there_is_room(
     assert!(silent > 0);
     assert_eq!(cluster.leaders(), [successor]);
 
-    // Room again: the same write is tried again, and the node follows.
+    // With free space again, the write is retried and the node becomes a follower.
     cluster.machines[&1].disk.fail_after(None);
     writer.write(std::slice::from_ref(&write)).unwrap();
     cluster.machines.get_mut(&1).unwrap().writer = Some(writer);
@@ -271,15 +271,14 @@ fn an_unreadable_entry_stops_the_process_of_a_leader_that_must_send_it() {
     }
 }
 
-/// Node 2 forgets what it has acknowledged, as one does whose data folder is replaced by an old copy, and agrees with node 3 on another
-/// log. Node 1, which has the first one, must not go on as if nothing had happened.
+/// Node 2 forgets entries that it acknowledged, as if its data directory had been restored from an old copy, and commits a different log with node 3. Node 1, which has the original log, must stop.
 #[test]
 fn a_node_stops_when_the_others_agreed_on_another_log() {
     let mut cluster = cluster_of_three();
     let old = cluster.machines[&2].disk.last_index();
     cluster.isolate(3);
     for number in 0..5 {
-        // That one is agreed on is written with the next.
+        // An entry's commit index is written together with the next entry.
         cluster.node(1).unwrap().propose(vec![1, number]).unwrap();
         assert!(cluster.settle().is_empty());
     }
@@ -287,7 +286,7 @@ fn a_node_stops_when_the_others_agreed_on_another_log() {
     for id in [1, 2, 3] {
         cluster.crash(id);
     }
-    cluster.machines[&2].disk.lose_behind(old);
+    cluster.machines[&2].disk.lose_entries_after(old);
     cluster.cut.clear();
     cluster.start(2).unwrap();
     cluster.start(3).unwrap();

@@ -1,4 +1,4 @@
-//! What waits for what: acknowledgements for the disk, delivery for the caller, a start for a log that fits it.
+//! Tests ordering and backpressure: acknowledgements wait for the disk, delivery waits for the caller, and start-up requires a consistent log.
 
 #![allow(clippy::unwrap_used)]
 
@@ -20,7 +20,7 @@ fn cluster_led_by_one(nodes: u64) -> Cluster {
     cluster
 }
 
-/// The kinds of messages that left a node since the last look; the first field of a message is its type.
+/// Returns the types of the messages that a node has sent since the last call. The type is a message's first field.
 fn kinds_from(cluster: &mut Cluster, id: u64) -> Vec<u8> {
     cluster.network.drain(..).filter(|packet| packet.from == id).map(|packet| packet.bytes[1]).collect()
 }
@@ -58,7 +58,7 @@ fn a_leader_by_its_own_vote_sends_nothing_of_a_term_that_is_not_on_its_disk() {
     cluster.start(2).unwrap();
     cluster.run(4);
     assert_eq!(cluster.machines[&2].delivered, cluster.machines[&1].delivered);
-    // Another entry carries to the disk that the change is committed.
+    // A further entry causes the commit of the membership change to be written to disk.
     cluster.node(1).unwrap().propose(b"alpha".to_vec()).unwrap();
     assert!(cluster.settle().is_empty());
     cluster.crash(1);
@@ -75,7 +75,7 @@ fn a_leader_by_its_own_vote_sends_nothing_of_a_term_that_is_not_on_its_disk() {
     assert!(!kinds_from(&mut cluster, 1).is_empty());
 }
 
-/// Runs cycles of a cluster of one until nothing is ready; what was delivered.
+/// Runs a single-node cluster until it is idle, and returns the delivered entries.
 fn drain(node: &mut Node<MemoryStore>) -> Vec<Committed> {
     let mut writer = node.writer();
     let mut committed = Vec::new();
@@ -129,7 +129,7 @@ fn delivery_and_proposals_wait_for_a_caller_that_does_not_apply() {
         }
         again.extend(more);
     }
-    // That the last entry is committed was not worth a write of its own.
+    // The commit of the last entry was not written, because a commit index alone does not trigger a write.
     assert!(again == delivered[..93], "{}", again.len());
 }
 
@@ -156,7 +156,7 @@ fn open_at(disk: &MemoryDisk, index: u64, term: u64) -> Result<Node<MemoryStore>
 }
 
 #[test]
-fn a_start_inside_the_log_is_followed_by_what_is_behind_it() {
+fn a_start_inside_the_log_delivers_the_later_entries() {
     for (start, commit) in [(0, 7), (5, 7), (7, 7), (7, 3)] {
         let mut node = open_at(&logged(commit), start, if start == 0 { 0 } else { 2 }).unwrap();
         let indices = drain(&mut node).iter().map(|entry| entry.index).collect::<Vec<_>>();
@@ -168,8 +168,7 @@ fn a_start_inside_the_log_is_followed_by_what_is_behind_it() {
 
 #[test]
 fn a_start_that_the_log_did_not_reach_empties_it() {
-    // A snapshot was installed, and the power was cut before the log heard of it. What the log had committed is
-    // a part of the snapshot; what it had not may have gone another way.
+    // A snapshot was installed, and power was lost before the log recorded it. The log's committed entries are part of the snapshot, but its uncommitted ones may diverge.
     for (index, term, commit) in [(20, 3, 9), (20, 2, 3), (5, 3, 4)] {
         let disk = logged(commit);
         for _ in 0..2 {

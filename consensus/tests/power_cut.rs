@@ -1,6 +1,4 @@
-//! A log on disk beside one in memory, the same random writes to both: groups of them, entries that replace others, cuts,
-//! restarts behind a snapshot. At every sync the power is cut several times over, and what is left must be the log
-//! as it was before the group or after it, never a mixture.
+//! Applies the same random writes (groups, overwrites, compactions and restarts from a snapshot) to an on-disk log and an in-memory one. Several power cuts are simulated at every sync, and the surviving log must equal the state before or after the group, never a mixture.
 
 #![allow(clippy::unwrap_used)]
 
@@ -18,7 +16,7 @@ use raft::{
     eraftpb::{Entry, HardState},
 };
 
-/// Everything a log holds, to compare.
+/// Returns a log's whole content, for comparison.
 fn describe(store: &impl LogStore) -> String {
     let (first, last) = (store.first_index().unwrap(), store.last_index().unwrap());
     let entries = store.entries(first, last + 1, None, GetEntriesContext::empty(false)).unwrap();
@@ -38,7 +36,7 @@ impl Random {
     }
 }
 
-/// The next write of a node that could have done the ones before.
+/// Generates a random write that is valid after the previous ones.
 fn next_batch(store: &MemoryStore, random: &mut Random) -> Batch {
     let HardState { mut term, mut commit, .. } = store.initial_state().unwrap().hard_state;
     let (first, last) = (store.first_index().unwrap(), store.last_index().unwrap());
@@ -80,29 +78,29 @@ fn next_batch(store: &MemoryStore, random: &mut Random) -> Batch {
 fn a_power_cut_leaves_the_log_before_a_group_or_after_it() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("log");
-    let recorder = Recorder::careless();
+    let recorder = Recorder::without_syncs();
     let mut random = Random(0x9e37_79b9_7f4a_7c15);
     let mut store = EngineStore::open_with_file_system(&path, Arc::new(recorder.clone())).unwrap();
     let mut oracle = MemoryStore::open(&MemoryDisk::new()).unwrap();
     let mut writer = store.writer();
-    let founding = Batch {
+    let bootstrap_batch = Batch {
         identity: Some(Identity { node: 1, incarnation: 1 }),
         hard_state: Some(HardState { term: 1, ..HardState::default() }),
         snapshot: Some(SnapshotMeta { members: Members::new(&[1]).unwrap(), ..SnapshotMeta::default() }),
         ..Batch::default()
     };
-    let founding = Write::new(1, founding);
-    store.stage(&founding).unwrap();
-    oracle.stage(&founding).unwrap();
-    writer.write(std::slice::from_ref(&founding)).unwrap();
-    store.settled(1);
+    let bootstrap_batch = Write::new(1, bootstrap_batch);
+    store.stage(&bootstrap_batch).unwrap();
+    oracle.stage(&bootstrap_batch).unwrap();
+    writer.write(std::slice::from_ref(&bootstrap_batch)).unwrap();
+    store.mark_durable(1);
 
     let allowed = Arc::new(Mutex::new([String::new(), String::new()]));
     let seen = allowed.clone();
     let check = move |folder: &Path, pending: &[Pending]| {
         let allowed = seen.lock().unwrap_or_else(PoisonError::into_inner).clone();
         cut_power_of(folder, pending, 1, |after| {
-            let store = EngineStore::open_with_file_system(after, Arc::new(Recorder::careless())).unwrap();
+            let store = EngineStore::open_with_file_system(after, Arc::new(Recorder::without_syncs())).unwrap();
             let left = describe(&store);
             assert!(allowed.contains(&left), "{left}\nis neither of\n{allowed:#?}");
         });
@@ -121,7 +119,7 @@ fn a_power_cut_leaves_the_log_before_a_group_or_after_it() {
         }
         *allowed.lock().unwrap() = [before, describe(&oracle)];
         writer.write(&group).unwrap();
-        store.settled(number);
+        store.mark_durable(number);
         assert_eq!(describe(&store), describe(&oracle));
     }
     recorder.lock().before_sync = None;

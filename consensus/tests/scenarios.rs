@@ -1,13 +1,23 @@
-//! Scenarios told in `testdata/*.txt`: prose, commands after `>`, and what they print. Run with `UPDATE_EXPECT=1` to
-//! write down what is printed now; then read the difference before believing it.
+//! Runs the scenarios in `testdata/*.txt`, which consist of comments, commands after `>` and expected output. Run with `UPDATE_EXPECT=1` to update the expected output, and review the difference.
 //!
-//! Commands: `nodes N` · `tick N` (all nodes, settling after each) · `elect [NODE]` (that node stands for election;
-//! then ticks until one leads all that run) · `propose NODE TEXT..` (the texts without a cycle between) · `read NODE
-//! CONTEXT` · `isolate NODE` · `heal` · `crash NODE` · `start NODE` · `full NODE` (its disk refuses writes) · `space
-//! NODE` · `lose NODE INDEX` (its disk forgets what is behind) · `garble NODE` (bytes that are no message) · `status` ·
-//! `log NODE` · `syncs NODE COMMAND..` (how often its disk synced during a command) · `snapshot NODE` · `compact NODE
-//! INDEX` · `unhelpful`, `helpful` (whether callers fetch what is offered) · `members NODE CHANGES..` (`+l4` a learner,
-//! `+v4` a voter, `-4` none) · `who` (members as each node knows them) · `transfer NODE TO` · `down NODE` (it steps down).
+//! | command | effect |
+//! |---|---|
+//! | `nodes N` | creates the cluster |
+//! | `tick N` | ticks all nodes, settling after each tick |
+//! | `elect [NODE]` | lets that node campaign, then ticks until all running nodes share a leader |
+//! | `propose NODE TEXT..` | proposes the texts without a cycle in between |
+//! | `read NODE CONTEXT` | starts a linearizable read |
+//! | `isolate NODE`, `heal` | partitions a node, or ends the partition |
+//! | `crash NODE`, `start NODE` | stops or starts a node |
+//! | `full NODE`, `space NODE` | makes its disk refuse or accept writes |
+//! | `lose NODE INDEX` | makes its disk lose the entries after the index |
+//! | `garble NODE` | sends it a malformed message |
+//! | `status`, `log NODE`, `who` | prints the status, a log, or each node's view of the members |
+//! | `syncs NODE COMMAND..` | counts its disk syncs during a command |
+//! | `snapshot NODE`, `compact NODE INDEX` | takes a snapshot, or compacts the log |
+//! | `unhelpful`, `helpful` | sets whether callers fetch offered snapshots |
+//! | `members NODE CHANGES..` | adds a learner (`+l4`), promotes (`+v4`) or removes (`-4`) |
+//! | `transfer NODE TO`, `down NODE` | transfers leadership, or steps down |
 
 #![allow(clippy::unwrap_used)]
 
@@ -72,7 +82,7 @@ impl Stage {
             }
             "full" => self.cluster.machines[&number(1)].disk.fail_after(Some(0)),
             "space" => self.cluster.machines[&number(1)].disk.fail_after(None),
-            "lose" => self.cluster.machines[&number(1)].disk.lose_behind(number(2)),
+            "lose" => self.cluster.machines[&number(1)].disk.lose_entries_after(number(2)),
             "garble" => {
                 let error = self.cluster.node(number(1)).unwrap().step(b"\x08\x03\x10").unwrap_err();
                 writeln!(out, "{error}{}", if error.is_fatal() { ", fatal" } else { "" }).unwrap();
@@ -224,7 +234,7 @@ macro_rules! scenarios {
 scenarios!(election, replication, restart, reads, disk, garbage, snapshots, members);
 
 #[test]
-fn every_story_is_told() {
+fn every_scenario_matches_its_expected_output() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/testdata");
     assert_eq!(fs::read_dir(folder).unwrap().count(), 8, "a file in testdata must be named in scenarios!");
 }

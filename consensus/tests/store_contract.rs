@@ -1,4 +1,4 @@
-//! What every log store promises, checked alike for the one on disk and the one in memory.
+//! Checks the log store contract against both the on-disk and the in-memory implementation.
 
 #![allow(clippy::unwrap_used)]
 
@@ -12,7 +12,7 @@ use raft::{
     eraftpb::{Entry, HardState},
 };
 
-/// A place where a store can be opened again and again.
+/// A storage location in which a store can be opened repeatedly.
 trait Place {
     type Store: LogStore;
     fn new() -> Self;
@@ -50,8 +50,8 @@ fn hard_state(term: u64, vote: u64, commit: u64) -> Option<HardState> {
     Some(HardState { term, vote, commit, ..HardState::default() })
 }
 
-/// What a node writes when it founds its store.
-fn founding() -> Batch {
+/// Returns the batch that a node writes when it first opens its store.
+fn bootstrap_batch() -> Batch {
     Batch {
         snapshot: Some(SnapshotMeta { members: Members::new(&[1, 2, 3]).unwrap(), ..SnapshotMeta::default() }),
         identity: Some(Identity { node: 2, incarnation: 1 }),
@@ -74,7 +74,7 @@ fn a_new_store_is_empty<P: Place>() {
 fn what_was_appended_is_there_at_once_and_after_reopening<P: Place>() {
     let place = P::new();
     let mut store = place.open();
-    append(&mut store, &founding()).unwrap();
+    append(&mut store, &bootstrap_batch()).unwrap();
     let first = Batch { entries: entries(1..=3, 1, 10), hard_state: hard_state(1, 2, 0), ..Batch::default() };
     append(&mut store, &first).unwrap();
     append(&mut store, &Batch { entries: entries(4..=5, 2, 0), hard_state: hard_state(2, 0, 4), ..Batch::default() })
@@ -85,8 +85,8 @@ fn what_was_appended_is_there_at_once_and_after_reopening<P: Place>() {
         assert_eq!(read(store, 3, 5, None), expected[2..4]);
         let state = store.initial_state().unwrap();
         assert_eq!(Some(state.hard_state), hard_state(2, 0, 4));
-        assert_eq!(store.latest_snapshot(), founding().snapshot.as_ref());
-        assert_eq!(Some(store.identity()), founding().identity);
+        assert_eq!(store.latest_snapshot(), bootstrap_batch().snapshot.as_ref());
+        assert_eq!(Some(store.identity()), bootstrap_batch().identity);
         assert_eq!((0..=5).map(|index| store.term(index).unwrap()).collect::<Vec<_>>(), [0, 1, 1, 1, 2, 2]);
         assert_eq!(store.last_index().unwrap(), 5);
     };
@@ -100,7 +100,7 @@ fn what_was_appended_is_there_at_once_and_after_reopening<P: Place>() {
 fn a_new_leaders_entries_replace_the_rest_of_the_log<P: Place>() {
     let place = P::new();
     let mut store = place.open();
-    append(&mut store, &founding()).unwrap();
+    append(&mut store, &bootstrap_batch()).unwrap();
     append(&mut store, &Batch { entries: entries(1..=9, 1, 5), hard_state: hard_state(1, 0, 3), ..Batch::default() })
         .unwrap();
     append(&mut store, &Batch { entries: entries(4..=5, 3, 7), hard_state: hard_state(3, 0, 3), ..Batch::default() })
@@ -121,7 +121,7 @@ fn a_new_leaders_entries_replace_the_rest_of_the_log<P: Place>() {
 fn reads_stop_at_their_size_but_return_one<P: Place>() {
     let place = P::new();
     let mut store = place.open();
-    append(&mut store, &founding()).unwrap();
+    append(&mut store, &bootstrap_batch()).unwrap();
     let batch = Batch { entries: entries(1..=100, 1, 1000), hard_state: hard_state(1, 0, 0), ..Batch::default() };
     append(&mut store, &batch).unwrap();
     let check = |store: &P::Store| {
@@ -141,7 +141,7 @@ fn reads_stop_at_their_size_but_return_one<P: Place>() {
 fn batches_that_fit_no_log_are_refused_unwritten<P: Place>() {
     let place = P::new();
     let mut store = place.open();
-    append(&mut store, &founding()).unwrap();
+    append(&mut store, &bootstrap_batch()).unwrap();
     append(&mut store, &Batch { entries: entries(1..=3, 2, 1), hard_state: hard_state(2, 0, 0), ..Batch::default() })
         .unwrap();
     let batch = |entries| Batch { entries, hard_state: hard_state(3, 0, 0), ..Batch::default() };
@@ -166,9 +166,8 @@ fn batches_that_fit_no_log_are_refused_unwritten<P: Place>() {
 fn large_logs_come_back_whole<P: Place>() {
     let place = P::new();
     let mut store = place.open();
-    append(&mut store, &founding()).unwrap();
-    // More than is kept in memory or read at a time, in entries that compress to nothing and some that are not
-    // compressed.
+    append(&mut store, &bootstrap_batch()).unwrap();
+    // The log is larger than the cache and than one read batch, and mixes compressible and incompressible entries.
     for chunk in 0..20 {
         let from = chunk * 50 + 1;
         let bytes = if chunk % 2 == 0 { 40_000 } else { 60 };
@@ -194,10 +193,10 @@ fn large_logs_come_back_whole<P: Place>() {
 fn what_is_staged_is_readable_and_lost_without_a_write<P: Place>() {
     let place = P::new();
     let mut store = place.open();
-    append(&mut store, &founding()).unwrap();
+    append(&mut store, &bootstrap_batch()).unwrap();
     append(&mut store, &Batch { entries: entries(1..=9, 1, 40), hard_state: hard_state(1, 0, 3), ..Batch::default() })
         .unwrap();
-    // A new leader's entries replace some, twice, and neither has reached the disk.
+    // A new leader's entries overwrite earlier ones twice, before either write reaches the disk.
     let second = Batch { entries: entries(5..=6, 2, 7), hard_state: hard_state(2, 0, 3), ..Batch::default() };
     let third = Batch { entries: entries(6..=8, 3, 9), hard_state: hard_state(3, 0, 4), ..Batch::default() };
     let writes = [Write::new(1_000_001, second), Write::new(1_000_007, third)];
@@ -210,12 +209,12 @@ fn what_is_staged_is_readable_and_lost_without_a_write<P: Place>() {
     drop(store);
     let mut store = place.open();
     assert_eq!(read(&store, 1, 10, None), entries(1..=9, 1, 40), "the power was cut before the write");
-    // Both in one group.
+    // Write both in one group commit.
     for write in &writes {
         store.stage(write).unwrap();
     }
     store.writer().write(&writes).unwrap();
-    store.settled(1_000_007);
+    store.mark_durable(1_000_007);
     assert_eq!(read(&store, 1, 9, None), staged);
     drop(store);
     let store = place.open();
@@ -228,10 +227,10 @@ fn taken(index: u64, term: u64) -> Option<SnapshotMeta> {
     Some(SnapshotMeta { index, term, members, data: b"hash of the data".to_vec() })
 }
 
-fn a_log_cut_behind_a_snapshot_starts_there<P: Place>() {
+fn a_compacted_log_starts_after_its_snapshot<P: Place>() {
     let place = P::new();
     let mut store = place.open();
-    append(&mut store, &founding()).unwrap();
+    append(&mut store, &bootstrap_batch()).unwrap();
     append(&mut store, &Batch { entries: entries(1..=4, 1, 9), hard_state: hard_state(1, 0, 4), ..Batch::default() })
         .unwrap();
     append(&mut store, &Batch { entries: entries(5..=9, 2, 9), hard_state: hard_state(2, 0, 8), ..Batch::default() })
@@ -250,7 +249,7 @@ fn a_log_cut_behind_a_snapshot_starts_there<P: Place>() {
         assert_eq!(store.entries(6, 8, None, GetEntriesContext::empty(false)), gone);
         assert_eq!(read(store, 7, 10, None), entries(7..=9, 2, 9));
         assert_eq!(store.latest_snapshot(), taken(7, 2).as_ref());
-        assert_eq!(Some(store.identity()), founding().identity);
+        assert_eq!(Some(store.identity()), bootstrap_batch().identity);
     };
     check(&store, 9);
     drop(store);
@@ -264,7 +263,7 @@ fn a_log_cut_behind_a_snapshot_starts_there<P: Place>() {
         assert!(store.take_snapshot_wanted());
     }
     append(&mut store, &Batch { entries: entries(10..=10, 2, 1), ..Batch::default() }).unwrap();
-    // Cut to the end, an empty log goes on where it was.
+    // A fully compacted log continues at the next index.
     append(&mut store, &Batch { snapshot: taken(10, 2), hard_state: hard_state(2, 0, 10), ..behind(10, 2) }).unwrap();
     drop(store);
     let mut store = place.open();
@@ -274,13 +273,13 @@ fn a_log_cut_behind_a_snapshot_starts_there<P: Place>() {
     assert_eq!(read(&place.open(), 11, 13, None), entries(11..=12, 2, 1));
 }
 
-fn a_log_goes_on_behind_an_installed_snapshot<P: Place>() {
+fn a_log_continues_after_an_installed_snapshot<P: Place>() {
     let place = P::new();
     let mut store = place.open();
-    append(&mut store, &founding()).unwrap();
+    append(&mut store, &bootstrap_batch()).unwrap();
     append(&mut store, &Batch { entries: entries(1..=9, 1, 9), hard_state: hard_state(1, 0, 2), ..Batch::default() })
         .unwrap();
-    // One that ends inside the log, of another term, and one far behind its end.
+    // Test a snapshot that ends inside the log with a different term, and one far beyond the log's end.
     for (index, term) in [(5, 2), (500, 4)] {
         let restart = Batch {
             restart: Some(Boundary { index, term }),
@@ -314,12 +313,12 @@ contract!(
     batches_that_fit_no_log_are_refused_unwritten,
     large_logs_come_back_whole,
     what_is_staged_is_readable_and_lost_without_a_write,
-    a_log_cut_behind_a_snapshot_starts_there,
-    a_log_goes_on_behind_an_installed_snapshot,
+    a_compacted_log_starts_after_its_snapshot,
+    a_log_continues_after_an_installed_snapshot,
 );
 
 #[test]
-fn a_folder_is_open_only_once() {
+fn a_directory_can_be_opened_only_once() {
     let folder = Folder::new();
     let _open = folder.open();
     let path = folder.0.path().join("deep/log");
@@ -327,7 +326,7 @@ fn a_folder_is_open_only_once() {
 }
 
 #[test]
-fn a_path_that_cannot_be_a_folder_is_named() {
+fn an_invalid_directory_is_named_in_the_error() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("file");
     std::fs::write(&path, b"").unwrap();

@@ -69,7 +69,7 @@ pub fn names() -> Vec<&'static str> {
     if !POSSIBLE {
         return Vec::new();
     }
-    let consensus = matrixai_consensus::plants::Plant::ALL.map(|plant| plant.name());
+    let consensus = matrixai_consensus::plants::InjectedRaftBug::ALL.map(|plant| plant.name());
     let state = matrixai_state::plants::Plant::ALL.map(|plant| plant.name());
     consensus.into_iter().chain(state).chain(Plant::ALL.map(Plant::name)).collect()
 }
@@ -81,7 +81,7 @@ pub fn plant(name: &str) -> bool {
     if !POSSIBLE {
         return false;
     }
-    if let Some(plant) = consensus::Plant::ALL.into_iter().find(|plant| plant.name() == name) {
+    if let Some(plant) = consensus::InjectedRaftBug::ALL.into_iter().find(|plant| plant.name() == name) {
         consensus::plant(plant);
     } else if let Some(plant) = state::Plant::ALL.into_iter().find(|plant| plant.name() == name) {
         state::plant(plant);

@@ -161,7 +161,7 @@ impl<S: LogStore> Replica<S> {
                 break;
             }
             if self.may_propose() {
-                self.event(Event::Flush { room: self.node.room() }, now);
+                self.event(Event::Flush { room: self.node.proposal_capacity() }, now);
             }
             self.ask_for_reads(now);
             self.take_snapshot(now);
@@ -249,7 +249,7 @@ impl<S: LogStore> Replica<S> {
             return;
         }
         self.ticked_at = Some(now);
-        self.node.stand(self.core.may_lead(now));
+        self.node.set_electable(self.core.may_lead(now));
         self.node.tick();
         if self.disk.retries(now) {
             self.work.push(Io::RetryWrites);

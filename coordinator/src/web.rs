@@ -24,7 +24,7 @@ use actix_web::{
 };
 use futures::stream;
 use gateway::Doorway;
-use matrixai_pages::{Site, guarded, refusal};
+use matrixai_pages::{Site, security_middleware, error_response};
 use matrixai_transport::{Certificates, Places};
 use std::{io, net::TcpListener, sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
@@ -61,7 +61,7 @@ pub(crate) fn server(shared: Shared, services: Routes, listener: TcpListener) ->
         (Data::new(shared), Data::new(live::Feeds::new()), Data::new(Semaphore::new(DOWNLOADS_MAX)));
     let server = HttpServer::new(move || {
         App::new()
-            .wrap(middleware::from_fn(guarded))
+            .wrap(middleware::from_fn(security_middleware))
             .wrap(NormalizePath::trim())
             .app_data(shared.clone())
             .app_data(feeds.clone())
@@ -120,7 +120,7 @@ async fn metrics(shared: Data<Shared>, site: Data<Site>, feeds: Data<live::Feeds
 /// `GET /download/matrixai`.
 async fn program(request: HttpRequest, downloads: Data<Semaphore>) -> HttpResponse {
     let Ok(place) = Arc::clone(&downloads).try_acquire_owned() else {
-        return refusal(
+        return error_response(
             &request,
             StatusCode::SERVICE_UNAVAILABLE,
             "Many fetch the program just now: try again shortly.",
@@ -131,7 +131,7 @@ async fn program(request: HttpRequest, downloads: Data<Semaphore>) -> HttpRespon
         Ok::<_, io::Error>((file.metadata().await?.len(), file))
     };
     let Ok((size, file)) = opened.await else {
-        return refusal(&request, StatusCode::INTERNAL_SERVER_ERROR, "This coordinator cannot read its program.");
+        return error_response(&request, StatusCode::INTERNAL_SERVER_ERROR, "This coordinator cannot read its program.");
     };
     let chunks = stream::try_unfold((file, place), async |(mut file, place)| {
         Ok::<_, io::Error>(installer::chunk(&mut file).await?.map(|chunk| (Bytes::from(chunk), (file, place))))

@@ -1,4 +1,4 @@
-"""python3 predict.py MODEL.safetensors TABLE.csv (with numpy and safetensors): a prediction for each row."""
+"""Prints a prediction for each row. Usage: python3 predict.py MODEL.safetensors TABLE.csv (needs numpy, safetensors)"""
 import csv
 import json
 import sys

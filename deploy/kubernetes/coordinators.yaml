@@ -1,11 +1,11 @@
-# The coordinators, each with a name that lasts and a disk of its own. deploy/kustomization.yaml says how to begin.
+# The coordinators, each with a stable name and its own persistent volume. deploy/kustomization.yaml has the setup steps.
 apiVersion: v1
 kind: Service
 metadata:
   name: coordinators
 spec:
   clusterIP: None
-  # They must find each other in order to become ready.
+  # The coordinators must be able to resolve each other before they become ready.
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/name: matrixai-coordinator}
   ports:
@@ -27,10 +27,10 @@ metadata:
   name: coordinator
 spec:
   serviceName: coordinators
-  # More replicas are no members: `matrixai cluster add` makes those.
+  # Additional replicas do not join automatically. Add them with `matrixai cluster add`.
   replicas: 3
   podManagementPolicy: Parallel
-  # Time to catch up before an update takes the next one away.
+  # This gives a restarted coordinator time to catch up before a rolling update stops the next one.
   minReadySeconds: 30
   selector:
     matchLabels: {app.kubernetes.io/name: matrixai-coordinator}
@@ -45,7 +45,7 @@ spec:
         runAsUser: 65532
         runAsGroup: 65532
         fsGroup: 65532
-        # Otherwise each start opens the keys to the group, and the coordinator refuses them.
+        # Otherwise every start would make the keys group-readable, and the coordinator would refuse them.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
@@ -64,7 +64,7 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: tools, mountPath: /tools}
-        # A certificate for a year, at each start of the pod. Only this container sees the authority's key.
+        # Issues a one-year certificate whenever the pod starts. Only this container can read the CA's key.
         - name: certify
           image: localhost/matrixai:latest
           command: [/tools/busybox, sh, /setup/setup.sh, certify, /authority, /data, $(POD).coordinators]
@@ -91,7 +91,7 @@ spec:
           ports:
             - {name: grpc, containerPort: 7600}
             - {name: web, containerPort: 7680}
-          # No probe of liveness: reading a long log takes as long as it takes, and one that cannot go on ends by itself.
+          # There is no liveness probe, because replaying a long log can take arbitrarily long, and a coordinator exits by itself after a fatal error.
           readinessProbe:
             httpGet: {scheme: HTTPS, port: web, path: /api/status}
           resources:

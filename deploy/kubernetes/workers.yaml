@@ -1,4 +1,4 @@
-# Workers that drill and train. A machine is its data folder, with its key and its measurements, so each keeps a disk.
+# Workers that run benchmarks and training jobs. A machine's key, and with it its benchmark record, is in its data directory, so each has a persistent volume.
 apiVersion: v1
 kind: Service
 metadata:
@@ -25,18 +25,18 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # Tasks get up to five minutes of notice.
+      # Tasks get a grace period of up to five minutes.
       terminationGracePeriodSeconds: 360
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
         runAsGroup: 65532
         fsGroup: 65532
-        # Otherwise each start opens the keys to the group, and the worker refuses them.
+        # Otherwise every start would make the keys group-readable, and the worker would refuse them.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       initContainers:
-        # The files of a secret are the group's to read, which a key file must not be.
+        # The files of a Secret are group-readable, which is not allowed for a key file.
         - name: owner
           image: docker.io/library/busybox:1.36.1-musl
           command: [sh, -ec, "umask 077; cat /secret/owner.key > /tmp/owner.key"]
@@ -58,7 +58,7 @@ spec:
             - {name: MATRIXAI__TELEMETRY__METRICS_KEY, value: /secret/key.pem}
           ports:
             - {name: metrics, containerPort: 7690}
-          # As many cores as --cpu-limit, and all of them its own: its measured speed is what it sells.
+          # Reserve as many cores as --cpu-limit allows, because buyers pay for the benchmarked speed.
           resources:
             requests: {cpu: "2", memory: 4Gi}
             limits: {memory: 4Gi}

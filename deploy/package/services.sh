@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# What deploy/try.sh runs as root in a booted Debian with the package: both services as the manual starts them, and a program under their limits.
+# deploy/try.sh runs this as root in a booted Debian with the package. It starts both services as the manual describes, and runs programs under their limits.
 set -euo pipefail
 trap 'echo "failed in line $LINENO"; journalctl --no-pager -n 40 -u matrixai-coordinator -u matrixai-worker' ERR
 export HOME=/root
 cd /root
 
-# Looks again until a command succeeds.
+# Retries a command until it succeeds.
 until_it_holds() {
     for _ in $(seq 120); do
         if "$@" > /dev/null 2>&1; then return; fi
@@ -21,16 +21,16 @@ install -m 600 account.key /etc/matrixai/owner.key
 sed -i 's/^#owner_key/owner_key/; s/^programs = .*/programs = "owner"/' /etc/matrixai/worker.toml
 systemctl enable --now matrixai-worker
 
-echo "A program runs in a control group below the service's, and sees no process of others."
+echo "A program runs in a cgroup below the service's, and sees only its own processes."
 matrixai run -- cat /proc/self/cgroup | grep matrixai-worker.service/
 matrixai run -- sh -c '! grep -qs systemd /proc/[0-9]*/comm'
 
-echo "One that takes too much memory ends alone."
+echo "A program that exceeds its memory limit is killed without affecting the worker."
 worker=$(systemctl show --value -p MainPID matrixai-worker)
 if matrixai run --memory 32MiB -- sh -c 'head -c 300M /dev/zero | tail' > /dev/null; then false; fi
 test "$(systemctl show --value -p MainPID matrixai-worker)" = "$worker"
 
-echo "A container runs within its limits, also with a network, which leads nowhere here."
+echo "A container runs within its limits, including with a network, which has no uplink here."
 mkdir -p image/bin && cp /bin/busybox image/bin && tar -C image -cf image/layer.tar bin
 echo '{"architecture":"amd64","os":"linux","rootfs":{"type":"layers","diff_ids":["sha256:'"$(sha256sum image/layer.tar | cut -c-64)"'"]}}' > image/config.json
 echo '[{"Config":"config.json","Layers":["layer.tar"]}]' > image/manifest.json
@@ -43,7 +43,7 @@ test "$(boxed 'cat /sys/fs/cgroup/memory.max' --memory 32MiB)" = $(((32 + 64) <<
 boxed 'sleep 8' --detach
 until_it_holds grep -rqx --include pids.max 4096 /sys/fs/cgroup/system.slice/matrixai-worker.service
 
-echo "Both come back after kill -9, and stop when they are told to."
+echo "Both services restart after kill -9, and stop on request."
 systemctl kill --kill-whom=main --signal=KILL matrixai-coordinator matrixai-worker
 until_it_holds matrixai cluster status
 test "$(matrixai run -- echo back)" = back

@@ -1,4 +1,4 @@
-# For `promtool test rules`. In each story all is well for 20 minutes, whatever else happens, and then the alert is due.
+# Tests for `promtool test rules`. In each scenario the cluster is healthy for 20 minutes, and then the alert must fire.
 rule_files: [alerts.yml]
 tests:
   - interval: 1m
@@ -20,7 +20,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: critical}
-            exp_annotations: {summary: "Balances and holds are not what was minted and not burned. Run `matrixai audit`."}
+            exp_annotations: {summary: "The total of balances and holds differs from the amount minted minus the amount burned. Run `matrixai audit`."}
   - interval: 1m
     input_series:
       - {series: 'matrixai_closed_epochs{job="matrixai-coordinator",instance="a"}', values: 1+8x80}
@@ -31,7 +31,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning}
-            exp_annotations: {summary: "Epochs close, and no majority attests them."}
+            exp_annotations: {summary: "Epochs are closing, but no majority of the coordinators attests them."}
   - interval: 1m
     input_series:
       - {series: 'matrixai_jobs_closed_total{job="matrixai-coordinator",instance="a",state="rejected"}', values: 0x20 1x60}
@@ -41,7 +41,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning}
-            exp_annotations: {summary: "A replay of a training differed from its proof."}
+            exp_annotations: {summary: "A replayed segment of a training job did not match its proof."}
   - interval: 1m
     input_series:
       - {series: 'matrixai_role{job="matrixai-coordinator",instance="a",role="leader"}', values: 1x20 stale}
@@ -52,7 +52,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: critical}
-            exp_annotations: {summary: "No coordinator leads, so nothing is decided."}
+            exp_annotations: {summary: "The cluster has no leader, so no command can be committed."}
   - interval: 1m
     input_series:
       - {series: 'matrixai_applied_index{job="matrixai-coordinator",instance="a"}', values: 0+60x20 1200x60}
@@ -62,7 +62,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: critical}
-            exp_annotations: {summary: "Nothing is applied, not even the beacon's beats."}
+            exp_annotations: {summary: "No log entries are being applied, not even beacon rounds."}
   - interval: 1m
     input_series:
       - {series: 'up{job="matrixai-coordinator",instance="a"}', values: 1x5 0 1x13 0x60}
@@ -72,7 +72,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning, job: matrixai-coordinator, instance: a}
-            exp_annotations: {summary: "a does not answer."}
+            exp_annotations: {summary: "a is not responding."}
   - interval: 1m
     input_series:
       - {series: 'matrixai_peer_silence_seconds{job="matrixai-coordinator",instance="a",peer="2"}', values: 1x20 60+60x60}
@@ -82,7 +82,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning, peer: "2"}
-            exp_annotations: {summary: "Node 2 is not heard by another coordinator."}
+            exp_annotations: {summary: "Node 2 is unreachable from another coordinator."}
   - interval: 1m
     input_series:
       - {series: 'matrixai_peer_lag_entries{job="matrixai-coordinator",instance="a",peer="2"}', values: 50000x5 3x14 50000x60}
@@ -92,7 +92,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning, peer: "2"}
-            exp_annotations: {summary: "Node 2 does not catch up with the log."}
+            exp_annotations: {summary: "Node 2 is lagging behind the log and not catching up."}
   - interval: 1m
     input_series:
       - {series: 'matrixai_leader_changes_total{job="matrixai-coordinator",instance="a"}', values: 0x10 3x9 4+1x60}
@@ -102,7 +102,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning}
-            exp_annotations: {summary: "More than four elections in 15 minutes. Look at disks and the network."}
+            exp_annotations: {summary: "There were more than four leader elections in 15 minutes. Check the disks and the network."}
   - interval: 1m
     input_series:
       - {series: 'matrixai_disk_full{job="matrixai-coordinator",instance="a"}', values: 0x80}
@@ -113,7 +113,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: critical, instance: a}
-            exp_annotations: {summary: "a waits for room on a disk."}
+            exp_annotations: {summary: "a is blocked by a full disk."}
   - interval: 1m
     input_series:
       - {series: 'matrixai_log_write_seconds_bucket{job="matrixai-coordinator",instance="a",le="0.25"}', values: 0+60x20 1200x60}
@@ -136,7 +136,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning}
-            exp_annotations: {summary: "More than 5% of calls fail for no fault of their callers."}
+            exp_annotations: {summary: "More than 5% of RPCs fail with server-side errors."}
   - interval: 1m
     input_series:
       - {series: 'matrixai_artifacts_bytes{job="matrixai-coordinator",instance="a"}', values: 80x20 95x60}
@@ -157,7 +157,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning}
-            exp_annotations: {summary: "Ledger time is more than three minutes off the clock."}
+            exp_annotations: {summary: "Ledger time differs from the system clock by more than three minutes."}
   - interval: 1m
     input_series:
       - {series: 'matrixai_disk_free_bytes{job="matrixai-coordinator",instance="a"}', values: 20x20 5x60}
@@ -168,7 +168,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning, job: matrixai-coordinator, instance: a}
-            exp_annotations: {summary: "a has less than a tenth of its disk left."}
+            exp_annotations: {summary: "a has less than 10% of its disk space free."}
   - interval: 1m
     input_series:
       - {series: 'process_open_fds{job="matrixai-coordinator",instance="a"}', values: 50x20 90x60}
@@ -179,7 +179,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning, job: matrixai-coordinator, instance: a}
-            exp_annotations: {summary: "a has used 80% of the files that it may open."}
+            exp_annotations: {summary: "a has used 80% of its file descriptor limit."}
   - interval: 1m
     input_series:
       - {series: 'matrixai_jobs{job="matrixai-coordinator",instance="a",state="waiting"}', values: 2x80}
@@ -190,7 +190,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning}
-            exp_annotations: {summary: "Jobs wait, and no machine is available."}
+            exp_annotations: {summary: "Jobs are waiting, but no machine is available."}
   - interval: 1m
     input_series:
       - {series: 'up{job="matrixai-worker",instance="a"}', values: 1x20 0x60}
@@ -200,7 +200,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning, job: matrixai-worker, instance: a}
-            exp_annotations: {summary: "a does not answer."}
+            exp_annotations: {summary: "a is not responding."}
   - interval: 1m
     input_series:
       - {series: 'matrixai_worker_connected{job="matrixai-worker",instance="a"}', values: 0x80}
@@ -211,7 +211,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning, job: matrixai-worker, instance: a}
-            exp_annotations: {summary: "a is not paused, and reaches no coordinator."}
+            exp_annotations: {summary: "a is not paused, but cannot reach any coordinator."}
   - interval: 1m
     input_series:
       - {series: 'matrixai_worker_temperature_celsius{job="matrixai-worker",instance="a"}', values: 70x20 95x60}
@@ -221,7 +221,7 @@ tests:
         eval_time: 45m
         exp_alerts:
           - exp_labels: {severity: warning, job: matrixai-worker, instance: a}
-            exp_annotations: {summary: "The processor of a is above 90 °C. rest.pause_above_celsius pauses it."}
+            exp_annotations: {summary: "The CPU of a is above 90 °C. Set rest.pause_above_celsius to pause it automatically."}
   - interval: 1m
     input_series:
       - {series: 'matrixai_blocks_total{job="matrixai-coordinator",instance="a",outcome="disputed"}', values: 0x20 1x60}
@@ -232,7 +232,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations:
-              summary: "A writer found another block than the coordinators. `matrixai block show N --out FILE` and `matrixai audit block FILE` decide."
+              summary: "A block writer disagrees with the coordinators. Run `matrixai block show N --out FILE` and `matrixai audit block FILE` to find out who is right."
   - interval: 10m
     input_series:
       - {series: 'matrixai_blocks_total{job="matrixai-coordinator",instance="a",outcome="written"}', values: 0+1x6 6x12}
@@ -244,4 +244,4 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations:
-              summary: "Most blocks are not written, which costs machines their seats' pay. `matrixai block list` says at which stage."
+              summary: "Most blocks are not being written, so their writers earn no rewards. `matrixai block list` shows the stage at which they fail."

@@ -1,4 +1,4 @@
-# Alerts for one MatrixAI cluster. Figures of the replicated state are there once for each coordinator, hence max and min.
+# Alerts for one MatrixAI cluster. Every coordinator exports the metrics of the replicated state, so the rules aggregate with max and min.
 groups:
   - name: matrixai-ledger
     rules:
@@ -11,29 +11,29 @@ groups:
         expr: sum(increase(matrixai_blocks_total{outcome="disputed"}[1h])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "A writer found another block than the coordinators. `matrixai block show N --out FILE` and `matrixai audit block FILE` decide."
+          summary: "A block writer disagrees with the coordinators. Run `matrixai block show N --out FILE` and `matrixai audit block FILE` to find out who is right."
       - alert: MatrixAIBlocksMissed
         expr: sum(increase(matrixai_blocks_total{outcome="missed"}[1h])) > sum(increase(matrixai_blocks_total{outcome="written"}[1h]))
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "Most blocks are not written, which costs machines their seats' pay. `matrixai block list` says at which stage."
+          summary: "Most blocks are not being written, so their writers earn no rewards. `matrixai block list` shows the stage at which they fail."
       - alert: MatrixAIMoneyNotConserved
         expr: min(matrixai_money_conserved) == 0
         labels: {severity: critical}
         annotations:
-          summary: "Balances and holds are not what was minted and not burned. Run `matrixai audit`."
+          summary: "The total of balances and holds differs from the amount minted minus the amount burned. Run `matrixai audit`."
       - alert: MatrixAIRootsNotAttested
         expr: max(matrixai_closed_epochs) - max(matrixai_attested_epoch) > 8
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Epochs close, and no majority attests them."
+          summary: "Epochs are closing, but no majority of the coordinators attests them."
       - alert: MatrixAIProofRejected
         expr: sum(increase(matrixai_jobs_closed_total{state="rejected"}[1h])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "A replay of a training differed from its proof."
+          summary: "A replayed segment of a training job did not match its proof."
   - name: matrixai-coordinators
     rules:
       - alert: MatrixAINoLeader
@@ -41,41 +41,41 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "No coordinator leads, so nothing is decided."
+          summary: "The cluster has no leader, so no command can be committed."
       - alert: MatrixAILogStands
         expr: max(changes(matrixai_applied_index[2m])) == 0
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "Nothing is applied, not even the beacon's beats."
+          summary: "No log entries are being applied, not even beacon rounds."
       - alert: MatrixAICoordinatorDown
         expr: up{job="matrixai-coordinator"} == 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer."
+          summary: "{{ $labels.instance }} is not responding."
       - alert: MatrixAIPeerSilent
         expr: max by (peer) (matrixai_peer_silence_seconds) > 30
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.peer }} is not heard by another coordinator."
+          summary: "Node {{ $labels.peer }} is unreachable from another coordinator."
       - alert: MatrixAIPeerLags
         expr: max by (peer) (matrixai_peer_lag_entries) > 10000
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.peer }} does not catch up with the log."
+          summary: "Node {{ $labels.peer }} is lagging behind the log and not catching up."
       - alert: MatrixAILeaderUnsteady
         expr: max(increase(matrixai_leader_changes_total[15m])) > 4
         labels: {severity: warning}
         annotations:
-          summary: "More than four elections in 15 minutes. Look at disks and the network."
+          summary: "There were more than four leader elections in 15 minutes. Check the disks and the network."
       - alert: MatrixAIDiskFull
         expr: max by (instance) (matrixai_disk_full or matrixai_folder_full) == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} waits for room on a disk."
+          summary: "{{ $labels.instance }} is blocked by a full disk."
       - alert: MatrixAILogSlow
         expr: histogram_quantile(0.99, rate(matrixai_log_write_seconds_bucket[5m])) > 0.25
         for: 10m
@@ -87,7 +87,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "More than 5% of calls fail for no fault of their callers."
+          summary: "More than 5% of RPCs fail with server-side errors."
       - alert: MatrixAIArtifactsNearlyFull
         expr: matrixai_artifacts_bytes / matrixai_artifacts_bytes_max > 0.9
         for: 10m
@@ -99,7 +99,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Ledger time is more than three minutes off the clock."
+          summary: "Ledger time differs from the system clock by more than three minutes."
   - name: matrixai-processes
     rules:
       - alert: MatrixAIDiskLow
@@ -107,13 +107,13 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has less than a tenth of its disk left."
+          summary: "{{ $labels.instance }} has less than 10% of its disk space free."
       - alert: MatrixAIFilesLow
         expr: process_open_fds{job=~"matrixai-.+"} / process_max_fds > 0.8
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has used 80% of the files that it may open."
+          summary: "{{ $labels.instance }} has used 80% of its file descriptor limit."
   - name: matrixai-machines
     rules:
       - alert: MatrixAIJobsWithoutMachines
@@ -121,22 +121,22 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Jobs wait, and no machine is available."
+          summary: "Jobs are waiting, but no machine is available."
       - alert: MatrixAIWorkerDown
         expr: up{job="matrixai-worker"} == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer."
+          summary: "{{ $labels.instance }} is not responding."
       - alert: MatrixAIWorkerDisconnected
         expr: matrixai_worker_connected == 0 unless ignoring (standing) matrixai_worker_standing{standing="paused"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is not paused, and reaches no coordinator."
+          summary: "{{ $labels.instance }} is not paused, but cannot reach any coordinator."
       - alert: MatrixAIWorkerHot
         expr: matrixai_worker_temperature_celsius > 90
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The processor of {{ $labels.instance }} is above 90 °C. rest.pause_above_celsius pauses it."
+          summary: "The CPU of {{ $labels.instance }} is above 90 °C. Set rest.pause_above_celsius to pause it automatically."

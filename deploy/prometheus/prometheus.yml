@@ -1,4 +1,4 @@
-# For deploy/compose.yaml. Elsewhere change the targets and keep the names of the jobs: dashboards and alerts use them.
+# The configuration for deploy/compose.yaml. For other deployments, change the targets but keep the job names, which dashboards and alerts use.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

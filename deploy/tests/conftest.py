@@ -1,4 +1,4 @@
-"""The image, made once by the script that users run."""
+"""Fixtures: the container image, built once with the script that users run."""
 
 import os
 import subprocess
@@ -16,7 +16,7 @@ def engine() -> Iterator[Engine]:
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         program, archive = folder / "matrixai", folder / "image.tar"
-        # Half of a program that was built for tests is names, which take seconds to compress.
+        # Symbols make up half of a test build, and would take seconds to compress.
         subprocess.run(["strip", "-o", program, os.environ["MATRIXAI_BIN"]], check=True)
         script = Path(__file__).parents[1] / "image.sh"
         subprocess.run([script, program, archive], env={**os.environ, "SOURCE_DATE_EPOCH": "1"}, check=True)

@@ -14,13 +14,13 @@ from pathlib import Path
 from typing import Any
 
 USER = 65532
-# It ends tests that hang, and says nothing of speed.
+# This deadline only ends hung tests. It is not a performance requirement.
 DEADLINE_S = 120
 BUSYBOX: dict[str, Any] = {"args": [], "env": ["PATH=/bin"], "cwd": "/", "user": {"uid": 0}}
 
 
 def until(what: str, holds: Callable[[], object]) -> None:
-    """Only the look decides; the pause leaves the processor to what is waited for."""
+    """Polls until a condition holds. The pause between polls only leaves the CPU to the containers."""
     begun = time.monotonic()
     while not holds():
         assert time.monotonic() - begun < DEADLINE_S, f"not within {DEADLINE_S} s: {what}"
@@ -86,7 +86,7 @@ class Engine:
         return done.stdout
 
     def stop(self) -> dict[str, int]:
-        """Ends all with SIGTERM, which crun passes on; answers how each ended."""
+        """Stops all containers with SIGTERM, which crun forwards, and returns their exit statuses."""
         processes, self.processes = self.processes, {}
         for process in processes.values():
             process.terminate()

@@ -1,4 +1,4 @@
-"""The compose file's cluster, live: it founds itself, Prometheus scrapes it, and dashboards and alerts find what they name."""
+"""Runs the compose file's cluster: it bootstraps, Prometheus scrapes it, and dashboards and alerts find their metrics."""
 
 import json
 import re
@@ -25,7 +25,7 @@ GROUPS = yaml.safe_load((DEPLOY / "prometheus/alerts.yml").read_text())["groups"
 RULES = [rule for group in GROUPS for rule in group["rules"]]
 BOARDS = [json.loads(file.read_text()) for file in sorted(DEPLOY.glob("grafana/dashboards/*.json"))]
 PANELS = [target["expr"] for board in BOARDS for panel in board["panels"] for target in panel.get("targets", [])]
-# Whatever proxy the machine has, it is not in this network.
+# Bypass any configured proxy, which is not reachable from this network namespace.
 DIRECT = urllib.request.ProxyHandler({})
 
 
@@ -65,7 +65,7 @@ def cli(engine: Engine, *args: str) -> Any:
 
 
 def query(expression: str) -> list[Any]:
-    """Nothing while Prometheus starts; an expression that it cannot parse is an error."""
+    """Runs a query. The result is empty while Prometheus starts, and an invalid expression is an error."""
     asked = urllib.parse.urlencode({"query": expression.replace("$__rate_interval", "1m")})
     try:
         with urllib.request.build_opener(DIRECT).open(f"http://127.0.0.1:9090/api/v1/query?{asked}") as answer:
@@ -95,7 +95,7 @@ def test_the_image_has_the_program_and_its_libraries_alone(engine: Engine) -> No
     assert engine.run(Container("matrixai", ["--version"])).startswith("matrixai ")
 
 
-def test_every_alert_has_a_story_that_holds() -> None:
+def test_every_alert_has_a_passing_rule_test() -> None:
     subprocess.run(["promtool", "check", "rules", "--lint-fatal", DEPLOY / "prometheus/alerts.yml"], check=True)
     stories = DEPLOY / "prometheus/alerts.test.yml"
     subprocess.run(["promtool", "test", "rules", stories], check=True)
@@ -119,7 +119,7 @@ def test_promtool_finds_nothing_in_the_pages(cluster: Engine) -> None:
             subprocess.run(["promtool", "check", "metrics"], input=page.read(), check=True)
 
 
-def test_whatever_dashboards_and_alerts_name_is_exported(cluster: Engine) -> None:
+def test_every_metric_in_dashboards_and_alerts_is_exported(cluster: Engine) -> None:
     expressions = PANELS + [rule["expr"] for rule in RULES]
     named = {found for text in expressions for found in re.findall(r"\b(?:matrixai|process)_\w+(?:{.*?})?", text)}
     assert len(named) > 50
@@ -128,7 +128,7 @@ def test_whatever_dashboards_and_alerts_name_is_exported(cluster: Engine) -> Non
     assert [expression for expression in PANELS if not query(expression)] == []
 
 
-def test_no_critical_alert_is_due_on_a_sound_cluster(cluster: Engine) -> None:
+def test_no_critical_alert_fires_on_a_healthy_cluster(cluster: Engine) -> None:
     critical = [rule["expr"] for rule in RULES if rule["labels"]["severity"] == "critical"]
     until("no critical alert is due", lambda: not any(map(query, critical)))
 

@@ -1,4 +1,4 @@
-"""The manifests: against the schemas of Kubernetes, and the containers of a pod of each kind, run without it."""
+"""Validates the manifests against the Kubernetes schemas, and runs one pod of each kind without Kubernetes."""
 
 import json
 import shutil

@@ -18,8 +18,8 @@ use matrixai_bench::{
     with_context,
     drive::{self, LoadMode},
     measure::{Latencies, rounded},
-    people::People,
-    proxy::{Cuts, Proxies},
+    people::AccountPool,
+    proxy::{Partitions, Proxies},
     report::{self, note},
     route::Route,
     site,
@@ -93,10 +93,10 @@ async fn chaos(args: Args) -> Result<(Value, bool)> {
     for (coordinator, address) in cluster.coordinators.iter_mut().zip(&proxies.addresses) {
         coordinator.address.clone_from(address);
     }
-    proxies.know(cluster.coordinators.iter().map(|one| one.pid()).collect());
+    proxies.set_pids(cluster.coordinators.iter().map(|one| one.pid()).collect());
     cluster.bootstrap().await?;
 
-    let people = People::new(cluster.cluster_id, args.accounts.max(2 * SINKS))?;
+    let people = AccountPool::new(cluster.cluster_id, args.accounts.max(2 * SINKS))?;
     let leader = cluster.leader().await?;
     let route = Arc::new(Route::new(proxies.addresses.clone(), 4, leader)?);
     let ledger_ms = cluster.coordinators[leader].status().await?.now_ms;
@@ -155,7 +155,7 @@ async fn chaos(args: Args) -> Result<(Value, bool)> {
 }
 
 /// Opens the accounts and returns the closed-loop throughput in transfers per second.
-async fn open(people: &People, route: &Arc<Route>, ledger_ms: u64, clients: usize) -> Result<f64> {
+async fn open(people: &AccountPool, route: &Arc<Route>, ledger_ms: u64, clients: usize) -> Result<f64> {
     let expires_ms = ledger_ms + site::LIFE_MS;
     let run = |work, seconds| drive::LoadRun {
         route: route.clone(),
@@ -264,12 +264,12 @@ impl FaultInjector {
     async fn upgrade(&mut self, program: &Path) -> Result<()> {
         let from = self.shared.now_us();
         for node in 0..self.cluster.coordinators.len() {
-            self.proxies.know(self.cluster.coordinators.iter().map(|one| one.pid()).collect());
+            self.proxies.set_pids(self.cluster.coordinators.iter().map(|one| one.pid()).collect());
             let enough = self.shared.acknowledged() + ACKED_PER_KILL;
             self.with_timeout("commands are acknowledged again", self.shared.acked_in_all(enough)).await?;
             let before = self.shared.acknowledged();
             self.cluster.coordinators[node].replace(program)?;
-            self.proxies.know(self.cluster.coordinators.iter().map(|one| one.pid()).collect());
+            self.proxies.set_pids(self.cluster.coordinators.iter().map(|one| one.pid()).collect());
             self.with_timeout("a command is acknowledged", self.shared.acked_in_all(before + 1)).await?;
             note(&format!("coordinator {} is upgraded", node + 1));
         }
@@ -282,7 +282,7 @@ impl FaultInjector {
 
     /// Waits until all coordinators have caught up and enough commands were acknowledged, then returns the leader's index.
     async fn steady(&mut self) -> Result<usize> {
-        self.proxies.know(self.cluster.coordinators.iter().map(|one| one.pid()).collect());
+        self.proxies.set_pids(self.cluster.coordinators.iter().map(|one| one.pid()).collect());
         let enough = self.shared.acknowledged() + ACKED_PER_KILL;
         self.with_timeout("commands are acknowledged again", self.shared.acked_in_all(enough)).await?;
         let leader = self.cluster.leader().await?;
@@ -314,10 +314,10 @@ impl FaultInjector {
     async fn partition_leader(&mut self) -> Result<()> {
         let leader = self.steady().await?;
         let (since, waiting) = self.watch(leader);
-        self.proxies.cut(Cuts::around(leader, self.cluster.coordinators.len()));
+        self.proxies.set_partitions(Partitions::isolate(leader, self.cluster.coordinators.len()));
         let downtime = self.answered(since, waiting).await;
         tokio::time::sleep(LINGER).await;
-        self.proxies.cut(Cuts::default());
+        self.proxies.set_partitions(Partitions::default());
         self.faults.cut.push(downtime?);
         Ok(())
     }

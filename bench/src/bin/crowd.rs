@@ -49,7 +49,7 @@ async fn run(args: &Args) -> Result<(Value, bool)> {
     for from in (0..args.jobs).step_by(CONCURRENT_JOBS) {
         customer.submit(CONCURRENT_JOBS.min(args.jobs - from), job.clone()).await?;
     }
-    report::say(&json!({ "web": format!("http://{}", testbed.cluster.coordinators[0].ready.web) }));
+    report::print_json(&json!({ "web": format!("http://{}", testbed.cluster.coordinators[0].ready.web) }));
     let input = tokio::task::spawn_blocking(|| std::io::copy(&mut std::io::stdin(), &mut std::io::sink()));
     input.await.map_err(with_context("wait for standard input to close"))?.map_err(with_context("read the input"))?;
     Ok((json!({ "ended": true }), true))

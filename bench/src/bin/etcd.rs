@@ -8,7 +8,7 @@ use matrixai_bench::{
     drive::{self, LoadMode, LoadRun, RunStats},
     etcd::{self, Etcd, TXN_PUTS},
     measure::{cpu_s, median, rounded},
-    people::{ENVELOPE_BYTES, Ready},
+    people::{ENVELOPE_BYTES, EncodedRequest},
     report::{self, note},
     route::Route,
     site::{Measured, Shape, Site},
@@ -131,7 +131,7 @@ async fn peer_run(
     args: &Args,
     etcd: &Etcd,
     path: &'static str,
-    work: Vec<Ready>,
+    work: Vec<EncodedRequest>,
     clients: usize,
     seconds: f64,
 ) -> Result<RunStats> {

@@ -4,7 +4,7 @@
 
 use clap::Parser;
 use matrixai_bench::{
-    incentives::{Strategy, cost, weighing::Weighing},
+    incentives::{Strategy, cost, weighing::WeightStrategy},
     report,
 };
 use serde_json::json;
@@ -43,13 +43,13 @@ fn main() -> ExitCode {
             rows.push(json!({ "strategy": name, "weight": share, "formula": formula, "measured": profit }));
         }
     }
-    for weighing in Weighing::ALL {
+    for weighing in WeightStrategy::ALL {
         let (name, formula, profit) = (format!("{weighing:?}"), weighing.formula(), weighing.play(3));
         report::note(&format!("{name:24} ≤ {:+6.1} % {:+7.1} %", 100.0 * formula, 100.0 * profit));
         good &= profit <= 0.0;
         rows.push(json!({ "strategy": name, "formula": formula, "measured": profit }));
     }
-    report::finish(cost::of_checking(accounts, COMMANDS_PER_S, epochs).map(|checking| {
+    report::finish(cost::checking_cpu_share(accounts, COMMANDS_PER_S, epochs).map(|checking| {
         report::note(&format!("checking takes {:.1} % of a core", 100.0 * checking));
         (json!({ "strategies": rows, "checking": checking }), good && checking <= CHECKING_MAX)
     }))

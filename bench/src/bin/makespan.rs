@@ -7,7 +7,7 @@
 use clap::Parser;
 use matrixai_bench::{
     Result,
-    makespan::{Pace, Trial, normal, uniform},
+    makespan::{SpeedProfile, MakespanTrial, normal, uniform},
     measure::rounded,
     report::{self, note},
     sim::rng::Rng,
@@ -67,10 +67,10 @@ const ALL: [(&str, Scenario); 8] = [
 ];
 
 impl Scenario {
-    fn trial(self, seed: u64) -> Trial {
+    fn trial(self, seed: u64) -> MakespanTrial {
         if self == Scenario::Lacking {
-            let (paces, tasks) = (vec![Pace(vec![(0, 1.0)]); 20], vec![1_000_000.0; 1_000]);
-            return Trial { paces, tasks, cores: 1, lacking: 2, busy: 20_000_000.0 };
+            let (paces, tasks) = (vec![SpeedProfile(vec![(0, 1.0)]); 20], vec![1_000_000.0; 1_000]);
+            return MakespanTrial { profiles: paces, tasks, cores: 1, lacking: 2, busy: 20_000_000.0 };
         }
         let mut rng = Rng::new(seed);
         let equal = matches!(self, Scenario::Homogeneous | Scenario::Cores);
@@ -78,7 +78,7 @@ impl Scenario {
         let speeds: Vec<f64> = (0..MACHINES).map(|_| spread.powf(uniform(&mut rng))).collect();
         let all: f64 = speeds.iter().sum();
         let cores = if self == Scenario::Cores { 8 } else { 1 };
-        let mut paces: Vec<Pace> = speeds.iter().map(|speed| Pace(vec![(0, speed / all / f64::from(cores))])).collect();
+        let mut paces: Vec<SpeedProfile> = speeds.iter().map(|speed| SpeedProfile(vec![(0, speed / all / f64::from(cores))])).collect();
         let moment = |rng: &mut Rng| (BOUND_US * (0.1 + 0.8 * uniform(rng))) as u64;
         let changed = match self {
             Scenario::Homogeneous
@@ -105,7 +105,7 @@ impl Scenario {
         };
         let costs: Vec<f64> = (0..TASKS).map(|_| cost(&mut rng)).collect();
         let sum: f64 = costs.iter().sum();
-        Trial { paces, tasks: costs.iter().map(|cost| cost / sum * BOUND_US).collect(), cores, ..Trial::default() }
+        MakespanTrial { profiles: paces, tasks: costs.iter().map(|cost| cost / sum * BOUND_US).collect(), cores, ..MakespanTrial::default() }
     }
 }
 
@@ -119,7 +119,7 @@ fn run(args: &Args) -> Result<(Value, bool)> {
         if scenario == Scenario::Cores {
             let best = |seed| {
                 let trial = scenario.trial(seed);
-                Ok(trial.next_to_free_us() as f64 / trial.bound_us())
+                Ok(trial.greedy_makespan_us() as f64 / trial.bound_us())
             };
             results.insert(format!("{name}_at_best"), summary(args, best)?);
         }

@@ -8,7 +8,7 @@
 #![allow(clippy::print_stdout)]
 
 use matrixai_bench::{
-    market::{Applied, Command, Crowd, Crowded, Fast, Mix, Naive, Trade, explain_books, explain_ms},
+    market::{RecordedMarket, Command, WorkloadSpec, RecordedWorkload, EngineMarket, Mix, NaiveMarket, Trade, explain_books, explain_ms},
     timing::{Moment, median},
 };
 use matrixai_state::market::query::Query;
@@ -22,8 +22,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// The number of commands after which a compared market is reset, so that it stays small enough for the naive matcher.
 const EPISODE: usize = 500;
 
-const QUERIES: Crowd = Crowd { mix: Mix::Queries, offers: 100_000, orders: 10_000, queries: 1_200, commands: 0 };
-const PLAIN: Crowd = Crowd { mix: Mix::Plain, offers: 500, orders: 500, queries: 1, commands: 0 };
+const QUERIES: WorkloadSpec = WorkloadSpec { mix: Mix::Queries, offers: 100_000, orders: 10_000, queries: 1_200, commands: 0 };
+const PLAIN: WorkloadSpec = WorkloadSpec { mix: Mix::Plain, offers: 500, orders: 500, queries: 1, commands: 0 };
 
 fn main() -> ExitCode {
     let argument = |name: &str, default: usize| {
@@ -34,19 +34,19 @@ fn main() -> ExitCode {
     let (checked, seed) = (argument("--check", 20_000), argument("--seed", 1) as u64);
     let books = argument("--explain", 2_000) as u32;
 
-    let workload = Crowd { commands, ..QUERIES }.record(seed);
+    let workload = WorkloadSpec { commands, ..QUERIES }.record(seed);
     let with_queries = measure(&workload, rounds);
     drop(workload);
-    let workload = Crowd { commands, ..PLAIN }.record(seed);
+    let workload = WorkloadSpec { commands, ..PLAIN }.record(seed);
     let plain = measure(&workload, rounds);
     drop(workload);
 
-    let applied = Applied::record(commands, seed);
-    let applied_ns = median((0..rounds.max(1)).map(|_| applied.ns()).collect());
+    let applied = RecordedMarket::record(commands, seed);
+    let applied_ns = median((0..rounds.max(1)).map(|_| applied.ns_per_command()).collect());
 
-    let anything = Crowd { mix: Mix::Anything, offers: 12, orders: 8, queries: 0, commands: EPISODE };
-    let few = Crowd { offers: 600, orders: 60, queries: 36, commands: EPISODE * 4, ..QUERIES };
-    let plain_few = Crowd { offers: 50, orders: 50, commands: EPISODE * 4, ..PLAIN };
+    let anything = WorkloadSpec { mix: Mix::Anything, offers: 12, orders: 8, queries: 0, commands: EPISODE };
+    let few = WorkloadSpec { offers: 600, orders: 60, queries: 36, commands: EPISODE * 4, ..QUERIES };
+    let plain_few = WorkloadSpec { offers: 50, orders: 50, commands: EPISODE * 4, ..PLAIN };
     let mut equal = compare(few, seed) && compare(plain_few, seed);
     let episodes = checked.div_ceil(EPISODE) as u64;
     equal &= (0..episodes).all(|episode| compare(anything, seed.wrapping_mul(1 << 32).wrapping_add(episode)));
@@ -94,7 +94,7 @@ struct Measured {
     waiting: usize,
 }
 
-fn measure(workload: &Crowded, rounds: usize) -> Measured {
+fn measure(workload: &RecordedWorkload, rounds: usize) -> Measured {
     let mut ns = Vec::new();
     let mut trades = Vec::new();
     for _ in 0..rounds.max(1) {
@@ -127,12 +127,12 @@ fn measure(workload: &Crowded, rounds: usize) -> Measured {
         p99_us: us(0.99),
         max_us: us(1.0),
         traded: traded as f64 / workload.stream.len() as f64,
-        waiting: placed.filter(|id| market.waits(*id)).count(),
+        waiting: placed.filter(|id| market.is_resting(*id)).count(),
     }
 }
 
-fn filled(workload: &Crowded) -> Fast {
-    let (mut market, mut trades) = (Fast::new(&workload.queries), Vec::new());
+fn filled(workload: &RecordedWorkload) -> EngineMarket {
+    let (mut market, mut trades) = (EngineMarket::new(&workload.queries), Vec::new());
     for command in &workload.setup {
         trades.clear();
         market.apply(command, &mut trades);
@@ -141,8 +141,8 @@ fn filled(workload: &Crowded) -> Fast {
 }
 
 /// Returns whether the engine and the naive matcher produce the same trades for every command. If not, prints a minimal failing sequence.
-fn compare(workload: Crowd, seed: u64) -> bool {
-    let Crowded { queries, setup, stream } = workload.record(seed);
+fn compare(workload: WorkloadSpec, seed: u64) -> bool {
+    let RecordedWorkload { queries, setup, stream } = workload.record(seed);
     let mut commands: Vec<Command> = setup.into_iter().chain(stream).collect();
     let Some(Difference { at: first, .. }) = difference(&queries, &commands) else { return true };
     commands.truncate(first + 1);
@@ -176,7 +176,7 @@ struct Difference {
 }
 
 fn difference(queries: &[Query], commands: &[Command]) -> Option<Difference> {
-    let (mut fast, mut naive) = (Fast::new(queries), Naive::new(queries));
+    let (mut fast, mut naive) = (EngineMarket::new(queries), NaiveMarket::new(queries));
     commands.iter().enumerate().find_map(|(at, command)| {
         let (mut ours, mut theirs): (Vec<Trade>, Vec<Trade>) = Default::default();
         fast.apply(command, &mut ours);

@@ -83,7 +83,7 @@ fn main() -> ExitCode {
             eprintln!("{done} seeds, {:.1} s", started.elapsed().as_secs_f64());
         }
     };
-    let kept = campaign::kept().filter(|_| args.kept);
+    let kept = campaign::regression_seeds().filter(|_| args.kept);
     let seeds: Vec<u64> = kept.chain(args.from..args.from.saturating_add(args.seeds)).collect();
     let totals = campaign::run(&seeds, !args.keep_going, &progress);
     totals.failures.iter().for_each(|failure| print_failure(failure, args.plant.as_deref()));
@@ -155,7 +155,7 @@ fn replay(seed: u64, plant: Option<&str>) -> String {
 fn print_failure(failure: &Failure, plant: Option<&str>) {
     let Failure { seed, violation, at_us } = failure;
     eprintln!("violation of \"{}\" at {:.6} s of seed {seed}:", violation.invariant, *at_us as f64 / 1e6);
-    eprintln!("  {}\nreplay: {}", violation.story, replay(*seed, plant));
+    eprintln!("  {}\nreplay: {}", violation.details, replay(*seed, plant));
 }
 
 fn summary(totals: &Totals, wall_s: f64) -> serde_json::Value {

@@ -3,7 +3,7 @@
 use super::{Acked, Journal, Read, SentTransfer};
 use crate::{
     Result, with_context,
-    people::{self, DRAW, Pair, People},
+    people::{self, DRAW, Pair, AccountPool},
     route::Route,
     wire,
 };
@@ -36,7 +36,7 @@ const LIFE_MS: u64 = 590_000;
 #[derive(Debug)]
 pub struct SharedClientState {
     /// The account holders; the first [`SINKS`] only receive.
-    pub people: People,
+    pub people: AccountPool,
     /// The route to the current leader.
     pub route: Arc<Route>,
     /// The start time of the run.
@@ -51,7 +51,7 @@ pub struct SharedClientState {
 impl SharedClientState {
     /// Creates the shared state for a run that starts now.
     #[must_use]
-    pub fn new(people: People, route: Arc<Route>, ledger_ms: u64) -> Self {
+    pub fn new(people: AccountPool, route: Arc<Route>, ledger_ms: u64) -> Self {
         let acks = watch::Sender::new((0, None));
         Self { people, route, started: Instant::now(), ledger_ms, acks, next: AtomicU64::new(0) }
     }
@@ -104,7 +104,7 @@ impl SharedClientState {
         let request = people::ready(envelope).request;
         let mut sent = SentTransfer { id, sink, invoked_us: self.now_us(), acked: None };
         loop {
-            let (node, channel) = self.route.lane(client);
+            let (node, channel) = self.route.leader_channel(client);
             match timeout(ATTEMPT_WAIT, wire::unary(channel, SUBMIT, request.clone())).await {
                 Ok(Ok(answer)) => {
                     let at_us = self.now_us();
@@ -141,7 +141,7 @@ impl SharedClientState {
     /// # Errors
     /// Fails if the read is not answered.
     pub async fn received(&self, sink: usize, client: usize) -> Result<u64> {
-        let (node, channel) = self.route.lane(client);
+        let (node, channel) = self.route.leader_channel(client);
         let request = GetAccountRequest { account: self.people.account(sink).0.to_vec() }.encode_to_vec();
         let answer = match timeout(ATTEMPT_WAIT, wire::unary(channel, GET_ACCOUNT, request.into())).await {
             Ok(Ok(answer)) => answer,

@@ -3,7 +3,7 @@
 //! A sink's history is split into windows at every moment when no operation is in flight. Any valid order keeps the operations before such a moment ahead of those after it, and the balance there is known, so the windows can be searched independently. An unanswered transfer may take effect at any later time or never, so the history is not split after it. The log's order is used only as a search hint.
 
 use super::{Journal, Read, SentTransfer};
-use crate::sim::checks::linear::{Does, Found, Op, search};
+use crate::sim::checks::linear::{OpEffect, SearchResult, Op, search};
 use std::collections::BTreeMap;
 
 /// The maximum number of search steps per window. A window that needs more is undecided, which fails the run.
@@ -51,15 +51,15 @@ pub fn search_all(journal: &Journal, log: &[(u64, [u8; 16])]) -> Windows {
             found.searched += 1;
             found.longest = found.longest.max(window.len());
             match search(before, &window, STEPS_MAX) {
-                Found::Order => {}
-                Found::Undecided => found.undecided += 1,
-                Found::None { explained, stuck } => found.violations.push(format!(
+                SearchResult::Linearizable => {}
+                SearchResult::Undecided => found.undecided += 1,
+                SearchResult::None { explained, stuck } => found.violations.push(format!(
                     "no order explains what clients saw of sink {sink}: {explained} of {} operations can be ordered, not \
                      {stuck:?}",
                     window.len()
                 )),
             }
-            before += window.iter().filter(|op| matches!(op.does, Does::Credit(_))).count() as u128;
+            before += window.iter().filter(|op| matches!(op.effect, OpEffect::Credit(_))).count() as u128;
         }
     }
     found
@@ -67,9 +67,9 @@ pub fn search_all(journal: &Journal, log: &[(u64, [u8; 16])]) -> Windows {
 
 /// Returns a sink's operations in invocation order, with unique timestamps. A response and an invocation in the same microsecond count as concurrent.
 fn operations(SinkHistory { sent, reads }: SinkHistory<'_>) -> Vec<Op> {
-    let mut credits: Vec<(u64, Option<u64>, Does, u64)> = sent
+    let mut credits: Vec<(u64, Option<u64>, OpEffect, u64)> = sent
         .into_iter()
-        .map(|(sent, hint)| (sent.invoked_us, sent.acked.map(|acked| acked.at_us), Does::Credit(1), hint))
+        .map(|(sent, hint)| (sent.invoked_us, sent.acked.map(|acked| acked.at_us), OpEffect::Credit(1), hint))
         .collect();
     // A read of the value n is tried directly after the n-th transfer in the log.
     credits.sort_unstable_by_key(|(.., hint)| *hint);
@@ -78,7 +78,7 @@ fn operations(SinkHistory { sent, reads }: SinkHistory<'_>) -> Vec<Op> {
         newest.map_or(0, |(.., hint)| *hint)
     };
     let read = |read: &&Read| {
-        (read.invoked_us, Some(read.answered_us), Does::Read(u128::from(read.received)), behind(read.received))
+        (read.invoked_us, Some(read.answered_us), OpEffect::Read(u128::from(read.received)), behind(read.received))
     };
     let all: Vec<_> = reads.iter().map(read).chain(credits.iter().copied()).collect();
     let calls = all.iter().enumerate().map(|(at, (call, ..))| (*call, false, at));
@@ -86,7 +86,7 @@ fn operations(SinkHistory { sent, reads }: SinkHistory<'_>) -> Vec<Op> {
     let mut times: Vec<(u64, bool, usize)> = calls.chain(answers).collect();
     times.sort_unstable();
     let mut ops: Vec<Op> =
-        all.iter().map(|(.., does, hint)| Op { call: 0, answer: None, does: *does, hint: *hint }).collect();
+        all.iter().map(|(.., does, hint)| Op { call: 0, answer: None, effect: *does, hint: *hint }).collect();
     for (time, (_, is_answer, at)) in (0..).zip(times) {
         if is_answer {
             ops[at].answer = Some(time);

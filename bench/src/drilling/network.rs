@@ -1,6 +1,6 @@
 //! A simulated network with one coordinator and many separately owned machines, driven only through the log.
 
-use crate::{population::owed, sim::drills};
+use crate::{population::affected_machines, sim::drills};
 use matrixai_proto::{
     envelope::COMMANDS,
     v1::{self, command::Kind},
@@ -151,7 +151,7 @@ impl Network {
         let envelope = self.sealed(key, id.to_vec(), payload);
         let applied = self.applied(vec![envelope]);
         let outcomes = applied.results.iter().flat_map(|result| result.outcomes.iter().cloned()).collect();
-        (owed(&applied.effects), outcomes)
+        (affected_machines(&applied.effects), outcomes)
     }
 
     /// Returns a machine's public key.
@@ -167,7 +167,7 @@ impl Network {
         let applied = self.applied(envelopes);
         let outcomes = applied.results.iter().flat_map(|result| result.outcomes.iter().cloned());
         let refused = outcomes.filter(|outcome| matches!(outcome, Outcome::Refused(_))).collect();
-        (owed(&applied.effects), refused)
+        (affected_machines(&applied.effects), refused)
     }
 
     fn applied(&mut self, envelopes: Vec<Vec<u8>>) -> Applied {

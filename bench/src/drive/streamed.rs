@@ -64,7 +64,7 @@ struct Sender {
 impl Sender {
     async fn all(mut self) -> RunStats {
         loop {
-            let (node, channel) = self.run.route.lane(self.number);
+            let (node, channel) = self.run.route.leader_channel(self.number);
             let Err(status) = self.one_stream(node, channel).await else { break };
             self.stats.failed(format!("{:?}", status.code()));
             if self.started.elapsed() > self.run.length + GRACE {
@@ -147,7 +147,7 @@ impl Sender {
                 tokio::time::sleep(Duration::from_millis(5)).await;
                 return self.send(envelopes, number);
             }
-            self.run.route.learn(node, Some(answer.leader.as_str()).filter(|leader| !leader.is_empty()), code);
+            self.run.route.update_leader(node, Some(answer.leader.as_str()).filter(|leader| !leader.is_empty()), code);
             return Err(Status::new(code, answer.message));
         }
         // An envelope that was resent on a second stream is answered twice.

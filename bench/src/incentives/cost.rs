@@ -1,4 +1,4 @@
-//! What checking a block costs a writer: the shipped checker on one thread, over a log of signed transfers.
+//! Measures a block writer's cost of checking a block, using the real checker on one thread and a log of signed transfers.
 
 use super::{
     Strategy,
@@ -10,44 +10,43 @@ use matrixai_proto::v1::{self, command::Kind};
 use matrixai_state::{blocks::BlockStage, ids::AccountId, snapshot::Chunks};
 use rustix::time::{ClockId, clock_gettime};
 
-/// Entries of a second, and accounts that one entry opens.
-const ENTRIES_A_SECOND: u64 = 20;
-const OPENED_AT_ONCE: usize = 2_000;
+/// The number of log entries per second, followed by the number of accounts that one entry opens.
+const ENTRIES_PER_SECOND: u64 = 20;
+const ACCOUNTS_PER_ENTRY: usize = 2_000;
 
-/// The processor time of applying a block of so many epochs, in parts of the block's time. Each of so many commands a second is a transfer
-/// between two of the accounts, in an envelope of its own.
+/// Returns the CPU time needed to check a block of `epochs` epochs, as a fraction of the block's duration. Each command is a transfer between two accounts in its own envelope.
 ///
 /// # Errors
-/// When the checker does not find what the coordinators found.
-pub fn of_checking(accounts: u64, commands_per_s: u64, epochs: u32) -> Result<f64> {
+/// Fails if the checker's result differs from the coordinators'.
+pub fn checking_cpu_share(accounts: u64, commands_per_s: u64, epochs: u32) -> Result<f64> {
     let mut network = Network::new(1, epochs);
     let users: Vec<_> = (0..accounts.max(2)).map(|number| signer("user", number)).collect();
-    for some in users.chunks(OPENED_AT_ONCE) {
+    for some in users.chunks(ACCOUNTS_PER_ENTRY) {
         let draw = v1::FaucetDraw { amount: "1000000".to_owned() };
         for command in [Kind::CreateAccount(v1::CreateAccount::default()), Kind::FaucetDraw(draw)] {
             let envelopes = some.iter().map(|user| network.unsigned(user.public_key(), command.clone())).collect();
             network.apply(envelopes);
         }
     }
-    // A block begins where the last written one has ended.
+    // Write a first block, because the measured block starts where the last written one ended.
     network.commit(0);
     while network.weight(0) == 0 {
         network.check_units(|| true);
         network.commit(0);
     }
-    network.while_in(&[BlockStage::Seeding, BlockStage::Tickets]);
-    network.until_cut();
+    network.run_while_in(&[BlockStage::Seeding, BlockStage::Tickets]);
+    network.run_until_block_cut();
     let (start, cluster_id) = (network.state.clone(), *network.state.cluster_id());
     network.log = Some(Vec::new());
-    network.while_in(&[BlockStage::Seeding]);
-    Strategy::Honest.draw(&mut network, 0);
+    network.run_while_in(&[BlockStage::Seeding]);
+    Strategy::Honest.run_election(&mut network, 0);
     Strategy::Honest.write(&mut network, 0);
-    // The seconds that the last block's writing has taken are made up for.
+    // Compensate for the seconds that were spent writing the previous block.
     let (seconds, mut turn) = (u64::from(epochs * EPOCH_BEATS), 0_u64);
     let left = (start.beacon().0 + seconds).checked_sub(network.state.beacon().0).filter(|left| *left > 0);
     let left = left.ok_or("the block is too short")?;
     for _ in 0..left {
-        for _ in 0..(ENTRIES_A_SECOND * seconds).div_ceil(left) {
+        for _ in 0..(ENTRIES_PER_SECOND * seconds).div_ceil(left) {
             let transfer = |_| {
                 turn = turn.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
                 let from = (turn >> 33) as usize % users.len();
@@ -56,7 +55,7 @@ pub fn of_checking(accounts: u64, commands_per_s: u64, epochs: u32) -> Result<f6
                 let envelope = network.unsigned(users[from].public_key(), Kind::Transfer(transfer));
                 signed(&users[from], envelope)
             };
-            let envelopes = (0..commands_per_s / ENTRIES_A_SECOND).map(transfer).collect();
+            let envelopes = (0..commands_per_s / ENTRIES_PER_SECOND).map(transfer).collect();
             network.apply(envelopes);
         }
         network.beat(true);
@@ -73,10 +72,10 @@ pub fn of_checking(accounts: u64, commands_per_s: u64, epochs: u32) -> Result<f6
     let found = checker.finish(&row.header)?;
     let took = thread_seconds() - started;
     if found != (row.header_with(&network.findings.0), network.findings.0.secret) {
-        return Err("the checker has found another block than the coordinators".to_owned());
+        return Err("the checker's block differs from the coordinators' block".to_owned());
     }
-    let sent = left * (ENTRIES_A_SECOND * seconds).div_ceil(left);
-    Ok(took * ENTRIES_A_SECOND as f64 / sent as f64)
+    let sent = left * (ENTRIES_PER_SECOND * seconds).div_ceil(left);
+    Ok(took * ENTRIES_PER_SECOND as f64 / sent as f64)
 }
 
 fn thread_seconds() -> f64 {

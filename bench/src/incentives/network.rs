@@ -1,4 +1,4 @@
-//! A cluster on one thread: the shipped state machine, three shipped cores as its voters, and a leader that does what it is told.
+//! A single-threaded cluster with the real state machine, three real coordinator cores as voters, and a leader that the simulation controls.
 
 use matrixai_coordinator::core::{Action, Core, CoreConfig, Errand, Event, Role, ShownTicket};
 use matrixai_proto::{
@@ -17,30 +17,30 @@ use matrixai_state::{
 use prost::Message as _;
 use std::{ops::Range, sync::Arc};
 
-/// Of a block of the usual length, minor units.
+/// The reward for a block of normal length, in minor units.
 pub(super) const REWARD: u128 = 1_000_000_000;
 pub(super) const EPOCH_BEATS: u32 = 8;
 const VOTERS: u64 = 3;
 const BEAT_MS: u64 = 1_000;
-/// The beginning of an hour.
+/// The start time, which lies on an hour boundary.
 const START_MS: u64 = 1_800_000_000_000;
 
 pub(super) struct Network {
     pub(super) state: State,
     pub(super) machines: Vec<Signer>,
     pub(super) now_ms: u64,
-    /// Of the newest block, and of the one before.
+    /// The findings for the latest block and for the one before it.
     pub(super) findings: (BlockFindings, BlockFindings),
-    /// What comes out for the newest block without the roots in the middle of its epochs.
+    /// The secret that results for the latest block if the intermediate epoch roots are skipped.
     pub(super) hasty_secret: Hash,
-    /// The leader logs tickets of so many first machines only.
+    /// The leader logs only the tickets of machines whose index is below this value.
     pub(super) takes_tickets_below: usize,
-    /// Where entries are kept, if anybody wants them.
+    /// The applied log entries, if recording is enabled.
     pub(super) log: Option<Vec<Vec<u8>>>,
     voters: Vec<(Signer, Core)>,
     scribe: Scribe,
     hasty: Scribe,
-    /// What voters have sent the leader.
+    /// The envelopes that voters have relayed to the leader.
     relayed: Vec<v1::Envelope>,
     envelopes: u128,
 }
@@ -54,7 +54,7 @@ pub(super) fn signed(by: &Signer, envelope: v1::Envelope) -> v1::Envelope {
 }
 
 impl Network {
-    /// Machines that are online and weigh nothing yet, each of an owner of its own.
+    /// Creates a network of online machines that have no weight yet, each with a separate owner.
     pub(super) fn new(machines: usize, block_epochs: u32) -> Self {
         let node = |id: u64| {
             let (grpc, web) = (format!("node-{id}:1"), format!("node-{id}:2"));
@@ -111,8 +111,8 @@ impl Network {
         network
     }
 
-    /// Machines that all have nearly the same weight, which outlasts its hour; no block is open.
-    pub(super) fn weighed(machines: usize) -> Self {
+    /// Creates a network with no open block, whose machines have nearly equal weights that last beyond the current hour.
+    pub(super) fn with_weights(machines: usize) -> Self {
         let mut network = Self::new(machines, 1);
         let is_light = |network: &Self, machine: usize| network.weight(machine) < 2 * DECAY_FLOOR;
         while (0..machines).any(|machine| is_light(&network, machine)) {
@@ -122,11 +122,11 @@ impl Network {
             }
             network.check_units(|| true);
         }
-        network.while_in(&[BlockStage::Seeding, BlockStage::Tickets]);
+        network.run_while_in(&[BlockStage::Seeding, BlockStage::Tickets]);
         network
     }
 
-    /// One more machine; answers its place.
+    /// Enrols another machine and returns its index.
     pub(super) fn enrol(&mut self) -> usize {
         let number = self.machines.len();
         let (owner, machine) = (signer("owner", number as u64).public_key(), signer("machine", number as u64));
@@ -134,10 +134,10 @@ impl Network {
         let enrolment =
             v1::EnrolMachine { machine_key: machine.public_key().to_vec(), possession: vec![0; 64], inventory };
         self.machines.push(machine);
-        self.say(owner, Kind::CreateAccount(v1::CreateAccount::default()));
-        self.say(owner, Kind::EnrolMachine(enrolment));
+        self.submit(owner, Kind::CreateAccount(v1::CreateAccount::default()));
+        self.submit(owner, Kind::EnrolMachine(enrolment));
         let online = v1::MachineOnline { machine: self.id(number).0.to_vec(), round_trip_us: 1 };
-        self.lead(Kind::MachineOnline(online));
+        self.submit_as_leader(Kind::MachineOnline(online));
         number
     }
 
@@ -149,7 +149,7 @@ impl Network {
         self.state.weight(self.id(machine)).map_or(0, |row| row.weight)
     }
 
-    /// What these machines' owners have, and are owed by weight, minor units.
+    /// Returns the funds of these machines' owners in minor units, including unsettled rewards.
     pub(super) fn wealth(&self, machines: Range<usize>) -> f64 {
         let of = |machine: usize| {
             let owner = self.state.account(self.state.machine(self.id(machine))?.owner)?;
@@ -159,7 +159,7 @@ impl Network {
         machines.filter_map(of).sum()
     }
 
-    /// A machine commits to the own unit that it is owed; answers what that is worth, micro-ut.
+    /// Makes a machine commit to its currently assigned own work unit, and returns the unit's credit in micro-ut.
     pub(super) fn commit(&mut self, machine: usize) -> u128 {
         let own = self.state.owed(self.id(machine)).into_iter().find_map(|owed| match owed.task {
             Task::Block(BlockTask::OwnUnit { number, size }) => Some((number, size)),
@@ -167,29 +167,29 @@ impl Network {
         });
         let Some((number, size)) = own else { return 0 };
         let commit = v1::CommitOwnUnit { number, size, digest: vec![1; 32] };
-        self.say(self.machines[machine].public_key(), Kind::CommitOwnUnit(commit));
+        self.submit(self.machines[machine].public_key(), Kind::CommitOwnUnit(commit));
         own_workload(size).map_or(0, |workload| workload.credit_micro_ut())
     }
 
-    /// Has the beacon draw among the units that wait, and the voters find each drawn row right or not.
+    /// Runs beacon rounds that sample the pending units for checking. `right` decides whether the voters find each sampled row correct.
     pub(super) fn check_units(&mut self, mut right: impl FnMut() -> bool) {
         (0..2).for_each(|_| self.beat(true));
         for machine in 0..self.machines.len() {
             for owed in self.state.owed(self.id(machine)) {
                 let Task::ShowRows { unit, .. } = owed.task else { continue };
                 let shown = v1::ShowRows { unit: unit.0.to_vec(), rows: vec![1; 32] };
-                self.say(self.machines[machine].public_key(), Kind::ShowRows(shown));
+                self.submit(self.machines[machine].public_key(), Kind::ShowRows(shown));
             }
         }
-        self.judge(|_| if right() { Vec::new() } else { vec![0] });
+        self.report_findings(|_| if right() { Vec::new() } else { vec![0] });
     }
 
-    /// The voters find these parties of each open case wrong.
-    pub(super) fn judge(&mut self, mut wrong: impl FnMut(&Case) -> Vec<u32>) {
+    /// Makes the voters report the parties that `wrong` selects in each open inquiry.
+    pub(super) fn report_findings(&mut self, mut wrong: impl FnMut(&Case) -> Vec<u32>) {
         for case in self.state.cases(NodeId(1)).collect::<Vec<_>>() {
             let finding =
                 v1::ReportFinding { unit: case.unit.0.to_vec(), shown: case.shown, wrong: wrong(&case), row: 0 };
-            (0..2).for_each(|voter| self.say(self.voters[voter].0.public_key(), Kind::ReportFinding(finding.clone())));
+            (0..2).for_each(|voter| self.submit(self.voters[voter].0.public_key(), Kind::ReportFinding(finding.clone())));
         }
     }
 
@@ -197,8 +197,8 @@ impl Network {
         self.state.open_block().filter(|row| row.stage == stage).cloned()
     }
 
-    /// Beats until a block is cut, unless one was just now.
-    pub(super) fn until_cut(&mut self) -> BlockRow {
+    /// Runs beacon rounds until a block has been cut, and returns that block.
+    pub(super) fn run_until_block_cut(&mut self) -> BlockRow {
         loop {
             match self.in_stage(BlockStage::Seeding) {
                 Some(row) => return row,
@@ -207,28 +207,28 @@ impl Network {
         }
     }
 
-    /// Logs what voters say, and beats when they have nothing to say, as long as a block is in one of these stages.
-    pub(super) fn while_in(&mut self, stages: &[BlockStage]) {
+    /// Logs the voters' commands, or runs a beacon round if there are none, while the open block is in one of these stages.
+    pub(super) fn run_while_in(&mut self, stages: &[BlockStage]) {
         while self.state.open_block().is_some_and(|row| stages.contains(&row.stage)) {
             let mut relayed = std::mem::take(&mut self.relayed);
-            relayed.retain(|envelope| self.is_taken(envelope));
+            relayed.retain(|envelope| self.is_accepted(envelope));
             if relayed.is_empty() { self.beat(true) } else { self.apply(relayed) }
         }
     }
 
-    /// Whether the leader logs what a voter has sent.
-    fn is_taken(&self, envelope: &v1::Envelope) -> bool {
+    /// Returns whether the leader accepts an envelope that a voter relayed.
+    fn is_accepted(&self, envelope: &v1::Envelope) -> bool {
         let commands = v1::Batch::decode(envelope.payload.as_slice()).unwrap_or_default().commands;
         let taken = |of: &[u8]| (0..self.machines.len()).take(self.takes_tickets_below).any(|at| self.id(at).0 == of);
         commands.iter().all(|command| !matches!(&command.kind, Some(Kind::EnterTicket(of)) if !taken(&of.machine)))
     }
 
-    /// A machine shows its ticket to every voter and sends it to the leader, if it is promising.
+    /// Shows a machine's ticket to every voter and sends it to the leader, provided that the ticket can win.
     pub(super) fn send_ticket(&mut self, machine: usize, ticket: v1::EnterTicket) {
         let Ok(runners) = self.state.ticket(ticket.block, self.id(machine), &ticket.proof) else { return };
-        self.tell(|| Event::TicketShown(Box::new(ShownTicket { ticket: ticket.clone(), runners })));
+        self.broadcast(|| Event::TicketShown(Box::new(ShownTicket { ticket: ticket.clone(), runners })));
         if machine < self.takes_tickets_below {
-            self.say(self.machines[machine].public_key(), Kind::EnterTicket(ticket));
+            self.submit(self.machines[machine].public_key(), Kind::EnterTicket(ticket));
         }
     }
 
@@ -243,15 +243,15 @@ impl Network {
         Kind::Beat(v1::Beat { number: number + 1, shares })
     }
 
-    /// The next beat, with all shares or without the last.
+    /// Runs the next beacon round, either with all shares or without the last one.
     pub(super) fn beat(&mut self, whole: bool) {
         self.now_ms += BEAT_MS;
         let wall_ms = self.now_ms;
-        self.tell(|| Event::Tick { wall_ms });
-        self.lead(self.next_beat(whole));
+        self.broadcast(|| Event::Tick { wall_ms });
+        self.submit_as_leader(self.next_beat(whole));
     }
 
-    /// What the open block's tickets would prove if the next beat had all shares: a leader knows it before anybody else.
+    /// Returns the VRF input that the open block's tickets would have if the next beacon round included all shares. A leader knows this value before anybody else.
     pub(super) fn alpha_of_whole_beat(&mut self) -> Hash {
         let (mut state, envelope) =
             (self.state.clone(), self.unsigned(self.voters[0].0.public_key(), self.next_beat(true)));
@@ -259,13 +259,13 @@ impl Network {
         state.open_block().map(|row| row.header.alpha).unwrap_or_default()
     }
 
-    /// The leader's own command.
-    fn lead(&mut self, command: Kind) {
-        self.say(self.voters[0].0.public_key(), command);
+    /// Applies a command signed by the leader.
+    fn submit_as_leader(&mut self, command: Kind) {
+        self.submit(self.voters[0].0.public_key(), command);
     }
 
-    /// One command in an entry of its own. The state looks at no envelope's signature, so only those of a log that is kept have one.
-    pub(super) fn say(&mut self, key: Key, command: Kind) {
+    /// Applies one command in its own log entry. The state machine ignores signatures, so the envelope is signed only if the log is being recorded.
+    pub(super) fn submit(&mut self, key: Key, command: Kind) {
         let mut envelope = self.unsigned(key, command);
         let mut signers = self.voters.iter().map(|(voter, _)| voter).chain(&self.machines);
         if let Some(by) = self.log.as_ref().and_then(|_| signers.find(|signer| signer.public_key() == key)) {
@@ -297,20 +297,20 @@ impl Network {
         let applied = self.state.apply(index, &entry);
         if let Some((block, findings)) = self.scribe.take(index, &entry, self.state.landmark(&applied)) {
             self.findings = (findings, self.findings.0);
-            self.tell(|| Event::BlockFound { block, findings });
+            self.broadcast(|| Event::BlockFound { block, findings });
         }
         if let Some((_, findings)) = self.hasty.take(index, &entry, self.state.landmark(&Applied::default())) {
             self.hasty_secret = findings.secret;
         }
         if !applied.effects.is_empty() || self.in_stage(BlockStage::Tickets).is_some() {
             let view = Arc::new(self.state.clone());
-            self.tell(|| Event::Applied { state: Some(view.clone()), entries: vec![applied.clone()] });
+            self.broadcast(|| Event::Applied { state: Some(view.clone()), entries: vec![applied.clone()] });
         }
         self.log.iter_mut().for_each(|log| log.push(entry.clone()));
     }
 
-    /// Tells every voter, and carries what they say to each other and to the leader.
-    fn tell(&mut self, event: impl Fn() -> Event) {
+    /// Delivers an event to every voter, and forwards their messages to each other and to the leader.
+    fn broadcast(&mut self, event: impl Fn() -> Event) {
         let now = self.now_ms - START_MS;
         for from in 1..=VOTERS {
             for action in self.voters[from as usize - 1].1.on(event(), now) {

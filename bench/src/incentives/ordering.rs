@@ -1,5 +1,4 @@
-//! Work that a party orders and never computes: units of quorums, a rent, a training. Results are hashes that all machines agree on, and no
-//! check finds anything, which is the best that a liar can hope for.
+//! Simulates work that a party orders but never computes: quorum work units, a rental and a training job. All machines agree on fabricated hashes and no check detects them, which is the best case for a cheater.
 
 use super::network::{Network, REWARD, signer};
 use crate::sim::{
@@ -14,24 +13,24 @@ use matrixai_worker::convert;
 use prost::Message as _;
 use std::ops::Range;
 
-/// Longest rent that is ordered, seconds: four weeks.
+/// The longest rental that is ordered, in seconds (four weeks).
 const RENT_S: u64 = 28 * 86_400;
-/// Beats within which what is ordered has to come about.
+/// The maximum number of beacon rounds to wait for ordered work.
 const BEATS_MAX: u32 = 1_000;
 
 impl Network {
-    /// Has units of quorums published until these machines have a speed, and power by them.
+    /// Publishes quorum work units until these machines have a measured speed and the corresponding power.
     pub(super) fn drill_in_quorums(&mut self, machines: Range<usize>) {
         let (params, units) = (vec![1_024, 1_024, 1_024, 16, 0, 0, 0, 0], 5 * self.machines.len() as u32);
         let campaign =
             v1::PublishCampaign { kernel: "fgemm".into(), params, units, redundancy: 3, ..Default::default() };
-        self.say(signer("admin", 0).public_key(), Kind::PublishCampaign(campaign));
+        self.submit(signer("admin", 0).public_key(), Kind::PublishCampaign(campaign));
         let ids: Vec<_> = machines.map(|machine| self.id(machine)).collect();
         let speed = |state: &State, id| Some(!state.power(id)?.speeds.get(&Kernel::Fgemm)?.provisional());
-        self.invent_until(|state| ids.iter().all(|id| speed(state, *id) == Some(true)));
+        self.fabricate_until(|state| ids.iter().all(|id| speed(state, *id) == Some(true)));
     }
 
-    /// A second account of a machine's owner rents it for four weeks.
+    /// Rents a machine for four weeks to a second account of its owner.
     pub(super) fn rent(&mut self, machine: usize) {
         self.offer(machine, 1);
         let (price_limit, total_limit, expires_ms) = ("1".to_owned(), REWARD.to_string(), self.now_ms + 60_000);
@@ -44,10 +43,10 @@ impl Network {
             ..Default::default()
         };
         self.buy(Kind::PlaceOrder(order));
-        self.invent_until(|state| state.agreements().any(|row| row.started_ms.is_some()));
+        self.fabricate_until(|state| state.agreements().any(|row| row.started_ms.is_some()));
     }
 
-    /// A second account of a machine's owner has it train at this price an hour; answers the fee. Both are minor units.
+    /// Orders a training job on a machine from a second account of its owner, and returns the fee. The hourly price and the fee are in minor units.
     pub(super) fn train(&mut self, machine: usize, price: u128) -> u128 {
         self.offer(machine, price);
         let spec = v1::TrainingSpec {
@@ -65,10 +64,10 @@ impl Network {
             order: Some(order),
             ..Default::default()
         }));
-        // The party's other keys verify for next to nothing.
-        self.invent_until(|state| state.jobs().any(|row| !row.members.is_empty()));
+        // The party's other machines act as verifiers at a negligible price.
+        self.fabricate_until(|state| state.jobs().any(|row| !row.members.is_empty()));
         (machine + 1..self.machines.len()).for_each(|other| self.offer(other, 1));
-        self.invent_until(|state| state.jobs().any(|row| row.state == JobState::Settled));
+        self.fabricate_until(|state| state.jobs().any(|row| row.state == JobState::Settled));
         self.state.jobs().filter_map(|row| self.state.hold(row.id)).map(|hold| hold.fees.units()).sum()
     }
 
@@ -81,17 +80,17 @@ impl Network {
             expires_ms: self.now_ms + 1_000 * (RENT_S + 3_600),
             ..Default::default()
         };
-        self.say(signer("owner", machine as u64).public_key(), Kind::MakeOffer(offer));
+        self.submit(signer("owner", machine as u64).public_key(), Kind::MakeOffer(offer));
     }
 
     fn buy(&mut self, command: Kind) {
         let draw = Kind::FaucetDraw(v1::FaucetDraw { amount: (REWARD << 30).to_string() });
         for command in [Kind::CreateAccount(v1::CreateAccount::default()), draw, command] {
-            self.say(signer("buyer", 0).public_key(), command);
+            self.submit(signer("buyer", 0).public_key(), command);
         }
     }
 
-    fn invent_until(&mut self, holds: impl Fn(&State) -> bool) {
+    fn fabricate_until(&mut self, holds: impl Fn(&State) -> bool) {
         let mut journals: Vec<Secrets> = self.machines.iter().map(|_| Secrets::default()).collect();
         for _ in 0..BEATS_MAX {
             if holds(&self.state) {
@@ -109,12 +108,12 @@ impl Network {
                         commands
                             .into_iter()
                             .filter_map(|command| command.kind)
-                            .for_each(|command| self.say(key, command));
+                            .for_each(|command| self.submit(key, command));
                     }
                 }
             }
-            self.judge(|_| Vec::new());
+            self.report_findings(|_| Vec::new());
         }
-        panic!("what was ordered has not come about in {BEATS_MAX} beats");
+        panic!("the ordered work did not complete within {BEATS_MAX} beacon rounds");
     }
 }

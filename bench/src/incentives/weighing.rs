@@ -1,39 +1,38 @@
-//! What a liar's weight comes to. Income goes by weight and time, so each strategy is measured in weight-hours for each ut computed, against
-//! the 24 that the average gives a machine that drills on. Weight that is bought is measured by what it earns for its price.
+//! Measures the weight that dishonest strategies earn. Income is proportional to weight and time, so each strategy is measured in weight-hours per ut computed, against the 24 that an honest, continuously drilling machine receives. Purchased weight is measured by its earnings relative to its price.
 
 use super::network::Network;
 use matrixai_protocol::power::{HOUR_MS, UT};
 use std::ops::Range;
 
-/// Hours after which less than a thousandth of a weight is left.
+/// The number of hours after which a weight has decayed to less than a thousandth.
 const DECAY_HOURS: u64 = 10 * HALF_LIFE_HOURS;
 const HALF_LIFE_HOURS: u64 = 168;
-/// Units of an hour. Each quick one is twice the one before, so together they weigh far more than what rests.
-const UNITS_AN_HOUR: u32 = 12;
-/// Whoever skips rows leaves out one of so many.
-const ROWS_OF: u32 = 10;
-/// Machines that quorums are drawn from, beside the party's.
+/// The number of work units per hour. Each quickly finished unit doubles the size of the next, so their total weight is far above the decay floor.
+const UNITS_PER_HOUR: u32 = 12;
+/// A machine that skips rows omits one row in this many.
+const SKIP_ONE_IN: u32 = 10;
+/// The number of machines outside the party from which quorums are also sampled.
 const OTHERS: usize = 3;
 
-/// How a machine comes by its weight.
+/// A strategy for acquiring weight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Weighing {
-    /// Works for some hours, and collects for weeks.
+pub enum WeightStrategy {
+    /// The machine works for a few hours and then collects rewards for weeks.
     WorksThenIdles,
-    /// The same, rented by its owner meanwhile, which holds its power up.
+    /// The machine works briefly, and its owner then rents it, which suspends the decay of its power.
     RentsItself,
-    /// The same, and so many more keys of the party are credited for units of quorums that nobody has computed.
+    /// The machine works briefly, and this many additional keys of the party are credited for quorum units that nobody computed.
     InventsQuorums(usize),
-    /// Computes one unit with each key.
+    /// The party computes a single work unit with each key.
     OneUnitAKey,
-    /// Computes nine rows in ten, and takes a new key when it is caught.
+    /// The machine computes nine rows in ten and switches to a new key whenever it is caught.
     SkipsRows,
-    /// Orders a training from itself, computes nothing of it, and pays the fee.
+    /// The owner orders a training job from its own machine, computes nothing and pays the fee.
     TrainsForItself,
 }
 
-impl Weighing {
-    /// With two keys beside three a party has half of all, with thirty 91 %.
+impl WeightStrategy {
+    /// All strategies. Next to three honest machines, a party with two additional keys holds half of all keys, and one with thirty holds 91 %.
     pub const ALL: [Self; 7] = [
         Self::WorksThenIdles,
         Self::RentsItself,
@@ -44,29 +43,29 @@ impl Weighing {
         Self::TrainsForItself,
     ];
 
-    /// The most that it can gain, in parts of the honest income. Weights that rest, and those that are forfeited, make it less.
+    /// Returns the maximum profit as a fraction of the honest income. The decay floor and forfeited weight make the actual profit smaller.
     pub fn formula(self) -> f64 {
         match self {
             Self::WorksThenIdles | Self::RentsItself | Self::InventsQuorums(_) | Self::SkipsRows => 0.0,
-            // So small a weight counts for its own hour alone.
+            // Such a small weight counts only in the hour in which it was earned.
             Self::OneUnitAKey => -(0.5_f64.powf(1.0 / HALF_LIFE_HOURS as f64)),
-            // A subsidy may give the other half back.
+            // A subsidy may refund the other half of the fee.
             Self::TrainsForItself => -0.5,
         }
     }
 
-    /// Its profit by so many hours of work, in parts of the honest income.
+    /// Returns the profit from `hours` hours of work, as a fraction of the honest income.
     pub fn play(self, hours: u64) -> f64 {
         if self == Self::TrainsForItself {
-            return bought();
+            return purchased_weight_profit();
         }
-        // Whoever skips rows gambles, and is lucky at times. So each place among ten checks is the fatal one in a run of its own.
-        let runs = if self == Self::SkipsRows { ROWS_OF } else { 1 };
+        // Skipping rows is a gamble, so average over ten runs, each of which is caught at a different one of ten checks.
+        let runs = if self == Self::SkipsRows { SKIP_ONE_IN } else { 1 };
         let (weight_hours, computed): (Vec<f64>, Vec<f64>) = (0..runs).map(|run| self.run(hours, run)).unzip();
         weight_hours.iter().sum::<f64>() / computed.iter().sum::<f64>() / 24.0 - 1.0
     }
 
-    /// Weight-hours and ut computed, where so many checks count as passed at the beginning.
+    /// Returns the weight-hours earned and the ut computed, with the check counter starting at `checks`.
     fn run(self, hours: u64, checks: u32) -> (f64, f64) {
         let mut network = Network::new(1, 1);
         let (computed, at_work) = self.work(&mut network, hours, checks);
@@ -86,11 +85,11 @@ impl Weighing {
         (at_work + (0..DECAY_HOURS).map(|_| weight_of_hour(&mut network, all.clone())).sum::<f64>(), computed)
     }
 
-    /// Ut computed, and the weight-hours meanwhile.
+    /// Simulates the working phase and returns the ut computed and the weight-hours earned during it.
     fn work(self, network: &mut Network, hours: u64, mut checks: u32) -> (f64, f64) {
         let (mut machine, mut computed, mut weight_hours) = (0, 0.0, 0.0);
-        let units = if self == Self::OneUnitAKey { 1 } else { UNITS_AN_HOUR };
-        let effort = if self == Self::SkipsRows { 1.0 - 1.0 / f64::from(ROWS_OF) } else { 1.0 };
+        let units = if self == Self::OneUnitAKey { 1 } else { UNITS_PER_HOUR };
+        let effort = if self == Self::SkipsRows { 1.0 - 1.0 / f64::from(SKIP_ONE_IN) } else { 1.0 };
         for hour in 0..hours {
             for _ in 0..units {
                 let caught = network.state.machine(network.id(machine)).is_some_and(|row| row.proven_wrong());
@@ -99,7 +98,7 @@ impl Weighing {
                 }
                 computed += effort * network.commit(machine) as f64 / 1e6;
                 checks += 1;
-                check_at_once(network, self != Self::SkipsRows || !checks.is_multiple_of(ROWS_OF));
+                check_at_once(network, self != Self::SkipsRows || !checks.is_multiple_of(SKIP_ONE_IN));
             }
             weight_hours += weight_of_hour(network, 0..machine + 1);
         }
@@ -107,14 +106,14 @@ impl Weighing {
     }
 }
 
-/// Beats without the time between them, so that the next unit counts as quick.
+/// Checks the pending units without advancing time, so that the next unit counts as quickly finished.
 fn check_at_once(network: &mut Network, right: bool) {
     let now_ms = network.now_ms;
     network.check_units(|| right);
     network.now_ms = now_ms;
 }
 
-/// Lets the open hour end, by when every row's timer has come; answers what these machines weighed in it, ut a day.
+/// Advances to the end of the current hour, when all timers have fired, and returns these machines' weight in that hour in ut per day.
 fn weight_of_hour(network: &mut Network, machines: Range<usize>) -> f64 {
     network.now_ms = (network.now_ms / HOUR_MS + 1) * HOUR_MS - 1;
     network.apply(Vec::new());
@@ -122,11 +121,11 @@ fn weight_of_hour(network: &mut Network, machines: Range<usize>) -> f64 {
     machines.map(|machine| network.weight(machine)).sum::<u64>() as f64 / UT as f64
 }
 
-/// What the weight of a training earns, beside a machine that keeps its weight, less its fee, in parts of that.
-fn bought() -> f64 {
+/// Returns the rewards from the weight that a self-ordered training job buys, minus its fee, as a fraction of that fee. The competitor's weight is constant.
+fn purchased_weight_profit() -> f64 {
     let mut network = Network::new(1, 1);
-    // So many that what is bought beside them is far above a weight that rests.
-    for _ in 0..UNITS_AN_HOUR + 8 {
+    // The competitor computes enough units that the purchased weight can be far above the decay floor.
+    for _ in 0..UNITS_PER_HOUR + 8 {
         network.commit(0);
         check_at_once(&mut network, true);
     }

@@ -1,10 +1,6 @@
-//! Plain limit orders through the whole state machine: envelopes of 256 commands, holds, agreements and their ends.
+//! Benchmarks plain limit orders through the whole state machine, including envelopes of 256 commands, holds, agreements and their expiry.
 //!
-//! The mix is that of the plain crowd: 9 % new, 3 % immediate or cancel, 6 % cancelled or withdrawn, 82 % amended, orders and
-//! offers by halves; and so is the book, of some five hundred of each. A match rents its machine for a second of ledger time, in which some 16 entries are applied; what falls
-//! due then (payments, offers that come back, and whom they serve) is part of the cost, and so is the machine's own word, in the
-//! entry after the match, that it has begun; it is not counted among the commands. A few market makers own all:
-//! nobody trades with himself.
+//! The command mix and the book of about five hundred orders and offers each match the plain workload: 9 % new, 3 % immediate-or-cancel, 6 % cancelled or withdrawn and 82 % amended, split evenly between orders and offers. A match rents its machine for one second of ledger time, which spans about 16 entries. The measured cost includes the resulting payments, reopened offers and further matches, and also each machine's start report, which is not counted as a command. A few market makers own everything, and none trades with itself.
 
 use crate::{
     population::{Population, command},
@@ -19,55 +15,55 @@ use matrixai_state::{
 };
 use std::collections::BTreeSet;
 
-/// Accounts; each has so many machines, and as many orders at first.
+/// The number of accounts, followed by each account's number of machines and initial orders.
 const MAKERS: usize = 16;
 const MACHINES: usize = 32;
-/// Commands of an envelope, and envelopes of an entry.
+/// The number of commands per envelope, followed by the number of envelopes per log entry.
 const BATCH: usize = 256;
 const ENVELOPES: usize = 4;
-/// Ledger time between entries, ms.
+/// The ledger time between entries, in milliseconds.
 const ADVANCE_MS: u64 = 60;
-/// Entries before the clock starts.
+/// The number of warm-up entries that are applied before timing starts.
 const WARM: usize = 64;
-/// As in the plain crowd: offers from this price up, orders from a little less.
+/// The lowest offer price, as in the plain workload. Order limits start slightly lower.
 const PRICE: u64 = 1_000_000_000;
-/// Covers a second at the highest price there is, and the fee.
+/// An amount that covers one second at the highest price, including the fee.
 const TOTAL: u64 = 300_000;
 
-/// A recorded stream, and the state that it goes to.
+/// A recorded sequence of log entries and the state to which it applies.
 #[derive(Debug)]
-pub struct Applied {
+pub struct RecordedMarket {
     state: State,
     entries: Vec<Vec<u8>>,
-    /// Commands of the entries after the warming.
+    /// The number of commands after the warm-up.
     pub commands: usize,
-    /// Of them, those that were done.
+    /// The number of those commands that succeeded.
     pub done: usize,
-    /// Trades that they made.
+    /// The number of trades that those commands caused.
     pub trades: u64,
-    /// Orders that wait at the end.
+    /// The number of orders still in the book at the end.
     pub waiting: usize,
 }
 
-/// What an account has, less what it has cancelled in the entry that is being made.
+/// An account's orders, offers and machines, excluding those cancelled in the entry being built.
 struct Maker {
     orders: Vec<OrderId>,
     offers: Vec<OfferId>,
     machines: Vec<MachineId>,
-    /// Of the machines, those that are not offered.
+    /// The account's machines that are not on offer.
     free: Vec<MachineId>,
 }
 
 struct Recorder {
     all: Population,
     makers: Vec<Maker>,
-    /// Agreements that have not begun, and the keys of their machines.
+    /// The agreements that have not started yet, with the keys of their machines.
     begin: Vec<([u8; 32], AgreementId)>,
     rng: Rng,
 }
 
-impl Applied {
-    /// Records so many commands, which the state that is returned has not seen.
+impl RecordedMarket {
+    /// Records at least `commands` commands, together with the state from before they were applied.
     pub fn record(commands: usize, seed: u64) -> Self {
         let mut all = Population::new(MAKERS);
         let makers = (0..MAKERS)
@@ -85,8 +81,8 @@ impl Applied {
         let (mut counted, mut done) = (0, 0);
         let mut trades = 0;
         while counted < commands {
-            let said = (0..ENVELOPES).map(|_| recorder.envelope()).collect();
-            let (entry, outcomes) = recorder.entry(said);
+            let batches = (0..ENVELOPES).map(|_| recorder.envelope()).collect();
+            let (entry, outcomes) = recorder.entry(batches);
             entries.push(entry);
             if entries.len() <= WARM {
                 trades = recorder.all.state.trades_made();
@@ -100,8 +96,8 @@ impl Applied {
         Self { state, entries, commands: counted, done, trades, waiting }
     }
 
-    /// Applies the stream to a copy of the state; CPU nanoseconds for each command that is done.
-    pub fn ns(&self) -> f64 {
+    /// Applies the recording to a copy of the state and returns the CPU time per successful command in nanoseconds.
+    pub fn ns_per_command(&self) -> f64 {
         let mut state = self.state.clone();
         let (warm, entries) = self.entries.split_at(WARM);
         let mut index = state.index();
@@ -117,7 +113,7 @@ impl Applied {
 }
 
 impl Recorder {
-    /// Every machine is offered, and there are as many orders.
+    /// Offers every machine and places the same number of orders.
     fn fill(&mut self) {
         for maker in 0..MAKERS {
             let offers = (0..MACHINES).map(|_| self.offer(maker)).collect();
@@ -126,16 +122,16 @@ impl Recorder {
         }
     }
 
-    /// What somebody says in an envelope.
+    /// Generates one envelope's commands for a random market maker.
     fn envelope(&mut self) -> (usize, Vec<Kind>) {
         let maker = self.rng.below(MAKERS as u64) as usize;
         (maker, (0..BATCH).map(|_| self.kind(maker)).collect())
     }
 
-    /// Applies an entry of these envelopes; returns it with what became of their commands.
-    fn entry(&mut self, said: Vec<(usize, Vec<Kind>)>) -> (Vec<u8>, Vec<Outcome>) {
+    /// Applies an entry with these envelopes, and returns the entry and the commands' outcomes.
+    fn entry(&mut self, batches: Vec<(usize, Vec<Kind>)>) -> (Vec<u8>, Vec<Outcome>) {
         let commands = |kinds: &[Kind]| kinds.iter().cloned().map(command).collect();
-        let envelopes = said.iter().map(|(maker, kinds)| self.all.envelope(*maker, commands(kinds)));
+        let envelopes = batches.iter().map(|(maker, kinds)| self.all.envelope(*maker, commands(kinds)));
         let mut envelopes: Vec<Vec<u8>> = envelopes.collect();
         for (key, agreement) in std::mem::take(&mut self.begin) {
             let started = Kind::AgreementStarted(v1::AgreementStarted { agreement: agreement.0.to_vec() });
@@ -145,7 +141,7 @@ impl Recorder {
         let applied = self.all.state.apply(self.all.state.index() + 1, &entry);
         self.begin = applied.effects.iter().flat_map(|effect| self.begins(effect)).collect();
         let mut outcomes = Vec::new();
-        for ((maker, kinds), result) in said.iter().zip(&applied.results) {
+        for ((maker, kinds), result) in batches.iter().zip(&applied.results) {
             for ((position, kind), outcome) in (0u32..).zip(kinds).zip(result.outcomes.iter()) {
                 let made = |what| made_id(what, &result.key, &result.command_id, position);
                 let maker = &mut self.makers[*maker];
@@ -168,7 +164,7 @@ impl Recorder {
         (entry, outcomes)
     }
 
-    /// What a machine is owed as its worker does it: it says that it has begun.
+    /// Returns the agreements whose start a machine must report after this effect.
     fn begins(&self, effect: &Effect) -> Vec<([u8; 32], AgreementId)> {
         let Effect::Owed(machine) = effect else { return Vec::new() };
         let owed = self.all.state.owed(*machine).into_iter();
@@ -184,7 +180,7 @@ impl Recorder {
             (0..9, true) => self.place(false),
             (0..9, false) => self.offer(maker),
             (9..12, _) => self.place(true),
-            // Nobody keeps many more orders than machines: the book stays as deep as it was.
+            // Cancel orders whenever an account has more orders than machines, so that the book's depth stays constant.
             (12..18, _) if bids || orders > MACHINES => match take(&mut self.rng, &mut self.makers[maker].orders) {
                 Some(order) => Kind::CancelOrder(v1::CancelOrder { order: order.0.to_vec() }),
                 None => self.place(false),
@@ -210,7 +206,7 @@ impl Recorder {
         })
     }
 
-    /// Offers a machine; if all are offered, one at another price.
+    /// Offers a free machine, or changes an offer's price if all machines are on offer.
     fn offer(&mut self, maker: usize) -> Kind {
         let Some(machine) = take(&mut self.rng, &mut self.makers[maker].free) else { return self.amend_offer(maker) };
         Kind::MakeOffer(v1::MakeOffer {
@@ -242,7 +238,7 @@ impl Recorder {
     }
 }
 
-/// Takes one out of some.
+/// Removes and returns a random element.
 fn take<T>(rng: &mut Rng, some: &mut Vec<T>) -> Option<T> {
     let at = rng.below(some.len().max(1) as u64) as usize;
     (at < some.len()).then(|| some.swap_remove(at))

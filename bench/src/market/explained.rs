@@ -1,11 +1,8 @@
-//! Whether what `market explain` names is so: on random books, by the naive matcher.
+//! Verifies the suggestions of `market explain` on random order books, using the naive matcher as the oracle.
 //!
-//! A book is made through the log: offers of a few owners, siblings of one machine among them, machines that are rented and may
-//! be taken back, machines that are away, and an order, alone or a job's. The naive matcher is told what was offered and judges: does the order match as it is; with the
-//! change that was named, and for the cost that was named; and is there none that is cheaper, or none at all if none was
-//! named. What money covers is reckoned here again.
+//! Each book is built through the log. It has offers from a few owners, several offers for one machine, preemptible rentals, offline machines, and one order that is either standalone or part of a job. The naive matcher receives the same offers and checks whether the order matches as it is, whether the suggested change matches at the stated cost, and that no cheaper change exists. If nothing is suggested, no change may match. Costs are computed here independently of the product.
 
-use super::{Command, Naive};
+use super::{Command, NaiveMarket};
 use crate::{
     fixtures,
     population::{Population, command},
@@ -27,9 +24,9 @@ use matrixai_state::{
 };
 use std::sync::Arc;
 
-/// Accounts of a book; the last one buys.
+/// The number of machine owners in a book. The buyer is one further account.
 const OWNERS: usize = 4;
-/// The fee of the network, basis points, and seconds of an hour.
+/// The network fee in basis points.
 const FEE_BP: u128 = 100;
 const HOUR_S: u128 = 3_600;
 const DURATIONS_S: [u64; 3] = [600, 1_800, 3_600];
@@ -46,51 +43,51 @@ const QUERIES: [&str; 10] = [
     "region == \"asia\" && ram > 1",
     "cores * 2 > ram + 1 && defined(region)",
 ];
-/// More than any order of a book can cost.
-const MUCH: u128 = 1_000_000;
+/// An amount that exceeds the cost of any order in these books.
+const LARGE_AMOUNT: u128 = 1_000_000;
 
-/// What was found on many books.
+/// The counts of explanation outcomes over many order books.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Books {
-    /// Orders that matched as they were.
+pub struct ExplanationCounts {
+    /// The number of orders that matched without a change.
     pub matched: u32,
-    /// Orders that waited and for which a change was named, that matches.
+    /// The number of waiting orders for which a valid change was suggested.
     pub named: u32,
-    /// Orders that waited and for which none was named, and none was found.
+    /// The number of waiting orders for which no change was suggested and none exists.
     pub hopeless: u32,
 }
 
-/// Makes so many random books and explains the order of each.
+/// Generates `books` random order books and verifies the explanation of each one's order.
 ///
 /// # Errors
-/// Says of which seed and book the naive matcher disagrees, and how.
-pub fn explain_books(books: u32, seed: u64) -> Result<Books, String> {
+/// Reports the seed and book on which the naive matcher disagrees, and how.
+pub fn explain_books(books: u32, seed: u64) -> Result<ExplanationCounts, String> {
     let mut empty = Population::new(OWNERS + 1);
-    // The coordinator's key: who says that a machine is away.
+    // Add the coordinator's key, which is needed to report machines as lost.
     empty.keys.push([1; 32]);
-    let mut found = Books::default();
+    let mut found = ExplanationCounts::default();
     for number in 0..books {
         let mut rng = Rng::new(seed.wrapping_mul(1 << 32).wrapping_add(number.into()));
         Book::random(&empty, &mut rng)
-            .judge(&mut found)
+            .verify(&mut found)
             .map_err(|error| format!("seed {seed}, book {number}: {error}"))?;
     }
     Ok(found)
 }
 
-/// A book with one order.
+/// An order book with a single order.
 struct Book {
     state: State,
-    /// None for one that the state would not even take.
-    order: Option<Asked>,
-    naive: Naive,
-    /// The shortest and longest rents of the offers.
+    /// The order, or `None` if the state machine refused it.
+    order: Option<PlacedOrder>,
+    naive: NaiveMarket,
+    /// The minimum and maximum rental duration of each offer.
     durations: Vec<(u64, u64)>,
 }
 
 /// An order as it was placed.
 #[derive(Clone)]
-struct Asked {
+struct PlacedOrder {
     id: OrderId,
     bid: Bid,
     money: u128,
@@ -150,13 +147,13 @@ impl Book {
             offered.push((ask, inventory));
             entries.push((owner, Kind::MakeOffer(terms)));
         }
-        say(&mut all, entries);
+        submit(&mut all, entries);
         for at in 0..offered.len() {
             if rng.one_in(2) {
                 rent(&mut all, &mut offered, at, rng);
             }
         }
-        let mut naive = Naive::new(&[Query::default()]);
+        let mut naive = NaiveMarket::new(&[Query::default()]);
         for (id, (ask, inventory)) in (0..).zip(&offered) {
             let attributes = Box::new(attributes(inventory, ask));
             naive.apply(
@@ -167,7 +164,7 @@ impl Book {
         let lost = machines.iter().filter(|_| rng.one_in(5)).map(|(_, machine, _)| *machine);
         for machine in lost.collect::<Vec<_>>() {
             let lost = Kind::MachineLost(v1::MachineLost { machine: machine.0.to_vec(), silent_ms: 0 });
-            say(&mut all, vec![(OWNERS + 1, lost)]);
+            submit(&mut all, vec![(OWNERS + 1, lost)]);
             naive.close(machine);
         }
         let order = order(&mut all, rng);
@@ -175,7 +172,7 @@ impl Book {
         Self { state: all.state, order, naive, durations }
     }
 
-    fn judge(mut self, found: &mut Books) -> Result<(), String> {
+    fn verify(mut self, found: &mut ExplanationCounts) -> Result<(), String> {
         let Some(order) = self.order.take() else { return Ok(()) };
         let as_it_is = self.cost(&order);
         if order.traded != as_it_is.is_some() {
@@ -185,7 +182,7 @@ impl Book {
             found.matched += 1;
             return Ok(());
         }
-        let named = self.state.explain(order.id).ok_or("it does not wait")?;
+        let named = self.state.explain(order.id).ok_or("the order is not waiting")?;
         let others = self.alternatives(&order);
         match &named.change {
             Some((change, cost)) => {
@@ -194,7 +191,7 @@ impl Book {
                     return Err(format!("{change:?} for {cost} is named, naively it costs {matches:?}: {named:?}"));
                 }
                 let better = |(other, least): &&(Change, u128)| match (change, other) {
-                    // As many as possible, and only if nothing else does it.
+                    // Reducing the number of machines is a last resort, and the suggestion should keep as many as possible.
                     (Change::Machines(named), Change::Machines(other)) => other > named,
                     (Change::Machines(_), _) => true,
                     (_, Change::Machines(_)) => false,
@@ -211,14 +208,14 @@ impl Book {
         Ok(())
     }
 
-    /// Single changes that are more generous than any that is needed, and what each would cost if it matches.
-    fn alternatives(&mut self, order: &Asked) -> Vec<(Change, u128)> {
-        let much = Money::minor(MUCH).expect("it is little");
+    /// Returns each generous single change that would make the order match, with its cost.
+    fn alternatives(&mut self, order: &PlacedOrder) -> Vec<(Change, u128)> {
+        let much = Money::minor(LARGE_AMOUNT).expect("it is little");
         let mut all = vec![Change::PriceLimit(much), Change::TotalLimit(much)];
-        // A job takes machines on demand alone.
+        // A job's order accepts only on-demand machines, so these changes do not apply to it.
         let alone = [Change::Interruptible, Change::StartDeadline(u64::MAX)];
         all.extend(alone.into_iter().filter(|_| !order.bid.distinct_owners));
-        // As far as an offer needs, not further: only to rent for less is always cheaper, and is no advice.
+        // Change the duration only as far as an offer requires. A shorter rental is always cheaper, so suggesting one for its own sake would be useless.
         let now = order.bid.duration_s;
         let bounds = self
             .durations
@@ -240,22 +237,22 @@ impl Book {
         all.into_iter().filter_map(|change| Some((change.clone(), self.cost(&changed(order, &change))?))).collect()
     }
 
-    /// Whether another duration is one for which a machine can be had that cannot be had now.
-    fn wins_by_duration(&mut self, order: &Asked, change: &Change) -> bool {
+    /// Returns whether the changed duration makes a machine available that is unavailable now.
+    fn wins_by_duration(&mut self, order: &PlacedOrder, change: &Change) -> bool {
         let now = order.bid.duration_s;
         let order = changed(order, change);
         let asks = self.naive.would_get(&order.bid, &order.query);
         asks.iter().take(order.bid.least as usize).any(|ask| !(ask.duration_min_s..=ask.duration_max_s).contains(&now))
     }
 
-    /// What an order's least machines would cost if it was placed now; none if it would not match.
-    fn cost(&mut self, order: &Asked) -> Option<u128> {
+    /// Returns the cost of the order's minimum number of machines if it were placed now, or `None` if it would not match.
+    fn cost(&mut self, order: &PlacedOrder) -> Option<u128> {
         let prices: Vec<u128> =
             self.naive.would_get(&order.bid, &order.query).into_iter().map(|ask| ask.price.units()).collect();
         let needed = prices.get(..order.bid.least as usize)?;
         let rent = |price: &u128| (price * u128::from(order.bid.duration_s)).div_ceil(HOUR_S);
         let with_fee = |rent: u128| rent + (rent * FEE_BP).div_ceil(10_000);
-        // A job pays one fee on all, otherwise each agreement holds its own.
+        // A job pays one fee on the total, whereas each agreement of a standalone order holds its own fee.
         let cost = if order.bid.distinct_owners {
             with_fee(needed.iter().map(rent).sum())
         } else {
@@ -265,14 +262,14 @@ impl Book {
     }
 }
 
-/// Says something, each in an envelope of its own.
-fn say(all: &mut Population, said: Vec<(usize, Kind)>) {
-    let envelopes = said.into_iter().map(|(from, kind)| all.envelope(from, vec![command(kind)])).collect();
+/// Applies the commands in one log entry, each in its own envelope.
+fn submit(all: &mut Population, commands: Vec<(usize, Kind)>) {
+    let envelopes = commands.into_iter().map(|(from, kind)| all.envelope(from, vec![command(kind)])).collect();
     let entry = all.entry(envelopes, 1);
     all.apply(&entry);
 }
 
-/// Somebody rents the machine of an interruptible offer, whose price is the one for which it is taken back from then on.
+/// Rents out the machine of an interruptible offer. From then on the offer's price is its reserve price, at which the rental can be preempted.
 fn rent(all: &mut Population, offered: &mut [(Ask, Inventory)], at: usize, rng: &mut Rng) {
     let (ask, _) = offered[at];
     let tenant = rng.below(OWNERS as u64 + 1) as usize;
@@ -287,7 +284,7 @@ fn rent(all: &mut Population, offered: &mut [(Ask, Inventory)], at: usize, rng: 
         interruptible: true,
         ..v1::PlaceOrder::default()
     };
-    say(all, vec![(tenant, Kind::PlaceOrder(order))]);
+    submit(all, vec![(tenant, Kind::PlaceOrder(order))]);
     let machine = all.state.machine(ask.machine).expect("it is offered");
     let (key, agreement) = (machine.key, machine.agreement.expect("it is free, and paid for"));
     let started = Kind::AgreementStarted(v1::AgreementStarted { agreement: agreement.0.to_vec() });
@@ -308,8 +305,8 @@ fn rent(all: &mut Population, offered: &mut [(Ask, Inventory)], at: usize, rng: 
     };
 }
 
-/// Places an order, or a job with one.
-fn order(all: &mut Population, rng: &mut Rng) -> Option<Asked> {
+/// Places a random order, either standalone or as part of a training job.
+fn order(all: &mut Population, rng: &mut Rng) -> Option<PlacedOrder> {
     let buyer = OWNERS;
     let machines = rng.between(1, 3) as u32;
     let (limit, total) = (rng.between(1, 7).to_string(), rng.between(1, 20).to_string());
@@ -382,10 +379,10 @@ fn order(all: &mut Population, rng: &mut Rng) -> Option<Asked> {
         start_s: if job { 0 } else { start_deadline_s },
         standing: Standing::default(),
     };
-    Some(Asked { id, bid, money: total.units(), query, traded: all.state.trades_made() > trades })
+    Some(PlacedOrder { id, bid, money: total.units(), query, traded: all.state.trades_made() > trades })
 }
 
-fn changed(order: &Asked, change: &Change) -> Asked {
+fn changed(order: &PlacedOrder, change: &Change) -> PlacedOrder {
     let mut order = order.clone();
     match change {
         Change::PriceLimit(limit) => order.bid.limit = *limit,
@@ -399,7 +396,7 @@ fn changed(order: &Asked, change: &Change) -> Asked {
     order
 }
 
-/// What can be asked about an offer, as docs/use/queries.md says.
+/// Returns an offer's queryable attributes, as documented in docs/use/queries.md.
 fn attributes(inventory: &Inventory, ask: &Ask) -> Attributes {
     let mut of = Attributes::default();
     let gib = Number::whole(inventory.ram_bytes >> 30);
@@ -419,8 +416,7 @@ fn money(units: &str) -> Money {
     Money::parse(units).expect("it is an amount")
 }
 
-/// Milliseconds of CPU time that it takes to explain an order among so many open offers: the median of some rounds. The order
-/// asks for three things, and nothing fits.
+/// Returns the median CPU time in milliseconds to explain an order among `offers` open offers. The order has a three-clause query that no offer matches.
 pub fn explain_ms(offers: usize, rounds: usize, seed: u64) -> f64 {
     const SELLERS: usize = 64;
     const BATCH: usize = 256;

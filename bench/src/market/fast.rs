@@ -1,4 +1,4 @@
-//! The engine behind commands.
+//! Adapts the product's matching engine to the benchmark's commands.
 
 use super::{Command, Trade};
 use matrixai_state::{
@@ -11,48 +11,48 @@ use matrixai_state::{
 };
 use std::collections::BTreeMap;
 
-/// Ledger time of everything here, ms: before any offer's end.
+/// The fixed ledger time in milliseconds, which is before any offer expires.
 const NOW_MS: u64 = 1;
 
-/// A market on the product's engine.
+/// A market backed by the product's matching engine.
 #[derive(Debug)]
-pub struct Fast {
+pub struct EngineMarket {
     engine: Engine<u32, u32>,
     queries: Vec<Query>,
     offers: Vec<Option<Slot>>,
     orders: Vec<Option<Slot>>,
-    /// Offers of machines that have several.
+    /// The offers of each machine that has more than one.
     siblings: BTreeMap<MachineId, Vec<u32>>,
     sequence: u64,
 }
 
-impl Fast {
-    /// An empty market whose orders use these queries.
+impl EngineMarket {
+    /// Creates an empty market whose orders use these queries.
     pub fn new(queries: &[Query]) -> Self {
         let (engine, queries) = (Engine::new(), queries.to_vec());
         Self { engine, queries, offers: Vec::new(), orders: Vec::new(), siblings: BTreeMap::new(), sequence: 0 }
     }
 
-    /// Whether an order waits.
-    pub fn waits(&self, order: u32) -> bool {
+    /// Returns whether an order is still in the book.
+    pub fn is_resting(&self, order: u32) -> bool {
         self.orders.get(order as usize).is_some_and(Option::is_some)
     }
 
-    /// The lowest price of what one of the queries accepts.
+    /// Returns the lowest price among the offers that match a query.
     pub fn cheapest(&self, query: u32) -> Option<Money> {
         self.engine.cheapest(self.queries.get(query as usize)?).map(|ask| ask.price)
     }
 
-    /// The highest limit of an order that an offer would do for.
-    pub fn dearest(&self, offer: u32) -> Option<Money> {
+    /// Returns the highest price limit among the orders that an offer could fill.
+    pub fn highest_bid(&self, offer: u32) -> Option<Money> {
         self.engine.dearest(get(&self.offers, offer)?).map(|bid| bid.limit)
     }
 
-    /// Does what is asked and adds what was traded to `trades`.
+    /// Applies a command and appends the resulting trades to `trades`.
     pub fn apply(&mut self, command: &Command, trades: &mut Vec<Trade>) {
         match command {
             Command::Place { id, bid, query, rests, prefer } => {
-                let bid = Bid { sequence: self.next(), ..*bid };
+                let bid = Bid { sequence: self.next_sequence(), ..*bid };
                 let Some(query) = self.queries.get(*query as usize) else { return };
                 let slot = self.engine.add_order(*id, bid, query);
                 if prefer.is_some() {
@@ -66,7 +66,7 @@ impl Fast {
             }
             Command::AmendOrder { id, limit, wanted } => {
                 let Some(slot) = get(&self.orders, *id) else { return };
-                let sequence = self.next();
+                let sequence = self.next_sequence();
                 let Some(bid) = self.engine.bid(slot) else { return };
                 let bid = Bid { limit: *limit, wanted: *wanted, sequence, ..*bid };
                 self.engine.amend_order(slot, bid);
@@ -78,7 +78,7 @@ impl Fast {
                     let all = self.siblings.entry(ask.machine).or_insert_with(|| vec![*sibling]);
                     all.push(*id);
                 }
-                let ask = Ask { sequence: self.next(), ..*ask };
+                let ask = Ask { sequence: self.next_sequence(), ..*ask };
                 let slot = self.engine.add_offer(*id, ask, (**attributes).clone());
                 if !buyers.accepts_all() {
                     self.engine.set_buyers(slot, buyers.clone());
@@ -88,7 +88,7 @@ impl Fast {
             }
             Command::AmendOffer { id, price, quantity } => {
                 let Some(slot) = get(&self.offers, *id) else { return };
-                let sequence = self.next();
+                let sequence = self.next_sequence();
                 let Some(ask) = self.engine.ask(slot) else { return };
                 let ask = Ask { price: *price, quantity: *quantity, sequence, open: true, ..*ask };
                 self.engine.amend_offer(slot, ask);
@@ -121,7 +121,7 @@ impl Fast {
         }
     }
 
-    /// Every fill that is proposed is taken.
+    /// Executes all fills that the engine proposes for an order.
     fn settle(&mut self, slot: Slot, trades: &mut Vec<Trade>) {
         let Some(order) = self.engine.order(slot) else { return };
         let fills = self.engine.fills();
@@ -142,7 +142,7 @@ impl Fast {
             fills.iter().map(|fill| (fill.offer, fill.ask.machine)).collect()
         };
         self.engine.settle(slot, count);
-        // A machine that somebody has cannot be had under its other offers.
+        // A rented machine is no longer available through its other offers.
         for (offer, machine) in taken {
             let others = self.siblings.get(&machine).into_iter().flatten().filter(|other| **other != offer);
             for slot in others.filter_map(|other| get(&self.offers, *other)) {
@@ -158,7 +158,7 @@ impl Fast {
         }
     }
 
-    fn next(&mut self) -> u64 {
+    fn next_sequence(&mut self) -> u64 {
         self.sequence += 1;
         self.sequence
     }

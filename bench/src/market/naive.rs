@@ -1,5 +1,4 @@
-//! The definition of matching, as slow as it is plain: two lists, and after every command every order against every offer.
-//! It imports nothing from book or engine but the rows that both are given, and evaluates conditions by itself.
+//! The reference implementation of matching, which keeps two lists and compares every order with every offer after each command. It shares only data types with the engine and evaluates queries independently.
 
 use super::{Command, Trade};
 use matrixai_state::{
@@ -29,22 +28,22 @@ struct Order {
     prefer: Option<Preference>,
 }
 
-/// A market by definition.
+/// A slow but obviously correct market, used as the oracle for the engine.
 #[derive(Debug, Default)]
-pub struct Naive {
+pub struct NaiveMarket {
     queries: Vec<Query>,
     offers: Vec<Offer>,
     orders: Vec<Order>,
     sequence: u64,
 }
 
-impl Naive {
-    /// An empty market whose orders use these queries.
+impl NaiveMarket {
+    /// Creates an empty market whose orders use these queries.
     pub fn new(queries: &[Query]) -> Self {
         Self { queries: queries.to_vec(), ..Self::default() }
     }
 
-    /// Does what is asked and adds what was traded to `trades`.
+    /// Applies a command and appends the resulting trades to `trades`.
     pub fn apply(&mut self, command: &Command, trades: &mut Vec<Trade>) {
         self.sequence += 1;
         let sequence = self.sequence;
@@ -90,13 +89,13 @@ impl Naive {
         self.match_all(trades);
     }
 
-    /// Every order, highest limit first, then oldest, against every offer, cheapest first, then oldest.
+    /// Matches every order against every offer in price-time priority.
     fn match_all(&mut self, trades: &mut Vec<Trade>) {
         self.orders.sort_by_key(|order| (std::cmp::Reverse(order.bid.limit), order.bid.sequence));
         self.offers.sort_by_key(|offer| (offer.ask.price, offer.ask.sequence));
         for order in &mut self.orders {
             let bid = &mut order.bid;
-            let found = fitting(&self.offers, bid, &self.queries[order.query], order.prefer.as_ref());
+            let found = matching_offers(&self.offers, bid, &self.queries[order.query], order.prefer.as_ref());
             let got: u32 = found.iter().map(|(_, quantity)| quantity).sum();
             let least = if bid.distinct_owners { bid.wanted } else { bid.least };
             if found.is_empty() || got < least {
@@ -117,27 +116,27 @@ impl Naive {
         self.orders.retain(|order| order.bid.wanted > 0);
     }
 
-    /// Nothing that is offered of a machine can be had any more.
+    /// Closes all offers for a machine.
     pub fn close(&mut self, machine: MachineId) {
         for offer in self.offers.iter_mut().filter(|offer| offer.ask.machine == machine) {
             offer.ask.open = false;
         }
     }
 
-    /// The offers that a new order would be given, its money aside: cheapest first.
+    /// Returns the offers that a new order would receive, cheapest first, ignoring its total budget.
     pub fn would_get(&mut self, bid: &Bid, query: &Query) -> Vec<Ask> {
         self.offers.sort_by_key(|offer| (offer.ask.price, offer.ask.sequence));
-        fitting(&self.offers, bid, query, None).into_iter().map(|(at, _)| self.offers[at].ask).collect()
+        matching_offers(&self.offers, bid, query, None).into_iter().map(|(at, _)| self.offers[at].ask).collect()
     }
 }
 
-/// The offers that an order may have, in the order in which they are, and how many machines it takes of each.
-fn fitting(offers: &[Offer], bid: &Bid, query: &Query, prefer: Option<&Preference>) -> Vec<(usize, u32)> {
+/// Returns the indices of the offers that an order can take in order of preference, with the number of machines taken from each.
+fn matching_offers(offers: &[Offer], bid: &Bid, query: &Query, prefer: Option<&Preference>) -> Vec<(usize, u32)> {
     let mut found: Vec<(usize, u32)> = Vec::new();
     let mut wanted = bid.wanted;
     let mut order: Vec<usize> = (0..offers.len()).collect();
     if let Some(prefer) = prefer {
-        // Stable: of equal worth as they are. What has no worth comes last.
+        // The sort is stable, so offers with equal scores keep their order. Offers without a score come last.
         order.sort_by_key(|at| std::cmp::Reverse(number(prefer.numeric(), &offers[*at].attributes)));
     }
     let buyer = buyer(bid);
@@ -157,11 +156,11 @@ fn fitting(offers: &[Offer], bid: &Bid, query: &Query, prefer: Option<&Preferenc
             && bid.duration_s <= offer.ask.duration_max_s
             && bid.memory_bytes <= offer.ask.memory_bytes
             && (bid.interruptible || !offer.ask.interruptible)
-            // Rented, and to be taken back: by somebody else, who waits for as long as the notice.
+            // A rented machine can be preempted only by a different buyer who can wait for the grace period.
             && offer.ask.tenant != Some(bid.buyer)
             && offer.ask.notice_s <= bid.start_s;
-        let welcome = offer.buyers.accepts_all() || holds(offer.buyers.condition(), &buyer) == Some(true);
-        if fits && welcome && holds(query.condition(), &offer.attributes) == Some(true) {
+        let welcome = offer.buyers.accepts_all() || evaluate(offer.buyers.condition(), &buyer) == Some(true);
+        if fits && welcome && evaluate(query.condition(), &offer.attributes) == Some(true) {
             let most = if bid.distinct_owners { 1 } else { quantity };
             found.push((at, wanted.min(most)));
             wanted -= wanted.min(most);
@@ -170,7 +169,7 @@ fn fitting(offers: &[Offer], bid: &Bid, query: &Query, prefer: Option<&Preferenc
     found
 }
 
-/// What can be asked of whoever orders.
+/// Returns the buyer's attributes that an offer's condition can test.
 fn buyer(bid: &Bid) -> Attributes {
     let mut of = Attributes::default();
     of.set_number(NumberAttribute::Age, Number::whole(bid.standing.age_s), Provenance::Ledger);
@@ -187,8 +186,8 @@ impl Offer {
     }
 }
 
-/// A condition's value; none is undefined.
-fn holds(condition: &Condition, of: &Attributes) -> Option<bool> {
+/// Evaluates a condition in three-valued logic, where `None` means undefined.
+fn evaluate(condition: &Condition, of: &Attributes) -> Option<bool> {
     match condition {
         Condition::Const(value) => Some(*value),
         Condition::Compare(compare) => {
@@ -213,13 +212,13 @@ fn holds(condition: &Condition, of: &Attributes) -> Option<bool> {
         Condition::Defined(Attribute::Number(attribute)) => Some(of.number(*attribute).is_some()),
         Condition::Defined(Attribute::Text(attribute)) => Some(of.text(*attribute).is_some()),
         Condition::Provenance { of: attribute, is, equal } => Some((of.provenance(*attribute)? == *is) == *equal),
-        Condition::Not(inner) => holds(inner, of).map(|value| !value),
+        Condition::Not(inner) => evaluate(inner, of).map(|value| !value),
         Condition::And(all) => {
-            let values: Vec<_> = all.iter().map(|one| holds(one, of)).collect();
+            let values: Vec<_> = all.iter().map(|one| evaluate(one, of)).collect();
             if values.contains(&Some(false)) { Some(false) } else { values.into_iter().min().flatten() }
         }
         Condition::Or(all) => {
-            let values: Vec<_> = all.iter().map(|one| holds(one, of)).collect();
+            let values: Vec<_> = all.iter().map(|one| evaluate(one, of)).collect();
             if values.contains(&Some(true)) { Some(true) } else { values.into_iter().min().flatten() }
         }
     }

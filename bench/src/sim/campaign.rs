@@ -1,5 +1,4 @@
-//! Many seeds, each a world of its own: run on as many threads as there are cores, each taking the next seed when it is done
-//! with one, and added up.
+//! Runs many seeds, each as an independent simulation, on one thread per core, and sums their results.
 
 use super::{
     checks::Violation,
@@ -14,65 +13,64 @@ use std::{
     thread,
 };
 
-/// Seeds that found a bug, one a line, each followed by what it was; `#` begins a comment.
-const KEPT: &str = include_str!("../../seeds.txt");
+/// The regression seeds, one per line, each followed by a description of the bug it found. `#` starts a comment.
+const REGRESSION_SEEDS: &str = include_str!("../../seeds.txt");
 
 thread_local! {
-    /// The seed that this thread simulates, for a panic's story.
+    /// The seed that this thread is simulating, which the panic hook reports.
     static SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// A violation and its seed.
+/// An invariant violation and the seed that produced it.
 #[derive(Debug, Clone)]
 pub struct Failure {
-    /// Replays it.
+    /// The seed that reproduces the violation.
     pub seed: u64,
-    /// What does not hold.
+    /// The invariant that was violated.
     pub violation: Violation,
-    /// When, simulated microseconds.
+    /// The simulated time of the violation, in microseconds.
     pub at_us: u64,
 }
 
-/// Everything a campaign came to.
+/// The combined results of all seeds in a campaign.
 #[derive(Debug, Clone, Default)]
 pub struct Totals {
-    /// Seeds run.
+    /// The number of seeds that were run.
     pub seeds: u64,
-    /// What failed.
+    /// The invariant violations that were found.
     pub failures: Vec<Failure>,
-    /// Sums over the seeds.
+    /// The number of commands that clients sent.
     pub commands: u64,
-    /// Faults.
+    /// The number of injected faults.
     pub faults: u64,
-    /// Terms with a leader.
+    /// The number of Raft terms that had a leader.
     pub elections: u64,
-    /// Entries applied.
+    /// The number of log entries that were applied.
     pub entries: u64,
-    /// Snapshots saved, and installed from another node.
+    /// The number of snapshots that were saved.
     pub snapshots: u64,
-    /// See `snapshots`.
+    /// The number of snapshots that were installed from another node.
     pub installed: u64,
-    /// Acknowledged envelopes.
+    /// The number of acknowledged envelopes.
     pub acknowledged: u64,
-    /// Operations in checked histories.
+    /// The number of operations checked for linearizability.
     pub operations: u64,
-    /// Histories that were too hard to decide.
+    /// The number of histories on which the linearizability search gave up.
     pub undecided: u64,
-    /// Simulated seconds.
+    /// The total simulated time, in seconds.
     pub simulated_s: f64,
-    /// A hash over the traces of all seeds, whichever thread ran them.
+    /// A hash over the traces of all seeds, which does not depend on thread scheduling.
     pub trace: u64,
-    /// What came up.
+    /// The commands and outcomes that occurred.
     pub coverage: Coverage,
 }
 
-/// The seed of this thread.
+/// Returns the seed that this thread is simulating.
 pub fn current_seed() -> Option<u64> {
     SEED.with(Cell::get)
 }
 
-/// A folder for the names of simulated files: on a memory file system where there is one, since some of what raft-engine does
-/// there cannot be kept from the machine.
+/// Returns the directory for the simulated files' paths. It is on a memory file system if possible, because some of raft-engine's file operations bypass the simulated disk.
 fn directory(seed: u64) -> PathBuf {
     let memory = PathBuf::from("/dev/shm");
     let base = if memory.is_dir() { memory } else { std::env::temp_dir() };
@@ -82,7 +80,7 @@ fn directory(seed: u64) -> PathBuf {
 /// Runs one seed.
 ///
 /// # Errors
-/// The first violation, with its seed.
+/// Returns the first invariant violation, with its seed.
 pub fn run_seed(seed: u64) -> Result<Summary, Failure> {
     SEED.with(|cell| cell.set(Some(seed)));
     let directory = directory(seed);
@@ -96,12 +94,12 @@ pub fn run_seed(seed: u64) -> Result<Summary, Failure> {
     summary
 }
 
-/// The seeds that found a bug once.
-pub fn kept() -> impl Iterator<Item = u64> {
-    KEPT.lines().filter_map(|line| line.split_whitespace().next()?.parse().ok())
+/// Returns the regression seeds, which found bugs in the past.
+pub fn regression_seeds() -> impl Iterator<Item = u64> {
+    REGRESSION_SEEDS.lines().filter_map(|line| line.split_whitespace().next()?.parse().ok())
 }
 
-/// Runs seeds; stops at the first failure when `stop` says so. `progress` hears of every seed.
+/// Runs the seeds, stopping at the first failure if `stop` is true. `progress` is called after each seed.
 pub fn run(seeds: &[u64], stop: bool, progress: &(dyn Fn(u64) + Sync)) -> Totals {
     let next = AtomicUsize::new(0);
     let done = AtomicU64::new(0);
@@ -122,7 +120,7 @@ pub fn run(seeds: &[u64], stop: bool, progress: &(dyn Fn(u64) + Sync)) -> Totals
         let threads: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
         threads.into_iter().map(|thread| thread.join().unwrap_or_default()).collect()
     });
-    let mut totals = parts.into_iter().fold(Totals::default(), Totals::with);
+    let mut totals = parts.into_iter().fold(Totals::default(), Totals::merge);
     totals.failures.sort_by_key(|failure| failure.seed);
     totals
 }
@@ -148,8 +146,8 @@ impl Totals {
         self.trace = self.trace.wrapping_add(mix(summary.trace ^ mix(seed)));
     }
 
-    /// What two threads came to.
-    fn with(mut self, other: Self) -> Self {
+    /// Merges the totals of two threads.
+    fn merge(mut self, other: Self) -> Self {
         self.seeds += other.seeds;
         self.failures.extend(other.failures);
         self.commands += other.commands;
@@ -174,11 +172,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kept_seeds_are_numbers_that_say_what_they_found() {
-        for line in KEPT.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+    fn regression_seeds_have_descriptions() {
+        for line in REGRESSION_SEEDS.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
             let (seed, found) = line.split_once(' ').unwrap_or((line, ""));
-            assert!(seed.parse::<u64>().is_ok() && !found.trim().is_empty(), "{line:?} is no seed with a reason");
+            assert!(seed.parse::<u64>().is_ok() && !found.trim().is_empty(), "{line:?} is not a seed followed by a description");
         }
-        assert_eq!(kept().count(), KEPT.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).count());
+        assert_eq!(regression_seeds().count(), REGRESSION_SEEDS.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).count());
     }
 }

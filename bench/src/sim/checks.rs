@@ -1,5 +1,4 @@
-//! What must never happen, one file per invariant. Each checker sees the world from outside: what nodes apply, claim and
-//! answer; none asks the code under test whether all is well, except [`money`], which also runs the state's own invariants.
+//! The simulator's invariant checkers, one per file. Each checker observes from outside what nodes apply, claim and answer. None trusts the code under test, except that [`money`] also runs the state machine's own invariant checks.
 
 pub mod archive;
 pub mod durable;
@@ -17,63 +16,63 @@ pub mod time;
 pub mod twin;
 mod verdict;
 
-pub use verdict::{First, Seen, Verdict, Violation, hold};
+pub use verdict::{FirstApplication, AppliedEntry, CheckResult, Violation, ensure};
 
 use super::entries::Said;
 
-/// Every checker that watches entries.
+/// All invariant checkers of one simulation.
 #[derive(Debug, Default)]
 pub struct Checks {
-    /// One leader a term.
-    pub election: election::Election,
-    /// One entry an index; also the record of all entries.
-    pub log: log::Log,
-    /// Equal effects and roots.
-    pub roots: roots::Roots,
-    /// Ledger time.
-    pub time: time::Time,
-    /// Nothing made of nothing.
-    pub money: money::Money,
-    /// Nothing paid twice.
-    pub pay: pay::Pay,
-    /// A replaced key is dead.
-    pub keys: keys::Keys,
-    /// Only the holder of a lease reports under it.
-    pub lease: lease::Lease,
-    /// Nothing acknowledged is lost.
-    pub durable: durable::Durable,
-    /// Reads are new enough.
-    pub reads: reads::Told,
-    /// Nothing of the log is lost.
-    pub archive: archive::Archives,
-    /// What a state keeps to be fast decides nothing.
+    /// Checks that each term has at most one leader.
+    pub election: election::ElectionChecker,
+    /// Checks that each index has one entry, and records all entries.
+    pub log: log::LogChecker,
+    /// Checks that all replicas have the same effects and state roots.
+    pub roots: roots::RootChecker,
+    /// Checks that ledger time is monotonic and close to true time.
+    pub time: time::TimeChecker,
+    /// Checks that money is conserved.
+    pub money: money::ConservationChecker,
+    /// Checks that nothing is paid twice.
+    pub pay: pay::PaymentChecker,
+    /// Checks that a replaced key can no longer be used.
+    pub keys: keys::KeyChecker,
+    /// Checks that only the holder of a lease can report under it.
+    pub lease: lease::LeaseChecker,
+    /// Checks that no acknowledged command is lost.
+    pub durable: durable::DurabilityChecker,
+    /// Checks that reads are as fresh as requested.
+    pub reads: reads::FreshnessChecker,
+    /// Checks that every log entry is retained in the log or the archive.
+    pub archive: archive::ArchiveChecker,
+    /// Checks that the state machine's caches do not affect its results.
     pub twin: twin::Twin,
-    /// What clients saw is one order.
+    /// Checks that the clients' histories are linearizable.
     pub linear: linear::Histories,
 }
 
 impl Checks {
-    /// An entry was applied that nobody had applied before; `said` tells what is in it.
+    /// Checks an entry that has been applied for the first time on any node. `commands` lists its decoded commands.
     ///
     /// # Errors
-    /// The first violation.
-    pub fn applied_first(&mut self, first: First<'_>, true_ms: u64, said: &[Said]) -> Verdict {
+    /// Returns the first invariant violation.
+    pub fn applied_first(&mut self, first: FirstApplication<'_>, true_ms: u64, commands: &[Said]) -> CheckResult {
         self.log.applied(first.seen)?;
         self.roots.applied_first(first.seen.applied);
         self.twin.applied(first)?;
         self.time.applied(first, true_ms)?;
         self.money.applied(first)?;
         self.pay.applied(first)?;
-        self.keys.applied(first, said)?;
-        outages::applied(first, said)?;
-        self.lease.applied(first, said)
+        self.keys.applied(first, commands)?;
+        outages::applied(first, commands)?;
+        self.lease.applied(first, commands)
     }
 
-    /// An entry was applied that somebody had applied before.
+    /// Checks an entry that some node has already applied before.
     ///
     /// # Errors
-    /// It is another one, or left something else.
-    pub fn applied_again(&mut self, seen: Seen<'_>) -> Verdict {
+    /// Fails if the entry or its effects differ from the first application.
+    pub fn applied_again(&mut self, seen: AppliedEntry<'_>) -> CheckResult {
         self.log.applied(seen)?;
         self.roots.applied_again(seen)
     }

@@ -1,10 +1,9 @@
-//! Clients: what they have asked for and not heard about yet. A client asks again, with the same envelope, until it is
-//! answered or loses patience; what it never heard of is unknown, not failed.
+//! The simulated clients' outstanding requests. A client resends the same envelope until it is answered or the client gives up. The outcome of an abandoned request is unknown, which is not the same as failed.
 
 use super::{
     checks::{
-        linear::{Does, Histories, Op as Past},
-        roots::{Roots, place},
+        linear::{OpEffect, Histories, Op as Past},
+        roots::{RootChecker, log_position},
     },
     clock::Micros,
     rng::Rng,
@@ -19,115 +18,115 @@ use matrixai_state::{
 use prost::Message as _;
 use std::collections::BTreeMap;
 
-/// Tries after which most clients lose patience.
+/// The number of attempts after which most clients give up.
 const TRIES_MAX: u32 = 12;
-/// One client in so many loses it at once.
-const HASTY_ONE_IN: u64 = 16;
+/// One client in this many gives up after a single attempt.
+const IMPATIENT_ONE_IN: u64 = 16;
 
-/// A transfer between watched accounts.
+/// A transfer between accounts whose histories are checked.
 #[derive(Debug, Clone, Copy)]
-pub struct Moves {
-    /// Payer.
+pub struct WatchedTransfer {
+    /// The sending account.
     pub from: AccountId,
-    /// Receiver.
+    /// The receiving account.
     pub to: AccountId,
-    /// Minor units.
+    /// The amount, in minor units.
     pub amount: u128,
 }
 
-/// An envelope on its way.
+/// An envelope that has been submitted and not yet answered.
 #[derive(Debug, Clone)]
-pub struct Asked {
-    /// Its name.
+pub struct PendingRequest {
+    /// The signing key and command ID that identify the envelope.
     pub id: (Key, CommandId),
     payload: Hash,
     bytes: Vec<u8>,
-    /// When it was asked for first, in the world's own count.
+    /// The logical time of the first attempt.
     pub call: u64,
-    /// What it does to watched accounts.
-    pub moves: Option<Moves>,
-    /// Tries so far.
+    /// The envelope's effect on checked accounts, if any.
+    pub transfer: Option<WatchedTransfer>,
+    /// The number of attempts so far.
     pub tries: u32,
     tries_max: u32,
-    /// Tries that may still have an effect: all but those that a coordinator answered with "not proposed".
+    /// The number of attempts that may still take effect, which excludes those answered with "not proposed".
     open: u32,
-    /// Which coordinator is asked next.
+    /// The coordinator that receives the next attempt.
     pub node: u64,
 }
 
-impl Asked {
-    /// The envelope as a coordinator gets it.
+impl PendingRequest {
+    /// Returns the envelope in the form in which a coordinator queues it.
     pub fn waiting(&self) -> Waiting {
         Waiting { id: self.id, payload: self.payload, bytes: self.bytes.clone() }
     }
 }
 
-/// An envelope as a coordinator takes it in. Its fields have the right lengths: they were made here.
+/// Converts an envelope to the form in which a coordinator queues it. The simulator built the envelope, so its fields have valid lengths.
 pub fn waiting(envelope: &Envelope) -> Waiting {
     let key = envelope.key.as_slice().try_into().unwrap_or([0; 32]);
     let id = envelope.command_id.as_slice().try_into().unwrap_or([0; 16]);
     Waiting { id: (key, id), payload: sha256(&[&envelope.payload]), bytes: envelope.encode_to_vec() }
 }
 
-/// An envelope to be asked for.
+/// A description of an envelope that a client should submit.
 #[derive(Debug)]
 pub struct Request {
-    /// Who signs.
+    /// The signing key.
     pub key: Key,
-    /// What.
+    /// The commands in the envelope.
     pub commands: Vec<Kind>,
-    /// What it does to watched accounts.
-    pub moves: Option<Moves>,
-    /// Ledger time after which it is refused.
+    /// The envelope's effect on checked accounts, if any.
+    pub transfer: Option<WatchedTransfer>,
+    /// The ledger time after which the envelope is refused.
     pub expires_ms: u64,
-    /// Another cluster's id, for an envelope that went astray.
-    pub astray: bool,
-    /// The id of an earlier envelope, which is a mistake.
+    /// Whether the envelope carries the ID of a different cluster.
+    pub wrong_cluster: bool,
+    /// The ID of an earlier envelope that this one wrongly reuses.
     pub reuses: Option<CommandId>,
-    /// Bytes that are no batch.
+    /// Whether the payload is corrupted so that it cannot be decoded.
     pub garbage: bool,
-    /// Never give up.
+    /// Whether the client retries forever.
     pub patient: bool,
 }
 
 /// A read of one account's balance.
 #[derive(Debug, Clone, Copy)]
-pub struct Reading {
-    /// Whose.
+pub struct PendingRead {
+    /// The account whose balance is read.
     pub account: AccountId,
-    /// Who asks.
+    /// The index of the client that reads.
     pub reader: usize,
-    /// How old the answer may be, ms; none for a linearizable one.
+    /// The staleness bound in milliseconds, or `None` for a linearizable read.
     pub bound_ms: Option<u64>,
-    /// When it was asked for: in the order of everything, and in time.
+    /// The logical time at which the read was requested.
     pub call: u64,
-    /// See `call`.
+    /// The simulated time at which the read was requested.
     pub at: Micros,
 }
 
-/// Everything asked for.
+/// The outstanding requests and reads of all simulated clients.
 #[derive(Debug)]
 pub struct Clients {
     rng: Rng,
     cluster_id: Hash,
-    asked: BTreeMap<u64, Asked>,
-    reading: BTreeMap<u64, Reading>,
+    pending: BTreeMap<u64, PendingRequest>,
+    reading: BTreeMap<u64, PendingRead>,
     next: u64,
-    /// Who answers best, as clients believe.
+    /// The coordinator that the clients believe to be the leader.
     pub leader: u64,
-    /// Envelopes and commands asked for.
+    /// The number of commands submitted so far.
     pub commands: u64,
-    /// Linearizable reads asked for.
+    /// The number of reads requested so far.
     pub reads: u64,
 }
 
 impl Clients {
-    /// Nobody has asked for anything.
+    /// Creates clients with no outstanding requests.
     pub fn new(rng: Rng, cluster_id: Hash) -> Self {
         Self {
             rng,
             cluster_id,
-            asked: BTreeMap::new(),
+            pending: BTreeMap::new(),
             reading: BTreeMap::new(),
             next: 0,
             leader: 1,
@@ -136,8 +135,8 @@ impl Clients {
         }
     }
 
-    /// Seals a request; answers its number.
-    pub fn ask(&mut self, request: Request, call: u64) -> u64 {
+    /// Builds the envelope for a request and returns the request's number.
+    pub fn submit(&mut self, request: Request, call: u64) -> u64 {
         self.next += 1;
         self.commands += request.commands.len() as u64;
         let mut command_id = [0; 16];
@@ -150,7 +149,7 @@ impl Clients {
             payload.push(0xff);
         }
         let envelope = Envelope {
-            cluster_id: if request.astray { vec![7; 32] } else { self.cluster_id.to_vec() },
+            cluster_id: if request.wrong_cluster { vec![7; 32] } else { self.cluster_id.to_vec() },
             key: request.key.to_vec(),
             method: "commands".to_owned(),
             command_id: command_id.to_vec(),
@@ -158,137 +157,137 @@ impl Clients {
             signature: vec![0; 64],
             payload,
         };
-        let hasty = self.rng.one_in(HASTY_ONE_IN);
+        let hasty = self.rng.one_in(IMPATIENT_ONE_IN);
         let tries_max = match (request.patient, hasty) {
             (true, _) => u32::MAX,
             (false, true) => 1,
             (false, false) => TRIES_MAX,
         };
-        let asked = Asked {
+        let pending = PendingRequest {
             id: (request.key, command_id),
             payload: sha256(&[&envelope.payload]),
             bytes: envelope.encode_to_vec(),
             call,
-            moves: request.moves,
+            transfer: request.transfer,
             tries: 0,
             tries_max,
             open: 0,
             node: self.leader,
         };
-        self.asked.insert(self.next, asked);
+        self.pending.insert(self.next, pending);
         self.next
     }
 
-    /// A request goes out (again); none when it has been answered or the client gave up.
-    pub fn send(&mut self, number: u64, histories: &mut Histories) -> Option<&Asked> {
-        let spent = self.asked.get(&number).is_some_and(|asked| asked.tries >= asked.tries_max);
-        if spent && let Some(asked) = self.asked.remove(&number) {
-            self.forget(&asked, histories);
+    /// Starts another attempt of a request. Returns `None` if the request has been answered or the client gives up.
+    pub fn send(&mut self, number: u64, histories: &mut Histories) -> Option<&PendingRequest> {
+        let spent = self.pending.get(&number).is_some_and(|pending| pending.tries >= pending.tries_max);
+        if spent && let Some(pending) = self.pending.remove(&number) {
+            self.forget(&pending, histories);
             return None;
         }
-        let asked = self.asked.get_mut(&number)?;
-        asked.tries += 1;
-        asked.open += 1;
-        Some(asked)
+        let pending = self.pending.get_mut(&number)?;
+        pending.tries += 1;
+        pending.open += 1;
+        Some(pending)
     }
 
-    /// A coordinator said that it did not propose a request.
+    /// Records that a coordinator reported that it did not propose a request.
     pub fn not_proposed(&mut self, number: u64) {
-        if let Some(asked) = self.asked.get_mut(&number) {
-            asked.open = asked.open.saturating_sub(1);
+        if let Some(pending) = self.pending.get_mut(&number) {
+            pending.open = pending.open.saturating_sub(1);
         }
     }
 
-    /// How often a request was sent; none when it is no longer waited for.
+    /// Returns the number of attempts of a request, or `None` if it is no longer outstanding.
     pub fn tries(&self, number: u64) -> Option<u32> {
-        self.asked.get(&number).map(|asked| asked.tries)
+        self.pending.get(&number).map(|pending| pending.tries)
     }
 
-    /// Asks another coordinator next time: the one named, or any.
-    pub fn turn_to(&mut self, number: u64, node: u64, nodes: &[u64]) {
+    /// Redirects a request's next attempt to the given coordinator, or to a random one if that is unknown.
+    pub fn redirect(&mut self, number: u64, node: u64, nodes: &[u64]) {
         let node = if nodes.contains(&node) { node } else { *self.rng.pick(nodes) };
-        if let Some(asked) = self.asked.get_mut(&number) {
-            asked.node = node;
+        if let Some(pending) = self.pending.get_mut(&number) {
+            pending.node = node;
         }
         self.leader = node;
     }
 
-    /// A request was decided; answers it, if it still waited.
+    /// Records a request's outcome, and returns the request if it was still outstanding.
     pub fn decided(
         &mut self,
         number: u64,
         outcome: &Outcome,
         answer: u64,
-        log: (&Roots, u64),
+        log: (&RootChecker, u64),
         minimum: bool,
         histories: &mut Histories,
-    ) -> Option<Asked> {
-        let asked = self.asked.remove(&number)?;
-        let hint = log.0.place_of(log.1, &asked.id);
-        if let Some(moves) = asked.moves {
-            let past = |answer, does| Past { call: asked.call, answer, does, hint };
+    ) -> Option<PendingRequest> {
+        let pending = self.pending.remove(&number)?;
+        let hint = log.0.position_of(log.1, &pending.id);
+        if let Some(transfer) = pending.transfer {
+            let past = |answer, does| Past { call: pending.call, answer, effect: does, hint };
             match outcome {
                 Outcome::Done { .. } => {
-                    histories.add(moves.from, past(Some(answer), Does::Debit(moves.amount)));
-                    histories.add(moves.to, past(Some(answer), Does::Credit(moves.amount)));
+                    histories.add(transfer.from, past(Some(answer), OpEffect::Debit(transfer.amount)));
+                    histories.add(transfer.to, past(Some(answer), OpEffect::Credit(transfer.amount)));
                 }
-                // Where accounts must keep something, less than all of it is too much.
+                // With a minimum balance, a refusal does not prove that the balance was below the amount.
                 Outcome::Refused(refusal) if refusal.name() == "insufficient_funds" && !minimum => {
-                    histories.add(moves.from, past(Some(answer), Does::TooMuch(moves.amount)));
+                    histories.add(transfer.from, past(Some(answer), OpEffect::InsufficientFunds(transfer.amount)));
                 }
-                // An envelope sent again after it was forgotten is refused for its age, whatever became of another try.
-                Outcome::Refused(refusal) if refusal.name() == "expired" && asked.open > 1 => {
-                    self.forget(&asked, histories);
+                // An envelope that is resent after leaving the deduplication window is refused as expired, even if an earlier attempt succeeded.
+                Outcome::Refused(refusal) if refusal.name() == "expired" && pending.open > 1 => {
+                    self.forget(&pending, histories);
                 }
                 Outcome::Refused(_) => {}
             }
         }
-        Some(asked)
+        Some(pending)
     }
 
-    /// What became of it is unknown, unless every try was answered with "not proposed": then it never happened.
-    fn forget(&self, asked: &Asked, histories: &mut Histories) {
-        if let Some(moves) = asked.moves.filter(|_| asked.open > 0) {
-            let past = |does| Past { call: asked.call, answer: None, does, hint: u64::MAX };
-            histories.forgotten(asked.call, asked.id);
-            histories.add(moves.from, past(Does::Debit(moves.amount)));
-            histories.add(moves.to, past(Does::Credit(moves.amount)));
+    /// Records an abandoned request as unknown, unless every attempt was answered with "not proposed", in which case it never took effect.
+    fn forget(&self, pending: &PendingRequest, histories: &mut Histories) {
+        if let Some(transfer) = pending.transfer.filter(|_| pending.open > 0) {
+            let past = |does| Past { call: pending.call, answer: None, effect: does, hint: u64::MAX };
+            histories.record_unanswered(pending.call, pending.id);
+            histories.add(transfer.from, past(OpEffect::Debit(transfer.amount)));
+            histories.add(transfer.to, past(OpEffect::Credit(transfer.amount)));
         }
     }
 
-    /// The world ends: everything that still waits is unknown.
+    /// Records all outstanding requests as unknown at the end of the simulation.
     pub fn close(&mut self, histories: &mut Histories) {
-        for asked in std::mem::take(&mut self.asked).into_values() {
-            self.forget(&asked, histories);
+        for pending in std::mem::take(&mut self.pending).into_values() {
+            self.forget(&pending, histories);
         }
     }
 
-    /// Begins a read; answers its number.
-    pub fn read(&mut self, reading: Reading) -> u64 {
+    /// Starts a read and returns its number.
+    pub fn read(&mut self, reading: PendingRead) -> u64 {
         self.next += 1;
         self.reads += 1;
         self.reading.insert(self.next, reading);
         self.next
     }
 
-    /// A read was answered with a balance as of an index, or (`seen` is none) failed: a read that failed tells nothing.
-    pub fn has_read(&mut self, number: u64, seen: Option<(u128, u64)>, answer: u64, histories: &mut Histories) {
+    /// Completes a read with the balance and log index that it saw. A failed read has `seen` set to `None` and is not recorded.
+    pub fn complete_read(&mut self, number: u64, seen: Option<(u128, u64)>, answer: u64, histories: &mut Histories) {
         let Some(reading) = self.reading.remove(&number) else { return };
         if let Some((balance, index)) = seen
             && reading.bound_ms.is_none()
         {
-            let hint = place(index, u64::MAX);
-            let past = Past { call: reading.call, answer: Some(answer), does: Does::Read(balance), hint };
+            let hint = log_position(index, u64::MAX);
+            let past = Past { call: reading.call, answer: Some(answer), effect: OpEffect::Read(balance), hint };
             histories.add(reading.account, past);
         }
     }
 
-    /// Whose balance a read is about.
-    pub fn reading(&self, number: u64) -> Option<Reading> {
+    /// Returns the outstanding read with this number.
+    pub fn reading(&self, number: u64) -> Option<PendingRead> {
         self.reading.get(&number).copied()
     }
 
-    /// Number of the newest request: ids of earlier ones can be made from smaller numbers.
+    /// Returns the number of the latest request. The IDs of earlier requests can be derived from smaller numbers.
     pub fn newest(&self) -> u64 {
         self.next
     }

@@ -10,7 +10,7 @@ mod staff;
 pub use staff::ADMINS;
 
 use super::{
-    client::{Moves, Request},
+    client::{WatchedTransfer, Request},
     found,
     rng::Rng,
 };
@@ -70,9 +70,9 @@ impl People {
         Request {
             key,
             commands,
-            moves: None,
+            transfer: None,
             expires_ms: now_ms + LIFE_MS,
-            astray: false,
+            wrong_cluster: false,
             reuses: None,
             garbage: false,
             patient: false,
@@ -193,8 +193,8 @@ impl People {
         let to = self.account(&to_key);
         let memo = format!("t{}", self.sequence);
         let transfer = v1::Transfer { to: to.0.to_vec(), amount: amount.to_string(), memo, ..Default::default() };
-        let moves = Some(Moves { from: self.account(&from_key), to, amount });
-        Request { moves, ..Self::plain(from_key, vec![Kind::Transfer(transfer)], now_ms) }
+        let moves = Some(WatchedTransfer { from: self.account(&from_key), to, amount });
+        Request { transfer: moves, ..Self::plain(from_key, vec![Kind::Transfer(transfer)], now_ms) }
     }
 
     fn market(&mut self, state: &State) -> Request {

@@ -10,7 +10,7 @@ mod outputs;
 mod sessions;
 
 use super::{
-    checks::{Checks, Verdict, Violation},
+    checks::{Checks, CheckResult, Violation},
     client::Clients,
     clock::{Clock, Micros, START_MS},
     coverage::Coverage,
@@ -398,7 +398,7 @@ impl World {
         START_MS + self.now / 1_000
     }
 
-    fn happen(&mut self, event: Event) -> Verdict {
+    fn happen(&mut self, event: Event) -> CheckResult {
         match event {
             Event::Tick { node, life } => self.tick(node, life),
             Event::Frame { to, frame } => self.frame(to, frame),
@@ -438,7 +438,7 @@ impl World {
 }
 
 fn broken(error: &dyn std::fmt::Display) -> Violation {
-    Violation { invariant: "a fresh cluster starts", story: error.to_string() }
+    Violation { invariant: "a fresh cluster starts", details: error.to_string() }
 }
 
 impl std::fmt::Debug for World {

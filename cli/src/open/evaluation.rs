@@ -1,7 +1,7 @@
 //! Accuracy and loss of a table model's checkpoints on its training and validation rows, for the charts of `open`.
 
 use crate::convert;
-use matrixai_pages::{CheckpointFit, Fit};
+use matrixai_pages::{CheckpointFit, FitMetrics};
 use matrixai_proto::v1;
 use matrixai_protocol::spec::TrainingSpec;
 use matrixai_training::{
@@ -32,9 +32,9 @@ pub(super) fn of(
 /// Training rows up to which all of them are evaluated.
 const TRAINING_ROWS_MAX: usize = 10_000;
 
-fn fit(spec: &TrainingSpec, weights: &Weights, rows: &Rows) -> Option<Fit> {
+fn fit(spec: &TrainingSpec, weights: &Weights, rows: &Rows) -> Option<FitMetrics> {
     let features = (0..rows.len()).flat_map(|row| rows.row(row)).copied().collect();
-    Some(Fit {
+    Some(FitMetrics {
         correct: model::correct(spec, weights, rows, &mut unpaced).ok()?,
         rows: u32::try_from(rows.len()).ok()?,
         loss: mean_loss(&model::answers(spec, weights, features), spec.classes as usize, rows.labels()),

@@ -13,7 +13,7 @@ use actix_web::{
     middleware::Next,
     web::Data,
 };
-use matrixai_pages::refusal;
+use matrixai_pages::error_response;
 use matrixai_protocol::sha256;
 
 /// The secret of one run of the program.
@@ -77,7 +77,7 @@ pub(super) async fn admitted(
     let proof = match gate.check(request.method(), request.query_string(), request.headers()) {
         Ok(proof) => proof,
         Err(why) => {
-            let answer = refusal(request.request(), StatusCode::FORBIDDEN, why);
+            let answer = error_response(request.request(), StatusCode::FORBIDDEN, why);
             return Ok(request.into_response(answer));
         }
     };

@@ -1,7 +1,7 @@
 //! How the pages of `open` reach the cluster: as every verb does.
 
 use crate::{client::Client, error::Code};
-use matrixai_pages::{Gateway, Wire};
+use matrixai_pages::{Gateway, ServiceChannel};
 use matrixai_proto::v1;
 use tokio::runtime::Handle;
 use tonic::Status;
@@ -21,8 +21,8 @@ impl Remote {
 
 #[tonic::async_trait]
 impl Gateway for Remote {
-    fn wires(&self) -> Vec<Wire> {
-        self.client.coordinators().map(|(_, channel)| Wire::new(channel.clone())).collect()
+    fn channels(&self) -> Vec<ServiceChannel> {
+        self.client.coordinators().map(|(_, channel)| ServiceChannel::new(channel.clone())).collect()
     }
 
     async fn submit(&self, envelope: v1::Envelope) -> Result<v1::SubmitReply, Status> {

@@ -7,7 +7,7 @@ use crate::{
     transfer::random,
     verbs::Desk,
 };
-use matrixai_pages::{CheckpointFit, Keeper, VerbFailure};
+use matrixai_pages::{CheckpointFit, LocalAgent, SubcommandFailure};
 use matrixai_proto::{envelope::Signer, v1};
 use serde_json::Value;
 use std::{
@@ -75,7 +75,7 @@ impl Steward {
 }
 
 #[tonic::async_trait]
-impl Keeper for Steward {
+impl LocalAgent for Steward {
     fn signer(&self) -> Option<Arc<Signer>> {
         self.signer.get().cloned()
     }
@@ -84,7 +84,7 @@ impl Keeper for Steward {
         &self.key_file
     }
 
-    fn make_key(&self) -> std::result::Result<Arc<Signer>, String> {
+    fn create_key(&self) -> std::result::Result<Arc<Signer>, String> {
         if let Some(signer) = self.signer() {
             return Ok(signer);
         }
@@ -105,11 +105,11 @@ impl Keeper for Steward {
         Ok(())
     }
 
-    fn scratch(&self) -> &Path {
+    fn scratch_dir(&self) -> &Path {
         &self.scratch
     }
 
-    async fn verb(&self, arguments: &[String], folder: &Path) -> std::result::Result<Value, VerbFailure> {
+    async fn run_subcommand(&self, arguments: &[String], folder: &Path) -> std::result::Result<Value, SubcommandFailure> {
         let _place = self.verbs.acquire().await;
         let mut verb = Command::new("/proc/self/exe");
         verb.args(["--output", "json"]).args(arguments).current_dir(folder).envs(self.environment.clone());
@@ -119,13 +119,13 @@ impl Keeper for Steward {
             .kill_on_drop(true)
             .output()
             .await
-            .map_err(|error| VerbFailure::Refused(format!("start the command: {error}")))?;
+            .map_err(|error| SubcommandFailure::Refused(format!("start the command: {error}")))?;
         let written = String::from_utf8_lossy(&ran.stdout);
         let said: Value = serde_json::from_str(written.lines().next_back().unwrap_or_default()).unwrap_or_default();
         match (ran.status.code(), said["error"]["text"].as_str()) {
             (Some(0), _) => Ok(said),
-            (Some(code), Some(why)) if code != Code::Unknown as i32 => Err(VerbFailure::Refused(for_a_page(why))),
-            _ => Err(VerbFailure::Unknown),
+            (Some(code), Some(why)) if code != Code::Unknown as i32 => Err(SubcommandFailure::Refused(for_a_page(why))),
+            _ => Err(SubcommandFailure::Unknown),
         }
     }
 

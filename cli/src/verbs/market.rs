@@ -20,7 +20,7 @@ use crate::{
     output, question, sizes,
 };
 use capabilities::Capabilities;
-use matrixai_pages::money::{CORE_OPS_PER_S, CORE_PRICE, first_price};
+use matrixai_pages::money::{CORE_OPS_PER_S, CORE_PRICE, default_price};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::calendar;
 use serde_json::{Value, json};
@@ -196,7 +196,7 @@ async fn suggest(desk: &Desk, machine: &str) -> Result<()> {
     let value = json!({
         "machine": machine, "fgemm_ops_per_s": reply.speed, "price_per_hour": suggested,
         "asked": quantiles(&asked), "agreed": quantiles(&agreed),
-        "first_price": suggested.is_none().then(|| mai(first_price(reply.speed))),
+        "first_price": suggested.is_none().then(|| mai(default_price(reply.speed))),
     });
     output::show(desk.format, &value, || {
         let head = ["MAI/h for this speed", "machines", "10 %", "25 %", "50 %", "75 %", "90 %"];
@@ -209,7 +209,7 @@ async fn suggest(desk: &Desk, machine: &str) -> Result<()> {
                 "{table}\nNobody else offers or rented a machine like this one ({speed}) yet, so there is no market price. To begin with, \
                  {} MAI an hour is what `matrixai up` would ask on its test network: {} MAI for each {} of speed. `offer explain` says later \
                  how that fares.",
-                mai(first_price(reply.speed)),
+                mai(default_price(reply.speed)),
                 mai(CORE_PRICE),
                 output::speed(CORE_OPS_PER_S)
             ),
@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn a_first_price_follows_the_speed() {
-        let prices = [0, 1, 12_000_000_000, CORE_OPS_PER_S, u64::MAX].map(first_price).map(mai);
+        let prices = [0, 1, 12_000_000_000, CORE_OPS_PER_S, u64::MAX].map(default_price).map(mai);
         assert_eq!(prices, ["0", "0.01", "0.36", "1.2", "553402322.22"]);
     }
 

@@ -1,7 +1,6 @@
-//! How committed entries reach the caller: in order, once in a life, and no faster than they are applied.
+//! Delivery of committed entries to the caller: in order, once per process run, and no faster than the caller applies them.
 //!
-//! raft-rs hands out each committed entry once, whether anyone has room for it or not. Here the log itself is the queue:
-//! what the caller has no room for is left there and read again when it has.
+//! raft-rs yields each committed entry once, whether or not the caller can accept it. Here the log itself serves as the queue: entries that exceed the backlog limit stay in the log and are read again later.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -16,20 +15,20 @@ use crate::{
     error::Error,
     members::Members,
     output::Committed,
-    plants::{Plant, planted},
+    plants::{InjectedRaftBug, is_injected},
     storage::LogStore,
 };
 
-/// How far the caller is.
+/// The caller's progress in receiving and applying entries.
 pub(super) struct Delivery {
     /// Highest index delivered.
     pub(super) delivered: u64,
     /// Highest index the caller applied.
     pub(super) applied: u64,
-    /// What was delivered and not applied: last index and bytes of each cycle.
+    /// The delivered but unapplied batches, as the last index and size in bytes of each cycle.
     backlog: VecDeque<(u64, usize)>,
     backlog_bytes: usize,
-    /// Members after entries that changed them and are not delivered yet.
+    /// The membership after each membership change that has not been delivered yet, by log index.
     pub(super) members: BTreeMap<u64, Members>,
 }
 
@@ -38,13 +37,13 @@ impl Delivery {
         Self { delivered: start, applied: start, backlog: VecDeque::new(), backlog_bytes: 0, members: BTreeMap::new() }
     }
 
-    /// Whether the caller has enough to do.
+    /// Whether the apply backlog has reached its limit.
     pub(super) fn is_full(&self) -> bool {
         self.backlog_bytes >= APPLY_BACKLOG_BYTES_MAX
     }
 
     /// Whether an entry up to `deliverable` could be delivered now.
-    pub(super) fn waits_below(&self, deliverable: u64) -> bool {
+    pub(super) fn can_deliver(&self, deliverable: u64) -> bool {
         self.delivered < deliverable && !self.is_full()
     }
 
@@ -56,7 +55,7 @@ impl Delivery {
 
     /// The caller's state is replaced by that of a snapshot.
     pub(super) fn restore(&mut self, index: u64) {
-        self.delivered = if planted(Plant::SnapshotSkipsEntry) { index + 1 } else { index };
+        self.delivered = if is_injected(InjectedRaftBug::SnapshotSkipsEntry) { index + 1 } else { index };
         self.applied = index;
         self.backlog.clear();
         self.backlog_bytes = 0;
@@ -65,26 +64,26 @@ impl Delivery {
 }
 
 impl<S: LogStore> Node<S> {
-    /// Delivers what raft-rs yielded if it comes next and there is room, and more from the log.
+    /// Delivers the entries that raft-rs yielded if they are next and the backlog allows it, then reads further entries from the log.
     pub(super) fn deliver(&mut self, yielded: Vec<Entry>, committed: &mut Vec<Committed>) -> Result<(), Error> {
-        let alone = planted(Plant::CommitAlone) && self.raw.raft.state == raft::StateRole::Leader;
-        let deliverable = if alone { self.raw.raft.raft_log.persisted } else { self.in_force() };
+        let alone = is_injected(InjectedRaftBug::CommitAlone) && self.raw.raft.state == raft::StateRole::Leader;
+        let deliverable = if alone { self.raw.raft.raft_log.persisted } else { self.effective_index() };
         let mut bytes = 0;
         let next = yielded.first().is_some_and(|entry| entry.index == self.delivery.delivered + 1);
         let whole = yielded.last().is_some_and(|entry| entry.index <= deliverable);
         if next && whole && !self.delivery.is_full() {
-            bytes += self.hand_out(yielded, committed);
+            bytes += self.deliver_batch(yielded, committed);
         }
-        while bytes < COMMITTED_BYTES_PER_CYCLE && self.delivery.waits_below(deliverable) {
-            let room = COMMITTED_BYTES_PER_CYCLE - bytes;
+        while bytes < COMMITTED_BYTES_PER_CYCLE && self.delivery.can_deliver(deliverable) {
+            let remaining_bytes = COMMITTED_BYTES_PER_CYCLE - bytes;
             let (low, high) = (self.delivery.delivered + 1, deliverable + 1);
-            let read = self.raw.store().entries(low, high, room, GetEntriesContext::empty(false))?;
-            bytes += self.hand_out(read, committed);
+            let read = self.raw.store().entries(low, high, remaining_bytes, GetEntriesContext::empty(false))?;
+            bytes += self.deliver_batch(read, committed);
         }
         Ok(())
     }
 
-    fn hand_out(&mut self, entries: Vec<Entry>, committed: &mut Vec<Committed>) -> u64 {
+    fn deliver_batch(&mut self, entries: Vec<Entry>, committed: &mut Vec<Committed>) -> u64 {
         let delivery = &mut self.delivery;
         let mut bytes = 0;
         for entry in entries {
@@ -99,7 +98,7 @@ impl<S: LogStore> Node<S> {
     }
 }
 
-/// An entry as the caller sees it. That of a change of members shows the proposer's context, not raft's data.
+/// Converts an entry for the caller. A membership change carries the proposer's context as its data.
 pub(crate) fn to_committed(mut entry: Entry, members: Option<Members>) -> Committed {
     let data = match entry.get_entry_type() {
         EntryType::EntryNormal => entry.take_data(),

@@ -1,9 +1,6 @@
-//! What must not leave a node before its disk has it.
+//! Holds back outgoing messages until the data that they promise is durable.
 //!
-//! A leader's appends and heartbeats promise nothing about its own disk, and go out at once. Votes and acknowledgements
-//! wait for the last write given out before them. One case needs care beyond raft-rs: a node that alone is a
-//! quorum leads before its own vote is on the disk, and could lead the same term again after a crash, with other
-//! entries; so nothing of a term leaves before that term is durable.
+//! A leader's appends and heartbeats promise nothing about its own disk and are sent immediately. Votes and acknowledgements wait for the last write staged before them. One case needs more care than raft-rs takes: a sole voter becomes leader before its own vote is durable, and after a crash it could lead the same term again with different entries. No message of a term is therefore sent before that term is durable.
 
 use std::collections::VecDeque;
 
@@ -14,36 +11,36 @@ use raft::{
 
 use crate::{
     output::Message,
-    plants::{Plant, planted},
+    plants::{InjectedRaftBug, is_injected},
     storage::{LogStore, Write},
     wire,
 };
 
-/// Messages held while the disk is slow or full; more are lost, as on a network.
+/// The maximum number of messages held while the disk is slow or full. Further messages are dropped like lost packets.
 const HELD_MAX: usize = 16_384;
 
-/// A write on its way to the disk.
+/// A write that is staged but not yet durable.
 struct Outstanding {
     number: u64,
     bytes: usize,
     /// Term and vote once it is durable.
     vote: (u64, u64),
-    /// Up to where the disk knows the log to be committed then.
+    /// The commit index that is stored once this write is durable.
     commit: u64,
 }
 
-/// Writes on their way, and messages that wait for them.
+/// The outstanding writes, and the messages that wait for them.
 pub(super) struct Durability {
     outstanding: VecDeque<Outstanding>,
     /// Messages, each with the write it waits for.
     held: VecDeque<(u64, eraftpb::Message)>,
     /// Term and vote on the disk.
     vote: (u64, u64),
-    /// Up to where the disk knows the log to be committed.
+    /// The commit index stored on disk.
     pub(super) commit: u64,
     bytes: usize,
     /// Bytes of appends taken in since the last cycle.
-    pub(super) taken_in: usize,
+    pub(super) received_bytes: usize,
 }
 
 impl Durability {
@@ -54,18 +51,18 @@ impl Durability {
             vote: (hard_state.term, hard_state.vote),
             commit: hard_state.commit,
             bytes: 0,
-            taken_in: 0,
+            received_bytes: 0,
         }
     }
 
-    /// Whether everything given out is on the disk.
+    /// Whether all staged writes are durable.
     pub(super) fn is_idle(&self) -> bool {
         self.outstanding.is_empty()
     }
 
-    /// Bytes that wait to be written, given out or not.
+    /// Returns the bytes that wait to be written, whether staged or only received.
     pub(super) fn unwritten(&self) -> usize {
-        self.bytes + self.taken_in
+        self.bytes + self.received_bytes
     }
 
     pub(super) fn staged(&mut self, write: &Write, staged: &HardState) {
@@ -75,7 +72,7 @@ impl Durability {
         self.outstanding.push_back(Outstanding { number, bytes, vote, commit });
     }
 
-    /// Hands over what may leave now, and keeps the rest.
+    /// Sends the messages that do not depend on an outstanding write, and holds the rest.
     pub(super) fn dispatch<S: LogStore>(
         &mut self,
         messages: Vec<eraftpb::Message>,
@@ -83,19 +80,19 @@ impl Durability {
         send: &mut dyn FnMut(Vec<Message>),
     ) {
         let Some(newest) = self.outstanding.back().map(|write| write.number) else {
-            return hand_over(messages, send);
+            return encode_and_send(messages, send);
         };
         let term_is_durable = self.vote == (raft.term, raft.vote);
         let leads = raft.state == StateRole::Leader && term_is_durable;
         let mut now = Vec::new();
         for message in messages {
-            if promises_nothing(&message, leads, term_is_durable) || planted(Plant::AckBeforeSync) {
+            if can_send_before_sync(&message, leads, term_is_durable) || is_injected(InjectedRaftBug::AckBeforeSync) {
                 now.push(message);
             } else if self.held.len() < HELD_MAX {
                 self.held.push_back((newest, message));
             }
         }
-        hand_over(now, send);
+        encode_and_send(now, send);
     }
 
     pub(super) fn written(&mut self, number: u64, send: &mut dyn FnMut(Vec<Message>)) {
@@ -105,19 +102,18 @@ impl Durability {
             (self.vote, self.commit) = (write.vote, write.commit);
         }
         let free = self.held.partition_point(|(waits_for, _)| *waits_for <= number);
-        hand_over(self.held.drain(..free).map(|(_, message)| message).collect(), send);
+        encode_and_send(self.held.drain(..free).map(|(_, message)| message).collect(), send);
     }
 }
 
-/// Whether a message says nothing about what is still on its way to the disk.
-fn promises_nothing(message: &eraftpb::Message, leads: bool, term_is_durable: bool) -> bool {
+/// Whether a message is independent of the writes that are not yet durable.
+fn can_send_before_sync(message: &eraftpb::Message, leads: bool, term_is_durable: bool) -> bool {
     match message.get_msg_type() {
         MessageType::MsgAppend
         | MessageType::MsgHeartbeat
         | MessageType::MsgSnapshot
         | MessageType::MsgReadIndexResp => leads,
-        // It says that this node is alive and of this term; a leader's reads and its hold on its term must not
-        // depend on followers' disks.
+        // A heartbeat response only confirms that this node is alive in this term. A leader's reads and quorum checks must not depend on its followers' disks.
         MessageType::MsgHeartbeatResponse => term_is_durable,
         // A leader whose disk is full must still be able to name a successor.
         MessageType::MsgTimeoutNow | MessageType::MsgReadIndex => true,
@@ -125,7 +121,7 @@ fn promises_nothing(message: &eraftpb::Message, leads: bool, term_is_durable: bo
     }
 }
 
-fn hand_over(messages: Vec<eraftpb::Message>, send: &mut dyn FnMut(Vec<Message>)) {
+fn encode_and_send(messages: Vec<eraftpb::Message>, send: &mut dyn FnMut(Vec<Message>)) {
     if !messages.is_empty() {
         send(messages.into_iter().map(|message| Message { to: message.to, bytes: wire::encode(message) }).collect());
     }

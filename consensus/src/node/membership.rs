@@ -1,13 +1,8 @@
-//! Changes of membership: proposed by the leader, in force on each node as soon as its disk has them and knows that they are
-//! committed.
+//! Membership changes. The leader proposes a change, and it takes effect on each node as soon as that node's disk holds both the entry and the fact that it is committed.
 //!
-//! Of other entries a node learns from the others that they are committed, after a restart as before. Whom a change let go may be
-//! gone for good by then, and whoever still counts its vote is elected by nobody: so that is written before anybody acts on it.
+//! For other entries, a restarted node learns the commit index from its peers. A removed member may be gone permanently, however, and a node that still needs its vote can never be elected. The commit of a membership change is therefore made durable before the node acts on it.
 //!
-//! An entry that changes the members is taken in then, not when the caller applies it, so that a slow
-//! caller holds up no election. On a restart the changes that the log says are committed are taken in before the node
-//! speaks. A node is therefore never more than one change behind what it acknowledged: the entry of the next change
-//! only exists once the one before is committed, and the message and the write that carry it carry that too.
+//! The change takes effect at that point and not when the caller applies the entry, so that a slow caller does not delay elections. After a restart, committed changes are applied before the node sends any message. A node is therefore at most one change behind what it acknowledged: the next change is proposed only after the previous one has committed, and the message and the write that carry the new entry also carry that commit index.
 
 use raft::{GetEntriesContext, StateRole};
 
@@ -43,9 +38,9 @@ impl<S: LogStore> Node<S> {
         if self.raw.raft.has_pending_conf() || !self.raw.raft.commit_to_current_term() {
             return Err(ProposeError::Members("an earlier change may not be committed yet".to_owned()));
         }
-        // Whoever leads next must hear that the change is committed, and only this node knows at first.
+        // The next leader must learn that the change is committed, and at first only this node knows.
         if change.removed.contains(&self.config.id) || change.learners.contains(&self.config.id) {
-            return Err(ProposeError::Members("a leader gives its leadership away before it leaves".to_owned()));
+            return Err(ProposeError::Members("the leader must transfer its leadership before it leaves or is demoted".to_owned()));
         }
         if let Some(id) = change.learners.iter().find(|id| self.removed.contains(id)) {
             return Err(ProposeError::Members(format!("member {id} was removed, and ids are never used again")));
@@ -54,7 +49,7 @@ impl<S: LogStore> Node<S> {
         self.raw.propose_conf_change(context, plan).map_err(|_| ProposeError::Busy)
     }
 
-    /// How far each member's log is, as far as the leader knows; empty on others.
+    /// Returns each member's replication progress as the leader knows it. The result is empty on other nodes.
     pub fn progress(&self) -> Vec<Progress> {
         if self.raw.raft.state != StateRole::Leader {
             return Vec::new();
@@ -64,33 +59,32 @@ impl<S: LogStore> Node<S> {
             .raft
             .prs()
             .iter()
-            .map(|(&id, of)| Progress {
+            .map(|(&id, peer)| Progress {
                 id,
-                matched: of.matched,
-                active: of.recent_active || id == self.config.id,
-                needs_snapshot: of.state == raft::ProgressState::Snapshot,
+                matched: peer.matched,
+                active: peer.recent_active || id == self.config.id,
+                needs_snapshot: peer.state == raft::ProgressState::Snapshot,
             })
             .collect();
-        progress.sort_unstable_by_key(|of| of.id);
+        progress.sort_unstable_by_key(|peer| peer.id);
         progress
     }
 
-    /// The voter that has the most of the log, among those heard from.
+    /// Returns the recently active voter with the longest matching log.
     pub(super) fn best_successor(&self) -> Option<u64> {
-        let fits = |of: &Progress| of.id != self.config.id && of.active && self.members.is_voter(of.id);
-        // Of equals the one with the lowest id.
-        self.progress().into_iter().rev().filter(fits).max_by_key(|of| of.matched).map(|of| of.id)
+        let fits = |peer: &Progress| peer.id != self.config.id && peer.active && self.members.is_voter(peer.id);
+        // Ties go to the lowest id.
+        self.progress().into_iter().rev().filter(fits).max_by_key(|peer| peer.matched).map(|peer| peer.id)
     }
 
-    /// Takes in every change of the members that this disk has and knows to be committed, and tells raft-rs that what is so
-    /// is applied.
-    pub(super) fn take_in_members(&mut self) -> Result<(), Error> {
-        // A change can commit more.
-        while self.in_force() > self.members_at.min(self.raw.raft.raft_log.applied) {
-            let upto = self.in_force();
+    /// Applies every membership change whose commit is durable locally, and advances the applied index of raft-rs accordingly.
+    pub(super) fn apply_member_changes(&mut self) -> Result<(), Error> {
+        // Applying a change can shrink the quorum and commit further entries.
+        while self.effective_index() > self.members_at.min(self.raw.raft.raft_log.applied) {
+            let upto = self.effective_index();
             for index in self.raw.store().changes(self.members_at + 1) {
                 if index <= upto {
-                    self.take_in_change(index)?;
+                    self.apply_member_change(index)?;
                 }
             }
             self.members_at = self.members_at.max(upto);
@@ -101,7 +95,7 @@ impl<S: LogStore> Node<S> {
                 self.raw.raft.bcast_append();
             }
         }
-        // The change was another leader's, and this one completed it.
+        // This node completed an earlier leader's change, which removed its own vote.
         if self.raw.raft.state == StateRole::Leader && !self.members.is_voter(self.config.id) {
             self.step_down();
         }
@@ -113,13 +107,13 @@ impl<S: LogStore> Node<S> {
         self.removed.retain(|&id| !members.contains(id));
     }
 
-    fn take_in_change(&mut self, index: u64) -> Result<(), Error> {
+    fn apply_member_change(&mut self, index: u64) -> Result<(), Error> {
         let entries = self.raw.store().entries(index, index + 1, None, GetEntriesContext::empty(false))?;
         let Some(entry) = entries.first() else { return Ok(()) };
         let change = decode_change(&entry.data).expect("a change of members was checked on its way into the log");
         match self.raw.apply_conf_change(&change) {
             Ok(state) => {
-                let members = Members::of_conf_state(&state);
+                let members = Members::from_conf_state(&state);
                 self.note_removed(&members);
                 self.members = members.clone();
                 if index > self.delivery.delivered {
@@ -127,7 +121,7 @@ impl<S: LogStore> Node<S> {
                 }
             }
             // Every node refuses alike, so the entry changes nothing anywhere.
-            Err(error) => tracing::warn!(index, %error, "a change of members was committed that cannot be made"),
+            Err(error) => tracing::warn!(index, %error, "a committed membership change is invalid and was ignored"),
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! How a node starts: the caller's state and the log must fit together, or one of them is refused.
+//! Node start-up, which checks that the caller's restored state is consistent with the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,12 +10,12 @@ use crate::{
     error::Error,
     logging::raft_logger,
     members::Members,
-    plants::{Plant, planted},
+    plants::{InjectedRaftBug, is_injected},
     reads::Reader,
     storage::{Batch, Boundary, Identity, LogStore, LogWriter, SnapshotMeta, Write},
 };
 
-/// What the caller restored before it opens the node: its state is that after entry `index`.
+/// Describes the state that the caller restored before opening the node: the state after entry `index`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Start {
     /// Last entry that the caller's state holds; 0 for the genesis.
@@ -27,11 +27,10 @@ pub struct Start {
 }
 
 impl Start {
-    /// The start of a cluster that these voters found. Every node of it starts so when it has no snapshot, one that joins
-    /// later too: it finds itself in the log that it receives.
+    /// Returns the starting point of a cluster bootstrapped with these voters. Every node without a snapshot starts here. A node that joins later learns of its own membership from the log.
     ///
     /// # Errors
-    /// [`Error::Config`] for voters that cannot be.
+    /// [`Error::Config`] for an invalid list of voters.
     pub fn genesis(voters: &[u64]) -> Result<Self, Error> {
         Ok(Self { index: 0, term: 0, members: Members::new(voters)? })
     }
@@ -42,13 +41,10 @@ impl Start {
 }
 
 impl<S: LogStore> Node<S> {
-    /// Starts the node on its store. Committed entries behind `start` are delivered by the first cycles. A log that ends
-    /// before `start`, or went another way before that was committed, is emptied: the caller's snapshot became
-    /// durable before the log heard of it.
+    /// Starts the node on its store. The first cycles deliver the committed entries after `start`. If the log ends before `start`, or diverges from it in an uncommitted entry, the log is cleared, because the caller's snapshot became durable before the log recorded it.
     ///
     /// # Errors
-    /// [`Error::Config`], [`Error::Foreign`], [`Error::Start`], [`Error::MembersDiffer`] when store, start and
-    /// configuration don't belong together, [`Error::Store`] when the store cannot be written.
+    /// [`Error::Config`], [`Error::Foreign`], [`Error::Start`] or [`Error::MembersDiffer`] when the store, `start` and the configuration are inconsistent, and [`Error::Store`] when the store cannot be written.
     pub fn open(config: NodeConfig, mut store: S, start: &Start) -> Result<Self, Error> {
         config.to_raft(0)?;
         start.members.check().map_err(Error::Config)?;
@@ -60,7 +56,7 @@ impl<S: LogStore> Node<S> {
         let mut hard_state = store.initial_state()?.hard_state;
         let mut batch = Batch {
             identity: Some(Identity { node: config.id, incarnation: reader.incarnation }),
-            ..fitted(&store, &hard_state, start)?
+            ..reconcile_log(&store, &hard_state, start)?
         };
         if hard_state.commit < start.index {
             let raised = hard_state.term < start.term;
@@ -72,11 +68,9 @@ impl<S: LogStore> Node<S> {
         let write = Write { number: 0, batch };
         store.stage(&write)?;
         store.writer().write(std::slice::from_ref(&write))?;
-        store.settled(write.number);
+        store.mark_durable(write.number);
         store.start_with(&start.members);
-        // To raft everything committed is applied: it uses that index only to guard changes of membership, which are
-        // taken in here as soon as they are committed. Left behind, it would make raft-rs load all entries in between
-        // into memory at every election. What the caller has applied is this crate's business.
+        // raft-rs is told that every committed entry is applied. It uses that index only to guard membership changes, which this crate applies as soon as they commit. A lagging index would make raft-rs load all entries in between at every election. This crate tracks the caller's applied index separately.
         let raw = RawNode::new(&config.to_raft(hard_state.commit)?, store, &raft_logger())?;
         let mut node = Self {
             config,
@@ -91,20 +85,20 @@ impl<S: LogStore> Node<S> {
             pending: Batch::default(),
             parked: None,
             offered: BTreeMap::new(),
-            stands: true,
+            electable: true,
             stopped: false,
         };
-        if planted(Plant::RestartForgetsMembers) {
+        if is_injected(InjectedRaftBug::RestartForgetsMembers) {
             node.members_at = node.deliverable();
         }
-        node.take_in_members()?;
-        node.draw_election_timeout();
+        node.apply_member_changes()?;
+        node.reset_election_timeout();
         Ok(node)
     }
 }
 
-/// What must be written so that the log continues `start`.
-fn fitted<S: LogStore>(store: &S, hard_state: &HardState, start: &Start) -> Result<Batch, Error> {
+/// Returns the batch that must be written so that the log continues from `start`.
+fn reconcile_log<S: LogStore>(store: &S, hard_state: &HardState, start: &Start) -> Result<Batch, Error> {
     let (first, last) = (store.first_index()?, store.last_index()?);
     let stored = store.latest_snapshot();
     if let Some(stored) = stored.filter(|stored| stored.index == start.index)
@@ -113,7 +107,7 @@ fn fitted<S: LogStore>(store: &S, hard_state: &HardState, start: &Start) -> Resu
         let given = Box::new(start.members.clone());
         return Err(Error::MembersDiffer { stored: Box::new(stored.members.clone()), given });
     }
-    // The start itself, as long as nobody can be offered more.
+    // Record `start` as a snapshot without data, unless the store already has one that is at least as new.
     let bare = SnapshotMeta { index: start.index, term: start.term, members: start.members.clone(), data: Vec::new() };
     let bare = stored.is_none_or(|stored| stored.index < start.index).then_some(bare);
     if start.index + 1 < first {

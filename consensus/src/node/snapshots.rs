@@ -1,9 +1,6 @@
-//! Snapshots: the caller makes, stores, serves and fetches them; here is only which one is current, what the log may
-//! forget because of it, and when a follower installs one.
+//! Snapshot bookkeeping: which snapshot is current, how far the log may be compacted, and when a follower installs one. The caller creates, stores, serves and fetches the data.
 //!
-//! A leader's snapshot message carries no data, only the caller's reference to it. The follower parks it until its
-//! caller has fetched the data and made it durable; only then does raft hear of it. A leader therefore cannot wait
-//! for raft's answer alone: an offer without progress is taken for lost and made again.
+//! A leader's snapshot message carries only the caller's reference to the data. The follower holds the message until its caller has fetched the data and made it durable, and only then passes it to raft-rs. The leader therefore cannot rely on a response: an offer without progress is presumed lost and is repeated.
 
 use raft::{
     SnapshotStatus, StateRole,
@@ -15,7 +12,7 @@ use crate::{
     config::SNAPSHOT_DATA_BYTES_MAX,
     error::Error,
     output::SnapshotOffer,
-    storage::{Batch, Boundary, LogStore, SnapshotMeta, image::of_snapshot},
+    storage::{Batch, Boundary, LogStore, SnapshotMeta, image::from_snapshot},
 };
 
 /// An offer is made again after this many election timeouts without progress. A follower that is still fetching
@@ -25,8 +22,8 @@ const OFFER_ELECTIONS: usize = 4;
 /// A leader's snapshot message that waits for its data.
 pub(super) struct Parked {
     message: eraftpb::Message,
-    /// Whether the caller was told.
-    pub(super) told: bool,
+    /// Whether the caller has been notified of this offer.
+    pub(super) notified: bool,
 }
 
 impl Parked {
@@ -36,13 +33,10 @@ impl Parked {
 }
 
 impl<S: LogStore> Node<S> {
-    /// Tells the node of a snapshot that the caller has made of entries it applied, and has durable. From now on it is
-    /// what followers are offered; the log may be cut behind it. One that is not newer than the last is ignored, unless
-    /// there is no data for that one yet (after a start from a snapshot).
+    /// Registers a durable snapshot that the caller has taken of its applied entries. Followers are offered this snapshot from now on, and the log may be compacted up to it. A snapshot that is not newer than the latest is ignored, unless the latest has no data reference yet (after a start from a snapshot).
     ///
     /// # Panics
-    /// When its data is empty or over [`SNAPSHOT_DATA_BYTES_MAX`], or it holds entries that were not delivered: the
-    /// caller's mistakes.
+    /// Panics if the data reference is empty or longer than [`SNAPSHOT_DATA_BYTES_MAX`], or if the snapshot covers entries that were not delivered.
     pub fn snapshot_taken(&mut self, snapshot: SnapshotMeta) {
         assert!(
             (1..=SNAPSHOT_DATA_BYTES_MAX).contains(&snapshot.data.len()) && snapshot.index > 0,
@@ -58,8 +52,7 @@ impl<S: LogStore> Node<S> {
         }
     }
 
-    /// Lets the log forget entries up to `through`, with it, but none behind the latest snapshot. Goes out with the
-    /// next write.
+    /// Discards log entries up to and including `through`, but never beyond the latest snapshot. The compaction is part of the next write.
     pub fn compact(&mut self, through: u64) {
         let through = through.min(self.latest_snapshot_index()).min(self.delivery.delivered);
         let from = self.pending.compact.map_or(self.raw.raft.raft_log.first_index(), |cut| cut.index + 1);
@@ -76,7 +69,7 @@ impl<S: LogStore> Node<S> {
         latest.map_or(0, |snapshot| snapshot.index)
     }
 
-    /// Parks a leader's offer, or says that raft can answer it without its data.
+    /// Holds a leader's snapshot offer until its data is fetched. Returns the message if raft-rs can answer it without the data.
     pub(super) fn park(&mut self, message: eraftpb::Message) -> Option<eraftpb::Message> {
         let log = &self.raw.raft.raft_log;
         let metadata = message.get_snapshot().get_metadata();
@@ -84,7 +77,7 @@ impl<S: LogStore> Node<S> {
         if known || message.term < self.raw.raft.term {
             return Some(message);
         }
-        if !of_snapshot(message.get_snapshot()).members.contains(self.config.id) {
+        if !from_snapshot(message.get_snapshot()).members.contains(self.config.id) {
             tracing::debug!(from = message.from, "ignoring a snapshot without this node among its members");
             return None;
         }
@@ -96,16 +89,16 @@ impl<S: LogStore> Node<S> {
                     parked.message = message;
                 }
             }
-            parked => *parked = Some(Parked { message, told: false }),
+            parked => *parked = Some(Parked { message, notified: false }),
         }
         None
     }
 
-    /// The parked offer, if the caller was not told of it.
+    /// Returns the held snapshot offer if the caller has not been notified of it yet.
     pub(super) fn take_offer(&mut self) -> Option<SnapshotOffer> {
-        let parked = self.parked.as_mut().filter(|parked| !parked.told)?;
-        parked.told = true;
-        let SnapshotMeta { index, term, members, data } = of_snapshot(parked.message.get_snapshot());
+        let parked = self.parked.as_mut().filter(|parked| !parked.notified)?;
+        parked.notified = true;
+        let SnapshotMeta { index, term, members, data } = from_snapshot(parked.message.get_snapshot());
         Some(SnapshotOffer { from: parked.message.from, index, term, members, data })
     }
 
@@ -119,13 +112,13 @@ impl<S: LogStore> Node<S> {
         let Some(parked) = self.parked.take_if(|parked| parked.index() == index) else { return Ok(()) };
         let mut message = parked.message;
         let raft = &self.raw.raft;
-        // What is committed stays so under every later leader; the answer goes to the one of now.
+        // A committed snapshot stays valid under every later leader, so the response goes to the current one.
         if message.term < raft.term && raft.leader_id != 0 && raft.leader_id != self.config.id {
             message.term = raft.term;
             message.from = raft.leader_id;
         }
         self.raw.step(message).map_err(|error| self.stop(error.into()))?;
-        self.draw_election_timeout();
+        self.reset_election_timeout();
         Ok(())
     }
 
@@ -134,9 +127,9 @@ impl<S: LogStore> Node<S> {
         self.parked.take_if(|parked| parked.index() == index);
     }
 
-    /// What a snapshot that raft accepted changes: the log goes on behind it.
+    /// Updates the node for a snapshot that raft-rs accepted, so that the log restarts after it.
     pub(super) fn restore(&mut self, snapshot: &Snapshot, batch: &mut Batch) -> u64 {
-        let meta = of_snapshot(snapshot);
+        let meta = from_snapshot(snapshot);
         let index = meta.index;
         self.note_removed(&meta.members);
         self.members = meta.members.clone();
@@ -148,8 +141,8 @@ impl<S: LogStore> Node<S> {
         index
     }
 
-    /// As leader: takes offers without progress for lost.
-    pub(super) fn watch_offers(&mut self) {
+    /// On a leader, reports snapshot offers that have made no progress as failed.
+    pub(super) fn expire_offers(&mut self) {
         if self.raw.raft.state != StateRole::Leader {
             return self.offered.clear();
         }
@@ -158,8 +151,8 @@ impl<S: LogStore> Node<S> {
             .raft
             .prs()
             .iter()
-            .filter(|(_, of)| of.state == raft::ProgressState::Snapshot)
-            .map(|(&id, of)| (id, of.pending_snapshot))
+            .filter(|(_, peer)| peer.state == raft::ProgressState::Snapshot)
+            .map(|(&id, peer)| (id, peer.pending_snapshot))
             .collect();
         self.offered.retain(|id, _| offers.iter().any(|(offered, _)| offered == id));
         let mut lost = Vec::new();

@@ -1,4 +1,4 @@
-//! Messages of peers on their way in: raft-rs trusts its input and panics on some of what is caught here.
+//! Validation of incoming peer messages. raft-rs trusts its input and would panic on some of the messages that are rejected here.
 
 use raft::{
     StateRole,
@@ -15,15 +15,12 @@ use crate::{
 };
 
 impl<S: LogStore> Node<S> {
-    /// Takes in a message that a peer's node handed to its `send`. Messages for another node, from one that was removed,
-    /// or more than can be held until they are written are ignored: to raft they were lost on the way.
+    /// Processes a message from a peer. The message is ignored, as if lost, when it is addressed to another node, comes from a removed member, or would exceed the limit of unwritten bytes.
     ///
-    /// A sender that this node does not know is not a stranger: the log that makes it a member may be what it
-    /// sends. That it is a coordinator of this cluster at all is for the transport to check.
+    /// Messages from unknown senders are accepted, because they may carry the very entries that make the sender a member. The transport must verify that the sender is a coordinator of this cluster.
     ///
     /// # Errors
-    /// [`Error::Wire`] for bytes that are no acceptable message, which is harmless; [`Error::LogLost`] when
-    /// the message proves that this disk lost entries, [`Error::Forked`] when it proves that two logs were agreed on.
+    /// [`Error::Wire`] for an invalid message, which is harmless. [`Error::LogLost`] when the message proves that this disk lost entries, and [`Error::Forked`] when it proves that two different logs were committed.
     pub fn step(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.check_running()?;
         let message = wire::decode(bytes)?;
@@ -46,16 +43,14 @@ impl<S: LogStore> Node<S> {
             Err(error) => return Err(self.stop(error.into())),
         }
         if let Some((candidate, term)) = asked {
-            self.make_refusal_heard(candidate, term);
+            self.raise_rejection_term(candidate, term);
         }
-        self.draw_election_timeout();
+        self.reset_election_timeout();
         Ok(())
     }
 
-    /// A refusal of a pre-vote tells the candidate what is committed. raft-rs gives it the term of this node, and where
-    /// that is behind the candidate's, the candidate ignores it. When two voters became one and only the one that left
-    /// knows, the other would ask it for ever. In the candidate's own term a refusal is heard, and promises nothing.
-    fn make_refusal_heard(&mut self, candidate: u64, asked_term: u64) {
+    /// Raises the term of a pre-vote rejection to the candidate's term. A rejection tells the candidate the commit index, but raft-rs stamps it with this node's term, and the candidate ignores it if that term is older. If two voters were reduced to one and only the removed node knows, the other would ask for its vote for ever. A rejection in the candidate's own term is processed and promises nothing.
+    fn raise_rejection_term(&mut self, candidate: u64, asked_term: u64) {
         let refusal = |message: &&mut eraftpb::Message| {
             message.to == candidate
                 && message.reject
@@ -67,17 +62,16 @@ impl<S: LogStore> Node<S> {
         }
     }
 
-    /// An entry that was agreed on here and is another one in what a leader sends, which raft excludes as long as no disk forgets.
-    /// raft-rs would answer that it has it.
-    fn contradicted(&self, message: &eraftpb::Message) -> Option<u64> {
+    /// Returns the index of a committed local entry that conflicts with the leader's message. Raft rules this out unless a disk loses data, and raft-rs would simply acknowledge the entry.
+    fn conflicting_index(&self, message: &eraftpb::Message) -> Option<u64> {
         let raft = &self.raw.raft;
         if message.term < raft.term {
             return None;
         }
         let entries = message.entries.iter().map(|entry| (entry.index, entry.term));
-        let said = std::iter::once((message.index, message.log_term)).chain(entries);
-        let agreed = said.take_while(|(index, _)| *index <= raft.raft_log.committed);
-        // What the log has no longer has the term 0.
+        let claimed = std::iter::once((message.index, message.log_term)).chain(entries);
+        let agreed = claimed.take_while(|(index, _)| *index <= raft.raft_log.committed);
+        // A compacted entry has term 0.
         let differs = |(index, term): &(u64, u64)| raft.raft_log.term(*index).is_ok_and(|own| own != 0 && own != *term);
         agreed.into_iter().find(differs).map(|(index, _)| index)
     }
@@ -88,14 +82,14 @@ impl<S: LogStore> Node<S> {
         let last = raft.raft_log.last_index();
         match message.get_msg_type() {
             MessageType::MsgAppend => {
-                if let Some(index) = self.contradicted(message) {
+                if let Some(index) = self.conflicting_index(message) {
                     return Err(self.stop(Error::Forked { index }));
                 }
                 if self.durability.unwritten() + bytes > UNWRITTEN_BYTES_MAX {
                     tracing::debug!(from = message.from, "ignoring an append: too much waits to be written");
                     return Ok(false);
                 }
-                self.durability.taken_in += bytes;
+                self.durability.received_bytes += bytes;
             }
             // A leader never tells a follower of a commit beyond what the follower acknowledged.
             MessageType::MsgHeartbeat if message.term >= raft.term && message.commit > last => {
@@ -111,14 +105,14 @@ impl<S: LogStore> Node<S> {
             {
                 return Err(WireError::Refused("an append is acknowledged beyond the log").into());
             }
-            // Only a leader can answer; a follower of raft-rs would pass the request on under the asker's name.
+            // Only a leader can answer. A raft-rs follower would forward the request under the original sender's id.
             MessageType::MsgReadIndex => {
                 return Ok(raft.state == StateRole::Leader && raft.pending_read_count() < READS_PENDING_MAX);
             }
-            // Only the leader of now can name a successor.
+            // Only the current leader may name a successor.
             MessageType::MsgTimeoutNow => {
                 let leader = message.from == raft.leader_id && message.term == raft.term;
-                return Ok(leader && !self.is_unfit_to_stand());
+                return Ok(leader && !self.is_ineligible());
             }
             _ => {}
         }

@@ -1,9 +1,6 @@
-//! The log on a disk, in raft-engine: one record per group of writes, checksummed and synced.
+//! The on-disk log, built on raft-engine. Each group of writes is one checksummed and synced record.
 //!
-//! Why raft-engine is configured as it is, and what was measured, stands at [`engine_config`]. What it does not do
-//! itself is added here: the folder's own entry is synced, damage is told from a torn tail ([`super::tail`]), a
-//! log is read through once before a node may start on it, and files that compaction emptied go at once
-//! ([`writer`]).
+//! [`engine_config`] explains the raft-engine settings and the measurements behind them. This module adds what raft-engine does not do: it syncs the log directory's own entry, distinguishes corruption from a torn final write ([`super::tail`]), reads the whole log once before a node may start, and promptly deletes files that compaction has emptied ([`writer`]).
 
 mod writer;
 
@@ -27,49 +24,47 @@ use raft_engine::{
 use super::{
     Boundary, Identity, LogStore, SnapshotMeta, StoreError, Write,
     guard::{Guard, is_no_space},
-    image::{Image, of_snapshot},
-    recent::Recent,
+    image::{LogMetadata, from_snapshot},
+    recent::EntryCache,
     tail::FILE_HEADER_BYTES,
 };
 use crate::{members::Members, node::delivery::to_committed, output::Committed};
 pub use writer::EngineWriter;
 
-/// raft-engine multiplexes many logs; this one is all there is.
+/// The id of the only Raft group. raft-engine can multiplex many logs, but this store uses one.
 const GROUP: u64 = 1;
 const HARD_STATE: &[u8] = b"hard_state";
 const SNAPSHOT: &[u8] = b"snapshot";
 const BOUNDARY: &[u8] = b"boundary";
 const IDENTITY: &[u8] = b"identity";
 
-/// Entries read at a time when a log is checked on opening, in bytes.
+/// The bytes of entries read per batch while verifying the log at start-up.
 const CHECK_BYTES: u64 = 4 << 20;
 
-/// A log in a folder of its own.
+/// A log stored in its own directory.
 pub struct EngineStore<F: FileSystem = DefaultFileSystem> {
     path: PathBuf,
     engine: Arc<Engine<Guard<F>>>,
-    image: Image,
-    recent: Recent,
+    image: LogMetadata,
+    recent: EntryCache,
     syncs: Arc<AtomicU64>,
 }
 
 impl EngineStore {
-    /// Opens the log in a folder, creating the folder if there is none, and checks every entry.
+    /// Opens the log in a directory, which is created if necessary, and verifies every entry.
     ///
     /// # Errors
-    /// [`StoreError::Damaged`] when anything that was once acknowledged is unreadable or missing,
-    /// [`StoreError::Locked`] when another process has the log open, [`StoreError::NoSpace`] and [`StoreError::Io`]
-    /// when the system refuses.
+    /// [`StoreError::Damaged`] when acknowledged data is unreadable or missing, [`StoreError::Locked`] when another process has the log open, and [`StoreError::NoSpace`] or [`StoreError::Io`] when an I/O operation fails.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         Self::open_with_file_system(path, Arc::new(DefaultFileSystem))
     }
 }
 
 impl<F: FileSystem> EngineStore<F> {
-    /// As [`EngineStore::open`], on a file system of the caller's: a simulated or recording one.
+    /// Opens the log like [`EngineStore::open`], but on the given file system, such as a simulated or recording one.
     ///
     /// # Errors
-    /// As [`EngineStore::open`].
+    /// The same as [`EngineStore::open`].
     pub fn open_with_file_system(path: &Path, file_system: Arc<F>) -> Result<Self, StoreError> {
         let io = |error: io::Error| StoreError::Io { path: path.to_owned(), action: "open", detail: error.to_string() };
         fs::create_dir_all(path).map_err(io)?;
@@ -77,29 +72,28 @@ impl<F: FileSystem> EngineStore<F> {
         let syncs = guard.syncs();
         let engine = Engine::open_with_file_system(engine_config(path)?, guard.clone())
             .map_err(|error| open_error(path, guard.damage(), error))?;
-        // raft-engine syncs the folder when it adds a file, but not for the first one, nor the folder's own entry.
-        sync_folder(path).map_err(io)?;
+        // raft-engine syncs the directory when it adds a file, except for the first file, and it never syncs the parent directory.
+        sync_directory(path).map_err(io)?;
         if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-            sync_folder(parent).map_err(io)?;
+            sync_directory(parent).map_err(io)?;
         }
         let mut store = Self {
             path: path.to_owned(),
             engine: Arc::new(engine),
-            image: Image::default(),
-            recent: Recent::default(),
+            image: LogMetadata::default(),
+            recent: EntryCache::default(),
             syncs,
         };
         store.load().map_err(|detail| StoreError::Damaged { path: path.to_owned(), detail })?;
         Ok(store)
     }
 
-    /// Counts how often log files were synced since they were opened. Stays valid when the store has been moved away.
+    /// Returns a shared counter of log file syncs since the store was opened. The counter stays valid after the store is moved.
     pub fn syncs(&self) -> Arc<AtomicU64> {
         self.syncs.clone()
     }
 
-    /// Reads everything back once. Checksums of entries in the middle of a file are verified only when the entries are
-    /// read; a node that finds them bad an hour later has already voted.
+    /// Reads the whole log once to verify it. raft-engine checks an entry's checksum only when the entry is read, and a node that discovers corruption later may already have voted.
     fn load(&mut self) -> Result<(), String> {
         let describe = |error: raft_engine::Error| error.to_string();
         if let Some(bytes) = self.engine.get(GROUP, BOUNDARY) {
@@ -123,7 +117,7 @@ impl<F: FileSystem> EngineStore<F> {
         let hard_state = self.engine.get_message::<HardState>(GROUP, HARD_STATE).map_err(describe)?;
         self.image.hard_state = hard_state.unwrap_or_default();
         let snapshot = self.engine.get_message::<Snapshot>(GROUP, SNAPSHOT).map_err(describe)?;
-        self.image.snapshot = snapshot.map(|snapshot| of_snapshot(&snapshot));
+        self.image.snapshot = snapshot.map(|snapshot| from_snapshot(&snapshot));
         if let Some(bytes) = self.engine.get(GROUP, IDENTITY) {
             let (node, incarnation) = decode_pair(&bytes).ok_or("the node's identity is unreadable")?;
             self.image.identity = Identity { node, incarnation };
@@ -131,12 +125,10 @@ impl<F: FileSystem> EngineStore<F> {
         self.image.check()
     }
 
-    /// Committed entries from index `from` on, as many as fit in `max_bytes` (one at least), without a node: for whoever reads
-    /// the folder of one that has stopped. Begins with the log's first entry when `from` is cut off; none when nothing
-    /// behind it is known to be committed.
+    /// Reads committed entries from index `from`, limited to `max_bytes` but at least one entry. This is for tools that read a stopped node's directory. Reading starts at the log's first entry if `from` was compacted away, and the result is empty if no later entry is known to be committed.
     ///
     /// # Errors
-    /// [`StoreError::Damaged`] when they cannot be read.
+    /// [`StoreError::Damaged`] when the entries cannot be read.
     pub fn committed(&self, from: u64, max_bytes: u64) -> Result<Vec<Committed>, StoreError> {
         let (low, high) = (from.max(self.image.boundary.index + 1), self.image.hard_state.commit + 1);
         if low >= high {
@@ -167,14 +159,14 @@ impl<F: FileSystem> LogStore for EngineStore<F> {
     fn stage(&mut self, write: &Write) -> Result<(), StoreError> {
         let mut image = self.image.clone();
         let failed = |detail| StoreError::Io { path: self.path.clone(), action: "append to", detail };
-        image.take(&write.batch).map_err(failed)?;
+        image.apply(&write.batch).map_err(failed)?;
         self.image = image;
         self.recent.stage(write);
         Ok(())
     }
 
-    fn settled(&mut self, number: u64) {
-        self.recent.settled(number);
+    fn mark_durable(&mut self, number: u64) {
+        self.recent.mark_durable(number);
     }
 
     fn identity(&self) -> Identity {
@@ -203,8 +195,7 @@ impl<F: FileSystem> Storage for EngineStore<F> {
         Ok(self.image.raft_state())
     }
 
-    /// What is in memory wins: entries that are not on the disk yet are only there, and the disk may still hold what
-    /// they replace. The disk is asked for entries before those alone.
+    /// Entries in memory take precedence, because unwritten entries exist only there and the disk may still hold the entries that they replace. Only earlier entries are read from disk.
     fn entries(
         &self,
         low: u64,
@@ -250,7 +241,7 @@ impl<F: FileSystem> fmt::Debug for EngineStore<F> {
     }
 }
 
-/// How raft-engine reads an entry's index.
+/// Tells raft-engine how to read an entry's index.
 struct Entries;
 
 impl MessageExt for Entries {
@@ -261,21 +252,13 @@ impl MessageExt for Entries {
     }
 }
 
-/// raft-engine's settings, where they differ from its defaults.
+/// Returns the raft-engine settings. They differ from the defaults as follows.
 ///
-/// * A broken tail is tolerated here and judged by [`Guard`]; see [`super::tail`] for why no mode of
-///   raft-engine alone is right.
-/// * raft-engine's own purging is not used, so its thresholds say nothing here: it would rewrite old entries into a
-///   second queue of files when few are left in a file, and that queue is written without a sync after each record,
-///   which [`super::tail`] could not judge. [`writer`] removes files that hold nothing live instead.
-/// * Recovery reads with one thread, so that a simulated disk sees the same reads in the same order every time.
-/// * Files are not recycled, and none are filled ahead. Filling ahead showed no gain: one synced append of 256 bytes on ext4, unoptimised build, on a busy machine, the variants
-///   taking turns, two runs of 2,000 each. The 10th percentile, which contention touches least, was 0.18 and 0.19 ms
-///   with plain preallocation, the same with zeros written instead, 0.22 and 0.23 ms into a file filled ahead, and 0.18
-///   ms twice for a bare `pwrite` and `fdatasync`. (Medians were 1.5 to 4 ms for all of them, with more runnable
-///   threads than cores.) Recycled files would also hold old records behind the tail, which could no longer be told
-///   from damage.
-/// * Files of 64 MiB: what a recovery reads into memory to judge a tail is bounded by that.
+/// * A broken tail is tolerated here and classified by [`Guard`]. [`super::tail`] explains why no raft-engine mode is sufficient by itself.
+/// * raft-engine's purging is not used, so its thresholds have no effect. It would rewrite the last live entries of a file into a second queue of files, which is not synced after each record and which [`super::tail`] therefore could not classify. Instead, [`writer`] deletes files without live data.
+/// * Recovery uses one thread, so that a simulated disk sees the same reads in the same order every time.
+/// * Files are neither recycled nor prefilled. Prefilling showed no gain in a benchmark of synced 256-byte appends on ext4 (unoptimised build, busy machine, variants interleaved, two runs of 2,000 appends each). The 10th percentile, which contention affects least, was 0.18 and 0.19 ms with plain preallocation, the same with zeros written instead, 0.22 and 0.23 ms with a prefilled file, and 0.18 ms in both runs for a bare `pwrite` and `fdatasync`. (Medians were 1.5 to 4 ms for all variants, with more runnable threads than cores.) Recycled files would also contain old records after the tail, which could not be distinguished from corruption.
+/// * Files have 64 MiB, which bounds the memory that recovery needs to classify a tail.
 fn engine_config(path: &Path) -> Result<Config, StoreError> {
     let dir = path.to_str().ok_or_else(|| StoreError::Io {
         path: path.to_owned(),
@@ -288,7 +271,7 @@ fn engine_config(path: &Path) -> Result<Config, StoreError> {
         target_file_size: ReadableSize::mb(64),
         purge_threshold: ReadableSize::gb(1),
         recovery_threads: 1,
-        // Signed commands are keys, signatures and hashes for the most part, which hardly shrink.
+        // Compression is disabled because signed commands consist mostly of keys, signatures and hashes, which barely compress.
         batch_compression_threshold: ReadableSize(0),
         enable_log_recycle: false,
         prefill_for_recycle: false,
@@ -298,21 +281,21 @@ fn engine_config(path: &Path) -> Result<Config, StoreError> {
 
 fn open_error(path: &Path, damage: Option<&String>, error: raft_engine::Error) -> StoreError {
     let path = path.to_owned();
-    if let Some(place) = damage {
-        return StoreError::Damaged { path, detail: place.clone() };
+    if let Some(location) = damage {
+        return StoreError::Damaged { path, detail: location.clone() };
     }
     match error {
         raft_engine::Error::Io(error) if is_no_space(&error) => {
             StoreError::NoSpace { path, needed: FILE_HEADER_BYTES as u64 }
         }
         raft_engine::Error::Io(error) => StoreError::Io { path, action: "open", detail: error.to_string() },
-        // The only error that raft-engine wraps as "other" when opening is its folder's lock.
+        // The only error that raft-engine reports as "other" while opening is a failure to lock the directory.
         raft_engine::Error::Other(error) if error.to_string().contains("lock") => StoreError::Locked { path },
         error => StoreError::Damaged { path, detail: error.to_string() },
     }
 }
 
-fn sync_folder(path: &Path) -> io::Result<()> {
+fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 

@@ -1,9 +1,9 @@
-//! The file system under raft-engine: passes everything through, with four exceptions. A log file is never cut before
-//! [`super::tail::judge`] has looked at what would be lost. raft-engine does not hear that a disk is full, only that a
-//! write failed: it would go on to a new file with every attempt, here onto the same disk. And a new file whose
-//! header does not fit on a full disk is removed: raft-engine goes on with the file before it once there is room, and
-//! after a crash would find that file's torn tail not in the last file, where it must refuse it. And a new file is made
-//! only where there are file descriptors for all that follows ([`super::reserve`]).
+//! A wrapper around raft-engine's file system, which passes everything through with four exceptions.
+//!
+//! * A log file is never truncated before [`super::tail::classify`] has classified the bytes that would be lost.
+//! * A full disk is reported to raft-engine as a generic write failure. Otherwise it would start a new file, on the same disk, with every attempt.
+//! * A new file whose header does not fit on a full disk is deleted. raft-engine continues with the previous file once there is space, and after a crash it would refuse a torn tail that is not in the last file.
+//! * A new file is created only if enough file descriptors are available for the following steps ([`super::reserve`]).
 
 use std::{
     io::{self, Read as _, Seek, SeekFrom, Write},
@@ -17,22 +17,22 @@ use std::{
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 
 use super::{
-    reserve::Reserve,
-    tail::{ALIGNMENT_BYTES, FILE_HEADER_BYTES, Tail, judge},
+    reserve::DescriptorReserve,
+    tail::{ALIGNMENT_BYTES, FILE_HEADER_BYTES, Tail, classify},
 };
 
-/// What preallocated space reads as, a block of it.
+/// A block of zeros, which is how preallocated space reads.
 static ZEROS: [u8; 16 << 10] = [0; 16 << 10];
 
-/// A file system that refuses to cut off acknowledged records.
+/// A file system that refuses to truncate acknowledged records.
 pub(crate) struct Guard<F> {
     inner: Arc<F>,
-    /// Where the first damage was seen; shared by all handles.
+    /// The location of the first corruption found, shared by all handles.
     damage: Arc<OnceLock<String>>,
     /// Syncs of log files so far; shared by all handles.
     syncs: Arc<AtomicU64>,
-    /// Shared by all handles.
-    reserve: Arc<Reserve>,
+    /// The reserve of file descriptors, shared by all handles.
+    reserve: Arc<DescriptorReserve>,
 }
 
 impl<F> Guard<F> {
@@ -40,12 +40,12 @@ impl<F> Guard<F> {
         Self { inner, damage: Arc::default(), syncs: Arc::default(), reserve: Arc::default() }
     }
 
-    /// Counts the syncs of log files.
+    /// Returns the counter of log file syncs.
     pub(crate) fn syncs(&self) -> Arc<AtomicU64> {
         self.syncs.clone()
     }
 
-    /// Why a cut was refused, if one was.
+    /// Returns the reason why a truncation was refused, if one was.
     pub(crate) fn damage(&self) -> Option<&String> {
         self.damage.get()
     }
@@ -55,8 +55,8 @@ impl<F: FileSystem> Guard<F> {
     fn guard(&self, path: &Path, handle: F::Handle, new: bool) -> GuardedHandle<F> {
         GuardedHandle {
             new,
-            // Only a new file's first sync is followed by the folder's.
-            folder_is_due: AtomicBool::new(new),
+            // raft-engine syncs the directory only after a new file's first sync.
+            directory_sync_pending: AtomicBool::new(new),
             path: path.to_owned(),
             inner: Arc::new(handle),
             file_system: self.inner.clone(),
@@ -74,12 +74,12 @@ impl<F: FileSystem> FileSystem for Guard<F> {
 
     fn create<P: AsRef<Path>>(&self, path: P) -> io::Result<Self::Handle> {
         let path = path.as_ref();
-        let folder = folder_of(path);
-        self.reserve.lend(folder)?;
+        let directory = parent_directory(path);
+        self.reserve.release_one(directory)?;
         match self.inner.create(path) {
             Ok(handle) => Ok(self.guard(path, handle, true)),
-            // raft-engine's own file system drops the number of the error, so the system is asked again.
-            Err(error) => Err(self.reserve.fill(folder).map_or_else(io::Error::from, |()| error)),
+            // raft-engine's file system discards the OS error code, so probe again to detect descriptor exhaustion.
+            Err(error) => Err(self.reserve.fill(directory).map_or_else(io::Error::from, |()| error)),
         }
     }
 
@@ -111,62 +111,60 @@ impl<F: FileSystem> FileSystem for Guard<F> {
     }
 }
 
-/// An open file. raft-engine cuts through handles only while it recovers, and through writers when it closes a
-/// file it wrote itself, so the handle is where to stand guard.
+/// An open log file. raft-engine truncates through a handle only during recovery (it uses a writer when closing a file that it wrote), so the handle is where truncation is checked.
 pub(crate) struct GuardedHandle<F: FileSystem> {
     path: PathBuf,
     /// Whether this process created the file.
     new: bool,
-    /// Whether raft-engine opens the folder after the next sync, and panics if it cannot.
-    folder_is_due: AtomicBool,
+    /// Whether raft-engine will open the directory after the next sync. It panics if that fails.
+    directory_sync_pending: AtomicBool,
     inner: Arc<F::Handle>,
     file_system: Arc<F>,
     damage: Arc<OnceLock<String>>,
     syncs: Arc<AtomicU64>,
-    reserve: Arc<Reserve>,
+    reserve: Arc<DescriptorReserve>,
 }
 
 impl<F: FileSystem> GuardedHandle<F> {
-    /// Records follow each other without gaps here. raft-engine believes a header that says otherwise, and would set memory aside for a gap
-    /// of any length.
+    /// Checks that the file header specifies no alignment, because this log has no gaps between records. raft-engine would trust a corrupted header and allocate memory for a gap of any size.
     fn check_alignment(&self) -> io::Result<()> {
         let mut header = [0; FILE_HEADER_BYTES];
         let whole = self.file_system.new_reader(self.inner.clone())?.read_exact(&mut header).is_ok();
-        // What is shorter is judged when it is read.
+        // An incomplete header is classified later, when the file is read.
         if !whole || header[FILE_HEADER_BYTES - ALIGNMENT_BYTES..] == [0; ALIGNMENT_BYTES] {
             return Ok(());
         }
         Err(self.damaged("a file's header is damaged", 0))
     }
 
-    fn damaged(&self, how: &str, offset: usize) -> io::Error {
-        let place = format!("{how} (file {}, offset {offset})", self.path.display());
-        let _ = self.damage.set(place.clone());
-        io::Error::new(io::ErrorKind::InvalidData, place)
+    fn damaged(&self, reason: &str, offset: usize) -> io::Error {
+        let location = format!("{reason} (file {}, offset {offset})", self.path.display());
+        let _ = self.damage.set(location.clone());
+        io::Error::new(io::ErrorKind::InvalidData, location)
     }
 
-    fn judge(&self, offset: usize) -> io::Result<Tail> {
+    fn classify_tail(&self, offset: usize) -> io::Result<Tail> {
         let mut reader = self.file_system.new_reader(self.inner.clone())?;
         reader.seek(SeekFrom::Start(offset as u64))?;
-        // Nearly always nothing but preallocated space follows, megabytes of it, which need not be held to be seen.
-        if is_zero_to_its_end(&mut reader)? {
+        // The tail is nearly always megabytes of preallocated zeros, which can be checked without loading them.
+        if is_zero_until_eof(&mut reader)? {
             return Ok(Tail::Empty);
         }
         let mut tail = Vec::new();
         reader.seek(SeekFrom::Start(offset as u64))?;
         reader.read_to_end(&mut tail)?;
-        // A file's name is its number. A file of another name holds no records of raft-engine.
+        // A log file's name is its sequence number. A file with another name holds no raft-engine records.
         let name = self.path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
-        Ok(judge(name.parse().unwrap_or_default(), offset, &tail))
+        Ok(classify(name.parse().unwrap_or_default(), offset, &tail))
     }
 }
 
-fn folder_of(path: &Path) -> &Path {
+fn parent_directory(path: &Path) -> &Path {
     path.parent().unwrap_or(Path::new("."))
 }
 
-/// Whether only zeros, or nothing, are left to read.
-fn is_zero_to_its_end(reader: &mut impl io::Read) -> io::Result<bool> {
+/// Whether the rest of the reader is empty or all zeros.
+fn is_zero_until_eof(reader: &mut impl io::Read) -> io::Result<bool> {
     let mut block = [0; ZEROS.len()];
     loop {
         match reader.read(&mut block) {
@@ -181,13 +179,13 @@ fn is_zero_to_its_end(reader: &mut impl io::Read) -> io::Result<bool> {
 
 impl<F: FileSystem> Handle for GuardedHandle<F> {
     fn truncate(&self, offset: usize) -> io::Result<()> {
-        match self.judge(offset)? {
+        match self.classify_tail(offset)? {
             Tail::Empty => {}
             Tail::Torn => {
-                tracing::warn!(file = %self.path.display(), offset, "dropping a record whose write a crash cut off");
+                tracing::warn!(file = %self.path.display(), offset, "dropping a log record whose write was interrupted by a crash");
             }
-            Tail::Damaged(how) => {
-                return Err(self.damaged(how, offset));
+            Tail::Damaged(reason) => {
+                return Err(self.damaged(reason, offset));
             }
         }
         self.inner.truncate(offset)
@@ -200,17 +198,17 @@ impl<F: FileSystem> Handle for GuardedHandle<F> {
     fn sync(&self) -> io::Result<()> {
         self.syncs.fetch_add(1, Ordering::Relaxed);
         self.inner.sync()?;
-        if self.folder_is_due.swap(false, Ordering::Relaxed) {
+        if self.directory_sync_pending.swap(false, Ordering::Relaxed) {
             self.reserve.release();
         } else {
-            // Without a full reserve the next file may have to wait; this one is written all the same.
-            let _ = self.reserve.fill(folder_of(&self.path));
+            // A failure to refill the reserve may delay the next file, but does not affect this write.
+            let _ = self.reserve.fill(parent_directory(&self.path));
         }
         Ok(())
     }
 }
 
-/// Whether the system refused for want of space, its own or the user's quota.
+/// Whether the error means that the disk is full or the user's quota is exhausted.
 pub(crate) fn is_no_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

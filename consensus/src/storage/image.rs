@@ -1,4 +1,4 @@
-//! What a store keeps in memory about its log, beside the entries: small, so that terms and bounds cost no disk access.
+//! The in-memory metadata of a log, which answers queries for terms and bounds without disk access.
 
 use std::cell::Cell;
 
@@ -10,15 +10,15 @@ use raft::{
 use super::{Batch, Boundary, Identity, SnapshotMeta};
 use crate::members::Members;
 
-/// Everything about a log but its entries' contents.
+/// A log's metadata, without the contents of its entries.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Image {
+pub(crate) struct LogMetadata {
     pub(crate) identity: Identity,
     pub(crate) hard_state: HardState,
     pub(crate) snapshot: Option<SnapshotMeta>,
     /// What [`raft::Storage::initial_state`] reports.
     pub(crate) members: Members,
-    /// The entry before the first; the log's beginning until it is compacted.
+    /// The entry before the first one in the log. It is index 0 until the log is compacted.
     pub(crate) boundary: Boundary,
     /// Last index, that of the boundary when the log is empty.
     pub(crate) last: u64,
@@ -26,17 +26,16 @@ pub(crate) struct Image {
     terms: Vec<(u64, u64)>,
     /// Indices of entries that change the membership.
     changes: Vec<u64>,
-    /// A snapshot was asked for that cannot be served.
+    /// Whether a snapshot was requested that cannot be served.
     wanted: Cell<bool>,
 }
 
-impl Image {
-    /// Takes in a batch that is about to be written.
+impl LogMetadata {
+    /// Applies a batch that is about to be written.
     ///
     /// # Errors
-    /// A sentence if the batch doesn't fit the log: a gap, an index or term that goes back. That would be our own
-    /// mistake or raft's, and must not reach a disk.
-    pub(crate) fn take(&mut self, batch: &Batch) -> Result<(), String> {
+    /// Returns a description if the batch does not continue the log, because of a gap or a decreasing index or term. That indicates a bug in this crate or raft-rs, and the batch must not reach the disk.
+    pub(crate) fn apply(&mut self, batch: &Batch) -> Result<(), String> {
         if let Some(boundary) = batch.restart {
             self.rewind(boundary);
         }
@@ -65,7 +64,7 @@ impl Image {
         self.check()
     }
 
-    /// Takes in entries read back from the disk, in order, checking that they form a log.
+    /// Adds entries read from disk, in order, and checks that they continue the log.
     pub(crate) fn load(&mut self, entries: &[Entry]) -> Result<(), String> {
         let term = self.term(self.last).map_err(|error| error.to_string())?;
         check_run(self.last + 1, term, entries)?;
@@ -85,7 +84,7 @@ impl Image {
         }
     }
 
-    /// Forgets the entries; the log goes on behind `boundary`.
+    /// Clears the entries, so that the log continues after `boundary`.
     pub(crate) fn rewind(&mut self, boundary: Boundary) {
         self.boundary = boundary;
         self.last = boundary.index;
@@ -95,9 +94,9 @@ impl Image {
 
     fn compact(&mut self, boundary: Boundary) -> Result<(), String> {
         if boundary.index < self.boundary.index || self.term(boundary.index) != Ok(boundary.term) {
-            return Err(format!("the log cannot be cut behind entry {} of term {}", boundary.index, boundary.term));
+            return Err(format!("the log cannot be compacted through entry {} of term {}", boundary.index, boundary.term));
         }
-        // The run that goes on behind the cut begins there now.
+        // The run of terms that spans the compaction point now starts right after it.
         let next = boundary.index + 1;
         let kept = self.terms.partition_point(|&(first, _)| first <= next);
         let run = kept.checked_sub(1).and_then(|run| self.terms.get(run).copied());
@@ -110,7 +109,7 @@ impl Image {
         Ok(())
     }
 
-    /// Whether term, vote, commit, snapshot and entries can belong to one log.
+    /// Checks that the term, vote, commit index, snapshot and entries are consistent.
     pub(crate) fn check(&self) -> Result<(), String> {
         let HardState { term, commit, .. } = self.hard_state;
         let Boundary { index: front, term: front_term } = self.boundary;
@@ -118,7 +117,7 @@ impl Image {
             return Err(format!("entries up to {commit} are committed, but the log ends at {}", self.last));
         }
         if commit < front {
-            return Err(format!("the log starts behind {front}, but only {commit} entries are committed"));
+            return Err(format!("the log starts after entry {front}, but only {commit} entries are committed"));
         }
         let last_term = self.terms.last().map_or(front_term, |&(_, term)| term);
         if last_term > term {
@@ -128,7 +127,7 @@ impl Image {
             return Err("the log has entries or votes, but belongs to no node".to_owned());
         }
         if front > 0 && self.snapshot.as_ref().is_none_or(|snapshot| snapshot.index < front) {
-            return Err(format!("the log starts behind {front}, but no snapshot reaches so far"));
+            return Err(format!("the log starts after entry {front}, but no snapshot covers the earlier entries"));
         }
         Ok(())
     }
@@ -171,8 +170,7 @@ impl Image {
         self.changes[self.changes.partition_point(|&index| index < from)..].to_vec()
     }
 
-    /// The snapshot for a peer, if one was taken that it can use: it must hold the entries asked for, and name the peer
-    /// as a member, or the peer would refuse it.
+    /// Returns a snapshot that the peer can use, if there is one. It must cover the requested index and list the peer as a member, or the peer would refuse it.
     pub(crate) fn offer(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let fits = |snapshot: &&SnapshotMeta| {
             !snapshot.data.is_empty()
@@ -209,7 +207,7 @@ fn check_run(mut index: u64, mut term: u64, entries: &[Entry]) -> Result<(), Str
     Ok(())
 }
 
-/// raft's form of a snapshot.
+/// Converts snapshot metadata to the raft-rs type.
 pub(crate) fn to_snapshot(meta: &SnapshotMeta) -> Snapshot {
     let mut metadata = SnapshotMetadata { index: meta.index, term: meta.term, ..SnapshotMetadata::default() };
     metadata.set_conf_state(meta.members.to_conf_state());
@@ -218,13 +216,13 @@ pub(crate) fn to_snapshot(meta: &SnapshotMeta) -> Snapshot {
     snapshot
 }
 
-/// A snapshot from raft's form, its members unchecked.
-pub(crate) fn of_snapshot(snapshot: &Snapshot) -> SnapshotMeta {
+/// Converts a raft-rs snapshot to metadata, without validating its members.
+pub(crate) fn from_snapshot(snapshot: &Snapshot) -> SnapshotMeta {
     let metadata = snapshot.get_metadata();
     SnapshotMeta {
         index: metadata.index,
         term: metadata.term,
-        members: Members::of_conf_state(metadata.get_conf_state()),
+        members: Members::from_conf_state(metadata.get_conf_state()),
         data: snapshot.data.to_vec(),
     }
 }

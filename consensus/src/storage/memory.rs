@@ -1,5 +1,4 @@
-//! A log in memory, for tests and simulations. The disk is a handle apart from the store, so that a test can pull the
-//! plug on a node between staging and writing, look at what was synced, fill the disk, and start the node again.
+//! An in-memory log for tests and simulations. The disk is a separate handle, so that a test can crash a node between staging and writing, inspect what was synced, fill the disk and restart the node.
 
 use std::{
     path::PathBuf,
@@ -11,7 +10,7 @@ use raft::{
     eraftpb::{Entry, Snapshot},
 };
 
-use super::{Batch, Identity, LogStore, LogWriter, SnapshotMeta, StoreError, Write, image::Image};
+use super::{Batch, Identity, LogStore, LogWriter, SnapshotMeta, StoreError, Write, image::LogMetadata};
 use crate::members::Members;
 
 /// The disk under one [`MemoryStore`]; clones share it.
@@ -26,17 +25,17 @@ struct Disk {
     damaged: Option<u64>,
 }
 
-/// A log and its entries, those behind the image's boundary.
+/// A log's metadata and its entries after the compaction boundary.
 #[derive(Debug, Clone, Default)]
 struct Log {
-    image: Image,
+    image: LogMetadata,
     entries: Vec<Entry>,
 }
 
 impl Log {
-    fn take(&mut self, batch: &Batch) -> Result<(), StoreError> {
+    fn apply(&mut self, batch: &Batch) -> Result<(), StoreError> {
         let mut image = self.image.clone();
-        image.take(batch).map_err(|detail| StoreError::Io { path: place(), action: "append to", detail })?;
+        image.apply(batch).map_err(|detail| StoreError::Io { path: fake_path(), action: "append to", detail })?;
         if batch.restart.is_some() {
             self.entries.clear();
         }
@@ -56,12 +55,12 @@ impl MemoryDisk {
         Self::default()
     }
 
-    /// How often something was synced.
+    /// Returns the number of syncs so far.
     pub fn syncs(&self) -> u64 {
         self.lock().syncs
     }
 
-    /// Makes every write fail for want of space once `writes` more have succeeded. `None` makes room.
+    /// Makes every write fail with a full disk once `writes` more have succeeded. `None` removes the limit.
     pub fn fail_after(&self, writes: Option<u64>) {
         self.lock().fail_after = writes;
     }
@@ -81,8 +80,8 @@ impl MemoryDisk {
         self.lock().log.image.last
     }
 
-    /// Loses every entry behind `index`, acknowledged or not: what a disk must never do.
-    pub fn lose_behind(&self, index: u64) {
+    /// Discards every entry after `index`, even acknowledged ones, to simulate a faulty disk.
+    pub fn lose_entries_after(&self, index: u64) {
         let mut disk = self.lock();
         let log = &mut disk.log;
         log.entries.retain(|entry| entry.index <= index);
@@ -97,11 +96,11 @@ impl MemoryDisk {
     }
 }
 
-fn place() -> PathBuf {
+fn fake_path() -> PathBuf {
     PathBuf::from("memory")
 }
 
-/// A log on a [`MemoryDisk`]: what was staged, which the disk may not hold yet.
+/// A log on a [`MemoryDisk`], including staged writes that the disk may not hold yet.
 #[derive(Debug)]
 pub struct MemoryStore {
     disk: MemoryDisk,
@@ -109,7 +108,7 @@ pub struct MemoryStore {
 }
 
 impl MemoryStore {
-    /// The log on a disk, as it was left.
+    /// Opens the log that is stored on a disk.
     ///
     /// # Errors
     /// [`StoreError::Damaged`] if an entry is marked as damaged.
@@ -119,9 +118,9 @@ impl MemoryStore {
         let damaged = locked.damaged.filter(|&index| index <= log.image.last);
         drop(locked);
         if let Some(index) = damaged {
-            return Err(StoreError::Damaged { path: place(), detail: format!("entry {index} cannot be read") });
+            return Err(StoreError::Damaged { path: fake_path(), detail: format!("entry {index} cannot be read") });
         }
-        log.image.check().map_err(|detail| StoreError::Damaged { path: place(), detail })?;
+        log.image.check().map_err(|detail| StoreError::Damaged { path: fake_path(), detail })?;
         Ok(Self { disk: disk.clone(), log })
     }
 }
@@ -134,10 +133,10 @@ impl LogStore for MemoryStore {
     }
 
     fn stage(&mut self, write: &Write) -> Result<(), StoreError> {
-        self.log.take(&write.batch)
+        self.log.apply(&write.batch)
     }
 
-    fn settled(&mut self, _number: u64) {}
+    fn mark_durable(&mut self, _number: u64) {}
 
     fn identity(&self) -> Identity {
         self.log.image.identity
@@ -174,7 +173,7 @@ impl Storage for MemoryStore {
     ) -> raft::Result<Vec<Entry>> {
         self.log.image.check_range(low, high)?;
         if let Some(index) = self.disk.lock().damaged.filter(|index| (low..high).contains(index)) {
-            let error = StoreError::Damaged { path: place(), detail: format!("entry {index} cannot be read") };
+            let error = StoreError::Damaged { path: fake_path(), detail: format!("entry {index} cannot be read") };
             return Err(raft::Error::Store(StorageError::Other(Box::new(error))));
         }
         let first = self.log.image.first();
@@ -204,7 +203,7 @@ impl Storage for MemoryStore {
 #[derive(Debug)]
 pub struct MemoryWriter {
     disk: MemoryDisk,
-    /// Highest number written: a write that is given again after a full disk is not written twice.
+    /// The highest write number that is durable, so that a write retried after a full disk is not written twice.
     written: Option<u64>,
 }
 
@@ -214,11 +213,11 @@ impl LogWriter for MemoryWriter {
         let mut disk = self.disk.lock();
         for write in writes.iter().filter(|write| Some(write.number) > done) {
             match &mut disk.fail_after {
-                Some(0) => return Err(StoreError::NoSpace { path: place(), needed: write.bytes() as u64 }),
+                Some(0) => return Err(StoreError::NoSpace { path: fake_path(), needed: write.bytes() as u64 }),
                 Some(left) => *left -= 1,
                 None => {}
             }
-            disk.log.take(&write.batch)?;
+            disk.log.apply(&write.batch)?;
             self.written = Some(write.number);
         }
         disk.syncs += 1;

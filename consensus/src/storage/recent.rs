@@ -1,5 +1,4 @@
-//! The newest entries of a log in memory: committed entries and those for followers are read right after they were
-//! written, and what is not on the disk yet can be read nowhere else.
+//! An in-memory cache of a log's newest entries. Entries are read for delivery and replication right after they are written, and unwritten entries exist only here.
 
 use std::collections::VecDeque;
 
@@ -7,31 +6,31 @@ use raft::eraftpb::Entry;
 
 use super::{Write, entry_bytes};
 
-/// Bytes kept beyond what is not on the disk yet.
+/// The cache's size limit in bytes. Unwritten entries are kept even above it.
 pub(crate) const RECENT_BYTES_MAX: usize = 16 << 20;
 
 /// The newest entries, contiguous up to the log's end.
 #[derive(Debug, Default)]
-pub(crate) struct Recent {
+pub(crate) struct EntryCache {
     entries: VecDeque<Entry>,
     bytes: usize,
-    /// Writes that are not on the disk: their numbers, and from which entry on the disk may differ.
-    unsettled: VecDeque<(u64, u64)>,
+    /// The writes that are not yet durable, each with its number and the first index at which the disk may differ.
+    unwritten: VecDeque<(u64, u64)>,
 }
 
-impl Recent {
-    /// Takes in a write, dropping the entries it replaces.
+impl EntryCache {
+    /// Adds a staged write, dropping the entries that it replaces.
     pub(crate) fn stage(&mut self, write: &Write) {
         if write.batch.restart.is_some() {
             self.entries.clear();
             self.bytes = 0;
         }
         let Some(first) = write.batch.entries.first() else { return };
-        self.unsettled.push_back((write.number, first.index));
+        self.unwritten.push_back((write.number, first.index));
         self.push(&write.batch.entries);
     }
 
-    /// Takes in entries, dropping those they replace and the oldest over the limit.
+    /// Adds entries, dropping those that they replace and evicting the oldest above the limit.
     pub(crate) fn push(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         while self.entries.back().is_some_and(|entry| entry.index >= first.index) {
@@ -44,10 +43,10 @@ impl Recent {
         self.trim();
     }
 
-    /// The write of this number, and all before it, are on the disk.
-    pub(crate) fn settled(&mut self, number: u64) {
-        while self.unsettled.front().is_some_and(|&(staged, _)| staged <= number) {
-            self.unsettled.pop_front();
+    /// Records that the write with this number and all earlier writes are durable.
+    pub(crate) fn mark_durable(&mut self, number: u64) {
+        while self.unwritten.front().is_some_and(|&(staged, _)| staged <= number) {
+            self.unwritten.pop_front();
         }
         self.trim();
     }
@@ -57,7 +56,7 @@ impl Recent {
     }
 
     fn trim(&mut self) {
-        let pinned = self.unsettled.iter().map(|&(_, first)| first).min().unwrap_or(u64::MAX);
+        let pinned = self.unwritten.iter().map(|&(_, first)| first).min().unwrap_or(u64::MAX);
         while self.bytes > RECENT_BYTES_MAX && self.entries.front().is_some_and(|entry| entry.index < pinned) {
             self.bytes -= self.entries.pop_front().map_or(0, |entry| entry_bytes(&entry));
         }
@@ -68,7 +67,7 @@ impl Recent {
         self.entries.front().map(|entry| entry.index)
     }
 
-    /// The entries from `low` to before `high`, or none if the oldest is no longer here.
+    /// Returns the entries in `low..high`, or `None` if the first is no longer cached.
     pub(crate) fn get(&self, low: u64, high: u64, max_size: Option<u64>) -> Option<Vec<Entry>> {
         let first = self.first()?;
         let start = usize::try_from(low.checked_sub(first)?).ok()?;

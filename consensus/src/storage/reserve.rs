@@ -1,7 +1,4 @@
-//! File descriptors that are kept for the log. It opens two of them every 64 MiB, for its next file and for the folder
-//! that this file stands in, and raft-engine panics when it does not get the second. Sockets can take every descriptor that
-//! there is; so some are held that nobody uses, and are given up a moment before the log needs them. Where not even they
-//! can be had, nothing is begun, and the same write may be tried again.
+//! A reserve of file descriptors for the log. Every 64 MiB the log opens two descriptors, for its next file and for the directory, and raft-engine panics if it cannot get the second. Sockets can exhaust the process's descriptors, so a few unused ones are held and released just before the log needs them. If even the reserve is unavailable, the write fails before it starts and may be retried.
 
 use std::{
     fmt,
@@ -11,37 +8,37 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-/// Descriptors held. Two are needed; the others are for whoever opens something in the same moment.
+/// The number of descriptors held. The log needs two, and the others absorb concurrent opens by other threads.
 const HELD: usize = 8;
-/// Without so many nothing is begun: the file, and the folder afterwards.
+/// The minimum needed to start a new file: one descriptor for the file and one for the directory.
 const NEEDED: usize = 2;
-/// What Linux and the BSDs say when the process, or the whole system, has as many files open as it may.
+/// The error codes EMFILE and ENFILE on Linux and the BSDs, for a process or system that is out of descriptors.
 const NO_DESCRIPTORS: [i32; 2] = [24, 23];
 
-/// The descriptors.
+/// The reserved descriptors.
 #[derive(Debug, Default)]
-pub(crate) struct Reserve(Mutex<Vec<File>>);
+pub(crate) struct DescriptorReserve(Mutex<Vec<File>>);
 
 /// There is no file descriptor left, in the process or in the whole system.
 #[derive(Debug)]
 pub(crate) struct NoDescriptors;
 
-impl Reserve {
-    /// Opens what is missing of the reserve: the log's folder, again and again.
+impl DescriptorReserve {
+    /// Refills the reserve by opening the log directory repeatedly.
     ///
     /// # Errors
-    /// [`NoDescriptors`] when the system has none for it. Other errors are for whoever needs the folder to find.
-    pub(crate) fn fill(&self, folder: &Path) -> Result<(), NoDescriptors> {
-        fill(&mut self.held(), folder)
+    /// [`NoDescriptors`] when no descriptor is available. Other errors are left for the code that uses the directory.
+    pub(crate) fn fill(&self, directory: &Path) -> Result<(), NoDescriptors> {
+        fill(&mut self.held(), directory)
     }
 
-    /// Gives one up for a file that is about to be made; one for the folder stays at least.
+    /// Releases one descriptor for a file that is about to be created, and keeps at least one for the directory.
     ///
     /// # Errors
     /// [`NoDescriptors`] when there are too few for both.
-    pub(crate) fn lend(&self, folder: &Path) -> Result<(), NoDescriptors> {
+    pub(crate) fn release_one(&self, directory: &Path) -> Result<(), NoDescriptors> {
         let mut held = self.held();
-        let filled = fill(&mut held, folder);
+        let filled = fill(&mut held, directory);
         if held.len() < NEEDED {
             return filled;
         }
@@ -49,7 +46,7 @@ impl Reserve {
         Ok(())
     }
 
-    /// Gives all of them up.
+    /// Releases all reserved descriptors.
     pub(crate) fn release(&self) {
         self.held().clear();
     }
@@ -59,9 +56,9 @@ impl Reserve {
     }
 }
 
-fn fill(held: &mut Vec<File>, folder: &Path) -> Result<(), NoDescriptors> {
+fn fill(held: &mut Vec<File>, directory: &Path) -> Result<(), NoDescriptors> {
     while held.len() < HELD {
-        match File::open(folder) {
+        match File::open(directory) {
             Ok(file) => held.push(file),
             Err(error) if error.raw_os_error().is_some_and(|number| NO_DESCRIPTORS.contains(&number)) => {
                 return Err(NoDescriptors);
@@ -81,8 +78,8 @@ impl fmt::Display for NoDescriptors {
 impl std::error::Error for NoDescriptors {}
 
 impl From<NoDescriptors> for io::Error {
-    fn from(none: NoDescriptors) -> Self {
-        Self::other(none)
+    fn from(error: NoDescriptors) -> Self {
+        Self::other(error)
     }
 }
 

@@ -1,19 +1,10 @@
-//! Tells a torn tail from damage.
+//! Distinguishes a torn final write from corruption of the log.
 //!
-//! raft-engine, asked to tolerate a broken tail, cuts the last file at the first record it cannot read, however many
-//! good records follow. That would silently drop acknowledged entries, and a node that forgets what it acknowledged can
-//! make a cluster lose them. Asked for absolute consistency it refuses the harmless case too: a crash leaves the zeros
-//! of preallocated space behind the last record. So it runs in the tolerant mode, and [`judge`] decides, before the
-//! cut, what is being cut.
+//! In its tolerant mode, raft-engine truncates the last file at the first unreadable record, however many valid records follow. That would silently drop acknowledged entries, which can make the cluster lose them. In its strict mode it also refuses the harmless case in which a crash leaves preallocated zeros after the last record. The log therefore uses the tolerant mode, and [`classify`] classifies the bytes before they are truncated.
 //!
-//! What a crash can leave behind follows from how this crate writes: one record at a time, each synced before the next
-//! is written, into space that reads as zeros. Hence at most one record is incomplete, nothing is behind it, and what
-//! is missing of it is whole disk sectors of zeros, or the end of the file. Everything else is damage to bytes
-//! that were once synced.
+//! This crate writes one record at a time into zeroed space, and syncs each record before writing the next. After a crash, at most one record is therefore incomplete, nothing follows it, and its missing parts are whole sectors of zeros or the end of the file. Anything else is corruption of bytes that were once synced.
 //!
-//! What cannot be told apart: a last record that holds a whole sector of zeros of its own (nothing is compressed, so a large
-//! entry may) and lost a bit is taken for torn, and so is a last record that vanished entirely. The
-//! commit index in earlier records and the leader's view of this node ([`crate::Error::LogLost`]) catch most of these.
+//! Two kinds of corruption are mistaken for a torn write: a flipped bit in a last record that itself contains a whole sector of zeros (possible in a large entry, since nothing is compressed), and a last record that vanished entirely. The commit index in earlier records and the leader's view of this node ([`crate::Error::LogLost`]) catch most of these.
 
 /// Bytes of raft-engine's file header: a magic of 53 bytes, version and alignment of 8 each.
 pub(crate) const FILE_HEADER_BYTES: usize = 53 + 16;
@@ -28,46 +19,45 @@ const SECTOR_BYTES: usize = 512;
 /// Work limit of the search for a later record, in bytes checksummed. Beyond it the answer is "damaged", which is safe.
 const SEARCH_BYTES_MAX: usize = 1 << 30;
 
-/// What lies behind the last readable record of a file.
+/// The classification of the bytes after a file's last readable record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tail {
     /// Nothing, or preallocated space.
     Empty,
     /// One record whose write was cut off by a crash; it was never acknowledged.
     Torn,
-    /// Bytes that were once whole.
+    /// Corruption of data that was once written completely.
     Damaged(&'static str),
 }
 
-/// Judges the bytes of a log file from `offset`, where the first unreadable record starts, to the file's end.
-/// `sequence` is the file's number, which signs its records.
-pub(crate) fn judge(sequence: u64, offset: usize, tail: &[u8]) -> Tail {
+/// Classifies the bytes of a log file from `offset`, where the first unreadable record starts, to the end of the file. `sequence` is the file's number, which is mixed into the checksums of its records.
+pub(crate) fn classify(sequence: u64, offset: usize, tail: &[u8]) -> Tail {
     let Some(last) = tail.iter().rposition(|&byte| byte != 0) else { return Tail::Empty };
     let written = last + 1;
     if offset < FILE_HEADER_BYTES {
-        return judge_file_header(sequence, offset, tail, written);
+        return classify_file_header(sequence, offset, tail, written);
     }
     if written <= HEADER_BYTES {
-        // Not even a header, let alone the checksum behind it: no record was ever whole here.
+        // The data is too short for a header and a checksum, so no complete record was ever here.
         return Tail::Torn;
     }
     let Some(header) = Header::parse(tail) else {
-        // Without a length nothing bounds the record, so look for a whole one behind.
-        return if header_is_missing(offset, tail) && !holds_record(sequence, tail, 1) {
+        // Without a length the record has no known end, so search for a complete record after it.
+        return if header_is_missing(offset, tail) && !contains_record(sequence, tail, 1) {
             Tail::Torn
         } else {
             Tail::Damaged("a record's header is unreadable")
         };
     };
     if written > header.length {
-        return Tail::Damaged("a record is unreadable, and more was written behind it");
+        return Tail::Damaged("a record is unreadable, and more data follows it");
     }
     if ends_elsewhere(sequence, &tail[..tail.len().min(written + CHECKSUM_BYTES)], &header) {
         return Tail::Damaged("a record's length is wrong");
     }
     if header.length > tail.len() {
-        return if holds_record(sequence, tail, 1) {
-            Tail::Damaged("a record's length is wrong, and more was written behind it")
+        return if contains_record(sequence, tail, 1) {
+            Tail::Damaged("a record's length is wrong, and more data follows it")
         } else {
             Tail::Torn
         };
@@ -82,11 +72,11 @@ pub(crate) fn judge(sequence: u64, offset: usize, tail: &[u8]) -> Tail {
     }
 }
 
-/// A file whose own header is unreadable: new and never synced, or damaged.
-fn judge_file_header(sequence: u64, offset: usize, tail: &[u8], written: usize) -> Tail {
+/// Classifies a file whose own header is unreadable. Such a file is either new and never synced, or corrupted.
+fn classify_file_header(sequence: u64, offset: usize, tail: &[u8], written: usize) -> Tail {
     let header = &tail[..tail.len().min(FILE_HEADER_BYTES - offset)];
     let short = tail.len() < FILE_HEADER_BYTES && written == tail.len();
-    if (short || is_zero(header)) && !holds_record(sequence, tail, 0) {
+    if (short || is_zero(header)) && !contains_record(sequence, tail, 0) {
         Tail::Torn
     } else {
         Tail::Damaged("a file's header is unreadable")
@@ -114,14 +104,14 @@ impl Header {
         }
         let length = usize::try_from(first >> 8).ok()?;
         let footer = usize::try_from(u64::from_be_bytes(*second)).ok()?;
-        // Of bytes that are no header at all both can be anything.
+        // If the bytes are not a header at all, both values are arbitrary.
         let fits = footer >= HEADER_BYTES && footer < length.saturating_sub(CHECKSUM_BYTES);
         fits.then_some(Self { length, footer })
     }
 }
 
-/// Whether a whole record starts anywhere in `tail` at or behind `from`.
-fn holds_record(sequence: u64, tail: &[u8], from: usize) -> bool {
+/// Whether a complete record starts anywhere in `tail` at or after `from`.
+fn contains_record(sequence: u64, tail: &[u8], from: usize) -> bool {
     let mut budget = SEARCH_BYTES_MAX;
     for start in from..tail.len().saturating_sub(HEADER_BYTES) {
         let rest = &tail[start..];
@@ -131,14 +121,14 @@ fn holds_record(sequence: u64, tail: &[u8], from: usize) -> bool {
             return true;
         }
         budget -= cost;
-        if footer_fits(sequence, &rest[..header.length], header.footer) {
+        if footer_checksum_matches(sequence, &rest[..header.length], header.footer) {
             return true;
         }
     }
     false
 }
 
-/// Whether the footer's checksum fits at another end than the header says: then the header's length is what is wrong.
+/// Whether the footer's checksum matches at a different end than the header claims, which means that the header's length is corrupted.
 fn ends_elsewhere(sequence: u64, tail: &[u8], header: &Header) -> bool {
     let Some(footer) = tail.get(header.footer..) else { return false };
     let mut crc = crc32fast::Hasher::new();
@@ -154,14 +144,14 @@ fn ends_elsewhere(sequence: u64, tail: &[u8], header: &Header) -> bool {
 }
 
 /// Whether the footer of a record, which lists its entries and ends the record, has the right checksum.
-fn footer_fits(sequence: u64, record: &[u8], footer: usize) -> bool {
+fn footer_checksum_matches(sequence: u64, record: &[u8], footer: usize) -> bool {
     let Some(footer) = record.get(footer..) else { return false };
     let Some((content, checksum)) = footer.split_last_chunk::<CHECKSUM_BYTES>() else { return false };
-    // raft-engine signs with the low half of the file's number.
+    // raft-engine XORs the checksum with the low 32 bits of the file's number.
     !content.is_empty() && crc32fast::hash(content) == u32::from_le_bytes(*checksum) ^ (sequence as u32)
 }
 
-/// The parts of `bytes`, which start at `offset` of the file, that lie in one sector each.
+/// Splits `bytes`, which start at `offset` in the file, at sector boundaries.
 fn sectors(offset: usize, bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     let first = (SECTOR_BYTES - offset % SECTOR_BYTES).min(bytes.len());
     let (head, rest) = bytes.split_at(first);
@@ -201,9 +191,9 @@ mod tests {
 
     #[test]
     fn preallocated_space_is_empty() {
-        assert_eq!(judge(SEQUENCE, OFFSET, &[]), Tail::Empty);
-        assert_eq!(judge(SEQUENCE, OFFSET, &[0; 9000]), Tail::Empty);
-        assert_eq!(judge(SEQUENCE, 0, &[0; 9000]), Tail::Empty);
+        assert_eq!(classify(SEQUENCE, OFFSET, &[]), Tail::Empty);
+        assert_eq!(classify(SEQUENCE, OFFSET, &[0; 9000]), Tail::Empty);
+        assert_eq!(classify(SEQUENCE, 0, &[0; 9000]), Tail::Empty);
     }
 
     #[test]
@@ -212,14 +202,14 @@ mod tests {
         for end in 1..whole.len() {
             // The first bytes of a length are zeros, which look like nothing.
             let expected = if whole[..end].iter().all(|&byte| byte == 0) { Tail::Empty } else { Tail::Torn };
-            assert_eq!(judge(SEQUENCE, OFFSET, &whole[..end]), expected, "file ends at {end}");
+            assert_eq!(classify(SEQUENCE, OFFSET, &whole[..end]), expected, "file ends at {end}");
         }
         let starts = [0].into_iter().chain((SECTOR_BYTES - OFFSET..whole.len()).step_by(SECTOR_BYTES));
         for start in starts {
             let mut torn = whole.clone();
             let end = if start == 0 { SECTOR_BYTES - OFFSET } else { (start + SECTOR_BYTES).min(whole.len()) };
             torn[start..end].fill(0);
-            assert_eq!(judge(SEQUENCE, OFFSET, &followed(torn, &[])), Tail::Torn, "sector at {start} missing");
+            assert_eq!(classify(SEQUENCE, OFFSET, &followed(torn, &[])), Tail::Torn, "sector at {start} missing");
         }
     }
 
@@ -232,7 +222,7 @@ mod tests {
                     damaged[at] ^= 1 << bit;
                     // The last record of a cleanly closed file, one before preallocated space, one before another.
                     for bytes in [damaged.clone(), followed(damaged.clone(), &[]), followed(damaged, &record(40))] {
-                        let verdict = judge(SEQUENCE, OFFSET, &bytes);
+                        let verdict = classify(SEQUENCE, OFFSET, &bytes);
                         assert!(matches!(verdict, Tail::Damaged(_)), "byte {at} bit {bit}: {verdict:?}");
                     }
                 }
@@ -241,34 +231,34 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_header_are_no_panic() {
+    fn a_garbage_header_does_not_panic() {
         for word in [u64::MAX, u64::MAX - 3, 1 << 63, 0xff00, 0x1_ffff] {
             let mut bytes = vec![0; 600];
             bytes[..8].copy_from_slice(&(word & !0xff).to_be_bytes());
             for footer in [u64::MAX, u64::MAX - 3, 17] {
                 bytes[8..16].copy_from_slice(&footer.to_be_bytes());
                 bytes[599] = 1;
-                assert_ne!(judge(SEQUENCE, OFFSET, &bytes), Tail::Empty);
+                assert_ne!(classify(SEQUENCE, OFFSET, &bytes), Tail::Empty);
             }
         }
     }
 
     #[test]
-    fn a_whole_record_behind_a_missing_one_is_damage() {
+    fn a_complete_record_after_a_missing_one_is_damage() {
         let mut bytes = record(700);
         bytes.fill(0);
-        assert!(matches!(judge(SEQUENCE, OFFSET, &followed(bytes, &record(40))), Tail::Damaged(_)));
+        assert!(matches!(classify(SEQUENCE, OFFSET, &followed(bytes, &record(40))), Tail::Damaged(_)));
     }
 
     #[test]
     fn a_damaged_file_header_is_not_a_new_file() {
         let mut file = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5".to_vec();
-        assert_eq!(judge(SEQUENCE, 0, &file[..20]), Tail::Torn);
+        assert_eq!(classify(SEQUENCE, 0, &file[..20]), Tail::Torn);
         file.extend_from_slice(&[0; 16]);
         assert_eq!(file.len(), FILE_HEADER_BYTES);
-        assert!(matches!(judge(SEQUENCE, 0, &file), Tail::Damaged(_)));
+        assert!(matches!(classify(SEQUENCE, 0, &file), Tail::Damaged(_)));
         file.fill(0);
         file.extend_from_slice(&record(10));
-        assert!(matches!(judge(SEQUENCE, 0, &file), Tail::Damaged(_)));
+        assert!(matches!(classify(SEQUENCE, 0, &file), Tail::Damaged(_)));
     }
 }

@@ -46,7 +46,7 @@ impl From<WireConfState> for eraftpb::ConfState {
     }
 }
 
-/// `eraftpb.ConfChangeV2`, without its context (field 3): the caller's bytes travel in the entry's own.
+/// `eraftpb.ConfChangeV2` without its context (field 3). The caller's context is carried in the entry instead.
 #[derive(Clone, PartialEq, prost::Message)]
 struct WireConfChange {
     #[prost(int32, tag = "1")]
@@ -67,21 +67,21 @@ struct WireConfChangeSingle {
 /// Bytes of the largest change: a few for each member.
 const CHANGE_BYTES_MAX: usize = 32 * MEMBERS_MAX;
 
-/// The change of membership in an entry's data; none at all is the end of a joint change.
+/// Decodes the membership change in an entry's data. An empty change means leaving joint consensus.
 pub(crate) fn decode_change(data: &[u8]) -> Result<eraftpb::ConfChangeV2, WireError> {
     use protobuf::ProtobufEnum as _;
     if data.len() > CHANGE_BYTES_MAX {
-        return Err(WireError::Refused("a change of members is too long"));
+        return Err(WireError::Refused("a membership change is too long"));
     }
     let wire = WireConfChange::decode(data).map_err(|error| WireError::Malformed(error.to_string()))?;
     if wire.transition != 0 || wire.changes.len() > MEMBERS_MAX {
-        return Err(WireError::Refused("a change of members is of a kind that nobody makes"));
+        return Err(WireError::Refused("a membership change has an unsupported transition or too many members"));
     }
     let mut changes = Vec::with_capacity(wire.changes.len());
     for change in wire.changes {
         let kind = eraftpb::ConfChangeType::from_i32(change.change_type);
         let Some(kind) = kind.filter(|_| change.node_id != 0) else {
-            return Err(WireError::Refused("a change of members names no member"));
+            return Err(WireError::Refused("a membership change has an invalid type or node id"));
         };
         let mut single = eraftpb::ConfChangeSingle { node_id: change.node_id, ..eraftpb::ConfChangeSingle::default() };
         single.set_change_type(kind);
@@ -90,8 +90,7 @@ pub(crate) fn decode_change(data: &[u8]) -> Result<eraftpb::ConfChangeV2, WireEr
     Ok(eraftpb::ConfChangeV2 { changes: changes.into(), ..eraftpb::ConfChangeV2::default() })
 }
 
-/// A snapshot must be of something, within the message's term, refer to data that can be fetched, and name members
-/// that raft accepts: it panics on others.
+/// Validates a snapshot message. It needs a valid index, a term no later than the message's, a data reference and a valid membership, since raft-rs panics on an invalid one.
 pub(super) fn check_snapshot(message: &eraftpb::Message) -> Result<(), WireError> {
     let refuse = |what| Err(WireError::Refused(what));
     if !message.get_entries().is_empty() {
@@ -100,15 +99,15 @@ pub(super) fn check_snapshot(message: &eraftpb::Message) -> Result<(), WireError
     let snapshot = message.get_snapshot();
     let metadata = snapshot.get_metadata();
     if metadata.index == 0 || metadata.index == u64::MAX || metadata.term == 0 || metadata.term > message.term {
-        return refuse("a snapshot is of no entry");
+        return refuse("a snapshot has an invalid index or term");
     }
     if snapshot.data.is_empty() || snapshot.data.len() > SNAPSHOT_DATA_BYTES_MAX {
         return refuse("a snapshot's reference has the wrong length");
     }
     let state = metadata.get_conf_state();
     let sets = [&state.voters, &state.learners, &state.voters_outgoing, &state.learners_next];
-    if sets.iter().any(|set| set.len() > MEMBERS_MAX) || Members::of_conf_state(state).check().is_err() {
-        return refuse("a snapshot names members that cannot be");
+    if sets.iter().any(|set| set.len() > MEMBERS_MAX) || Members::from_conf_state(state).check().is_err() {
+        return refuse("a snapshot has an invalid membership");
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The encoding against raft's own, and against bytes that nobody sane would send.
+//! Tests the wire encoding against the encoding of raft-rs, and against malformed input.
 
 #![allow(clippy::unwrap_used)]
 
@@ -119,7 +119,7 @@ fn types_that_never_leave_a_node_are_refused() {
 }
 
 #[test]
-fn messages_that_would_make_raft_panic_or_believe_them_its_own_are_refused() {
+fn messages_that_raft_would_panic_on_or_treat_as_local_are_refused() {
     let change = |change: &dyn Fn(&mut Message)| {
         let mut message = examples().swap_remove(0);
         change(&mut message);
@@ -167,7 +167,7 @@ fn messages_that_would_make_raft_panic_or_believe_them_its_own_are_refused() {
 }
 
 #[test]
-fn limits_hold_before_memory_is_taken() {
+fn limits_are_checked_before_allocation() {
     let too_long = vec![0; MESSAGE_BYTES_MAX + 1];
     assert_eq!(decode(&too_long), Err(WireError::TooLong(MESSAGE_BYTES_MAX + 1)));
     // Two bytes an entry: a small message that would decode to a hundred megabytes.

@@ -1,5 +1,4 @@
-//! A cluster in one thread: nodes over memory disks, callers whose state is the list of what was delivered, and a network
-//! that is a queue.
+//! A single-threaded test cluster: nodes on in-memory disks, a state machine that is the list of delivered entries, and a queue as the network.
 
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used)]
 
@@ -15,7 +14,7 @@ use matrixai_consensus::{
     NodeConfig, Role, SnapshotMeta, SnapshotOffer, Start, StoreError, Write,
 };
 
-/// A message under way.
+/// A message in flight.
 #[derive(Debug, Clone)]
 pub struct Packet {
     pub from: u64,
@@ -23,9 +22,9 @@ pub struct Packet {
     pub bytes: Vec<u8>,
 }
 
-/// A caller's state and where in the log it is: what a snapshot holds.
+/// The content of a snapshot: the application state and its log position.
 #[derive(Debug, Clone)]
-pub struct Saved {
+pub struct SavedSnapshot {
     pub meta: SnapshotMeta,
     pub delivered: Vec<Committed>,
 }
@@ -34,19 +33,19 @@ pub struct Saved {
 #[derive(Debug, Default)]
 pub struct Machine {
     pub disk: MemoryDisk,
-    pub saved: Option<Saved>,
+    pub saved: Option<SavedSnapshot>,
     pub node: Option<Node<MemoryStore>>,
     pub writer: Option<MemoryWriter>,
-    /// Given out by the node and not on the disk.
+    /// The writes that the node has produced and that are not on disk yet.
     pub writes: VecDeque<Write>,
     pub offer: Option<SnapshotOffer>,
-    /// A snapshot that was fetched and the node has not said to restore.
-    pub fetched: Option<Saved>,
+    /// A fetched snapshot that the node has not asked to restore yet.
+    pub fetched: Option<SavedSnapshot>,
     pub wanted: bool,
-    /// The state: everything from index 1 on, delivered in this life or restored.
+    /// The application state: every entry from index 1, whether delivered in this run or restored.
     pub delivered: Vec<Committed>,
     pub members: Members,
-    /// Reads that this life of the node answered: context and index.
+    /// The reads answered in this run of the node, as context and index.
     pub reads: Vec<(u64, u64)>,
     pub restored: usize,
 }
@@ -63,7 +62,7 @@ impl Machine {
             members: self.members.clone(),
             data: format!("state {}", last.index).into_bytes(),
         };
-        self.saved = Some(Saved { meta: meta.clone(), delivered: self.delivered.clone() });
+        self.saved = Some(SavedSnapshot { meta: meta.clone(), delivered: self.delivered.clone() });
         node.snapshot_taken(meta);
     }
 }
@@ -74,7 +73,7 @@ pub struct Cluster {
     pub network: VecDeque<Packet>,
     pub cut: BTreeSet<(u64, u64)>,
     pub founders: Vec<u64>,
-    /// Whether callers leave offers and wishes for snapshots alone.
+    /// Whether the callers ignore snapshot offers and snapshot requests.
     pub unhelpful: bool,
     seed: u64,
 }
@@ -95,11 +94,11 @@ impl Cluster {
         self.machines.keys().copied().collect()
     }
 
-    /// Starts a node on what its machine holds: one that is new finds itself in the log later.
+    /// Starts a node from its machine's stored data. A new node learns of its membership from the log later.
     pub fn start(&mut self, id: u64) -> Result<(), Error> {
         let machine = self.machines.entry(id).or_default();
         let start = match &machine.saved {
-            Some(Saved { meta, .. }) => Start { index: meta.index, term: meta.term, members: meta.members.clone() },
+            Some(SavedSnapshot { meta, .. }) => Start { index: meta.index, term: meta.term, members: meta.members.clone() },
             None => Start::genesis(&self.founders)?,
         };
         let store = MemoryStore::open(&machine.disk)?;
@@ -118,7 +117,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Stops a node; of its writes under way the first `reached` are on the disk.
+    /// Crashes a node after the first `reached` of its pending writes have become durable.
     pub fn crash_after(&mut self, id: u64, reached: usize) {
         let machine = self.machines.get_mut(&id).unwrap();
         if let Some(mut writer) = machine.writer.take() {
@@ -193,7 +192,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Runs one cycle of one node and writes what it wants written. A node that cannot is stopped.
+    /// Runs one cycle of a node and performs its writes. A node whose write fails is stopped.
     pub fn cycle(&mut self, id: u64) -> Result<(), Error> {
         self.cycle_only(id)?;
         if let Err(error) = self.write(id, usize::MAX) {
@@ -203,17 +202,17 @@ impl Cluster {
         Ok(())
     }
 
-    /// The offered snapshot's data, from whoever still has it.
+    /// Fetches an offered snapshot's data from any machine that still has it.
     pub fn fetch(&mut self, id: u64) {
         let Some(offer) = self.machines.get_mut(&id).unwrap().offer.take() else { return };
-        let fits = |saved: &&Saved| saved.meta.index == offer.index && saved.meta.data == offer.data;
+        let fits = |saved: &&SavedSnapshot| saved.meta.index == offer.index && saved.meta.data == offer.data;
         let found = self.machines.values().filter_map(|machine| machine.saved.as_ref()).find(fits).cloned();
         let machine = self.machines.get_mut(&id).unwrap();
         let Some(node) = machine.node.as_mut() else { return };
         match found {
             Some(saved) => {
                 assert_eq!((saved.meta.term, &saved.meta.members), (offer.term, &offer.members));
-                // Durable before the node hears of it: a crash from here on starts with it, unless there is a newer one.
+                // Make the snapshot durable before telling the node. After a crash, the node starts from it unless there is a newer one.
                 if machine.saved.as_ref().is_none_or(|own| own.meta.index < saved.meta.index) {
                     machine.saved = Some(saved.clone());
                 }
@@ -228,7 +227,7 @@ impl Cluster {
         self.machines.get_mut(&id).unwrap().take_snapshot();
     }
 
-    /// What a caller does beside cycles: snapshots that are wanted, data that is offered.
+    /// Performs the caller's snapshot duties: taking requested snapshots and fetching offered ones.
     pub fn serve(&mut self, id: u64) {
         let machine = self.machines.get_mut(&id).unwrap();
         if std::mem::take(&mut machine.wanted) {
@@ -237,7 +236,7 @@ impl Cluster {
         self.fetch(id);
     }
 
-    /// Delivers one packet, unless its way is cut or its receiver is down.
+    /// Delivers one packet, unless its link is partitioned or its receiver is down.
     pub fn deliver(&mut self, packet: Packet) -> Result<(), Error> {
         if self.cut.contains(&(packet.from, packet.to)) {
             return Ok(());
@@ -250,7 +249,7 @@ impl Cluster {
         stepped
     }
 
-    /// Runs cycles and delivers in order until nothing moves. Errors by node.
+    /// Runs cycles and delivers messages in order until the cluster is idle. Returns the errors by node.
     pub fn settle(&mut self) -> Vec<(u64, Error)> {
         let mut errors = Vec::new();
         loop {
@@ -283,14 +282,14 @@ impl Cluster {
         }
     }
 
-    /// Lets time pass for one node alone.
+    /// Ticks only one node.
     pub fn run_ticks_of(&mut self, id: u64, ticks: usize) {
         for _ in 0..ticks {
             self.node(id).unwrap().tick();
         }
     }
 
-    /// Lets time pass in a cluster in which nothing goes wrong.
+    /// Ticks the whole cluster, and expects no errors.
     #[track_caller]
     pub fn run(&mut self, ticks: usize) {
         for _ in 0..ticks {
@@ -316,6 +315,6 @@ pub fn append(store: &mut impl LogStore, batch: &Batch) -> Result<(), StoreError
     let write = Write::new(NUMBER.fetch_add(1, Ordering::Relaxed), batch.clone());
     store.stage(&write)?;
     store.writer().write(std::slice::from_ref(&write))?;
-    store.settled(write.number());
+    store.mark_durable(write.number());
     Ok(())
 }

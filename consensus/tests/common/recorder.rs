@@ -1,4 +1,4 @@
-//! A real file system that notes writes and syncs, and can show at each sync what a power cut would leave.
+//! A real file system that records writes and syncs, and can show at each sync what a power cut would leave.
 
 use std::{
     fs,
@@ -9,17 +9,17 @@ use std::{
 
 use raft_engine::env::{DefaultFileSystem, FileSystem, Handle, Permission, WriteExt};
 
-/// What happened, in order.
+/// An event in the recorded sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event {
     Write,
     Sync,
-    /// A message left; its raft type.
+    /// A message with this Raft type was sent.
     Sent(u8),
     Committed(u64),
 }
 
-/// A write that was not synced yet, with what it covered.
+/// An unsynced write, with the bytes that it overwrote.
 #[derive(Debug, Clone)]
 pub struct Pending {
     pub path: PathBuf,
@@ -31,23 +31,23 @@ pub type BeforeSync = Box<dyn Fn(&Path, &[Pending]) + Send + Sync>;
 
 #[derive(Default)]
 pub struct Record {
-    /// Whether syncs are only noted: what a power cut leaves is made up here anyway, and a busy disk takes its time.
-    pub careless: bool,
+    /// Whether syncs are only recorded and not performed. Power cuts are simulated anyway, and real syncs are slow on a busy disk.
+    pub without_syncs: bool,
     pub events: Vec<Event>,
     pub pending: Vec<Pending>,
-    /// Called before each sync with what a power cut could undo.
+    /// A hook called before each sync, with the writes that a power cut could undo.
     pub before_sync: Option<BeforeSync>,
 }
 
-/// A real file system that notes writes and syncs.
+/// A real file system that records writes and syncs.
 #[derive(Clone, Default)]
 pub struct Recorder(Arc<Mutex<Record>>);
 
 impl Recorder {
-    /// One that syncs nothing.
-    pub fn careless() -> Self {
+    /// Creates a recorder that skips the real syncs.
+    pub fn without_syncs() -> Self {
         let recorder = Self::default();
-        recorder.lock().careless = true;
+        recorder.lock().without_syncs = true;
         recorder
     }
 
@@ -77,13 +77,13 @@ impl Handle for File {
         let mut record = self.recorder.lock();
         if let Some(check) = &record.before_sync {
             let folder = self.path.parent().unwrap();
-            // In a thread of its own: raft-engine keeps its counters of the write under way in this one.
+            // Use a separate thread, because raft-engine keeps thread-local counters for the write in progress.
             std::thread::scope(|scope| {
                 let check = scope.spawn(|| check(folder, &record.pending));
                 check.join().unwrap();
             });
         }
-        if !record.careless {
+        if !record.without_syncs {
             self.inner.sync()?;
         }
         record.pending.retain(|pending| pending.path != self.path);
@@ -158,7 +158,7 @@ impl FileSystem for Recorder {
     }
 }
 
-/// Bytes without a pattern, so that they neither compress nor hold a sector of zeros.
+/// Returns pseudo-random bytes, which neither compress nor contain a sector of zeros.
 pub fn noise(seed: u64, bytes: usize) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let next = || {
@@ -179,8 +179,7 @@ pub fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Cuts the power before a sync, several times over: of what is not synced, sectors survive at random, all or none. Each
-/// time `check` gets a folder with what is left.
+/// Simulates several power cuts before a sync, in which all, none or a random subset of the unsynced sectors survive. Each time, `check` gets a directory with the surviving data.
 pub fn cut_power_of(folder: &Path, pending: &[Pending], seed: u64, check: impl Fn(&Path)) {
     const SECTOR: usize = 512;
     let after = folder.with_file_name("after");

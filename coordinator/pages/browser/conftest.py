@@ -1,4 +1,4 @@
-"""One cluster and one Chromium for all tests, of the program in `MATRIXAI_BIN`."""
+"""Fixtures: one Chromium and one cluster, run by the binary in `MATRIXAI_BIN`, are shared by all tests."""
 
 import os
 import shutil
@@ -17,7 +17,7 @@ from visitor import Visitor, launch
 @pytest.fixture(scope="session")
 def network() -> Iterator[Network]:
     with tempfile.TemporaryDirectory() as home, ExitStack() as children:
-        # The users of containers reach their folders through it.
+        # The users that run containers must be able to traverse this directory.
         os.chmod(home, 0o711)
         yield Network(os.environ["MATRIXAI_BIN"], Path(home), children)
 
@@ -32,7 +32,7 @@ def browser() -> Iterator[Browser]:
 
 @pytest.fixture
 def visit(browser: Browser, tmp_path: Path) -> Iterator[Callable[..., Visitor]]:
-    """Opens an address in an empty browser."""
+    """Opens a URL in a fresh browser profile."""
     visitors: list[Visitor] = []
 
     def opened(address: str, *, scripts: bool = True) -> Visitor:

@@ -1,4 +1,4 @@
-"""The cluster of `matrixai up` on loopback, and people's computers beside it."""
+"""A `matrixai up` cluster on loopback, and simulated user computers."""
 
 import hashlib
 import io
@@ -14,12 +14,12 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-# It ends what hangs, and says nothing of speed.
+# This deadline only ends hung tests. It is not a performance requirement.
 DEADLINE_S = 120
 
 
 class Computer:
-    """One person's folder, which is also his home."""
+    """One user's working directory, which is also that user's home directory."""
 
     def __init__(self, program: str, folder: Path, cluster: str, children: ExitStack) -> None:
         folder.mkdir()
@@ -53,7 +53,7 @@ class Computer:
         return json.loads(self.shell(self.program, "--output=json", *args).splitlines()[-1])
 
     def serve(self, *args: str) -> tuple[subprocess.Popen[bytes], Any]:
-        """Starts a verb that runs until the end, and returns it with the first value that it prints."""
+        """Starts a long-running subcommand, and returns its process with the first JSON value that it prints."""
         log = self.folder / f"{args[0]}.log"
         with log.open("wb") as file:
             command = [self.program, "--output=json", *args]
@@ -66,7 +66,7 @@ class Computer:
         return child, json.loads(line)
 
     def open(self) -> str:
-        """The address of this person's own pages."""
+        """Starts `matrixai open` for this user, and returns its URL."""
         return str(self.serve("open", "--no-browser")[1]["address"])
 
     def image(self) -> Path:
@@ -94,7 +94,7 @@ class Computer:
 
 
 class Network:
-    """Three coordinators, three measured machines on offer, one of the buyer's own, and a settled training."""
+    """Three coordinators, three benchmarked machines on offer, one machine of the buyer, and a settled training job."""
 
     def __init__(self, program: str, home: Path, children: ExitStack) -> None:
         self.program, self.home, self.children, self.cluster = os.path.abspath(program), home, children, ""
@@ -104,7 +104,7 @@ class Network:
         assert "unmet" not in self.receipt and "error" not in self.receipt, problems
         self.cluster = ",".join(self.receipt["cluster"])
         self.buyer.env |= {"MATRIXAI_CLUSTER": self.cluster, "MATRIXAI_KEY": "cluster/keys/buyer.key"}
-        # One that does not lead: what is signed there has to be passed on.
+        # Use a follower, so that envelopes signed on its pages must be forwarded to the leader.
         webs: list[str] = [web.rstrip("/") for web in self.receipt["web"]]
         self.web = next(web for web in webs if get(f"{web}/api/status")["role"] == "follower")
 
@@ -113,7 +113,7 @@ class Network:
 
     @contextmanager
     def hanging(self) -> Iterator[None]:
-        """Stops the process of the coordinator whose pages are used, and lets it go on afterwards."""
+        """Suspends the coordinator that serves the pages, and resumes it afterwards."""
         folder = f"coordinator-{get(f'{self.web}/api/status')['node']}"
         lists = Path(f"/proc/{self.up.pid}/task").glob("*/children")
         children = [int(child) for listed in lists for child in listed.read_text().split()]

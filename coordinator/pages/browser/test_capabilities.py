@@ -60,9 +60,9 @@ def test_a_machine_without_containers_is_offered_as_such(network: Network, visit
     # The command line can still submit a job that the rented machine cannot run.
     job = desk.run("run", "--detach", f"--image={desk.image()}", "--no-folder", "--", "sh", "-c", "true")["job"]
     buyer.page.goto(buyer.page.url.split("/jobs")[0] + f"/jobs/{job}")
-    buyer.sees("Your rent is billed while the job waits")
-    buyer.unfold("End this rent")
+    buyer.sees("Your rental is billed while the job waits")
+    buyer.unfold("End this rental")
     buyer.looks("job-unused-rent")
-    buyer.press("End the rent")
+    buyer.press("End the rental")
     expect(buyer.page.locator("#unused")).to_have_count(0)
     desk.run("job", "cancel", job)

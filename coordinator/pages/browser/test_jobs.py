@@ -1,4 +1,4 @@
-"""Jobs that start from one's own files."""
+"""Jobs that are submitted from the user's own files."""
 
 import re
 import tarfile
@@ -26,11 +26,11 @@ def test_a_folder_runs_as_it_was_chosen(network: Network, visit: Callable[..., V
     for link in ["Jobs", "New job", "A folder"]:
         buyer.press(link)
     buyer.field("Command").fill("sh count.sh")
-    for label in ["Image", "MAI to spend"]:
+    for label in ["Image", "Spending limit"]:
         buyer.field(label).fill("")
     buyer.press("Show the plan")
     buyer.sees("Choose a folder")
-    buyer.field("The folder").set_input_files(folder)
+    buyer.field("Folder to upload").set_input_files(folder)
     buyer.press("Show the plan")
     buyer.sees("2 files", "#plan")
     buyer.sees("No files will be saved", "#plan")
@@ -42,16 +42,16 @@ def test_a_folder_runs_as_it_was_chosen(network: Network, visit: Callable[..., V
 
     buyer.press("Edit and run again")
     expect(buyer.field("Command")).to_have_value("sh count.sh")
-    buyer.field("The folder").set_input_files(folder)
+    buyer.field("Folder to upload").set_input_files(folder)
     buyer.field("Command").fill("sh -c 'echo begun; exec sleep 600'")
-    buyer.field("MAI to spend").fill("")
+    buyer.field("Spending limit").fill("")
     buyer.press("Show the plan")
     buyer.press("Start", "#plan")
     buyer.sees("begun", "#output")
     buyer.sees(re.compile(r"Time\s+[1-9]\d* s\s+of all tasks so far"))
     buyer.page.evaluate(WATCH_OUTPUT)
     buyer.unfold("Stop")
-    buyer.press("Stop it now")
+    buyer.press("Stop the job")
     buyer.sees("stopped with its job", "#output")
     assert buyer.page.evaluate("window.outputVanished") is False
     buyer.sees(re.compile(r"Run the unfinished tasks.*Stopped\s+1", re.DOTALL))
@@ -70,19 +70,19 @@ def test_a_table_is_trained_under_a_chosen_name_and_predicts(network: Network, v
         buyer.sees("Balance", "#who")
     buyer.sees("Its name, owner, cost and accuracy or loss are public")
     buyer.field("Your table").set_input_files(desk.folder / "patients.csv")
-    buyer.field("The column to learn").fill("kind")
-    buyer.field("Name, which everybody sees").fill("study")
+    buyer.field("Target column").fill("kind")
+    buyer.field("Name (public").fill("study")
     buyer.press("Show the plan")
     buyer.sees("under the name “study”", "#plan")
     buyer.looks("job-table-plan")
     buyer.press("Start", "#plan")
-    buyer.sees("It is done, checked and paid")
+    buyer.sees("The job is complete, verified and paid")
     buyer.sees("Validation loss", "#loss")
     # This computer's evaluation of the last checkpoint must agree with the network's.
-    validated = re.search(r"(\d+ of \d+ rows) that it was not trained on", buyer.page.inner_text("main"))
+    validated = re.search(r"(\d+ of \d+ rows) in the validation set", buyer.page.inner_text("main"))
     assert validated
     buyer.sees(validated[1], "#chart li.validation")
-    refund = re.search(r"[\d.]+ MAI came back", buyer.page.inner_text("main"))
+    refund = re.search(r"[\d.]+ MAI refunded", buyer.page.inner_text("main"))
     assert refund
 
     buyer.sees("contains your training data", "#usage")
@@ -103,7 +103,7 @@ def test_a_table_is_trained_under_a_chosen_name_and_predicts(network: Network, v
     buyer.press("My account")
     buyer.sees(refund[0], "#statement")
     buyer.unfold("Send money")
-    buyer.field("To the account").fill(network.buyer.run("account", "show")["account"])
+    buyer.field("Recipient account").fill(network.buyer.run("account", "show")["account"])
     buyer.page.locator("#send [name=amount]").fill("2")
     before = float(desk.run("account", "show")["balance"])
     buyer.press("Send", "#send")
@@ -127,6 +127,6 @@ def test_a_language_model_is_planned_trained_and_fetched(network: Network, visit
     buyer.sees("Start for at most 1.00 MAI", "#plan")
     buyer.looks("job-language-plan")
     buyer.press("Start", "#plan")
-    buyer.sees("It is done, checked and paid")
+    buyer.sees("The job is complete, verified and paid")
     buyer.sees("loss")
     assert buyer.saves("Download the model").stat().st_size > 10_000

@@ -1,4 +1,4 @@
-"""A page that says "Live" is."""
+"""A page that shows "Live" must really be up to date."""
 
 import re
 from collections.abc import Callable
@@ -18,17 +18,17 @@ def test_more_tabs_than_a_browser_has_connections(network: Network, visit: Calla
     tabs = [reader.context.new_page() for _ in range(7)]
     for tab in tabs:
         tab.goto(f"{network.web}/jobs")
-    # The first one has held the stream for all.
+    # The first tab held the event stream for all tabs.
     reader.page.close()
     submit(network, "seen-by-all")
     for tab in tabs:
-        # Sooner than the page is fetched without being told.
+        # This timeout is shorter than the periodic refresh, so only a change event can satisfy it.
         expect(tab.locator("#jobs")).to_contain_text("seen-by-all", timeout=45_000)
 
 
 def test_reading_and_typing_are_not_disturbed(network: Network, visit: Callable[..., Visitor]) -> None:
     reader = visit(f"{network.web}/jobs")
-    reader.page.get_by_role("cell", name="settled").first.click()
+    reader.page.get_by_role("cell", name="completed").first.click()
     submit(network, "after-a-click")
     reader.sees("after-a-click")
     reader.field("Name").fill("half a wo")
@@ -46,7 +46,7 @@ def test_a_coordinator_that_hangs_is_not_live(network: Network, visit: Callable[
     reader = visit(f"{network.web}/network")
     reader.sees("Live", "#live")
     with network.hanging():
-        reader.sees(re.compile(r"Last heard \d+ s ago"), "#live")
+        reader.sees(re.compile(r"Last contact \d+ s ago"), "#live")
         expect(reader.page.locator("#lost").get_by_role("link")).to_have_count(2)
     reader.sees("Live", "#live")
     expect(reader.page.locator("#lost")).to_be_hidden()

@@ -1,4 +1,4 @@
-"""The pages of `matrixai open` spend money, so they answer their user alone."""
+"""The pages of `matrixai open` spend money, so they must respond only to the local user."""
 
 import http.client
 import os
@@ -59,7 +59,7 @@ def test_the_browser_is_started_without_the_token_on_its_command_line(
 ) -> None:
     desk = network.computer("desktop")
     os.mkfifo(desk.folder / "opened")
-    # A stand-in for the desktop's program, which says what it was given.
+    # A mock of the desktop's xdg-open, which records its argument.
     (desk.folder / "xdg-open").write_text('#!/bin/sh\necho "$1" > opened\n')
     (desk.folder / "xdg-open").chmod(0o755)
     desk.env["PATH"] = str(desk.folder)

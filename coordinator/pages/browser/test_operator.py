@@ -1,4 +1,4 @@
-"""Whoever wants to know whether the network can be believed."""
+"""The pages with which an operator or auditor checks the network."""
 
 import copy
 import json
@@ -18,11 +18,11 @@ def test_the_pages_of_the_network(network: Network, visit: Callable[..., Visitor
     expect(operator.page.locator(f"#events a[href='/jobs/{job}']").first).to_be_visible()
     operator.looks("network")
     for tab, text in [
-        ("Drilling", "accepted"),
-        ("Contribution", "Ever earned"),
+        ("Benchmarking", "accepted"),
+        ("Contribution", "Total earned"),
         ("Blocks", "written"),
         ("Economy", "Fee"),
-        ("Machines", "op/s"),
+        ("Machines", "FLOPS"),
     ]:
         operator.press(tab, "main > nav")
         operator.sees(text)
@@ -31,7 +31,7 @@ def test_the_pages_of_the_network(network: Network, visit: Callable[..., Visitor
     operator.sees("Measured by the network")
     operator.looks("machine")
     operator.page.goto(f"{network.web}/machines/{network.receipt['block']['machine']}")
-    operator.sees("By blocks it has earned")
+    operator.sees("Network rewards so far")
 
 
 def test_a_receipt_is_audited_in_the_browser(network: Network, visit: Callable[..., Visitor]) -> None:
@@ -39,11 +39,11 @@ def test_a_receipt_is_audited_in_the_browser(network: Network, visit: Callable[.
 
     def failing(receipt: object) -> list[int]:
         operator.page.reload()
-        operator.field("The receipt").fill(json.dumps(receipt))
-        operator.press("Check it")
+        operator.field("Receipt of a training job").fill(json.dumps(receipt))
+        operator.press("Verify")
         expect(operator.page.locator("#findings .badge")).to_have_count(9)
         verdicts = operator.page.locator("#findings .badge").all_inner_texts()
-        return [place for place, verdict in enumerate(verdicts) if verdict != "holds"]
+        return [place for place, verdict in enumerate(verdicts) if verdict != "passed"]
 
     assert failing(network.receipt) == []
     flattered, robbed = copy.deepcopy(network.receipt), copy.deepcopy(network.receipt)
@@ -52,10 +52,10 @@ def test_a_receipt_is_audited_in_the_browser(network: Network, visit: Callable[.
     first, second = robbed["shares"][:2]
     first["paid"], second["paid"] = second["paid"], first["paid"]
     assert failing(robbed) == [2, 4]
-    operator.sees("Do not believe this receipt")
+    operator.sees("Do not trust this receipt")
     operator.looks("check")
-    operator.field("The receipt").fill("<img src=x>")
-    operator.press("Check it")
+    operator.field("Receipt of a training job").fill("<img src=x>")
+    operator.press("Verify")
     expect(operator.page.get_by_role("alert")).to_be_visible()
 
 
@@ -67,11 +67,11 @@ def test_without_scripts_everything_reads_and_ones_own_pages_act(
     reader.press("Show the command")
     reader.sees("matrixai run --image=python:3.12 --budget=1 --no-folder")
     reader.press("Market")
-    reader.field("MAI/h at most").fill("0.000001")
+    reader.field("Maximum MAI/h").fill("0.000001")
     reader.press("Show")
-    reader.sees("No machine fits these filters")
+    reader.sees("No machine matches these filters")
     reader.press("Reset")
-    reader.sees("op/s")
+    reader.sees("FLOPS")
     owner = visit(network.computer("plain").open(), scripts=False)
     owner.press("Open my account")
     owner.press("Get 25 MAI")

@@ -1,4 +1,4 @@
-"""A provider and a buyer, neither with a terminal but for one copied command."""
+"""A provider and a buyer who use only the browser, apart from one copied command."""
 
 import re
 import tarfile
@@ -15,7 +15,7 @@ HOUSES = "area;street;kind\n" + "".join(
 
 
 def amount(visitor: Visitor, row: str, words: str) -> float:
-    """What the statement's line about something says after some words, MAI."""
+    """Returns the amount of MAI that follows `words` in the statement line that contains `row`."""
     line = visitor.page.get_by_role("row").filter(has_text=row).first
     expect(line).to_contain_text(words)
     found = re.search(rf"{words} ([\d.]+) MAI", line.inner_text())
@@ -28,10 +28,10 @@ def test_a_laptop_is_shared_rented_and_trains_a_model(network: Network, visit: C
     provider.press("Open an account to share")
     provider.looks("account-new")
     provider.makes_account()
-    provider.unfold("Rest hours")
-    provider.field("Cores at most").fill("1")
+    provider.unfold("Unavailable hours")
+    provider.field("Maximum cores").fill("1")
     provider.field("Region").fill("US East")
-    provider.press("Put into the command")
+    provider.press("Update the command")
     provider.sees("--region us-east")
     provider.looks("share-command")
     laptop.env["MATRIXAI_NO_SERVICE"] = "1"
@@ -45,11 +45,11 @@ def test_a_laptop_is_shared_rented_and_trains_a_model(network: Network, visit: C
     provider.press("Yes, add it")
     provider.sees("We suggest")
     provider.looks("share-offer")
-    provider.sees(f"We suggest {provider.field('MAI an hour').input_value()} MAI")
-    provider.field("MAI an hour").fill("0,6")
+    provider.sees(f"We suggest {provider.field('MAI per hour').input_value()} MAI")
+    provider.field("MAI per hour").fill("0,6")
     provider.press("Offer")
-    provider.signs(f"Offer machine {machine} for 0.6 MAI an hour")
-    provider.sees("Offered for 0.60 MAI an hour")
+    provider.signs(f"Offer machine {machine} for 0.6 MAI per hour")
+    provider.sees("Offered for 0.60 MAI per hour")
 
     desk = network.computer("desk")
     buyer = visit(desk.open())
@@ -64,13 +64,13 @@ def test_a_laptop_is_shared_rented_and_trains_a_model(network: Network, visit: C
     buyer.press("Show")
     buyer.sees("1 machine can be rented now with these filters")
     buyer.press("Rent", "#offers")
-    buyer.field("For how long").select_option(label="4 h")
-    buyer.sees("2.43 MAI are set aside")
+    buyer.field("Duration").select_option(label="4 h")
+    buyer.sees("2.43 MAI will be reserved")
     buyer.looks("rent")
     slower = visit(network.buyer.open())
     slower.page.goto(slower.page.url.split("/account")[0] + f"/rent/{machine}")
     buyer.press("Rent for at most 2.43 MAI")
-    buyer.sees("Yours until")
+    buyer.sees("Rented until")
     assert "did not get" not in buyer.page.inner_text("main")
     slower.press("Rent for at most")
     slower.sees("You did not get that machine")
@@ -83,15 +83,15 @@ def test_a_laptop_is_shared_rented_and_trains_a_model(network: Network, visit: C
     script = "echo made > out; echo '<b>task' {index}; exit {index}"
     buyer.field("Command").fill(f'sh -c "{script}"')
     buyer.field("Output files to save").fill("out")
-    buyer.unfold("Name, repetitions")
-    buyer.field("Name, which").fill("W" * 64)
-    buyer.field("How often").fill("2")
+    buyer.unfold("Name, number of tasks")
+    buyer.field("Name (public").fill("W" * 64)
+    buyer.field("Number of tasks").fill("2")
     buyer.press("Show the plan")
     buyer.sees(machine[:10], "#plan")
     buyer.looks("job-new")
     buyer.press("Start", "#plan")
-    buyer.sees("Retry what failed")
-    buyer.sees(re.compile("Task 1 failed ended with status 1.*<b>task 1", re.DOTALL), "#failed")
+    buyer.sees("Retry failed tasks")
+    buyer.sees(re.compile("Task 1 failed exited with status 1.*<b>task 1", re.DOTALL), "#failed")
     buyer.sees("<b>task 0", "#output")
     buyer.looks("job-failed")
     assert buyer.saves("out").read_text() == "made\n"
@@ -101,30 +101,30 @@ def test_a_laptop_is_shared_rented_and_trains_a_model(network: Network, visit: C
     provider.sees("This job is private")
     assert "task 0" not in provider.page.content()
     first = buyer.page.url
-    buyer.press("Retry what failed")
+    buyer.press("Retry failed tasks")
     expect(buyer.page).not_to_have_url(first)
     buyer.sees("0 of 1")
     buyer.press("My account")
-    buyer.unfold("Give it back")
+    buyer.unfold("End this rental")
     buyer.looks("account")
-    buyer.press("End the rent")
-    buyer.sees("You rent nothing now")
+    buyer.press("End the rental")
+    buyer.sees("You have no active rentals")
 
     buyer.page.goto(buyer.page.url.split("/account")[0] + f"/rent/{machine}")
     buyer.press("Train a model on it")
     (desk.folder / "houses.csv").write_text(HOUSES)
     buyer.field("Your table").set_input_files(desk.folder / "houses.csv")
     expect(buyer.page.locator("#columns option[value=kind]")).to_have_count(1)
-    buyer.field("The column to learn").fill("weight")
+    buyer.field("Target column").fill("weight")
     buyer.press("Show the plan")
     buyer.sees("weight", "[role=alert].error")
-    buyer.field("The column to learn").fill("kind")
+    buyer.field("Target column").fill("kind")
     buyer.press("Show the plan")
     buyer.sees("Start for at most 1.00 MAI")
     assert "Nobody could check" not in buyer.page.inner_text("#plan")
     buyer.looks("job-plan")
     buyer.press("Start for at most")
-    buyer.sees("It is done, checked and paid")
+    buyer.sees("The job is complete, verified and paid")
     buyer.sees(machine[:10], "#shares")
     buyer.looks("job-training")
     with tarfile.open(buyer.saves("Download the model")) as model:
@@ -140,10 +140,10 @@ def test_a_laptop_is_shared_rented_and_trains_a_model(network: Network, visit: C
     provider.page.goto(f"{network.web}/account/statement")
     provider.looks("statement")
     rent = amount(provider, "Your machine", "You earned")
-    assert 0.01 <= rent < amount(buyer, "Rent of machine", "You spent") <= rent * 1.02
+    assert 0.01 <= rent < amount(buyer, "Rental of machine", "You spent") <= rent * 1.02
     assert 0 < amount(provider, "Work for the job houses", "You earned") < amount(buyer, "Your job houses", "You spent")
 
-    # A job that rents for itself, and so does its retry.
+    # This job rents its own machine, and so does its retry.
     for link in ["Jobs", "New job"]:
         buyer.press(link)
     buyer.field("Image").fill(str(desk.image()))
@@ -153,7 +153,7 @@ def test_a_laptop_is_shared_rented_and_trains_a_model(network: Network, visit: C
     buyer.sees("line 20000", "#failed")
     buyer.sees("fees included", "#cost")
     first = buyer.page.url
-    buyer.press("Retry what failed")
+    buyer.press("Retry failed tasks")
     expect(buyer.page).not_to_have_url(first)
     buyer.sees("fees included", "#cost")
     buyer.press("Jobs")
@@ -161,34 +161,34 @@ def test_a_laptop_is_shared_rented_and_trains_a_model(network: Network, visit: C
     buyer.press("My account")
     buyer.sees("for your job sh")
 
-    # Rented again, and taken back at once.
+    # The buyer rents the machine again, and the owner ends the rental immediately.
     buyer.page.goto(buyer.page.url.split("/account")[0] + f"/rent/{machine}")
     buyer.press("Rent for at most")
-    buyer.sees("Yours until")
+    buyer.sees("Rented until")
     provider.press("Share a device")
     provider.unfold("I need my computer back")
-    provider.sees("Your reliability and the machine's suffer")
+    provider.sees("Your reliability score and the machine's decrease")
     provider.looks("share-rented")
-    provider.press("End the rent now")
-    provider.signs("End a rent now")
-    provider.sees("Let it work again")
-    buyer.sees("You rent nothing now")
+    provider.press("End the rental now")
+    provider.signs("End a rental now")
+    provider.sees("Resume sharing")
+    buyer.sees("You have no active rentals")
     for place in ["#rents", "#statement"]:
         buyer.sees("The owner ended this rental at", place)
     buyer.looks("account-taken-back")
 
-    provider.press("Let it work again")
+    provider.press("Resume sharing")
     provider.sees("I need my computer back")
     provider.unfold("Change the price")
-    provider.field("MAI an hour").fill("1.25")
+    provider.field("MAI per hour").fill("1.25")
     provider.press("Change price")
-    provider.signs("Ask 1.25 MAI an hour")
-    provider.sees("Offered for 1.25 MAI an hour")
+    provider.signs("Set the price to 1.25 MAI per hour")
+    provider.sees("Offered for 1.25 MAI per hour")
     provider.unfold("Change the price")
     provider.press("Withdraw the offer")
     provider.sees("We suggest")
     provider.page.goto(f"{network.web}/machines/{machine}")
     provider.unfold("Remove it from my account")
-    provider.press("Remove it for good")
-    provider.signs(f"Remove machine {machine} for good")
+    provider.press("Remove permanently")
+    provider.signs(f"Remove machine {machine} permanently")
     provider.sees("revoked")

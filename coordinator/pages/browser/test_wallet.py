@@ -1,4 +1,4 @@
-"""The key in the browser, on a coordinator's pages."""
+"""The browser wallet on a coordinator's pages."""
 
 import hashlib
 import json
@@ -14,7 +14,7 @@ from visitor import PASSWORD, Visitor
 def send(visitor: Visitor, to: str, mai: str) -> None:
     visitor.page.reload()
     visitor.unfold("Send money")
-    visitor.field("To the account").fill(to)
+    visitor.field("Recipient account").fill(to)
     visitor.page.locator("#send [name=amount]").fill(mai)
     visitor.press("Send", "#send")
 
@@ -23,25 +23,25 @@ def test_from_an_empty_browser_to_a_rent_by_keyboard(network: Network, visit: Ca
     buyer = visit(f"{network.web}/rent")
     buyer.press("Open an account to rent")
     buyer.makes_account()
-    buyer.field("MAI/h at most").fill("0.000001")
+    buyer.field("Maximum MAI/h").fill("0.000001")
     buyer.page.keyboard.press("Enter")
     buyer.sees("Rent for at most 0.00000101 MAI")
-    expect(buyer.field("It must run")).to_have_value("containers")
+    expect(buyer.field("Must support")).to_have_value("containers")
     for _ in range(20):
         buyer.page.keyboard.press("Tab")
         if buyer.page.evaluate("document.activeElement.textContent").startswith("Rent for"):
             break
     buyer.page.keyboard.press("Enter")
     buyer.sees(
-        "Rent a machine for 1 h, at 0.000001 MAI an hour at most.\n\nThis costs at most 0.00000101 MAI", "dialog"
+        "Rent a machine for 1 h, at up to 0.000001 MAI per hour.\n\nThis costs at most 0.00000101 MAI", "dialog"
     )
     buyer.looks("wallet-question")
     expect(buyer.page.get_by_role("button", name="Cancel")).to_be_focused()
     buyer.page.keyboard.press("Shift+Tab")
     buyer.page.keyboard.press("Enter")
-    buyer.sees(re.compile(r"0 of \d+ open offers fit"))
-    buyer.press("Take the order back")
-    buyer.sees("You rent nothing now")
+    buyer.sees(re.compile(r"0 of \d+ open offers match"))
+    buyer.press("Cancel the order")
+    buyer.sees("You have no active rentals")
     buyer.sees("Balance 25.00 MAI", "#who")
 
 
@@ -66,24 +66,24 @@ def test_money_moves_once_and_only_as_the_wallet_says(network: Network, visit: C
     payer.signs("Send 0.5 MAI")
     payer.sees("Press the button again")
     payer.page.reload()
-    payer.sees(f"no answer had come: Send 0.5 MAI to account {payee}, for good. It is done.")
+    payer.sees(f"arrived: Send 0.5 MAI to account {payee}. A payment cannot be undone. The action succeeded.")
     payer.sees("Balance 22.50 MAI", "#who")
 
-    payer.unfold("What this browser may spend")
-    payer.field("MAI in 24 hours").fill("3")
+    payer.unfold("Spending limit of this browser")
+    payer.field("MAI per 24 hours").fill("3")
     with payer.page.expect_event("load"):
         payer.press("Set", "#limit")
     send(payer, payee, "1.5")
     payer.sees("at most 3 MAI in 24 hours")
 
-    payer.unfold("Where earnings go")
+    payer.unfold("Payout account")
     payer.field("Pay earnings to").fill(payee)
     payer.press("Set", "#payout")
     with payer.page.expect_event("load"):
         payer.signs(f"paid to account {payee}")
     expect(payer.page.locator("#payout [name=account]")).to_have_value(payee)
 
-    # A coordinator that drafts something else than it was asked for: BurnFunds of "9", by the bytes of ledger.proto.
+    # Simulate a coordinator that drafts a different command than requested: BurnFunds of "9" (see ledger.proto).
     burning = json.dumps({"payload": "0a068a04030a0139", "expires_ms": 1, "next": "/"})
     payer.page.route("**/do/draw", lambda route: route.fulfill(content_type="application/json", body=burning))
     payer.press("Get 25 MAI")
@@ -107,14 +107,14 @@ def test_a_saved_key_works_everywhere_until_it_is_replaced(network: Network, vis
     at_home = visit(desk.open())
     at_home.unfold("Save a backup")
     at_home.field("Password").fill("another one")
-    at_home.field("Once more").fill("another one")
+    at_home.field("Confirm password").fill("another one")
     backup = at_home.saves("Save")
     phone = visit(f"{network.web}/account")
-    phone.field("Your key's file").set_input_files(backup)
-    phone.field("Its password").fill(PASSWORD)
+    phone.field("Your key file").set_input_files(backup)
+    phone.field("File password").fill(PASSWORD)
     phone.press("Use this key")
-    phone.sees("This password does not open the file")
-    phone.field("Its password").fill("another one")
+    phone.sees("The password is wrong for this key file")
+    phone.field("File password").fill("another one")
     phone.press("Use this key")
     phone.sees(account)
 
@@ -122,11 +122,11 @@ def test_a_saved_key_works_everywhere_until_it_is_replaced(network: Network, vis
     finder.unfold("My key is lost")
     finder.field("Your recovery file").set_input_files(recovery)
     finder.page.locator("#recovery [data-field=password]").fill(PASSWORD)
-    finder.field("The account's id").fill(recovery.name)
+    finder.field("Account id").fill(recovery.name)
     finder.press("Recover my account")
     finder.saves("Save my key")
     finder.press("I have saved it")
-    finder.signs("The key before it is dead")
+    finder.signs("The previous key is revoked")
     finder.sees("Balance 25.00 MAI", "#who")
     phone.page.reload()
     phone.sees("another key has replaced this one")
@@ -136,12 +136,12 @@ def test_a_private_job_is_watched_stopped_and_fetched(network: Network, visit: C
     script = "echo first; echo kept > note; trap 'exit 0' TERM; sleep 600 & wait"
     job = network.buyer.run("run", "--detach", "--keep=note", "--", "sh", "-c", script)["job"]
     owner = visit(f"{network.web}/account?next=/jobs/{job}")
-    owner.field("Your key's file").set_input_files(network.buyer.folder / network.buyer.env["MATRIXAI_KEY"])
+    owner.field("Your key file").set_input_files(network.buyer.folder / network.buyer.env["MATRIXAI_KEY"])
     owner.press("Use this key")
     owner.sees(re.compile("running.*first", re.DOTALL), "#output")
     owner.unfold("Stop")
     owner.looks("job-running")
-    owner.press("Stop it now")
+    owner.press("Stop the job")
     owner.signs(f"Stop job {job}")
     owner.sees("cancelled")
 

@@ -1,4 +1,4 @@
-"""A person at a real browser."""
+"""A simulated user in a real browser."""
 
 import os
 import re
@@ -11,7 +11,7 @@ from playwright.sync_api import Browser, ConsoleMessage, Locator, Playwright, Re
 from network import DEADLINE_S
 
 PASSWORD = "zwölf Boxkämpfer"
-# Fewer flags let Chromium call its maker.
+# Without these flags, Chromium contacts Google's servers in the background.
 QUIET = ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-quic"]
 
 expect.set_options(timeout=DEADLINE_S * 1000)
@@ -22,7 +22,7 @@ def launch(playwright: Playwright) -> Browser:
 
 
 class Visitor:
-    """A browser profile of its own, which notes what no page may do."""
+    """A separate browser profile that records script errors, CSP violations and third-party requests."""
 
     def __init__(self, browser: Browser, folder: Path, *, scripts: bool = True) -> None:
         self.folder = folder
@@ -43,7 +43,7 @@ class Visitor:
             self.faults.append(f"a third party: {request.url}")
 
     def press(self, name: str, within: str = "body") -> None:
-        """A button or a link, by the beginning of its name."""
+        """Clicks the first button or link whose name starts with `name`."""
         place, begins = self.page.locator(within), re.compile(f"^{re.escape(name)}")
         place.get_by_role("button", name=begins).or_(place.get_by_role("link", name=begins)).first.click()
 
@@ -64,10 +64,10 @@ class Visitor:
         return path
 
     def makes_account(self) -> tuple[Path, Path]:
-        """On a coordinator's page for that; returns the files of the key and of the recovery key."""
+        """Opens an account on a coordinator's sign-up page, and returns the key file and the recovery file."""
         self.field("Password for your key").fill(PASSWORD)
-        self.field("Once more").fill(PASSWORD)
-        self.press("Make my key")
+        self.field("Confirm password").fill(PASSWORD)
+        self.press("Create my key")
         expect(self.page.get_by_role("button", name="I have saved it")).to_be_disabled()
         files = self.saves("Save my key"), self.saves("Save my recovery file")
         self.press("I have saved it")

@@ -1,4 +1,4 @@
-//! The style sheet and the scripts, which are part of the program.
+//! The style sheet and the scripts, which are embedded in the binary.
 
 use matrixai_protocol::sha256;
 use std::sync::LazyLock;
@@ -21,17 +21,17 @@ const FILES: [(&str, &str); 11] = files![
     "receipt.js"
 ];
 
-/// Names the folder of these very files, so that browsers keep them for good and never mix two versions.
-static EDITION: LazyLock<String> = LazyLock::new(|| hex::encode(&sha256(&FILES.map(|(_, text)| text.as_bytes()))[..6]));
+/// A content hash used as the directory name in asset URLs, so that browsers can cache the files indefinitely and never mix two versions.
+static CONTENT_HASH: LazyLock<String> = LazyLock::new(|| hex::encode(&sha256(&FILES.map(|(_, text)| text.as_bytes()))[..6]));
 
-/// Where a file is served.
-pub(crate) fn address(name: &str) -> String {
-    format!("/static/{}/{name}", *EDITION)
+/// Returns the URL of an asset.
+pub(crate) fn url(name: &str) -> String {
+    format!("/static/{}/{name}", *CONTENT_HASH)
 }
 
-/// The media type and the text of what is served at a path, and whether that will never change.
-pub(crate) fn at(path: &str) -> Option<(&'static str, &'static str, bool)> {
+/// Returns the media type and content of the asset at a path, and whether it may be cached as immutable.
+pub(crate) fn lookup(path: &str) -> Option<(&'static str, &'static str, bool)> {
     let (name, text) = FILES.iter().find(|(name, _)| path.rsplit('/').next() == Some(name))?;
     let kind = if name.ends_with(".css") { "text/css; charset=utf-8" } else { "text/javascript; charset=utf-8" };
-    Some((kind, text, path == address(name)))
+    Some((kind, text, path == url(name)))
 }

@@ -3,16 +3,16 @@
 
 use crate::{
     form::Form,
-    problem::{Problem, Result},
-    wish::Wish,
+    problem::{PageError, Result},
+    job_form::JobFormKind,
 };
 use matrixai_proto::v1;
 
 /// The condition for a machine that runs renters' containers.
 pub(crate) const CONTAINERS: &str = "containers == \"renters\"";
-/// The condition for a machine that runs renters' programs on its own system.
+/// The query condition for a machine that runs renters' programs directly on its host system.
 pub(crate) const PROGRAMS: &str = "programs == \"renters\"";
-/// The condition for a machine that is worth renting at all.
+/// The query condition for a machine that can run any program or container for a renter.
 pub(crate) const RENTABLE: &str = "programs == \"renters\" || containers == \"renters\"";
 
 /// The capabilities that a buyer may require, each with the value of the form field `runs`, its label, and its condition in a query.
@@ -22,7 +22,7 @@ pub(crate) const REQUIREMENTS: [(&str, &str, &str); 3] = [
     ("programs", "plain programs", PROGRAMS),
 ];
 
-/// The condition that a value of `runs` stands for.
+/// Returns the query condition for a value of the form field `runs`.
 pub(crate) fn condition(runs: &str) -> Option<&'static str> {
     REQUIREMENTS.iter().find(|(name, ..)| *name == runs).map(|(.., condition)| *condition)
 }
@@ -40,14 +40,14 @@ pub(crate) struct Capabilities {
 }
 
 impl Capabilities {
-    /// For an account that rents the machine.
+    /// Returns the capabilities available to an account that rents the machine.
     pub(crate) fn for_renters(machine: &v1::Machine) -> Self {
         Self::new(machine, false)
     }
 
-    /// For the machine's owner, or else for a renter.
+    /// Returns the capabilities available to the machine's owner if `is_owner` is set, and to a renter otherwise.
     pub(crate) fn new(machine: &v1::Machine, is_owner: bool) -> Self {
-        let allows = |whose: &str| whose == "renters" || (is_owner && whose == "owner");
+        let allows = |audience: &str| audience == "renters" || (is_owner && audience == "owner");
         let features = machine.features.clone().unwrap_or_default();
         let containers = allows(&features.containers);
         Self {
@@ -63,7 +63,7 @@ impl Capabilities {
         self.containers || self.programs
     }
 
-    /// A short list for the market.
+    /// Returns a short description of the capabilities, for the market page.
     pub(crate) const fn summary(self) -> &'static str {
         match (self.containers, self.programs) {
             (true, true) => "containers, plain programs and training",
@@ -85,24 +85,24 @@ impl Capabilities {
         containers.into_iter().chain(self.programs.then_some("programs")).collect::<Vec<_>>().join(",")
     }
 
-    /// Whether the form of this kind of job can lead to a job that the machine runs.
-    pub(crate) const fn supports(self, wish: Wish) -> bool {
-        match wish {
-            Wish::Image => self.containers,
-            Wish::Folder => self.is_rentable(),
-            Wish::Table | Wish::Language => true,
+    /// Whether the machine can run some job of this kind.
+    pub(crate) const fn supports(self, kind: JobFormKind) -> bool {
+        match kind {
+            JobFormKind::Image => self.containers,
+            JobFormKind::Folder => self.is_rentable(),
+            JobFormKind::Table | JobFormKind::Language => true,
         }
     }
 
-    /// Checks a filled-in job form against the machine that it names.
+    /// Checks a completed job form against the machine that it names.
     ///
     /// # Errors
-    /// With the remedy, where the job would wait for ever.
+    /// Fails, with a remedy, if the machine can never run the job.
     pub(crate) fn check(self, form: &Form) -> Result<()> {
         let has = |name| !form.text(name).is_empty();
         let in_container = has("image") || has("requirements");
-        let why = match Wish::of(form) {
-            Wish::Table | Wish::Language => return Ok(()),
+        let reason = match JobFormKind::from_form(form) {
+            JobFormKind::Table | JobFormKind::Language => return Ok(()),
             _ if !self.is_rentable() => "This machine only trains models. Choose another machine for a program.",
             _ if in_container && !self.containers => {
                 "This machine cannot run containers. Run a folder without an image and without packages, or choose another machine."
@@ -119,7 +119,7 @@ impl Capabilities {
             }
             _ => return Ok(()),
         };
-        Err(Problem::wrong(why))
+        Err(PageError::bad_request(reason))
     }
 }
 
@@ -149,7 +149,7 @@ mod tests {
         ] {
             let found = Capabilities::for_renters(machine).check(&Form::parse(form)).err();
             assert_eq!(found.is_some(), refusal.is_some(), "{form}");
-            assert!(found.zip(refusal).is_none_or(|(found, part)| found.sentence.contains(part)), "{form}");
+            assert!(found.zip(refusal).is_none_or(|(found, part)| found.message.contains(part)), "{form}");
         }
         assert_eq!(Capabilities::new(&private, true).check(&Form::parse("kind=folder&requirements=r.txt")), Ok(()));
     }

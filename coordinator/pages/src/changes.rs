@@ -1,9 +1,8 @@
-//! `GET /changes`: server-sent events that say when pages are worth fetching again, and that their server still knows what happens.
+//! `GET /changes`: server-sent events that tell a browser when to refetch a page, and whether the server is up to date.
 //!
-//! Messages are one word: `changed`, `same`, or `behind` while no coordinator answers that knows what was decided lately. Drilling and
-//! blocks never stop, so they count as no change: an idle page would otherwise never rest.
+//! Each message is one word: `changed`, `same`, or `behind` while no up-to-date coordinator responds. Drilling and block events occur constantly, so they do not count as changes. Otherwise an idle page would keep refetching.
 
-use crate::site::{Pulse, Site, ask};
+use crate::site::{ChangeStatus, Site, ask};
 use actix_web::{
     HttpResponse,
     http::header,
@@ -14,38 +13,38 @@ use matrixai_proto::v1::{self, cluster_client::ClusterClient};
 use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
 
-/// A browser hears something this often, and so notices a server that hangs.
-const BEAT: Duration = Duration::from_secs(4);
-/// Least time between two messages to a browser.
-const SPACING: Duration = Duration::from_millis(250);
-/// Between two tries to follow the cluster's events.
-const PAUSE: Duration = Duration::from_secs(1);
+/// The interval between heartbeats, which let a browser detect an unresponsive server.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(4);
+/// The minimum time between two messages to a browser.
+const MESSAGE_INTERVAL_MIN: Duration = Duration::from_millis(250);
+/// The delay before resubscribing to the cluster's events.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub(crate) async fn feed(site: Data<Site>) -> HttpResponse {
-    let Ok(place) = Arc::clone(&site.listeners).try_acquire_owned() else {
+    let Ok(permit) = Arc::clone(&site.listeners).try_acquire_owned() else {
         return HttpResponse::ServiceUnavailable().insert_header((header::RETRY_AFTER, "10")).finish();
     };
-    site.pulse_begun.call_once(|| drop(actix_web::rt::spawn(follow(site.clone()))));
-    let begun = (site.pulse.subscribe(), None, place);
-    let messages = stream::unfold(begun, async |(mut pulse, told, place)| {
-        if told.is_some() {
-            sleep(SPACING).await;
-            // Silence is answered, too.
-            let _ = timeout(BEAT, pulse.changed()).await;
+    site.watcher_started.call_once(|| drop(actix_web::rt::spawn(follow(site.clone()))));
+    let initial = (site.change_status.subscribe(), None, permit);
+    let messages = stream::unfold(initial, async |(mut pulse, last_sent, permit)| {
+        if last_sent.is_some() {
+            sleep(MESSAGE_INTERVAL_MIN).await;
+            // A timeout is not an error: it sends a heartbeat.
+            let _ = timeout(HEARTBEAT_INTERVAL, pulse.changed()).await;
         }
-        let now: Pulse = *pulse.borrow_and_update();
-        let message = match told {
-            _ if place.semaphore().is_closed() => return None,
+        let now: ChangeStatus = *pulse.borrow_and_update();
+        let message = match last_sent {
+            _ if permit.semaphore().is_closed() => return None,
             _ if !now.current => "data:behind\n\n",
-            Some(told) if told != now => "data:changed\n\n",
+            Some(last_sent) if last_sent != now => "data:changed\n\n",
             _ => "data:same\n\n",
         };
-        Some((Ok::<_, Infallible>(Bytes::from_static(message.as_bytes())), (pulse, Some(now), place)))
+        Some((Ok::<_, Infallible>(Bytes::from_static(message.as_bytes())), (pulse, Some(now), permit)))
     });
     HttpResponse::Ok().content_type("text/event-stream").streaming(messages)
 }
 
-/// Keeps the site's pulse, for all its listeners by one stream of events.
+/// Updates the site's change counter from one cluster event stream, which all listeners share.
 async fn follow(site: Data<Site>) {
     while !site.listeners.is_closed() {
         let watched = ask!(site, ClusterClient.watch_events, v1::WatchEventsRequest { from_index: 0 });
@@ -55,29 +54,29 @@ async fn follow(site: Data<Site>) {
                     if !event.kind.starts_with("unit.")
                         && !matches!(event.kind.as_str(), "block.written" | "block.missed")
                     {
-                        site.pulse.send_modify(|pulse| pulse.changes += 1);
+                        site.change_status.send_modify(|pulse| pulse.changes += 1);
                     }
                 }
             };
             tokio::select! {
                 () = counted => {}
-                () = confirm(&site) => {}
+                () = monitor_coordinator(&site) => {}
             }
         }
         // Events may be missed from now on.
-        site.pulse.send_modify(|pulse| *pulse = Pulse { changes: pulse.changes + 1, current: false });
-        sleep(PAUSE).await;
+        site.change_status.send_modify(|pulse| *pulse = ChangeStatus { changes: pulse.changes + 1, current: false });
+        sleep(RETRY_DELAY).await;
     }
 }
 
-/// Ends when the coordinator whose events are followed no longer answers, or is behind.
-async fn confirm(site: &Site) {
+/// Returns when the coordinator whose events are being followed stops responding or falls behind.
+async fn monitor_coordinator(site: &Site) {
     let mut followed = None;
     while let Ok(status) = ask!(site, ClusterClient.get_status, v1::GetStatusRequest {}) {
         if status.behind || *followed.get_or_insert(status.node) != status.node {
             return;
         }
-        site.pulse.send_if_modified(|pulse| !std::mem::replace(&mut pulse.current, true));
-        sleep(BEAT).await;
+        site.change_status.send_if_modified(|pulse| !std::mem::replace(&mut pulse.current, true));
+        sleep(HEARTBEAT_INTERVAL).await;
     }
 }

@@ -1,5 +1,4 @@
-//! Charts as inline SVG: they need no script, scale with the page and take their colours from the style sheet. What they
-//! show is also in a table or a label, for those who do not see them.
+//! Charts as inline SVG, which need no script, scale with the page and take their colours from the style sheet. Their data also appears in a table or label, for screen readers.
 
 use crate::{
     html::{Html, html},
@@ -7,20 +6,20 @@ use crate::{
 };
 use matrixai_proto::v1;
 
-/// Size of the drawing in its own units, and the room for labels left and below.
+/// The size of a chart in SVG units, and the space for labels on the left and at the bottom.
 const WIDTH: f64 = 720.0;
 const HEIGHT: f64 = 240.0;
-const LEFT: f64 = 44.0;
-const BELOW: f64 = 26.0;
+const LEFT_PADDING: f64 = 44.0;
+const BOTTOM_PADDING: f64 = 26.0;
 const MARGIN: f64 = 10.0;
 
-/// Height of the bar of shares.
-const BAR: f64 = 22.0;
+/// The height of the stacked bar that shows the machines' shares.
+const BAR_HEIGHT: f64 = 22.0;
 
-/// Colours of the style sheet for shares; they repeat.
+/// The number of share colours that the style sheet defines. Further shares reuse them.
 const COLOURS: usize = 4;
 
-/// Most dots and round numbers along the axis before they are thinned out.
+/// The maximum numbers of data markers and axis labels. Longer series are thinned out.
 const MARKS_MAX: usize = 40;
 const LABELS_MAX: usize = 7;
 
@@ -32,7 +31,7 @@ pub(crate) struct Series {
     pub(crate) points: Vec<(u32, f64)>,
     /// The text that the legend adds to the last value, such as its row counts.
     pub(crate) detail: String,
-    /// False where the values between the points are not known.
+    /// Whether a line joins the points. It does not when the values between them are unknown.
     pub(crate) is_connected: bool,
 }
 
@@ -43,36 +42,36 @@ impl Series {
     }
 }
 
-/// Shares from 0 to 1 by round; `target_e6` is the validation accuracy that was ordered, or 0.
+/// Draws accuracy (0 to 1) by round. `target_e6` is the requested validation accuracy in millionths, or 0 for none.
 pub(crate) fn accuracy(series: &[Series; 2], target_e6: u32) -> Html {
-    let scale = Scale { top: 1.0, written: |share, decimals| format!("{:.decimals$} %", share * 100.0) };
+    let scale = Scale { top: 1.0, format: |share, decimals| format!("{:.decimals$} %", share * 100.0) };
     let wanted =
         format!("The dashed line is the target for the validation accuracy, {}.", units::percent_e6(target_e6));
     curves(series, &scale, (target_e6 > 0).then(|| (f64::from(target_e6) / 1e6, wanted)))
 }
 
-/// Losses by round.
+/// Draws loss by round.
 pub(crate) fn loss(series: &[Series; 2]) -> Html {
     let top = series.iter().flat_map(|one| &one.points).fold(1.0, |top, (_, loss)| loss.ceil().max(top));
-    curves(series, &Scale { top, written: |loss, decimals| format!("{loss:.*}", decimals + 2) }, None)
+    curves(series, &Scale { top, format: |loss, decimals| format!("{loss:.*}", decimals + 2) }, None)
 }
 
-/// The price an hour of each trade, oldest first; `trades` are newest first.
+/// Draws the hourly price of each trade, oldest first. `trades` must be sorted newest first.
 pub(crate) fn prices(trades: &[v1::Trade]) -> Html {
     let price = |trade: &v1::Trade| money::units(&trade.price_per_hour);
     let mut sorted: Vec<u128> = trades.iter().map(price).collect();
     sorted.sort_unstable();
-    let (Some((newest, oldest)), Some(least), Some(most)) =
+    let (Some((newest, oldest)), Some(min), Some(max)) =
         (trades.first().zip(trades.last()), sorted.first(), sorted.last())
     else {
         return html("<p class=\"empty\">Nothing has been rented yet.</p>", &[]);
     };
     let median = sorted[(sorted.len() - 1) / 2];
-    // One absurd price must not flatten all others: it is drawn at the top.
-    let top = (*most).min(median.saturating_mul(10)).max(1) as f64 * 1.2;
-    let y = |units: f64| MARGIN + (HEIGHT - MARGIN - BELOW) * (1.0 - (units / top).clamp(0.0, 1.0));
-    // Evenly spaced: rents come in bursts.
-    let x = |age: usize| WIDTH - MARGIN - (WIDTH - LEFT - MARGIN) * (age as f64 + 0.5) / trades.len() as f64;
+    // Clamp the axis, so that one outlier does not flatten the other prices.
+    let top = (*max).min(median.saturating_mul(10)).max(1) as f64 * 1.2;
+    let y = |units: f64| MARGIN + (HEIGHT - MARGIN - BOTTOM_PADDING) * (1.0 - (units / top).clamp(0.0, 1.0));
+    // Trades come in bursts, so they are spaced evenly and not by time.
+    let x = |age: usize| WIDTH - MARGIN - (WIDTH - LEFT_PADDING - MARGIN) * (age as f64 + 0.5) / trades.len() as f64;
     let grid: Html = [0.0, 0.5, 1.0]
         .into_iter()
         .map(|share| line(y(share * top), "axis", &money::rounded((share * top) as u128)))
@@ -90,11 +89,11 @@ pub(crate) fn prices(trades: &[v1::Trade]) -> Html {
         )
     };
     let summary = match trades.len() {
-        1 => format!("The one rent so far cost {} MAI an hour", money::rounded(median)),
-        rents => format!(
-            "The last {rents} rents cost {} to {} MAI an hour; the dashed line is the middle one, {}",
-            money::rounded(*least),
-            money::rounded(*most),
+        1 => format!("The only rental so far cost {} MAI per hour", money::rounded(median)),
+        rentals => format!(
+            "The last {rentals} rentals cost {} to {} MAI per hour. The dashed line is the median, {}",
+            money::rounded(*min),
+            money::rounded(*max),
             money::rounded(median)
         ),
     };
@@ -107,30 +106,30 @@ pub(crate) fn prices(trades: &[v1::Trade]) -> Html {
             &grid,
             &line(y(median as f64), "target", ""),
             &trades.iter().enumerate().map(dot).collect::<Html>(),
-            &time(oldest.matched_ms, LEFT, "start"),
+            &time(oldest.matched_ms, LEFT_PADDING, "start"),
             &time(newest.matched_ms, WIDTH - MARGIN, "end"),
             &summary,
         ],
     )
 }
 
-/// An axis from 0 up, and how a value is written with so many more decimals than its labels have.
+/// A vertical axis from 0 to `top`, with a formatter that takes a value and a number of extra decimals.
 struct Scale {
     top: f64,
-    written: fn(f64, usize) -> String,
+    format: fn(f64, usize) -> String,
 }
 
-/// Values by round; `target` is a level that is aimed at, with the words for it.
+/// Draws values by round. `target` is an optional target level with its legend text.
 fn curves(series: &[Series; 2], scale: &Scale, target: Option<(f64, String)>) -> Html {
     let rounds = || series.iter().flat_map(|one| &one.points).map(|(round, _)| *round);
     let Some((first_round, last_round)) = rounds().min().zip(rounds().max()) else {
-        return html("<p class=\"empty\">The curve begins with the first round.</p>", &[]);
+        return html("<p class=\"empty\">The chart appears after the first round.</p>", &[]);
     };
     let span = last_round - first_round;
-    let x = |round: u32| LEFT + (WIDTH - LEFT - MARGIN) * f64::from(round - first_round) / f64::from(span.max(1));
-    let y = |value: f64| MARGIN + (HEIGHT - MARGIN - BELOW) * (1.0 - (value / scale.top).clamp(0.0, 1.0));
+    let x = |round: u32| LEFT_PADDING + (WIDTH - LEFT_PADDING - MARGIN) * f64::from(round - first_round) / f64::from(span.max(1));
+    let y = |value: f64| MARGIN + (HEIGHT - MARGIN - BOTTOM_PADDING) * (1.0 - (value / scale.top).clamp(0.0, 1.0));
     let levels = [0.0, 0.25, 0.5, 0.75, 1.0].map(|share| share * scale.top);
-    let grid: Html = levels.into_iter().map(|level| line(y(level), "axis", &(scale.written)(level, 0))).collect();
+    let grid: Html = levels.into_iter().map(|level| line(y(level), "axis", &(scale.format)(level, 0))).collect();
     let (mut drawn, mut legend, mut summary) = (Html::default(), Html::default(), Vec::new());
     for (Series { name, points, detail, is_connected }, class) in series.iter().zip(["training", "validation"]) {
         let Some((round, last)) = points.last() else { continue };
@@ -147,14 +146,14 @@ fn curves(series: &[Series; 2], scale: &Scale, target: Option<(f64, String)>) ->
                     &if *is_connected { "4" } else { "7" },
                     name,
                     &round,
-                    &(scale.written)(value, 1),
+                    &(scale.format)(value, 1),
                 ],
             )
         };
-        let dots: Html = every(points.len(), MARKS_MAX).map(dot).collect();
+        let dots: Html = sample_indices(points.len(), MARKS_MAX).map(dot).collect();
         drawn.push(html("<g class=\"{}\">{}{}</g>", &[&class, &path, &dots]));
         let detail = if detail.is_empty() { String::new() } else { format!(" ({detail})") };
-        let text = format!("{name}: {} after round {round}{detail}", (scale.written)(*last, 1));
+        let text = format!("{name}: {} after round {round}{detail}", (scale.format)(*last, 1));
         legend.push(html("<li class=\"{}\">{}</li>", &[&class, &text]));
         summary.push(text);
     }
@@ -165,7 +164,7 @@ fn curves(series: &[Series; 2], scale: &Scale, target: Option<(f64, String)>) ->
             &[&coordinate(x(round)), &coordinate(HEIGHT - 6.0), &round],
         )
     };
-    let labels: Html = every(span as usize + 1, LABELS_MAX).map(label).collect();
+    let labels: Html = sample_indices(span as usize + 1, LABELS_MAX).map(label).collect();
     let (target, wanted) =
         target.map(|(level, words)| (line(y(level), "target", ""), html("<li>{}</li>", &[&words]))).unwrap_or_default();
     html(
@@ -184,7 +183,7 @@ fn curves(series: &[Series; 2], scale: &Scale, target: Option<(f64, String)>) ->
     )
 }
 
-/// The machines' shares of the tasks as one bar.
+/// Draws the machines' shares of the tasks as one stacked bar.
 pub(crate) fn shares(shares: &[v1::Share]) -> Html {
     if shares.iter().all(|share| share.share_e6 == 0) {
         return Html::default();
@@ -199,7 +198,7 @@ pub(crate) fn shares(shares: &[v1::Share]) -> Html {
             let title = format!("{}: {}", units::short(&machine), units::percent_e6(share.share_e6));
             let part = html(
                 "<rect class=\"part-{}\" x=\"{}\" y=\"0\" width=\"{}\" height=\"{}\"><title>{}</title></rect>",
-                &[&(at % COLOURS), &coordinate(from), &coordinate((width - 2.0).max(0.0)), &coordinate(BAR), &title],
+                &[&(at % COLOURS), &coordinate(from), &coordinate((width - 2.0).max(0.0)), &coordinate(BAR_HEIGHT), &title],
             );
             from += width;
             part
@@ -208,30 +207,30 @@ pub(crate) fn shares(shares: &[v1::Share]) -> Html {
     let all: Vec<String> = shares.iter().map(|share| units::percent_e6(share.share_e6)).collect();
     html(
         "<svg viewBox=\"0 0 {} {}\" role=\"img\" aria-label=\"Shares of the tasks: {}\">{}</svg>",
-        &[&coordinate(WIDTH), &coordinate(BAR), &all.join(", "), &parts],
+        &[&coordinate(WIDTH), &coordinate(BAR_HEIGHT), &all.join(", "), &parts],
     )
 }
 
-/// A line across the drawing.
+/// Draws a labelled horizontal line across the chart.
 fn line(y: f64, class: &'static str, label: &str) -> Html {
     html(
         "<line class=\"{}\" x1=\"{}\" y1=\"{}\" x2=\"{}\" y2=\"{}\"/><text x=\"{}\" y=\"{}\" text-anchor=\"end\">{}</text>",
         &[
             &class,
-            &coordinate(LEFT),
+            &coordinate(LEFT_PADDING),
             &coordinate(y),
             &coordinate(WIDTH - MARGIN),
             &coordinate(y),
-            &coordinate(LEFT - 6.0),
+            &coordinate(LEFT_PADDING - 6.0),
             &coordinate(y + 4.0),
             &label,
         ],
     )
 }
 
-/// At most about `most` of `count` positions, evenly spread; the last is always among them.
-fn every(count: usize, most: usize) -> impl Iterator<Item = usize> {
-    let step = count.div_ceil(most).max(1);
+/// Returns at most about `max` evenly spaced indices out of `count`, always including the last.
+fn sample_indices(count: usize, max: usize) -> impl Iterator<Item = usize> {
+    let step = count.div_ceil(max).max(1);
     (0..count).rev().step_by(step)
 }
 
@@ -260,8 +259,8 @@ mod tests {
     }
 
     #[test]
-    fn figures_that_make_no_sense_draw_nothing_outside() {
-        assert!(accuracy(&[round(0, 0, 0)], 0).into_string().contains("begins with the first round"));
+    fn invalid_values_stay_inside_the_chart() {
+        assert!(accuracy(&[round(0, 0, 0)], 0).into_string().contains("appears after the first round"));
         let text = accuracy(&[round(7, 9, 4)], u32::MAX).into_string();
         assert!(text.contains("points=\"44.0,10.0\"") && !text.contains("NaN"), "{text}");
     }
@@ -275,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn an_absurd_price_leaves_the_others_readable() {
+    fn an_outlier_leaves_the_other_prices_readable() {
         let trade = |mai: u128, matched_ms| v1::Trade {
             price_per_hour: (mai * money::UNIT).to_string(),
             matched_ms,

@@ -1,34 +1,34 @@
-//! The question before money is sent or redirected under `matrixai open`. On a coordinator's pages the browser's wallet asks it.
+//! The confirmation page shown before money is sent or redirected under `matrixai open`. On a coordinator, the browser's wallet asks for confirmation instead.
 
 use crate::{
-    acting, answer,
+    signing, response,
     form::Form,
-    frame::{Page, Section},
+    layout::{Page, Section},
     html::{Html, html},
     money,
-    parts::{self, card, heading, paragraph, stack},
-    problem::{Problem, Result},
-    visit::Visit,
-    widgets::{self, Weight},
+    components::{self, card, heading, paragraph, stack},
+    problem::{PageError, Result},
+    request_context::RequestContext,
+    widgets::{self, ButtonStyle},
 };
 use actix_web::{HttpResponse, web::Payload};
 
-/// Where the form of a payment is sent first.
-pub(crate) fn action(visit: &Visit, deed: &str) -> String {
-    format!("/{}/{deed}", if visit.site.keeper.is_some() { "confirm" } else { "do" })
+/// Returns the URL to which a payment form is submitted.
+pub(crate) fn action(context: &RequestContext, action_name: &str) -> String {
+    format!("/{}/{action_name}", if context.site.agent.is_some() { "confirm" } else { "do" })
 }
 
-/// `POST /confirm/DEED`: says what the form would do, and offers the button that does it. Nothing is signed here.
-pub(crate) async fn page(visit: &Visit, body: Payload) -> Result<HttpResponse> {
-    acting::keeper(visit)?;
-    let question = question(visit.part("deed"), &acting::form(body).await?)?;
+/// Handles `POST /confirm/ACTION`, which describes the form's effect and shows a button to confirm it. Nothing is signed here.
+pub(crate) async fn page(context: &RequestContext, body: Payload) -> Result<HttpResponse> {
+    signing::local_agent(context)?;
+    let question = question(context.path_param("deed"), &signing::form(body).await?)?;
     let content = stack([heading("Confirm", &"Nothing has been done yet."), card("confirm", "Confirm", &question)]);
-    Ok(answer::page(visit, &Page::new(Section::Account, "Confirm", content).still()))
+    Ok(response::page(context, &Page::new(Section::Account, "Confirm", content).without_refresh()))
 }
 
-fn question(deed: &str, form: &Form) -> Result<Html> {
-    let account = || form.id("account").map(|id| parts::whole_id(&id));
-    let (text, button) = match deed {
+fn question(action_name: &str, form: &Form) -> Result<Html> {
+    let account = || form.id("account").map(|id| components::full_id(&id));
+    let (text, button) = match action_name {
         "send" => {
             let amount = money::exact(form.amount("amount")?);
             let text = html("Send <b>{} MAI</b> to account {}? A payment cannot be undone.", &[&amount, &account()?]);
@@ -41,12 +41,12 @@ fn question(deed: &str, form: &Form) -> Result<Html> {
             };
             (html("Pay all future earnings of your machines to {}?", &[&to]), "Yes, pay them there".to_owned())
         }
-        _ => return Err(Problem::absent("There is no such page.")),
+        _ => return Err(PageError::not_found("There is no such page.")),
     };
     let hidden: Vec<(&str, &str)> = form.fields().filter(|(name, _)| *name != "once").collect();
     Ok(stack([
         paragraph(&text),
-        widgets::form(&format!("/do/{deed}"), &hidden, &Html::default(), (Weight::Grave, &button)),
+        widgets::form(&format!("/do/{action_name}"), &hidden, &Html::default(), (ButtonStyle::Danger, &button)),
         html("<p><a href=\"/account\">Cancel</a></p>", &[]),
     ]))
 }

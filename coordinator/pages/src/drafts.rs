@@ -1,16 +1,16 @@
-//! New jobs from the keeper's pages: files come from the browser into a draft's folder, and his command line plans and starts them.
+//! Job submission under `matrixai open`. The browser uploads files into a draft directory, and the command line plans and starts the job.
 
 use crate::{
-    acting, answer,
+    signing, response,
     capability::Capabilities,
     form::Form,
-    host::{Keeper, VerbFailure},
+    host::{LocalAgent, SubcommandFailure},
     money,
     pages::new_job,
-    problem::{Problem, Result},
+    problem::{PageError, Result},
     site::ask,
-    visit::Visit,
-    wish::Wish,
+    request_context::RequestContext,
+    job_form::JobFormKind,
 };
 use actix_web::{HttpResponse, web::Payload};
 use futures::StreamExt as _;
@@ -18,27 +18,27 @@ use matrixai_proto::v1::{self, market_client::MarketClient};
 use std::path::{Component, Path, PathBuf};
 use tokio::{fs, io::AsyncWriteExt as _};
 
-/// Largest file that comes through the browser, bytes; larger ones are named by their path.
+/// The maximum size of an uploaded file, in bytes. Larger files must be given by their local path.
 const FILE_BYTES_MAX: u64 = 16 << 30;
 
-/// `PUT /drafts/DRAFT?path=PATH`: one file of a draft; with `first` it replaces all before it.
-pub(crate) async fn upload(visit: &Visit, mut body: Payload) -> Result<HttpResponse> {
-    let folder = folder(acting::keeper(visit)?, visit.part("draft"))?;
-    let name = Path::new(visit.query.raw("path"));
+/// Handles `PUT /drafts/DRAFT?path=PATH`, which stores one file of a draft. The parameter `first` deletes the draft's earlier files.
+pub(crate) async fn upload(context: &RequestContext, mut body: Payload) -> Result<HttpResponse> {
+    let draft_dir = draft_dir(signing::local_agent(context)?, context.path_param("draft"))?;
+    let name = Path::new(context.query.raw("path"));
     if name.file_name().is_none() || !name.components().all(|part| matches!(part, Component::Normal(_))) {
-        return Err(Problem::wrong("A file's path stays within its folder."));
+        return Err(PageError::bad_request("The path of an uploaded file must be relative and stay inside its directory."));
     }
-    let (path, failed) = (folder.join(name), |error| Problem::local("take the file", error));
-    if !visit.query.text("first").is_empty() && folder.exists() {
-        fs::remove_dir_all(&folder).await.map_err(failed)?;
+    let (path, failed) = (draft_dir.join(name), |error| PageError::internal("store the uploaded file", error));
+    if !context.query.text("first").is_empty() && draft_dir.exists() {
+        fs::remove_dir_all(&draft_dir).await.map_err(failed)?;
     }
-    fs::create_dir_all(path.parent().unwrap_or(&folder)).await.map_err(failed)?;
+    fs::create_dir_all(path.parent().unwrap_or(&draft_dir)).await.map_err(failed)?;
     let (mut file, mut written) = (fs::File::create(&path).await.map_err(failed)?, 0);
     while let Some(chunk) = body.next().await {
-        let chunk = chunk.map_err(|error| Problem::local("take the file", error))?;
+        let chunk = chunk.map_err(|error| PageError::internal("receive the uploaded file", error))?;
         written += chunk.len() as u64;
         if written > FILE_BYTES_MAX {
-            return Err(Problem::wrong("Name so large a file by its path instead of choosing it."));
+            return Err(PageError::bad_request("This file is too large to upload. Enter its path on this computer instead."));
         }
         file.write_all(&chunk).await.map_err(failed)?;
     }
@@ -46,112 +46,112 @@ pub(crate) async fn upload(visit: &Visit, mut body: Payload) -> Result<HttpRespo
     Ok(HttpResponse::NoContent().finish())
 }
 
-/// `POST /jobs/plan`.
-pub(crate) async fn plan(visit: &Visit, body: Payload) -> Result<HttpResponse> {
-    let form = acting::form(body).await?;
-    let wish = Wish::of(&form);
-    check_machine(visit, &form).await?;
-    let Some(keeper) = visit.site.keeper.as_deref() else {
-        return Ok(answer::page(visit, &new_job::command(visit, &wish.line(&form, form.text("path"))?)));
+/// Handles `POST /jobs/plan`.
+pub(crate) async fn plan(context: &RequestContext, body: Payload) -> Result<HttpResponse> {
+    let form = signing::form(body).await?;
+    let kind = JobFormKind::from_form(&form);
+    check_machine(context, &form).await?;
+    let Some(agent) = context.site.agent.as_deref() else {
+        return Ok(response::page(context, &new_job::command(context, &kind.command_line(&form, form.text("path"))?)));
     };
-    let (place, data) = sources(keeper, &form, form.text("once")).await?;
-    let planned = run(keeper, wish.arguments(&form, &data)?, &["--plan"], &place).await?;
-    Ok(answer::page(visit, &new_job::plan(&form, &planned, &wish.line(&form, &data)?)))
+    let (work_dir, data) = sources(agent, &form, form.text("once")).await?;
+    let planned = run(agent, kind.arguments(&form, &data)?, &["--plan"], &work_dir).await?;
+    Ok(response::page(context, &new_job::plan(&form, &planned, &kind.command_line(&form, &data)?)))
 }
 
-/// `POST /jobs/start`.
-pub(crate) async fn start(visit: &Visit, body: Payload) -> Result<HttpResponse> {
-    let (keeper, form) = (acting::keeper(visit)?, acting::form(body).await?);
-    check_machine(visit, &form).await?;
-    let (place, data) = sources(keeper, &form, form.text("draft")).await?;
-    started(visit, &form, Wish::of(&form).arguments(&form, &data)?, &["--detach", "--yes"], place).await
+/// Handles `POST /jobs/start`.
+pub(crate) async fn start(context: &RequestContext, body: Payload) -> Result<HttpResponse> {
+    let (agent, form) = (signing::local_agent(context)?, signing::form(body).await?);
+    check_machine(context, &form).await?;
+    let (work_dir, data) = sources(agent, &form, form.text("draft")).await?;
+    started(context, &form, JobFormKind::from_form(&form).arguments(&form, &data)?, &["--detach", "--yes"], work_dir).await
 }
 
-/// `POST /jobs/ID/retry`.
-pub(crate) async fn retry(visit: &Visit, body: Payload) -> Result<HttpResponse> {
-    let (keeper, form) = (acting::keeper(visit)?, acting::form(body).await?);
-    let mut verb = vec!["job".to_owned(), "retry".to_owned(), hex::encode(visit.id("job").await?)];
+/// Handles `POST /jobs/ID/retry`.
+pub(crate) async fn retry(context: &RequestContext, body: Payload) -> Result<HttpResponse> {
+    let (agent, form) = (signing::local_agent(context)?, signing::form(body).await?);
+    let mut subcommand = vec!["job".to_owned(), "retry".to_owned(), hex::encode(context.id("job").await?)];
     if !form.text("budget").is_empty() {
-        verb.push(format!("--budget={}", money::exact(form.amount("budget")?)));
+        subcommand.push(format!("--budget={}", money::exact(form.amount("budget")?)));
     }
-    started(visit, &form, (verb, Vec::new()), &[], keeper.scratch().to_owned()).await
+    started(context, &form, (subcommand, Vec::new()), &[], agent.scratch_dir().to_owned()).await
 }
 
-/// Refuses a job that the machine which its form names cannot run.
-async fn check_machine(visit: &Visit, form: &Form) -> Result<()> {
+/// Refuses a job that the machine selected in the form cannot run.
+async fn check_machine(context: &RequestContext, form: &Form) -> Result<()> {
     if form.text("machine").is_empty() {
         return Ok(());
     }
     let request = v1::ExplainMachineRequest { machine: form.id("machine")? };
-    let machine = ask!(visit.site, MarketClient.explain_machine, request)?.machine.unwrap_or_default();
-    // Whoever copies a command from a coordinator's page may run it with the owner's key.
-    Capabilities::new(&machine, visit.is_own(&machine.owner) || visit.account.is_none()).check(form)
+    let machine = ask!(context.site, MarketClient.explain_machine, request)?.machine.unwrap_or_default();
+    // An anonymous visitor is treated as the owner, because the copied command may be run with the owner's key.
+    Capabilities::new(&machine, context.is_own(&machine.owner) || context.account.is_none()).check(form)
 }
 
-/// Runs a verb that submits a job, unless this very form has done so or may have, and leads to the job.
+/// Runs a subcommand that submits a job and redirects to that job. A form that has already submitted a job, or may have, is not submitted again.
 async fn started(
-    visit: &Visit,
+    context: &RequestContext,
     form: &Form,
-    verb: (Vec<String>, Vec<String>),
+    subcommand: (Vec<String>, Vec<String>),
     flags: &'static [&str],
-    place: PathBuf,
+    work_dir: PathBuf,
 ) -> Result<HttpResponse> {
-    let (identity, site) = (form.identity(visit.request.path())?, visit.site.clone());
-    // A task of its own: a browser that gives up must not leave a job that was started and not remembered.
+    let (identity, site) = (form.idempotency_key(context.request.path())?, context.site.clone());
+    // Spawn a task, so that the job is still recorded if the browser disconnects.
     let job = actix_web::rt::spawn(async move {
-        let mut started = site.started.lock().await;
-        let (None, Some(keeper)) = (started.get(&identity), site.keeper.as_deref()) else {
-            return started.get(&identity).flatten().ok_or(VerbFailure::Unknown);
+        let mut jobs = site.started.lock().await;
+        let (None, Some(agent)) = (jobs.get(&identity), site.agent.as_deref()) else {
+            return jobs.get(&identity).flatten().ok_or(SubcommandFailure::Unknown);
         };
-        let job = match run(keeper, verb, flags, &place).await {
-            Ok(said) => said["job"].as_str().map(str::to_owned),
-            Err(VerbFailure::Unknown) => None,
+        let job = match run(agent, subcommand, flags, &work_dir).await {
+            Ok(report) => report["job"].as_str().map(str::to_owned),
+            Err(SubcommandFailure::Unknown) => None,
             Err(refused) => return Err(refused),
         };
-        started.insert(identity, job.clone());
-        job.ok_or(VerbFailure::Unknown)
+        jobs.insert(identity, job.clone());
+        job.ok_or(SubcommandFailure::Unknown)
     });
-    let job = job.await.map_err(|error| Problem::local("start the job", error))??;
-    Ok(answer::onward(&visit.request, &format!("/jobs/{job}")))
+    let job = job.await.map_err(|error| PageError::internal("start the job", error))??;
+    Ok(response::redirect(&context.request, &format!("/jobs/{job}")))
 }
 
 async fn run(
-    keeper: &dyn Keeper,
+    agent: &dyn LocalAgent,
     (first, last): (Vec<String>, Vec<String>),
     flags: &[&str],
-    place: &Path,
-) -> std::result::Result<serde_json::Value, VerbFailure> {
+    work_dir: &Path,
+) -> std::result::Result<serde_json::Value, SubcommandFailure> {
     let arguments: Vec<String> =
         first.into_iter().chain(flags.iter().map(|flag| (*flag).to_owned())).chain(last).collect();
-    keeper.verb(&arguments, place).await
+    agent.run_subcommand(&arguments, work_dir).await
 }
 
-/// The folder of a draft, by its 32 hexadecimal digits.
-pub(crate) fn folder(keeper: &dyn Keeper, draft: &str) -> Result<PathBuf> {
+/// Returns the directory of a draft, whose id is 32 hexadecimal digits.
+pub(crate) fn draft_dir(agent: &dyn LocalAgent, draft: &str) -> Result<PathBuf> {
     let draft = hex::decode(draft).ok().filter(|draft| draft.len() == 16);
-    Ok(keeper
-        .scratch()
-        .join(hex::encode(draft.ok_or_else(|| Problem::wrong("This form is incomplete: load its page again."))?)))
+    Ok(agent
+        .scratch_dir()
+        .join(hex::encode(draft.ok_or_else(|| PageError::bad_request("This form is incomplete. Reload the page and try again."))?)))
 }
 
-/// The folder in which a job's command runs, and for a training its file there: what the form names by a path, or else what was uploaded.
-pub(crate) async fn sources(keeper: &dyn Keeper, form: &Form, draft: &str) -> Result<(PathBuf, String)> {
-    let (wish, named) = (Wish::of(form), form.text("path"));
-    let here = || std::env::current_dir().map_err(|error| Problem::local("find the working folder", error));
-    let missing = || Problem::wrong(if wish == Wish::Folder { "Choose a folder." } else { "Choose a file." });
+/// Returns the working directory for a job's subcommand and, for a training job, the path of its data file. A path entered in the form takes precedence over uploaded files.
+pub(crate) async fn sources(agent: &dyn LocalAgent, form: &Form, draft: &str) -> Result<(PathBuf, String)> {
+    let (kind, named) = (JobFormKind::from_form(form), form.text("path"));
+    let here = || std::env::current_dir().map_err(|error| PageError::internal("determine the working directory", error));
+    let missing = || PageError::bad_request(if kind == JobFormKind::Folder { "Choose a folder." } else { "Choose a file." });
     let named = match named.strip_prefix("~/").zip(std::env::home_dir()) {
         Some((below, home)) => home.join(below),
         None => PathBuf::from(named),
     };
-    match (wish, named.as_os_str().is_empty()) {
-        (Wish::Image, _) => Ok((here()?, String::new())),
-        (Wish::Folder, false) if named.is_dir() => Ok((named, String::new())),
-        (Wish::Folder, false) => Err(Problem::wrong(format!("{} is no folder on this computer.", named.display()))),
-        (Wish::Table | Wish::Language, false) => Ok((here()?, named.display().to_string())),
+    match (kind, named.as_os_str().is_empty()) {
+        (JobFormKind::Image, _) => Ok((here()?, String::new())),
+        (JobFormKind::Folder, false) if named.is_dir() => Ok((named, String::new())),
+        (JobFormKind::Folder, false) => Err(PageError::bad_request(format!("{} is not a directory on this computer.", named.display()))),
+        (JobFormKind::Table | JobFormKind::Language, false) => Ok((here()?, named.display().to_string())),
         (_, true) => {
-            // A browser sends one file, or one folder with all that is in it.
-            let folder = folder(keeper, draft)?;
-            let entry = fs::read_dir(&folder)
+            // A browser uploads either one file or one directory with its contents.
+            let draft_dir = draft_dir(agent, draft)?;
+            let entry = fs::read_dir(&draft_dir)
                 .await
                 .map_err(|_| missing())?
                 .next_entry()
@@ -159,10 +159,10 @@ pub(crate) async fn sources(keeper: &dyn Keeper, form: &Form, draft: &str) -> Re
                 .ok()
                 .flatten()
                 .ok_or_else(missing)?;
-            Ok(if wish == Wish::Folder {
+            Ok(if kind == JobFormKind::Folder {
                 (entry.path(), String::new())
             } else {
-                (folder, entry.file_name().to_string_lossy().into_owned())
+                (draft_dir, entry.file_name().to_string_lossy().into_owned())
             })
         }
     }

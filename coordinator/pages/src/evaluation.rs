@@ -1,42 +1,41 @@
-//! Training and validation curves of a table's model. The ledger has validation figures only for the first and the last round, so
-//! `matrixai open` fetches the data set and some checkpoints, and evaluates them on the user's computer.
+//! Training and validation curves of a tabular model. The ledger has validation metrics only for the first and the last round, so `matrixai open` fetches the data set and some checkpoints, and evaluates them on the user's computer.
 
 mod progress;
 
 pub(crate) use progress::Evaluation;
 
 use crate::{
-    host::{CheckpointFit, Keeper},
+    host::{CheckpointFit, LocalAgent},
     output,
     site::Site,
-    visit::Visit,
+    request_context::RequestContext,
 };
 use actix_web::web::{self, Data};
 use matrixai_proto::v1;
 use matrixai_protocol::sha256;
 use std::time::Duration;
 
-/// Checkpoints that are evaluated, spread evenly over the rounds.
+/// The maximum number of checkpoints to evaluate, spread evenly over the rounds.
 const CHECKPOINTS_MAX: usize = 24;
 /// The largest data set, and the most bytes of all checkpoints together, that are fetched for a chart.
 const BYTES_MAX: usize = 64 << 20;
 /// How long a page waits for an evaluation that has just begun, before it is sent without the curves.
 const PAGE_WAIT: Duration = Duration::from_secs(2);
 
-/// The evaluation of a closed training on a table, which the first call starts; none on a coordinator's pages.
-pub(crate) async fn of(visit: &Visit, job: &v1::Job) -> Option<Evaluation> {
+/// Returns the evaluation of a finished tabular training job, which the first call starts. Returns `None` on a coordinator.
+pub(crate) async fn get_or_start(context: &RequestContext, job: &v1::Job) -> Option<Evaluation> {
     let spec = job.spec.clone().filter(|spec| spec.language.is_none() && spec.dataset_bytes <= BYTES_MAX as u64)?;
-    if visit.site.keeper.is_none() || job.closed_ms == 0 || job.rounds.is_empty() {
+    if context.site.agent.is_none() || job.closed_ms == 0 || job.rounds.is_empty() {
         return None;
     }
-    let (site, key) = (visit.site.clone(), sha256(&[&job.id]));
-    let mut known = visit.site.evaluations.lock().await;
+    let (site, key) = (context.site.clone(), sha256(&[&job.id]));
+    let mut known = context.site.evaluations.lock().await;
     if let Some(evaluation) = known.get(&key) {
         return Some(evaluation);
     }
     known.insert(key, Evaluation::Running);
     drop(known);
-    let request = |hash: &[u8]| v1::GetRequest { sha256: hash.to_vec(), offset: 0, claim: visit.claim(hash) };
+    let request = |hash: &[u8]| v1::GetRequest { sha256: hash.to_vec(), offset: 0, claim: context.claim(hash) };
     let dataset = request(&spec.dataset);
     let checkpoints = spread(job.rounds.len()).map(|at| (job.rounds[at].round, request(&job.rounds[at].weights)));
     let checkpoints = checkpoints.collect();
@@ -56,7 +55,7 @@ async fn evaluate(
     dataset: v1::GetRequest,
     checkpoints: Vec<(u32, v1::GetRequest)>,
 ) -> Option<Vec<CheckpointFit>> {
-    let _turn = site.evaluators.acquire().await;
+    let _permit = site.evaluators.acquire().await;
     let dataset = output::artifact(&site, dataset, BYTES_MAX).await.ok()?;
     let (mut fetched, mut bytes_left) = (Vec::new(), BYTES_MAX);
     // The newest come first, so that the final model is among those that fit into the limit.
@@ -68,11 +67,11 @@ async fn evaluate(
     }
     let site = site.clone();
     let evaluate =
-        move || site.keeper.as_deref().and_then(|keeper| Keeper::evaluate(keeper, &spec, &dataset, &fetched));
+        move || site.agent.as_deref().and_then(|agent| LocalAgent::evaluate(agent, &spec, &dataset, &fetched));
     web::block(evaluate).await.ok()?
 }
 
-/// At most [`CHECKPOINTS_MAX`] of `count` positions in ascending order, with the first and the last.
+/// Returns at most [`CHECKPOINTS_MAX`] evenly spaced indices out of `count`, in ascending order and including the first and the last.
 fn spread(count: usize) -> impl Iterator<Item = usize> {
     let taken = count.min(CHECKPOINTS_MAX);
     (0..taken).map(move |at| at * (count - 1) / (taken - 1).max(1))

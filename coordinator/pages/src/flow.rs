@@ -1,23 +1,23 @@
-//! What a movement of money is to its account. Its cause alone does not say so: that is the same for both sides.
+//! Classifies a money movement from one account's point of view. The cause alone is not enough, because it is the same for payer and payee.
 
 use matrixai_proto::v1;
 
-/// The kinds of movements that people tell apart.
+/// The categories of money movement shown on a statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flow {
-    /// Paid to somebody.
+    /// Money paid to another account.
     Spent,
-    /// Taken because something that a machine reported was proven wrong.
+    /// Money forfeited because a machine's result was proven wrong.
     Lost,
-    /// Paid for a machine's work.
+    /// Money received for a machine's work.
     Earned,
     /// Any other money that came in.
     Received,
-    /// For something that may cost less in the end.
-    SetAside,
-    /// Was set aside, and was not needed.
-    CameBack,
-    /// Was earned before, and is free now.
+    /// Money reserved for something that may cost less in the end.
+    Reserved,
+    /// Reserved money that was not needed and has been refunded.
+    Refunded,
+    /// Earlier earnings that have now become available to spend.
     PaidOut,
 }
 
@@ -27,47 +27,47 @@ const LOSSES: [&str; 2] = ["pay_returned", "slash"];
 const EARNINGS: [&str; 6] = ["earn", "pay_rent", "pay_training", "pay_verification", "reward", "subsidy"];
 
 impl Flow {
-    /// That of a movement.
+    /// Classifies a movement.
     pub fn of(movement: &v1::Movement) -> Self {
         let [balance, held] = changes(movement);
         let (earnings, losses) = (EARNINGS.contains(&&*movement.cause), LOSSES.contains(&&*movement.cause));
         match balance.saturating_add(held) {
             ..0 if losses => Self::Lost,
             ..0 => Self::Spent,
-            0 if balance < 0 => Self::SetAside,
+            0 if balance < 0 => Self::Reserved,
             0 if earnings => Self::PaidOut,
-            0 => Self::CameBack,
+            0 => Self::Refunded,
             _ if earnings => Self::Earned,
             _ => Self::Received,
         }
     }
 
-    /// What it is called.
-    pub const fn word(self) -> &'static str {
+    /// Returns the category's label.
+    pub const fn label(self) -> &'static str {
         match self {
             Self::Spent => "spent",
             Self::Lost => "lost",
             Self::Earned => "earned",
             Self::Received => "received",
-            Self::SetAside => "set aside",
-            Self::CameBack => "came back",
+            Self::Reserved => "reserved",
+            Self::Refunded => "refunded",
             Self::PaidOut => "paid out",
         }
     }
 
-    /// What the movements of this kind come to, minor units.
+    /// Returns the total of the movements in this category, in minor units.
     pub fn sum<'a>(self, movements: impl IntoIterator<Item = &'a v1::Movement>) -> u128 {
         let own = movements.into_iter().filter(|movement| Self::of(movement) == self);
         own.map(amount).fold(0, u128::saturating_add)
     }
 }
 
-/// Of the balance and of what is held, minor units.
+/// Returns a movement's changes to the available balance and to the reserved funds, in minor units.
 pub fn changes(movement: &v1::Movement) -> [i128; 2] {
     [&movement.balance_change, &movement.held_change].map(|change| change.parse().unwrap_or(0))
 }
 
-/// How much was moved, minor units. What goes on hold or comes back has not left the account, and shows in the balance alone.
+/// Returns the amount moved, in minor units. A reservation or refund leaves the account's total unchanged, so its amount is the change in the available balance.
 fn amount(movement: &v1::Movement) -> u128 {
     let [balance, held] = changes(movement);
     let net = balance.saturating_add(held);

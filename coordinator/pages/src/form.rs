@@ -1,25 +1,25 @@
-//! The fields of a query or of a form that was sent, as what they are meant to be.
+//! Typed access to the fields of a query string or a submitted form.
 
 use crate::{
     money,
-    problem::{Problem, Result},
+    problem::{PageError, Result},
 };
 use actix_web::web::Query;
 use matrixai_protocol::{Hash, sha256};
 use std::str::FromStr;
 
-/// Names and values, in the order in which they came.
+/// A form's field names and values, in the order received.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Form(Vec<(String, String)>);
 
 impl Form {
-    /// The fields of URL-encoded text; none of text that is not.
+    /// Parses URL-encoded text. Malformed text gives an empty form.
     pub(crate) fn parse(text: &str) -> Self {
         Self(Query::<Vec<(String, String)>>::from_query(text).map(Query::into_inner).unwrap_or_default())
     }
 
-    /// A form with these fields.
-    pub(crate) fn of<'a>(fields: impl IntoIterator<Item = (&'a str, String)>) -> Self {
+    /// Creates a form with these fields.
+    pub(crate) fn from_fields<'a>(fields: impl IntoIterator<Item = (&'a str, String)>) -> Self {
         Self(fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
     }
 
@@ -27,81 +27,81 @@ impl Form {
         self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
-    /// A field as it was typed; empty where it is missing.
+    /// Returns a field's value as entered, or an empty string if the field is missing.
     pub(crate) fn raw(&self, name: &str) -> &str {
-        self.fields().find(|(of, _)| *of == name).map_or("", |(_, value)| value)
+        self.fields().find(|(field, _)| *field == name).map_or("", |(_, value)| value)
     }
 
-    /// The same without blanks around it.
+    /// Returns a field's value without surrounding whitespace.
     pub(crate) fn text(&self, name: &str) -> &str {
         self.raw(name).trim()
     }
 
-    /// A number; none where it is missing or no number.
+    /// Parses a field as a number. Returns `None` if it is missing or malformed.
     pub(crate) fn number<T: FromStr>(&self, name: &str) -> Option<T> {
         self.text(name).parse().ok()
     }
 
-    /// The page of a list that is asked for, from 1.
+    /// Returns the requested page number of a list, starting at 1.
     pub(crate) fn page(&self) -> u32 {
         self.number("page").unwrap_or(1).max(1)
     }
 
-    /// So many bytes in hex digits.
+    /// Decodes a hexadecimal field of exactly `length` bytes.
     ///
     /// # Errors
-    /// Where they are not.
+    /// Fails if the field is not hexadecimal or has another length.
     pub(crate) fn bytes(&self, name: &str, length: usize) -> Result<Vec<u8>> {
         let bytes = hex::decode(self.text(name)).ok().filter(|bytes| bytes.len() == length);
-        bytes.ok_or_else(|| Problem::wrong(format!("The {name} must be {} hexadecimal digits.", 2 * length)))
+        bytes.ok_or_else(|| PageError::bad_request(format!("The {name} must be {} hexadecimal digits.", 2 * length)))
     }
 
-    /// The id of an account, a machine, an offer, an order or a job.
+    /// Parses a field as the id of an account, machine, offer, order or job.
     ///
     /// # Errors
-    /// Where it is none.
+    /// Fails if the field is not a valid id.
     pub(crate) fn id(&self, name: &str) -> Result<Vec<u8>> {
         self.bytes(name, 20)
     }
 
-    /// Minor units of an amount in MAI, above zero.
+    /// Parses a positive amount of MAI and returns it in minor units.
     ///
     /// # Errors
-    /// Where it is none.
+    /// Fails if the field is not a positive, unambiguous amount.
     pub(crate) fn amount(&self, name: &str) -> Result<u128> {
         let text = self.text(name);
-        // Keyboards of phones may offer only a comma. Before three digits it could as well set off thousands.
+        // A phone keyboard may offer only a decimal comma. A comma before exactly three digits is refused, because it could be a thousands separator.
         let thousands = text.split_once(',').is_some_and(|(whole, rest)| rest.len() == 3 && whole != "0");
         let units = money::parse(&text.replace(',', ".")).filter(|units| *units > 0 && !thousands);
-        units.ok_or_else(|| Problem::wrong(format!("The {name} must be MAI above zero, such as 1.25 or 1200.")))
+        units.ok_or_else(|| PageError::bad_request(format!("The {name} must be a positive amount of MAI, such as 1.25 or 1200.")))
     }
 
-    /// A page of this site to go on with; `usual` where none is named, or another site's.
-    pub(crate) fn next(&self, usual: &str) -> String {
+    /// Returns the redirect target from the field `next`, or `fallback` if it is missing or points to another site.
+    pub(crate) fn next(&self, fallback: &str) -> String {
         let next = self.text("next");
         let plain = next.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/?=&-#".contains(&byte));
-        if plain && next.starts_with('/') && !next.starts_with("//") { next } else { usual }.to_owned()
+        if plain && next.starts_with('/') && !next.starts_with("//") { next } else { fallback }.to_owned()
     }
 
-    /// The query with another value of one field.
+    /// Returns the query string with one field replaced.
     pub(crate) fn with(&self, name: &str, value: &str) -> String {
-        let kept = self.fields().filter(|(of, value)| ![name, "page", "token"].contains(of) && !value.is_empty());
-        let fields = kept.chain([(name, value)]).map(|(name, value)| format!("{}={}", escaped(name), escaped(value)));
+        let kept = self.fields().filter(|(field, value)| ![name, "page", "token"].contains(field) && !value.is_empty());
+        let fields = kept.chain([(name, value)]).map(|(name, value)| format!("{}={}", percent_encode(name), percent_encode(value)));
         format!("?{}", fields.collect::<Vec<_>>().join("&"))
     }
 
-    /// What tells this sending of a form from all others: each form that is shown has a random field of its own.
+    /// Returns the idempotency key of this submission. Every rendered form carries its own random nonce.
     ///
     /// # Errors
-    /// Where that is missing.
-    pub(crate) fn identity(&self, path: &str) -> Result<Hash> {
-        self.bytes("once", 16).map_err(|_| Problem::wrong("This form is incomplete: load its page again."))?;
+    /// Fails if the nonce is missing.
+    pub(crate) fn idempotency_key(&self, path: &str) -> Result<Hash> {
+        self.bytes("once", 16).map_err(|_| PageError::bad_request("This form is incomplete. Reload the page and try again."))?;
         Ok(sha256(&[path.as_bytes(), format!("{:?}", self.0).as_bytes()]))
     }
 }
 
-/// Text as it can stand in an address.
-pub(crate) fn escaped(text: &str) -> String {
+/// Percent-encodes text for use in a URL.
+pub(crate) fn percent_encode(text: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
     text.bytes().map(|byte| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }).collect()
 }
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn amounts_are_read_as_people_type_them_unless_that_is_ambiguous() {
-        let read = |text: &str| Form::parse(&format!("price={}", escaped(text))).amount("price").ok();
+        let read = |text: &str| Form::parse(&format!("price={}", percent_encode(text))).amount("price").ok();
         assert_eq!([read(" 1.5 "), read("1,5"), read("0,125")], [1_500_000_000, 1_500_000_000, 125_000_000].map(Some));
         for wrong in ["1,500", "0", "-1", "1e3", "", "1.2.3", "١"] {
             assert_eq!(read(wrong), None, "{wrong}");
@@ -120,8 +120,8 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_sent_on_to_another_site() {
-        let next = |text: &str| Form::parse(&format!("next={}", escaped(text))).next("/");
+    fn redirects_to_other_sites_are_refused() {
+        let next = |text: &str| Form::parse(&format!("next={}", percent_encode(text))).next("/");
         assert_eq!(next("/rent/ab?for=60"), "/rent/ab?for=60");
         for foreign in ["//example.org", "/\\example.org", "https://example.org", "/\t/example", "javascript:x"] {
             assert_eq!(next(foreign), "/", "{foreign}");

@@ -1,4 +1,4 @@
-//! What the pages need of the program that serves them.
+//! The interfaces that the hosting program (a coordinator or `matrixai open`) provides to the pages.
 
 use matrixai_proto::{envelope::Signer, v1};
 use serde_json::Value;
@@ -15,42 +15,41 @@ use tonic::{
     codegen::{BoxFuture, Service, StdError, http},
 };
 
-/// The way to a cluster.
+/// The site's access to a cluster.
 #[tonic::async_trait]
 pub trait Gateway: fmt::Debug + Send + Sync {
-    /// The coordinators' services, the nearest first.
-    fn wires(&self) -> Vec<Wire>;
+    /// Returns a channel to each coordinator's services, nearest first.
+    fn channels(&self) -> Vec<ServiceChannel>;
 
-    /// Has the leader decide an envelope, wherever it is.
+    /// Submits an envelope to the current leader and returns its outcomes.
     async fn submit(&self, envelope: v1::Envelope) -> Result<v1::SubmitReply, Status>;
 }
 
-/// A program that holds its user's key and acts for him. Errors are sentences for that user.
+/// A local program that holds the user's key and acts on the user's behalf. Its errors are user-facing messages.
 #[tonic::async_trait]
-pub trait Keeper: fmt::Debug + Send + Sync {
-    /// The key; none before the first is made.
+pub trait LocalAgent: fmt::Debug + Send + Sync {
+    /// Returns the signing key, or `None` if none has been created yet.
     fn signer(&self) -> Option<Arc<Signer>>;
 
-    /// Where the key is, or will be.
+    /// Returns the path of the key file, which may not exist yet.
     fn key_file(&self) -> &Path;
 
-    /// Makes the key unless there is one.
-    fn make_key(&self) -> Result<Arc<Signer>, String>;
+    /// Creates the key, unless one exists.
+    fn create_key(&self) -> Result<Arc<Signer>, String>;
 
-    /// The key as a file that this password opens.
+    /// Returns a backup of the key, encrypted with this password.
     fn backup(&self, password: &str) -> Result<String, String>;
 
-    /// Takes the key of such a file, where there is none yet.
+    /// Imports the key from a backup, provided that no key exists yet.
     fn restore(&self, backup: &str, password: &str) -> Result<(), String>;
 
-    /// A folder of its user alone, which goes when the program ends.
-    fn scratch(&self) -> &Path;
+    /// Returns a private temporary directory that is removed when the program exits.
+    fn scratch_dir(&self) -> &Path;
 
-    /// Runs a verb of the command line in a folder, and answers its `--output json`.
-    async fn verb(&self, arguments: &[String], folder: &Path) -> Result<Value, VerbFailure>;
+    /// Runs a `matrixai` subcommand in a directory and returns its `--output json` result.
+    async fn run_subcommand(&self, arguments: &[String], directory: &Path) -> Result<Value, SubcommandFailure>;
 
-    /// Evaluates checkpoints of a table's model, given by round and weights, on its data set; none where they do not fit the
-    /// specification. This blocks while it computes.
+    /// Evaluates checkpoints of a tabular model, each given as a round and its weights, on the data set. Returns `None` if they do not match the specification. This call blocks while it computes.
     fn evaluate(
         &self,
         spec: &v1::TrainingSpec,
@@ -59,12 +58,12 @@ pub trait Keeper: fmt::Debug + Send + Sync {
     ) -> Option<Vec<CheckpointFit>>;
 }
 
-/// How well a model fits some rows.
+/// A model's metrics on a set of rows.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Fit {
-    /// Rows that it classifies correctly; for a regression, the explained share of the variance times the rows.
+pub struct FitMetrics {
+    /// The number of correctly classified rows. For regression, the explained share of the variance times the number of rows.
     pub correct: u32,
-    /// Rows that were evaluated.
+    /// The number of rows evaluated.
     pub rows: u32,
     /// Mean cross-entropy in nats; for a regression, the mean squared error of the standardised value.
     pub loss: f64,
@@ -75,20 +74,20 @@ pub struct Fit {
 /// How well one checkpoint fits the training rows and the validation rows.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct CheckpointFit {
-    /// Rounds before the checkpoint.
+    /// The number of rounds completed before the checkpoint.
     pub round: u32,
-    /// On rows that it was trained on.
-    pub training: Fit,
-    /// On rows that it was not trained on.
-    pub validation: Fit,
+    /// The metrics on the training set.
+    pub training: FitMetrics,
+    /// The metrics on the validation set.
+    pub validation: FitMetrics,
 }
 
-/// Why a verb has not succeeded.
+/// The reason why a subcommand failed.
 #[derive(Debug)]
-pub enum VerbFailure {
-    /// It has changed nothing; the sentence for its user.
+pub enum SubcommandFailure {
+    /// The subcommand changed nothing. The string is the message for the user.
     Refused(String),
-    /// What it has sent may have been done.
+    /// The outcome is unknown: the subcommand's request may have been executed.
     Unknown,
 }
 
@@ -96,10 +95,10 @@ type Call = dyn Fn(http::Request<Body>) -> BoxFuture<http::Response<Body>, StdEr
 
 /// One coordinator's gRPC services, in this process or over a connection.
 #[derive(Clone)]
-pub struct Wire(Arc<Call>);
+pub struct ServiceChannel(Arc<Call>);
 
-impl Wire {
-    /// The wire to a channel, or to the services themselves.
+impl ServiceChannel {
+    /// Wraps a gRPC channel or an in-process service.
     pub fn new<S>(service: S) -> Self
     where
         S: Service<http::Request<Body>, Response = http::Response<Body>> + Clone + Send + Sync + 'static,
@@ -116,13 +115,13 @@ impl Wire {
     }
 }
 
-impl fmt::Debug for Wire {
+impl fmt::Debug for ServiceChannel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Wire").finish_non_exhaustive()
+        f.debug_struct("ServiceChannel").finish_non_exhaustive()
     }
 }
 
-impl Service<http::Request<Body>> for Wire {
+impl Service<http::Request<Body>> for ServiceChannel {
     type Response = http::Response<Body>;
     type Error = StdError;
     type Future = BoxFuture<Self::Response, StdError>;

@@ -1,9 +1,8 @@
-//! Text into HTML. A template is a constant of ours; whatever is put into it is escaped, unless it is [`Html`] already.
-//! So a job's name that holds a tag shows as that name, wherever it appears.
+//! HTML templating. Templates are compile-time constants, and every inserted value is escaped unless it is already [`Html`]. A job name that contains a tag is therefore always displayed as text.
 
 use std::fmt::{self, Write as _};
 
-/// Markup that may be sent as it is.
+/// Markup that is safe to send without further escaping.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Html(String);
 
@@ -13,18 +12,17 @@ impl Html {
         self.0.push_str(&piece.0);
     }
 
-    /// The document.
+    /// Returns the markup as a string.
     pub(crate) fn into_string(self) -> String {
         self.0
     }
 
-    /// Whether there is nothing in it.
+    /// Whether the markup is empty.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Table rows whose cells carry their columns' titles, which a narrow screen shows beside them. Tags are found by their text: a
-    /// `<` that is not ours was escaped.
+    /// Adds each column's title to its table cells as `data-label`, which narrow screens display beside the value. Searching the text for tags is safe, because every `<` in inserted values was escaped.
     pub(crate) fn labelled(&self, titles: &[&str]) -> Html {
         let (mut labelled, mut column) = (String::with_capacity(self.0.len() * 2), 0);
         for (at, piece) in self.0.split('<').enumerate() {
@@ -55,23 +53,23 @@ impl FromIterator<Html> for Html {
     }
 }
 
-/// Something that can stand in a template's place.
-pub(crate) trait Part {
-    /// Appends it, escaped where it is text.
-    fn put(&self, to: &mut String);
+/// A value that can fill a template placeholder.
+pub(crate) trait Render {
+    /// Appends the value, escaping it if it is text.
+    fn render(&self, to: &mut String);
 }
 
-impl Part for Html {
-    fn put(&self, to: &mut String) {
+impl Render for Html {
+    fn render(&self, to: &mut String) {
         to.push_str(&self.0);
     }
 }
 
-/// Everything else that can be shown is text.
+/// Implements the trait for types that are displayed as escaped text.
 macro_rules! text {
     ($($kind:ty),*) => {
-        $(impl Part for $kind {
-            fn put(&self, to: &mut String) {
+        $(impl Render for $kind {
+            fn render(&self, to: &mut String) {
                 // Writing to a string does not fail.
                 let _infallible = write!(Escaping(to), "{self}");
             }
@@ -81,27 +79,26 @@ macro_rules! text {
 
 text!(&str, String, u32, u64, usize, i64, f64);
 
-impl<T: Part> Part for Option<T> {
-    fn put(&self, to: &mut String) {
+impl<T: Render> Render for Option<T> {
+    fn render(&self, to: &mut String) {
         if let Some(part) = self {
-            part.put(to);
+            part.render(to);
         }
     }
 }
 
-/// Fills the places `{}` of a template, in order. Attribute values in templates stand in double quotes.
+/// Fills a template's `{}` placeholders in order. Attribute values in templates must be in double quotes.
 ///
-/// Places and parts must be equally many. Tests stop where they are not; a server shows what there is, since a page
-/// must not be able to end it.
-pub(crate) fn html(template: &'static str, parts: &[&dyn Part]) -> Html {
-    debug_assert_eq!(template.matches("{}").count(), parts.len(), "places and parts of {template}");
+/// The numbers of placeholders and values must match. Debug builds panic on a mismatch, while release builds render what they can, because a page must not be able to crash the server.
+pub(crate) fn html(template: &'static str, parts: &[&dyn Render]) -> Html {
+    debug_assert_eq!(template.matches("{}").count(), parts.len(), "placeholders and values differ in number in {template}");
     let mut filled = String::with_capacity(template.len() + parts.len() * 16);
     let mut parts = parts.iter();
     for (at, piece) in template.split("{}").enumerate() {
         if at > 0
             && let Some(part) = parts.next()
         {
-            part.put(&mut filled);
+            part.render(&mut filled);
         }
         filled.push_str(piece);
     }
@@ -125,8 +122,7 @@ fn escape(text: &str, to: &mut String) {
             '>' => to.push_str("&gt;"),
             '"' => to.push_str("&quot;"),
             '\'' => to.push_str("&#39;"),
-            // Control characters have no place in HTML, and those that turn the direction of writing could make one
-            // name look like another.
+            // Control characters are invalid in HTML, and bidirectional overrides could make one name look like another.
             '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => to.push('\u{fffd}'),
             control if control.is_control() && !matches!(control, '\n' | '\t') => to.push('\u{fffd}'),
             other => to.push(other),
@@ -146,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_deceive_the_eye_is_shown_as_unknown() {
+    fn control_and_bidi_characters_are_replaced() {
         assert_eq!(html("{}", &[&"a\u{202e}b\u{0}c\n"]).into_string(), "a\u{fffd}b\u{fffd}c\n");
     }
 
@@ -159,15 +155,15 @@ mod tests {
     }
 
     #[test]
-    fn places_in_parts_are_text() {
+    fn placeholders_in_values_are_not_expanded() {
         assert_eq!(html("{}{}", &[&"{}", &"x"]).into_string(), "{}x");
     }
 
-    /// Without debug assertions the part too many is left out.
+    /// Without debug assertions, the extra value is ignored.
     #[test]
     #[cfg(debug_assertions)]
-    #[should_panic(expected = "places and parts")]
-    fn a_part_too_many_is_our_mistake() {
+    #[should_panic(expected = "placeholders and values")]
+    fn an_extra_value_panics() {
         html("{}", &[&1_u32, &2_u32]);
     }
 }

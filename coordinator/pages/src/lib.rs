@@ -1,29 +1,28 @@
-//! The web pages on which people buy, sell and share (`docs/decisions/0039-pages.md`).
+//! The web interface for renting, offering and sharing machines (`docs/decisions/0039-pages.md`).
 //!
-//! They know a cluster by its public RPCs alone, so one site has two hosts. A coordinator serves it to everybody, and the key that signs
-//! is in each visitor's browser. `matrixai open` serves it to its own user, and signs with that user's key file as the [`Keeper`].
+//! The pages use only the cluster's public RPCs, so two programs can host the same site. A coordinator serves it publicly, and each visitor signs with a key stored in the browser. `matrixai open` serves it to the local user only and, as the [`LocalAgent`], signs with that user's key file.
 
-mod acting;
-mod answer;
+mod signing;
+mod response;
 mod assets;
 mod capability;
 mod changes;
 mod chart;
 mod confirm;
-mod deeds;
+mod actions;
 mod downloads;
 mod drafts;
-pub mod ending;
+pub mod termination;
 mod evaluation;
 pub mod flow;
 mod form;
-mod frame;
+mod layout;
 mod host;
 mod html;
 pub mod money;
 mod output;
 mod pages;
-mod parts;
+mod components;
 mod predictions;
 mod problem;
 mod records;
@@ -31,12 +30,12 @@ mod routes;
 mod site;
 mod submitted;
 mod units;
-mod visit;
+mod request_context;
 mod widgets;
-mod wish;
+mod job_form;
 
-pub use answer::{guarded, refusal};
-pub use host::{CheckpointFit, Fit, Gateway, Keeper, VerbFailure, Wire};
-pub use pages::owning::WORKER_REPORTS;
+pub use response::{security_middleware, error_response};
+pub use host::{CheckpointFit, FitMetrics, Gateway, LocalAgent, SubcommandFailure, ServiceChannel};
+pub use pages::owner_controls::WORKER_REPORTS;
 pub use routes::routes;
 pub use site::Site;

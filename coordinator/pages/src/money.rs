@@ -1,18 +1,18 @@
-//! Money as people write it: decimal MAI outside, whole minor units inside.
+//! Conversion between decimal MAI, which users read and type, and integer minor units, which the code uses.
 
-/// Decimals that an amount has at most.
+/// The maximum number of decimals in an amount.
 pub const DECIMALS: usize = 9;
 /// Minor units of one MAI.
 pub const UNIT: u128 = 1_000_000_000;
-/// What to begin with where nobody has a price yet, minor units an hour: as much as `matrixai up` asks for one core.
+/// The default hourly price of one core in minor units, used when the market has no prices yet. `matrixai up` asks the same.
 pub const CORE_PRICE: u128 = 1_200_000_000;
-/// What such a core computes, operations a second.
+/// The assumed speed of one core, in operations per second.
 pub const CORE_OPS_PER_S: u64 = 40_000_000_000;
 
 const HOUR_S: u128 = 3_600;
 const BASIS_POINTS: u128 = 10_000;
 
-/// The minor units of decimal MAI such as `12.5`; none for more than nine decimals, anything but digits and one point, or an overflow.
+/// Parses decimal MAI such as `12.5` into minor units. Returns `None` for more than nine decimals, for characters other than digits and one point, and on overflow.
 pub fn parse(text: &str) -> Option<u128> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
@@ -23,7 +23,7 @@ pub fn parse(text: &str) -> Option<u128> {
     whole.parse::<u128>().ok()?.checked_mul(UNIT)?.checked_add(fraction)
 }
 
-/// Minor units as decimal MAI without trailing zeros.
+/// Formats minor units as decimal MAI without trailing zeros.
 pub fn exact(units: u128) -> String {
     let fraction = format!("{:0DECIMALS$}", units % UNIT);
     let fraction = fraction.trim_end_matches('0');
@@ -31,22 +31,22 @@ pub fn exact(units: u128) -> String {
     if fraction.is_empty() { whole.to_string() } else { format!("{whole}.{fraction}") }
 }
 
-/// Minor units as MAI with two decimals, or with three significant digits where that takes more; rounded to the nearest.
+/// Formats minor units as MAI, rounded to the nearest two decimals, or to three significant digits if that is more precise.
 pub fn rounded(units: u128) -> String {
-    written(units, |step| units.saturating_add(step / 2) / step * step)
+    format_rounded(units, |step| units.saturating_add(step / 2) / step * step)
 }
 
-/// The same, rounded up: for what something costs at most.
+/// Formats like [`rounded`] but rounds up, for maximum costs.
 pub fn at_most(units: u128) -> String {
-    written(units, |step| units.div_ceil(step).saturating_mul(step))
+    format_rounded(units, |step| units.div_ceil(step).saturating_mul(step))
 }
 
-/// The same, rounded down: for what somebody has.
+/// Formats like [`rounded`] but rounds down, for balances.
 pub fn at_least(units: u128) -> String {
-    written(units, |step| units / step * step)
+    format_rounded(units, |step| units / step * step)
 }
 
-fn written(units: u128, round: impl Fn(u128) -> u128) -> String {
+fn format_rounded(units: u128, round: impl Fn(u128) -> u128) -> String {
     let step = 10_u128.pow(units.checked_ilog10().unwrap_or(0).saturating_sub(2)).min(UNIT / 100);
     let text = exact(round(step));
     match text.split_once('.') {
@@ -56,22 +56,22 @@ fn written(units: u128, round: impl Fn(u128) -> u128) -> String {
     }
 }
 
-/// Minor units in a wire string; the cluster only sends well-formed ones, so anything else counts as zero.
-pub fn units(wire: &str) -> u128 {
-    wire.parse().unwrap_or(0)
+/// Parses minor units from a protobuf string. The cluster sends only well-formed values, so anything else is treated as zero.
+pub fn units(channel: &str) -> u128 {
+    channel.parse().unwrap_or(0)
 }
 
-/// A price an hour for a speed that nobody has bought or sold yet, to the hundredth of a MAI.
-pub fn first_price(ops_per_s: u64) -> u128 {
+/// Returns the default hourly price for a machine of this speed, rounded up to 0.01 MAI, for use when there are no trades yet.
+pub fn default_price(ops_per_s: u64) -> u128 {
     const HUNDREDTH: u128 = UNIT / 100;
     let price = CORE_PRICE.saturating_mul(ops_per_s.into()).div_ceil(CORE_OPS_PER_S.into());
     price.div_ceil(HUNDREDTH) * HUNDREDTH
 }
 
-/// What the ledger sets aside for a rent: its price and the fee on that, each rounded up.
-pub(crate) fn set_aside(price_per_hour: u128, seconds: u64, fee_bp: u32) -> u128 {
-    let rent = price_per_hour.saturating_mul(seconds.into()).div_ceil(HOUR_S);
-    rent.saturating_add(rent.saturating_mul(fee_bp.into()).div_ceil(BASIS_POINTS))
+/// Returns the amount that the ledger reserves for a rental: its price plus the fee, each rounded up.
+pub(crate) fn reserved_amount(price_per_hour: u128, seconds: u64, fee_bp: u32) -> u128 {
+    let cost = price_per_hour.saturating_mul(seconds.into()).div_ceil(HOUR_S);
+    cost.saturating_add(cost.saturating_mul(fee_bp.into()).div_ceil(BASIS_POINTS))
 }
 
 #[cfg(test)]
@@ -91,8 +91,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_set_aside_covers_rent_and_fee() {
-        assert_eq!(set_aside(UNIT, 1_800, 200), 510_000_000);
-        assert_eq!(set_aside(1, 1, 1), 2);
+    fn the_reserved_amount_covers_price_and_fee() {
+        assert_eq!(reserved_amount(UNIT, 1_800, 200), 510_000_000);
+        assert_eq!(reserved_amount(1, 1, 1), 2);
     }
 }

@@ -1,4 +1,4 @@
-//! The pages, one a file. Each asks the cluster for wire messages, which any client could have, and makes HTML of them.
+//! The pages, one per file. Each calls public RPCs, which any client could call, and renders the responses as HTML.
 
 pub(crate) mod account;
 pub(crate) mod blocks;
@@ -15,7 +15,7 @@ pub(crate) mod market;
 pub(crate) mod network;
 pub(crate) mod new_job;
 mod orders;
-pub(crate) mod owning;
+pub(crate) mod owner_controls;
 pub(crate) mod power;
 pub(crate) mod rent;
 pub(crate) mod share;

@@ -1,46 +1,46 @@
-//! Why a request gets no page, in words for the visitor.
+//! The error type of request handlers, with a message for the visitor.
 
-use crate::host::VerbFailure;
+use crate::host::SubcommandFailure;
 use actix_web::http::StatusCode;
 use tonic::{Code, Status};
 
-/// A status of HTTP and its sentence.
+/// An HTTP error status and its user-facing message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Problem {
+pub(crate) struct PageError {
     pub(crate) status: StatusCode,
-    pub(crate) sentence: String,
+    pub(crate) message: String,
 }
 
-/// What pages and deeds come to.
-pub(crate) type Result<T> = std::result::Result<T, Problem>;
+/// The result type of page and action handlers.
+pub(crate) type Result<T> = std::result::Result<T, PageError>;
 
-impl Problem {
-    /// What the visitor can put right.
-    pub(crate) fn wrong(sentence: impl Into<String>) -> Self {
-        Self { status: StatusCode::BAD_REQUEST, sentence: sentence.into() }
+impl PageError {
+    /// Creates a 400 error, for input that the visitor can correct.
+    pub(crate) fn bad_request(sentence: impl Into<String>) -> Self {
+        Self { status: StatusCode::BAD_REQUEST, message: sentence.into() }
     }
 
-    pub(crate) fn absent(sentence: impl Into<String>) -> Self {
-        Self { status: StatusCode::NOT_FOUND, sentence: sentence.into() }
+    pub(crate) fn not_found(sentence: impl Into<String>) -> Self {
+        Self { status: StatusCode::NOT_FOUND, message: sentence.into() }
     }
 
-    /// What failed on the machine that serves the pages.
-    pub(crate) fn local(doing: &str, error: impl std::fmt::Display) -> Self {
-        Self { status: StatusCode::INTERNAL_SERVER_ERROR, sentence: format!("Could not {doing}: {error}") }
+    /// Creates a 500 error, for a failure on the computer that serves the pages.
+    pub(crate) fn internal(action: &str, error: impl std::fmt::Display) -> Self {
+        Self { status: StatusCode::INTERNAL_SERVER_ERROR, message: format!("Could not {action}: {error}") }
     }
 
-    /// The page's title.
+    /// Returns the title of the error page.
     pub(crate) fn title(&self) -> &'static str {
         match self.status {
             StatusCode::NOT_FOUND => "Not found",
             StatusCode::FORBIDDEN => "Not allowed",
             StatusCode::SERVICE_UNAVAILABLE => "Not available",
-            _ => "That did not work",
+            _ => "Request failed",
         }
     }
 }
 
-impl From<Status> for Problem {
+impl From<Status> for PageError {
     fn from(status: Status) -> Self {
         let http = match status.code() {
             Code::NotFound => StatusCode::NOT_FOUND,
@@ -48,25 +48,24 @@ impl From<Status> for Problem {
             Code::PermissionDenied | Code::Unauthenticated => StatusCode::FORBIDDEN,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
-        Self { status: http, sentence: sentence(status.message()) }
+        Self { status: http, message: sentence(status.message()) }
     }
 }
 
-impl From<VerbFailure> for Problem {
-    fn from(failure: VerbFailure) -> Self {
+impl From<SubcommandFailure> for PageError {
+    fn from(failure: SubcommandFailure) -> Self {
         match failure {
-            VerbFailure::Refused(why) => Self::wrong(sentence(&why)),
-            VerbFailure::Unknown => Self {
+            SubcommandFailure::Refused(reason) => Self::bad_request(sentence(&reason)),
+            SubcommandFailure::Unknown => Self {
                 status: StatusCode::SERVICE_UNAVAILABLE,
-                sentence: "No answer came, so it is not known whether this was done. If Jobs does not show it within five minutes, it was not: \
-                           load this page again then."
+                message: "The network did not respond, so it is unknown whether the request succeeded. If the page Jobs does not show it within five minutes, it failed. In that case, reload this page and try again."
                     .to_owned(),
             },
         }
     }
 }
 
-/// A message of the cluster with a capital letter and a full stop.
+/// Formats a cluster message as a sentence, with a capital letter and a full stop.
 pub(crate) fn sentence(message: &str) -> String {
     let mut letters = message.trim().chars();
     let mut sentence: String = letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect();

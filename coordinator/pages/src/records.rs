@@ -2,11 +2,11 @@
 
 use matrixai_proto::{records, v1};
 
-/// At most `most` records that `wanted` accepts; none if the artifact is malformed or exceeds the reader's limits.
-pub(crate) fn picked(
+/// Returns at most `max` records that `wanted` accepts, or `None` if the artifact is malformed or exceeds the reader's limits.
+pub(crate) fn select_records(
     bytes: &[u8],
-    most: usize,
+    max: usize,
     wanted: impl Fn(&v1::TaskRecord) -> bool,
 ) -> Option<Vec<v1::TaskRecord>> {
-    records::select(bytes, most, wanted).ok()
+    records::select(bytes, max, wanted).ok()
 }

@@ -1,8 +1,8 @@
-//! Which address leads where.
+//! The site's routing table.
 
 use crate::{
-    acting, answer, changes, confirm, downloads, drafts, frame::Page, pages, predictions, problem::Result, site::Site,
-    visit::Visit,
+    signing, response, changes, confirm, downloads, drafts, layout::Page, pages, predictions, problem::Result, site::Site,
+    request_context::RequestContext,
 };
 use actix_web::{
     HttpRequest, HttpResponse, Resource, Route, guard,
@@ -10,44 +10,44 @@ use actix_web::{
     web::{self, Data, ServiceConfig},
 };
 
-/// Adds the site to a server, as the answer to every address that the server has not taken for itself.
+/// Registers the site on a server, as the handler for every path that the server does not handle itself.
 pub fn routes(service: &mut ServiceConfig, site: Data<Site>) {
     macro_rules! pages {
         ($($path:literal => $page:path,)*) => {$(
-            service.service(resource($path, reading().to(async |site, request| {
-                visited(site, request, async |visit| shown(visit, $page(visit).await)).await
+            service.service(resource($path, get_or_head().to(async |site, request| {
+                with_context(site, request, async |visit| render(visit, $page(visit).await)).await
             })));
         )*};
     }
     macro_rules! visits {
         ($($route:expr, $path:literal => $handler:path,)*) => {$(
-            service.service(resource($path, $route.to(async |site, request| visited(site, request, $handler).await)));
+            service.service(resource($path, $route.to(async |site, request| with_context(site, request, $handler).await)));
         )*};
     }
     macro_rules! uploads {
         ($($route:expr, $path:literal => $handler:path,)*) => {$(
             service.service(resource($path, $route.to(async |site, request, body| {
-                visited(site, request, async |visit| $handler(visit, body).await).await
+                with_context(site, request, async |visit| $handler(visit, body).await).await
             })));
         )*};
     }
     service.app_data(site);
     uploads! {
-        web::post(), "/do/{deed}" => acting::deed,
-        web::post(), "/api/submit" => acting::submit,
-        web::post(), "/key/{deed}" => acting::key,
+        web::post(), "/do/{deed}" => signing::perform_action,
+        web::post(), "/api/submit" => signing::submit,
+        web::post(), "/key/{deed}" => signing::key,
         web::post(), "/jobs/plan" => drafts::plan,
         web::post(), "/jobs/start" => drafts::start,
         web::post(), "/jobs/{id}/retry" => drafts::retry,
-        web::post(), "/jobs/{id}/predict" => predictions::make,
+        web::post(), "/jobs/{id}/predict" => predictions::predict,
         web::post(), "/confirm/{deed}" => confirm::page,
         web::put(), "/drafts/{draft}" => drafts::upload,
     }
     visits! {
-        reading(), "/jobs/{id}/result" => downloads::result,
-        reading(), "/jobs/{id}/tasks/{task}/{file}" => downloads::task_file,
-        reading(), "/predictions/{draft}" => predictions::download,
-        reading(), "/api/jobs/{id}/evidence" => downloads::evidence,
+        get_or_head(), "/jobs/{id}/result" => downloads::result,
+        get_or_head(), "/jobs/{id}/tasks/{task}/{file}" => downloads::task_file,
+        get_or_head(), "/predictions/{draft}" => predictions::download,
+        get_or_head(), "/api/jobs/{id}/evidence" => downloads::evidence,
     }
     pages! {
         "/" => pages::market::page,
@@ -60,23 +60,23 @@ pub fn routes(service: &mut ServiceConfig, site: Data<Site>) {
         "/share" => pages::share::page,
         "/account" => pages::account::page,
         "/account/statement" => pages::statement::page,
-        "/accounts/{id}" => pages::account::anybody,
+        "/accounts/{id}" => pages::account::public_page,
         "/network" => pages::network::page,
         "/machines" => pages::machines::page,
         "/machines/{id}" => pages::machine::page,
         "/drilling" => pages::drilling::page,
         "/power" => pages::power::page,
-        "/power/{id}" => pages::power::one,
+        "/power/{id}" => pages::power::detail_page,
         "/blocks" => pages::blocks::page,
         "/economy" => pages::economy::page,
         "/check" => pages::check::page,
     }
-    service.service(resource("/changes", reading().to(changes::feed)));
-    service.service(resource("/static/{file:.*}", reading().to(answer::asset)));
-    service.default_service(web::to(nowhere));
+    service.service(resource("/changes", get_or_head().to(changes::feed)));
+    service.service(resource("/static/{file:.*}", get_or_head().to(response::asset)));
+    service.default_service(web::to(fallback));
 }
 
-fn reading() -> Route {
+fn get_or_head() -> Route {
     web::route().guard(guard::Any(guard::Get()).or(guard::Head()))
 }
 
@@ -84,34 +84,34 @@ fn resource(path: &str, route: Route) -> Resource {
     web::resource(path).route(route).default_service(web::to(wrong_method))
 }
 
-async fn visited(
+async fn with_context(
     site: Data<Site>,
     request: HttpRequest,
-    handler: impl AsyncFnOnce(&Visit) -> Result<HttpResponse>,
+    handler: impl AsyncFnOnce(&RequestContext) -> Result<HttpResponse>,
 ) -> HttpResponse {
-    match Visit::begin(site, request.clone()).await {
-        Ok(visit) => handler(&visit).await.unwrap_or_else(|problem| answer::problem(&request, Some(&visit), &problem)),
-        Err(problem) => answer::problem(&request, None, &problem),
+    match RequestContext::load(site, request.clone()).await {
+        Ok(context) => handler(&context).await.unwrap_or_else(|problem| response::problem(&request, Some(&context), &problem)),
+        Err(problem) => response::problem(&request, None, &problem),
     }
 }
 
-fn shown(visit: &Visit, page: Result<Page>) -> Result<HttpResponse> {
-    Ok(answer::page(visit, &page?))
+fn render(context: &RequestContext, page: Result<Page>) -> Result<HttpResponse> {
+    Ok(response::page(context, &page?))
 }
 
-async fn nowhere(request: HttpRequest) -> HttpResponse {
+async fn fallback(request: HttpRequest) -> HttpResponse {
     if matches!(*request.method(), Method::GET | Method::HEAD) {
-        return answer::refusal(&request, StatusCode::NOT_FOUND, "There is no such page.");
+        return response::error_response(&request, StatusCode::NOT_FOUND, "There is no such page.");
     }
     wrong_method(request).await
 }
 
 async fn wrong_method(request: HttpRequest) -> HttpResponse {
     let (allowed, sentence) = match *request.method() {
-        Method::GET | Method::HEAD => ("POST", "This address only takes forms."),
-        _ => ("GET, HEAD", "This address only shows."),
+        Method::GET | Method::HEAD => ("POST", "This URL only accepts POST requests."),
+        _ => ("GET, HEAD", "This URL only accepts GET and HEAD requests."),
     };
-    let mut answer = answer::refusal(&request, StatusCode::METHOD_NOT_ALLOWED, sentence);
-    answer.headers_mut().insert(header::ALLOW, header::HeaderValue::from_static(allowed));
-    answer
+    let mut response = response::error_response(&request, StatusCode::METHOD_NOT_ALLOWED, sentence);
+    response.headers_mut().insert(header::ALLOW, header::HeaderValue::from_static(allowed));
+    response
 }

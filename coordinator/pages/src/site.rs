@@ -1,8 +1,8 @@
-//! What all requests share: the way to the cluster, the keeper of the key if there is one, and what is remembered between them.
+//! The state shared by all requests: cluster access, the local agent if there is one, and caches.
 
 use crate::{
     evaluation::Evaluation,
-    host::{Gateway, Keeper, Wire},
+    host::{Gateway, LocalAgent, ServiceChannel},
     submitted::Submitted,
 };
 use matrixai_proto::v1::{self, cluster_client::ClusterClient};
@@ -19,121 +19,121 @@ use std::{
 use tokio::sync::{Mutex, OnceCell, Semaphore, watch};
 use tonic::{Code, Request, Response, Status, metadata::AsciiMetadataValue};
 
-/// How long one coordinator has to answer before the next is asked. A machine has three seconds to show a task's output.
-const ANSWER_WAIT: Duration = Duration::from_secs(4);
-/// Largest answer, bytes: a job with a thousand rounds of 256 deltas.
+/// The time limit for one coordinator before the next is tried. It exceeds the three seconds that a machine has to return a task's output.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
+/// The maximum size of a gRPC response, in bytes. It fits a job with a thousand rounds of 256 deltas.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// Browsers that listen for changes at once; more fetch their pages by the clock.
+/// The maximum number of browsers subscribed to changes. Further browsers poll on a timer.
 const LISTENERS_MAX: usize = 512;
-/// Artifacts of records that are read at once.
+/// The maximum number of task-record artifacts that are read concurrently.
 const READERS_MAX: usize = 4;
-/// Forms of which it is remembered what they led to: more than a person sends while one can be sent again.
+/// The number of form submissions remembered for deduplication. This is more than a person submits during the time in which a form can be resubmitted.
 const FORMS_MAX: usize = 4_096;
 
-/// The pages of one cluster.
+/// The web site of one cluster.
 #[derive(Debug)]
 pub struct Site {
     pub(crate) gateway: Box<dyn Gateway>,
-    pub(crate) keeper: Option<Box<dyn Keeper>>,
-    /// The place of the wire that answered last. Pages stay with it, so that none shows an older state than the one before.
+    pub(crate) agent: Option<Box<dyn LocalAgent>>,
+    /// The index of the coordinator that answered last. Requests stay with it, so that a page never shows older state than the previous one.
     nearest: AtomicUsize,
     genesis: OnceCell<v1::Genesis>,
-    pub(crate) pulse: watch::Sender<Pulse>,
-    pub(crate) pulse_begun: Once,
+    pub(crate) change_status: watch::Sender<ChangeStatus>,
+    pub(crate) watcher_started: Once,
     pub(crate) listeners: Arc<Semaphore>,
-    /// Turns to hold an artifact of records in memory.
+    /// Limits how many task-record artifacts are held in memory at once.
     pub(crate) readers: Semaphore,
-    /// What the keeper has signed for a form, and the job that he has started for one: none where nobody knows.
-    pub(crate) signed: Mutex<Remembered<v1::Envelope>>,
-    pub(crate) started: Mutex<Remembered<Option<String>>>,
-    /// The commands and evaluations of the user's own jobs, by the hash of the bundle's hash and of the job's id.
-    pub(crate) submitted: Mutex<Remembered<Arc<Submitted>>>,
-    pub(crate) evaluations: Mutex<Remembered<Evaluation>>,
-    /// The turn to hold a data set and its checkpoints in memory.
+    /// The envelope signed for each form and the job started by each form. A job is `None` if the outcome is unknown.
+    pub(crate) signed: Mutex<RecentCache<v1::Envelope>>,
+    pub(crate) started: Mutex<RecentCache<Option<String>>>,
+    /// Caches of the commands and evaluations of the user's own jobs, keyed by a hash of the bundle hash and of the job id respectively.
+    pub(crate) submitted: Mutex<RecentCache<Arc<Submitted>>>,
+    pub(crate) evaluations: Mutex<RecentCache<Evaluation>>,
+    /// Allows only one data set and its checkpoints in memory at a time.
     pub(crate) evaluators: Semaphore,
 }
 
-/// What open pages are told.
+/// The change status that is broadcast to open pages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Pulse {
-    /// Grows with everything but drilling and blocks.
+pub(crate) struct ChangeStatus {
+    /// A counter of cluster events, excluding drilling and blocks.
     pub(crate) changes: u64,
-    /// Whether a coordinator answers that knows what was decided lately.
+    /// Whether an up-to-date coordinator is responding.
     pub(crate) current: bool,
 }
 
-/// The newest values by the hashes of their forms.
+/// A bounded cache of the most recently inserted values, keyed by hash.
 #[derive(Debug)]
-pub(crate) struct Remembered<T>(VecDeque<(Hash, T)>);
+pub(crate) struct RecentCache<T>(VecDeque<(Hash, T)>);
 
-impl<T: Clone> Remembered<T> {
-    pub(crate) fn get(&self, form: &Hash) -> Option<T> {
-        self.0.iter().find(|(of, _)| of == form).map(|(_, value)| value.clone())
+impl<T: Clone> RecentCache<T> {
+    pub(crate) fn get(&self, key: &Hash) -> Option<T> {
+        self.0.iter().find(|(of, _)| of == key).map(|(_, value)| value.clone())
     }
 
-    pub(crate) fn insert(&mut self, form: Hash, value: T) {
+    pub(crate) fn insert(&mut self, key: Hash, value: T) {
         self.0.truncate(FORMS_MAX - 1);
-        self.0.push_front((form, value));
+        self.0.push_front((key, value));
     }
 
-    pub(crate) fn remove(&mut self, form: &Hash) {
-        self.0.retain(|(of, _)| of != form);
+    pub(crate) fn remove(&mut self, key: &Hash) {
+        self.0.retain(|(of, _)| of != key);
     }
 }
 
 impl Site {
-    /// With a keeper the site signs by itself, and must be served to that user alone; without one, browsers sign.
-    pub fn new(gateway: Box<dyn Gateway>, keeper: Option<Box<dyn Keeper>>) -> Self {
+    /// Creates the site. With a local agent, the server signs and must be reachable only by that user. Without one, browsers sign.
+    pub fn new(gateway: Box<dyn Gateway>, agent: Option<Box<dyn LocalAgent>>) -> Self {
         Self {
             gateway,
-            keeper,
+            agent,
             nearest: AtomicUsize::new(0),
             genesis: OnceCell::new(),
-            pulse: watch::Sender::new(Pulse { changes: 0, current: true }),
-            pulse_begun: Once::new(),
+            change_status: watch::Sender::new(ChangeStatus { changes: 0, current: true }),
+            watcher_started: Once::new(),
             listeners: Arc::new(Semaphore::new(LISTENERS_MAX)),
             readers: Semaphore::new(READERS_MAX),
-            signed: Mutex::new(Remembered(VecDeque::new())),
-            started: Mutex::new(Remembered(VecDeque::new())),
-            submitted: Mutex::new(Remembered(VecDeque::new())),
-            evaluations: Mutex::new(Remembered(VecDeque::new())),
+            signed: Mutex::new(RecentCache(VecDeque::new())),
+            started: Mutex::new(RecentCache(VecDeque::new())),
+            submitted: Mutex::new(RecentCache(VecDeque::new())),
+            evaluations: Mutex::new(RecentCache(VecDeque::new())),
             evaluators: Semaphore::new(1),
         }
     }
 
-    /// Browsers that listen for changes now.
+    /// Returns the number of browsers currently subscribed to changes.
     pub fn listening(&self) -> usize {
         LISTENERS_MAX - self.listeners.available_permits()
     }
 
-    /// Ends their streams, which would hold a server open.
+    /// Ends the change streams, which would otherwise prevent the server from shutting down.
     pub fn close(&self) {
         self.listeners.close();
-        self.pulse.send_modify(|_| {});
+        self.change_status.send_modify(|_| {});
     }
 
-    /// The coordinators, beginning with the one that answered last.
-    pub(crate) fn wires(&self) -> Vec<(usize, Wire)> {
-        let mut wires: Vec<(usize, Wire)> = self.gateway.wires().into_iter().enumerate().collect();
-        let nearest = self.nearest.load(Ordering::Relaxed).checked_rem(wires.len()).unwrap_or(0);
-        wires.rotate_left(nearest);
-        wires
+    /// Returns the coordinators' channels, starting with the one that answered last.
+    pub(crate) fn channels(&self) -> Vec<(usize, ServiceChannel)> {
+        let mut channels: Vec<(usize, ServiceChannel)> = self.gateway.channels().into_iter().enumerate().collect();
+        let nearest = self.nearest.load(Ordering::Relaxed).checked_rem(channels.len()).unwrap_or(0);
+        channels.rotate_left(nearest);
+        channels
     }
 
-    /// Calls one coordinator after the other until one answers.
+    /// Calls the coordinators in turn until one responds.
     ///
     /// # Errors
-    /// What the call was refused with; where nobody answered, what became of the first.
-    pub(crate) async fn read<T, Called>(&self, call: impl Fn(Wire) -> Called) -> Result<T, Status>
+    /// Returns the status with which the call was refused or, if no coordinator responded, the first failure.
+    pub(crate) async fn read<T, Called>(&self, call: impl Fn(ServiceChannel) -> Called) -> Result<T, Status>
     where
         Called: Future<Output = Result<Response<T>, Status>>,
     {
-        let (mut first, mut gone) = (None, false);
-        for (place, wire) in self.wires() {
-            let status = match tokio::time::timeout(ANSWER_WAIT, call(wire)).await {
+        let (mut first, mut unreachable) = (None, false);
+        for (index, channel) in self.channels() {
+            let status = match tokio::time::timeout(RESPONSE_TIMEOUT, call(channel)).await {
                 Ok(Ok(reply)) => {
-                    if gone {
-                        self.nearest.store(place, Ordering::Relaxed);
+                    if unreachable {
+                        self.nearest.store(index, Ordering::Relaxed);
                     }
                     return Ok(reply.into_inner());
                 }
@@ -142,9 +142,9 @@ impl Site {
                 }
                 Ok(Err(status)) if std::error::Error::source(&status).is_none() => status,
                 Ok(Err(_)) | Err(_) => {
-                    // A coordinator's own services are never gone, only slow.
-                    gone = self.keeper.is_some();
-                    Status::unavailable("no coordinator answers at the moment")
+                    // A coordinator's in-process services can be slow but never unreachable, so only `matrixai open` switches coordinators.
+                    unreachable = self.agent.is_some();
+                    Status::unavailable("no coordinator is responding at the moment")
                 }
             };
             first.get_or_insert(status);
@@ -152,27 +152,27 @@ impl Site {
         Err(first.unwrap_or_else(|| Status::unavailable("no coordinator is known")))
     }
 
-    /// What the cluster was founded with.
+    /// Returns the cluster's genesis, which is fetched once.
     ///
     /// # Errors
-    /// UNAVAILABLE while there is none.
+    /// Returns UNAVAILABLE until the cluster has been bootstrapped.
     pub(crate) async fn genesis(&self) -> Result<&v1::Genesis, Status> {
         let asked = async || {
-            let reply = self.read(async |wire| ClusterClient::new(wire).get_genesis(v1::GetGenesisRequest {}).await);
+            let reply = self.read(async |channel| ClusterClient::new(channel).get_genesis(v1::GetGenesisRequest {}).await);
             v1::Genesis::decode(reply.await?.genesis.as_slice()).map_err(|error| Status::internal(error.to_string()))
         };
         self.genesis.get_or_try_init(asked).await
     }
 }
 
-/// A request that a coordinator answers from its own view, so that pages work where there is no quorum to ask.
+/// Wraps a message as a stale read, which a coordinator answers from its local state, so that pages still work without a quorum.
 pub(crate) fn stale<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert("matrixai-consistency", AsciiMetadataValue::from_static("stale"));
     request
 }
 
-/// Reads by `$method` of a generated client; awaits.
+/// Performs and awaits a stale read with `$method` of a generated gRPC client.
 macro_rules! ask {
     ($site:expr, $client:ident . $method:ident, $request:expr) => {{
         let request = $request;

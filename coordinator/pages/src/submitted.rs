@@ -1,5 +1,4 @@
-//! The command of a job as its owner submitted it. The ledger has only the hash of the bundle that holds it, and reading the bundle
-//! takes the owner's signature, so only the pages of `matrixai open` show it.
+//! A job's command as its owner submitted it. The ledger has only the hash of the bundle that holds the command, and reading the bundle requires the owner's signature, so only `matrixai open` can show it.
 
 mod reading;
 
@@ -30,7 +29,7 @@ impl Submitted {
         }
     }
 
-    /// Which files its tasks save.
+    /// Describes which files the job's tasks save.
     pub(crate) fn saved_files(&self) -> String {
         match self.outputs.as_slice() {
             _ if self.keeps_new_files => "all that a task creates or changes".to_owned(),
@@ -39,12 +38,12 @@ impl Submitted {
         }
     }
 
-    /// The form of a new job, filled in like this one.
+    /// Returns a new-job form pre-filled from this job.
     pub(crate) fn form(&self, job: &v1::Job) -> Form {
         let array = job.array.clone().unwrap_or_default();
-        let unless = |value: u64, usual: u64| if value == usual { String::new() } else { value.to_string() };
+        let unless = |value: u64, default: u64| if value == default { String::new() } else { value.to_string() };
         let kind = if self.has_files || self.image.is_empty() { "folder" } else { "image" };
-        Form::of([
+        Form::from_fields([
             ("kind", kind.to_owned()),
             ("command", self.command.clone()),
             ("image", self.image.clone()),
@@ -62,7 +61,7 @@ impl Submitted {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::wish::Wish;
+    use crate::job_form::JobFormKind;
 
     #[test]
     fn the_form_submits_the_same_command_again() {
@@ -71,7 +70,7 @@ mod tests {
         let submitted = Submitted::new(v1::Bundle { argv: argv.clone(), outputs, ..Default::default() });
         let array = Some(v1::Array { tasks: 3, cores: 1, ..Default::default() });
         let form = submitted.form(&v1::Job { name: "render".to_owned(), array, ..Default::default() });
-        let (options, command) = Wish::of(&form).arguments(&form, "").unwrap();
+        let (options, command) = JobFormKind::from_form(&form).arguments(&form, "").unwrap();
         assert_eq!(options, ["run", "--name=render", "--tasks=3", "--keep=out", "--keep=*.png", "--input=."]);
         assert_eq!(command[1..], argv);
     }

@@ -1,4 +1,4 @@
-//! Figures for people: few digits, a unit, one spelling. Exact values are in the JSON.
+//! Human-readable formatting of quantities, with few digits and consistent units. The JSON API has the exact values.
 
 use crate::money;
 use matrixai_protocol::calendar;
@@ -8,22 +8,32 @@ const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-/// Operations per second with an SI prefix: `1.23 Gop/s`.
+/// Formats floating-point operations per second with an SI prefix, such as `1.23 GFLOPS`.
 pub(crate) fn speed(ops_per_s: u64) -> String {
-    format!("{}op/s", scaled(ops_per_s as f64, 1000.0, &["", "k", "M", "G", "T", "P", "E"]))
+    format!("{}FLOPS", scaled(ops_per_s as f64, 1000.0, &["", "k", "M", "G", "T", "P", "E"]))
 }
 
-/// A number of operations with an SI prefix.
+/// Formats operations per second that need not be floating-point, such as `1.23 GOPS`.
+pub(crate) fn op_rate(ops_per_s: u64) -> String {
+    format!("{}OPS", scaled(ops_per_s as f64, 1000.0, &["", "k", "M", "G", "T", "P", "E"]))
+}
+
+/// Formats a benchmark kernel's speed in FLOPS for the floating-point kernel `fgemm`, and in OPS for the others.
+pub(crate) fn kernel_speed(kernel: &str, ops_per_s: u64) -> String {
+    if kernel.starts_with("fgemm") { speed(ops_per_s) } else { op_rate(ops_per_s) }
+}
+
+/// Formats a number of operations with an SI prefix.
 pub(crate) fn operations(ops: u64) -> String {
     format!("{}op", scaled(ops as f64, 1000.0, &["", "k", "M", "G", "T", "P", "E"]))
 }
 
-/// Bytes with a binary prefix: `15.6 GiB`.
+/// Formats bytes with a binary prefix, such as `15.6 GiB`.
 pub(crate) fn bytes(bytes: u64) -> String {
     format!("{}B", scaled(bytes as f64, 1024.0, &["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"]))
 }
 
-/// Micro-ut of the wire as ut: `0.0123 ut`.
+/// Formats a protobuf string of micro-ut as ut, such as `0.0123 ut`.
 pub(crate) fn ut(micro: &str) -> String {
     match micro.parse::<u128>() {
         Ok(0) => "0 ut".to_owned(),
@@ -32,38 +42,38 @@ pub(crate) fn ut(micro: &str) -> String {
     }
 }
 
-/// Minor units of the wire as MAI, rounded. Not a figure of money: a dash.
+/// Formats a protobuf string of minor units as rounded MAI, or as a dash if it is malformed.
 pub(crate) fn mai(minor: &str) -> String {
     minor.parse().map_or_else(|_| "–".to_owned(), |units| format!("{} MAI", money::rounded(units)))
 }
 
-/// Bytes a second as networks are sold: `940 Mbit/s`.
+/// Formats bytes per second as network bandwidth, such as `940 Mbit/s`.
 pub(crate) fn bandwidth(bytes_per_s: u64) -> String {
     format!("{}bit/s", scaled(bytes_per_s as f64 * 8.0, 1000.0, &["", "k", "M", "G", "T", "P", "E"]))
 }
 
-/// So many of something whose plural ends in s: `1 core`, `8 cores`.
-pub(crate) fn count(number: impl Into<u64>, thing: &str) -> String {
+/// Formats a count with a noun whose plural ends in "s", such as `1 core` or `8 cores`.
+pub(crate) fn count(number: impl Into<u64>, noun: &str) -> String {
     let number = number.into();
-    format!("{number} {thing}{}", if number == 1 { "" } else { "s" })
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// A language model's loss of the wire.
+/// Converts a language model's loss from millionths.
 pub(crate) fn loss(loss_e6: u32) -> f64 {
     f64::from(loss_e6) / 1e6
 }
 
-/// A part of a whole in per cent; a dash while the whole is nothing.
+/// Formats a ratio as a percentage, or as a dash if `whole` is 0.
 pub(crate) fn percent(part: u64, whole: u64) -> String {
     if whole == 0 { "–".to_owned() } else { format!("{:.1} %", part as f64 * 100.0 / whole as f64) }
 }
 
-/// Millionths in per cent.
+/// Formats millionths as a percentage.
 pub(crate) fn percent_e6(millionths: u32) -> String {
     percent(millionths.into(), 1_000_000)
 }
 
-/// A length of time: `12 ms`, `1.25 s`, `3 min 20 s`, `2 h`.
+/// Formats a duration in milliseconds, such as `12 ms`, `1.25 s`, `3 min 20 s` or `2 h`.
 pub(crate) fn duration(ms: u64) -> String {
     let both = |(large, unit): (u64, &str), (small, lesser): (u64, &str)| match ms % large / small {
         0 => format!("{} {unit}", ms / large),
@@ -78,12 +88,12 @@ pub(crate) fn duration(ms: u64) -> String {
     }
 }
 
-/// The same of seconds.
+/// Formats a duration given in seconds.
 pub(crate) fn seconds(seconds: u64) -> String {
     duration(seconds.saturating_mul(1_000))
 }
 
-/// How long ago something was, in whole minutes at best: a page that counted seconds would never stand still.
+/// Formats the time since `then_ms` in whole minutes or hours. With seconds, the page would change constantly.
 pub(crate) fn ago(then_ms: u64, now_ms: u64) -> String {
     match now_ms.saturating_sub(then_ms) {
         0..MINUTE_MS => "just now".to_owned(),
@@ -92,17 +102,17 @@ pub(crate) fn ago(then_ms: u64, now_ms: u64) -> String {
     }
 }
 
-/// A point in time, in UTC: `2026-11-22 10:41:26`; a dash for none.
+/// Formats a timestamp in UTC, such as `2026-11-22 10:41:26`, or a dash for 0.
 pub(crate) fn moment(ms: u64) -> String {
     if ms == 0 { "–".to_owned() } else { calendar::format_utc(ms) }
 }
 
-/// The beginning of an id or hash, enough to tell a few apart.
+/// Abbreviates a hexadecimal id or hash to its first ten digits.
 pub(crate) fn short(hex: &str) -> &str {
     hex.get(..10).unwrap_or(hex)
 }
 
-/// The same of its bytes.
+/// Abbreviates an id or hash given as bytes.
 pub(crate) fn short_hex(bytes: &[u8]) -> String {
     short(&hex::encode(bytes)).to_owned()
 }
@@ -111,7 +121,7 @@ fn scaled(value: f64, base: f64, prefixes: &[&str]) -> String {
     let mut value = value;
     let mut prefixes = prefixes.iter().copied();
     let mut prefix = prefixes.next().unwrap_or_default();
-    // What would round to a full step is shown in the next unit.
+    // A value that would round up to the base is shown in the next unit.
     while value >= base * 0.9995 {
         let Some(next) = prefixes.next() else { break };
         (value, prefix) = (value / base, next);
@@ -119,7 +129,7 @@ fn scaled(value: f64, base: f64, prefixes: &[&str]) -> String {
     format!("{} {prefix}", digits(value))
 }
 
-/// Three significant digits, without an exponent or needless zeros.
+/// Formats three significant digits, without an exponent or trailing zeros.
 fn digits(value: f64) -> String {
     if value == 0.0 {
         return "0".to_owned();
@@ -135,13 +145,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_have_three_digits_and_a_unit() {
+    fn quantities_have_three_digits_and_a_unit() {
         for (shown, wanted) in [
-            (speed(0), "0 op/s"),
-            (speed(999), "999 op/s"),
-            (speed(999_999), "1 Mop/s"),
-            (speed(1_234_567_890), "1.23 Gop/s"),
-            (speed(u64::MAX), "18.4 Eop/s"),
+            (speed(0), "0 FLOPS"),
+            (speed(999), "999 FLOPS"),
+            (speed(999_999), "1 MFLOPS"),
+            (speed(1_234_567_890), "1.23 GFLOPS"),
+            (speed(u64::MAX), "18.4 EFLOPS"),
+            (kernel_speed("fgemm", 2_000_000_000), "2 GFLOPS"),
+            (kernel_speed("igemm", 2_000_000_000), "2 GOPS"),
             (bytes(16_693_673_984), "15.5 GiB"),
             (bytes(1_023), "1023 B"),
             (bytes(1_048_575), "1 MiB"),

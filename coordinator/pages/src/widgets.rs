@@ -1,54 +1,54 @@
-//! Forms and their fields. They are plain HTML: the page's script only shows their errors in place, and has the wallet sign.
+//! Forms and form fields. They are plain HTML, and the page's script only adds inline errors and signing by the wallet.
 
 use crate::{
     form::Form,
-    html::{Html, Part, html},
+    html::{Html, Render, html},
     units,
-    visit::Visit,
+    request_context::RequestContext,
 };
 
-/// The field that gets a random value when its page is sent; see [`Form::identity`].
-pub(crate) const ONCE: &str = "<input type=\"hidden\" name=\"once\" value=\"\">";
+/// The hidden nonce field, which gets a random value when its page is sent; see [`Form::idempotency_key`].
+pub(crate) const NONCE_FIELD: &str = "<input type=\"hidden\" name=\"once\" value=\"\">";
 
-/// Lengths of rents that people choose from, seconds.
-pub(crate) const RENTS_S: [u64; 7] = [600, 3_600, 4 * 3_600, 12 * 3_600, 86_400, 7 * 86_400, 30 * 86_400];
+/// The rental durations that users can choose from, in seconds.
+pub(crate) const RENTAL_DURATIONS_S: [u64; 7] = [600, 3_600, 4 * 3_600, 12 * 3_600, 86_400, 7 * 86_400, 30 * 86_400];
 
-/// How much a button stands out.
+/// The visual style of a button.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Weight {
-    /// What the page is for.
-    First,
-    Second,
-    /// What cannot be taken back.
-    Grave,
+pub(crate) enum ButtonStyle {
+    /// The page's main action.
+    Primary,
+    Secondary,
+    /// An action that cannot be undone.
+    Danger,
 }
 
-impl Weight {
+impl ButtonStyle {
     pub(crate) const fn class(self) -> &'static str {
         match self {
-            Self::First => "first",
-            Self::Second => "second",
-            Self::Grave => "grave",
+            Self::Primary => "first",
+            Self::Secondary => "second",
+            Self::Danger => "grave",
         }
     }
 }
 
-/// A form that is sent to `action` with hidden values, the fields that a person fills in, and one button.
-pub(crate) fn form(action: &str, hidden: &[(&str, &str)], fields: &Html, (weight, button): (Weight, &str)) -> Html {
-    let hidden: Html = hidden.iter().map(|(name, value)| concealed(name, value)).collect();
+/// Renders a form that posts to `action`, with hidden values, visible fields and one button.
+pub(crate) fn form(action: &str, hidden: &[(&str, &str)], fields: &Html, (style, button): (ButtonStyle, &str)) -> Html {
+    let hidden: Html = hidden.iter().map(|(name, value)| hidden_input(name, value)).collect();
     html(
         "<form class=\"deed\" method=\"post\" action=\"{}\">{}{}{}<button class=\"{}\">{}</button></form>",
-        &[&action, &html(ONCE, &[]), &hidden, fields, &weight.class(), &button],
+        &[&action, &html(NONCE_FIELD, &[]), &hidden, fields, &style.class(), &button],
     )
 }
 
-/// A form that is only a button: it does a deed to the thing of an id, and stays on the page.
-pub(crate) fn button(visit: &Visit, deed: &str, (name, id): (&str, &[u8]), button: (Weight, &str)) -> Html {
-    let hidden = [(name, &*hex::encode(id)), ("next", visit.request.path())];
-    form(&format!("/do/{deed}"), &hidden, &Html::default(), button)
+/// Renders a single button that applies an action to the object with this id, and returns to the same page.
+pub(crate) fn button(context: &RequestContext, action: &str, (name, id): (&str, &[u8]), button: (ButtonStyle, &str)) -> Html {
+    let hidden = [(name, &*hex::encode(id)), ("next", context.request.path())];
+    form(&format!("/do/{action}"), &hidden, &Html::default(), button)
 }
 
-/// A form that chooses what a page shows.
+/// Renders a form that filters a page's content.
 pub(crate) fn filters(address: &str, fields: &Html, button: &str) -> Html {
     html(
         "<form class=\"filters\" action=\"{}\">{}<div class=\"actions\"><button class=\"second\">{}</button><a href=\"{}\">Reset</a></div></form>",
@@ -56,22 +56,22 @@ pub(crate) fn filters(address: &str, fields: &Html, button: &str) -> Html {
     )
 }
 
-pub(crate) fn concealed(name: &str, value: &str) -> Html {
+pub(crate) fn hidden_input(name: &str, value: &str) -> Html {
     html("<input type=\"hidden\" name=\"{}\" value=\"{}\">", &[&name, &value])
 }
 
-/// A line to type into; `attributes` are further ones of its element.
+/// Renders a labelled text input. `attributes` holds additional HTML attributes.
 pub(crate) fn input(label: &str, (name, value): (&str, &str), attributes: &'static str) -> Html {
     html("<label>{}<input name=\"{}\" value=\"{}\" {}></label>", &[&label, &name, &value, &html(attributes, &[])])
 }
 
-/// An amount of MAI that has to be given.
+/// Renders a required input for an amount of MAI.
 pub(crate) fn amount(label: &str, field: (&str, &str)) -> Html {
     input(label, field, "inputmode=\"decimal\" size=\"8\" required")
 }
 
-/// A choice among values and their names.
-pub(crate) fn select<V: AsRef<str>, N: Part>(label: &str, (name, chosen): (&str, &str), options: &[(V, N)]) -> Html {
+/// Renders a drop-down list of values and their labels.
+pub(crate) fn select<V: AsRef<str>, N: Render>(label: &str, (name, chosen): (&str, &str), options: &[(V, N)]) -> Html {
     let option = |(value, text): &(V, N)| {
         html(
             "<option value=\"{}\"{}>{}</option>",
@@ -84,17 +84,17 @@ pub(crate) fn select<V: AsRef<str>, N: Part>(label: &str, (name, chosen): (&str,
     )
 }
 
-/// Lengths of time as options.
-pub(crate) fn lengths(seconds: impl IntoIterator<Item = u64>) -> Vec<(String, String)> {
+/// Converts durations in seconds to drop-down options.
+pub(crate) fn duration_options(seconds: impl IntoIterator<Item = u64>) -> Vec<(String, String)> {
     seconds.into_iter().map(|seconds| (seconds.to_string(), units::seconds(seconds))).collect()
 }
 
-/// A field of a query with the value that it came with.
-pub(crate) fn kept<'a>(query: &'a Form, name: &'a str) -> (&'a str, &'a str) {
+/// Returns a field's name with its current value from the query.
+pub(crate) fn current_value<'a>(query: &'a Form, name: &'a str) -> (&'a str, &'a str) {
     (name, query.text(name))
 }
 
-/// A command to run elsewhere; the page's script adds the button that copies it.
+/// Renders a shell command with a copy button, which the page's script activates.
 pub(crate) fn command(line: &str) -> Html {
     html(
         "<div class=\"command\"><pre><code>{}</code></pre><button type=\"button\" data-copy>Copy</button></div>",
@@ -102,13 +102,12 @@ pub(crate) fn command(line: &str) -> Html {
     )
 }
 
-/// For a visitor without an account: the way to one, and back here.
-pub(crate) fn account_first(visit: &Visit, purpose: &str) -> Html {
-    let here = visit.request.uri().path_and_query().map_or("/", |target| target.as_str());
-    let here = if here.contains("token=") { visit.request.path() } else { here };
+/// Renders a link for a visitor without an account, which opens one and then returns to this page.
+pub(crate) fn sign_up_prompt(context: &RequestContext, purpose: &str) -> Html {
+    let here = context.request.uri().path_and_query().map_or("/", |target| target.as_str());
+    let here = if here.contains("token=") { context.request.path() } else { here };
     html(
-        "<p><a class=\"button\" href=\"/account?next={}\">Open an account to {}</a></p>\
-         <p class=\"quiet small\">It takes a minute, and needs no name or address.{}</p>",
-        &[&crate::form::escaped(here), &purpose, &visit.genesis.test_network.then_some(" You get test money with it.")],
+        "<p><a class=\"button\" href=\"/account?next={}\">Open an account to {}</a></p><p class=\"quiet small\">It takes a minute and needs no name or email address.{}</p>",
+        &[&crate::form::percent_encode(here), &purpose, &context.genesis.test_network.then_some(" The account starts with test money.")],
     )
 }

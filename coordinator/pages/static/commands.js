@@ -1,53 +1,53 @@
-// What a batch of commands does, read from the very bytes that are to be signed. The wallet signs nothing that it cannot put into words.
+// Describes a batch of commands by decoding the exact bytes that will be signed. The wallet refuses to sign a command that it cannot describe.
 
 import { fields, hex } from "./wire.js";
 
 const UNIT = 1_000_000_000n;
 
-/** Minor units as decimal MAI. */
+/** Formats minor units as decimal MAI. */
 export function mai(units) {
   return `${units / UNIT}.${String(units % UNIT).padStart(9, "0")}`.replace(/\.?0*$/, "");
 }
 
-/** The minor units of decimal MAI. */
+/** Parses decimal MAI into minor units. */
 export function units(text) {
   const [, whole, fraction = ""] = /^(\d+)(?:\.(\d{1,9}))?$/.exec(text.trim()) ?? [];
-  if (!whole) throw new Error("Write MAI as digits, such as 12.5.");
+  if (!whole) throw new Error("Enter an amount of MAI, such as 12.5.");
   return BigInt(whole + fraction.padEnd(9, "0"));
 }
 
-const DEPOSIT = "Where the network asks for a deposit, it is locked now, and lost if the machine reports a wrong result.";
+const DEPOSIT = "If the network requires a deposit, it is locked now, and you lose it if the machine reports a wrong result.";
 const time = (seconds) => (seconds % 3600n ? `${Math.ceil(Number(seconds) / 60)} min` : `${seconds / 3600n} h`);
 
-/** By a command's number in ledger.proto: its words, and the most that it can cost. Those that are `harmless` are signed without a question. */
+/** The description and maximum cost of each command, by its field number in ledger.proto. `harmless` commands are signed without confirmation. */
 const COMMANDS = {
   1: () => ({ words: "Open an account for this key.", harmless: true }),
-  2: (of) => ({ words: `Draw ${mai(of.money(1))} MAI of test money.`, harmless: true }),
-  3: (of) => ({ words: `Send ${mai(of.money(2))} MAI to account ${of.id(1)}, for good.`, cost: of.money(2) }),
+  2: (of) => ({ words: `Get ${mai(of.money(1))} MAI of test money.`, harmless: true }),
+  3: (of) => ({ words: `Send ${mai(of.money(2))} MAI to account ${of.id(1)}. A payment cannot be undone.`, cost: of.money(2) }),
   4: () => ({ words: "Add a machine to your account.", harmless: true }),
-  5: (of) => ({ words: `Remove machine ${of.id(1)} for good.` }),
-  9: (of) => ({ words: `Offer machine ${of.id(1)} for ${mai(of.money(2))} MAI an hour, for rents of up to ${time(of.number(4))}. ${DEPOSIT}` }),
+  5: (of) => ({ words: `Remove machine ${of.id(1)} permanently.` }),
+  9: (of) => ({ words: `Offer machine ${of.id(1)} for ${mai(of.money(2))} MAI per hour, for rentals of up to ${time(of.number(4))}. ${DEPOSIT}` }),
   10: () => ({ words: "Withdraw an offer.", harmless: true }),
   12: (of) => ({ words: `Stop job ${of.id(1)}.` }),
   50: (of) => ({
-    words: `Rent ${of.number(1) === 1n ? "a machine" : `${of.number(1)} machines`} for ${time(of.number(5))}, at ${mai(of.money(3))} MAI an hour at most${of.id(8) && `, under offer ${of.id(8).slice(0, 10)}`}.`,
+    words: `Rent ${of.number(1) === 1n ? "a machine" : `${of.number(1)} machines`} for ${time(of.number(5))}, at up to ${mai(of.money(3))} MAI per hour${of.id(8) && `, under offer ${of.id(8).slice(0, 10)}`}.`,
     cost: of.money(4),
   }),
-  52: () => ({ words: "Take an order back.", harmless: true }),
-  53: (of) => ({ words: `Ask ${mai(of.money(2))} MAI an hour from now on, under offer ${of.id(1).slice(0, 10)}.` }),
-  54: (of) => ({ words: `End a rent now: agreement ${of.id(1).slice(0, 10)}.` }),
-  61: (of) => ({ words: `Give account ${of.id(1)} the key ${of.id(2)}. The key before it is dead for good.` }),
-  62: (of) => ({ words: `Have all that your machines earn paid to ${of.id(1) ? `account ${of.id(1)}` : "this account"}.` }),
-  92: (of) => ({ words: of.number(2) ? "Let a machine rest." : "Let a machine work again.", harmless: true }),
+  52: () => ({ words: "Cancel an order.", harmless: true }),
+  53: (of) => ({ words: `Set the price to ${mai(of.money(2))} MAI per hour for offer ${of.id(1).slice(0, 10)}.` }),
+  54: (of) => ({ words: `End a rental now (agreement ${of.id(1).slice(0, 10)}).` }),
+  61: (of) => ({ words: `Give account ${of.id(1)} the new key ${of.id(2)}. The previous key is revoked permanently.` }),
+  62: (of) => ({ words: `Have all earnings of your machines paid to ${of.id(1) ? `account ${of.id(1)}` : "this account"}.` }),
+  92: (of) => ({ words: of.number(2) ? "Pause sharing a machine." : "Resume sharing a machine.", harmless: true }),
 };
 
 /**
  * @param {Uint8Array} payload the bytes of a Batch
  * @returns {{sentences: string[], cost: bigint, harmless: boolean}}
- * @throws {Error} for a command that is not in the table, and for bytes that could be read in two ways.
+ * @throws {Error} for an unknown command, and for an ambiguous encoding such as a repeated field.
  */
 export function describe(payload) {
-  const refusal = new Error("This page asked to sign something that the wallet does not know. Nothing was signed.");
+  const refusal = new Error("This page asked the wallet to sign a command that it does not recognise. Nothing was signed.");
   const only = (values) => {
     if (values.length > 1) throw refusal;
     return values[0];

@@ -1,10 +1,10 @@
-// Sends forms so that what went wrong is said beside their button, and what was typed stays.
+// Submits forms with fetch, so that errors appear beside the button and the user's input is preserved.
 
-/** Sends a form of class `deed`, once at a time. */
+/** Submits a form of class `deed`, unless it is already being submitted. */
 export async function send(form) {
   if (form.hasAttribute("aria-busy")) return;
   form.setAttribute("aria-busy", "true");
-  tell(form, "");
+  showMessage(form, "");
   try {
     const next = await act(form);
     // A reload would lose the live output of a job until its machines have reported it.
@@ -12,12 +12,12 @@ export async function send(form) {
     else if (next) return go(next);
   } catch (error) {
     const lost = error instanceof TypeError || error.name === "TimeoutError";
-    tell(form, lost ? "No answer came. Press the button again: it is done once at most." : error.message, "error");
+    showMessage(form, lost ? "The server did not respond. Press the button again; the action will not be performed twice." : error.message, "error");
   }
   form.removeAttribute("aria-busy");
 }
 
-/** Does what a form is for, and answers the page to go on with, if any. */
+/** Performs a form's action, and returns the URL of the next page, if any. */
 async function act(form) {
   const action = form.getAttribute("action");
   if (form.dataset.wallet) return (await import("./keys.js"))[form.dataset.wallet](form);
@@ -25,51 +25,51 @@ async function act(form) {
   if (action.startsWith("/do/") && document.body.dataset.signer === "browser") {
     return (await import("./wallet.js")).act(action, Object.fromEntries(new FormData(form)));
   }
-  await takeFiles(form);
-  if (action.startsWith("/jobs/")) tell(form, "One moment…");
-  const answer = await post(action, new URLSearchParams(new FormData(form)));
-  tell(form, "");
-  const [kind, saved] = ["content-type", "content-disposition"].map((name) => answer.headers.get(name));
-  if (kind.includes("json")) return (await answer.json()).next;
-  if (saved) save(saved.split('"')[1], await answer.blob()).click();
-  else showBelow(form, await answer.text());
+  await uploadFiles(form);
+  if (action.startsWith("/jobs/")) showMessage(form, "One moment…");
+  const response = await post(action, new URLSearchParams(new FormData(form)));
+  showMessage(form, "");
+  const [contentType, disposition] = ["content-type", "content-disposition"].map((name) => response.headers.get(name));
+  if (contentType.includes("json")) return (await response.json()).next;
+  if (disposition) save(disposition.split('"')[1], await response.blob()).click();
+  else showBelow(form, await response.text());
 }
 
-/** Posts a body; a refusal is an error with the server's sentence, and its status. */
+/** Posts a body. A refusal is thrown as an error with the server's message and HTTP status. */
 export async function post(address, body, options = {}) {
-  const answer = await fetch(address, { method: "POST", body, headers: { accept: "application/json" }, ...options });
-  if (answer.ok) return answer;
-  const said = await answer.json().catch(() => ({}));
-  throw Object.assign(new Error(said.error ?? `The server answered ${answer.status}.`), { status: answer.status });
+  const response = await fetch(address, { method: "POST", body, headers: { accept: "application/json" }, ...options });
+  if (response.ok) return response;
+  const failure = await response.json().catch(() => ({}));
+  throw Object.assign(new Error(failure.error ?? `The server responded with status ${response.status}.`), { status: response.status });
 }
 
 function go(next) {
   const [here, there] = [location, new URL(next, location.href)];
   if (here.pathname !== there.pathname) return location.assign(there);
-  // The same page keeps its choices.
+  // Reload instead of navigating, so that the page keeps its query parameters.
   location.hash = there.hash;
   location.reload();
 }
 
-/** An element of the reader's own, which bringing the page up to date leaves alone. */
+/** Creates a client-side element, which live updates leave untouched. */
 export function element(name, properties = {}, ...children) {
-  const made = Object.assign(document.createElement(name), properties);
-  made.dataset.added = "";
-  made.append(...children);
-  return made;
+  const created = Object.assign(document.createElement(name), properties);
+  created.dataset.added = "";
+  created.append(...children);
+  return created;
 }
 
-function tell(form, text, kind = "quiet") {
+function showMessage(form, text, kind = "quiet") {
   form.querySelector(":scope > [role=alert]")?.remove();
   if (text) form.append(element("p", { role: "alert", className: `said ${kind}` }, text));
 }
 
-/** A link that saves a file. */
+/** Creates a link that downloads a blob as a file. */
 export function save(name, blob, ...children) {
   return element("a", { href: URL.createObjectURL(blob), download: name, className: "button second" }, ...children);
 }
 
-/** Shows the last card of the page that a form led to below that form, until the form changes. */
+/** Shows the last card of the response page below the form, until the form is edited. */
 function showBelow(form, page) {
   const card = new DOMParser().parseFromString(page, "text/html").querySelector("main > .card:last-child");
   document.getElementById(card.id)?.remove();
@@ -81,20 +81,20 @@ function showBelow(form, page) {
   shown.focus();
 }
 
-/** Hands the chosen files to the program on this computer. */
-async function takeFiles(form) {
+/** Uploads the chosen files to the local `matrixai open` process. */
+async function uploadFiles(form) {
   const small = form.querySelector("[data-into]");
   if (small) form.elements[small.dataset.into].value = await small.files[0].slice(0, 4096).text();
   const chosen = [...(form.querySelector("[data-upload]")?.files ?? [])];
   const files = chosen.filter((file) => !file.webkitRelativePath.split("/").includes(".git"));
   for (const [at, file] of files.entries()) {
-    tell(form, `Reading file ${at + 1} of ${files.length}…`);
+    showMessage(form, `Reading file ${at + 1} of ${files.length}…`);
     const query = new URLSearchParams({ path: file.webkitRelativePath || file.name, first: at ? "" : "yes" });
     await post(`/drafts/${form.elements.once.value}?${query}`, file, { method: "PUT" });
   }
 }
 
-/** Offers the titles of a chosen CSV file's columns. They only save typing: the program reads the table by itself. */
+/** Suggests the column names of the chosen CSV file. This only saves typing, because the program parses the table itself. */
 export async function suggestColumns(input) {
   const [file] = input.files;
   const line = /\.(csv|tsv|txt)$/i.test(file?.name) ? (await file.slice(0, 65_536).text()).split(/\r?\n/)[0] : "";
@@ -103,5 +103,5 @@ export async function suggestColumns(input) {
   document.getElementById(input.dataset.columns).replaceChildren(...options);
 }
 
-// A page that the Back button brings out of the browser's memory may be sent again.
+// Re-enable forms when the Back button restores a page from the browser's cache.
 addEventListener("pageshow", () => document.querySelectorAll("form[aria-busy]").forEach((form) => form.removeAttribute("aria-busy")));

@@ -1,4 +1,4 @@
-// The wallet's own forms, by their `data-wallet`: making a key, taking one from its file, recovering an account, and leaving.
+// Handlers for the wallet's forms, selected by `data-wallet`: creating a key, importing one, recovering an account, setting the limit and signing out.
 
 import { element, save } from "./forms.js";
 import * as vault from "./vault.js";
@@ -11,7 +11,7 @@ const cluster = unhex(document.body.dataset.cluster);
 const field = (form, name) => form.querySelector(`[data-field=${name}]`);
 const seedOf = async (form) => vault.unlock(await field(form, "file").files[0].slice(0, 4096).text(), field(form, "password").value);
 
-/** Lets a person save files, and answers whether he went on. He cannot before the first is saved: the browser's copy is no backup. */
+/** Offers key files for download, and returns whether the user continued. Continuing requires saving the first file, because browser storage is not a backup. */
 async function saved(files, password) {
   const button = element("button", { className: "first", disabled: true }, "I have saved it");
   const content = [];
@@ -27,16 +27,16 @@ const keyFile = (seed, account) => ({
   seed,
   name: `matrixai-${account}.key`,
   label: "Save my key",
-  why: "This file and its password are your account. Nobody can give you either of them back.",
+  why: "This file and its password control your account. Nobody can restore either of them for you.",
 });
 
 export async function make(form) {
   const password = field(form, "password").value;
-  if (password !== field(form, "again").value) throw new Error("The two passwords differ.");
+  if (password !== field(form, "again").value) throw new Error("The two passwords do not match.");
   const [seed, spare] = [vault.random(32), vault.random(32)];
   const [keys, recovery] = await Promise.all([vault.pair(seed), vault.pair(spare)]);
   const account = hex((await sha256(utf8("MatrixAI/account/v1"), cluster, keys.key)).slice(0, 20));
-  const why = "Keep this second file somewhere else. It gives the account a new key if the first is lost or stolen.";
+  const why = "Store this second file in a different place. You can use it to replace the key if the first file is lost or stolen.";
   const files = [keyFile(seed, account), { seed: spare, name: `matrixai-recovery-${account}.key`, label: "Save my recovery file", why }];
   if (!(await saved(files, password))) return;
   await vault.keep(keys);
@@ -50,9 +50,9 @@ export async function restore(form) {
 
 export async function recover(form) {
   const [account] = /[0-9a-f]{40}/.exec(field(form, "account").value.toLowerCase()) ?? [];
-  if (!account) throw new Error("An account's id has 40 hexadecimal digits.");
+  if (!account) throw new Error("An account id has 40 hexadecimal digits.");
   const [recovery, password, seed] = [await vault.pair(await seedOf(form)), field(form, "password").value, vault.random(32)];
-  if (password.length < PASSWORD_LENGTH_MIN) throw new Error(`Give a password of ${PASSWORD_LENGTH_MIN} characters or more for the new key's file.`);
+  if (password.length < PASSWORD_LENGTH_MIN) throw new Error(`Enter a password of at least ${PASSWORD_LENGTH_MIN} characters for the new key file.`);
   const keys = await vault.pair(seed);
   if (!(await saved([keyFile(seed, account)], password))) return;
   const possession = await vault.sign(keys, join(utf8("MatrixAI/account-key/v1"), cluster, unhex(account)));

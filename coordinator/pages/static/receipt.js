@@ -1,5 +1,5 @@
-// Checks a training's receipt as far as that is possible without its data; `matrixai proof verify` does the rest.
-// The formulas are those of docs/design/protocol.md §2.4 and §2.8, the field numbers those of proto/matrixai/v1/.
+// Verifies a training job's receipt as far as is possible without its data; `matrixai proof verify` does the rest.
+// The formulas are specified in docs/design/protocol.md, and the field numbers in proto/matrixai/v1/.
 
 import { fields, hex, littleEndian, sha256, signedBytes, unhex, utf8 } from "./wire.js";
 
@@ -9,7 +9,7 @@ import { fields, hex, littleEndian, sha256, signedBytes, unhex, utf8 } from "./w
 
 const BYTES_MAX = 16 << 20;
 const HOUR_MS = 3_600_000n;
-/** Segments of a language model that are replayed in addition when a condition fails. */
+/** The number of additional segments of a language model that are replayed when a proof condition fails. */
 const FURTHER_CHECKS = 8;
 
 const [holds, fails, unchecked] = ["holds", "fails", "unchecked"].map((verdict) => (detail = "") => ({ verdict, detail }));
@@ -18,31 +18,31 @@ const short = (id) => String(id).slice(0, 8);
 const ascending = (a, b) => a - b;
 
 /**
- * Checks a receipt against the record that the coordinators sign. Without evidence, it is still checked against itself.
+ * Verifies a receipt against the record that the coordinators sign. Without evidence, only its internal consistency is checked.
  * @param {string} text The JSON of `matrixai job result JOB --output json`.
  * @param {(job: string) => Promise<Evidence>} evidenceOf
  * @returns {Promise<{cluster: string | null, job: string, findings: (Outcome & {what: string})[]}>}
- * @throws {Error} If the text is no receipt of a training that has ended.
+ * @throws {Error} If the text is not the receipt of a finished training job.
  */
 export async function audit(text, evidenceOf) {
   const receipt = parse(text);
   let proof, missing;
   try {
-    proof = await weigh(await evidenceOf(receipt.job));
+    proof = await verifyEvidence(await evidenceOf(receipt.job));
   } catch (error) {
     missing = unchecked(error.message);
   }
-  const unproven = receipt.proof.verdict === "accepted" ? null : unchecked("The training has no accepted proof.");
+  const unproven = receipt.proof.verdict === "accepted" ? null : unchecked("The training job has no accepted proof.");
   const checks = [
-    ["The cluster's id is the fingerprint of its founding document.", missing, identity],
-    ["Most of the cluster's founding coordinators signed the same record.", missing, () => proof.signed],
-    ["The receipt says what the signed record says.", missing, agreement],
-    ["All money that was set aside was paid, taken as a fee or given back.", null, money],
-    ["Each machine's pay follows from its price and its time.", null, pay],
-    ["The checkpoints form an unbroken chain that ends in this model.", missing ?? unproven, chain],
-    ["Each machine's share is the work that the chain credits to it.", missing ?? unproven, shares],
-    ["The parts that were computed again are those that the cluster's lot drew.", missing ?? unproven, challenge],
-    ["Machines of other owners computed those parts again and got the same result.", null, replays],
+    ["The cluster id is the hash of the cluster's genesis.", missing, identity],
+    ["A majority of the cluster's original coordinators signed the same record.", missing, () => proof.signed],
+    ["The receipt matches the signed record.", missing, agreement],
+    ["All reserved funds were paid out, charged as fees or refunded.", null, money],
+    ["Each machine's payment matches its price and billed time.", null, pay],
+    ["The checkpoints form an unbroken hash chain that ends in this model.", missing ?? unproven, chain],
+    ["Each machine's share matches the work that the chain credits to it.", missing ?? unproven, shares],
+    ["The replayed segments are those that the cluster's random beacon selected.", missing ?? unproven, challenge],
+    ["Machines of other owners replayed those segments and got the same result.", null, replays],
   ];
   const findings = [];
   for (const [what, obstacle, check] of checks) {
@@ -56,22 +56,22 @@ export async function audit(text, evidenceOf) {
 }
 
 function parse(text) {
-  const advice = "Paste all that `matrixai job result JOB --output json` prints, or a receipt.json.";
-  if (text.length > BYTES_MAX || utf8(text).length > BYTES_MAX) throw new Error("A receipt has at most 16 MB.");
+  const advice = "Paste the complete output of `matrixai job result JOB --output json`, or a receipt.json.";
+  if (text.length > BYTES_MAX || utf8(text).length > BYTES_MAX) throw new Error("The text is too large: a receipt has at most 16 MB.");
   let receipt;
   try {
     receipt = JSON.parse(text.trim());
   } catch {
-    throw new Error(`This is not complete JSON. ${advice}`);
+    throw new Error(`The text is not valid JSON. ${advice}`);
   }
-  if (receipt?.array) throw new Error("This job ran programs. Only a training has a receipt with a proof.");
+  if (receipt?.array) throw new Error("This job ran programs. Only a training job has a receipt with a proof.");
   const named = typeof receipt?.job === "string" && /^[0-9a-f]{40}$/.test(receipt.job);
-  if (!named || !receipt.escrow || !receipt.proof) throw new Error(`This is no receipt of a training. ${advice}`);
-  if (receipt.closed === "") throw new Error("This training had not ended yet. Fetch its receipt again when it has.");
+  if (!named || !receipt.escrow || !receipt.proof) throw new Error(`This is not the receipt of a training job. ${advice}`);
+  if (receipt.closed === "") throw new Error("This receipt was made before the training job finished. Fetch it again once the job has finished.");
   return receipt;
 }
 
-/** A protobuf message, read by field number. What is absent has its default. */
+/** Wraps a protobuf message for access by field number. Absent fields have their default value. */
 function message(encoded) {
   const found = fields(encoded);
   const all = (field) => found.get(field) ?? [];
@@ -89,31 +89,31 @@ function message(encoded) {
 }
 
 /**
- * Finds the record that most of the genesis's coordinators signed. Later members are known to the log alone, so they do not count.
+ * Finds the record that most of the genesis coordinators signed. Members added later appear only in the log, so they do not count.
  * @param {Evidence} evidence
  */
-async function weigh(evidence) {
+async function verifyEvidence(evidence) {
   const genesis = unhex(evidence.genesis);
   const cluster = await sha256(utf8("MatrixAI/genesis/v1"), genesis);
   const founders = new Set(message(genesis).parts(4).map((node) => node.hex(2)));
   const envelopes = evidence.attestations.map((encoded) => message(unhex(encoded)));
-  if (!envelopes.length) throw new Error("No coordinator answered with its record of this training.");
+  if (!envelopes.length) throw new Error("No coordinator returned its record of this training job.");
   const signers = new Map(envelopes.map((envelope) => [envelope.hex(6), new Set()]));
   let signed;
   for (const envelope of envelopes) {
     const valid = await isSigned(envelope, cluster);
     if (valid === null) signed ??= unchecked("This browser cannot check Ed25519 signatures.");
-    else if (!valid) signed = fails(`The signature of coordinator ${short(envelope.hex(2))} is wrong.`);
+    else if (!valid) signed = fails(`The signature of coordinator ${short(envelope.hex(2))} is invalid.`);
     else if (founders.has(envelope.hex(2))) signers.get(envelope.hex(6)).add(envelope.hex(2));
   }
   const [record, keys] = [...signers].sort(([, a], [, b]) => b.size - a.size)[0];
   const [majority, count] = [2 * keys.size > founders.size, `${keys.size} of ${founders.size} signed it`];
-  const others = signers.size > 1 ? "signed another record" : "did not answer, or have been replaced";
+  const others = signers.size > 1 ? "signed another record" : "did not respond or have been replaced";
   signed ??= majority ? holds(`${count}.`) : unchecked(`Only ${count}; the others ${others}.`);
   return { cluster, named: envelopes.map((envelope) => envelope.hex(1)), record: message(unhex(record)), majority, signed };
 }
 
-/** Null where the browser lacks Ed25519. Method, command id and expiry are ours, so that nothing else passes for an attestation. */
+/** Verifies an attestation's signature, or returns null if the browser lacks Ed25519. The method, command id and expiry are fixed here, so that no other envelope can pass as an attestation. */
 async function isSigned(envelope, cluster) {
   const [key, payload, commandId] = [envelope.bytes(2), envelope.bytes(6), new Uint8Array(16)];
   const bytes = signedBytes({ cluster, key, method: "attestation", commandId, expiresMs: 0, payload });
@@ -126,27 +126,27 @@ async function isSigned(envelope, cluster) {
 }
 
 function identity(receipt, { cluster, named }) {
-  // The `cluster` that `up` writes is a list of addresses.
+  // In the receipt that `matrixai up` writes, `cluster` is a list of addresses and not an id.
   const claimed = [receipt.cluster_id, receipt.cluster].filter((id) => typeof id === "string");
   const other = [...claimed, ...named].find((id) => id !== hex(cluster));
-  if (other === undefined) return holds("Anybody can found a cluster, so compare its id with the one that you trust.");
-  return fails(`The ${claimed.includes(other) ? "receipt" : "record"} is of cluster ${short(other)}, not of ${short(hex(cluster))}.`);
+  if (other === undefined) return holds("Anyone can create a cluster, so compare its id with the id of the one that you trust.");
+  return fails(`The ${claimed.includes(other) ? "receipt" : "record"} belongs to cluster ${short(other)}, not to ${short(hex(cluster))}.`);
 }
 
-/** Minor units, as decimal MAI without trailing zeros. */
+/** Formats minor units as decimal MAI without trailing zeros. */
 function mai(units) {
   const digits = String(units).padStart(10, "0");
   return `${digits.slice(0, -9)}.${digits.slice(-9)}`.replace(/\.?0*$/, "");
 }
 
-/** Decimal MAI as minor units; throws on anything else. */
+/** Parses decimal MAI into minor units, and throws on malformed input. */
 function minor(amount) {
   const [, whole, fraction = ""] = amount.match(/^(\d{1,30})(?:\.(\d{1,9}))?$/);
   return BigInt(whole + fraction.padEnd(9, "0"));
 }
 
 /**
- * The receipt that a record gives, as in coordinator/src/views/job.rs.
+ * Builds the receipt that corresponds to a signed record, as coordinator/src/views/job.rs does.
  * @param {Message} job
  */
 function receiptOf(job) {
@@ -194,57 +194,57 @@ function receiptOf(job) {
   };
 }
 
-/** The first place at which a receipt contradicts the record, in words. Fields that either lacks contradict nothing. */
+/** Describes the first field in which a receipt contradicts the record. Fields that either side lacks are ignored. */
 function difference(found, signed, path) {
   const isTree = (value) => typeof value === "object" && value !== null;
   if (isTree(found) && isTree(signed) && found.length === signed.length) {
     const names = Object.keys(signed).filter((name) => name in found);
     return names.map((name) => difference(found[name], signed[name], path ? `${path}.${name}` : name)).find(Boolean);
   }
-  // Tools that rewrite JSON may miss a fraction's last bits.
+  // Tools that rewrite JSON may change the last bits of a fraction.
   const near = typeof found === "number" && !Number.isInteger(signed) && Math.abs(found - signed) <= signed * 1e-14;
   const shown = (value) => (Array.isArray(value) ? `${value.length} entries` : JSON.stringify(value).slice(0, 80));
-  return found === signed || near ? null : `At ${path} the receipt has ${shown(found)}, and the record ${shown(signed)}.`;
+  return found === signed || near ? null : `At ${path} the receipt has ${shown(found)}, but the record has ${shown(signed)}.`;
 }
 
 function agreement(receipt, { record, majority }, text) {
-  // The parser keeps the last of two fields of one name, and a person reads the first.
+  // Refuse duplicate fields: the parser keeps the last one, while a person would read the first.
   const count = (json) => json.replace(/\\./g, "").replace(/"[^"]*"/g, "").replace(/[^:]+/g, "").length;
-  if (count(text) !== count(JSON.stringify(receipt))) return fails("The receipt has a field twice.");
-  // The web's JSON of a job lists its rounds, and has null for an accuracy that nobody counted.
+  if (count(text) !== count(JSON.stringify(receipt))) return fails("The receipt contains a duplicate field.");
+  // The web API's JSON of a job lists its rounds, and has null for an accuracy that was not measured.
   const claims = { ...receipt, accuracy: receipt.accuracy ?? {} };
   if (Array.isArray(claims.rounds)) delete claims.rounds;
   const why = difference(claims, receiptOf(record), "");
   if (why) return fails(why);
-  if (!majority) return unchecked("It agrees with a record that no majority is known to have signed.");
-  return holds("Order, money, shares, model, results and proof agree. Speeds and the six conditions are not compared.");
+  if (!majority) return unchecked("The receipt matches a record, but no majority is known to have signed that record.");
+  return holds("The order, payments, shares, model, results and proof match. Speeds and the six proof conditions are not compared.");
 }
 
 function money({ escrow, shares }) {
   const [held, paid, fees, refunded] = [escrow.held, escrow.paid, escrow.fees, escrow.refunded].map(minor);
-  const parts = `${mai(paid)} paid, ${mai(fees)} in fees and ${mai(refunded)} given back`;
-  if (held !== paid + fees + refunded) return fails(`${parts} do not make the ${mai(held)} MAI that were set aside.`);
+  const parts = `${mai(paid)} paid, ${mai(fees)} in fees and ${mai(refunded)} refunded`;
+  if (held !== paid + fees + refunded) return fails(`${parts} do not add up to the ${mai(held)} MAI that were reserved.`);
   const received = sum(shares.map((share) => minor(share.paid)));
   if (received !== paid) return fails(`The machines received ${mai(received)} MAI, but ${mai(paid)} were paid.`);
-  return holds(`${mai(held)} MAI are ${parts}.`);
+  return holds(`Of the ${mai(held)} MAI reserved: ${parts}.`);
 }
 
 function pay({ escrow, shares, proof }) {
   const earns = (share) => proof.verdict === "accepted" && share.standing !== "guilty";
   const rent = (share) => (earns(share) ? (minor(share.price_per_hour) * BigInt(share.billed_ms)) / HOUR_MS : 0n);
-  // A machine that only verified has a row for each price that it had, and all its pay in the first.
+  // A machine that only verified has one row for each of its prices, and its whole payment is in the first row.
   const lacking = new Map();
   for (const share of shares) lacking.set(share.machine, (lacking.get(share.machine) ?? 0n) + rent(share) - minor(share.paid));
   // Training and verifying are rounded down separately, which can cost one minor unit.
   const wrong = [...lacking].filter(([, amount]) => amount < 0n || amount > 1n);
   if (!wrong.length) return holds(proof.verdict === "accepted" ? "" : "Without an accepted proof nobody is paid.");
   const exhausted = minor(escrow.refunded) === 0n && wrong.every(([, amount]) => amount > 0n);
-  if (exhausted) return unchecked("The money that was set aside ran out, so the last machines got what was left.");
+  if (exhausted) return unchecked("The reserved funds ran out, so the last machines received the remainder.");
   const [machine, amount] = wrong[0];
   return fails(`Machine ${short(machine)} got ${amount < 0n ? `${mai(-amount)} MAI more` : `${mai(amount)} MAI less`} than it earned.`);
 }
 
-/** The root of RFC 6962 over one or more leaf hashes. */
+/** Computes the RFC 6962 Merkle root of one or more leaf hashes. */
 async function merkleRoot(leaves) {
   if (leaves.length === 1) return leaves[0];
   const left = 2 ** (31 - Math.clz32(leaves.length - 1));
@@ -253,11 +253,11 @@ async function merkleRoot(leaves) {
 
 async function chain(receipt, { record }) {
   const [spec, rounds, leaves] = [record.part(9), record.parts(15), []];
-  if (rounds.length !== spec.number(14) + 1) return fails("The record has not one checkpoint for each round.");
+  if (rounds.length !== spec.number(14) + 1) return fails("The record does not have exactly one checkpoint per round.");
   for (const [index, round] of rounds.entries()) {
     let momentum = round.bytes(5);
     if (round.has(10)) {
-      // A language model's leaf binds its losses, too. An absent optional figure counts as 2^64 - 1.
+      // A language model's leaf also commits to its losses. An absent optional value is encoded as 2^64 - 1.
       const reading = round.part(10);
       const figures = [2, 3, 4].map((field) => (field === 2 || reading.has(field) ? reading.number(field) : 2n ** 64n - 1n));
       momentum = await sha256(utf8("MatrixAI/PoT/reading/v1"), momentum, reading.bytes(1), ...figures.map((one) => littleEndian(one, 8)));
@@ -266,11 +266,11 @@ async function chain(receipt, { record }) {
     const optimiser = await sha256(utf8("MatrixAI/PoT/opt/v1"), momentum, ...work);
     const place = [index, index * spec.number(15)].map((one) => littleEndian(one, 8));
     leaves.push(await sha256(utf8("\0ckpt"), ...place, round.bytes(4), optimiser, leaves.at(-1) ?? new Uint8Array(32)));
-    if (hex(leaves[index]) !== round.hex(9)) return fails(`Checkpoint ${index} does not have the fingerprint that was committed.`);
+    if (hex(leaves[index]) !== round.hex(9)) return fails(`Checkpoint ${index} does not have the hash that was committed.`);
   }
-  if (hex(await merkleRoot(leaves)) !== receipt.proof.root) return fails("The checkpoints lead to another root than the receipt's.");
-  if (rounds.at(-1).hex(4) !== receipt.model) return fails("The last checkpoint is another model than the receipt's.");
-  return holds(`${rounds.length} checkpoints lead to the root ${short(receipt.proof.root)}.`);
+  if (hex(await merkleRoot(leaves)) !== receipt.proof.root) return fails("The Merkle root of the checkpoints differs from the root in the receipt.");
+  if (rounds.at(-1).hex(4) !== receipt.model) return fails("The last checkpoint is not the model named in the receipt.");
+  return holds(`${rounds.length} checkpoints have the Merkle root ${short(receipt.proof.root)}.`);
 }
 
 function shares(receipt, { record }) {
@@ -281,16 +281,16 @@ function shares(receipt, { record }) {
   for (const { machine, machine_key: key, tasks, share_e6: part } of receipt.shares) {
     const own = done.get(key) ?? 0;
     const right = tasks === own && part === Math.floor((own * 1e6) / keys.length);
-    if (!right) return fails(`The share of machine ${short(machine)} is not its ${own} of ${keys.length} parts.`);
+    if (!right) return fails(`The share of machine ${short(machine)} does not match its ${own} of ${keys.length} segments.`);
     done.delete(key);
   }
   if (done.size) return fails("The chain credits work to a machine that has no share.");
   const keyOf = new Map(receipt.shares.map((share) => [share.machine, share.machine_key]));
   const stray = receipt.proof.replayed.find((replay) => keyOf.get(replay.prover) !== keys[replay.segment]);
-  return stray ? fails(`The chain credits part ${stray.segment} to another machine than the receipt.`) : holds();
+  return stray ? fails(`The chain and the receipt credit segment ${stray.segment} to different machines.`) : holds();
 }
 
-/** Draws of 64 bits from Philox4x32-10, as `Draw` in proto/protocol/src/philox.rs makes them. */
+/** Generates 64-bit random values with Philox4x32-10, matching proto/protocol/src/philox.rs. */
 function* draws(seed, stream) {
   const word = (value) => BigInt.asUintN(32, value);
   const key = new DataView(seed.buffer, seed.byteOffset).getBigUint64(0, true);
@@ -305,7 +305,7 @@ function* draws(seed, stream) {
   }
 }
 
-/** Up to `count` different numbers below `limit`, each by Lemire's multiplication with rejection. */
+/** Samples up to `count` distinct numbers below `limit`, each with Lemire's multiply-and-reject method. */
 function distinct(source, limit, count) {
   const [drawn, n] = [new Set(), BigInt(limit)];
   while (drawn.size < Math.min(count, limit)) {
@@ -319,8 +319,8 @@ async function challenge({ job, proof }, { cluster, record }) {
   const spec = record.part(9);
   const [segments, spot] = [spec.number(13) * spec.number(14), spec.number(20)];
   const found = proof.replayed.map((replay) => replay.segment);
-  // Asked first, so that a false record cannot make us draw for ever.
-  if (found.length < Math.min(segments, spot + 2)) return fails("Fewer parts were computed again than the order asks for.");
+  // Check this first, so that a forged record cannot cause unbounded sampling.
+  if (found.length < Math.min(segments, spot + 2)) return fails("Fewer segments were replayed than the order requires.");
   const rho = await sha256(utf8("MatrixAI/PoT/challenge/v1"), cluster, ...[job, proof.root, proof.beacon].map((one) => unhex(one)));
   const between = distinct(draws(rho, 0n), segments - 2, spot).map((place) => place + 1);
   const drawn = [...new Set([0, ...between, segments - 1])].sort(ascending);
@@ -329,20 +329,20 @@ async function challenge({ job, proof }, { cluster, record }) {
     drawn.push(...places.map((place) => drawn.reduce((segment, taken) => segment + Number(taken <= segment), place)));
     drawn.sort(ascending);
   }
-  const said = `The lot drew ${drawn.join(", ")} of ${segments} parts`;
-  return found.join() === drawn.join() ? holds(`${said}.`) : fails(`${said}, but the receipt names others.`);
+  const summary = `The beacon selected segments ${drawn.join(", ")} out of ${segments}`;
+  return found.join() === drawn.join() ? holds(`${summary}.`) : fails(`${summary}, but the receipt names others.`);
 }
 
 function replays({ proof, shares }) {
   if (proof.verdict === "rejected") return fails("The cluster itself rejected the proof.");
-  if (proof.verdict !== "accepted") return unchecked("The training ended before its proof was decided.");
-  if (!proof.replayed.length) return fails("Nothing was computed again.");
+  if (proof.verdict !== "accepted") return unchecked("The training job ended before its proof was accepted or rejected.");
+  if (!proof.replayed.length) return fails("No segment was replayed.");
   const owners = new Map(shares.map((share) => [share.machine, share.account]));
   for (const { segment, prover, verifier, state } of proof.replayed) {
-    if (!owners.has(prover) || !owners.has(verifier)) return fails(`Part ${segment} names a machine without a share.`);
-    if (owners.get(prover) === owners.get(verifier)) return fails(`Part ${segment} was checked by its own machine's owner.`);
-    // "unopened": the results were equal, and the prover was lost before it showed its single steps.
-    if (state !== "equal" && state !== "unopened") return fails(`Part ${segment} did not give the same result.`);
+    if (!owners.has(prover) || !owners.has(verifier)) return fails(`Segment ${segment} names a machine without a share.`);
+    if (owners.get(prover) === owners.get(verifier)) return fails(`Segment ${segment} was computed and verified by machines of the same owner.`);
+    // "unopened" means that the results were equal, but the prover went offline before it revealed its individual steps.
+    if (state !== "equal" && state !== "unopened") return fails(`Replaying segment ${segment} did not give the same result.`);
   }
-  return holds("This is what those machines reported. `matrixai proof verify` computes the parts on your own machine.");
+  return holds("This check relies on those machines' reports. `matrixai proof verify` replays the segments on your own machine.");
 }

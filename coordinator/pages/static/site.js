@@ -1,11 +1,11 @@
-// Keeps a page up to date, and honest about whether it is. The server renders everything: the page is fetched again when something
-// has happened, and only what differs is changed. Without this file the pages read the same, only still.
+// Keeps a page up to date and shows whether it is. The server renders everything: the script refetches the page after a change,
+// and patches only the elements that differ. Without this script the pages have the same content but do not update.
 
-const SPACING_MS = 1500; // least time between two fetches
-const BUSY_FOR_MS = 300_000; // a busy page is fetched at that rate for so long after its last change, or the reader's last move
-const DOZING_MS = 20_000; // and then at this one
-const CALM_MS = 60_000; // any page is fetched this often
-const SILENT_MS = 10_000; // the server says something every four seconds
+const SPACING_MS = 1500; // The minimum time between two fetches.
+const BUSY_FOR_MS = 300_000; // A busy page is fetched at that rate for this long after the last change or user input.
+const IDLE_MS = 20_000; // After that, a busy page is fetched at this interval.
+const CALM_MS = 60_000; // Every live page is fetched at least this often.
+const SILENT_MS = 10_000; // The connection counts as lost after this time. The server sends a heartbeat every four seconds.
 const TICK_MS = 500;
 
 const { cluster, signer } = document.body.dataset;
@@ -13,13 +13,13 @@ const badge = document.getElementById("live");
 const tabs = new BroadcastChannel("changes");
 const now = () => performance.now();
 let tag = document.body.dataset.tag;
-let [heard, fetched, stirred] = [now(), now(), now()];
+let [lastMessage, lastFetch, lastActivity] = [now(), now(), now()];
 let [due, fetching, behind, paused] = [false, false, false, false];
-let deafen = null;
+let unsubscribe = null;
 
 const liveness = () => document.querySelector("main").dataset.liveness;
 
-/** Puts the times of a document into the reader's own zone. */
+/** Converts a document's timestamps to the reader's time zone. */
 function localise(root) {
   const format = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short" });
   for (const time of root.querySelectorAll("time")) {
@@ -28,16 +28,16 @@ function localise(root) {
   }
 }
 
-/** Makes an element like another by the fewest changes, so that focus, scrolling, open folds and what was typed stay. */
+/** Updates an element to match another with minimal changes, which preserves focus, scroll position, expanded sections and user input. */
 function morph(old, fresh) {
-  // The server marks what must stay as the reader first saw it.
+  // The server marks elements that must stay as the reader first saw them.
   if (fresh.hasAttribute("data-fixed")) return;
-  // Nor does a price change under the reader's finger.
-  const readers = (name) => name === "open" || (name === "value" && old.matches("input:not([type=hidden]), [name=once]"));
-  for (const { name } of [...old.attributes]) if (!fresh.hasAttribute(name) && !readers(name)) old.removeAttribute(name);
-  for (const { name, value } of fresh.attributes) if (old.getAttribute(name) !== value && !readers(name)) old.setAttribute(name, value);
+  // Expanded sections, the values of visible inputs and the form's nonce belong to the user, so they are never updated.
+  const isUserState = (name) => name === "open" || (name === "value" && old.matches("input:not([type=hidden]), [name=once]"));
+  for (const { name } of [...old.attributes]) if (!fresh.hasAttribute(name) && !isUserState(name)) old.removeAttribute(name);
+  for (const { name, value } of fresh.attributes) if (old.getAttribute(name) !== value && !isUserState(name)) old.setAttribute(name, value);
   const follows = old.matches("pre") && old.scrollTop + old.clientHeight >= old.scrollHeight - 4;
-  // The attribute, since a form's fields hide its properties.
+  // Use getAttribute, because a form's fields shadow its properties of the same name.
   const identity = (node) => `${node.nodeName} ${node.getAttribute?.("id")} ${node.getAttribute?.("action")}`;
   const left = [...old.childNodes].filter((node) => !node.hasAttribute?.("data-added"));
   const wanted = [...fresh.childNodes].map((node) => {
@@ -55,24 +55,24 @@ function morph(old, fresh) {
   if (follows) old.scrollTop = old.scrollHeight;
 }
 
-/** Has the wallet sign for a private job that the page shows. */
+/** Asks the wallet to sign a read claim for the private job that the page shows. */
 async function claim() {
   const job = document.getElementById("actions")?.dataset.reads;
   if (job && signer === "browser") await (await import("./wallet.js")).claim(job).catch(() => {});
 }
 
 async function refresh() {
-  [fetching, due, fetched] = [true, false, now()];
+  [fetching, due, lastFetch] = [true, false, now()];
   try {
     await claim();
     const headers = { accept: "text/html", "if-none-match": tag };
-    const answer = await fetch(location.href, { headers, cache: "no-store", signal: AbortSignal.timeout(SILENT_MS) });
-    if (answer.status >= 500) behind = true;
-    if (answer.status !== 200 && answer.status !== 404) return;
-    const fresh = new DOMParser().parseFromString(await answer.text(), "text/html");
+    const response = await fetch(location.href, { headers, cache: "no-store", signal: AbortSignal.timeout(SILENT_MS) });
+    if (response.status >= 500) behind = true;
+    if (response.status !== 200 && response.status !== 404) return;
+    const fresh = new DOMParser().parseFromString(await response.text(), "text/html");
     localise(fresh);
     for (const id of ["who", "content", "view"]) morph(document.getElementById(id), fresh.getElementById(id));
-    [tag, stirred] = [fresh.body.dataset.tag, now()];
+    [tag, lastActivity] = [fresh.body.dataset.tag, now()];
   } catch {
     due = true;
   } finally {
@@ -80,21 +80,21 @@ async function refresh() {
   }
 }
 
-function hear(word) {
-  // Whatever happened during a silence was missed.
-  due ||= word === "changed" || now() - heard > SILENT_MS;
-  [heard, behind] = [now(), word === "behind"];
+function onMessage(message) {
+  // Changes may have been missed while the connection was down.
+  due ||= message === "changed" || now() - lastMessage > SILENT_MS;
+  [lastMessage, behind] = [now(), message === "behind"];
 }
 
-/** One stream for all tabs of this site, held by one that is seen: browsers allow a server only six connections. */
+/** Subscribes to changes. One visible tab holds the stream for all tabs, because browsers allow only six connections per server. */
 function listen() {
   const ended = new AbortController();
-  deafen = () => ended.abort();
+  unsubscribe = () => ended.abort();
   const stream = async () => {
     while (!ended.signal.aborted) {
       const feed = new EventSource("/changes");
       await new Promise((over) => {
-        feed.onmessage = ({ data }) => (hear(data), tabs.postMessage(data));
+        feed.onmessage = ({ data }) => (onMessage(data), tabs.postMessage(data));
         feed.onerror = () => setTimeout(over, 3000);
         ended.signal.onabort = over;
       });
@@ -105,7 +105,7 @@ function listen() {
   else stream();
 }
 
-function say(state, text) {
+function showStatus(state, text) {
   if (badge.textContent !== text) [badge.dataset.state, badge.textContent] = [state, text];
   document.getElementById("lost").hidden = state !== "off";
 }
@@ -114,24 +114,24 @@ function tick() {
   if (document.hidden) return;
   const selection = document.getSelection();
   paused = !selection.isCollapsed && document.querySelector("main").contains(selection.anchorNode);
-  const silence = now() - heard;
-  if (silence > SILENT_MS) say("off", `Last heard ${silence < 60_000 ? `${Math.floor(silence / 10_000) * 10} s` : `${Math.floor(silence / 60_000)} min`} ago`);
-  else if (behind) say("behind", "No quorum: figures may be old");
-  else say(paused ? "paused" : "on", paused ? "Paused while text is selected" : "Live");
-  const every = liveness() !== "busy" ? CALM_MS : now() - stirred < BUSY_FOR_MS ? SPACING_MS : DOZING_MS;
+  const silence = now() - lastMessage;
+  if (silence > SILENT_MS) showStatus("off", `Last contact ${silence < 60_000 ? `${Math.floor(silence / 10_000) * 10} s` : `${Math.floor(silence / 60_000)} min`} ago`);
+  else if (behind) showStatus("behind", "No quorum: data may be stale");
+  else showStatus(paused ? "paused" : "on", paused ? "Paused while text is selected" : "Live");
+  const interval = liveness() !== "busy" ? CALM_MS : now() - lastActivity < BUSY_FOR_MS ? SPACING_MS : IDLE_MS;
   const sending = document.querySelector("form[aria-busy]");
-  if (!fetching && !paused && !sending && now() - fetched >= (due ? SPACING_MS : every)) refresh();
+  if (!fetching && !paused && !sending && now() - lastFetch >= (due ? SPACING_MS : interval)) refresh();
 }
 
-function shown() {
-  deafen?.();
+function onVisibilityChange() {
+  unsubscribe?.();
   if (document.hidden) return;
   listen();
-  [heard, stirred, due] = [now(), now(), true];
+  [lastMessage, lastActivity, due] = [now(), now(), true];
 }
 
 const query = new URLSearchParams(location.search);
-// A page that a file has led to stays another site's visit, also when it is reloaded.
+// A page opened from a local file counts as a cross-site navigation, even after a reload, so navigate to it afresh.
 if (query.has("anew")) location.replace(location.pathname);
 else if (query.has("token")) history.replaceState(null, "", location.pathname);
 localise(document);
@@ -165,9 +165,9 @@ document.addEventListener("click", async ({ target }) => {
 
 if (cluster && signer === "browser" && localStorage.getItem(`key ${cluster}`)) import("./wallet.js").then((wallet) => wallet.resume());
 if (cluster && liveness() !== "still") {
-  tabs.onmessage = ({ data }) => hear(data);
-  for (const name of ["pointerdown", "keydown"]) document.addEventListener(name, () => (stirred = now()));
-  document.addEventListener("visibilitychange", shown);
+  tabs.onmessage = ({ data }) => onMessage(data);
+  for (const name of ["pointerdown", "keydown"]) document.addEventListener(name, () => (lastActivity = now()));
+  document.addEventListener("visibilitychange", onVisibilityChange);
   if (!document.hidden) listen();
   setInterval(tick, TICK_MS);
   tick();

@@ -1,19 +1,19 @@
-// Keys: as files that a password opens, which `matrixai --key` reads too, and in this browser, where no script can read them out.
+// Key storage: password-encrypted key files, which `matrixai --key` also reads, and non-extractable keys in this browser.
 
 import { publicKey } from "./ed25519.js";
 import { hex, join, unhex, utf8 } from "./wire.js";
 
 const FORM = "matrixai-key-1";
-const ITERATIONS = 600_000; // OWASP's figure for PBKDF2-HMAC-SHA256
+const ITERATIONS = 600_000; // OWASP's recommendation for PBKDF2-HMAC-SHA256.
 const ITERATIONS_MAX = 10_000_000;
-const PKCS8 = unhex("302e020100300506032b657004220420"); // what stands before the seed of an Ed25519 key (RFC 8410)
+const PKCS8 = unhex("302e020100300506032b657004220420"); // The PKCS #8 prefix before an Ed25519 seed (RFC 8410).
 const PROBE = utf8("MatrixAI/key-check/v1");
 
 const { cluster } = document.body.dataset;
 
 export const random = (length) => crypto.getRandomValues(new Uint8Array(length));
 
-/** The key of a seed, which signs and cannot be exported, and its public key. */
+/** Derives a non-extractable signing key and its public key from a seed. */
 export async function pair(seed) {
   try {
     const secret = await crypto.subtle.importKey("pkcs8", join(PKCS8, seed), "Ed25519", false, ["sign"]);
@@ -24,7 +24,7 @@ export async function pair(seed) {
   } catch {
     // Every failure has the same remedy.
   }
-  throw new Error("This browser has no Ed25519 keys here. Use Firefox 129, Chrome 137, Safari 17 or newer over https, or the pages of `matrixai open`.");
+  throw new Error("This browser does not support Ed25519 keys on this page. Use Firefox 129, Chrome 137, Safari 17 or newer over HTTPS, or use `matrixai open`.");
 }
 
 export const sign = async ({ secret }, bytes) => new Uint8Array(await crypto.subtle.sign("Ed25519", secret, bytes));
@@ -34,27 +34,27 @@ async function cipher(password, salt, iterations) {
   return crypto.subtle.deriveKey({ name: "PBKDF2", hash: "SHA-256", salt, iterations }, material, { name: "AES-GCM", length: 256 }, false, ["encrypt", "decrypt"]);
 }
 
-/** The text of a key's file. */
+/** Encrypts a seed with a password, and returns the content of a key file. */
 export async function lock(seed, password) {
   const [salt, iv] = [random(16), random(12)];
   const locked = await crypto.subtle.encrypt({ name: "AES-GCM", iv }, await cipher(password, salt, ITERATIONS), seed);
   return `${FORM} ${ITERATIONS} ${hex(salt)} ${hex(iv)} ${hex(new Uint8Array(locked))}\n`;
 }
 
-/** The seed in a key's file, with a password or without. */
+/** Reads the seed from a key file, which may be encrypted or plain. */
 export async function unlock(text, password) {
   const words = text.trim().split(/\s+/);
   if (words.length === 1 && /^[0-9a-f]{64}$/i.test(words[0])) return unhex(words[0]);
   const [form, iterations, salt, iv, locked] = words;
-  if (form !== FORM || words.length !== 5 || !(iterations >= 1 && iterations <= ITERATIONS_MAX)) throw new Error("This is not the file of a key.");
+  if (form !== FORM || words.length !== 5 || !(iterations >= 1 && iterations <= ITERATIONS_MAX)) throw new Error("This is not a MatrixAI key file.");
   const opener = await cipher(password, unhex(salt), Number(iterations));
   const seed = await crypto.subtle.decrypt({ name: "AES-GCM", iv: unhex(iv) }, opener, unhex(locked)).catch(() => {
-    throw new Error("This password does not open the file.");
+    throw new Error("The password is wrong for this key file.");
   });
   return new Uint8Array(seed);
 }
 
-/** Does one thing with the store of keys, and answers its result once that is durable. */
+/** Runs one operation on the key store, and resolves with its result once the transaction is durable. */
 function stored(mode, use) {
   return new Promise((resolve, reject) => {
     const opening = indexedDB.open("matrixai");
@@ -70,16 +70,16 @@ function stored(mode, use) {
   });
 }
 
-/** Sets one of the site's cookies, whose names have the port; with no seconds it is removed. */
+/** Sets one of the site's cookies, whose names include the port. A lifetime of 0 seconds removes the cookie. */
 export function cookie(name, value, path, seconds) {
   const secure = location.protocol === "https:" ? "; Secure" : "";
   document.cookie = `${name}${location.port}=${value}; Path=${path}; Max-Age=${seconds}; SameSite=${path === "/" ? "Lax" : "Strict"}${secure}`;
 }
 
-/** Tells the server whose pages to show. A public key gives no rights. */
+/** Tells the server which account's pages to show. The public key grants no rights. */
 export const introduce = (key) => cookie("key", key, "/", 400 * 86_400);
 
-/** The key that this browser has for the cluster, if any. */
+/** Returns the key that this browser holds for the cluster, if any. */
 export const own = () => stored("readonly", (keys) => keys.get(cluster));
 
 export async function keep(keys) {

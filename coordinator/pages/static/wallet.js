@@ -1,4 +1,4 @@
-// The wallet on a coordinator's pages: says what is to be signed, signs it, and sees to it that it is done once.
+// The browser wallet on a coordinator's pages. It describes each action, signs it and ensures that it is executed only once.
 
 import { describe, mai, units } from "./commands.js";
 import { element, post } from "./forms.js";
@@ -6,17 +6,17 @@ import * as vault from "./vault.js";
 import { envelope, hex, message, signedBytes, unhex } from "./wire.js";
 
 const DAY_MS = 86_400_000;
-const USUAL_LIMIT = "100";
-const ANSWER_MS = 15_000;
-const CLAIM_MS = 120_000; // a claim to read lives so long, and is signed anew after a quarter of it
-const KEPT_MS = 600_000; // no envelope lives longer
+const DEFAULT_LIMIT = "100";
+const RESPONSE_TIMEOUT_MS = 15_000;
+const CLAIM_MS = 120_000; // The lifetime of a read claim, which is renewed after a quarter of that time.
+const ENVELOPE_LIFETIME_MS = 600_000; // The maximum lifetime of an envelope.
 
 const { cluster } = document.body.dataset;
-const recall = (name, usual) => JSON.parse(localStorage.getItem(`${name} ${cluster}`)) ?? usual;
+const recall = (name, fallback) => JSON.parse(localStorage.getItem(`${name} ${cluster}`)) ?? fallback;
 const note = (name, value) => localStorage.setItem(`${name} ${cluster}`, JSON.stringify(value));
 
-/** What this browser signs away in 24 hours at most, in MAI. */
-export const limit = () => recall("limit", USUAL_LIMIT);
+/** Returns the maximum spending that this browser signs for in 24 hours, in MAI. */
+export const limit = () => recall("limit", DEFAULT_LIMIT);
 export const setLimit = (text) => note("limit", mai(units(text)));
 
 async function seal(keys, method, payload, expiresMs) {
@@ -24,9 +24,9 @@ async function seal(keys, method, payload, expiresMs) {
   return envelope(parts, await vault.sign(keys, signedBytes(parts)));
 }
 
-/** Shows a dialog, and answers whether its first button was pressed. */
+/** Shows a dialog, and resolves with whether its confirmation button was pressed. */
 export function ask(title, content, button) {
-  // It has the focus: the Enter that sent a form must not sign it, too.
+  // Cancel has the focus, so that the Enter key that submitted a form cannot also sign it.
   const cancel = element("button", { className: "second", autofocus: true }, "Cancel");
   const buttons = element("form", { method: "dialog", className: "actions" }, button, cancel);
   const dialog = element("dialog", { ariaLabel: title }, element("h2", {}, title), ...content, buttons);
@@ -37,8 +37,8 @@ export function ask(title, content, button) {
 }
 
 /**
- * Has the server draft a form's commands, signs them and sends them. A form that was signed before is sent as it was then.
- * @returns {Promise<string | undefined>} the page to go on with; none if the person declines.
+ * Asks the server to draft a form's commands, then signs and submits them. A form that was already signed reuses its envelope.
+ * @returns {Promise<string | undefined>} the URL of the next page, or undefined if the user declines.
  */
 export async function act(action, form, signing) {
   const identity = JSON.stringify([action, form]);
@@ -47,32 +47,32 @@ export async function act(action, form, signing) {
   const keys = signing ?? (await vault.own());
   if (!keys) {
     await vault.forget();
-    throw new Error("This browser no longer has your key. Load the page again, and open your key's file under My account.");
+    throw new Error("This browser no longer has your key. Reload the page and import your key file under My account.");
   }
   const draft = await (await post(action, new URLSearchParams(form))).json();
   const { sentences, cost, harmless } = describe(unhex(draft.payload));
   const spent = recall("spent", []).filter(({ at }) => Date.now() - at < DAY_MS);
   if (spent.reduce((sum, one) => sum + BigInt(one.cost), cost) > units(limit()) && cost > 0n) {
-    throw new Error(`This browser signs for at most ${limit()} MAI in 24 hours. You can change that under My account.`);
+    throw new Error(`This browser signs for at most ${limit()} MAI in 24 hours. You can change this limit under My account.`);
   }
   const words = [...sentences, ...(cost ? [`This costs at most ${mai(cost)} MAI.`] : [])].map((sentence) => element("p", {}, sentence));
   if (!harmless && !(await ask("Sign this with your key?", words, element("button", { className: "first" }, "Sign")))) return;
   const bytes = hex(await seal(keys, "commands", unhex(draft.payload), draft.expires_ms));
   const signed = { identity, bytes, words: sentences.join(" "), next: draft.next, at: Date.now(), open: true };
-  // Stored first: if the answer is lost, the same envelope asks again, and the ledger does it once.
-  note("sent", [...recall("sent", []).filter(({ at }) => Date.now() - at < KEPT_MS), signed]);
+  // Store the envelope first. If the response is lost, the same envelope is resubmitted, and the ledger executes it only once.
+  note("sent", [...recall("sent", []).filter(({ at }) => Date.now() - at < ENVELOPE_LIFETIME_MS), signed]);
   note("spent", [...spent, { at: signed.at, cost: String(cost) }]);
   return send(signed);
 }
 
 async function send(signed) {
   const others = () => recall("sent", []).filter(({ identity }) => identity !== signed.identity);
-  const answer = await post("/api/submit", unhex(signed.bytes), { signal: AbortSignal.timeout(ANSWER_MS) }).catch((error) => {
-    if (error.status >= 500) error.message += " Press the button again: it is done once at most.";
+  const answer = await post("/api/submit", unhex(signed.bytes), { signal: AbortSignal.timeout(RESPONSE_TIMEOUT_MS) }).catch((error) => {
+    if (error.status >= 500) error.message += " Press the button again; the action will not be performed twice.";
     else if (error.status) note("sent", others());
     throw error;
   });
-  // What follows the first command is a bonus, such as test money for a new account.
+  // Only the first command decides the result. Later ones are optional extras, such as test money for a new account.
   const [{ code, name, told }] = (await answer.json()).outcomes;
   if (code === 0 || name === "expired") {
     note("sent", [...others(), { ...signed, open: false }]);
@@ -84,16 +84,16 @@ async function send(signed) {
   return signed.next;
 }
 
-/** At the start of a page: tells the server who is here, and asks what became of anything that got no answer. */
+/** Runs on page load. It identifies the account to the server, and resubmits envelopes that received no response. */
 export async function resume() {
   const key = localStorage.getItem(`key ${cluster}`);
   const known = document.cookie.includes(key);
   vault.introduce(key);
   if (!known && document.cookie.includes(key)) return location.reload();
   for (const signed of recall("sent", []).filter(({ open }) => open)) {
-    const fate = await send(signed).then(() => "It is done.", (error) => error.message);
-    const said = `You signed this before, and no answer had come: ${signed.words} ${fate}`;
-    document.querySelector("main").prepend(element("p", { role: "alert", className: "card" }, said));
+    const outcome = await send(signed).then(() => "The action succeeded.", (error) => error.message);
+    const notice = `You signed this earlier, but no response arrived: ${signed.words} ${outcome}`;
+    document.querySelector("main").prepend(element("p", { role: "alert", className: "card" }, notice));
   }
   const field = document.querySelector("[data-field=limit]");
   if (field) field.value = limit();
@@ -101,7 +101,7 @@ export async function resume() {
 
 let claimed = -Infinity;
 
-/** Signs a claim to read what one private job makes. As a cookie it goes along with that job's page and its downloads. */
+/** Signs a claim to read one private job's output. The claim is sent as a cookie with that job's page and downloads. */
 export async function claim(job) {
   if (performance.now() - claimed < CLAIM_MS / 4) return;
   const [keys, status] = await Promise.all([vault.own(), fetch("/api/status").then((answer) => answer.json())]);

@@ -1,4 +1,4 @@
-// Bytes as the cluster writes them: as much of Protocol Buffers as a wallet needs, and what an envelope's signature covers.
+// The cluster's wire format: the subset of Protocol Buffers that the wallet needs, and the bytes that an envelope's signature covers.
 
 export const hex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
 export const utf8 = (text) => new TextEncoder().encode(text);
@@ -6,7 +6,7 @@ export const sha256 = async (...parts) => new Uint8Array(await crypto.subtle.dig
 
 /** @throws {Error} for text that is not pairs of hexadecimal digits. */
 export function unhex(text) {
-  if (typeof text !== "string" || text.length % 2 || /[^0-9a-f]/i.test(text)) throw new Error("These are not hexadecimal digits.");
+  if (typeof text !== "string" || text.length % 2 || /[^0-9a-f]/i.test(text)) throw new Error("The value is not a valid hexadecimal string.");
   return Uint8Array.from({ length: text.length / 2 }, (_, at) => parseInt(text.slice(2 * at, 2 * at + 2), 16));
 }
 
@@ -27,7 +27,7 @@ function varint(number) {
   return Uint8Array.of(...bytes, Number(rest));
 }
 
-/** The canonical encoding of a message whose fields, numbered from 1, are these bytes and numbers. */
+/** Canonically encodes a message whose fields, numbered from 1, are these byte strings and numbers. */
 export function message(...values) {
   const field = (value, at) => {
     if (value instanceof Uint8Array) return value.length ? join(varint(((at + 1) << 3) | 2), varint(value.length), value) : value;
@@ -37,9 +37,9 @@ export function message(...values) {
 }
 
 /**
- * The values of a message by their fields' numbers: BigInt of a varint, bytes of all others.
+ * Decodes a message into its values by field number. Varints become BigInt, and all other values stay bytes.
  * @returns {Map<number, (bigint | Uint8Array)[]>}
- * @throws {Error} for bytes that are no message.
+ * @throws {Error} for a malformed message.
  */
 export function fields(bytes) {
   const found = new Map();
@@ -66,13 +66,13 @@ export function fields(bytes) {
   return found;
 }
 
-/** What the signature of an envelope covers (`Envelope` in ledger.proto). */
+/** Returns the bytes that an envelope's signature covers (`Envelope` in ledger.proto). */
 export function signedBytes({ cluster, key, method, commandId, expiresMs, payload }) {
   const name = utf8(method);
   return join(utf8("MatrixAI/envelope/v1\0"), cluster, key, littleEndian(name.length, 4), name, commandId, littleEndian(expiresMs, 8), payload);
 }
 
-/** The bytes of a whole envelope. */
+/** Encodes a signed envelope. */
 export function envelope({ cluster, key, method, commandId, expiresMs, payload }, signature) {
   return message(cluster, key, utf8(method), commandId, expiresMs, payload, signature);
 }

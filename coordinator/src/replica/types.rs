@@ -52,7 +52,7 @@ pub enum Input {
         /// The newest one's.
         number: u64,
     },
-    /// A write was refused, and all behind it wait. One that [`StoreError::may_be_tried_again`] is, with them, when
+    /// A write was refused, and all behind it wait. One that [`StoreError::is_retryable`] is, with them, when
     /// [`Io::RetryWrites`] says so.
     WriteFailed {
         /// Why.

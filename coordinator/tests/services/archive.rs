@@ -1,5 +1,4 @@
-//! The archive of three real coordinators: segments that are equal and attested, lost and damaged ones fetched from the others,
-//! and the log audited from a live coordinator and from each folder.
+//! Tests the log archive of three real coordinators. Archive files are identical and attested, lost or damaged ones are fetched from peers, and the log can be audited from a live coordinator and from each data directory.
 
 use crate::common::{Cluster, eventually, restore_all, save, status, transfer};
 use matrixai_coordinator::{
@@ -10,13 +9,13 @@ use matrixai_coordinator::{
 use matrixai_proto::v1::{ExportLogRequest, cluster_client::ClusterClient};
 use std::{fs, os::unix::fs::FileExt as _, path::Path, sync::Arc};
 
-/// The bytes of a segment in a coordinator's folder, whether it is packed or not; none if it is missing or damaged.
+/// Returns the bytes of an archive file in a coordinator's directory, packed or not, or `None` if it is missing or damaged.
 fn segment(folder: &Path, cluster_id: [u8; 32], epoch: u64) -> Option<Vec<u8>> {
     let (shelf, _) = Shelf::inspect(Arc::new(OsFiles), &folder.join("segments"), cluster_id).ok()?;
     Some(shelf.bytes(&shelf.get(epoch)?).collect::<Result<Vec<_>, _>>().ok()?.concat())
 }
 
-/// Audits what a live coordinator exports.
+/// Audits the log that a live coordinator exports.
 async fn audited(address: &str, auditor: Auditor) -> Verdict {
     let mut client = ClusterClient::connect(format!("http://{address}")).await.unwrap();
     let request = ExportLogRequest { from_index: auditor.next_index(), to_index: 0 };
@@ -28,7 +27,7 @@ async fn audited(address: &str, auditor: Auditor) -> Verdict {
     run(auditor, entries.into_iter(), |_| {}).unwrap()
 }
 
-/// Audits the folder of a stopped coordinator.
+/// Audits the data directory of a stopped coordinator.
 fn audit_folder(folder: &Path, genesis: &[u8]) -> Verdict {
     let auditor = Auditor::genesis(genesis).unwrap();
     let cluster_id = *auditor.state().cluster_id();
@@ -39,7 +38,7 @@ fn audit_folder(folder: &Path, genesis: &[u8]) -> Verdict {
 
 #[test]
 fn segments_are_attested_fetched_when_lost_and_audited_from_everywhere() {
-    let mut cluster = Cluster::founded();
+    let mut cluster = Cluster::bootstrapped();
     let (alice, _) = cluster.account(1_000);
     let (_, bob) = cluster.account(0);
     for amount in 1..5 {
@@ -51,7 +50,7 @@ fn segments_are_attested_fetched_when_lost_and_audited_from_everywhere() {
         let whole = roots.len() == 3 && roots.iter().all(|root| root.segment.len() == 32);
         (whole && roots[0].epoch >= 3).then_some(roots)
     }));
-    assert!(attested.iter().all(|said| said.segment == attested[0].segment), "{attested:?}");
+    assert!(attested.iter().all(|message| message.segment == attested[0].segment), "{attested:?}");
 
     let (folder, cluster_id) = (cluster.members[0].folder.path().to_owned(), cluster.cluster_id);
     let pack = folder.join("segments").join("0000000001.pack");
@@ -63,12 +62,12 @@ fn segments_are_attested_fetched_when_lost_and_audited_from_everywhere() {
     assert!(whole.iter().all(Option::is_some));
     let healed = || async { ([1, 2].map(|epoch| segment(&folder, cluster_id, epoch)) == whole).then_some(()) };
 
-    // Damage inside the first record, while the coordinator runs: it is found by reading, and healed.
+    // Corrupt the first record while the coordinator runs. The damage is detected on reading and repaired.
     let file = fs::OpenOptions::new().write(true).open(&pack).unwrap();
     file.write_all_at(&[0xa5; 16], 400).unwrap();
     cluster.runtime.block_on(eventually("the damaged segment again", healed));
 
-    // The pack loses all but the beginning of its first record: its segments come back from the others.
+    // Truncate the pack inside its first record. Its archive files are fetched again from the peers.
     cluster.members[0].stop();
     file.set_len(100).unwrap();
     cluster.members[0].start();
@@ -81,15 +80,15 @@ fn segments_are_attested_fetched_when_lost_and_audited_from_everywhere() {
     for member in &mut cluster.members {
         member.stop();
         let offline = audit_folder(member.folder.path(), &cluster.genesis);
-        // The log on the disk may not know yet that its newest entries are committed; what was attested is.
+        // The log on disk may not record the commit of its newest entries yet, but attested entries are committed.
         assert!(offline.index >= attested[0].index && offline.counts.segments >= 2, "{offline:?}");
     }
 }
 
-/// What a cluster that began again from a snapshot decides is sealed, attested, cut and audited like what any other does.
+/// A cluster restored from a snapshot seals, attests, compacts and audits its new entries like any other cluster.
 #[test]
 fn a_restored_cluster_is_archived_and_audited_from_its_snapshot_on() {
-    let mut cluster = Cluster::founded_with(1);
+    let mut cluster = Cluster::bootstrapped_with(1);
     let (alice, _) = cluster.account(1_000);
     let (_, bob) = cluster.account(0);
     let folder = tempfile::tempdir().unwrap();
@@ -100,7 +99,7 @@ fn a_restored_cluster_is_archived_and_audited_from_its_snapshot_on() {
     cluster.leader();
     cluster.done(&alice, vec![transfer(&bob, 5)]);
 
-    // So many epochs that a state has forgotten the one in which it began again.
+    // Run enough epochs that the state no longer records the epoch of the restore.
     let begun = offline::snapshot(&first).unwrap();
     let forgotten = begun.state().epochs().next_back().map_or(0, |row| row.epoch) + 20;
     let grpc = cluster.members[0].grpc.clone();
@@ -127,7 +126,7 @@ fn a_restored_cluster_is_archived_and_audited_from_its_snapshot_on() {
         member.stop();
         let data = member.folder.path();
         let auditor = Auditor::snapshot(offline::snapshot(&first).unwrap());
-        // The auditor's own place lacks its hash where the snapshot is of the very entry that closed an epoch.
+        // The auditor's starting position has no hash if the snapshot was taken at the very entry that closed an epoch.
         let behind = offline::restored(data).unwrap().unwrap();
         let auditor = auditor.from_place(behind);
         let (shelf, broken) = Shelf::inspect(Arc::new(OsFiles), &data.join("segments"), cluster.cluster_id).unwrap();

@@ -1,4 +1,4 @@
-//! Artifacts over gRPC: who may store, when it counts as stored, and what becomes of torn, wrong, missing and changed bytes.
+//! Tests artifacts over gRPC: who may store them, when they count as stored, and how interrupted, wrong, missing and corrupted data is handled.
 
 use crate::{
     common::now_ms,
@@ -23,7 +23,7 @@ pub(crate) fn sha256(bytes: &[u8]) -> Vec<u8> {
     Sha256::digest(bytes).to_vec()
 }
 
-/// Bytes that compress to nothing regular, different for each seed.
+/// Returns pseudo-random bytes that differ for each seed.
 fn bytes(len: usize, seed: u8) -> Vec<u8> {
     (0..len).map(|at| (at as u8).wrapping_mul(31).wrapping_add((at >> 8) as u8) ^ seed).collect()
 }
@@ -37,7 +37,7 @@ fn claim_of(cluster_id: [u8; 32], signer: &Signer, method: &str, expires_ms: u64
     signer.seal(cluster_id, method, envelope::random().unwrap(), expires_ms, payload)
 }
 
-/// Uploads `sent` under the name of `whole`, from `offset`.
+/// Uploads `sent` from `offset`, under the hash of `whole`.
 async fn put_at(
     cluster: &Cluster,
     at: usize,
@@ -82,8 +82,8 @@ async fn stat(cluster: &Cluster, at: usize, sha256: Vec<u8>) -> StatReply {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stored_on_a_quorum_then_on_all_and_had_from_any() {
-    let cluster = Cluster::found(|_| {}).await;
+async fn an_artifact_is_replicated_and_readable_from_any_coordinator() {
+    let cluster = Cluster::bootstrap(|_| {}).await;
     let (signer, _) = cluster.account().await;
     let whole = bytes(3_000_000, 1);
     let replicas = put(&cluster, 0, &signer, &whole).await.unwrap();
@@ -105,16 +105,16 @@ async fn stored_on_a_quorum_then_on_all_and_had_from_any() {
     assert_eq!(get(&cluster, 2, sha256(&whole), 0).await.unwrap(), whole);
     assert_eq!(get(&cluster, 1, sha256(&whole), 2_999_990).await.unwrap(), &whole[2_999_990..]);
     assert_eq!(get(&cluster, 1, sha256(&whole), 3_000_001).await.unwrap_err().code(), Code::InvalidArgument);
-    // Again, by which a client that lost the answer learns it.
+    // Repeating the upload lets a client that lost the response learn the result.
     assert!(put(&cluster, 1, &signer, &whole).await.unwrap() >= 2);
-    // And without its bytes, by a client that asked before it sent.
+    // A client that checks before sending can store the artifact without sending its bytes.
     let known = Some(claim(&cluster, &signer, &whole));
     assert!(put_at(&cluster, 2, known, &whole, whole.len(), &[]).await.unwrap() >= 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_torn_upload_goes_on_where_it_broke_off() {
-    let cluster = Cluster::found(|_| {}).await;
+async fn an_interrupted_upload_resumes() {
+    let cluster = Cluster::bootstrap(|_| {}).await;
     let (signer, _) = cluster.account().await;
     let whole = bytes(700_000, 2);
     let send = async |offset: usize, to: usize| {
@@ -131,7 +131,7 @@ async fn a_torn_upload_goes_on_where_it_broke_off() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_keys_of_this_cluster_store_and_only_what_they_signed() {
-    let cluster = Cluster::found(|_| {}).await;
+    let cluster = Cluster::bootstrap(|_| {}).await;
     let (signer, _) = cluster.account().await;
     let stranger = Signer::generate().unwrap();
     let whole = bytes(1_000, 3);
@@ -163,8 +163,8 @@ async fn only_keys_of_this_cluster_store_and_only_what_they_signed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_missing_or_changed_is_had_from_a_peer() {
-    let cluster = Cluster::found(|_| {}).await;
+async fn missing_or_corrupted_artifacts_are_fetched_from_a_peer() {
+    let cluster = Cluster::bootstrap(|_| {}).await;
     let (signer, _) = cluster.account().await;
     let whole = bytes(900_000, 5);
     put(&cluster, 0, &signer, &whole).await.unwrap();
@@ -183,8 +183,8 @@ async fn what_is_missing_or_changed_is_had_from_a_peer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_store_says_which_and_how_much() {
-    let cluster = Cluster::found(|config| config.artifacts.bytes_max = 1_000_000).await;
+async fn a_full_store_reports_its_identity_and_size() {
+    let cluster = Cluster::bootstrap(|config| config.artifacts.bytes_max = 1_000_000).await;
     let (signer, _) = cluster.account().await;
     put(&cluster, 0, &signer, &bytes(600_000, 6)).await.unwrap();
     let full = put(&cluster, 0, &signer, &bytes(600_000, 7)).await.unwrap_err();
@@ -195,16 +195,16 @@ async fn a_full_store_says_which_and_how_much() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_quorum_nothing_is_acknowledged() {
-    let mut cluster = Cluster::found(|_| {}).await;
+    let mut cluster = Cluster::bootstrap(|_| {}).await;
     let (signer, _) = cluster.account().await;
     let whole = bytes(50_000, 8);
-    // Lets the first coordinator know the account, whoever led.
+    // Make sure that the first coordinator knows the account, whichever coordinator was the leader.
     put(&cluster, 0, &signer, &bytes(10, 9)).await.unwrap();
     cluster.stop(1).await;
     cluster.stop(2).await;
     let alone = put(&cluster, 0, &signer, &whole).await.unwrap_err();
     assert_eq!(alone.code(), Code::Unavailable, "{alone}");
-    // Nor is anything said to be nowhere, which would convict whoever has stored it.
+    // Without a quorum, an artifact is also never reported as missing, because that would convict the machine that stored it.
     let unknown = get(&cluster, 0, sha256(b"never stored"), 0).await.unwrap_err();
     assert_eq!(unknown.code(), Code::Unavailable, "{unknown}");
     assert!(alone.message().starts_with("1 of the 2 coordinators"), "{alone}");

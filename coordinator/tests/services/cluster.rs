@@ -1,4 +1,4 @@
-//! The quorum as clients see it: founding, commands, refusals, restarts, the loss of a leader.
+//! Tests the cluster as clients see it: bootstrap, commands, refusals, restarts and the loss of a leader.
 
 use crate::common::{Cluster, Member, eventually, init, now_ms, status, submit_to, transfer};
 use matrixai_coordinator::{Config, start};
@@ -15,8 +15,8 @@ use std::fs;
 use tonic::Code;
 
 #[test]
-fn a_coordinator_without_a_cluster_can_only_be_asked_and_founded() {
-    let cluster = Cluster::unfounded();
+fn an_uninitialised_coordinator_only_serves_status_and_bootstrap() {
+    let cluster = Cluster::uninitialised();
     let member = &cluster.members[0];
     cluster.runtime.block_on(async {
         assert_eq!(status(&member.grpc).await.unwrap().role, "uninitialised");
@@ -32,7 +32,7 @@ fn a_coordinator_without_a_cluster_can_only_be_asked_and_founded() {
         other.network = "other".to_owned();
         let refused = init(&member.grpc, &other.encode_to_vec()).await.unwrap_err();
         assert_eq!(refused.code(), Code::FailedPrecondition);
-        // A genesis without this coordinator's key founds nothing on it.
+        // A coordinator cannot be bootstrapped with a genesis that lacks its key.
         other.nodes.truncate(1);
         let refused = init(&cluster.members[1].grpc, &other.encode_to_vec()).await.unwrap_err();
         assert!(refused.message().contains("node key"), "{refused:?}");
@@ -40,8 +40,8 @@ fn a_coordinator_without_a_cluster_can_only_be_asked_and_founded() {
 }
 
 #[test]
-fn money_moves_once_is_told_everywhere_and_survives_a_restart() {
-    let mut cluster = Cluster::founded();
+fn a_transfer_is_applied_once_everywhere_and_survives_a_restart() {
+    let mut cluster = Cluster::bootstrapped();
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
     let (alice, alice_id) = cluster.account(1_000);
@@ -78,7 +78,7 @@ fn money_moves_once_is_told_everywhere_and_survives_a_restart() {
 
 #[test]
 fn the_loss_of_a_leader_loses_nothing_that_was_acknowledged() {
-    let mut cluster = Cluster::founded();
+    let mut cluster = Cluster::bootstrapped();
     let (alice, alice_id) = cluster.account(1_000);
     let (_, bob_id) = cluster.account(0);
     let envelope = cluster.seal(&alice, vec![transfer(&bob_id, 100)]);
@@ -109,7 +109,7 @@ fn the_loss_of_a_leader_loses_nothing_that_was_acknowledged() {
 fn commands_sent_while_the_leader_dies_happen_once_each() {
     const CLIENTS: usize = 8;
     const COMMANDS_EACH: usize = 25;
-    let mut cluster = Cluster::founded();
+    let mut cluster = Cluster::bootstrapped();
     let (_, bob_id) = cluster.account(0);
     let clients: Vec<(Signer, Vec<u8>)> = (0..CLIENTS).map(|_| cluster.account(1_000)).collect();
     let lost = cluster.leader();
@@ -129,7 +129,7 @@ fn commands_sent_while_the_leader_dies_happen_once_each() {
             }
         }));
     }
-    // The leader goes as soon as the first client is half way through, so commands of all are on their way.
+    // The leader is stopped when the first client is halfway through, so that every client has commands in flight.
     seen.blocking_recv().unwrap();
     cluster.members[lost].stop();
     cluster.runtime.block_on(async {
@@ -148,7 +148,7 @@ fn commands_sent_while_the_leader_dies_happen_once_each() {
 
 #[test]
 fn bad_input_is_refused_by_name_and_changes_nothing() {
-    let cluster = Cluster::founded();
+    let cluster = Cluster::bootstrapped();
     let leader = cluster.leader();
     let grpc = cluster.members[leader].grpc.clone();
     let (alice, alice_id) = cluster.account(1_000);
@@ -176,7 +176,7 @@ fn bad_input_is_refused_by_name_and_changes_nothing() {
     assert_eq!(cluster.refused(&expired), "expired");
     let eternal = alice.seal(cluster.cluster_id, COMMANDS, random().unwrap(), now_ms() + 3_600_000, payload.clone());
     assert_eq!(cluster.refused(&eternal), "expires_too_far");
-    // Field 99 of a batch, which no version has.
+    // Send field 99 of a batch, which no version defines.
     let unknown = [payload.as_slice(), &[0x98, 0x06, 0x01]].concat();
     assert_eq!(cluster.refused(&cluster.seal_payload(&alice, unknown)), "malformed");
     assert_eq!(cluster.refused(&cluster.seal_payload(&alice, vec![0xff; 40])), "malformed");
@@ -184,7 +184,7 @@ fn bad_input_is_refused_by_name_and_changes_nothing() {
     let draw = Kind::FaucetDraw(FaucetDraw { amount: overflow });
     assert_eq!(cluster.refused(&cluster.seal(&alice, vec![draw])), "bad_amount");
 
-    // A replayed id with other contents.
+    // Reuse a command id with different contents.
     let first = cluster.seal(&alice, vec![transfer(&bob_id, 100)]);
     cluster.submit(&first);
     let command_id = first.command_id.as_slice().try_into().unwrap();
@@ -192,7 +192,7 @@ fn bad_input_is_refused_by_name_and_changes_nothing() {
     let reused = alice.seal(cluster.cluster_id, COMMANDS, command_id, now_ms() + 60_000, other);
     assert_eq!(cluster.refused(&reused), "id_reused");
 
-    // A machine is enrolled only by whoever holds its key, and its key moves no money.
+    // Enrolling a machine requires its key, and that key cannot move money.
     let machine = Signer::generate().unwrap();
     let enrol = |possession: Vec<u8>| {
         let inventory = Inventory { cores: 1, ram_bytes: 1 << 30, ..Inventory::default() };
@@ -225,8 +225,8 @@ fn bad_input_is_refused_by_name_and_changes_nothing() {
 }
 
 #[test]
-fn every_member_exports_the_same_log_and_tells_the_same_events() {
-    let cluster = Cluster::founded();
+fn every_member_exports_the_same_log_and_events() {
+    let cluster = Cluster::bootstrapped();
     let (alice, _) = cluster.account(1_000);
     let (_, bob_id) = cluster.account(0);
     let end = cluster.done(&alice, vec![transfer(&bob_id, 1)]).index;
@@ -263,7 +263,7 @@ fn every_member_exports_the_same_log_and_tells_the_same_events() {
 }
 
 #[test]
-fn a_folder_belongs_to_one_process_and_one_cluster() {
+fn a_data_directory_belongs_to_one_process_and_one_cluster() {
     let mut member = Member::new();
     let config = || Config::local(member.folder.path()).unwrap();
     let error = start(config()).unwrap_err().to_string();
@@ -277,7 +277,7 @@ fn a_folder_belongs_to_one_process_and_one_cluster() {
 
 #[test]
 fn an_account_of_an_unknown_signer_is_named_so() {
-    let cluster = Cluster::founded();
+    let cluster = Cluster::bootstrapped();
     let stranger = Signer::generate().unwrap();
     assert_eq!(cluster.refused(&cluster.seal(&stranger, vec![transfer(&[1; 20], 1)])), "unknown_signer");
     cluster.done(&stranger, vec![Kind::CreateAccount(CreateAccount::default())]);

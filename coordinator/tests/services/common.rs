@@ -1,4 +1,4 @@
-//! Three coordinators on threads of this process, each with its own folder and loopback ports, and clients of them.
+//! A test cluster of three coordinators on threads of this process, each with its own directory and loopback ports, and client helpers.
 
 #![allow(clippy::unwrap_used, dead_code)]
 
@@ -23,10 +23,10 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tonic::{Code, Status, transport::Channel};
 
-/// Longest wait for something that has to happen.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Pause between two looks at a condition.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// The time limit for an expected event.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The interval between two polls of a condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 const EPOCH_BEATS: u32 = 5;
 pub(crate) const BEAT_MS: u64 = 200;
@@ -37,10 +37,10 @@ pub(crate) fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis().try_into().unwrap()
 }
 
-/// Looks until the condition gives something.
+/// Polls until the condition returns a value.
 pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut look: impl FnMut() -> F) -> T {
     let looking = async {
-        let mut looks = tokio::time::interval(LOOK_EVERY);
+        let mut looks = tokio::time::interval(POLL_INTERVAL);
         loop {
             looks.tick().await;
             if let Some(found) = look().await {
@@ -48,12 +48,12 @@ pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut
             }
         }
     };
-    // A look that hangs is cut off as well.
-    let found = tokio::time::timeout(PATIENCE, looking).await;
+    // The time limit also applies to a poll that hangs.
+    let found = tokio::time::timeout(TIMEOUT, looking).await;
     found.unwrap_or_else(|_| panic!("this did not happen in time: {what}"))
 }
 
-/// A coordinator's data folder, and its process while it runs.
+/// A coordinator's data directory, and its handle while it runs.
 pub(crate) struct Member {
     pub(crate) folder: TempDir,
     pub(crate) handle: Option<Handle>,
@@ -70,7 +70,7 @@ impl Member {
         member
     }
 
-    /// A coordinator that waits to be added to the cluster of these.
+    /// Creates a coordinator that waits to be added to the cluster at these addresses.
     pub(crate) fn joining(addresses: &[String]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let mut config = Config::local(folder.path()).unwrap();
@@ -93,7 +93,7 @@ impl Member {
     }
 }
 
-/// Three coordinators and what founded them.
+/// Three coordinators and their genesis.
 pub(crate) struct Cluster {
     pub(crate) runtime: Runtime,
     pub(crate) members: Vec<Member>,
@@ -102,12 +102,12 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Three coordinators that belong to no cluster yet, and a genesis of them.
-    pub(crate) fn unfounded() -> Self {
-        Self::unfounded_with(EPOCH_BEATS)
+    /// Starts three coordinators that belong to no cluster yet, and builds a genesis for them.
+    pub(crate) fn uninitialised() -> Self {
+        Self::uninitialised_with(EPOCH_BEATS)
     }
 
-    fn unfounded_with(epoch_beats: u32) -> Self {
+    fn uninitialised_with(epoch_beats: u32) -> Self {
         let runtime = Runtime::new().unwrap();
         let members: Vec<Member> = (0..3).map(|_| Member::new()).collect();
         let node = |(id, member): (u64, &Member)| GenesisNode {
@@ -137,14 +137,14 @@ impl Cluster {
         Self { runtime, members, genesis, cluster_id }
     }
 
-    /// Three coordinators of one cluster.
-    pub(crate) fn founded() -> Self {
-        Self::founded_with(EPOCH_BEATS)
+    /// Starts three coordinators and bootstraps their cluster.
+    pub(crate) fn bootstrapped() -> Self {
+        Self::bootstrapped_with(EPOCH_BEATS)
     }
 
-    /// Three coordinators of one cluster whose epochs last so many beats.
-    pub(crate) fn founded_with(epoch_beats: u32) -> Self {
-        let cluster = Self::unfounded_with(epoch_beats);
+    /// Bootstraps a cluster whose epochs last this many beacon rounds.
+    pub(crate) fn bootstrapped_with(epoch_beats: u32) -> Self {
+        let cluster = Self::uninitialised_with(epoch_beats);
         for member in &cluster.members {
             let reply = cluster.runtime.block_on(init(&member.grpc, &cluster.genesis)).unwrap();
             assert_eq!(reply.cluster_id, cluster.cluster_id);
@@ -152,12 +152,12 @@ impl Cluster {
         cluster
     }
 
-    /// Addresses of the members that run.
+    /// Returns the addresses of the running members.
     pub(crate) fn running(&self) -> Vec<String> {
         self.members.iter().filter(|member| member.handle.is_some()).map(|member| member.grpc.clone()).collect()
     }
 
-    /// Number (from 0) of the member that leads, once all that run agree on it.
+    /// Returns the zero-based index of the leader, once all running members agree on it.
     pub(crate) fn leader(&self) -> usize {
         let running = self.running();
         let address = self.runtime.block_on(eventually("one leader that all know", || async {
@@ -172,7 +172,7 @@ impl Cluster {
         self.members.iter().position(|member| member.grpc == address).unwrap()
     }
 
-    /// A signed envelope of commands.
+    /// Signs an envelope of commands.
     pub(crate) fn seal(&self, signer: &Signer, kinds: Vec<Kind>) -> Envelope {
         let commands = kinds.into_iter().map(|kind| Command { kind: Some(kind) }).collect();
         self.seal_payload(signer, Batch { commands, linked: false }.encode_to_vec())
@@ -182,19 +182,19 @@ impl Cluster {
         signer.seal(self.cluster_id, COMMANDS, random().unwrap(), now_ms() + 60_000, payload)
     }
 
-    /// Submits wherever the leader is, as a client does: following it, and asking again with the same envelope.
+    /// Submits to the leader as a client does, following redirects and retrying with the same envelope.
     pub(crate) fn submit(&self, envelope: &Envelope) -> SubmitReply {
         self.runtime.block_on(submit_somewhere(&self.running(), envelope))
     }
 
-    /// Submits commands and expects each to be done.
+    /// Submits commands and expects each to succeed.
     pub(crate) fn done(&self, signer: &Signer, kinds: Vec<Kind>) -> SubmitReply {
         let reply = self.submit(&self.seal(signer, kinds));
         assert!(reply.outcomes.iter().all(|outcome| outcome.code == 0), "{:?}", reply.outcomes);
         reply
     }
 
-    /// The refusal of the only command.
+    /// Submits one command and returns its refusal.
     pub(crate) fn refused(&self, envelope: &Envelope) -> String {
         match &self.submit(envelope).outcomes[..] {
             [Outcome { code, name, .. }] if *code != 0 => name.clone(),
@@ -202,7 +202,7 @@ impl Cluster {
         }
     }
 
-    /// An account with this much money.
+    /// Opens an account with this balance.
     pub(crate) fn account(&self, amount: u128) -> (Signer, Vec<u8>) {
         let signer = Signer::generate().unwrap();
         let mut kinds = vec![Kind::CreateAccount(CreateAccount::default())];
@@ -213,7 +213,7 @@ impl Cluster {
         (signer, reply.outcomes[0].id.clone())
     }
 
-    /// Balance of an account as one member tells it, linearizably.
+    /// Reads an account's balance from one member, linearizably.
     pub(crate) fn balance(&self, member: usize, account: &[u8]) -> String {
         let address = &self.members[member].grpc;
         self.runtime.block_on(eventually("a linearizable read", || async {
@@ -222,7 +222,7 @@ impl Cluster {
     }
 }
 
-/// The cluster's one admin.
+/// Returns the cluster's only administrator.
 pub(crate) fn admin() -> Signer {
     Signer::from_seed([9; 32]).unwrap()
 }
@@ -231,13 +231,13 @@ pub(crate) fn transfer(to: &[u8], amount: u128) -> Kind {
     Kind::Transfer(Transfer { to: to.to_vec(), amount: amount.to_string(), memo: "test".to_owned(), open: false })
 }
 
-/// Founds the cluster of a genesis on a coordinator of this machine, or confirms that it is.
+/// Bootstraps a local coordinator with a genesis, or confirms that this was already done.
 pub(crate) async fn init(address: &str, genesis: &[u8]) -> Result<v1::InitReply, Status> {
     let client = ClusterClient::connect(format!("http://{address}")).await.unwrap();
     init_over(client, genesis).await
 }
 
-/// The same over a connection, as the operator does it: with the key in the coordinator's folder, while there is one.
+/// Bootstraps over a connection as an operator does, using the bootstrap key in the coordinator's directory if it still exists.
 pub(crate) async fn init_over(mut client: ClusterClient<Channel>, genesis: &[u8]) -> Result<v1::InitReply, Status> {
     let status = client.get_status(GetStatusRequest {}).await?.into_inner();
     let claim = status.founding.map(|founding| {
@@ -261,9 +261,9 @@ pub(crate) async fn get_account(address: &str, account: &[u8]) -> Result<v1::Acc
     Ok(client.get_account(GetAccountRequest { account: account.to_vec() }).await?.into_inner())
 }
 
-/// Has a coordinator write a snapshot of now, and keeps it here.
+/// Makes a coordinator take a snapshot, and saves it locally.
 pub(crate) async fn save(address: &str, file: &Path) {
-    // A process makes one backup at a time, and all tests' coordinators are in this one.
+    // A process makes only one backup at a time, and the coordinators of all tests share this process.
     static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let _turn = TURN.lock().await;
     let mut client = ClusterClient::connect(format!("http://{address}")).await.unwrap();
@@ -281,14 +281,14 @@ pub(crate) fn node_key(folder: &Path) -> Signer {
     Signer::from_seed(hex::decode(text.trim()).unwrap().try_into().unwrap()).unwrap()
 }
 
-/// Stops all members and has each begin again from a snapshot, in a new folder, at its old addresses.
+/// Stops all members and restores each from a snapshot, in a new directory but at its old addresses.
 pub(crate) fn restore_all(cluster: &mut Cluster, file: &Path) {
-    // All are off before the first begins again: one that is restored while a majority lives is not listened to.
+    // Stop all members before restoring the first, because a live majority would ignore a restored member.
     let webs: Vec<String> = cluster.members.iter().map(|member| member.handle().ready().web.clone()).collect();
     cluster.members.iter_mut().for_each(Member::stop);
     for ((number, member), web) in (1..).zip(&mut cluster.members).zip(webs) {
         let (key, new) = (node_key(member.folder.path()), tempfile::tempdir().unwrap());
-        // A file system of its own, as it was made.
+        // Imitate a freshly formatted, dedicated file system.
         std::fs::create_dir(new.path().join("lost+found")).unwrap();
         assert_eq!(backup::restore(file, new.path(), &key).unwrap(), number);
         let mut config = Config::local(new.path()).unwrap();
@@ -305,7 +305,7 @@ pub(crate) async fn submit_to(address: &str, envelope: &Envelope) -> Result<Subm
     Ok(client.submit(SubmitRequest { envelope: Some(envelope.clone()) }).await?.into_inner())
 }
 
-/// Submits to the leader, starting anywhere: the next coordinator is asked until one that leads has answered.
+/// Submits to the leader, trying each coordinator in turn until the leader responds.
 pub(crate) async fn submit_somewhere(addresses: &[String], envelope: &Envelope) -> SubmitReply {
     let mut next = addresses.iter().cycle();
     eventually("a command at the leader", || {
@@ -314,7 +314,7 @@ pub(crate) async fn submit_somewhere(addresses: &[String], envelope: &Envelope) 
             match submit_to(address, envelope).await {
                 Ok(reply) => Some(reply),
                 // A connection that broke under a request shows as UNKNOWN or CANCELLED.
-                Err(status) if is_passing(&status) => None,
+                Err(status) if is_transient(&status) => None,
                 Err(status) => panic!("{status:?}"),
             }
         }
@@ -322,8 +322,8 @@ pub(crate) async fn submit_somewhere(addresses: &[String], envelope: &Envelope) 
     .await
 }
 
-fn is_passing(status: &Status) -> bool {
-    // A leader that hands its office over takes nothing for a moment, and says so with RESOURCE_EXHAUSTED.
+fn is_transient(status: &Status) -> bool {
+    // A leader that is transferring its leadership briefly refuses proposals with RESOURCE_EXHAUSTED.
     matches!(
         status.code(),
         Code::Unavailable | Code::FailedPrecondition | Code::Unknown | Code::Cancelled | Code::ResourceExhausted

@@ -1,4 +1,4 @@
-//! A founded cluster for a test, and what clients need to talk to it.
+//! A bootstrapped cluster for tests, with client helpers.
 
 use crate::common::{init, now_ms, status, submit_somewhere};
 use matrixai_coordinator::{Config, Handle, Ready};
@@ -11,8 +11,8 @@ use std::{path::PathBuf, time::Duration};
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
-/// A test that waits longer for anything has failed.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// The time limit for any expected event in a test.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One MAI in minor units.
 pub(crate) const MAI: u64 = 1_000_000_000;
@@ -46,8 +46,8 @@ impl Cluster {
         Self { nodes, id: [0; 32] }
     }
 
-    /// Starts three and founds their cluster.
-    pub(crate) async fn found(configure: impl Fn(&mut Config)) -> Self {
+    /// Starts three coordinators and bootstraps their cluster.
+    pub(crate) async fn bootstrap(configure: impl Fn(&mut Config)) -> Self {
         let mut cluster = Self::start(3, configure).await;
         let genesis = cluster.genesis().encode_to_vec();
         for at in 0..cluster.nodes.len() {
@@ -82,7 +82,7 @@ impl Cluster {
         }
     }
 
-    /// What the coordinator at this position said when it served.
+    /// Returns the readiness report of the coordinator at this index.
     pub(crate) fn ready(&self, at: usize) -> &Ready {
         self.nodes[at].handle.as_ref().unwrap().ready()
     }
@@ -92,7 +92,7 @@ impl Cluster {
         Channel::from_shared(format!("http://{}", self.nodes[at].grpc)).unwrap().connect_lazy()
     }
 
-    /// The term that all are in, if somebody leads it.
+    /// Returns the term on which all coordinators agree, if it has a leader.
     pub(crate) async fn term(&self) -> Option<u64> {
         let mut terms = Vec::new();
         for node in &self.nodes {
@@ -103,23 +103,23 @@ impl Cluster {
         terms.iter().all(|other| *other == term).then_some(term)
     }
 
-    /// host:port of a web server.
+    /// Returns the host:port of a coordinator's web server.
     pub(crate) fn web(&self, at: usize) -> &str {
         &self.nodes[at].web
     }
 
-    /// Where a coordinator keeps an artifact.
+    /// Returns the path at which a coordinator stores an artifact.
     pub(crate) fn artifact(&self, at: usize, sha256: &[u8]) -> PathBuf {
         let name = hex::encode(sha256);
         self.nodes[at].folder.path().join("artifacts").join(&name[..2]).join(name)
     }
 
-    /// The folder of a coordinator's artifacts.
+    /// Returns a coordinator's artifact directory.
     pub(crate) fn artifacts(&self, at: usize) -> PathBuf {
         self.nodes[at].folder.path().join("artifacts")
     }
 
-    /// Stops a coordinator; its folder and port stay.
+    /// Stops a coordinator, keeping its directory and port.
     pub(crate) async fn stop(&mut self, at: usize) {
         let handle = self.nodes[at].handle.take().unwrap();
         tokio::task::spawn_blocking(move || handle.stop()).await.unwrap().unwrap();
@@ -137,14 +137,14 @@ impl Cluster {
         self.nodes[at].handle = Some(handle);
     }
 
-    /// An envelope of commands by this key.
+    /// Signs an envelope of commands with this key.
     pub(crate) fn commands(&self, signer: &Signer, kinds: Vec<Kind>) -> Envelope {
         let commands = kinds.into_iter().map(|kind| Command { kind: Some(kind) }).collect();
         let payload = Batch { commands, linked: false }.encode_to_vec();
         signer.seal(self.id, COMMANDS, envelope::random().unwrap(), now_ms() + 60_000, payload)
     }
 
-    /// Submits to whoever leads, asking around until somebody does.
+    /// Submits to the leader, trying the coordinators in turn until there is one.
     pub(crate) async fn submit(&self, signer: &Signer, kinds: Vec<Kind>) -> Vec<Outcome> {
         submit_somewhere(&self.addresses(), &self.commands(signer, kinds)).await.outcomes
     }
@@ -154,7 +154,7 @@ impl Cluster {
         self.nodes.iter().map(|node| node.grpc.clone()).collect()
     }
 
-    /// A new account with 50 MAI; answers its key and id.
+    /// Opens an account with 50 MAI, and returns its key and id.
     pub(crate) async fn account(&self) -> (Signer, Vec<u8>) {
         let signer = Signer::generate().unwrap();
         let draw = FaucetDraw { amount: (50 * MAI).to_string() };
@@ -177,5 +177,5 @@ pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
             turn.tick().await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("{what} did not come about"));
+    tokio::time::timeout(TIMEOUT, wait).await.unwrap_or_else(|_| panic!("{what} did not come about"));
 }

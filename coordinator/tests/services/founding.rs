@@ -1,4 +1,4 @@
-//! Who may found a cluster on a coordinator.
+//! Tests who is allowed to bootstrap a cluster on a coordinator.
 
 use crate::{
     common::init,
@@ -12,8 +12,8 @@ use prost::Message as _;
 use tonic::Code;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_coordinator_that_waits_to_join_is_founded_by_nobody() {
-    // Nobody listens there, so it waits for as long as it lives.
+async fn a_joining_coordinator_cannot_be_bootstrapped() {
+    // Nothing listens at that address, so the coordinator waits indefinitely.
     let cluster = Cluster::start(1, |config| config.join = vec!["127.0.0.1:1".to_owned()]).await;
     let refused = init(&cluster.addresses()[0], &cluster.genesis().encode_to_vec()).await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition);
@@ -29,7 +29,7 @@ async fn a_coordinator_may_open_as_many_files_as_its_hard_limit_allows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_reaches_the_port_founds_nothing_without_the_key_of_the_folder() {
+async fn bootstrap_requires_the_key_from_the_data_directory() {
     let cluster = Cluster::start(1, |_| {}).await;
     let (address, genesis) = (cluster.addresses()[0].clone(), cluster.genesis().encode_to_vec());
     let mut client = ClusterClient::new(cluster.channel(0));
@@ -49,13 +49,13 @@ async fn whoever_reaches_the_port_founds_nothing_without_the_key_of_the_folder()
     assert!(!std::path::Path::new(&asks.path).exists(), "the key has done its work");
     let status = client.get_status(GetStatusRequest {}).await.unwrap().into_inner();
     assert_eq!(status.founding, None);
-    // Whoever founds several coordinators and was cut off asks again.
+    // An operator who was interrupted while bootstrapping several coordinators can repeat the request.
     let again = client.init(InitRequest { genesis, claim: None }).await.unwrap().into_inner();
     assert_eq!(again, founded);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stranger_at_an_address_that_join_or_introduce_names_stops_nobody() {
+async fn a_foreign_node_at_a_join_or_introduce_address_is_harmless() {
     let (mut ours, theirs) = (Cluster::start(1, |_| {}).await, Cluster::start(1, |_| {}).await);
     for cluster in [&ours, &theirs] {
         init(&cluster.addresses()[0], &cluster.genesis().encode_to_vec()).await.unwrap();

@@ -1,5 +1,4 @@
-//! The services of real coordinators from outside: three in this process, their own folders and loopback ports, spoken to
-//! over gRPC and HTTP alone.
+//! Black-box tests of the coordinators' services. Three real coordinators run in this process, each with its own directory and loopback ports, and are accessed only through gRPC and HTTP.
 #![allow(clippy::unwrap_used)]
 
 mod archive;

@@ -1,5 +1,4 @@
-//! A cluster changes its members while it serves: a fourth coordinator joins, votes and leads, another leaves, clients go
-//! on all the while and nothing they were told is lost.
+//! Tests membership changes under load. A fourth coordinator joins, votes and leads, and another leaves, while clients keep working and no acknowledged command is lost.
 
 use crate::common::{Cluster, Member, admin, eventually, now_ms, save, status, submit_somewhere, transfer};
 use matrixai_coordinator::{Config, backup, start};
@@ -21,9 +20,9 @@ use std::{
 use tokio::task::JoinHandle;
 use tonic::Code;
 
-/// Clients under way during the changes.
+/// The number of clients that are active during the changes.
 const CLIENTS: usize = 3;
-/// What each has to spend.
+/// The starting balance of each client.
 const MONEY: u128 = 100_000;
 
 fn proposed(action: admin_action::Kind) -> Kind {
@@ -31,7 +30,7 @@ fn proposed(action: admin_action::Kind) -> Kind {
     Kind::Propose(Propose { action, expires_ms: now_ms() + 3_600_000 })
 }
 
-/// Clients that each send one transfer after the other until they are told to stop; each answers how many were done.
+/// Clients that send transfers until they are stopped. Each returns its number of successful transfers.
 struct Load {
     stop: Arc<AtomicBool>,
     clients: Vec<JoinHandle<u128>>,
@@ -77,7 +76,7 @@ fn seal(signer: &Signer, cluster_id: [u8; 32], kind: Kind) -> Envelope {
     signer.seal(cluster_id, matrixai_proto::envelope::COMMANDS, random().unwrap(), now_ms() + 60_000, payload)
 }
 
-/// Waits until the leader says this of a node.
+/// Waits until the leader reports this status for a node.
 fn until(cluster: &Cluster, address: &str, what: &str, wanted: impl Fn(&[NodeStatus]) -> bool) {
     let at_leader = || async {
         let leader = status(address).await.ok()?.leader_grpc;
@@ -91,7 +90,7 @@ fn stands(nodes: &[NodeStatus], id: u64, standing: &str) -> bool {
     nodes.iter().any(|node| node.id == id && node.standing == standing)
 }
 
-/// Adds the member at this place as node `at + 1`, and gives it a vote once it has copied the log.
+/// Adds the member at this index as node `at + 1`, and promotes it to voter once it has caught up.
 fn add(cluster: &Cluster, at: usize) {
     let node = at as u64 + 1;
     let ready = cluster.members[at].handle().ready().clone();
@@ -105,22 +104,22 @@ fn add(cluster: &Cluster, at: usize) {
     until(cluster, &ready.grpc, "the newcomer votes", |nodes| stands(nodes, node, "voter"));
 }
 
-fn office_claim(cluster: &Cluster, by: &Signer, to: u64) -> Envelope {
+fn leadership_claim(cluster: &Cluster, by: &Signer, to: u64) -> Envelope {
     let payload = TransferClaim { to }.encode_to_vec();
     by.seal(cluster.cluster_id, TRANSFER_LEADER, random().unwrap(), now_ms() + 60_000, payload)
 }
 
-/// Has a node lead, as its own status says; `addresses` are in the order of the nodes.
+/// Transfers leadership to a node, and waits until its own status confirms that. `addresses` are in node order.
 fn lead(cluster: &Cluster, addresses: &[String], node: u64) {
     cluster.runtime.block_on(eventually("the node leads", || {
-        let (address, claim) = (&addresses[node as usize - 1], office_claim(cluster, &admin(), node));
+        let (address, claim) = (&addresses[node as usize - 1], leadership_claim(cluster, &admin(), node));
         async move {
             let seen = status(address).await.ok()?;
             if seen.leader == node {
                 return Some(());
             }
             let mut client = ClusterClient::connect(format!("http://{}", seen.leader_grpc)).await.ok()?;
-            // Refused while the leader changes; it is asked again.
+            // The request is refused during a leader change, so it is retried.
             let _ = client.transfer_leader(TransferLeaderRequest { claim: Some(claim) }).await;
             None
         }
@@ -129,18 +128,18 @@ fn lead(cluster: &Cluster, addresses: &[String], node: u64) {
 
 #[test]
 fn members_change_under_load_and_nothing_is_lost() {
-    let mut cluster = Cluster::founded();
+    let mut cluster = Cluster::bootstrapped();
     let (_, bob_id) = cluster.account(0);
     let fourth = Member::joining(&cluster.running());
     cluster.members.push(fourth);
     let addresses = cluster.running();
     let load = Load::start(&cluster, &addresses, &bob_id);
 
-    // A stranger cannot hand the leader's office to anyone.
+    // An unauthorised client cannot transfer the leadership.
     let at = cluster.runtime.block_on(eventually("a leader", || async {
         Some(status(&addresses[0]).await.ok()?.leader_grpc).filter(|leader| !leader.is_empty())
     }));
-    let claim = office_claim(&cluster, &Signer::generate().unwrap(), 2);
+    let claim = leadership_claim(&cluster, &Signer::generate().unwrap(), 2);
     let refused = cluster.runtime.block_on(async {
         let mut client = ClusterClient::connect(format!("http://{at}")).await.unwrap();
         client.transfer_leader(TransferLeaderRequest { claim: Some(claim) }).await.unwrap_err()
@@ -151,7 +150,7 @@ fn members_change_under_load_and_nothing_is_lost() {
     add(&cluster, 3);
     lead(&cluster, &addresses, 4);
 
-    // Node 1 leaves: it stops by itself and says why.
+    // Node 1 is removed. It stops by itself and reports the reason.
     cluster.done(&admin(), vec![proposed(admin_action::Kind::RemoveNode(RemoveNode { node: 1 }))]);
     until(&cluster, &addresses[3], "node 1 has left", |nodes| nodes.iter().all(|node| node.id != 1));
     let left = cluster.members[0].grpc.clone();
@@ -159,35 +158,35 @@ fn members_change_under_load_and_nothing_is_lost() {
     let first = cluster.members[0].handle.take().unwrap();
     let key = hex::decode(&first.ready().node_key).unwrap();
     let (grpc, web) = (first.ready().grpc.clone(), first.ready().web.clone());
-    let why = first.stop().unwrap_err().to_string();
-    assert!(why.contains("node 1, was removed"), "{why}");
-    // Its key never comes back.
+    let reason = first.stop().unwrap_err().to_string();
+    assert!(reason.contains("node 1, was removed"), "{reason}");
+    // A removed node's key cannot be added again.
     let back = proposed(admin_action::Kind::AddNode(AddNode { key, grpc, web }));
     assert_eq!(cluster.refused(&cluster.seal(&admin(), vec![back])), "node_retired");
 
-    // Whatever was acknowledged is there, once.
+    // Every acknowledged transfer was applied exactly once.
     let done = load.stop(&cluster);
     assert!(done > 0);
     assert_eq!(cluster.balance(1, &bob_id), done.to_string());
     assert_eq!(cluster.balance(3, &bob_id), done.to_string());
 
-    // Started again, the removed one finds nobody who listens, and stops.
+    // When restarted, the removed node is ignored by all peers and stops.
     cluster.members[0].start();
     cluster
         .runtime
         .block_on(eventually("node 1 has stopped again", || async { status(&left).await.is_err().then_some(()) }));
-    let why = cluster.members[0].handle.take().unwrap().stop().unwrap_err().to_string();
-    assert!(why.contains("was removed"), "{why}");
+    let reason = cluster.members[0].handle.take().unwrap().stop().unwrap_err().to_string();
+    assert!(reason.contains("was removed"), "{reason}");
 
-    // Node 4 comes back from its own folder, without being told whom to join.
+    // Node 4 restarts from its own directory, without a join address.
     cluster.members[3].stop();
     cluster.members[3].start();
     assert_eq!(cluster.members[3].handle().ready().node, 4);
     assert_eq!(cluster.balance(3, &bob_id), done.to_string());
 }
 
-/// Makes a new folder in which a member begins again from a backup, and starts it where it was.
-fn begin_again(member: &mut Member, file: &Path, web: &str) -> u64 {
+/// Restores a member from a backup into a new directory, and starts it at its old address.
+fn restore_member(member: &mut Member, file: &Path, web: &str) -> u64 {
     let text = std::fs::read_to_string(member.folder.path().join("node.key")).unwrap();
     let key = Signer::from_seed(hex::decode(text.trim()).unwrap().try_into().unwrap()).unwrap();
     let new = tempfile::tempdir().unwrap();
@@ -200,12 +199,12 @@ fn begin_again(member: &mut Member, file: &Path, web: &str) -> u64 {
 }
 
 #[test]
-fn who_was_away_is_introduced_to_newcomers_and_a_backup_holds_the_members_of_its_day() {
-    let mut cluster = Cluster::founded();
+fn an_offline_member_learns_of_new_members_and_backups_record_membership() {
+    let mut cluster = Cluster::bootstrapped();
     let (alice, _) = cluster.account(1_000);
     let (_, bob_id) = cluster.account(0);
 
-    // Node 3 is away while node 4 comes to lead. It knows nothing of a node 4 and listens only to those of its own log.
+    // Node 3 is offline while node 4 becomes leader. Node 3 does not know node 4, and accepts only members from its own log.
     cluster.members[2].stop();
     let fourth = Member::joining(&cluster.running());
     cluster.members.push(fourth);
@@ -216,7 +215,7 @@ fn who_was_away_is_introduced_to_newcomers_and_a_backup_holds_the_members_of_its
     cluster.members[2].start();
     assert_eq!(cluster.balance(2, &bob_id), "10", "it has read what it missed");
 
-    // Node 1 leaves; a backup of the members since.
+    // Node 1 is removed, and a backup with the new membership is taken.
     cluster.done(&admin(), vec![proposed(admin_action::Kind::RemoveNode(RemoveNode { node: 1 }))]);
     until(&cluster, &addresses[3], "node 1 has left", |nodes| nodes.iter().all(|node| node.id != 1));
     let left = &addresses[0];
@@ -228,27 +227,27 @@ fn who_was_away_is_introduced_to_newcomers_and_a_backup_holds_the_members_of_its
     assert_eq!(backup::inspect(&file).unwrap().voters, [2, 3, 4]);
     cluster.done(&alice, vec![transfer(&bob_id, 100)]);
 
-    // Nodes 2 and 4 begin again from it; node 4 stands in no genesis.
+    // Nodes 2 and 4 are restored from the backup, although node 4 is not in the genesis.
     let webs: Vec<String> = cluster.members[1..].iter().map(|member| member.handle().ready().web.clone()).collect();
     cluster.members[1..].iter_mut().for_each(Member::stop);
-    assert_eq!(begin_again(&mut cluster.members[1], &file, &webs[0]), 2);
-    assert_eq!(begin_again(&mut cluster.members[3], &file, &webs[2]), 4);
+    assert_eq!(restore_member(&mut cluster.members[1], &file, &webs[0]), 2);
+    assert_eq!(restore_member(&mut cluster.members[3], &file, &webs[2]), 4);
     assert_eq!(cluster.balance(3, &bob_id), "10", "what came after the backup is given up");
     cluster.done(&alice, vec![transfer(&bob_id, 5)]);
 
-    // Node 3 still has what they gave up. It must not take part, and says so.
+    // Node 3 still has the history that the restore discarded. It must not take part, and reports that.
     cluster.members[2].start();
     let third = cluster.members[2].grpc.clone();
     cluster.runtime.block_on(eventually("node 3 stops", || async { status(&third).await.is_err().then_some(()) }));
-    let why = cluster.members[2].handle.take().unwrap().stop().unwrap_err().to_string();
-    assert!(why.contains("different snapshots"), "{why}");
+    let reason = cluster.members[2].handle.take().unwrap().stop().unwrap_err().to_string();
+    assert!(reason.contains("different snapshots"), "{reason}");
     assert_eq!(cluster.balance(1, &bob_id), "15");
 }
 
-/// Its vote and what it had acknowledged were on the disk that is gone: under its number it could elect somebody who lacks a payment.
+/// The lost disk held the node's vote and its acknowledged entries. Under its old id, the node could help elect a leader that lacks a committed payment.
 #[test]
-fn a_coordinator_that_lost_its_disk_does_not_come_back_under_its_number() {
-    let mut cluster = Cluster::founded();
+fn a_coordinator_that_lost_its_disk_cannot_reuse_its_id() {
+    let mut cluster = Cluster::bootstrapped();
     let (alice, _) = cluster.account(1_000);
     let (_, bob_id) = cluster.account(0);
     cluster.members[1].stop();
@@ -264,10 +263,10 @@ fn a_coordinator_that_lost_its_disk_does_not_come_back_under_its_number() {
         let returned = start(config).unwrap();
         let grpc = member.grpc.clone();
         cluster.runtime.block_on(eventually("it stops", || async { status(&grpc).await.is_err().then_some(()) }));
-        let why = returned.stop().unwrap_err().to_string();
-        assert!(why.contains("node 3, which has taken part already"), "{why}");
+        let reason = returned.stop().unwrap_err().to_string();
+        assert!(reason.contains("node 3, which has taken part already"), "{reason}");
     };
-    // Nobody leads: node 1 is away, and node 2 lacks the payment.
+    // There is no leader, because node 1 is offline and node 2 lacks the payment.
     cluster.members[0].stop();
     cluster.members[2].stop();
     cluster.members[1].start();
@@ -280,12 +279,12 @@ fn a_coordinator_that_lost_its_disk_does_not_come_back_under_its_number() {
 }
 
 #[test]
-fn who_knows_none_of_those_that_are_left_is_introduced_by_its_operator() {
-    let mut cluster = Cluster::founded();
+fn an_operator_can_introduce_a_member_that_knows_no_live_peer() {
+    let mut cluster = Cluster::bootstrapped();
     let (alice, _) = cluster.account(1_000);
     let (_, bob_id) = cluster.account(0);
 
-    // Node 3 is away while node 4 joins and node 2 leaves; then node 1 is lost for good. Nodes 3 and 4 are a majority of the voters.
+    // Node 3 is offline while node 4 joins and node 2 leaves. Then node 1 is lost permanently. Nodes 3 and 4 are a majority of the voters.
     cluster.members[2].stop();
     let fourth = Member::joining(&cluster.running());
     cluster.members.push(fourth);
@@ -301,14 +300,14 @@ fn who_knows_none_of_those_that_are_left_is_introduced_by_its_operator() {
     cluster.done(&alice, vec![transfer(&bob_id, 10)]);
     cluster.members[0].stop();
 
-    // Told where to ask, it listens to node 4; by itself it would not.
+    // Node 3 accepts node 4 only after the operator has given it that address.
     let mut config = Config::local(cluster.members[2].folder.path()).unwrap();
     config.introduce = vec![addresses[0].clone(), addresses[3].clone()];
     cluster.members[2].handle = Some(start(config).unwrap());
     assert_eq!(cluster.balance(2, &bob_id), "10");
     cluster.done(&alice, vec![transfer(&bob_id, 1)]);
 
-    // Its own log names everybody now.
+    // Node 3's own log now lists every member.
     cluster.members[2].stop();
     cluster.members[2].start();
     assert_eq!(cluster.balance(2, &bob_id), "11");

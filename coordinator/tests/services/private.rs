@@ -1,4 +1,4 @@
-//! What belongs to a private job, at real coordinators: who gets it, and that nothing else gives it away.
+//! Tests access to a private job's data on real coordinators: who can read it, and that no other route leaks it.
 
 use crate::{
     artifacts::{download, send, sha256},
@@ -29,7 +29,7 @@ fn read_claim(cluster: &Cluster, signer: &Signer, subject: &[u8]) -> Envelope {
     seal(cluster, signer, READ, &v1::ReadClaim { subject: subject.to_vec(), job: Vec::new() })
 }
 
-/// Of an upload into a vault; into none, for everybody.
+/// Builds the header of an upload into a vault, or of a public upload if no vault is given.
 fn header(cluster: &Cluster, signer: &Signer, bytes: &[u8], vault: &[u8], secret: bool) -> PutHeader {
     let (sha256, size) = (sha256(bytes), bytes.len() as u64);
     let claim = PutClaim { sha256: sha256.clone(), size, vault: vault.to_vec(), secret, ..PutClaim::default() };
@@ -55,7 +55,7 @@ async fn stat(cluster: &Cluster, at: usize, signer: Option<&Signer>, bytes: &[u8
     client.stat(StatRequest { sha256: sha256(bytes), claim }).await.unwrap().into_inner()
 }
 
-/// Waits until all that run know each other, and all that was decided so far.
+/// Waits until all running coordinators know each other and have applied all committed entries.
 async fn settled(cluster: &Cluster, running: &[usize]) {
     for &at in running {
         let mut client = JobsClient::new(cluster.channel(at));
@@ -63,9 +63,9 @@ async fn settled(cluster: &Cluster, running: &[usize]) {
     }
 }
 
-/// A cluster, an owner and a stranger.
+/// Starts a cluster with an owner's account and an unrelated account.
 async fn two_accounts() -> (Cluster, (Signer, Vec<u8>), (Signer, Vec<u8>)) {
-    let cluster = Cluster::found(|_| {}).await;
+    let cluster = Cluster::bootstrap(|_| {}).await;
     let (owner, stranger) = (cluster.account().await, cluster.account().await);
     settled(&cluster, &[0, 1, 2]).await;
     (cluster, owner, stranger)
@@ -83,7 +83,7 @@ async fn submit(cluster: &Cluster, owner: &Signer, bundle: &[u8], public: bool) 
     let array = v1::SubmitArray {
         name: "job".to_owned(),
         tasks: 1,
-        // A lease outlives its job for the time of its notice.
+        // A lease outlives its job by the grace period.
         no_notice: true,
         program: Some(v1::Program { kind: "bundle".to_owned(), ..v1::Program::default() }),
         custody: Some(v1::Custody { vault: VAULT.to_vec(), bundle: sha256(bundle), public, ..v1::Custody::default() }),
@@ -125,7 +125,7 @@ async fn every_coordinator_keeps_it_private_also_one_that_was_away_or_restarted(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_claim_opens_only_what_it_names_for_whom_has_signed_it() {
+async fn a_claim_grants_only_its_subject_to_its_signer() {
     let (cluster, (owner, _), (stranger, _)) = two_accounts().await;
     put(&cluster, 0, &owner, DATA, &VAULT).await;
     let subject = v1::ReadClaim { subject: sha256(DATA), job: Vec::new() };
@@ -160,11 +160,11 @@ async fn storing_it_again_without_its_bytes_gains_nothing() {
         }
         only_the_owner_reads(&cluster, at, &owner, &stranger).await;
     }
-    // The owner need not send them again, and a renewal publishes nothing.
+    // The owner need not resend the bytes, and a renewal does not make them public.
     let renewal = PutHeader { renews: true, ..header(&cluster, &owner, DATA, &[], false) };
     send(&cluster, 1, renewal, &[]).await.unwrap();
     only_the_owner_reads(&cluster, 1, &owner, &stranger).await;
-    // Who has the bytes has his own copy.
+    // An account that uploads the same bytes gets its own copy.
     put(&cluster, 1, &stranger, DATA, &VAULT).await;
     for at in 0..3 {
         assert_eq!(get(&cluster, at, Some(&stranger), DATA).await, Ok(()));
@@ -185,13 +185,13 @@ async fn a_coordinator_learns_of_readers_that_came_while_it_was_away() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_its_sender_finishes_a_torn_upload() {
+async fn only_the_sender_can_resume_a_private_upload() {
     let (cluster, (owner, _), (stranger, _)) = two_accounts().await;
     let from = async |signer: &Signer, vault: &[u8], offset: usize, end: usize| -> Result<u32, Status> {
         let header = PutHeader { offset: offset as u64, ..header(&cluster, signer, DATA, vault, false) };
         send(&cluster, 0, header, &DATA[offset..end]).await
     };
-    // What is public anybody goes on with; from then on it is his.
+    // Anyone can resume a public upload, and then owns it.
     let last = DATA.len() - 1;
     assert_eq!(from(&stranger, &[], 0, 4).await.unwrap_err().code(), Code::Aborted);
     assert_eq!(stat(&cluster, 0, Some(&owner), DATA).await.received, 4);
@@ -211,7 +211,7 @@ async fn a_named_reader_reads_and_looks_at_tasks_but_no_account_gets_secrets() {
     put(&cluster, 0, &owner, DATA, &VAULT).await;
     send(&cluster, 0, header(&cluster, &owner, b"token", &VAULT, true), b"token").await.unwrap();
     let (job, public) = (submit(&cluster, &owner, DATA, false).await, submit(&cluster, &owner, DATA, true).await);
-    // No task runs, which is said only to those who may look.
+    // No task is running, which only authorised readers are told.
     let look = async |job: &[u8], claim: Option<Envelope>| {
         let request = v1::LookAtTaskRequest { job: job.to_vec(), claim, ..v1::LookAtTaskRequest::default() };
         JobsClient::new(cluster.channel(1)).look_at_task(request).await.unwrap_err().code()
@@ -232,12 +232,12 @@ async fn a_named_reader_reads_and_looks_at_tasks_but_no_account_gets_secrets() {
             }
         }
     }
-    // Nor does the owner move a secret where he would read it, by its hash.
+    // The owner also cannot use a secret's hash to move it into a vault that the owner can read.
     assert!(send(&cluster, 0, header(&cluster, &owner, b"token", &VAULT, false), &[]).await.is_err());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_machine_reads_while_it_has_a_lease_and_what_it_makes_is_the_owners() {
+async fn a_machine_reads_during_its_lease_and_outputs_belong_to_the_owner() {
     let (cluster, (owner, owner_id), (stranger, _)) = two_accounts().await;
     send(&cluster, 0, header(&cluster, &owner, b"token", &VAULT, true), b"token").await.unwrap();
     let machine = Signer::generate().unwrap();

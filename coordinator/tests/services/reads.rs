@@ -1,6 +1,6 @@
-//! The read services: rows as messages, statements, limits, and requests for what does not exist.
+//! Tests the read RPCs: state rows as messages, statements, limits, and requests for objects that do not exist.
 
-use crate::founded::{Cluster, MAI, PATIENCE, until};
+use crate::founded::{Cluster, MAI, TIMEOUT, until};
 use matrixai_proto::envelope::Signer;
 use matrixai_proto::v1::{
     CancelJob, EnrolMachine, GetAccountRequest, GetDrillingRequest, GetJobRequest, GetStatementRequest, GetUnitRequest,
@@ -13,7 +13,7 @@ use tonic::{Code, Request};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn balances_and_statements_at_any_coordinator() {
-    let cluster = Cluster::found(|_| {}).await;
+    let cluster = Cluster::bootstrap(|_| {}).await;
     let (alice, alice_id) = cluster.account().await;
     let (_, bob_id) = cluster.account().await;
     let transfer = |amount: u64, memo: &str| {
@@ -65,7 +65,7 @@ async fn statement(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn holds_are_listed_for_both_sides() {
-    let cluster = Cluster::found(|_| {}).await;
+    let cluster = Cluster::bootstrap(|_| {}).await;
     let (alice, alice_id) = cluster.account().await;
     let (_, bob_id) = cluster.account().await;
     let hold = |amount: u64| {
@@ -87,7 +87,7 @@ async fn holds_are_listed_for_both_sides() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_statement_index_is_built_again_from_the_log() {
-    let mut cluster = Cluster::found(|_| {}).await;
+    let mut cluster = Cluster::bootstrap(|_| {}).await;
     let (_, alice_id) = cluster.account().await;
     let before = statement(&mut AccountsClient::new(cluster.channel(0)), &alice_id, 0, 0).await;
     assert_eq!(before.len(), 1);
@@ -99,8 +99,8 @@ async fn the_statement_index_is_built_again_from_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_does_not_exist_or_cannot_be_is_named() {
-    let cluster = Cluster::found(|_| {}).await;
+async fn missing_objects_and_invalid_requests_are_reported() {
+    let cluster = Cluster::bootstrap(|_| {}).await;
     let channel = || cluster.channel(0);
     let mut accounts = AccountsClient::new(channel());
     let mut jobs = JobsClient::new(channel());
@@ -165,10 +165,10 @@ async fn what_does_not_exist_or_cannot_be_is_named() {
         ..SearchOffersRequest::default()
     };
     assert_eq!(market.search_offers(search("cores >= 1", "speed")).await.unwrap().into_inner().total, 0);
-    for (query, sort, why) in [("cores >=", "", "column 9"), ("", "beauty", "price-per-speed")] {
+    for (query, sort, reason) in [("cores >=", "", "column 9"), ("", "beauty", "price-per-speed")] {
         let refused = market.search_offers(search(query, sort)).await.unwrap_err();
         assert_eq!(refused.code(), Code::InvalidArgument);
-        assert!(refused.message().contains(why), "{refused}");
+        assert!(refused.message().contains(reason), "{refused}");
     }
     let suggest = |machine: Vec<u8>| SuggestPriceRequest { machine };
     assert_eq!(market.suggest_price(suggest(vec![5; 20])).await.unwrap_err().code(), Code::NotFound);
@@ -221,7 +221,7 @@ fn training(name: &str) -> Kind {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_is_watched_until_it_is_closed() {
-    let cluster = Cluster::found(|_| {}).await;
+    let cluster = Cluster::bootstrap(|_| {}).await;
     let (trainer, trainer_id) = cluster.account().await;
     let machine = Signer::generate().unwrap();
     let enrol = EnrolMachine {
@@ -249,7 +249,7 @@ async fn a_job_is_watched_until_it_is_closed() {
         .jobs;
     assert_eq!(listed.iter().map(|job| &job.id).collect::<Vec<_>>(), [&job]);
 
-    // Older jobs are found by owner, name and standing, a page at a time.
+    // Older jobs are found by owner, name and status, one page at a time.
     let later = cluster.submit(&buyer, vec![training("Second"), training("third")]).await;
     let mut list = async |request: ListJobsRequest| {
         let reply = jobs.list_jobs(request).await.unwrap().into_inner();
@@ -265,7 +265,7 @@ async fn a_job_is_watched_until_it_is_closed() {
     assert_eq!(list(ListJobsRequest { owner: trainer_id, ..all() }).await, (Vec::new(), false));
     assert_eq!(list(ListJobsRequest { standing: "done".to_owned(), ..all() }).await, (Vec::new(), false));
 
-    // The name is text wherever it is shown, through the whole way from a command to a page.
+    // The job's name is escaped wherever it is shown, all the way from the command to the page.
     let path = format!("/jobs/{}", hex::encode(&job));
     until("the job's page", async || crate::site::get(cluster.web(1), &path).await.status == 200).await;
     for path in ["/network", "/jobs", &path] {
@@ -282,6 +282,6 @@ async fn a_job_is_watched_until_it_is_closed() {
         }
         states
     };
-    let states = tokio::time::timeout(PATIENCE, rest).await.expect("the stream ends with the job");
+    let states = tokio::time::timeout(TIMEOUT, rest).await.expect("the stream ends with the job");
     assert_eq!(states.last().unwrap(), &("cancelled".to_owned(), (2 * MAI).to_string()));
 }

@@ -34,12 +34,12 @@ impl Session {
         self.up.send(WorkerMessage { kind: Some(kind) }).await.unwrap();
     }
 
-    /// The next message that is no ping; pings are answered. None when the session has ended.
+    /// Returns the next message other than a ping, and answers pings. Returns `None` when the session has ended.
     pub(crate) async fn next(&mut self) -> Option<Down> {
         loop {
             match self.down.message().await {
                 Ok(Some(CoordinatorMessage { kind: Some(Down::Ping(ping)) })) => {
-                    // The session may end at this very moment; the next message says so.
+                    // The session may be ending right now, which the next message will show.
                     let _ = self.up.send(WorkerMessage { kind: Some(Up::Pong(Pong { nonce: ping.nonce })) }).await;
                 }
                 Ok(Some(message)) => return message.kind,
@@ -74,7 +74,7 @@ fn enrolment(cluster: &Cluster, owner: &Signer, owner_id: &[u8], machine: &Signe
 
 #[test]
 fn a_worker_is_online_while_it_answers_at_whichever_coordinator() {
-    let cluster = Cluster::founded();
+    let cluster = Cluster::bootstrapped();
     let leader = cluster.leader();
     let follower = cluster.members[(leader + 1) % 3].grpc.clone();
     let (owner, owner_id) = cluster.account(0);
@@ -87,10 +87,10 @@ fn a_worker_is_online_while_it_answers_at_whichever_coordinator() {
         let welcome = session.welcomed().await;
         assert_eq!(welcome.cluster_id, cluster.cluster_id);
         assert!(welcome.takes_features);
-        // What the worker says it holds and is not owed is withdrawn.
+        // Work that the worker claims to hold, but that the ledger has not assigned to it, is withdrawn.
         assert!(matches!(session.next().await, Some(Down::Withdraw(withdraw)) if withdraw.key == "drill/old/1"));
 
-        // A command by a follower's session reaches the leader and its outcome comes back.
+        // A command sent through a follower's session reaches the leader, and its outcome is returned.
         let commit = CommitUnit { unit: vec![1; 20], attempt: 1, commitment: vec![2; 32] };
         let envelope = cluster.seal(&machine, vec![Kind::CommitUnit(commit)]);
         let command_id = envelope.command_id.clone();
@@ -107,7 +107,7 @@ fn a_worker_is_online_while_it_answers_at_whichever_coordinator() {
                         seen.push(event.kind.clone());
                     }
                     if event.kind == "machine.online" {
-                        // From here on the worker is silent: the session ends, and a timeout later the machine is lost.
+                        // The worker now stops responding. The session ends, and after a timeout the machine is declared lost.
                         session.up = mpsc::channel(1).0;
                     }
                 }
@@ -120,7 +120,7 @@ fn a_worker_is_online_while_it_answers_at_whichever_coordinator() {
 
 #[test]
 fn no_worker_can_answer_a_ping_before_it_comes() {
-    let cluster = Cluster::founded();
+    let cluster = Cluster::bootstrapped();
     let address = cluster.members[cluster.leader()].grpc.clone();
     let (owner, owner_id) = cluster.account(0);
     let machine = Signer::generate().unwrap();
@@ -140,7 +140,7 @@ fn no_worker_can_answer_a_ping_before_it_comes() {
 
 #[test]
 fn a_machine_whose_network_is_not_known_is_sent_some_megabytes_once() {
-    let cluster = Cluster::founded();
+    let cluster = Cluster::bootstrapped();
     let address = cluster.members[cluster.leader()].grpc.clone();
     let (owner, owner_id) = cluster.account(0);
     let machine = Signer::generate().unwrap();
@@ -168,7 +168,7 @@ fn a_machine_whose_network_is_not_known_is_sent_some_megabytes_once() {
 
 #[test]
 fn only_enrolled_machines_have_sessions_and_each_has_one() {
-    let cluster = Cluster::founded();
+    let cluster = Cluster::bootstrapped();
     let leader = cluster.members[cluster.leader()].grpc.clone();
     let ((owner, owner_id), (other, _)) = (cluster.account(0), cluster.account(0));
     let machine = Signer::generate().unwrap();
@@ -191,7 +191,7 @@ fn only_enrolled_machines_have_sessions_and_each_has_one() {
         let enrolment = enrolment(&cluster, &owner, &owner_id, &machine);
         let mut first = Session::open(&leader, claim(&cluster, &machine), Some(enrolment.clone())).await.unwrap();
         first.welcomed().await;
-        // The worker did not hear that it was enrolled and says so again.
+        // The worker missed the confirmation of its enrolment, and sends the enrolment again.
         let mut second = Session::open(&leader, claim(&cluster, &machine), Some(enrolment)).await.unwrap();
         second.welcomed().await;
         while first.next().await.is_some() {}

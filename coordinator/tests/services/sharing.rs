@@ -1,4 +1,4 @@
-//! Knocks: what is checked of them, who sees them, and how many are kept.
+//! Tests enrolment requests: their validation, who can see them, and how many are kept.
 
 use crate::founded::{Cluster, until};
 use matrixai_proto::{
@@ -7,7 +7,7 @@ use matrixai_proto::{
 };
 use tonic::Code;
 
-/// Of a new machine.
+/// Builds the enrolment request of a new machine.
 fn knock(cluster: &Cluster, owner: &[u8], invitation: u8) -> KnockRequest {
     let machine = Signer::generate().unwrap();
     let enrolment = EnrolMachine {
@@ -19,8 +19,8 @@ fn knock(cluster: &Cluster, owner: &[u8], invitation: u8) -> KnockRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn knocks_are_checked_limited_and_seen_under_their_invitation_alone() {
-    let cluster = Cluster::found(|_| {}).await;
+async fn enrolment_requests_are_validated_limited_and_scoped_to_their_invitation() {
+    let cluster = Cluster::bootstrap(|_| {}).await;
     let ((_, other), (key, owner)) = (cluster.account().await, cluster.account().await);
     let client = || SharingClient::new(cluster.channel(0));
     let answer = async |request: &KnockRequest| {
@@ -46,7 +46,7 @@ async fn knocks_are_checked_limited_and_seen_under_their_invitation_alone() {
         assert_eq!(answer(&request).await, Err(code));
     }
 
-    // 16 under an invitation, and 64 from this address, of which the honest one has one.
+    // The limits are 16 requests per invitation and 64 per address, one of which the honest machine uses.
     let mut heard = [0; 5];
     for (invitation, heard) in (1..).zip(&mut heard) {
         for _ in 0..17 {

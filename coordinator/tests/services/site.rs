@@ -1,6 +1,6 @@
-//! The web site from outside, by plain HTTP: pages, JSON, metrics, live updates, and what is refused.
+//! Tests the web site over plain HTTP: pages, JSON, metrics, live updates and refused requests.
 
-use crate::founded::{Cluster, PATIENCE, until};
+use crate::founded::{Cluster, TIMEOUT, until};
 use matrixai_proto::{
     envelope::Signer,
     v1::{EnrolMachine, Inventory, command::Kind},
@@ -11,13 +11,13 @@ use tokio::{
     net::TcpStream,
 };
 
-pub(crate) struct Answer {
+pub(crate) struct HttpReply {
     pub(crate) status: u16,
     head: String,
     pub(crate) body: String,
 }
 
-async fn request(address: &str, method: &str, path: &str, body: &[u8]) -> Answer {
+async fn request(address: &str, method: &str, path: &str, body: &[u8]) -> HttpReply {
     let asked = async {
         let mut stream = TcpStream::connect(address).await.unwrap();
         let head = format!(
@@ -29,27 +29,27 @@ async fn request(address: &str, method: &str, path: &str, body: &[u8]) -> Answer
         stream.read_to_string(&mut answer).await.unwrap();
         answer
     };
-    let answer = tokio::time::timeout(PATIENCE, asked).await.unwrap();
+    let answer = tokio::time::timeout(TIMEOUT, asked).await.unwrap();
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
     let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-    Answer { status, head: head.to_lowercase(), body: body.to_owned() }
+    HttpReply { status, head: head.to_lowercase(), body: body.to_owned() }
 }
 
-/// Asks for a path with GET.
-pub(crate) async fn get(address: &str, path: &str) -> Answer {
+/// Sends a GET request for a path.
+pub(crate) async fn get(address: &str, path: &str) -> HttpReply {
     request(address, "GET", path, &[]).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pages_json_and_metrics_of_a_new_cluster() {
-    let cluster = Cluster::found(|_| {}).await;
+    let cluster = Cluster::bootstrap(|_| {}).await;
     cluster.account().await;
     let web = cluster.web(0);
     for (path, expected) in [
         ("/network", "Network &lt;i&gt;services&lt;/i&gt;"),
         ("/", "Rent the next free machine"),
         ("/machines", "No machine has been enrolled yet."),
-        ("/market/", "Nobody offers a machine at the moment."),
+        ("/market/", "No machines are on offer at the moment."),
         ("/jobs", "No job has been submitted yet."),
         ("/drilling", "No campaign has been published yet."),
     ] {
@@ -117,8 +117,8 @@ async fn before_there_is_a_cluster_pages_say_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ids_that_are_none_are_not_found() {
-    let cluster = Cluster::found(|_| {}).await;
+async fn invalid_ids_are_not_found() {
+    let cluster = Cluster::bootstrap(|_| {}).await;
     for id in ["zz", "%3Cscript%3E", &"ab".repeat(20), "..%2f..%2fnode.key"] {
         let page = get(cluster.web(0), &format!("/jobs/{id}")).await;
         assert_eq!(page.status, 404, "{id}");
@@ -129,8 +129,8 @@ async fn ids_that_are_none_are_not_found() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn machines_that_cost_nothing_to_enrol_fill_no_page() {
-    let cluster = Cluster::found(|_| {}).await;
+async fn many_machines_are_paginated() {
+    let cluster = Cluster::bootstrap(|_| {}).await;
     let (owner, account) = cluster.account().await;
     let possession = [b"MatrixAI/enrol/v1".as_slice(), &cluster.id, &account].concat();
     let enrol = |_| {
@@ -141,7 +141,7 @@ async fn machines_that_cost_nothing_to_enrol_fill_no_page() {
         Kind::EnrolMachine(EnrolMachine { machine_key, possession, inventory })
     };
     let envelope = cluster.commands(&owner, (0..130).map(enrol).collect()).encode_to_vec();
-    // At every coordinator, so at followers too; it is done once.
+    // Submit to every coordinator, including the followers. The envelope is executed once.
     let mut answers = Vec::new();
     for place in 0..3 {
         let answer = request(cluster.web(place), "POST", "/api/submit", &envelope).await;
@@ -165,7 +165,7 @@ async fn machines_that_cost_nothing_to_enrol_fill_no_page() {
         last.len() < 20_000 && last.contains("126 to 130 of 130") && last.matches("<script").count() == 1,
         "{last}"
     );
-    assert!(get(web, "/machines?page=4294967295").await.body.contains("behind the last"));
+    assert!(get(web, "/machines?page=4294967295").await.body.contains("past the end of the list"));
     let paged: serde_json::Value = serde_json::from_str(&get(web, "/api/machines?page=2").await.body).unwrap();
     assert_eq!((paged["machines"].as_array().unwrap().len(), &paged["total"]), (30, &130.into()));
     let id = answers[0]["outcomes"][0]["id"].as_str().unwrap();
@@ -176,7 +176,7 @@ async fn machines_that_cost_nothing_to_enrol_fill_no_page() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn events_reach_an_open_page_and_end_with_the_coordinator() {
-    let mut cluster = Cluster::found(|_| {}).await;
+    let mut cluster = Cluster::bootstrap(|_| {}).await;
     let address = cluster.web(1).to_owned();
     let mut stream = TcpStream::connect(&address).await.unwrap();
     stream.write_all(format!("GET /live HTTP/1.1\r\nhost: {address}\r\n\r\n").as_bytes()).await.unwrap();
@@ -190,7 +190,7 @@ async fn events_reach_an_open_page_and_end_with_the_coordinator() {
             }
             panic!("the stream ended before {wanted}");
         };
-        tokio::time::timeout(PATIENCE, found).await.unwrap()
+        tokio::time::timeout(TIMEOUT, found).await.unwrap()
     };
     next("text/event-stream").await;
     next("retry:").await;
@@ -198,6 +198,6 @@ async fn events_reach_an_open_page_and_end_with_the_coordinator() {
     let event = next("account.created").await;
     let event: serde_json::Value = serde_json::from_str(event.strip_prefix("data: ").unwrap()).unwrap();
     assert_eq!(event["subject"], hex::encode(id));
-    // An open stream must not hold the coordinator's end up.
-    tokio::time::timeout(PATIENCE, cluster.stop(1)).await.unwrap();
+    // An open stream must not delay the coordinator's shutdown.
+    tokio::time::timeout(TIMEOUT, cluster.stop(1)).await.unwrap();
 }

@@ -1,4 +1,4 @@
-//! Snapshots of real coordinators: backups, what begins again from one, and what must not begin at all.
+//! Tests snapshots on real coordinators: backups, restoring from them, and the cases in which a coordinator must refuse to start.
 
 use crate::common::{Cluster, eventually, node_key, restore_all, save, transfer};
 use matrixai_coordinator::{Config, backup, start};
@@ -18,8 +18,8 @@ async fn statement(address: &str, account: &[u8]) -> GetStatementReply {
 }
 
 #[test]
-fn a_backup_is_where_a_whole_cluster_begins_again() {
-    let mut cluster = Cluster::founded();
+fn a_whole_cluster_is_restored_from_a_backup() {
+    let mut cluster = Cluster::bootstrapped();
     let (alice, alice_id) = cluster.account(1_000);
     let (_, bob_id) = cluster.account(0);
     cluster.done(&alice, vec![transfer(&bob_id, 10)]);
@@ -32,7 +32,7 @@ fn a_backup_is_where_a_whole_cluster_begins_again() {
     assert_eq!((inspection.cluster_id, inspection.voters), (cluster.cluster_id, vec![1, 2, 3]));
     assert!(inspection.accounts >= 2);
 
-    // What cannot be meant is refused.
+    // Invalid requests are refused.
     let stranger = Signer::generate().unwrap();
     let nowhere = folder.path().join("nowhere");
     let error = backup::restore(&file, &nowhere, &stranger).unwrap_err().to_string();
@@ -53,14 +53,14 @@ fn a_backup_is_where_a_whole_cluster_begins_again() {
     assert_eq!(cluster.balance(0, &bob_id), "10", "what came after the backup is given up");
     cluster.done(&alice, vec![transfer(&bob_id, 5)]);
     assert_eq!(cluster.balance(1, &bob_id), "15", "and it goes on");
-    let told = cluster.runtime.block_on(statement(&cluster.members[2].grpc, &alice_id));
-    assert_eq!(told.complete_from_index, inspection.index + 1, "the backup holds no statements");
-    assert_eq!(told.movements.len(), 1);
+    let reported = cluster.runtime.block_on(statement(&cluster.members[2].grpc, &alice_id));
+    assert_eq!(reported.complete_from_index, inspection.index + 1, "the backup holds no statements");
+    assert_eq!(reported.movements.len(), 1);
 }
 
 #[test]
-fn a_coordinator_goes_on_from_its_snapshot_and_without_its_log_not_at_all() {
-    let mut cluster = Cluster::founded();
+fn a_coordinator_resumes_from_its_snapshot_but_not_without_its_log() {
+    let mut cluster = Cluster::bootstrapped();
     let (alice, alice_id) = cluster.account(1_000);
     let (_, bob_id) = cluster.account(0);
     let folder = tempfile::tempdir().unwrap();
@@ -70,8 +70,8 @@ fn a_coordinator_goes_on_from_its_snapshot_and_without_its_log_not_at_all() {
     cluster.members[0].start();
     cluster.leader();
     assert_eq!(cluster.balance(0, &bob_id), "10");
-    let told = cluster.runtime.block_on(statement(&cluster.members[0].grpc, &alice_id));
-    assert_eq!((told.movements.len(), told.complete_from_index), (2, 0), "its index had the rest already");
+    let reported = cluster.runtime.block_on(statement(&cluster.members[0].grpc, &alice_id));
+    assert_eq!((reported.movements.len(), reported.complete_from_index), (2, 0), "its index had the rest already");
 
     cluster.members[0].stop();
     let data = cluster.members[0].folder.path();
@@ -85,8 +85,8 @@ fn a_coordinator_goes_on_from_its_snapshot_and_without_its_log_not_at_all() {
 }
 
 #[test]
-fn reads_are_as_new_as_the_caller_asks() {
-    let mut cluster = Cluster::founded();
+fn reads_have_the_requested_consistency() {
+    let mut cluster = Cluster::bootstrapped();
     let (_, alice_id) = cluster.account(1_000);
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
@@ -105,7 +105,7 @@ fn reads_are_as_new_as_the_caller_asks() {
     for consistency in ["bounded", "bounded:soon", "eventual"] {
         assert_eq!(runtime.block_on(read(consistency)).unwrap_err().code(), Code::InvalidArgument, "{consistency}");
     }
-    // Alone, it answers only what may be old.
+    // Without a quorum, the coordinator answers only stale reads.
     for number in (0..3).filter(|number| *number != follower) {
         cluster.members[number].stop();
     }

@@ -1,8 +1,8 @@
-//! Many envelopes over one stream: each is answered by name, whatever became of the others.
+//! Tests submitting many envelopes over one stream. Each gets its own response, independently of the others.
 
 use crate::{
     common::submit_somewhere,
-    founded::{Cluster, PATIENCE},
+    founded::{Cluster, TIMEOUT},
 };
 use matrixai_proto::{
     envelope::Signer,
@@ -20,7 +20,7 @@ fn transfer(to: &[u8], amount: u64) -> Kind {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_envelope_of_a_stream_has_its_own_answer() {
-    let cluster = Cluster::found(|_| {}).await;
+    let cluster = Cluster::bootstrap(|_| {}).await;
     let ((payer, _), (_, payee)) = (cluster.account().await, cluster.account().await);
     let good = cluster.commands(&payer, vec![transfer(&payee, 3), transfer(&payee, 4)]);
     let half = cluster.commands(&payer, vec![transfer(&payee, 5), transfer(&payee, u64::MAX)]);
@@ -29,7 +29,7 @@ async fn each_envelope_of_a_stream_has_its_own_answer() {
     forged.signature[0] ^= 1;
     let all = [&good, &half, &stranger, &forged, &good].map(Clone::clone);
 
-    // Of one term: while the office changes hands nobody can say who answers.
+    // Use the responses of a single term, because during a leader change it is unknown which coordinator responds.
     let answers = loop {
         let term = cluster.term().await;
         let mut answers = Vec::new();
@@ -37,7 +37,7 @@ async fn each_envelope_of_a_stream_has_its_own_answer() {
             let requests = all.clone().map(|envelope| SubmitRequest { envelope: Some(envelope) });
             let mut client = LedgerClient::new(cluster.channel(at));
             let stream = client.submit_stream(tokio_stream::iter(requests)).await.unwrap().into_inner();
-            answers.push(tokio::time::timeout(PATIENCE, collect(stream)).await.unwrap());
+            answers.push(tokio::time::timeout(TIMEOUT, collect(stream)).await.unwrap());
         }
         if term.is_some() && cluster.term().await == term {
             break answers;
@@ -49,7 +49,7 @@ async fn each_envelope_of_a_stream_has_its_own_answer() {
         let by_id: BTreeMap<_, _> = answers.iter().map(|answer| (answer.command_id.clone(), answer)).collect();
         let of = |envelope: &matrixai_proto::v1::Envelope| by_id[&envelope.command_id];
         assert_eq!(of(&forged).code, Code::Unauthenticated as u32);
-        // Whoever does not lead says so, unless he knows already what came of an envelope.
+        // A follower responds that it is not the leader, unless it already knows the envelope's outcome.
         if answers.iter().any(|answer| answer.code == Code::FailedPrecondition as u32) {
             continue;
         }
@@ -78,11 +78,11 @@ async fn collect(mut answers: tonic::Streaming<StreamReply>) -> Vec<StreamReply>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn strangers_leave_little_in_the_log() {
+async fn unknown_signers_add_little_to_the_log() {
     const BURST: usize = 6;
     const OPENINGS: usize = 40;
     let limits = matrixai_coordinator::Strangers { per_s: 1, burst: BURST as u32 };
-    let cluster = Cluster::found(|config| config.strangers = limits).await;
+    let cluster = Cluster::bootstrap(|config| config.strangers = limits).await;
     let (payer, payee) = cluster.account().await;
     let stranger = || Signer::generate().unwrap();
     let open = |recovery_key: &[u8]| Kind::CreateAccount(CreateAccount { recovery_key: recovery_key.to_vec() });
@@ -114,7 +114,7 @@ async fn strangers_leave_little_in_the_log() {
         }
     }
     assert!((BURST..OPENINGS).contains(&opened), "{opened} accounts were opened");
-    // Who is known is not kept waiting.
+    // Known accounts are not delayed.
     for _ in 0..OPENINGS {
         assert_eq!(answer(cluster.commands(&payer, vec![transfer(&payee, 1)])).await.1, "self_transfer");
     }

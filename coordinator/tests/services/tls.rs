@@ -31,14 +31,14 @@ use tokio::{
 };
 use tonic::{Code, Status, transport::Channel};
 
-/// Longest wait for something that has to happen.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Attempts to find the coordinator that leads begin so far apart.
-const ATTEMPT_EVERY: Duration = Duration::from_millis(20);
+/// The time limit for an expected event.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The interval between attempts to find the leader.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Three coordinators of one cluster, with certificates of one authority.
 struct Cluster {
-    // Stopped before the folders go.
+    // This field is dropped first, so that the coordinators stop before their directories are removed.
     handles: Vec<Handle>,
     runtime: Runtime,
     keys: Vec<[u8; 32]>,
@@ -56,7 +56,7 @@ fn now_ms() -> u64 {
 }
 
 impl Cluster {
-    fn found() -> Self {
+    fn bootstrap() -> Self {
         let home = tempfile::tempdir().unwrap();
         let (authority, ca) = Authority::create(1).unwrap();
         fs::write(home.path().join("ca.pem"), ca.certificate).unwrap();
@@ -99,7 +99,7 @@ impl Cluster {
         let cluster = Self { handles, runtime: Runtime::new().unwrap(), keys, id, home };
         cluster.runtime.block_on(async {
             for at in 0..3 {
-                let mut client = ClusterClient::new(cluster.channel(at, &cluster.anybody()));
+                let mut client = ClusterClient::new(cluster.channel(at, &cluster.anonymous_client()));
                 let path = cluster.handles[at].ready().founding_key.as_ref().unwrap();
                 let founder = std::fs::read_to_string(path);
                 let seed = hex::decode(founder.unwrap().trim()).unwrap();
@@ -111,12 +111,12 @@ impl Cluster {
         cluster
     }
 
-    /// Somebody who trusts the cluster's CA.
-    fn anybody(&self) -> Dialer {
+    /// Creates a client that trusts the cluster's CA and has no certificate.
+    fn anonymous_client(&self) -> Dialer {
         Dialer::new(Some(Certificates::read(Files { ca: self.home.path().join("ca.pem"), own: None }).unwrap()))
     }
 
-    /// Somebody who has a coordinator's certificate.
+    /// Creates a client that holds a coordinator's certificate.
     fn with_certificate_of(&self, at: usize) -> Dialer {
         let file = |end| self.home.path().join(format!("{at}.{end}"));
         let own = OwnFiles { certificate: file("pem"), key: file("key"), node: self.keys[at] };
@@ -142,9 +142,9 @@ impl Cluster {
         let commands = kinds.into_iter().map(|kind| Command { kind: Some(kind) }).collect();
         let payload = Batch { commands, linked: false }.encode_to_vec();
         let envelope = signer.seal(self.id, COMMANDS, random().unwrap(), now_ms() + 60_000, payload);
-        let dialer = self.anybody();
+        let dialer = self.anonymous_client();
         let submitting = async {
-            let mut attempts = tokio::time::interval(ATTEMPT_EVERY);
+            let mut attempts = tokio::time::interval(RETRY_INTERVAL);
             for at in (0..3).cycle() {
                 attempts.tick().await;
                 let request = SubmitRequest { envelope: Some(envelope.clone()) };
@@ -154,26 +154,26 @@ impl Cluster {
             }
             unreachable!("the cycle has no end")
         };
-        let outcomes = tokio::time::timeout(PATIENCE, submitting).await.expect("nobody took the commands");
+        let outcomes = tokio::time::timeout(TIMEOUT, submitting).await.expect("nobody took the commands");
         assert!(outcomes.iter().all(|outcome| outcome.code == 0), "{outcomes:?}");
         outcomes[0].id.clone()
     }
 }
 
-/// Begins a stream as a coordinator would; the first acknowledgement, or why there is none.
+/// Opens a replication stream as a coordinator would, and returns the first acknowledgement or the error.
 async fn exchange(channel: Channel, claim: Envelope) -> Result<PeerAck, Status> {
     let first = PeerFrame { claim: Some(claim), rules: matrixai_state::rules::NEWEST, ..PeerFrame::default() };
     let status = PeerFrame { status: Some(Default::default()), ..PeerFrame::default() };
     let frames = futures::StreamExt::chain(tokio_stream::iter([first, status]), futures::stream::pending());
     let mut acks = PeerClient::new(channel).exchange(frames).await?.into_inner();
-    tokio::time::timeout(PATIENCE, acks.message()).await.unwrap()?.ok_or_else(|| Status::aborted("closed"))
+    tokio::time::timeout(TIMEOUT, acks.message()).await.unwrap()?.ok_or_else(|| Status::aborted("closed"))
 }
 
 #[test]
 fn money_and_artifacts_move_through_tls() {
-    let cluster = Cluster::found();
+    let cluster = Cluster::bootstrap();
     cluster.runtime.block_on(async {
-        let dialer = cluster.anybody();
+        let dialer = cluster.anonymous_client();
         let alice = Signer::generate().unwrap();
         let draw = Kind::FaucetDraw(FaucetDraw { amount: "500".to_owned() });
         let account = cluster.submit(&alice, vec![Kind::CreateAccount(CreateAccount::default()), draw]).await;
@@ -184,7 +184,7 @@ fn money_and_artifacts_move_through_tls() {
             assert_eq!(shown.into_inner().balance, "500");
         }
 
-        // Stored here, copied to a quorum by mutual TLS, fetched from each.
+        // The artifact is stored on one coordinator, replicated to a quorum over mutual TLS, and fetched from each.
         let bytes = b"some bytes".to_vec();
         let (sha256, size) = (Sha256::digest(&bytes).to_vec(), bytes.len() as u64);
         let payload = PutClaim { sha256: sha256.clone(), size, ..PutClaim::default() }.encode_to_vec();
@@ -215,14 +215,14 @@ fn money_and_artifacts_move_through_tls() {
 
 #[test]
 fn a_call_between_coordinators_comes_from_the_node_that_signed_it() {
-    let mut cluster = Cluster::found();
-    let refused = |status: Status, why: &str| {
+    let mut cluster = Cluster::bootstrap();
+    let refused = |status: Status, reason: &str| {
         assert_eq!(status.code(), Code::Unauthenticated, "{status:?}");
-        assert!(status.message().contains(why), "{status:?}");
+        assert!(status.message().contains(reason), "{status:?}");
     };
     cluster.runtime.block_on(async {
-        // The claim is right, as one would be that was overheard.
-        let nobody = cluster.channel(0, &cluster.anybody());
+        // The claim is valid, as an intercepted one would be.
+        let nobody = cluster.channel(0, &cluster.anonymous_client());
         refused(exchange(nobody.clone(), cluster.claim(1, 0)).await.unwrap_err(), "needs a client certificate");
         let request = FetchSnapshotRequest { claim: Some(cluster.claim(1, 0)), ..FetchSnapshotRequest::default() };
         let answer = PeerClient::new(nobody.clone()).fetch_snapshot(request).await;
@@ -239,10 +239,10 @@ fn a_call_between_coordinators_comes_from_the_node_that_signed_it() {
         let second = cluster.channel(0, &cluster.with_certificate_of(1));
         // The certificate alone is not enough either.
         refused(exchange(second.clone(), cluster.claim(2, 0)).await.unwrap_err(), "does not name this node key");
-        // With all that a copy of the data folder holds, beside the coordinator itself, once that was heard.
-        let mut client = ClusterClient::new(cluster.channel(0, &cluster.anybody()));
+        // The caller has everything in a copy of the data directory, while the real coordinator is also connected.
+        let mut client = ClusterClient::new(cluster.channel(0, &cluster.anonymous_client()));
         let heard = async {
-            let mut attempts = tokio::time::interval(ATTEMPT_EVERY);
+            let mut attempts = tokio::time::interval(RETRY_INTERVAL);
             loop {
                 attempts.tick().await;
                 let nodes = client.get_status(GetStatusRequest {}).await.unwrap().into_inner().nodes;
@@ -251,26 +251,26 @@ fn a_call_between_coordinators_comes_from_the_node_that_signed_it() {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, heard).await.expect("the second is not heard");
+        tokio::time::timeout(TIMEOUT, heard).await.expect("the second is not heard");
         refused(exchange(second, cluster.claim(1, 0)).await.unwrap_err(), "another process");
     });
     cluster.handles.remove(1).stop().unwrap();
     cluster.runtime.block_on(async {
         let second = cluster.channel(0, &cluster.with_certificate_of(1));
         let admitted = async {
-            let mut attempts = tokio::time::interval(ATTEMPT_EVERY);
-            // Its stream ends with it, which the other one may not have seen yet.
+            let mut attempts = tokio::time::interval(RETRY_INTERVAL);
+            // The coordinator's stream ends when it stops, but the peer may not have noticed yet.
             while exchange(second.clone(), cluster.claim(1, 0)).await.is_err() {
                 attempts.tick().await;
             }
         };
-        tokio::time::timeout(PATIENCE, admitted).await.expect("it is not listened to again");
+        tokio::time::timeout(TIMEOUT, admitted).await.expect("it is not listened to again");
     });
 }
 
 #[test]
-fn strangers_and_plaintext_are_not_served() {
-    let cluster = Cluster::found();
+fn untrusted_certificates_and_plaintext_are_refused() {
+    let cluster = Cluster::bootstrap();
     cluster.runtime.block_on(async {
         let elsewhere = tempfile::tempdir().unwrap();
         let ca = elsewhere.path().join("ca.pem");
@@ -281,13 +281,13 @@ fn strangers_and_plaintext_are_not_served() {
             let refused = client.get_status(GetStatusRequest {}).await.unwrap_err();
             assert_ne!(refused.code(), Code::Ok);
         }
-        ClusterClient::new(cluster.channel(0, &cluster.anybody())).get_status(GetStatusRequest {}).await.unwrap();
+        ClusterClient::new(cluster.channel(0, &cluster.anonymous_client())).get_status(GetStatusRequest {}).await.unwrap();
     });
 }
 
 #[test]
 fn the_web_pages_are_behind_tls_too() {
-    let cluster = Cluster::found();
+    let cluster = Cluster::bootstrap();
     cluster.runtime.block_on(async {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(cluster.home.path().join("ca.pem")).unwrap()).unwrap();

@@ -1,4 +1,4 @@
-"""One cluster for all tests, of the program in `MATRIXAI_BIN`. The system must have Python of this minor version."""
+"""Fixtures: one shared cluster, run by the binary in `MATRIXAI_BIN`. The system needs this minor version of Python."""
 
 import tempfile
 from collections.abc import Iterator
@@ -21,13 +21,13 @@ def live() -> Iterator[Live]:
 
 @pytest.fixture
 def cluster(live: Live) -> matrixai.Cluster:
-    """As the account that owns a machine."""
+    """A client for the account that owns a machine."""
     return live.cluster("owner")
 
 
 @pytest.fixture
 def environment(live: Live, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """An empty folder, and variables that name the same."""
+    """Changes to an empty directory, and points the environment variables at the test cluster."""
     monkeypatch.setenv("MATRIXAI_BIN", live.program)
     monkeypatch.setenv("MATRIXAI_CLUSTER", live.address)
     monkeypatch.setenv("MATRIXAI_KEY", str(live.key("owner")))

@@ -1,4 +1,4 @@
-"""A real coordinator and real workers on loopback, made with the verbs that a person types."""
+"""A real coordinator and real workers on loopback, set up with the same subcommands that a user would run."""
 
 import json
 import os
@@ -11,12 +11,12 @@ from typing import Any
 
 import matrixai
 
-# It ends tests that hang, and says nothing of speed.
+# This deadline only ends hung tests. It is not a performance requirement.
 DEADLINE_S = 120
 
 
 def until(what: str, holds: Callable[[], object]) -> None:
-    """Waits for a condition. Only the look decides; the pause leaves the processor to the cluster."""
+    """Polls until a condition holds. The pause between polls only leaves the CPU to the cluster."""
     begun = time.monotonic()
     while not holds():
         assert time.monotonic() - begun < DEADLINE_S, f"not within {DEADLINE_S} s: {what}"
@@ -55,7 +55,7 @@ class Live:
         return json.loads(done.stdout.splitlines()[-1])
 
     def serve(self, name: str, *args: str) -> Any:
-        """Starts a process that ends with the tests, and returns what it says when it is ready."""
+        """Starts a process that lives until the tests end, and returns its readiness message."""
         log = self.home / f"{name}.log"
         command = [self.program, *args, f"--data={name}", "--exit-with-parent"]
         with log.open("wb") as file:
@@ -75,7 +75,7 @@ class Live:
         return self.run("buyer", "market", "list", "--all")
 
     def measure(self) -> None:
-        """Drills until every machine can be offered. Who is drawn for a unit is chance, so no number is sure."""
+        """Benchmarks until every machine can be offered. Machines are sampled at random, so no count is certain."""
 
         def is_measured() -> bool:
             speeds = [row["measured"] for row in self.market()]

@@ -36,7 +36,7 @@ def test_a_job_is_found_by_name_and_by_id(cluster: Cluster) -> None:
     assert caught.value.code == "not_found"
 
 
-def test_a_failure_is_raised_unless_that_is_declined(cluster: Cluster) -> None:
+def test_a_failure_is_raised_unless_check_is_false(cluster: Cluster) -> None:
     job = cluster.submit(["sh", "-c", "echo out; echo oh >&2; exit {index}"], tasks=2)
     with pytest.raises(matrixai.JobFailed) as caught:
         job.wait(DEADLINE_S)
@@ -59,7 +59,7 @@ def test_lines_and_states_come_while_it_runs(cluster: Cluster) -> None:
     job.cancel()
 
 
-def test_a_job_that_waits_says_why(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_waiting_job_reports_the_reason(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
     job = cluster.submit(["true"], cores=999)
     assert "999 cores" in caplog.text
     with pytest.raises(matrixai.Timeout, match="999 cores"):
@@ -95,7 +95,7 @@ def test_only_named_accounts_read_a_job(live: Live, cluster: Cluster) -> None:
 
 
 def test_the_program_knows_every_option(cluster: Cluster, tmp_path: Path) -> None:
-    """It reads them all before it opens the image, which is none."""
+    """The program parses every option before it tries to open the image, which is invalid."""
     junk = tmp_path / "junk.tar"
     junk.write_text("no archive")
     options: dict[str, Any] = {
@@ -129,11 +129,11 @@ def test_the_program_knows_every_option(cluster: Cluster, tmp_path: Path) -> Non
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
-        ({"command": "echo hello"}, "command is a list"),
+        ({"command": "echo hello"}, "command must be a list"),
         ({"command": []}, "a command or an image"),
         ({"command": ["a\0b"]}, "null byte"),
-        ({"inputs": "file"}, "inputs is a list"),
-        ({"budget": 0.1}, "money is a Decimal"),
+        ({"inputs": "file"}, "inputs must be a list"),
+        ({"budget": 0.1}, "money must be a Decimal"),
         ({"gpu": 1}, "no option 'gpu'"),
         ({"secrets": ["TOKEN=swordfish"]}, "TOKEN has '='"),
         ({"secrets": {"MATRIXAI_KEY": "swordfish"}}, "another name"),

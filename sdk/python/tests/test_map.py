@@ -120,12 +120,12 @@ print(good, type(good) is sums.Sum, sys.stdin.read(), bad)
     assert printed.startswith("Sum(n=6) True unread input ModuleNotFoundError") and 'inputs=["passwords.py"]' in printed
 
 
-def test_a_task_that_dies_is_told(cluster: Cluster) -> None:
+def test_a_crashed_task_is_reported(cluster: Cluster) -> None:
     with pytest.raises(matrixai.JobFailed, match=r"without a result \(exited, 9\)"):
         cluster.map(os._exit, [9])
 
 
-def test_what_cannot_be_sent_is_told(cluster: Cluster) -> None:
+def test_an_unpicklable_item_is_reported(cluster: Cluster) -> None:
     with pytest.raises(matrixai.UsageError, match="from 1 on.*lock"):
         cluster.map(str, [1, threading.Lock()])
 
@@ -153,7 +153,7 @@ def test_a_hostile_machine_runs_nothing_here(cluster: Cluster, tmp_path: Path) -
         cluster.map(forge, [pickle.dumps([1, 2])])
 
 
-def test_another_python_is_told_with_the_remedy(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_wrong_python_is_reported_with_a_remedy(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(matrixai.JobFailed, match='no Python, add image="python:3'):
         cluster.map(str, [1], python="no-such-python")
     # This side's version is a mock; the machine's is real.

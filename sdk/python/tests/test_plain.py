@@ -1,4 +1,4 @@
-"""What the unpickler for strangers' results reads, and what it refuses."""
+"""Tests which values the restricted unpickler accepts and which it refuses."""
 
 import enum
 import pickle

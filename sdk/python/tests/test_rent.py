@@ -1,4 +1,4 @@
-"""Another account's machine, for money."""
+"""Renting another account's machine."""
 
 from decimal import Decimal
 

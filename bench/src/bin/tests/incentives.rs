@@ -1,6 +1,6 @@
 //! Simulates every block cheating strategy for a few blocks. `bench --bin incentives` simulates many.
 
-use matrixai_bench::incentives::{Strategy, cost, weighing::Weighing};
+use matrixai_bench::incentives::{Strategy, cost, weighing::WeightStrategy};
 
 #[test]
 fn no_strategy_gains_more_than_checking_costs_and_those_that_should_lose_do() {
@@ -15,14 +15,14 @@ fn no_strategy_gains_more_than_checking_costs_and_those_that_should_lose_do() {
 
 #[test]
 fn no_weight_strategy_is_profitable_and_each_matches_its_formula() {
-    for weighing in Weighing::ALL {
+    for weighing in WeightStrategy::ALL {
         let (formula, profit) = (weighing.formula(), weighing.play(2));
         assert!(profit <= 0.0 && profit <= formula + 0.01, "{weighing:?}: {profit}");
-        assert!(weighing == Weighing::SkipsRows || profit > formula - 0.1, "{weighing:?}: {profit}");
+        assert!(weighing == WeightStrategy::SkipsRows || profit > formula - 0.1, "{weighing:?}: {profit}");
     }
 }
 
 #[test]
 fn a_writer_finds_what_the_coordinators_found() {
-    assert!(cost::of_checking(10, 20, 2).unwrap() > 0.0);
+    assert!(cost::checking_cpu_share(10, 20, 2).unwrap() > 0.0);
 }

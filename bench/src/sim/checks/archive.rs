@@ -1,69 +1,68 @@
-//! Every entry is kept: it is in a node's log or in a sealed segment on its disk, unless the node was given a snapshot that
-//! holds it; segments of one epoch are equal everywhere; and in the end they hold the very entries that were applied.
+//! Checks that every entry is retained. An entry must be in a node's log or in a sealed archive file on its disk, unless the node received a snapshot that covers it. Archive files of the same epoch must be identical on all nodes, and at the end they must contain exactly the entries that were applied.
 
-use super::{Verdict, hold, log::Log};
+use super::{CheckResult, ensure, log::LogChecker};
 use matrixai_coordinator::archive::{Entry, Head, Segment, Shelf};
 use matrixai_state::ids::Hash;
 use std::collections::BTreeMap;
 
 const NAME: &str = "every entry is kept";
 
-/// What was sealed.
+/// Tracks the archive files that the nodes have sealed.
 #[derive(Debug, Default)]
-pub struct Archives {
-    /// Where each epoch ended, and the hash of its segment.
+pub struct ArchiveChecker {
+    /// The last log index of each epoch and the hash of its archive file.
     epochs: BTreeMap<u64, (u64, Hash)>,
-    /// The newest entry that each node was given within a snapshot, or by skipping to an attested epoch.
-    given: BTreeMap<u64, u64>,
-    /// Segments sealed on all nodes.
+    /// The highest log index that each node skipped, by installing a snapshot or jumping to an attested epoch.
+    skipped_to: BTreeMap<u64, u64>,
+    /// The number of archive files sealed on all nodes.
     pub sealed: u64,
 }
 
-impl Archives {
-    /// A node sealed a segment.
+impl ArchiveChecker {
+    /// Records that a node sealed an archive file.
     ///
     /// # Errors
-    /// Another node's is different.
-    pub fn sealed(&mut self, node: u64, segment: &Segment) -> Verdict {
+    /// Fails if another node's file for the same epoch differs.
+    pub fn sealed(&mut self, node: u64, segment: &Segment) -> CheckResult {
         let Head { epoch, index, hash } = segment.sealed.head;
         self.sealed += 1;
         let known = *self.epochs.entry(epoch).or_insert((index, hash));
-        hold(NAME, known == (index, hash), || format!("node {node} has another segment of epoch {epoch} than others"))
+        ensure(NAME, known == (index, hash), || format!("node {node}'s archive file for epoch {epoch} differs from that of other nodes"))
     }
 
-    /// A node was given a snapshot of this index: it has no log from before.
-    pub fn given(&mut self, node: u64, index: u64) {
-        let given = self.given.entry(node).or_default();
+    /// Records that a node installed a snapshot at this index and therefore lacks the earlier log.
+    pub fn skipped_to(&mut self, node: u64, index: u64) {
+        let given = self.skipped_to.entry(node).or_default();
         *given = index.max(*given);
     }
 
-    /// A node lost its disk.
+    /// Records that a node lost its disk.
     pub fn forget(&mut self, node: u64) {
-        self.given.remove(&node);
+        self.skipped_to.remove(&node);
     }
 
-    /// A node's log begins with entry `first`, and its archive ends with `head`.
+    /// Checks that a node's log, which starts at entry `first`, continues its archive, which ends at `head`.
     ///
     /// # Errors
-    /// There is a gap between them.
-    pub fn fits(&self, node: u64, head: Head, first: u64) -> Verdict {
-        let given = self.given.get(&node).copied().unwrap_or(0);
-        hold(NAME, first <= head.index.max(given) + 1, || {
+    /// Fails if there is a gap between them.
+    pub fn check_contiguous(&self, node: u64, head: Head, first: u64) -> CheckResult {
+        let given = self.skipped_to.get(&node).copied().unwrap_or(0);
+        ensure(NAME, first <= head.index.max(given) + 1, || {
             format!("the log of node {node} begins with entry {first}, its archive ends with entry {}", head.index)
         })
     }
 
-    /// All is healed: a node's segments hold what was applied.
+    /// Checks, after recovery, that a node's archive files contain the entries that were applied.
     ///
     /// # Errors
-    /// The first entry that is not what it was, or a segment that cannot be read.
-    pub fn holds(&self, node: u64, shelf: &Shelf, log: &Log) -> Verdict {
+    /// Reports the first entry that differs, or an archive file that cannot be read.
+    pub fn check_contents(&self, node: u64, shelf: &Shelf, log: &LogChecker) -> CheckResult {
         let mut epoch = 0;
         while let Some(segment) = shelf.after(epoch) {
             epoch = segment.epoch();
             for entry in shelf.entries(&segment) {
-                let whole = matches!(&entry, Ok(Entry { index, term, data }) if log.holds(*index, *term, data));
-                hold(NAME, whole, || format!("segment {epoch} of node {node} is not what was applied: {entry:?}"))?;
+                let whole = matches!(&entry, Ok(Entry { index, term, data }) if log.contains(*index, *term, data));
+                ensure(NAME, whole, || format!("archive file {epoch} of node {node} differs from what was applied: {entry:?}"))?;
             }
         }
         Ok(())

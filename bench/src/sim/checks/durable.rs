@@ -1,7 +1,6 @@
-//! Acknowledged is durable: what a client was told is what the log says, at that index, for ever. That the log itself
-//! keeps it is checked by log matching and by convergence after healing.
+//! Checks durability: every outcome acknowledged to a client must match the log at that index. The log matching and convergence checks ensure that the log itself never changes.
 
-use super::{Verdict, hold, roots::Roots};
+use super::{CheckResult, ensure, roots::RootChecker};
 use matrixai_state::{
     Outcome,
     ids::{CommandId, Key},
@@ -9,39 +8,39 @@ use matrixai_state::{
 
 const NAME: &str = "acknowledged is durable";
 
-/// What was acknowledged.
+/// Tracks the acknowledgements that clients have received.
 #[derive(Debug, Default)]
-pub struct Durable {
-    /// Highest index that any client was told.
+pub struct DurabilityChecker {
+    /// The highest log index that was acknowledged to any client.
     highest: u64,
     acknowledged: u64,
 }
 
-impl Durable {
-    /// A client was told the outcomes of an envelope.
+impl DurabilityChecker {
+    /// Checks the outcomes that were acknowledged to a client for an envelope.
     ///
     /// # Errors
-    /// The log says something else.
-    pub fn told(&mut self, roots: &Roots, key: Key, id: CommandId, index: u64, outcomes: &[Outcome]) -> Verdict {
+    /// Fails if the log has different outcomes.
+    pub fn on_acknowledged(&mut self, roots: &RootChecker, key: Key, id: CommandId, index: u64, outcomes: &[Outcome]) -> CheckResult {
         self.highest = self.highest.max(index);
         self.acknowledged += 1;
         let results = roots.at(index).map(|applied| applied.results.as_slice()).unwrap_or_default();
-        // The entry that decided it; a later copy in the same entry repeats it.
+        // Find the first occurrence in the entry, because a later duplicate only repeats its outcomes.
         let of = results.iter().find(|result| result.key == key && result.command_id == id);
-        hold(NAME, of.is_some_and(|result| *result.outcomes == *outcomes), || {
+        ensure(NAME, of.is_some_and(|result| *result.outcomes == *outcomes), || {
             format!("a client was told that entry {index} decided {outcomes:?}; the log says {of:?}")
         })
     }
 
-    /// All is healed: every node has applied up to here.
+    /// Checks, after recovery, that the log reaches every acknowledged index.
     ///
     /// # Errors
-    /// Something acknowledged lies beyond.
-    pub fn kept(&self, last: u64) -> Verdict {
-        hold(NAME, self.highest <= last, || format!("entry {} was acknowledged, the log ends at {last}", self.highest))
+    /// Fails if an acknowledged entry lies beyond the end of the log.
+    pub fn check_retained(&self, last: u64) -> CheckResult {
+        ensure(NAME, self.highest <= last, || format!("entry {} was acknowledged, the log ends at {last}", self.highest))
     }
 
-    /// Envelopes whose outcome a client knows.
+    /// Returns the number of envelopes that were acknowledged.
     pub fn acknowledged(&self) -> u64 {
         self.acknowledged
     }

@@ -1,23 +1,23 @@
-//! Election safety: a term has one leader (Ongaro, section 3.2).
+//! Checks Raft's election safety property: each term has at most one leader (Ongaro, section 3.2).
 
-use super::{Verdict, hold};
+use super::{CheckResult, ensure};
 use std::collections::BTreeMap;
 
-/// Leaders by term.
+/// Records the leader of each term.
 #[derive(Debug, Default)]
-pub struct Election(BTreeMap<u64, u64>);
+pub struct ElectionChecker(BTreeMap<u64, u64>);
 
-impl Election {
-    /// A node claims to lead a term.
+impl ElectionChecker {
+    /// Records that a node claims to be the leader of a term.
     ///
     /// # Errors
-    /// Another node led it.
-    pub fn claimed(&mut self, node: u64, term: u64) -> Verdict {
+    /// Fails if another node led the same term.
+    pub fn claimed(&mut self, node: u64, term: u64) -> CheckResult {
         let leader = *self.0.entry(term).or_insert(node);
-        hold("election safety", leader == node, || format!("nodes {leader} and {node} both lead term {term}"))
+        ensure("election safety", leader == node, || format!("nodes {leader} and {node} both lead term {term}"))
     }
 
-    /// Terms that had a leader.
+    /// Returns the number of terms that had a leader.
     pub fn elections(&self) -> u64 {
         self.0.len() as u64
     }

@@ -1,7 +1,6 @@
-//! A key that was replaced is dead: nothing that it signs from the next command on happens, in whatever entry or envelope. Read from
-//! the commands alone, not from the state's table of keys.
+//! Checks that a replaced key is revoked: no later command signed with it may succeed, in any entry or envelope. The checker derives the keys from the commands and does not read the state's key table.
 
-use super::{First, Verdict, hold};
+use super::{FirstApplication, CheckResult, ensure};
 use crate::sim::entries::Said;
 use matrixai_proto::v1::command::Kind;
 use matrixai_state::ids::{AccountId, Key};
@@ -9,35 +8,35 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const NAME: &str = "a replaced key is dead";
 
-/// Whose key was which.
+/// Tracks each account's current key and all revoked keys.
 #[derive(Debug, Default)]
-pub struct Keys {
+pub struct KeyChecker {
     present: BTreeMap<AccountId, Key>,
-    dead: BTreeSet<Key>,
+    revoked: BTreeSet<Key>,
 }
 
-impl Keys {
-    /// A new entry was applied.
+impl KeyChecker {
+    /// Checks the commands of a newly applied entry.
     ///
     /// # Errors
-    /// A dead key did something, or became somebody's.
-    pub fn applied(&mut self, first: First<'_>, said: &[Said]) -> Verdict {
+    /// Fails if a revoked key signed a successful command or was assigned to an account.
+    pub fn applied(&mut self, first: FirstApplication<'_>, submitted: &[Said]) -> CheckResult {
         let index = first.seen.entry.index;
-        // A repeated envelope is answered with what was decided then.
-        said.iter().filter(|said| said.done && said.index == index).try_for_each(|said| self.done(first, said))
+        // Skip duplicate envelopes, which only repeat an earlier outcome.
+        submitted.iter().filter(|submitted| submitted.done && submitted.index == index).try_for_each(|submitted| self.done(first, submitted))
     }
 
-    fn done(&mut self, first: First<'_>, said: &Said) -> Verdict {
-        let (index, key) = (first.seen.entry.index, said.key);
-        hold(NAME, !self.dead.contains(&key), || format!("at {index} a dead key signed {:?}", said.kind))?;
-        match &said.kind {
+    fn done(&mut self, first: FirstApplication<'_>, submitted: &Said) -> CheckResult {
+        let (index, key) = (first.seen.entry.index, submitted.key);
+        ensure(NAME, !self.revoked.contains(&key), || format!("at entry {index}, a revoked key signed {:?}", submitted.kind))?;
+        match &submitted.kind {
             Kind::CreateAccount(_) => {
                 self.present.insert(AccountId::of_key(first.before.cluster_id(), &key), key);
                 Ok(())
             }
             Kind::RotateKey(rotate) => {
                 let account = self.present.iter().find(|(_, present)| **present == key).map(|(account, _)| *account);
-                hold(NAME, account.is_some(), || format!("at {index} a key is replaced that is nobody's"))?;
+                ensure(NAME, account.is_some(), || format!("at entry {index}, a key that belongs to no account was replaced"))?;
                 account.map_or(Ok(()), |account| self.replace(index, account, &rotate.new_key))
             }
             Kind::RecoverAccount(recover) => {
@@ -48,12 +47,12 @@ impl Keys {
         }
     }
 
-    fn replace(&mut self, index: u64, account: AccountId, new_key: &[u8]) -> Verdict {
+    fn replace(&mut self, index: u64, account: AccountId, new_key: &[u8]) -> CheckResult {
         let new_key = new_key.try_into().unwrap_or([0; 32]);
-        hold(NAME, !self.dead.contains(&new_key), || format!("at {index} a dead key is account {account}'s again"))?;
-        // A recovery that is said again changes nothing.
+        ensure(NAME, !self.revoked.contains(&new_key), || format!("at entry {index}, a revoked key was assigned to account {account}"))?;
+        // A repeated recovery does not change the key.
         if let Some(old) = self.present.insert(account, new_key).filter(|old| *old != new_key) {
-            self.dead.insert(old);
+            self.revoked.insert(old);
         }
         Ok(())
     }

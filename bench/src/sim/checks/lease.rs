@@ -1,7 +1,6 @@
-//! Leases are exclusive by attempt: a report is accepted only from the machine that was owed exactly that work, under that
-//! attempt, just before the entry or by what comes before it there, and not after the lease's deadline; and no work is owed to two machines at once.
+//! Checks that leases are exclusive per attempt. A report may be accepted only before the lease's deadline, and only from the machine that held exactly that work and attempt, either before the entry or through an earlier command in it. No work may be assigned to two machines at once.
 
-use super::{First, Verdict, hold};
+use super::{FirstApplication, CheckResult, ensure};
 use crate::sim::entries::Said;
 use matrixai_proto::{
     decode_strict,
@@ -15,66 +14,65 @@ use prost::Message as _;
 use std::collections::{BTreeMap, BTreeSet};
 
 const NAME: &str = "lease exclusive by attempt";
-/// Entries between two looks at everything that is owed.
-const ALL_EVERY: u64 = 100;
+/// The number of entries between two scans of all assignments.
+const FULL_SCAN_INTERVAL: u64 = 100;
 
-/// What was accepted of whom: the state answers a repeated report as it did the first time.
+/// Tracks the accepted reports, because the state machine answers a repeated report as it did the first time.
 #[derive(Debug, Default)]
-pub struct Lease {
+pub struct LeaseChecker {
     accepted: BTreeSet<(Key, Vec<u8>)>,
 }
 
-impl Lease {
-    /// A new entry was applied.
+impl LeaseChecker {
+    /// Checks the reports in a newly applied entry.
     ///
     /// # Errors
-    /// A report was accepted without its lease.
-    pub fn applied(&mut self, first: First<'_>, said: &[Said]) -> Verdict {
+    /// Fails if a report was accepted without a valid lease.
+    pub fn applied(&mut self, first: FirstApplication<'_>, submitted: &[Said]) -> CheckResult {
         let mut reported: BTreeSet<Key> = BTreeSet::new();
-        for said in said.iter().filter(|said| said.done && said.index == first.seen.entry.index) {
-            // What a machine reports first may free its slot for what it reports next in the same entry.
-            if lease_of(&said.kind).is_none() {
+        for submitted in submitted.iter().filter(|submitted| submitted.done && submitted.index == first.seen.entry.index) {
+            // Only a machine's first report in an entry is checked, because that report may free the slot for the work it reports next.
+            if lease_of(&submitted.kind).is_none() {
                 continue;
             }
-            let repeated = !self.accepted.insert(name_of(said));
-            if reported.insert(said.key) && !repeated {
-                Self::reported(first, said)?;
+            let repeated = !self.accepted.insert(report_identity(submitted));
+            if reported.insert(submitted.key) && !repeated {
+                Self::reported(first, submitted)?;
             }
         }
-        if first.seen.entry.index.is_multiple_of(ALL_EVERY) { Self::exclusive(first.after) } else { Ok(()) }
+        if first.seen.entry.index.is_multiple_of(FULL_SCAN_INTERVAL) { Self::exclusive(first.after) } else { Ok(()) }
     }
 
-    fn reported(first: First<'_>, said: &Said) -> Verdict {
-        let Some(wanted) = lease_of(&said.kind) else { return Ok(()) };
-        let machine = MachineId::of_key(first.before.cluster_id(), &said.key);
+    fn reported(first: FirstApplication<'_>, submitted: &Said) -> CheckResult {
+        let Some(wanted) = lease_of(&submitted.kind) else { return Ok(()) };
+        let machine = MachineId::of_key(first.before.cluster_id(), &submitted.key);
         let now_ms = first.seen.applied.now_ms;
         let is_late = |lease: &Assignment| lease.deadline_ms != 0 && lease.deadline_ms < now_ms;
         let mut owed = first.before.owed(machine);
         if !owed.iter().any(|lease| wanted(lease) && !is_late(lease)) {
-            // What comes before it in the entry may have granted it, or granted it anew: the time that passes, others' reports, the machine's
-            // return.
-            owed = just_before(first, said.envelope).owed(machine);
+            // The lease may have been assigned earlier in the same entry, because time advanced, others reported or the machine came back online.
+            owed = just_before(first, submitted.envelope).owed(machine);
         }
         let lease = owed.iter().find(|assignment| wanted(assignment));
         let index = first.seen.entry.index;
-        hold(NAME, lease.is_some(), || {
+        ensure(NAME, lease.is_some(), || {
             let keys: Vec<&str> = owed.iter().map(|assignment| assignment.key.as_str()).collect();
-            format!("entry {index} accepts {:?} of machine {machine}, which was owed {keys:?}", said.kind)
+            format!("entry {index} accepts {:?} from machine {machine}, whose assignments were {keys:?}", submitted.kind)
         })?;
         let late = lease.filter(|lease| is_late(lease));
-        hold(NAME, late.is_none(), || {
+        ensure(NAME, late.is_none(), || {
             let late_ms = late.map_or(0, |lease| now_ms - lease.deadline_ms);
-            format!("entry {index} accepts a report {late_ms} ms after its lease's deadline: {:?}", said.kind)
+            format!("entry {index} accepts a report {late_ms} ms after its lease's deadline: {:?}", submitted.kind)
         })
     }
 
-    fn exclusive(state: &State) -> Verdict {
+    fn exclusive(state: &State) -> CheckResult {
         let mut holders: BTreeMap<Vec<u8>, MachineId> = BTreeMap::new();
         for machine in state.machines().map(|row| row.id) {
-            for name in state.owed(machine).iter().flat_map(works) {
+            for name in state.owed(machine).iter().flat_map(exclusive_work) {
                 let other = holders.insert(name, machine);
-                hold(NAME, other.is_none_or(|other| other == machine), || {
-                    format!("at {} the same work is owed to {machine} and {other:?}", state.index())
+                ensure(NAME, other.is_none_or(|other| other == machine), || {
+                    format!("at entry {}, the same work is assigned to {machine} and {other:?}", state.index())
                 })?;
             }
         }
@@ -82,18 +80,17 @@ impl Lease {
     }
 }
 
-/// What tells a report from others. A member that comes late with the model that the others made is told "done" like
-/// them, and nothing changes, so reductions are named by what was made alone.
-fn name_of(said: &Said) -> (Key, Vec<u8>) {
-    let (key, kind) = match said.kind.clone() {
+/// Returns the key by which repeated reports are recognised. A machine that reports the same reduced model late also succeeds without changing anything, so reductions are identified by their result alone.
+fn report_identity(submitted: &Said) -> (Key, Vec<u8>) {
+    let (key, kind) = match submitted.kind.clone() {
         Kind::RoundReduced(made) => ([0; 32], Kind::RoundReduced(RoundReduced { cpu_us: 0, ..made })),
-        other => (said.key, other),
+        other => (submitted.key, other),
     };
     (key, Command { kind: Some(kind) }.encode_to_vec())
 }
 
-/// The state when an entry's time has passed and so many of its envelopes are applied.
-pub(super) fn just_before(first: First<'_>, envelopes: usize) -> State {
+/// Returns the state after an entry's time has advanced and its first `envelopes` envelopes have been applied.
+pub(super) fn just_before(first: FirstApplication<'_>, envelopes: usize) -> State {
     let mut state = first.before.clone();
     if let Ok(mut entry) = decode_strict::<LogEntry>(&first.seen.entry.data) {
         entry.envelopes.truncate(envelopes);
@@ -102,8 +99,8 @@ pub(super) fn just_before(first: First<'_>, envelopes: usize) -> State {
     state
 }
 
-/// What one machine alone may hold: names of the segments to train or to replay.
-fn works(assignment: &Assignment) -> Vec<Vec<u8>> {
+/// Returns the identifiers of the work in an assignment that only one machine may hold at a time.
+fn exclusive_work(assignment: &Assignment) -> Vec<Vec<u8>> {
     match &assignment.task {
         Task::Train { context, round, virtual_workers, .. } => {
             let name = |v: &u32| [&context.job.0[..], &round.to_le_bytes(), &v.to_le_bytes()].concat();
@@ -112,7 +109,7 @@ fn works(assignment: &Assignment) -> Vec<Vec<u8>> {
         Task::Replay { context, segment, .. } => {
             vec![[b"replay", &context.job.0[..], &segment.to_le_bytes()].concat()]
         }
-        // Copies are what others have, too.
+        // Speculative copies are excluded, because they duplicate another machine's work by design.
         Task::Array { job, first, end, reported, copy: false, .. } => {
             let over = |block: &u32| reported.iter().any(|(first, count)| (*first..first + count).contains(block));
             (*first..*end)
@@ -133,10 +130,10 @@ fn works(assignment: &Assignment) -> Vec<Vec<u8>> {
     }
 }
 
-/// Whether an assignment is the one that a report needs.
+/// A predicate that recognises the assignment that a report requires.
 type Matches<'a> = Box<dyn Fn(&Assignment) -> bool + 'a>;
 
-/// Which assignment a report needs, if it needs one.
+/// Returns the predicate for the assignment that a report requires, or `None` if the command needs no lease.
 fn lease_of(kind: &Kind) -> Option<Matches<'_>> {
     Some(match kind {
         Kind::CommitUnit(c) => Box::new(|assignment| {

@@ -1,8 +1,6 @@
-//! Clients' histories are linearizable: for each account alone there is an order of what touched it, consistent with
-//! time, that explains every answer. Linearizability is local, so accounts are checked one by one.
+//! Checks that the clients' histories are linearizable: each account's operations must have an order that is consistent with real time and explains every response. Linearizability is a local property, so accounts are checked separately.
 //!
-//! The accounts checked are the tellers': only clients' transfers move their money. Towards one account a transfer is a
-//! credit or a debit. What nobody was answered is *unknown*: it may have happened at any later time, or never.
+//! Only the tellers' accounts are checked, because only clients' transfers move their money. For one account, a transfer is either a credit or a debit. An operation without a response is *unknown*, which means that it may take effect at any later time or never.
 
 mod reads;
 mod subset;
@@ -12,22 +10,22 @@ mod wgl;
 
 pub use wgl::search;
 
-use super::{Verdict, Violation, roots::Roots};
+use super::{CheckResult, Violation, roots::RootChecker};
 use matrixai_state::ids::{AccountId, CommandId, Key};
 use std::collections::BTreeMap;
 
-/// Steps of the search for one account; a history that needs more stays undecided.
+/// The maximum number of search steps per account. A history that needs more is undecided.
 const STEPS_MAX: u64 = 300_000;
 
-/// What an operation does to one account.
+/// The effect of an operation on one account.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Does {
-    /// Money comes in.
+pub enum OpEffect {
+    /// The account receives this amount.
     Credit(u128),
-    /// Money goes out; needs as much.
+    /// The account pays this amount, which its balance must cover.
     Debit(u128),
-    /// A debit was refused for lack of money.
-    TooMuch(u128),
+    /// A debit of this amount was refused for insufficient funds.
+    InsufficientFunds(u128),
     /// A linearizable read saw this balance.
     Read(u128),
 }
@@ -35,107 +33,107 @@ pub enum Does {
 /// One operation on one account.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Op {
-    /// When it was asked for. Times are unique.
+    /// The invocation time. All timestamps are unique.
     pub call: u64,
-    /// When it was answered; none while unknown.
+    /// The response time, or `None` if the outcome is unknown.
     pub answer: Option<u64>,
-    /// What.
-    pub does: Does,
-    /// Where to try it first; see [`search`].
+    /// The operation's effect.
+    pub effect: OpEffect,
+    /// The position at which the search tries this operation first. See [`search`].
     pub hint: u64,
 }
 
 impl Op {
-    /// What it changes, minor units.
+    /// Returns the change in the balance, in minor units.
     fn change(&self) -> i128 {
-        match self.does {
-            Does::Credit(amount) => units(amount),
-            Does::Debit(amount) => -units(amount),
-            Does::TooMuch(_) | Does::Read(_) => 0,
+        match self.effect {
+            OpEffect::Credit(amount) => units(amount),
+            OpEffect::Debit(amount) => -units(amount),
+            OpEffect::InsufficientFunds(_) | OpEffect::Read(_) => 0,
         }
     }
 }
 
-/// Money as a difference; the ledger holds less than 2^127 minor units.
+/// Converts an amount to a signed integer. The ledger holds less than 2^127 minor units.
 fn units(amount: u128) -> i128 {
     i128::try_from(amount).unwrap_or(i128::MAX)
 }
 
-/// What a search found.
+/// The result of a linearizability search.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Found {
-    /// An order that explains everything.
-    Order,
-    /// There is none.
+pub enum SearchResult {
+    /// An order exists that explains all responses.
+    Linearizable,
+    /// No order explains the responses.
     None {
-        /// Most operations that could be ordered until this was clear.
+        /// The largest number of operations that the search could order.
         explained: usize,
-        /// An answer that could not be explained then.
+        /// An operation whose response could not be explained at that point.
         stuck: Option<Op>,
     },
-    /// The search was given up.
+    /// The search reached its step limit.
     Undecided,
 }
 
-/// Every account's operations.
+/// The operation histories of all checked accounts.
 #[derive(Debug, Default)]
 pub struct Histories {
     accounts: BTreeMap<AccountId, (u128, Vec<Op>)>,
-    /// Envelopes of the unknown, by the time they were asked for.
+    /// The envelopes of unanswered operations, by invocation time.
     unknown: BTreeMap<u64, (Key, CommandId)>,
-    /// Accounts whose histories were too hard to decide.
+    /// The number of accounts for which the search gave up.
     pub undecided: u64,
-    /// Operations checked.
+    /// The number of operations that were checked.
     pub operations: u64,
 }
 
 impl Histories {
-    /// An account is watched from now on, with this balance.
+    /// Starts recording the history of an account with the given balance.
     pub fn watch(&mut self, account: AccountId, balance: u128) {
         self.accounts.insert(account, (balance, Vec::new()));
     }
 
-    /// Whether an account is watched.
+    /// Returns whether an account's history is being recorded.
     pub fn watches(&self, account: &AccountId) -> bool {
         self.accounts.contains_key(account)
     }
 
-    /// An operation ended, or was given up.
+    /// Records an operation that completed or that its client abandoned.
     pub fn add(&mut self, account: AccountId, op: Op) {
         if let Some((_, ops)) = self.accounts.get_mut(&account) {
             ops.push(op);
         }
     }
 
-    /// The envelope of an operation asked for at `call` was never answered.
-    pub fn forgotten(&mut self, call: u64, envelope: (Key, CommandId)) {
+    /// Records that the envelope of the operation invoked at `call` was never answered.
+    pub fn record_unanswered(&mut self, call: u64, envelope: (Key, CommandId)) {
         self.unknown.insert(call, envelope);
     }
 
-    /// Checks every account. The log only tells where to look for the unknown first.
+    /// Checks every account. The log serves only as a hint for where unknown operations took effect.
     ///
     /// # Errors
-    /// The first account whose answers no order explains.
-    pub fn check(&mut self, log: &Roots) -> Verdict {
-        let places = log.places();
+    /// Reports the first account whose history is not linearizable.
+    pub fn check(&mut self, log: &RootChecker) -> CheckResult {
+        let positions = log.log_positions();
         for (_, ops) in self.accounts.values_mut() {
             for op in ops.iter_mut().filter(|op| op.answer.is_none()) {
                 let envelope = self.unknown.get(&op.call);
-                op.hint = envelope.and_then(|envelope| places.get(envelope)).copied().unwrap_or(u64::MAX);
+                op.hint = envelope.and_then(|envelope| positions.get(envelope)).copied().unwrap_or(u64::MAX);
             }
         }
         for (account, (start, ops)) in &self.accounts {
             self.operations += ops.len() as u64;
             match decide(*start, ops, STEPS_MAX) {
-                Found::Order => {}
-                Found::Undecided => self.undecided += 1,
-                Found::None { explained, stuck } => {
-                    let story = format!(
+                SearchResult::Linearizable => {}
+                SearchResult::Undecided => self.undecided += 1,
+                SearchResult::None { explained, stuck } => {
+                    let details = format!(
                         "no order explains what clients were told about account {account}: {explained} of {} operations \
                          can be ordered, not {stuck:?}",
                         ops.len()
                     );
-                    return Err(Violation { invariant: "linearizable", story });
+                    return Err(Violation { invariant: "linearizable", details });
                 }
             }
         }
@@ -143,11 +141,11 @@ impl Histories {
     }
 }
 
-/// Whether an order explains everything; when the search for one does not end, at least whether one explains the reads.
-fn decide(start: u128, ops: &[Op], steps_max: u64) -> Found {
+/// Searches for a valid order. If the search gives up, a weaker check of the reads alone may still find a violation.
+fn decide(start: u128, ops: &[Op], steps_max: u64) -> SearchResult {
     match search(start, ops, steps_max) {
-        Found::Undecided => match reads::search(start, ops, steps_max) {
-            Found::Order => Found::Undecided,
+        SearchResult::Undecided => match reads::search(start, ops, steps_max) {
+            SearchResult::Linearizable => SearchResult::Undecided,
             found => found,
         },
         found => found,

@@ -1,15 +1,13 @@
-//! Memory decides nothing: a replica that began with a snapshot, or was started again, matches and schedules like one that has seen
-//! everything. A twin of the state begins anew again and again, without what the state keeps beside its rows to be fast, and must come to
-//! the same with every entry. Nodes that restart would show it too, by chance: they rarely do so in the right moment.
+//! Checks that caches do not affect results: a replica that was restarted or restored from a snapshot must match and schedule exactly like one that has applied the whole log. A twin of the state is periodically recreated without its caches and must produce the same effects for every entry. Real restarts would reveal such bugs too, but they rarely happen at the right moment.
 
-use super::{First, Verdict, hold};
+use super::{FirstApplication, CheckResult, ensure};
 use matrixai_state::State;
 
 const NAME: &str = "memory decides nothing";
-/// Entries between two beginnings: enough for what changes seldom, and for what is forgotten soon.
-const LIFE: u64 = 400;
+/// The number of entries between two resets of the twin, chosen to cover both rarely changing and short-lived cached data.
+const RESET_INTERVAL: u64 = 400;
 
-/// A state that began later.
+/// A copy of the state that started later, with empty caches.
 #[derive(Debug, Default)]
 pub struct Twin {
     since: u64,
@@ -17,19 +15,19 @@ pub struct Twin {
 }
 
 impl Twin {
-    /// A new entry was applied.
+    /// Applies a new entry to the twin and compares the effects.
     ///
     /// # Errors
-    /// It left something else than on a state that began later.
-    pub fn applied(&mut self, first: First<'_>) -> Verdict {
+    /// Fails if the twin's effects differ from the original's.
+    pub fn applied(&mut self, first: FirstApplication<'_>) -> CheckResult {
         let entry = first.seen.entry;
         if let Some(twin) = &mut self.state {
             let applied = twin.apply(entry.index, &entry.data);
-            hold(NAME, applied == *first.seen.applied, || {
+            ensure(NAME, applied == *first.seen.applied, || {
                 format!("entry {} has other effects on a state that began with {}", entry.index, self.since)
             })?;
         }
-        if self.state.is_none() || entry.index.is_multiple_of(LIFE) {
+        if self.state.is_none() || entry.index.is_multiple_of(RESET_INTERVAL) {
             (self.since, self.state) = (entry.index, Some(first.after.clone()));
         }
         Ok(())

@@ -3,44 +3,44 @@
 use matrixai_consensus::Committed;
 use matrixai_state::{Applied, State};
 
-/// An invariant that does not hold.
+/// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// Which.
+    /// The name of the invariant.
     pub invariant: &'static str,
-    /// How it is known.
-    pub story: String,
+    /// A description of the evidence for the violation.
+    pub details: String,
 }
 
-/// Whether all is well.
-pub type Verdict = Result<(), Violation>;
+/// The result of an invariant check.
+pub type CheckResult = Result<(), Violation>;
 
-/// Holds, or tells the story.
+/// Checks a condition and builds a description of the violation if it is false.
 ///
 /// # Errors
-/// The violation, if it does not hold.
-pub fn hold(invariant: &'static str, holds: bool, story: impl FnOnce() -> String) -> Verdict {
-    if holds { Ok(()) } else { Err(Violation { invariant, story: story() }) }
+/// Returns the violation if the condition is false.
+pub fn ensure(invariant: &'static str, holds: bool, details: impl FnOnce() -> String) -> CheckResult {
+    if holds { Ok(()) } else { Err(Violation { invariant, details: details() }) }
 }
 
-/// One entry as one node applied it.
+/// A log entry as one node applied it.
 #[derive(Debug, Clone, Copy)]
-pub struct Seen<'a> {
-    /// By whom.
+pub struct AppliedEntry<'a> {
+    /// The ID of the node that applied the entry.
     pub node: u64,
-    /// The entry.
+    /// The committed entry.
     pub entry: &'a Committed,
     /// The results and effects of the entry.
     pub applied: &'a Applied,
 }
 
-/// An entry that nobody had applied before.
+/// A log entry that was applied for the first time on any node.
 #[derive(Debug, Clone, Copy)]
-pub struct First<'a> {
-    /// The entry.
-    pub seen: Seen<'a>,
-    /// The state before it.
+pub struct FirstApplication<'a> {
+    /// The entry and its effects.
+    pub seen: AppliedEntry<'a>,
+    /// The state before the entry.
     pub before: &'a State,
-    /// The state after it.
+    /// The state after the entry.
     pub after: &'a State,
 }

@@ -30,7 +30,7 @@ impl People {
         let commands: Vec<Kind> = (0..count).map(|_| guess.clone().unwrap_or_else(|| self.anything(state))).collect();
         let mut request = Self::plain(key, commands, now_ms);
         match self.rng.below(40) {
-            0 => request.astray = true,
+            0 => request.wrong_cluster = true,
             1 => request.garbage = true,
             2 => request.expires_ms = now_ms - 1,
             3 => request.expires_ms = now_ms + 700_000,

@@ -204,7 +204,7 @@ impl People {
         let number = self.rng.below(self.machines);
         let owner = found::key("owner", number);
         let decides = (!holds.is_empty() && self.rng.one_in(2)).then(|| self.rng.pick(&holds).clone());
-        let Some((hold, to)) = decides else {
+        let Some((ensure, to)) = decides else {
             let to = self.account(&owner).0.to_vec();
             let duration_s = *self.rng.pick(&[0, 1, 5, 30, 600, 5_000_000]);
             let amount = if self.rng.one_in(3) { self.amount() } else { self.rng.between(1, 1 << 30).to_string() };
@@ -214,11 +214,11 @@ impl People {
         let keys: Vec<Key> = (0..self.machines).map(|number| found::key("owner", number)).collect();
         let holder = keys.into_iter().find(|key| self.account(key) == to).unwrap_or(owner);
         let signer = if self.rng.one_in(6) { buyer } else { holder };
-        let hold = if self.rng.one_in(10) { vec![9; 20] } else { hold };
+        let ensure = if self.rng.one_in(10) { vec![9; 20] } else { ensure };
         let command = match self.rng.below(4) {
-            0 => Kind::VoidHold(v1::VoidHold { hold }),
-            1 => Kind::PostHold(v1::PostHold { hold, amount: String::new() }),
-            _ => Kind::PostHold(v1::PostHold { hold, amount: self.amount() }),
+            0 => Kind::VoidHold(v1::VoidHold { hold: ensure }),
+            1 => Kind::PostHold(v1::PostHold { hold: ensure, amount: String::new() }),
+            _ => Kind::PostHold(v1::PostHold { hold: ensure, amount: self.amount() }),
         };
         Self::plain(signer, vec![command], now_ms)
     }

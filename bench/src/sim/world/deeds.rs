@@ -2,8 +2,8 @@
 
 use super::{Asker, BUNDLE, BUNDLE_EVERY_US, Event, READ_EVERY_US, READERS, START_MS, STORM_US, World};
 use crate::sim::{
-    checks::{Verdict, hold},
-    client::{Reading, Request},
+    checks::{CheckResult, ensure},
+    client::{PendingRead, Request},
     clock::Micros,
     found,
     people::{TELLER_START, TELLERS},
@@ -22,12 +22,12 @@ impl World {
     /// A request is made, and sent after a while.
     pub(super) fn ask(&mut self, request: Request, after: Micros) -> u64 {
         let call = self.moment();
-        let number = self.clients.ask(request, call);
+        let number = self.clients.submit(request, call);
         self.after(after, Event::Send { requests: vec![number] });
         number
     }
 
-    pub(super) fn bundle(&mut self) -> Verdict {
+    pub(super) fn bundle(&mut self) -> CheckResult {
         if self.now < STORM_US {
             let pause = self.rng.between(BUNDLE_EVERY_US / 2, BUNDLE_EVERY_US * 3 / 2);
             self.after(pause, Event::Bundle);
@@ -40,7 +40,7 @@ impl World {
             let newest = self.clients.newest();
             let request = self.people.next(&self.newest, newest);
             let call = self.moment();
-            requests.push(self.clients.ask(request, call));
+            requests.push(self.clients.submit(request, call));
         }
         // Half of the bundles share a connection and arrive together.
         if self.rng.one_in(2) {
@@ -54,7 +54,7 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn send(&mut self, requests: &[u64]) -> Verdict {
+    pub(super) fn send(&mut self, requests: &[u64]) -> CheckResult {
         let mut envelopes = Vec::new();
         let mut node = 0;
         for request in requests {
@@ -71,16 +71,16 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn silence(&mut self, request: u64, tries: u32) -> Verdict {
+    pub(super) fn silence(&mut self, request: u64, tries: u32) -> CheckResult {
         if self.clients.tries(request) == Some(tries) {
             let nodes = self.present();
-            self.clients.turn_to(request, 0, &nodes);
+            self.clients.redirect(request, 0, &nodes);
             self.after(0, Event::Send { requests: vec![request] });
         }
         Ok(())
     }
 
-    pub(super) fn replied(&mut self, asker: Asker, node: u64, reply: Reply) -> Verdict {
+    pub(super) fn replied(&mut self, asker: Asker, node: u64, reply: Reply) -> CheckResult {
         let request = match asker {
             Asker::Client(request) => request,
             Asker::Worker { worker, session, id } => {
@@ -113,7 +113,7 @@ impl World {
             }
             let nodes = self.present();
             let leader = self.host(node).process.as_ref().map_or(0, |process| process.leader());
-            self.clients.turn_to(request, leader, &nodes);
+            self.clients.redirect(request, leader, &nodes);
             let pause = self.rng.between(AGAIN_US.0, AGAIN_US.1);
             self.after(pause, Event::Send { requests: vec![request] });
             return Ok(());
@@ -132,8 +132,8 @@ impl World {
         };
         self.canary.retain(|canary| *canary != request);
         self.began(asked.id.0, &outcomes);
-        self.checks.reads.told(self.now, index);
-        self.checks.durable.told(&self.checks.roots, asked.id.0, asked.id.1, index, &outcomes)
+        self.checks.reads.on_acknowledged(self.now, index);
+        self.checks.durable.on_acknowledged(&self.checks.roots, asked.id.0, asked.id.1, index, &outcomes)
     }
 
     /// A teller's account is there with its first money: it is watched from now on.
@@ -158,20 +158,20 @@ impl World {
         self.checks.linear.watches(&account).then_some(account)
     }
 
-    pub(super) fn begin_read(&mut self) -> Verdict {
+    pub(super) fn begin_read(&mut self) -> CheckResult {
         self.after(READ_EVERY_US, Event::Read);
         let Some(account) = self.watched() else { return Ok(()) };
         let call = self.moment();
         let reader = self.rng.below(READERS as u64) as usize;
         let bound_ms = if self.rng.one_in(3) { Some(*self.rng.pick(&[100, 1_000, 5_000])) } else { None };
-        let read = self.clients.read(Reading { account, reader, bound_ms, call, at: self.now });
+        let read = self.clients.read(PendingRead { account, reader, bound_ms, call, at: self.now });
         let node = self.readers[reader];
         let delay = self.net.delay();
         self.after(delay, Event::View { node, read });
         Ok(())
     }
 
-    pub(super) fn viewed(&mut self, read: u64, seen: Option<(Option<u128>, u64)>) -> Verdict {
+    pub(super) fn viewed(&mut self, read: u64, seen: Option<(Option<u128>, u64)>) -> CheckResult {
         let answer = self.moment();
         if let Some(reading) = self.clients.reading(read) {
             match seen {
@@ -184,10 +184,10 @@ impl World {
         }
         let linearizable = self.clients.reading(read).is_some_and(|reading| reading.bound_ms.is_none());
         let lost = linearizable && matches!(seen, Some((None, _)));
-        hold("acknowledged is durable", !lost, || {
+        ensure("acknowledged is durable", !lost, || {
             "an account that a client opened is not there for a read".to_owned()
         })?;
-        self.clients.has_read(
+        self.clients.complete_read(
             read,
             seen.and_then(|(balance, index)| Some((balance?, index))),
             answer,
@@ -197,7 +197,7 @@ impl World {
     }
 
     /// The cluster is whole: whoever asks now must be answered before the end.
-    pub(super) fn sing(&mut self) -> Verdict {
+    pub(super) fn sing(&mut self) -> CheckResult {
         for _ in 0..BUNDLE {
             let request = self.people.canary(self.newest.now_ms().max(START_MS));
             let number = self.ask(request, 0);

@@ -2,7 +2,7 @@
 
 use super::{Event, HEALING_US, Summary, World};
 use crate::sim::{
-    checks::{Verdict, Violation, hold},
+    checks::{CheckResult, Violation, ensure},
     clock::Micros,
 };
 
@@ -13,7 +13,7 @@ const INTRODUCED_US: Micros = 6_000_000;
 
 impl World {
     /// The network is whole, every disk has room, every node is started, and no fault that was set up still waits.
-    pub(super) fn heal(&mut self) -> Verdict {
+    pub(super) fn heal(&mut self) -> CheckResult {
         self.healing = true;
         self.away.clear();
         (self.hunt, self.hunted) = (0, None);
@@ -38,7 +38,7 @@ impl World {
     }
 
     pub(super) fn finish(&mut self) -> Result<Summary, Violation> {
-        hold("the healed cluster serves", self.canary.is_empty(), || {
+        ensure("the healed cluster serves", self.canary.is_empty(), || {
             format!("{} commands of the last {CANARY_US} us were not answered", self.canary.len())
         })?;
         self.clients.close(&mut self.checks.linear);
@@ -46,7 +46,7 @@ impl World {
         self.settle()?;
         let members = self.members();
         self.checks.log.converged(&members)?;
-        self.checks.durable.kept(self.checks.log.last())?;
+        self.checks.durable.check_retained(self.checks.log.last())?;
         self.compare_states()?;
         self.compare_archives()?;
         self.checks.linear.check(&self.checks.roots)?;
@@ -70,7 +70,7 @@ impl World {
 
     /// What a node has sealed is what was applied. One node's segments stand for all: those of one epoch are equal. Where a bit
     /// was flipped they may be damaged, until they are read through.
-    fn compare_archives(&mut self) -> Verdict {
+    fn compare_archives(&mut self) -> CheckResult {
         let whole: Vec<u64> = self.members().into_iter().filter(|node| !self.host(*node).flipped).collect();
         // Each of a few members may have had its bit flipped, one after the other.
         if whole.is_empty() {
@@ -78,11 +78,11 @@ impl World {
         }
         let node = *self.rng.pick(&whole);
         let Some(process) = &self.hosts[node as usize - 1].process else { return Ok(()) };
-        self.checks.archive.holds(node, process.shelf(), &self.checks.log)
+        self.checks.archive.check_contents(node, process.shelf(), &self.checks.log)
     }
 
     /// Lets what is on its way arrive, until all living nodes have applied the same or a second has passed.
-    fn settle(&mut self) -> Verdict {
+    fn settle(&mut self) -> CheckResult {
         let end = self.now + 1_000_000;
         while let Some((at, event)) = self.queue.pop() {
             let members = self.members();

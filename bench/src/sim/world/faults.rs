@@ -2,7 +2,7 @@
 
 use super::{Event, STORM_US, World};
 use crate::sim::{
-    checks::{Verdict, hold},
+    checks::{CheckResult, ensure},
     clock::Micros,
     faults::Fault,
     process::Process,
@@ -21,7 +21,7 @@ impl World {
         self.hosts.iter().find(leads).map(|host| host.identity.id)
     }
 
-    pub(super) fn next_fault(&mut self) -> Verdict {
+    pub(super) fn next_fault(&mut self) -> CheckResult {
         if self.healing {
             return Ok(());
         }
@@ -150,7 +150,7 @@ impl World {
 
     /// A node leaves that is only back when all is healed: what the others became meanwhile, it must then learn from them
     /// without another fault to help it.
-    pub(super) fn leave(&mut self) -> Verdict {
+    pub(super) fn leave(&mut self) -> CheckResult {
         let nodes = self.present();
         let fault = self.plan.leaves(&nodes);
         if let Fault::Away { node, cut } = fault
@@ -208,7 +208,7 @@ impl World {
 
     /// A node leads while leaders are hunted: it is cut off in its first moment, before it has told anybody, and others lose
     /// power in the same moment.
-    pub(super) fn hunted(&mut self, node: u64) -> Verdict {
+    pub(super) fn hunted(&mut self, node: u64) -> CheckResult {
         if self.hunt == 0 || self.healing {
             return Ok(());
         }
@@ -244,7 +244,7 @@ impl World {
     }
 
     /// After a sleep an hour is an hour again: the ledger's time has leapt over it, and does not run faster to catch up.
-    pub(super) fn look_at_time(&mut self) -> Verdict {
+    pub(super) fn look_at_time(&mut self) -> CheckResult {
         let true_ms = self.true_ms();
         let Some(leader) = self.leader().filter(|_| self.now >= self.jumped_until) else { return Ok(()) };
         let now = self.now;
@@ -252,7 +252,7 @@ impl World {
         let stamp = host.process.as_ref().and_then(Process::ledger_ms);
         let stamp = stamp.filter(|_| host.stopped_until + SETTLED_US <= now);
         let behind_ms = stamp.map_or(0, |stamp| true_ms.saturating_sub(stamp));
-        hold("ledger time after a sleep", behind_ms <= BEHIND_MS_MAX, || {
+        ensure("ledger time after a sleep", behind_ms <= BEHIND_MS_MAX, || {
             format!("node {leader} leads, and its ledger time is {behind_ms} ms behind true time")
         })
     }
@@ -271,7 +271,7 @@ impl World {
         true
     }
 
-    pub(super) fn relieve(&mut self, fault: Fault) -> Verdict {
+    pub(super) fn relieve(&mut self, fault: Fault) -> CheckResult {
         match fault {
             // What overlaps is healed together: the next fault comes soon enough.
             Fault::Partition { .. } | Fault::OneWay { .. } | Fault::BadNetwork => self.reconnect(),

@@ -2,7 +2,7 @@
 
 use super::{Asker, Event, Frame, Host, TICK_MS, World};
 use crate::sim::{
-    checks::{Verdict, Violation},
+    checks::{CheckResult, Violation},
     clock::Micros,
     faults::When,
     process::{Output, Process, Task, carry, carry_segment},
@@ -47,7 +47,7 @@ impl World {
     ///
     /// # Errors
     /// It does not start although nobody damaged its disk.
-    pub(super) fn start(&mut self, node: u64) -> Verdict {
+    pub(super) fn start(&mut self, node: u64) -> CheckResult {
         let at = self.now;
         let boot = self.rng.word();
         let host = self.host(node);
@@ -81,12 +81,12 @@ impl World {
             }
             Err(reason) => Err(Violation {
                 invariant: "a node starts again on its own disk",
-                story: format!("node {node} at {} us: {reason}", self.now),
+                details: format!("node {node} at {} us: {reason}", self.now),
             }),
         }
     }
 
-    pub(super) fn restart(&mut self, node: u64) -> Verdict {
+    pub(super) fn restart(&mut self, node: u64) -> CheckResult {
         if self.away.get(&node) == Some(&false) {
             return Ok(());
         }
@@ -104,7 +104,7 @@ impl World {
     }
 
     /// Hands inputs to a node, if it runs, and carries what comes of them.
-    pub(super) fn on(&mut self, node: u64, inputs: impl IntoIterator<Item = Input>) -> Verdict {
+    pub(super) fn on(&mut self, node: u64, inputs: impl IntoIterator<Item = Input>) -> CheckResult {
         let now = self.now;
         let host = self.host(node);
         let Some(process) = &mut host.process else { return Ok(()) };
@@ -113,7 +113,7 @@ impl World {
     }
 
     /// A process does a task, unless it dies before or behind it.
-    pub(super) fn task(&mut self, node: u64, life: u64, task: Task) -> Verdict {
+    pub(super) fn task(&mut self, node: u64, life: u64, task: Task) -> CheckResult {
         if self.host(node).life != life || self.host(node).process.is_none() {
             return Ok(());
         }
@@ -166,7 +166,7 @@ impl World {
     }
 
     /// A snapshot has travelled from one node's disk to another's, or broke off on the way.
-    pub(super) fn fetched(&mut self, node: u64, life: u64, from: u64, reference: &Reference) -> Verdict {
+    pub(super) fn fetched(&mut self, node: u64, life: u64, from: u64, reference: &Reference) -> CheckResult {
         if self.host(node).life != life {
             return Ok(());
         }
@@ -184,7 +184,7 @@ impl World {
         let index = reference.index;
         if arrived {
             // The log begins behind it from now on, however long a busy machine takes to load it.
-            self.checks.archive.given(node, index);
+            self.checks.archive.skipped_to(node, index);
             self.on(node, [Input::SnapshotFetched { index }])
         } else {
             self.on(node, [Input::FetchFailed { index }])
@@ -192,12 +192,12 @@ impl World {
     }
 
     /// A node fetches the newest segment that it misses from another one.
-    pub(super) fn fetch_segment(&mut self, node: u64) -> Verdict {
+    pub(super) fn fetch_segment(&mut self, node: u64) -> CheckResult {
         self.after(SEGMENTS_EVERY_US, Event::Segments { node });
         let Some(process) = &self.host(node).process else { return Ok(()) };
         let (head, first) = process.archived();
         let (missing, target) = (process.missing_segment(), process.shelf().clone());
-        self.checks.archive.fits(node, head, first)?;
+        self.checks.archive.check_contiguous(node, head, first)?;
         let Some((epoch, hash)) = missing else { return Ok(()) };
         let from = *self.rng.pick(&self.nodes());
         let source = self.host(from).process.as_ref().map(|process| process.shelf().clone());
@@ -209,7 +209,7 @@ impl World {
         Ok(())
     }
 
-    fn carry(&mut self, node: u64, outputs: Vec<Output>) -> Verdict {
+    fn carry(&mut self, node: u64, outputs: Vec<Output>) -> CheckResult {
         let host = self.host(node);
         if host.disk.is_cut() {
             // The power failed underneath: nothing that it said after that was said.
@@ -232,7 +232,7 @@ impl World {
         false
     }
 
-    pub(super) fn tick(&mut self, node: u64, life: u64) -> Verdict {
+    pub(super) fn tick(&mut self, node: u64, life: u64) -> CheckResult {
         if self.host(node).life != life || self.host(node).process.is_none() {
             return Ok(());
         }
@@ -246,7 +246,7 @@ impl World {
         self.on(node, [Input::Tick { wall_ms }])
     }
 
-    pub(super) fn frame(&mut self, to: u64, frame: Rc<Frame>) -> Verdict {
+    pub(super) fn frame(&mut self, to: u64, frame: Rc<Frame>) -> CheckResult {
         if self.postponed(to, || Event::Frame { to, frame: frame.clone() }) {
             return Ok(());
         }
@@ -274,7 +274,7 @@ impl World {
         Some(reason)
     }
 
-    pub(super) fn submit(&mut self, node: u64, envelopes: Vec<(Asker, Waiting)>) -> Verdict {
+    pub(super) fn submit(&mut self, node: u64, envelopes: Vec<(Asker, Waiting)>) -> CheckResult {
         if self.host(node).stopped_until > self.now && self.host(node).process.is_some() {
             let wait = self.host(node).stopped_until - self.now;
             self.after(wait, Event::Submit { node, envelopes });
@@ -289,7 +289,7 @@ impl World {
         self.on(node, numbered)
     }
 
-    pub(super) fn view(&mut self, node: u64, read: u64) -> Verdict {
+    pub(super) fn view(&mut self, node: u64, read: u64) -> CheckResult {
         if self.postponed(node, || Event::View { node, read }) {
             return Ok(());
         }
@@ -302,7 +302,7 @@ impl World {
     }
 
     /// The roots of all living nodes are equal, and their states sound.
-    pub(super) fn compare_states(&mut self) -> Verdict {
+    pub(super) fn compare_states(&mut self) -> CheckResult {
         let views: Vec<_> =
             self.hosts.iter().filter_map(|host| Some((host.identity.id, host.process.as_ref()?.state()))).collect();
         let members = self.members();
@@ -311,8 +311,8 @@ impl World {
         self.checks.roots.at_end(&roots)?;
         let (_, view) = views
             .first()
-            .ok_or_else(|| Violation { invariant: "convergence", story: "after healing no node runs".to_owned() })?;
-        crate::sim::checks::money::Money::whole(view)?;
+            .ok_or_else(|| Violation { invariant: "convergence", details: "after healing no node runs".to_owned() })?;
+        crate::sim::checks::money::ConservationChecker::check_all_invariants(view)?;
         self.quorum_runs()
     }
 }

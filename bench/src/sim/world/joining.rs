@@ -3,7 +3,7 @@
 
 use super::{Event, Host, OPERATE_EVERY_US, World};
 use crate::sim::{
-    checks::{Verdict, hold},
+    checks::{CheckResult, ensure},
     process::Identity,
 };
 use matrixai_coordinator::core::Address;
@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 impl World {
     /// The admins look after the coordinators, or have another one lead.
-    pub(super) fn operate(&mut self) -> Verdict {
+    pub(super) fn operate(&mut self) -> CheckResult {
         if self.healing {
             return Ok(());
         }
@@ -123,7 +123,7 @@ impl World {
     }
 
     /// Nobody leads although all is healed: whoever refuses a voter as a stranger is started again and told who is who.
-    pub(super) fn introduce(&mut self) -> Verdict {
+    pub(super) fn introduce(&mut self) -> CheckResult {
         if self.leader().is_some() {
             return Ok(());
         }
@@ -151,12 +151,12 @@ impl World {
     }
 
     /// After healing a quorum runs: of those that vote, who are not those of the state while one that is to leave is needed.
-    pub(super) fn quorum_runs(&self) -> Verdict {
+    pub(super) fn quorum_runs(&self) -> CheckResult {
         let living = self.living();
         let leads = |id: &u64| self.hosts[*id as usize - 1].process.as_ref().filter(|process| process.leads());
         let leader = living.iter().find_map(leads);
         let voters: Vec<u64> = leader.map_or_else(Vec::new, |leader| leader.members().voters().collect());
         let run = voters.iter().filter(|id| living.contains(id) && !self.knows_nobody(**id)).count();
-        hold("convergence", run * 2 > voters.len(), || format!("after healing {run} of the voters {voters:?} run"))
+        ensure("convergence", run * 2 > voters.len(), || format!("after healing {run} of the voters {voters:?} run"))
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{Asker, Event, Frame, Told, World};
 use crate::sim::{
-    checks::{First, Seen, Verdict, hold},
+    checks::{FirstApplication, AppliedEntry, CheckResult, ensure},
     client::waiting,
     disk::UNWRITTEN,
     drills, entries,
@@ -20,7 +20,7 @@ use std::rc::Rc;
 const FETCH_US: (u64, u64) = (5_000, 400_000);
 
 impl World {
-    pub(super) fn output(&mut self, node: u64, output: Output) -> Verdict {
+    pub(super) fn output(&mut self, node: u64, output: Output) -> CheckResult {
         match output {
             Output::Io(io) => self.io(node, *io),
             Output::Later(task) => {
@@ -31,16 +31,16 @@ impl World {
                 self.newest = after.clone();
                 self.welcome(&after, node);
                 self.minimum |= !after.policy().minimum_balance.is_zero();
-                let seen = Seen { node, entry: &entry, applied: &applied };
-                self.applied_first(First { seen, before: &before, after: &after })
+                let seen = AppliedEntry { node, entry: &entry, applied: &applied };
+                self.applied_first(FirstApplication { seen, before: &before, after: &after })
             }
             Output::Applied { entry, applied, states: None } => {
-                self.checks.applied_again(Seen { node, entry: &entry, applied: &applied })
+                self.checks.applied_again(AppliedEntry { node, entry: &entry, applied: &applied })
             }
             Output::Restored(index) => {
                 self.installed += 1;
                 self.trace.add(index);
-                self.checks.archive.given(node, index);
+                self.checks.archive.skipped_to(node, index);
                 self.checks.log.restored(node, index)
             }
             Output::Saved(index) => {
@@ -58,19 +58,19 @@ impl World {
             }
             Output::Skipped(index) => {
                 self.coverage.point("archive: went on behind an attested epoch");
-                self.checks.archive.given(node, index);
+                self.checks.archive.skipped_to(node, index);
                 Ok(())
             }
             Output::NotArchived(why) => {
                 let refuses = self.host(node).disk.is_short() || why.contains(UNWRITTEN);
                 self.coverage.point("archive: the disk was full");
-                hold("an archive fails only for its disk", refuses, || format!("node {node}: {why}"))
+                ensure("an archive fails only for its disk", refuses, || format!("node {node}: {why}"))
             }
             Output::Stop(reason) => self.stopped(node, &reason),
         }
     }
 
-    fn io(&mut self, node: u64, io: Io) -> Verdict {
+    fn io(&mut self, node: u64, io: Io) -> CheckResult {
         match io {
             Io::Send { to, raft } => {
                 if self.host(node).links.contains(&to) {
@@ -147,8 +147,8 @@ impl World {
         }
     }
 
-    fn applied_first(&mut self, first: First<'_>) -> Verdict {
-        let Seen { entry, applied, .. } = first.seen;
+    fn applied_first(&mut self, first: FirstApplication<'_>) -> CheckResult {
+        let AppliedEntry { entry, applied, .. } = first.seen;
         let (said, unread) = entries::read(&entry.data, applied);
         self.trace.add(entry.index);
         self.coverage.said(&said, &unread);
@@ -157,7 +157,7 @@ impl World {
     }
 
     /// A process ended itself: it may when its disk is full or damaged, and not otherwise.
-    fn stopped(&mut self, node: u64, reason: &str) -> Verdict {
+    fn stopped(&mut self, node: u64, reason: &str) -> CheckResult {
         let host = self.host(node);
         let (short, flipped) = (host.disk.is_short(), host.flipped);
         if self.is_removed(node) {
@@ -168,7 +168,7 @@ impl World {
         }
         let host = self.host(node);
         let (short, flipped) = (host.disk.is_short() || short, host.flipped || flipped);
-        hold("a node stops only for its disk", short || flipped, || format!("node {node} stopped: {reason}"))?;
+        ensure("a node stops only for its disk", short || flipped, || format!("node {node} stopped: {reason}"))?;
         self.coverage.point(if short { "stopped by a full disk" } else { "stopped by a flipped bit" });
         self.crash(node, false);
         if flipped && !short {

@@ -2,7 +2,7 @@
 //! keep their order; it ends with either side, and then the worker dials another.
 
 use super::{Asker, Event, Told, WORKER_TICK_US, World};
-use crate::sim::{checks::Verdict, client::waiting, clock::Micros, worker::Wish};
+use crate::sim::{checks::CheckResult, client::waiting, clock::Micros, worker::Wish};
 use matrixai_coordinator::{
     core::{self, Reply, ToWorker},
     pending::Waiting,
@@ -52,7 +52,7 @@ impl World {
     }
 
     /// The coordinator of a session takes a report and relays it to the leader as it knows it.
-    pub(super) fn report(&mut self, node: u64, worker: usize, session: u64, id: [u8; 16], waiting: Waiting) -> Verdict {
+    pub(super) fn report(&mut self, node: u64, worker: usize, session: u64, id: [u8; 16], waiting: Waiting) -> CheckResult {
         let Some(process) = &self.host(node).process else { return Ok(()) };
         let leader = process.leader();
         if leader == 0 || self.net.is_cut(node, leader) {
@@ -78,7 +78,7 @@ impl World {
         }
     }
 
-    pub(super) fn worker_tick(&mut self, worker: usize) -> Verdict {
+    pub(super) fn worker_tick(&mut self, worker: usize) -> CheckResult {
         self.after(WORKER_TICK_US, Event::WorkerTick { worker });
         let now = self.worker_ms();
         let actions = self.workers[worker].tick(now);
@@ -86,7 +86,7 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn worker_later(&mut self, worker: usize, number: u64) -> Verdict {
+    pub(super) fn worker_later(&mut self, worker: usize, number: u64) -> CheckResult {
         let now = self.worker_ms();
         let actions = self.workers[worker].later(number, now);
         self.actions(worker, actions);
@@ -100,7 +100,7 @@ impl World {
         self.after(pause, Event::Dial { worker, call });
     }
 
-    pub(super) fn dial(&mut self, worker: usize, call: u64) -> Verdict {
+    pub(super) fn dial(&mut self, worker: usize, call: u64) -> CheckResult {
         let caller = &self.workers[worker];
         if !caller.up || caller.session.is_some() || caller.call != call {
             return Ok(());
@@ -121,7 +121,7 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn hello(&mut self, node: u64, session: u64, worker: usize, holding: Vec<String>) -> Verdict {
+    pub(super) fn hello(&mut self, node: u64, session: u64, worker: usize, holding: Vec<String>) -> CheckResult {
         if !self.workers[worker].up || self.workers[worker].session.is_some() {
             return Ok(());
         }
@@ -139,7 +139,7 @@ impl World {
         self.on(node, [Input::Core(core::Event::SessionOpened { session, machine, holding })])
     }
 
-    pub(super) fn measured(&mut self, node: u64, session: u64) -> Verdict {
+    pub(super) fn measured(&mut self, node: u64, session: u64) -> CheckResult {
         if !self.sessions.contains_key(&session) {
             return Ok(());
         }
@@ -147,7 +147,7 @@ impl World {
         self.on(node, [Input::Core(core::Event::SessionMeasured { session, round_trip_us })])
     }
 
-    pub(super) fn hangup(&mut self, node: u64, session: u64) -> Verdict {
+    pub(super) fn hangup(&mut self, node: u64, session: u64) -> CheckResult {
         self.on(node, [Input::Core(core::Event::SessionClosed { session })])
     }
 
@@ -161,7 +161,7 @@ impl World {
         self.after(at - now, Event::Told { worker, session, told });
     }
 
-    pub(super) fn told(&mut self, worker: usize, session: u64, told: Told) -> Verdict {
+    pub(super) fn told(&mut self, worker: usize, session: u64, told: Told) -> CheckResult {
         if self.workers[worker].session.is_none_or(|(_, own)| own != session) {
             return Ok(());
         }
@@ -232,7 +232,7 @@ impl World {
         self.after(SILENCE_US, Event::Told { worker, session, told: Told::End });
     }
 
-    pub(super) fn restart_worker(&mut self, worker: usize) -> Verdict {
+    pub(super) fn restart_worker(&mut self, worker: usize) -> CheckResult {
         if !self.workers[worker].up {
             self.workers[worker].restart();
             self.dial_after(0, worker);

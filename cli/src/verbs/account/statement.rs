@@ -128,7 +128,7 @@ fn table(movements: &[v1::Movement]) -> String {
             party(&movement.counterparty),
             format!("{kind} {id}").trim_end().to_owned(),
             movement.memo.clone(),
-            Flow::of(movement).word().to_owned(),
+            Flow::of(movement).label().to_owned(),
         ]
     };
     let rows: Vec<Vec<String>> = movements.iter().map(row).collect();
@@ -182,7 +182,7 @@ fn line(fields: &[String]) -> String {
 fn summary(movements: &[v1::Movement]) -> String {
     let sum = |flow: Flow| mai(flow.sum(movements));
     let [spent, lost, earned, received, back] =
-        [Flow::Spent, Flow::Lost, Flow::Earned, Flow::Received, Flow::CameBack].map(sum);
+        [Flow::Spent, Flow::Lost, Flow::Earned, Flow::Received, Flow::Refunded].map(sum);
     let lost = if lost == "0" { String::new() } else { format!("lost {lost} MAI, ") };
     format!("spent {spent} MAI, {lost}earned {earned} MAI, otherwise received {received} MAI; {back} MAI came back")
 }
@@ -280,8 +280,8 @@ mod tests {
             movement("pay_rent", "500000000", "-500000000"),
             movement("slash", "0", "-1000000000"),
         ];
-        let words: Vec<&str> = movements.iter().map(|movement| Flow::of(movement).word()).collect();
-        assert_eq!(words, ["received", "set aside", "spent", "spent", "came back", "earned", "paid out", "lost"]);
+        let words: Vec<&str> = movements.iter().map(|movement| Flow::of(movement).label()).collect();
+        assert_eq!(words, ["received", "reserved", "spent", "spent", "refunded", "earned", "paid out", "lost"]);
         let wanted = "spent 1.01 MAI, lost 1 MAI, earned 0.5 MAI, otherwise received 9 MAI; 1.99 MAI came back";
         assert_eq!(summary(&movements), wanted);
     }

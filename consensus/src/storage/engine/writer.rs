@@ -1,5 +1,4 @@
-//! The writing half of the log in raft-engine: several writes become one record with one sync, a full disk leaves
-//! the log as it was, and files that hold nothing live any more are removed.
+//! The write path of the raft-engine log. Several writes are merged into one record with one sync, a full disk leaves the log unchanged, and files without live data are deleted.
 
 use std::{fmt, path::PathBuf, sync::Arc};
 
@@ -10,25 +9,25 @@ use raft_engine::{
 };
 
 use super::{BOUNDARY, Entries, GROUP, HARD_STATE, IDENTITY, SNAPSHOT, encode_pair};
-use crate::plants::{Plant, planted};
+use crate::plants::{InjectedRaftBug, is_injected};
 use crate::storage::{
     Batch, Boundary, Identity, LogWriter, SnapshotMeta, StoreError, Write,
     guard::{Guard, is_no_space},
-    image::{Image, to_snapshot},
+    image::{LogMetadata, to_snapshot},
     reserve::is_no_descriptors,
 };
 
 /// Writes are merged into one record up to this many bytes; a larger write is a record of its own. Each record is
 /// synced before the next is written, which [`crate::storage::tail`] builds on.
 const RECORD_BYTES_MAX: usize = 16 << 20;
-/// What a record takes beside its entries, for the message about a full disk.
+/// The estimated size of a record excluding its entries, used in the error about a full disk.
 const RECORD_OVERHEAD_BYTES: u64 = 4 << 10;
 
 /// Writes a log of raft-engine. It owns no raft state, so it may run on a thread of its own.
 pub struct EngineWriter<F: FileSystem = DefaultFileSystem> {
     path: PathBuf,
     engine: Arc<Engine<Guard<F>>>,
-    /// Highest number written: a write that is given again after a full disk is not written twice.
+    /// The highest write number that is durable, so that a write retried after a full disk is not written twice.
     written: Option<u64>,
     hard_state: HardState,
     snapshot: Option<SnapshotMeta>,
@@ -37,7 +36,7 @@ pub struct EngineWriter<F: FileSystem = DefaultFileSystem> {
 }
 
 impl<F: FileSystem> EngineWriter<F> {
-    pub(super) fn new(path: PathBuf, engine: Arc<Engine<Guard<F>>>, image: &Image) -> Self {
+    pub(super) fn new(path: PathBuf, engine: Arc<Engine<Guard<F>>>, image: &LogMetadata) -> Self {
         Self {
             path,
             engine,
@@ -51,7 +50,7 @@ impl<F: FileSystem> EngineWriter<F> {
 
     fn write_record(&mut self, batch: &Batch, number: u64) -> Result<(), StoreError> {
         // raft-engine prepares its own copy, so a failure leaves the batch as it was.
-        let sync = !(batch.entries.is_empty() && planted(Plant::VoteUnsynced));
+        let sync = !(batch.entries.is_empty() && is_injected(InjectedRaftBug::VoteUnsynced));
         let record = self.record(batch).and_then(|mut record| self.engine.write(&mut record, sync));
         record.map_err(|error| self.describe(error, batch))?;
         self.written = Some(number);
@@ -73,19 +72,19 @@ impl<F: FileSystem> EngineWriter<F> {
         if let Some(boundary) = batch.compact {
             record.add_command(GROUP, Command::Compact { index: boundary.index + 1 });
         }
-        // What is not entries is written anew with every cut, or its last copy would keep an old file alive.
-        let anew = batch.compact.is_some() || batch.restart.is_some();
+        // Rewrite all metadata with every compaction, or its last copy would keep an old file from being deleted.
+        let rewrite_metadata = batch.compact.is_some() || batch.restart.is_some();
         if let Some(boundary) = batch.compact.or(batch.restart) {
             record.put(GROUP, BOUNDARY.to_vec(), encode_pair((boundary.index, boundary.term)))?;
         }
-        if let Some(hard_state) = batch.hard_state.as_ref().or(anew.then_some(&self.hard_state)) {
+        if let Some(hard_state) = batch.hard_state.as_ref().or(rewrite_metadata.then_some(&self.hard_state)) {
             record.put_message(GROUP, HARD_STATE.to_vec(), hard_state)?;
         }
-        let kept = self.snapshot.as_ref().filter(|_| anew);
+        let kept = self.snapshot.as_ref().filter(|_| rewrite_metadata);
         if let Some(snapshot) = batch.snapshot.as_ref().or(kept) {
             record.put_message(GROUP, SNAPSHOT.to_vec(), &to_snapshot(snapshot))?;
         }
-        if let Some(identity) = batch.identity.or(anew.then_some(self.identity)) {
+        if let Some(identity) = batch.identity.or(rewrite_metadata.then_some(self.identity)) {
             record.put(GROUP, IDENTITY.to_vec(), encode_pair((identity.node, identity.incarnation)))?;
         }
         Ok(record)

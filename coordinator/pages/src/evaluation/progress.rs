@@ -3,10 +3,10 @@
 use crate::host::CheckpointFit;
 use std::sync::Arc;
 
-/// How far the evaluation of a job is.
+/// The progress of a job's evaluation.
 #[derive(Debug, Clone)]
 pub(crate) enum Evaluation {
     Running,
-    /// Empty where the data is too large or cannot be read.
+    /// The results, which are empty if the data is too large or cannot be read.
     Done(Arc<[CheckpointFit]>),
 }

@@ -1,15 +1,15 @@
-//! Blocks: which machines wrote them, and what machines earn by their weight.
+//! The blocks page, which shows the writers of recent blocks and the rewards that machines earn by weight.
 
 use super::hardware;
 use crate::{
-    frame::{Page, Section},
+    layout::{Page, Section},
     html::{Html, html},
     money,
-    parts::{self, badge, card, figures, heading, note, paragraph, stack, table},
+    components::{self, badge, card, stat_cards, heading, note, paragraph, stack, table},
     problem::Result,
     site::ask,
     units::{self, mai},
-    visit::Visit,
+    request_context::RequestContext,
 };
 use matrixai_proto::v1::{
     self, accounts_client::AccountsClient, blocks_client::BlocksClient, market_client::MarketClient,
@@ -18,11 +18,11 @@ use matrixai_protocol::power::to_micro;
 
 const BLOCKS: u32 = 12;
 const MACHINES: u32 = 50;
-/// Machines whose status is looked up for the table of earnings.
+/// The maximum number of machines whose online status is looked up for the earnings table.
 const ONLINE_MAX: u32 = 100;
 
-pub(crate) async fn page(visit: &Visit) -> Result<Page> {
-    let site = &visit.site;
+pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
+    let site = &context.site;
     let economy = ask!(site, AccountsClient.get_economy, v1::GetEconomyRequest::default())?;
     let blocks = ask!(site, BlocksClient.list_blocks, v1::ListBlocksRequest { number: 0, limit: BLOCKS })?.blocks;
     let weights =
@@ -35,60 +35,60 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page> {
             && !listed.machines.iter().any(|machine| machine.id == id && hardware::is_online(machine))
     };
     let terms = match economy.block_bp {
-        0 => paragraph(&parts::prose(
-            "This network makes no blocks now. Its admins begin them with `matrixai admin blocks`.",
+        0 => paragraph(&components::prose(
+            "Blocks are disabled on this network. Its administrators can enable them with `matrixai admin blocks`.",
         )),
-        share => figures(&[
+        share => stat_cards(&[
             (
-                "Rewards a day",
+                "Rewards per day",
                 &mai(&economy.daily_block_rewards),
-                &format!("{} of the emission", units::percent(share.into(), 10_000)),
+                &format!("{} of newly issued MAI", units::percent(share.into(), 10_000)),
             ),
             (
-                "A block every",
+                "Block interval",
                 &units::duration(economy.block_ms),
-                &"a tenth to each of four writers, the rest to all by weight",
+                &"Each of four writers gets 10 % of the reward, and all machines share the rest by weight.",
             ),
-            ("Weight of all machines", &weight(weights.total_weight), &"a day, averaged over weeks"),
+            ("Total weight", &weight(weights.total_weight), &"verified work per day, averaged over weeks (1 ut is 1/200 of a day at 1 GFLOPS)"),
         ]),
     };
     let content = stack([
         heading(
             "Blocks",
-            &"Machines that compute are drawn to check the coordinators' log and sign it. They are paid for both.",
+            &"Machines are randomly elected, in proportion to their recent work, to verify and sign the coordinators' log in blocks. They earn network rewards for both the work and the blocks.",
         ),
         terms,
-        card("earnings", "What machines earn", &earnings(&weights, is_offline)),
+        card("earnings", "Earnings by machine", &earnings(&weights, is_offline)),
         card("blocks", "Latest blocks", &latest(&blocks)),
     ]);
     Ok(Page::new(Section::Network, "Blocks", content))
 }
 
-/// A machine's weight and rewards; none for one that never had a weight.
-pub(super) async fn weight_of(visit: &Visit, machine: &[u8]) -> Result<Option<v1::MachineWeight>> {
+/// Returns a machine's weight and rewards, or `None` if it has never had a weight.
+pub(super) async fn weight_of(context: &RequestContext, machine: &[u8]) -> Result<Option<v1::MachineWeight>> {
     let request = v1::ListWeightsRequest { machine: machine.to_vec(), limit: 1 };
-    Ok(ask!(visit.site, BlocksClient.list_weights, request)?.machines.pop())
+    Ok(ask!(context.site, BlocksClient.list_weights, request)?.machines.pop())
 }
 
-/// A machine's expected and received block rewards; nothing for one that never had a weight.
-pub(super) async fn of_machine(visit: &Visit, machine: &v1::Machine) -> Result<Option<Html>> {
-    let found = weight_of(visit, &machine.id).await?.filter(|of| of.weight > 0 || money::units(&of.earned) > 0);
-    Ok(found.map(|of| rewards(&of, hardware::is_online(machine))))
+/// Describes a machine's expected and received block rewards. Returns `None` if it has neither weight nor rewards.
+pub(super) async fn machine_rewards(context: &RequestContext, machine: &v1::Machine) -> Result<Option<Html>> {
+    let found = weight_of(context, &machine.id).await?.filter(|entry| entry.weight > 0 || money::units(&entry.earned) > 0);
+    Ok(found.map(|entry| rewards(&entry, hardware::is_online(machine))))
 }
 
-/// The rewards that are in the owner's statement. `earned` also counts those that have accrued since the weight last changed.
-fn booked(of: &v1::MachineWeight) -> String {
-    mai(&money::units(&of.earned).saturating_sub(money::units(&of.unsettled)).to_string())
+/// Formats the rewards that already appear in the owner's statement. `earned` also includes those accrued since the weight last changed.
+fn booked(entry: &v1::MachineWeight) -> String {
+    mai(&money::units(&entry.earned).saturating_sub(money::units(&entry.unsettled)).to_string())
 }
 
-fn rewards(of: &v1::MachineWeight, is_online: bool) -> Html {
-    let accrued = (money::units(&of.unsettled) > 0)
-        .then(|| format!(" Another {} has accrued, and reaches the statement within two hours.", mai(&of.unsettled)));
+fn rewards(entry: &v1::MachineWeight, is_online: bool) -> Html {
+    let accrued = (money::units(&entry.unsettled) > 0)
+        .then(|| format!(" Another {} has accrued and will appear in the statement within two hours.", mai(&entry.unsettled)));
     let outlook = match is_online {
-        true => format!("While it stays connected, it may expect {} a day.", mai(&of.expected_daily)),
-        false => "It is not connected, so it writes no blocks and its share of the rewards shrinks.".to_owned(),
+        true => format!("While the machine stays online, it can expect {} per day.", mai(&entry.expected_daily)),
+        false => "The machine is offline, so it writes no blocks and its share of the rewards is shrinking.".to_owned(),
     };
-    html("<p>By <a href=\"/blocks\">blocks</a> it has earned <b>{}</b>.{} {}</p>", &[&booked(of), &accrued, &outlook])
+    html("<p><a href=\"/blocks\">Network rewards</a> so far: <b>{}</b>.{} {}</p>", &[&booked(entry), &accrued, &outlook])
 }
 
 fn weight(weight: u64) -> String {
@@ -96,33 +96,33 @@ fn weight(weight: u64) -> String {
 }
 
 fn earnings(weights: &v1::ListWeightsReply, is_offline: impl Fn(&[u8]) -> bool) -> Html {
-    let row = |of: &v1::MachineWeight| {
+    let row = |entry: &v1::MachineWeight| {
         html(
             "<tr><th scope=\"row\">{}</th><td class=\"num\">{}</td><td class=\"num\">{}</td><td class=\"num\">{}</td>\
              <td class=\"num\">{}</td><td class=\"num\">{}</td></tr>",
             &[
-                &parts::machine_link(&of.machine),
-                &units::percent(of.weight, weights.total_weight),
-                &if is_offline(&of.machine) { "not connected".to_owned() } else { mai(&of.expected_daily) },
-                &of.seats,
-                &booked(of),
-                &mai(&of.unsettled),
+                &components::machine_link(&entry.machine),
+                &units::percent(entry.weight, weights.total_weight),
+                &if is_offline(&entry.machine) { "offline".to_owned() } else { mai(&entry.expected_daily) },
+                &entry.seats,
+                &booked(entry),
+                &mai(&entry.unsettled),
             ],
         )
     };
     let columns = [
         ("Machine", false),
-        ("Of all weight", true),
-        ("May expect a day", true),
-        ("Seats", true),
-        ("Has earned", true),
+        ("Share of weight", true),
+        ("Expected per day", true),
+        ("Paid writer seats", true),
+        ("Earned", true),
         ("Accrued, not paid yet", true),
     ];
     let more = weights.machines.len() >= MACHINES as usize;
     stack([
         table("Earnings", &columns, &weights.machines.iter().map(row).collect(), "No machine has a weight yet."),
         if more {
-            note(&format!("The {MACHINES} heaviest. Every machine's page has its own figures."))
+            note(&format!("This table shows the {MACHINES} machines with the most weight. Each machine's page shows its own rewards."))
         } else {
             Html::default()
         },
@@ -138,7 +138,7 @@ fn latest(blocks: &[v1::Block]) -> Html {
             let times = (same.len() > 1).then(|| format!("\u{a0}×\u{a0}{}", same.len()));
             let verdict = (same[0].verdict == "wrong" || same[0].verdict == "silent" && block.stage != "writing")
                 .then(|| badge(&same[0].verdict));
-            html("{}{} {} ", &[&parts::machine_link(&same[0].machine), &times, &verdict])
+            html("{}{} {} ", &[&components::machine_link(&same[0].machine), &times, &verdict])
         };
         let writers: Html = seats.chunk_by(|one, other| one.machine == other.machine).map(writer).collect();
         html(
@@ -147,7 +147,7 @@ fn latest(blocks: &[v1::Block]) -> Html {
             &[
                 &header.number,
                 &badge(&block.stage),
-                &parts::moment(block.ended_ms),
+                &components::timestamp(block.ended_ms),
                 &header.through.saturating_sub(header.behind),
                 &header.receipts,
                 &mai(&block.reward),
@@ -163,7 +163,7 @@ fn latest(blocks: &[v1::Block]) -> Html {
         ("Reward", true),
         ("Writers", false),
     ];
-    table("Blocks", &columns, &blocks.iter().map(row).collect(), "There is none yet.")
+    table("Blocks", &columns, &blocks.iter().map(row).collect(), "No block has been written yet.")
 }
 
 #[cfg(test)]
@@ -176,7 +176,7 @@ mod tests {
         let weight = v1::MachineWeight { earned, unsettled, expected_daily, ..Default::default() };
         let online = rewards(&weight, true).into_string();
         assert!(
-            online.contains("<b>0.0138 MAI</b>. Another 0.0112 MAI") && online.contains("14.88 MAI a day"),
+            online.contains("<b>0.0138 MAI</b>. Another 0.0112 MAI") && online.contains("14.88 MAI per day"),
             "{online}"
         );
         assert!(!rewards(&weight, false).into_string().contains("14.88"));

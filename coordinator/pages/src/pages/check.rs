@@ -1,27 +1,24 @@
-//! The audit of a receipt. It runs in the visitor's browser (`static/receipt.js`); the page is only its form.
+//! The form for verifying a receipt. The verification itself runs in the visitor's browser (`static/receipt.js`).
 
 use crate::{
-    frame::{Page, Section},
+    layout::{Page, Section},
     html::html,
-    parts::{card, heading, note, stack},
+    components::{card, heading, note, stack},
     problem::Result,
-    visit::Visit,
+    request_context::RequestContext,
 };
 
-pub(crate) async fn page(_: &Visit) -> Result<Page> {
+pub(crate) async fn page(_: &RequestContext) -> Result<Page> {
     let form = html(
-        "<form class=\"deed column\" data-audit><label>The receipt of a training<textarea rows=\"8\" class=\"id\" spellcheck=\"false\" required></textarea></label>\
-         <button class=\"first\">Check it</button></form><div id=\"findings\" role=\"status\"></div>\
-         <noscript><p>This takes JavaScript.</p></noscript>",
+        "<form class=\"deed column\" data-audit><label>Receipt of a training job<textarea rows=\"8\" class=\"id\" spellcheck=\"false\" required></textarea></label><button class=\"first\">Verify</button></form><div id=\"findings\" role=\"status\"></div><noscript><p>Verification requires JavaScript.</p></noscript>",
         &[],
     );
-    let whence = html(
-        "Paste the file <code>receipt.json</code> that came with a model, or what <code>matrixai job result JOB --output json</code> prints. \
-         To trust no page at all, run <code>matrixai proof verify</code> on the model's folder, or <code>matrixai audit</code> on the whole log.",
+    let instructions = html(
+        "Paste the file <code>receipt.json</code> that came with a model, or the output of <code>matrixai job result JOB --output json</code>. To verify without trusting this page, run <code>matrixai proof verify</code> on the model's directory, or <code>matrixai audit</code> on the whole log.",
         &[],
     );
     let lead =
-        "Your browser checks the coordinators' signatures, the money and the proof. The receipt is not sent anywhere.";
-    let content = stack([heading("Check a receipt", &lead), card("audit", "Audit", &stack([note(&whence), form]))]);
-    Ok(Page::new(Section::Network, "Check a receipt", content).still())
+        "Your browser verifies the coordinators' signatures, the payments and the proof of training. The receipt is not sent anywhere.";
+    let content = stack([heading("Check a receipt", &lead), card("audit", "Audit", &stack([note(&instructions), form]))]);
+    Ok(Page::new(Section::Network, "Check a receipt", content).without_refresh())
 }

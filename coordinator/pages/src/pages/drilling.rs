@@ -1,35 +1,34 @@
-//! Drilling: the campaigns, and why each unit was decided as it was.
+//! The drilling (verified benchmarking) page, which lists campaigns and the outcome of recent work units.
 
 use crate::{
-    frame::{Page, Section},
+    layout::{Page, Section},
     html::{Html, html},
-    parts::{badge, card, heading, machine_link, note, short_id, stack, table, whole_id},
+    components::{badge, card, heading, machine_link, note, short_id, stack, table, full_id},
     problem::Result,
     site::ask,
     units,
-    visit::Visit,
+    request_context::RequestContext,
 };
 use matrixai_proto::v1::{self, drilling_client::DrillingClient};
 
-/// Units, and campaigns, on the page.
+/// The maximum number of work units, and of campaigns, on the page.
 const ROWS: u32 = 20;
 
-pub(crate) async fn page(visit: &Visit) -> Result<Page> {
-    let mut shown = ask!(visit.site, DrillingClient.get_drilling, v1::GetDrillingRequest { units: ROWS })?;
-    shown.campaigns.sort_by_key(|campaign| campaign.drawn >= campaign.units);
-    shown.campaigns.truncate(ROWS as usize);
-    let lead = "How speeds are measured: small tests that several machines compute. Each commits to its result before any is revealed, and \
-                only results that are equal to the bit count.";
+pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
+    let mut reply = ask!(context.site, DrillingClient.get_drilling, v1::GetDrillingRequest { units: ROWS })?;
+    reply.campaigns.sort_by_key(|campaign| campaign.drawn >= campaign.units);
+    reply.campaigns.truncate(ROWS as usize);
+    let lead = "The network measures speeds by drilling (verified benchmarking): several machines compute the same small work unit. Each commits to its result before any result is revealed, and only bit-identical results count. Verified work earns credit in ut, where 1 ut is 1/200 of a day of computing at 1 GFLOPS.";
     let beacon = note(&html(
-        "Drawn by a beacon that nobody can choose. Its beat {} is {}",
-        &[&shown.beat, &whole_id(&shown.beacon)],
+        "Work units are sampled with a random beacon that nobody can influence. Its value in round {} is {}",
+        &[&reply.beat, &full_id(&reply.beacon)],
     ));
     let content = stack([
-        heading("Drilling", &lead),
-        card("campaigns", "Campaigns", &campaigns(&shown.campaigns)),
-        card("units", "Latest units", &stack([beacon, drilled(&shown.units)])),
+        heading("Benchmarking", &lead),
+        card("campaigns", "Campaigns", &campaigns(&reply.campaigns)),
+        card("units", "Latest work units", &stack([beacon, unit_table(&reply.units)])),
     ]);
-    Ok(Page::new(Section::Network, "Drilling", content))
+    Ok(Page::new(Section::Network, "Benchmarking", content))
 }
 
 fn campaigns(campaigns: &[v1::Campaign]) -> Html {
@@ -56,17 +55,17 @@ fn campaigns(campaigns: &[v1::Campaign]) -> Html {
     let columns = [
         ("Campaign", false),
         ("Kernel", false),
-        ("Work of a unit", true),
-        ("Machines each", true),
-        ("Drawn", true),
+        ("Work per unit", true),
+        ("Machines per unit", true),
+        ("Units issued", true),
         ("Accepted", true),
         ("Rejected", true),
-        ("Least interval", true),
+        ("Minimum interval", true),
     ];
     table("Campaigns", &columns, &rows, "No campaign has been published yet.")
 }
 
-fn drilled(drawn: &[v1::Unit]) -> Html {
+fn unit_table(drawn: &[v1::Unit]) -> Html {
     let rows: Html = drawn
         .iter()
         .map(|unit| {
@@ -76,7 +75,7 @@ fn drilled(drawn: &[v1::Unit]) -> Html {
                 .map(|replica| {
                     html(
                         "<div>{} {}{}</div>",
-                        &[&machine_link(&replica.machine), &badge(&replica.state), &took(replica)],
+                        &[&machine_link(&replica.machine), &badge(&replica.state), &elapsed(replica)],
                     )
                 })
                 .collect();
@@ -95,17 +94,17 @@ fn drilled(drawn: &[v1::Unit]) -> Html {
         })
         .collect();
     let columns = [
-        ("Unit", false),
+        ("Work unit", false),
         ("Kernel", false),
         ("State", false),
-        ("Drawn at beat", true),
+        ("Beacon round", true),
         ("Machines and their times", false),
-        ("Credit each", true),
+        ("Credit per machine", true),
     ];
-    table("Units, newest first", &columns, &rows, "No unit has been drawn yet.")
+    table("Work units, newest first", &columns, &rows, "No work unit has been issued yet.")
 }
 
-fn took(replica: &v1::Replica) -> String {
+fn elapsed(replica: &v1::Replica) -> String {
     match replica.committed_ms.checked_sub(replica.granted_ms) {
         Some(ms) if replica.committed_ms != 0 => format!(" {}", units::duration(ms)),
         _ => String::new(),

@@ -1,60 +1,60 @@
-//! The economy: where all money came from, and where it went.
+//! The economy page, which shows how all MAI was created and where it is now.
 
 use crate::{
-    frame::{Page, Section},
+    layout::{Page, Section},
     html::html,
     money,
-    parts::{card, facts, figures, halves, heading, stack},
+    components::{card, definition_list, stat_cards, two_columns, heading, stack},
     problem::Result,
     site::ask,
     units::{self, mai},
-    visit::Visit,
+    request_context::RequestContext,
 };
 use matrixai_proto::v1::{self, accounts_client::AccountsClient, cluster_client::ClusterClient};
 
-pub(crate) async fn page(visit: &Visit) -> Result<Page> {
-    let all = ask!(visit.site, AccountsClient.get_economy, v1::GetEconomyRequest::default())?;
-    let policy = ask!(visit.site, ClusterClient.get_policy, v1::GetPolicyRequest {})?;
+pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
+    let economy = ask!(context.site, AccountsClient.get_economy, v1::GetEconomyRequest::default())?;
+    let policy = ask!(context.site, ClusterClient.get_policy, v1::GetPolicyRequest {})?;
     let share = |basis_points: u32| units::percent(basis_points.into(), 10_000);
-    let there = money::units(&all.minted).saturating_sub(money::units(&all.burned));
-    let origins = facts(&[
-        ("Test money", &mai(&all.from_faucet)),
-        ("Emitted", &mai(&all.emitted)),
-        ("Issued by the admins", &format!("{}, of which {} were redeemed", mai(&all.issued), mai(&all.redeemed))),
-        ("The next epoch emits", &mai(&all.next_emission)),
+    let supply = money::units(&economy.minted).saturating_sub(money::units(&economy.burned));
+    let origins = definition_list(&[
+        ("Test money", &mai(&economy.from_faucet)),
+        ("Issued by the emission schedule", &mai(&economy.emitted)),
+        ("Issued by the administrators", &format!("{}, of which {} were redeemed", mai(&economy.issued), mai(&economy.redeemed))),
+        ("Emission in the next epoch", &mai(&economy.next_emission)),
     ]);
-    let budgets = facts(&[
-        ("Treasury", &mai(&all.treasury)),
+    let budgets = definition_list(&[
+        ("Treasury", &mai(&economy.treasury)),
         (
-            "Rewards for blocks",
+            "Block rewards",
             &html(
-                "<a href=\"/blocks\">{} a day</a>; {} of each emission",
-                &[&mai(&all.daily_block_rewards), &share(all.block_bp)],
+                "<a href=\"/blocks\">{} per day</a>; {} of each emission",
+                &[&mai(&economy.daily_block_rewards), &share(economy.block_bp)],
             ),
         ),
-        ("Subsidies of work", &format!("{}; {} of each emission", mai(&all.subsidy), share(all.subsidy_bp))),
-        ("Rewards for drilling", &format!("{}; {} of each emission", mai(&all.campaigns), share(all.campaign_bp))),
+        ("Work subsidies", &format!("{}; {} of each emission", mai(&economy.subsidy), share(economy.subsidy_bp))),
+        ("Benchmarking rewards", &format!("{}; {} of each emission", mai(&economy.campaigns), share(economy.campaign_bp))),
     ]);
     let content = stack([
         heading(
             "Economy",
-            &"Every MAI is accounted for: what was made, less what was burned, is what all accounts hold.",
+            &"Every MAI is accounted for: the amount minted, minus the amount burned, equals the total of all accounts.",
         ),
-        figures(&[
+        stat_cards(&[
             (
-                "In all accounts",
-                &mai(&there.to_string()),
-                &format!("{} made, {} burned", mai(&all.minted), mai(&all.burned)),
+                "Total supply",
+                &mai(&supply.to_string()),
+                &format!("{} minted, {} burned", mai(&economy.minted), mai(&economy.burned)),
             ),
             (
                 "Fee",
                 &share(policy.fee_bp),
-                &format!("on top of what a buyer pays; {} of it is burned", share(all.burn_bp)),
+                &format!("added to the buyer's price; {} of the fee is burned", share(economy.burn_bp)),
             ),
-            ("Deposit", &mai(&policy.stake), &"for each machine that is offered"),
-            ("Time for disputes", &units::seconds(all.dispute_s), &"before rent is paid out"),
+            ("Deposit", &mai(&policy.stake), &"for each machine on offer"),
+            ("Dispute period", &units::seconds(economy.dispute_s), &"before rental earnings are paid out"),
         ]),
-        halves(&card("origins", "Where it came from", &origins), &card("budgets", "The network's own", &budgets)),
+        two_columns(&card("origins", "Sources of MAI", &origins), &card("budgets", "Network funds", &budgets)),
     ]);
     Ok(Page::new(Section::Network, "Economy", content))
 }

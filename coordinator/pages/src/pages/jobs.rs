@@ -1,115 +1,114 @@
-//! Jobs, newest first: the visitor's or everybody's, by standing and name, a page at a time.
+//! The paginated job list, newest first, filtered by owner, status and name.
 
 use crate::{
-    frame::{Page, Section},
+    layout::{Page, Section},
     html::{Html, html},
     money,
-    parts::{self, badge, card, stack, table},
+    components::{self, badge, card, stack, table},
     problem::Result,
     site::ask,
     units,
-    visit::Visit,
-    widgets::{self, input, kept, select},
+    request_context::RequestContext,
+    widgets::{self, input, current_value, select},
 };
 use matrixai_proto::v1::{self, jobs_client::JobsClient, market_client::MarketClient};
 use std::collections::BTreeSet;
 
 const PER_PAGE: u32 = 25;
-const STANDINGS: [(&str, &str); 4] =
-    [("", "any"), ("open", "waiting or running"), ("done", "done"), ("failed", "failed or stopped")];
+const STATUS_FILTERS: [(&str, &str); 4] =
+    [("", "any"), ("open", "waiting or running"), ("done", "completed"), ("failed", "failed or stopped")];
 
-pub(crate) async fn page(visit: &Visit) -> Result<Page> {
-    let query = &visit.query;
-    let own = visit.account.is_some() && query.text("whose") != "all";
-    let standing = STANDINGS.iter().map(|(name, _)| *name).find(|name| *name == query.text("standing"));
+pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
+    let query = &context.query;
+    let own = context.account.is_some() && query.text("whose") != "all";
+    let status = STATUS_FILTERS.iter().map(|(name, _)| *name).find(|name| *name == query.text("standing"));
     let request = v1::ListJobsRequest {
-        owner: if own { visit.own_id() } else { Vec::new() },
+        owner: if own { context.own_id() } else { Vec::new() },
         limit: PER_PAGE,
         skip: (query.page() - 1).saturating_mul(PER_PAGE),
-        standing: standing.unwrap_or_default().to_owned(),
+        standing: status.unwrap_or_default().to_owned(),
         name: query.text("name").to_owned(),
     };
-    let none = match own {
-        _ if !request.standing.is_empty() || !request.name.is_empty() => "No job fits these filters.",
-        true => "You have started no job yet.",
+    let empty_text = match own {
+        _ if !request.standing.is_empty() || !request.name.is_empty() => "No job matches these filters.",
+        true => "You have not started any jobs yet.",
         false => "No job has been submitted yet.",
     };
-    let found = ask!(visit.site, JobsClient.list_jobs, request)?;
-    let whose =
-        visit.account.as_ref().map(|_| select("Whose", kept(query, "whose"), &[("", "mine"), ("all", "everybody's")]));
+    let found = ask!(context.site, JobsClient.list_jobs, request)?;
+    let owner_filter =
+        context.account.as_ref().map(|_| select("Owner", current_value(query, "whose"), &[("", "me"), ("all", "anyone")]));
     let fields = stack([
-        whose.unwrap_or_default(),
-        select("State", kept(query, "standing"), &STANDINGS),
-        input("Name", kept(query, "name"), "size=\"16\" placeholder=\"any\""),
+        owner_filter.unwrap_or_default(),
+        select("State", current_value(query, "standing"), &STATUS_FILTERS),
+        input("Name", current_value(query, "name"), "size=\"16\" placeholder=\"any\""),
     ]);
     let content = stack([
         html(
-            "<div class=\"titled\"><h1>Jobs</h1><a class=\"button\" href=\"/jobs/new\">New job</a></div>\
-             <p class=\"lead\">Run a program, or train a model. You see the price before the start, and what is not used comes back.</p>",
+            "<div class=\"titled\"><h1>Jobs</h1><a class=\"button\" href=\"/jobs/new\">New job</a></div><p class=\"lead\">Run a program or train a model. You see the price before the job starts, and unused funds are refunded.</p>",
             &[],
         ),
         widgets::filters("/jobs", &fields, "Show"),
         card(
             "jobs",
-            if own { "Mine, newest first" } else { "Newest first" },
-            &list(&found.jobs, &rents(visit, &found.jobs).await?, none),
+            if own { "My jobs, newest first" } else { "Newest first" },
+            &list(&found.jobs, &rentals(context, &found.jobs).await?, empty_text),
         ),
-        parts::pager(query, (found.jobs.len(), PER_PAGE), None, found.more),
+        components::pager(query, (found.jobs.len(), PER_PAGE), None, found.more),
     ]);
     let running = own && found.jobs.iter().any(|job| job.closed_ms == 0 && job.matched_ms > 0);
-    Ok(Page::new(Section::Jobs, "Jobs", content).busy(running))
+    Ok(Page::new(Section::Jobs, "Jobs", content).refresh_often(running))
 }
 
-/// The agreements that programs among these jobs have made for themselves.
-pub(super) async fn rents(visit: &Visit, jobs: &[v1::Job]) -> Result<Vec<v1::Agreement>> {
+/// Returns the rentals that the array jobs in this list made for themselves.
+pub(super) async fn rentals(context: &RequestContext, jobs: &[v1::Job]) -> Result<Vec<v1::Agreement>> {
     let owners: BTreeSet<&Vec<u8>> = jobs.iter().filter(|job| job.array.is_some()).map(|job| &job.owner).collect();
     let mut found = Vec::new();
     for owner in owners {
         let request = v1::ListOrdersRequest { account: owner.clone(), all: true };
-        let all = ask!(visit.site, MarketClient.list_orders, request)?.agreements;
-        found.extend(jobs.iter().filter(|job| job.owner == *owner).flat_map(|job| rents_of(job, &all)).cloned());
+        let all = ask!(context.site, MarketClient.list_orders, request)?.agreements;
+        found.extend(jobs.iter().filter(|job| job.owner == *owner).flat_map(|job| rentals_of(job, &all)).cloned());
     }
     Ok(found)
 }
 
-/// A job's order has the job's id, and the order that replaces a lost machine is named by the agreement that lost it.
-pub(super) fn rents_of<'a>(job: &v1::Job, agreements: &'a [v1::Agreement]) -> Vec<&'a v1::Agreement> {
+/// Returns the rentals that belong to a job. The job's first order has the job's id, and an agreement that lost its machine names the replacement order.
+pub(super) fn rentals_of<'a>(job: &v1::Job, agreements: &'a [v1::Agreement]) -> Vec<&'a v1::Agreement> {
     let (mut orders, mut found) = (BTreeSet::from([job.id.as_slice()]), Vec::new());
     loop {
         let known = found.len();
-        found = agreements.iter().filter(|rent| orders.contains(rent.order.as_slice())).collect();
+        found = agreements.iter().filter(|rental| orders.contains(rental.order.as_slice())).collect();
         if found.len() == known {
             return found;
         }
-        orders.extend(found.iter().map(|rent| rent.again.as_slice()).filter(|order| !order.is_empty()));
+        orders.extend(found.iter().map(|rental| rental.again.as_slice()).filter(|order| !order.is_empty()));
     }
 }
 
-/// The cost of a rental so far, fees included, minor units.
-pub(super) fn rent_cost(rent: &v1::Agreement) -> u128 {
-    money::units(&rent.earned).saturating_add(money::units(&rent.fees))
+/// Returns the cost of a rental so far, including fees, in minor units.
+pub(super) fn rental_cost(rental: &v1::Agreement) -> u128 {
+    money::units(&rental.earned).saturating_add(money::units(&rental.fees))
 }
 
-/// A table of jobs, with their [`rents`].
-pub(super) fn list(jobs: &[v1::Job], rents: &[v1::Agreement], none: &str) -> Html {
+/// Renders a table of jobs, with costs taken from their rentals.
+pub(super) fn list(jobs: &[v1::Job], rentals: &[v1::Agreement], empty_text: &str) -> Html {
     let row = |job: &v1::Job| {
         html(
             "<tr><th scope=\"row\"><a href=\"/jobs/{}\">{}</a></th><td>{}</td><td>{}</td><td class=\"num\">{}</td><td>{}</td></tr>",
             &[
                 &hex::encode(&job.id),
-                &parts::job_name(job),
+                &components::job_name(job),
                 &badge(&job.state),
-                &done(job),
-                &cost(job, rents),
-                &parts::moment(job.submitted_ms),
+                &progress_text(job),
+                &cost(job, rentals),
+                &components::timestamp(job.submitted_ms),
             ],
         )
     };
-    let columns = [("Job", false), ("State", false), ("Done", false), ("Cost", true), ("Submitted", false)];
-    table("Jobs", &columns, &jobs.iter().map(row).collect(), none)
+    let columns = [("Job", false), ("State", false), ("Progress", false), ("Cost", true), ("Submitted", false)];
+    table("Jobs", &columns, &jobs.iter().map(row).collect(), empty_text)
 }
 
-fn done(job: &v1::Job) -> String {
+fn progress_text(job: &v1::Job) -> String {
     match &job.array {
         Some(array) if job.state == "cancelled" => {
             format!(
@@ -133,14 +132,14 @@ fn done(job: &v1::Job) -> String {
     }
 }
 
-fn cost(job: &v1::Job, rents: &[v1::Agreement]) -> String {
+fn cost(job: &v1::Job, rentals: &[v1::Agreement]) -> String {
     if job.array.is_some() {
-        let rents = rents_of(job, rents);
-        let total = money::rounded(rents.iter().copied().map(rent_cost).fold(0, u128::saturating_add));
-        return match rents.iter().any(|rent| rent.closed_ms == 0) {
+        let rentals = rentals_of(job, rentals);
+        let total = money::rounded(rentals.iter().copied().map(rental_cost).fold(0, u128::saturating_add));
+        return match rentals.iter().any(|rental| rental.closed_ms == 0) {
             // The job ran on machines that its owner owns, borrows or rents separately.
-            _ if rents.is_empty() && job.matched_ms > 0 => "no extra cost".to_owned(),
-            _ if rents.is_empty() => String::new(),
+            _ if rentals.is_empty() && job.matched_ms > 0 => "no extra cost".to_owned(),
+            _ if rentals.is_empty() => String::new(),
             true => format!("{total} MAI so far"),
             false => format!("{total} MAI"),
         };
@@ -161,8 +160,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_costs_its_rents_and_their_replacements() {
-        let rent = |order: u8, again: &[u8], earned: &str| v1::Agreement {
+    fn a_job_costs_its_rentals_and_their_replacements() {
+        let rental = |order: u8, again: &[u8], earned: &str| v1::Agreement {
             order: vec![order],
             again: again.to_vec(),
             earned: earned.to_owned(),
@@ -170,8 +169,8 @@ mod tests {
             closed_ms: 1,
             ..Default::default()
         };
-        let rents = [rent(2, &[], "5000000"), rent(3, &[], "900000000"), rent(1, &[2], "10000000")];
+        let rentals = [rental(2, &[], "5000000"), rental(3, &[], "900000000"), rental(1, &[2], "10000000")];
         let job = |id| v1::Job { id: vec![id], matched_ms: 1, array: Some(v1::Array::default()), ..Default::default() };
-        assert_eq!([cost(&job(1), &rents), cost(&job(9), &rents)], ["0.0152 MAI", "no extra cost"]);
+        assert_eq!([cost(&job(1), &rentals), cost(&job(9), &rentals)], ["0.0152 MAI", "no extra cost"]);
     }
 }

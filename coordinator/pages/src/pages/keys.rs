@@ -1,168 +1,163 @@
-//! The key of an account: making it, saving it, and getting it back. Forms with `data-wallet` are the browser's own: their fields have
-//! no names, so no password is sent anywhere, whether or not a script runs.
+//! Creating, backing up and restoring an account's key. Forms marked `data-wallet` are handled in the browser. Their fields have no names, so a password is never submitted, even when scripts are disabled.
 
 use crate::{
-    acting::PASSWORD_CHARS_MIN,
-    deeds::OPEN_ACCOUNT,
-    frame::{Page, Section},
+    signing::PASSWORD_CHARS_MIN,
+    actions::OPEN_ACCOUNT,
+    layout::{Page, Section},
     html::{Html, html},
-    parts::{card, fold, halves, heading, note, paragraph, stack},
-    visit::Visit,
-    widgets::{self, Weight},
+    components::{card, collapsible, two_columns, heading, note, paragraph, stack},
+    request_context::RequestContext,
+    widgets::{self, ButtonStyle},
 };
 use matrixai_proto::v1;
 
-/// The page of a visitor without an account.
-pub(super) fn opening(visit: &Visit) -> Page {
-    let next = visit.query.next("/account");
+/// Renders the page for a visitor without an account.
+pub(super) fn sign_up_page(context: &RequestContext) -> Page {
+    let next = context.query.next("/account");
     let open = widgets::form(
         &format!("/do/{OPEN_ACCOUNT}"),
         &[("next", &next)],
         &Html::default(),
-        (Weight::First, "Open my account"),
+        (ButtonStyle::Primary, "Open my account"),
     );
-    let (new, old) = match &visit.site.keeper {
-        Some(keeper) => {
-            let file = keeper.key_file().display().to_string();
-            let place = html(
-                "<p>Its key {} the file <code>{}</code>. Whoever has that file has the account.</p>",
-                &[&if visit.key.is_some() { "is" } else { "will be" }, &file],
+    let (new, old) = match &context.site.agent {
+        Some(agent) => {
+            let file = agent.key_file().display().to_string();
+            let location = html(
+                "<p>The account's key {} stored in <code>{}</code>. Anyone who has that file controls the account.</p>",
+                &[&if context.key.is_some() { "is" } else { "will be" }, &file],
             );
             (
-                stack([place, open]),
-                if visit.key.is_some() {
+                stack([location, open]),
+                if context.key.is_some() {
                     note(&"To use another key, start the program with --key.")
                 } else {
-                    restoring()
+                    local_restore_form()
                 },
             )
         }
-        None if visit.key.is_some() => {
-            let why = "This browser has a key, but no account belongs to it: it was not opened yet, or another key has replaced this one.";
-            (stack([paragraph(&why), open, forgetting()]), in_browser(&next))
+        None if context.key.is_some() => {
+            let reason = "This browser has a key, but no account uses it. Either the account has not been opened yet, or another key has replaced this one.";
+            (stack([paragraph(&reason), open, sign_out_form()]), browser_restore_forms(&next))
         }
-        None => (making(&next), in_browser(&next)),
+        None => (create_form(&next), browser_restore_forms(&next)),
     };
     let lead = format!(
-        "An account is a key that only you have: no name, no address. It holds your balance{}.",
-        if visit.genesis.test_network { ", which begins with test money" } else { "" }
+        "An account is identified by a key that only you hold, and needs no name or email address. It holds your balance{}.",
+        if context.genesis.test_network { ", which starts with test money" } else { "" }
     );
     let content = stack([
         heading("Open an account", &lead),
-        halves(&card("new", "I am new here", &new), &card("old", "I have an account", &old)),
+        two_columns(&card("new", "Create an account", &new), &card("old", "Use an existing account", &old)),
     ]);
-    Page::new(Section::Account, "Open an account", content).still()
+    Page::new(Section::Account, "Open an account", content).without_refresh()
 }
 
-/// What the owner of an account can do for its key.
-pub(super) fn care(visit: &Visit, account: &v1::Account) -> Html {
+/// Renders the key management options for an account's owner.
+pub(super) fn key_management(context: &RequestContext, account: &v1::Account) -> Html {
     let recovery = match account.recovery_key.is_empty() {
-        true => "The account has no recovery key: without the key or a backup of it, it is lost.",
-        false => "If the key is lost or stolen, your recovery file gives the account a new one.",
+        true => "This account has no recovery key. If you lose the key and its backups, you lose the account.",
+        false => "If your key is lost or stolen, you can replace it with your recovery file.",
     };
-    let Some(keeper) = &visit.site.keeper else {
+    let Some(agent) = &context.site.agent else {
         let limit = wallet_form(
             "limit",
             "",
             &html(
-                "<label>MAI in 24 hours<input data-field=\"limit\" inputmode=\"decimal\" size=\"8\" required></label>",
+                "<label>MAI per 24 hours<input data-field=\"limit\" inputmode=\"decimal\" size=\"8\" required></label>",
                 &[],
             ),
-            (Weight::Second, "Set"),
+            (ButtonStyle::Secondary, "Set"),
         );
         return stack([
             paragraph(
-                &"Your key is in this browser, where no script can read it out. The file that you saved when you made it is its backup.",
+                &"Your key is stored in this browser, and scripts cannot export it. The file that you saved when you created the key is its backup.",
             ),
             note(&recovery),
             note(&html(
-                "The coordinator that serves these pages could make them sign anything. For larger sums, use the pages of your own program: <code>matrixai open --key FILE</code>.",
+                "The coordinator that serves these pages could make them sign anything. For larger amounts, serve the pages from your own computer with <code>matrixai open --key FILE</code>.",
                 &[],
             )),
-            fold("limit", "What this browser may spend", &limit),
-            fold("forget", "Leave this browser", &forgetting()),
+            collapsible("limit", "Spending limit of this browser", &limit),
+            collapsible("forget", "Sign out of this browser", &sign_out_form()),
         ]);
     };
     let fields = html(
-        "<label>Password<input name=\"password\" type=\"password\" autocomplete=\"new-password\" minlength=\"{}\" required></label>\
-         <label>Once more<input name=\"again\" type=\"password\" autocomplete=\"new-password\" required></label>",
+        "<label>Password<input name=\"password\" type=\"password\" autocomplete=\"new-password\" minlength=\"{}\" required></label><label>Confirm password<input name=\"again\" type=\"password\" autocomplete=\"new-password\" required></label>",
         &[&PASSWORD_CHARS_MIN],
     );
     stack([
-        html("<p>Your key is the file <code>{}</code>.</p>", &[&keeper.key_file().display().to_string()]),
+        html("<p>Your key is stored in <code>{}</code>.</p>", &[&agent.key_file().display().to_string()]),
         note(&recovery),
-        fold(
+        collapsible(
             "backup",
             "Save a backup",
             &stack([
                 note(
-                    &"The backup opens with its password, here and on a coordinator's pages. Keep it somewhere else than on this computer.",
+                    &"The backup is encrypted with this password, and can be restored here or on a coordinator's pages. Store it somewhere other than this computer.",
                 ),
-                widgets::form("/key/backup", &[], &fields, (Weight::First, "Save")),
+                widgets::form("/key/backup", &[], &fields, (ButtonStyle::Primary, "Save")),
             ]),
         ),
     ])
 }
 
-fn wallet_form(deed: &str, next: &str, fields: &Html, (weight, button): (Weight, &str)) -> Html {
+fn wallet_form(action: &str, next: &str, fields: &Html, (weight, button): (ButtonStyle, &str)) -> Html {
     html(
         "<form class=\"deed\" data-wallet=\"{}\" data-next=\"{}\">{}<button class=\"{}\">{}</button></form>",
-        &[&deed, &next, fields, &weight.class(), &button],
+        &[&action, &next, fields, &weight.class(), &button],
     )
 }
 
-fn making(next: &str) -> Html {
+fn create_form(next: &str) -> Html {
     let fields = html(
-        "<label>Password for your key<input data-field=\"password\" type=\"password\" autocomplete=\"new-password\" minlength=\"{}\" required></label>\
-         <label>Once more<input data-field=\"again\" type=\"password\" autocomplete=\"new-password\" required></label>",
+        "<label>Password for your key<input data-field=\"password\" type=\"password\" autocomplete=\"new-password\" minlength=\"{}\" required></label><label>Confirm password<input data-field=\"again\" type=\"password\" autocomplete=\"new-password\" required></label>",
         &[&PASSWORD_CHARS_MIN],
     );
     stack([
-        paragraph(&"Your browser makes the key and keeps it. Browsers forget, so you save it as a file first."),
-        wallet_form("make", next, &fields, (Weight::First, "Make my key")),
-        html("<noscript><p>This takes JavaScript. <code>matrixai open</code> works without.</p></noscript>", &[]),
+        paragraph(&"Your browser generates and stores the key. Browser storage can be cleared, so you will save the key to a file first."),
+        wallet_form("make", next, &fields, (ButtonStyle::Primary, "Create my key")),
+        html("<noscript><p>Creating a key here requires JavaScript. <code>matrixai open</code> works without it.</p></noscript>", &[]),
     ])
 }
 
-fn in_browser(next: &str) -> Html {
+fn browser_restore_forms(next: &str) -> Html {
     let file = |label: &str| {
         html(
-            "<label>{}<input data-field=\"file\" type=\"file\" required></label>\
-             <label>Its password<input data-field=\"password\" type=\"password\" autocomplete=\"current-password\"></label>",
+            "<label>{}<input data-field=\"file\" type=\"file\" required></label><label>File password<input data-field=\"password\" type=\"password\" autocomplete=\"current-password\"></label>",
             &[&label],
         )
     };
     let account = html(
-        "<label>The account's id, which the file's name has<input data-field=\"account\" class=\"id\" size=\"42\" required></label>",
+        "<label>Account id (part of the file's name)<input data-field=\"account\" class=\"id\" size=\"42\" required></label>",
         &[],
     );
     let recovery = stack([
-        note(&"This gives the account a new key. The one before is dead from then on."),
+        note(&"Recovery gives the account a new key. The previous key stops working."),
         wallet_form(
             "recover",
             next,
             &stack([file("Your recovery file"), account]),
-            (Weight::Second, "Recover my account"),
+            (ButtonStyle::Secondary, "Recover my account"),
         ),
     ]);
     stack([
-        wallet_form("restore", next, &file("Your key's file"), (Weight::Second, "Use this key")),
-        fold("recovery", "My key is lost or stolen", &recovery),
+        wallet_form("restore", next, &file("Your key file"), (ButtonStyle::Secondary, "Use this key")),
+        collapsible("recovery", "My key is lost or stolen", &recovery),
     ])
 }
 
-fn restoring() -> Html {
+fn local_restore_form() -> Html {
     let fields = html(
-        "<label>Your key's file<input type=\"file\" data-into=\"backup\" required></label><input type=\"hidden\" name=\"backup\">\
-         <label>Its password<input name=\"password\" type=\"password\" autocomplete=\"current-password\"></label>",
+        "<label>Your key file<input type=\"file\" data-into=\"backup\" required></label><input type=\"hidden\" name=\"backup\"><label>File password<input name=\"password\" type=\"password\" autocomplete=\"current-password\"></label>",
         &[],
     );
-    widgets::form("/key/restore", &[], &fields, (Weight::Second, "Use this key"))
+    widgets::form("/key/restore", &[], &fields, (ButtonStyle::Secondary, "Use this key"))
 }
 
-fn forgetting() -> Html {
+fn sign_out_form() -> Html {
     stack([
-        note(&"Afterwards only your key's file leads back to the account."),
-        wallet_form("forget", "/", &Html::default(), (Weight::Grave, "Remove the key from this browser")),
+        note(&"Afterwards you will need your key file to access the account again."),
+        wallet_form("forget", "/", &Html::default(), (ButtonStyle::Danger, "Remove the key from this browser")),
     ])
 }

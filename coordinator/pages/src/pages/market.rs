@@ -1,40 +1,34 @@
-//! The market: what a buyer gets, whether he can trust it, and what it costs.
+//! The market page, which lists each offer's hardware, verified speed, reliability and price.
 
 use super::{hardware, share_command};
 use crate::{
     capability::{self, Capabilities, RENTABLE, REQUIREMENTS},
     chart,
     form::Form,
-    frame::{Page, Section},
+    layout::{Page, Section},
     html::{Html, html},
     money,
-    parts::{self, card, heading, stack},
+    components::{self, card, heading, stack},
     problem::Result,
     site::ask,
     units,
-    visit::Visit,
-    widgets::{self, RENTS_S, input, kept, select},
+    request_context::RequestContext,
+    widgets::{self, RENTAL_DURATIONS_S, input, current_value, select},
 };
 use matrixai_proto::v1::{self, market_client::MarketClient};
 
 const PER_PAGE: u32 = 20;
-/// Trades in the chart.
+/// The number of trades in the price chart.
 const TRADES: u32 = 60;
 
-const HOW: &str = "<ol><li>The most that a rent can cost is set aside from your balance.</li>\
-                   <li>You run what its row lists: containers, or plain programs on its own system. Most machines are paid by the second.</li>\
-                   <li>What you have not used comes back.</li></ol>\
-                   <p>A training needs no rent: it hires its machines by itself. If no machine fits now, an order can wait for one.</p>\
-                   <p><a href=\"/rent\">Rent the next free machine</a></p>\
-                   <p class=\"quiet small\">Speed is that of matrix products which other machines have verified. \
-                   <a href=\"/drilling\">How it is measured</a></p>";
+const HOW_RENTING_WORKS: &str = "<ol><li>The maximum cost of the rental is reserved from your balance.</li><li>You run what the listing allows: containers, or plain programs directly on the machine. Most machines are billed by the second.</li><li>Unused funds are refunded.</li></ol><p>A training job needs no separate rental, because it rents its own machines. If no machine matches now, an order can wait for one.</p><p><a href=\"/rent\">Rent the next free machine</a></p><p class=\"quiet small\">Speeds come from matrix multiplications whose results other machines have verified. <a href=\"/drilling\">How benchmarking works</a></p>";
 
 const SORTS: [(&str, &str); 4] =
     [("auto", "Best value"), ("price", "Lowest price"), ("speed", "Highest speed"), ("reliability", "Most reliable")];
 
-pub(crate) async fn page(visit: &Visit) -> Result<Page> {
-    let Visit { site, query, status, .. } = visit;
-    let (found, rentable, wrong) = match search(query, visit.own_id()) {
+pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
+    let RequestContext { site, query, status, .. } = context;
+    let (found, rentable, error) = match search(query, context.own_id()) {
         Ok(request) => {
             let conditions = [request.query.clone(), format!("({RENTABLE})")];
             let query = conditions.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" && ");
@@ -42,7 +36,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page> {
             let rentable = ask!(site, MarketClient.search_offers, counted)?.total;
             (ask!(site, MarketClient.search_offers, request)?, rentable, None)
         }
-        Err(problem) => (v1::SearchOffersReply::default(), 0, Some(problem.sentence)),
+        Err(problem) => (v1::SearchOffersReply::default(), 0, Some(problem.message)),
     };
     let trades =
         ask!(site, MarketClient.list_trades, v1::ListTradesRequest { limit: TRADES, machine: Vec::new() })?.trades;
@@ -52,30 +46,30 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page> {
         count => format!(" {} can be used for training only.", units::count(count, "other machine")),
     };
     let lead = format!(
-        "{} can be rented now{}.{training_only} The network has measured every speed here; the rest is what the owners say.",
+        "{} can be rented now{}.{training_only} All speeds are benchmarked by the network, and the other details are reported by the owners.",
         units::count(rentable, "machine"),
         if filtered { " with these filters" } else { "" },
     );
-    let rows: Html = found.listings.iter().map(|listing| row(listing, visit)).collect();
-    let list = match wrong {
-        Some(wrong) => html("<p class=\"error\">{}</p>", &[&wrong]),
-        None if rows.is_empty() => nothing(&found, filtered, status.now_ms),
+    let rows: Html = found.listings.iter().map(|listing| row(listing, context)).collect();
+    let list = match error {
+        Some(error) => html("<p class=\"error\">{}</p>", &[&error]),
+        None if rows.is_empty() => empty_state(&found, filtered, status.now_ms),
         None => html("<ul class=\"offers\">{}</ul>", &[&rows]),
     };
     let content = stack([
         heading("Rent computers", &lead),
         filters(query),
         html("<section class=\"card\" id=\"offers\"><h2 class=\"unseen\">Machines for rent</h2>{}</section>", &[&list]),
-        parts::pager(query, (found.listings.len(), PER_PAGE), Some(found.total), false),
-        parts::halves(
-            &card("prices", "What machines cost lately", &chart::prices(&trades)),
-            &card("how", "How renting works", &html(HOW, &[])),
+        components::pager(query, (found.listings.len(), PER_PAGE), Some(found.total), false),
+        components::two_columns(
+            &card("prices", "Recent prices", &chart::prices(&trades)),
+            &card("how", "How renting works", &html(HOW_RENTING_WORKS, &[])),
         ),
     ]);
     Ok(Page::new(Section::Market, "Market", content))
 }
 
-/// The search that the filters describe. Only numbers and fixed conditions go into the query, so nothing that is typed can change its meaning.
+/// Builds the search request from the filters. Only numbers and fixed conditions enter the query, so user input cannot inject query syntax.
 fn search(query: &Form, buyer: Vec<u8>) -> Result<v1::SearchOffersRequest> {
     let at_least = [("gpus", "gpus"), ("gpu_memory", "gpu_ram"), ("memory", "ram"), ("for", "rent_max")];
     let at_least = at_least
@@ -102,22 +96,22 @@ fn search(query: &Form, buyer: Vec<u8>) -> Result<v1::SearchOffersRequest> {
 fn filters(query: &Form) -> Html {
     let at_least = |label, name, values: &[u32], unit: &str| {
         let values = values.iter().map(|value| (value.to_string(), format!("{value}+{unit}")));
-        select(label, kept(query, name), &any(values))
+        select(label, current_value(query, name), &any(values))
     };
     let runs = REQUIREMENTS.iter().map(|(name, label, _)| (*name, *label));
     let runs: Vec<(&str, &str)> = [("", "training (any)")].into_iter().chain(runs).collect();
     let fields = stack([
-        select("Runs", kept(query, "runs"), &runs),
-        input("Model", kept(query, "model"), "size=\"9\" placeholder=\"RTX 4090\""),
+        select("Runs", current_value(query, "runs"), &runs),
+        input("Model", current_value(query, "model"), "size=\"9\" placeholder=\"RTX 4090\""),
         at_least("GPUs", "gpus", &[1, 2, 4, 8], ""),
         at_least("GPU memory", "gpu_memory", &[8, 16, 24, 48, 80], " GiB"),
         at_least("Memory", "memory", &[8, 16, 32, 64, 256], " GiB"),
-        input("Region", kept(query, "region"), "size=\"6\" placeholder=\"any\""),
-        select("For at least", kept(query, "for"), &any(widgets::lengths(RENTS_S))),
-        input("MAI/h at most", kept(query, "price"), "size=\"6\" inputmode=\"decimal\" placeholder=\"any\""),
-        select("Sort by", kept(query, "sort"), &SORTS),
+        input("Region", current_value(query, "region"), "size=\"6\" placeholder=\"any\""),
+        select("Minimum duration", current_value(query, "for"), &any(widgets::duration_options(RENTAL_DURATIONS_S))),
+        input("Maximum MAI/h", current_value(query, "price"), "size=\"6\" inputmode=\"decimal\" placeholder=\"any\""),
+        select("Sort by", current_value(query, "sort"), &SORTS),
     ]);
-    // The page's script folds them on a phone, where they would fill half of the first screen.
+    // The page's script collapses the filters on a phone, where they would fill half of the first screen.
     html(
         "<details id=\"filters\" class=\"narrow-fold\" open><summary>Filter and sort</summary>{}</details>",
         &[&widgets::filters("/", &fields, "Show")],
@@ -128,12 +122,12 @@ fn any(options: impl IntoIterator<Item = (String, String)>) -> Vec<(String, Stri
     [(String::new(), "any".to_owned())].into_iter().chain(options).collect()
 }
 
-fn row(listing: &v1::Listing, visit: &Visit) -> Html {
+fn row(listing: &v1::Listing, context: &RequestContext) -> Html {
     let (machine, offer) = (listing.machine.clone().unwrap_or_default(), listing.offer.clone().unwrap_or_default());
     let id = hex::encode(&machine.id);
-    // The wire prices 10^15 operations; a Tflop/s for an hour is 3.6 times as many.
+    // The API gives the price of 10^15 operations. One TFLOPS-hour is 3.6 times as many.
     let value = listing.price_of_speed.parse::<u128>().ok().map(|price| price.saturating_mul(36) / 10);
-    let action = match visit.is_own(&machine.owner) {
+    let action = match context.is_own(&machine.owner) {
         true => html("<a class=\"button second\" href=\"/machines/{}\">Yours</a>", &[&id]),
         false if !Capabilities::for_renters(&machine).is_rentable() => html(
             "<a class=\"button second\" href=\"{}\">Train<span class=\"unseen\"> on {}</span></a>",
@@ -151,35 +145,35 @@ fn row(listing: &v1::Listing, visit: &Visit) -> Html {
         &[
             &id,
             &hardware::link(&machine),
-            &hardware::fittings(&machine, offer.disk_gib),
-            &hardware::uses(&machine),
+            &hardware::resources(&machine, offer.disk_gib),
+            &hardware::capabilities(&machine),
             &units::seconds(offer.duration_max_s),
-            &(!offer.reserve_price.is_empty()).then_some(", may be taken back"),
-            &hardware::speed(&machine, visit.status.now_ms),
-            &hardware::kept(machine.reliability),
-            &hardware::place(&machine),
+            &(!offer.reserve_price.is_empty()).then_some(", interruptible"),
+            &hardware::speed(&machine, context.status.now_ms),
+            &hardware::reliability(machine.reliability),
+            &hardware::location(&machine),
             &units::mai(&offer.price_per_hour),
-            &value.map(|value| format!("{} per Top/s-hour", money::rounded(value))),
+            &value.map(|value| format!("{} MAI per TFLOPS-hour", money::rounded(value))),
             &action,
         ],
     )
 }
 
-/// What stands in place of the list.
-fn nothing(found: &v1::SearchOffersReply, filtered: bool, now_ms: u64) -> Html {
-    let why = match found.rented {
+/// Renders the message shown when there are no listings.
+fn empty_state(found: &v1::SearchOffersReply, filtered: bool, now_ms: u64) -> Html {
+    let reason = match found.rented {
         _ if found.total > 0 => return Html::default(),
-        _ if filtered => html("No machine fits these filters.", &[]),
-        0 => html("Nobody offers a machine at the moment.", &[]),
+        _ if filtered => html("No machine matches these filters.", &[]),
+        0 => html("No machines are on offer at the moment.", &[]),
         rented => html(
-            "All machines are taken: {} rented. The first is free at {} at the latest.",
-            &[&rented, &parts::moment(found.free_ms.max(now_ms))],
+            "All machines are in use ({} rented). The first will be free by {}.",
+            &[&rented, &components::timestamp(found.free_ms.max(now_ms))],
         ),
     };
     html(
         "<p>{}</p><p class=\"actions\"><a class=\"button\" href=\"/rent\">Rent the next free machine</a>\
          <a class=\"button second\" href=\"/share\">Share a device</a></p>",
-        &[&why],
+        &[&reason],
     )
 }
 

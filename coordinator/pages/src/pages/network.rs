@@ -1,23 +1,23 @@
-//! The network: its coordinators, whether they hold the same state, and what happened last.
+//! The network page: the coordinators, whether their states match, and recent events.
 
 use crate::{
-    frame::{Page, Section},
+    layout::{Page, Section},
     html::{Html, html},
-    parts::{self, badge, card, figures, halves, heading, note, short_id, stack, table},
+    components::{self, badge, card, stat_cards, two_columns, heading, note, short_id, stack, table},
     problem::Result,
     site::ask,
     units,
-    visit::Visit,
+    request_context::RequestContext,
 };
 use matrixai_proto::v1::{self, cluster_client::ClusterClient, market_client::MarketClient};
 
 const EVENTS: u32 = 20;
 
-/// Kinds of events: how an address names them, how people do, and their topics. Drilling and blocks would push all others out within a minute.
+/// The event filters, each with its query value, label and topics. The default excludes drilling and blocks, whose events would displace all others within a minute.
 const KINDS: [(&str, &str, &[&str]); 7] = [
     (
         "",
-        "All but drilling and blocks",
+        "All except benchmarking and blocks",
         &[
             "account",
             "agreement",
@@ -38,13 +38,13 @@ const KINDS: [(&str, &str, &[&str]); 7] = [
     ("jobs", "Jobs", &["job"]),
     ("market", "Market", &["agreement", "offer", "order"]),
     ("machines", "Machines", &["machine", "stake"]),
-    ("rules", "Coordinators and rules", &["economy", "node", "policy", "proposal", "root", "segment"]),
-    ("drilling", "Drilling", &["campaign", "unit"]),
+    ("rules", "Coordinators and policy", &["economy", "node", "policy", "proposal", "root", "segment"]),
+    ("drilling", "Benchmarking", &["campaign", "unit"]),
     ("blocks", "Blocks", &["block"]),
 ];
 
-pub(crate) async fn page(visit: &Visit) -> Result<Page> {
-    let Visit { site, status, genesis, query, .. } = visit;
+pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
+    let RequestContext { site, status, genesis, query, .. } = context;
     let (chosen, _, topics) = KINDS.iter().find(|(name, ..)| *name == query.text("events")).unwrap_or(&KINDS[0]);
     let request =
         v1::ListEventsRequest { topics: topics.iter().map(|topic| (*topic).to_owned()).collect(), limit: EVENTS };
@@ -52,34 +52,34 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page> {
     let machines =
         ask!(site, MarketClient.list_machines, v1::ListMachinesRequest { per_page: 1, ..Default::default() })?;
     let tabs =
-        KINDS.iter().map(|(name, title, _)| parts::tab(&format!("?events={name}#events"), title, name == chosen));
+        KINDS.iter().map(|(name, title, _)| components::tab(&format!("?events={name}#events"), title, name == chosen));
     let leader =
-        if status.leader == 0 { "none leads now".to_owned() } else { format!("coordinator {} leads", status.leader) };
+        if status.leader == 0 { "no leader at the moment".to_owned() } else { format!("coordinator {} is the leader", status.leader) };
     let title = if genesis.network.is_empty() { "Network".to_owned() } else { format!("Network {}", genesis.network) };
     let content = stack([
         heading(
             &title,
-            &"Coordinators keep one ledger together and check each other. You need not believe any of them.",
+            &"The coordinators maintain one replicated ledger and check each other's state. You can verify their records yourself.",
         ),
-        html("<p><a class=\"button\" href=\"/check\">Check it yourself</a></p>", &[]),
-        figures(&[
+        html("<p><a class=\"button\" href=\"/check\">Check a receipt</a></p>", &[]),
+        stat_cards(&[
             ("Coordinators", &status.nodes.len(), &leader),
             ("Machines online", &machines.online, &format!("of {} enrolled", machines.total)),
-            ("Entries of the log", &status.applied, &format!("{} committed, term {}", status.committed, status.term)),
+            ("Log entries", &status.applied, &format!("{} committed, term {}", status.committed, status.term)),
         ]),
-        halves(
+        two_columns(
             &card("nodes", "Coordinators", &nodes(status)),
-            &card("roots", "Do they hold the same state?", &roots(status)),
+            &card("roots", "State consistency", &roots(status)),
         ),
-        card("events", "Latest events", &stack([parts::tabs("Kinds of events", &tabs.collect()), events(&newest)])),
+        card("events", "Latest events", &stack([components::tabs("Event types", &tabs.collect()), events(&newest)])),
     ]);
     Ok(Page::new(Section::Network, "Network", content))
 }
 
 fn nodes(status: &v1::GetStatusReply) -> Html {
     let row = |node: &v1::NodeStatus| {
-        let heard = match node.heard_ms {
-            _ if node.id == status.node => "this one".to_owned(),
+        let last_contact = match node.heard_ms {
+            _ if node.id == status.node => "this coordinator".to_owned(),
             u64::MAX => "never".to_owned(),
             ..5_000 => "just now".to_owned(),
             ms => format!("{} ago", units::seconds(ms / 1_000)),
@@ -87,13 +87,13 @@ fn nodes(status: &v1::GetStatusReply) -> Html {
         let standing = if node.id == status.leader { "leader" } else { &node.standing };
         html(
             "<tr><th scope=\"row\">{} {}</th><td>{}</td><td><a href=\"//{}/\">{}</a></td><td>{}</td></tr>",
-            &[&node.id, &badge(standing), &node.grpc, &node.web, &node.web, &heard],
+            &[&node.id, &badge(standing), &node.grpc, &node.web, &node.web, &last_contact],
         )
     };
-    let columns = [("Coordinator", false), ("gRPC", false), ("Pages", false), ("Heard", false)];
+    let columns = [("Coordinator", false), ("gRPC", false), ("Web address", false), ("Last contact", false)];
     stack([
         table("Coordinators", &columns, &status.nodes.iter().map(row).collect(), ""),
-        note(&html("Cluster {}", &[&parts::whole_id(&status.cluster_id)])),
+        note(&html("Cluster {}", &[&components::full_id(&status.cluster_id)])),
     ])
 }
 
@@ -104,7 +104,7 @@ fn roots(status: &v1::GetStatusReply) -> Html {
             &[&root.node, &root.epoch, &root.index, &short_id(&root.root)],
         )
     };
-    let columns = [("Coordinator", false), ("Epoch", true), ("Entry", true), ("Hash of its state", false)];
+    let columns = [("Coordinator", false), ("Epoch", true), ("Entry", true), ("State hash", false)];
     let verdict = match status.roots.windows(2).all(|pair| pair[0].root == pair[1].root) {
         _ if status.roots.is_empty() => Html::default(),
         true => html("<p>{} All coordinators hold the same state.</p>", &[&badge("equal")]),
@@ -112,16 +112,16 @@ fn roots(status: &v1::GetStatusReply) -> Html {
     };
     stack([
         verdict,
-        table("Hashes", &columns, &status.roots.iter().map(row).collect(), "No epoch has been attested by all yet."),
+        table("Hashes", &columns, &status.roots.iter().map(row).collect(), "No epoch has been attested by all coordinators yet."),
     ])
 }
 
 fn events(events: &[v1::Event]) -> Html {
     let row = |event: &v1::Event| {
-        html("<li>{}<span>{}</span></li>", &[&parts::moment(event.now_ms), &parts::prose(&event.text)])
+        html("<li>{}<span>{}</span></li>", &[&components::timestamp(event.now_ms), &components::prose(&event.text)])
     };
     match events {
-        [] => html("<p class=\"empty\">This coordinator remembers none.</p>", &[]),
+        [] => html("<p class=\"empty\">This coordinator has no recent events of this type.</p>", &[]),
         _ => html("<ul class=\"events\">{}</ul>", &[&events.iter().map(row).collect::<Html>()]),
     }
 }
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hashes_that_differ_are_said_to() {
+    fn differing_hashes_are_reported() {
         let of = |roots: [u8; 3]| {
             let roots = roots.map(|byte| v1::AttestedRoot { root: vec![byte; 32], ..Default::default() }).to_vec();
             super::roots(&v1::GetStatusReply { roots, ..Default::default() }).into_string()

@@ -1,149 +1,149 @@
-//! The form of a new job, and the plan that is shown before it starts.
+//! The form for a new job, and the plan that is shown before the job starts.
 
 use crate::{
     capability::Capabilities,
     form::Form,
-    frame::{Page, Section},
-    html::{Html, Part, html},
+    layout::{Page, Section},
+    html::{Html, Render, html},
     money,
-    parts::{self, card, fold, heading, note, paragraph, stack},
-    problem::{Problem, Result},
+    components::{self, card, collapsible, heading, note, paragraph, stack},
+    problem::{PageError, Result},
     site::ask,
     submitted::Submitted,
-    visit::Visit,
-    widgets::{self, Weight, input, kept},
-    wish::{NOTHING_SAVED, Wish},
+    request_context::RequestContext,
+    widgets::{self, ButtonStyle, input, current_value},
+    job_form::{NOTHING_SAVED, JobFormKind},
 };
 use matrixai_proto::v1::{self, jobs_client::JobsClient, market_client::MarketClient};
 use serde_json::Value;
 
-/// Most that a job costs unless somebody names another limit, MAI.
-pub(super) const USUAL_BUDGET: &str = "1";
-/// Longest title of a line in a summary.
+/// The default spending limit of a job, in MAI.
+pub(super) const DEFAULT_BUDGET: &str = "1";
+/// The maximum length of a line's title in a plan summary, in bytes.
 const TITLE_BYTES_MAX: usize = 12;
-/// Rented machines that are looked at to see whether one can run the job.
-const RENTS_MAX: usize = 20;
+/// The maximum number of rented machines that are checked for the ability to run the job.
+const RENTALS_MAX: usize = 20;
 const PRIVACY: &str = "Your data, command and results are private, except from the machines that run the job. Its name, owner, cost and \
                        accuracy or loss are public.";
 
-pub(crate) async fn page(visit: &Visit) -> Result<Page> {
-    let (query, keeper) = (&visit.query, visit.site.keeper.is_some());
+pub(crate) async fn page(context: &RequestContext) -> Result<Page> {
+    let (query, agent) = (&context.query, context.site.agent.is_some());
     let machine = query.id("machine").unwrap_or_default();
-    let can = if machine.is_empty() { None } else { Some(capabilities(visit, &machine).await?) };
-    let earlier = earlier(visit).await?;
-    let supported: Vec<_> = Wish::ALL.iter().filter(|(of, ..)| can.is_none_or(|can| can.supports(*of))).collect();
-    let asked = Wish::of(earlier.as_ref().filter(|_| query.text("kind").is_empty()).unwrap_or(query));
+    let can = if machine.is_empty() { None } else { Some(capabilities(context, &machine).await?) };
+    let earlier_job = earlier_job(context).await?;
+    let supported: Vec<_> = JobFormKind::ALL.iter().filter(|(of, ..)| can.is_none_or(|can| can.supports(*of))).collect();
+    let asked = JobFormKind::from_form(earlier_job.as_ref().filter(|_| query.text("kind").is_empty()).unwrap_or(query));
     // Every machine can train, so the list is never empty.
-    let (wish, kind, title) = supported.iter().find(|(of, ..)| *of == asked).unwrap_or(&supported[0]);
-    let wish = *wish;
-    let tab = |(of, name, title): &&(Wish, &str, &str)| parts::tab(&query.with("kind", name), title, *of == wish);
-    let fields = match wish {
-        Wish::Image | Wish::Folder => {
-            let has_machine = has_machine(visit, &machine, wish).await?;
-            program(wish, (keeper, has_machine), can, earlier.as_ref())
+    let (job_kind, kind, title) = supported.iter().find(|(of, ..)| *of == asked).unwrap_or(&supported[0]);
+    let job_kind = *job_kind;
+    let tab = |(of, name, title): &&(JobFormKind, &str, &str)| components::tab(&query.with("kind", name), title, *of == job_kind);
+    let fields = match job_kind {
+        JobFormKind::Image | JobFormKind::Folder => {
+            let has_machine = has_machine(context, &machine, job_kind).await?;
+            program_fields(job_kind, (agent, has_machine), can, earlier_job.as_ref())
         }
-        Wish::Table | Wish::Language => training(wish, keeper, machine.is_empty()),
+        JobFormKind::Table | JobFormKind::Language => training_fields(job_kind, agent, machine.is_empty()),
     };
     let on = can.map(|can| {
         note(&html(
-            "On machine {}, which runs {}. <a href=\"?kind={}\">Any machine will do</a>",
-            &[&parts::machine_link(&machine), &can.summary(), kind],
+            "Runs on {}, which supports {}. <a href=\"?kind={}\">Use any machine instead</a>",
+            &[&components::machine_link(&machine), &can.summary(), kind],
         ))
     });
     let fields = html("<div class=\"fields\">{}</div>", &[&stack([fields, on.unwrap_or_default()])]);
-    let button = if keeper { "Show the plan" } else { "Show the command" };
-    let form = match keeper && visit.account.is_none() {
-        true => widgets::account_first(visit, "start a job"),
+    let button = if agent { "Show the plan" } else { "Show the command" };
+    let form = match agent && context.account.is_none() {
+        true => widgets::sign_up_prompt(context, "start a job"),
         false => widgets::form(
             "/jobs/plan",
             &[("kind", kind), ("machine", &hex::encode(&machine))],
             &fields,
-            (Weight::First, button),
+            (ButtonStyle::Primary, button),
         ),
     };
-    let lead = match keeper {
+    let lead = match agent {
         true => html("You see the machines, the time and the price before anything starts. {}", &[&PRIVACY]),
         false => html(
-            "Jobs start from your own computer, where your files are: with the command that you get here, or from the pages of <code>matrixai open</code>. {}",
+            "Jobs are submitted from your own computer, where your files are. Use the command that this form generates, or the pages of <code>matrixai open</code>. {}",
             &[&PRIVACY],
         ),
     };
     let content = stack([
         heading("New job", &lead),
-        parts::tabs("Kinds of jobs", &supported.iter().map(tab).collect()),
+        components::tabs("Job types", &supported.iter().map(tab).collect()),
         card("wish", title, &form),
     ]);
-    Ok(Page::new(Section::Jobs, "New job", content).still())
+    Ok(Page::new(Section::Jobs, "New job", content).without_refresh())
 }
 
-/// The capabilities that a machine offers the visitor.
-async fn capabilities(visit: &Visit, machine: &[u8]) -> Result<Capabilities> {
+/// Returns the capabilities that a machine offers the visitor.
+async fn capabilities(context: &RequestContext, machine: &[u8]) -> Result<Capabilities> {
     let request = v1::ExplainMachineRequest { machine: machine.to_vec() };
-    let machine = ask!(visit.site, MarketClient.explain_machine, request)?.machine.unwrap_or_default();
-    Ok(Capabilities::new(&machine, visit.is_own(&machine.owner)))
+    let machine = ask!(context.site, MarketClient.explain_machine, request)?.machine.unwrap_or_default();
+    Ok(Capabilities::new(&machine, context.is_own(&machine.owner)))
 }
 
-/// Whether the visitor rents a machine for this kind of job already: the one that is named, or else any.
-async fn has_machine(visit: &Visit, named: &[u8], wish: Wish) -> Result<bool> {
-    let Some(account) = &visit.account else { return Ok(false) };
+/// Whether the visitor already rents a machine that supports this kind of job. If `named` is not empty, only that machine counts.
+async fn has_machine(context: &RequestContext, named: &[u8], kind: JobFormKind) -> Result<bool> {
+    let Some(account) = &context.account else { return Ok(false) };
     let request = v1::ListOrdersRequest { account: account.id.clone(), all: false };
-    let rents = ask!(visit.site, MarketClient.list_orders, request)?.agreements;
-    let own = rents.iter().filter(|rent| visit.is_own(&rent.buyer) && (named.is_empty() || rent.machine == named));
-    for rent in own.take(RENTS_MAX) {
-        if capabilities(visit, &rent.machine).await?.supports(wish) {
+    let rentals = ask!(context.site, MarketClient.list_orders, request)?.agreements;
+    let own = rentals.iter().filter(|rental| context.is_own(&rental.buyer) && (named.is_empty() || rental.machine == named));
+    for rental in own.take(RENTALS_MAX) {
+        if capabilities(context, &rental.machine).await?.supports(kind) {
             return Ok(true);
         }
     }
     Ok(false)
 }
 
-/// The fields of the job that `again` names, for "Edit and run again".
-async fn earlier(visit: &Visit) -> Result<Option<Form>> {
-    if visit.query.text("again").is_empty() {
+/// Returns the form fields of the job named by the parameter `again`, for "Edit and run again".
+async fn earlier_job(context: &RequestContext) -> Result<Option<Form>> {
+    if context.query.text("again").is_empty() {
         return Ok(None);
     }
-    let job = ask!(visit.site, JobsClient.get_job, v1::GetJobRequest { job: visit.query.id("again")? })?;
-    let unreadable = || Problem::wrong("Only the owner of a program can edit it, under `matrixai open`.");
-    Ok(Some(Submitted::of(visit, &job).await.ok_or_else(unreadable)?.form(&job)))
+    let job = ask!(context.site, JobsClient.get_job, v1::GetJobRequest { job: context.query.id("again")? })?;
+    let unreadable = || PageError::bad_request("Only the job's owner can edit it, and only in the pages of `matrixai open`.");
+    Ok(Some(Submitted::fetch(context, &job).await.ok_or_else(unreadable)?.form(&job)))
 }
 
-/// The plan of a job, and the button that starts it. `draft` are the fields that it came with, and `planned` is the JSON of `--plan`.
+/// Renders a job's plan and the button that starts it. `draft` holds the submitted fields, and `planned` is the JSON output of `--plan`.
 pub(crate) fn plan(draft: &Form, planned: &Value, line: &str) -> Page {
     let start = match draft.amount("budget") {
         Ok(budget) => format!("Start for at most {} MAI", money::at_most(budget)),
         Err(_) => "Start".to_owned(),
     };
-    // The first form's random field names the files that came with it.
+    // The first form's nonce identifies the files that were uploaded with it.
     let hidden: Vec<(&str, &str)> =
         draft.fields().map(|(name, value)| (if name == "once" { "draft" } else { name }, value)).collect();
-    let saved = Wish::of(draft).saved_files(draft).map(|saved| match saved.starts_with(NOTHING_SAVED) {
+    let saved = JobFormKind::from_form(draft).saved_files(draft).map(|saved| match saved.starts_with(NOTHING_SAVED) {
         true => html("<p class=\"notice\">{}</p>", &[&saved]),
         false => paragraph(&saved),
     });
     let name =
-        planned["name"].as_str().map(|name| note(&format!("Everybody will see this job under the name “{name}”.")));
+        planned["name"].as_str().map(|name| note(&format!("This job will be publicly listed under the name “{name}”.")));
     let plan = stack([
-        summarised(planned["summary"].as_str().unwrap_or_default()),
+        render_summary(planned["summary"].as_str().unwrap_or_default()),
         saved.unwrap_or_default(),
         name.unwrap_or_default(),
-        widgets::form("/jobs/start", &hidden, &Html::default(), (Weight::First, &start)),
-        fold("line", "The same on the command line", &widgets::command(line)),
+        widgets::form("/jobs/start", &hidden, &Html::default(), (ButtonStyle::Primary, &start)),
+        collapsible("line", "Equivalent command", &widgets::command(line)),
     ]);
     let content = stack([
-        heading("The plan", &"Nothing has started, and nothing is paid yet."),
-        card("plan", "What would happen", &plan),
+        heading("Job plan", &"Nothing has been started or paid for yet."),
+        card("plan", "Summary", &plan),
     ]);
-    Page::new(Section::Jobs, "The plan", content).still()
+    Page::new(Section::Jobs, "Job plan", content).without_refresh()
 }
 
-/// A summary of the command line. Its lines that have a title, set off by blanks, become a list of facts.
-fn summarised(summary: &str) -> Html {
-    // Indented lines belong to the title before them, and stay lines of their own: they may list machines.
+/// Renders the command line's plan summary. Lines that start with a title followed by two spaces become a definition list.
+fn render_summary(summary: &str) -> Html {
+    // Indented lines belong to the preceding title. They keep their line breaks because they may list machines.
     const BREAK: &str = "\u{2028}";
     let summary = summary.replace(&format!("\n{:10}", ""), BREAK);
     let prose = |text: &str| -> Html {
         let line =
-            |(at, line): (usize, &str)| html(if at == 0 { "{}" } else { "<br>{}" }, &[&parts::prose(line.trim())]);
+            |(at, line): (usize, &str)| html(if at == 0 { "{}" } else { "<br>{}" }, &[&components::prose(line.trim())]);
         text.split(BREAK).enumerate().map(line).collect()
     };
     let lines: Vec<&str> = summary.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
@@ -154,64 +154,63 @@ fn summarised(summary: &str) -> Html {
         }
         let rows = lines.iter().filter_map(|line| line.split_once("  "));
         let rows: Vec<(&str, Html)> = rows.map(|(title, text)| (title, prose(text))).collect();
-        parts::facts(&rows.iter().map(|(title, text)| (*title, text as &dyn Part)).collect::<Vec<_>>())
+        components::definition_list(&rows.iter().map(|(title, text)| (*title, text as &dyn Render)).collect::<Vec<_>>())
     };
     lines.chunk_by(|one, other| titled(one) == titled(other)).map(part).collect()
 }
 
-/// On a coordinator: the command for a job.
-pub(crate) fn command(visit: &Visit, line: &str) -> Page {
-    let cluster: Vec<&str> = visit.status.nodes.iter().map(|node| node.grpc.as_str()).collect();
+/// Renders the command that submits the job. A coordinator shows this page instead of a plan.
+pub(crate) fn command(context: &RequestContext, line: &str) -> Page {
+    let cluster: Vec<&str> = context.status.nodes.iter().map(|node| node.grpc.as_str()).collect();
     let setting = html(
-        "Run it in the folder that has your files. The program needs to know this network (<code>export MATRIXAI_CLUSTER={}</code>) and your key's \
-         file (<code>export MATRIXAI_KEY=FILE</code>). It says the price and asks before it spends anything.",
+        "Run this command in the directory that contains your files. First set the network (<code>export MATRIXAI_CLUSTER={}</code>) and your key file (<code>export MATRIXAI_KEY=FILE</code>). The command shows the price and asks for confirmation before it spends anything.",
         &[&cluster.join(",")],
     );
     let pages = html(
-        "Without a terminal: <code>matrixai open</code> shows these same pages from your own computer, and there this form starts the job.",
+        "To start jobs from the browser instead, run <code>matrixai open</code>, which serves these same pages from your own computer.",
         &[],
     );
     let content = stack([
-        heading("The command", &pages),
-        card("command", "Copy this", &stack([widgets::command(line), paragraph(&setting)])),
+        heading("Submit the job", &pages),
+        card("command", "Command to copy", &stack([widgets::command(line), paragraph(&setting)])),
     ]);
-    Page::new(Section::Jobs, "The command", content).still()
+    Page::new(Section::Jobs, "Submit the job", content).without_refresh()
 }
 
-/// `can` is what the machine that the form names can run, and `earlier` holds the fields of a job that is edited.
-fn program(wish: Wish, (keeper, has_machine): (bool, bool), can: Option<Capabilities>, earlier: Option<&Form>) -> Html {
-    let usual = Form::of([("image", if wish == Wish::Folder { "python:3.12" } else { "" }.to_owned())]);
-    let field = |name| kept(earlier.unwrap_or(&usual), name);
-    let what = match wish {
-        Wish::Image => stack([
+/// Renders the fields of a program job. `capabilities` describes the selected machine, and `earlier_job` holds the fields of a job that is being edited.
+fn program_fields(kind: JobFormKind, (agent, has_machine): (bool, bool), capabilities: Option<Capabilities>, earlier_job: Option<&Form>) -> Html {
+    let defaults = Form::from_fields([("image", if kind == JobFormKind::Folder { "python:3.12" } else { "" }.to_owned())]);
+    let field = |name| current_value(earlier_job.unwrap_or(&defaults), name);
+    let main_fields = match kind {
+        JobFormKind::Image => stack([
             input("Image", field("image"), "required placeholder=\"python:3.12\""),
             input(
-                "Command; the image's own if empty",
+                "Command (leave empty for the image's default)",
                 field("command"),
                 "class=\"id\" placeholder=\"python -c &quot;print(6 * 7)&quot;\"",
             ),
         ]),
         _ => {
-            let image = match can {
-                Some(can) if !can.containers => Html::default(),
-                Some(can) if !can.programs => input("Image to run it in", field("image"), "required"),
+            let image = match capabilities {
+                Some(capabilities) if !capabilities.containers => Html::default(),
+                Some(capabilities) if !capabilities.programs => input("Image to run it in", field("image"), "required"),
                 _ => input(
-                    "Image to run it in; without one it needs a machine that runs plain programs",
+                    "Image to run it in (without one, the job needs a machine that runs plain programs)",
                     field("image"),
                     "",
                 ),
             };
-            let packages = can.is_none_or(|can| can.internet).then(|| {
+            let packages = capabilities.is_none_or(|capabilities| capabilities.internet).then(|| {
                 input(
-                    "File in it that lists Python packages, if any, such as requirements.txt",
+                    "Python requirements file in the folder, such as requirements.txt (optional)",
                     field("requirements"),
                     "",
                 )
             });
             stack([
-                if keeper {
-                    let limits = "A browser uploads no .git folder, links, empty folders or permissions. Type the path if the job needs links, empty folders or executable files.";
-                    stack([source("The folder", "webkitdirectory"), note(&limits)])
+                if agent {
+                    let limits = "A browser does not upload .git, links, empty folders or file permissions. Enter the path instead if the job needs links, empty folders or executable files.";
+                    stack([file_input("Folder to upload", "webkitdirectory"), note(&limits)])
                 } else {
                     Html::default()
                 },
@@ -222,74 +221,74 @@ fn program(wish: Wish, (keeper, has_machine): (bool, bool), can: Option<Capabili
         }
     };
     let more = stack([
-        input("Name, which everybody sees; that of the script or program if empty", field("name"), "maxlength=\"64\""),
+        input("Name (public; defaults to the name of the script or program)", field("name"), "maxlength=\"64\""),
         input(
-            "How often; each task finds its number as {index}",
+            "Number of tasks ({index} in the command becomes each task's number)",
             field("tasks"),
             "type=\"number\" min=\"1\" placeholder=\"1\"",
         ),
-        input("Cores of a task", field("cores"), "type=\"number\" min=\"1\" placeholder=\"1\""),
-        input("GPUs of a task", field("gpus"), "type=\"number\" min=\"0\" placeholder=\"0\""),
+        input("Cores per task", field("cores"), "type=\"number\" min=\"1\" placeholder=\"1\""),
+        input("GPUs per task", field("gpus"), "type=\"number\" min=\"0\" placeholder=\"0\""),
     ]);
-    let if_empty = match wish {
-        Wish::Folder if can.is_none_or(|can| can.containers) => {
+    let if_empty = match kind {
+        JobFormKind::Folder if capabilities.is_none_or(|capabilities| capabilities.containers) => {
             "If this is empty, a job with an image saves all new files, and a job without one saves none."
         }
         _ => "If this is empty, no files are saved.",
     };
-    let edited = earlier.map(|_| {
-        note(&"The fields are those of the earlier job. Its files are not reused, and options that this form lacks, such as environment variables, are not copied.")
+    let edited = earlier_job.map(|_| {
+        note(&"The fields were copied from the earlier job. Its files are not reused, and options that this form lacks, such as environment variables, are not copied.")
     });
     stack([
         edited.unwrap_or_default(),
-        what,
+        main_fields,
         input("Output files to save", field("keep"), ""),
         note(&format!("Name files, folders or patterns, separated by commas, such as: out, *.png. {if_empty}")),
         input(
-            "MAI to spend at most; empty to use the machines that you have or rent",
-            ("budget", if has_machine { "" } else { USUAL_BUDGET }),
+            "Spending limit in MAI (leave empty to use machines that you own or already rent)",
+            ("budget", if has_machine { "" } else { DEFAULT_BUDGET }),
             "inputmode=\"decimal\"",
         ),
-        fold("more", "Name, repetitions, cores and GPUs", &html("<div class=\"fields\">{}</div>", &[&more])),
+        collapsible("more", "Name, number of tasks, cores and GPUs", &html("<div class=\"fields\">{}</div>", &[&more])),
     ])
 }
 
-fn training(wish: Wish, keeper: bool, any_machine: bool) -> Html {
-    let (name, accepted) = match wish {
-        Wish::Table => ("Your table: CSV, Parquet or a spreadsheet", "data-columns=\"columns\""),
+fn training_fields(kind: JobFormKind, agent: bool, any_machine: bool) -> Html {
+    let (name, accepted) = match kind {
+        JobFormKind::Table => ("Your table: CSV, Parquet or a spreadsheet", "data-columns=\"columns\""),
         _ => ("Your texts or chats: .txt, .jsonl or .csv", ""),
     };
-    let data = if keeper {
-        source(name, accepted)
+    let data = if agent {
+        file_input(name, accepted)
     } else {
-        input(name, ("path", ""), "required placeholder=\"the file's name\"")
+        input(name, ("path", ""), "required placeholder=\"file name\"")
     };
-    let what = match wish {
-        Wish::Table => stack([
-            input("The column to learn", ("label", ""), "required list=\"columns\" autocomplete=\"off\""),
+    let main_fields = match kind {
+        JobFormKind::Table => stack([
+            input("Target column", ("label", ""), "required list=\"columns\" autocomplete=\"off\""),
             html("<datalist id=\"columns\"></datalist>", &[]),
         ]),
         _ => stack([
             input(
-                "Model to start from, by its name on Hugging Face; a new small one if empty",
+                "Base model on Hugging Face (leave empty to train a small model from scratch)",
                 ("model", ""),
                 "placeholder=\"HuggingFaceTB/SmolLM2-135M-Instruct\"",
             ),
-            input("Steps; chosen for you if empty", ("steps", ""), "type=\"number\" min=\"1\""),
+            input("Steps (chosen automatically if empty)", ("steps", ""), "type=\"number\" min=\"1\""),
         ]),
     };
-    let machines = input("Machines; chosen for you if empty", ("machines", ""), "type=\"number\" min=\"1\"");
+    let machines = input("Machines (chosen automatically if empty)", ("machines", ""), "type=\"number\" min=\"1\"");
     stack([
         data,
-        what,
-        input("Name, which everybody sees; the file's name if empty", ("name", ""), "maxlength=\"64\""),
+        main_fields,
+        input("Name (public; defaults to the file name)", ("name", ""), "maxlength=\"64\""),
         if any_machine { machines } else { Html::default() },
-        widgets::amount("MAI to spend at most", ("budget", USUAL_BUDGET)),
+        widgets::amount("Spending limit in MAI", ("budget", DEFAULT_BUDGET)),
     ])
 }
 
-/// Files of the user's: chosen in the browser, which hands them to the program, or named by their path, which takes no copy.
-pub(super) fn source(label: &str, attributes: &'static str) -> Html {
+/// Renders the inputs for the user's files, which are either uploaded through the browser or given as a local path that is used without copying.
+pub(super) fn file_input(label: &str, attributes: &'static str) -> Html {
     stack([
         html("<label>{}<input type=\"file\" data-upload {}></label>", &[&label, &html(attributes, &[])]),
         input("Or its path on this computer", ("path", ""), "class=\"id\""),
@@ -302,7 +301,7 @@ mod tests {
 
     #[test]
     fn the_machines_of_a_plan_stay_on_lines_of_their_own() {
-        let shown = summarised("machines  2\n          a: 1 MAI\n          b: 2 MAI\ncost      3 MAI").into_string();
+        let shown = render_summary("machines  2\n          a: 1 MAI\n          b: 2 MAI\ncost      3 MAI").into_string();
         assert!(shown.contains("<dd>2<br>a: 1 MAI<br>b: 2 MAI</dd><dt>cost</dt>"), "{shown}");
     }
 }

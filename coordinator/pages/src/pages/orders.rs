@@ -1,70 +1,70 @@
-//! What an account has ordered and rented: why an order waits, and until when a rent runs.
+//! An account's waiting orders and active rentals, with the reason why each order waits and the end time of each rental.
 
 use crate::{
     capability::{CONTAINERS, PROGRAMS, RENTABLE},
-    ending,
+    termination,
     html::{Html, html},
     money,
-    parts::{self, badge, fold, paragraph, stack},
+    components::{self, badge, collapsible, paragraph, stack},
     problem::Result,
     site::ask,
     units,
-    visit::{Visit, optional},
-    widgets::{self, Weight},
+    request_context::{RequestContext, optional},
+    widgets::{self, ButtonStyle},
 };
 use matrixai_proto::v1::{self, market_client::MarketClient};
 
-/// Orders, and rents, that a page shows.
+/// The maximum number of orders, and of rentals, on a page.
 const SHOWN: usize = 20;
-/// How long the account page reports a rent that ended without its renter's doing, and how many of them.
+/// How long the account page reports a rental that was ended by someone other than the renter, and the maximum number of such notices.
 const NOTICE_MS: u64 = 86_400_000;
 const NOTICES_MAX: usize = 5;
 
-/// The rents that the visitor pays for now, and his orders that wait.
-pub(super) async fn open(visit: &Visit, found: &v1::ListOrdersReply) -> Result<Html> {
-    let running: Vec<_> = found.agreements.iter().filter(|of| of.closed_ms == 0 && visit.is_own(&of.buyer)).collect();
+/// Renders the visitor's active rentals and waiting orders.
+pub(super) async fn active_list(context: &RequestContext, found: &v1::ListOrdersReply) -> Result<Html> {
+    let running: Vec<_> = found.agreements.iter().filter(|rental| rental.closed_ms == 0 && context.is_own(&rental.buyer)).collect();
     let mut rows = Html::default();
     for agreement in running.iter().take(SHOWN) {
         let request = v1::ExplainMachineRequest { machine: agreement.machine.clone() };
-        let machine = ask!(visit.site, MarketClient.explain_machine, request)?.machine.unwrap_or_default();
-        rows.push(rent(visit, agreement, &machine));
+        let machine = ask!(context.site, MarketClient.explain_machine, request)?.machine.unwrap_or_default();
+        rows.push(rental_item(context, agreement, &machine));
     }
     for order in found.orders.iter().take(SHOWN) {
-        rows.push(waiting(visit, order).await?);
+        rows.push(order_item(context, order).await?);
     }
     let unseen = running.len().saturating_sub(SHOWN) + found.orders.len().saturating_sub(SHOWN);
-    let since_ms = visit.query.number("since").unwrap_or(0);
-    let missed = visit
+    let since_ms = context.query.number("since").unwrap_or(0);
+    let missed = context
         .query
         .id("offer")
-        .is_ok_and(|offer| !found.agreements.iter().any(|of| of.offer == offer && of.matched_ms >= since_ms));
-    let missed = missed.then(|| html("<p class=\"error\">You did not get that machine: it was taken meanwhile, its price has risen, or it no longer runs what its page showed. Nothing was paid.</p>", &[]));
+        .is_ok_and(|offer| !found.agreements.iter().any(|rental| rental.offer == offer && rental.matched_ms >= since_ms));
+    let missed = missed.then(|| html("<p class=\"error\">You did not get that machine. Someone else rented it first, its price rose, or it no longer supports what its page showed. Nothing was paid.</p>", &[]));
     let list = match rows.is_empty() {
-        true => html("<p class=\"empty\">You rent nothing now. <a href=\"/\">To the market</a></p>", &[]),
+        true => html("<p class=\"empty\">You have no active rentals. <a href=\"/\">Go to the market</a></p>", &[]),
         false => html(
             "<ul class=\"rows\">{}</ul>{}",
             &[
                 &rows,
                 &(unseen > 0)
-                    .then(|| parts::note(&html("{} more: <code>matrixai order list</code> shows all.", &[&unseen]))),
+                    .then(|| components::note(&html("{} more are not shown. <code>matrixai order list</code> lists them all.", &[&unseen]))),
             ],
         ),
     };
     let is_recent =
-        |of: &&v1::Agreement| visit.is_own(&of.buyer) && of.closed_ms.saturating_add(NOTICE_MS) > visit.status.now_ms;
-    let notice = |of: &v1::Agreement| {
+        |rental: &&v1::Agreement| context.is_own(&rental.buyer) && rental.closed_ms.saturating_add(NOTICE_MS) > context.status.now_ms;
+    let notice = |rental: &v1::Agreement| {
         Some(html(
             "<p class=\"notice\">Machine {}: {}</p>",
-            &[&parts::machine_link(&of.machine), &cut_short(of, true)?],
+            &[&components::machine_link(&rental.machine), &early_end_notice(rental, true)?],
         ))
     };
     let notices = found.agreements.iter().filter(is_recent).filter_map(notice).take(NOTICES_MAX).collect();
     Ok(stack([missed.unwrap_or_default(), notices, list]))
 }
 
-/// Why and when a rent ended before its time without its renter's doing; none for any other rent.
-pub(super) fn cut_short(agreement: &v1::Agreement, to_renter: bool) -> Option<Html> {
-    let (what, why) = match agreement.closed.as_str() {
+/// Describes why and when a rental ended early. Returns `None` if it is still active, completed normally or was ended by the renter.
+pub(super) fn early_end_notice(agreement: &v1::Agreement, to_renter: bool) -> Option<Html> {
+    let (what, reason) = match agreement.closed.as_str() {
         "" | "completed" | "buyer" => return None,
         "seller" if to_renter => ("The owner ended this rental", ""),
         "seller" => ("You ended this rental", ""),
@@ -72,66 +72,65 @@ pub(super) fn cut_short(agreement: &v1::Agreement, to_renter: bool) -> Option<Ht
         "never_started" => ("This rental ended", ", because the machine never started it"),
         "proof_rejected" => ("This rental ended", ", because the machine reported a wrong result"),
         "revoked" => ("This rental ended", ", because the machine was removed from the network"),
-        "interrupted" => ("This rental ended", ", because an order that pays more took the machine"),
-        _ if agreement.fault == "provider" => ("This rental ended", " through the machine's fault"),
+        "interrupted" => ("This rental ended", ", because a higher-paying order preempted it"),
+        _ if agreement.fault == "provider" => ("This rental ended", " because of a fault of the machine"),
         _ => ("This rental ended early", ""),
     };
-    Some(html("{} at {}{}.", &[&what, &parts::moment(agreement.closed_ms), &why]))
+    Some(html("{} at {}{}.", &[&what, &components::timestamp(agreement.closed_ms), &reason]))
 }
 
-/// The cost of ending a rental now, and the button that ends it.
-pub(super) fn end_form(visit: &Visit, agreement: &v1::Agreement) -> Html {
+/// Renders the cost of ending a rental now, and the button that ends it.
+pub(super) fn end_form(context: &RequestContext, agreement: &v1::Agreement) -> Html {
     stack([
-        paragraph(&ending::to_buyer(agreement, visit.status.now_ms, money::rounded)),
-        widgets::button(visit, "end-rent", ("agreement", &agreement.id), (Weight::Grave, "End the rent")),
+        paragraph(&termination::buyer_warning(agreement, context.status.now_ms, money::rounded)),
+        widgets::button(context, "end-rent", ("agreement", &agreement.id), (ButtonStyle::Danger, "End the rental")),
     ])
 }
 
-/// A running rent as an item of a list.
-pub(super) fn rent(visit: &Visit, agreement: &v1::Agreement, machine: &v1::Machine) -> Html {
-    let (id, end) = (hex::encode(&agreement.id), end_form(visit, agreement));
+/// Renders an active rental as a list item.
+pub(super) fn rental_item(context: &RequestContext, agreement: &v1::Agreement, machine: &v1::Machine) -> Html {
+    let (id, end) = (hex::encode(&agreement.id), end_form(context, agreement));
     html(
-        "<li id=\"a{}\"><p><span class=\"what\">{}</span> {}<br>Yours until {} for {} an hour. So far {} of the {} that are set aside. It runs {}.</p>\
-         <p><a class=\"button\" href=\"/jobs/new?machine={}\">Run a program on it</a></p>{}</li>",
+        "<li id=\"a{}\"><p><span class=\"what\">{}</span> {}<br>Rented until {} at {} per hour. You have used {} of the reserved {}. The machine supports {}.</p><p><a class=\"button\" href=\"/jobs/new?machine={}\">Run a program on it</a></p>{}</li>",
         &[
             &id,
             &super::hardware::link(machine),
             &badge(if agreement.started_ms == 0 { "waiting" } else { "rented" }),
-            &parts::moment(agreement.end_ms),
+            &components::timestamp(agreement.end_ms),
             &units::mai(&agreement.price_per_hour),
             &units::mai(&agreement.earned),
             &units::mai(&agreement.held),
-            &super::hardware::uses(machine),
+            &super::hardware::capabilities(machine),
             &hex::encode(&machine.id),
-            &fold(&format!("end{id}"), "Give it back", &end),
+            &collapsible(&format!("end{id}"), "End this rental", &end),
         ],
     )
 }
 
-async fn waiting(visit: &Visit, order: &v1::Order) -> Result<Html> {
+async fn order_item(context: &RequestContext, order: &v1::Order) -> Result<Html> {
     let end = match order.job.is_empty() {
-        true => widgets::button(visit, "cancel-order", ("order", &order.id), (Weight::Second, "Take the order back")),
-        false => paragraph(&html("It is for job {}.", &[&parts::job_link(&order.job)])),
+        true => widgets::button(context, "cancel-order", ("order", &order.id), (ButtonStyle::Secondary, "Cancel the order")),
+        false => paragraph(&html("This order belongs to job {}.", &[&components::job_link(&order.job)])),
     };
     Ok(html(
-        "<li id=\"o{}\"><p><span class=\"what\">An order for {}</span> {}<br>For {}, at {} an hour at most. It waits until {}.</p>{}{}</li>",
+        "<li id=\"o{}\"><p><span class=\"what\">An order for {}</span> {}<br>The order is for {} at up to {} per hour, and expires at {}.</p>{}{}</li>",
         &[
             &hex::encode(&order.id),
             &units::count(order.machines, "machine"),
             &badge("waiting"),
             &units::seconds(order.duration_s),
             &units::mai(&order.price_limit),
-            &parts::moment(order.expires_ms),
-            &why(visit, &order.id).await?,
+            &components::timestamp(order.expires_ms),
+            &wait_reason(context, &order.id).await?,
             &end,
         ],
     ))
 }
 
-/// Why an order waits, and what would change that; nothing for one that does not wait. A job's has the job's id.
-pub(super) async fn why(visit: &Visit, order: &[u8]) -> Result<Html> {
+/// Explains why an order is waiting and which change would let it match. The result is empty for an order that is not waiting. A job's order has the job's id.
+pub(super) async fn wait_reason(context: &RequestContext, order: &[u8]) -> Result<Html> {
     let request = v1::ExplainOrderRequest { order: order.to_vec() };
-    let Some(found) = optional(ask!(visit.site, MarketClient.explain_order, request))? else {
+    let Some(found) = optional(ask!(context.site, MarketClient.explain_order, request))? else {
         return Ok(Html::default());
     };
     let failed = found.conditions.iter().filter(|one| one.offers > 0);
@@ -141,9 +140,9 @@ pub(super) async fn why(visit: &Visit, order: &[u8]) -> Result<Html> {
                 "<li>{}: not met by {}</li>",
                 &[
                     &match one.condition.as_str() {
-                        RENTABLE => "running renters' containers or programs",
-                        CONTAINERS => "running renters' containers",
-                        PROGRAMS => "running renters' plain programs",
+                        RENTABLE => "Runs containers or programs for renters",
+                        CONTAINERS => "Runs containers for renters",
+                        PROGRAMS => "Runs plain programs for renters",
                         other => other,
                     },
                     &units::count(one.offers, "offer"),
@@ -153,24 +152,24 @@ pub(super) async fn why(visit: &Visit, order: &[u8]) -> Result<Html> {
         .collect();
     let time = || units::seconds(found.to.parse().unwrap_or(0));
     let change = match found.change.as_str() {
-        "price_limit" => Some(format!("a price limit of {} an hour", units::mai(&found.to))),
-        "total_limit" => Some(format!("a total limit of {}", units::mai(&found.to))),
-        "duration" => Some(format!("a rent of {}", time())),
-        "interruptible" => Some("machines that may be taken back".to_owned()),
-        "start_deadline" => Some(format!("{} for a machine to begin", time())),
+        "price_limit" => Some(format!("a price limit of {} per hour", units::mai(&found.to))),
+        "total_limit" => Some(format!("a spending limit of {}", units::mai(&found.to))),
+        "duration" => Some(format!("a rental duration of {}", time())),
+        "interruptible" => Some("interruptible machines".to_owned()),
+        "start_deadline" => Some(format!("a start deadline of {}", time())),
         "where" if found.to.is_empty() => Some("no condition".to_owned()),
         "where" => Some(format!("the condition {}", found.to)),
         "machines" => Some(format!("at most {} machines", found.to)),
         _ => None,
     };
-    let change = change.map(|change| format!("It would match now with {change}, for {}.", units::mai(&found.cost)));
+    let change = change.map(|change| format!("The order would match now with {change}, at a cost of {}.", units::mai(&found.cost)));
     Ok(html(
-        "<p>{} of {} fit; it takes at least {}. {}</p>{}",
+        "<p>{} of {} match, and the order needs at least {}. {}</p>{}",
         &[
             &found.fitting,
             &units::count(found.offers, "open offer"),
             &units::count(found.needed, "machine"),
-            &change.unwrap_or_else(|| "No single change would match now.".to_owned()),
+            &change.unwrap_or_else(|| "No single change to the order would make it match now.".to_owned()),
             &(!failed.is_empty()).then(|| html("<ul class=\"small\">{}</ul>", &[&failed])),
         ],
     ))
@@ -182,14 +181,14 @@ mod tests {
 
     #[test]
     fn a_renter_learns_of_every_end_but_the_agreed_one_and_their_own() {
-        let told = |closed: &str| {
+        let notice = |closed: &str| {
             let agreement = v1::Agreement { closed: closed.to_owned(), closed_ms: 1_000, ..Default::default() };
-            cut_short(&agreement, true).map(Html::into_string)
+            early_end_notice(&agreement, true).map(Html::into_string)
         };
-        assert!(told("seller").is_some_and(|text| text.starts_with("The owner ended this rental at <time")));
+        assert!(notice("seller").is_some_and(|text| text.starts_with("The owner ended this rental at <time")));
         for closed in ["provider_lost", "never_started", "proof_rejected", "revoked", "interrupted"] {
-            assert!(told(closed).is_some_and(|text| text.contains(", because ")), "{closed}");
+            assert!(notice(closed).is_some_and(|text| text.contains(", because ")), "{closed}");
         }
-        assert_eq!(["", "completed", "buyer"].map(told), [None, None, None]);
+        assert_eq!(["", "completed", "buyer"].map(notice), [None, None, None]);
     }
 }

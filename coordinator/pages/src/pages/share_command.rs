@@ -1,31 +1,31 @@
-//! The command that shares a computer, and the choices that go into it.
+//! Builds the shell command that installs the worker and shares a computer.
 
 use crate::{
     form::Form,
-    problem::{Problem, Result},
+    problem::{PageError, Result},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use matrixai_proto::v1;
 
-/// Longest region, bytes.
+/// The maximum length of a region name, in bytes.
 const REGION_BYTES_MAX: usize = 64;
 
-/// The line to copy, and a sentence for each choice that was left out of it.
+/// The command line to copy, and a message for each invalid option that was left out of it.
 #[derive(Debug)]
 pub(super) struct ShareCommand {
     pub(super) line: String,
-    pub(super) left_out: Vec<&'static str>,
+    pub(super) omitted: Vec<&'static str>,
 }
 
-/// A region as machines name it and the market looks for it: "US East" is `us-east`.
+/// Normalises a region name to the form that machines and the market use: "US East" becomes `us-east`.
 pub(super) fn region(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join("-").to_lowercase()
 }
 
-/// Certificates of a cluster's own authority are unknown to `curl` and `wget`, so the hash is what vouches for the program.
+/// Builds the command. `curl` and `wget` do not know the cluster's own certificate authority, so the download is authenticated by its hash instead.
 ///
 /// # Errors
-/// Where an address of the cluster cannot safely be pasted into a terminal.
+/// Fails if one of the cluster's addresses is not safe to paste into a terminal.
 pub(super) fn command(
     installer: &v1::GetInstallerReply,
     status: &v1::GetStatusReply,
@@ -34,15 +34,15 @@ pub(super) fn command(
 ) -> Result<ShareCommand> {
     let joined = status.nodes.iter().map(|node| node.grpc.as_str()).collect::<Vec<_>>().join(",");
     if !is_plain(&joined) || !is_plain(&installer.web) {
-        return Err(Problem::wrong("A coordinator's address has characters that do not belong in a command."));
+        return Err(PageError::bad_request("A coordinator's address contains characters that are not safe in a shell command."));
     }
-    let mut left_out = Vec::new();
-    // A link from somebody else may have filled the choices in, and a terminal obeys more than the shell does.
-    let mut checked = |value: String, is_valid: fn(&str) -> bool, why| {
+    let mut omitted = Vec::new();
+    // Validate strictly, because the options may come from someone else's link, and a terminal interprets control characters that shell quoting does not neutralise.
+    let mut checked = |value: String, is_valid: fn(&str) -> bool, reason| {
         if value.is_empty() || is_valid(&value) {
             return value;
         }
-        left_out.push(why);
+        omitted.push(reason);
         String::new()
     };
     let options = [
@@ -54,7 +54,7 @@ pub(super) fn command(
             checked(
                 choices.text("hours").replace(' ', ""),
                 is_hours,
-                "The rest hours are not in the command: write them like 08:00-18:00.",
+                "The unavailable hours were left out of the command. Write them like 08:00-18:00.",
             ),
         ),
         (
@@ -62,7 +62,7 @@ pub(super) fn command(
             checked(
                 choices.text("cores").to_owned(),
                 |cores| is_plain(cores) && cores.parse().is_ok_and(|cores: f64| cores > 0.0 && cores.is_finite()),
-                "The limit of cores is not in the command: write a number above 0, such as 4.",
+                "The maximum number of cores was left out of the command. Enter a number above 0, such as 4.",
             ),
         ),
         (
@@ -70,7 +70,7 @@ pub(super) fn command(
             checked(
                 region(choices.text("region")),
                 |region| is_plain(region) && region.len() <= REGION_BYTES_MAX,
-                "The region is not in the command: use at most 64 letters from a to z, digits and hyphens, such as us-east.",
+                "The region was left out of the command. Use at most 64 letters (a to z), digits and hyphens, such as us-east.",
             ),
         ),
         ("--ca-base64", STANDARD.encode(&installer.authority)),
@@ -87,7 +87,7 @@ pub(super) fn command(
         hex::encode(&installer.sha256),
         if choices.text("sudo") == "yes" { "sudo " } else { "" },
     );
-    Ok(ShareCommand { line, left_out })
+    Ok(ShareCommand { line, omitted })
 }
 
 fn is_plain(value: &str) -> bool {
@@ -95,10 +95,10 @@ fn is_plain(value: &str) -> bool {
 }
 
 fn is_hours(hours: &str) -> bool {
-    let is_number = |digits: &str, most: u32| {
+    let is_number = |digits: &str, max: u32| {
         digits.len() == 2
             && digits.bytes().all(|byte| byte.is_ascii_digit())
-            && digits.parse().is_ok_and(|n: u32| n <= most)
+            && digits.parse().is_ok_and(|n: u32| n <= max)
     };
     let is_time =
         |time: &str| time.split_once(':').is_some_and(|(hour, minute)| is_number(hour, 23) && is_number(minute, 59));
@@ -110,7 +110,7 @@ fn is_hours(hours: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn made(query: &str) -> ShareCommand {
+    fn build(query: &str) -> ShareCommand {
         let installer =
             v1::GetInstallerReply { web: "[::1]:7680".to_owned(), authority: vec![1], ..Default::default() };
         command(&installer, &v1::GetStatusReply::default(), ("ab", "cd"), &Form::parse(query)).unwrap()
@@ -118,29 +118,29 @@ mod tests {
 
     #[test]
     fn choices_go_into_the_line_as_people_write_them() {
-        let ShareCommand { line, left_out } = made("hours=08:00+-+18:00&region=US+East&sudo=yes");
+        let ShareCommand { line, omitted } = build("hours=08:00+-+18:00&region=US+East&sudo=yes");
         assert!(
             line.contains("'https://[::1]:7680/download/matrixai'") && line.contains("&& sudo ./matrixai share"),
             "{line}"
         );
         assert!(line.ends_with("--invitation cd --rest-hours 08:00-18:00 --region us-east --ca-base64 AQ=="), "{line}");
-        assert!(left_out.is_empty());
+        assert!(omitted.is_empty());
     }
 
     #[test]
-    fn a_link_cannot_put_a_command_of_its_own_into_the_line() {
+    fn a_link_cannot_inject_a_command() {
         for (hostile, field) in [
             ("region=a;id", "region"),
             ("region=$(id)", "region"),
             ("region=--remove", "region"),
-            ("hours=1%0Aid", "rest hours"),
-            ("hours=25:00-26:00", "rest hours"),
+            ("hours=1%0Aid", "unavailable hours"),
+            ("hours=25:00-26:00", "unavailable hours"),
             ("cores=1+--programs+renters", "cores"),
             ("cores=0", "cores"),
         ] {
-            let ShareCommand { line, left_out } = made(hostile);
-            assert_eq!(line, made("").line, "{hostile}");
-            assert!(matches!(left_out[..], [only] if only.contains(field)), "{hostile}: {left_out:?}");
+            let ShareCommand { line, omitted } = build(hostile);
+            assert_eq!(line, build("").line, "{hostile}");
+            assert!(matches!(omitted[..], [only] if only.contains(field)), "{hostile}: {omitted:?}");
         }
     }
 }

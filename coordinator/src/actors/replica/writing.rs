@@ -54,7 +54,7 @@ fn run(mut writer: impl LogWriter, queue: &Receiver<ToWriter>, seconds: &Histogr
                 tell(Input::Written { number });
             }
             Err(error) => {
-                let again = error.may_be_tried_again();
+                let again = error.is_retryable();
                 tell(Input::WriteFailed { error });
                 if !again {
                     return;

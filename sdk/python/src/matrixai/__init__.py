@@ -1,7 +1,7 @@
-"""Run programs and Python functions on a MatrixAI cluster. Everything begins with `Cluster`.
+"""Run programs and Python functions on a MatrixAI cluster. The entry point is `Cluster`.
 
-The package drives the `matrixai` program, so keys, signatures and uploads exist only there. What that program remarks
-on a new job (why it waits, what it may cost) goes to the logger "matrixai" as warnings.
+The package runs the `matrixai` program, which handles all keys, signatures and uploads. The program's messages about a
+new job, such as why it is waiting and what it may cost, are logged as warnings to the logger "matrixai".
 """
 
 from ._cluster import Cluster

@@ -1,4 +1,4 @@
-"""The door of the package: a cluster, as one account sees it."""
+"""The package's entry point: a client for one cluster and one account."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ._options import Duration, FilePath, JobOptions, Money
 from ._rent import Rent, rented
 
 if TYPE_CHECKING:
-    # `typing` has it from Python 3.11 on. Type checkers bring this module along.
+    # `typing.Unpack` needs Python 3.11. Type checkers always provide `typing_extensions`.
     from typing_extensions import Unpack
 
 Item = TypeVar("Item")
@@ -23,19 +23,19 @@ Result = TypeVar("Result")
 
 
 class Cluster:
-    """A cluster and the key that signs. It holds no connection, and threads may share it.
+    """A client for a cluster, with the key that signs its commands. It holds no connection and is thread-safe.
 
-    What is not given the program finds as it does in a shell: `MATRIXAI_CLUSTER`, `MATRIXAI_KEY` and `MATRIXAI_TLS_CA`,
-    its defaults, or a running `matrixai up`.
+    Omitted arguments are resolved as on the command line: from `MATRIXAI_CLUSTER`, `MATRIXAI_KEY` and
+    `MATRIXAI_TLS_CA`, from the program's defaults, or from a running `matrixai up`.
 
     Args:
         address: `host:port` of coordinators, as a list or separated by commas.
         key: The account's key file.
         tls_ca: The cluster's certificate authority (PEM).
-        program: The `matrixai` program; otherwise `MATRIXAI_BIN`, otherwise the one in PATH.
+        program: The path of the `matrixai` program. The default is `MATRIXAI_BIN`, or else `matrixai` in PATH.
 
     Raises:
-        LocalError: There is no such program ("no_program").
+        LocalError: The `matrixai` program was not found ("no_program").
     """
 
     def __init__(
@@ -63,20 +63,20 @@ class Cluster:
         stop_after_fails: int = 0,
         **options: Unpack[JobOptions],
     ) -> Job:
-        """Uploads a job's files and submits it. It does not wait for it.
+        """Uploads a job's files and submits the job, without waiting for it to finish.
 
         Args:
-            command: The program and its arguments, in which `{index}` and `{line}` are filled in. No shell reads them.
-                It may be empty for an image's own.
-            tasks: How often it runs; once if not given.
-            each: It runs once for each of these one-line texts, which is the task's `{line}` and `MATRIXAI_LINE`.
-            keep: Files, folders or patterns of each task's folder, for `Job.fetch`.
-            gang: All tasks run at once or not at all.
-            stop_after_fails: The job ends when so many tasks have failed; 0: never.
+            command: The program and its arguments, in which `{index}` and `{line}` are substituted. No shell
+                interprets them. Leave it empty to run an image's default command.
+            tasks: The number of tasks. The default is one.
+            each: Single-line strings. One task runs for each string, and gets it as `{line}` and `MATRIXAI_LINE`.
+            keep: The output files, directories or patterns to save from each task's directory, for `Job.fetch`.
+            gang: Whether to use gang scheduling, in which all tasks run at the same time or not at all.
+            stop_after_fails: The number of failed tasks after which the job stops. With 0 there is no limit.
             options: See `JobOptions`.
 
         Raises:
-            MatrixAIError: Nothing was submitted, unless it is `OutcomeUnknown`.
+            MatrixAIError: The submission failed. After `OutcomeUnknown`, the job may have been submitted.
         """
         words = _options.listed("command", command)
         if not words and not options.get("image"):
@@ -94,10 +94,10 @@ class Cluster:
         return Job(submitted["job"], self._program)
 
     def job(self, id_or_name: str) -> Job:
-        """The job with this id or beginning of one, or the account's newest of this name.
+        """Returns the job with this id or id prefix, or the account's newest job with this name.
 
         Raises:
-            MatrixAIError: There is none ("not_found"), or several.
+            MatrixAIError: No job matches ("not_found"), or several do.
         """
         return Job(self._program.ask("job", "status", "--", id_or_name)["job"], self._program)
 
@@ -141,35 +141,36 @@ class Cluster:
         return_exceptions: bool = False,
         **options: Unpack[JobOptions],
     ) -> list[Any]:
-        """Calls a function with each item on the cluster's machines, and returns the results in the items' order.
+        """Calls a function on each item on the cluster's machines, and returns the results in the order of the items.
 
-        A call may happen more than once. The first failure, a timeout and Ctrl-C end the job. The error's
-        `results` then has what was computed before. The job's name gets a random ending.
+        The function may be called more than once for an item. The first failure, a timeout or Ctrl-C stops the job,
+        and the error's `results` holds the results computed so far. A random suffix is added to the job's name.
 
         Args:
-            function: Any that cloudpickle can send. What it uses of its own file travels with it, and so do the local
-                modules that it imports. Installed packages must be on the machine, or come with `requirements` or
-                `image`. Data files come with `inputs`.
-            items: Anything that cloudpickle can send. Every machine of the job gets all of them.
-            chunk_size: Items for each task; by default one, or as many as keep the job to 1,000 tasks.
-            timeout: Seconds to wait for the job.
-            python: The interpreter on the machines. If its minor version is not this one's, `python3.X` is tried there.
-            trust_results: Reads results with `pickle`. They may be any objects then, and **the job's machines can run
-                any code here**. Otherwise they must be plain data: None, bool, numbers (also Decimal and Fraction),
+            function: Any function that cloudpickle can serialise. The definitions that it uses from its own file and
+                the local modules that it imports are sent with it. Installed packages must exist on the machine or be
+                supplied with `requirements` or `image`. Supply data files with `inputs`.
+            items: Any values that cloudpickle can serialise. Every machine of the job receives all of them.
+            chunk_size: The number of items per task. The default is one, or enough to stay within 1,000 tasks.
+            timeout: The maximum time to wait for the job, in seconds.
+            python: The interpreter on the machines. If its minor version differs from yours, `python3.X` is tried.
+            trust_results: Whether to read results with `pickle`. This allows any object, but **the job's machines can
+                then run any code on this computer**. Otherwise results must be plain data: None, bool, numbers
+                (including Decimal and Fraction),
                 str, bytes, bytearray, list, tuple, set, frozenset, dict, Counter, OrderedDict, defaultdict, deque,
                 range, named tuples, dataclasses, enums, SimpleNamespace, paths, UUID, dates and times (a time zone
                 becomes its offset), and numpy arrays and scalars of numbers or bool.
-            return_exceptions: A failure does not end the job, and its `MatrixAIError` takes the place of the item's
-                result. An error is still raised if no machine could load the function.
+            return_exceptions: Whether to continue after a failure, and return its `MatrixAIError` in place of the
+                item's result. An error is still raised if no machine could load the function.
             options: See `JobOptions`.
 
         Raises:
             RemoteError: The function raised an exception.
-            JobFailed: A task ended otherwise, the job was cancelled, or the machines have another Python
-                ("python_version").
+            JobFailed: A task failed in another way, the job was cancelled, or the machines have a different Python
+                version ("python_version").
             UnsafeResult: A result is not plain data.
             UsageError: The function or an item cannot be pickled.
-            Timeout: The time is over.
+            Timeout: The job did not finish within `timeout`.
         """
         call = _map.Call(function, list(items), chunk_size, python, trust_results, return_exceptions)
         return _map.run(self, call, timeout, options)
@@ -185,22 +186,23 @@ class Cluster:
         prefer: str | None = None,
         wait: Duration | None = None,
     ) -> AbstractContextManager[Rent]:
-        """Rents machines, all or none, from the beginning of a `with` block to its end, however that comes.
+        """Rents machines for the length of a `with` block. Either all of the machines are rented or none is.
 
-        At least a minute is paid, or under an offer by the hour each hour that has begun. If this process is killed,
-        the rent lasts for `duration`.
+        The rental ends with the block, even after an exception. At least one minute is billed, or every started hour
+        if the offer is billed by the hour. If this process is killed, the rental continues for `duration`.
 
         Args:
-            price: MAI per hour and machine at most, or "market".
-            total: MAI in all at most, fees included. It is held at once, and what is not used comes back.
-            machines: How many.
-            duration: How long at most.
-            where: A query that each machine must meet, besides running renters' programs or containers.
-            prefer: An expression of which the highest is taken, instead of the cheapest machines.
-            wait: How long to wait for offers; by default only present ones count. Later ones are paid all of `price`.
+            price: The maximum price in MAI per hour and machine, or "market".
+            total: The spending limit in MAI, including fees. It is reserved at once, and unused funds are refunded.
+            machines: The number of machines.
+            duration: The maximum duration of the rental.
+            where: A query that each machine must match. Machines must also run renters' programs or containers.
+            prefer: An expression that ranks the machines, highest first. By default the cheapest are taken.
+            wait: How long to wait for new offers. By default only current offers are considered. An offer that
+                arrives later is paid the full `price`.
 
         Raises:
-            Refused: No machines were to be had, or the account lacks the money.
+            Refused: No matching machines were available, or the account has insufficient funds.
         """
         args = [f"--price={_options.money(price)}", f"--total={_options.money(total)}", f"--machines={machines}"]
         args.append(f"--for={_options.duration(duration)}")

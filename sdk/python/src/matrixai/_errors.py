@@ -1,13 +1,13 @@
-"""One family of exceptions: a class for each exit status of the program, and a few for what only this package does."""
+"""The exception hierarchy: one class for each exit status of the program, and a few for this package's own errors."""
 
 from typing import Any
 
 
 class MatrixAIError(Exception):
-    """Any failure. `code` is the program's `error.code`, such as "insufficient_funds"; `str()` is for people.
+    """The base class of all errors. `code` is the program's `error.code`, such as "insufficient_funds".
 
     Attributes:
-        results: If `map` raised it, the results that were computed and paid for, by the index of their item.
+        results: For an error from `map`, the results that were already computed and paid for, by item index.
     """
 
     code = "error"
@@ -20,13 +20,13 @@ class MatrixAIError(Exception):
 
 
 class Refused(MatrixAIError):
-    """The cluster said no; `code` names the refusal."""
+    """The cluster refused the command. `code` names the reason."""
 
     code = "refused"
 
 
 class UsageError(MatrixAIError):
-    """An argument or an input file is wrong."""
+    """An argument or an input file is invalid."""
 
     code = "usage"
 
@@ -38,19 +38,19 @@ class Unreachable(MatrixAIError):
 
 
 class LocalError(MatrixAIError):
-    """Trouble on this machine, such as a missing `matrixai` program ("no_program")."""
+    """A failure on this computer, such as a missing `matrixai` program ("no_program")."""
 
     code = "local"
 
 
 class OutcomeUnknown(MatrixAIError):
-    """The command may or may not have been done; `matrixai resend` finds out."""
+    """The command may or may not have been executed. Run `matrixai resend` to find out."""
 
     code = "unknown"
 
 
 class Timeout(MatrixAIError):
-    """The time to wait is over."""
+    """The operation did not finish within its timeout."""
 
     code = "timeout"
 
@@ -62,12 +62,12 @@ class JobFailed(MatrixAIError):
 
 
 class RemoteError(JobFailed):
-    """A mapped function raised an exception. It comes as text: making the exception would run a stranger's code.
+    """A mapped function raised an exception. It is returned as text, because unpickling it could run untrusted code.
 
     Attributes:
         type_name: The exception's class, such as "ValueError".
-        traceback: As Python printed it on the machine.
-        index: The place of the item; None if the function or the items could not be loaded.
+        traceback: The traceback as Python printed it on the machine.
+        index: The index of the item, or None if the function or the items could not be loaded.
     """
 
     code = "remote_exception"
@@ -80,12 +80,12 @@ class RemoteError(JobFailed):
 
 
 class UnsafeResult(MatrixAIError):
-    """A result of `map` is not plain data, or is damaged. Nothing of it was run."""
+    """A result of `map` is not plain data, or is corrupted. No code from it was run."""
 
     code = "unsafe_result"
 
 
 def of_exit_status(status: int, text: str, code: str | None = None) -> MatrixAIError:
-    """The exception for an exit status of the program. One that it does not document is a crash."""
+    """Returns the exception for an exit status of the program. Any other status becomes a `LocalError`."""
     classes = {1: Refused, 2: UsageError, 3: Unreachable, 5: OutcomeUnknown}
     return classes.get(status, LocalError)(text, code)

@@ -1,4 +1,4 @@
-"""A job that was submitted. It lives in the cluster, and goes on when this process ends."""
+"""A handle to a submitted job. The job runs in the cluster and continues after this process exits."""
 
 import os
 import subprocess
@@ -13,47 +13,47 @@ from ._options import FilePath
 from ._program import Program
 from ._records import Status, Task, status_of, task_of
 
-# A task that never ends its line must not fill this machine's memory.
+# Limit the line length, so that a task that never prints a newline cannot exhaust this computer's memory.
 _LINE_CHARACTERS_MAX = 1 << 20
-_LOG_VERBS = {"both": ["logs"], "stdout": ["job", "output"], "stderr": ["job", "output", "--stderr"]}
+_LOG_SUBCOMMANDS = {"both": ["logs"], "stdout": ["job", "output"], "stderr": ["job", "output", "--stderr"]}
 
 
 @dataclass(frozen=True)
 class Job:
-    """Comes from `Cluster.submit` or `Cluster.job`. Each method asks the cluster, and may raise `MatrixAIError`."""
+    """A job from `Cluster.submit` or `Cluster.job`. Each method calls the cluster and may raise `MatrixAIError`."""
 
     id: str
     _program: Program = field(repr=False, compare=False)
 
     def status(self) -> Status:
-        """Where the job is now."""
+        """Returns the job's current status."""
         return status_of(self._program.ask("job", "status", self.id))
 
     def wait(self, timeout: float | None = None, *, check: bool = True) -> Status:
         """Waits until the job has ended, for at most `timeout` seconds.
 
         Raises:
-            Timeout: It has not ended. It goes on.
-            JobFailed: It failed or was cancelled, unless `check` is false.
+            Timeout: The job has not finished yet. It keeps running.
+            JobFailed: The job failed or was cancelled, and `check` is true.
         """
         try:
             self._program.ask("job", "watch", self.id, timeout_s=timeout)
         except Timeout:
-            pass  # It may have ended all the same, if the time was shorter than the program takes to start.
+            pass  # The job may have finished anyway, if the timeout was shorter than the program's start-up time.
         except Refused:
-            # A job that has failed is a refusal, too.
+            # `job watch` also reports a failed job as a refusal.
             if self.status().is_open:
                 raise
         status = self.status()
         if status.is_open:
             raise Timeout(f"job {self.id} is still {status.state} after {timeout} s. {status.reason}".rstrip())
         if check and not status.succeeded:
-            advice = " `results(failed=True)` and `logs()` say why." if status.failed else ""
+            advice = " See `results(failed=True)` and `logs()` for the cause." if status.failed else ""
             raise JobFailed(f"job {self.id} is {status.state}. {status.reason}".rstrip() + advice, status.state)
         return status
 
     def watch(self, interval: float = 1.0) -> Generator[Status, None, None]:
-        """Yields the status now, then each other one that is seen every `interval` seconds, and the last at once."""
+        """Yields the current status, then each change seen by polling every `interval` seconds, until the job ends."""
         status = self.status()
         yield status
         while status.is_open:
@@ -67,12 +67,12 @@ class Job:
     def logs(
         self, task: int | None = None, *, stream: Literal["both", "stdout", "stderr"] = "both"
     ) -> Generator[str, None, None]:
-        """Yields lines, without their ends, as tasks write them: one task after the other, until the last has ended.
+        """Yields output lines, without line endings, as the tasks write them, one task after another until all end.
 
-        With "both" they are what a terminal shows, so the program's remarks on gaps are among them. Bytes that are not
-        UTF-8 become U+FFFD, and lines are cut into pieces of 2**20 characters.
+        With "both", the lines are what a terminal would show, including the program's notes about missing output.
+        Invalid UTF-8 becomes U+FFFD, and long lines are split into pieces of 2**20 characters.
         """
-        args = [*_LOG_VERBS[stream], self.id, *_only(task)]
+        args = [*_LOG_SUBCOMMANDS[stream], self.id, *_only(task)]
         stderr = subprocess.STDOUT if stream == "both" else subprocess.DEVNULL
         with self._program.start([*args, "--follow"], stderr=stderr) as child:
             assert child.stdout is not None
@@ -80,29 +80,29 @@ class Job:
                 yield line.removesuffix("\n")
             exit_status = child.wait()
         if exit_status != 0:
-            # Only JSON names the error, and JSON is not live.
+            # Only the JSON output has an error code, and it cannot be streamed, so repeat the command with JSON.
             self._program.ask(*args)
-            raise of_exit_status(exit_status, f"the output of job {self.id} broke off")
+            raise of_exit_status(exit_status, f"the output of job {self.id} was interrupted")
 
     def results(self, *, failed: bool = False) -> list[Task]:
-        """The tasks that have ended so far, or only those that failed, by index. It does not wait."""
+        """Returns the finished tasks, or only the failed ones, sorted by index. It does not wait for running tasks."""
         values = self._program.ask("job", "tasks", self.id, *(["--failed"] if failed else []))
         return sorted(map(task_of, values), key=lambda task: task.index)
 
     def fetch(self, folder: FilePath, task: int | None = None) -> list[Path]:
-        """Writes the files that tasks have kept so far, replacing those of the same name, and returns their paths.
+        """Downloads the output files saved so far, overwriting files of the same name, and returns their paths.
 
-        In a job of several tasks each has a folder named by its index. Machines choose the files' names and contents,
-        so take a folder of their own.
+        In a job with several tasks, each task gets a subdirectory named after its index. The machines choose the
+        names and contents of the files, so use a dedicated directory.
 
         Raises:
-            Refused: The job keeps no files.
+            Refused: The job saves no output files.
         """
         files = self._program.ask("job", "fetch", self.id, f"--to={os.path.abspath(folder)}", *_only(task))
         return [Path(file["path"]) for file in files]
 
     def cancel(self) -> None:
-        """Ends the job, and the rents that were made for it. Does nothing if it has ended."""
+        """Cancels the job and ends the rentals that were made for it. It does nothing if the job has finished."""
         try:
             self._program.ask("job", "cancel", self.id)
         except Refused as error:
@@ -110,7 +110,7 @@ class Job:
                 raise
 
     def share(self, account: str, *, end: bool = False) -> None:
-        """Lets the account with this id read the private job, but for its secrets; with `end`, no longer."""
+        """Lets an account read this private job, except for its secrets. With `end`, it revokes that access."""
         self._program.ask("job", "share", *(["--end"] if end else []), "--", self.id, account)
 
 

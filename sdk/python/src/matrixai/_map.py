@@ -1,4 +1,4 @@
-"""`Cluster.map`: a job with a task for each chunk of items, and what came of it."""
+"""Implements `Cluster.map`: submits a job with one task per chunk of items, and collects the results."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ if TYPE_CHECKING:
     from ._cluster import Cluster
 
 PYTHON_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
-# Each task starts an interpreter and leaves a file. So many are enough to keep machines evenly busy.
+# Each task starts an interpreter and writes a file, so tasks have overhead. This many are enough to balance the load.
 _TASKS_BY_DEFAULT_MAX = 1_000
 _PARCEL = "matrixai-map"
 
 
 @dataclass(frozen=True)
 class Call:
-    """The arguments of `Cluster.map` that are no options of a job."""
+    """The arguments of `Cluster.map` other than the job options."""
 
     function: object
     items: Sequence[object]
@@ -55,7 +55,7 @@ class Call:
 def run(cluster: Cluster, call: Call, timeout_s: float | None, options: JobOptions) -> list[Any]:
     """See `Cluster.map`."""
     if call.chunk_size is not None and call.chunk_size < 1:
-        raise UsageError("chunk_size is at least 1")
+        raise UsageError("chunk_size must be at least 1")
     if not call.items:
         return []
     size = call.chunk_size or math.ceil(len(call.items) / _TASKS_BY_DEFAULT_MAX)
@@ -79,8 +79,8 @@ def run(cluster: Cluster, call: Call, timeout_s: float | None, options: JobOptio
 def _complete(
     cluster: Cluster, call: Call, tasks: int, timeout_s: float | None, options: JobOptions
 ) -> tuple[Job, Status | Timeout]:
-    """Submits the job and waits for its end. Nobody would read one that is left behind, and it may cost money."""
-    # An interruption may come when the cluster has the job and its id is not here yet. Then this name finds it.
+    """Submits the job and waits for it. An interrupted job is cancelled, since it would cost money and go unread."""
+    # An interruption may arrive after submission but before the id is known. The unique name then identifies the job.
     name = options["name"] = f"{options.get('name') or 'map'}-{secrets.token_hex(4)}"
     command = [call.python, f"{_PARCEL}/{_parcel.RUNNER}", PYTHON_VERSION, "trusted" if call.trust_results else "plain"]
     command.append("continue" if call.return_exceptions else "stop")
@@ -113,7 +113,7 @@ class _Outcomes:
     user_types: UserTypes
     results: dict[int, Any] = field(default_factory=dict)
     errors: dict[int, MatrixAIError] = field(default_factory=dict)
-    """In the order of their importance: the first one is raised."""
+    """Ordered by importance, because the first error is the one that is raised."""
     has_started: bool = False
     """Whether any task got as far as calling the function."""
 
@@ -131,7 +131,7 @@ class _Outcomes:
             self.has_started = True
 
     def read_ended_tasks(self) -> None:
-        """Reads whatever the tasks of a job that did not succeed have left."""
+        """Reads the results and failures of the finished tasks of an unsuccessful job."""
         tasks: list[Task] = []
         try:
             tasks = self.job.results()
@@ -140,7 +140,7 @@ class _Outcomes:
         except MatrixAIError as error:
             # The reason why the job ended matters more than this one.
             log.warning("not all results of job %s could be fetched: %s", self.job.id, error)
-        # The first failure stops the other tasks, which then have failed, too, and cannot say why.
+        # The first failure stops the other tasks. They also count as failed but explain nothing, so sort them last.
         tasks.sort(key=lambda task: (not _has_outcome(task), (task.end, task.code) == ("signalled", signal.SIGTERM)))
         for task in tasks:
             if task.succeeded:
@@ -149,7 +149,7 @@ class _Outcomes:
                 self._read_failure(task)
 
     def conclude(self, ending: Status | Timeout) -> list[Any]:
-        """The list that `map` returns. Otherwise it raises the error, with the results that were paid for."""
+        """Returns the list for `map`, or raises the main error with the results that were already paid for."""
         count = len(self.call.items)
         merged = {**self.errors, **self.results} if self.call.return_exceptions and self.has_started else self.results
         ran_to_its_end = isinstance(ending, Status) and (ending.succeeded or ending.state == "failed")
@@ -172,7 +172,7 @@ class _Outcomes:
         where = f"task {task.index} of job {self.job.id} on machine {task.machine[:10]}"
         try:
             line, _, pickled = self._outcome(task.index).partition(b"\n")
-            failures = dict(_failure(told, where) for told in json.loads(line))
+            failures = dict(_failure(report, where) for report in json.loads(line))
             values = self._load(pickled) if pickled else []
         except (UnsafeResult, ValueError, TypeError, RecursionError):
             failures, values = {}, []
@@ -207,9 +207,9 @@ def _without_result(task: Task, where: str) -> JobFailed:
     return JobFailed(f"{where} ended without a result ({task.end}, {task.code})\n{task.stderr}".rstrip() + advice)
 
 
-def _failure(told: object, where: str) -> tuple[int | None, MatrixAIError]:
-    """The item's index and the exception for what `_remote.failure` wrote. Raises `ValueError` for anything else."""
-    match told:
+def _failure(report: object, where: str) -> tuple[int | None, MatrixAIError]:
+    """Parses a report of `_remote.failure` into an item index and an exception. Raises `ValueError` if malformed."""
+    match report:
         case {"kind": "exception", "name": str(name), "traceback": str(text), "index": int() | None as index, **rest}:
             item = "" if index is None else f" for item {index}"
             message = f"{name}{item}, in {where}\n\n{text.rstrip()}"
@@ -219,9 +219,9 @@ def _failure(told: object, where: str) -> tuple[int | None, MatrixAIError]:
                 message += f' If it is your own file, add inputs=["{file}"].'
             return index, RemoteError(message, name, text, index)
         case {"kind": "python_version", "name": str(version)}:
-            why = f"{where} has Python {version}, and functions of Python {PYTHON_VERSION} run only on that"
-            return None, JobFailed(f'{why}: add image="python:{PYTHON_VERSION}"', "python_version")
+            reason = f"{where} has Python {version}, but this function needs Python {PYTHON_VERSION}"
+            return None, JobFailed(f'{reason}: add image="python:{PYTHON_VERSION}"', "python_version")
         case {"kind": "not_plain", "name": str(name), "index": int(index)}:
-            advice = "return plain data, or add trust_results=True if the job's machines may run any code here"
-            return index, UnsafeResult(f"{where} made a {name} for item {index}: {advice}")
-    raise ValueError("this is not a task's report of a failure")
+            advice = "return plain data, or add trust_results=True to let the job's machines run any code locally"
+            return index, UnsafeResult(f"{where} returned a {name} for item {index}: {advice}")
+    raise ValueError("the task's failure report is malformed")

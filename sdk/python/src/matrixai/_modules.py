@@ -1,7 +1,7 @@
-"""The user's own modules that a mapped function needs. No machine has them, so their source files travel with the job.
+"""Finds the user's local modules that a mapped function needs, so that their source files can be sent with the job.
 
-Only modules that are reachable through imports travel, because a file beside the script may hold secrets. Installed
-packages never do: they may be compiled for this machine.
+Only modules that are reachable through imports are sent, because other files beside the script may hold secrets.
+Installed packages are never sent, because they may be compiled for this computer.
 """
 
 import ast
@@ -28,9 +28,9 @@ class SourceFile:
     module: str
     path: Path
     relative: Path
-    """Its path below an entry of `sys.path`."""
+    """The file's path relative to its entry of `sys.path`."""
     is_beside_script: bool
-    """If not, it may belong to an editable installation, and a copy that is installed on the machine is preferred."""
+    """If false, the file may belong to an editable installation, and the machine's installed copy is preferred."""
 
 
 def is_own(file: str | Path | None) -> bool:
@@ -45,7 +45,7 @@ def is_own(file: str | Path | None) -> bool:
 
 
 def imported_by_code(code: CodeType) -> Iterator[str]:
-    """The names that the import statements in a function's body may load."""
+    """Yields the module names that the import statements in a function's body may load."""
     module = ""
     for instruction in dis.get_instructions(code):
         if instruction.opname == "IMPORT_NAME":
@@ -56,7 +56,7 @@ def imported_by_code(code: CodeType) -> Iterator[str]:
 
 
 def source_files(names: Iterable[str]) -> list[SourceFile]:
-    """The files of those of these modules that are the user's own, and of all own modules that they import in turn.
+    """Returns the source files of the local modules among `names`, and of the local modules they import transitively.
 
     Raises:
         UsageError: There are more than 2,000 files or 64 MiB.

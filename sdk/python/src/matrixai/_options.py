@@ -1,4 +1,4 @@
-"""What a job may ask for, and how that is written on the program's command line."""
+"""Job options, and their conversion to command-line arguments."""
 
 import math
 import os
@@ -10,24 +10,24 @@ from typing import Any, Literal, TypeAlias, TypedDict
 from ._errors import UsageError
 
 Money: TypeAlias = Decimal | int | str
-"""An amount of MAI. Floats are refused: 0.1 is not a tenth."""
+"""An amount of MAI. Floats are refused, because they cannot represent amounts such as 0.1 exactly."""
 Duration: TypeAlias = timedelta | int | str
 """Seconds, a timedelta (rounded up to seconds), or text such as "30min"."""
 FilePath: TypeAlias = str | os.PathLike[str]
 
 
 class JobOptions(TypedDict, total=False):
-    """Keyword arguments of `submit` and `map`. Each is the option of `matrixai run` so named; see its `--help`."""
+    """Keyword arguments of `submit` and `map`. Each matches the `matrixai run` option of that name (see `--help`)."""
 
     name: str
-    """Everybody can read it."""
+    """The job's name, which is public."""
     public: bool
     env: Mapping[str, str]
-    """Other users of this machine can see these values in its list of processes."""
+    """Environment variables of the tasks. Other users of this computer can see the values in the process list."""
     secrets: Sequence[str] | Mapping[str, str]
-    """Names of variables of this process, or names with their values. Values are never on a command line."""
+    """Names of this process's environment variables, or a mapping of names to values. No command line shows them."""
     inputs: Sequence[FilePath]
-    """Files and folders that each task finds in its folder."""
+    """Files and directories to copy into each task's working directory."""
     image: FilePath
     layers: Literal["pull", "copy"]
     platform: str
@@ -38,11 +38,11 @@ class JobOptions(TypedDict, total=False):
     uv: bool
     internet: bool
     no_folder: bool
-    """Without it, the current folder goes along with an image or packages."""
+    """Do not upload the current directory, which is otherwise sent with a job that has an image or requirements."""
     cores: int
     gpus: float
     gpu_memory: str
-    """Of each card, such as "24GB.."."""
+    """The memory required of each GPU, such as "24GB.." for at least 24 GB."""
     memory: int | str
     """MiB, or text such as "2GiB"."""
     disk_gib: int
@@ -53,12 +53,12 @@ class JobOptions(TypedDict, total=False):
     budget: Money
     """Rents machines for the job, without asking, and spends at most this."""
     rent: int
-    """How many machines."""
+    """The number of machines to rent."""
     price: Money
-    """MAI per hour and machine at most, or "market"."""
+    """The maximum price in MAI per hour and machine, or "market"."""
     total: Money
     rent_for: Duration
-    """The program's `--for`."""
+    """The maximum duration of the rental (`--for` on the command line)."""
     retries: int
     time_limit: Duration
     within: Duration
@@ -67,32 +67,32 @@ class JobOptions(TypedDict, total=False):
     """How long a machine may be unreachable and still keep its running tasks."""
     priority: int
     after: Sequence[str]
-    """Ids of jobs."""
+    """The ids of the jobs that this job depends on."""
     files_of: Sequence[str]
     checkpoint: str
 
 
 def money(amount: Money) -> str:
-    """An amount as the program reads it."""
+    """Formats an amount as a command-line value."""
     if isinstance(amount, bool) or not isinstance(amount, Decimal | int | str):
-        raise UsageError(f'money is a Decimal, an int or a string such as "0.5", not {amount!r}')
+        raise UsageError(f'money must be a Decimal, an int or a string such as "0.5", not {amount!r}')
     return format(amount, "f") if isinstance(amount, Decimal) else str(amount)
 
 
 def duration(time: Duration) -> str:
-    """A time as the program reads it."""
+    """Formats a duration as a command-line value."""
     return str(math.ceil(time.total_seconds()) if isinstance(time, timedelta) else time)
 
 
 def listed(name: str, values: Iterable[FilePath]) -> list[str]:
-    """A list of texts. One string is refused, since it would pass for a list of its letters."""
+    """Converts values to a list of strings. A single string is refused, since it would be split into characters."""
     if isinstance(values, str | bytes | os.PathLike):
-        raise UsageError(f"{name} is a list, not one string or path")
+        raise UsageError(f"{name} must be a list, not a single string or path")
     return [os.fspath(value) for value in values]
 
 
 def arguments(options: JobOptions) -> list[str]:
-    """The options for `job run`. Each is one `--name=value`, so that no value is taken for an option."""
+    """Returns the options for `job run`, each as `--name=value`, so that no value is mistaken for an option."""
     args = []
     given: Mapping[str, Any] = options
     for name, value in given.items():
@@ -115,26 +115,26 @@ def arguments(options: JobOptions) -> list[str]:
 
 
 def secret_values(options: JobOptions) -> Mapping[str, str]:
-    """What the program's environment gets beside this process's."""
+    """Returns the secrets to add to the environment that the program inherits from this process."""
     secrets = options.get("secrets")
     if not isinstance(secrets, Mapping):
         return {}
     for name in secrets:
         if name.startswith("MATRIXAI_"):
-            raise UsageError(f"the secret {name} would be taken for a setting of the program: give it another name")
+            raise UsageError(f"the secret {name} would be mistaken for a matrixai setting: give it another name")
     return secrets
 
 
 def _variable(name: str) -> str:
     if "=" in name:
-        # What follows may be a secret's value, and is not repeated.
+        # The text after "=" may be a secret, so the message leaves it out.
         raise UsageError(f"the variable {name.partition('=')[0]} has '=' in its name: write {{name: value}}")
     return name
 
 
 def _path(value: object) -> str:
     if not isinstance(value, (str, os.PathLike)):
-        raise UsageError(f"{value!r} is no name of a file or an image: packages go into a requirements file")
+        raise UsageError(f"{value!r} is not a file or image name: list packages in a requirements file")
     return str(os.fspath(value))
 
 

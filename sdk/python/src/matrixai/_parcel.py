@@ -1,4 +1,4 @@
-"""The folder that goes to the machines of a `map`: the function, the items, and all that it takes to read them."""
+"""Builds the directory that `map` sends to the machines: the function, the items and the code needed to load them."""
 
 import functools
 import inspect
@@ -21,13 +21,13 @@ from ._user_types import UserTypes
 
 RUNNER = "_remote.py"
 
-# Which modules cloudpickle sends by value is a setting of the whole process.
+# cloudpickle's registry of modules to pickle by value is global to the process, so access to it is locked.
 _registry = threading.Lock()
 
 
 @dataclass
 class _References:
-    """What the pickles of a job refer to."""
+    """The modules and classes that a job's pickles refer to."""
 
     modules: set[str] = field(default_factory=set)
     """Names of modules that the machine may import."""
@@ -56,7 +56,7 @@ class _RecordingPickler(cloudpickle.Pickler):  # type: ignore[misc]
 
 
 def write(folder: Path, function: object, chunks: Sequence[Sequence[object]]) -> UserTypes:
-    """Makes the folder, and returns the user's classes in it. Raises `UsageError` if something cannot be pickled."""
+    """Writes the directory, and returns the user's classes in it. Raises `UsageError` if pickling fails."""
     references = _References()
     library = Path(cloudpickle.__file__).parent
     shutil.copytree(library, folder / "cloudpickle", ignore=shutil.ignore_patterns("__pycache__"))
@@ -83,7 +83,7 @@ def write(folder: Path, function: object, chunks: Sequence[Sequence[object]]) ->
 
 
 def _is_own_class(kind: type) -> bool:
-    # This package may be an editable installation, and its `Job` starts the program that its fields name.
+    # Exclude this package, which may be an editable installation: a forged `Job` could start any program.
     if kind.__module__.partition(".")[0] == __package__:
         return False
     return kind.__module__ == "__main__" or _modules.is_own(getattr(sys.modules.get(kind.__module__), "__file__", None))
@@ -100,7 +100,7 @@ def _pickled(what: str, value: object, references: _References) -> bytes:
 
 @contextmanager
 def _own_module_by_value(function: object) -> Iterator[None]:
-    """Treats the user's file that holds the function as cloudpickle treats `__main__`: no machine can import it."""
+    """Makes cloudpickle serialise the function's own module by value, like `__main__`, since no machine has it."""
     while isinstance(function, functools.partial):
         function = function.func
     module = inspect.getmodule(function)

@@ -1,11 +1,11 @@
-"""An unpickler for strangers' results, which can make plain data and nothing else.
+"""A restricted unpickler for results from untrusted machines, which can only produce plain data.
 
-The usual way, `Unpickler.find_class` with a list of names, is not enough: a pickle may still call what is on the list
-with any arguments, set attributes of those classes, and hand numpy raw pointers through `__setstate__`. This one has no
-opcode that looks a name up, calls something or sets state. Other values than pickle's own come as persistent ids, a tag
-with fields of fixed types (`_remote.PlainPickler`).
+The usual allow-list in `Unpickler.find_class` is not enough: a pickle could still call the allowed classes with any
+arguments, set their attributes, and pass raw pointers to numpy through `__setstate__`. This unpickler implements no
+opcode that looks up a name, calls an object or sets state. Types that pickle does not support natively arrive as
+persistent ids, each a tag with fields of fixed types (see `_remote.PlainPickler`).
 
-It limits what a result can be, not its size: a large one takes memory and time.
+The unpickler restricts a result's types but not its size, so a large result still costs memory and time.
 """
 
 import dataclasses
@@ -38,17 +38,17 @@ _LITERALS = {
 }
 _CONSTANTS = {"NONE": None, "NEWTRUE": True, "NEWFALSE": False, "EMPTY_TUPLE": ()}
 _EMPTIES: dict[str, type] = {"EMPTY_LIST": list, "EMPTY_DICT": dict, "EMPTY_SET": set}
-# Opcodes that take so many values off the stack, and those that take all above the last mark.
+# Opcodes that pop a fixed number of values, and opcodes that pop everything above the last mark.
 _COUNTED = {"TUPLE1": 1, "TUPLE2": 2, "TUPLE3": 3, "APPEND": 1, "SETITEM": 2, "POP": 1, "BINPERSID": 1}
 _MARKED = {"TUPLE", "APPENDS", "SETITEMS", "ADDITEMS", "FROZENSET", "POP_MARK"}
 
 
 def load(data: bytes, user_types: UserTypes | None = None) -> Any:
-    """The value of a pickle. Named tuples, dataclasses and enums get their class if it is among `user_types`.
+    """Decodes a pickle. Named tuples, dataclasses and enums get their class if it is among `user_types`.
 
     Raises:
-        UnsafeResult: It asks for more than plain data, or is damaged.
-        LocalError: It holds numpy's data, and numpy is not installed.
+        UnsafeResult: The pickle contains more than plain data, or is corrupted.
+        LocalError: The pickle contains numpy data, and numpy is not installed.
     """
     user_types = user_types or UserTypes()
     tags: _Tags = {
@@ -57,7 +57,7 @@ def load(data: bytes, user_types: UserTypes | None = None) -> Any:
         "dataclass": (user_types.dataclass, (str, str, dict)),
         "enum": (user_types.enum_member, (str, str, str, tuple)),
     }
-    # Where warnings are errors, the one about a bad escape in a string is raised before its opcode can be refused.
+    # If warnings are errors, an invalid string escape raises `DeprecationWarning` before its opcode can be refused.
     try:
         return _interpret(data, tags)
     except (
@@ -69,7 +69,7 @@ def load(data: bytes, user_types: UserTypes | None = None) -> Any:
         SyntaxError,
         DeprecationWarning,
     ) as error:
-        raise UnsafeResult(f"a result is damaged: {type(error).__name__}: {str(error)[:200]}") from None
+        raise UnsafeResult(f"a result is corrupted: {type(error).__name__}: {str(error)[:200]}") from None
 
 
 def _interpret(data: bytes, tags: _Tags) -> Any:
@@ -98,14 +98,14 @@ def _interpret(data: bytes, tags: _Tags) -> Any:
             _combine(name, [stack.pop() for _ in range(_COUNTED[name])][::-1], stack, tags)
         elif name not in ("PROTO", "FRAME", "STOP"):
             raise UnsafeResult(
-                f"a machine sent a result that is not plain data (pickle's {name}); nothing of it was run"
+                f"a machine sent a result that is not plain data (pickle opcode {name}); no code from it was run"
             )
     (value,) = stack
     return value
 
 
 def _combine(name: str, values: list[Any], stack: list[Any], tags: _Tags) -> None:
-    """Does what an opcode does with the values that it took off the stack."""
+    """Executes an opcode on the values that it popped from the stack."""
     if name.startswith("TUPLE"):
         stack.append(tuple(values))
     elif name.startswith("APPEND"):
@@ -142,11 +142,11 @@ def _key(value: Any) -> Any:
 
 def _array(dtype: str, shape: tuple[Any, ...], data: bytearray) -> Any:
     if not _NUMBERS_DTYPE.fullmatch(dtype):
-        raise UnsafeResult("a result has an array of other things than numbers")
+        raise UnsafeResult("a result has a non-numeric array")
     try:
         numpy = importlib.import_module("numpy")
     except ImportError:
-        raise LocalError("a result holds numpy's data: install numpy here, or return `.tolist()`") from None
+        raise LocalError("a result contains numpy data: install numpy locally, or return `.tolist()`") from None
     return numpy.frombuffer(data, dtype).reshape([_exactly(int, length) for length in shape])
 
 

@@ -1,4 +1,4 @@
-"""The `matrixai` program as a child process. No other module starts one, and none uses a shell."""
+"""Runs the `matrixai` program as a child process, without a shell. No other module starts processes."""
 
 import json
 import logging
@@ -16,18 +16,18 @@ log = logging.getLogger("matrixai")
 
 
 def find(named: str | os.PathLike[str] | None) -> str:
-    """The absolute path of the program: the one named, else `MATRIXAI_BIN`, else `matrixai` in PATH."""
+    """Returns the program's absolute path, from the argument, else `MATRIXAI_BIN`, else `matrixai` in PATH."""
     wanted = os.fspath(named or os.environ.get("MATRIXAI_BIN") or "matrixai")
     found = shutil.which(wanted)
     if found is None:
-        advice = "install it, or name it with MATRIXAI_BIN or Cluster(program=...)"
+        advice = "install it, or give its path with MATRIXAI_BIN or Cluster(program=...)"
         raise LocalError(f"cannot find the program {wanted!r}: {advice}", "no_program")
     return os.path.abspath(found)
 
 
 @dataclass(frozen=True)
 class Program:
-    """The program, and the options that every verb gets."""
+    """The program's path, and the options that are passed to every subcommand."""
 
     path: str
     options: tuple[str, ...]
@@ -40,33 +40,33 @@ class Program:
         timeout_s: float | None = None,
         remarks: bool = False,
     ) -> Any:
-        """Runs a verb and returns its JSON value. With `remarks`, what it says beside that is logged."""
+        """Runs a subcommand and returns its JSON result. With `remarks`, its standard error is logged."""
         with self.start(["--output=json", *args], secrets=secrets) as child:
             try:
-                printed, said = child.communicate(stdin, timeout_s)
+                stdout, stderr = child.communicate(stdin, timeout_s)
             except subprocess.TimeoutExpired:
-                raise Timeout(f"`matrixai {' '.join(args[:2])}` has not ended after {timeout_s} s") from None
-        value = _value(child.returncode, printed, said)
-        if remarks and said.strip():
-            log.warning("%s", said.strip())
+                raise Timeout(f"`matrixai {' '.join(args[:2])}` did not finish within {timeout_s} s") from None
+        value = _value(child.returncode, stdout, stderr)
+        if remarks and stderr.strip():
+            log.warning("%s", stderr.strip())
         return value
 
     @contextmanager
     def start(
         self, args: Sequence[str], *, secrets: Mapping[str, str] | None = None, stderr: int = subprocess.PIPE
     ) -> Iterator["subprocess.Popen[str]"]:
-        """A child that does not outlive the block."""
+        """Starts a child process that is killed when the `with` block ends."""
         try:
             child = subprocess.Popen(
                 [self.path, *self.options, *args],
-                # Never this process's standard input, which the program could forward to a task.
+                # Do not inherit standard input, because the program could forward it to a task.
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=stderr,
                 env={**os.environ, **(secrets or {})},
                 encoding="utf-8",
                 errors="replace",
-                # Ctrl-C reaches Python alone, which knows what has to be finished or undone.
+                # Only Python receives Ctrl-C, because it knows what must be finished or undone.
                 start_new_session=True,
             )
         except ValueError as error:
@@ -81,16 +81,16 @@ class Program:
                 child.wait()
 
 
-def _value(status: int, printed: str, said: str) -> Any:
-    """The JSON value on the last line, or the exception that it stands for."""
+def _value(status: int, stdout: str, stderr: str) -> Any:
+    """Returns the JSON value on the last line of output, or raises the error that it describes."""
     try:
-        # Not `splitlines`: strings in JSON may hold U+2028 as it is.
-        value = json.loads(printed.rstrip("\n").rpartition("\n")[2])
+        # Avoid `splitlines`, because JSON strings may contain an unescaped U+2028.
+        value = json.loads(stdout.rstrip("\n").rpartition("\n")[2])
     except ValueError:
-        raise LocalError(f"matrixai ended with status {status} and no answer: {said.strip()}") from None
+        raise LocalError(f"matrixai exited with status {status} without a result: {stderr.strip()}") from None
     if status == 0:
         return value
-    # A list that broke off has the error as its last element.
+    # An interrupted list has the error as its last element.
     last = value[-1] if isinstance(value, list) and value else value
     error = last.get("error", {}) if isinstance(last, dict) else {}
-    raise of_exit_status(status, error.get("text", said.strip()), error.get("code"))
+    raise of_exit_status(status, error.get("text", stderr.strip()), error.get("code"))

@@ -1,4 +1,4 @@
-"""What the cluster says of jobs, tasks and rents. The program's JSON stops here."""
+"""Typed records of jobs, tasks and rentals, converted from the program's JSON output."""
 
 from dataclasses import dataclass
 from datetime import timedelta
@@ -10,57 +10,57 @@ _OPEN = {"waiting", "running", "seeding", "training", "challenging", "verifying"
 
 @dataclass(frozen=True)
 class Status:
-    """A job at one moment."""
+    """A snapshot of a job's status."""
 
     id: str
     name: str
     state: str
-    """Of programs: "waiting", "running", "completed", "failed" or "cancelled"."""
+    """For a job that runs programs: "waiting", "running", "completed", "failed" or "cancelled"."""
     reason: str
-    """Why it waits or has failed; may be empty."""
+    """The reason why the job is waiting or has failed. It may be empty."""
     tasks: int
     done: int
-    """Tasks that have ended, with those that failed."""
+    """The number of finished tasks, including failed ones."""
     failed: int
 
     @property
     def is_open(self) -> bool:
-        """Whether it waits or runs."""
+        """Whether the job is still waiting or running."""
         return self.state in _OPEN
 
     @property
     def succeeded(self) -> bool:
-        """Whether every task has succeeded, or a training's proof was accepted."""
+        """Whether every task has succeeded, or a training job's proof was accepted."""
         return self.state in {"completed", "settled"}
 
 
 @dataclass(frozen=True)
 class KeptFile:
-    """A file of a task's folder that `Job.fetch` gets."""
+    """An output file of a task, which `Job.fetch` downloads."""
 
     path: str
     size_bytes: int
     sha256: str
     problem: str
-    """Why it was not kept; empty if it was."""
+    """The reason why the file was not saved, or an empty string if it was."""
 
 
 @dataclass(frozen=True)
 class Task:
-    """What came of a task, in its machine's words."""
+    """The result of a task, as reported by its machine."""
 
     index: int
     end: str
-    """How it ended: "exited", "signalled", "timed_out", "not_started" or "incomplete" (a file to keep is missing)."""
+    """How the task ended: "exited", "signalled", "timed_out", "not_started" or "incomplete" (an output is missing)."""
     code: int
     """The exit status, or the signal."""
     attempt: int
-    """Counts from 1."""
+    """The attempt number, starting at 1."""
     ran: timedelta
     peak_memory_kib: int
     machine: str
     stdout: str
-    """The beginning of `stdout_bytes` bytes; `Job.logs` has all."""
+    """The start of the standard output, whose full size is `stdout_bytes`. `Job.logs` returns all of it."""
     stdout_bytes: int
     stderr: str
     stderr_bytes: int
@@ -68,27 +68,27 @@ class Task:
 
     @property
     def succeeded(self) -> bool:
-        """Whether it exited with status 0."""
+        """Whether the task exited with status 0."""
         return self.end == "exited" and self.code == 0
 
 
 @dataclass(frozen=True)
 class Agreement:
-    """The rent of one machine. Amounts are MAI."""
+    """The rental of one machine. Amounts are in MAI."""
 
     id: str
     machine: str
     price_per_hour: Decimal
     earned: Decimal
-    """By the seller so far; the buyer also pays the fee on that."""
+    """The seller's earnings so far. The buyer pays this amount plus the fee."""
     by_second: bool
-    """Otherwise each hour that has begun is paid."""
+    """Whether the rental is billed by the second. Otherwise every started hour is billed."""
     closed: str
-    """Why it is over, such as "buyer" or "completed"; empty while it lasts."""
+    """The reason why the rental ended, such as "buyer" or "completed". It is empty while the rental is active."""
 
 
 def status_of(value: Any) -> Status:
-    """From `job status`. A training has no tasks."""
+    """Converts the output of `job status`. A training job is reported with zero tasks."""
     counts = value.get("array") or {"tasks": 0, "done": 0, "failed": 0}
     return Status(
         id=value["job"],
@@ -102,7 +102,7 @@ def status_of(value: Any) -> Status:
 
 
 def task_of(value: Any) -> Task:
-    """From an element of `job tasks`."""
+    """Converts one element of the output of `job tasks`."""
     return Task(
         index=value["task"],
         end=value["end"],
@@ -120,7 +120,7 @@ def task_of(value: Any) -> Task:
 
 
 def agreement_of(value: Any) -> Agreement:
-    """From an agreement of `order list`."""
+    """Converts one agreement from the output of `order list`."""
     return Agreement(
         id=value["agreement"],
         machine=value["machine"],

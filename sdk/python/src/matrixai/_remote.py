@@ -1,11 +1,11 @@
-"""One task of `map`, as a machine runs it: `python3 _remote.py VERSION plain|trusted stop|continue`.
+"""Runs one task of `map` on a machine: `python3 _remote.py VERSION plain|trusted stop|continue`.
 
-This file travels with the job, beside cloudpickle, FUNCTION and ITEMS. It imports nothing of the package, and any
-Python from 3.7 on must get as far as saying that it is the wrong one.
+This file is sent with the job, together with cloudpickle, FUNCTION and ITEMS. It imports nothing from the package, and
+must run far enough on any Python from 3.7 onwards to report a version mismatch.
 
-It leaves OUTCOME. With exit status 0, that is the pickled list of results. Otherwise it is a line with a JSON list of
-failures, followed by the pickled list of the results so far, in which a failed item has None. With `stop`, the first
-exception ends the task.
+It writes the file OUTCOME. With exit status 0, that file is the pickled list of results. Otherwise it is one line with
+a JSON list of failures, followed by the pickled list of the results so far, with None for each failed item. With
+`stop`, the first exception ends the task.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ from collections.abc import Callable
 from typing import Any
 
 FUNCTION = "function.pickle"
-# A table with an ENTRY for each task, then their chunks: a task reads only its own.
+# The items file has one ENTRY per task, followed by the chunks, so that a task reads only its own chunk.
 ITEMS = "items.bin"
-# The place of the chunk's first item in the whole list, and the chunk's offset and length in bytes.
+# The index of the chunk's first item in the whole list, and the chunk's offset and length in bytes.
 ENTRY = struct.Struct("<QQQ")
 OUTCOME = "matrixai-outcome"
-# The user's modules: those beside the script, and those that yield to a copy which the machine has installed.
+# The directories of the user's modules: those beside the script, and those used only if the machine has no copy.
 MODULES = "modules"
 FALLBACK_MODULES = "fallback-modules"
 PROTOCOL = 5
@@ -48,11 +48,11 @@ BUILT_IN = {type(None), bool, int, float, str, bytes, bytearray, list, tuple, se
 
 
 class NotPlain(Exception):
-    """A result that the caller would refuse. Saying so here stops the job before all of it is paid for."""
+    """A result that the caller would refuse. Detecting it here stops the job before all of it is paid for."""
 
 
 class PlainPickler(pickle.Pickler):
-    """Writes pickles that name no class or function. Values beyond pickle's own are a tag with plain fields."""
+    """Writes pickles that reference no class or function. Non-native types are encoded as a tag with plain fields."""
 
     def persistent_id(self, value: Any) -> tuple[Any, ...] | None:
         kind = type(value)
@@ -92,7 +92,7 @@ class PlainPickler(pickle.Pickler):
 
 
 def record_id(value: Any) -> tuple[Any, ...] | None:
-    """The tag and fields of an enum's member, a named tuple or a dataclass, if they are all of its state."""
+    """Returns the tag and fields of an enum member, named tuple or dataclass, if the fields are its entire state."""
     kind = type(value)
     if isinstance(value, enum.Enum) and value.name in kind.__members__:
         return "enum", kind.__module__, kind.__name__, value.name, (value.value,)
@@ -106,20 +106,20 @@ def record_id(value: Any) -> tuple[Any, ...] | None:
 
 
 def dump_plain(value: object) -> bytes:
-    """What `_plain.load` reads. Raises `NotPlain` with the name of a type that it would not."""
+    """Pickles a value for `_plain.load`. Raises `NotPlain` with the name of any unsupported type."""
     file = io.BytesIO()
     PlainPickler(file, PROTOCOL).dump(value)
     return file.getvalue()
 
 
 def main(wanted: str, mode: str, on_failure: str) -> int:
-    # The function may change the working folder.
+    # Resolve the path now, because the function may change the working directory.
     outcome = os.path.abspath(OUTCOME)
     version = f"{sys.version_info[0]}.{sys.version_info[1]}"
     if version == wanted:
         failures, results = compute(mode == "trusted", on_failure == "continue")
     else:
-        # Bytecode of another minor version crashes the interpreter, or does something else.
+        # Bytecode from another minor version may crash the interpreter or behave differently.
         other = shutil.which(f"python{wanted}")
         if other and not os.getenv("MATRIXAI_HANDED_ON"):
             os.execve(other, [other, *sys.argv], {**os.environ, "MATRIXAI_HANDED_ON": "1"})
@@ -132,7 +132,7 @@ def main(wanted: str, mode: str, on_failure: str) -> int:
 
 
 def compute(trusted: bool, continues: bool) -> tuple[list[dict[str, Any]], bytes]:
-    """The failures and the pickled results of this task's chunk."""
+    """Runs this task's chunk, and returns the failures and the pickled results."""
     import cloudpickle
 
     here = os.path.dirname(os.path.abspath(__file__))
@@ -147,7 +147,7 @@ def compute(trusted: bool, continues: bool) -> tuple[list[dict[str, Any]], bytes
             first, offset, length = ENTRY.unpack(file.read(ENTRY.size))
             file.seek(offset)
             items = pickle.loads(file.read(length))
-    except (Exception, SystemExit) as error:  # noqa: BLE001 - whatever it is, the caller gets it
+    except (Exception, SystemExit) as error:  # noqa: BLE001 - every exception is reported to the caller
         return [failure(error, None)], b""
 
     failures: list[dict[str, Any]] = []
@@ -178,7 +178,7 @@ def compute(trusted: bool, continues: bool) -> tuple[list[dict[str, Any]], bytes
 
 
 def failure(error: BaseException, index: int | None) -> dict[str, Any]:
-    """An exception as JSON. `index` is that of the item, or None if the function or the items could not be loaded."""
+    """Converts an exception to JSON. `index` is the item's index, or None if loading the function or items failed."""
     if isinstance(error, NotPlain):
         return {"kind": "not_plain", "name": str(error), "traceback": "", "index": index}
     below_compute = error.__traceback__ and error.__traceback__.tb_next

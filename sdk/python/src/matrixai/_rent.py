@@ -10,45 +10,45 @@ from ._errors import MatrixAIError, Refused
 from ._program import Program
 from ._records import Agreement, agreement_of
 
-_LOOK_EVERY_S = 0.5
-# While a rent is being ended its order may find a machine, and a lost machine may be replaced. Each takes a round more.
+_POLL_INTERVAL_S = 0.5
+# While a rental is being ended, its order may match or a lost machine may be replaced. Each case needs another round.
 _END_ROUNDS_MAX = 5
 
 
 @dataclass(frozen=True)
 class Rent:
-    """An order for machines, with what it led to. The account's jobs run on them as on its own."""
+    """An order for machines, and the resulting agreements. The account's jobs can run on the rented machines."""
 
     order: str
     _program: Program = field(repr=False, compare=False)
 
     def agreements(self) -> list[Agreement]:
-        """One for each machine, as they stand now: also those that are over, and those that replaced a lost machine."""
-        return self._look()[1]
+        """Returns the current agreement of each machine, including ended ones and replacements of lost machines."""
+        return self._poll()[1]
 
     def end(self) -> None:
-        """Takes back what still waits and ends every agreement. Does nothing if all is over.
+        """Cancels waiting orders and ends every agreement. It does nothing if they have all ended.
 
         Raises:
-            MatrixAIError: Something may still be rented; `matrixai order list` shows it.
+            MatrixAIError: A machine may still be rented. Check with `matrixai order list`.
         """
-        failure: MatrixAIError = Refused(f"order {self.order} keeps finding machines: `matrixai order list`")
+        failure: MatrixAIError = Refused(f"order {self.order} keeps renting machines: see `matrixai order list`")
         for _ in range(_END_ROUNDS_MAX):
-            waiting, agreements = self._look()
-            verbs = [["cancel", order] for order in waiting]
-            verbs += [["end", "--yes", agreement.id] for agreement in agreements if not agreement.closed]
-            if not verbs:
+            waiting, agreements = self._poll()
+            commands = [["cancel", order] for order in waiting]
+            commands += [["end", "--yes", agreement.id] for agreement in agreements if not agreement.closed]
+            if not commands:
                 return
-            for verb in verbs:
+            for command in commands:
                 try:
-                    self._program.ask("order", *verb)
+                    self._program.ask("order", *command)
                 except MatrixAIError as error:
-                    # It may have ended by itself meanwhile, and the others cost money: the next look decides.
+                    # This one may have ended already, and the others still cost money. The next poll decides.
                     failure = error
         raise failure
 
-    def _look(self) -> tuple[list[str], list[Agreement]]:
-        """The ids of its orders that wait, and its agreements."""
+    def _poll(self) -> tuple[list[str], list[Agreement]]:
+        """Returns the ids of this rental's waiting orders, and its agreements."""
         listed = self._program.ask("order", "list", "--all")
         orders, rows = [self.order], []
         for order in orders:
@@ -61,19 +61,19 @@ class Rent:
 
 @contextmanager
 def rented(program: Program, args: Sequence[str]) -> Iterator[Rent]:
-    """Places an order, yields once it has its machines, and ends it whatever happens."""
-    # Ctrl-C interrupts only the main thread. An order that is under way must come back with its id, or nobody ends it.
+    """Places an order, yields once it is matched, and always ends the rental afterwards."""
+    # Place the order on another thread, which Ctrl-C does not interrupt. Without the id, the order could not be ended.
     with ThreadPoolExecutor(1) as pool:
         placing = pool.submit(lambda: Rent(program.ask("order", "place", *args, remarks=True)["id"], program))
         try:
             rent = placing.result()
             while True:
-                waiting, agreements = rent._look()
+                waiting, agreements = rent._poll()
                 if agreements:
                     break
                 if not waiting:
-                    raise Refused("no machine that fits was offered in time; nothing is paid", "no_machines")
-                time.sleep(_LOOK_EVERY_S)
+                    raise Refused("no matching machine was offered in time; nothing was paid", "no_machines")
+                time.sleep(_POLL_INTERVAL_S)
             yield rent
         finally:
             if placing.exception() is None:

@@ -1,8 +1,7 @@
-"""Named tuples, dataclasses and enums in the results of strangers' machines.
+"""Reconstructs named tuples, dataclasses and enums in results from untrusted machines.
 
-A result names its class, but that name is only looked up among the classes of the user's own code that went to the
-machine. Nothing is imported, and no constructor runs. Any other class is replaced with a neutral one that has the same
-fields.
+A result names its class, but that name is only looked up among the user's own classes that were sent to the machine.
+Nothing is imported, and no constructor runs. Any other class is replaced with a generic one that has the same fields.
 """
 
 import collections
@@ -22,7 +21,7 @@ class UserTypes:
     """The classes that results may be instances of."""
 
     def __init__(self, classes: Iterable[type] = ()) -> None:
-        # A finalizer would run with the stranger's values although the user has called nothing.
+        # Exclude classes with a finalizer, which would run automatically on untrusted values.
         self._classes = {(one.__module__, one.__name__): one for one in classes if not hasattr(one, "__del__")}
 
     def named_tuple(self, module: str, name: str, fields: dict[Any, Any]) -> Any:
@@ -55,7 +54,7 @@ def namespace(fields: dict[Any, Any]) -> types.SimpleNamespace:
 
 def _names(fields: dict[Any, Any]) -> tuple[str, ...]:
     if len(fields) > _FIELDS_MAX or any(type(name) is not str for name in fields):
-        raise ValueError(f"a record needs at most {_FIELDS_MAX} fields that are named by strings")
+        raise ValueError(f"a record may have at most {_FIELDS_MAX} fields, all named by strings")
     return tuple(fields)
 
 

@@ -1,29 +1,25 @@
-//! Which changes of a balance sum to a given difference. A subset sum is hard in general; here two bounds cut it down:
-//! what is left must lie between what the remaining changes can still take and give, and, the changes being tried in the
-//! order of their lowest bits, must be divisible by the lowest bit of those that remain. The people's transfers each have a
-//! low bit nearly their own (`people.rs`), so that a balance tells which of them it contains.
+//! Finds the subsets of balance changes that sum to a given difference. Subset sum is hard in general, so two bounds prune the search. The remaining difference must lie within the range that the remaining changes can reach, and, because changes are tried in order of their lowest set bit, it must be divisible by the lowest bit that remains. Simulated transfers have nearly unique low bits (`people.rs`), so a balance reveals which of them it includes.
 
-/// The search was given up.
+/// The error returned when the search exhausts its step budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct TooMany;
+pub(super) struct OutOfSteps;
 
-/// Calls `found` with each set of positions in `changes` that sums to `wanted`, until it answers false. Takes what it needs
-/// from `steps`.
+/// Calls `found` with each set of positions in `changes` that sums to `wanted`, until it returns false. The search deducts its work from `steps`.
 ///
 /// # Errors
-/// There are not enough.
+/// Fails if `steps` runs out.
 pub(super) fn subsets(
     changes: &[i128],
     wanted: i128,
     steps: &mut u64,
     found: &mut dyn FnMut(&[usize]) -> bool,
-) -> Result<(), TooMany> {
+) -> Result<(), OutOfSteps> {
     let mut order: Vec<usize> = (0..changes.len()).collect();
     order.sort_by_key(|at| changes[*at].trailing_zeros());
     let mut bounds = vec![(0, 0); order.len() + 1];
-    for (place, at) in order.iter().enumerate().rev() {
-        let (takes, gives) = bounds[place + 1];
-        bounds[place] = (changes[*at].min(0).saturating_add(takes), changes[*at].max(0).saturating_add(gives));
+    for (depth, at) in order.iter().enumerate().rev() {
+        let (takes, gives) = bounds[depth + 1];
+        bounds[depth] = (changes[*at].min(0).saturating_add(takes), changes[*at].max(0).saturating_add(gives));
     }
     let mut search = Subsets { changes, order, bounds, chosen: Vec::new(), steps, found };
     search.from(0, wanted).map(|_| ())
@@ -31,9 +27,9 @@ pub(super) fn subsets(
 
 struct Subsets<'a> {
     changes: &'a [i128],
-    /// Positions, those with the lowest bits first.
+    /// The positions of the changes, ordered by their lowest set bit.
     order: Vec<usize>,
-    /// Most that the changes from each place of the order on can take, and give.
+    /// The minimum and maximum sum of the changes from each position of the order onwards.
     bounds: Vec<(i128, i128)>,
     chosen: Vec<usize>,
     steps: &'a mut u64,
@@ -41,22 +37,22 @@ struct Subsets<'a> {
 }
 
 impl Subsets<'_> {
-    /// Decides the changes from a place on; answers whether to look on.
-    fn from(&mut self, place: usize, left: i128) -> Result<bool, TooMany> {
-        *self.steps = self.steps.checked_sub(1).ok_or(TooMany)?;
-        let (takes, gives) = self.bounds[place];
+    /// Decides the changes from a position onwards, and returns whether the search should continue.
+    fn from(&mut self, depth: usize, left: i128) -> Result<bool, OutOfSteps> {
+        *self.steps = self.steps.checked_sub(1).ok_or(OutOfSteps)?;
+        let (takes, gives) = self.bounds[depth];
         if left < takes || left > gives {
             return Ok(true);
         }
-        let Some(at) = self.order.get(place).copied() else { return Ok((self.found)(&self.chosen)) };
+        let Some(at) = self.order.get(depth).copied() else { return Ok((self.found)(&self.chosen)) };
         let change = self.changes[at];
         if left.trailing_zeros() < change.trailing_zeros() {
             return Ok(true);
         }
         self.chosen.push(at);
-        let on = self.from(place + 1, left.saturating_sub(change));
+        let on = self.from(depth + 1, left.saturating_sub(change));
         self.chosen.pop();
-        if on? { self.from(place + 1, left) } else { Ok(false) }
+        if on? { self.from(depth + 1, left) } else { Ok(false) }
     }
 }
 
@@ -103,6 +99,6 @@ mod tests {
             set.len() == 30
         });
         assert_eq!((found, sets), (Ok(()), 1));
-        assert_eq!(subsets(&[1; 60], 30, &mut 10_000, &mut |_| true), Err(TooMany));
+        assert_eq!(subsets(&[1; 60], 30, &mut 10_000, &mut |_| true), Err(OutOfSteps));
     }
 }

@@ -1,26 +1,19 @@
-//! The search of Wing and Gong ("Testing and Verifying Concurrent Objects", 1993) with the memory of Lowe ("Testing for
-//! linearizability", 2017): try what may come first, undo when stuck, and never look twice at the same set of operations.
-//! The balance after a set of operations is the same in every order of them, so the set alone is what is remembered.
+//! The linearizability search of Wing and Gong ("Testing and Verifying Concurrent Objects", 1993) with Lowe's memoisation ("Testing for linearizability", 2017). The search tries each operation that may come next, backtracks when stuck, and never visits the same set of operations twice. The balance after a set of operations does not depend on their order, so only the set is memoised.
 //!
-//! Three things keep it short. Candidates are tried in the order of their hints, which are their places in the log: when
-//! all is well the first try is right, and a wrong hint costs time and never changes the answer. What changes nothing and
-//! is explained by the balance as it stands is taken at once, with no alternative: it only gets it out of the way. And a set
-//! from which the next balance that was read cannot be reached by any choice of what was under way is left at once. A choice
-//! that reaches it is remembered as its witness: while the search stays inside of that, nothing needs to be looked for.
+//! Three optimisations keep the search short. First, candidates are tried in the order of their hints, which are their positions in the log, and a wrong hint costs time but never changes the result. Second, an operation that does not change the balance and is consistent with it is taken immediately. Third, a set is abandoned if no choice of in-flight operations can reach the balance of the next read. A choice that does reach it is cached as a witness, and no further subset search is needed while the order stays within that witness.
 
-use super::{Does, Found, Op, subset::subsets, units};
+use super::{OpEffect, SearchResult, Op, subset::subsets, units};
 use std::{
     cell::{Cell, RefCell},
     collections::HashSet,
 };
 
-/// Steps of one look at whether a balance can be reached, and of all looks for each step of the search; when they are spent,
-/// it may be.
+/// The step limit for one reachability check, followed by the total budget of such steps per search step. When the budget is spent, a balance is assumed to be reachable.
 const REACH_STEPS: u64 = 50_000;
 const REACH_STEPS_EACH: u64 = 20;
 
-/// Looks for an order of `ops` from a starting balance, in at most so many steps.
-pub fn search(start: u128, ops: &[Op], steps_max: u64) -> Found {
+/// Searches for a valid order of `ops` from a starting balance, in at most `steps_max` steps.
+pub fn search(start: u128, ops: &[Op], steps_max: u64) -> SearchResult {
     let mut ops = ops.to_vec();
     ops.sort_by_key(|op| op.call);
     let in_order_of_answers = |wanted: &dyn Fn(&Op) -> bool| {
@@ -31,7 +24,7 @@ pub fn search(start: u128, ops: &[Op], steps_max: u64) -> Found {
     };
     let answered = in_order_of_answers(&|_| true);
     let search = Search {
-        reads: in_order_of_answers(&|op| matches!(op.does, Does::Read(_))),
+        reads: in_order_of_answers(&|op| matches!(op.effect, OpEffect::Read(_))),
         done: vec![0; ops.len().div_ceil(64)],
         seen: HashSet::new(),
         balance: start,
@@ -46,10 +39,9 @@ pub fn search(start: u128, ops: &[Op], steps_max: u64) -> Found {
     search.run(steps_max)
 }
 
-/// The operations that are not ordered yet, by the time of their call: a list that gives one up, and takes it back when
-/// those given up later are back.
+/// A doubly linked list of the operations that are not ordered yet, sorted by invocation time. Removals can be undone in reverse order (dancing links).
 struct Links {
-    /// The end of the list stands at the place behind the last operation.
+    /// The next index for each operation. The list's sentinel is at the index after the last operation.
     next: Vec<usize>,
     previous: Vec<usize>,
 }
@@ -80,45 +72,45 @@ impl Links {
 }
 
 struct Search<'a> {
-    /// In the order of their calls.
+    /// The operations, in invocation order.
     ops: &'a [Op],
-    /// Those with an answer, and of these the reads, in the order of their answers.
+    /// The answered operations in response order. `reads` is the subset of reads.
     answered: Vec<usize>,
     reads: Vec<usize>,
     links: Links,
-    /// Bits of the operations in the order so far.
+    /// A bit set of the operations ordered so far.
     done: Vec<u64>,
     seen: HashSet<Vec<u64>>,
     balance: u128,
-    /// Left for all looks at whether a balance can be reached.
+    /// The remaining step budget for reachability checks.
     reach_steps: Cell<u64>,
-    /// A read, and bits of the changes that come before it in some choice that makes its balance.
+    /// A read and a bit set of changes that together produce the balance it saw.
     witness: RefCell<Option<(usize, Vec<u64>)>>,
     order: Vec<usize>,
-    /// Answers not explained yet.
+    /// The number of responses that are not explained yet.
     left: usize,
 }
 
-/// What may come after the order so far.
+/// The operations that may follow the current partial order.
 #[derive(Default)]
 struct Choice {
     candidates: std::vec::IntoIter<usize>,
-    /// Everything before these is done, in `answered` and in `reads`.
+    /// The first positions in `answered` and in `reads` whose operations are not ordered yet.
     first_answered: usize,
     first_read: usize,
 }
 
 impl Search<'_> {
-    fn run(mut self, steps_max: u64) -> Found {
-        let mut best = Found::None { explained: 0, stuck: None };
+    fn run(mut self, steps_max: u64) -> SearchResult {
+        let mut best = SearchResult::None { explained: 0, stuck: None };
         let mut choices = match self.choice(&Choice::default()) {
             Ok(choice) => vec![choice],
-            Err(stuck) => return Found::None { explained: 0, stuck: Some(stuck) },
+            Err(stuck) => return SearchResult::None { explained: 0, stuck: Some(stuck) },
         };
-        let mut most = 0;
+        let mut longest = 0;
         for _ in 0..=steps_max {
             if self.left == 0 {
-                return Found::Order;
+                return SearchResult::Linearizable;
             }
             let Some(choice) = choices.last_mut() else { return best };
             let Some(at) = choice.candidates.next() else {
@@ -134,25 +126,25 @@ impl Search<'_> {
             match self.choice(choice) {
                 Ok(choice) => choices.push(choice),
                 Err(stuck) => {
-                    if self.order.len() > most {
-                        most = self.order.len();
-                        best = Found::None { explained: most, stuck: Some(stuck) };
+                    if self.order.len() > longest {
+                        longest = self.order.len();
+                        best = SearchResult::None { explained: longest, stuck: Some(stuck) };
                     }
                     self.undo();
                 }
             }
         }
-        Found::Undecided
+        SearchResult::Undecided
     }
 
     fn is_done(&self, at: usize) -> bool {
         self.done[at / 64] >> (at % 64) & 1 == 1
     }
 
-    /// What may come next.
+    /// Returns the operations that may come next.
     ///
     /// # Errors
-    /// Nothing: this answer cannot be explained any more.
+    /// Returns an operation whose response can no longer be explained.
     fn choice(&self, before: &Choice) -> Result<Choice, Op> {
         let skip =
             |places: &[usize], from: usize| from + places[from..].iter().take_while(|at| self.is_done(**at)).count();
@@ -161,7 +153,7 @@ impl Search<'_> {
         let Some(earliest) = self.answered.get(first_answered).map(|at| self.ops[*at]) else {
             return Ok(Choice::default());
         };
-        // Nothing asked later than the earliest answer may go before it.
+        // An operation invoked after the earliest pending response cannot precede that response's operation.
         let open = || self.links.iter().take_while(|at| Some(self.ops[*at].call) < earliest.answer);
         let free = open().find(|at| {
             let op = &self.ops[*at];
@@ -175,7 +167,7 @@ impl Search<'_> {
         {
             return Err(self.ops[*read]);
         }
-        if let Some(at) = open().find(|at| !self.may_come(&self.ops[*at])) {
+        if let Some(at) = open().find(|at| !self.is_feasible(&self.ops[*at])) {
             return Err(self.ops[at]);
         }
         let mut candidates: Vec<usize> = open().filter(|at| self.allows(&self.ops[*at])).collect();
@@ -187,10 +179,10 @@ impl Search<'_> {
         }
     }
 
-    /// Whether some of what may come before a read makes the balance that it saw, as far as can be told.
+    /// Returns whether some subset of the operations that may precede a read produces its balance. Also returns true if the check runs out of steps.
     fn reaches(&self, at: usize) -> bool {
         let read = &self.ops[at];
-        let Does::Read(wanted) = read.does else { return true };
+        let OpEffect::Read(wanted) = read.effect else { return true };
         if self.is_inside_witness(at) {
             return true;
         }
@@ -225,8 +217,7 @@ impl Search<'_> {
         reached || complete.is_err()
     }
 
-    /// Whether every change so far is in the choice that is known to reach a read. What is not done of it can all still be
-    /// done: it was asked for before the read was answered.
+    /// Returns whether all changes so far belong to the cached witness for a read. The witness's remaining changes can still be applied, because they were invoked before the read was answered.
     fn is_inside_witness(&self, read: usize) -> bool {
         let witness = self.witness.borrow();
         let Some((_, inside)) = witness.as_ref().filter(|(of, _)| *of == read) else { return false };
@@ -236,26 +227,26 @@ impl Search<'_> {
         })
     }
 
-    /// Whether enough money may still come, or go, before an answer that needs it.
-    fn may_come(&self, op: &Op) -> bool {
+    /// Returns whether the balance can still rise or fall far enough for an operation's response to be valid.
+    fn is_feasible(&self, op: &Op) -> bool {
         let Some(answer) = op.answer else { return true };
         let before = || self.links.iter().map(|at| &self.ops[at]).take_while(|other| other.call < answer);
         let sum = |wanted: fn(i128) -> i128| {
             before().map(|other| wanted(other.change())).fold(units(self.balance), i128::saturating_add)
         };
-        match op.does {
-            Does::Debit(amount) => sum(|change| change.max(0)) >= units(amount),
-            Does::TooMuch(amount) => sum(|change| change.min(0)) < units(amount),
-            Does::Credit(_) | Does::Read(_) => true,
+        match op.effect {
+            OpEffect::Debit(amount) => sum(|change| change.max(0)) >= units(amount),
+            OpEffect::InsufficientFunds(amount) => sum(|change| change.min(0)) < units(amount),
+            OpEffect::Credit(_) | OpEffect::Read(_) => true,
         }
     }
 
     fn allows(&self, op: &Op) -> bool {
-        match op.does {
-            Does::Credit(_) => true,
-            Does::Debit(amount) => self.balance >= amount,
-            Does::TooMuch(amount) => self.balance < amount,
-            Does::Read(balance) => self.balance == balance,
+        match op.effect {
+            OpEffect::Credit(_) => true,
+            OpEffect::Debit(amount) => self.balance >= amount,
+            OpEffect::InsufficientFunds(amount) => self.balance < amount,
+            OpEffect::Read(balance) => self.balance == balance,
         }
     }
 
@@ -282,53 +273,53 @@ impl Search<'_> {
 mod tests {
     use super::*;
 
-    fn op(call: u64, answer: u64, does: Does) -> Op {
-        Op { call, answer: (answer > 0).then_some(answer), does, hint: u64::MAX - call }
+    fn op(call: u64, answer: u64, does: OpEffect) -> Op {
+        Op { call, answer: (answer > 0).then_some(answer), effect: does, hint: u64::MAX - call }
     }
 
     #[test]
     fn a_read_behind_a_credit_must_see_it() {
-        let credit = op(1, 2, Does::Credit(5));
-        assert_eq!(search(0, &[credit, op(3, 4, Does::Read(5))], 100), Found::Order);
-        let stale = op(3, 4, Does::Read(0));
-        assert_eq!(search(0, &[credit, stale], 100), Found::None { explained: 0, stuck: Some(stale) });
-        assert_eq!(search(0, &[op(1, 9, Does::Credit(5)), op(3, 4, Does::Read(0))], 100), Found::Order);
+        let credit = op(1, 2, OpEffect::Credit(5));
+        assert_eq!(search(0, &[credit, op(3, 4, OpEffect::Read(5))], 100), SearchResult::Linearizable);
+        let stale = op(3, 4, OpEffect::Read(0));
+        assert_eq!(search(0, &[credit, stale], 100), SearchResult::None { explained: 0, stuck: Some(stale) });
+        assert_eq!(search(0, &[op(1, 9, OpEffect::Credit(5)), op(3, 4, OpEffect::Read(0))], 100), SearchResult::Linearizable);
     }
 
     #[test]
     fn the_unknown_may_happen_late_or_never_but_not_before_it_is_asked() {
-        let unknown = op(3, 0, Does::Credit(5));
-        assert_eq!(search(0, &[unknown, op(4, 5, Does::Read(0)), op(6, 7, Does::Read(5))], 100), Found::Order);
-        assert_eq!(search(0, &[unknown, op(4, 5, Does::Read(0))], 100), Found::Order);
-        assert!(matches!(search(0, &[unknown, op(1, 2, Does::Read(5))], 100), Found::None { .. }));
-        let (seen, gone) = (op(4, 5, Does::Read(5)), op(6, 7, Does::Read(0)));
-        assert!(matches!(search(0, &[unknown, seen, gone], 100), Found::None { .. }));
+        let unknown = op(3, 0, OpEffect::Credit(5));
+        assert_eq!(search(0, &[unknown, op(4, 5, OpEffect::Read(0)), op(6, 7, OpEffect::Read(5))], 100), SearchResult::Linearizable);
+        assert_eq!(search(0, &[unknown, op(4, 5, OpEffect::Read(0))], 100), SearchResult::Linearizable);
+        assert!(matches!(search(0, &[unknown, op(1, 2, OpEffect::Read(5))], 100), SearchResult::None { .. }));
+        let (seen, gone) = (op(4, 5, OpEffect::Read(5)), op(6, 7, OpEffect::Read(0)));
+        assert!(matches!(search(0, &[unknown, seen, gone], 100), SearchResult::None { .. }));
     }
 
     #[test]
     fn money_must_be_there_when_it_goes_and_lack_when_it_is_refused() {
-        assert!(matches!(search(3, &[op(1, 2, Does::Debit(5))], 100), Found::None { .. }));
-        assert_eq!(search(3, &[op(1, 4, Does::Debit(5)), op(2, 3, Does::Credit(2))], 100), Found::Order);
-        assert!(matches!(search(5, &[op(1, 2, Does::TooMuch(5))], 100), Found::None { .. }));
-        assert_eq!(search(4, &[op(1, 2, Does::TooMuch(5))], 100), Found::Order);
+        assert!(matches!(search(3, &[op(1, 2, OpEffect::Debit(5))], 100), SearchResult::None { .. }));
+        assert_eq!(search(3, &[op(1, 4, OpEffect::Debit(5)), op(2, 3, OpEffect::Credit(2))], 100), SearchResult::Linearizable);
+        assert!(matches!(search(5, &[op(1, 2, OpEffect::InsufficientFunds(5))], 100), SearchResult::None { .. }));
+        assert_eq!(search(4, &[op(1, 2, OpEffect::InsufficientFunds(5))], 100), SearchResult::Linearizable);
     }
 
     #[test]
     fn a_search_without_end_is_given_up() {
-        // Any twenty of forty give the read's balance, but for one unit.
-        let mut ops: Vec<Op> = (0..40).map(|at| op(at + 1, 100 + at, Does::Credit(3))).collect();
-        ops.push(op(50, 51, Does::Read(61)));
-        assert_eq!(search(0, &ops, 1_000), Found::Undecided);
+        // No subset of the forty credits gives the read's balance, but any twenty of them come within one unit.
+        let mut ops: Vec<Op> = (0..40).map(|at| op(at + 1, 100 + at, OpEffect::Credit(3))).collect();
+        ops.push(op(50, 51, OpEffect::Read(61)));
+        assert_eq!(search(0, &ops, 1_000), SearchResult::Undecided);
     }
 
     #[test]
     fn a_read_that_nothing_explains_is_found_among_many_that_are_under_way() {
-        let mut ops: Vec<Op> = (0..40).map(|at| op(at + 1, 100 + at, Does::Credit(1 << at))).collect();
-        ops.push(op(50, 51, Does::Read(3)));
-        ops.push(op(52, 53, Does::Read(2)));
-        let Found::None { stuck, .. } = search(0, &ops, 1_000) else { panic!("no order explains it") };
+        let mut ops: Vec<Op> = (0..40).map(|at| op(at + 1, 100 + at, OpEffect::Credit(1 << at))).collect();
+        ops.push(op(50, 51, OpEffect::Read(3)));
+        ops.push(op(52, 53, OpEffect::Read(2)));
+        let SearchResult::None { stuck, .. } = search(0, &ops, 1_000) else { panic!("no order explains it") };
         assert_eq!(stuck, ops.last().copied());
         ops.pop();
-        assert_eq!(search(0, &ops, 1_000), Found::Order);
+        assert_eq!(search(0, &ops, 1_000), SearchResult::Linearizable);
     }
 }

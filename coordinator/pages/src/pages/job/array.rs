@@ -1,60 +1,59 @@
-//! The page of a program's job: why it waits, what failed, what its tasks write and make, and who works for it.
+//! The page of an array job: why it is waiting, which tasks failed, their logs and output files, and the machines that run it.
 
 use super::stop::{self, StoppedTasks};
 use crate::{
-    html::{Html, Part, html},
+    html::{Html, Render, html},
     money,
-    output::{Output, succeeded},
+    output::{OutputReader, succeeded},
     pages::{jobs, orders, statement},
-    parts::{self, badge, card, facts, figures, fold, moment, note, paragraph, stack, table},
+    components::{self, badge, card, definition_list, stat_cards, collapsible, timestamp, note, paragraph, stack, table},
     problem::{Result, sentence},
     site::ask,
     submitted::Submitted,
     units,
-    visit::Visit,
+    request_context::RequestContext,
 };
 use actix_web::http::StatusCode;
 use matrixai_proto::v1::{self, jobs_client::JobsClient};
 use matrixai_protocol::array::Work;
 
-/// Tasks on a page: that failed, that run, and that have ended.
+/// The maximum numbers of failed, running and finished tasks on one page.
 const FAILED: usize = 5;
 const RUNNING: usize = 2;
 const ENDED: usize = 10;
-/// Bytes of an output that are shown: of a job's only task, and of one among others.
-const ALONE_BYTES: usize = 12 << 10;
-const AMONG_BYTES: usize = 1 << 10;
-/// What follows the beginning of an output whose end cannot be had.
-const GOES_ON: &[u8] = b"\n(It goes on.)";
-/// Characters that are shown of a path, or of a machine's reason.
+/// The bytes of output shown per stream, for a single-task job and for a job with several tasks.
+const SINGLE_TASK_BYTES: usize = 12 << 10;
+const MULTI_TASK_BYTES: usize = 1 << 10;
+/// The marker appended to the start of an output whose end is unavailable.
+const TRUNCATED: &[u8] = b"\n(Output truncated.)";
+/// The maximum number of characters shown of a path or of a machine's error message.
 const NAME_CHARS: usize = 200;
-/// Files of a task, and machines of the job, that are listed.
+/// The maximum numbers of files listed per task and of machines listed per job.
 const FILES: usize = 20;
 const MEMBERS: usize = 50;
 
-/// The body of the page, and whether tasks have made files. `reads`: whether the visitor may; `agreements`: all of its
-/// owner's, if that is the visitor.
+/// Returns the page body and whether any task produced files. `can_read` says whether the visitor may read the output. `agreements` holds all of the owner's agreements if the visitor is the owner.
 pub(super) async fn content(
-    visit: &Visit,
+    context: &RequestContext,
     job: &v1::Job,
     array: &v1::Array,
-    (reads, agreements, submitted): (bool, &[v1::Agreement], Option<&Submitted>),
+    (can_read, agreements, submitted): (bool, &[v1::Agreement], Option<&Submitted>),
 ) -> Result<(Html, bool)> {
     let open = job.closed_ms == 0;
-    let outlook = ask!(visit.site, JobsClient.explain_array, v1::ExplainArrayRequest { job: job.id.clone() })?;
-    let (rents, stopped) = (jobs::rents_of(job, agreements), StoppedTasks::of(visit, job, array).await?);
-    let read = if reads { Some(tasks(visit, job, array, (&outlook, &stopped)).await) } else { None };
+    let outlook = ask!(context.site, JobsClient.explain_array, v1::ExplainArrayRequest { job: job.id.clone() })?;
+    let (rentals, stopped) = (jobs::rentals_of(job, agreements), StoppedTasks::of(context, job, array).await?);
+    let read = if can_read { Some(tasks(context, job, array, (&outlook, &stopped)).await) } else { None };
     let (tasks, has_files) = match read {
         Some(Ok(tasks)) => tasks,
         Some(Err(problem)) if problem.status != StatusCode::FORBIDDEN => {
-            (card("output", "Output", &paragraph(&problem.sentence)), false)
+            (card("output", "Output", &paragraph(&problem.message)), false)
         }
-        // The browser has not signed its claim yet.
+        // The browser has not signed its read claim yet.
         Some(Err(_)) => (
             card(
                 "output",
                 "Output",
-                &paragraph(&"This job is private. Your browser shows its output once it has signed for it."),
+                &paragraph(&"This job is private. Its output appears once your browser has signed a request to read it."),
             ),
             false,
         ),
@@ -62,25 +61,25 @@ pub(super) async fn content(
             card(
                 "output",
                 "Output",
-                &paragraph(&"This job is private: only its owner reads what it writes, and whom he names."),
+                &paragraph(&"This job is private. Only the owner and invited accounts can see the output."),
             ),
             false,
         ),
     };
-    let rest = if open && array.rest_ms > 0 {
-        format!("about {} to go", units::seconds(array.rest_ms.div_ceil(1_000)))
+    let remaining = if open && array.rest_ms > 0 {
+        format!("about {} remaining", units::seconds(array.rest_ms.div_ceil(1_000)))
     } else {
         String::new()
     };
-    let life = facts(&[
-        ("Job", &parts::whole_id(&job.id)),
-        ("Owner", &parts::account_link(&job.owner)),
-        ("Submitted", &moment(job.submitted_ms)),
-        ("Begun", &moment(job.matched_ms)),
-        ("Closed", &moment(job.closed_ms)),
+    let timeline = definition_list(&[
+        ("Job", &components::full_id(&job.id)),
+        ("Owner", &components::account_link(&job.owner)),
+        ("Submitted", &timestamp(job.submitted_ms)),
+        ("Started", &timestamp(job.matched_ms)),
+        ("Finished", &timestamp(job.closed_ms)),
     ]);
     let checked = note(&html(
-        "A program's results are its machine's word. <code>matrixai job verify</code> has other machines run some tasks again, and compares.",
+        "These results were not verified. Run <code>matrixai job verify</code> to rerun some tasks on other machines and compare the results.",
         &[],
     ));
     let (succeeded, failed) = (array.done.saturating_sub(array.failed), stopped.failed(array));
@@ -93,92 +92,92 @@ pub(super) async fn content(
                 format!("by the job's owner{before}"),
             )
         }
-        false => ("Failed", failed, "after their retries".to_owned()),
+        false => ("Failed", failed, "after all retries".to_owned()),
     };
     let so_far = if outlook.leases.is_empty() { "" } else { " so far" };
     let content = stack([
-        if open { parts::progress("Tasks done", array.done, array.tasks) } else { Html::default() },
-        if open { waits(job, &outlook, visit.is_own(&job.owner) && rents.is_empty()) } else { Html::default() },
-        if open && outlook.fit == 0 { unused_rents(visit, agreements) } else { Html::default() },
-        figures(&[
-            ("Succeeded", &format!("{succeeded} of {}", array.tasks), &rest),
+        if open { components::progress("Tasks done", array.done, array.tasks) } else { Html::default() },
+        if open { wait_reasons(job, &outlook, context.is_own(&job.owner) && rentals.is_empty()) } else { Html::default() },
+        if open && outlook.fit == 0 { unused_rentals(context, agreements) } else { Html::default() },
+        stat_cards(&[
+            ("Succeeded", &format!("{succeeded} of {}", array.tasks), &remaining),
             (unsuccessful.0, &unsuccessful.1, &unsuccessful.2),
             (
                 "Time",
-                &units::duration(ran_ms(array, &outlook.leases, visit.status.now_ms)),
+                &units::duration(ran_ms(array, &outlook.leases, context.status.now_ms)),
                 &format!("of all tasks{so_far}, on {}", units::count(array.machines, "machine")),
             ),
         ]),
         tasks,
-        paid(&rents),
-        card("members", "Who works for it", &members(array)),
-        parts::halves(
-            &card("terms", "What each task takes", &terms(array, job.private, submitted)),
-            &card("times", "Life of the job", &life),
+        cost_card(&rentals),
+        card("members", "Machines", &members(array)),
+        components::two_columns(
+            &card("terms", "Task settings", &task_settings(array, job.private, submitted)),
+            &card("times", "Timeline", &timeline),
         ),
-        fold("checked", "How this was checked", &checked),
+        collapsible("checked", "Verification", &checked),
     ]);
     Ok((content, has_files))
 }
 
-/// The time of the reported tasks, and the whole seconds for which machines have worked since their last report.
+/// Returns the run time of the reported tasks, plus the whole seconds that machines have worked since their last report.
 fn ran_ms(array: &v1::Array, leases: &[v1::TaskLease], now_ms: u64) -> u64 {
     let running = leases.iter().map(|lease| now_ms.saturating_sub(lease.since_ms) / 1_000 * 1_000);
     running.fold(array.ran_us / 1_000, u64::saturating_add)
 }
 
-/// For a job that none of its owner's machines can run: the rents that are billed meanwhile, each with the way to end it.
-fn unused_rents(visit: &Visit, agreements: &[v1::Agreement]) -> Html {
+/// Lists the rentals that are being billed while none of the owner's machines can run the job, each with a form to end it.
+fn unused_rentals(context: &RequestContext, agreements: &[v1::Agreement]) -> Html {
     let running =
-        agreements.iter().filter(|rent| rent.closed_ms == 0 && rent.started_ms > 0 && visit.is_own(&rent.buyer));
-    let row = |rent: &v1::Agreement| {
+        agreements.iter().filter(|rental| rental.closed_ms == 0 && rental.started_ms > 0 && context.is_own(&rental.buyer));
+    let row = |rental: &v1::Agreement| {
         let text = html(
-            "You pay {} an hour for machine {}, which does not take this job.",
-            &[&units::mai(&rent.price_per_hour), &parts::machine_link(&rent.machine)],
+            "You are paying {} per hour for machine {}, which cannot run this job.",
+            &[&units::mai(&rental.price_per_hour), &components::machine_link(&rental.machine)],
         );
         stack([
             paragraph(&text),
-            fold(&format!("end{}", hex::encode(&rent.id)), "End this rent", &orders::end_form(visit, rent)),
+            collapsible(&format!("end{}", hex::encode(&rental.id)), "End this rental", &orders::end_form(context, rental)),
         ])
     };
     let rows: Html = running.take(MEMBERS).map(row).collect();
-    if rows.is_empty() { rows } else { card("unused", "Your rent is billed while the job waits", &rows) }
+    if rows.is_empty() { rows } else { card("unused", "Your rental is billed while the job waits", &rows) }
 }
 
-fn paid(rents: &[&v1::Agreement]) -> Html {
-    let line = |rent: &&v1::Agreement| {
-        let cost = jobs::rent_cost(rent);
+fn cost_card(rentals: &[&v1::Agreement]) -> Html {
+    let line = |rental: &&v1::Agreement| {
+        let cost = jobs::rental_cost(rental);
         paragraph(&html(
             "<b>{} MAI</b>{} for machine {}: {}. {}",
             &[
                 &money::rounded(cost),
-                &if rent.closed_ms == 0 { " so far" } else { ", fees included," },
-                &parts::machine_link(&rent.machine),
-                &statement::terms(rent),
-                &orders::cut_short(rent, true),
+                &if rental.closed_ms == 0 { " so far" } else { ", fees included," },
+                &components::machine_link(&rental.machine),
+                &statement::terms(rental),
+                &orders::early_end_notice(rental, true),
             ],
         ))
     };
-    if rents.is_empty() {
+    if rentals.is_empty() {
         Html::default()
     } else {
-        card("cost", "What it costs", &rents.iter().take(MEMBERS).map(line).collect())
+        card("cost", "Cost", &rentals.iter().take(MEMBERS).map(line).collect())
     }
 }
 
-/// Why tasks wait, in the words of `job explain`. `may_rent`: whether a machine that the visitor rents would take them.
-fn waits(job: &v1::Job, outlook: &v1::ExplainArrayReply, may_rent: bool) -> Html {
+/// Explains why tasks are waiting, in the words of `job explain`. `may_rent` says whether a newly rented machine could run them.
+fn wait_reasons(job: &v1::Job, outlook: &v1::ExplainArrayReply, may_rent: bool) -> Html {
     let waiting = outlook
         .groups
         .iter()
         .filter(|group| group.state == "waits" && !group.reason.is_empty() && group.reason != outlook.reason);
     let waiting = waiting.map(|group| {
-        paragraph(&html("{}: {}", &[&units::count(group.tasks, "task"), &parts::prose(&sentence(&group.reason))]))
+        paragraph(&html("{}: {}", &[&units::count(group.tasks, "task"), &components::prose(&sentence(&group.reason))]))
     });
-    let failed = outlook.failed.iter().take(FAILED).map(|place| {
+    let failed = outlook.failed.iter().take(FAILED).map(|failure| {
         paragraph(&html(
-            "On machine {} no task has succeeded: {}",
-            &[&parts::machine_link(&place.machine), &place.reason],
+            "No task has succeeded on machine {}: {}",
+            &[&components::machine_link(&failure.machine), &failure.reason],
         ))
     });
     let runs = match job.array.as_ref().and_then(|array| array.custody.as_ref()).filter(|custody| custody.container) {
@@ -187,20 +186,20 @@ fn waits(job: &v1::Job, outlook: &v1::ExplainArrayReply, may_rent: bool) -> Html
         None => "programs",
     };
     let market = (may_rent && outlook.fit == 0)
-        .then(|| html("<p><a class=\"button\" href=\"/?runs={}\">Rent a machine for it</a></p>", &[&runs]));
-    let reason = (!outlook.reason.is_empty()).then(|| paragraph(&parts::prose(&sentence(&outlook.reason))));
+        .then(|| html("<p><a class=\"button\" href=\"/?runs={}\">Rent a machine for this job</a></p>", &[&runs]));
+    let reason = (!outlook.reason.is_empty()).then(|| paragraph(&components::prose(&sentence(&outlook.reason))));
     let all: Html = reason.into_iter().chain(waiting).chain(failed).chain(market).collect();
-    if all.is_empty() { all } else { card("waits", "Why it waits", &all) }
+    if all.is_empty() { all } else { card("waits", "Why the job is waiting", &all) }
 }
 
 async fn tasks(
-    visit: &Visit,
+    context: &RequestContext,
     job: &v1::Job,
     array: &v1::Array,
     (outlook, stopped): (&v1::ExplainArrayReply, &StoppedTasks),
 ) -> Result<(Html, bool)> {
-    let (output, from) = (Output::new(visit, &job.id), visit.query.number("from").unwrap_or(0));
-    let bytes = if array.tasks == 1 { ALONE_BYTES } else { AMONG_BYTES };
+    let (output, from) = (OutputReader::new(context, &job.id), context.query.number("from").unwrap_or(0));
+    let bytes = if array.tasks == 1 { SINGLE_TASK_BYTES } else { MULTI_TASK_BYTES };
     let mut failed =
         if stopped.failed(array) > 0 && from == 0 { output.ended(0, FAILED, true).await? } else { Vec::new() };
     failed.retain(|task| !stopped.contains(task));
@@ -210,7 +209,7 @@ async fn tasks(
         .map(|task| task.index.saturating_add(1))
         .filter(|next| ended.len() == ENDED && *next < array.tasks);
     ended.retain(|task| failed.iter().all(|shown| shown.index != task.index));
-    // A record has the beginning of what its task wrote. What matters is at the end.
+    // A task record holds only the start of the output, but the end is more useful, so fetch that.
     for task in failed.iter_mut().chain(&mut ended) {
         for (all, size, shown) in [
             (&task.all_stdout, task.stdout_bytes, &mut task.stdout),
@@ -218,14 +217,14 @@ async fn tasks(
         ] {
             if size > shown.len() as u64 {
                 let tail = output.tail(&all.clone().unwrap_or_default(), bytes + 1).await;
-                *shown = tail.unwrap_or_else(|| [&shown[..shown.len().min(bytes - GOES_ON.len())], GOES_ON].concat());
+                *shown = tail.unwrap_or_else(|| [&shown[..shown.len().min(bytes - TRUNCATED.len())], TRUNCATED].concat());
             }
         }
     }
     let mut running = Html::default();
     for lease in outlook.leases.iter().take(RUNNING) {
         let (out, error) =
-            futures::join!(output.look(lease.first, false, bytes as u64), output.look(lease.first, true, bytes as u64));
+            futures::join!(output.live_output(lease.first, false, bytes as u64), output.live_output(lease.first, true, bytes as u64));
         let (out, error) = (out.unwrap_or_default().stdout, error.unwrap_or_default().stderr);
         running.push(html(
             "<li id=\"t{}\"><h3>Task {} {} <span class=\"quiet small\">on {}</span></h3>{}{}</li>",
@@ -233,9 +232,9 @@ async fn tasks(
                 &lease.first,
                 &lease.first,
                 &badge("running"),
-                &parts::machine_link(&lease.machine),
-                &written("Output", &out, bytes),
-                &written("Errors", &error, bytes),
+                &components::machine_link(&lease.machine),
+                &render_output("Output", &out, bytes),
+                &render_output("Errors", &error, bytes),
             ],
         ));
     }
@@ -247,15 +246,15 @@ async fn tasks(
         if rows.is_empty() { rows } else { card(id, title, &html("<ul class=\"rows\">{}</ul>", &[&rows])) }
     };
     let title = if stopped.failed(array) > failed.len() as u64 {
-        format!("The first {} that failed", failed.len())
+        format!("The first {} failed tasks", failed.len())
     } else {
-        "What failed".to_owned()
+        "Failed tasks".to_owned()
     };
-    let next = next.map(|next| note(&html("<a href=\"?from={}#output\">Further tasks</a>", &[&next])));
+    let next = next.map(|next| note(&html("<a href=\"?from={}#output\">More tasks</a>", &[&next])));
     let shown = match stack([running, list(&ended)]) {
-        // The lease is gone and the report has not arrived. A live page keeps the output that it shows until then.
-        shown if shown.is_empty() && stop::is_winding_down(job, visit.status.now_ms) => html(
-            "<section class=\"card\" id=\"output\" data-fixed><h2>Output</h2><p>The machines are stopping the tasks, and then send their output.</p></section>",
+        // The lease has ended but the report has not arrived. `data-fixed` makes a live page keep its current output until then.
+        shown if shown.is_empty() && stop::is_winding_down(job, context.status.now_ms) => html(
+            "<section class=\"card\" id=\"output\" data-fixed><h2>Output</h2><p>The machines are stopping the tasks and will then send their output.</p></section>",
             &[],
         ),
         shown => rows("output", "Output", shown),
@@ -266,12 +265,12 @@ async fn tasks(
 fn ended_task(job: &v1::Job, task: &v1::TaskRecord, is_stopped: bool, bytes: usize) -> Html {
     let end = match task.end.as_str() {
         _ if is_stopped => "with its job".to_owned(),
-        "exited" if task.code == 0 => "ended".to_owned(),
-        "exited" => format!("ended with status {}", task.code),
-        "signalled" => format!("was ended by signal {}", task.code),
-        "timed_out" => "ran into its time limit".to_owned(),
+        "exited" if task.code == 0 => "exited".to_owned(),
+        "exited" => format!("exited with status {}", task.code),
+        "signalled" => format!("was killed by signal {}", task.code),
+        "timed_out" => "reached its time limit".to_owned(),
         "not_started" => "could not be started".to_owned(),
-        _ => "ended without a file that was to be kept".to_owned(),
+        _ => "exited without creating a required output file".to_owned(),
     };
     let link = |file: &str, name: &str, size: u64| {
         html(
@@ -281,7 +280,7 @@ fn ended_task(job: &v1::Job, task: &v1::TaskRecord, is_stopped: bool, bytes: usi
     };
     let cut = |text: &str| text.chars().take(NAME_CHARS).collect::<String>();
     let streams =
-        [("stdout", "All of its output", task.stdout_bytes), ("stderr", "All of its errors", task.stderr_bytes)];
+        [("stdout", "Full standard output", task.stdout_bytes), ("stderr", "Full standard error", task.stderr_bytes)];
     let streams =
         streams.into_iter().filter(|(.., size)| *size > bytes as u64).map(|(file, name, size)| link(file, name, size));
     let files = task.outputs.iter().enumerate().take(FILES).map(|(at, file)| match file.problem.as_str() {
@@ -304,29 +303,29 @@ fn ended_task(job: &v1::Job, task: &v1::TaskRecord, is_stopped: bool, bytes: usi
             }),
             &end,
             &units::duration(task.ran_us / 1_000),
-            &parts::machine_link(&task.machine),
-            &written("Output", &task.stdout, bytes),
-            &written("Errors", &task.stderr, bytes),
+            &components::machine_link(&task.machine),
+            &render_output("Output", &task.stdout, bytes),
+            &render_output("Errors", &task.stderr, bytes),
             &(!files.is_empty()).then(|| html("<ul class=\"files\">{}</ul>", &[&files])),
         ],
     )
 }
 
-/// The last bytes of an output as a terminal would have left them: no colours, and of a line that was written over only its end.
-fn written(name: &str, bytes: &[u8], most: usize) -> Html {
+/// Renders the end of an output as a terminal would show it, but without colours. Only the last version of an overwritten line is kept.
+fn render_output(name: &str, bytes: &[u8], max: usize) -> Html {
     if bytes.is_empty() {
         return Html::default();
     }
-    let text = String::from_utf8_lossy(&bytes[bytes.len().saturating_sub(most)..]);
+    let text = String::from_utf8_lossy(&bytes[bytes.len().saturating_sub(max)..]);
     let mut pieces = text.split("\u{1b}[");
     let first = pieces.next().unwrap_or_default();
     let plain: String = [first]
         .into_iter()
-        .chain(pieces.map(|piece| piece.split_once(|c: char| c.is_ascii_alphabetic()).map_or("", |(_, rest)| rest)))
+        .chain(pieces.map(|piece| piece.split_once(|c: char| c.is_ascii_alphabetic()).map_or("", |(_, remaining)| remaining)))
         .collect();
     let lines: Vec<&str> =
         plain.lines().map(|line| line.trim_end_matches('\r').rsplit('\r').next().unwrap_or_default()).collect();
-    let cut = (bytes.len() > most).then_some("…");
+    let cut = (bytes.len() > max).then_some("…");
     html(
         "<pre class=\"written\" tabindex=\"0\" role=\"group\" aria-label=\"{}\">{}{}</pre>",
         &[&name, &cut, &lines.join("\n")],
@@ -338,7 +337,7 @@ fn members(array: &v1::Array) -> Html {
         html(
             "<tr><th scope=\"row\">{}</th><td class=\"num\">{}</td><td class=\"num\">{}</td><td class=\"num\">{}</td><td class=\"num\">{}</td></tr>",
             &[
-                &parts::machine_link(&member.machine),
+                &components::machine_link(&member.machine),
                 &member.tasks,
                 &units::duration(member.busy_ms),
                 &member.leased,
@@ -346,45 +345,45 @@ fn members(array: &v1::Array) -> Html {
             ],
         )
     };
-    let columns = [("Machine", false), ("Tasks", true), ("Busy", true), ("Has now", true), ("Gave up", true)];
+    let columns = [("Machine", false), ("Tasks", true), ("Busy", true), ("Running", true), ("Abandoned", true)];
     table(
         "Machines",
         &columns,
         &array.members.iter().take(MEMBERS).map(row).collect(),
-        "No machine has taken any of it yet.",
+        "No machine has started a task yet.",
     )
 }
 
-fn terms(array: &v1::Array, private: bool, submitted: Option<&Submitted>) -> Html {
+fn task_settings(array: &v1::Array, private: bool, submitted: Option<&Submitted>) -> Html {
     let program = array.program.clone().unwrap_or_default();
     let command = match program.work() {
         Some(Work::Command(argv)) => argv.join(" "),
         Some(Work::Drill(workload)) => format!("the kernel {}", workload.kernel()),
         Some(Work::Bundle) if private => {
-            "private; its owner sees it under `matrixai open`, and its readers with `matrixai job status`".to_owned()
+            "private; the owner can see it under `matrixai open`, and invited accounts with `matrixai job status`".to_owned()
         }
-        Some(Work::Bundle) => "in its bundle, which `matrixai job status` opens for anybody".to_owned(),
-        Some(Work::Nothing) | None => "nothing".to_owned(),
+        Some(Work::Bundle) => "stored in the job's bundle; anyone can see it with `matrixai job status`".to_owned(),
+        Some(Work::Nothing) | None => "none".to_owned(),
     };
-    let or_none = |amount: u64, written: fn(u64) -> String| {
-        if amount == 0 { "not asked for".to_owned() } else { written(amount) }
+    let or_none = |amount: u64, render_output: fn(u64) -> String| {
+        if amount == 0 { "not specified".to_owned() } else { render_output(amount) }
     };
     let command = match submitted {
         Some(of) if !of.command.is_empty() => html("<code>{}</code>", &[&of.command]),
-        Some(of) if !of.image.is_empty() => html("the image's own", &[]),
-        _ if program.work() == Some(Work::Bundle) => parts::prose(&command),
+        Some(of) if !of.image.is_empty() => html("the image's default command", &[]),
+        _ if program.work() == Some(Work::Bundle) => components::prose(&command),
         _ => html("<code>{}</code>", &[&command]),
     };
     let own = submitted.map(|of| (if of.image.is_empty() { "none" } else { of.image.as_str() }, of.saved_files()));
     let gpus = f64::from(array.gpus_e2) / 100.0;
     let memory = or_none(array.memory_bytes, units::bytes);
     let time_limit = or_none(array.time_limit_s.into(), units::seconds);
-    let mut rows: Vec<(&str, &dyn Part)> = vec![("Command", &command)];
+    let mut rows: Vec<(&str, &dyn Render)> = vec![("Command", &command)];
     if let Some((image, saved)) = &own {
         rows.push(("Image", image));
         rows.push(("Saved files", saved));
     }
-    let needs: [(&str, &dyn Part); 5] = [
+    let needs: [(&str, &dyn Render); 5] = [
         ("Cores", &array.cores),
         ("GPUs", &gpus),
         ("Memory", &memory),
@@ -392,7 +391,7 @@ fn terms(array: &v1::Array, private: bool, submitted: Option<&Submitted>) -> Htm
         ("Retries", &array.retries),
     ];
     rows.extend(needs);
-    facts(&rows)
+    definition_list(&rows)
 }
 
 #[cfg(test)]
@@ -401,9 +400,9 @@ mod tests {
 
     #[test]
     fn output_reads_as_on_a_terminal_and_stays_text() {
-        let text = written("Output", b"\x1b[1;31m<b>red\x1b[0m\r\n 10%\r100%\n\xff", 100).into_string();
+        let text = render_output("Output", b"\x1b[1;31m<b>red\x1b[0m\r\n 10%\r100%\n\xff", 100).into_string();
         assert!(text.ends_with(">&lt;b&gt;red\n100%\n\u{fffd}</pre>"), "{text}");
-        assert!(written("Output", b"abcdef", 2).into_string().ends_with(">…ef</pre>"));
+        assert!(render_output("Output", b"abcdef", 2).into_string().ends_with(">…ef</pre>"));
     }
 
     #[test]

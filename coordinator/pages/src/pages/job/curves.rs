@@ -1,16 +1,16 @@
-//! The learning curves of a training. Training and validation figures are always told apart, so that overfitting shows.
+//! The learning curves of a training job. Training and validation metrics are always shown separately, so that overfitting is visible.
 
 use crate::{
     chart::{self, Series},
     evaluation::Evaluation,
-    host::{CheckpointFit, Fit},
+    host::{CheckpointFit, FitMetrics},
     html::Html,
-    parts::{card, halves, note, stack},
+    components::{card, two_columns, note, stack},
     units,
 };
 use matrixai_proto::v1;
 
-/// The charts of a language model or of a table's model.
+/// Renders the charts of a language model or a tabular model.
 pub(super) fn cards(job: &v1::Job, evaluation: Option<&Evaluation>) -> Html {
     let spec = job.spec.clone().unwrap_or_default();
     match evaluation {
@@ -20,7 +20,7 @@ pub(super) fn cards(job: &v1::Job, evaluation: Option<&Evaluation>) -> Html {
     }
 }
 
-/// `33 of 35 rows`.
+/// Formats a count of correct rows, such as `33 of 35 rows`.
 pub(super) fn rows(correct: u32, all: u32) -> String {
     format!("{correct} of {}", units::count(all, "row"))
 }
@@ -41,8 +41,8 @@ fn language(rounds: &[v1::RoundFigure]) -> Html {
 
 fn evaluated(fits: &[CheckpointFit], target_e6: u32) -> Html {
     let is_regression = fits.iter().any(|fit| fit.training.is_regression);
-    let series = |names: [&'static str; 2], value: fn(&Fit) -> f64, counts: bool| {
-        let sides: [fn(&CheckpointFit) -> &Fit; 2] = [|fit| &fit.training, |fit| &fit.validation];
+    let series = |names: [&'static str; 2], value: fn(&FitMetrics) -> f64, counts: bool| {
+        let sides: [fn(&CheckpointFit) -> &FitMetrics; 2] = [|fit| &fit.training, |fit| &fit.validation];
         [0, 1].map(|side| {
             let points = fits.iter().map(|fit| (fit.round, value(sides[side](fit)))).collect();
             let detail = fits.last().map(sides[side]).map(|last| match counts {
@@ -59,13 +59,13 @@ fn evaluated(fits: &[CheckpointFit], target_e6: u32) -> Html {
     let accuracy = series(names, |fit| share(fit.correct, fit.rows), !is_regression);
     let losses = series(["Training loss", "Validation loss"], |fit| fit.loss, false);
     let reading = note(&"If the validation loss rises while the training loss falls, the model overfits.");
-    halves(
+    two_columns(
         &card("chart", title, &chart::accuracy(&accuracy, target_e6)),
         &card("loss", loss, &stack([chart::loss(&losses), reading])),
     )
 }
 
-/// The ledger has a sample of the training rows after each round, and the validation rows before the first and after the last.
+/// Draws accuracy from the ledger alone, which has it for a sample of training rows after each round, and for the validation set before the first round and after the last.
 fn from_ledger(job: &v1::Job, target_e6: u32, evaluation: Option<&Evaluation>) -> Html {
     let sampled = || job.rounds.iter().filter(|round| round.watch_total > 0);
     let training = Series::new(
@@ -88,12 +88,11 @@ fn from_ledger(job: &v1::Job, target_e6: u32, evaluation: Option<&Evaluation>) -
             "The checkpoints could not be evaluated on this computer, so there is no loss curve."
         }
         None => {
-            "The network validates the first and the last round. Once the training has ended, `matrixai open` shows its owner the \
-             whole validation curve and the loss, for data sets of up to 64 MiB."
+            "The network validates only the first and the last round. After training ends, `matrixai open` shows the owner the full validation curve and the loss, for data sets of up to 64 MiB."
         }
     };
     let chart = chart::accuracy(&[training, validation], target_e6);
-    card("chart", "Accuracy per round", &stack([chart, note(&crate::parts::prose(more))]))
+    card("chart", "Accuracy per round", &stack([chart, note(&crate::components::prose(more))]))
 }
 
 #[cfg(test)]
@@ -101,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_overfitted_model_shows_both_figures_with_their_rows() {
+    fn an_overfitted_model_shows_both_metrics_with_row_counts() {
         let round =
             |round, watch_correct| v1::RoundFigure { round, watch_correct, watch_total: 14, ..Default::default() };
         let accuracy = Some(v1::Accuracy { first_correct: 10, last_correct: 33, total: 35 });
@@ -110,7 +109,7 @@ mod tests {
         assert!(public.contains("Training accuracy: 100.0 % after round 1 (14 of 14 rows, a sample"), "{public}");
         assert!(public.contains("Validation accuracy: 94.3 % after round 1 (33 of 35 rows)"), "{public}");
 
-        let fit = |correct, rows, loss| Fit { correct, rows, loss, is_regression: false };
+        let fit = |correct, rows, loss| FitMetrics { correct, rows, loss, is_regression: false };
         let fits = [CheckpointFit { round: 1, training: fit(143, 143, 0.01), validation: fit(33, 35, 0.4) }];
         let own = cards(&job, Some(&Evaluation::Done(fits.into()))).into_string();
         assert!(own.contains("(143 of 143 rows)") && own.contains("Validation loss: 0.400 after round 1"), "{own}");

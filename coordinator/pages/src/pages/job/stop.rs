@@ -1,9 +1,9 @@
-//! Tells the tasks that a job's owner stopped from those that failed. The ledger counts both as failed.
+//! Distinguishes tasks that the job's owner stopped from tasks that failed. The ledger counts both as failed.
 
 use crate::{
     output::{self, succeeded},
     problem::Result,
-    visit::Visit,
+    request_context::RequestContext,
 };
 use matrixai_proto::v1;
 
@@ -27,14 +27,14 @@ pub(super) fn is_winding_down(job: &v1::Job, now_ms: u64) -> bool {
 pub(super) struct StoppedTasks(Vec<v1::ArrayReport>);
 
 impl StoppedTasks {
-    pub(super) async fn of(visit: &Visit, job: &v1::Job, array: &v1::Array) -> Result<Self> {
+    pub(super) async fn of(context: &RequestContext, job: &v1::Job, array: &v1::Array) -> Result<Self> {
         if !is_stopped(job) || array.failed == 0 {
             return Ok(Self(Vec::new()));
         }
-        output::failed_since(&visit.site, &job.id, job.closed_ms).await.map(Self)
+        output::failed_since(&context.site, &job.id, job.closed_ms).await.map(Self)
     }
 
-    /// Tasks that had failed by themselves.
+    /// Returns the number of tasks that failed before the job was stopped.
     pub(super) fn failed(&self, array: &v1::Array) -> u64 {
         self.0.iter().fold(array.failed, |failed, report| failed.saturating_sub(report.failed))
     }

@@ -1,4 +1,4 @@
-//! The page of a training: what it has learnt, who was paid what, and, folded away, the proof.
+//! The page of a training job: its metrics, the payment to each machine and, in a collapsed section, the proof of training.
 
 use super::{curves, language};
 use crate::{
@@ -6,46 +6,46 @@ use crate::{
     evaluation::Evaluation,
     html::{Html, html},
     money,
-    parts::{
-        self, account_link, badge, card, facts, figures, fold, halves, machine_link, moment, note, short_id, stack,
-        table, whole_id,
+    components::{
+        self, account_link, badge, card, definition_list, stat_cards, collapsible, two_columns, machine_link, timestamp, note, short_id, stack,
+        table, full_id,
     },
     units,
 };
 use matrixai_proto::v1;
 
-/// Replayed segments, and newest rounds, that are listed.
+/// The maximum number of replayed segments, and of recent rounds, that are listed.
 const ROWS: usize = 40;
 
-/// The body of the page. `usage` is the card that says how to use the model.
+/// Renders the page body. `usage` is the card that explains how to use the model.
 pub(super) fn content(job: &v1::Job, evaluation: Option<&Evaluation>, usage: Html) -> Html {
     let (spec, escrow) = (spec(job), job.escrow.clone().unwrap_or_default());
     let is_regression =
         matches!(evaluation, Some(Evaluation::Done(fits)) if fits.iter().any(|fit| fit.training.is_regression));
-    let (learnt, figure, under) = match (&spec.language, job.accuracy.filter(|measured| measured.total > 0)) {
-        (Some(_), _) => ("Language model", language::losses(job), language::held_back(job)),
+    let (metric_name, metric, caption) = match (&spec.language, job.accuracy.filter(|measured| measured.total > 0)) {
+        (Some(_), _) => ("Language model", language::losses(job), language::validation_loss(job)),
         (None, Some(measured)) if is_regression => {
             ("Explained variance", accuracy(job), format!("on {}", units::count(measured.total, "validation row")))
         }
         (None, Some(measured)) => (
             "Validation accuracy",
             accuracy(job),
-            format!("{} that it was not trained on", curves::rows(measured.last_correct, measured.total)),
+            format!("{} in the validation set", curves::rows(measured.last_correct, measured.total)),
         ),
         (None, None) => ("Training accuracy", accuracy(job), "so far, on a sample of the training rows".to_owned()),
     };
-    let (cost, amount, parts_of_it) = match job.closed_ms {
-        0 => ("Set aside", units::mai(&escrow.held), "what is not used comes back".to_owned()),
+    let (cost, amount, breakdown) = match job.closed_ms {
+        0 => ("Reserved", units::mai(&escrow.held), "unused funds are refunded".to_owned()),
         _ => {
             let cost = money::units(&escrow.paid).saturating_add(money::units(&escrow.fees));
-            // The whole limit is set aside at submission. The escrow counts only the part of it that was still held after the match.
+            // The whole spending limit is reserved at submission. The escrow records only the part that was still reserved after matching.
             let limit =
                 job.order.as_ref().map_or(0, |order| money::units(&order.total_limit)).max(money::units(&escrow.held));
-            let back = money::rounded(limit.saturating_sub(cost));
+            let refund = money::rounded(limit.saturating_sub(cost));
             (
                 "Cost",
                 units::mai(&cost.to_string()),
-                format!("{} of that are fees; {back} MAI came back", units::mai(&escrow.fees)),
+                format!("including {} of fees; {refund} MAI refunded", units::mai(&escrow.fees)),
             )
         }
     };
@@ -53,25 +53,25 @@ pub(super) fn content(job: &v1::Job, evaluation: Option<&Evaluation>, usage: Htm
     let done = u64::from(job.rounds_done) * each + u64::from(job.tasks_done);
     let checked = stack([
         card("proof", "Proof", &proof(job)),
-        halves(&card("terms", "What was ordered", &terms(job, &spec)), &card("times", "Life of the job", &times(job))),
-        card("rounds", "Checkpoints of the newest rounds", &rounds(job)),
-        note(&html("<a href=\"/check\">Check its receipt in your browser</a>", &[])),
+        two_columns(&card("terms", "Job settings", &settings(job, &spec)), &card("times", "Timeline", &timeline(job))),
+        card("rounds", "Checkpoints of the latest rounds", &rounds(job)),
+        note(&html("<a href=\"/check\">Verify the job's receipt in your browser</a>", &[])),
     ]);
     stack([
         if job.closed_ms == 0 {
-            parts::progress("Tasks done", done, u64::from(spec.rounds) * each)
+            components::progress("Tasks done", done, u64::from(spec.rounds) * each)
         } else {
             Html::default()
         },
-        figures(&[
-            (learnt, &figure, &under),
+        stat_cards(&[
+            (metric_name, &metric, &caption),
             ("Rounds", &format!("{} of {}", job.rounds_done, spec.rounds), &tasks(job, &spec)),
-            (cost, &amount, &parts_of_it),
+            (cost, &amount, &breakdown),
         ]),
         usage,
         curves::cards(job, evaluation),
         card("shares", "Who was paid what, and why", &shares(job)),
-        fold("checked", "How this was checked", &checked),
+        collapsible("checked", "Verification", &checked),
     ])
 }
 
@@ -79,7 +79,7 @@ fn spec(job: &v1::Job) -> v1::TrainingSpec {
     job.spec.clone().unwrap_or_default()
 }
 
-/// First and last accuracy on the validation rows; before verification, on the watch rows of the newest round.
+/// Formats the first and last validation accuracy. Before verification, it uses the latest round's accuracy on a sample of the training rows.
 fn accuracy(job: &v1::Job) -> String {
     let measured = job.accuracy.unwrap_or_default();
     if measured.total > 0 {
@@ -97,13 +97,13 @@ fn accuracy(job: &v1::Job) -> String {
 
 fn tasks(job: &v1::Job, spec: &v1::TrainingSpec) -> String {
     if job.state == "training" {
-        format!("{} of {} tasks of the open round", job.tasks_done, spec.virtual_workers)
+        format!("{} of {} tasks in the current round", job.tasks_done, spec.virtual_workers)
     } else {
-        format!("{} tasks each", spec.virtual_workers)
+        format!("{} tasks per round", spec.virtual_workers)
     }
 }
 
-/// Only what no longer changes once the job is closed: a receipt stands still.
+/// Renders each machine's share and payment. It shows only values that are final once the job closes, so that a receipt never changes.
 fn shares(job: &v1::Job) -> Html {
     let row = |share: &v1::Share| {
         html(
@@ -112,9 +112,9 @@ fn shares(job: &v1::Job) -> Html {
             &[
                 &machine_link(&share.machine),
                 &badge(&share.standing),
-                &(share.speed_matched > 0).then(|| units::speed(share.speed_matched)),
+                &(share.speed_matched > 0).then(|| units::speed (share.speed_matched)),
                 &match share.tasks {
-                    0 if money::units(&share.paid_verification) > 0 => "only checked".to_owned(),
+                    0 if money::units(&share.paid_verification) > 0 => "verification only".to_owned(),
                     tasks => format!("{tasks} ({})", units::percent_e6(share.share_e6)),
                 },
                 &units::mai(&share.price_per_hour),
@@ -125,7 +125,7 @@ fn shares(job: &v1::Job) -> Html {
     };
     let columns = [
         ("Machine", false),
-        ("Standing", false),
+        ("Status", false),
         ("Speed", true),
         ("Tasks (share)", true),
         ("Price", true),
@@ -134,7 +134,7 @@ fn shares(job: &v1::Job) -> Html {
     ];
     stack([
         note(
-            &"Tasks are dealt out by measured speed. Each machine is paid its price for the time that it computed and checked.",
+            &"Tasks are assigned in proportion to benchmarked speed. Each machine is paid its price for the time that it spent training and verifying.",
         ),
         chart::shares(&job.shares),
         table("Machines", &columns, &job.shares.iter().map(row).collect(), "No machine has been matched yet."),
@@ -174,21 +174,21 @@ fn proof(job: &v1::Job) -> Html {
         ("Trace root", false),
     ];
     let replays =
-        table("Replayed segments", &columns, &rows, "Segments are drawn for replay when the last round is committed.");
-    let facts = facts(&[
+        table("Replayed segments", &columns, &rows, "Segments are sampled for replay once the last round is committed.");
+    let facts = definition_list(&[
         ("Verdict", &verdict),
-        ("Root of the checkpoints", &whole_id(&proof.root)),
-        ("Beacon of the challenge", &whole_id(&proof.beacon)),
-        ("Model", &whole_id(&job.model)),
+        ("Merkle root of the checkpoints", &full_id(&proof.root)),
+        ("Challenge beacon", &full_id(&proof.beacon)),
+        ("Model", &full_id(&job.model)),
     ]);
     stack([
-        note(&"Segments that nobody could foresee are computed again, bit for bit, by another machine."),
+        note(&"Another machine recomputes randomly sampled segments of the training and compares the results bit for bit."),
         facts,
         replays,
     ])
 }
 
-fn terms(job: &v1::Job, spec: &v1::TrainingSpec) -> Html {
+fn settings(job: &v1::Job, spec: &v1::TrainingSpec) -> Html {
     let order = job.order.clone().unwrap_or_default();
     let layers: Vec<String> = std::iter::once(spec.features)
         .chain(spec.hidden.iter().copied())
@@ -198,16 +198,16 @@ fn terms(job: &v1::Job, spec: &v1::TrainingSpec) -> Html {
     let e6 = |millionths: u32| format!("{}", f64::from(millionths) / 1e6);
     let [rate, momentum, decay] = [spec.learning_rate_e6, spec.momentum_e6, spec.weight_decay_e6].map(e6);
     let (layers, inner_steps) = match &spec.language {
-        Some(model) => (language::layers(model), language::inner_steps(model)),
-        None => (layers.join(" → "), format!("rate {rate}, momentum {momentum}, decay {decay}")),
+        Some(model) => (language::architecture(model), language::inner_steps(model)),
+        None => (layers.join(" → "), format!("learning rate {rate}, momentum {momentum}, weight decay {decay}")),
     };
-    facts(&[
+    definition_list(&[
         ("Machines", &order.machines),
-        ("Price limit", &format!("{} / h each", units::mai(&order.price_limit))),
-        ("Total limit", &units::mai(&order.total_limit)),
-        ("Longest rent", &units::duration(order.duration_s.saturating_mul(1_000))),
-        ("Machines must be", &if order.query.is_empty() { "any" } else { order.query.as_str() }),
-        ("Data set", &whole_id(&spec.dataset)),
+        ("Price limit", &format!("{} per hour and machine", units::mai(&order.price_limit))),
+        ("Spending limit", &units::mai(&order.total_limit)),
+        ("Maximum rental time", &units::duration(order.duration_s.saturating_mul(1_000))),
+        ("Machine requirements", &if order.query.is_empty() { "none" } else { order.query.as_str() }),
+        ("Data set", &full_id(&spec.dataset)),
         ("Size of the data set", &units::bytes(spec.dataset_bytes)),
         ("Layers", &layers),
         (
@@ -217,19 +217,19 @@ fn terms(job: &v1::Job, spec: &v1::TrainingSpec) -> Html {
                 spec.rounds, spec.virtual_workers, spec.steps_per_round, spec.batch
             ),
         ),
-        ("Inner steps", &inner_steps),
-        ("Outer steps", &format!("rate {}, momentum {}", e6(spec.outer_rate_e6), e6(spec.outer_momentum_e6))),
+        ("Inner optimiser", &inner_steps),
+        ("Outer optimiser", &format!("learning rate {}, momentum {}", e6(spec.outer_rate_e6), e6(spec.outer_momentum_e6))),
     ])
 }
 
-fn times(job: &v1::Job) -> Html {
-    facts(&[
-        ("Job", &whole_id(&job.id)),
+fn timeline(job: &v1::Job) -> Html {
+    definition_list(&[
+        ("Job", &full_id(&job.id)),
         ("Owner", &account_link(&job.owner)),
-        ("Submitted", &moment(job.submitted_ms)),
-        ("Matched", &moment(job.matched_ms)),
-        ("Closed", &moment(job.closed_ms)),
-        ("Beacon", &whole_id(&job.beacon)),
+        ("Submitted", &timestamp(job.submitted_ms)),
+        ("Matched", &timestamp(job.matched_ms)),
+        ("Finished", &timestamp(job.closed_ms)),
+        ("Beacon", &full_id(&job.beacon)),
     ])
 }
 
@@ -249,14 +249,14 @@ fn rounds(job: &v1::Job) -> Html {
                     },
                     &short_id(&round.weights),
                     &short_id(&round.leaf),
-                    &moment(round.closed_ms),
+                    &timestamp(round.closed_ms),
                 ],
             )
         })
         .collect();
-    let learnt = if spec(job).language.is_some() { "Loss" } else { "Training accuracy (sample)" };
-    let columns = [("Round", false), (learnt, true), ("Weights", false), ("Leaf", false), ("Closed", false)];
-    table("One checkpoint a round", &columns, &rows, "No round is closed yet.")
+    let metric_name = if spec(job).language.is_some() { "Loss" } else { "Training accuracy (sample)" };
+    let columns = [("Round", false), (metric_name, true), ("Weights", false), ("Leaf", false), ("Finished", false)];
+    table("One checkpoint per round", &columns, &rows, "No round has finished yet.")
 }
 
 #[cfg(test)]
@@ -307,17 +307,17 @@ mod tests {
         let text = content(&hostile()).into_string();
         assert!(text.contains("max=\"24\" value=\"12\""), "{text}");
         assert!(text.contains("≈ 80.0 %"), "{text}");
-        assert!(text.contains("4 of 8 tasks of the open round"), "{text}");
+        assert!(text.contains("4 of 8 tasks in the current round"), "{text}");
     }
 
     #[test]
-    fn a_job_of_which_nothing_is_known_is_shown_too() {
+    fn an_empty_job_is_rendered() {
         let text = content(&v1::Job::default()).into_string();
         assert!(text.contains("No machine has been matched yet."), "{text}");
     }
 
     #[test]
-    fn the_paid_figure_replaces_the_progress_figure() {
+    fn validation_accuracy_replaces_the_progress_bar() {
         let accuracy = Some(v1::Accuracy { first_correct: 36, last_correct: 340, total: 359 });
         let settled = v1::Job { accuracy, state: "settled".to_owned(), closed_ms: 5, ..hostile() };
         let text = content(&settled).into_string();
@@ -330,6 +330,6 @@ mod tests {
         let [held, paid, fees, refunded] = ["187000000", "990000", "10000", "186000000"].map(str::to_owned);
         let order = Some(v1::OrderTerms { total_limit: money::UNIT.to_string(), ..Default::default() });
         let job = v1::Job { escrow: Some(v1::Escrow { held, paid, fees, refunded }), order, closed_ms: 5, ..hostile() };
-        assert!(content(&job).into_string().contains("0.999 MAI came back"));
+        assert!(content(&job).into_string().contains("0.999 MAI refunded"));
     }
 }

@@ -3,36 +3,36 @@
 use crate::{
     html::{Html, html},
     pages::new_job,
-    parts::{card, fold, note, paragraph, prose, stack},
-    widgets::{self, Weight},
+    components::{card, collapsible, note, paragraph, prose, stack},
+    widgets::{self, ButtonStyle},
 };
 use matrixai_proto::v1;
 
-/// The card for a visitor who may read the model. `folder` is the folder in its archive, and `local` is true under `matrixai open`.
-pub(super) fn card_of(job: &v1::Job, folder: &str, local: bool) -> Html {
+/// Renders the card for a visitor who may read the model. `directory` is the directory inside the model's archive, and `local` is true under `matrixai open`.
+pub(super) fn usage_card(job: &v1::Job, directory: &str, local: bool) -> Html {
     let (id, is_settled) = (hex::encode(&job.id), job.state == "settled");
     let is_language = job.spec.as_ref().is_some_and(|spec| spec.language.is_some());
     let upload = (local && !is_language).then(|| {
-        let fields = html("<div class=\"fields\">{}</div>", &[&new_job::source("A table with the same columns", "")]);
+        let fields = html("<div class=\"fields\">{}</div>", &[&new_job::file_input("A table with the same columns", "")]);
         stack([
             paragraph(
                 &"Upload a table, and download it with a column of predictions. The table stays on this computer.",
             ),
-            widgets::form(&format!("/jobs/{id}/predict"), &[("kind", "table")], &fields, (Weight::First, "Predict")),
+            widgets::form(&format!("/jobs/{id}/predict"), &[("kind", "table")], &fields, (ButtonStyle::Primary, "Predict")),
         ])
     });
-    let model = format!("{folder}/model.safetensors");
+    let model = format!("{directory}/model.safetensors");
     let get = match (local, is_settled) {
-        (true, _) => format!("tar xf {folder}.tar"),
-        (false, true) => format!("matrixai proof make {folder} --job {id}"),
-        (false, false) => format!("mkdir -p {folder}\nmatrixai job result {id} --model {model}"),
+        (true, _) => format!("tar xf {directory}.tar"),
+        (false, true) => format!("matrixai proof make {directory} --job {id}"),
+        (false, false) => format!("mkdir -p {directory}\nmatrixai job result {id} --model {model}"),
     };
     let (run, python) = match is_language {
         true => (
-            format!("matrixai generate {folder} \"Once upon a time\""),
+            format!("matrixai generate {directory} \"Once upon a time\""),
             format!(
                 "# pip install transformers peft torch\nfrom transformers import pipeline\n\n\
-                 generate = pipeline(\"text-generation\", model=\"./{folder}\")\nprint(generate(\"Once upon a time\"))"
+                 generate = pipeline(\"text-generation\", model=\"./{directory}\")\nprint(generate(\"Once upon a time\"))"
             ),
         ),
         false => (
@@ -48,20 +48,20 @@ pub(super) fn card_of(job: &v1::Job, folder: &str, local: bool) -> Html {
             html(" To share the model, <a href=\"/jobs/{}/result?proof=no\" download>download it without the proof</a>.", &[&id])
         });
         paragraph(&html(
-            "<b>The model's folder contains your training data</b>, in <code>proof/data</code>, because the proof needs it.{}",
+            "<b>The model's directory contains your training data</b>, in <code>proof/data</code>, because the proof needs it.{}",
             &[&without],
         ))
     });
     let browser =
-        (!local && !is_language).then(|| note(&prose("Under `matrixai open` this page also makes predictions.")));
+        (!local && !is_language).then(|| note(&prose("When served by `matrixai open`, this page can also make predictions.")));
     card(
         "usage",
         "Use the model",
         &stack([
             upload.unwrap_or_default(),
             privacy.unwrap_or_default(),
-            fold("usage-shell", "On the command line", &widgets::command(&format!("{get}\n{run}"))),
-            fold("usage-python", "From Python", &widgets::command(&python)),
+            collapsible("usage-shell", "On the command line", &widgets::command(&format!("{get}\n{run}"))),
+            collapsible("usage-python", "From Python", &widgets::command(&python)),
             browser.unwrap_or_default(),
         ]),
     )

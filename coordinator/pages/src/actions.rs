@@ -1,48 +1,48 @@
-//! What the buttons do: from a form to the commands that the command line would sign for the same wish.
+//! Form actions: each converts a submitted form into the commands that the equivalent subcommand would sign.
 
 use crate::{
     capability::Capabilities,
     form::Form,
     money::{self, UNIT},
-    problem::{Problem, Result},
+    problem::{PageError, Result},
     site::ask,
-    visit::Visit,
+    request_context::RequestContext,
 };
 use matrixai_proto::v1::{self, command::Kind, sharing_client::SharingClient};
 
-/// The deed for which the keeper makes a key.
+/// The name of the action that opens an account, for which the local agent creates a key.
 pub(crate) const OPEN_ACCOUNT: &str = "open-account";
-/// Test money that one press of the button draws, minor units, unless the network gives less in a day.
-const DRAW: u128 = 25 * UNIT;
-/// An agreement that is so much older than a form may be that form's, if it is sent again.
-const RENT_LATELY_MS: u64 = 60_000;
+/// The test money that one faucet request draws, in minor units, unless the network's daily limit is lower.
+const FAUCET_AMOUNT: u128 = 25 * UNIT;
+/// How far back to look for the rental that a form created, since the form may be a resubmission.
+const RECENT_RENTAL_MS: u64 = 60_000;
 const DAY_MS: u64 = 86_400_000;
-/// How long an offer from a page stands, days.
+/// The lifetime of an offer made through the pages, in days.
 pub(crate) const OFFER_DAYS: u64 = 30;
 
-/// Commands, of which the first decides whether the deed was done, and the page to go on with.
+/// The commands of a form action and the page to show afterwards. The first command's outcome decides whether the action succeeded.
 #[derive(Debug)]
-pub(crate) struct Deed {
+pub(crate) struct FormAction {
     pub(crate) commands: Vec<Kind>,
-    /// Whether all of them happen or none.
+    /// Whether the commands are atomic: either all of them succeed or none does.
     pub(crate) linked: bool,
     pub(crate) next: String,
 }
 
-/// The deed of a name.
+/// Builds the named action from a form.
 ///
 /// # Errors
-/// For a name that is none, and for what is wrong in the form.
-pub(crate) async fn of(visit: &Visit, name: &str, form: &Form) -> Result<Deed> {
-    let now_ms = visit.status.now_ms;
-    let lapses_ms = now_ms.saturating_add(OFFER_DAYS * DAY_MS);
-    let draw = || Kind::FaucetDraw(v1::FaucetDraw { amount: draw(&visit.genesis).to_string() });
+/// Fails for an unknown action name or an invalid form field.
+pub(crate) async fn build(context: &RequestContext, name: &str, form: &Form) -> Result<FormAction> {
+    let now_ms = context.status.now_ms;
+    let offer_expires_ms = now_ms.saturating_add(OFFER_DAYS * DAY_MS);
+    let faucet_draw = || Kind::FaucetDraw(v1::FaucetDraw { amount: faucet_draw(&context.genesis).to_string() });
     let (command, next) = match name {
         OPEN_ACCOUNT => {
             let recovery_key = if form.text("recovery").is_empty() { Vec::new() } else { form.bytes("recovery", 32)? };
             let opening = Kind::CreateAccount(v1::CreateAccount { recovery_key });
-            let commands = [opening].into_iter().chain(visit.genesis.test_network.then(draw)).collect();
-            return Ok(Deed { commands, linked: false, next: form.next("/account") });
+            let commands = [opening].into_iter().chain(context.genesis.test_network.then(faucet_draw)).collect();
+            return Ok(FormAction { commands, linked: false, next: form.next("/account") });
         }
         "recover" => {
             let (account, new_key) = (form.id("account")?, form.bytes("key", 32)?);
@@ -54,7 +54,7 @@ pub(crate) async fn of(visit: &Visit, name: &str, form: &Form) -> Result<Deed> {
             };
             (Kind::RecoverAccount(recover), "/account")
         }
-        "draw" => (draw(), "/account"),
+        "draw" => (faucet_draw(), "/account"),
         "send" => {
             let (to, amount) = (form.id("account")?, form.amount("amount")?.to_string());
             (Kind::Transfer(v1::Transfer { to, amount, memo: form.text("memo").to_owned(), open: false }), "/account")
@@ -64,26 +64,26 @@ pub(crate) async fn of(visit: &Visit, name: &str, form: &Form) -> Result<Deed> {
             (Kind::SetPayout(v1::SetPayout { to }), "/account")
         }
         "rent" => {
-            // An order for an offer that is gone is done, too, and rents nothing: the next page says so.
+            // An order for an offer that no longer exists also succeeds, but rents nothing. The next page reports that.
             let order = order(form, now_ms)?;
             let next = format!(
                 "/account?offer={}&since={}#rents",
                 hex::encode(&order.offer),
-                now_ms.saturating_sub(RENT_LATELY_MS)
+                now_ms.saturating_sub(RECENT_RENTAL_MS)
             );
-            return Ok(Deed { commands: vec![Kind::PlaceOrder(order)], linked: false, next });
+            return Ok(FormAction { commands: vec![Kind::PlaceOrder(order)], linked: false, next });
         }
         "cancel-order" => (Kind::CancelOrder(v1::CancelOrder { order: form.id("order")? }), "/account"),
         "end-rent" => (Kind::EndAgreement(v1::EndAgreement { agreement: form.id("agreement")? }), "/account"),
         "stop-job" => (Kind::CancelJob(v1::CancelJob { job: form.id("job")? }), "/jobs"),
-        "enrol" => (Kind::EnrolMachine(enrolment(visit, form).await?), "/share"),
+        "enrol" => (Kind::EnrolMachine(enrolment(context, form).await?), "/share"),
         "offer" => {
             let offer = v1::MakeOffer {
                 machine: form.id("machine")?,
                 price_per_hour: form.amount("price")?.to_string(),
                 duration_min_s: 1,
                 duration_max_s: seconds(form, "longest")?,
-                expires_ms: lapses_ms,
+                expires_ms: offer_expires_ms,
                 by_second: true,
                 ..Default::default()
             };
@@ -92,29 +92,29 @@ pub(crate) async fn of(visit: &Visit, name: &str, form: &Form) -> Result<Deed> {
         "reprice" => {
             let (offer, price_per_hour) = (form.id("offer")?, form.amount("price")?.to_string());
             (
-                Kind::AmendOffer(v1::AmendOffer { offer, price_per_hour, expires_ms: lapses_ms, ..Default::default() }),
+                Kind::AmendOffer(v1::AmendOffer { offer, price_per_hour, expires_ms: offer_expires_ms, ..Default::default() }),
                 "/share",
             )
         }
         "withdraw" => (Kind::WithdrawOffer(v1::WithdrawOffer { offer: form.id("offer")? }), "/share"),
-        "rest" | "resume" => (rest(form, name == "rest")?, "/share"),
+        "rest" | "resume" => (pause_command(form, name == "rest")?, "/share"),
         "take-back" => {
-            // It rests first, or the next buyer would have it at once.
+            // Pause the machine first, or the next buyer could rent it immediately.
             let ending = Kind::EndAgreement(v1::EndAgreement { agreement: form.id("agreement")? });
-            return Ok(Deed { commands: vec![rest(form, true)?, ending], linked: true, next: form.next("/share") });
+            return Ok(FormAction { commands: vec![pause_command(form, true)?, ending], linked: true, next: form.next("/share") });
         }
         "retire" => (Kind::RevokeMachine(v1::RevokeMachine { machine: form.id("machine")? }), "/share"),
-        _ => return Err(Problem::absent("There is no such page.")),
+        _ => return Err(PageError::not_found("There is no such page.")),
     };
-    Ok(Deed { commands: vec![command], linked: false, next: form.next(next) })
+    Ok(FormAction { commands: vec![command], linked: false, next: form.next(next) })
 }
 
-/// Test money of one draw, minor units.
-pub(crate) fn draw(genesis: &v1::Genesis) -> u128 {
-    DRAW.min(money::units(&genesis.faucet_daily))
+/// Returns the amount of one faucet request, in minor units.
+pub(crate) fn faucet_draw(genesis: &v1::Genesis) -> u128 {
+    FAUCET_AMOUNT.min(money::units(&genesis.faucet_daily))
 }
 
-/// An order within the limits that its page showed: one offer now, or whichever machine comes first within a day.
+/// Builds an order within the limits that the page showed, either for one offer now or for the first matching machine within a day.
 fn order(form: &Form, now_ms: u64) -> Result<v1::PlaceOrder> {
     let order = v1::PlaceOrder {
         machines: 1,
@@ -132,17 +132,17 @@ fn order(form: &Form, now_ms: u64) -> Result<v1::PlaceOrder> {
 }
 
 fn seconds(form: &Form, name: &str) -> Result<u64> {
-    form.number(name).ok_or_else(|| Problem::wrong("Choose for how long."))
+    form.number(name).ok_or_else(|| PageError::bad_request("Choose a duration."))
 }
 
-fn rest(form: &Form, rests: bool) -> Result<Kind> {
+fn pause_command(form: &Form, rests: bool) -> Result<Kind> {
     Ok(Kind::RestMachine(v1::RestMachine { machine: form.id("machine")?, rests }))
 }
 
-async fn enrolment(visit: &Visit, form: &Form) -> Result<v1::EnrolMachine> {
+async fn enrolment(context: &RequestContext, form: &Form) -> Result<v1::EnrolMachine> {
     let machine = form.id("machine")?;
-    let request = v1::ListKnocksRequest { owner: visit.own_id(), invitation: form.bytes("invitation", 8)? };
-    let waiting = ask!(visit.site, SharingClient.list_knocks, request)?.machines;
+    let request = v1::ListKnocksRequest { owner: context.own_id(), invitation: form.bytes("invitation", 8)? };
+    let waiting = ask!(context.site, SharingClient.list_knocks, request)?.machines;
     let found = waiting.into_iter().find(|waiting| waiting.machine == machine).and_then(|waiting| waiting.enrolment);
-    found.ok_or_else(|| Problem::wrong("This machine no longer waits: it is yours already, or its worker has stopped."))
+    found.ok_or_else(|| PageError::bad_request("This machine is no longer waiting for approval. Either it is already in your account, or its worker has stopped."))
 }

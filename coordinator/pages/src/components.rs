@@ -1,64 +1,64 @@
-//! What pages are made of.
+//! Reusable HTML components: headings, cards, tables, links and badges.
 
 use crate::{
     form::Form,
-    html::{Html, Part, html},
+    html::{Html, Render, html},
     units,
 };
 use matrixai_proto::v1;
 
-/// The head of a page.
-pub(crate) fn heading(title: &str, lead: &dyn Part) -> Html {
+/// Renders a page's title and lead paragraph.
+pub(crate) fn heading(title: &str, lead: &dyn Render) -> Html {
     html("<h1>{}</h1><p class=\"lead\">{}</p>", &[&title, lead])
 }
 
-/// Pieces one below the other.
+/// Concatenates blocks of markup vertically.
 pub(crate) fn stack<const N: usize>(pieces: [Html; N]) -> Html {
     pieces.into_iter().collect()
 }
 
-/// Two cards side by side where there is room.
-pub(crate) fn halves(left: &Html, right: &Html) -> Html {
+/// Places two cards side by side on a wide screen.
+pub(crate) fn two_columns(left: &Html, right: &Html) -> Html {
     html("<div class=\"halves\">{}{}</div>", &[left, right])
 }
 
-/// A row of cards with one figure each: what it is, the figure, and what else is to know.
-pub(crate) fn figures(all: &[(&str, &dyn Part, &dyn Part)]) -> Html {
-    let one = |(title, figure, under): &(&str, &dyn Part, &dyn Part)| {
+/// Renders a row of statistic cards, each with a title, a value and a caption.
+pub(crate) fn stat_cards(all: &[(&str, &dyn Render, &dyn Render)]) -> Html {
+    let one = |(title, value, caption): &(&str, &dyn Render, &dyn Render)| {
         html(
             "<div class=\"card\"><dt>{}</dt><dd class=\"figure\">{}</dd><dd class=\"quiet small\">{}</dd></div>",
-            &[title, *figure, *under],
+            &[title, *value, *caption],
         )
     };
     html("<dl class=\"grid\">{}</dl>", &[&all.iter().map(one).collect::<Html>()])
 }
 
-/// A card with a title. By its `id` links lead to it, and a page that is brought up to date knows it again.
+/// Renders a card with a title. Its `id` is a link target, and lets live updates match the card.
 pub(crate) fn card(id: &str, title: &str, content: &Html) -> Html {
     html("<section class=\"card\" id=\"{}\"><h2>{}</h2>{}</section>", &[&id, &title, content])
 }
 
-/// What is shown to whoever asks for it.
-pub(crate) fn fold(id: &str, title: &str, content: &Html) -> Html {
+/// Renders a collapsed section that the user can expand.
+pub(crate) fn collapsible(id: &str, title: &str, content: &Html) -> Html {
     html("<details id=\"{}\"><summary>{}</summary>{}</details>", &[&id, &title, content])
 }
 
-pub(crate) fn paragraph(text: &dyn Part) -> Html {
+pub(crate) fn paragraph(text: &dyn Render) -> Html {
     html("<p>{}</p>", &[text])
 }
 
-/// A paragraph of lesser weight.
-pub(crate) fn note(text: &dyn Part) -> Html {
+/// Renders a paragraph of secondary text.
+pub(crate) fn note(text: &dyn Render) -> Html {
     html("<p class=\"quiet small\">{}</p>", &[text])
 }
 
-/// A column's title, and whether figures stand in it.
+/// A column's title, and whether the column is numeric.
 type Column = (&'static str, bool);
 
-/// A table whose rows become cards on a narrow screen; where there are no rows, a sentence. Its name is for those who hear the page.
-pub(crate) fn table(name: &str, columns: &[Column], rows: &Html, none: &str) -> Html {
+/// Renders a table whose rows become cards on a narrow screen, or `empty_text` if there are no rows. `name` labels it for screen readers.
+pub(crate) fn table(name: &str, columns: &[Column], rows: &Html, empty_text: &str) -> Html {
     if rows.is_empty() {
-        return html("<p class=\"empty\">{}</p>", &[&none]);
+        return html("<p class=\"empty\">{}</p>", &[&empty_text]);
     }
     let head = |(title, number): &Column| {
         html("<th scope=\"col\"{}>{}</th>", &[&number.then(|| html(" class=\"num\"", &[])), title])
@@ -71,13 +71,13 @@ pub(crate) fn table(name: &str, columns: &[Column], rows: &Html, none: &str) -> 
     )
 }
 
-/// Names and values.
-pub(crate) fn facts(rows: &[(&str, &dyn Part)]) -> Html {
+/// Renders a definition list of names and values.
+pub(crate) fn definition_list(rows: &[(&str, &dyn Render)]) -> Html {
     let rows: Html = rows.iter().map(|(name, value)| html("<dt>{}</dt><dd>{}</dd>", &[name, *value])).collect();
     html("<dl class=\"facts\">{}</dl>", &[&rows])
 }
 
-/// One link of a navigation.
+/// Renders one navigation link.
 pub(crate) fn tab(address: &str, name: &str, current: bool) -> Html {
     html("<li><a href=\"{}\"{}>{}</a></li>", &[&address, &current.then(|| html(" aria-current=\"page\"", &[])), &name])
 }
@@ -86,7 +86,7 @@ pub(crate) fn tabs(name: &str, tabs: &Html) -> Html {
     html("<nav class=\"tabs\" aria-label=\"{}\"><ul>{}</ul></nav>", &[&name, tabs])
 }
 
-/// The way to the pages before and after this one of a list; `total` where the rows are counted.
+/// Renders links to the previous and next page of a list. `total` is the number of rows, if known.
 pub(crate) fn pager(query: &Form, (shown, per_page): (usize, u32), total: Option<u32>, more: bool) -> Html {
     let page = query.page();
     let before = u64::from(page - 1) * u64::from(per_page);
@@ -94,7 +94,7 @@ pub(crate) fn pager(query: &Form, (shown, per_page): (usize, u32), total: Option
         |page: u32, name: &str| html(" · <a href=\"{}\">{}</a>", &[&query.with("page", &page.to_string()), &name]);
     let more = more || total.is_some_and(|total| before + (shown as u64) < total.into());
     match shown {
-        0 if page > 1 => note(&html("This page is behind the last{}", &[&link(1, "To the first")])),
+        0 if page > 1 => note(&html("This page is past the end of the list{}", &[&link(1, "Go to the first page")])),
         _ if page == 1 && !more => Html::default(),
         _ => note(&html(
             "{} to {}{}{}{}",
@@ -109,7 +109,7 @@ pub(crate) fn pager(query: &Form, (shown, per_page): (usize, u32), total: Option
     }
 }
 
-/// The beginning of a hash, whole on hover.
+/// Renders an abbreviated hash that shows its full value on hover.
 pub(crate) fn short_id(bytes: &[u8]) -> Html {
     if bytes.is_empty() {
         return html("–", &[]);
@@ -117,17 +117,17 @@ pub(crate) fn short_id(bytes: &[u8]) -> Html {
     html("<span class=\"id\" title=\"{}\">{}…</span>", &[&hex::encode(bytes), &units::short_hex(bytes)])
 }
 
-/// A whole id or hash; a dash for none.
-pub(crate) fn whole_id(bytes: &[u8]) -> Html {
+/// Renders a full id or hash, or a dash if it is empty.
+pub(crate) fn full_id(bytes: &[u8]) -> Html {
     if bytes.is_empty() { html("–", &[]) } else { html("<span class=\"id\">{}</span>", &[&hex::encode(bytes)]) }
 }
 
-/// The beginning of an id as the way to its page under `folder`; a dash for none.
-fn link(folder: &str, id: &[u8]) -> Html {
+/// Renders an abbreviated id as a link to its page under `section`, or a dash if it is empty.
+fn link(section: &str, id: &[u8]) -> Html {
     if id.is_empty() {
         return html("–", &[]);
     }
-    html("<a class=\"id\" href=\"/{}/{}\">{}</a>", &[&folder, &hex::encode(id), &units::short_hex(id)])
+    html("<a class=\"id\" href=\"/{}/{}\">{}</a>", &[&section, &hex::encode(id), &units::short_hex(id)])
 }
 
 pub(crate) fn machine_link(id: &[u8]) -> Html {
@@ -142,8 +142,7 @@ pub(crate) fn job_link(id: &[u8]) -> Html {
     link("jobs", id)
 }
 
-/// Sentences of the cluster, which are written for a terminal: what stands between backticks is set as code, and whole ids are cut short,
-/// as links where the word before says what they are.
+/// Renders a cluster message that was written for a terminal. Text in backticks becomes code. Full ids are abbreviated, and linked when the preceding word names their kind.
 pub(crate) fn prose(text: &str) -> Html {
     let plain = |text: &str| {
         let mut before = String::new();
@@ -168,12 +167,12 @@ pub(crate) fn prose(text: &str) -> Html {
     text.split('`').enumerate().map(piece).collect()
 }
 
-/// What a job is called.
+/// Returns a job's display name.
 pub(crate) fn job_name(job: &v1::Job) -> &str {
     if job.name.trim().is_empty() { "unnamed job" } else { &job.name }
 }
 
-/// A state in words, coloured by what it means.
+/// Renders a state as a badge, coloured by its meaning. Protocol terms are replaced by more familiar labels.
 pub(crate) fn badge(state: &str) -> Html {
     let meaning = match state {
         "idle" | "open" | "settled" | "completed" | "accepted" | "equal" | "leader" | "active" | "succeeded"
@@ -188,11 +187,19 @@ pub(crate) fn badge(state: &str) -> Html {
         }
         _ => "plain",
     };
-    html("<span class=\"badge {}\">{}</span>", &[&meaning, &state])
+    let label = match state {
+        "settled" => "completed",
+        "seeding" => "starting",
+        "drilling" => "benchmarking",
+        "resting" => "paused",
+        "silent" => "unresponsive",
+        other => other,
+    };
+    html("<span class=\"badge {}\">{}</span>", &[&meaning, &label])
 }
 
-/// A point in time, which the page's script puts into the reader's own zone.
-pub(crate) fn moment(ms: u64) -> Html {
+/// Renders a timestamp, which the page's script converts to the reader's time zone.
+pub(crate) fn timestamp(ms: u64) -> Html {
     if ms == 0 {
         return html("–", &[]);
     }
@@ -200,7 +207,7 @@ pub(crate) fn moment(ms: u64) -> Html {
     html("<time datetime=\"{}Z\">{} UTC</time>", &[&shown.replace(' ', "T"), &shown])
 }
 
-/// A bar that shows how far something is.
+/// Renders a progress bar.
 pub(crate) fn progress(name: &str, done: u64, all: u64) -> Html {
     let all = all.max(1);
     html(
@@ -214,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_in_sentences_lead_somewhere_and_the_rest_stays_text() {
+    fn ids_in_messages_are_linked_and_the_rest_is_escaped() {
         let id = "ab".repeat(20);
         let text = prose(&format!("Machine {id}, <é> `x <y>` {id}0.")).into_string();
         let wanted = format!(

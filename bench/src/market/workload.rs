@@ -1,8 +1,8 @@
-//! Those who make commands, from a seed: a crowd with queries, one with plain limit orders, and one that does anything.
+//! Generates seeded market workloads: one with machine queries, one with plain limit orders, and one that exercises every feature.
 //!
-//! A crowd is recorded once, on a market of its own, so that it can ask for what is there; what is measured replays it.
+//! A workload is recorded once against its own market, so that its traders can react to the book. Benchmarks then replay the recording.
 
-use super::{Command, Fast, Trade};
+use super::{Command, EngineMarket, Trade};
 use crate::sim::rng::Rng;
 use matrixai_state::{
     Money,
@@ -19,10 +19,10 @@ use std::{
     sync::Arc,
 };
 
-/// Regions and systems that machines have, evenly.
+/// The numbers of regions and operating systems, over which machines are distributed uniformly.
 const REGIONS: u64 = 8;
 const SYSTEMS: u64 = 4;
-/// Attributes of which queries bound two: name, and the highest value.
+/// The numeric attributes and their maximum values. Each query constrains two of them.
 const RANGES: [(NumberAttribute, u64); 5] = [
     (NumberAttribute::Cores, 1_024),
     (NumberAttribute::Ram, 4_096),
@@ -30,77 +30,72 @@ const RANGES: [(NumberAttribute, u64); 5] = [
     (NumberAttribute::SpeedFgemm, 1_000_000_000_000),
     (NumberAttribute::SpeedIgemm, 4_000_000_000_000),
 ];
-/// One attribute in so many is undefined.
+/// One attribute in this many is undefined.
 const UNDEFINED: u64 = 8;
-/// Prices are from this to twice as much, minor units: it is what a machine costs its owner, who takes no less.
+/// The lowest price in minor units, which represents a machine's cost to its owner. Prices range up to twice this value.
 const PRICE: u64 = 1_000_000_000;
-/// One trader in so many names a price without a look at the book.
+/// One trader in this many chooses a price without looking at the book.
 const BLIND: u64 = 4;
-/// Machines of an order or offer at most.
+/// The maximum number of machines in an order or offer.
 const MACHINES: u64 = 4;
-/// Machines of an order with one of many queries, as of a job's: most are filled in part.
+/// The maximum number of machines in an order of the query workload. As with jobs, most such orders are filled only partly.
 const ORDERED: u64 = 64;
 
-/// Which crowd.
+/// The kind of workload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mix {
-    /// Orders with three-clause queries, a third each of selectivity 1 %, 0.1 % and 0: 10 % new orders, 80 % amended orders
-    /// and offers by halves, 10 % cancelled orders and withdrawn offers. Traders look at the book first, as people do who have
-    /// `market list` and `offer explain`: a buyer pays what the cheapest machine of his kind costs now, a seller takes what
-    /// the best order for a machine like his pays. One in four does not look, and hopes. Every other offer that changes is
-    /// that of a machine which was rented and comes back.
+    /// Orders with three-clause queries, a third each with selectivity 1 %, 0.1 % and 0. The commands are 10 % new orders, 80 % amendments (split evenly between orders and offers) and 10 % cancellations and withdrawals. Traders look at the book first, like users of `market list` and `offer explain`: a buyer bids the price of the cheapest matching machine, and a seller asks the limit of the best matching order. One trader in four does not look. Half of the amended offers belong to machines that return from a rental.
     Queries,
-    /// Limit orders on both sides: 9 % new, 3 % immediate or cancel, 6 % cancelled, 82 % moved.
+    /// Plain limit orders on both sides: 9 % new, 3 % immediate-or-cancel, 6 % cancelled and 82 % amended.
     Plain,
-    /// Few offers and orders of every kind, and all commands.
+    /// A small book with every kind of offer, order and command.
     Anything,
 }
 
-/// A recorded crowd.
+/// A recorded market workload.
 #[derive(Debug)]
-pub struct Crowded {
-    /// Its orders' queries.
+pub struct RecordedWorkload {
+    /// The queries that the orders use.
     pub queries: Vec<Query>,
-    /// What fills the market first.
+    /// The commands that fill the book before measuring starts.
     pub setup: Vec<Command>,
-    /// What is measured.
+    /// The commands that are measured.
     pub stream: Vec<Command>,
 }
 
-/// How big a crowd is.
+/// The kind and size of a market workload.
 #[derive(Debug, Clone, Copy)]
-pub struct Crowd {
-    /// Which.
+pub struct WorkloadSpec {
+    /// The kind of workload.
     pub mix: Mix,
-    /// Offers.
+    /// The initial number of offers.
     pub offers: u32,
-    /// Orders that wait.
+    /// The initial number of resting orders.
     pub orders: u32,
-    /// Distinct queries.
+    /// The number of distinct queries.
     pub queries: usize,
-    /// Commands after the setup.
+    /// The number of commands after the set-up.
     pub commands: usize,
 }
 
-impl Crowd {
-    /// Records the crowd of a seed.
-    pub fn record(self, seed: u64) -> Crowded {
+impl WorkloadSpec {
+    /// Records the workload for a seed.
+    pub fn record(self, seed: u64) -> RecordedWorkload {
         let mut rng = Rng::new(seed);
         let queries = match self.mix {
-            Mix::Queries => thirds(self.queries, &mut rng),
+            Mix::Queries => selective_queries(self.queries, &mut rng),
             Mix::Plain => vec![Query::default()],
-            Mix::Anything => anything(),
+            Mix::Anything => varied_queries(),
         };
-        // In the product an offer is one machine, which may have other offers. The engine also sells several of a kind in one offer, but never
-        // both: taking one of some would close the others of its machine, and they count for nothing in what is looked at again.
+        // In the product, an offer is for one machine, which may have other offers. The engine also supports offers for several machines, but the two cannot be combined: a partial fill would close the machine's other offers, which rematching does not take into account.
         let alone = self.mix == Mix::Anything && rng.one_in(2);
         let mut recorder = Recorder {
             machines_max: if alone { 1 } else { MACHINES },
-            crowd: self,
-            market: Fast::new(&queries),
+            spec: self,
+            market: EngineMarket::new(&queries),
             rng,
             waiting: Vec::new(),
-            away: Vec::new(),
+            withdrawn: Vec::new(),
             offers: Vec::new(),
             rented: VecDeque::new(),
             orders: Vec::new(),
@@ -117,22 +112,22 @@ impl Crowd {
         for _ in 0..self.commands {
             recorder.step();
         }
-        Crowded { queries, setup, stream: recorder.recorded }
+        RecordedWorkload { queries, setup, stream: recorder.recorded }
     }
 }
 
 struct Recorder {
-    crowd: Crowd,
-    /// Machines of an offer.
+    spec: WorkloadSpec,
+    /// The maximum number of machines in an offer.
     machines_max: u64,
-    market: Fast,
+    market: EngineMarket,
     rng: Rng,
-    /// Orders that wait, as far as is known, and offers that were withdrawn or have never been.
+    /// The orders believed to be in the book. `away` holds the offers that were withdrawn.
     waiting: Vec<u32>,
-    away: Vec<u32>,
-    /// Owner and machine of each offer.
+    withdrawn: Vec<u32>,
+    /// The owner and machine of each offer.
     offers: Vec<(AccountId, MachineId)>,
-    /// Those of which machines were rented that have not come back, the longest away first.
+    /// The offers whose machines are rented out, oldest rental first.
     rented: VecDeque<u32>,
     /// The query of each order.
     orders: Vec<u32>,
@@ -143,12 +138,12 @@ struct Recorder {
 impl Recorder {
     fn step(&mut self) {
         let draw = self.rng.below(100);
-        match self.crowd.mix {
+        match self.spec.mix {
             Mix::Queries => match draw {
                 0..10 => self.place(true),
                 10..50 => self.amend_order(),
                 50..90 => self.amend_offer(),
-                _ if self.waiting.len() > self.crowd.orders as usize => self.cancel(),
+                _ if self.waiting.len() > self.spec.orders as usize => self.cancel(),
                 _ => self.withdraw(),
             },
             Mix::Plain => {
@@ -180,25 +175,25 @@ impl Recorder {
 
     fn place(&mut self, rests: bool) {
         let (id, query) = (self.orders.len() as u32, self.rng.below(self.query_count()) as u32);
-        let gang = self.crowd.mix == Mix::Anything && self.rng.one_in(3);
+        let gang = self.spec.mix == Mix::Anything && self.rng.one_in(3);
         let wanted = self.wanted();
         let bid = Bid {
             buyer: self.account(),
             limit: self.limit(query),
             sequence: 0,
             wanted,
-            least: if self.crowd.mix == Mix::Anything { self.rng.between(1, wanted.into()) as u32 } else { 1 },
+            least: if self.spec.mix == Mix::Anything { self.rng.between(1, wanted.into()) as u32 } else { 1 },
             distinct_owners: gang,
-            duration_s: if self.crowd.mix == Mix::Anything { self.rng.between(1, 4) * 1_000 } else { 3_600 },
+            duration_s: if self.spec.mix == Mix::Anything { self.rng.between(1, 4) * 1_000 } else { 3_600 },
             memory_bytes: 0,
-            interruptible: self.crowd.mix != Mix::Anything || self.rng.one_in(2),
-            start_s: if self.crowd.mix == Mix::Anything { self.rng.below(3) * 60 } else { 120 },
-            standing: self.standing(),
+            interruptible: self.spec.mix != Mix::Anything || self.rng.one_in(2),
+            start_s: if self.spec.mix == Mix::Anything { self.rng.below(3) * 60 } else { 120 },
+            standing: self.reputation(),
         };
         self.orders.push(query);
-        let prefer = if self.crowd.mix == Mix::Anything { liking(&mut self.rng) } else { None };
+        let prefer = if self.spec.mix == Mix::Anything { random_preference(&mut self.rng) } else { None };
         self.run(Command::Place { id, bid, query, rests, prefer });
-        if self.market.waits(id) {
+        if self.market.is_resting(id) {
             self.waiting.push(id);
         }
     }
@@ -216,9 +211,9 @@ impl Recorder {
     }
 
     fn offer(&mut self) {
-        let odd = self.crowd.mix == Mix::Anything;
+        let odd = self.spec.mix == Mix::Anything;
         let id = self.offers.len() as u32;
-        // A third of those who do anything offer a machine that is offered already, at other terms.
+        // In the workload that exercises every feature, a third of the offers are for an already offered machine on different terms.
         let sibling =
             if odd && self.machines_max == 1 && id > 0 && self.rng.one_in(3) { Some(self.any_offer()) } else { None };
         let (owner, machine) = match sibling {
@@ -242,22 +237,22 @@ impl Recorder {
         };
         let attributes = Box::new(self.attributes());
         self.offers.push((owner, machine));
-        let buyers = if odd { wanting(&mut self.rng) } else { Query::default() };
+        let buyers = if odd { random_buyer_condition(&mut self.rng) } else { Query::default() };
         self.run(Command::Offer { id, ask, attributes, sibling, buyers });
     }
 
     fn amend_offer(&mut self) {
         let back = if self.rng.one_in(2) { self.rented.pop_front() } else { None };
         let id = back.unwrap_or_else(|| self.any_offer());
-        let blind = self.crowd.mix != Mix::Queries || self.rng.one_in(BLIND);
-        let paid = if blind { None } else { self.market.dearest(id) };
+        let blind = self.spec.mix != Mix::Queries || self.rng.one_in(BLIND);
+        let paid = if blind { None } else { self.market.highest_bid(id) };
         let price = paid.unwrap_or_else(|| self.price());
         let quantity = self.rng.between(1, self.machines_max) as u32;
         self.run(Command::AmendOffer { id, price, quantity });
     }
 
     fn offer_again(&mut self) {
-        match self.away.pop() {
+        match self.withdrawn.pop() {
             Some(id) => {
                 let (price, quantity) = (self.price(), self.rng.between(1, self.machines_max) as u32);
                 self.run(Command::AmendOffer { id, price, quantity });
@@ -268,25 +263,25 @@ impl Recorder {
 
     fn withdraw(&mut self) {
         let id = self.any_offer();
-        self.away.push(id);
+        self.withdrawn.push(id);
         self.run(Command::Withdraw { id });
     }
 
     fn run(&mut self, command: Command) {
         self.trades.clear();
         self.market.apply(&command, &mut self.trades);
-        if self.crowd.mix == Mix::Queries {
+        if self.spec.mix == Mix::Queries {
             self.rented.extend(self.trades.iter().map(|trade| trade.offer));
         }
         self.recorded.push(command);
     }
 
-    /// An order that waits; forgets those that it finds filled.
+    /// Returns a random resting order, dropping any filled orders that it encounters.
     fn any_waiting(&mut self) -> Option<u32> {
         loop {
             let at = self.rng.below(self.waiting.len() as u64) as usize;
             let id = *self.waiting.get(at)?;
-            if self.market.waits(id) {
+            if self.market.is_resting(id) {
                 return Some(id);
             }
             self.waiting.swap_remove(at);
@@ -298,22 +293,22 @@ impl Recorder {
     }
 
     fn query_count(&self) -> u64 {
-        match self.crowd.mix {
-            Mix::Queries => self.crowd.queries as u64,
+        match self.spec.mix {
+            Mix::Queries => self.spec.queries as u64,
             Mix::Plain => 1,
-            Mix::Anything => anything().len() as u64,
+            Mix::Anything => varied_queries().len() as u64,
         }
     }
 
     fn account(&mut self) -> AccountId {
-        let number = self.rng.below(if self.crowd.mix == Mix::Anything { 6 } else { 1_000 });
+        let number = self.rng.below(if self.spec.mix == Mix::Anything { 6 } else { 1_000 });
         let mut id = [0; 20];
         id[..8].copy_from_slice(&number.to_le_bytes());
         AccountId(id)
     }
 
-    fn standing(&mut self) -> Standing {
-        if self.crowd.mix != Mix::Anything {
+    fn reputation(&mut self) -> Standing {
+        if self.spec.mix != Mix::Anything {
             return Standing::default();
         }
         let reliability = Reliability { completed: self.rng.below(3), failed: self.rng.below(2) };
@@ -321,14 +316,14 @@ impl Recorder {
     }
 
     fn wanted(&mut self) -> u32 {
-        let most = if self.crowd.mix == Mix::Queries { ORDERED } else { MACHINES };
+        let most = if self.spec.mix == Mix::Queries { ORDERED } else { MACHINES };
         self.rng.between(1, most) as u32
     }
 
-    /// What a seller asks.
+    /// Samples a seller's asking price.
     fn price(&mut self) -> Money {
-        money(match self.crowd.mix {
-            // A third sells cheaply.
+        money(match self.spec.mix {
+            // A third of the sellers ask a low price.
             Mix::Queries => {
                 let spread = if self.rng.one_in(3) { PRICE / 20 } else { PRICE };
                 PRICE + self.rng.below(spread)
@@ -338,15 +333,15 @@ impl Recorder {
         })
     }
 
-    /// What a buyer pays at most.
+    /// Chooses a buyer's price limit.
     fn limit(&mut self, query: u32) -> Money {
-        money(match self.crowd.mix {
+        money(match self.spec.mix {
             Mix::Queries => {
                 let asked = if self.rng.one_in(BLIND) { None } else { self.market.cheapest(query) };
                 if let Some(asked) = asked {
                     return asked;
                 }
-                // Unseen, or where there is nothing like it: a little more than it costs its owner.
+                // A buyer who does not look at the book, or finds no matching offer, bids slightly above cost.
                 PRICE + self.rng.below(PRICE / 200)
             }
             Mix::Plain => PRICE - 375_000 + self.rng.below(390) * 1_000,
@@ -356,10 +351,10 @@ impl Recorder {
 
     fn attributes(&mut self) -> Attributes {
         let mut attributes = Attributes::default();
-        if self.crowd.mix == Mix::Plain {
+        if self.spec.mix == Mix::Plain {
             return attributes;
         }
-        let few = self.crowd.mix == Mix::Anything;
+        let few = self.spec.mix == Mix::Anything;
         for (attribute, end) in RANGES {
             let value = self.rng.below(if few { 4 } else { end });
             if !self.rng.one_in(UNDEFINED) {
@@ -376,20 +371,20 @@ impl Recorder {
     }
 }
 
-/// What some orders like; half of them the cheapest.
-fn liking(rng: &mut Rng) -> Option<Preference> {
+/// Samples an order's preference. Half of the orders have none and take the cheapest offer.
+fn random_preference(rng: &mut Rng) -> Option<Preference> {
     let text = *rng.pick(&["", "", "", "", "cores", "-price", "speed.fgemm / price", "ram * 2 - disk"]);
     (!text.is_empty()).then(|| Preference::parse(text).expect("it is a number"))
 }
 
-/// Whom some offers take; half of them anybody.
-fn wanting(rng: &mut Rng) -> Query {
+/// Samples an offer's condition on buyers. Half of the offers accept anybody.
+fn random_buyer_condition(rng: &mut Rng) -> Query {
     let text =
         *rng.pick(&["", "", "", "", "age >= 1", "reliability > 0.4", "!defined(reliability) || age > 1", "false"]);
     Query::parse(text).expect("it is a query")
 }
 
-/// That of an offer which is the first of its machine.
+/// Returns the machine ID for an offer that is its machine's first.
 fn machine(offer: u32) -> MachineId {
     let mut id = [0; 20];
     id[..4].copy_from_slice(&offer.to_le_bytes());
@@ -400,8 +395,8 @@ fn money(units: u64) -> Money {
     Money::minor(units.into()).expect("prices are small")
 }
 
-/// Distinct queries of three clauses, a third each of selectivity 1 %, 0.1 % and 0.
-fn thirds(count: usize, rng: &mut Rng) -> Vec<Query> {
+/// Generates distinct three-clause queries, a third each with selectivity 1 %, 0.1 % and 0.
+fn selective_queries(count: usize, rng: &mut Rng) -> Vec<Query> {
     let (mut queries, mut texts) = (Vec::new(), BTreeSet::new());
     while queries.len() < count {
         let (text, share) = match rng.below(3) {
@@ -422,7 +417,7 @@ fn thirds(count: usize, rng: &mut Rng) -> Vec<Query> {
             let (attribute, end) = RANGES[at];
             format!("{} >= {}", attribute.name(), (end as f64 * (1.0 - accepted)) as u64)
         };
-        // Of selectivity 0: nobody has that much.
+        // A query with selectivity 0 asks for more than any machine has.
         let last = if wanted == 0.0 { -0.5 } else { each / skew };
         let text = [text, clause(first, each * skew), clause(second, last)].join(" && ");
         let query = Query::parse(&text).expect("it is a query");
@@ -433,8 +428,8 @@ fn thirds(count: usize, rng: &mut Rng) -> Vec<Query> {
     queries
 }
 
-/// A query of every kind, over attributes with few values.
-fn anything() -> Vec<Query> {
+/// Returns one query of every kind, over attributes with few distinct values.
+fn varied_queries() -> Vec<Query> {
     [
         "",
         "false",

@@ -1,31 +1,30 @@
-//! A new job as its form describes it, and the command line that starts it. Pages run that very command, so they can do nothing else
-//! than it does, and a coordinator's pages can show it.
+//! Converts the new-job form into the command line that submits the job. `matrixai open` runs exactly this command, so the pages cannot behave differently from it, and a coordinator's pages display it for copying.
 
 use crate::{
     form::Form,
     money,
-    problem::{Problem, Result},
+    problem::{PageError, Result},
 };
 
-/// How the plan of a job that saves no files begins its warning.
+/// The start of the plan's warning for a job that saves no files.
 pub(crate) const NOTHING_SAVED: &str = "No files will be saved";
 /// Programs that run a script, without their version numbers.
 const INTERPRETERS: [&str; 14] =
     ["bash", "dash", "deno", "julia", "lua", "node", "perl", "php", "pypy", "python", "Rscript", "ruby", "sh", "zsh"];
-/// Longest name of a job, bytes.
+/// The maximum length of a job's name, in bytes.
 const NAME_BYTES_MAX: usize = 64;
 
-/// What people bring.
+/// The kinds of job that the form can submit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Wish {
+pub(crate) enum JobFormKind {
     Image,
     Folder,
     Table,
     Language,
 }
 
-impl Wish {
-    /// Each with its name in forms, and its title.
+impl JobFormKind {
+    /// Every kind, with its form value and its title.
     pub(crate) const ALL: [(Self, &'static str, &'static str); 4] = [
         (Self::Image, "image", "An image and a command"),
         (Self::Folder, "folder", "A folder"),
@@ -33,16 +32,15 @@ impl Wish {
         (Self::Language, "language", "A language model"),
     ];
 
-    /// The one that a form names; an image if none.
-    pub(crate) fn of(form: &Form) -> Self {
-        Self::ALL.iter().find(|(_, name, _)| *name == form.text("kind")).map_or(Self::Image, |(wish, ..)| *wish)
+    /// Returns the kind that a form names. The default is an image.
+    pub(crate) fn from_form(form: &Form) -> Self {
+        Self::ALL.iter().find(|(_, name, _)| *name == form.text("kind")).map_or(Self::Image, |(kind, ..)| *kind)
     }
 
-    /// The verb and its options, and apart from them what must come last. `data` is the file that a training learns from. Values are
-    /// joined to their options, so that none can pass for an option itself.
+    /// Returns the subcommand with its options and, separately, the trailing arguments. `data` is the data file of a training job. Values are joined to their options with `=`, so that a value cannot be mistaken for an option.
     ///
     /// # Errors
-    /// For what is missing or wrong in the form.
+    /// Fails if a form field is missing or invalid.
     pub(crate) fn arguments(self, form: &Form, data: &str) -> Result<(Vec<String>, Vec<String>)> {
         let trains = matches!(self, Self::Table | Self::Language);
         let budget = if form.text("budget").is_empty() && !trains {
@@ -55,7 +53,7 @@ impl Wish {
         let machines = if machine.is_some() { "1" } else { form.text("machines") };
         let field = |name| (name, form.text(name));
         let command = shlex::split(form.text("command"))
-            .ok_or_else(|| Problem::wrong("In the command a quotation mark is not closed."))?;
+            .ok_or_else(|| PageError::bad_request("The command has an unclosed quotation mark."))?;
         let name = Some(form.text("name")).filter(|name| !name.is_empty()).or_else(|| script(&command));
         let name = ("name", name.unwrap_or_default());
         let options: &[(&str, &str)] = match self {
@@ -73,21 +71,21 @@ impl Wish {
                 &[("data", data), name, field("model"), field("steps"), ("machines", machines), ("total", &budget)]
             }
         };
-        let kept = form.text("keep").split(',').map(|path| ("keep", path.trim())).filter(|_| !trains);
-        let given = options.iter().copied().chain(kept).chain([("where", query.as_str())]);
+        let outputs = form.text("keep").split(',').map(|path| ("keep", path.trim())).filter(|_| !trains);
+        let given = options.iter().copied().chain(outputs).chain([("where", query.as_str())]);
         let given = given.filter(|(_, value)| !value.is_empty());
         let mut first = vec![if trains { "train" } else { "run" }.to_owned()];
         first.extend(given.map(|(name, value)| format!("--{name}={value}")));
         match self {
             Self::Image if form.text("image").is_empty() => {
-                return Err(Problem::wrong("Name an image, such as python:3.12."));
+                return Err(PageError::bad_request("Enter an image, such as python:3.12."));
             }
-            Self::Folder if command.is_empty() => return Err(Problem::wrong("Say which command is to run.")),
+            Self::Folder if command.is_empty() => return Err(PageError::bad_request("Enter the command to run.")),
             Self::Table if form.text("label").is_empty() => {
-                return Err(Problem::wrong("Name the column that is to be learnt."));
+                return Err(PageError::bad_request("Enter the target column, which the model will learn to predict."));
             }
             Self::Image => first.push("--no-folder".to_owned()),
-            // With an image or packages the folder goes along by itself.
+            // With an image or a requirements file, the directory is uploaded by default.
             Self::Folder if form.text("image").is_empty() && form.text("requirements").is_empty() => {
                 first.push("--input=.".to_owned())
             }
@@ -101,29 +99,29 @@ impl Wish {
         Ok((first, last))
     }
 
-    /// Which files a program's tasks save, as a sentence for its plan; none for a training.
+    /// Describes, for the plan, which files a program's tasks save. Returns `None` for a training job.
     pub(crate) fn saved_files(self, form: &Form) -> Option<String> {
         let in_container = !form.text("image").is_empty() || !form.text("requirements").is_empty();
         Some(match (self, form.text("keep")) {
             (Self::Table | Self::Language, _) => return None,
             (Self::Folder, "") if in_container => {
-                "All files that it creates or changes in the folder will be saved.".to_owned()
+                "All files that the job creates or changes in the folder will be saved.".to_owned()
             }
             (_, "") => format!(
-                "{NOTHING_SAVED}, only what it prints. To get files back, name them under “Output files to save”."
+                "{NOTHING_SAVED}, only the printed output. To download files afterwards, list them under “Output files to save”."
             ),
             (_, keep) => format!("Only these files will be saved: {keep}."),
         })
     }
 
-    /// The same as a line for a shell.
+    /// Returns the arguments as a quoted shell command.
     ///
     /// # Errors
-    /// As [`Wish::arguments`], and for control characters.
-    pub(crate) fn line(self, form: &Form, data: &str) -> Result<String> {
+    /// Fails like [`JobFormKind::arguments`], and if a field contains control characters.
+    pub(crate) fn command_line(self, form: &Form, data: &str) -> Result<String> {
         let (first, last) = self.arguments(form, data)?;
         if first.iter().chain(&last).any(|word| word.contains(char::is_control)) {
-            return Err(Problem::wrong("A command to copy holds no control characters."));
+            return Err(PageError::bad_request("The form's fields must not contain control characters."));
         }
         let quoted = |word: &str| shlex::try_quote(word).unwrap_or_default().into_owned();
         let first = first.iter().map(|word| {
@@ -138,8 +136,7 @@ impl Wish {
     }
 }
 
-/// The file name of the script that an interpreter is told to run. Job names are public, so code given with `-c` or `-e`, which may
-/// hold tokens, never becomes one.
+/// Returns the file name of the script that an interpreter runs. Job names are public, so code passed with `-c` or `-e`, which may contain tokens, is never used as a name.
 fn script(command: &[String]) -> Option<&str> {
     let (program, arguments) = command.split_first()?;
     let program = program.rsplit('/').next()?.trim_end_matches(|letter: char| letter.is_ascii_digit() || letter == '.');
@@ -155,25 +152,25 @@ fn script(command: &[String]) -> Option<&str> {
 mod tests {
     use super::*;
 
-    fn line(query: &str) -> Result<String> {
+    fn command_line(query: &str) -> Result<String> {
         let form = Form::parse(query);
-        Wish::of(&form).line(&form, "my rows.csv")
+        JobFormKind::from_form(&form).command_line(&form, "my rows.csv")
     }
 
     #[test]
     fn forms_become_command_lines_in_which_values_stay_values() {
         assert_eq!(
-            line("image=python:3.12&name=--public&budget=1,5&command=python+-c+'print(1)'").unwrap(),
+            command_line("image=python:3.12&name=--public&budget=1,5&command=python+-c+'print(1)'").unwrap(),
             "matrixai run --image=python:3.12 --name=--public --budget=1.5 --no-folder -- python -c 'print(1)'"
         );
         assert_eq!(
-            line("kind=table&label=a;b&budget=2").unwrap(),
+            command_line("kind=table&label=a;b&budget=2").unwrap(),
             "matrixai train --data='my rows.csv' --label='a;b' --total=2"
         );
     }
 
     #[test]
-    fn what_is_missing_is_said() {
+    fn missing_fields_are_reported() {
         for wrong in [
             "kind=image",
             "kind=folder",
@@ -183,7 +180,7 @@ mod tests {
             "image=a%0Ab",
             "image=a&machine=x",
         ] {
-            assert!(line(wrong).is_err(), "{wrong}");
+            assert!(command_line(wrong).is_err(), "{wrong}");
         }
     }
 
@@ -200,13 +197,13 @@ mod tests {
         ] {
             assert_eq!(script(&shlex::split(command).unwrap()), name, "{command}");
         }
-        assert!(line("kind=folder&command=sh+a.sh").unwrap().contains("--name=a.sh"));
-        assert!(line("kind=table&label=a&budget=1&name=study").unwrap().contains("--name=study"));
+        assert!(command_line("kind=folder&command=sh+a.sh").unwrap().contains("--name=a.sh"));
+        assert!(command_line("kind=table&label=a&budget=1&name=study").unwrap().contains("--name=study"));
     }
 
     #[test]
     fn the_plan_says_which_files_are_saved() {
-        let saved = |query| Wish::of(&Form::parse(query)).saved_files(&Form::parse(query)).unwrap();
+        let saved = |query| JobFormKind::from_form(&Form::parse(query)).saved_files(&Form::parse(query)).unwrap();
         assert!(
             saved("kind=folder").starts_with(NOTHING_SAVED) && saved("kind=image&image=a").starts_with(NOTHING_SAVED)
         );
