@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
-"""How many bytes a checkpoint sends that differs little from the one before.
+"""Measures how many bytes are uploaded for a checkpoint that differs only slightly from the previous one.
 
     python3 bench/checkpoint.py BINARY [FOLDER]
 
-A program on a real worker writes 500 MB, and then 5 % of them anew in 25 places, every other one a byte longer. A coordinator's
-store shows what was sent. The cluster lies in a folder of its own within FOLDER (/dev/shm: 2 GB of memory) and is gone afterwards.
-The last line is one JSON object; status 0 only when the second set sent at most a tenth of its bytes.
+A program on a real worker writes 500 MB and then rewrites 5 % of it in 25 places, making every other place one byte longer. The
+coordinator's artifact store shows how much was uploaded. The cluster runs in a temporary directory inside FOLDER (by default /dev/shm,
+which takes 2 GB of memory). The last line of output is a JSON object, and the exit status is 0 only if the second checkpoint
+uploaded at most a tenth of its size.
 """
 
 import json
@@ -18,10 +19,10 @@ import time
 from typing import Any
 
 SENT_MAX = 0.1
-PATIENCE_S = 900
+TIMEOUT_S = 900
 KEY = "me.key"
 
-# What runs as the task: it finds the file `go` in the folder that it is told.
+# The task's program. It saves the second checkpoint once the file `go` appears in the directory given as its argument.
 TRAIN = r"""
 import os, random, sys, time
 folder, size, places = os.environ["MATRIXAI_CHECKPOINT"], 500_000_000, 25
@@ -44,7 +45,7 @@ time.sleep(3600)
 
 
 class Cluster:
-    """One coordinator and one worker, which end with this program."""
+    """One coordinator and one worker, which exit with this script."""
 
     def __init__(self, binary: str, home: str) -> None:
         self.binary, self.home, self.address = os.path.abspath(binary), home, ""
@@ -83,9 +84,9 @@ class Cluster:
         return json.loads(done.stdout.splitlines()[-1])
 
     def saved(self, job: str, after_ms: int) -> tuple[int, float]:
-        """Waits for a newer set than that of a time; answers when it was stored, and how long that took, s."""
+        """Waits for a checkpoint newer than `after_ms`. Returns the time at which it was stored and the wait in seconds."""
         began = time.monotonic()
-        while time.monotonic() - began < PATIENCE_S:
+        while time.monotonic() - began < TIMEOUT_S:
             status = self.run("job", "status", job)
             saved_ms = status["checkpoint"]["saved_ms"] or 0
             if saved_ms > after_ms:
@@ -93,10 +94,10 @@ class Cluster:
             if status["closed"]:
                 sys.exit(f"the task has ended: {self.run('job', 'tasks', job)}")
             time.sleep(1)
-        sys.exit(f"no checkpoint was stored in {PATIENCE_S} s")
+        sys.exit(f"no checkpoint was stored in {TIMEOUT_S} s")
 
     def stored(self) -> int:
-        """Bytes of all artifacts that the coordinator has."""
+        """Returns the total size of the coordinator's artifacts, in bytes."""
         store = os.walk(os.path.join(self.home, "coordinator/data/artifacts"))
         return sum(os.path.getsize(os.path.join(folder, file)) for folder, _, files in store for file in files)
 
@@ -110,7 +111,7 @@ def main() -> int:
     if len(sys.argv) not in (2, 3):
         sys.exit(__doc__)
     home = tempfile.mkdtemp(prefix="checkpoint-", dir=sys.argv[2] if len(sys.argv) == 3 else "/dev/shm")
-    # Programs run as nobody where this is root.
+    # Tasks run as the user `nobody` when this script runs as root, so they need access to the directory.
     os.chmod(home, 0o755)
     cluster = None
     try:

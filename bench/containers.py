@@ -1,16 +1,17 @@
 #!/usr/bin/env python3
-"""What images, environments and large files cost, each beside its peer in the same run.
+"""Measures the cost of container images, Python environments and large files, each against a baseline in the same run.
 
     python3 bench/containers.py MATRIXAI [start] [rate] [artifacts] [environment] [pull]
 
-Three coordinators, a registry and workers on loopback, in a temporary folder that needs 40 GB. Needs root, the packages of the
-tests of containers, and for `environment` and `pull` a package index. The last line is one JSON object; status 1 if an aim is missed.
+Three coordinators, a registry and workers run on loopback in a temporary directory that needs 40 GB. The script needs root and the
+packages that the container tests use, and `environment` and `pull` need a package index. The last line of output is a JSON object,
+and the exit status is 1 if a target is missed.
 
-- start: from `run --image` to its first line, layers on the machine; median of 11.
-- rate: 10,000 tasks of a static `busybox true` on two slots, in an image and without; medians of 3 in turns.
-- artifacts: a file of 2 GiB as `--input`, and back by `job fetch`, beside `cp` and `sha256sum` of it.
-- environment: 200 lines on two machines, each task importing PyTorch; counts the builds in the workers' logs.
-- pull: PyTorch and its libraries as gzip layers of 2 GB together, until a task has run in them, beside `skopeo copy` and `tar`.
+- start: the time from `run --image` to its first line of output when the layers are cached (median of 11).
+- rate: 10,000 tasks of a static `busybox true` on two slots, with and without an image (medians of 3 alternating runs).
+- artifacts: uploading a 2 GiB file with `--input` and downloading it with `job fetch`, compared with `cp` and `sha256sum`.
+- environment: 200 tasks that import PyTorch on two machines, counting the environment builds in the workers' logs.
+- pull: the time until a task has run in an image with 2 GB of PyTorch in gzip layers, compared with `skopeo copy` and `tar`.
 """
 
 import hashlib
@@ -33,7 +34,7 @@ REQUIREMENTS = "torch==2.5.1\n"
 
 
 def timed(work: Callable[[], object]) -> float:
-    """Seconds, with nothing of earlier work left to write."""
+    """Returns the duration of `work` in seconds, after flushing earlier writes to disk."""
     os.sync()
     began = time.monotonic()
     work()
@@ -44,15 +45,15 @@ def shell(script: str) -> None:
     subprocess.run(["bash", "-euo", "pipefail", "-c", script], check=True, stdout=subprocess.DEVNULL)
 
 
-class Site:
-    """The servers, in the current folder."""
+class Testbed:
+    """The coordinators, registry and workers, which run in the current directory."""
 
     def __init__(self, binary: str) -> None:
         self.binary = binary
         self.servers: list[subprocess.Popen[str]] = []
         self.workers: list[subprocess.Popen[str]] = []
 
-    def found(self) -> None:
+    def bootstrap(self) -> None:
         Path("registry.yml").write_text("version: 0.1\nstorage: {filesystem: {rootdirectory: registry}}\nhttp: {addr: '127.0.0.1:0'}\n")
         with open("registry.log", "w") as log:
             self.servers.append(subprocess.Popen(["docker-registry", "serve", "registry.yml"], stdout=log, stderr=log, text=True))
@@ -73,8 +74,8 @@ class Site:
         assert server.stdout
         return json.loads(server.stdout.readline())
 
-    def hire(self, *names: str, cores: int = 2) -> None:
-        """Replaces the workers by new ones, which do not drill."""
+    def replace_workers(self, *names: str, cores: int = 2) -> None:
+        """Replaces the workers with new ones that have drilling disabled."""
         for worker in self.workers:
             worker.terminate()
             worker.wait()
@@ -93,7 +94,7 @@ class Site:
         return json.loads(done.stdout.splitlines()[-1])
 
     def push(self, name: str, layers: list[str]) -> list[str]:
-        """An image of busybox and these tar files; answers the options that run it."""
+        """Pushes an image made of busybox and these tar files, and returns the options that run it."""
         shell("mkdir -p root/bin && cp /bin/busybox root/bin && tar -C root -cf busybox.tar bin")
         layers = ["busybox.tar", *layers]
         diff_ids = []
@@ -109,8 +110,8 @@ class Site:
         return ["--image", f"{self.registry}/{name}", "--layers", "pull", "--no-folder"]
 
 
-def start(site: Site) -> dict[str, Any]:
-    site.hire("start")
+def start(site: Testbed) -> dict[str, Any]:
+    site.replace_workers("start")
     command = [site.binary, "run", *site.push("small", []), "--", "/bin/busybox", "sh", "-c", "echo first; /bin/busybox sleep 1"]
     seconds = []
     for _ in range(12):
@@ -122,8 +123,8 @@ def start(site: Site) -> dict[str, Any]:
     return {"first_line_s": round(median, 3), "slowest_s": round(max(seconds[1:]), 3), "met": median <= 1}
 
 
-def rate(site: Site) -> dict[str, Any]:
-    site.hire("rate")
+def rate(site: Testbed) -> dict[str, Any]:
+    site.replace_workers("rate")
     tasks, image = 10_000, site.push("small", [])
 
     def per_s(options: list[str]) -> float:
@@ -133,8 +134,8 @@ def rate(site: Site) -> dict[str, Any]:
     return {"in_image": round(inside), "without": round(outside), "share": round(inside / outside, 2), "met": inside >= 0.8 * outside}
 
 
-def artifacts(site: Site) -> dict[str, Any]:
-    site.hire("artifacts")
+def artifacts(site: Testbed) -> dict[str, Any]:
+    site.replace_workers("artifacts")
     shell(f"head -c {LARGE_BYTES} /dev/urandom > large")
     peer = timed(lambda: shell("cp large copy && sha256sum copy"))
     submit = ["job", "run", "--name", "large", "--held", "--input", "large", "--keep", "back", "--", "cp", "large", "back"]
@@ -147,9 +148,9 @@ def artifacts(site: Site) -> dict[str, Any]:
     return {"mb_per_s": speeds, "met": min(speeds["up"], speeds["down"]) >= min(300, speeds["cp_sha256sum"] / 2)}
 
 
-def environment(site: Site) -> dict[str, Any]:
+def environment(site: Testbed) -> dict[str, Any]:
     names = ["environment-1", "environment-2"]
-    site.hire(*names, cores=1)
+    site.replace_workers(*names, cores=1)
     os.mkdir("project")
     Path("project/requirements.txt").write_text(REQUIREMENTS)
     Path("project/prompts").write_text("".join(f"prompt {n}\n" for n in range(200)))
@@ -163,11 +164,11 @@ def environment(site: Site) -> dict[str, Any]:
     return {"builds": builds, "gb": round(size / 1e9, 1), "tasks": tasks, "seconds": round(time.monotonic() - began), "met": builds == 2}
 
 
-def pull(site: Site) -> dict[str, Any]:
+def pull(site: Testbed) -> dict[str, Any]:
     packages = next(Path().glob("environment-1/tenants/*/environments/wanted-*/venv/lib/*/site-packages"), Path("packages"))
     if not packages.exists():
         shell(f"{sys.executable} -m pip install --target packages {REQUIREMENTS}")
-    # PyTorch itself, and of the rest as much as fills the image.
+    # Take all of PyTorch, and as much of its NVIDIA libraries as fits in the image.
     layers: list[list[str]] = [[], []]
     size = 0
     for file in sorted((file for file in packages.rglob("*") if file.is_file()), key=lambda file: "nvidia" in file.parts):
@@ -181,7 +182,7 @@ def pull(site: Site) -> dict[str, Any]:
     blobs = "$(skopeo inspect dir:copied --format '{{range .Layers}}{{.}} {{end}}')"
     unpack = f"mkdir unpacked; for blob in {blobs}; do tar -C unpacked -xzf copied/${{blob#*:}}; done"
     peer = timed(lambda: shell(f"skopeo copy --src-tls-verify=false docker://{site.registry}/large dir:copied; {unpack}"))
-    site.hire("pull")
+    site.replace_workers("pull")
     ours = timed(lambda: site.run("run", *image, "--", "/bin/busybox", "ls", "/torch/__init__.py"))
     return {"gb": round(size / 1e9, 1), "seconds": round(ours, 1), "skopeo_tar_s": round(peer, 1), "met": ours <= 1.6 * peer}
 
@@ -190,10 +191,10 @@ def main() -> int:
     figures = {figure.__name__: figure for figure in (start, rate, artifacts, environment, pull)}
     if len(sys.argv) < 2 or not set(sys.argv[2:]) <= figures.keys():
         sys.exit(__doc__)
-    site, home, found = Site(os.path.abspath(sys.argv[1])), tempfile.mkdtemp(), {}
+    site, home, found = Testbed(os.path.abspath(sys.argv[1])), tempfile.mkdtemp(), {}
     os.chdir(home)
     try:
-        site.found()
+        site.bootstrap()
         for name in sys.argv[2:] or figures:
             found[name] = figures[name](site)
             print(name, found[name], file=sys.stderr)

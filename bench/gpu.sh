@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
-# What a machine with a GPU makes of the kernels: `bench/gpu.sh [BINARY] [FOLDER]`, with a binary built anywhere (it needs no CUDA
-# toolkit, only the machine's driver). Leaves in FOLDER: the report to send back (known answers, agreement with the reference at
-# class S, speeds beside their peaks), agreement of GPU and processor on shapes around the tiles, and `drill bench`. Exit status 0
-# only if every digest agrees.
+# Tests and benchmarks the kernels on a GPU: `bench/gpu.sh [BINARY] [FOLDER]`. The binary may be built anywhere, because it needs only
+# the machine's driver and no CUDA toolkit. The script writes three results to FOLDER: the self-test report (known answers, agreement
+# with the reference at size class S, and speeds relative to peak), a comparison of GPU and CPU on shapes near the tile sizes, and the
+# output of `drill bench`. The exit status is 0 only if every digest agrees.
 set -euo pipefail
 binary=${1:-target/release/matrixai}
 folder=${2:-gpu-report}
 mkdir -p "$folder"
 
 command -v nvidia-smi > /dev/null && nvidia-smi > "$folder/nvidia-smi.txt"
-# A wrong answer is told at the end, with the shapes that show it.
+# Keep going after a wrong result, so that the report includes the shapes that trigger it.
 status=0
 "$binary" drill selftest --gpu --report "$folder/report.json" | tee "$folder/selftest.txt" || status=1
 
@@ -38,7 +38,7 @@ qmlp 130,33,3,6
 qmlp 1024,2048,32,10
 qmlp 3,20000,2,12
 UNITS
-# The loop ran in a process of its own.
+# The loop ran in a subshell, so its changes to `status` were lost.
 if grep -q DIFFER "$folder/shapes.txt"; then status=1; fi
 
 "$binary" drill bench --output json | tail -n 1 > "$folder/bench.json"

@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Measures how much an idle coordinator's data folder grows in a day.
+"""Measures how much an idle coordinator's data directory grows in a day.
 
     python3 bench/idle.py BINARY [OPTIONS OF `cluster init`]
 
-Three coordinators and three workers run on loopback in a temporary folder. Once the workers are measured and the
-cluster has become idle, the script watches the folders for four minutes, which is one epoch of an idle cluster, and
-scales the largest growth to a day. The share of the `raft` folder is estimated from that of the segments. The last line
+Three coordinators and three workers run on loopback in a temporary directory. Once the workers are measured and the
+cluster has become idle, the script watches the data directories for four minutes, which is one epoch of an idle cluster,
+and scales the largest growth to a day. The growth of `raft` is estimated from that of the archive files. The last line
 is one JSON object. The exit status is 0 if the growth is at most 10 MB and 50 files a day.
 """
 
@@ -21,7 +21,7 @@ from typing import Any
 
 DAY_S = 86_400
 WINDOW_S = 240
-# A cluster is idle once it has logged nothing for this long. One with an emission never is, and is measured after the longer time.
+# A cluster is idle once it has logged nothing for this long. A cluster that emits rewards never becomes idle and is measured after SETTLING_S_MAX.
 QUIET_S = 10
 SETTLING_S_MAX = 240
 BYTES_MAX = 10_000_000
@@ -29,7 +29,7 @@ FILES_MAX = 50
 
 
 def usage(folder: Path) -> tuple[Counter[str], int]:
-    """Returns the bytes in each top-level entry of a folder, and the number of files."""
+    """Returns the bytes in each top-level entry of a directory, and the number of files."""
     sizes: Counter[str] = Counter()
     files = 0
     for path in folder.rglob("*"):
@@ -38,7 +38,7 @@ def usage(folder: Path) -> tuple[Counter[str], int]:
                 sizes[path.relative_to(folder).parts[0]] += path.stat().st_size
                 files += 1
         except FileNotFoundError:
-            # The coordinator has just packed or renamed it.
+            # The coordinator has just packed or renamed the file.
             continue
     return sizes, files
 
@@ -76,8 +76,8 @@ def measure(binary: str, home: Path, processes: list[subprocess.Popen[str]]) -> 
     after = [usage(folder) for folder in folders]
     scale = DAY_S // WINDOW_S
     growth = max((new[0] - old[0] for old, new in zip(before, after, strict=True)), key=Counter.total)
-    # The log's files are extended in large steps, which a short window misses or overstates. They hold the same entries as the segments,
-    # with at most as much framing again.
+    # The log's files are extended in large steps, which a short window misses or overstates. The log holds the same entries as the
+    # archive files, and its framing at most doubles their size.
     growth["raft"] = 2 * growth["segments"]
     return {
         "bytes_per_day": growth.total() * scale,

@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Language models on a cluster whose workers have half a core and a link of 50 Mbit/s each way.
+"""Benchmarks language model training on a cluster whose workers each have half a core and a 50 Mbit/s link.
 
     python3 bench/language.py BINARY [STEPS]
 
-The story model takes STEPS steps on one worker, and as many on three, with the rounds that `train` chooses; then 102 short segments
-show what verification costs. Last comes the time from `train` to the first step with SmolLM2-135M-Instruct, which is fetched into the
-user's cache before. The last line is one JSON object.
+The story model trains for STEPS steps on one worker and then on three, with the number of rounds that `train` chooses. A job of 102
+short segments then measures the cost of verification. Finally, the script measures the time from `train` to the first step with
+SmolLM2-135M-Instruct, which is downloaded to the user's cache beforehand. The last line of output is a JSON object.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from collections.abc import Sequence
 from typing import Any
 
 LINK_BYTES_PER_S = 50e6 / 8
-PATIENCE_S = 180
+TIMEOUT_S = 180
 BATCH = 4
 BASE = "HuggingFaceTB/SmolLM2-135M-Instruct"
 CACHE = os.environ.get("HF_HUB_CACHE") or os.path.join(os.environ.get("HF_HOME") or os.path.expanduser("~/.cache/huggingface"), "hub")
@@ -28,7 +28,7 @@ MODEL = "--data example:stories --layers 3 --width 128 --heads 4 --inner 344 --s
 
 
 class Link:
-    """A door to an address on this machine; all connections through it share one rate in each direction."""
+    """A rate-limiting proxy for a local address. All its connections share one rate in each direction."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, address: str) -> None:
         self.port = int(address.rsplit(":", 1)[1])
@@ -52,10 +52,10 @@ class Link:
 
 
 class SlowCluster:
-    """One coordinator, and three workers of three owners behind links of their own."""
+    """One coordinator and three separately owned workers, each behind its own rate-limited link."""
 
     def __init__(self, binary: str, home: str, limits: Sequence[float] = (0.5, 0.5, 0.5), throttled: bool = True) -> None:
-        """`limits` are the workers' cores. Without `throttled` they connect to the coordinator directly."""
+        """`limits` are the workers' CPU limits. If `throttled` is false, the workers connect to the coordinator directly."""
         self.binary, self.home = os.path.abspath(binary), home
         self.children: list[subprocess.Popen[str]] = []
         loop = asyncio.new_event_loop()
@@ -64,7 +64,7 @@ class SlowCluster:
         self.address = ready["grpc"]
         self.links = [Link(loop, self.address) for _ in range(3)]
         addresses = [link.address if throttled else self.address for link in self.links]
-        # The address that workers are told of is behind a link, too.
+        # The address that the coordinator advertises to workers is also rate-limited.
         node = f"{ready['node_key']}@{addresses[0]}@{ready['web']}"
         self.run(f"cluster init --test --stake 0 --beat-ms 500 --admin {self.run('account key')['key']} --node {node}")
         self.run("faucet 100")
@@ -98,8 +98,8 @@ class SlowCluster:
         return json.loads(done.stdout)
 
     def until(self, machines: int, state: str) -> None:
-        """Waits for so many machines, and with the state "measured" for their speeds."""
-        deadline = time.monotonic() + PATIENCE_S
+        """Waits until this many machines are enrolled or, if `state` is "measured", have a measured speed."""
+        deadline = time.monotonic() + TIMEOUT_S
         while time.monotonic() < deadline:
             rows = self.run("market list --all")
             speeds = [of for row in rows for of in row["measured"] if of["kernel"] == "fgemm" and not of["provisional"]]
@@ -109,7 +109,7 @@ class SlowCluster:
         sys.exit(f"{machines} machines are not {state} in time")
 
     def train(self, options: str) -> dict[str, Any]:
-        """Speed from the first checkpoint to the last, and (seconds, held-back loss) of each."""
+        """Trains a model. Returns its throughput between the first and last checkpoint, and the validation loss over time."""
         line = f"train {MODEL} --batch {BATCH} {options}"
         plan = self.run(f"{line} --plan")
         receipt = self.run(line)
@@ -127,14 +127,14 @@ class SlowCluster:
         }
 
     def seconds_to_first_step(self) -> float:
-        """From the command until the members have made and read checkpoint 0, with which the first round opens."""
+        """Returns the time from the command until the machines have produced checkpoint 0, which opens the first round."""
         line = f"train --model {BASE} --data example:stories --sequence 64 --steps 300 --machines 3"
         self.run(f"{line} --plan")
         began = time.monotonic()
         job = self.run(f"{line} --detach")["job"]
         while not self.run(f"job status {job}")["checkpoints_ms"]:
-            if time.monotonic() - began > PATIENCE_S:
-                sys.exit("the training does not begin")
+            if time.monotonic() - began > TIMEOUT_S:
+                sys.exit("the training job did not start in time")
             time.sleep(0.3)
         return round(time.monotonic() - began, 1)
 

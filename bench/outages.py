@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures how commands and rented tasks get through network faults.
+"""Measures how commands and rented tasks survive network faults.
 
     sudo python3 bench/outages.py BINARY [CASE...]
 
@@ -7,11 +7,11 @@ The cases run in parallel, each in network namespaces of its own that have no li
 
     address  The buyer's router gets a new outside address. Then the same happens to a worker's router.
     dead     The first coordinator, which is the leader, drops all packets.
-    slow     A file goes up and comes down at 2 Mbit/s through queues of two seconds.
+    slow     A file is uploaded and downloaded at 2 Mbit/s through queues of two seconds.
     rented   Rented machines lose their link for 8, 20 and 120 s during `run --no-copies`.
 
-The last line is one JSON object. The exit status is 0 if every command went on within 15 s, no connection broke on the slow link, and every
-rented task started once and was not billed for longer than its machine had it.
+The last line is one JSON object. The exit status is 0 if every command resumed within 15 s, no connection broke on the slow link, and every
+rented task started once and was not billed for longer than it ran.
 """
 
 import json
@@ -30,32 +30,32 @@ from typing import Any
 
 RECOVERY_S_MAX = 15
 OUTAGES_S = (8, 20, 120)
-# A rented task runs this much longer than its outage lasts, and a rent is billed for at least a minute.
+# A rented task runs this much longer than its outage lasts, and a rental is billed for at least a minute.
 TASK_MARGIN_S = 15
 RENT_S_MIN = 60
-# A rent also covers the start of its task and the last report.
+# A rental also covers the start of its task and the last report.
 BILLING_SLACK_S = 10
-PATIENCE_S = 240
+TIMEOUT_S = 240
 FETCHED_BYTES = 30_000_000
 SLOW_BYTES = 5_000_000
 
-Figures = dict[str, Any]
+Results = dict[str, Any]
 
 
 def wait_for(what: str, holds: Callable[[], Any]) -> None:
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     while not holds():
         if time.monotonic() > deadline:
-            raise TimeoutError(f"{what} did not happen within {PATIENCE_S} s")
+            raise TimeoutError(f"{what} did not happen within {TIMEOUT_S} s")
         time.sleep(0.5)
 
 
 class Network:
-    """A public segment with coordinators, and homes behind masquerading routers. Each host is a namespace with a folder."""
+    """A public network with coordinators, and home networks behind NAT routers. Each host is a namespace with its own directory."""
 
     def __init__(self, binary: str, case: str) -> None:
         self.binary, self.prefix = binary, f"outages-{os.getpid()}-{case}"
-        # Tasks run as another user and may have a /tmp of their own, yet they write into this folder.
+        # Tasks run as another user and may have a private /tmp, but they must be able to write to this directory.
         self.folder = Path(tempfile.mkdtemp(prefix=f"{self.prefix}-", dir="/var/tmp"))
         self.folder.chmod(0o1777)
         self.hosts: list[str] = []
@@ -69,7 +69,7 @@ class Network:
             process.wait()
         for host in self.hosts:
             namespace = f"{self.prefix}-{host}"
-            # Only what this script has started, such as tasks, can be in its namespaces.
+            # The namespace contains only processes that this script started, such as tasks.
             for pid in subprocess.check_output(["ip", "netns", "pids", namespace]).split():
                 subprocess.run(["kill", "-KILL", pid], check=False, stderr=subprocess.DEVNULL)
             subprocess.run(["ip", "netns", "del", namespace], check=True)
@@ -93,7 +93,7 @@ class Network:
         self.add_host(host, "net", f"198.51.100.{len(self.hosts)}")
 
     def add_home(self, host: str) -> None:
-        """Adds a host behind a router of its own, which is named like it with an `r` in front."""
+        """Adds a host behind its own router, whose name is the host's name prefixed with `r`."""
         self.add_public_host(f"r{host}")
         self.shell(
             f"r{host}",
@@ -117,7 +117,7 @@ class Network:
         self.shell(host, f"nft 'add table inet dead; {chain.format('input')}; {chain.format('output')}'")
 
     def start(self, host: str, name: str, *args: str) -> subprocess.Popen[bytes]:
-        """Starts the program on a host. Its output goes to NAME.out and NAME.err in that host's folder."""
+        """Starts the program on a host. Its output goes to NAME.out and NAME.err in that host's directory."""
         home = self.folder / host
         with open(home / f"{name}.out", "wb") as out, open(home / f"{name}.err", "wb") as err:
             process = subprocess.Popen(
@@ -135,15 +135,15 @@ class Network:
         return (self.folder / host / f"{name}.out").read_text()
 
     def finish(self, host: str, name: str, process: subprocess.Popen[bytes]) -> None:
-        if process.wait(PATIENCE_S) != 0:
+        if process.wait(TIMEOUT_S) != 0:
             raise RuntimeError(f"{name} failed: {(self.folder / host / f'{name}.err').read_text()}")
 
     def call(self, host: str, *args: str) -> Any:
         self.finish(host, "call", self.start(host, "call", "--output", "json", *args))
         return json.loads(self.output(host, "call").splitlines()[-1])
 
-    def found(self, coordinators: int, *options: str) -> None:
-        """Starts coordinators c1, c2 and so on with TLS, founds their cluster, and opens the account that commands use by default."""
+    def bootstrap(self, coordinators: int, *options: str) -> None:
+        """Starts coordinators c1, c2 and so on with TLS, bootstraps their cluster, and opens the account that commands use by default."""
         self.add_host("net")
         certs = self.folder / "certs"
         self.call("net", "certs", "ca", "--dir", str(certs))
@@ -179,8 +179,8 @@ def bytes_below(folder: Path) -> int:
         return bytes_below(folder)
 
 
-def commands_through(network: Network, fault: Callable[[], None]) -> Figures:
-    """Returns the longest time for which each command stood still after the fault, in seconds."""
+def commands_through(network: Network, fault: Callable[[], None]) -> Results:
+    """Returns the longest time for which each command stalled after the fault, in seconds."""
     network.add_home("buyer")
     network.add_home("worker")
     network.start_worker("worker", network.env["MATRIXAI_KEY"], "owner")
@@ -237,28 +237,28 @@ def timed(work: Callable[[], Any]) -> float:
     return round(time.monotonic() - begun, 1)
 
 
-def address(network: Network) -> tuple[Figures, bool]:
-    network.found(3, "--no-measuring")
+def address(network: Network) -> tuple[Results, bool]:
+    network.bootstrap(3, "--no-measuring")
     figures = commands_through(network, lambda: network.change_address("buyer"))
     network.change_address("worker")
     figures["worker_s"] = timed(lambda: network.call("c1", "run", "--", "echo", "again"))
     return figures, max(figures.values()) <= RECOVERY_S_MAX
 
 
-def dead(network: Network) -> tuple[Figures, bool]:
-    network.found(3, "--no-measuring")
+def dead(network: Network) -> tuple[Results, bool]:
+    network.bootstrap(3, "--no-measuring")
     if network.call("c1", "cluster", "status")["leader"] != 1:
         network.call("c1", "cluster", "transfer-leader", "1", "--key", "operator.key")
     figures = commands_through(network, lambda: network.drop_packets("c1"))
     return figures, max(figures.values()) <= RECOVERY_S_MAX
 
 
-def slow(network: Network) -> tuple[Figures, bool]:
-    network.found(1, "--no-measuring")
+def slow(network: Network) -> tuple[Results, bool]:
+    network.bootstrap(1, "--no-measuring")
     network.add_home("buyer")
     network.limit_rate("buyer", "2mbit", "2s")
     (network.folder / "buyer" / "file").write_bytes(os.urandom(SLOW_BYTES))
-    figures: Figures = {"upload_s": timed(lambda: network.call("buyer", "artifact", "put", "file"))}
+    figures: Results = {"upload_s": timed(lambda: network.call("buyer", "artifact", "put", "file"))}
     sha256 = json.loads(network.output("buyer", "call"))["sha256"]
     figures["download_s"] = timed(lambda: network.call("buyer", "artifact", "get", sha256, "--to", "copy"))
     names, values = (line.split() for line in network.shell("buyer", "grep ^Tcp: /proc/net/snmp").splitlines())
@@ -267,8 +267,8 @@ def slow(network: Network) -> tuple[Figures, bool]:
     return figures, figures["reconnections"] == 0
 
 
-def rented(network: Network) -> tuple[Figures, bool]:
-    network.found(1)
+def rented(network: Network) -> tuple[Results, bool]:
+    network.bootstrap(1)
     machines = {}
     for outage_s in OUTAGES_S:
         provider, buyer = f"p{outage_s}", f"b{outage_s}"
@@ -289,7 +289,7 @@ def rented(network: Network) -> tuple[Figures, bool]:
     def has_started(outage_s: int, run: subprocess.Popen[bytes]) -> bool:
         return bool(network.output(f"b{outage_s}", "run")) or run.poll() is not None
 
-    def run_through(outage_s: int, run: subprocess.Popen[bytes]) -> Figures:
+    def run_through(outage_s: int, run: subprocess.Popen[bytes]) -> Results:
         network.shell(f"rp{outage_s}", f"sleep 3; ip link set eth0 down; sleep {outage_s}; ip link set eth0 up")
         network.finish(f"b{outage_s}", "run", run)
         agreements = network.call(f"b{outage_s}", "order", "list", "--all", "--key", "own.key")["agreements"]
@@ -329,7 +329,7 @@ def main() -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     networks = {name: Network(os.path.abspath(sys.argv[1]), name) for name in names}
 
-    def attempt(name: str) -> tuple[Figures, bool]:
+    def attempt(name: str) -> tuple[Results, bool]:
         try:
             figures, holds = CASES[name](networks[name])
         except (OSError, RuntimeError, subprocess.SubprocessError) as error:

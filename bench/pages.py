@@ -1,17 +1,17 @@
 #!/usr/bin/env python3
-"""What the web pages cost a visitor and a coordinator, in headless Chromium on loopback.
+"""Measures the cost of the web pages for a visitor and for a coordinator, using headless Chromium on loopback.
 
     PYTHONPATH=coordinator/pages/browser python3 bench/pages.py MATRIXAI [first] [people] [idle] [large]
 
-Needs what the pages' tests need, nginx, and the benchmark `crowd` beside MATRIXAI. The last line is one JSON object; status 1 if an
-aim is missed.
+The script needs the dependencies of the pages' tests, nginx, and the `crowd` benchmark in the same directory as MATRIXAI. The last line
+of output is a JSON object, and the exit status is 1 if a target is missed.
 
-- first: the market of `matrixai up` in an empty browser, beside nginx's welcome page; medians of 21 first paints in turns.
-- people: from an empty browser to a rented machine, and from the copied command to an offer. A script types faster than a person.
-- idle: bytes of TCP payload in both directions while pages stay open, without their first load, scaled to an hour from
-  MATRIXAI_IDLE_S (600) seconds. The network drills meanwhile.
-- large: 10,000 machines on offer, which drill, and 100,000 jobs; of each page its size, the median of 21 answers, and how idle the browser's main
-  thread is while it stays open for 20 s.
+- first: the first paint of the market page of `matrixai up` with an empty cache, compared with nginx's welcome page (medians of 21).
+- people: the time from a new browser to a rented machine, and from the copied command to an offer. A script types faster than a person.
+- idle: the TCP payload in both directions while pages stay open and the network is drilling, excluding the first load. The result is
+  scaled to an hour from MATRIXAI_IDLE_S (600) seconds.
+- large: with 10,000 drilling machines on offer and 100,000 jobs, each page's size and median response time over 21 requests, and the
+  load on the browser's main thread while a page stays open for 20 s.
 """
 
 import json
@@ -52,7 +52,7 @@ AIMS = {
 
 
 class Meter:
-    """A relay on loopback that counts the bytes through it."""
+    """A loopback proxy that counts the bytes passing through it."""
 
     def __init__(self, web: str) -> None:
         self.bytes, self.target = 0, ("127.0.0.1", int(web.rsplit(":", 1)[1]))
@@ -99,7 +99,7 @@ def first(browser: Browser, network: Network) -> dict[str, Any]:
         for address, times in paints.items():
             with browser.new_context() as context:
                 page = context.new_page()
-                # Chromium is still starting the page's process.
+                # Wait until Chromium has started the page's process.
                 page.wait_for_timeout(500)
                 page.goto(address)
                 times.append(page.evaluate(PAINTED))

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Compares the plan of a language model's training with its real time and cost, on a local cluster of three workers.
+"""Compares the planned time and cost of a language model's training job with the real ones, on a local cluster of three workers.
 
     python3 bench/plan.py BINARY [--seconds 80] [--workers 0.5,0.5,0.5] [-- OPTIONS OF TRAIN]
 
@@ -31,7 +31,7 @@ def write_chats(path: pathlib.Path) -> None:
 
 
 def steps_for(cluster: SlowCluster, train: str, seconds: float) -> int:
-    """Finds the fewest steps whose plan lasts so long, to within a twentieth."""
+    """Returns the smallest number of steps whose planned duration reaches `seconds`, to within 5 %."""
     low, high = 3.0, 1e6
     while high / low > 1.05:
         middle = (low * high) ** 0.5

@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""Compares trainings on tables with scikit-learn's MLPClassifier on the same rows, split in the same way.
+"""Compares the accuracy of training on tables with that of scikit-learn's MLPClassifier, using the same rows and validation split.
 
     cargo build --release -p matrixai-tables --example accuracy
     python3 bench/tables.py target/release/examples/accuracy [key=value ...]
 
-It needs numpy, pandas, safetensors and scikit-learn. Our side trains in one process as a cluster would, bit for bit. The
-other side gets the features that ours has standardised on the training rows (as StandardScaler does), and its own defaults.
-Keys change our side: they are fields of the specification.
+The script needs numpy, pandas, safetensors and scikit-learn. MatrixAI trains in one process, with the same bits as on a cluster.
+scikit-learn uses its default settings and the features that MatrixAI standardised on the training rows (as StandardScaler does).
+The key=value arguments override fields of MatrixAI's training specification.
 """
 
 import pathlib
@@ -22,7 +22,7 @@ from sklearn.exceptions import ConvergenceWarning  # type: ignore
 from sklearn.neural_network import MLPClassifier  # type: ignore
 
 SEEDS = 25
-# As `TableWishes` has it by default.
+# This matches MatrixAI's default for tables.
 VALIDATE_EVERY = 5
 
 

@@ -1,17 +1,17 @@
 #!/usr/bin/env python3
-"""Checks a kept cluster from the outside, without any of the product's code.
+"""Independently verifies the output of a cluster run, without using any of the product's code.
 
     python3 bench/verify_up.py FOLDER [--csv FILE]
 
-FOLDER is what `matrixai up --data FOLDER --exit` left (or its parts: receipt.json, model.safetensors and export/, the
-last also made by `matrixai audit export`). It needs numpy and safetensors. It recomputes
+FOLDER is the directory that `matrixai up --data FOLDER --exit` leaves, or any directory with receipt.json, model.safetensors and
+export/ (which `matrixai audit export` also creates). The script needs numpy and safetensors. It recomputes
 
 - the cluster id from genesis, and every signature in the log (ed25519 after RFC 8032, in plain Python);
-- every account's balance from its movements, and that nothing was made or lost;
+- every account's balance from its movements, and that no money was created or lost;
 - the job's escrow, its leaf chain and Merkle root, and that each delta was signed by the machine that is paid for it;
 - the model's hash and its accuracy on the validation rows.
 
-It prints one line a check and ends with status 1 at the first that fails.
+The script prints one line per check and exits with status 1 at the first failure.
 """
 
 import argparse
@@ -136,7 +136,7 @@ def varint(data: bytes, at: int) -> tuple[int, int]:
 
 
 def fields(data: bytes) -> Message:
-    """The fields of one message: ints or bytes."""
+    """Decodes the fields of a protobuf message as integers or bytes."""
     found: Message = {}
     value: int | bytes
     at = 0
@@ -177,7 +177,7 @@ def signed_bytes(envelope: Message) -> bytes:
 
 
 def check_log(export: pathlib.Path, cluster_id: bytes) -> Reported:
-    """Checks every envelope; answers the deltas that machines reported."""
+    """Verifies every envelope and returns the deltas that machines reported."""
     entries = envelopes = 0
     reported: Reported = {}
     previous = now = 0
@@ -309,7 +309,7 @@ def check_model(folder: pathlib.Path, job: Row, csv: pathlib.Path) -> None:
             values = numpy.maximum(values, 0)
     accuracy = float((values.argmax(axis=1) == validation[:, -1]).mean())
     claimed = job["accuracy"]["last"]
-    # Sums in another order can move a row that stands on the edge between two classes.
+    # A different summation order can flip the prediction for a row on the boundary between two classes.
     check(abs(accuracy - claimed) <= 1.5 / len(validation), f"accuracy {accuracy:.4f} on {len(validation)} rows (claimed {claimed:.4f})")
 
 

@@ -1,12 +1,12 @@
 #!/bin/sh
-# etcd (Debian's etcd-server) and ours in turn on this machine: three members each, every write synced, one generator.
-# Prints one JSON object on its last line. Arguments go to the comparison: see `--help`.
+# Compares etcd (Debian's etcd-server) with MatrixAI on this machine, using three members each, synced writes and one load generator.
+# The last line of output is a JSON object. Arguments are passed to the benchmark (see `--help`).
 set -eu
 cd "$(dirname "$0")/../.."
 if ! command -v etcd >/dev/null; then
     apt-get update >&2
     DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends etcd-server >&2
-    # Debian starts a member of its own; the comparison starts three others.
+    # Stop the member that Debian's package starts, because the benchmark starts its own three.
     systemctl disable --now etcd >&2 2>/dev/null || true
 fi
 etcd --version >&2

@@ -1,10 +1,10 @@
-"""Holds `matrixai train --here` and `matrixai generate` against transformers and peft.
+"""Checks `matrixai train --here` and `matrixai generate` against transformers and peft.
 
     pip install torch transformers peft
     python bench/peers/folders.py target/release/matrixai
 
-Models are small and random, with the tokenizers of GPT-2 and SmolLM2 from the hub. With --real, SmolLM2-135M-Instruct is tuned, too.
-Each line is one comparison; the status is 1 if any fails.
+The models are small and randomly initialised, and use the tokenizers of GPT-2 and SmolLM2 from the hub. With --real, the script also
+fine-tunes SmolLM2-135M-Instruct. Each line of output is one comparison, and the exit status is 1 if any comparison fails.
 """
 
 import json
@@ -32,7 +32,7 @@ IGNORED = -100
 
 
 class Comparison:
-    """Runs the binary in a folder, and remembers whether everything agreed."""
+    """Runs the binary in a directory and records whether all comparisons agreed."""
 
     def __init__(self, binary: pathlib.Path, home: pathlib.Path) -> None:
         self.binary, self.home, self.agreed = binary, home, True
@@ -49,16 +49,16 @@ class Comparison:
         line = f"train --here {options} --batch 2 --steps {steps} --learning-rate {RATE} --schedule constant --out {out}"
         return self.matrixai(*line.split())["losses"]
 
-    def say(self, what: str, agrees: bool) -> None:
+    def report(self, what: str, agrees: bool) -> None:
         print("ok  " if agrees else "FAIL", what, flush=True)
         self.agreed &= agrees
 
     def close(self, what: str, ours: list[float], theirs: list[float]) -> None:
         gap = max(abs(a - b) for a, b in zip(ours, theirs, strict=True))
-        self.say(f"{what}, within {gap:.1e}", gap <= LOSS_GAP_MAX)
+        self.report(f"{what}, within {gap:.1e}", gap <= LOSS_GAP_MAX)
 
     def folder(self, name: str, options: str, start: Any = None) -> None:
-        """Trains into a folder and opens it. From the model `start`, PyTorch takes the same steps."""
+        """Trains a model and loads its output directory. If `start` is given, PyTorch takes the same steps from that model."""
         losses = self.train(options, STEPS, name)
         path = str(self.home / name)
         tokenizer = transformers.AutoTokenizer.from_pretrained(path)
@@ -66,7 +66,7 @@ class Comparison:
             model = peft.AutoPeftModelForCausalLM.from_pretrained(path).float()
         else:
             model, odd = transformers.AutoModelForCausalLM.from_pretrained(path, output_loading_info=True)
-            self.say(f"{name}: opens with every tensor, in f32", not any(odd.values()) and model.dtype == torch.float32)
+            self.report(f"{name}: opens with every tensor, in f32", not any(odd.values()) and model.dtype == torch.float32)
         chats = "chats.jsonl" in options
         rows = [of_chat(tokenizer, chat) for chat in CHATS] if chats else [of_text(tokenizer, text) for text in TEXTS]
         if start is None:
@@ -81,11 +81,11 @@ class Comparison:
         ids = torch.tensor([prompt])
         written = model.generate(input_ids=ids, attention_mask=torch.ones_like(ids), do_sample=False, max_new_tokens=8)
         text = tokenizer.decode(written[0, len(prompt) :], skip_special_tokens=True)
-        self.say(f"{name}: the prompt's ids", ours["prompt_ids"] == prompt)
-        self.say(f"{name}: the greedy text", ours["text"].strip() == text.strip())
+        self.report(f"{name}: the prompt's ids", ours["prompt_ids"] == prompt)
+        self.report(f"{name}: the greedy text", ours["text"].strip() == text.strip())
 
     def base(self, name: str, config: Any, words: str, dtype: Any) -> Any:
-        """Saves a random model in shards, and opens it in f32."""
+        """Saves a random model in shards and loads it again in f32."""
         path = str(self.home / name)
         transformers.AutoModelForCausalLM.from_config(config).to(dtype).save_pretrained(path, max_shard_size="2MB")
         transformers.AutoTokenizer.from_pretrained(words).save_pretrained(path)
@@ -97,7 +97,7 @@ def templated(tokenizer: Any, chat: list[dict[str, str]], answer_next: bool) -> 
 
 
 def of_chat(tokenizer: Any, chat: list[dict[str, str]]) -> tuple[list[int], list[int]]:
-    """Ids and labels: an answer counts from the end of its generation prompt to its end mark."""
+    """Returns token ids and labels. An answer is labelled from the end of its generation prompt to its EOS token."""
     ids = templated(tokenizer, chat, False)
     labels = [IGNORED] * len(ids)
     for place, message in enumerate(chat):
@@ -114,13 +114,13 @@ def of_text(tokenizer: Any, text: str) -> tuple[list[int], list[int]]:
 
 
 def loss(model: Any, rows: list[tuple[list[int], list[int]]]) -> Any:
-    """The mean over all counted tokens, without dropout."""
+    """Returns the mean loss over all labelled tokens, without dropout."""
     logits = torch.cat([model.eval()(input_ids=torch.tensor([ids[:-1]])).logits[0] for ids, _ in rows])
     return torch.nn.functional.cross_entropy(logits, torch.tensor([label for _, labels in rows for label in labels[1:]]))
 
 
 def trained(model: Any, rows: list[tuple[list[int], list[int]]]) -> list[float]:
-    """The loss before each step, and after the last."""
+    """Trains with PyTorch and returns the loss before each step and after the last."""
     adam, losses = torch.optim.AdamW([weight for weight in model.parameters() if weight.requires_grad], lr=RATE), []
     for _ in range(STEPS + 1):
         adam.zero_grad()
@@ -148,7 +148,7 @@ def compare(both: Comparison) -> None:
     both.folder("llama-adapter", "--data chats.jsonl --adapter of-peft", adapted)
 
     both.base("qwen", transformers.Qwen2Config(**shape), SMOL, torch.float16)
-    # Beside this config, transformers takes Qwen's tokenizer class, whose file has Qwen's own pattern.
+    # With this config, transformers uses Qwen's tokenizer class, so save the tokenizer again with Qwen's own split pattern.
     transformers.AutoTokenizer.from_pretrained(str(both.home / "qwen")).save_pretrained(str(both.home / "qwen"))
     both.folder("qwen-merged", "--data chats.jsonl --model qwen --merge")
     if "--real" in sys.argv:

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# `matrixai drill bench` in turn with OpenBLAS sgemm (numpy's) and with oneDNN's int8 product, on the same threads, on this
-# machine: bench/peers/gemm.sh [MATRIXAI_BINARY] [ROUNDS]
-# Installs numpy (20 MB) and oneDNN (PyPI's build for GNU OpenMP, 20 MB) into a temporary folder. Prints, for every path on
-# one thread and on all, the medians and ours over theirs; a path that is not the machine's best meets peers held to the
-# same instructions. sgemm may round as it likes, fgemm may not.
+# Compares `matrixai drill bench` with OpenBLAS sgemm (from numpy) and oneDNN's int8 matrix product on this machine, using the same
+# number of threads: bench/peers/gemm.sh [MATRIXAI_BINARY] [ROUNDS]
+# The script installs numpy (20 MB) and oneDNN (PyPI's build for GNU OpenMP, 20 MB) into a temporary directory. For every instruction
+# set, it prints the median rates and their ratio on one thread and on all threads, with the other libraries limited to the same
+# instructions. Note that sgemm may sum in any order, whereas fgemm must keep a fixed order.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 binary=${1:-target/release/matrixai}
 rounds=${2:-5}
-# Settings that hold numpy back would flatter us.
+# Unset variables that could slow numpy down and bias the comparison.
 unset OPENBLAS_CORETYPE OPENBLAS_L2_SIZE
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Processes (`true`) a second of one array in turn with HyperQueue's, on this machine:
+# Compares the rate at which an array job runs `true` processes with that of HyperQueue on this machine:
 # bench/peers/hyperqueue.sh [MATRIXAI_BINARY] [TASKS] [SLOTS] [ROUNDS]
-# Both programs come from `cargo build --release --workspace --bins`, and lie beside each other. Installs HyperQueue (PyPI) into a temporary folder and runs it through its LocalCluster: one server, nothing replicated, one
-# worker with as many slots. Its tasks keep no output, ours do. The last line is one JSON object of medians; `spawn_ratio` and
-# `hyperqueue_ratio` are over what the machine starts without either.
+# The `matrixai` and `tasks` binaries must be in the same directory, as after `cargo build --release --workspace --bins`. The script
+# installs HyperQueue from PyPI into a temporary directory and runs its LocalCluster, which has one unreplicated server and one worker
+# with the same number of slots. HyperQueue's tasks discard their output, whereas ours save it. The last line is a JSON object of
+# medians, in which `spawn_ratio` and `hyperqueue_ratio` are relative to spawning the processes directly.
 #
-# HyperQueue's own figures, with a separate server, are 26 to 80 % of raw spawning.
+# HyperQueue's own results, with a separate server, are 26 to 80 % of direct spawning.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 binary=${1:-target/release/matrixai}

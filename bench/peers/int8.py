@@ -1,8 +1,9 @@
-"""The rate of oneDNN's int8 matrix product (s8 by s8 to s32) in operations a second, its weights packed before, as ours
-are: int8.py FOLDER_WITH_LIBDNNL. Its C interface directly, so that nothing else is installed or timed.
+"""Prints the rate of oneDNN's int8 matrix product (s8 by s8 to s32) in operations per second: int8.py FOLDER_WITH_LIBDNNL
 
-Then "exact" or "saturated": without VNNI oneDNN sums pairs in 16 bits, which is faster and, over the full range of bytes,
-wrong (its documentation: "Nuances of int8 computations"). Our kernels may not do that."""
+The weights are packed in advance, as in our kernels. The script calls the C interface directly, so nothing else is installed or timed.
+
+The rate is followed by "exact" or "saturated". Without VNNI, oneDNN sums pairs in 16 bits, which is faster but gives wrong results over
+the full int8 range (see "Nuances of int8 computations" in its documentation). Our kernels must always be exact."""
 import ctypes
 import pathlib
 import random
@@ -26,14 +27,14 @@ def make(function: str, *arguments: object) -> ctypes.c_void_p:
     made = ctypes.c_void_p()
     status = getattr(library, function)(ctypes.byref(made), *arguments)
     if status != 0:
-        sys.exit(f"{function} answers {status}")
+        sys.exit(f"{function} failed with status {status}")
     return made
 
 
 def execute(primitive: ctypes.c_void_p, *memories: tuple[int, ctypes.c_void_p]) -> None:
     arguments = (Argument * len(memories))(*(Argument(*memory) for memory in memories))
     if library.dnnl_primitive_execute(primitive, stream, len(memories), arguments) != 0:
-        sys.exit("the product fails")
+        sys.exit("the matrix product failed")
     library.dnnl_stream_wait(stream)
 
 

@@ -1,8 +1,8 @@
 """Trains three models with `matrixai train --here` and with PyTorch (f32, CPU, peft for LoRA): pytorch.py MATRIXAI [CASE...]
 
-Both get the same weights, batch and threads. The cases are gpt2, lora and full; `smollm2`, only when named, checks a second known hash.
-Needs torch, transformers and peft, and downloads two models. PyTorch's rate is that of its median step, with its fused AdamW; ours
-is over all steps, the slower first one included. Exits with 1 if a hash or a loss is off."""
+Both use the same weights, batch and number of threads. The cases are gpt2, lora and full. The case `smollm2` runs only when named and
+checks a second known hash. The script needs torch, transformers and peft, and downloads two models. PyTorch's rate is that of its
+median step with fused AdamW, whereas ours includes all steps, even the slower first one. The exit status is 1 if a hash or a loss is wrong."""
 
 import dataclasses
 import hashlib
@@ -16,7 +16,7 @@ import tempfile
 import time
 from typing import Any
 
-# By name, so that this file's types can be checked without installing them.
+# The packages are imported dynamically, so that this file can be type-checked without installing them.
 torch, transformers, peft, hub = map(importlib.import_module, ["torch", "transformers", "peft", "huggingface_hub"])
 
 BATCH, RATE, DECAY, LOSS_DIFFERENCE_MAX = 4, 1e-4, 0.01, 1e-3
@@ -51,14 +51,14 @@ speak this in hunger for bread, not in thirst for revenge."""
 @dataclasses.dataclass
 class Case:
     title: str
-    # At the hub; none: a random one of Llama's family.
+    # The model's name on the hub, or None for a randomly initialised Llama model.
     model: str | None
     method: str
     sequence: int
     steps: int
-    # PyTorch may make fewer, to keep the run short.
+    # The number of steps for PyTorch, which may be lower to keep the run short.
     peer_steps: int
-    # SHA-256 of the trained weights, by the definition.
+    # The SHA-256 hash of the trained weights according to the reference implementation.
     known: str | None = None
 
 
@@ -73,7 +73,7 @@ CASES = {
 
 
 def prepare(case: Case, work: pathlib.Path) -> tuple[pathlib.Path, list[int]]:
-    """The model's folder, and the ids of the batch."""
+    """Returns the model's directory and the token ids of the batch."""
     count = BATCH * case.sequence + 1
     if case.model is None:
         config = transformers.LlamaConfig(vocab_size=512, hidden_size=384, intermediate_size=1024, num_hidden_layers=6,
@@ -87,9 +87,9 @@ def prepare(case: Case, work: pathlib.Path) -> tuple[pathlib.Path, list[int]]:
 
 
 def theirs(case: Case, folder: pathlib.Path, ids: list[int], work: pathlib.Path) -> tuple[list[float], float]:
-    """PyTorch's losses and tokens a second. With LoRA it leaves its first adapter for us to start from."""
+    """Returns PyTorch's losses and tokens per second. With LoRA, also saves the initial adapter so that our run can start from it."""
     model = transformers.AutoModelForCausalLM.from_pretrained(folder).float()
-    # Our definition trains the padding token like any other.
+    # MatrixAI trains the padding token's embedding like any other.
     model.get_input_embeddings().padding_idx = None
     if case.method == "lora":
         model = peft.get_peft_model(model, peft.LoraConfig(r=16, lora_alpha=32, target_modules="all-linear", task_type="CAUSAL_LM"))
@@ -125,13 +125,13 @@ def ours(program: str, case: Case, folder: pathlib.Path, ids: list[int], work: p
 
 
 def weights_hash(path: pathlib.Path) -> str:
-    """Of all that follows the header: a saved model keeps the order of its base."""
+    """Returns the hash of the tensor data after the header. A saved model keeps its base model's tensor order."""
     file = memoryview(path.read_bytes())
     return hashlib.sha256(file[8 + int.from_bytes(file[:8], "little"):]).hexdigest()
 
 
 def compare(program: str, case: Case, work: pathlib.Path) -> bool:
-    """Prints a row, and returns whether the results are right."""
+    """Prints a table row and returns whether the results are correct."""
     torch.manual_seed(1)
     folder, ids = prepare(case, work)
     losses, rate = theirs(case, folder, ids, work)

@@ -1,6 +1,6 @@
 //! A benchmark client that submits array jobs to the leader over gRPC.
 
-use crate::{Result, cluster, cluster::LocalCluster, with_context, people::command_id, site::LIFE_MS};
+use crate::{Result, cluster, cluster::LocalCluster, with_context, people::command_id, testbed::LIFE_MS};
 use futures::future::try_join_all;
 use matrixai_proto::{
     envelope::{COMMANDS, Signer},

@@ -8,7 +8,7 @@ use crate::{
     measure::Latencies,
     people::EncodedRequest,
     route::Route,
-    wire::{self, Reader},
+    wire::{self, ResponseParser},
 };
 use std::{
     collections::BTreeMap,
@@ -93,7 +93,7 @@ pub struct LoadRun {
     /// The requests to send. Each is retried until it is answered.
     pub work: Vec<EncodedRequest>,
     /// The function that parses a response.
-    pub read: Reader,
+    pub read: ResponseParser,
     /// The number of clients, which equals the number of calls in flight.
     pub clients: usize,
     /// The duration for which new calls are started.

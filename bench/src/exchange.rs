@@ -6,7 +6,7 @@ use crate::{
     Result,
     fleet::Fleet,
     people::{AccountPool, Random, EncodedRequest, command_id, in_parallel, ready},
-    site::LIFE_MS,
+    testbed::LIFE_MS,
 };
 use matrixai_proto::v1::{AmendOffer, AmendOrder, CancelOrder, MakeOffer, PlaceOrder, command::Kind};
 use matrixai_state::{
@@ -106,11 +106,11 @@ impl Exchange {
                         (0..PLACE, _) => place(&mut random, expires_ms, false),
                         (at, _) if at < PLACE + IMMEDIATE => place(&mut random, expires_ms, true),
                         (at, Some(before)) if at < PLACE + IMMEDIATE + CANCEL => {
-                            let order = created_id(people, by, run, before, position - PLACE - IMMEDIATE, "order");
+                            let order = created_object_id(people, by, run, before, position - PLACE - IMMEDIATE, "order");
                             Kind::CancelOrder(CancelOrder { order })
                         }
                         (at, _) if at % 2 == 0 => {
-                            let order = created_id(people, by, waiting, by, random.below(WAITING), "order");
+                            let order = created_object_id(people, by, waiting, by, random.below(WAITING), "order");
                             Kind::AmendOrder(AmendOrder {
                                 order,
                                 machines: ORDER_MACHINES_MAX,
@@ -121,7 +121,7 @@ impl Exchange {
                         }
                         _ => {
                             let offers = self.fleet.machines[by].len();
-                            let offer = created_id(people, by, self.offered, by, random.below(offers), "offer");
+                            let offer = created_object_id(people, by, self.offered, by, random.below(offers), "offer");
                             Kind::AmendOffer(AmendOffer {
                                 offer,
                                 price_per_hour: price(&mut random),
@@ -137,7 +137,7 @@ impl Exchange {
 }
 
 /// Returns the ID of the order or offer that a command in an envelope created.
-fn created_id(people: &AccountPool, by: usize, run: u64, number: usize, position: usize, kind: &str) -> Vec<u8> {
+fn created_object_id(people: &AccountPool, by: usize, run: u64, number: usize, position: usize, kind: &str) -> Vec<u8> {
     made_id(kind, &people.key(by), &command_id(run, number), position as u32).to_vec()
 }
 

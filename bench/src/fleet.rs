@@ -6,7 +6,7 @@ use crate::{
     with_context,
     people::AccountPool,
     report::note,
-    sim::worker::{Wish, Worker},
+    sim::worker::{WorkerAction, SimWorker},
 };
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use matrixai_proto::{
@@ -131,7 +131,7 @@ struct Machine {
     connection: Channel,
     signer: Signer,
     cluster_id: [u8; 32],
-    worker: Worker,
+    worker: SimWorker,
     up: mpsc::Sender<WorkerMessage>,
     down: Streaming<CoordinatorMessage>,
     /// The worker's pending timers, ordered by deadline.
@@ -173,7 +173,7 @@ impl Machine {
                 Err(status) => return Err(format!("{what}: {}", status.message())),
             }
         };
-        let worker = Worker::honest(signer.public_key(), &cluster_id, OPS_PER_S);
+        let worker = SimWorker::honest(signer.public_key(), &cluster_id, OPS_PER_S);
         let since = Instant::now();
         let (rented, broken, later) = (Arc::clone(rented), Arc::clone(broken), BTreeSet::new());
         let mut machine =
@@ -224,7 +224,7 @@ impl Machine {
         }
     }
 
-    fn on_message(&mut self, message: Down) -> Vec<Wish> {
+    fn on_message(&mut self, message: Down) -> Vec<WorkerAction> {
         let now = self.now();
         match message {
             // A pong is dropped if the queue is full, because such a session is dead and the coordinator will end it.
@@ -257,13 +257,13 @@ impl Machine {
         }
     }
 
-    async fn perform(&mut self, actions: Vec<Wish>) -> Result<()> {
+    async fn perform(&mut self, actions: Vec<WorkerAction>) -> Result<()> {
         for action in actions {
             match action {
-                Wish::Later { after_us, number } => {
+                WorkerAction::Later { after_us, number } => {
                     self.timers.insert((Instant::now() + Duration::from_micros(after_us), number));
                 }
-                Wish::Send { id, payload } => {
+                WorkerAction::Send { id, payload } => {
                     let report = self.signer.seal(self.cluster_id, COMMANDS, id, expires_ms()?, payload);
                     let message = WorkerMessage { kind: Some(Up::Envelope(report)) };
                     self.up.send(message).await.map_err(with_context("report"))?;

@@ -8,7 +8,7 @@ use crate::{
     sim::{
         clock::Micros,
         queue::Queue,
-        worker::{Programs, Wish, Worker},
+        worker::{LongPrograms, WorkerAction, SimWorker},
     },
 };
 use matrixai_coordinator::{wire_assignment, wire_outcome};
@@ -111,7 +111,7 @@ struct Run {
     trial: LongRunTrial,
     network: Network,
     began_ms: u64,
-    workers: Vec<Worker>,
+    workers: Vec<SimWorker>,
     indices: BTreeMap<MachineId, usize>,
     /// The array job of each machine's owner.
     jobs: Vec<JobId>,
@@ -153,7 +153,7 @@ impl Run {
         let (shortest_s, longest_s) = trial.lasts_s;
         let machines: Vec<MachineId> = (0..trial.machines).map(|number| network.join(number)).collect();
         let worker = |machine: &MachineId| {
-            let worker = Worker::honest(network.key(*machine), &cluster_id, OPS_PER_S);
+            let worker = SimWorker::honest(network.key(*machine), &cluster_id, OPS_PER_S);
             worker.with_programs(shortest_s * 1_000_000, longest_s * 1_000_000)
         };
         Self {
@@ -225,11 +225,11 @@ impl Run {
         TICK_DELAYS_US.into_iter().for_each(|after_us| self.after(after_us, Event::Tick(worker)));
     }
 
-    fn perform(&mut self, worker: usize, actions: Vec<Wish>) {
+    fn perform(&mut self, worker: usize, actions: Vec<WorkerAction>) {
         for action in actions {
             match action {
-                Wish::Later { after_us, number } => self.after(after_us, Event::Timer { worker, number }),
-                Wish::Send { id, payload } => self.after(LATENCY_US, Event::Report { worker, id, payload }),
+                WorkerAction::Later { after_us, number } => self.after(after_us, Event::Timer { worker, number }),
+                WorkerAction::Send { id, payload } => self.after(LATENCY_US, Event::Report { worker, id, payload }),
             }
         }
     }
@@ -290,7 +290,7 @@ impl Run {
         self.stats.ended = self.jobs.iter().filter_map(|job| state.array(*job)).map(|row| row.done).sum();
         self.stats.units = count("unit.accepted");
         (self.stats.silent, self.stats.suspended) = (count("machine.silent"), count("machine.suspended"));
-        self.stats.lost += self.workers.iter().filter_map(Worker::programs).map(|of: &Programs| of.lost).sum::<u64>();
+        self.stats.lost += self.workers.iter().filter_map(SimWorker::programs).map(|of: &LongPrograms| of.lost).sum::<u64>();
         Ok(self.stats)
     }
 }

@@ -48,7 +48,7 @@ pub mod proxy;
 pub mod report;
 pub mod route;
 pub mod sim;
-pub mod site;
+pub mod testbed;
 #[cfg(test)]
 mod tidy;
 pub mod timing;

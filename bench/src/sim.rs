@@ -15,7 +15,7 @@ pub mod disk;
 pub(crate) mod drills;
 pub mod entries;
 pub mod faults;
-pub mod found;
+pub mod bootstrap;
 pub mod net;
 pub mod people;
 pub mod process;

@@ -1,4 +1,4 @@
-//! The repository's own rules: dependency edges, licences, and that the documentation names files that exist.
+//! Tests that enforce the repository's own rules on dependencies, licences, source files and links in the documentation.
 #![allow(clippy::unwrap_used)]
 
 mod circles;
@@ -12,10 +12,10 @@ use std::{
     process::Command,
 };
 
-/// Lines of a source file above which it no longer fits the head.
+/// The maximum number of lines in a source file.
 const LINES_MAX: usize = 600;
 
-/// Licences that a dependency may be under (each term of its expression's cheapest branch must be here).
+/// The licences allowed for dependencies. A licence expression passes if all terms of one of its alternatives are listed.
 const LICENCES: [&str; 14] = [
     "Apache-2.0",
     "MIT",
@@ -37,7 +37,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
-/// The machine's own target: packages of other systems need not be there.
+/// Returns the host's target triple, because packages for other targets may not be downloaded.
 fn host() -> String {
     let output = Command::new("rustc").arg("-vV").output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
@@ -54,7 +54,7 @@ fn metadata() -> Value {
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-/// Package name -> names of everything it depends on at run time, however far.
+/// Returns the transitive run-time dependencies of each workspace package, by name.
 fn closure(metadata: &Value) -> BTreeMap<String, BTreeSet<String>> {
     let name = |id: &str| {
         let packages = metadata["packages"].as_array().unwrap();
@@ -103,8 +103,7 @@ fn forbidden_edges_are_absent() {
         ("matrixai-pages", &["matrixai-state", "matrixai-coordinator", "matrixai-worker"]),
         ("matrixai-protocol", &["tokio", "tonic", "matrixai-proto", "raft", "sled"]),
         ("matrixai-transport", &["matrixai-proto", "matrixai-protocol", "matrixai-state", "raft", "sled", "actix"]),
-        // Cargo resolves the features of all members together, so the network stack that `proto` has behind a feature
-        // shows here too; the state's own sources are checked below.
+        // Cargo unifies the features of all workspace members, so the network stack behind a feature of `proto` appears here too. The state package's own sources are checked by the next test.
         (
             "matrixai-state",
             &[
@@ -122,7 +121,7 @@ fn forbidden_edges_are_absent() {
         ("matrixai-training", &["tokio", "tonic", "matrixai-state", "matrixai-proto"]),
         ("matrixai-proof", &["tokio", "tonic", "matrixai-state", "matrixai-proto"]),
         ("matrixai-worker", &["matrixai-state", "matrixai-consensus", "matrixai-coordinator", "raft"]),
-        // Kernels are for the referee alone, which computes what machines disagree on.
+        // The coordinator may depend on the kernels only for inquiries, which recompute disputed results.
         ("matrixai-coordinator", &["matrixai-worker", "matrixai-training"]),
     ];
     for (package, banned) in forbidden {
@@ -177,7 +176,7 @@ fn licences_are_free() {
 }
 
 #[test]
-fn every_source_says_why_it_exists_and_fits_the_head() {
+fn every_source_file_has_module_docs_and_is_short() {
     for path in sources().into_iter().filter(|path| path.extension().is_some_and(|end| end == "rs")) {
         let text = fs::read_to_string(&path).unwrap();
         assert!(text.starts_with("//!"), "{} has no //! line", path.display());
@@ -186,7 +185,7 @@ fn every_source_says_why_it_exists_and_fits_the_head() {
     }
 }
 
-/// Paths between backticks in the documents: with a slash or a known ending, and no blanks or patterns.
+/// Returns the repository paths that a document mentions in backticks. A path has a slash and a known ending, and no spaces or wildcards.
 fn paths_named(text: &str) -> Vec<String> {
     let odd = text.split('`').skip(1).step_by(2);
     let path = |word: &&str| {
@@ -199,7 +198,7 @@ fn paths_named(text: &str) -> Vec<String> {
     odd.filter(path).map(str::to_owned).collect()
 }
 
-/// Files of the largest circle in each package. Whoever makes one smaller writes down the new figure; none may grow.
+/// The number of files in each package's largest import cycle. The numbers must never grow, and a change that shrinks a cycle must update them.
 const CIRCLES: [(&str, usize); 11] = [
     ("coordinator/pages/src", 0),
     ("coordinator/state/src", 4),
@@ -215,7 +214,7 @@ const CIRCLES: [(&str, usize); 11] = [
 ];
 
 #[test]
-fn circles_of_files_only_shrink() {
+fn import_cycles_only_shrink() {
     let changed: Vec<String> = CIRCLES
         .iter()
         .map(|(sources, known)| (sources, known, circles::largest(&root().join(sources))))
@@ -225,7 +224,7 @@ fn circles_of_files_only_shrink() {
     assert!(changed.is_empty(), "{}", changed.join("\n"));
 }
 
-/// Names that more than two public types have, and how many. A new one needs a name that says more.
+/// The names that more than two public types share, with their counts. A new type needs a more specific name.
 const NAMED_ALIKE: [(&str, usize); 20] = [
     ("Action", 3),
     ("Cluster", 3),
@@ -265,7 +264,7 @@ fn public_types_have_names_of_their_own() {
     assert_eq!(often, NAMED_ALIKE);
 }
 
-/// Sections that a text cites, but for those of standards: "RFC 9381 §5.1".
+/// Returns the protocol sections that a text cites, ignoring citations of RFCs such as "RFC 9381 §5.1".
 fn sections_cited(text: &str) -> impl Iterator<Item = &str> {
     text.match_indices('§')
         .filter(|(at, _)| !text[..*at].trim_end().rsplit(' ').nth(1).is_some_and(|word| word.ends_with("RFC")))
@@ -311,7 +310,7 @@ fn the_manual_has_every_section_of_the_settings() {
     }
 }
 
-/// The documents point at code and at each other instead of repeating them, so a dead link is a lost fact.
+/// The documents link to code and to each other instead of repeating content, so a dead link loses information.
 #[test]
 fn links_lead_to_files_and_headings() {
     let anchor = |heading: &str| {

@@ -1,19 +1,19 @@
-//! CPU time of the calling thread, which a busy machine disturbs least, and memory.
+//! Measures the calling thread's CPU time, which background load disturbs least, and the process's memory use.
 
 use rustix::time::{ClockId, Timespec, clock_gettime};
 use std::fs;
 
-/// A moment of this thread's time on a CPU.
+/// A reading of this thread's CPU clock.
 #[derive(Debug, Clone, Copy)]
-pub struct Moment(Timespec);
+pub struct CpuInstant(Timespec);
 
-impl Moment {
-    /// Now.
+impl CpuInstant {
+    /// Reads this thread's CPU clock.
     pub fn now() -> Self {
         Self(clock_gettime(ClockId::ThreadCPUTime))
     }
 
-    /// CPU nanoseconds since then.
+    /// Returns the CPU time that this thread has used since the reading, in nanoseconds.
     pub fn cpu_ns(&self) -> u64 {
         let Self(now) = Self::now();
         let ns = (now.tv_sec - self.0.tv_sec) * 1_000_000_000 + (now.tv_nsec - self.0.tv_nsec);
@@ -21,13 +21,13 @@ impl Moment {
     }
 }
 
-/// The middle one of some figures.
-pub fn median(mut figures: Vec<f64>) -> f64 {
-    figures.sort_by(f64::total_cmp);
-    figures.get(figures.len() / 2).copied().unwrap_or(f64::NAN)
+/// Returns the median of the values, or NaN if there are none.
+pub fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values.get(values.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-/// Memory of this process that is in use, bytes; 0 where the system does not tell.
+/// Returns this process's resident memory in bytes, or 0 if the system does not report it.
 pub fn resident_bytes() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));

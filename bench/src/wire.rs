@@ -1,5 +1,4 @@
-//! gRPC with messages that are encoded already: what is sent was made before the clock started, and both sides of a
-//! comparison go through the same few lines.
+//! gRPC calls with pre-encoded messages. Requests are built before timing starts, and both systems in a comparison use this same client code.
 
 use crate::Result;
 use prost::bytes::{Buf as _, BufMut as _, Bytes};
@@ -11,14 +10,14 @@ use tonic::{
     transport::Channel,
 };
 
-/// Largest answer, bytes: 8,192 outcomes, each with an id.
+/// The maximum size of a response in bytes, which is enough for 8,192 outcomes with IDs.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
 
-/// Messages as they are on the wire.
+/// A gRPC codec that passes encoded bytes through unchanged.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Encoded;
+pub struct RawCodec;
 
-impl Codec for Encoded {
+impl Codec for RawCodec {
     type Encode = Bytes;
     type Decode = Bytes;
     type Encoder = Self;
@@ -33,7 +32,7 @@ impl Codec for Encoded {
     }
 }
 
-impl Encoder for Encoded {
+impl Encoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
 
@@ -43,7 +42,7 @@ impl Encoder for Encoded {
     }
 }
 
-impl Decoder for Encoded {
+impl Decoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
 
@@ -52,21 +51,21 @@ impl Decoder for Encoded {
     }
 }
 
-/// One unary call.
+/// Makes one unary call.
 ///
 /// # Errors
-/// The server's status, or UNAVAILABLE when it is not reached.
+/// Returns the server's status, or UNAVAILABLE if the server cannot be reached.
 pub async fn unary(channel: Channel, path: &'static str, request: Bytes) -> std::result::Result<Bytes, Status> {
     let mut grpc = Grpc::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
     grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-    let reply = grpc.unary(Request::new(request), PathAndQuery::from_static(path), Encoded).await?;
+    let reply = grpc.unary(Request::new(request), PathAndQuery::from_static(path), RawCodec).await?;
     Ok(reply.into_inner())
 }
 
-/// One stream both ways.
+/// Opens a bidirectional stream.
 ///
 /// # Errors
-/// As [`unary`].
+/// Fails as [`unary`] does.
 pub async fn streaming(
     channel: Channel,
     path: &'static str,
@@ -74,9 +73,9 @@ pub async fn streaming(
 ) -> std::result::Result<Streaming<Bytes>, Status> {
     let mut grpc = Grpc::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
     grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-    let reply = grpc.streaming(Request::new(requests), PathAndQuery::from_static(path), Encoded).await?;
+    let reply = grpc.streaming(Request::new(requests), PathAndQuery::from_static(path), RawCodec).await?;
     Ok(reply.into_inner())
 }
 
-/// What an answer says: the log index at which the commands were decided, or what was refused.
-pub type Reader = fn(&Bytes) -> Result<u64>;
+/// A function that parses a response into the log index at which its commands were decided, or the name of a refusal.
+pub type ResponseParser = fn(&Bytes) -> Result<u64>;

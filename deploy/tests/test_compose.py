@@ -1,4 +1,4 @@
-"""Runs the compose file's cluster: it bootstraps, Prometheus scrapes it, and dashboards and alerts find their metrics."""
+"""Runs the compose cluster: it bootstraps, Prometheus scrapes it, and dashboards and alerts find their metrics."""
 
 import json
 import re

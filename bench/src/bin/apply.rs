@@ -7,7 +7,7 @@
 
 use matrixai_bench::{
     population::{LIFE_MS, Population, Posting},
-    timing::{Moment, median},
+    timing::{CpuInstant, median},
 };
 use matrixai_state::{measure, money::Money};
 use serde_json::json;
@@ -103,7 +103,7 @@ fn core_ns(population: &mut Population) -> f64 {
     let pairs: Vec<_> = (0..PER_ENTRY * ENTRIES).map(|_| population.pair()).collect();
     let transfers: Vec<_> =
         pairs.into_iter().map(|(from, to)| (population.ids[from], population.ids[to], amount)).collect();
-    let from = Moment::now();
+    let from = CpuInstant::now();
     for part in transfers.chunks(PER_ENTRY) {
         let (done, movements) = measure::transfers(&mut population.state, part);
         assert_eq!((done, movements.len()), (part.len(), 2 * part.len()));
@@ -113,7 +113,7 @@ fn core_ns(population: &mut Population) -> f64 {
 
 /// Applies the entries and returns the CPU time per command in nanoseconds.
 fn ns_per_command(population: &mut Population, entries: Vec<Vec<u8>>) -> f64 {
-    let from = Moment::now();
+    let from = CpuInstant::now();
     let commands: usize = entries.iter().map(|entry| population.apply(entry)).sum();
     from.cpu_ns() as f64 / commands as f64
 }

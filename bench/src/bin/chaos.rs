@@ -22,7 +22,7 @@ use matrixai_bench::{
     proxy::{Partitions, Proxies},
     report::{self, note},
     route::Route,
-    site,
+    testbed,
 };
 use matrixai_proto::v1::{
     DiskFull, Envelope, ExportLogRequest, GetStatusReply, LogEntry, cluster_client::ClusterClient,
@@ -156,12 +156,12 @@ async fn chaos(args: Args) -> Result<(Value, bool)> {
 
 /// Opens the accounts and returns the closed-loop throughput in transfers per second.
 async fn open(people: &AccountPool, route: &Arc<Route>, ledger_ms: u64, clients: usize) -> Result<f64> {
-    let expires_ms = ledger_ms + site::LIFE_MS;
+    let expires_ms = ledger_ms + testbed::LIFE_MS;
     let run = |work, seconds| drive::LoadRun {
         route: route.clone(),
-        path: site::SUBMIT,
+        path: testbed::SUBMIT,
         work,
-        read: site::decided,
+        read: testbed::parse_submit_reply,
         clients,
         length: Duration::from_secs_f64(seconds),
     };

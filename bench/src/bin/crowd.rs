@@ -8,7 +8,7 @@ use matrixai_bench::{
     customer::{BATCH, Customer},
     cli_driver::CliDriver,
     with_context, report,
-    site::Site,
+    testbed::Testbed,
 };
 use matrixai_proto::v1::{Program, SubmitArray};
 use serde_json::{Value, json};
@@ -40,7 +40,7 @@ fn main() -> ExitCode {
 
 async fn run(args: &Args) -> Result<(Value, bool)> {
     let program = cluster::program(args.binary.clone())?;
-    let mut testbed = Site::open(&program, None, args.machines.div_ceil(MACHINES_PER_ACCOUNT), 8).await?;
+    let mut testbed = Testbed::open(&program, None, args.machines.div_ceil(MACHINES_PER_ACCOUNT), 8).await?;
     testbed.trade(MACHINES_PER_ACCOUNT).await?;
     CliDriver::at(&testbed.cluster, &program).run(OWNER, &["account", "new"], &[])?;
     let customer = Customer::at(&testbed.cluster, OWNER).await?;

@@ -11,8 +11,8 @@ use matrixai_bench::{
     people::{ENVELOPE_BYTES, EncodedRequest},
     report::{self, note},
     route::Route,
-    site::{Measured, Shape, Site},
-    wire::Reader,
+    testbed::{RunResult, RunShape, Testbed},
+    wire::ResponseParser,
 };
 use serde_json::{Value, json};
 use std::{path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
@@ -140,7 +140,7 @@ async fn peer_run(
         route: Arc::new(Route::new(etcd.addresses.clone(), args.connections, etcd.leader().await?)?),
         path,
         work,
-        read: etcd::revision as Reader,
+        read: etcd::revision as ResponseParser,
         clients,
         length: Duration::from_secs_f64(seconds),
     };
@@ -155,12 +155,12 @@ async fn peer_run(
 }
 
 async fn our_round(args: &Args, program: &std::path::Path, rounds: &mut Rounds) -> Result<bool> {
-    let mut testbed = Site::open(program, None, args.accounts, args.connections).await?;
+    let mut testbed = Testbed::open(program, None, args.accounts, args.connections).await?;
     let unary = testbed.measure(&shape(args, None)).await?;
-    rounds.unary.push(unary.tally.per_s());
+    rounds.unary.push(unary.stats.per_s());
     rounds.unary_us.push(unary.members_us);
     let streamed = testbed.measure(&shape(args, Some(args.batch))).await?;
-    rounds.streamed.push(streamed.tally.per_s());
+    rounds.streamed.push(streamed.stats.per_s());
     rounds.streamed_us.push(streamed.members_us);
     Ok(all_good(&[unary, streamed]))
 }
@@ -169,31 +169,31 @@ async fn our_round(args: &Args, program: &std::path::Path, rounds: &mut Rounds) 
 async fn split(args: &Args, program: &std::path::Path) -> Result<(Vec<Value>, bool)> {
     let (mut rows, mut good) = (Vec::new(), true);
     for batch in SPLIT {
-        let mut testbed = Site::open(program, None, args.accounts, args.connections).await?;
+        let mut testbed = Testbed::open(program, None, args.accounts, args.connections).await?;
         let in_flight = match batch {
             1 => args.clients,
             // Each envelope has two megabytes, so more of them in flight would overflow the leader's queue.
             8_192.. => LARGE_IN_FLIGHT,
             _ => STREAMED_IN_FLIGHT,
         };
-        let measured = testbed.measure(&Shape { clients: in_flight, ..shape(args, Some(batch)) }).await?;
+        let measured = testbed.measure(&RunShape { clients: in_flight, ..shape(args, Some(batch)) }).await?;
         rows.push(json!({
             "commands_per_signature": batch,
-            "per_s": rounded(measured.tally.per_s()),
+            "per_s": rounded(measured.stats.per_s()),
             "client": rounded(measured.client_us),
             "verify": rounded(measured.verify_us),
             "rest": rounded(measured.members_us - measured.verify_us),
         }));
-        good &= measured.good();
+        good &= measured.passed();
     }
     Ok((rows, good))
 }
 
-fn shape(args: &Args, batch: Option<u32>) -> Shape {
+fn shape(args: &Args, batch: Option<u32>) -> RunShape {
     let clients = if batch.is_some() { STREAMED_IN_FLIGHT } else { args.clients };
-    Shape { clients, seconds: args.seconds, warm: args.warm, batch, pace: LoadMode::Closed, pause: 0.0 }
+    RunShape { clients, seconds: args.seconds, warm: args.warm, batch, pace: LoadMode::Closed, pause: 0.0 }
 }
 
-fn all_good(runs: &[Measured]) -> bool {
-    runs.iter().all(Measured::good)
+fn all_good(runs: &[RunResult]) -> bool {
+    runs.iter().all(RunResult::passed)
 }

@@ -10,7 +10,7 @@ use matrixai_bench::{
     drive::LoadMode,
     measure::rounded,
     report,
-    site::{Measured, Shape, Site},
+    testbed::{RunResult, RunShape, Testbed},
 };
 use serde_json::{Value, json};
 use std::{path::PathBuf, process::ExitCode};
@@ -79,11 +79,11 @@ fn main() -> ExitCode {
 
 async fn load(args: &Args) -> Result<(Value, bool)> {
     let program = cluster::program(args.binary.clone())?;
-    let mut testbed = Site::open(&program, args.home.clone(), args.accounts(), args.connections).await?;
+    let mut testbed = Testbed::open(&program, args.home.clone(), args.accounts(), args.connections).await?;
     if args.orders {
         testbed.trade(args.machines.div_ceil(args.accounts())).await?;
     }
-    let shape = Shape {
+    let shape = RunShape {
         clients: args.clients,
         seconds: args.seconds,
         warm: args.warm,
@@ -94,15 +94,15 @@ async fn load(args: &Args) -> Result<(Value, bool)> {
     let term = testbed.term().await?;
     let mut measured = testbed.measure(&shape).await?;
     for _ in 1..args.rounds {
-        measured = measured.and(testbed.measure(&shape).await?);
+        measured = measured.followed_by(testbed.measure(&shape).await?);
     }
     let leader_changes = testbed.term().await? - term;
-    let good = measured.good();
+    let good = measured.passed();
     Ok((result(args, measured, leader_changes), good))
 }
 
-fn result(args: &Args, mut measured: Measured, leader_changes: u64) -> Value {
-    let tally = &mut measured.tally;
+fn result(args: &Args, mut measured: RunResult, leader_changes: u64) -> Value {
+    let tally = &mut measured.stats;
     json!({
         "per_s": rounded(tally.per_s()),
         "p50_ms": rounded(tally.latencies.percentile_ms(0.5)),

@@ -9,7 +9,7 @@
 
 use matrixai_bench::{
     market::{RecordedMarket, Command, WorkloadSpec, RecordedWorkload, EngineMarket, Mix, NaiveMarket, Trade, explain_books, explain_ms},
-    timing::{Moment, median},
+    timing::{CpuInstant, median},
 };
 use matrixai_state::market::query::Query;
 use serde_json::json;
@@ -99,7 +99,7 @@ fn measure(workload: &RecordedWorkload, rounds: usize) -> Measured {
     let mut trades = Vec::new();
     for _ in 0..rounds.max(1) {
         let mut market = filled(workload);
-        let from = Moment::now();
+        let from = CpuInstant::now();
         for command in &workload.stream {
             trades.clear();
             market.apply(command, &mut trades);

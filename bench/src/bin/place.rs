@@ -7,7 +7,7 @@
 
 use matrixai_bench::{
     population::{Population, command},
-    timing::{Moment, median},
+    timing::{CpuInstant, median},
 };
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_state::{
@@ -99,7 +99,7 @@ impl Network {
     fn apply(&mut self, commands: Vec<([u8; 32], Kind)>) {
         let envelopes = commands.into_iter().map(|(key, kind)| self.all.envelope_of(key, vec![command(kind)])).collect();
         let entry = self.all.entry(envelopes, ADVANCE_MS);
-        let from = Moment::now();
+        let from = CpuInstant::now();
         let applied = self.all.state.apply(self.all.state.index() + 1, &entry);
         self.cpu_ns += from.cpu_ns();
         for result in &applied.results {

@@ -8,7 +8,7 @@
 use matrixai_bench::{
     fixtures,
     population::{LIFE_MS, Population},
-    timing::{Moment, median, resident_bytes},
+    timing::{CpuInstant, median, resident_bytes},
 };
 use matrixai_coordinator::memory;
 use matrixai_state::snapshot::{Chunks, Loader};
@@ -123,10 +123,10 @@ fn main() {
 fn run(all: &mut Population, then: impl FnOnce()) -> Run {
     let entries: Vec<Vec<u8>> = (0..ENTRIES).map(|_| all.singles(PER_ENTRY, ADVANCE_MS)).collect();
     then();
-    let whole = Moment::now();
+    let whole = CpuInstant::now();
     let (mut cpu_ms_max, mut wall_gap_ms) = (0.0f64, 0.0f64);
     for entry in &entries {
-        let (cpu, wall) = (Moment::now(), Instant::now());
+        let (cpu, wall) = (CpuInstant::now(), Instant::now());
         all.apply(entry);
         wall_gap_ms = wall_gap_ms.max(wall.elapsed().as_secs_f64() * 1e3);
         cpu_ms_max = cpu_ms_max.max(cpu.cpu_ns() as f64 / 1e6);

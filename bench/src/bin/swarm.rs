@@ -7,7 +7,7 @@ use matrixai_bench::{
     Result, cluster,
     measure::{cpu_s, rounded, rss_bytes},
     report::{self, note},
-    site::Site,
+    testbed::Testbed,
 };
 use serde_json::{Value, json};
 use std::{
@@ -44,7 +44,7 @@ fn main() -> ExitCode {
 
 async fn run(args: &Args) -> Result<(Value, bool)> {
     let program = cluster::program(args.binary.clone())?;
-    let testbed = Site::open(&program, None, args.workers.div_ceil(MACHINES_PER_ACCOUNT), 8).await?;
+    let testbed = Testbed::open(&program, None, args.workers.div_ceil(MACHINES_PER_ACCOUNT), 8).await?;
     let started = Instant::now();
     let fleet = testbed.join(MACHINES_PER_ACCOUNT.min(args.workers)).await?;
     let workers = fleet.machines.iter().map(Vec::len).sum::<usize>();

@@ -3,7 +3,7 @@
 use super::network::{Network, REWARD, signer};
 use crate::sim::{
     people::spec,
-    worker::{Habits, report::Secrets},
+    worker::{Misbehaviour, report::Secrets},
 };
 use matrixai_coordinator::wire_assignment;
 use matrixai_proto::v1::{self, command::Kind};
@@ -102,8 +102,8 @@ impl Network {
                 for owed in self.state.owed(self.id(machine)) {
                     let owed =
                         convert::assignment(wire_assignment(owed, self.now_ms)).expect("workers read every assignment");
-                    let opened = journal.open(&key, Habits::default(), &owed);
-                    for report in journal.compute(&key, Habits::default(), &owed).into_iter().chain(opened) {
+                    let opened = journal.open(&key, Misbehaviour::default(), &owed);
+                    for report in journal.compute(&key, Misbehaviour::default(), &owed).into_iter().chain(opened) {
                         let commands = v1::Batch::decode(report.payload.as_slice()).unwrap_or_default().commands;
                         commands
                             .into_iter()

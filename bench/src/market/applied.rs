@@ -5,7 +5,7 @@
 use crate::{
     population::{Population, command},
     sim::rng::Rng,
-    timing::Moment,
+    timing::CpuInstant,
 };
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_state::{
@@ -106,7 +106,7 @@ impl RecordedMarket {
             drop(state.apply(index, entry));
         };
         warm.iter().for_each(&mut apply);
-        let from = Moment::now();
+        let from = CpuInstant::now();
         entries.iter().for_each(&mut apply);
         from.cpu_ns() as f64 / self.done as f64
     }

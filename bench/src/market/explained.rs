@@ -7,7 +7,7 @@ use crate::{
     fixtures,
     population::{Population, command},
     sim::rng::Rng,
-    timing::{Moment, median},
+    timing::{CpuInstant, median},
 };
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_state::{
@@ -461,7 +461,7 @@ pub fn explain_ms(offers: usize, rounds: usize, seed: u64) -> f64 {
     let order = all.state.orders().next().expect("nobody has so much memory").id;
     let view = all.state.clone();
     let round = |_| {
-        let from = Moment::now();
+        let from = CpuInstant::now();
         let found = view.explain(order).expect("it waits");
         assert_eq!(found.offers, offers as u64);
         from.cpu_ns() as f64 / 1e6

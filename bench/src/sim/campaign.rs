@@ -4,7 +4,7 @@ use super::{
     checks::Violation,
     coverage::Coverage,
     rng::mix,
-    world::{Summary, World},
+    world::{SimSummary, World},
 };
 use std::{
     cell::Cell,
@@ -81,7 +81,7 @@ fn directory(seed: u64) -> PathBuf {
 ///
 /// # Errors
 /// Returns the first invariant violation, with its seed.
-pub fn run_seed(seed: u64) -> Result<Summary, Failure> {
+pub fn run_seed(seed: u64) -> Result<SimSummary, Failure> {
     SEED.with(|cell| cell.set(Some(seed)));
     let directory = directory(seed);
     let failed = |violation, at_us| {
@@ -126,7 +126,7 @@ pub fn run(seeds: &[u64], stop: bool, progress: &(dyn Fn(u64) + Sync)) -> Totals
 }
 
 impl Totals {
-    fn add(&mut self, seed: u64, result: Result<Summary, Failure>) {
+    fn add(&mut self, seed: u64, result: Result<SimSummary, Failure>) {
         self.seeds += 1;
         let summary = match result {
             Ok(summary) => summary,

@@ -18,7 +18,7 @@ mod verdict;
 
 pub use verdict::{FirstApplication, AppliedEntry, CheckResult, Violation, ensure};
 
-use super::entries::Said;
+use super::entries::LoggedCommand;
 
 /// All invariant checkers of one simulation.
 #[derive(Debug, Default)]
@@ -56,7 +56,7 @@ impl Checks {
     ///
     /// # Errors
     /// Returns the first invariant violation.
-    pub fn applied_first(&mut self, first: FirstApplication<'_>, true_ms: u64, commands: &[Said]) -> CheckResult {
+    pub fn applied_first(&mut self, first: FirstApplication<'_>, true_ms: u64, commands: &[LoggedCommand]) -> CheckResult {
         self.log.applied(first.seen)?;
         self.roots.applied_first(first.seen.applied);
         self.twin.applied(first)?;

@@ -1,8 +1,8 @@
-//! What a campaign has seen: every command with every outcome it had, every fault, every point where something died.
+//! Coverage statistics of a campaign: every command with its outcomes, every fault and every crash point that occurred.
 
 use super::{
-    entries::Said,
-    faults::{TASKS, When},
+    entries::LoggedCommand,
+    faults::{TASKS, CrashPoint},
 };
 use matrixai_coordinator::core::Reply;
 use matrixai_proto::v1::{admin_action::Kind as Action, command::Kind};
@@ -13,7 +13,7 @@ use std::{
     mem::{Discriminant, discriminant},
 };
 
-/// Every command, as [`Kind`] names it.
+/// The names of all commands, as the variants of [`Kind`].
 const COMMANDS: &[&str] = &[
     "CreateAccount",
     "FaucetDraw",
@@ -80,7 +80,7 @@ const COMMANDS: &[&str] = &[
     "SignHandover",
 ];
 
-/// Everything that can be proposed, as [`Action`] names it.
+/// The names of all administrative actions, as the variants of [`Action`].
 const ACTIONS: &[&str] = &[
     "AddNode",
     "PromoteNode",
@@ -102,25 +102,25 @@ const ACTIONS: &[&str] = &[
     "SetBlocks",
 ];
 
-/// Counts of what came up.
+/// Counts of the commands, outcomes and events that occurred in simulations.
 #[derive(Debug, Clone, Default)]
 pub struct Coverage {
-    /// By command and outcome.
+    /// The counts by command and outcome.
     outcomes: BTreeMap<(&'static str, &'static str), u64>,
     points: BTreeMap<&'static str, u64>,
     crash_points: BTreeMap<(&'static str, &'static str), u64>,
     names: HashMap<Discriminant<Kind>, &'static str>,
-    /// What was proposed.
+    /// The number of proposals of each administrative action.
     actions: BTreeMap<String, u64>,
 }
 
 impl Coverage {
-    /// Commands of a new entry, and outcomes of envelopes whose commands cannot be read.
-    pub fn said(&mut self, said: &[Said], unread: &[&'static str]) {
-        for said in said {
-            let name = *self.names.entry(discriminant(&said.kind)).or_insert_with(|| name(&said.kind));
-            *self.outcomes.entry((name, said.outcome)).or_default() += 1;
-            if let Kind::Propose(propose) = &said.kind {
+    /// Counts the commands of a new entry, and the outcomes of envelopes that could not be decoded.
+    pub fn record_commands(&mut self, decoded: &[LoggedCommand], unread: &[&'static str]) {
+        for decoded in decoded {
+            let name = *self.names.entry(discriminant(&decoded.kind)).or_insert_with(|| name(&decoded.kind));
+            *self.outcomes.entry((name, decoded.outcome)).or_default() += 1;
+            if let Kind::Propose(propose) = &decoded.kind {
                 let action = propose.action.as_ref().and_then(|action| action.kind.as_ref());
                 *self.actions.entry(action.map(action_name).unwrap_or_default()).or_default() += 1;
             }
@@ -130,7 +130,7 @@ impl Coverage {
         }
     }
 
-    /// An answer that is no decision.
+    /// Counts a reply that carries no outcome.
     pub fn reply(&mut self, reply: &Reply) {
         self.point(match reply {
             Reply::Decided { .. } => "decided",
@@ -143,17 +143,17 @@ impl Coverage {
         });
     }
 
-    /// Something happened that a campaign should have seen.
+    /// Counts a named event that a campaign is expected to cover.
     pub fn point(&mut self, name: &'static str) {
         *self.points.entry(name).or_default() += 1;
     }
 
-    /// A node died at a task.
-    pub fn crash_point(&mut self, task: &'static str, when: When) {
+    /// Counts a crash of a node at a task.
+    pub fn crash_point(&mut self, task: &'static str, when: CrashPoint) {
         *self.crash_points.entry((task, when.name())).or_default() += 1;
     }
 
-    /// Adds another's counts.
+    /// Adds the counts of another simulation.
     pub fn merge(&mut self, other: &Self) {
         for (key, count) in &other.outcomes {
             *self.outcomes.entry(*key).or_default() += count;
@@ -169,7 +169,7 @@ impl Coverage {
         }
     }
 
-    /// Outcomes by command, and points, for people and machines.
+    /// Returns all counts as JSON.
     pub fn to_json(&self) -> Value {
         let mut commands: BTreeMap<&str, BTreeMap<&str, u64>> = BTreeMap::new();
         for ((command, outcome), count) in &self.outcomes {
@@ -177,27 +177,27 @@ impl Coverage {
         }
         let crash_points: BTreeMap<String, u64> =
             self.crash_points.iter().map(|((task, side), count)| (format!("{side} {task}"), *count)).collect();
-        let never = self.never();
+        let gaps = self.gaps();
         json!({
-            "commands": commands, "proposed": self.actions, "points": self.points, "crash_points": crash_points, "never": never,
+            "commands": commands, "proposed": self.actions, "points": self.points, "crash_points": crash_points, "never": gaps,
         })
     }
 
-    /// Commands and proposals that nobody has made, whatever would have come of them.
+    /// Returns the commands and proposals that were never sent, regardless of outcome.
     pub fn unsent(&self) -> Vec<&'static str> {
         let sent: BTreeSet<&str> = self.outcomes.keys().map(|(command, _)| *command).collect();
         let commands = COMMANDS.iter().filter(|name| !sent.contains(**name));
         commands.chain(ACTIONS.iter().filter(|name| !self.actions.contains_key(**name))).copied().collect()
     }
 
-    /// What has not come up: commands that nobody did, refusals that nobody got, moments at which nothing died.
-    fn never(&self) -> Value {
+    /// Returns the coverage gaps: commands that never succeeded, refusals that never occurred and crash points that were never hit.
+    fn gaps(&self) -> Value {
         let done = |name: &&&str| !self.outcomes.contains_key(&(**name, "done"));
         let commands: Vec<_> = COMMANDS.iter().filter(done).collect();
         let refused: BTreeSet<&str> = self.outcomes.keys().map(|(_, outcome)| *outcome).collect();
         let refusals = Refusal::ALL.iter().map(|(_, name, _)| *name).filter(|name| !refused.contains(name));
         let moments =
-            TASKS.iter().flat_map(|task| [When::Before, When::Unsaid, When::Said].map(|when| (*task, when.name())));
+            TASKS.iter().flat_map(|task| [CrashPoint::Before, CrashPoint::BeforeOutput, CrashPoint::AfterOutput].map(|when| (*task, when.name())));
         let alive = moments.filter(|moment| !self.crash_points.contains_key(moment));
         json!({
             "done": commands,
@@ -206,18 +206,18 @@ impl Coverage {
         })
     }
 
-    /// Pairs of command and outcome that came up.
+    /// Returns the number of distinct pairs of command and outcome that occurred.
     pub fn pairs(&self) -> usize {
         self.outcomes.len()
     }
 }
 
-/// An action's name in `admin.proto`.
+/// Returns an action's name as in `admin.proto`.
 fn action_name(action: &Action) -> String {
     format!("{action:?}").split('(').next().unwrap_or_default().to_owned()
 }
 
-/// A command's name in `ledger.proto`. Leaked once a kind and campaign thread: a few dozen short strings.
+/// Returns a command's name as in `ledger.proto`. The string is leaked, which is acceptable because there are only a few dozen short names.
 fn name(kind: &Kind) -> &'static str {
     let debug = format!("{kind:?}");
     let name = debug.split('(').next().unwrap_or_default();

@@ -1,14 +1,11 @@
-//! One machine's disk, in memory. It keeps what a power cut would leave beside what is written: a write is safe only
-//! once its file is synced, and a cut takes each unsynced sector or leaves it, as it likes.
+//! A simulated in-memory disk with power failures. A write is durable only once its file has been synced, and a power cut keeps or loses each unsynced sector at random.
 //!
-//! What raft-engine does past its own `FileSystem` (list the folder, lock it, sync it) goes to a real folder that holds an
-//! empty file for each file here; it lies on a memory file system where there is one. `disk/engine.rs` is what raft-engine
-//! sees of it, `disk/files.rs` what snapshots do.
+//! raft-engine lists, locks and syncs its directory without going through its `FileSystem` trait. Those calls reach a real directory, on a memory file system if possible, that holds an empty file for each simulated file. `disk/engine.rs` adapts the disk for raft-engine, and `disk/files.rs` adapts it for snapshots and archives.
 
 mod engine;
 mod files;
 
-pub use files::UNWRITTEN;
+pub use files::SYNC_FAILURE;
 
 use super::rng::Rng;
 use std::{
@@ -20,15 +17,15 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-/// Disks write this many bytes at once or not at all.
+/// The size of a sector in bytes. A sector is written atomically.
 const SECTOR_BYTES: usize = 512;
 
-/// A handle to a disk; copies are the same disk.
+/// A handle to a simulated disk. Clones refer to the same disk.
 #[derive(Debug, Clone)]
 pub struct Disk {
     inner: Arc<Mutex<Inner>>,
-    /// The life of the process that holds this handle. Handles of a process that died do nothing.
-    life: u64,
+    /// The incarnation of the process that owns this handle. Handles of a crashed process have no effect.
+    incarnation: u64,
 }
 
 #[derive(Debug)]
@@ -36,39 +33,38 @@ struct Inner {
     rng: Rng,
     files: BTreeMap<u64, File>,
     next_file: u64,
-    /// The folders as a reader sees them, and as they are safe.
+    /// The directory entries that readers see. `safe_names` holds the durable ones.
     names: BTreeMap<PathBuf, u64>,
     safe_names: BTreeMap<PathBuf, u64>,
-    /// Changes of names since they were last made safe. A file system's journal keeps their order: a power cut loses the
-    /// last ones.
-    renamed: Vec<Renamed>,
-    life: u64,
-    /// Bytes that still fit; none for a disk that is large enough.
-    room: Option<usize>,
-    /// The next sync of a snapshot or a segment fails.
+    /// The directory changes that are not durable yet. A journalling file system keeps their order, so a power cut loses only the most recent ones.
+    renamed: Vec<DirectoryChange>,
+    incarnation: u64,
+    /// The free space in bytes, or `None` if space is unlimited.
+    free_space: Option<usize>,
+    /// Whether the next sync of a snapshot or archive file will fail.
     sync_fails: bool,
-    /// The power fails at this operation, counted down.
+    /// The number of operations until the power fails.
     cut_in: Option<u64>,
     cut: bool,
-    counts: Counts,
+    counts: DiskCounts,
 }
 
 #[derive(Debug, Clone)]
-enum Renamed {
-    Made(PathBuf, u64),
+enum DirectoryChange {
+    Created(PathBuf, u64),
     Removed(PathBuf),
     Moved(PathBuf, PathBuf),
 }
 
-fn rename(names: &mut BTreeMap<PathBuf, u64>, change: Renamed) {
+fn rename(names: &mut BTreeMap<PathBuf, u64>, change: DirectoryChange) {
     match change {
-        Renamed::Made(path, file) => {
+        DirectoryChange::Created(path, file) => {
             names.insert(path, file);
         }
-        Renamed::Removed(path) => {
+        DirectoryChange::Removed(path) => {
             names.remove(&path);
         }
-        Renamed::Moved(from, to) => {
+        DirectoryChange::Moved(from, to) => {
             if let Some(file) = names.remove(&from) {
                 names.insert(to, file);
             }
@@ -76,43 +72,42 @@ fn rename(names: &mut BTreeMap<PathBuf, u64>, change: Renamed) {
     }
 }
 
-/// What a disk was asked to do.
+/// Counts of the operations that a disk has performed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Counts {
-    /// Writes.
+pub struct DiskCounts {
+    /// The number of writes.
     pub writes: u64,
-    /// Syncs.
+    /// The number of syncs.
     pub syncs: u64,
-    /// Writes that found no room.
+    /// The number of writes that failed because the disk was full.
     pub refused: u64,
 }
 
-/// A file: what a reader sees, and what it takes to go back to what is safe. Kept this way round a sync costs nothing, and most of
-/// what is written is synced.
+/// A file's visible contents and an undo log that restores its durable contents. With an undo log a sync costs nothing, which matters because most writes are synced.
 #[derive(Debug, Default)]
 struct File {
-    /// What a reader sees; zeros follow up to `len`.
+    /// The contents that a reader sees, followed by implicit zeros up to `len`.
     live: Vec<u8>,
     len: usize,
-    /// How much of it is safe.
+    /// The durable length of the file.
     safe_len: usize,
     /// Changes since the last sync, in order.
     dirty: Vec<Change>,
-    /// What a sync could not write. A reader still sees it, later syncs succeed, and the disk does not have it.
+    /// The ranges that a failed sync did not write. Readers still see the data and later syncs succeed, but a power cut loses it.
     lost: Vec<Range<usize>>,
-    /// Whoever reads it is told of a bad sector.
+    /// Whether reading the file fails with a bad sector.
     unreadable: bool,
 }
 
-/// A change of a file, and how to undo it.
+/// An entry in a file's undo log.
 #[derive(Debug)]
 struct Change {
-    /// Where, and how many bytes were written; none when the file was cut there.
+    /// The offset of the change. `bytes` is the number of bytes written, or 0 for a truncation.
     at: usize,
     bytes: usize,
-    /// What was there.
+    /// The contents that were overwritten or truncated.
     before: Vec<u8>,
-    /// Where the bytes ended.
+    /// The length of the contents before the change.
     end_before: usize,
 }
 
@@ -132,7 +127,7 @@ impl File {
         self.dirty.push(Change { at, bytes: bytes.len(), before, end_before });
     }
 
-    fn cut(&mut self, len: usize) {
+    fn truncate(&mut self, len: usize) {
         let (before, end_before) = (self.live.get(len..).unwrap_or_default().to_vec(), self.live.len());
         self.live.truncate(len);
         self.len = len;
@@ -151,8 +146,8 @@ impl File {
         self.sync();
     }
 
-    /// The power is gone: unsynced sectors that `keeps` says yes to have made it, and the length may have or not.
-    fn lose(&mut self, mut keeps: impl FnMut() -> bool) {
+    /// Simulates a power cut. `keeps` decides whether each unsynced sector, and the new length, reached the disk.
+    fn lose_power(&mut self, mut keeps: impl FnMut() -> bool) {
         let dirty = std::mem::take(&mut self.dirty);
         let written = if dirty.is_empty() { Vec::new() } else { self.live.clone() };
         for change in dirty.iter().rev() {
@@ -188,7 +183,7 @@ impl File {
 }
 
 impl Disk {
-    /// An empty disk.
+    /// Creates an empty disk.
     pub fn new(rng: Rng) -> Self {
         let inner = Inner {
             rng,
@@ -197,27 +192,27 @@ impl Disk {
             names: BTreeMap::new(),
             safe_names: BTreeMap::new(),
             renamed: Vec::new(),
-            life: 0,
-            room: None,
+            incarnation: 0,
+            free_space: None,
             sync_fails: false,
             cut_in: None,
             cut: false,
-            counts: Counts::default(),
+            counts: DiskCounts::default(),
         };
-        Self { inner: Arc::new(Mutex::new(inner)), life: 0 }
+        Self { inner: Arc::new(Mutex::new(inner)), incarnation: 0 }
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The disk for a process, if the handle's process lives and has power.
+    /// Locks the disk, provided that this handle's process is alive and has power.
     fn alive(&self) -> Option<MutexGuard<'_, Inner>> {
         let inner = self.lock();
-        (inner.life == self.life && !inner.cut).then_some(inner)
+        (inner.incarnation == self.incarnation && !inner.cut).then_some(inner)
     }
 
-    /// Counts one operation; answers the disk if the power holds through it.
+    /// Counts one operation towards a scheduled power cut, and locks the disk if the power is still on.
     fn step(&self) -> Option<MutexGuard<'_, Inner>> {
         let mut inner = self.alive()?;
         if let Some(left) = &mut inner.cut_in {
@@ -227,23 +222,23 @@ impl Disk {
         (!inner.cut).then_some(inner)
     }
 
-    /// The disk for the next process; earlier handles do nothing from now on.
-    pub fn next_life(&self) -> Self {
+    /// Returns a handle for the next incarnation of the process and invalidates all earlier handles.
+    pub fn next_incarnation(&self) -> Self {
         let mut inner = self.lock();
-        inner.life += 1;
+        inner.incarnation += 1;
         (inner.cut, inner.cut_in) = (false, None);
-        Self { inner: Arc::clone(&self.inner), life: inner.life }
+        Self { inner: Arc::clone(&self.inner), incarnation: inner.incarnation }
     }
 
-    /// The process is gone (`power`: and the machine with it, so that what was not synced may be lost).
+    /// Simulates a process crash. If `power` is true, the machine also loses power, so unsynced data may be lost.
     pub fn crash(&self, power: bool) {
         let mut inner = self.lock();
-        inner.life += 1;
+        inner.incarnation += 1;
         if !power && !inner.cut {
             return;
         }
         let mut rng = inner.rng.fork(1);
-        // Sometimes nothing unsynced survives, sometimes everything, mostly some of it.
+        // In a quarter of the cases nothing unsynced survives, in a quarter everything does, and otherwise a random part does.
         let mode = rng.below(4);
         let renamed = std::mem::take(&mut inner.renamed);
         let kept = rng.below(renamed.len() as u64 + 1) as usize;
@@ -252,7 +247,7 @@ impl Disk {
         let named: BTreeSet<u64> = inner.names.values().copied().collect();
         inner.files.retain(|file, _| named.contains(file));
         for file in inner.files.values_mut() {
-            file.lose(|| match mode {
+            file.lose_power(|| match mode {
                 0 => false,
                 1 => true,
                 _ => rng.one_in(2),
@@ -260,45 +255,44 @@ impl Disk {
         }
     }
 
-    /// The power fails at the n-th operation from now.
+    /// Schedules a power cut at the n-th operation from now.
     pub fn cut_in(&self, operations: u64) {
         self.lock().cut_in = Some(operations.max(1));
     }
 
-    /// A power cut that has not come yet does not come.
-    pub fn keep_power(&self) {
+    /// Cancels a scheduled power cut.
+    pub fn cancel_power_cut(&self) {
         self.lock().cut_in = None;
     }
 
-    /// Whether the power has failed under the process.
+    /// Returns whether the power has failed.
     pub fn is_cut(&self) -> bool {
         self.lock().cut
     }
 
-    /// Leaves room for so many more bytes; none makes the disk large again.
-    pub fn set_room(&self, room: Option<usize>) {
-        self.lock().room = room;
+    /// Limits the free space to this many bytes, or removes the limit with `None`.
+    pub fn set_free_space(&self, free_space: Option<usize>) {
+        self.lock().free_space = free_space;
     }
 
-    /// Whether the disk is full, or about to be.
-    pub fn is_short(&self) -> bool {
-        self.lock().room.is_some()
+    /// Returns whether the free space is limited, so that the disk is full or nearly full.
+    pub fn is_space_limited(&self) -> bool {
+        self.lock().free_space.is_some()
     }
 
-    /// The next sync of a snapshot or a segment fails: what it was to write never reaches the disk.
+    /// Makes the next sync of a snapshot or archive file fail, so that its data never becomes durable.
     pub fn fail_sync(&self) {
         self.lock().sync_fails = true;
     }
 
-    /// Makes the last file below a folder one that cannot be read any more; answers whether there was one.
-    pub fn spoil_last(&self, directory: &Path) -> bool {
+    /// Makes the last file below a directory unreadable, and returns whether there was such a file.
+    pub fn make_last_unreadable(&self, directory: &Path) -> bool {
         let mut inner = self.lock();
         let last = inner.names.iter().rfind(|(path, _)| path.starts_with(directory)).map(|(_, file)| *file);
         last.and_then(|file| inner.files.get_mut(&file)).map(|file| file.unreadable = true).is_some()
     }
 
-    /// Flips one bit in the files under a folder of a machine without power, where everything is safe; answers whether there
-    /// was one.
+    /// Flips one random bit in a file below a directory, and returns whether there was such a file. The machine must be powered off, so that all data is durable.
     pub fn flip_bit(&self, directory: &Path) -> bool {
         let mut inner = self.lock();
         let mut rng = inner.rng.fork(2);
@@ -315,20 +309,20 @@ impl Disk {
         true
     }
 
-    /// What the disk was asked to do so far.
-    pub fn counts(&self) -> Counts {
+    /// Returns the counts of the operations so far.
+    pub fn counts(&self) -> DiskCounts {
         self.lock().counts
     }
 
-    /// Bytes in all files.
+    /// Returns the total size of all files, in bytes.
     pub fn bytes(&self) -> usize {
         self.lock().files.values().map(|file| file.live.len()).sum()
     }
 
-    /// Makes a real folder hold an empty file for each file here, and nothing else.
+    /// Makes a real directory contain exactly one empty file for each simulated file in it.
     ///
     /// # Errors
-    /// Those of the real folder.
+    /// Fails if the real directory cannot be read or written.
     pub fn mirror(&self, directory: &Path) -> io::Result<()> {
         fs::create_dir_all(directory)?;
         let inner = self.lock();
@@ -358,21 +352,21 @@ impl Inner {
         self.files.get_mut(&id).ok_or_else(missing)
     }
 
-    fn change(&mut self, change: Renamed) {
+    fn change(&mut self, change: DirectoryChange) {
         rename(&mut self.names, change.clone());
         self.renamed.push(change);
     }
 
-    /// Makes a file, in place of one of the same name.
-    fn make(&mut self, path: &Path) -> u64 {
+    /// Creates a file, replacing any file of the same name.
+    fn create_file(&mut self, path: &Path) -> u64 {
         self.next_file += 1;
         let id = self.next_file;
         self.files.insert(id, File::default());
-        self.change(Renamed::Made(path.to_owned(), id));
+        self.change(DirectoryChange::Created(path.to_owned(), id));
         id
     }
 
-    /// Syncs a file; the journal takes its name along.
+    /// Syncs a file. As in a journalling file system, this also makes pending directory changes durable.
     fn sync(&mut self, id: u64) -> io::Result<()> {
         self.counts.syncs += 1;
         self.file(id)?.sync();
@@ -386,23 +380,23 @@ impl Inner {
         }
     }
 
-    /// Takes room for a write; what fits is written, as a real disk does.
-    fn take_room(&mut self, bytes: usize) -> io::Result<usize> {
-        let Some(room) = &mut self.room else { return Ok(bytes) };
-        let fits = bytes.min(*room);
+    /// Reserves space for a write and returns the number of bytes that fit, because a real disk also performs partial writes.
+    fn reserve_space(&mut self, bytes: usize) -> io::Result<usize> {
+        let Some(free_space) = &mut self.free_space else { return Ok(bytes) };
+        let fits = bytes.min(*free_space);
         if fits == 0 && bytes > 0 {
             self.counts.refused += 1;
-            // What Linux says (ENOSPC), by number: that is how callers know it.
+            // Return Linux's ENOSPC by number, because callers recognise the error that way.
             return Err(io::Error::from_raw_os_error(28));
         }
-        *room -= fits;
+        *free_space -= fits;
         Ok(fits)
     }
 
     fn write(&mut self, id: u64, at: usize, bytes: &[u8]) -> io::Result<usize> {
-        // Written over what is there already, a write needs no room.
+        // Overwriting existing data needs no free space.
         let grows = self.file(id).map(|file| (at + bytes.len()).saturating_sub(file.live.len()))?;
-        let fits = bytes.len() - (grows - self.take_room(grows)?);
+        let fits = bytes.len() - (grows - self.reserve_space(grows)?);
         self.counts.writes += 1;
         self.file(id)?.write(at, &bytes[..fits]);
         Ok(fits)
@@ -416,12 +410,12 @@ mod tests {
     use matrixai_coordinator::files::Files;
 
     fn disk() -> Disk {
-        Disk::new(Rng::new(1)).next_life()
+        Disk::new(Rng::new(1)).next_incarnation()
     }
 
     fn put(disk: &Disk, path: &str, at: usize, bytes: &[u8]) {
         let mut inner = disk.lock();
-        let id = inner.id(Path::new(path)).unwrap_or_else(|_| inner.make(Path::new(path)));
+        let id = inner.id(Path::new(path)).unwrap_or_else(|_| inner.create_file(Path::new(path)));
         inner.write(id, at, bytes).unwrap();
     }
 
@@ -438,10 +432,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_synced_survives_and_the_rest_is_lost_by_sectors() {
+    fn synced_data_survives_and_unsynced_data_is_lost_by_sector() {
         let mut seen = std::collections::BTreeSet::new();
         for seed in 0..200 {
-            let disk = Disk::new(Rng::new(seed)).next_life();
+            let disk = Disk::new(Rng::new(seed)).next_incarnation();
             put(&disk, "a", 0, &[1; 700]);
             sync(&disk, "a");
             put(&disk, "a", 700, &[2; 1_000]);
@@ -459,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_sync_could_not_write_is_gone_with_the_power() {
+    fn data_from_a_failed_sync_is_lost_on_power_failure() {
         let disk = disk();
         put(&disk, "a", 0, &[1; 10]);
         sync(&disk, "a");
@@ -473,8 +467,8 @@ mod tests {
         assert_eq!(bytes_of(&disk, "a").unwrap()[10..], [[2; 10], [3; 10]].concat());
         disk.crash(true);
         assert_eq!(bytes_of(&disk, "a").unwrap(), [[1; 10], [0; 10], [3; 10]].concat());
-        let next = disk.next_life();
-        assert!(next.spoil_last(Path::new("")) && Files::read(&next, Path::new("a"), 0, 1).unwrap_err().is_damage());
+        let next = disk.next_incarnation();
+        assert!(next.make_last_unreadable(Path::new("")) && Files::read(&next, Path::new("a"), 0, 1).unwrap_err().is_damage());
     }
 
     #[test]
@@ -483,7 +477,7 @@ mod tests {
         put(&disk, "a", 0, b"alpha");
         disk.crash(false);
         assert!(disk.alive().is_none());
-        let next = disk.next_life();
+        let next = disk.next_incarnation();
         assert_eq!(bytes_of(&next, "a").unwrap(), b"alpha");
         assert!(next.alive().is_some());
     }
@@ -496,14 +490,14 @@ mod tests {
         assert!(disk.step().is_none() && disk.is_cut());
         assert!(disk.alive().is_none());
         disk.crash(false);
-        assert!(disk.next_life().step().is_some());
+        assert!(disk.next_incarnation().step().is_some());
     }
 
     #[test]
     fn a_full_disk_takes_what_fits_and_then_refuses() {
         let disk = disk();
         put(&disk, "a", 0, b"12345");
-        disk.set_room(Some(3));
+        disk.set_free_space(Some(3));
         let mut inner = disk.lock();
         let a = inner.id(Path::new("a")).unwrap();
         assert_eq!(inner.write(a, 5, b"67890").unwrap(), 3);
@@ -515,11 +509,11 @@ mod tests {
     fn names_are_lost_from_the_end_unless_their_folder_is_synced() {
         let mut seen = BTreeSet::new();
         for seed in 0..50 {
-            let disk = Disk::new(Rng::new(seed)).next_life();
+            let disk = Disk::new(Rng::new(seed)).next_incarnation();
             put(&disk, "a", 0, b"old");
             sync(&disk, "a");
             put(&disk, "b", 0, b"new");
-            let moved = Renamed::Moved("b".into(), "a".into());
+            let moved = DirectoryChange::Moved("b".into(), "a".into());
             disk.lock().change(moved);
             disk.crash(true);
             let names: Vec<PathBuf> = disk.lock().names.keys().cloned().collect();

@@ -1,4 +1,4 @@
-//! What an entry says, read by the simulator itself: its commands with their signers and outcomes.
+//! Decodes a log entry, independently of the state machine, into its commands with their signers and outcomes.
 
 use matrixai_proto::{
     decode_strict,
@@ -6,28 +6,28 @@ use matrixai_proto::{
 };
 use matrixai_state::{Applied, Outcome, ids::Key};
 
-/// One command of an entry.
+/// One command of a log entry, with its outcome.
 #[derive(Debug, Clone)]
-pub struct Said {
-    /// Who signed it.
+pub struct LoggedCommand {
+    /// The key that signed the command.
     pub key: Key,
-    /// What.
+    /// The command itself.
     pub kind: Kind,
-    /// Whether it happened.
+    /// Whether the command succeeded.
     pub done: bool,
     /// The outcome's name on the wire.
     pub outcome: &'static str,
-    /// Index of the entry that decided it; an earlier one for a repeated envelope.
+    /// The index of the entry that decided the command, which is an earlier entry for a duplicate envelope.
     pub index: u64,
-    /// Envelopes before its own in this entry.
+    /// The position of the command's envelope within this entry.
     pub envelope: usize,
 }
 
-/// The commands of an entry that can be read, and names of the outcomes of envelopes that cannot.
-pub fn read(data: &[u8], applied: &Applied) -> (Vec<Said>, Vec<&'static str>) {
-    let mut said = Vec::new();
+/// Returns an entry's decodable commands, and the outcome names of the envelopes that cannot be decoded.
+pub fn read(data: &[u8], applied: &Applied) -> (Vec<LoggedCommand>, Vec<&'static str>) {
+    let mut decoded = Vec::new();
     let mut unread = Vec::new();
-    let Ok(entry) = decode_strict::<LogEntry>(data) else { return (said, unread) };
+    let Ok(entry) = decode_strict::<LogEntry>(data) else { return (decoded, unread) };
     for (at, (bytes, result)) in entry.envelopes.iter().zip(&applied.results).enumerate() {
         let envelope = decode_strict::<Envelope>(bytes).ok();
         let batch = envelope.and_then(|envelope| decode_strict::<Batch>(&envelope.payload).ok());
@@ -40,13 +40,13 @@ pub fn read(data: &[u8], applied: &Applied) -> (Vec<Said>, Vec<&'static str>) {
             let Some(kind) = command.kind else { continue };
             let done = matches!(outcome, Outcome::Done { .. });
             let outcome = outcome_name(outcome);
-            said.push(Said { key: result.key, kind, done, outcome, index: result.index, envelope: at });
+            decoded.push(LoggedCommand { key: result.key, kind, done, outcome, index: result.index, envelope: at });
         }
     }
-    (said, unread)
+    (decoded, unread)
 }
 
-/// An outcome's name on the wire.
+/// Returns an outcome's name as it appears on the wire.
 pub fn outcome_name(outcome: &Outcome) -> &'static str {
     match outcome {
         Outcome::Done { .. } => "done",

@@ -1,101 +1,101 @@
-//! What goes wrong, and when: a fault about every ten seconds, each drawn from the seed.
+//! The faults that the simulator injects, about one every ten seconds, and their seeded random schedule.
 
 use super::{clock::Micros, rng::Rng};
 
-/// Pause between two faults, microseconds: ten seconds on average.
+/// The range of the interval between two faults, in microseconds.
 const PAUSE_US: (Micros, Micros) = (5_000_000, 15_000_000);
-/// How long a fault that ends by itself lasts.
-const LASTS_US: (Micros, Micros) = (1_000_000, 10_000_000);
-/// How long a node stays down.
+/// The range of the duration of a temporary fault.
+const DURATION_US: (Micros, Micros) = (1_000_000, 10_000_000);
+/// The range of the time for which a crashed node stays down.
 const DOWN_US: (Micros, Micros) = (100_000, 8_000_000);
-/// How long a node is away that is to come back behind the log's front.
-const AWAY_US: (Micros, Micros) = (20_000_000, 45_000_000);
-/// How long a worker's link is down: both shorter and longer than some jobs wait for it.
+/// The range of a long outage, after which a node is behind the start of the compacted log.
+const LONG_OUTAGE_US: (Micros, Micros) = (20_000_000, 45_000_000);
+/// The range of an outage of a worker's link, which covers times both shorter and longer than jobs wait for a machine.
 const OUTAGE_US: (Micros, Micros) = (2_000_000, 40_000_000);
-/// How long before the healing a node leaves that is only back with it, and in one of how many worlds.
+/// The range of the time before the recovery phase at which a node leaves until that phase. This happens in one simulation in `ABSENT_ONE_IN`.
 const ABSENT_US: (Micros, Micros) = (40_000_000, 70_000_000);
 const ABSENT_ONE_IN: u64 = 2;
-/// How long all machines sleep: far longer than ledger time may lag behind when they are awake again.
+/// The range of the time for which all machines are suspended, which is far longer than ledger time may lag after they resume.
 const SLEEP_US: (Micros, Micros) = (25_000_000, 60_000_000);
-/// How long one batch takes that a machine applies which is busy with something else.
+/// The range of the time that an overloaded machine takes to apply one batch.
 const LAG_US: (Micros, Micros) = (100_000, 2_000_000);
 
 const DAY_MS: i64 = 86_400_000;
 
-/// Names of tasks to die at; see `process.rs`.
+/// The names of the tasks at which a node can crash. See `process.rs`.
 pub const TASKS: [&str; 6] = ["log write", "log write's acknowledgement", "apply", "snapshot", "root", "archive"];
 
-/// The moment of a death at a task.
+/// The point of a crash relative to a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum When {
-    /// Before it is done.
+pub enum CrashPoint {
+    /// The node crashes before the task runs.
     Before,
-    /// It is done, and nobody hears of it.
-    Unsaid,
-    /// It is done, and what it allowed to be said is on its way.
-    Said,
+    /// The node crashes after the task has run but before its outputs are sent.
+    BeforeOutput,
+    /// The node crashes after the task has run and its outputs have been sent.
+    AfterOutput,
 }
 
-impl When {
-    /// For the coverage.
+impl CrashPoint {
+    /// Returns the crash point's name for the coverage report.
     pub fn name(self) -> &'static str {
         match self {
             Self::Before => "before",
-            Self::Unsaid => "behind, unsaid",
-            Self::Said => "behind, said",
+            Self::BeforeOutput => "behind, unsaid",
+            Self::AfterOutput => "behind, said",
         }
     }
 }
 
-/// One thing that goes wrong.
+/// A fault that the simulator can inject.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fault {
-    /// These machines lose power, or (not `power`) only their processes are killed.
+    /// These machines lose power, or only their processes are killed if `power` is false.
     Crash { nodes: Vec<u64>, power: bool },
-    /// The power fails inside the n-th disk operation from now.
+    /// The power fails during the n-th disk operation from now.
     PowerCut { node: u64, operations: u64 },
-    /// The machine dies at its next task of this name.
-    AtTask { node: u64, task: &'static str, when: When },
-    /// A coordinator's process stands still.
+    /// The machine crashes at its next task of this name.
+    AtTask { node: u64, task: &'static str, when: CrashPoint },
+    /// A coordinator's process is paused.
     Stop { node: u64 },
-    /// A machine is busy with something else, and applies what is committed slowly.
+    /// A machine is overloaded and applies committed entries slowly.
     Lag { node: u64 },
-    /// These coordinators hear and reach only each other.
+    /// These coordinators are partitioned from all others.
     Partition { side: Vec<u64> },
-    /// A coordinator is down, or (`cut`) reaches no other, for so long that the others forget what it would need.
-    Away { node: u64, cut: bool },
-    /// Whoever comes to lead is cut off at once, and the one before let back; others lose power at that moment.
-    Hunt { leaders: u64 },
-    /// Messages one way are lost.
+    /// A coordinator is down, or isolated if `cut` is true, for so long that the others compact the log entries it needs.
+    LongOutage { node: u64, cut: bool },
+    /// Each new leader is isolated immediately and the previous one is reconnected, while other nodes lose power at the same moment.
+    IsolateLeaders { leaders: u64 },
+    /// Messages in one direction are lost.
     OneWay { from: u64, to: u64 },
-    /// Losses, doubles and long delays everywhere.
+    /// All links lose, duplicate and delay many messages.
     BadNetwork,
-    /// Somebody sets a wall clock.
+    /// A node's wall clock jumps.
     ClockJump { node: u64, by_ms: i64 },
-    /// Machines lose power together, and one of them comes back with its clock behind: its battery was dead.
+    /// Several machines lose power together, and one restarts with its clock behind because its battery is dead.
     DeadBattery { nodes: Vec<u64>, node: u64, behind_ms: i64 },
-    /// A disk has room for so many more bytes.
+    /// A disk has only this many bytes of free space left.
     DiskFull { node: u64, bytes: usize },
-    /// Every machine sleeps, like a laptop that has the whole cluster.
+    /// All machines are suspended, as when the whole cluster runs on one laptop.
     Sleep { lasts: Micros },
-    /// A machine loses power, and its disk cannot read the newest snapshot any more.
+    /// A machine loses power, and its latest snapshot becomes unreadable.
     BadSector { node: u64 },
-    /// A disk does not write what it was to sync, and says so once.
+    /// A sync fails once, and its data never reaches the disk.
     SyncFails { node: u64 },
     /// A bit flips on a disk while its machine is down.
     BitFlip { node: u64 },
-    /// A disk and everything on it is gone: its machine comes back under another number, if at all.
+    /// A disk is lost with all its data. The machine can return only under a new node ID.
     DiskLost { node: u64 },
     /// A worker's process is killed.
     WorkerCrash { worker: u64 },
-    /// A worker's link is down, while its process and its tasks go on.
+    /// A worker's link is down while its process and tasks keep running.
     WorkerOutage { worker: u64, lasts: Micros },
-    /// A worker gets another address: its connection goes silent, and a new one works at once.
+    /// A worker's address changes, so its connection stops responding but a new connection works immediately.
     AddressChange { worker: u64 },
 }
 
 impl Fault {
-    /// Its name, for the coverage.
+    /// Returns the fault's name for the coverage report.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Crash { nodes, power: true } if nodes.len() > 1 => "power cut of several machines",
@@ -106,9 +106,9 @@ impl Fault {
             Self::Stop { .. } => "standstill",
             Self::Lag { .. } => "slow applying",
             Self::Partition { .. } => "partition",
-            Self::Away { cut: true, .. } => "long cut",
-            Self::Away { .. } => "long outage",
-            Self::Hunt { .. } => "hunt for leaders",
+            Self::LongOutage { cut: true, .. } => "long cut",
+            Self::LongOutage { .. } => "long outage",
+            Self::IsolateLeaders { .. } => "hunt for leaders",
             Self::OneWay { .. } => "one-way cut",
             Self::BadNetwork => "bad network",
             Self::ClockJump { .. } => "clock jump",
@@ -126,65 +126,65 @@ impl Fault {
     }
 }
 
-/// Where faults come from.
+/// The seeded generator of faults and their timings.
 #[derive(Debug)]
-pub struct Plan {
+pub struct FaultPlan {
     rng: Rng,
 }
 
-impl Plan {
-    /// The plan of a seed.
+impl FaultPlan {
+    /// Creates a fault generator from a random stream.
     pub fn new(rng: Rng) -> Self {
         Self { rng }
     }
 
-    /// Time to the next fault.
+    /// Samples the time until the next fault.
     pub fn pause(&mut self) -> Micros {
         self.rng.between(PAUSE_US.0, PAUSE_US.1)
     }
 
-    /// How long a fault lasts.
-    pub fn lasts(&mut self) -> Micros {
-        self.rng.between(LASTS_US.0, LASTS_US.1)
+    /// Samples the duration of a fault.
+    pub fn duration(&mut self) -> Micros {
+        self.rng.between(DURATION_US.0, DURATION_US.1)
     }
 
-    /// How long a machine stays down.
-    pub fn down(&mut self) -> Micros {
+    /// Samples the time for which a crashed machine stays down.
+    pub fn downtime(&mut self) -> Micros {
         self.rng.between(DOWN_US.0, DOWN_US.1)
     }
 
-    /// How long a node is away.
-    pub fn away(&mut self) -> Micros {
-        self.rng.between(AWAY_US.0, AWAY_US.1)
+    /// Samples the duration of a long outage.
+    pub fn outage_duration(&mut self) -> Micros {
+        self.rng.between(LONG_OUTAGE_US.0, LONG_OUTAGE_US.1)
     }
 
-    /// How long before the healing a node leaves to be back only then, if one does in this world.
+    /// Decides whether a node leaves until the recovery phase, and if so how long before that phase.
     pub fn absent(&mut self) -> Option<Micros> {
         self.rng.one_in(ABSENT_ONE_IN).then(|| self.rng.between(ABSENT_US.0, ABSENT_US.1))
     }
 
-    /// How long a busy machine takes for a batch that it applies.
+    /// Samples the time that an overloaded machine takes to apply a batch.
     pub fn lag(&mut self) -> Micros {
         self.rng.between(LAG_US.0, LAG_US.1)
     }
 
-    /// Whether the machines that lost power together are busy when they are back.
+    /// Decides whether machines that lost power together are overloaded after they restart.
     pub fn busy(&mut self) -> bool {
         self.rng.one_in(2)
     }
 
-    /// One of these coordinators, any, and how it is away.
-    pub fn leaves(&mut self, nodes: &[u64]) -> Fault {
-        Fault::Away { node: *self.rng.pick(nodes), cut: self.rng.one_in(2) }
+    /// Samples a long outage of one of these coordinators.
+    pub fn long_outage(&mut self, nodes: &[u64]) -> Fault {
+        Fault::LongOutage { node: *self.rng.pick(nodes), cut: self.rng.one_in(2) }
     }
 
-    /// Whether one of several goes down too, and for how long: short, so that it hears of what goes on.
-    pub fn falls(&mut self) -> Option<Micros> {
+    /// Decides whether another node also crashes, and for how long. The downtime is short, so that the node still takes part in what follows.
+    pub fn additional_crash(&mut self) -> Option<Micros> {
         self.rng.one_in(2).then(|| self.rng.between(DOWN_US.0, 10 * DOWN_US.0))
     }
 
-    /// The next fault among these coordinators. Half of those about one of them hit the leader.
-    pub fn draw(&mut self, nodes: &[u64], leader: Option<u64>, workers: u64) -> Fault {
+    /// Samples the next fault. At least half of the single-node faults hit the leader.
+    pub fn next_fault(&mut self, nodes: &[u64], leader: Option<u64>, workers: u64) -> Fault {
         let any = *self.rng.pick(nodes);
         let node = leader.filter(|_| self.rng.one_in(2)).unwrap_or(any);
         match self.rng.below(41) {
@@ -198,7 +198,7 @@ impl Plan {
             7..9 => Fault::PowerCut { node, operations: self.rng.between(1, 40) },
             9..11 => {
                 let task = *self.rng.pick(&TASKS);
-                let when = *self.rng.pick(&[When::Before, When::Unsaid, When::Said]);
+                let when = *self.rng.pick(&[CrashPoint::Before, CrashPoint::BeforeOutput, CrashPoint::AfterOutput]);
                 Fault::AtTask { node, task, when }
             }
             11..13 => Fault::Stop { node },
@@ -214,7 +214,7 @@ impl Plan {
             }
             20 => Fault::DiskFull { node, bytes: self.rng.below(4_096) as usize },
             21 => Fault::BitFlip { node },
-            22..24 => self.leaves(nodes),
+            22..24 => self.long_outage(nodes),
             24 => Fault::DiskLost { node },
             30 => {
                 let behind_ms = *self.rng.pick(&[DAY_MS, 60_000, 3_000]);
@@ -229,7 +229,7 @@ impl Plan {
                 Fault::WorkerOutage { worker: self.rng.below(workers), lasts }
             }
             40 => Fault::AddressChange { worker: self.rng.below(workers) },
-            25..27 => Fault::Hunt { leaders: self.rng.between(2, 6) },
+            25..27 => Fault::IsolateLeaders { leaders: self.rng.between(2, 6) },
             _ => Fault::WorkerCrash { worker: self.rng.below(workers) },
         }
     }

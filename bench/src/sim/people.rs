@@ -1,17 +1,15 @@
-//! Who asks for what: tellers move money among watched accounts, owners offer machines, buyers order trainings and machines, an admin
-//! publishes drills, wanderers change their keys, and strangers, machines and coordinators say whatever comes to mind. Legal and not; the weights are
-//! such that commands are mostly answered "done" and every kind of refusal turns up in a campaign.
+//! The simulated users, who generate both valid and invalid requests. Tellers transfer money between checked accounts, owners offer machines, buyers order training jobs and rentals, an administrator publishes drilling campaigns, and wanderers rotate their keys. Unknown accounts, machines and coordinators also send random commands. The weights make most commands succeed while every kind of refusal still occurs in a campaign.
 
 mod keys;
-mod mischief;
+mod fuzz;
 mod renting;
-mod staff;
+mod admins;
 
-pub use staff::ADMINS;
+pub use admins::ADMINS;
 
 use super::{
     client::{WatchedTransfer, Request},
-    found,
+    bootstrap,
     rng::Rng,
 };
 use matrixai_proto::v1::{self, command::Kind};
@@ -24,48 +22,47 @@ use matrixai_state::{
 };
 use std::collections::BTreeMap;
 
-/// Tellers: accounts that only clients' transfers touch.
+/// The number of tellers, which are accounts that only clients' transfers affect.
 pub const TELLERS: u64 = 6;
-/// Accounts that order trainings.
+/// The number of accounts that order training jobs.
 pub const BUYERS: u64 = 3;
-/// Money that a teller begins with, minor units.
+/// A teller's initial balance, in minor units.
 pub const TELLER_START: u128 = 100 * MAI;
-/// A teller's amounts have one bit set among so many low ones, each the next: a balance tells which of the transfers under
-/// way it contains, and so a history of reads can be decided.
-const MARK_BITS: u64 = 24;
-/// Ledger time that an envelope lives, ms.
+/// The number of low bits used to tag transfer amounts. Each transfer sets the next of these bits, so a balance reveals which in-flight transfers it includes, which keeps the linearizability search tractable.
+const TAG_BITS: u64 = 24;
+/// The lifetime of an envelope, in milliseconds of ledger time.
 const LIFE_MS: u64 = 60_000;
-/// Most machines that have an owner each.
+/// The maximum number of machines, each of which has its own owner.
 pub const MACHINES_MAX: u64 = 8;
 
-/// The people and their habits.
+/// The generator of the simulated users' requests.
 #[derive(Debug)]
-pub struct People {
+pub struct SimulatedUsers {
     rng: Rng,
     cluster_id: Hash,
     machines: u64,
     sequence: u64,
-    /// Keys of coordinators that were proposed, with the numbers of their seeds.
+    /// The keys of proposed coordinators, with the numbers of their seeds.
     newcomers: BTreeMap<Key, u64>,
 }
 
-impl People {
-    /// People around so many machines.
+impl SimulatedUsers {
+    /// Creates the users for a cluster with the given number of machines.
     pub fn new(rng: Rng, cluster_id: Hash, machines: u64) -> Self {
         Self { rng, cluster_id, machines, sequence: 0, newcomers: BTreeMap::new() }
     }
 
-    /// The account of a key.
+    /// Returns the account ID for a key.
     pub fn account(&self, key: &Key) -> AccountId {
         AccountId::of_key(&self.cluster_id, key)
     }
 
-    /// The machine of a number.
+    /// Returns the ID of the machine with this number.
     pub fn machine(&self, number: u64) -> MachineId {
-        MachineId::of_key(&self.cluster_id, &found::key("machine", number))
+        MachineId::of_key(&self.cluster_id, &bootstrap::key("machine", number))
     }
 
-    /// A request with nothing odd about it.
+    /// Builds a well-formed request.
     fn plain(key: Key, commands: Vec<Kind>, now_ms: u64) -> Request {
         Request {
             key,
@@ -79,8 +76,8 @@ impl People {
         }
     }
 
-    /// What everybody begins with. These are asked for until they are answered. The network itself measures the machines.
-    pub fn beginning(&self, now_ms: u64) -> Vec<Request> {
+    /// Returns the requests that open and fund the accounts and enrol the machines. These requests are retried until they are answered, and the network then measures the machines by itself.
+    pub fn initial_requests(&self, now_ms: u64) -> Vec<Request> {
         let create = || Kind::CreateAccount(v1::CreateAccount::default());
         let draw = |amount: u128| Kind::FaucetDraw(v1::FaucetDraw { amount: amount.to_string() });
         let begin = |key, commands| Request {
@@ -88,25 +85,25 @@ impl People {
             expires_ms: now_ms + 10 * LIFE_MS,
             ..Self::plain(key, commands, now_ms)
         };
-        let tellers = (0..TELLERS).map(|at| begin(found::key("teller", at), vec![create(), draw(TELLER_START)]));
-        let buyers = (0..BUYERS).map(|at| begin(found::key("buyer", at), vec![create(), draw(900 * MAI)]));
-        let owners = (0..self.machines).map(|at| begin(found::key("owner", at), vec![create(), self.enrol(at, 1)]));
+        let tellers = (0..TELLERS).map(|at| begin(bootstrap::key("teller", at), vec![create(), draw(TELLER_START)]));
+        let buyers = (0..BUYERS).map(|at| begin(bootstrap::key("buyer", at), vec![create(), draw(900 * MAI)]));
+        let owners = (0..self.machines).map(|at| begin(bootstrap::key("owner", at), vec![create(), self.enrol(at, 1)]));
         let wanderers = Self::wanderers(now_ms).into_iter();
         let wanderers =
             wanderers.map(|request| Request { patient: true, expires_ms: now_ms + 10 * LIFE_MS, ..request });
         tellers.chain(buyers).chain(owners).chain(wanderers).collect()
     }
 
-    /// Offers, once machines can be offered.
+    /// Returns the requests that offer all machines, to be sent once they are enrolled.
     pub fn offers(&self, now_ms: u64) -> Vec<Request> {
         (0..self.machines)
-            .map(|at| Self::plain(found::key("owner", at), vec![self.offer(at, MAI, now_ms)], now_ms))
+            .map(|at| Self::plain(bootstrap::key("owner", at), vec![self.offer(at, MAI, now_ms)], now_ms))
             .collect()
     }
 
     fn enrol(&self, number: u64, cores: u32) -> Kind {
         Kind::EnrolMachine(v1::EnrolMachine {
-            machine_key: found::key("machine", number).to_vec(),
+            machine_key: bootstrap::key("machine", number).to_vec(),
             possession: vec![0; 64],
             inventory: Some(v1::Inventory { cores, ram_bytes: 8 << 30, ..v1::Inventory::default() }),
         })
@@ -126,7 +123,7 @@ impl People {
     }
 
     fn offer(&self, machine: u64, price: u128, now_ms: u64) -> Kind {
-        // A third of the machines may be taken back.
+        // A third of the machines are offered as interruptible.
         let interruptible = machine % 3 == 1;
         Kind::MakeOffer(v1::MakeOffer {
             machine: self.machine(machine).0.to_vec(),
@@ -142,8 +139,8 @@ impl People {
         })
     }
 
-    /// The next thing that somebody wants, as the world stands.
-    pub fn next(&mut self, state: &State, newest: u64) -> Request {
+    /// Generates the next random request, based on the current state.
+    pub fn next_request(&mut self, state: &State, newest: u64) -> Request {
         let now_ms = state.now_ms();
         self.sequence += 1;
         match self.rng.below(100) {
@@ -154,10 +151,10 @@ impl People {
             53..60 => self.training(state),
             60..61 => {
                 let units = self.rng.between(1, 6) as u32;
-                Self::plain(found::key("admin", 0), vec![self.campaign(units, 2 + units % 2, 0)], now_ms)
+                Self::plain(bootstrap::key("admin", 0), vec![self.campaign(units, 2 + units % 2, 0)], now_ms)
             }
             61..64 => {
-                let key = found::key("buyer", self.rng.below(BUYERS));
+                let key = bootstrap::key("buyer", self.rng.below(BUYERS));
                 let amount = self.amount();
                 let burns = self.rng.one_in(5);
                 let command = match burns {
@@ -168,11 +165,11 @@ impl People {
             }
             64..69 => self.administer(state),
             69..72 => self.wandering(state),
-            _ => self.mischief(state, newest),
+            _ => self.random_request(state, newest),
         }
     }
 
-    /// Something that a healed cluster must answer.
+    /// Generates a request that the cluster must answer after it has recovered.
     pub fn canary(&mut self, now_ms: u64) -> Request {
         self.sequence += 1;
         Request { patient: true, ..self.transfer(now_ms) }
@@ -181,15 +178,15 @@ impl People {
     fn transfer(&mut self, now_ms: u64) -> Request {
         let (from, to) = (self.rng.below(TELLERS), self.rng.below(TELLERS - 1));
         let to = if to >= from { to + 1 } else { to };
-        let (from_key, to_key) = (found::key("teller", from), found::key("teller", to));
+        let (from_key, to_key) = (bootstrap::key("teller", from), bootstrap::key("teller", to));
         let high = match self.rng.below(8) {
-            // More than there can be.
-            0 => (2 * u128::from(TELLERS) * TELLER_START) >> MARK_BITS,
-            // About all that there is.
-            1 => (TELLER_START >> MARK_BITS) + u128::from(self.rng.below(1 << 6)),
+            // This amount exceeds all the tellers' money.
+            0 => (2 * u128::from(TELLERS) * TELLER_START) >> TAG_BITS,
+            // This amount is close to a teller's whole balance.
+            1 => (TELLER_START >> TAG_BITS) + u128::from(self.rng.below(1 << 6)),
             _ => u128::from(self.rng.below(1 << 10)),
         };
-        let amount = high << MARK_BITS | 1 << (self.sequence % MARK_BITS);
+        let amount = high << TAG_BITS | 1 << (self.sequence % TAG_BITS);
         let to = self.account(&to_key);
         let memo = format!("t{}", self.sequence);
         let transfer = v1::Transfer { to: to.0.to_vec(), amount: amount.to_string(), memo, ..Default::default() };
@@ -200,7 +197,7 @@ impl People {
     fn market(&mut self, state: &State) -> Request {
         let now_ms = state.now_ms();
         let number = self.rng.below(self.machines);
-        let owner = found::key("owner", number);
+        let owner = bootstrap::key("owner", number);
         let own = self.machine(number);
         let offer = state.offers().rfind(|row| row.machine == own);
         let command = match (self.rng.below(8), offer) {
@@ -208,10 +205,10 @@ impl People {
             (1, _) if self.rng.one_in(12) => Kind::RevokeMachine(v1::RevokeMachine { machine: own.0.to_vec() }),
             (3, _) => self.array(state, self.account(&owner)),
             (4, _) if self.rng.one_in(4) => {
-                // More often back to work than at rest.
+                // Resume machines more often than pausing them.
                 Kind::RestMachine(v1::RestMachine { machine: own.0.to_vec(), rests: self.rng.one_in(3) })
             }
-            (4, _) => return self.judged(state, own),
+            (4, _) => return self.measurement(state, own),
             (2, _) => Kind::MachineLost(v1::MachineLost { machine: own.0.to_vec(), silent_ms: 0 }),
             _ => {
                 let price = u128::from(self.rng.between(1, 4)) * MAI;
@@ -219,41 +216,41 @@ impl People {
             }
         };
         let signer = match &command {
-            Kind::MachineLost(_) => found::node_key(1 + self.rng.below(3)),
+            Kind::MachineLost(_) => bootstrap::node_key(1 + self.rng.below(3)),
             _ => owner,
         };
         Self::plain(signer, vec![command], now_ms)
     }
 
-    /// A coordinator says how fast a machine's network is, or an auditor, if there is one, what else it has.
-    fn judged(&mut self, state: &State, machine: MachineId) -> Request {
+    /// Generates a coordinator's measurement of a machine's bandwidth, or an auditor's attestation of its hardware.
+    fn measurement(&mut self, state: &State, machine: MachineId) -> Request {
         let (now_ms, machine) = (state.now_ms(), machine.0.to_vec());
         let amount = 1 << self.rng.below(40);
         if self.rng.one_in(2) {
             let measured = v1::MeasureNetwork { machine, bytes_per_s: amount };
-            return Self::plain(found::node_key(1 + self.rng.below(3)), vec![Kind::MeasureNetwork(measured)], now_ms);
+            return Self::plain(bootstrap::node_key(1 + self.rng.below(3)), vec![Kind::MeasureNetwork(measured)], now_ms);
         }
-        let buyers = (0..BUYERS).map(|at| found::key("buyer", at));
-        let mut keys = buyers.chain((0..self.machines).map(|at| found::key("owner", at)));
+        let buyers = (0..BUYERS).map(|at| bootstrap::key("buyer", at));
+        let mut keys = buyers.chain((0..self.machines).map(|at| bootstrap::key("owner", at)));
         let audits = |key: &Key| state.account(self.account(key)).is_some_and(|row| row.role == AccountRole::Auditor);
-        let auditor = keys.find(audits).unwrap_or_else(|| found::key("buyer", 0));
+        let auditor = keys.find(audits).unwrap_or_else(|| bootstrap::key("buyer", 0));
         let quality = (*self.rng.pick(&["cores", "ram", "disk", "network", "gold"])).to_owned();
         let value = if self.rng.one_in(4) { 0 } else { amount };
         Self::plain(auditor, vec![Kind::AttestMachine(v1::AttestMachine { machine, quality, value })], now_ms)
     }
 
-    /// Tasks for the signer's own machines, and for those that owners lend each other.
+    /// Generates an array job command for the signer's own machines or for machines that owners lend to each other.
     fn array(&mut self, state: &State, signer: AccountId) -> Kind {
         if self.rng.one_in(8) {
             let number = self.rng.below(self.machines);
-            let other = self.account(&found::key("owner", number)).0.to_vec();
+            let other = self.account(&bootstrap::key("owner", number)).0.to_vec();
             let (weight, cores_max) = (self.rng.below(3) as u32, 4 * self.rng.below(3) as u32);
             let hours_max = self.rng.below(2) as u32;
             if self.rng.one_in(2) {
                 return Kind::LendMachines(v1::LendMachines { to: other, weight, cores_max, hours_max });
             }
-            // Mostly what somebody lends it.
-            let owners = (0..self.machines).map(|number| self.account(&found::key("owner", number)));
+            // Usually borrow from an owner who really lends to the signer.
+            let owners = (0..self.machines).map(|number| self.account(&bootstrap::key("owner", number)));
             let lends = |owner: &AccountId| state.loans_of(*owner).any(|(to, row)| to == signer && row.weight > 0);
             let lender = owners.into_iter().filter(|owner| *owner != signer).find(lends);
             let of = lender.filter(|_| !self.rng.one_in(8)).map_or(other, |owner| owner.0.to_vec());
@@ -274,19 +271,19 @@ impl People {
             });
         }
         if let Some(job) = newest.filter(|_| self.rng.one_in(6)) {
-            let reader = found::key("buyer", self.rng.below(BUYERS));
+            let reader = bootstrap::key("buyer", self.rng.below(BUYERS));
             let account = self.account(&reader).0.to_vec();
             return Kind::ShareJob(v1::ShareJob { job: job.0.to_vec(), account, ends: self.rng.one_in(4) });
         }
         let after = newest.filter(|_| self.rng.one_in(4)).map(|job| job.0.to_vec()).into_iter().collect();
         let argv = if self.rng.one_in(3) { Vec::new() } else { vec!["true".to_owned()] };
-        // Nothing here makes bundles, and a private job has no command line beside one.
+        // The simulator creates no bundles, so only jobs without a command line can be private.
         let custody = argv.is_empty().then(|| v1::Custody { vault: self.vault(), ..v1::Custody::default() });
         let custody = custody.filter(|custody| !custody.vault.is_empty());
-        // Of too many tasks, or without a program, it is refused.
+        // A checkpointed job is refused if it has too many tasks or no program.
         let checkpoint = if self.rng.one_in(4) { "kept".to_owned() } else { String::new() };
         let checkpoints_of = newest.filter(|_| self.rng.one_in(4)).map(|job| job.0.to_vec()).unwrap_or_default();
-        // One with as many tasks, which may be open or a gang all the same.
+        // A per-task dependency gets the same number of tasks, but either job may still be open or a gang.
         let each_of = newest.filter(|_| self.rng.one_in(6)).and_then(|job| state.array(job));
         Kind::SubmitArray(Box::new(v1::SubmitArray {
             name: "array".to_owned(),
@@ -317,7 +314,7 @@ impl People {
 
     fn training(&mut self, state: &State) -> Request {
         let now_ms = state.now_ms();
-        let buyer = found::key("buyer", self.rng.below(BUYERS));
+        let buyer = bootstrap::key("buyer", self.rng.below(BUYERS));
         let owner = self.account(&buyer);
         let mut open = state.jobs().filter(|row| row.owner == owner && !closed(row.state));
         let command = match (open.next(), self.rng.below(6)) {
@@ -348,7 +345,7 @@ impl People {
         Kind::SubmitTraining(v1::SubmitTraining { name: "digits".into(), spec: Some(spec), order: Some(order), vault })
     }
 
-    /// One of a few, so that jobs share them; or none.
+    /// Samples one of a few vault IDs, so that jobs share vaults, or no vault.
     fn vault(&mut self) -> Vec<u8> {
         let number = self.rng.below(4) as u8;
         if number == 0 { Vec::new() } else { vec![number; 16] }
@@ -370,7 +367,7 @@ fn closed(state: JobState) -> bool {
     matches!(state, JobState::Settled | JobState::Cancelled | JobState::Expired | JobState::Failed | JobState::Rejected)
 }
 
-/// A small training: 29,097,984 operations a task.
+/// Returns a small training job with 29,097,984 operations per task.
 pub(crate) fn spec(virtual_workers: u32, rounds: u32, spot_checks: u32) -> v1::TrainingSpec {
     v1::TrainingSpec {
         dataset: vec![7; 32],

@@ -1,12 +1,10 @@
-//! One coordinator's process: the shipped replica, applier, log and snapshots. What the product's threads do beside the
-//! replica's (write the log, apply, save and restore snapshots, compute roots) is done here as [`Task`]s, when the
-//! world says that their time has come; so each may be slow, and a crash may fall between any two.
+//! A simulated coordinator process with the real replica, applier, log store and snapshots. The work of the product's background threads (writing the log, applying, saving and restoring snapshots, and computing roots) runs as [`Task`]s that the event loop schedules. Any task can therefore be slow, and a crash can occur between any two.
 
-mod keeping;
+mod archiving;
 mod tasks;
 
-pub use keeping::{carry_segment, sealed};
-pub use tasks::carry;
+pub use archiving::{copy_archive_file, sealed};
+pub use tasks::copy_snapshot;
 
 use super::{disk::Disk, rng::mix};
 use matrixai_consensus::{Committed, EngineStore, LogStore, Members, Node, NodeConfig, Write};
@@ -30,47 +28,47 @@ use matrixai_state::{
 };
 use std::{collections::VecDeque, path::Path, sync::Arc};
 
-/// Snapshots come often here, so that a seed sees several.
+/// Snapshots are frequent in the simulator, so that each seed takes several.
 const POLICY: Policy = Policy { log_bytes: 256 << 10, log_entries: 250, tail_entries: 50 };
 
-/// What a coordinator is founded with.
+/// The configuration with which a coordinator is created.
 #[derive(Debug, Clone)]
 pub struct Identity {
-    /// Its number.
+    /// The coordinator's node ID.
     pub id: u64,
-    /// The seed of its key.
+    /// The seed of the coordinator's key.
     pub key_seed: [u8; 32],
     /// The genesis of the cluster.
     pub genesis: Arc<Vec<u8>>,
-    /// Numbers of the coordinators of genesis.
+    /// The node IDs of the coordinators in the genesis.
     pub voters: Vec<u64>,
-    /// The coordinators that it was told of when it joined; none for those of genesis.
-    pub told: Vec<Address>,
+    /// The peers that the coordinator was given when it joined, which is empty for coordinators in the genesis.
+    pub initial_peers: Vec<Address>,
 }
 
-/// Work that a process does beside its replica, in the order in which it asks for it, each kind by itself.
+/// Background work of a process. Tasks of each kind run in the order in which they were requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Task {
-    /// Write what waits to the log, with one sync.
+    /// Write the pending entries to the log with a single sync.
     WriteLog,
-    /// Tell the replica that the writes up to this number are safe.
-    TellWritten(u64),
-    /// Apply what is committed, or restore a fetched snapshot.
+    /// Notify the replica that the writes up to this number are durable.
+    AcknowledgeWrite(u64),
+    /// Apply committed entries, or restore a fetched snapshot.
     Apply,
     /// Save a snapshot.
     SaveSnapshot,
-    /// Compute a root.
+    /// Compute a state root.
     ComputeRoot,
-    /// Put applied entries into the archive.
+    /// Append applied entries to the archive.
     Archive,
 }
 
 impl Task {
-    /// Its name, for the coverage of crash points.
+    /// Returns the task's name for the coverage of crash points.
     pub fn name(self) -> &'static str {
         match self {
             Self::WriteLog => "log write",
-            Self::TellWritten(_) => "log write's acknowledgement",
+            Self::AcknowledgeWrite(_) => "log write's acknowledgement",
             Self::Apply => "apply",
             Self::SaveSnapshot => "snapshot",
             Self::ComputeRoot => "root",
@@ -79,37 +77,37 @@ impl Task {
     }
 }
 
-/// What a process wants done, or has done.
-// Made and taken one at a time: the size of one is no matter.
+/// A request or notification from a process to the event loop.
+// Outputs are produced and consumed one at a time, so their size does not matter.
 #[allow(clippy::large_enum_variant)]
 #[derive(Debug)]
 pub enum Output {
-    /// Something for the world outside.
+    /// An I/O request that the event loop must carry out.
     Io(Box<Io>),
-    /// Call [`Process::perform`] with this after a while.
+    /// A request to call [`Process::perform`] with this task after a delay.
     Later(Task),
     /// An entry was applied.
     Applied {
-        /// The entry.
+        /// The committed entry.
         entry: Committed,
-        /// What it left.
+        /// The entry's results and effects.
         applied: Applied,
-        /// The state before and after it, unless somebody had applied it already: then nobody looks at them.
+        /// The states before and after the entry, which are provided only the first time that any node applies it.
         states: Option<(Arc<State>, Arc<State>)>,
     },
-    /// The state was replaced by a snapshot's, of this index.
+    /// The state was restored from the snapshot at this index.
     Restored(u64),
-    /// A snapshot is durable.
+    /// The snapshot at this index is durable.
     Saved(u64),
-    /// A root was computed.
+    /// A state root was computed.
     Root { epoch: u64, root: Hash },
-    /// A segment was sealed.
+    /// An archive file was sealed.
     Sealed(Segment),
-    /// The archive goes on behind this entry, since what is before it is not on this disk.
+    /// The archive skipped ahead to this entry, because the earlier entries are not on this disk.
     Skipped(u64),
-    /// The archive was refused by the disk.
+    /// Writing to the archive failed with this error.
     NotArchived(String),
-    /// It ends itself.
+    /// The process stops itself for this reason.
     Stop(String),
 }
 
@@ -118,36 +116,35 @@ enum ToApply {
     Restore(u64),
 }
 
-/// A living process.
+/// A running coordinator process.
 pub struct Process {
     replica: Replica<EngineStore<Disk>>,
-    /// Numbers of those that it was told of when it joined.
-    told: Vec<u64>,
+    /// The node IDs of the peers that the coordinator was given when it joined.
+    initial_peers: Vec<u64>,
     applier: Applier,
-    /// The newest state that the applier was asked for, since the next entry copies whatever of it is shared.
+    /// The latest shared copy of the state. It is cached because each new copy makes the next entry duplicate the pages it changes.
     newest: Arc<State>,
     writer: <EngineStore<Disk> as LogStore>::Writer,
     snapshots: Snapshots,
     writes: VecDeque<Write>,
-    /// A write was refused: what waits is tried again when the replica says so.
+    /// Whether a log write has failed. The pending writes are retried when the replica requests it.
     refused: bool,
     applying: VecDeque<ToApply>,
     saving: VecDeque<(Header, Arc<State>)>,
     roots: VecDeque<RootDue>,
-    keeper: Keeper,
+    archiver: Keeper,
     archiving: VecDeque<Vec<Committed>>,
-    scribe: Scribe,
-    /// The newest block that it has followed whole, and the newest that its replica knows that of.
+    block_tracker: Scribe,
+    /// The latest block that this process has followed completely. `found_reported` is the latest one reported to the replica.
     found: Option<(u64, BlockFindings)>,
-    found_told: u64,
+    found_reported: u64,
 }
 
 impl Process {
-    /// Starts on what its disk holds. `boot` differs between two lives of one node; `now` is its
-    /// monotonic time, ms.
+    /// Starts a process from the contents of its disk. `boot` must differ between incarnations of a node, and `now` is its monotonic time in milliseconds.
     ///
     /// # Errors
-    /// Why it cannot start.
+    /// Returns the reason why the process cannot start.
     pub fn start(me: &Identity, disk: &Disk, directory: &Path, boot: u64, now: u64) -> Result<Self, String> {
         let log = directory.join("raft");
         disk.mirror(&log).map_err(|error| error.to_string())?;
@@ -173,7 +170,7 @@ impl Process {
         let config = CoreConfig {
             me: me.id,
             cluster_id: *view.cluster_id(),
-            told: me.told.clone(),
+            told: me.initial_peers.clone(),
             signer: Signer::from_seed(me.key_seed).map_err(|error| error.to_string())?,
             boot: boot.to_le_bytes(),
             beat_ms,
@@ -182,11 +179,11 @@ impl Process {
         };
         let core = Core::new(config, view.clone());
         let mut process = Self {
-            scribe: Scribe::behind(&view),
+            block_tracker: Scribe::behind(&view),
             found: None,
-            found_told: 0,
+            found_reported: 0,
             newest: view.clone(),
-            told: me.told.iter().map(|address| address.id).collect(),
+            initial_peers: me.initial_peers.iter().map(|address| address.id).collect(),
             replica: Replica::new(node, core, view, mix(boot ^ 1), compaction),
             applier: Applier::new(state, rules::NEWEST, start.term, start.members),
             writer,
@@ -196,67 +193,67 @@ impl Process {
             applying: VecDeque::new(),
             saving: VecDeque::new(),
             roots: VecDeque::new(),
-            keeper: keeping::keeper(archive),
+            archiver: archiving::archiver(archive),
             archiving: VecDeque::new(),
         };
-        process.tell_known(now);
+        process.report_recent_archives(now);
         Ok(process)
     }
 
-    /// The state that this process has come to.
+    /// Returns the applier's current state.
     pub fn state(&self) -> &State {
         self.applier.state()
     }
 
-    /// What it has found of a block, if that is the newest that it has followed.
+    /// Returns this process's findings for a block, if that is the latest block it has followed.
     pub fn findings(&self, block: u64) -> Option<BlockFindings> {
         self.found.filter(|(number, _)| *number == block).map(|(_, findings)| findings)
     }
 
-    /// This process's newest view.
+    /// Returns the replica's latest view of the state.
     pub fn view(&self) -> &Arc<State> {
         self.replica.view()
     }
 
-    /// The leader as this process knows it, 0 for none.
+    /// Returns the leader that this process knows of, or 0 if there is none.
     pub fn leader(&self) -> u64 {
         self.replica.place().leader
     }
 
-    /// Ledger time as it would stamp an entry now, ms; none before it has heard others.
+    /// Returns the ledger time that this process would stamp on an entry now, in milliseconds, or `None` before it has heard from its peers.
     pub fn ledger_ms(&self) -> Option<u64> {
         self.replica.ledger_ms()
     }
 
-    /// Whether it believes that it leads.
-    pub fn leads(&self) -> bool {
+    /// Returns whether this process believes that it is the leader.
+    pub fn is_leader(&self) -> bool {
         self.replica.place().role == core::Role::Leader
     }
 
-    /// Whether it listens to another coordinator.
+    /// Checks whether this process accepts messages from another coordinator.
     ///
     /// # Errors
-    /// Why not.
+    /// Returns the reason why the coordinator is not admitted.
     pub fn admits(&self, id: u64) -> Result<(), NotAdmitted> {
-        admission::admit(self.view(), self.members(), self.told.iter().copied(), id)
+        admission::admit(self.view(), self.members(), self.initial_peers.iter().copied(), id)
     }
 
-    /// The log's members, as far as this one knows.
+    /// Returns the Raft membership as this process knows it.
     pub fn members(&self) -> &Members {
         self.replica.node().members()
     }
 
-    /// Hands the leader's office over, if this one has it.
+    /// Starts a leadership transfer, and returns whether this process was able to.
     pub fn transfer_leader(&mut self, to: u64) -> bool {
         self.replica.transfer_leader(to).is_ok()
     }
 
-    /// The snapshots on its disk.
+    /// Returns the snapshots on this process's disk.
     pub fn snapshots(&self) -> &Snapshots {
         &self.snapshots
     }
 
-    /// Takes inputs that arrived together, at a monotonic time in ms.
+    /// Handles inputs that arrived together, at a monotonic time in milliseconds.
     pub fn on(&mut self, inputs: impl IntoIterator<Item = Input>, now: u64) -> Vec<Output> {
         let mut out = Vec::new();
         for input in inputs {
@@ -266,13 +263,13 @@ impl Process {
         out
     }
 
-    /// Does a task whose time has come. Entries up to `known` have been applied by somebody already.
+    /// Runs a task that is due. Entries up to `known` have already been applied by some node.
     pub fn perform(&mut self, task: Task, known: u64, now: u64) -> Vec<Output> {
         let mut out = Vec::new();
         if let Some(input) = self.task(task, known, &mut out) {
             self.replica.on(input, now);
-            if let Some((block, findings)) = self.found.filter(|(block, _)| *block > self.found_told) {
-                self.found_told = block;
+            if let Some((block, findings)) = self.found.filter(|(block, _)| *block > self.found_reported) {
+                self.found_reported = block;
                 self.replica.on(Input::Core(core::Event::BlockFound { block, findings }), now);
             }
             self.drain(now, &mut out);

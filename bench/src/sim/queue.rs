@@ -1,43 +1,42 @@
-//! What is going to happen, in the order of its time. The heap orders small keys and the events stay where they were put: an
-//! event is large, and a heap moves what it holds about.
+//! The simulator's event queue, ordered by time. The heap holds only small keys while the events stay in fixed slots, because events are large and a heap moves its elements often.
 
 use super::clock::Micros;
 use std::{cmp::Reverse, collections::BinaryHeap};
 
-/// When, then in which order among equal times, then the place of the event.
+/// An event's time, its sequence number for breaking ties, and its slot.
 type Key = (Micros, u64, usize);
 
-/// Events by time.
+/// A priority queue of events, ordered by time.
 #[derive(Debug)]
 pub struct Queue<E> {
     order: BinaryHeap<Reverse<Key>>,
-    places: Vec<Option<E>>,
-    /// Places without an event.
+    slots: Vec<Option<E>>,
+    /// The slots that hold no event.
     free: Vec<usize>,
 }
 
 impl<E> Default for Queue<E> {
     fn default() -> Self {
-        Self { order: BinaryHeap::new(), places: Vec::new(), free: Vec::new() }
+        Self { order: BinaryHeap::new(), slots: Vec::new(), free: Vec::new() }
     }
 }
 
 impl<E> Queue<E> {
-    /// Adds an event; `sequence` is its own number and grows.
+    /// Adds an event. `sequence` must be unique and increasing.
     pub fn push(&mut self, at: Micros, sequence: u64, event: E) {
-        let place = self.free.pop().unwrap_or_else(|| {
-            self.places.push(None);
-            self.places.len() - 1
+        let slot = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            self.slots.len() - 1
         });
-        self.places[place] = Some(event);
-        self.order.push(Reverse((at, sequence, place)));
+        self.slots[slot] = Some(event);
+        self.order.push(Reverse((at, sequence, slot)));
     }
 
-    /// Takes the next event, and says when it is due.
+    /// Removes the next event and returns it with its time.
     pub fn pop(&mut self) -> Option<(Micros, E)> {
-        let Reverse((at, _, place)) = self.order.pop()?;
-        self.free.push(place);
-        Some((at, self.places[place].take()?))
+        let Reverse((at, _, slot)) = self.order.pop()?;
+        self.free.push(slot);
+        Some((at, self.slots[slot].take()?))
     }
 }
 
@@ -55,6 +54,6 @@ mod tests {
         queue.push(2, 5, 5);
         let rest: Vec<_> = std::iter::from_fn(|| queue.pop()).collect();
         assert_eq!(rest, [(2, 5), (3, 4), (5, 0), (5, 2)]);
-        assert_eq!(queue.places.len(), 5, "places are used again");
+        assert_eq!(queue.slots.len(), 5, "places are used again");
     }
 }

@@ -1,12 +1,11 @@
-//! The simulator's only source of chance: xoshiro256++ (Blackman and Vigna, "Scrambled linear pseudorandom number
-//! generators", 2019), seeded by SplitMix64. One seed is one stream; nothing here looks at the machine.
+//! The simulator's only source of randomness, which is xoshiro256++ (Blackman and Vigna, "Scrambled linear pseudorandom number generators", 2019) seeded by SplitMix64. The stream depends only on the seed and never on the host.
 
 /// A stream of pseudorandom numbers.
 #[derive(Debug, Clone)]
 pub struct Rng([u64; 4]);
 
 impl Rng {
-    /// The stream of a seed.
+    /// Creates the stream for a seed.
     pub fn new(seed: u64) -> Self {
         let mut word = seed;
         Self(std::array::from_fn(|_| {
@@ -15,12 +14,12 @@ impl Rng {
         }))
     }
 
-    /// A stream of its own for one part of the world, so that a draw more in one part moves nothing in another.
+    /// Forks an independent stream for one component, so that an extra sample in one component does not affect the others.
     pub fn fork(&mut self, part: u64) -> Self {
         Self::new(self.word() ^ mix(part))
     }
 
-    /// The next 64 bits.
+    /// Returns the next 64 random bits.
     pub fn word(&mut self) -> u64 {
         let [a, b, c, d] = self.0;
         let result = a.wrapping_add(d).rotate_left(23).wrapping_add(a);
@@ -29,30 +28,30 @@ impl Rng {
         result
     }
 
-    /// A number below `end`; 0 when `end` is 0. The bias of the multiplication is below 2^-32 for every range used here.
+    /// Returns a number below `end`, or 0 if `end` is 0. The multiplication's bias is below 2^-32 for every range used here.
     pub fn below(&mut self, end: u64) -> u64 {
         ((u128::from(self.word()) * u128::from(end)) >> 64) as u64
     }
 
-    /// A number from `low` to `high`, both included.
+    /// Returns a number from `low` to `high`, inclusive.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high - low + 1)
     }
 
-    /// True once in `of` on average.
+    /// Returns true with probability `1 / of`.
     pub fn one_in(&mut self, of: u64) -> bool {
         self.below(of) == 0
     }
 
-    /// True with this probability in parts per million.
+    /// Returns true with the given probability in parts per million.
     pub fn chance(&mut self, ppm: u32) -> bool {
         self.below(1_000_000) < u64::from(ppm)
     }
 
-    /// One of the choices.
+    /// Returns a random element of the slice.
     ///
     /// # Panics
-    /// When there are none.
+    /// Panics if the slice is empty.
     pub fn pick<'a, T>(&mut self, of: &'a [T]) -> &'a T {
         &of[self.below(of.len() as u64) as usize]
     }
@@ -65,17 +64,17 @@ pub fn mix(value: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-/// A running hash of everything that happens: equal seeds must give equal traces.
+/// A running hash of all simulation events. Equal seeds must produce equal traces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Trace(pub u64);
 
 impl Trace {
-    /// Adds a number.
+    /// Adds a number to the trace hash.
     pub fn add(&mut self, word: u64) {
         self.0 = (self.0.rotate_left(5) ^ word).wrapping_mul(0x517c_c1b7_2722_0a95);
     }
 
-    /// Adds bytes.
+    /// Adds bytes to the trace hash.
     pub fn add_bytes(&mut self, bytes: &[u8]) {
         let (words, rest) = bytes.as_chunks::<8>();
         words.iter().for_each(|word| self.add(u64::from_le_bytes(*word)));

@@ -1,12 +1,10 @@
-//! Simulated machines: the shipped agent, with runners whose "computing" is a hash of the inputs. The same hash comes out
-//! on every machine, as real results do, and whoever answers anything else is a liar. Some are: they lie, come late, keep
-//! silent, or forget everything.
+//! Simulated machines that run the real worker agent, with computation replaced by a hash of the inputs. Like a real result, the hash is the same on every machine, so any other answer is a lie. Some machines lie, report late, stay unresponsive or lose their state.
 
 pub(crate) mod blocks;
 pub(crate) mod report;
 
-use super::{clock::Micros, found, rng::Rng};
-use blocks::Scrivener;
+use super::{clock::Micros, bootstrap, rng::Rng};
+use blocks::SimBlockWriter;
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::sha256;
 use matrixai_state::{
@@ -20,76 +18,76 @@ use matrixai_worker::{
 use report::Secrets;
 use std::collections::BTreeMap;
 
-/// Time that an answer out of the journal takes.
+/// The time needed to answer from the journal.
 const RECALL_US: Micros = 1_000;
-/// Operations of an array's block.
-const BLOCK_OPS: u64 = 1_000_000;
-/// Time that a reduction takes.
+/// The number of operations in one chunk of an array job.
+const CHUNK_OPS: u64 = 1_000_000;
+/// The time needed to reduce a training round.
 const REDUCE_US: Micros = 50_000;
-/// Time that an own unit takes. They are the same over and over, and would be most of a seed's commands.
+/// The time needed for a machine's own work unit. The time is long because these units are repetitive and would otherwise dominate a seed's commands.
 const OWN_UNIT_US: Micros = 10_000_000;
 
-/// How a machine differs from an honest one.
+/// The ways in which a simulated machine deviates from honest behaviour.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Habits {
+pub struct Misbehaviour {
     pub(super) lies_about_drills: bool,
     pub(super) lies_about_deltas: bool,
     pub(super) lies_about_traces: bool,
     pub(super) lies_about_models: bool,
     pub(super) lies_about_replays: bool,
-    pub(super) keeps_silent: bool,
+    pub(super) unresponsive: bool,
     pub(super) fails: bool,
-    /// Goes on when its lease is over, and reports then.
+    /// Whether the machine keeps working after its lease expires and reports late.
     pub(super) ignores_deadlines: bool,
-    /// Takes so many times as long.
+    /// The factor by which the machine is slower than normal.
     pub(super) slow: u64,
 }
 
-impl Habits {
-    /// Habits as they are found: two machines in three are honest.
-    pub fn draw(rng: &mut Rng) -> Self {
-        let mut habits = Self { slow: 1, ..Self::default() };
+impl Misbehaviour {
+    /// Samples a machine's behaviour. A little over half of the machines are well behaved.
+    pub fn sample(rng: &mut Rng) -> Self {
+        let mut behaviour = Self { slow: 1, ..Self::default() };
         match rng.below(24) {
-            0 => habits.lies_about_drills = true,
-            1 => habits.lies_about_deltas = true,
-            2 => habits.lies_about_traces = true,
-            3 => habits.lies_about_models = true,
-            4 => habits.lies_about_replays = true,
-            5 => habits.keeps_silent = true,
-            6 => habits.fails = true,
-            7 => habits.slow = 40,
-            8 | 9 => (habits.slow, habits.ignores_deadlines) = (400, true),
+            0 => behaviour.lies_about_drills = true,
+            1 => behaviour.lies_about_deltas = true,
+            2 => behaviour.lies_about_traces = true,
+            3 => behaviour.lies_about_models = true,
+            4 => behaviour.lies_about_replays = true,
+            5 => behaviour.unresponsive = true,
+            6 => behaviour.fails = true,
+            7 => behaviour.slow = 40,
+            8 | 9 => (behaviour.slow, behaviour.ignores_deadlines) = (400, true),
             _ => {}
         }
-        habits
+        behaviour
     }
 }
 
-/// What a worker wants done.
+/// An action that a simulated worker asks its driver to perform.
 #[derive(Debug)]
-pub enum Wish {
-    /// Carry a signed report to the ledger.
+pub enum WorkerAction {
+    /// Send a signed report to the ledger.
     Send { id: [u8; 16], payload: Vec<u8> },
-    /// Call [`Worker::later`] with this number after so long.
+    /// Call [`SimWorker::later`] with this number after the delay.
     Later { after_us: Micros, number: u64 },
 }
 
-/// Programs that take a whole machine for a while, one after the other.
+/// The state of long-running programs that each occupy the whole machine, one after another.
 #[derive(Debug)]
-pub struct Programs {
-    /// The shortest and the longest, microseconds.
+pub struct LongPrograms {
+    /// The minimum and maximum duration of a program, in microseconds.
     lasts_us: (Micros, Micros),
-    /// When those that were given are over, by the worker's own time.
+    /// The worker's local time at which all assigned programs will have finished.
     free_us: Micros,
-    /// When each lease's begin.
+    /// The start time of each lease's program.
     begins_us: BTreeMap<String, Micros>,
-    /// Those that ended by themselves.
+    /// The number of programs that ran to completion.
     pub ended: u64,
-    /// Those that were ended under way.
+    /// The number of programs that were cancelled while running.
     pub lost: u64,
 }
 
-/// Something that happens to a worker later.
+/// An event that is delivered to a worker when its timer fires.
 #[derive(Debug)]
 enum Later {
     Produced { key: String, report: Report },
@@ -99,52 +97,51 @@ enum Later {
     Recalled { key: String, report: Option<Report> },
 }
 
-/// One machine and its worker.
+/// A simulated machine and its worker agent.
 #[derive(Debug)]
-pub struct Worker {
-    /// Its machine key.
+pub struct SimWorker {
+    /// The machine's public key.
     pub key: [u8; 32],
-    /// Its machine.
+    /// The machine's ID.
     pub machine: MachineId,
-    /// The session that it believes to have: a node, and the session's number.
+    /// The node and session number of the session that the worker believes it has.
     pub session: Option<(u64, u64)>,
-    /// Its newest call of a coordinator: earlier ones are given up. Each call that fails makes another, so two that went on side by
-    /// side would become four.
+    /// The number of the latest connection attempt. Earlier attempts are abandoned, because each failure starts another attempt and concurrent ones would multiply.
     pub call: u64,
-    /// Whether its process runs.
+    /// Whether the worker's process is running.
     pub up: bool,
-    /// The time until which its link is down.
+    /// The time until which the worker's link is down.
     pub cut_until: Micros,
     agent: Agent,
-    habits: Habits,
+    behaviour: Misbehaviour,
     ops_per_s: u64,
-    /// How many times their operations trainings and tasks are: those of simulations are small, and units for newcomers are not.
+    /// The factor by which the operation counts of training and array tasks are scaled. Simulated jobs are small compared with the work units that measure new machines.
     weight: u64,
-    programs: Option<Programs>,
+    programs: Option<LongPrograms>,
     later: BTreeMap<u64, Later>,
     next: u64,
-    /// How often its process came back.
+    /// The number of times that the process has restarted.
     starts: u64,
-    /// Since when all had begun when it last said what room that leaves, ms.
-    said_ms: u64,
-    /// The journal: reports without an acknowledgement, and what opens commitments and seals.
+    /// The time in milliseconds at which all tasks had started, as of the last report of spare capacity.
+    spare_reported_ms: u64,
+    /// The unacknowledged reports. Together with `secrets`, they form the journal that survives a crash.
     journal: BTreeMap<(String, u32), Report>,
     secrets: Secrets,
-    /// None where its key is not a real one.
-    scrivener: Option<Scrivener>,
+    /// The block writer, or `None` if the machine's key is only a placeholder.
+    block_writer: Option<SimBlockWriter>,
 }
 
-impl Worker {
-    /// A machine by its number.
+impl SimWorker {
+    /// Creates the machine with this number, with random behaviour and speed.
     pub fn new(number: u64, cluster_id: &Hash, rng: &mut Rng) -> Self {
-        let habits = Habits::draw(rng);
+        let behaviour = Misbehaviour::sample(rng);
         let ops_per_s = (1 << 30) << rng.below(3);
-        let scrivener =
-            Some(Scrivener { seed: found::seed("machine", number), cluster_id: *cluster_id, findings: None });
-        Self { habits, weight: 16, scrivener, ..Self::honest(found::key("machine", number), cluster_id, ops_per_s) }
+        let block_writer =
+            Some(SimBlockWriter { seed: bootstrap::seed("machine", number), cluster_id: *cluster_id, findings: None });
+        Self { behaviour, weight: 16, block_writer, ..Self::honest(bootstrap::key("machine", number), cluster_id, ops_per_s) }
     }
 
-    /// An honest machine of a key, and how fast it is.
+    /// Creates an honest machine with the given key and speed.
     pub fn honest(key: [u8; 32], cluster_id: &Hash, ops_per_s: u64) -> Self {
         Self {
             key,
@@ -154,39 +151,39 @@ impl Worker {
             up: true,
             cut_until: 0,
             agent: Agent::new(key, vec![capacity(0)]),
-            habits: Habits { slow: 1, ..Habits::default() },
+            behaviour: Misbehaviour { slow: 1, ..Misbehaviour::default() },
             ops_per_s,
             weight: 1,
             programs: None,
             later: BTreeMap::new(),
             next: 0,
             starts: 0,
-            said_ms: 0,
+            spare_reported_ms: 0,
             journal: BTreeMap::new(),
             secrets: Secrets::default(),
-            scrivener: None,
+            block_writer: None,
         }
     }
 
-    /// One whose arrays run programs that last from `least` to `most` microseconds.
-    pub fn with_programs(self, least: Micros, most: Micros) -> Self {
-        let programs = Programs { lasts_us: (least, most), free_us: 0, begins_us: BTreeMap::new(), ended: 0, lost: 0 };
+    /// Makes the machine's array tasks run programs whose durations lie in the given range of microseconds.
+    pub fn with_programs(self, shortest: Micros, longest: Micros) -> Self {
+        let programs = LongPrograms { lasts_us: (shortest, longest), free_us: 0, begins_us: BTreeMap::new(), ended: 0, lost: 0 };
         Self { programs: Some(programs), ..self }
     }
 
-    /// What became of its programs.
-    pub fn programs(&self) -> Option<&Programs> {
+    /// Returns the statistics of the machine's long-running programs.
+    pub fn programs(&self) -> Option<&LongPrograms> {
         self.programs.as_ref()
     }
 
-    /// The process dies; its journal stays.
+    /// Kills the worker's process. The journal survives.
     pub fn crash(&mut self) {
         self.up = false;
         self.session = None;
         self.later.clear();
     }
 
-    /// It comes back with what the journal holds.
+    /// Restarts the worker's process from its journal.
     pub fn restart(&mut self) {
         self.up = true;
         self.starts += 1;
@@ -194,25 +191,25 @@ impl Worker {
         self.agent = Agent::new(self.key, kept.chain([capacity(self.starts)]).collect());
     }
 
-    /// What a new session is told.
+    /// Returns the keys of the assignments that the worker holds, which it announces to a new session.
     pub fn holding(&self) -> Vec<String> {
         self.agent.holding()
     }
 
-    /// Welcomed, or cut off.
-    pub fn connected(&mut self, ledger_ms: Option<u64>, now: u64) -> Vec<Wish> {
+    /// Handles a new session with the given ledger time, or a disconnection if the time is `None`.
+    pub fn connected(&mut self, ledger_ms: Option<u64>, now: u64) -> Vec<WorkerAction> {
         self.agent(ledger_ms.map_or(Event::Disconnected, |ledger_ms| Event::Connected { ledger_ms }), now)
     }
 
-    /// Time has passed.
-    pub fn tick(&mut self, now: u64) -> Vec<Wish> {
+    /// Handles a periodic tick.
+    pub fn tick(&mut self, now: u64) -> Vec<WorkerAction> {
         self.agent(Event::Tick, now)
     }
 
-    /// Something is owed.
-    pub fn assigned(&mut self, wire: v1::Assignment, now: u64) -> Vec<Wish> {
+    /// Handles a new assignment.
+    pub fn assigned(&mut self, wire: v1::Assignment, now: u64) -> Vec<WorkerAction> {
         let ledger_ms = wire.now_ms;
-        let deadline_ms = if self.habits.ignores_deadlines { 0 } else { wire.deadline_ms };
+        let deadline_ms = if self.behaviour.ignores_deadlines { 0 } else { wire.deadline_ms };
         let wire = v1::Assignment { deadline_ms, ..wire };
         match convert::assignment(wire) {
             Ok(assignment) => self.agent(Event::Assigned { assignment, ledger_ms }, now),
@@ -220,24 +217,24 @@ impl Worker {
         }
     }
 
-    /// What the block comes to that it is about to be asked to write.
-    pub fn knows(&mut self, findings: Option<BlockFindings>) {
-        self.scrivener.iter_mut().for_each(|scrivener| scrivener.findings = findings);
+    /// Provides the findings for the block that the worker is about to be asked to write.
+    pub fn set_findings(&mut self, findings: Option<BlockFindings>) {
+        self.block_writer.iter_mut().for_each(|block_writer| block_writer.findings = findings);
     }
 
-    /// It is not owed any more.
-    pub fn withdrawn(&mut self, key: String, now: u64) -> Vec<Wish> {
+    /// Handles the withdrawal of an assignment.
+    pub fn withdrawn(&mut self, key: String, now: u64) -> Vec<WorkerAction> {
         self.agent(Event::Withdrawn { key }, now)
     }
 
-    /// A report was answered; nothing in it when the relay failed.
-    pub fn acked(&mut self, id: [u8; 16], outcomes: Vec<v1::Outcome>, now: u64) -> Vec<Wish> {
+    /// Handles the acknowledgement of a report. `outcomes` is empty if relaying the report failed.
+    pub fn acked(&mut self, id: [u8; 16], outcomes: Vec<v1::Outcome>, now: u64) -> Vec<WorkerAction> {
         let verdicts: Vec<Verdict> = convert::verdicts(outcomes);
         self.agent(Event::Acked { id, verdicts }, now)
     }
 
-    /// The time of something has come.
-    pub fn later(&mut self, number: u64, now: u64) -> Vec<Wish> {
+    /// Handles a timer that has fired.
+    pub fn later(&mut self, number: u64, now: u64) -> Vec<WorkerAction> {
         match self.later.remove(&number) {
             Some(Later::Produced { key, report }) => {
                 self.journal.insert((key, report.part), report.clone());
@@ -256,7 +253,7 @@ impl Worker {
         }
     }
 
-    fn agent(&mut self, event: Event, now: u64) -> Vec<Wish> {
+    fn agent(&mut self, event: Event, now: u64) -> Vec<WorkerAction> {
         if !self.up {
             return Vec::new();
         }
@@ -284,17 +281,17 @@ impl Worker {
                     self.after(RECALL_US, Later::Finished { key, end: End::Stopped }, &mut actions);
                 }
                 Action::Recall(assignment) => {
-                    let report = self.secrets.open(&self.key, self.habits, &assignment);
+                    let report = self.secrets.open(&self.key, self.behaviour, &assignment);
                     self.after(RECALL_US, Later::Recalled { key: assignment.key, report }, &mut actions);
                 }
-                Action::Send { id, report } => actions.push(Wish::Send { id, payload: report.payload }),
+                Action::Send { id, report } => actions.push(WorkerAction::Send { id, payload: report.payload }),
                 Action::Forget { key, part } => {
                     self.journal.remove(&(key, part));
                 }
-                // They leave no room.
+                // Long-running programs occupy the whole machine, so there is no spare capacity to report.
                 Action::AllBegun { .. } if self.programs.is_some() => {}
                 Action::AllBegun { since_ms, now_ms } => {
-                    if std::mem::replace(&mut self.said_ms, since_ms) != since_ms {
+                    if std::mem::replace(&mut self.spare_reported_ms, since_ms) != since_ms {
                         let room = Kind::DeclareRoom(v1::DeclareRoom { cores: 2, ..v1::DeclareRoom::default() });
                         let report = convert::report(&format!("room/{now_ms}"), 0, room);
                         self.after(RECALL_US, Later::Declared { report }, &mut actions);
@@ -306,26 +303,26 @@ impl Worker {
         actions
     }
 
-    fn after(&mut self, after_us: Micros, later: Later, actions: &mut Vec<Wish>) {
+    fn after(&mut self, after_us: Micros, later: Later, actions: &mut Vec<WorkerAction>) {
         self.next += 1;
         self.later.insert(self.next, later);
-        actions.push(Wish::Later { after_us, number: self.next });
+        actions.push(WorkerAction::Later { after_us, number: self.next });
     }
 
-    /// A lease of one program, which begins when those before it are over.
-    fn run_program(&mut self, assignment: &Assignment, now: u64, actions: &mut Vec<Wish>) {
+    /// Schedules a lease of one long-running program, which starts when the earlier ones have finished.
+    fn run_program(&mut self, assignment: &Assignment, now: u64, actions: &mut Vec<WorkerAction>) {
         let (key, now_us) = (assignment.key.clone(), now * 1_000);
-        let reports = self.secrets.compute(&self.key, self.habits, assignment);
+        let reports = self.secrets.compute(&self.key, self.behaviour, assignment);
         let Some(programs) = &mut self.programs else { return };
-        let (least, most) = programs.lasts_us;
+        let (shortest, longest) = programs.lasts_us;
         let begins_us = programs.free_us.max(now_us);
         let drawn = sha256(&[&self.key, key.as_bytes()]);
         let part = u128::from(u32::from_le_bytes([drawn[0], drawn[1], drawn[2], drawn[3]]));
-        let lasts_us = least + ((part * u128::from(most - least)) >> 32) as u64;
+        let lasts_us = shortest + ((part * u128::from(longest - shortest)) >> 32) as u64;
         programs.free_us = begins_us + lasts_us;
         programs.begins_us.insert(key.clone(), begins_us);
         let over_us = programs.free_us - now_us;
-        // Everything of it has begun.
+        // The lease has a single task, so it has no unstarted work left.
         self.after(RECALL_US, Later::Draining { key: key.clone() }, actions);
         for report in reports {
             self.after(over_us, Later::Produced { key: key.clone(), report }, actions);
@@ -333,23 +330,23 @@ impl Worker {
         self.after(over_us + 1, Later::Finished { key, end: End::Done }, actions);
     }
 
-    fn run_for_blocks(&mut self, key: &str, work: &BlockWork, actions: &mut Vec<Wish>) {
+    fn run_for_blocks(&mut self, key: &str, work: &BlockWork, actions: &mut Vec<WorkerAction>) {
         let took_us =
-            if matches!(work, BlockWork::OwnUnit { .. }) { OWN_UNIT_US } else { REDUCE_US * self.habits.slow };
-        if let Some(kind) = self.scrivener.as_ref().and_then(|scrivener| scrivener.report(self.habits, work)) {
+            if matches!(work, BlockWork::OwnUnit { .. }) { OWN_UNIT_US } else { REDUCE_US * self.behaviour.slow };
+        if let Some(kind) = self.block_writer.as_ref().and_then(|block_writer| block_writer.report(self.behaviour, work)) {
             self.after(took_us, Later::Produced { key: key.to_owned(), report: convert::report(key, 0, kind) }, actions);
         }
         self.after(took_us + 1, Later::Finished { key: key.to_owned(), end: End::Done }, actions);
     }
 
-    fn run(&mut self, assignment: &Assignment, actions: &mut Vec<Wish>) {
+    fn run(&mut self, assignment: &Assignment, actions: &mut Vec<WorkerAction>) {
         let key = assignment.key.clone();
         let ops = match &assignment.task {
             Task::Drill(drill) => drill.workload.ops(),
             Task::Train(train) => self.weight * train.context.spec.task_ops(),
             Task::Replay(replay) => self.weight * replay.context.spec.task_ops(),
-            // Some milliseconds a block, and a pause of one report.
-            Task::Array(array) => self.weight * u64::from(array.end - array.first) * BLOCK_OPS,
+            // Each chunk takes a few milliseconds, and each report adds a fixed delay.
+            Task::Array(array) => self.weight * u64::from(array.end - array.first) * CHUNK_OPS,
             Task::Reduce(_)
             | Task::Rows(_)
             | Task::Reveal(_)
@@ -359,17 +356,17 @@ impl Worker {
             | Task::Return(_)
             | Task::Begin(_) => 0,
         };
-        let each_us = REDUCE_US + ops * 1_000_000 / self.ops_per_s * self.habits.slow;
+        let each_us = REDUCE_US + ops * 1_000_000 / self.ops_per_s * self.behaviour.slow;
         let mut at_us = 0;
         if let Task::Array(array) = &assignment.task {
-            // Its last tasks have begun halfway.
+            // The lease's last tasks start halfway through.
             self.after(each_us / 2, Later::Draining { key: key.clone() }, actions);
             if array.checkpoint.is_some() {
                 let report = report::checkpoint(array, &self.key);
                 self.after(each_us / 4, Later::Declared { report }, actions);
             }
         }
-        for report in self.secrets.compute(&self.key, self.habits, assignment) {
+        for report in self.secrets.compute(&self.key, self.behaviour, assignment) {
             at_us += each_us;
             self.after(at_us, Later::Produced { key: key.clone(), report }, actions);
         }
@@ -377,7 +374,7 @@ impl Worker {
     }
 }
 
-/// What a worker takes of arrays, which it says each time that it starts.
+/// Builds the capacity declaration that a worker sends each time it starts.
 fn capacity(start: u64) -> Report {
     let (containers, internet) = ("renters".to_owned(), "none".to_owned());
     let features = Some(Box::new(v1::Features { containers, internet, ..v1::Features::default() }));

@@ -1,7 +1,6 @@
-//! One simulated world: coordinators with their disks and clocks, workers, clients and the network, on one thread, driven
-//! by a queue of events in simulated time. A seed decides everything; the trace hash proves it.
+//! One simulation, consisting of coordinators with their disks and clocks, workers, clients and the network. Everything runs on one thread from an event queue in simulated time. The seed determines every event, which the trace hash verifies.
 
-mod deeds;
+mod requests;
 mod end;
 mod faults;
 mod hosts;
@@ -15,14 +14,14 @@ use super::{
     clock::{Clock, Micros, START_MS},
     coverage::Coverage,
     disk::Disk,
-    faults::{Fault, Plan, When},
-    found,
+    faults::{Fault, FaultPlan, CrashPoint},
+    bootstrap,
     net::Net,
-    people::{MACHINES_MAX, People},
+    people::{MACHINES_MAX, SimulatedUsers},
     process::{Identity, Process, Task},
     queue::Queue,
     rng::{Rng, Trace},
-    worker::Worker,
+    worker::SimWorker,
 };
 use matrixai_coordinator::{
     core::{self, PeerRefusal, Reply, ToWorker},
@@ -39,25 +38,25 @@ use std::{
     sync::Arc,
 };
 
-/// How long faults last, and then healing: microseconds.
-pub const STORM_US: Micros = 200_000_000;
-/// See [`STORM_US`].
-pub const HEALING_US: Micros = 30_000_000;
-/// A tick of a node's own clock, ms.
+/// The duration of the fault injection phase, in microseconds.
+pub const FAULT_PHASE_US: Micros = 200_000_000;
+/// The duration of the recovery phase that follows the faults, in microseconds.
+pub const RECOVERY_PHASE_US: Micros = 30_000_000;
+/// The interval of a node's timer, in milliseconds.
 const TICK_MS: u64 = 50;
-/// One bundle of commands so often, microseconds, and how many are in it: 25 commands a second at least.
-const BUNDLE_EVERY_US: Micros = 160_000;
-const BUNDLE: u64 = 4;
-/// One linearizable read so often.
+/// The interval between bursts of requests in microseconds, followed by the requests per burst. Together they give at least 25 commands per second.
+const BURST_EVERY_US: Micros = 160_000;
+const BURST_REQUESTS: u64 = 4;
+/// The interval between two reads.
 const READ_EVERY_US: Micros = 150_000;
-/// The admins look after the coordinators so often.
+/// The interval between two membership operations by the administrators.
 const OPERATE_EVERY_US: Micros = 5_000_000;
-/// So many readers.
+/// The number of clients that read balances.
 const READERS: usize = 4;
-/// A worker's own timer.
+/// The interval of a worker's timer.
 const WORKER_TICK_US: Micros = 1_000_000;
 
-/// Messages on their way between coordinators.
+/// A batch of messages in transit between two coordinators.
 #[derive(Debug, Clone)]
 pub(super) struct Frame {
     from: u64,
@@ -65,98 +64,98 @@ pub(super) struct Frame {
     status: Option<PeerStatus>,
 }
 
-/// What is going to happen.
+/// A scheduled simulation event.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// A node's timer.
-    Tick { node: u64, life: u64 },
-    /// A frame arrives.
+    /// A node's timer fires.
+    Tick { node: u64, incarnation: u64 },
+    /// A frame arrives at a coordinator.
     Frame { to: u64, frame: Rc<Frame> },
-    /// Clients want something.
-    Bundle,
-    /// A client wants to know a balance.
+    /// Clients generate a burst of requests.
+    Burst,
+    /// A client starts to read a balance.
     Read,
-    /// Requests go out: (again).
+    /// Requests are sent or resent.
     Send { requests: Vec<u64> },
-    /// Work of a process beside its replica.
-    Task { node: u64, life: u64, task: Task },
-    /// A snapshot has travelled.
-    Fetched { node: u64, life: u64, from: u64, reference: Reference },
+    /// A background task of a process is due.
+    Task { node: u64, incarnation: u64, task: Task },
+    /// A snapshot transfer ends.
+    Fetched { node: u64, incarnation: u64, from: u64, reference: Reference },
     /// Requests reach a node.
-    Submit { node: u64, envelopes: Vec<(Asker, Waiting)> },
-    /// A reply reaches whoever asked.
-    Replied { asker: Asker, node: u64, reply: Reply },
-    /// Nothing was heard about a request's try.
-    Silence { request: u64, tries: u32 },
+    Submit { node: u64, envelopes: Vec<(Requester, Waiting)> },
+    /// A reply reaches its requester.
+    Replied { requester: Requester, node: u64, reply: Reply },
+    /// An attempt of a request times out.
+    RequestTimeout { request: u64, tries: u32 },
     /// A read reaches a node.
     View { node: u64, read: u64 },
-    /// A view reaches its reader; none when it failed.
+    /// The response to a read reaches its client, with `None` if the read failed.
     Viewed { read: u64, seen: Option<(Option<u128>, u64)> },
-    /// A worker's timer.
+    /// A worker's periodic timer fires.
     WorkerTick { worker: usize },
-    /// Something in a worker is done.
+    /// A timer that a worker requested fires.
     WorkerLater { worker: usize, number: u64 },
     /// A worker dials a coordinator.
     Dial { worker: usize, call: u64 },
-    /// Its hello arrives.
+    /// A worker's hello message reaches the coordinator.
     Hello { node: u64, session: u64, worker: usize, holding: Vec<String> },
-    /// The session's round trip is known.
+    /// The coordinator has measured a session's round-trip time.
     Measured { node: u64, session: u64 },
-    /// A session's end reaches the coordinator.
+    /// The coordinator notices that a session has ended.
     Hangup { node: u64, session: u64 },
-    /// Something for a worker arrives.
-    Told { worker: usize, session: u64, told: Told },
+    /// A message reaches a worker.
+    WorkerMessage { worker: usize, session: u64, message: WorkerMessage },
     /// A worker's report reaches the coordinator of its session.
     Report { node: u64, worker: usize, session: u64, id: [u8; 16], waiting: Waiting },
-    /// The next fault.
+    /// The next fault is injected.
     Fault,
-    /// A node leaves, and is only back when all is healed.
+    /// A node leaves until the recovery phase.
     Leave,
     /// A fault ends.
-    Relief(Fault),
-    /// Machines have been awake for a while.
+    FaultEnds(Fault),
+    /// Suspended machines have been running again for long enough to check ledger time.
     Awake,
-    /// A new leader is cut off.
-    Hunted { node: u64 },
-    /// A node looks for missing segments.
+    /// A new leader may be isolated.
+    IsolateLeader { node: u64 },
+    /// A node checks for missing archive files.
     Segments { node: u64 },
-    /// The admins look after the coordinators.
+    /// The administrators perform a membership operation.
     Operate,
-    /// A coordinator is told that another one does not listen to it.
+    /// A coordinator learns that a peer rejects its messages.
     Refused { node: u64, by: u64, reason: PeerRefusal },
     /// A node is started again.
     Restart { node: u64 },
     /// A worker is started again.
     WorkerRestart { worker: usize },
-    /// The storm is over.
+    /// Fault injection ends and the recovery phase begins.
     Heal,
-    /// Clients try whether the healed cluster serves.
+    /// Clients check that the recovered cluster serves requests.
     Canary,
-    /// Operators introduce the others to coordinators that know too few of them, if nobody leads.
+    /// If there is no leader, operators give the current peer list to coordinators that know too few peers.
     Introduce,
 }
 
-/// Who is told what became of an envelope.
+/// The recipient of an envelope's outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Asker {
-    /// A client's request.
+pub(super) enum Requester {
+    /// A client's request with this number.
     Client(u64),
-    /// A worker's report, under this id and session.
+    /// A worker's report with this ID and session.
     Worker { worker: usize, session: u64, id: [u8; 16] },
-    /// A coordinator's own; it asks the state.
+    /// A coordinator's own envelope, whose outcome it reads from the state.
     Nobody,
 }
 
-/// What a worker is told.
+/// A message from a coordinator to a worker.
 #[derive(Debug)]
-pub(super) enum Told {
+pub(super) enum WorkerMessage {
     Welcome { ledger_ms: u64 },
     Message(ToWorker),
     Ack { id: [u8; 16], outcomes: Vec<Outcome> },
     End,
 }
 
-/// A machine with a coordinator on it.
+/// A simulated machine that hosts a coordinator.
 #[derive(Debug)]
 pub(super) struct Host {
     identity: Identity,
@@ -164,25 +163,25 @@ pub(super) struct Host {
     disk: Disk,
     directory: PathBuf,
     process: Option<Process>,
-    life: u64,
-    /// Whom it sends to.
+    incarnation: u64,
+    /// The peers to which the coordinator sends messages.
     links: Vec<u64>,
-    /// Stands still until then.
+    /// The time until which the process is paused.
     stopped_until: Micros,
-    /// It is busy with something else until then, and applies slowly.
+    /// The time until which the machine is overloaded and applies entries slowly.
     lags_until: Micros,
-    /// It dies at its next task of this name.
-    trap: Option<(&'static str, When)>,
-    /// When its newest task of each kind is done: one thread does all of a kind, in order.
+    /// The task at which the process will crash next, and the point within it.
+    crash_at: Option<(&'static str, CrashPoint)>,
+    /// The completion time of the latest task of each kind. One thread runs all tasks of a kind in order.
     busy_until: BTreeMap<&'static str, Micros>,
-    /// A bit of its disk was flipped: it may refuse to start, and is not missed then.
+    /// Whether a bit on the disk was flipped, in which case the node may legitimately refuse to start.
     flipped: bool,
-    /// It will not come back: its disk is lost or damaged, or it was removed.
+    /// Whether the node is permanently gone, because its disk is lost or damaged or it was removed.
     gone: bool,
 }
 
 impl Host {
-    /// A machine with an empty disk.
+    /// Creates a machine with an empty disk.
     fn new(identity: Identity, directory: &Path, rng: &mut Rng) -> Self {
         let id = identity.id;
         Self {
@@ -191,11 +190,11 @@ impl Host {
             disk: Disk::new(rng.fork(20 + id)),
             directory: directory.join(format!("n{id}")),
             process: None,
-            life: 0,
+            incarnation: 0,
             links: Vec::new(),
             stopped_until: 0,
             lags_until: 0,
-            trap: None,
+            crash_at: None,
             busy_until: BTreeMap::new(),
             flipped: false,
             gone: false,
@@ -203,7 +202,7 @@ impl Host {
     }
 }
 
-/// The world.
+/// The complete state of one simulation.
 pub struct World {
     rng: Rng,
     now: Micros,
@@ -212,97 +211,97 @@ pub struct World {
     trace: Trace,
     hosts: Vec<Host>,
     net: Net,
-    people: People,
+    users: SimulatedUsers,
     clients: Clients,
-    workers: Vec<Worker>,
-    plan: Plan,
+    workers: Vec<SimWorker>,
+    plan: FaultPlan,
     checks: Checks,
     coverage: Coverage,
-    /// Who waits for which reply, by the number that the core knows.
-    callers: BTreeMap<u64, Asker>,
+    /// The requester that waits for each reply, by the caller ID given to the coordinator core.
+    callers: BTreeMap<u64, Requester>,
     next_caller: u64,
     next_session: u64,
-    /// Worker and node of each session, and when its newest message to the worker arrives: streams keep their order.
+    /// Each session's worker, node and latest arrival time at the worker, which keeps the stream's messages in order.
     sessions: BTreeMap<u64, (usize, u64, Micros)>,
-    /// The newest state that anybody applied: what people know when they ask.
+    /// The latest state that any node has applied, on which the simulated users base their requests.
     newest: Arc<State>,
     healing: bool,
-    /// Accounts had to keep a minimum at some time.
+    /// Whether a minimum balance was in force at any time.
     minimum: bool,
-    /// The coordinator that each reader asks, until it fails it.
+    /// The coordinator that each reader uses until a read fails.
     readers: [u64; READERS],
-    /// Requests of the canary that were not answered yet.
+    /// The canary requests that have not been answered yet.
     canary: Vec<u64>,
     faults: u64,
-    /// Until then a wall clock is wrong, or some node may still remember what it showed.
+    /// The time until which a wall clock is wrong or some node may still remember its wrong reading.
     jumped_until: Micros,
-    /// Whose clock is wrong now, and by how much.
+    /// The node whose clock is currently wrong, and the error in milliseconds.
     wrong_clock: Option<(u64, i64)>,
-    /// Nodes that are away for long: cut off, or else down.
-    away: BTreeMap<u64, bool>,
-    /// Leaders that are still to be hunted, and the one that was cut off last.
-    hunt: u64,
-    hunted: Option<u64>,
+    /// The nodes in a long outage, with `true` for isolated and `false` for powered off.
+    long_outages: BTreeMap<u64, bool>,
+    /// The number of new leaders still to be isolated, followed by the one isolated most recently.
+    leaders_to_isolate: u64,
+    isolated_leader: Option<u64>,
     snapshots: u64,
     installed: u64,
     directory: PathBuf,
 }
 
-/// What a seed came to.
+/// The statistics of one simulation.
 #[derive(Debug, Clone)]
-pub struct Summary {
-    /// Commands that clients asked for.
+pub struct SimSummary {
+    /// The number of commands that clients sent.
     pub commands: u64,
-    /// Faults.
+    /// The number of injected faults.
     pub faults: u64,
-    /// Terms that had a leader.
+    /// The number of Raft terms that had a leader.
     pub elections: u64,
-    /// Entries applied.
+    /// The number of log entries that were applied.
     pub entries: u64,
-    /// Snapshots saved, and installed from another node.
+    /// The number of snapshots that were saved.
     pub snapshots: u64,
-    /// See `snapshots`.
+    /// The number of snapshots that were installed from another node.
     pub installed: u64,
-    /// Envelopes whose outcome a client knows.
+    /// The number of envelopes that were acknowledged to clients.
     pub acknowledged: u64,
-    /// Operations in checked histories.
+    /// The number of operations checked for linearizability.
     pub operations: u64,
-    /// Accounts whose histories were too hard.
+    /// The number of accounts for which the linearizability search gave up.
     pub undecided: u64,
-    /// Simulated microseconds.
+    /// The simulated time, in microseconds.
     pub simulated_us: Micros,
-    /// The hash of everything that happened.
+    /// The hash of all events in the simulation.
     pub trace: u64,
-    /// What came up.
+    /// The commands, outcomes and faults that occurred.
     pub coverage: Coverage,
 }
 
 impl World {
-    /// The world of a seed; `folder` is where raft-engine finds the names of its files.
+    /// Creates the simulation for a seed. `directory` is the real directory in which raft-engine lists its file names.
     ///
     /// # Errors
-    /// A node that does not start.
+    /// Fails if a node does not start.
     pub fn new(seed: u64, directory: PathBuf) -> Result<Self, Violation> {
         let mut rng = Rng::new(seed);
         let count = if rng.one_in(8) { 5 } else { 3 };
-        let genesis = Arc::new(found::genesis(count));
+        let genesis = Arc::new(bootstrap::genesis(count));
         let newest = Arc::new(State::genesis(&genesis).map_err(|error| broken(&error))?);
         let cluster_id = *newest.cluster_id();
         let voters: Vec<u64> = (1..=count).collect();
         let hosts = (1..=count).map(|id| {
             let (genesis, voters) = (genesis.clone(), voters.clone());
-            let identity = Identity { id, key_seed: found::node_seed(id), genesis, voters, told: Vec::new() };
+            let identity = Identity { id, key_seed: bootstrap::node_seed(id), genesis, voters, initial_peers: Vec::new() };
             Host::new(identity, &directory, &mut rng)
         });
         let hosts = hosts.collect();
         let machines = rng.between(4, MACHINES_MAX);
         let mut draw = rng.fork(3);
-        let workers = (0..machines).map(|number| Worker::new(number, &cluster_id, &mut draw)).collect();
+        let workers = (0..machines).map(|number| SimWorker::new(number, &cluster_id, &mut draw)).collect();
         let mut world = Self {
             net: Net::new(rng.fork(1)),
-            people: People::new(rng.fork(2), cluster_id, machines),
+            users: SimulatedUsers::new(rng.fork(2), cluster_id, machines),
             clients: Clients::new(rng.fork(4), cluster_id),
-            plan: Plan::new(rng.fork(5)),
+            plan: FaultPlan::new(rng.fork(5)),
             rng,
             now: 0,
             queue: Queue::default(),
@@ -324,9 +323,9 @@ impl World {
             faults: 0,
             jumped_until: 0,
             wrong_clock: None,
-            away: BTreeMap::new(),
-            hunt: 0,
-            hunted: None,
+            long_outages: BTreeMap::new(),
+            leaders_to_isolate: 0,
+            isolated_leader: None,
             snapshots: 0,
             installed: 0,
             directory,
@@ -337,11 +336,11 @@ impl World {
     }
 
     fn begin(&mut self) {
-        for request in self.people.beginning(START_MS) {
-            self.ask(request, 1_500_000);
+        for request in self.users.initial_requests(START_MS) {
+            self.schedule_request(request, 1_500_000);
         }
-        for request in self.people.offers(START_MS + 20_000) {
-            self.ask(request, 20_000_000);
+        for request in self.users.offers(START_MS + 20_000) {
+            self.schedule_request(request, 20_000_000);
         }
         for worker in 0..self.workers.len() {
             let at = self.rng.between(100_000, 3_000_000);
@@ -352,33 +351,33 @@ impl World {
             self.after(2_000_000 + node, Event::Segments { node });
         }
         self.after(OPERATE_EVERY_US, Event::Operate);
-        self.after(3_000_000, Event::Bundle);
+        self.after(3_000_000, Event::Burst);
         self.after(3_000_000, Event::Read);
         let first = self.plan.pause();
         self.after(first, Event::Fault);
         if let Some(before) = self.plan.absent() {
-            self.after(STORM_US - before, Event::Leave);
+            self.after(FAULT_PHASE_US - before, Event::Leave);
         }
-        self.after(STORM_US, Event::Heal);
+        self.after(FAULT_PHASE_US, Event::Heal);
     }
 
-    /// Runs to the end.
+    /// Runs the simulation to its end.
     ///
     /// # Errors
-    /// The first violation.
-    pub fn run(&mut self) -> Result<Summary, Violation> {
+    /// Returns the first invariant violation.
+    pub fn run(&mut self) -> Result<SimSummary, Violation> {
         while let Some((at, event)) = self.queue.pop() {
-            if at > STORM_US + HEALING_US {
+            if at > FAULT_PHASE_US + RECOVERY_PHASE_US {
                 break;
             }
             self.now = at;
             self.trace.add(at);
-            self.happen(event)?;
+            self.handle_event(event)?;
         }
         self.finish()
     }
 
-    /// Simulated time now, microseconds.
+    /// Returns the current simulated time, in microseconds.
     pub fn now(&self) -> Micros {
         self.now
     }
@@ -388,8 +387,8 @@ impl World {
         self.queue.push(self.now + delay, self.sequence, event);
     }
 
-    /// A place in the order of everything that clients do and see.
-    fn moment(&mut self) -> u64 {
+    /// Returns a new logical timestamp for ordering client operations.
+    fn logical_time(&mut self) -> u64 {
         self.sequence += 1;
         self.sequence
     }
@@ -398,18 +397,18 @@ impl World {
         START_MS + self.now / 1_000
     }
 
-    fn happen(&mut self, event: Event) -> CheckResult {
+    fn handle_event(&mut self, event: Event) -> CheckResult {
         match event {
-            Event::Tick { node, life } => self.tick(node, life),
+            Event::Tick { node, incarnation } => self.tick(node, incarnation),
             Event::Frame { to, frame } => self.frame(to, frame),
-            Event::Task { node, life, task } => self.task(node, life, task),
-            Event::Fetched { node, life, from, reference } => self.fetched(node, life, from, &reference),
-            Event::Bundle => self.bundle(),
+            Event::Task { node, incarnation, task } => self.task(node, incarnation, task),
+            Event::Fetched { node, incarnation, from, reference } => self.fetched(node, incarnation, from, &reference),
+            Event::Burst => self.burst(),
             Event::Read => self.begin_read(),
             Event::Send { requests } => self.send(&requests),
             Event::Submit { node, envelopes } => self.submit(node, envelopes),
-            Event::Replied { asker, node, reply } => self.replied(asker, node, reply),
-            Event::Silence { request, tries } => self.silence(request, tries),
+            Event::Replied { requester, node, reply } => self.replied(requester, node, reply),
+            Event::RequestTimeout { request, tries } => self.on_request_timeout(request, tries),
             Event::View { node, read } => self.view(node, read),
             Event::Viewed { read, seen } => self.viewed(read, seen),
             Event::WorkerTick { worker } => self.worker_tick(worker),
@@ -418,20 +417,20 @@ impl World {
             Event::Hello { node, session, worker, holding } => self.hello(node, session, worker, holding),
             Event::Measured { node, session } => self.measured(node, session),
             Event::Hangup { node, session } => self.hangup(node, session),
-            Event::Told { worker, session, told } => self.told(worker, session, told),
+            Event::WorkerMessage { worker, session, message } => self.deliver_to_worker(worker, session, message),
             Event::Report { node, worker, session, id, waiting } => self.report(node, worker, session, id, waiting),
             Event::Fault => self.next_fault(),
             Event::Leave => self.leave(),
-            Event::Relief(fault) => self.relieve(fault),
-            Event::Awake => self.look_at_time(),
-            Event::Hunted { node } => self.hunted(node),
-            Event::Segments { node } => self.fetch_segment(node),
+            Event::FaultEnds(fault) => self.end_fault(fault),
+            Event::Awake => self.check_time_after_resume(),
+            Event::IsolateLeader { node } => self.isolate_leader(node),
+            Event::Segments { node } => self.fetch_archive_file(node),
             Event::Operate => self.operate(),
             Event::Refused { node, by, reason } => self.on(node, [Input::Core(core::Event::Refused { by, why: reason })]),
             Event::Restart { node } => self.restart(node),
             Event::WorkerRestart { worker } => self.restart_worker(worker),
             Event::Heal => self.heal(),
-            Event::Canary => self.sing(),
+            Event::Canary => self.send_canaries(),
             Event::Introduce => self.introduce(),
         }
     }

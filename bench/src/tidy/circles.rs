@@ -1,5 +1,4 @@
-//! Circles of files: those that take names from each other in a loop, so that none can be read without the others. By what sources name
-//! (`use` and paths), through whatever re-exports it; methods are not seen.
+//! Finds import cycles between source files, in which no file can be read without the others. The analysis follows `use` declarations and paths through re-exports, but does not see method calls.
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use std::{
@@ -8,30 +7,30 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The modules that lead to one, or the names in front of a last one.
+/// The segments of a module path or item path.
 type Names = Vec<String>;
 
-/// Re-exports that are followed one after the other.
+/// The maximum length of a chain of re-exports that is followed.
 const HOPS_MAX: usize = 12;
 
 #[derive(Default)]
 struct Module {
     file: PathBuf,
-    /// Names that it has from elsewhere.
+    /// The names that the module imports, with their paths.
     imports: BTreeMap<String, Names>,
-    /// Paths that its code names.
+    /// The qualified paths that appear in the module's code.
     named: Vec<Names>,
     children: Vec<String>,
 }
 
-/// Files that each file of a package takes names from.
-type Arrows = BTreeMap<PathBuf, BTreeSet<PathBuf>>;
+/// The files from which each file of a package imports names.
+type ImportGraph = BTreeMap<PathBuf, BTreeSet<PathBuf>>;
 
 fn is(token: Option<&TokenTree>, text: &str) -> bool {
     token.is_some_and(|token| !matches!(token, TokenTree::Group(_)) && token.to_string() == text)
 }
 
-/// The names of a path that begins here, and the place behind it.
+/// Parses the path that starts at `at`, and returns its segments and the position after it.
 fn path(tokens: &[TokenTree], mut at: usize) -> (Names, usize) {
     let mut names = Names::new();
     while let Some(TokenTree::Ident(name)) = tokens.get(at) {
@@ -52,7 +51,7 @@ impl Module {
         let mut at = 0;
         while let Some(token) = tokens.get(at) {
             match token {
-                // What only tests have ends with its body, or with a semicolon.
+                // Skip a test-only item, which ends with its body or a semicolon.
                 TokenTree::Punct(_) if is(Some(token), "#") && tokens.get(at + 1).is_some_and(is_for_tests) => {
                     let ends = |token: &TokenTree| {
                         matches!(token, TokenTree::Group(group) if group.delimiter() == Delimiter::Brace)
@@ -79,7 +78,7 @@ impl Module {
                     }
                     at = behind.saturating_sub(1).max(at);
                 }
-                // `pub(in …)` says who may take a name, and takes none.
+                // `pub(in …)` only restricts visibility and imports nothing.
                 TokenTree::Group(_) if at > 0 && is(tokens.get(at - 1), "pub") => {}
                 TokenTree::Group(group) => self.read(group.stream()),
                 TokenTree::Punct(_) | TokenTree::Literal(_) => {}
@@ -88,7 +87,7 @@ impl Module {
         }
     }
 
-    /// What a tree of imports brings.
+    /// Records the names that a `use` tree imports.
     fn import(&mut self, before: &[String], tree: &[TokenTree]) {
         let (names, at) = path(tree, 0);
         let all: Names = before.iter().cloned().chain(names).collect();
@@ -114,7 +113,7 @@ fn is_for_tests(attribute: &TokenTree) -> bool {
     matches!(attribute, TokenTree::Group(group) if group.stream().to_string().replace(' ', "") == "cfg(test)")
 }
 
-/// The modules of a package, by their paths.
+/// The modules of a package, by module path.
 struct Package(BTreeMap<Names, Module>);
 
 impl Package {
@@ -125,13 +124,13 @@ impl Package {
         package
     }
 
-    /// `folder`: where the files of its own modules are.
+    /// Adds a module and its submodules, whose files are in `directory`.
     fn add(&mut self, at: Names, file: &Path, directory: &Path) {
         let mut module = Module { file: file.to_owned(), ..Module::default() };
         module.read(fs::read_to_string(file).unwrap().parse().unwrap());
         for child in &module.children {
             let path = directory.join(format!("{child}.rs"));
-            // One may be elsewhere, by an attribute.
+            // A module's file may be elsewhere because of a `#[path]` attribute.
             if path.exists() {
                 let at = at.iter().chain([child]).cloned().collect();
                 self.add(at, &path, &directory.join(child));
@@ -140,7 +139,7 @@ impl Package {
         self.0.insert(at, module);
     }
 
-    /// The file that defines what a path names in a module; none if that is outside.
+    /// Returns the file that defines the item a path refers to in a module, or `None` if the item is outside the package.
     fn defines(&self, module: &Names, path: &Names, hops: usize) -> Option<&Path> {
         let (mut at, mut rest) = (module.clone(), path.as_slice());
         match path.first().map(String::as_str) {
@@ -173,34 +172,34 @@ impl Package {
         Some(&self.0.get(&at)?.file)
     }
 
-    fn arrows(&self) -> Arrows {
-        let mut arrows = Arrows::new();
+    fn graph(&self) -> ImportGraph {
+        let mut graph = ImportGraph::new();
         for (at, module) in &self.0 {
             let all = module.imports.values().chain(&module.named);
             let found = all.filter_map(|path| self.defines(at, path, 0)).filter(|file| *file != module.file);
-            arrows.insert(module.file.clone(), found.map(Path::to_owned).collect());
+            graph.insert(module.file.clone(), found.map(Path::to_owned).collect());
         }
-        arrows
+        graph
     }
 }
 
-fn reached<'a>(arrows: &'a Arrows, from: &'a Path) -> BTreeSet<&'a Path> {
+fn reached<'a>(graph: &'a ImportGraph, from: &'a Path) -> BTreeSet<&'a Path> {
     let (mut seen, mut next) = (BTreeSet::new(), vec![from]);
     while let Some(file) = next.pop() {
-        let more = arrows.get(file).into_iter().flatten().map(PathBuf::as_path);
+        let more = graph.get(file).into_iter().flatten().map(PathBuf::as_path);
         next.extend(more.filter(|file| seen.insert(*file)));
     }
     seen
 }
 
-/// The largest circle of files in a package's sources; empty if there is none.
+/// Returns the files of the largest import cycle in a package, or an empty list if there is none.
 pub(super) fn largest(sources: &Path) -> Vec<PathBuf> {
-    let arrows = Package::read(sources).arrows();
+    let graph = Package::read(sources).graph();
     let reached: BTreeMap<&Path, BTreeSet<&Path>> =
-        arrows.keys().map(|file| (file.as_path(), reached(&arrows, file))).collect();
-    let circle = |file: &Path| -> Vec<PathBuf> {
+        graph.keys().map(|file| (file.as_path(), reached(&graph, file))).collect();
+    let cycle = |file: &Path| -> Vec<PathBuf> {
         let back = reached[file].iter().filter(|other| reached[*other].contains(file));
         back.map(|other| (*other).to_owned()).collect()
     };
-    reached.keys().map(|file| circle(file)).max_by_key(Vec::len).unwrap_or_default()
+    reached.keys().map(|file| cycle(file)).max_by_key(Vec::len).unwrap_or_default()
 }

@@ -32,9 +32,7 @@ def test_from_an_empty_browser_to_a_rent_by_keyboard(network: Network, visit: Ca
         if buyer.page.evaluate("document.activeElement.textContent").startswith("Rent for"):
             break
     buyer.page.keyboard.press("Enter")
-    buyer.sees(
-        "Rent a machine for 1 h, at up to 0.000001 MAI per hour.\n\nThis costs at most 0.00000101 MAI", "dialog"
-    )
+    buyer.sees("Rent a machine for 1 h, at up to 0.000001 MAI per hour.\n\nThis costs at most 0.00000101 MAI", "dialog")
     buyer.looks("wallet-question")
     expect(buyer.page.get_by_role("button", name="Cancel")).to_be_focused()
     buyer.page.keyboard.press("Shift+Tab")

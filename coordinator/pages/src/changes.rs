@@ -26,20 +26,20 @@ pub(crate) async fn feed(site: Data<Site>) -> HttpResponse {
     };
     site.watcher_started.call_once(|| drop(actix_web::rt::spawn(follow(site.clone()))));
     let initial = (site.change_status.subscribe(), None, permit);
-    let messages = stream::unfold(initial, async |(mut pulse, last_sent, permit)| {
+    let messages = stream::unfold(initial, async |(mut change_status, last_sent, permit)| {
         if last_sent.is_some() {
             sleep(MESSAGE_INTERVAL_MIN).await;
             // A timeout is not an error: it sends a heartbeat.
-            let _ = timeout(HEARTBEAT_INTERVAL, pulse.changed()).await;
+            let _ = timeout(HEARTBEAT_INTERVAL, change_status.changed()).await;
         }
-        let now: ChangeStatus = *pulse.borrow_and_update();
+        let now: ChangeStatus = *change_status.borrow_and_update();
         let message = match last_sent {
             _ if permit.semaphore().is_closed() => return None,
             _ if !now.current => "data:behind\n\n",
             Some(last_sent) if last_sent != now => "data:changed\n\n",
             _ => "data:same\n\n",
         };
-        Some((Ok::<_, Infallible>(Bytes::from_static(message.as_bytes())), (pulse, Some(now), permit)))
+        Some((Ok::<_, Infallible>(Bytes::from_static(message.as_bytes())), (change_status, Some(now), permit)))
     });
     HttpResponse::Ok().content_type("text/event-stream").streaming(messages)
 }
@@ -54,7 +54,7 @@ async fn follow(site: Data<Site>) {
                     if !event.kind.starts_with("unit.")
                         && !matches!(event.kind.as_str(), "block.written" | "block.missed")
                     {
-                        site.change_status.send_modify(|pulse| pulse.changes += 1);
+                        site.change_status.send_modify(|change_status| change_status.changes += 1);
                     }
                 }
             };
@@ -64,7 +64,7 @@ async fn follow(site: Data<Site>) {
             }
         }
         // Events may be missed from now on.
-        site.change_status.send_modify(|pulse| *pulse = ChangeStatus { changes: pulse.changes + 1, current: false });
+        site.change_status.send_modify(|change_status| *change_status = ChangeStatus { changes: change_status.changes + 1, current: false });
         sleep(RETRY_DELAY).await;
     }
 }
@@ -76,7 +76,7 @@ async fn monitor_coordinator(site: &Site) {
         if status.behind || *followed.get_or_insert(status.node) != status.node {
             return;
         }
-        site.change_status.send_if_modified(|pulse| !std::mem::replace(&mut pulse.current, true));
+        site.change_status.send_if_modified(|change_status| !std::mem::replace(&mut change_status.current, true));
         sleep(HEARTBEAT_INTERVAL).await;
     }
 }

@@ -1,7 +1,7 @@
 //! Checks that a replaced key is revoked: no later command signed with it may succeed, in any entry or envelope. The checker derives the keys from the commands and does not read the state's key table.
 
 use super::{FirstApplication, CheckResult, ensure};
-use crate::sim::entries::Said;
+use crate::sim::entries::LoggedCommand;
 use matrixai_proto::v1::command::Kind;
 use matrixai_state::ids::{AccountId, Key};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,13 +20,13 @@ impl KeyChecker {
     ///
     /// # Errors
     /// Fails if a revoked key signed a successful command or was assigned to an account.
-    pub fn applied(&mut self, first: FirstApplication<'_>, submitted: &[Said]) -> CheckResult {
+    pub fn applied(&mut self, first: FirstApplication<'_>, submitted: &[LoggedCommand]) -> CheckResult {
         let index = first.seen.entry.index;
         // Skip duplicate envelopes, which only repeat an earlier outcome.
         submitted.iter().filter(|submitted| submitted.done && submitted.index == index).try_for_each(|submitted| self.done(first, submitted))
     }
 
-    fn done(&mut self, first: FirstApplication<'_>, submitted: &Said) -> CheckResult {
+    fn done(&mut self, first: FirstApplication<'_>, submitted: &LoggedCommand) -> CheckResult {
         let (index, key) = (first.seen.entry.index, submitted.key);
         ensure(NAME, !self.revoked.contains(&key), || format!("at entry {index}, a revoked key signed {:?}", submitted.kind))?;
         match &submitted.kind {

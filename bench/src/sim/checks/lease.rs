@@ -1,7 +1,7 @@
 //! Checks that leases are exclusive per attempt. A report may be accepted only before the lease's deadline, and only from the machine that held exactly that work and attempt, either before the entry or through an earlier command in it. No work may be assigned to two machines at once.
 
 use super::{FirstApplication, CheckResult, ensure};
-use crate::sim::entries::Said;
+use crate::sim::entries::LoggedCommand;
 use matrixai_proto::{
     decode_strict,
     v1::{Command, LogEntry, RoundReduced, command::Kind},
@@ -28,7 +28,7 @@ impl LeaseChecker {
     ///
     /// # Errors
     /// Fails if a report was accepted without a valid lease.
-    pub fn applied(&mut self, first: FirstApplication<'_>, submitted: &[Said]) -> CheckResult {
+    pub fn applied(&mut self, first: FirstApplication<'_>, submitted: &[LoggedCommand]) -> CheckResult {
         let mut reported: BTreeSet<Key> = BTreeSet::new();
         for submitted in submitted.iter().filter(|submitted| submitted.done && submitted.index == first.seen.entry.index) {
             // Only a machine's first report in an entry is checked, because that report may free the slot for the work it reports next.
@@ -43,7 +43,7 @@ impl LeaseChecker {
         if first.seen.entry.index.is_multiple_of(FULL_SCAN_INTERVAL) { Self::exclusive(first.after) } else { Ok(()) }
     }
 
-    fn reported(first: FirstApplication<'_>, submitted: &Said) -> CheckResult {
+    fn reported(first: FirstApplication<'_>, submitted: &LoggedCommand) -> CheckResult {
         let Some(wanted) = lease_of(&submitted.kind) else { return Ok(()) };
         let machine = MachineId::of_key(first.before.cluster_id(), &submitted.key);
         let now_ms = first.seen.applied.now_ms;
@@ -81,7 +81,7 @@ impl LeaseChecker {
 }
 
 /// Returns the key by which repeated reports are recognised. A machine that reports the same reduced model late also succeeds without changing anything, so reductions are identified by their result alone.
-fn report_identity(submitted: &Said) -> (Key, Vec<u8>) {
+fn report_identity(submitted: &LoggedCommand) -> (Key, Vec<u8>) {
     let (key, kind) = match submitted.kind.clone() {
         Kind::RoundReduced(made) => ([0; 32], Kind::RoundReduced(RoundReduced { cpu_us: 0, ..made })),
         other => (submitted.key, other),

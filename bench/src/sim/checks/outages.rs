@@ -1,7 +1,7 @@
 //! An outage alone ends no task: when the leader declares a machine lost, the machine keeps its leases of every job that waits for it.
 
 use super::{FirstApplication, CheckResult, ensure, lease::just_before};
-use crate::sim::entries::Said;
+use crate::sim::entries::LoggedCommand;
 use matrixai_proto::v1::command::Kind;
 use matrixai_state::{
     State, Task,
@@ -14,7 +14,7 @@ const NAME: &str = "an outage alone ends no task";
 ///
 /// # Errors
 /// Fails if a machine lost a lease that it should have kept.
-pub fn applied(first: FirstApplication<'_>, submitted: &[Said]) -> CheckResult {
+pub fn applied(first: FirstApplication<'_>, submitted: &[LoggedCommand]) -> CheckResult {
     for loss in submitted.iter().filter(|submitted| submitted.done && submitted.index == first.seen.entry.index) {
         let Kind::MachineLost(lost) = &loss.kind else { continue };
         let Ok(machine) = lost.machine.as_slice().try_into().map(MachineId) else { continue };

@@ -1,7 +1,6 @@
-//! The disk as raft-engine sees it. After a power cut every call does nothing and succeeds: raft-engine panics on a failed
-//! sync, and what a dead process believes does not matter.
+//! Implements raft-engine's file system on the simulated disk. After a power cut, every call succeeds without effect, because raft-engine panics on a failed sync and the crashed process's results are discarded anyway.
 
-use super::{Disk, Renamed};
+use super::{Disk, DirectoryChange};
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 use std::{
     io::{self, Read, Seek, SeekFrom, Write},
@@ -11,20 +10,20 @@ use std::{
 
 /// An open file.
 #[derive(Debug)]
-pub struct Open {
+pub struct OpenFile {
     disk: Disk,
     id: u64,
 }
 
-impl Handle for Open {
+impl Handle for OpenFile {
     fn truncate(&self, offset: usize) -> io::Result<()> {
         let Some(mut inner) = self.disk.step() else { return Ok(()) };
-        inner.file(self.id)?.cut(offset);
+        inner.file(self.id)?.truncate(offset);
         Ok(())
     }
 
     fn file_size(&self) -> io::Result<usize> {
-        // A dead process may ask for a file that its disk never made.
+        // A process that has lost power may ask for a file that was never created.
         let mut inner = self.disk.lock();
         if inner.cut {
             Ok(inner.file(self.id).map_or(0, |file| file.len))
@@ -39,10 +38,10 @@ impl Handle for Open {
     }
 }
 
-/// A place in an open file.
+/// A read or write position in an open file.
 #[derive(Debug)]
 pub struct Cursor {
-    file: Arc<Open>,
+    file: Arc<OpenFile>,
     at: usize,
 }
 
@@ -96,7 +95,7 @@ impl WriteExt for Cursor {
 
     fn allocate(&mut self, offset: usize, size: usize) -> io::Result<()> {
         let Some(mut inner) = self.file.disk.alive() else { return Ok(()) };
-        // Space set aside reads as zeros and is no write; a full disk refuses it when it is written.
+        // Preallocated space reads as zeros and does not count as a write. A full disk fails only when the space is written.
         let file = inner.file(self.file.id)?;
         file.len = file.len.max(offset + size);
         Ok(())
@@ -104,23 +103,23 @@ impl WriteExt for Cursor {
 }
 
 impl FileSystem for Disk {
-    type Handle = Open;
+    type Handle = OpenFile;
     type Reader = Cursor;
     type Writer = Cursor;
 
-    fn create<P: AsRef<Path>>(&self, path: P) -> io::Result<Open> {
-        let id = self.step().map_or(0, |mut inner| inner.make(path.as_ref()));
-        Ok(Open { disk: self.clone(), id })
+    fn create<P: AsRef<Path>>(&self, path: P) -> io::Result<OpenFile> {
+        let id = self.step().map_or(0, |mut inner| inner.create_file(path.as_ref()));
+        Ok(OpenFile { disk: self.clone(), id })
     }
 
-    fn open<P: AsRef<Path>>(&self, path: P, _: Permission) -> io::Result<Open> {
+    fn open<P: AsRef<Path>>(&self, path: P, _: Permission) -> io::Result<OpenFile> {
         let id = self.lock().id(path.as_ref())?;
-        Ok(Open { disk: self.clone(), id })
+        Ok(OpenFile { disk: self.clone(), id })
     }
 
     fn delete<P: AsRef<Path>>(&self, path: P) -> io::Result<()> {
         if let Some(mut inner) = self.step() {
-            inner.change(Renamed::Removed(path.as_ref().to_owned()));
+            inner.change(DirectoryChange::Removed(path.as_ref().to_owned()));
         }
         Ok(())
     }
@@ -128,16 +127,16 @@ impl FileSystem for Disk {
     fn rename<P: AsRef<Path>>(&self, from: P, to: P) -> io::Result<()> {
         if let Some(mut inner) = self.step() {
             inner.id(from.as_ref())?;
-            inner.change(Renamed::Moved(from.as_ref().to_owned(), to.as_ref().to_owned()));
+            inner.change(DirectoryChange::Moved(from.as_ref().to_owned(), to.as_ref().to_owned()));
         }
         Ok(())
     }
 
-    fn new_reader(&self, handle: Arc<Open>) -> io::Result<Cursor> {
+    fn new_reader(&self, handle: Arc<OpenFile>) -> io::Result<Cursor> {
         Ok(Cursor { file: handle, at: 0 })
     }
 
-    fn new_writer(&self, handle: Arc<Open>) -> io::Result<Cursor> {
+    fn new_writer(&self, handle: Arc<OpenFile>) -> io::Result<Cursor> {
         Ok(Cursor { file: handle, at: 0 })
     }
 }

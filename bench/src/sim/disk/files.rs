@@ -1,6 +1,6 @@
-//! The disk as snapshots and segments see it. After a power cut every call succeeds and does nothing, as in `engine.rs`.
+//! Implements the file interface of snapshots and archives on the simulated disk. After a power cut, every call succeeds without effect, as in `engine.rs`.
 
-use super::{Disk, Inner, Renamed};
+use super::{Disk, Inner, DirectoryChange};
 use matrixai_coordinator::files::{Files, FilesError, Growing};
 use std::{
     io::{self, ErrorKind},
@@ -8,13 +8,13 @@ use std::{
     sync::MutexGuard,
 };
 
-/// What a sync says that fails.
-pub const UNWRITTEN: &str = "the simulated disk did not write it";
-/// Room on a disk that is large enough, bytes.
-const ROOM: u64 = 1 << 40;
+/// The error message of an injected sync failure.
+pub const SYNC_FAILURE: &str = "the simulated disk did not write it";
+/// The free space in bytes that a disk without a limit reports.
+const UNLIMITED_FREE_BYTES: u64 = 1 << 40;
 
 #[derive(Debug)]
-struct End {
+struct SimAppendFile {
     disk: Disk,
     path: PathBuf,
     id: u64,
@@ -28,7 +28,7 @@ fn failed(action: &'static str, path: &Path, bytes: usize) -> impl Fn(io::Error)
     }
 }
 
-impl Growing for End {
+impl Growing for SimAppendFile {
     fn append(&mut self, bytes: &[u8]) -> Result<(), FilesError> {
         let mut rest = bytes;
         while !rest.is_empty() {
@@ -45,20 +45,20 @@ impl Growing for End {
         let Some(mut inner) = self.disk.step() else { return Ok(()) };
         if std::mem::take(&mut inner.sync_fails) {
             inner.file(self.id).map_err(failed("sync", &self.path, 0))?.fail_sync();
-            return Err(failed("sync", &self.path, 0)(io::Error::other(UNWRITTEN)));
+            return Err(failed("sync", &self.path, 0)(io::Error::other(SYNC_FAILURE)));
         }
         inner.sync(self.id).map_err(failed("sync", &self.path, 0))
     }
 }
 
 impl Disk {
-    fn look<T>(
+    fn with_file<T>(
         &self,
         path: &Path,
-        look: impl FnOnce(&mut MutexGuard<'_, Inner>, u64) -> io::Result<T>,
+        operation: impl FnOnce(&mut MutexGuard<'_, Inner>, u64) -> io::Result<T>,
     ) -> Result<T, FilesError> {
         let mut inner = self.lock();
-        let found = inner.id(path).and_then(|id| look(&mut inner, id));
+        let found = inner.id(path).and_then(|id| operation(&mut inner, id));
         found.map_err(failed("read", path, 0))
     }
 }
@@ -69,21 +69,21 @@ impl Files for Disk {
     }
 
     fn create(&self, path: &Path) -> Result<Box<dyn Growing>, FilesError> {
-        let id = self.step().map_or(0, |mut inner| inner.make(path));
-        Ok(Box::new(End { disk: self.clone(), path: path.to_owned(), id }))
+        let id = self.step().map_or(0, |mut inner| inner.create_file(path));
+        Ok(Box::new(SimAppendFile { disk: self.clone(), path: path.to_owned(), id }))
     }
 
     fn reopen(&self, path: &Path) -> Result<Box<dyn Growing>, FilesError> {
-        let id = self.look(path, |_, id| Ok(id))?;
-        Ok(Box::new(End { disk: self.clone(), path: path.to_owned(), id }))
+        let id = self.with_file(path, |_, id| Ok(id))?;
+        Ok(Box::new(SimAppendFile { disk: self.clone(), path: path.to_owned(), id }))
     }
 
     fn truncate(&self, path: &Path, len: u64) -> Result<(), FilesError> {
         if self.step().is_none() {
             return Ok(());
         }
-        self.look(path, |inner, id| {
-            inner.file(id)?.cut(len as usize);
+        self.with_file(path, |inner, id| {
+            inner.file(id)?.truncate(len as usize);
             inner.sync(id)
         })
     }
@@ -92,8 +92,8 @@ impl Files for Disk {
         if self.step().is_none() {
             return Ok(());
         }
-        self.look(from, |inner, _| {
-            inner.change(Renamed::Moved(from.to_owned(), to.to_owned()));
+        self.with_file(from, |inner, _| {
+            inner.change(DirectoryChange::Moved(from.to_owned(), to.to_owned()));
             Ok(())
         })
     }
@@ -107,10 +107,10 @@ impl Files for Disk {
     }
 
     fn read(&self, path: &Path, offset: u64, len: usize) -> Result<Vec<u8>, FilesError> {
-        if self.look(path, |inner, id| Ok(inner.file(id)?.unreadable))? {
+        if self.with_file(path, |inner, id| Ok(inner.file(id)?.unreadable))? {
             return Err(FilesError::Unreadable { path: path.to_owned() });
         }
-        self.look(path, |inner, id| {
+        self.with_file(path, |inner, id| {
             let bytes = &inner.file(id)?.live;
             let from = bytes.len().min(offset as usize);
             Ok(bytes[from..bytes.len().min(from + len)].to_vec())
@@ -118,7 +118,7 @@ impl Files for Disk {
     }
 
     fn len(&self, path: &Path) -> Result<u64, FilesError> {
-        self.look(path, |inner, id| Ok(inner.file(id)?.live.len() as u64))
+        self.with_file(path, |inner, id| Ok(inner.file(id)?.live.len() as u64))
     }
 
     fn list(&self, dir: &Path) -> Result<Vec<String>, FilesError> {
@@ -131,12 +131,12 @@ impl Files for Disk {
         if let Some(mut inner) = self.step()
             && inner.names.contains_key(path)
         {
-            inner.change(Renamed::Removed(path.to_owned()));
+            inner.change(DirectoryChange::Removed(path.to_owned()));
         }
         Ok(())
     }
 
     fn free(&self, _: &Path) -> Result<u64, FilesError> {
-        Ok(self.lock().room.map_or(ROOM, |room| room as u64))
+        Ok(self.lock().free_space.map_or(UNLIMITED_FREE_BYTES, |room| room as u64))
     }
 }

@@ -1,28 +1,27 @@
-//! Wanderers: accounts whose key changes again and again, by the present key or by the recovery key. Keys that are dead go on
-//! signing, and owners say who is paid what their machines earn.
+//! Wanderers are simulated accounts that repeatedly change their key, using either the current key or the recovery key. Revoked keys keep signing commands, and machine owners redirect their payouts.
 
-use super::{BUYERS, People};
-use crate::sim::{client::Request, found};
+use super::{BUYERS, SimulatedUsers};
+use crate::sim::{client::Request, bootstrap};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_state::{State, accounts::AccountRow, ids::Key, money::MAI};
 
-/// Accounts whose key changes.
+/// The number of accounts that change their key.
 pub(super) const WANDERERS: u64 = 3;
-/// Keys that a wanderer may ever take: few, so that dead ones are proposed again.
+/// The number of keys per wanderer. The number is small, so that revoked keys are proposed again.
 const KEYS: u64 = 64;
 
-/// A wanderer's keys; its first is number 0.
+/// Returns one of a wanderer's keys. Number 0 is its initial key.
 fn key(wanderer: u64, number: u64) -> Key {
-    found::key("wanderer", wanderer * KEYS + number)
+    bootstrap::key("wanderer", wanderer * KEYS + number)
 }
 
-/// Its recovery keys; the first of them is named when the account is opened.
+/// Returns one of a wanderer's recovery keys. Number 0 is set when the account is opened.
 fn recovery_key(wanderer: u64, number: u64) -> Key {
-    found::key("rescuer", wanderer * KEYS + number)
+    bootstrap::key("rescuer", wanderer * KEYS + number)
 }
 
-impl People {
-    /// What wanderers begin with.
+impl SimulatedUsers {
+    /// Returns the requests that open and fund the wanderers' accounts.
     pub(super) fn wanderers(now_ms: u64) -> Vec<Request> {
         let open = |at| {
             let create = v1::CreateAccount { recovery_key: recovery_key(at, 0).to_vec() };
@@ -32,7 +31,7 @@ impl People {
         (0..WANDERERS).map(open).collect()
     }
 
-    /// A key changes, or somebody uses one that has changed; or what an owner earns goes elsewhere.
+    /// Generates a key change, a command that may use a revoked key, or a change of an owner's payout account.
     pub(super) fn wandering(&mut self, state: &State) -> Request {
         let now_ms = state.now_ms();
         let wanderer = self.rng.below(WANDERERS);
@@ -40,7 +39,7 @@ impl People {
         let row = state.account(account);
         let present = row.and_then(|row| row.key).unwrap_or(key(wanderer, 0));
         let any = key(wanderer, self.rng.below(KEYS));
-        // Now and then one that signed before, or never.
+        // Occasionally sign with a revoked key or one that was never valid.
         let signer = if self.rng.one_in(4) { any } else { present };
         let next = self.next_key(wanderer);
         let possession = vec![0; if self.rng.one_in(12) { 63 } else { 64 }];
@@ -58,13 +57,13 @@ impl People {
             4 => self.payout(),
             5 => (signer, Kind::FaucetDraw(v1::FaucetDraw { amount: self.amount() })),
             _ => {
-                let buyer = found::key("buyer", self.rng.below(BUYERS));
+                let buyer = bootstrap::key("buyer", self.rng.below(BUYERS));
                 let to = self.account(&buyer).0.to_vec();
                 let amount = self.rng.between(1, 1 << 30).to_string();
                 (signer, Kind::Transfer(v1::Transfer { to, amount, ..Default::default() }))
             }
         };
-        // What is signed by a key counts from there: the next command of the same envelope has a dead one.
+        // A key change takes effect immediately, so a second command in the same envelope is signed by a revoked key.
         let mut commands = vec![command];
         if self.rng.one_in(4) {
             commands.push(Kind::FaucetDraw(v1::FaucetDraw { amount: "1".to_owned() }));
@@ -74,20 +73,20 @@ impl People {
 
     fn next_key(&mut self, wanderer: u64) -> Key {
         match self.rng.below(12) {
-            0 => found::key("buyer", 0),
+            0 => bootstrap::key("buyer", 0),
             1 => recovery_key(wanderer, 0),
             _ => key(wanderer, self.rng.below(KEYS)),
         }
     }
 
-    /// Mostly the one that counts.
+    /// Returns the account's valid recovery key most of the time, and a random one otherwise.
     fn recovery(&mut self, row: Option<&AccountRow>, wanderer: u64) -> Key {
         let known = row.and_then(|row| row.recovery_key.as_deref().copied());
         known.filter(|_| !self.rng.one_in(4)).unwrap_or(recovery_key(wanderer, self.rng.below(4)))
     }
 
     fn payout(&mut self) -> (Key, Kind) {
-        let owner = found::key("owner", self.rng.below(self.machines));
+        let owner = bootstrap::key("owner", self.rng.below(self.machines));
         let to = match self.rng.below(5) {
             0 => Vec::new(),
             1 => self.account(&owner).0.to_vec(),

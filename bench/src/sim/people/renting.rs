@@ -1,8 +1,7 @@
-//! Orders that stand by themselves: buyers place, amend and cancel them, both sides end what they led to, owners amend
-//! offers. Legal mostly, and about things that others have just ended now and then.
+//! Generates commands for standalone rentals. Buyers place, amend and cancel orders, owners amend offers, and both sides end agreements. Most commands are valid, but some refer to objects that have just ended.
 
-use super::{BUYERS, People};
-use crate::sim::{client::Request, found};
+use super::{BUYERS, SimulatedUsers};
+use crate::sim::{client::Request, bootstrap};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_state::{
     State,
@@ -10,11 +9,11 @@ use matrixai_state::{
     money::MAI,
 };
 
-impl People {
+impl SimulatedUsers {
     pub(super) fn renting(&mut self, state: &State) -> Request {
         let now_ms = state.now_ms();
-        let buyer = found::key("buyer", self.rng.below(BUYERS));
-        let owner = found::key("owner", self.rng.below(self.machines));
+        let buyer = bootstrap::key("buyer", self.rng.below(BUYERS));
+        let owner = bootstrap::key("owner", self.rng.below(self.machines));
         let orders: Vec<OrderId> = state.orders().map(|row| row.id).take(16).collect();
         let running: Vec<AgreementId> = state.agreements().rev().map(|row| row.id).take(64).collect();
         let offers: Vec<OfferId> = state.offers().rev().map(|row| row.id).take(16).collect();
@@ -40,7 +39,7 @@ impl People {
             }
             9 => {
                 let (bytes, took_ms) = (1 << self.rng.below(30), self.rng.below(60_000));
-                let machine = found::key("machine", self.rng.below(self.machines));
+                let machine = bootstrap::key("machine", self.rng.below(self.machines));
                 (machine, Kind::ReportFetching(v1::ReportFetching { bytes, took_ms }))
             }
             5 if !offers.is_empty() => {

@@ -1,4 +1,4 @@
-//! The tasks of a process, as the product's threads do them.
+//! Runs the background tasks of a simulated process in the same way as the product's threads.
 
 use super::{Output, Process, Task, ToApply};
 use matrixai_consensus::{Committed, LogWriter as _, Members, StoreError, Write};
@@ -16,7 +16,7 @@ impl Process {
     pub(super) fn task(&mut self, task: Task, known: u64, out: &mut Vec<Output>) -> Option<Input> {
         match task {
             Task::WriteLog => self.write_log(out),
-            Task::TellWritten(number) => Some(Input::Written { number }),
+            Task::AcknowledgeWrite(number) => Some(Input::Written { number }),
             Task::Apply => match self.applying.pop_front()? {
                 ToApply::Entries { entries, view } => Some(Input::Applied(self.apply(entries, view, known, out))),
                 ToApply::Restore(index) => self.restore(index, out),
@@ -44,7 +44,7 @@ impl Process {
         }
     }
 
-    /// Group commit: everything that waits shares a sync.
+    /// Writes all pending log entries with a single sync (group commit).
     fn write_log(&mut self, out: &mut Vec<Output>) -> Option<Input> {
         if self.refused {
             return None;
@@ -53,8 +53,8 @@ impl Process {
         let number = writes.last()?.number();
         match self.writer.write(&writes) {
             Ok(()) => {
-                // The acknowledgement is a step of its own: a crash may fall between the sync and what it allows.
-                out.push(Output::Later(Task::TellWritten(number)));
+                // The acknowledgement is a separate task, so that a crash can occur between the sync and the messages that depend on it.
+                out.push(Output::Later(Task::AcknowledgeWrite(number)));
                 None
             }
             Err(error) => {
@@ -67,9 +67,7 @@ impl Process {
         }
     }
 
-    /// Applies entries: those that somebody has applied already together, as the product does, and the others one at a time,
-    /// so that the states before and after each can be looked at. The replica is told of one batch, and given a view of it
-    /// only where the product would.
+    /// Applies entries. Entries that another node has already applied run as one batch, as in the product, and new ones run individually, so that the checkers can inspect the states around each. The replica still sees a single batch and receives a view only where the product would provide one.
     fn apply(
         &mut self,
         entries: Vec<Committed>,
@@ -98,25 +96,25 @@ impl Process {
         all
     }
 
-    /// Applies entries; where somebody is to look at the states, there is one.
-    fn apply_together(&mut self, entries: Vec<Committed>, looked_at: bool, out: &mut Vec<Output>) -> AppliedBatch {
-        let before = looked_at.then(|| self.newest());
+    /// Applies a batch of entries. If the states around it are to be inspected, the batch must hold a single entry.
+    fn apply_together(&mut self, entries: Vec<Committed>, inspected: bool, out: &mut Vec<Output>) -> AppliedBatch {
+        let before = inspected.then(|| self.newest());
         let (batch, news) = self.applier.apply(&entries, false);
         if let Some(view) = &batch.view {
             self.newest = view.clone();
         }
-        batch.closings().for_each(|(epoch, index)| self.keeper.closed(epoch, index));
+        batch.closings().for_each(|(epoch, index)| self.archiver.closed(epoch, index));
         let states = before.map(|before| (before, self.newest()));
         for ((entry, applied), news) in entries.into_iter().zip(&batch.entries).zip(news) {
             let landmark = news.landmark.map(|landmark| *landmark);
-            self.found = self.scribe.take(entry.index, &entry.data, landmark).or(self.found);
+            self.found = self.block_tracker.take(entry.index, &entry.data, landmark).or(self.found);
             let applied = Applied { events: news.events, movements: news.movements, ..applied.clone() };
             out.push(Output::Applied { entry, applied, states: states.clone() });
         }
         batch
     }
 
-    /// The state that the applier has come to, to be kept.
+    /// Returns a shared copy of the applier's current state.
     fn newest(&mut self) -> Arc<State> {
         if self.newest.index() != self.applier.state().index() {
             self.newest = Arc::new(self.applier.state().clone());
@@ -131,7 +129,7 @@ impl Process {
         });
         match restored {
             Ok(batch) => {
-                self.scribe = Scribe::behind(self.applier.state());
+                self.block_tracker = Scribe::behind(self.applier.state());
                 out.push(Output::Restored(index));
                 Some(Input::Applied(batch))
             }
@@ -143,11 +141,11 @@ impl Process {
     }
 }
 
-/// Carries a snapshot from one disk to another, up to `pieces` of it; answers whether it is whole and installed.
+/// Copies up to `pieces` pieces of a snapshot from one disk to another, and returns whether the snapshot is complete and installed.
 ///
 /// # Errors
-/// What the receiving disk said.
-pub fn carry(from: &Snapshots, to: &Snapshots, reference: &Reference, pieces: usize) -> Result<bool, String> {
+/// Fails if the receiving disk fails.
+pub fn copy_snapshot(from: &Snapshots, to: &Snapshots, reference: &Reference, pieces: usize) -> Result<bool, String> {
     let mut arriving = Arriving::begin(to, reference.clone()).map_err(|error| error.to_string())?;
     for _ in 0..pieces {
         let Some(offset) = arriving.next() else { break };

@@ -1,7 +1,6 @@
-//! What simulated machines do for blocks. Their tickets and signatures are real; what a block's entries come to they are handed by a
-//! coordinator, since the checks of the simulator replay the log often enough.
+//! The block writing of simulated machines. Tickets and signatures are real, but a machine receives a block's findings from a coordinator instead of replaying the log, which the simulator's checkers already do often enough.
 
-use super::Habits;
+use super::Misbehaviour;
 use crate::sim::drills;
 use matrixai_proto::{
     envelope::Signer,
@@ -15,24 +14,24 @@ use matrixai_protocol::{
 use matrixai_state::{blocks::BlockFindings, ids::MachineId};
 use matrixai_worker::agent::BlockWork;
 
-/// A machine with a real key.
+/// The block writer of a simulated machine that has a real key.
 #[derive(Debug)]
-pub(super) struct Scrivener {
+pub(super) struct SimBlockWriter {
     pub(super) seed: Hash,
     pub(super) cluster_id: Hash,
-    /// Of the newest block that it was asked to write.
+    /// The findings for the latest block that the machine was asked to write.
     pub(super) findings: Option<BlockFindings>,
 }
 
-impl Scrivener {
-    /// What it reports, if anything. One that was handed no findings signs a block that is wrong.
-    pub(super) fn report(&self, habits: Habits, work: &BlockWork) -> Option<Kind> {
+impl SimBlockWriter {
+    /// Returns the machine's report on block work, if it has one. A machine without findings signs a wrong block.
+    pub(super) fn report(&self, behaviour: Misbehaviour, work: &BlockWork) -> Option<Kind> {
         let key = vrf::public_key(&self.seed);
         match work {
-            _ if habits.keeps_silent => None,
+            _ if behaviour.unresponsive => None,
             BlockWork::OwnUnit { number, size, .. } => {
                 let seed = blocks::own_seed(&self.cluster_id, &key, *number);
-                let digest = if habits.lies_about_drills { seed } else { drills::digest(&seed) };
+                let digest = if behaviour.lies_about_drills { seed } else { drills::digest(&seed) };
                 Some(Kind::CommitOwnUnit(v1::CommitOwnUnit { number: *number, size: *size, digest: digest.to_vec() }))
             }
             BlockWork::Ticket { block, alpha, weight, total_weight } => {
@@ -45,7 +44,7 @@ impl Scrivener {
                 Some(Kind::EnterTicket(v1::EnterTicket { block: *block, machine, proof: proof.to_vec() }))
             }
             BlockWork::Write(drawn) => {
-                let found = self.findings.filter(|_| !habits.lies_about_replays);
+                let found = self.findings.filter(|_| !behaviour.lies_about_replays);
                 let (log, root, secret) = found.map_or_else(Default::default, |of| (of.log, of.root, of.secret));
                 let signer = Signer::from_seed(self.seed).ok()?;
                 Some(statement(&signer, &self.cluster_id, &BlockHeader { log, root, ..**drawn }, &secret))
@@ -54,7 +53,7 @@ impl Scrivener {
     }
 }
 
-/// A writer's statement that it has found this header and this secret.
+/// Builds a writer's signed statement that it found this header and secret.
 pub(crate) fn statement(writer: &Signer, cluster_id: &Hash, header: &BlockHeader, secret: &Hash) -> Kind {
     let (key, ticket) = (writer.public_key(), vrf::prove(writer.seed(), &header.alpha).to_vec());
     let checked = blocks::proof_of_checking(&key, secret);

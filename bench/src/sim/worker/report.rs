@@ -1,6 +1,6 @@
-//! What simulated machines report: the truth as a hash of the inputs, or a lie, as their habits have it.
+//! Builds the reports of simulated machines. A correct result is a hash of the inputs, and dishonest machines report a different hash.
 
-use super::Habits;
+use super::Misbehaviour;
 use crate::sim::drills;
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{Hash, drilling, sha256, training};
@@ -10,44 +10,44 @@ use matrixai_worker::{
 };
 use std::{collections::BTreeMap, ops::Range};
 
-/// Right answers of the first model, of the last, and rows.
+/// The numbers of correct predictions by the initial and the final model, and the number of validation rows.
 const COUNTS: (u32, u32, u32) = (10, 95, 100);
 
-/// What a journal keeps to open commitments and seals with.
+/// The values that a worker's journal stores in order to reveal its commitments later.
 #[derive(Debug, Default)]
 pub(crate) struct Secrets {
-    /// Digest by unit.
+    /// The result digest of each work unit.
     digests: BTreeMap<[u8; 20], Hash>,
-    /// Trace root by job, round and virtual worker.
+    /// The trace root of each segment, by job, round and virtual worker.
     traces: BTreeMap<([u8; 20], u32, u32), Hash>,
 }
 
 impl Secrets {
-    /// The reports of a task, in the order in which they are made.
-    pub(crate) fn compute(&mut self, key: &Hash, habits: Habits, assignment: &Assignment) -> Vec<Report> {
+    /// Returns a task's reports in the order in which they are produced.
+    pub(crate) fn compute(&mut self, key: &Hash, behaviour: Misbehaviour, assignment: &Assignment) -> Vec<Report> {
         let lie = |truth: Hash, lies: bool| if lies { sha256(&[b"lie", &truth, key]) } else { truth };
         let report = |part, kind| convert::report(&assignment.key, part, kind);
-        if habits.keeps_silent {
+        if behaviour.unresponsive {
             return Vec::new();
         }
         match &assignment.task {
             Task::Drill(drill) => {
-                let digest = lie(drills::digest(&drill.seed), habits.lies_about_drills);
+                let digest = lie(drills::digest(&drill.seed), behaviour.lies_about_drills);
                 self.digests.insert(drill.unit, digest);
                 let commitment = drilling::commitment(&drill.unit, key, &digest, &salt(key, &drill.unit)).to_vec();
                 let unit = drill.unit.to_vec();
                 vec![report(0, Kind::CommitUnit(v1::CommitUnit { unit, attempt: drill.attempt, commitment }))]
             }
-            Task::Train(train) if habits.fails => {
+            Task::Train(train) if behaviour.fails => {
                 vec![report(0, failed(train.context.job, train.attempt))]
             }
             Task::Train(train) => {
                 let (job, round) = (train.context.job, train.round);
                 let done = |v: &u32| {
-                    let trace = lie(segment(b"trace", round, *v, &train.weights), habits.lies_about_traces);
+                    let trace = lie(segment(b"trace", round, *v, &train.weights), behaviour.lies_about_traces);
                     self.traces.insert((job, round, *v), trace);
                     let seal = training::seal(&job, round, *v, key, &trace, &segment_salt(key, &job, round, *v));
-                    let delta = lie(segment(b"delta", round, *v, &train.weights), habits.lies_about_deltas);
+                    let delta = lie(segment(b"delta", round, *v, &train.weights), behaviour.lies_about_deltas);
                     let done = v1::TaskDone {
                         job: job.to_vec(),
                         round,
@@ -63,11 +63,11 @@ impl Secrets {
                 train.virtual_workers.iter().map(done).collect()
             }
             Task::Reduce(reduce) => {
-                let (weights, momentum) = made(reduce);
+                let (weights, momentum) = reduced_model(reduce);
                 let reduced = v1::RoundReduced {
                     job: reduce.context.job.to_vec(),
                     round: reduce.round,
-                    weights: lie(weights, habits.lies_about_models).to_vec(),
+                    weights: lie(weights, behaviour.lies_about_models).to_vec(),
                     momentum: momentum.to_vec(),
                     watch_correct: 50,
                     watch_total: 80,
@@ -78,7 +78,7 @@ impl Secrets {
             }
             Task::Replay(replay) => {
                 let (round, v) = (replay.round, replay.virtual_worker);
-                let delta = lie(segment(b"delta", round, v, &replay.weights), habits.lies_about_replays);
+                let delta = lie(segment(b"delta", round, v, &replay.weights), behaviour.lies_about_replays);
                 let replayed = v1::SegmentReplayed {
                     job: replay.context.job.to_vec(),
                     segment: replay.segment,
@@ -94,9 +94,9 @@ impl Secrets {
                 };
                 vec![report(0, Kind::SegmentReplayed(replayed))]
             }
-            Task::Array(array) if habits.fails => vec![report(FAILED_PART, failed(array.job, array.attempt))],
+            Task::Array(array) if behaviour.fails => vec![report(FAILED_PART, failed(array.job, array.attempt))],
             Task::Array(array) => {
-                // The second half of each run is done first.
+                // If the job allows any order, the second half of each range is reported first.
                 let halves = |run: Range<u32>| {
                     let middle = run.start + run.len() as u32 / 2;
                     if array.any_order {
@@ -121,7 +121,7 @@ impl Secrets {
                     report(end, Kind::BlocksDone(done))
                 };
                 let halves: Vec<Range<u32>> = halves.filter(|run| !run.is_empty()).collect();
-                // Where blocks have several tasks, a first one is done before the rest.
+                // If chunks have several tasks, one task is reported ahead of the rest.
                 let part =
                     halves.first().filter(|_| array.any_order && !array.copy && array.spec.chunks().block_tasks > 1);
                 let part = part.map(|run| {
@@ -142,8 +142,8 @@ impl Secrets {
         }
     }
 
-    /// What needs no computing: the opening of a commitment or a seal, or the word that an agreement has begun; none when the journal has nothing, or the machine keeps silent.
-    pub(crate) fn open(&self, key: &Hash, habits: Habits, assignment: &Assignment) -> Option<Report> {
+    /// Returns a report that needs no computation, such as a reveal or the start of an agreement. Returns `None` if the journal lacks the data or the machine is unresponsive.
+    pub(crate) fn open(&self, key: &Hash, behaviour: Misbehaviour, assignment: &Assignment) -> Option<Report> {
         let kind = match &assignment.task {
             Task::Reveal(reveal) => {
                 drills::reveal(&reveal.unit, self.digests.get(&reveal.unit)?, &salt(key, &reveal.unit))
@@ -154,7 +154,7 @@ impl Secrets {
                 trace_root: self.traces.get(&(open.job, open.round, open.virtual_worker))?.to_vec(),
                 salt: segment_salt(key, &open.job, open.round, open.virtual_worker).to_vec(),
             }),
-            // It has begun everything.
+            // All chunks have already started, so none can be returned.
             Task::Return(back) => Kind::BlocksReturned(v1::BlocksReturned {
                 job: back.job.to_vec(),
                 attempt: back.attempt,
@@ -173,19 +173,19 @@ impl Secrets {
                 return None;
             }
         };
-        (!habits.keeps_silent).then(|| convert::report(&assignment.key, 0, kind))
+        (!behaviour.unresponsive).then(|| convert::report(&assignment.key, 0, kind))
     }
 }
 
-/// Weights and momentum of a model.
-fn made(reduce: &Reduce) -> (Hash, Hash) {
+/// Returns the hashes of the weights and momentum that a reduction produces.
+fn reduced_model(reduce: &Reduce) -> (Hash, Hash) {
     let (weights, momentum) = reduce.before.map_or(([0; 32], [0; 32]), |state| (state.weights, state.momentum));
     let deltas = reduce.deltas.as_flattened();
     (sha256(&[b"weights", &weights, deltas]), sha256(&[b"momentum", &momentum, deltas]))
 }
 
 fn fingerprint(reduce: &Reduce) -> Hash {
-    let (weights, momentum) = made(reduce);
+    let (weights, momentum) = reduced_model(reduce);
     sha256(&[&weights, &momentum])
 }
 
@@ -201,7 +201,7 @@ fn segment_salt(key: &Hash, job: &[u8; 20], round: u32, virtual_worker: u32) -> 
     salt(key, &[&job[..], &round.to_le_bytes(), &virtual_worker.to_le_bytes()].concat())
 }
 
-/// What the first task of a lease has left in its checkpoint folder.
+/// Builds the report of a checkpoint saved by a lease's first task.
 pub(super) fn checkpoint(array: &Array, key: &Hash) -> Report {
     let task = array.spec.chunks().start(array.first);
     let saved = v1::SaveCheckpoint {

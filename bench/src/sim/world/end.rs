@@ -1,29 +1,29 @@
-//! The end of a world: everything is healed, and what was broken must be whole: all nodes agree, and serve.
+//! The recovery phase and final checks of a simulation. All faults are removed, after which the nodes must converge and serve requests.
 
-use super::{Event, HEALING_US, Summary, World};
+use super::{Event, RECOVERY_PHASE_US, SimSummary, World};
 use crate::sim::{
     checks::{CheckResult, Violation, ensure},
     clock::Micros,
 };
 
-/// The healed cluster is asked to serve so long before the end.
+/// The time before the end of the simulation at which the canary requests are sent.
 const CANARY_US: Micros = 8_000_000;
-/// The operators look whether somebody leads so long after healing.
+/// The time after the start of recovery at which the operators check whether there is a leader.
 const INTRODUCED_US: Micros = 6_000_000;
 
 impl World {
-    /// The network is whole, every disk has room, every node is started, and no fault that was set up still waits.
+    /// Starts the recovery phase by healing the network, freeing all disks, restarting every node and cancelling pending faults.
     pub(super) fn heal(&mut self) -> CheckResult {
         self.healing = true;
-        self.away.clear();
-        (self.hunt, self.hunted) = (0, None);
+        self.long_outages.clear();
+        (self.leaders_to_isolate, self.isolated_leader) = (0, None);
         self.net.heal();
         for node in self.nodes() {
             let now = self.now;
             let host = self.host(node);
-            host.disk.set_room(None);
-            host.disk.keep_power();
-            host.trap = None;
+            host.disk.set_free_space(None);
+            host.disk.cancel_power_cut();
+            host.crash_at = None;
             host.stopped_until = host.stopped_until.min(now);
             host.lags_until = now;
             self.after(1_000, Event::Restart { node });
@@ -33,16 +33,16 @@ impl World {
             self.after(1_000, Event::WorkerRestart { worker });
         }
         self.after(INTRODUCED_US, Event::Introduce);
-        self.after(HEALING_US - CANARY_US, Event::Canary);
+        self.after(RECOVERY_PHASE_US - CANARY_US, Event::Canary);
         Ok(())
     }
 
-    pub(super) fn finish(&mut self) -> Result<Summary, Violation> {
+    pub(super) fn finish(&mut self) -> Result<SimSummary, Violation> {
         ensure("the healed cluster serves", self.canary.is_empty(), || {
             format!("{} commands of the last {CANARY_US} us were not answered", self.canary.len())
         })?;
         self.clients.close(&mut self.checks.linear);
-        // The last entries may still be on their way to a follower.
+        // The last entries may still be in transit to a follower.
         self.settle()?;
         let members = self.members();
         self.checks.log.converged(&members)?;
@@ -50,9 +50,9 @@ impl World {
         self.compare_states()?;
         self.compare_archives()?;
         self.checks.linear.check(&self.checks.roots)?;
-        // The folder holds names only; one that stays is removed by the next run.
+        // The directory holds only empty files, and the next run cleans it up if removal fails.
         let _ = std::fs::remove_dir_all(&self.directory);
-        Ok(Summary {
+        Ok(SimSummary {
             commands: self.clients.commands,
             faults: self.faults,
             elections: self.checks.election.elections(),
@@ -68,20 +68,19 @@ impl World {
         })
     }
 
-    /// What a node has sealed is what was applied. One node's segments stand for all: those of one epoch are equal. Where a bit
-    /// was flipped they may be damaged, until they are read through.
+    /// Checks that a node's archive contains the entries that were applied. One node suffices, because archive files of the same epoch are identical. Nodes with a flipped bit are skipped, because their files may be damaged until they are next verified.
     fn compare_archives(&mut self) -> CheckResult {
         let whole: Vec<u64> = self.members().into_iter().filter(|node| !self.host(*node).flipped).collect();
-        // Each of a few members may have had its bit flipped, one after the other.
+        // In a small cluster, every member may have had a bit flipped at some point.
         if whole.is_empty() {
             return Ok(());
         }
         let node = *self.rng.pick(&whole);
         let Some(process) = &self.hosts[node as usize - 1].process else { return Ok(()) };
-        self.checks.archive.check_contents(node, process.shelf(), &self.checks.log)
+        self.checks.archive.check_contents(node, process.archive_store(), &self.checks.log)
     }
 
-    /// Lets what is on its way arrive, until all living nodes have applied the same or a second has passed.
+    /// Delivers in-flight events until all running nodes have converged or a second has passed.
     fn settle(&mut self) -> CheckResult {
         let end = self.now + 1_000_000;
         while let Some((at, event)) = self.queue.pop() {
@@ -90,7 +89,7 @@ impl World {
                 return Ok(());
             }
             self.now = at;
-            self.happen(event)?;
+            self.handle_event(event)?;
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
-//! Carries faults out, and ends them.
+//! Injects faults into a simulation and ends them.
 
-use super::{Event, STORM_US, World};
+use super::{Event, FAULT_PHASE_US, World};
 use crate::sim::{
     checks::{CheckResult, ensure},
     clock::Micros,
@@ -8,16 +8,16 @@ use crate::sim::{
     process::Process,
 };
 
-/// A coordinator remembers for so long what another's clock showed, also when that one is gone.
+/// The time for which a coordinator remembers a peer's clock reading, even after the peer has gone.
 const READING_LIFE_US: Micros = 60_000_000;
 
-/// When machines have heard each other again that slept, and how far the ledger's time may be behind true time then.
+/// The time that resumed machines need to hear from each other, followed by the maximum lag of ledger time behind true time after that.
 const SETTLED_US: Micros = 8_000_000;
 const BEHIND_MS_MAX: u64 = 5_000;
 
 impl World {
     pub(super) fn leader(&self) -> Option<u64> {
-        let leads = |host: &&super::Host| host.process.as_ref().is_some_and(|process| process.leads());
+        let leads = |host: &&super::Host| host.process.as_ref().is_some_and(|process| process.is_leader());
         self.hosts.iter().find(leads).map(|host| host.identity.id)
     }
 
@@ -29,21 +29,21 @@ impl World {
         self.after(pause, Event::Fault);
         let leader = self.leader();
         let nodes = self.present();
-        let fault = self.plan.draw(&nodes, leader, self.workers.len() as u64);
-        if self.inflict(&fault) {
+        let fault = self.plan.next_fault(&nodes, leader, self.workers.len() as u64);
+        if self.inject(&fault) {
             self.faults += 1;
             self.coverage.point(fault.name());
         }
         Ok(())
     }
 
-    /// Makes a fault happen; answers whether it could.
-    fn inflict(&mut self, fault: &Fault) -> bool {
-        let lasts = self.plan.lasts();
+    /// Injects a fault and returns whether that was possible.
+    fn inject(&mut self, fault: &Fault) -> bool {
+        let lasts = self.plan.duration();
         match fault {
             Fault::Crash { nodes, power } => self.crash_all(nodes, *power),
             Fault::PowerCut { node, operations } => self.host(*node).disk.cut_in(*operations),
-            Fault::AtTask { node, task, when } => self.host(*node).trap = Some((*task, *when)),
+            Fault::AtTask { node, task, when } => self.host(*node).crash_at = Some((*task, *when)),
             Fault::Stop { node } => {
                 let until = self.now + lasts;
                 self.host(*node).stopped_until = until;
@@ -55,28 +55,28 @@ impl World {
                     self.net.cut(a, b);
                     self.net.cut(b, a);
                 }
-                self.after(lasts, Event::Relief(fault.clone()));
+                self.after(lasts, Event::FaultEnds(fault.clone()));
             }
-            Fault::Away { node, cut } => {
-                let away = self.plan.away();
-                if !self.send_away(*node, *cut) {
+            Fault::LongOutage { node, cut } => {
+                let away = self.plan.outage_duration();
+                if !self.start_long_outage(*node, *cut) {
                     return false;
                 }
-                self.after(away, Event::Relief(fault.clone()));
+                self.after(away, Event::FaultEnds(fault.clone()));
             }
-            Fault::Hunt { leaders } => {
-                self.hunt = *leaders;
+            Fault::IsolateLeaders { leaders } => {
+                self.leaders_to_isolate = *leaders;
                 if let Some(leader) = self.leader() {
-                    return self.hunted(leader).is_ok();
+                    return self.isolate_leader(leader).is_ok();
                 }
             }
             Fault::OneWay { from, to } => {
                 self.net.cut(*from, *to);
-                self.after(lasts, Event::Relief(fault.clone()));
+                self.after(lasts, Event::FaultEnds(fault.clone()));
             }
             Fault::BadNetwork => {
                 self.net.set_bad(true);
-                self.after(lasts, Event::Relief(fault.clone()));
+                self.after(lasts, Event::FaultEnds(fault.clone()));
             }
             Fault::ClockJump { node, by_ms } => return self.set_clock(*node, *by_ms, lasts),
             Fault::DeadBattery { nodes, node, behind_ms } => {
@@ -86,26 +86,26 @@ impl World {
                 self.crash_all(nodes, true);
             }
             Fault::DiskFull { node, bytes } => {
-                self.host(*node).disk.set_room(Some(*bytes));
-                self.after(lasts, Event::Relief(fault.clone()));
+                self.host(*node).disk.set_free_space(Some(*bytes));
+                self.after(lasts, Event::FaultEnds(fault.clone()));
             }
             Fault::Sleep { lasts } => {
                 let until = self.now + lasts;
-                // They are awake when all is healed, and nobody falls asleep twice.
-                if until > STORM_US || self.hosts.iter().any(|host| host.stopped_until > self.now) {
+                // The machines must resume before the recovery phase, and a paused machine cannot be suspended again.
+                if until > FAULT_PHASE_US || self.hosts.iter().any(|host| host.stopped_until > self.now) {
                     return false;
                 }
                 self.hosts.iter_mut().for_each(|host| host.stopped_until = until);
-                self.after(*lasts, Event::Relief(fault.clone()));
+                self.after(*lasts, Event::FaultEnds(fault.clone()));
             }
-            Fault::BadSector { node } => return self.spoil(*node),
+            Fault::BadSector { node } => return self.damage_snapshot(*node),
             Fault::SyncFails { node } => self.host(*node).disk.fail_sync(),
             Fault::BitFlip { node } => return self.flip(*node),
             Fault::DiskLost { node } => return self.lose_disk(*node),
             Fault::WorkerCrash { worker } => {
                 let worker = *worker as usize;
                 self.crash_worker(worker);
-                let down = self.plan.down();
+                let down = self.plan.downtime();
                 self.after(down, Event::WorkerRestart { worker });
             }
             Fault::WorkerOutage { worker, lasts } => self.cut_worker(*worker as usize, *lasts),
@@ -118,28 +118,28 @@ impl World {
         let busy = power && nodes.len() > 1 && self.plan.busy();
         for node in nodes {
             self.crash(*node, power);
-            let down = self.plan.down();
+            let down = self.plan.downtime();
             if busy {
-                let lasts = self.plan.lasts();
+                let lasts = self.plan.duration();
                 self.slow_down(*node, down + lasts);
             }
             self.after(down, Event::Restart { node: *node });
         }
     }
 
-    /// A machine applies slowly for a while.
+    /// Makes a machine apply entries slowly for a while.
     fn slow_down(&mut self, node: u64, lasts: Micros) {
         let until = self.now + lasts;
         self.host(node).lags_until = until;
     }
 
-    /// A node is away for long; answers whether it could be.
-    fn send_away(&mut self, node: u64, cut: bool) -> bool {
-        // Two at a time would stop most clusters for as long.
-        if !self.away.is_empty() {
+    /// Starts a long outage of a node and returns whether that was possible.
+    fn start_long_outage(&mut self, node: u64, cut: bool) -> bool {
+        // Two simultaneous long outages would stall most clusters for their whole duration.
+        if !self.long_outages.is_empty() {
             return false;
         }
-        self.away.insert(node, cut);
+        self.long_outages.insert(node, cut);
         if cut {
             self.isolate(node);
         } else {
@@ -148,13 +148,12 @@ impl World {
         true
     }
 
-    /// A node leaves that is only back when all is healed: what the others became meanwhile, it must then learn from them
-    /// without another fault to help it.
+    /// Takes a node out until the recovery phase. The node must then catch up with all changes without the help of further faults.
     pub(super) fn leave(&mut self) -> CheckResult {
         let nodes = self.present();
-        let fault = self.plan.leaves(&nodes);
-        if let Fault::Away { node, cut } = fault
-            && self.send_away(node, cut)
+        let fault = self.plan.long_outage(&nodes);
+        if let Fault::LongOutage { node, cut } = fault
+            && self.start_long_outage(node, cut)
         {
             self.faults += 1;
             self.coverage.point("absent until the healing");
@@ -162,8 +161,7 @@ impl World {
         Ok(())
     }
 
-    /// Somebody sets a wall clock, and sets it right after a while. A majority of wrong clocks is right by definition, so one
-    /// at a time; answers whether it could.
+    /// Steps a node's wall clock, schedules its correction, and returns whether that was possible. Only one clock is wrong at a time, because a majority of wrong clocks would define the time.
     fn set_clock(&mut self, node: u64, by_ms: i64, lasts: Micros) -> bool {
         if self.now < self.jumped_until {
             return false;
@@ -171,26 +169,25 @@ impl World {
         self.jumped_until = self.now + 4 * lasts + READING_LIFE_US;
         self.host(node).clock.jump(by_ms);
         self.wrong_clock = Some((node, by_ms));
-        self.after(4 * lasts, Event::Relief(Fault::ClockJump { node, by_ms }));
+        self.after(4 * lasts, Event::FaultEnds(Fault::ClockJump { node, by_ms }));
         true
     }
 
-    pub(super) fn set_clock_right(&mut self, node: u64) {
+    pub(super) fn correct_clock(&mut self, node: u64) {
         if let Some((_, by_ms)) = self.wrong_clock.take_if(|(wrong, _)| *wrong == node) {
             self.host(node).clock.jump(-by_ms);
         }
     }
 
-    /// Where the admins have left one voter, its clock is all clocks that count, and right by definition: whoever keeps it sets
-    /// it right before it is looked at.
-    pub(super) fn look_after_clock(&mut self, node: u64) {
+    /// Corrects a node's clock before it is read if the node is the only voter, because its clock then defines the time.
+    pub(super) fn correct_sole_voter_clock(&mut self, node: u64) {
         let Some(process) = &self.host(node).process else { return };
         if process.members().voters().eq([node]) && !process.members().is_joint() {
-            self.set_clock_right(node);
+            self.correct_clock(node);
         }
     }
 
-    /// Cuts a node off from all others.
+    /// Isolates a node from all others.
     fn isolate(&mut self, node: u64) {
         for other in self.nodes() {
             self.net.cut(node, other);
@@ -198,27 +195,26 @@ impl World {
         }
     }
 
-    /// Everything is whole again but for who is away for long, or hunted.
+    /// Heals the network, except for nodes in a long outage and the isolated leader.
     fn reconnect(&mut self) {
         self.net.heal();
         let away: Vec<u64> =
-            self.away.iter().filter(|(_, cut)| **cut).map(|(node, _)| *node).chain(self.hunted).collect();
+            self.long_outages.iter().filter(|(_, cut)| **cut).map(|(node, _)| *node).chain(self.isolated_leader).collect();
         away.into_iter().for_each(|node| self.isolate(node));
     }
 
-    /// A node leads while leaders are hunted: it is cut off in its first moment, before it has told anybody, and others lose
-    /// power in the same moment.
-    pub(super) fn hunted(&mut self, node: u64) -> CheckResult {
-        if self.hunt == 0 || self.healing {
+    /// Isolates a new leader before it has sent any message, and cuts the power of some other nodes at the same moment.
+    pub(super) fn isolate_leader(&mut self, node: u64) -> CheckResult {
+        if self.leaders_to_isolate == 0 || self.healing {
             return Ok(());
         }
-        self.hunt -= 1;
-        self.hunted = (self.hunt > 0).then_some(node);
+        self.leaders_to_isolate -= 1;
+        self.isolated_leader = (self.leaders_to_isolate > 0).then_some(node);
         self.reconnect();
         for other in self.present() {
             if other != node
                 && self.host(other).process.is_some()
-                && let Some(down) = self.plan.falls()
+                && let Some(down) = self.plan.additional_crash()
             {
                 self.crash(other, true);
                 self.after(down, Event::Restart { node: other });
@@ -227,8 +223,8 @@ impl World {
         Ok(())
     }
 
-    /// Spoils a machine's newest snapshot, where it has another one and the log behind that: with those it starts.
-    fn spoil(&mut self, node: u64) -> bool {
+    /// Makes a machine's latest snapshot unreadable, provided that it can still start from an older snapshot and the log after it.
+    fn damage_snapshot(&mut self, node: u64) -> bool {
         let Some(process) = &self.host(node).process else { return false };
         let (_, first) = process.archived();
         let kept = process.snapshots().indices().unwrap_or_default();
@@ -237,14 +233,14 @@ impl World {
         }
         self.crash(node, true);
         let host = self.host(node);
-        let spoilt = host.disk.spoil_last(&host.directory.join("snapshots"));
-        let down = self.plan.down();
+        let spoilt = host.disk.make_last_unreadable(&host.directory.join("snapshots"));
+        let down = self.plan.downtime();
         self.after(down, Event::Restart { node });
         spoilt
     }
 
-    /// After a sleep an hour is an hour again: the ledger's time has leapt over it, and does not run faster to catch up.
-    pub(super) fn look_at_time(&mut self) -> CheckResult {
+    /// Checks that ledger time has jumped over a suspension instead of running faster to catch up.
+    pub(super) fn check_time_after_resume(&mut self) -> CheckResult {
         let true_ms = self.true_ms();
         let Some(leader) = self.leader().filter(|_| self.now >= self.jumped_until) else { return Ok(()) };
         let now = self.now;
@@ -257,7 +253,7 @@ impl World {
         })
     }
 
-    /// Flips a bit on a disk, if a quorum can do without it.
+    /// Flips a bit on a node's disk, provided that the cluster keeps a quorum without that node.
     fn flip(&mut self, node: u64) -> bool {
         if !self.can_spare(node) {
             return false;
@@ -266,33 +262,33 @@ impl World {
         let host = self.host(node);
         let (disk, directory) = (host.disk.clone(), host.directory.clone());
         host.flipped = disk.flip_bit(&directory);
-        let down = self.plan.down();
+        let down = self.plan.downtime();
         self.after(down, Event::Restart { node });
         true
     }
 
-    pub(super) fn relieve(&mut self, fault: Fault) -> CheckResult {
+    pub(super) fn end_fault(&mut self, fault: Fault) -> CheckResult {
         match fault {
-            // What overlaps is healed together: the next fault comes soon enough.
+            // Overlapping network faults are healed together, because the next fault follows soon anyway.
             Fault::Partition { .. } | Fault::OneWay { .. } | Fault::BadNetwork => self.reconnect(),
-            Fault::Away { node, .. } => {
-                self.away.remove(&node);
+            Fault::LongOutage { node, .. } => {
+                self.long_outages.remove(&node);
                 self.reconnect();
                 return self.restart(node);
             }
-            Fault::ClockJump { node, .. } => self.set_clock_right(node),
+            Fault::ClockJump { node, .. } => self.correct_clock(node),
             Fault::Sleep { lasts } => {
                 self.hosts.iter_mut().for_each(|host| host.clock.wake(lasts));
                 self.after(SETTLED_US, Event::Awake);
             }
-            Fault::DiskFull { node, .. } => self.host(node).disk.set_room(None),
+            Fault::DiskFull { node, .. } => self.host(node).disk.set_free_space(None),
             Fault::Crash { .. }
             | Fault::DeadBattery { .. }
             | Fault::PowerCut { .. }
             | Fault::AtTask { .. }
             | Fault::Stop { .. }
             | Fault::Lag { .. }
-            | Fault::Hunt { .. }
+            | Fault::IsolateLeaders { .. }
             | Fault::BadSector { .. }
             | Fault::SyncFails { .. }
             | Fault::BitFlip { .. }

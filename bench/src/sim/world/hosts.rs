@@ -1,11 +1,11 @@
-//! The coordinators of a world: starting, ticking, crashing, and what reaches them.
+//! Starts, ticks and crashes the simulated coordinators, and delivers their inputs.
 
-use super::{Asker, Event, Frame, Host, TICK_MS, World};
+use super::{Requester, Event, Frame, Host, TICK_MS, World};
 use crate::sim::{
     checks::{CheckResult, Violation},
     clock::Micros,
-    faults::When,
-    process::{Output, Process, Task, carry, carry_segment},
+    faults::CrashPoint,
+    process::{Output, Process, Task, copy_snapshot, copy_archive_file},
 };
 use matrixai_coordinator::{
     admission::NotAdmitted,
@@ -17,11 +17,11 @@ use matrixai_coordinator::{
 };
 use std::rc::Rc;
 
-/// A node looks for missing segments so often.
+/// The interval at which a node checks for missing archive files.
 const SEGMENTS_EVERY_US: Micros = 2_000_000;
-/// One in so many snapshots that arrive is not written when it is synced.
-const FETCHES_UNWRITTEN: u64 = 8;
-/// What a process says that finds a full disk, of the log or of other files.
+/// One fetched snapshot in this many fails to sync.
+const SYNC_FAILURE_ONE_IN: u64 = 8;
+/// Fragments of the error messages for a full disk, from the log store and from other files.
 const NO_SPACE: [&str; 2] = ["no space left", "the disk is full"];
 
 impl World {
@@ -33,26 +33,26 @@ impl World {
         (1..=self.hosts.len() as u64).collect()
     }
 
-    /// Nodes that can take part: whose disk is what they left there.
+    /// Returns the nodes that are not permanently gone.
     pub(super) fn present(&self) -> Vec<u64> {
         self.hosts.iter().filter(|host| !host.gone).map(|host| host.identity.id).collect()
     }
 
-    /// Nodes whose process runs.
-    pub(super) fn living(&self) -> Vec<u64> {
+    /// Returns the nodes whose process is running.
+    pub(super) fn running(&self) -> Vec<u64> {
         self.hosts.iter().filter(|host| host.process.is_some()).map(|host| host.identity.id).collect()
     }
 
-    /// Starts a node on what its disk holds.
+    /// Starts a node from the contents of its disk.
     ///
     /// # Errors
-    /// It does not start although nobody damaged its disk.
+    /// Fails if the node does not start although its disk is undamaged.
     pub(super) fn start(&mut self, node: u64) -> CheckResult {
         let at = self.now;
         let boot = self.rng.word();
         let host = self.host(node);
-        host.life += 1;
-        let disk = host.disk.next_life();
+        host.incarnation += 1;
+        let disk = host.disk.next_incarnation();
         let monotonic = host.clock.now_ms(at);
         match Process::start(&host.identity, &disk, &host.directory, boot, monotonic) {
             Ok(process) => {
@@ -60,10 +60,10 @@ impl World {
                 host.process = Some(process);
                 host.stopped_until = at;
                 host.busy_until.clear();
-                let life = host.life;
+                let incarnation = host.incarnation;
                 self.checks.log.started(node, index);
                 let first = self.rng.between(1_000, TICK_MS * 1_000);
-                self.after(first, Event::Tick { node, life });
+                self.after(first, Event::Tick { node, incarnation });
                 Ok(())
             }
             Err(_) if host.flipped => {
@@ -71,11 +71,11 @@ impl World {
                 self.coverage.point("flipped bit found at start");
                 Ok(())
             }
-            // It says what it lacks and ends; whoever keeps it running starts it again.
-            Err(reason) if host.disk.is_short() && NO_SPACE.iter().any(|text| reason.contains(text)) => {
+            // The process reports the full disk and exits, and its supervisor restarts it later.
+            Err(reason) if host.disk.is_space_limited() && NO_SPACE.iter().any(|text| reason.contains(text)) => {
                 self.coverage.point("a start on a full disk was given up");
                 self.crash(node, false);
-                let pause = self.plan.down();
+                let pause = self.plan.downtime();
                 self.after(pause, Event::Restart { node });
                 Ok(())
             }
@@ -87,63 +87,63 @@ impl World {
     }
 
     pub(super) fn restart(&mut self, node: u64) -> CheckResult {
-        if self.away.get(&node) == Some(&false) {
+        if self.long_outages.get(&node) == Some(&false) {
             return Ok(());
         }
         let host = self.host(node);
         if host.process.is_some() || host.gone { Ok(()) } else { self.start(node) }
     }
 
-    /// The process of a node is gone; with `power`, what its disk did not sync may be too.
+    /// Kills a node's process. If `power` is true, unsynced data on its disk may also be lost.
     pub(super) fn crash(&mut self, node: u64, power: bool) {
         let host = self.host(node);
-        // Its handles must do nothing any more before it is dropped: raft-engine tidies up when it is closed.
+        // Invalidate the disk handles before dropping the process, because raft-engine writes to the disk when it is closed.
         host.disk.crash(power);
         host.process = None;
         self.drop_sessions(node);
     }
 
-    /// Hands inputs to a node, if it runs, and carries what comes of them.
+    /// Delivers inputs to a node if it is running, and handles the resulting outputs.
     pub(super) fn on(&mut self, node: u64, inputs: impl IntoIterator<Item = Input>) -> CheckResult {
         let now = self.now;
         let host = self.host(node);
         let Some(process) = &mut host.process else { return Ok(()) };
         let outputs = process.on(inputs, host.clock.now_ms(now));
-        self.carry(node, outputs)
+        self.handle_outputs(node, outputs)
     }
 
-    /// A process does a task, unless it dies before or behind it.
-    pub(super) fn task(&mut self, node: u64, life: u64, task: Task) -> CheckResult {
-        if self.host(node).life != life || self.host(node).process.is_none() {
+    /// Runs a process's task, crashing before or after it if a crash is scheduled there.
+    pub(super) fn task(&mut self, node: u64, incarnation: u64, task: Task) -> CheckResult {
+        if self.host(node).incarnation != incarnation || self.host(node).process.is_none() {
             return Ok(());
         }
-        if self.postponed(node, || Event::Task { node, life, task }) {
+        if self.postponed(node, || Event::Task { node, incarnation, task }) {
             return Ok(());
         }
         let (now, known) = (self.now, self.checks.log.last());
         let host = self.host(node);
-        let trap = host.trap.take_if(|(name, _)| *name == task.name());
-        if trap.is_none_or(|(_, when)| when != When::Before)
+        let trap = host.crash_at.take_if(|(name, _)| *name == task.name());
+        if trap.is_none_or(|(_, when)| when != CrashPoint::Before)
             && let Some(process) = &mut host.process
         {
             let outputs = process.perform(task, known, host.clock.now_ms(now));
-            if trap.is_none_or(|(_, when)| when == When::Said) {
-                self.carry(node, outputs)?;
+            if trap.is_none_or(|(_, when)| when == CrashPoint::AfterOutput) {
+                self.handle_outputs(node, outputs)?;
             }
         }
         let Some((name, when)) = trap else { return Ok(()) };
         self.coverage.crash_point(name, when);
         self.crash(node, true);
-        let pause = self.plan.down();
+        let pause = self.plan.downtime();
         self.after(pause, Event::Restart { node });
         Ok(())
     }
 
-    /// Time that a task takes.
-    pub(super) fn later(&mut self, node: u64, task: Task) {
+    /// Schedules a task to complete after a random duration.
+    pub(super) fn schedule_task(&mut self, node: u64, task: Task) {
         let (low, high): (Micros, Micros) = match task {
             Task::WriteLog => (100, 2_000),
-            Task::TellWritten(_) => (1, 20),
+            Task::AcknowledgeWrite(_) => (1, 20),
             Task::Apply => (20, 300),
             Task::SaveSnapshot => (20_000, 800_000),
             Task::ComputeRoot => (5_000, 50_000),
@@ -157,33 +157,33 @@ impl World {
         let lags = task == Task::Apply && self.host(node).lags_until > now;
         let wait = if lags { self.plan.lag() } else { 0 };
         let host = self.host(node);
-        let life = host.life;
+        let incarnation = host.incarnation;
         let until = host.busy_until.entry(task.name()).or_default();
-        // What waits for a busy machine is done in one go when it gets round to it.
+        // An overloaded machine runs all its pending work together once it gets to it.
         *until = if lags { (*until).max(now + wait) } else { (*until).max(now) + takes };
         let at = *until;
-        self.after(at - now, Event::Task { node, life, task });
+        self.after(at - now, Event::Task { node, incarnation, task });
     }
 
-    /// A snapshot has travelled from one node's disk to another's, or broke off on the way.
-    pub(super) fn fetched(&mut self, node: u64, life: u64, from: u64, reference: &Reference) -> CheckResult {
-        if self.host(node).life != life {
+    /// Completes a snapshot transfer between two nodes, which may have failed on the way.
+    pub(super) fn fetched(&mut self, node: u64, incarnation: u64, from: u64, reference: &Reference) -> CheckResult {
+        if self.host(node).incarnation != incarnation {
             return Ok(());
         }
         let cut = self.net.is_cut(node, from) || self.net.is_cut(from, node) || self.rng.one_in(8);
         let source = self.host(from).process.as_ref().map(|process| process.snapshots().clone());
         let target = self.host(node).process.as_ref().map(|process| process.snapshots().clone());
-        if !cut && self.rng.one_in(FETCHES_UNWRITTEN) {
+        if !cut && self.rng.one_in(SYNC_FAILURE_ONE_IN) {
             self.host(node).disk.fail_sync();
             self.coverage.point("a fetched snapshot could not be synced");
         }
         let arrived = match (source, target) {
-            (Some(source), Some(target)) if !cut => carry(&source, &target, reference, usize::MAX).unwrap_or(false),
+            (Some(source), Some(target)) if !cut => copy_snapshot(&source, &target, reference, usize::MAX).unwrap_or(false),
             _ => false,
         };
         let index = reference.index;
         if arrived {
-            // The log begins behind it from now on, however long a busy machine takes to load it.
+            // The node's log starts after the snapshot from now on, however long the node takes to load it.
             self.checks.archive.skipped_to(node, index);
             self.on(node, [Input::SnapshotFetched { index }])
         } else {
@@ -191,38 +191,38 @@ impl World {
         }
     }
 
-    /// A node fetches the newest segment that it misses from another one.
-    pub(super) fn fetch_segment(&mut self, node: u64) -> CheckResult {
+    /// Makes a node fetch its most recent missing archive file from a random peer.
+    pub(super) fn fetch_archive_file(&mut self, node: u64) -> CheckResult {
         self.after(SEGMENTS_EVERY_US, Event::Segments { node });
         let Some(process) = &self.host(node).process else { return Ok(()) };
         let (head, first) = process.archived();
-        let (missing, target) = (process.missing_segment(), process.shelf().clone());
+        let (missing, target) = (process.missing_archive_file(), process.archive_store().clone());
         self.checks.archive.check_contiguous(node, head, first)?;
         let Some((epoch, hash)) = missing else { return Ok(()) };
         let from = *self.rng.pick(&self.nodes());
-        let source = self.host(from).process.as_ref().map(|process| process.shelf().clone());
+        let source = self.host(from).process.as_ref().map(|process| process.archive_store().clone());
         let Some(source) = source.filter(|_| from != node && !self.net.is_cut(from, node)) else { return Ok(()) };
-        // What a full or damaged disk says is no matter: it is tried again.
-        if carry_segment(&source, &target, epoch, hash) == Ok(true) {
+        // Errors from a full or damaged disk are ignored, because the fetch is retried later.
+        if copy_archive_file(&source, &target, epoch, hash) == Ok(true) {
             self.coverage.point("archive: a segment was fetched");
         }
         Ok(())
     }
 
-    fn carry(&mut self, node: u64, outputs: Vec<Output>) -> CheckResult {
+    fn handle_outputs(&mut self, node: u64, outputs: Vec<Output>) -> CheckResult {
         let host = self.host(node);
         if host.disk.is_cut() {
-            // The power failed underneath: nothing that it said after that was said.
+            // The power failed during this step, so the process's outputs are discarded.
             self.coverage.point("power cut inside a write");
             self.crash(node, true);
-            let pause = self.plan.down();
+            let pause = self.plan.downtime();
             self.after(pause, Event::Restart { node });
             return Ok(());
         }
         outputs.into_iter().try_for_each(|output| self.output(node, output))
     }
 
-    /// Whether a node stands still: then what reaches it waits.
+    /// Reschedules an event if the node is paused, and returns whether it did so.
     pub(super) fn postponed(&mut self, node: u64, event: impl FnOnce() -> Event) -> bool {
         let (now, until) = (self.now, self.host(node).stopped_until);
         if until > now && self.host(node).process.is_some() {
@@ -232,17 +232,17 @@ impl World {
         false
     }
 
-    pub(super) fn tick(&mut self, node: u64, life: u64) -> CheckResult {
-        if self.host(node).life != life || self.host(node).process.is_none() {
+    pub(super) fn tick(&mut self, node: u64, incarnation: u64) -> CheckResult {
+        if self.host(node).incarnation != incarnation || self.host(node).process.is_none() {
             return Ok(());
         }
-        if self.postponed(node, || Event::Tick { node, life }) {
+        if self.postponed(node, || Event::Tick { node, incarnation }) {
             return Ok(());
         }
-        self.look_after_clock(node);
+        self.correct_sole_voter_clock(node);
         let now = self.now;
         let wall_ms = self.host(node).clock.wall_ms(now);
-        self.after(TICK_MS * 1_000, Event::Tick { node, life });
+        self.after(TICK_MS * 1_000, Event::Tick { node, incarnation });
         self.on(node, [Input::Tick { wall_ms }])
     }
 
@@ -263,7 +263,7 @@ impl World {
         self.on(to, [Input::Peer { from, raft, status }])
     }
 
-    /// Why a node does not listen to another one.
+    /// Returns the reason why a node rejects messages from a peer, if it does.
     fn refusal(&mut self, node: u64, from: u64) -> Option<PeerRefusal> {
         let (reason, point) = match self.host(node).process.as_ref()?.admits(from).err()? {
             NotAdmitted::Removed => (PeerRefusal::Removed, "a removed coordinator was refused"),
@@ -274,16 +274,16 @@ impl World {
         Some(reason)
     }
 
-    pub(super) fn submit(&mut self, node: u64, envelopes: Vec<(Asker, Waiting)>) -> CheckResult {
+    pub(super) fn submit(&mut self, node: u64, envelopes: Vec<(Requester, Waiting)>) -> CheckResult {
         if self.host(node).stopped_until > self.now && self.host(node).process.is_some() {
             let wait = self.host(node).stopped_until - self.now;
             self.after(wait, Event::Submit { node, envelopes });
             return Ok(());
         }
         let mut numbered = Vec::with_capacity(envelopes.len());
-        for (asker, envelope) in envelopes {
+        for (requester, envelope) in envelopes {
             self.next_caller += 1;
-            self.callers.insert(self.next_caller, asker);
+            self.callers.insert(self.next_caller, requester);
             numbered.push(Input::Core(core::Event::Submitted { caller: self.next_caller, envelope }));
         }
         self.on(node, numbered)
@@ -301,7 +301,7 @@ impl World {
         self.on(node, [Input::View { reader: read, mode }])
     }
 
-    /// The roots of all living nodes are equal, and their states sound.
+    /// Checks that all running members have equal state roots and a valid state.
     pub(super) fn compare_states(&mut self) -> CheckResult {
         let views: Vec<_> =
             self.hosts.iter().filter_map(|host| Some((host.identity.id, host.process.as_ref()?.state()))).collect();

@@ -1,10 +1,10 @@
-//! What coordinators put out: carried to whoever it is for, and shown to the checkers.
+//! Delivers the coordinators' outputs to their recipients and passes them to the invariant checkers.
 
-use super::{Asker, Event, Frame, Told, World};
+use super::{Requester, Event, Frame, WorkerMessage, World};
 use crate::sim::{
     checks::{FirstApplication, AppliedEntry, CheckResult, ensure},
     client::waiting,
-    disk::UNWRITTEN,
+    disk::SYNC_FAILURE,
     drills, entries,
     process::{Output, sealed},
 };
@@ -16,7 +16,7 @@ use matrixai_coordinator::{
 use matrixai_proto::v1::PeerStatus;
 use std::rc::Rc;
 
-/// Time that a snapshot travels, microseconds.
+/// The range of a snapshot transfer's duration, in microseconds.
 const FETCH_US: (u64, u64) = (5_000, 400_000);
 
 impl World {
@@ -24,12 +24,12 @@ impl World {
         match output {
             Output::Io(io) => self.io(node, *io),
             Output::Later(task) => {
-                self.later(node, task);
+                self.schedule_task(node, task);
                 Ok(())
             }
             Output::Applied { entry, applied, states: Some((before, after)) } => {
                 self.newest = after.clone();
-                self.welcome(&after, node);
+                self.add_new_hosts(&after, node);
                 self.minimum |= !after.policy().minimum_balance.is_zero();
                 let seen = AppliedEntry { node, entry: &entry, applied: &applied };
                 self.applied_first(FirstApplication { seen, before: &before, after: &after })
@@ -62,7 +62,7 @@ impl World {
                 Ok(())
             }
             Output::NotArchived(why) => {
-                let refuses = self.host(node).disk.is_short() || why.contains(UNWRITTEN);
+                let refuses = self.host(node).disk.is_space_limited() || why.contains(SYNC_FAILURE);
                 self.coverage.point("archive: the disk was full");
                 ensure("an archive fails only for its disk", refuses, || format!("node {node}: {why}"))
             }
@@ -83,9 +83,9 @@ impl World {
                 }
             }
             Io::Core(Errand::Reply { caller, reply }) => {
-                if let Some(asker) = self.callers.remove(&caller).filter(|asker| *asker != Asker::Nobody) {
+                if let Some(requester) = self.callers.remove(&caller).filter(|requester| *requester != Requester::Nobody) {
                     let delay = self.net.delay();
-                    self.after(delay, Event::Replied { asker, node, reply });
+                    self.after(delay, Event::Replied { requester, node, reply });
                 }
             }
             Io::View { readers, view } => {
@@ -97,29 +97,29 @@ impl World {
                 }
             }
             Io::NoView { reader, .. } => self.after(1_000, Event::Viewed { read: reader, seen: None }),
-            Io::Core(Errand::ToWorker { session, message }) => self.tell(session, Told::Message(message)),
-            Io::Core(Errand::EndSession { session }) => self.tell(session, Told::End),
+            Io::Core(Errand::ToWorker { session, message }) => self.send_to_worker(session, WorkerMessage::Message(message)),
+            Io::Core(Errand::EndSession { session }) => self.send_to_worker(session, WorkerMessage::End),
             Io::Relay { leader, envelope } => {
                 if leader != 0 {
                     for delay in self.net.arrivals(node, leader) {
-                        let envelopes = vec![(Asker::Nobody, waiting(&envelope))];
+                        let envelopes = vec![(Requester::Nobody, waiting(&envelope))];
                         self.after(delay, Event::Submit { node: leader, envelopes });
                     }
                 }
             }
             Io::Core(Errand::Inquire(case)) => {
-                let found = Some(Found { wrong: drills::wrong(&case), row: None });
+                let found = Some(Found { wrong: drills::wrong_parties(&case), row: None });
                 let found = core::Event::Found { unit: case.unit, shown: case.shown, found };
                 return self.on(node, [Input::Core(found)]);
             }
             Io::FetchSnapshot { from, reference } => {
-                let (life, delay) = (self.host(node).life, self.rng.between(FETCH_US.0, FETCH_US.1));
-                self.after(delay, Event::Fetched { node, life, from, reference });
+                let (life, delay) = (self.host(node).incarnation, self.rng.between(FETCH_US.0, FETCH_US.1));
+                self.after(delay, Event::Fetched { node, incarnation: life, from, reference });
             }
             Io::Place(place) => {
                 self.trace.add(place.term);
                 if place.role == Role::Leader {
-                    self.after(0, Event::Hunted { node });
+                    self.after(0, Event::IsolateLeader { node });
                     return self.checks.election.claimed(node, place.term);
                 }
             }
@@ -149,17 +149,17 @@ impl World {
 
     fn applied_first(&mut self, first: FirstApplication<'_>) -> CheckResult {
         let AppliedEntry { entry, applied, .. } = first.seen;
-        let (said, unread) = entries::read(&entry.data, applied);
+        let (commands, unread) = entries::read(&entry.data, applied);
         self.trace.add(entry.index);
-        self.coverage.said(&said, &unread);
+        self.coverage.record_commands(&commands, &unread);
         let true_ms = self.true_ms();
-        self.checks.applied_first(first, true_ms, &said)
+        self.checks.applied_first(first, true_ms, &commands)
     }
 
-    /// A process ended itself: it may when its disk is full or damaged, and not otherwise.
+    /// Handles a process that stopped itself, which is allowed only if it was removed or its disk is full or damaged.
     fn stopped(&mut self, node: u64, reason: &str) -> CheckResult {
         let host = self.host(node);
-        let (short, flipped) = (host.disk.is_short(), host.flipped);
+        let (short, flipped) = (host.disk.is_space_limited(), host.flipped);
         if self.is_removed(node) {
             self.coverage.point("a removed coordinator stopped");
             self.crash(node, false);
@@ -167,7 +167,7 @@ impl World {
             return Ok(());
         }
         let host = self.host(node);
-        let (short, flipped) = (host.disk.is_short() || short, host.flipped || flipped);
+        let (short, flipped) = (host.disk.is_space_limited() || short, host.flipped || flipped);
         ensure("a node stops only for its disk", short || flipped, || format!("node {node} stopped: {reason}"))?;
         self.coverage.point(if short { "stopped by a full disk" } else { "stopped by a flipped bit" });
         self.crash(node, false);
@@ -175,7 +175,7 @@ impl World {
             self.host(node).gone = true;
             return Ok(());
         }
-        let pause = self.plan.down();
+        let pause = self.plan.downtime();
         self.after(pause, Event::Restart { node });
         Ok(())
     }

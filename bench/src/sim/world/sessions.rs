@@ -1,8 +1,7 @@
-//! Workers' sessions: a worker keeps one with any coordinator, which relays its reports to the leader. A session's messages
-//! keep their order; it ends with either side, and then the worker dials another.
+//! Simulates workers' sessions. A worker has a session with any one coordinator, which relays its reports to the leader. Messages in a session stay in order, and when either side ends the session, the worker connects again.
 
-use super::{Asker, Event, Told, WORKER_TICK_US, World};
-use crate::sim::{checks::CheckResult, client::waiting, clock::Micros, worker::Wish};
+use super::{Requester, Event, WorkerMessage, WORKER_TICK_US, World};
+use crate::sim::{checks::CheckResult, client::waiting, clock::Micros, worker::WorkerAction};
 use matrixai_coordinator::{
     core::{self, Reply, ToWorker},
     pending::Waiting,
@@ -12,29 +11,29 @@ use matrixai_coordinator::{
 use matrixai_proto::v1::Envelope;
 use matrixai_state::{Task, owed::BlockTask};
 
-/// Pause before a worker dials again.
+/// The range of the pause before a worker reconnects.
 const DIAL_US: (u64, u64) = (200_000, 2_000_000);
-/// Ledger time that a report lives, ms.
+/// The lifetime of a report's envelope, in milliseconds of ledger time.
 const LIFE_MS: u64 = 60_000;
-/// A silent side is given up after this long.
-const SILENCE_US: Micros = 3_000_000;
+/// The timeout after which an unresponsive peer is considered gone.
+const SESSION_TIMEOUT_US: Micros = 3_000_000;
 
 impl World {
-    /// A worker's own clock, ms; theirs are as good as any.
+    /// Returns a worker's local time in milliseconds. Workers' clocks are simulated without drift.
     fn worker_ms(&self) -> u64 {
         self.now / 1_000
     }
 
-    fn actions(&mut self, worker: usize, actions: Vec<Wish>) {
+    fn perform_actions(&mut self, worker: usize, actions: Vec<WorkerAction>) {
         for action in actions {
             match action {
-                Wish::Later { after_us, number } => self.after(after_us, Event::WorkerLater { worker, number }),
-                Wish::Send { id, payload } => self.carry_report(worker, id, payload),
+                WorkerAction::Later { after_us, number } => self.after(after_us, Event::WorkerLater { worker, number }),
+                WorkerAction::Send { id, payload } => self.send_report(worker, id, payload),
             }
         }
     }
 
-    fn carry_report(&mut self, worker: usize, id: [u8; 16], payload: Vec<u8>) {
+    fn send_report(&mut self, worker: usize, id: [u8; 16], payload: Vec<u8>) {
         let open = self.workers[worker].session.filter(|(_, session)| self.sessions.contains_key(session));
         let Some((node, session)) = open else { return };
         let envelope = Envelope {
@@ -51,21 +50,21 @@ impl World {
         self.after(delay, Event::Report { node, worker, session, id, waiting });
     }
 
-    /// The coordinator of a session takes a report and relays it to the leader as it knows it.
+    /// Relays a worker's report from the session's coordinator to the leader that it knows.
     pub(super) fn report(&mut self, node: u64, worker: usize, session: u64, id: [u8; 16], waiting: Waiting) -> CheckResult {
         let Some(process) = &self.host(node).process else { return Ok(()) };
         let leader = process.leader();
         if leader == 0 || self.net.is_cut(node, leader) {
-            self.tell(session, Told::Ack { id, outcomes: Vec::new() });
+            self.send_to_worker(session, WorkerMessage::Ack { id, outcomes: Vec::new() });
             return Ok(());
         }
         let delay = self.net.delay();
-        let envelopes = vec![(Asker::Worker { worker, session, id }, waiting)];
+        let envelopes = vec![(Requester::Worker { worker, session, id }, waiting)];
         self.after(delay, Event::Submit { node: leader, envelopes });
         Ok(())
     }
 
-    /// What became of a report.
+    /// Acknowledges a relayed report to its worker.
     pub(super) fn relayed(&mut self, worker: usize, session: u64, id: [u8; 16], reply: &Reply) {
         let outcomes = match reply {
             Reply::Decided { outcomes, .. } => outcomes.iter().map(wire_outcome).collect(),
@@ -74,7 +73,7 @@ impl World {
             }
         };
         if self.workers[worker].session.is_some_and(|(_, own)| own == session) {
-            self.tell(session, Told::Ack { id, outcomes });
+            self.send_to_worker(session, WorkerMessage::Ack { id, outcomes });
         }
     }
 
@@ -82,18 +81,18 @@ impl World {
         self.after(WORKER_TICK_US, Event::WorkerTick { worker });
         let now = self.worker_ms();
         let actions = self.workers[worker].tick(now);
-        self.actions(worker, actions);
+        self.perform_actions(worker, actions);
         Ok(())
     }
 
     pub(super) fn worker_later(&mut self, worker: usize, number: u64) -> CheckResult {
         let now = self.worker_ms();
         let actions = self.workers[worker].later(number, now);
-        self.actions(worker, actions);
+        self.perform_actions(worker, actions);
         Ok(())
     }
 
-    /// A worker dials after a while, whatever it meant to do before.
+    /// Schedules a worker's next connection attempt, superseding any earlier one.
     pub(super) fn dial_after(&mut self, pause: Micros, worker: usize) {
         self.workers[worker].call += 1;
         let call = self.workers[worker].call;
@@ -116,8 +115,8 @@ impl World {
         let holding = self.workers[worker].holding();
         let delay = self.net.delay();
         self.after(delay, Event::Hello { node, session, worker, holding });
-        // A coordinator that does not answer is given up.
-        self.dial_after(SILENCE_US, worker);
+        // Try another coordinator if this one does not answer in time.
+        self.dial_after(SESSION_TIMEOUT_US, worker);
         Ok(())
     }
 
@@ -133,7 +132,7 @@ impl World {
         let ledger_ms = process.view().now_ms();
         self.workers[worker].session = Some((node, session));
         self.sessions.insert(session, (worker, node, self.now));
-        self.tell(session, Told::Welcome { ledger_ms });
+        self.send_to_worker(session, WorkerMessage::Welcome { ledger_ms });
         self.after(2_000, Event::Measured { node, session });
         let machine = self.workers[worker].machine;
         self.on(node, [Input::Core(core::Event::SessionOpened { session, machine, holding })])
@@ -151,56 +150,56 @@ impl World {
         self.on(node, [Input::Core(core::Event::SessionClosed { session })])
     }
 
-    /// Something travels down a session, behind everything that already does.
-    pub(super) fn tell(&mut self, session: u64, told: Told) {
+    /// Sends a message to a session's worker, ordered after all messages already in transit.
+    pub(super) fn send_to_worker(&mut self, session: u64, message: WorkerMessage) {
         let delay = self.net.delay();
         let now = self.now;
         let Some((worker, _, last)) = self.sessions.get_mut(&session) else { return };
         *last = (*last + 1).max(now + delay);
         let (worker, at) = (*worker, *last);
-        self.after(at - now, Event::Told { worker, session, told });
+        self.after(at - now, Event::WorkerMessage { worker, session, message });
     }
 
-    pub(super) fn told(&mut self, worker: usize, session: u64, told: Told) -> CheckResult {
+    pub(super) fn deliver_to_worker(&mut self, worker: usize, session: u64, message: WorkerMessage) -> CheckResult {
         if self.workers[worker].session.is_none_or(|(_, own)| own != session) {
             return Ok(());
         }
         let now = self.worker_ms();
-        if let Told::Message(ToWorker::Assign { assignment, .. }) = &told
+        if let WorkerMessage::Message(ToWorker::Assign { assignment, .. }) = &message
             && let Task::Block(BlockTask::Write(header)) = &assignment.task
         {
             let found = self.hosts.iter().find_map(|host| host.process.as_ref()?.findings(header.number));
-            self.workers[worker].knows(found);
+            self.workers[worker].set_findings(found);
         }
         let worker_of = &mut self.workers[worker];
-        let actions = match told {
-            Told::Welcome { ledger_ms } => worker_of.connected(Some(ledger_ms), now),
-            Told::Message(ToWorker::Assign { assignment, now_ms }) => {
+        let actions = match message {
+            WorkerMessage::Welcome { ledger_ms } => worker_of.connected(Some(ledger_ms), now),
+            WorkerMessage::Message(ToWorker::Assign { assignment, now_ms }) => {
                 worker_of.assigned(wire_assignment(*assignment, now_ms), now)
             }
-            Told::Message(ToWorker::Withdraw(key)) => worker_of.withdrawn(key, now),
-            Told::Ack { id, outcomes } => worker_of.acked(id, outcomes, now),
-            Told::End => {
+            WorkerMessage::Message(ToWorker::Withdraw(key)) => worker_of.withdrawn(key, now),
+            WorkerMessage::Ack { id, outcomes } => worker_of.acked(id, outcomes, now),
+            WorkerMessage::End => {
                 self.sessions.remove(&session);
                 self.lose_session(worker);
                 return Ok(());
             }
         };
-        self.actions(worker, actions);
+        self.perform_actions(worker, actions);
         Ok(())
     }
 
-    /// The worker's session is gone, and it notices after a while.
+    /// Disconnects a worker from its lost session and schedules a reconnection.
     fn lose_session(&mut self, worker: usize) {
         let now = self.worker_ms();
         self.workers[worker].session = None;
         let actions = self.workers[worker].connected(None, now);
         let pause = self.rng.between(DIAL_US.0, DIAL_US.1);
         self.dial_after(pause, worker);
-        self.actions(worker, actions);
+        self.perform_actions(worker, actions);
     }
 
-    /// All sessions of a node end with it.
+    /// Ends all sessions of a node.
     pub(super) fn drop_sessions(&mut self, node: u64) {
         let ended: Vec<(u64, usize)> = self
             .sessions
@@ -214,22 +213,22 @@ impl World {
         }
     }
 
-    /// A worker's process dies; its coordinator notices after a while.
+    /// Kills a worker's process. Its coordinator notices after a timeout.
     pub(super) fn crash_worker(&mut self, worker: usize) {
         if let Some((node, session)) = self.workers[worker].session {
             self.sessions.remove(&session);
-            self.after(SILENCE_US, Event::Hangup { node, session });
+            self.after(SESSION_TIMEOUT_US, Event::Hangup { node, session });
         }
         self.workers[worker].crash();
     }
 
-    /// A worker's connection goes silent, which both ends notice after a while. New connections fail for `lasts` microseconds.
+    /// Silently drops a worker's connection, which both ends notice after a timeout. New connections fail for `lasts` microseconds.
     pub(super) fn cut_worker(&mut self, worker: usize, lasts: Micros) {
         self.workers[worker].cut_until = self.now + lasts;
         let Some((node, session)) = self.workers[worker].session else { return };
         self.sessions.remove(&session);
-        self.after(SILENCE_US, Event::Hangup { node, session });
-        self.after(SILENCE_US, Event::Told { worker, session, told: Told::End });
+        self.after(SESSION_TIMEOUT_US, Event::Hangup { node, session });
+        self.after(SESSION_TIMEOUT_US, Event::WorkerMessage { worker, session, message: WorkerMessage::End });
     }
 
     pub(super) fn restart_worker(&mut self, worker: usize) -> CheckResult {

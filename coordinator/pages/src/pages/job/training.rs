@@ -175,7 +175,7 @@ fn proof(job: &v1::Job) -> Html {
     ];
     let replays =
         table("Replayed segments", &columns, &rows, "Segments are sampled for replay once the last round is committed.");
-    let facts = definition_list(&[
+    let summary = definition_list(&[
         ("Verdict", &verdict),
         ("Merkle root of the checkpoints", &full_id(&proof.root)),
         ("Challenge beacon", &full_id(&proof.beacon)),
@@ -183,7 +183,7 @@ fn proof(job: &v1::Job) -> Html {
     ]);
     stack([
         note(&"Another machine recomputes randomly sampled segments of the training and compares the results bit for bit."),
-        facts,
+        summary,
         replays,
     ])
 }

@@ -1,8 +1,7 @@
-//! What admins and operators do, and those who would like to: proposals of every kind, approvals, and, deliberately, changes
-//! of the coordinators: learners first, then their votes, and whoever lost its disk leaves.
+//! Generates administrative commands from authorised and unauthorised signers, including proposals of every kind and approvals. Membership changes follow a plan: coordinators join as learners and are then promoted, and those that lost their disk are removed.
 
-use super::{BUYERS, People};
-use crate::sim::{client::Request, found, rng::Rng};
+use super::{BUYERS, SimulatedUsers};
+use crate::sim::{client::Request, bootstrap, rng::Rng};
 use matrixai_proto::v1::{self, admin_action::Kind as Action, command::Kind};
 use matrixai_protocol::drilling::Workload;
 use matrixai_state::{
@@ -12,15 +11,15 @@ use matrixai_state::{
     nodes::{NodeRow, Standing},
 };
 
-/// Admins of genesis.
+/// The number of administrators in the genesis.
 pub const ADMINS: u64 = 3;
-/// Coordinators that clusters are kept at, and most that they grow to.
+/// The minimum and maximum number of coordinators that the administrators maintain.
 const NODES: (usize, usize) = (3, 5);
-/// Ledger time that a proposal lives, ms.
+/// The lifetime of a proposal, in milliseconds of ledger time.
 const PROPOSAL_LIFE_MS: u64 = 120_000;
 
 fn admin(rng: &mut Rng) -> Key {
-    found::key("admin", rng.below(ADMINS))
+    bootstrap::key("admin", rng.below(ADMINS))
 }
 
 fn propose(action: Action, now_ms: u64) -> Kind {
@@ -32,8 +31,8 @@ fn approve(proposal: [u8; 20]) -> Kind {
     Kind::Approve(v1::Approve { proposal: proposal.to_vec() })
 }
 
-impl People {
-    /// The next step with the coordinators; `gone` are those that will not come back.
+impl SimulatedUsers {
+    /// Generates the next membership change or approval. `gone` lists the coordinators that will not return.
     pub fn operate(&mut self, state: &State, gone: &[u64]) -> Request {
         let now_ms = state.now_ms();
         let key = admin(&mut self.rng);
@@ -50,39 +49,39 @@ impl People {
         } else if let Some(node) = lost.filter(|_| self.rng.below(3) > 0) {
             vec![Action::RemoveNode(v1::RemoveNode { node })]
         } else if present.len() < NODES.0 || (present.len() < NODES.1 && self.rng.one_in(3)) {
-            // Two that come together make a joint change.
+            // Adding two nodes together exercises joint consensus.
             (0..self.rng.between(1, 2)).map(|_| self.add_node()).collect()
         } else if present.len() > NODES.0 && self.rng.one_in(2) {
             let node = self.rng.pick(&present).id.0;
             vec![Action::RemoveNode(v1::RemoveNode { node })]
         } else {
-            vec![self.odd_change(state)]
+            vec![self.invalid_change(state)]
         };
         Self::plain(key, actions.into_iter().map(|action| propose(action, now_ms)).collect(), now_ms)
     }
 
-    /// The seed of a coordinator's key that was proposed here.
+    /// Returns the seed of a coordinator key that these administrators proposed.
     pub fn node_seed(&self, key: &Key) -> Option<[u8; 32]> {
-        self.newcomers.get(key).map(|number| found::node_seed(*number))
+        self.newcomers.get(key).map(|number| bootstrap::node_seed(*number))
     }
 
     fn add_node(&mut self) -> Action {
         let number = 100 + self.newcomers.len() as u64;
-        let key = found::node_key(number);
+        let key = bootstrap::node_key(number);
         self.newcomers.insert(key, number);
-        let (grpc, web) = found::addresses(number);
+        let (grpc, web) = bootstrap::addresses(number);
         Action::AddNode(v1::AddNode { key: key.to_vec(), grpc, web })
     }
 
-    /// Changes that are mostly refused: of nodes that left, that vote already, that there are not.
-    fn odd_change(&mut self, state: &State) -> Action {
+    /// Generates a membership change that is usually refused, because the node was removed, already votes or does not exist.
+    fn invalid_change(&mut self, state: &State) -> Action {
         let nodes: Vec<&NodeRow> = state.nodes().collect();
         let row = *self.rng.pick(&nodes);
         let node = row.id.0 + u64::from(self.rng.one_in(8)) * 50;
         match self.rng.below(5) {
             0 => Action::PromoteNode(v1::PromoteNode { node }),
             1 if row.standing == Standing::Removed => Action::RemoveNode(v1::RemoveNode { node }),
-            // Its number and its key are those of a coordinator that is here, or that has left.
+            // The new node reuses the key of a current or former coordinator.
             1 | 2 => Action::AddNode(v1::AddNode {
                 key: row.key.to_vec(),
                 grpc: "127.0.0.1:9".to_owned(),
@@ -93,12 +92,12 @@ impl People {
         }
     }
 
-    /// Something about the network's rules, by somebody who may or may not.
+    /// Generates a governance command from a signer who may or may not be authorised.
     pub(super) fn administer(&mut self, state: &State) -> Request {
         let now_ms = state.now_ms();
         let key = match self.rng.below(6) {
-            0 => found::key("buyer", self.rng.below(BUYERS)),
-            1 => found::key("owner", self.rng.below(self.machines)),
+            0 => bootstrap::key("buyer", self.rng.below(BUYERS)),
+            1 => bootstrap::key("owner", self.rng.below(self.machines)),
             _ => admin(&mut self.rng),
         };
         let open: Vec<[u8; 20]> = state.proposals().map(|row| row.id.0).chain([[9; 20]]).collect();
@@ -118,7 +117,7 @@ impl People {
 
     fn policy(&mut self) -> Action {
         let (buyer, owner) = (self.rng.below(BUYERS), self.rng.below(self.machines));
-        let (buyer, owner) = (self.account(&found::key("buyer", buyer)), self.account(&found::key("owner", owner)));
+        let (buyer, owner) = (self.account(&bootstrap::key("buyer", buyer)), self.account(&bootstrap::key("owner", owner)));
         match self.rng.below(16) {
             0 => Action::SetFee(v1::SetFee { fee_bp: *self.rng.pick(&[0, 100, 250, 10_000, 20_000]) }),
             1 | 2 => {
@@ -128,7 +127,7 @@ impl People {
                 Action::SetLimits(v1::SetLimits { account, limits: self.rng.one_in(2).then_some(limits) })
             }
             3 | 4 => {
-                let admin = self.account(&found::key("admin", ADMINS - 1));
+                let admin = self.account(&bootstrap::key("admin", ADMINS - 1));
                 let account = self.rng.pick(&[buyer, owner, admin]).0.to_vec();
                 let role = *self.rng.pick(&["user", "user", "operator", "auditor", "admin", "queen"]);
                 Action::SetRole(v1::SetRole { account, role: role.to_owned() })
@@ -140,7 +139,7 @@ impl People {
                     unreachable!("it makes nothing else")
                 };
                 let reward = if self.rng.one_in(2) { "1000".to_owned() } else { String::new() };
-                // Projects have programs of their own.
+                // The campaign uses a project's own drilling program.
                 let program = [7; 32];
                 let unit = Workload::of_program(&program, 64, 512, 1).expect("its sizes are in range");
                 Action::PublishCampaign(v1::PublishCampaign {
@@ -151,7 +150,7 @@ impl People {
                     ..campaign
                 })
             }
-            8..11 => self.deed(owner.0.to_vec()),
+            8..11 => self.money_action(owner.0.to_vec()),
             13 => {
                 let policy = (*self.rng.pick(&["all_lose", "wrong_lose", "nobody_loses"])).to_owned();
                 Action::SetDisagreement(v1::SetDisagreement { policy })
@@ -175,8 +174,8 @@ impl People {
         }
     }
 
-    /// Money issued, redeemed or granted, against references of which some were used before.
-    fn deed(&mut self, to: Vec<u8>) -> Action {
+    /// Generates an action that issues, redeems or grants money, sometimes reusing an earlier reference.
+    fn money_action(&mut self, to: Vec<u8>) -> Action {
         let reference = match self.rng.below(20) {
             0 => String::new(),
             number => format!("reference {}", number * 10 + self.rng.below(10)),
@@ -195,30 +194,30 @@ impl People {
         }
     }
 
-    /// The first or the second phase of a transfer between buyers and owners.
+    /// Generates the first or second phase of a two-phase transfer from a buyer to an owner.
     pub(super) fn two_phase(&mut self, state: &State) -> Request {
         let now_ms = state.now_ms();
-        let buyer = found::key("buyer", self.rng.below(BUYERS));
+        let buyer = bootstrap::key("buyer", self.rng.below(BUYERS));
         let of_buyer = state.holds_of(self.account(&buyer), None).take(16);
         let holds: Vec<_> = of_buyer.map(|row| (row.id.0.to_vec(), row.to)).collect();
         let number = self.rng.below(self.machines);
-        let owner = found::key("owner", number);
+        let owner = bootstrap::key("owner", number);
         let decides = (!holds.is_empty() && self.rng.one_in(2)).then(|| self.rng.pick(&holds).clone());
-        let Some((ensure, to)) = decides else {
+        let Some((hold, to)) = decides else {
             let to = self.account(&owner).0.to_vec();
             let duration_s = *self.rng.pick(&[0, 1, 5, 30, 600, 5_000_000]);
             let amount = if self.rng.one_in(3) { self.amount() } else { self.rng.between(1, 1 << 30).to_string() };
             let memo = String::new();
             return Self::plain(buyer, vec![Kind::HoldFunds(v1::HoldFunds { to, amount, duration_s, memo })], now_ms);
         };
-        let keys: Vec<Key> = (0..self.machines).map(|number| found::key("owner", number)).collect();
+        let keys: Vec<Key> = (0..self.machines).map(|number| bootstrap::key("owner", number)).collect();
         let holder = keys.into_iter().find(|key| self.account(key) == to).unwrap_or(owner);
         let signer = if self.rng.one_in(6) { buyer } else { holder };
-        let ensure = if self.rng.one_in(10) { vec![9; 20] } else { ensure };
+        let hold = if self.rng.one_in(10) { vec![9; 20] } else { hold };
         let command = match self.rng.below(4) {
-            0 => Kind::VoidHold(v1::VoidHold { hold: ensure }),
-            1 => Kind::PostHold(v1::PostHold { hold: ensure, amount: String::new() }),
-            _ => Kind::PostHold(v1::PostHold { hold: ensure, amount: self.amount() }),
+            0 => Kind::VoidHold(v1::VoidHold { hold }),
+            1 => Kind::PostHold(v1::PostHold { hold, amount: String::new() }),
+            _ => Kind::PostHold(v1::PostHold { hold, amount: self.amount() }),
         };
         Self::plain(signer, vec![command], now_ms)
     }

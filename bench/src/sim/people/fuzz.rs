@@ -1,7 +1,7 @@
-//! Everything that should be refused, and now and then is not: any command by anybody about anything.
+//! Generates random commands from random signers with random arguments. Most of them should be refused, and a few succeed.
 
-use super::{MACHINES_MAX, People, spec};
-use crate::sim::{client::Request, found, rng::Rng};
+use super::{MACHINES_MAX, SimulatedUsers, spec};
+use crate::sim::{client::Request, bootstrap, rng::Rng};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::sha256;
 use matrixai_state::{
@@ -9,8 +9,8 @@ use matrixai_state::{
     ids::{AccountId, Key},
 };
 
-/// What the holes of a command may be filled with.
-struct Things {
+/// Random values for the fields of a command.
+struct RandomFields {
     account: Vec<u8>,
     machine: Vec<u8>,
     unit: Vec<u8>,
@@ -21,13 +21,13 @@ struct Things {
     amount: String,
 }
 
-impl People {
-    /// Something that makes little sense.
-    pub(super) fn mischief(&mut self, state: &State, newest: u64) -> Request {
+impl SimulatedUsers {
+    /// Generates a request that is probably invalid.
+    pub(super) fn random_request(&mut self, state: &State, newest: u64) -> Request {
         let now_ms = state.now_ms();
         let count = if self.rng.one_in(8) { self.rng.between(2, 5) } else { 1 };
-        let (key, guess) = self.anybody(state);
-        let commands: Vec<Kind> = (0..count).map(|_| guess.clone().unwrap_or_else(|| self.anything(state))).collect();
+        let (key, guess) = self.random_signer(state);
+        let commands: Vec<Kind> = (0..count).map(|_| guess.clone().unwrap_or_else(|| self.random_command(state))).collect();
         let mut request = Self::plain(key, commands, now_ms);
         match self.rng.below(40) {
             0 => request.wrong_cluster = true,
@@ -41,58 +41,58 @@ impl People {
         request
     }
 
-    /// Somebody, and for a machine perhaps something it is really asked for, under a lease that may be another's.
-    fn anybody(&mut self, state: &State) -> (Key, Option<Kind>) {
+    /// Picks a random signer. For a machine, also returns a report on real work whose lease may belong to another machine.
+    fn random_signer(&mut self, state: &State) -> (Key, Option<Kind>) {
         let number = self.rng.below(MACHINES_MAX);
         match self.rng.below(12) {
-            0 => (found::key("stranger", number), None),
-            1 => (found::key("admin", number % super::ADMINS), None),
-            2 => (found::node_key(1 + number % 3), None),
-            3..5 => (found::key("owner", number), None),
-            5..7 => (found::key("buyer", number % super::BUYERS), None),
-            7 => (found::key("nobody", self.rng.below(64)), Some(Kind::CreateAccount(v1::CreateAccount::default()))),
+            0 => (bootstrap::key("stranger", number), None),
+            1 => (bootstrap::key("admin", number % super::ADMINS), None),
+            2 => (bootstrap::node_key(1 + number % 3), None),
+            3..5 => (bootstrap::key("owner", number), None),
+            5..7 => (bootstrap::key("buyer", number % super::BUYERS), None),
+            7 => (bootstrap::key("nobody", self.rng.below(64)), Some(Kind::CreateAccount(v1::CreateAccount::default()))),
             _ => {
-                let key = found::key("machine", number);
-                // Its own work is mostly left to its worker, or no lease would ever run out.
-                let whose = match self.rng.below(self.machines) {
-                    whose if whose == number && !self.rng.one_in(8) => (whose + 1) % self.machines,
-                    whose => whose,
+                let key = bootstrap::key("machine", number);
+                // A machine's own work is usually left to its worker, because otherwise no lease would ever expire.
+                let holder = match self.rng.below(self.machines) {
+                    holder if holder == number && !self.rng.one_in(8) => (holder + 1) % self.machines,
+                    holder => holder,
                 };
-                let whose = self.machine(whose);
+                let holder = self.machine(holder);
                 let off = u32::from(self.rng.one_in(2));
-                let guess = state.owed(whose).into_iter().find_map(|assignment| steal(assignment.task, off));
+                let guess = state.owed(holder).into_iter().find_map(|assignment| forge_report(assignment.task, off));
                 (key, guess)
             }
         }
     }
 
-    fn anything(&mut self, state: &State) -> Kind {
-        let things = self.things(state);
-        let number = things.number;
+    fn random_command(&mut self, state: &State) -> Kind {
+        let fields = self.random_fields(state);
+        let number = fields.number;
         match self.rng.below(24) {
             0 => {
-                Kind::CreateAccount(v1::CreateAccount { recovery_key: if number == 1 { vec![1] } else { things.hash } })
+                Kind::CreateAccount(v1::CreateAccount { recovery_key: if number == 1 { vec![1] } else { fields.hash } })
             }
-            1 => Kind::FaucetDraw(v1::FaucetDraw { amount: things.amount }),
+            1 => Kind::FaucetDraw(v1::FaucetDraw { amount: fields.amount }),
             2 | 3 => {
                 let memo = "m".repeat(if number > 100 { 300 } else { 0 });
-                Kind::Transfer(v1::Transfer { to: things.account, amount: things.amount, memo, ..Default::default() })
+                Kind::Transfer(v1::Transfer { to: fields.account, amount: fields.amount, memo, ..Default::default() })
             }
             4 => {
                 let mut enrol = self.enrol(u64::from(number % 12), number % 3);
                 if let Kind::EnrolMachine(enrol) = &mut enrol {
-                    let keys = [found::key("buyer", 0), found::key("new", u64::from(number))];
+                    let keys = [bootstrap::key("buyer", 0), bootstrap::key("new", u64::from(number))];
                     if self.rng.one_in(2) {
                         enrol.machine_key = self.rng.pick(&keys).to_vec();
                     }
                 }
                 enrol
             }
-            // A machine of nobody here, or the signer's by chance one time in some hundreds.
-            5 => Kind::RevokeMachine(v1::RevokeMachine { machine: things.hash[..20].to_vec() }),
+            // The machine ID is random, so it almost never belongs to the signer.
+            5 => Kind::RevokeMachine(v1::RevokeMachine { machine: fields.hash[..20].to_vec() }),
             6 => {
                 let kernel = *self.rng.pick(&["igemm", "memwalk", "dance"]);
-                // Of a program that is not the one among the parameters.
+                // The campaign carries a program that does not match the hash in its parameters.
                 let kernel = if kernel == "dance" && number.is_multiple_of(2) { "program" } else { kernel };
                 let params = if number == 3 { vec![1; 8] } else { vec![64, 64, 64, 1, 0, 0, 0, number] };
                 Kind::PublishCampaign(v1::PublishCampaign {
@@ -103,14 +103,14 @@ impl People {
                     interval_ms: 0,
                     adaptive: false,
                     reward: String::new(),
-                    program: if kernel == "program" { things.hash } else { Vec::new() },
+                    program: if kernel == "program" { fields.hash } else { Vec::new() },
                 })
             }
-            7 => Kind::CommitUnit(v1::CommitUnit { unit: things.unit, attempt: number, commitment: things.hash }),
-            8 => Kind::RevealUnit(v1::RevealUnit { unit: things.unit, digest: things.hash.clone(), salt: things.hash }),
+            7 => Kind::CommitUnit(v1::CommitUnit { unit: fields.unit, attempt: number, commitment: fields.hash }),
+            8 => Kind::RevealUnit(v1::RevealUnit { unit: fields.unit, digest: fields.hash.clone(), salt: fields.hash }),
             9 | 10 => Kind::MakeOffer(v1::MakeOffer {
-                machine: things.machine,
-                price_per_hour: things.amount,
+                machine: fields.machine,
+                price_per_hour: fields.amount,
                 duration_min_s: u64::from(number % 4),
                 duration_max_s: u64::from(number),
                 expires_ms: if number == 0 { 1 } else { state.now_ms() + 60_000 },
@@ -124,7 +124,7 @@ impl People {
                 by_second: number.is_multiple_of(3),
                 buyers: if number == 3 { "cores > 1".to_owned() } else { String::new() },
             }),
-            11 => Kind::WithdrawOffer(v1::WithdrawOffer { offer: things.offer }),
+            11 => Kind::WithdrawOffer(v1::WithdrawOffer { offer: fields.offer }),
             12 | 13 => {
                 let mut submit = self.submit(number % 80, spec(number % 4, number % 3, 1));
                 if let Kind::SubmitTraining(training) = &mut submit
@@ -134,33 +134,33 @@ impl People {
                 }
                 submit
             }
-            14 => Kind::CancelJob(v1::CancelJob { job: things.job }),
+            14 => Kind::CancelJob(v1::CancelJob { job: fields.job }),
             15 => Kind::TaskDone(v1::TaskDone {
-                job: things.job,
+                job: fields.job,
                 round: number % 3,
                 virtual_worker: number % 5,
                 attempt: number,
-                delta: things.hash.clone(),
-                sealed_trace: things.hash,
+                delta: fields.hash.clone(),
+                sealed_trace: fields.hash,
                 cpu_us: 1,
                 marks: Vec::new(),
             }),
             16 => Kind::RoundReduced(v1::RoundReduced {
-                job: things.job,
+                job: fields.job,
                 round: number % 3,
-                weights: things.hash.clone(),
-                momentum: things.hash,
+                weights: fields.hash.clone(),
+                momentum: fields.hash,
                 watch_correct: number,
                 watch_total: 10,
                 cpu_us: 1,
                 reading: None,
             }),
             17 => Kind::SegmentReplayed(v1::SegmentReplayed {
-                job: things.job,
+                job: fields.job,
                 segment: u64::from(number % 9),
                 attempt: number,
-                trace_root: things.hash.clone(),
-                delta: things.hash,
+                trace_root: fields.hash.clone(),
+                delta: fields.hash,
                 first_correct: 1,
                 last_correct: number,
                 validation_total: 10,
@@ -169,13 +169,13 @@ impl People {
                 ..Default::default()
             }),
             18 => Kind::TraceOpened(v1::TraceOpened {
-                job: things.job,
+                job: fields.job,
                 segment: u64::from(number % 9),
-                trace_root: things.hash.clone(),
-                salt: things.hash,
+                trace_root: fields.hash.clone(),
+                salt: fields.hash,
             }),
             19 => Kind::TaskFailed(v1::TaskFailed {
-                job: things.job,
+                job: fields.job,
                 attempt: number,
                 reason: (*self.rng.pick(&["internal", "lost_input", "program", "boredom"])).into(),
                 detail: "d".repeat((number % 300) as usize),
@@ -186,25 +186,25 @@ impl People {
                 let share = v1::BeatShare { node: 1, proof: vec![number as u8; 80] };
                 Kind::Beat(v1::Beat { number, shares: vec![share; (number % 3) as usize] })
             }
-            21 => Kind::MachineOnline(v1::MachineOnline { machine: things.hash[..20].to_vec(), round_trip_us: 5 }),
+            21 => Kind::MachineOnline(v1::MachineOnline { machine: fields.hash[..20].to_vec(), round_trip_us: 5 }),
             22 if number.is_multiple_of(3) => Kind::AnnounceRules(v1::AnnounceRules { version: number }),
-            22 => Kind::MachineLost(v1::MachineLost { machine: things.hash[..20].to_vec(), silent_ms: 7 }),
-            // Wrong in its index, so that no coordinator is taken for one that differs.
+            22 => Kind::MachineLost(v1::MachineLost { machine: fields.hash[..20].to_vec(), silent_ms: 7 }),
+            // The index is invalid, so that the attestation cannot make a coordinator appear to have diverged.
             _ => Kind::AttestRoot(v1::AttestRoot {
                 epoch: u64::from(number % 20),
                 index: u64::MAX,
-                root: things.hash,
+                root: fields.hash,
                 ..Default::default()
             }),
         }
     }
 
-    fn things(&mut self, state: &State) -> Things {
+    fn random_fields(&mut self, state: &State) -> RandomFields {
         let number = *self.rng.pick(&[0, 1, 1, 2, 2, 3, 7, 150, u32::MAX]);
         let hash = sha256(&[b"whatever", &self.rng.word().to_le_bytes()]);
         let accounts = [
-            self.account(&found::key("buyer", u64::from(number) % super::BUYERS)),
-            self.account(&found::key("owner", u64::from(number) % self.machines)),
+            self.account(&bootstrap::key("buyer", u64::from(number) % super::BUYERS)),
+            self.account(&bootstrap::key("owner", u64::from(number) % self.machines)),
             AccountId::TREASURY,
             AccountId([9; 20]),
         ];
@@ -214,19 +214,19 @@ impl People {
         let unit = picked(&mut self.rng, state.newest_units().take(8).map(|row| row.id.0));
         let job = picked(&mut self.rng, state.jobs().map(|row| row.id.0).take(16));
         let offer = picked(&mut self.rng, state.offers().rev().map(|row| row.id.0).take(16));
-        Things { account, machine, unit, job, offer, hash: hash.to_vec(), number, amount: self.amount() }
+        RandomFields { account, machine, unit, job, offer, hash: hash.to_vec(), number, amount: self.amount() }
     }
 }
 
-/// One of these ids; sometimes of nothing.
+/// Picks one of these IDs, or occasionally an ID that does not exist.
 fn picked(rng: &mut Rng, ids: impl Iterator<Item = [u8; 20]>) -> Vec<u8> {
     let mut ids: Vec<[u8; 20]> = ids.collect();
     ids.push([0xee; 20]);
     rng.pick(&ids).to_vec()
 }
 
-/// A report of what another machine is to do, perhaps under an attempt that is not there.
-fn steal(task: Task, off: u32) -> Option<Kind> {
+/// Forges a report on an assignment, possibly under an attempt number that does not exist.
+fn forge_report(task: Task, off: u32) -> Option<Kind> {
     let hash = || vec![5; 32];
     Some(match task {
         Task::Drill { unit, attempt, .. } => {

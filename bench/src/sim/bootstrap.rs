@@ -1,4 +1,4 @@
-//! What a simulated cluster is founded with, and the keys of everybody in it.
+//! The genesis of a simulated cluster and the keys of all its participants.
 
 use super::{clock::START_MS, people::ADMINS};
 use matrixai_proto::v1;
@@ -6,41 +6,41 @@ use matrixai_protocol::{sha256, vrf};
 use matrixai_state::money::MAI;
 use prost::Message as _;
 
-/// Time between beats, ms. A beat costs each node its verification of every share, some of the dearest work there is.
+/// The beacon interval in milliseconds. The interval is long because each node verifies every share, which is among the most expensive work in a simulation.
 const BEAT_MS: u64 = 4_000;
-/// A machine without a session for so long is lost, ms.
+/// The time without a session after which a machine is declared lost, in milliseconds.
 const MACHINE_TIMEOUT_MS: u64 = 5_000;
-/// Beats in an epoch.
+/// The number of beacon rounds in an epoch.
 const EPOCH_BEATS: u32 = 3;
-/// Fee on what is paid, basis points.
+/// The fee on payments, in basis points.
 const FEE_BP: u32 = 100;
 
-/// The seed of a node's key.
+/// Returns the seed of a node's key.
 pub fn node_seed(id: u64) -> [u8; 32] {
     sha256(&[b"node", &id.to_le_bytes()])
 }
 
-/// Where a node's servers are: gRPC and web.
+/// Returns the addresses of a node's gRPC and web servers.
 pub fn addresses(number: u64) -> (String, String) {
     (format!("127.0.0.1:{}", 1_000 + number), format!("127.0.0.1:{}", 2_000 + number))
 }
 
-/// A node's public key.
+/// Returns a node's public key.
 pub fn node_key(id: u64) -> [u8; 32] {
     vrf::public_key(&node_seed(id))
 }
 
-/// A key that signs nothing: signatures are checked at the edge, which is not simulated. Machines' are real ones, for tickets and blocks.
+/// Returns a participant's key. Most keys are placeholders, because signature checks are not simulated, but machines have real keys for tickets and blocks.
 pub fn key(kind: &str, number: u64) -> [u8; 32] {
     if kind == "machine" { vrf::public_key(&seed(kind, number)) } else { seed(kind, number) }
 }
 
-/// What such a key is made from.
+/// Returns the seed from which a participant's key is derived.
 pub fn seed(kind: &str, number: u64) -> [u8; 32] {
     sha256(&[b"key", kind.as_bytes(), &number.to_le_bytes()])
 }
 
-/// The genesis of a cluster of `nodes`.
+/// Returns the encoded genesis of a cluster with `nodes` coordinators.
 pub fn genesis(nodes: u64) -> Vec<u8> {
     let node = |id| {
         let (grpc, web) = addresses(id);
@@ -61,7 +61,7 @@ pub fn genesis(nodes: u64) -> Vec<u8> {
         epoch_beats: EPOCH_BEATS,
         created_ms: START_MS,
         measures: true,
-        // An epoch takes 12 s: the emission halves some eight times in a seed.
+        // An epoch takes 12 s, so the emission halves about eight times per simulation.
         economy: Some(v1::Economy {
             emission: (100 * MAI + 1).to_string(),
             halving_epochs: 2,

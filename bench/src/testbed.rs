@@ -1,5 +1,4 @@
-//! A founded cluster with open accounts, and the runs on it: warm-up, signing, the measured run, what it cost, and whether
-//! all replicas agree afterwards.
+//! A bootstrapped cluster with funded accounts, and the measured runs against it. A run warms up, signs its envelopes, measures throughput and cost, and finally checks that all replicas agree.
 
 use crate::{
     Result,
@@ -12,7 +11,7 @@ use crate::{
     people::{self, AccountPool, EncodedRequest},
     report::note,
     route::Route,
-    wire::Reader,
+    wire::ResponseParser,
 };
 use matrixai_proto::{
     envelope::{self, COMMANDS, KnownKeys},
@@ -29,84 +28,84 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Path of a unary submission.
+/// The gRPC path of a unary submission.
 pub const SUBMIT: &str = "/matrixai.v1.Ledger/Submit";
 const STREAM: &str = "/matrixai.v1.Ledger/SubmitStream";
-/// Counter of the log's synced writes, on each coordinator.
+/// The metric in which each coordinator counts its synced log writes.
 const SYNCS: &str = "matrixai_log_syncs_total";
-/// Life of an envelope ahead of ledger time, ms: signing and the run fit in; the cluster allows ten minutes.
+/// The lifetime of an envelope in milliseconds, which covers signing and the run. The cluster allows at most ten minutes.
 pub const LIFE_MS: u64 = 590_000;
-/// Envelopes whose verification is timed.
+/// The number of envelopes used to time signature verification.
 const VERIFIED: usize = 2_000;
-/// Signatures that a coordinator checks together at most.
+/// The maximum number of signatures that a coordinator verifies in one batch.
 const VERIFIED_TOGETHER: usize = 64;
-/// Signed for a warm-up, commands a second of it: more than two cores decide.
+/// The number of commands signed per second of warm-up, which is more than two cores can process.
 const UNARY_PER_S: f64 = 60_000.0;
 const STREAMED_PER_S: f64 = 1_000_000.0;
 const ORDERS_PER_S: f64 = 200_000.0;
-/// Signed for a measured run, as a multiple of what the warm-up decided: caches and tables are warmer then.
+/// The factor by which the envelopes signed for a measured run exceed the warm-up's throughput, because warm caches make the run faster.
 const MARGIN: f64 = 1.6;
-/// In flight while accounts are opened.
+/// The number of envelopes in flight while accounts are being opened.
 const OPENING_IN_FLIGHT: usize = 2_000;
-/// Drilling units that measure the machines of a market, and the machines that each is given to.
-const UNITS_A_MACHINE: usize = 10;
+/// The number of drilling work units per machine on a market, followed by the number of machines per unit.
+const UNITS_PER_MACHINE: usize = 10;
 const REDUNDANCY: u32 = 4;
-/// Units of one campaign, which has a limit.
+/// The number of work units per campaign, which stays within the campaign size limit.
 const CAMPAIGN_UNITS: usize = 5_000;
-/// Machines are measured within this time.
-const DRILLED: Duration = Duration::from_secs(600);
+/// The time within which all machines must be measured.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// What is run.
+/// The parameters of a measured run.
 #[derive(Debug, Clone, Copy)]
-pub struct Shape {
-    /// Calls (streamed: envelopes) in flight.
+pub struct RunShape {
+    /// The number of calls in flight, or of envelopes when streaming.
     pub clients: usize,
-    /// Length of the measured run, s.
+    /// The duration of the measured run, in seconds.
     pub seconds: f64,
-    /// Length of the run before it, s.
+    /// The duration of the warm-up, in seconds.
     pub warm: f64,
-    /// Commands an envelope over streams; none for unary calls of one command.
+    /// The number of commands per streamed envelope, or `None` for unary calls of one command.
     pub batch: Option<u32>,
-    /// When calls begin, which are envelopes where they are streamed.
+    /// The schedule on which calls, or streamed envelopes, start.
     pub pace: LoadMode,
-    /// A pause before the measured run, s.
+    /// The pause before the measured run, in seconds.
     pub pause: f64,
 }
 
-/// What a measured run was.
+/// The results of a measured run.
 #[derive(Debug, Clone)]
-pub struct Measured {
-    /// Commands, latencies, failures.
-    pub tally: RunStats,
-    /// Processor time of all coordinators together, µs a command.
+pub struct RunResult {
+    /// The command counts, latencies and failures.
+    pub stats: RunStats,
+    /// The CPU time of all coordinators, in microseconds per command.
     pub members_us: f64,
-    /// Processor time of this process, µs a command.
+    /// The CPU time of the load generator, in microseconds per command.
     pub client_us: f64,
-    /// Of the members' time, the part that checks signatures, µs a command (once, at the edge).
+    /// The part of the coordinators' CPU time spent verifying signatures at ingress, in microseconds per command.
     pub verify_us: f64,
-    /// Synced writes of the log on all coordinators.
+    /// The number of synced log writes on all coordinators.
     pub syncs: f64,
-    /// Applied index of each coordinator afterwards.
+    /// The applied index of each coordinator after the run.
     pub applied: Vec<u64>,
-    /// Whether they attested equal roots of a state that holds all of it.
+    /// Whether the coordinators attested equal roots for a state that includes the whole run.
     pub roots_equal: bool,
-    /// Machines that were rented meanwhile.
+    /// The number of rentals that started during the run.
     pub rented: u64,
 }
 
-impl Measured {
-    /// Whether everything was decided as wanted, everywhere alike.
+impl RunResult {
+    /// Returns whether all commands succeeded and all replicas agree.
     #[must_use]
-    pub fn good(&self) -> bool {
-        self.tally.errors() == 0 && self.tally.commands > 0 && self.roots_equal
+    pub fn passed(&self) -> bool {
+        self.stats.errors() == 0 && self.stats.commands > 0 && self.roots_equal
     }
 }
 
-impl Measured {
-    /// Adds another run behind this one.
+impl RunResult {
+    /// Combines these results with those of the following run.
     #[must_use]
-    pub fn and(mut self, next: Self) -> Self {
-        let (before, after) = (self.tally.commands as f64, next.tally.commands as f64);
+    pub fn followed_by(mut self, next: Self) -> Self {
+        let (before, after) = (self.stats.commands as f64, next.stats.commands as f64);
         let mean = |a: f64, b: f64| (a * before + b * after) / (before + after).max(1.0);
         self.members_us = mean(self.members_us, next.members_us);
         self.client_us = mean(self.client_us, next.client_us);
@@ -115,53 +114,53 @@ impl Measured {
         self.applied = next.applied;
         self.roots_equal &= next.roots_equal;
         self.rented += next.rented;
-        self.tally.elapsed += next.tally.elapsed;
-        self.tally.merge(next.tally);
+        self.stats.elapsed += next.stats.elapsed;
+        self.stats.merge(next.stats);
         self
     }
 }
 
-/// Three coordinators and many accounts.
+/// A cluster of three coordinators with many funded accounts.
 #[derive(Debug)]
-pub struct Site {
-    /// The coordinators.
+pub struct Testbed {
+    /// The coordinator processes.
     pub cluster: LocalCluster,
     people: AccountPool,
     connections: usize,
     runs: u64,
-    /// Where they order machines instead of paying each other.
+    /// The market workload, if the accounts place orders instead of making transfers.
     exchange: Option<Exchange>,
 }
 
-impl Site {
-    /// Starts and founds three coordinators and opens this many accounts, each with money.
+impl Testbed {
+    /// Starts and bootstraps three coordinators, and opens this many funded accounts.
     ///
     /// # Errors
-    /// When any of it fails.
+    /// Fails if the cluster does not start or an account cannot be opened.
     pub async fn open(program: &Path, home: Option<PathBuf>, accounts: usize, connections: usize) -> Result<Self> {
         let mut cluster = LocalCluster::start(program, 3, home)?;
         cluster.bootstrap().await?;
         let people = AccountPool::new(cluster.cluster_id, accounts)?;
-        let site = Self { cluster, people, connections, runs: 0, exchange: None };
+        let testbed = Self { cluster, people, connections, runs: 0, exchange: None };
         let started = Instant::now();
-        let openings = site.people.openings(site.expires().await?)?;
-        let opened = site.stream(openings, OPENING_IN_FLIGHT, None).await?;
+        let openings = testbed.people.openings(testbed.expires().await?)?;
+        let opened = testbed.stream(openings, OPENING_IN_FLIGHT, None).await?;
         if opened.commands != 2 * accounts as u64 {
             return Err(format!("open the accounts: {:?}", opened.errors));
         }
         note(&format!("{accounts} accounts opened in {:.1} s", started.elapsed().as_secs_f64()));
-        Ok(site)
+        Ok(testbed)
     }
 
-    /// Gives each account so many machines, which are measured and offered. From now on orders are run, no transfers.
+    /// Gives each account `each` machines, which are measured and offered. Later runs send orders instead of transfers.
     ///
     /// # Errors
-    /// When any of it fails.
+    /// Fails if the machines cannot be enrolled, measured or offered in time.
     pub async fn trade(&mut self, each: usize) -> Result<()> {
         let started = Instant::now();
         let fleet = Fleet::enrol(&self.cluster, &self.people, each).await?;
         let machines = self.people.len() * each;
-        let units = machines * UNITS_A_MACHINE / REDUNDANCY as usize;
+        let units = machines * UNITS_PER_MACHINE / REDUNDANCY as usize;
         let campaign = |from: usize| {
             Kind::PublishCampaign(PublishCampaign {
                 kernel: "fgemm".to_owned(),
@@ -177,13 +176,13 @@ impl Site {
         let admin = self.cluster.admin.as_ref().ok_or("the cluster has no admin")?;
         let id = people::command_id(self.runs, 0);
         let campaign = admin.seal(self.cluster.cluster_id, COMMANDS, id, self.expires().await?, payload);
-        self.done(vec![people::ready(campaign)]).await?;
+        self.submit_all(vec![people::ready(campaign)]).await?;
         self.runs += 1;
         let exchange = Exchange::new(fleet, self.runs);
-        self.done(exchange.offers(&self.people, self.expires().await?)?).await?;
+        self.submit_all(exchange.offers(&self.people, self.expires().await?)?).await?;
         self.exchange = Some(exchange);
         while self.on_offer().await? < machines {
-            if started.elapsed() > DRILLED {
+            if started.elapsed() > MEASURE_TIMEOUT {
                 return Err(format!("not all of {machines} machines are measured and offered"));
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -192,15 +191,15 @@ impl Site {
         Ok(())
     }
 
-    /// Gives each account so many machines, which are there and do nothing.
+    /// Gives each account `each` machines that stay connected and idle.
     ///
     /// # Errors
-    /// When a coordinator does not welcome one.
+    /// Fails if a coordinator does not accept a session.
     pub async fn join(&self, each: usize) -> Result<Fleet> {
         Fleet::enrol(&self.cluster, &self.people, each).await
     }
 
-    /// Machines that can be rented now.
+    /// Returns the number of machines that can be rented now.
     async fn on_offer(&self) -> Result<usize> {
         let leader = &self.cluster.coordinators[self.cluster.leader().await?];
         let mut client = MarketClient::new(cluster::channel(&leader.ready.grpc)?);
@@ -208,29 +207,29 @@ impl Site {
         Ok(found.map_err(|status| format!("search offers: {}", status.message()))?.into_inner().total as usize)
     }
 
-    /// Has these envelopes decided, all as wanted.
-    async fn done(&self, work: Vec<EncodedRequest>) -> Result<()> {
-        let (envelopes, tally) = (work.len() as u64, self.stream(work, OPENING_IN_FLIGHT, None).await?);
-        if tally.calls == envelopes && tally.errors.is_empty() {
+    /// Submits these envelopes and fails unless all of them succeed.
+    async fn submit_all(&self, work: Vec<EncodedRequest>) -> Result<()> {
+        let (envelopes, stats) = (work.len() as u64, self.stream(work, OPENING_IN_FLIGHT, None).await?);
+        if stats.calls == envelopes && stats.errors.is_empty() {
             Ok(())
         } else {
-            Err(format!("prepare: {:?}", tally.errors))
+            Err(format!("prepare: {:?}", stats.errors))
         }
     }
 
-    /// Warms up, signs, runs, and waits until all coordinators have applied it and attested a root.
+    /// Warms up, signs the envelopes, runs the load, and waits until all coordinators have applied it and attested a state root.
     ///
     /// # Errors
-    /// When the cluster stops answering.
-    pub async fn measure(&mut self, shape: &Shape) -> Result<Measured> {
+    /// Fails if the cluster stops answering.
+    pub async fn measure(&mut self, shape: &RunShape) -> Result<RunResult> {
         let batch = f64::from(shape.batch.unwrap_or(1));
-        let most_per_s = match (shape.pace, shape.batch, &self.exchange) {
+        let max_per_s = match (shape.pace, shape.batch, &self.exchange) {
             (LoadMode::Open(per_s), _, _) => per_s,
             (LoadMode::Closed, None, _) => UNARY_PER_S,
             (LoadMode::Closed, Some(_), None) => STREAMED_PER_S / batch,
             (LoadMode::Closed, Some(_), Some(_)) => ORDERS_PER_S / batch,
         };
-        let warm = self.sign((most_per_s * shape.warm).ceil() as usize + shape.clients, shape, shape.warm).await?;
+        let warm = self.sign((max_per_s * shape.warm).ceil() as usize + shape.clients, shape, shape.warm).await?;
         let warm = self.run(warm, shape, shape.warm).await?;
         note(&format!("warm-up: {:.0} commands/s", warm.per_s()));
         let calls_per_s = match shape.pace {
@@ -249,26 +248,26 @@ impl Site {
         let rented = || self.exchange.as_ref().map_or(0, |exchange| exchange.fleet.rented());
         let rented_before = rented();
         let (members_before, own_before, syncs_before) = (self.cluster.cpu_s()?, own()?, self.cluster.metric_sum(SYNCS)?);
-        let tally = self.run(work, shape, shape.seconds).await?;
+        let stats = self.run(work, shape, shape.seconds).await?;
         let (members, own) = (self.cluster.cpu_s()? - members_before, own()? - own_before);
         let syncs = self.cluster.metric_sum(SYNCS)? - syncs_before;
-        let us_per_command = |seconds: f64| seconds * 1e6 / tally.commands.max(1) as f64;
-        Ok(Measured {
+        let us_per_command = |seconds: f64| seconds * 1e6 / stats.commands.max(1) as f64;
+        Ok(RunResult {
             members_us: us_per_command(members),
             client_us: us_per_command(own),
             verify_us,
             syncs,
-            applied: self.cluster.applied(tally.index).await?,
-            roots_equal: self.cluster.roots_equal(tally.index).await?,
+            applied: self.cluster.applied(stats.index).await?,
+            roots_equal: self.cluster.roots_equal(stats.index).await?,
             rented: rented() - rented_before,
-            tally,
+            stats,
         })
     }
 
-    /// The leader's term: it grows with every election.
+    /// Returns the leader's Raft term, which increases with every election.
     ///
     /// # Errors
-    /// When there is no leader.
+    /// Fails if there is no leader.
     pub async fn term(&self) -> Result<u64> {
         let leader = self.cluster.leader().await?;
         Ok(self.cluster.coordinators[leader].status().await?.term)
@@ -279,8 +278,8 @@ impl Site {
         Ok(self.cluster.coordinators[leader].status().await?.now_ms + LIFE_MS)
     }
 
-    /// Signs what a run of so many seconds sends. Of orders, those that wait throughout the run are placed now.
-    async fn sign(&mut self, calls: usize, shape: &Shape, seconds: f64) -> Result<Vec<EncodedRequest>> {
+    /// Signs the envelopes for a run of the given duration. For a market run, this also places the orders that stay in the book throughout.
+    async fn sign(&mut self, calls: usize, shape: &RunShape, seconds: f64) -> Result<Vec<EncodedRequest>> {
         let started = Instant::now();
         let (batch, expires_ms) = (shape.batch.unwrap_or(1), self.expires().await?);
         self.runs += 2;
@@ -290,7 +289,7 @@ impl Site {
             Some(exchange) => {
                 let work = exchange.orders(&self.people, (waiting, run), calls, batch, expires_ms)?;
                 let now_ms = self.expires().await? - LIFE_MS;
-                self.done(exchange.waiting(&self.people, waiting, seconds, now_ms)?).await?;
+                self.submit_all(exchange.waiting(&self.people, waiting, seconds, now_ms)?).await?;
                 work
             }
         };
@@ -298,7 +297,7 @@ impl Site {
         Ok(work)
     }
 
-    async fn run(&self, work: Vec<EncodedRequest>, shape: &Shape, seconds: f64) -> Result<RunStats> {
+    async fn run(&self, work: Vec<EncodedRequest>, shape: &RunShape, seconds: f64) -> Result<RunStats> {
         if shape.batch.is_some() {
             return self.stream(work, shape.clients, Some((seconds, shape.pace))).await;
         }
@@ -306,14 +305,14 @@ impl Site {
             route: self.route(self.connections).await?,
             path: SUBMIT,
             work,
-            read: decided as Reader,
+            read: parse_submit_reply as ResponseParser,
             clients: shape.clients,
             length: Duration::from_secs_f64(seconds),
         };
         Ok(drive::unary(run, shape.pace).await)
     }
 
-    /// Streams envelopes for so many seconds at a pace, or all of them as fast as they are decided.
+    /// Streams envelopes for the given duration and mode, or all of them in a closed loop if `timed` is `None`.
     async fn stream(&self, work: Vec<EncodedRequest>, in_flight: usize, timed: Option<(f64, LoadMode)>) -> Result<RunStats> {
         let streams = self.connections.min(in_flight);
         let (seconds, pace) = timed.unwrap_or((3_600.0, LoadMode::Closed));
@@ -321,7 +320,7 @@ impl Site {
             route: self.route(streams).await?,
             path: STREAM,
             work,
-            read: decided as Reader,
+            read: parse_submit_reply as ResponseParser,
             clients: in_flight,
             length: Duration::from_secs_f64(seconds),
         };
@@ -334,11 +333,11 @@ impl Site {
     }
 }
 
-/// Reads an answer of `Ledger.Submit`: the index, or the first refusal.
+/// Parses a response of `Ledger.Submit` and returns its log index.
 ///
 /// # Errors
-/// The refusal's name.
-pub fn decided(answer: &Bytes) -> Result<u64> {
+/// Returns the name of the first refusal.
+pub fn parse_submit_reply(answer: &Bytes) -> Result<u64> {
     let reply = SubmitReply::decode(answer.clone()).map_err(with_context("read an answer"))?;
     match reply.outcomes.iter().find(|outcome| outcome.code != 0) {
         Some(refused) => Err(refused.name.clone()),
@@ -346,8 +345,7 @@ pub fn decided(answer: &Bytes) -> Result<u64> {
     }
 }
 
-/// Processor time of checking one signature of this work by the edge's own function and in batches of its size, µs. Measured
-/// here because the coordinators' threads do everything at once.
+/// Returns the CPU time in microseconds to verify one signature, using the same function and batch size as ingress validation. The time is measured here because the coordinators' threads mix verification with other work.
 fn verify_us(work: &[EncodedRequest]) -> Result<f64> {
     let read = |ready: &EncodedRequest| SubmitRequest::decode(ready.request.clone()).ok()?.envelope;
     let envelopes: Vec<_> = work.iter().take(VERIFIED).filter_map(read).collect();
@@ -361,7 +359,7 @@ fn verify_us(work: &[EncodedRequest]) -> Result<f64> {
     Ok((thread_cpu_us() - before) / envelopes.len().max(1) as f64)
 }
 
-/// Processor time of this thread so far, µs.
+/// Returns this thread's CPU time so far, in microseconds.
 fn thread_cpu_us() -> f64 {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     time.tv_sec as f64 * 1e6 + time.tv_nsec as f64 / 1e3
