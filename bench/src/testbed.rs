@@ -156,7 +156,7 @@ impl Testbed {
     ///
     /// # Errors
     /// Fails if the machines cannot be enrolled, measured or offered in time.
-    pub async fn trade(&mut self, each: usize) -> Result<()> {
+    pub async fn open_market(&mut self, each: usize) -> Result<()> {
         let started = Instant::now();
         let fleet = Fleet::enrol(&self.cluster, &self.people, each).await?;
         let machines = self.people.len() * each;

@@ -81,7 +81,7 @@ async fn load(args: &Args) -> Result<(Value, bool)> {
     let program = cluster::program(args.binary.clone())?;
     let mut testbed = Testbed::open(&program, args.home.clone(), args.accounts(), args.connections).await?;
     if args.orders {
-        testbed.trade(args.machines.div_ceil(args.accounts())).await?;
+        testbed.open_market(args.machines.div_ceil(args.accounts())).await?;
     }
     let shape = RunShape {
         clients: args.clients,

@@ -458,7 +458,7 @@ impl Cluster {
     pub fn until(&self, description: &str, condition: impl Fn(&Self) -> bool) {
         let started = Instant::now();
         while !condition(self) {
-            assert!(started.elapsed() < DEADLINE, "not within {} s: {description}", DEADLINE.as_secs());
+            assert!(started.elapsed() < DEADLINE, "timed out after {} s waiting until {description}", DEADLINE.as_secs());
             // Only the condition decides the test's outcome. Without this pause, a long wait would take a whole core away from the cluster under test.
             std::thread::sleep((started.elapsed() / 10).min(POLL_INTERVAL_MAX));
         }
@@ -484,7 +484,7 @@ impl Cluster {
         let received = receiver.recv_timeout(DEADLINE);
         watch.kill().unwrap();
         watch.wait().unwrap();
-        assert!(received.is_ok(), "not within {} s: {kind} of {subject}", DEADLINE.as_secs());
+        assert!(received.is_ok(), "timed out after {} s waiting for the event {kind} of {subject}", DEADLINE.as_secs());
     }
 
     /// Watches a job's stream of updates until the condition holds, and returns the job.
@@ -514,7 +514,7 @@ impl Cluster {
             }
         }
         panic!(
-            "not within {} s: {description}; the job is {} ({}), round {}",
+            "timed out after {} s waiting for: {description}; the job is {} ({}), round {}",
             DEADLINE.as_secs(),
             last.state,
             last.reason,
