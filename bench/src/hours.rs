@@ -297,7 +297,7 @@ impl Run {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![set_memory_limit(clippy::unwrap_used)]
     use super::*;
 
     #[test]

@@ -226,7 +226,7 @@ impl Random {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![set_memory_limit(clippy::unwrap_used)]
     use super::*;
 
     #[test]

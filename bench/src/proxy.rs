@@ -168,7 +168,7 @@ fn owner(port: u16, to_port: u16, pids: &[u32]) -> Option<NodeIndex> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![set_memory_limit(clippy::unwrap_used)]
     use super::*;
     use std::time::Duration;
 

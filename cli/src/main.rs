@@ -48,7 +48,7 @@ const _: () = assert!(!matrixai_coordinator::plants::POSSIBLE, "bugs for the sim
 
 fn main() -> ExitCode {
     // Workers start this program again for each of their cores, and want it to be there at once.
-    if let Some(ended) = matrixai_worker::assist() {
+    if let Some(ended) = matrixai_worker::run_helper_process() {
         return ended.unwrap_or_else(|error| {
             output::note(&format!("matrixai: {error}"));
             ExitCode::FAILURE

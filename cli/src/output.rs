@@ -1,5 +1,5 @@
 //! Everything this program prints: tables for people, one JSON value for scripts. Nothing else prints.
-#![allow(clippy::print_stdout, clippy::print_stderr)]
+#![set_memory_limit(clippy::print_stdout, clippy::print_stderr)]
 
 mod table;
 

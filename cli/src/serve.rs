@@ -10,7 +10,7 @@ use crate::{
     output::{self, Format},
 };
 use matrixai_transport::settings::ConfigError;
-use matrixai_worker::Known;
+use matrixai_worker::StoredIdentity;
 use serde_json::json;
 use std::{
     error::Error,
@@ -125,7 +125,7 @@ pub(crate) fn worker(args: &WorkerArgs, ca: Option<&PathBuf>, format: Format) ->
     }
     let config =
         matrixai_worker::Config::load(args.config.as_deref(), &flags).map_err(|error| wrong_setting(&error))?;
-    let known = Known::of(&config.data).map_err(|error| CliError::new(Code::Local, error.to_string()))?;
+    let known = StoredIdentity::read(&config.data).map_err(|error| CliError::new(Code::Local, error.to_string()))?;
     let is_invited = !config.owner_account.is_empty() || matrixai_worker::is_invited(&config.data);
     if config.owner_key.as_os_str().is_empty() && !known.enrolled && !is_invited {
         return Err(CliError::usage(NOBODYS));

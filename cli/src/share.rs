@@ -16,7 +16,7 @@ use crate::{
 };
 use matrixai_proto::v1;
 use matrixai_transport::Dialer;
-use matrixai_worker::{Config, Known, READY_FILE};
+use matrixai_worker::{Config, StoredIdentity, READY_FILE};
 use places::{Places, put, remove};
 use runner::Runner;
 use serde_json::{Value, json};
@@ -41,7 +41,7 @@ pub(crate) fn run(args: &ShareArgs, ca: Option<&Path>, format: Format) -> Result
     }
     let (args, ca) = settings::completed(&places, ShareArgs { no_service, ..args.clone() }, ca)?;
     let (args, owner) = (&args, args.owner_account.as_deref());
-    let known = Known::of(&places.data).map_err(local)?;
+    let known = StoredIdentity::read(&places.data).map_err(local)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| CliError::local("start the runtime", error))?;
     let (cluster, standing) = runtime.block_on(standing(&args.join, trusting(ca.as_deref())?, owner, &known))?;
@@ -96,7 +96,7 @@ enum Standing {
 }
 
 /// The cluster's id, and what it knows of the machine; an error unless it knows the owner. An enrolled machine needs none named.
-async fn standing(join: &[String], dialer: Dialer, owner: Option<&str>, known: &Known) -> Result<([u8; 32], Standing)> {
+async fn standing(join: &[String], dialer: Dialer, owner: Option<&str>, known: &StoredIdentity) -> Result<([u8; 32], Standing)> {
     let client = Client::connect(join, dialer).await?;
     let owner = owner.map(crate::convert::id).transpose()?;
     if let Some(owner) = &owner {
@@ -196,7 +196,7 @@ fn unshare(places: &Places, format: Format) -> Result<()> {
     }
     let _alone = places.take()?;
     runner::uninstall(places)?;
-    let machine = Known::of(&places.data).map_err(local)?.machine.map(hex::encode);
+    let machine = StoredIdentity::read(&places.data).map_err(local)?.machine.map(hex::encode);
     matrixai_worker::clear(&places.data).map_err(local)?;
     places.remove()?;
     output::show(format, &json!({ "removed": true, "machine": machine, "data": places.data }), || {

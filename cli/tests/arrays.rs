@@ -1,5 +1,5 @@
 //! Array jobs on a running cluster. Programs run on the submitter's machines, every task's exit status and output are saved, and each task counts exactly once even if machines fail.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 use crate::harness::{Cluster, PROGRAM, Process, needs};
 use serde_json::Value;

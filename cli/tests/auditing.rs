@@ -1,5 +1,5 @@
 //! An auditor watches a real cluster whose coordinators roll back entries that they had acknowledged.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 use crate::harness::{Cluster, Process};
 use serde_json::Value;

@@ -1,5 +1,5 @@
 //! Runs each subcommand as a user would, with every component in its own directory and all traffic over TLS, and checks the refusals.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 use crate::harness::{Cluster, namespaces::isolated};
 use std::{os::unix::fs::PermissionsExt as _, process::Command};

@@ -1,5 +1,5 @@
 //! Jobs with images and Python environments on a running cluster, with crun and a real registry.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 use crate::harness::{
     Cluster,

@@ -1,5 +1,5 @@
 //! Tests the container sandbox: a task cannot harm its machine, and the worker survives each attempt. The GPUs are mocked by a CDI file that presents `/dev/zero` and `/dev/full` as two GPUs.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 use crate::harness::{
     Cluster, Process, images,
@@ -151,7 +151,7 @@ fn no_layer_supplies_a_mount_point() {
     for (working_dir, link, target, reason) in [
         ("", "etc", "/dev", "leads into /dev"),
         ("", "lib", "/proc/self/root", "leads into /proc"),
-        ("/app", "app", "/", "a link to the root folder"),
+        ("/app", "app", "/", "a symlink to the root directory"),
         ("/app", "app", "/.matrixai/home", "leads into /.matrixai"),
     ] {
         let ended = run(working_dir, &[&[(link, Symlink, target.as_bytes())]], "true");

@@ -1,5 +1,5 @@
 //! Language models on real workers are trained, replayed, paid and proven, even when all intermediate data is lost.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 use crate::{
     cheating::status,
@@ -83,7 +83,7 @@ fn rented_machines_train_a_counting_model_and_an_adapter() {
     let closed = cluster.follow(&id, "it is closed", |job| job.closed_ms > 0);
     assert_eq!(closed.state, "settled", "{}", closed.reason);
     let log = |number: usize| fs::read_to_string(home.join(format!("worker-{number}/log.txt"))).unwrap();
-    assert!((1..=3).any(|number| log(number).contains("a delta is lost")));
+    assert!((1..=3).any(|number| log(number).contains("a delta is unavailable")));
 
     let receipt = buyer(&cluster, &format!("job result {job} --model counter")).unwrap();
     assert!(receipt["losses"][6].as_f64().unwrap() < 1.0 && minor(&receipt["escrow"]["paid"]) > 0, "{receipt}");

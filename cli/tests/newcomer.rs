@@ -1,5 +1,5 @@
 //! The first steps of a user who runs `up`, or has three coordinators and their addresses, and has read nothing else.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 use crate::harness::{PROGRAM, Process, images, needs, person::Person};
 use serde_json::{Value, json};

@@ -1,5 +1,5 @@
 //! Sharing computers without their owner's key, password-protected keys, and job plans.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 use crate::harness::{Cluster, PROGRAM, Process, images, needs, person::Person};
 use serde_json::{Value, json};

@@ -1,5 +1,5 @@
 //! Tables through the command line: Parquet files and workbooks, whole and damaged, and what `predict` writes.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 use crate::harness::{Cluster, PROGRAM};
 use matrixai_protocol::philox::Draw;

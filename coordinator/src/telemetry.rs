@@ -83,7 +83,7 @@ impl Telemetry {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![set_memory_limit(clippy::unwrap_used)]
     use super::*;
 
     #[test]

@@ -89,7 +89,7 @@ impl<T> Verifier<T> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![set_memory_limit(clippy::unwrap_used)]
     use super::*;
     use matrixai_proto::envelope::{COMMANDS, Signer};
 

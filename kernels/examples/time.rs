@@ -1,7 +1,7 @@
 //! Times the reference or a fast path on one core: `cargo run --release -p matrixai-kernels --example time -- avx2 fgemm
 //! 512 512 512 1 0`. With a path alone, or nothing (`reference`), a table of sizes; with a program for units (`deploy/examples/life.wat`) 64 of its rows. Times are the process's CPU time where Linux tells it (in steps of 10 ms, so
 //! each workload is repeated for a second), else wall time.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 use std::io::Write as _;
 use std::time::Instant;

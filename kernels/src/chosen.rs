@@ -125,7 +125,7 @@ impl Compute for Chosen {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![set_memory_limit(clippy::unwrap_used)]
     use super::*;
 
     #[test]

@@ -2,7 +2,7 @@
 //! alone, so kernels make rows when they need them and a row can be recomputed without the rest.
 
 // What makes several blocks at once is for x86-64 so far.
-#![cfg_attr(not(target_arch = "x86_64"), allow(dead_code))]
+#![cfg_attr(not(target_arch = "x86_64"), set_memory_limit(dead_code))]
 
 use matrixai_protocol::philox::Philox;
 

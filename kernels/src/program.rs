@@ -264,7 +264,7 @@ impl ResourceLimiter for Memory {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![set_memory_limit(clippy::unwrap_used)]
     use super::*;
     use crate::Unpaced;
     use matrixai_protocol::{drilling::digest, sha256};

@@ -95,7 +95,7 @@ fn multiply(a: &[i8], rows: Tensor, out: &mut [i32], pacer: &mut Pacer<'_>) -> R
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![set_memory_limit(clippy::unwrap_used)]
     use super::*;
     use crate::{Compute as _, Reference, Unpaced};
 

@@ -1,6 +1,6 @@
 //! The GPUs' path from end to end on machines without one: cust on the mock driver, which runs the kernels' own source on the
 //! processor. The reference defines the answers; the mock has never seen it.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};

@@ -1,6 +1,6 @@
 //! The reference against a slow oracle: the kernels once more, written straight from their definitions (§1.5), one
 //! element at a time. What must fail is here too: arithmetic that is nearly right.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 use matrixai_kernels::{Compute as _, Fast, Pace, Reference, Stopped, Unpaced, selftest};
 use matrixai_protocol::drilling::{Kernel, Workload, digest, row_digest};

@@ -1,5 +1,4 @@
-//! The one actor: it owns the agent's mailbox and life. What the agent decides is in `agent.rs`, what is done about it in
-//! `shell.rs`.
+//! The worker's only actor, which owns the agent's mailbox and lifetime. Decisions are made in `agent.rs` and carried out in `shell.rs`.
 
 use crate::agent::{Agent, Event};
 use crate::clock::Clock;
@@ -9,9 +8,9 @@ use actix::prelude::{Actor, ActorContext as _, Addr, AsyncContext as _, Context,
 use std::{sync::Arc, time::Duration};
 use tokio::sync::watch;
 
-/// Events that wait; whoever sends more waits too.
+/// The mailbox capacity in events. Senders wait when it is full (backpressure).
 const MAILBOX_MAX: usize = 1_024;
-/// How often the agent looks at deadlines and retries.
+/// The interval at which the agent checks deadlines and retries.
 const TICK: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -19,21 +18,21 @@ struct AgentActor {
     agent: Agent,
     shell: Shell,
     clock: Arc<Clock>,
-    /// Keys for the next session's hello.
+    /// The assignment keys to announce in the next session's hello message.
     holding: watch::Sender<Vec<String>>,
 }
 
-/// An event on its way to the agent.
+/// An actor message that carries an event to the agent.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 struct Deliver(Event);
 
-/// Ends the actor and what runs.
+/// An actor message that stops the actor and all running tasks.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 struct Stop;
 
-/// The running actor.
+/// A handle to the running actor.
 #[derive(Debug)]
 pub(crate) struct Handle {
     pub(crate) mailbox: Mailbox,
@@ -42,33 +41,33 @@ pub(crate) struct Handle {
 }
 
 impl Handle {
-    /// Starts the actor in the present system. `shell` is made around the mailbox that it will report to.
+    /// Starts the actor in the current actix system. `shell` builds the shell from the mailbox that it reports to.
     pub(crate) fn start(agent: Agent, clock: Arc<Clock>, shell: impl FnOnce(Mailbox) -> Shell) -> Self {
-        let (sender, holding) = watch::channel(agent.holding());
+        let (sender, holding) = watch::channel(agent.held_keys());
         let mut mailbox = None;
         let address = AgentActor::create(|context| {
             context.set_mailbox_capacity(MAILBOX_MAX);
             let address = context.address();
-            let made = Mailbox::new(move |event| {
+            let sender_mailbox = Mailbox::new(move |event| {
                 let address = address.clone();
                 Box::pin(async move {
                     match address.try_send(Deliver(event)) {
-                        // To wait until it has been looked at would wake two threads for nothing.
+                        // Do not wait for the event to be handled, which would wake two threads needlessly.
                         Ok(()) => true,
                         Err(SendError::Full(event)) => address.send(event).await.is_ok(),
                         Err(SendError::Closed(_)) => false,
                     }
                 })
             });
-            mailbox = Some(made.clone());
-            AgentActor { agent, shell: shell(made), clock, holding: sender }
+            mailbox = Some(sender_mailbox.clone());
+            AgentActor { agent, shell: shell(sender_mailbox), clock, holding: sender }
         });
-        Self { mailbox: mailbox.expect("create has called its closure"), holding, address }
+        Self { mailbox: mailbox.expect("`create` has called its closure"), holding, address }
     }
 
-    /// Stops what runs, and the actor.
+    /// Stops all running tasks and the actor.
     pub(crate) async fn stop(self) {
-        // Already stopped is just as well.
+        // Ignore the error if the actor has already stopped.
         self.address.send(Stop).await.ok();
     }
 }
@@ -100,15 +99,15 @@ impl Handler<Stop> for AgentActor {
 
 impl AgentActor {
     fn on(&mut self, event: Event) {
-        let ticks = matches!(event, Event::Tick);
+        let is_tick = matches!(event, Event::Tick);
         for action in self.agent.on(event, self.clock.now_ms()) {
             self.shell.perform(action);
         }
-        // Nobody asks while a session is open.
-        if self.agent.is_connected() && !ticks {
+        // The held keys are read only when a session opens, so while connected they are refreshed only on ticks.
+        if self.agent.is_connected() && !is_tick {
             return;
         }
-        let held = self.agent.holding();
+        let held = self.agent.held_keys();
         self.holding.send_if_modified(|holding| {
             let changed = *holding != held;
             *holding = held;

@@ -1,10 +1,6 @@
-//! What the worker does next: a pure core of events in and actions out. It holds the assignments by key, gives the one
-//! compute slot to one of them at a time, and sends reports until they are acknowledged.
+//! The worker's decision logic: a pure state machine that takes events and returns actions. It holds assignments by key, gives the single compute slot to one of them at a time, and resends reports until they are acknowledged.
 //!
-//! The invariants: at most one task has the slot, but for the last tasks of an array, beside which its next lease begins; what a machine is to
-//! show of its drilling results waits for no slot; a key that was finished is not run again, its reports are sent again instead;
-//! nothing is sent without a session; what is withdrawn or past its deadline stops. Absent: clocks, disks, network,
-//! keys. The shell (`shell.rs`) performs the actions and feeds back what came of them.
+//! Invariants: at most one task holds the slot, except that an array job's next lease may start while its last tasks finish. Answers to drilling row challenges do not wait for the slot. A finished key is never run again; its reports are resent instead. Nothing is sent without a session. Withdrawn or expired work is stopped. The agent has no access to clocks, disks, the network or signing keys: the shell (`shell.rs`) performs its actions and feeds back the results.
 
 mod outbox;
 mod task;
@@ -13,8 +9,8 @@ mod tests;
 
 pub use outbox::{CommandId, FAILED_PART, Report, Verdict};
 pub use task::{
-    Array, Assignment, Begin, BlockWork, Checkpoint, Drill, Open, Part, Reduce, Replay, Return, Reveal, Rows, Show,
-    State, Task, Train, Turn,
+    Array, Assignment, BeginRental, BlockWork, Checkpoint, Drill, Open, PartialChunk, Reduce, Replay, ReturnChunks, Reveal, RowChallenge, PublishArtifacts,
+    TrainingState, Task, Train, TaskPriority,
 };
 
 use crate::convert;
@@ -24,107 +20,103 @@ use std::{
     ops::RangeBounds,
 };
 
-/// Most assignments held at a time, and most keys a coordinator takes in a hello; the ledger owes a machine far fewer. More
-/// are passed over until the next reconnect.
+/// The maximum number of assignments held at once, which is also the most keys that a coordinator accepts in a hello message. The ledger normally assigns far fewer. Any excess is ignored until the next reconnect.
 const HELD_MAX: usize = 1_024;
-/// Finished keys that are remembered.
+/// The maximum number of finished assignment keys that are remembered.
 const FINISHED_MAX: usize = 4_096;
-/// Longest that a commitment waits for those of its set, and an opening for others, ms.
-const SET_HELD_MS_MAX: u64 = 5_000;
-const OPENING_HELD_MS_MAX: u64 = 250;
-/// Lists of rows that are shown at a time, beside whatever has the slot.
-const BESIDE_MAX: usize = 4;
-/// Pause before what nobody else can do for this machine is tried again: a reduction whose inputs could not be had, rows that
-/// could not be stored.
-const AGAIN_MS: u64 = 1_000;
-/// Leases of arrays that end so soon after each other, ms, hardly run at all.
-const HURRY_MS_MAX: u64 = 1;
+/// The maximum time in ms that a drilling commitment waits to be batched with the rest of its set, and that an opening waits for other openings.
+const SET_BATCH_MS_MAX: u64 = 5_000;
+const OPENING_BATCH_MS_MAX: u64 = 250;
+/// The maximum number of row challenges answered concurrently, in addition to the task that holds the compute slot.
+const CONCURRENT_ROW_CHALLENGES_MAX: usize = 4;
+/// The delay in ms before retrying work that no other machine can do: a reduction whose inputs could not be fetched, or rows that could not be stored.
+const RETRY_DELAY_MS: u64 = 1_000;
+/// Array leases that finish within this many ms of each other count as a burst of near-instant leases.
+const BURST_GAP_MS_MAX: u64 = 1;
 
-/// What happened.
+/// An input to the agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[allow(clippy::large_enum_variant)] // One lives at a time, on the stack.
+#[allow(clippy::large_enum_variant)] // Only one event exists at a time, on the stack.
 pub enum Event {
-    /// A coordinator welcomed us and said what ledger time it is.
+    /// A coordinator accepted the session and reported the current ledger time.
     Connected { ledger_ms: u64 },
     /// The session ended.
     Disconnected,
-    /// Something is owed.
+    /// The ledger assigned work to this machine.
     Assigned { assignment: Assignment, ledger_ms: u64 },
-    /// It is not owed any more.
+    /// The ledger withdrew an assignment.
     Withdrawn { key: String },
-    /// An envelope was answered; no verdicts when the relay failed.
+    /// A coordinator answered an envelope. `verdicts` is empty if relaying it failed.
     Acked { id: CommandId, verdicts: Vec<Verdict> },
-    /// The running task made something to report; `done_e6` of it is done now.
+    /// The running task produced a report. `done_e6` is its progress in millionths.
     Produced { report: Report, done_e6: u32 },
-    /// What this machine takes has changed.
+    /// The capacity that this machine declares has changed.
     Declared { report: Report },
-    /// Everything of an array's lease has begun: what still runs leaves room for another.
+    /// All tasks of an array lease have started, so another lease may start while they finish.
     Draining { key: String },
     /// The running task ended.
-    Finished { key: String, end: End },
-    /// What the journal held for a reveal or an opening; none when it held nothing.
+    Finished { key: String, end: TaskEnd },
+    /// The result of a journal lookup for a reveal or an opening, or `None` if the journal had no entry.
     Recalled { key: String, report: Option<Report> },
-    /// The worker is about to leave: nothing begins any more, and only tasks of arrays go on, which were told to end.
-    Leaving,
-    /// Time has passed.
+    /// The worker is shutting down gracefully. Nothing new starts, and only array tasks continue, having been asked to exit.
+    ShuttingDown,
+    /// A periodic timer tick.
     Tick,
 }
 
 /// How a task ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum End {
-    /// Everything it had to report was produced before.
+pub enum TaskEnd {
+    /// The task completed, and has already produced all of its reports.
     Done,
-    /// It was cancelled.
+    /// The task was cancelled.
     Stopped,
-    /// It could not be done. The report says so to the ledger, where the ledger wants to know; `retry` when it may help
-    /// to try again.
+    /// The task failed. `report` notifies the ledger if it needs to know, and `retry` says whether another attempt may succeed.
     Failed { report: Option<Report>, retry: bool },
 }
 
-/// What is to be done.
+/// An action that the agent asks the shell to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Start computing; `Finished` must follow.
+    /// Start computing an assignment. A `Finished` event must follow.
     Run(Assignment),
-    /// Stop it; `Finished` still follows.
+    /// Cancel a running task. A `Finished` event still follows.
     Cancel { key: String },
-    /// Answer what needs no computing, with a secret of the journal if it asks for one; `Recalled` must follow.
+    /// Answer an assignment that needs no computation, using a secret from the journal if required. A `Recalled` event must follow.
     Recall(Assignment),
-    /// Sign and send under this id. It may get lost.
+    /// Sign a report and send it under this ID. Delivery is not guaranteed.
     Send { id: CommandId, report: Report },
-    /// The journal need not keep this report any more.
+    /// Remove a report from the journal.
     Forget { key: String, part: u32 },
-    /// For live views.
+    /// Send a progress update for live views.
     Progress { key: String, done_e6: u32 },
-    /// Everything of arrays that is here has begun since the first of these ledger times; the second is now, ms. If that leaves room for
-    /// more tasks, the coordinators are to know.
-    AllBegun { since_ms: u64, now_ms: u64 },
-    /// No task of an array runs any more, and what came of them is acknowledged, if anybody listens: the worker may leave, as it wanted to.
-    Parted,
-    /// For the log.
-    Note(Note),
+    /// All array tasks on this machine have been started since ledger time `since_ms`; `now_ms` is the current ledger time. The shell notifies the coordinators if there is spare capacity for more tasks.
+    AllStarted { since_ms: u64, now_ms: u64 },
+    /// No array task is running, and all results are acknowledged or there is no session, so the graceful shutdown can complete.
+    Drained,
+    /// Write an entry to the log.
+    Log(LogEvent),
 }
 
-/// What the owner may want to read in the log.
+/// An event that is logged for the machine's owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Note {
+pub enum LogEvent {
     /// The ledger refused a report.
     Refused { key: String, verdict: Verdict },
     /// The deadline passed before the work was done.
-    TooLate { key: String },
+    DeadlinePassed { key: String },
     /// The journal has no secret for a reveal or an opening.
     NotInJournal { key: String },
-    /// More assignments than are held.
-    TooMany { key: String },
-    /// A report was never acknowledged and gave way to newer ones.
-    Unheard { key: String },
+    /// An assignment was ignored because the queue is full.
+    QueueFull { key: String },
+    /// A report was never acknowledged and was dropped to make space for newer ones.
+    ReportDropped { key: String },
 }
 
 #[derive(Debug)]
 struct Queued {
     assignment: Assignment,
-    /// Own time before which it is not started.
+    /// The local time in ms before which the assignment must not start.
     not_before_ms: u64,
 }
 
@@ -137,55 +129,55 @@ struct Running {
 
 impl Running {
     fn has_slot(&self) -> bool {
-        self.assignment.task.turn() != Turn::Beside
+        self.assignment.task.priority() != TaskPriority::Concurrent
     }
 }
 
-/// The core.
+/// The worker's pure state machine.
 #[derive(Debug)]
 pub struct Agent {
     connected: bool,
-    /// Ledger time minus own time, as last heard.
-    ahead_ms: i64,
-    /// By turn and arrival.
-    queue: BTreeMap<(Turn, u64), Queued>,
+    /// The most recently observed ledger time minus local time, in ms.
+    clock_offset_ms: i64,
+    /// The waiting assignments, ordered by priority and then by arrival.
+    queue: BTreeMap<(TaskPriority, u64), Queued>,
     running: Vec<Running>,
-    /// Ledger time before which no assignment is late, ms: hundreds of them wait at a time, and something happens thousands of times a second.
-    none_late_ms: u64,
-    /// Reveals, openings and beginnings that are being answered.
+    /// A ledger time in ms before which no assignment expires. It avoids scanning hundreds of assignments on each of thousands of events per second.
+    earliest_deadline_ms: u64,
+    /// The keys of the reveals, openings and start notifications that are being answered.
     recalling: BTreeSet<String>,
     finished: BTreeSet<String>,
     finished_order: VecDeque<String>,
     outbox: Outbox,
     arrivals: u64,
-    /// When the last lease of an array was done, ms.
+    /// The local time in ms at which the last array lease completed.
     array_done_ms: Option<u64>,
-    /// Since when nothing of arrays waits to begin while some of them runs, ms.
-    all_begun_ms: Option<u64>,
-    /// Whether the worker is about to leave, until it may.
-    leaving: bool,
-    /// Whether anything begins.
-    begins: bool,
+    /// The local time in ms since which array tasks have been running with none waiting to start.
+    all_started_ms: Option<u64>,
+    /// Whether a graceful shutdown is in progress and has not yet completed.
+    shutting_down: bool,
+    /// Whether new assignments may start.
+    may_start: bool,
 }
 
 impl Agent {
-    /// A core that goes on with the reports of an earlier life.
+    /// Creates an agent that resumes sending the unacknowledged reports restored from a previous run.
     pub fn new(machine_key: [u8; 32], restored: Vec<Report>) -> Self {
         let mut agent = Self {
             connected: false,
-            ahead_ms: 0,
+            clock_offset_ms: 0,
             queue: BTreeMap::new(),
             running: Vec::new(),
-            none_late_ms: 0,
+            earliest_deadline_ms: 0,
             recalling: BTreeSet::new(),
             finished: BTreeSet::new(),
             finished_order: VecDeque::new(),
             outbox: Outbox::new(machine_key),
             arrivals: 0,
             array_done_ms: None,
-            all_begun_ms: None,
-            leaving: false,
-            begins: true,
+            all_started_ms: None,
+            shutting_down: false,
+            may_start: true,
         };
         for report in restored {
             agent.outbox.add(report, 0);
@@ -193,29 +185,29 @@ impl Agent {
         agent
     }
 
-    /// Takes an event at own time `now` (ms, never back) and says what to do, in this order.
+    /// Handles an event at the monotonic local time `now` (ms), and returns the actions to perform in order.
     pub fn on(&mut self, event: Event, now: u64) -> Vec<Action> {
         let mut actions = Vec::new();
-        let ticks = event == Event::Tick;
+        let is_tick = event == Event::Tick;
         match event {
             Event::Connected { ledger_ms } => {
-                self.hear(ledger_ms, now);
+                self.sync_clock(ledger_ms, now);
                 self.connected = true;
                 self.outbox.make_due(now);
             }
             Event::Disconnected => self.connected = false,
             Event::Assigned { assignment, ledger_ms } => {
-                self.hear(ledger_ms, now);
+                self.sync_clock(ledger_ms, now);
                 self.assigned(assignment, now, &mut actions);
             }
             Event::Withdrawn { key } => self.withdrawn(&key, &mut actions),
             Event::Acked { id, verdicts } => self.acked(&id, &verdicts, now, &mut actions),
             Event::Produced { report, done_e6 } => {
                 let key = report.key.clone();
-                let due_ms = now + if self.drills_follow(&key) { SET_HELD_MS_MAX } else { 0 };
+                let due_ms = now + if self.drills_follow(&key) { SET_BATCH_MS_MAX } else { 0 };
                 self.report(report, due_ms, &mut actions);
-                // Nobody could see how far it is.
-                if self.connected && !self.arrays_hurry(now) {
+                // Skip progress updates during a burst of near-instant leases, because no user could see them.
+                if self.connected && !self.in_array_burst(now) {
                     actions.push(Action::Progress { key, done_e6 });
                 }
             }
@@ -226,27 +218,27 @@ impl Agent {
             }
             Event::Finished { key, end } => self.ended(&key, end, now, &mut actions),
             Event::Recalled { key, report } => self.recalled(key, report, now, &mut actions),
-            Event::Leaving => {
-                (self.leaving, self.begins) = (true, false);
+            Event::ShuttingDown => {
+                (self.shutting_down, self.may_start) = (true, false);
                 self.cancel_if(|running| !matches!(running.task, Task::Array(_)), &mut actions);
             }
             Event::Tick => {}
         }
         self.expire(now, &mut actions);
         if self.connected {
-            let more = self.arrays_hurry(now);
+            let more = self.in_array_burst(now);
             actions.extend(self.outbox.due(now, more).into_iter().map(|(id, report)| Action::Send { id, report }));
         }
-        if self.begins {
+        if self.may_start {
             self.start_next(now, &mut actions);
         }
-        self.see_begun(now);
-        if self.leaving && !self.owes_arrays() {
-            self.leaving = false;
-            actions.push(Action::Parted);
+        self.update_all_started(now);
+        if self.shutting_down && !self.has_pending_array_work() {
+            self.shutting_down = false;
+            actions.push(Action::Drained);
         }
-        if let Some(since) = self.all_begun_ms.filter(|_| ticks && self.connected) {
-            actions.push(Action::AllBegun { since_ms: self.ledger(since), now_ms: self.ledger(now) });
+        if let Some(since) = self.all_started_ms.filter(|_| is_tick && self.connected) {
+            actions.push(Action::AllStarted { since_ms: self.ledger(since), now_ms: self.ledger(now) });
         }
         actions
     }
@@ -256,13 +248,13 @@ impl Agent {
         self.connected
     }
 
-    /// Keys that a new session is told: what is held, and what is finished but not acknowledged.
-    pub fn holding(&self) -> Vec<String> {
+    /// Returns the assignment keys to announce to a new session: those held, and those finished but not yet acknowledged.
+    pub fn held_keys(&self) -> Vec<String> {
         let mut keys: BTreeSet<&str> = self.queue.values().map(|queued| queued.assignment.key.as_str()).collect();
         keys.extend(self.running.iter().filter(|running| !running.cancelled).map(|r| r.assignment.key.as_str()));
         keys.extend(self.recalling.iter().map(String::as_str));
         for key in self.outbox.keys() {
-            // What does not fit is reported anyway, only not announced.
+            // Reports whose keys do not fit are still sent; they are only not announced.
             if keys.len() >= HELD_MAX {
                 break;
             }
@@ -271,31 +263,31 @@ impl Agent {
         keys.into_iter().take(HELD_MAX).map(str::to_owned).collect()
     }
 
-    fn hear(&mut self, ledger_ms: u64, now: u64) {
-        self.ahead_ms = i64::try_from(ledger_ms).unwrap_or(i64::MAX).saturating_sub_unsigned(now);
+    fn sync_clock(&mut self, ledger_ms: u64, now: u64) {
+        self.clock_offset_ms = i64::try_from(ledger_ms).unwrap_or(i64::MAX).saturating_sub_unsigned(now);
     }
 
     fn assigned(&mut self, mut assignment: Assignment, now: u64, actions: &mut Vec<Action>) {
         let key = &assignment.key;
         if self.finished.contains(key) {
-            self.outbox.revive(key, now);
+            self.outbox.resend(key, now);
             return;
         }
         let deadline_ms = assignment.deadline_ms;
         if let Some(held) = self.held(key) {
-            // The same work, perhaps with more time for it.
+            // This is the same assignment again, possibly with a later deadline.
             held.deadline_ms = deadline_ms;
-            self.minds(deadline_ms);
+            self.track_deadline(deadline_ms);
             return;
         }
         if self.recalling.contains(key) {
             return;
         }
         if self.queue.len() >= HELD_MAX {
-            actions.push(Action::Note(Note::TooMany { key: key.clone() }));
+            actions.push(Action::Log(LogEvent::QueueFull { key: key.clone() }));
             return;
         }
-        // What an earlier life, or an earlier run of a lease that was withdrawn and came back, has reported already.
+        // Skip the parts already reported before a restart, or before this lease was withdrawn and reassigned.
         let reported = self.outbox.parts(key);
         let nothing_left = match &mut assignment.task {
             Task::Train(train) => {
@@ -303,36 +295,36 @@ impl Agent {
                 train.virtual_workers.is_empty()
             }
             Task::Array(array) => {
-                array.reported.extend(self.outbox.of(key).filter_map(convert::blocks));
-                array.left().is_empty()
+                array.reported.extend(self.outbox.reports_for(key).filter_map(convert::completed_chunks));
+                array.unreported().is_empty()
             }
             _ => !reported.is_empty(),
         };
         if nothing_left || reported.contains(&FAILED_PART) {
-            self.outbox.revive(key, now);
+            self.outbox.resend(key, now);
             self.finish(assignment.key);
             return;
         }
-        match assignment.task.turn() {
-            Turn::AtOnce => {
+        match assignment.task.priority() {
+            TaskPriority::Immediate => {
                 self.recalling.insert(assignment.key.clone());
                 actions.push(Action::Recall(assignment));
             }
-            turn => {
-                self.minds(deadline_ms);
-                self.enqueue(turn, assignment, now);
+            priority => {
+                self.track_deadline(deadline_ms);
+                self.enqueue(priority, assignment, now);
             }
         }
     }
 
-    /// Something is late from this ledger time on; 0: it has no deadline.
-    fn minds(&mut self, deadline_ms: u64) {
+    /// Records a deadline in ledger time for the expiry check. A value of 0 means no deadline.
+    fn track_deadline(&mut self, deadline_ms: u64) {
         if deadline_ms != 0 {
-            self.none_late_ms = self.none_late_ms.min(deadline_ms);
+            self.earliest_deadline_ms = self.earliest_deadline_ms.min(deadline_ms);
         }
     }
 
-    /// The assignment of this key that runs or waits for its turn.
+    /// Returns the running or queued assignment with this key.
     fn held(&mut self, key: &str) -> Option<&mut Assignment> {
         let running = self.running.iter_mut().filter(|running| !running.cancelled);
         let running = running.map(|running| &mut running.assignment);
@@ -340,9 +332,9 @@ impl Agent {
         running.chain(queued).find(|assignment| assignment.key == key)
     }
 
-    fn enqueue(&mut self, turn: Turn, assignment: Assignment, not_before_ms: u64) {
+    fn enqueue(&mut self, priority: TaskPriority, assignment: Assignment, not_before_ms: u64) {
         self.arrivals += 1;
-        self.queue.insert((turn, self.arrivals), Queued { assignment, not_before_ms });
+        self.queue.insert((priority, self.arrivals), Queued { assignment, not_before_ms });
     }
 
     fn withdrawn(&mut self, key: &str, actions: &mut Vec<Action>) {
@@ -351,27 +343,27 @@ impl Agent {
         if self.finished.remove(key) {
             self.finished_order.retain(|other| other != key);
         }
-        // What waits for its acknowledgement stays: it may be why the assignment is not owed any more.
+        // Unacknowledged reports are kept, because one of them may be the reason for the withdrawal.
         self.outbox.forget(key);
     }
 
-    /// Whether tasks of arrays run, or what came of some is not acknowledged, and could be.
-    fn owes_arrays(&self) -> bool {
+    /// Whether array tasks are still running, or array reports are unacknowledged while a session is open.
+    fn has_pending_array_work(&self) -> bool {
         let runs = |running: &Running| !running.cancelled && matches!(running.assignment.task, Task::Array(_));
-        let waits = || self.outbox.keys().any(|key| key.starts_with(outbox::ARRAY));
+        let waits = || self.outbox.keys().any(|key| key.starts_with(outbox::ARRAY_KEY_PREFIX));
         self.running.iter().any(runs) || self.connected && waits()
     }
 
-    /// Whether a drill was computed whose set goes on: its commitment goes with the last one.
+    /// Whether `key` is a running drill and more drills are queued, in which case its commitment is batched with the last one.
     fn drills_follow(&self, key: &str) -> bool {
-        let drills = |running: &Running| running.assignment.key == key && running.assignment.task.turn() == Turn::Drill;
-        self.running.iter().any(drills) && self.queue.keys().any(|(turn, _)| *turn == Turn::Drill)
+        let drills = |running: &Running| running.assignment.key == key && running.assignment.task.priority() == TaskPriority::Drill;
+        self.running.iter().any(drills) && self.queue.keys().any(|(priority, _)| *priority == TaskPriority::Drill)
     }
 
-    /// Whether a lease of an array was done a moment ago and another one waits: their reports go together.
-    fn arrays_hurry(&self, now: u64) -> bool {
-        let next = self.queue.values().map(|queued| &queued.assignment.task).find(|task| task.turn() != Turn::Beside);
-        matches!(next, Some(Task::Array(_))) && self.array_done_ms.is_some_and(|done_ms| now <= done_ms + HURRY_MS_MAX)
+    /// Whether an array lease has just completed and another is waiting, in which case their reports are batched.
+    fn in_array_burst(&self, now: u64) -> bool {
+        let next = self.queue.values().map(|queued| &queued.assignment.task).find(|task| task.priority() != TaskPriority::Concurrent);
+        matches!(next, Some(Task::Array(_))) && self.array_done_ms.is_some_and(|done_ms| now <= done_ms + BURST_GAP_MS_MAX)
     }
 
     fn cancel_if(&mut self, matches: impl Fn(&Assignment) -> bool, actions: &mut Vec<Action>) {
@@ -385,7 +377,7 @@ impl Agent {
         for (Report { key, part, .. }, refused) in self.outbox.acked(id, verdicts, now) {
             actions.push(Action::Forget { key: key.clone(), part });
             if let Some(verdict) = refused {
-                actions.push(Action::Note(Note::Refused { key, verdict }));
+                actions.push(Action::Log(LogEvent::Refused { key, verdict }));
             }
         }
     }
@@ -393,28 +385,28 @@ impl Agent {
     fn report(&mut self, report: Report, due_ms: u64, actions: &mut Vec<Action>) {
         for lost in self.outbox.add(report, due_ms) {
             actions.push(Action::Forget { key: lost.key.clone(), part: lost.part });
-            actions.push(Action::Note(Note::Unheard { key: lost.key }));
+            actions.push(Action::Log(LogEvent::ReportDropped { key: lost.key }));
         }
     }
 
-    fn ended(&mut self, key: &str, end: End, now: u64, actions: &mut Vec<Action>) {
+    fn ended(&mut self, key: &str, end: TaskEnd, now: u64, actions: &mut Vec<Action>) {
         let Some(at) = self.running.iter().position(|running| running.assignment.key == key) else { return };
         let running = self.running.swap_remove(at);
         if running.cancelled {
-            // Whatever it made in its last moment was withdrawn or is too late.
+            // Ignore the result of a cancelled task, which was withdrawn or has missed its deadline.
             return;
         }
         if let Task::Array(_) = running.assignment.task {
             self.array_done_ms = Some(now);
         }
-        let turn = running.assignment.task.turn();
+        let priority = running.assignment.task.priority();
         match end {
-            End::Done => self.finish(running.assignment.key),
-            End::Stopped => {}
-            End::Failed { retry: true, .. } if matches!(turn, Turn::Reduce | Turn::Beside) => {
-                self.enqueue(turn, running.assignment, now + AGAIN_MS);
+            TaskEnd::Done => self.finish(running.assignment.key),
+            TaskEnd::Stopped => {}
+            TaskEnd::Failed { retry: true, .. } if matches!(priority, TaskPriority::Reduce | TaskPriority::Concurrent) => {
+                self.enqueue(priority, running.assignment, now + RETRY_DELAY_MS);
             }
-            End::Failed { report, .. } => {
+            TaskEnd::Failed { report, .. } => {
                 if let Some(report) = report {
                     self.report(report, now, actions);
                 }
@@ -429,10 +421,10 @@ impl Agent {
         }
         match report {
             Some(report) => {
-                let held_ms = if outbox::goes_along(&key) { OPENING_HELD_MS_MAX } else { 0 };
+                let held_ms = if outbox::is_batchable(&key) { OPENING_BATCH_MS_MAX } else { 0 };
                 self.report(report, now + held_ms, actions);
             }
-            None => actions.push(Action::Note(Note::NotInJournal { key: key.clone() })),
+            None => actions.push(Action::Log(LogEvent::NotInJournal { key: key.clone() })),
         }
         self.finish(key);
     }
@@ -447,69 +439,69 @@ impl Agent {
         }
     }
 
-    /// Ledger time at this own time.
+    /// Converts a local time to ledger time.
     const fn ledger(&self, now: u64) -> u64 {
-        now.saturating_add_signed(self.ahead_ms)
+        now.saturating_add_signed(self.clock_offset_ms)
     }
 
-    /// Notes since when nothing waits to begin while tasks of arrays run.
-    fn see_begun(&mut self, now: u64) {
+    /// Tracks the time since which array tasks have been running with none waiting to start.
+    fn update_all_started(&mut self, now: u64) {
         let drains = |running: &Running| running.draining && matches!(running.assignment.task, Task::Array(_));
         let mut slot = self.running.iter().filter(|running| running.has_slot()).peekable();
-        let nothing_waits = self.queue.keys().all(|(turn, _)| *turn == Turn::Beside);
+        let nothing_waits = self.queue.keys().all(|(priority, _)| *priority == TaskPriority::Concurrent);
         let all = slot.peek().is_some() && nothing_waits && slot.all(drains);
-        self.all_begun_ms = self.all_begun_ms.or(Some(now)).filter(|_| all);
+        self.all_started_ms = self.all_started_ms.or(Some(now)).filter(|_| all);
     }
 
-    /// Drops what cannot be reported in time any more.
+    /// Drops queued assignments and cancels running ones whose deadline has passed.
     fn expire(&mut self, now: u64, actions: &mut Vec<Action>) {
         let ledger = self.ledger(now);
-        if ledger <= self.none_late_ms {
+        if ledger <= self.earliest_deadline_ms {
             return;
         }
         let late = |assignment: &Assignment| assignment.deadline_ms != 0 && assignment.deadline_ms < ledger;
         self.queue.retain(|_, queued| {
             let late = late(&queued.assignment);
             if late {
-                actions.push(Action::Note(Note::TooLate { key: queued.assignment.key.clone() }));
+                actions.push(Action::Log(LogEvent::DeadlinePassed { key: queued.assignment.key.clone() }));
             }
             !late
         });
         for running in self.running.iter().filter(|running| !running.cancelled && late(&running.assignment)) {
-            actions.push(Action::Note(Note::TooLate { key: running.assignment.key.clone() }));
+            actions.push(Action::Log(LogEvent::DeadlinePassed { key: running.assignment.key.clone() }));
         }
         self.cancel_if(late, actions);
         let running = self.running.iter().filter(|running| !running.cancelled).map(|running| &running.assignment);
         let all = self.queue.values().map(|queued| &queued.assignment).chain(running);
         let deadlines = all.map(|assignment| assignment.deadline_ms).filter(|deadline_ms| *deadline_ms != 0);
-        self.none_late_ms = deadlines.min().unwrap_or(u64::MAX);
+        self.earliest_deadline_ms = deadlines.min().unwrap_or(u64::MAX);
     }
 
     fn start_next(&mut self, now: u64, actions: &mut Vec<Action>) {
-        let beside = self.running.iter().filter(|running| !running.has_slot()).count();
-        for _ in beside..BESIDE_MAX {
-            self.start(now, ..(Turn::Reduce, 0), |_| true, actions);
+        let concurrent = self.running.iter().filter(|running| !running.has_slot()).count();
+        for _ in concurrent..CONCURRENT_ROW_CHALLENGES_MAX {
+            self.start(now, ..(TaskPriority::Reduce, 0), |_| true, actions);
         }
         let mut slot = self.running.iter().filter(|running| running.has_slot()).peekable();
         let free = slot.peek().is_none();
         if slot.all(|running| running.draining) {
-            // Beside the last tasks of an array nothing is measured, and only arrays share the cores.
-            self.start(now, (Turn::Reduce, 0).., |task| free || matches!(task, Task::Array(_)), actions);
+            // Only another array lease may share the cores with an array's last tasks, because other work is timed.
+            self.start(now, (TaskPriority::Reduce, 0).., |task| free || matches!(task, Task::Array(_)), actions);
         }
     }
 
-    /// Starts the first of these turns that may begin now and fits, if one does.
+    /// Starts the first queued assignment in this priority range that is due and satisfies `fits`, if there is one.
     fn start(
         &mut self,
         now: u64,
-        turns: impl RangeBounds<(Turn, u64)>,
+        priorities: impl RangeBounds<(TaskPriority, u64)>,
         fits: impl Fn(&Task) -> bool,
         actions: &mut Vec<Action>,
     ) {
-        let mut waiting = self.queue.range(turns);
+        let mut waiting = self.queue.range(priorities);
         let next = waiting.find(|(_, queued)| queued.not_before_ms <= now && fits(&queued.assignment.task));
-        let next = next.map(|(place, _)| *place);
-        if let Some(queued) = next.and_then(|place| self.queue.remove(&place)) {
+        let next = next.map(|(position, _)| *position);
+        if let Some(queued) = next.and_then(|position| self.queue.remove(&position)) {
             actions.push(Action::Run(queued.assignment.clone()));
             self.running.push(Running { assignment: queued.assignment, cancelled: false, draining: false });
         }

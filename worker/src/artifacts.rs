@@ -1,7 +1,6 @@
-//! Files by content: fetched from any coordinator and stored with a quorum of them. Both go on where they broke off, at
-//! another coordinator if need be; what arrives is believed only when its hash is right.
+//! The worker's client for content-addressed artifacts, which are downloaded from any coordinator and uploaded to a quorum. Interrupted transfers resume, at another coordinator if necessary, and downloads are verified against their hash.
 //!
-//! A coordinator that cannot be reached is tried again for as long as the task lives; only answers count against a task.
+//! An unreachable coordinator is retried for as long as the task runs. Only definite refusals count towards giving up.
 
 mod cache;
 
@@ -10,8 +9,8 @@ pub(crate) use cache::Cache;
 use crate::coordinators::{Backoff, Coordinators};
 use crate::identity::IdentityError;
 use crate::sealer::Sealer;
-use crate::turns::Turns;
-use cache::Named;
+use crate::keyed_locks::KeyedLocks;
+use cache::CacheKey;
 use matrixai_proto::{
     envelope::SignatureError,
     v1::{
@@ -28,24 +27,24 @@ use tokio::{
 };
 use tonic::{Code, Status, transport::Channel};
 
-/// Bytes in one message of an upload; at most 1 MiB is allowed.
+/// The number of bytes in one upload message. The protocol allows at most 1 MiB.
 const CHUNK_BYTES: usize = 512 << 10;
-/// Rounds over all coordinators in which one gives a definite "no", before a transfer is given up.
+/// A transfer is abandoned after this many passes over all coordinators in which at least one gave a definite refusal.
 const REFUSED_ROUNDS_MAX: u32 = 6;
-/// Pauses between rounds.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// Slowest upload that is waited for, bytes a second.
+/// The minimum and maximum backoff between passes over the coordinators.
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// The slowest upload speed, in bytes per second, that the timeout allows for.
 const SPEED_MIN: u64 = 64 << 10;
 
-/// Why an artifact cannot be fetched or stored.
+/// An error in downloading or uploading an artifact.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ArtifactError {
-    #[error("no coordinator gives artifact {artifact}: {last}")]
+    #[error("no coordinator could provide artifact {artifact}: {last}")]
     Unavailable { artifact: String, last: Status },
-    #[error("no coordinator takes artifact {artifact}: {last}")]
+    #[error("no coordinator accepted artifact {artifact}: {last}")]
     Refused { artifact: String, last: Status },
-    #[error("artifact {artifact} has {found} bytes, {limit} are expected at most")]
+    #[error("artifact {artifact} has {found} bytes, but at most {limit} are expected")]
     TooLarge { artifact: String, found: u64, limit: u64 },
     #[error(transparent)]
     Disk(#[from] IdentityError),
@@ -53,44 +52,44 @@ pub(crate) enum ArtifactError {
     Signature(#[from] SignatureError),
 }
 
-/// The cache and the way to the coordinators.
+/// The artifact client: a local cache and the connections to the coordinators.
 #[derive(Debug, Clone)]
 pub(crate) struct Artifacts {
-    /// The job for which it reads and stores, and whose the cached files are; none for what is everybody's.
+    /// The job on whose behalf artifacts are read and stored, and the tenant that owns the cached files. `None` for public artifacts.
     client: Option<([u8; 20], [u8; 20])>,
-    /// One download of each at a time: they would write to the same file.
-    downloads: Arc<Turns<Hash, ()>>,
+    /// Per-artifact locks, because concurrent downloads of one artifact would write to the same file.
+    downloads: Arc<KeyedLocks<Hash, ()>>,
     cache: Arc<Cache>,
     coordinators: Arc<Coordinators>,
     sealer: Arc<Sealer>,
     timeout: Duration,
 }
 
-/// An array, and the fencing number of a lease of it.
+/// An array job's ID and the fencing number of one of its leases.
 pub(crate) type Lease = ([u8; 20], u32);
 
-/// What an upload is for.
+/// The purpose of an upload, which determines its replication.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Purpose {
-    /// To be on a quorum; of a checkpoint, under this lease.
+    /// Store the artifact with a quorum. A checkpoint is stored under the given lease.
     Storing(Option<Lease>),
-    /// The same of what another machine has probably stored.
+    /// Ensure that a quorum holds an artifact that another machine has probably stored already.
     Delivering,
-    /// To be with one coordinator, for other machines.
-    Passing,
+    /// Store the artifact with one coordinator, from which other machines fetch it.
+    Transient,
 }
 
-/// How one attempt at one coordinator failed.
-enum Failed {
-    /// Nobody there, or not now.
+/// The failure of one transfer attempt at one coordinator.
+enum AttemptError {
+    /// The coordinator is unreachable or temporarily unavailable.
     Unreachable(Status),
-    /// An answer, and not the wanted one.
-    Answered(Status),
+    /// The coordinator gave a definite refusal.
+    Refused(Status),
     /// No other coordinator will help.
     Fatal(ArtifactError),
 }
 
-impl From<Status> for Failed {
+impl From<Status> for AttemptError {
     fn from(status: Status) -> Self {
         match status.code() {
             Code::NotFound
@@ -99,14 +98,14 @@ impl From<Status> for Failed {
             | Code::PermissionDenied
             | Code::Unauthenticated
             | Code::DataLoss
-            | Code::Unimplemented => Self::Answered(status),
-            // Down, busy, full, electing, or broken: this may pass.
+            | Code::Unimplemented => Self::Refused(status),
+            // The coordinator is down, busy, full, electing or broken, all of which may be temporary.
             _ => Self::Unreachable(status),
         }
     }
 }
 
-impl From<IdentityError> for Failed {
+impl From<IdentityError> for AttemptError {
     fn from(error: IdentityError) -> Self {
         Self::Fatal(error.into())
     }
@@ -122,8 +121,8 @@ impl Artifacts {
         Self { client: None, downloads: Arc::default(), cache, coordinators, sealer, timeout }
     }
 
-    /// The same for a job of a tenant: it reads what that job may, and what it stores is as private as the job.
-    pub(crate) fn of_job(&self, job: [u8; 20], tenant: [u8; 20]) -> Self {
+    /// Returns a client for a tenant's job. It can read what that job may read, and its uploads are as private as the job.
+    pub(crate) fn for_job(&self, job: [u8; 20], tenant: [u8; 20]) -> Self {
         Self { client: Some((job, tenant)), ..self.clone() }
     }
 
@@ -131,42 +130,42 @@ impl Artifacts {
         self.client.map(|(job, _)| job.to_vec()).unwrap_or_default()
     }
 
-    fn named(&self, hash: &Hash) -> Named {
-        Named::new(*hash, self.client.as_ref().map(|(_, tenant)| tenant))
+    fn cache_key(&self, hash: &Hash) -> CacheKey {
+        CacheKey::new(*hash, self.client.as_ref().map(|(_, tenant)| tenant))
     }
 
-    /// The artifact's bytes, from this disk or a coordinator; at most `bytes_max` of them.
+    /// Returns an artifact of at most `bytes_max` bytes, from the local cache or a coordinator.
     pub(crate) async fn get(&self, hash: &Hash, bytes_max: u64) -> Result<Arc<[u8]>, ArtifactError> {
-        let (cache, named) = (Arc::clone(&self.cache), self.named(hash));
-        let turn = self.downloads.of(named.name);
-        let _turn = turn.lock().await;
-        if let Some(bytes) = blocking(move || cache.read(&named)).await? {
+        let (cache, cache_key) = (Arc::clone(&self.cache), self.cache_key(hash));
+        let download_lock = self.downloads.get(cache_key.name);
+        let _guard = download_lock.lock().await;
+        if let Some(bytes) = blocking(move || cache.read(&cache_key)).await? {
             return Ok(bytes);
         }
-        let bytes = self.download(hash, bytes_max, Some(&self.cache.partial(&named))).await?;
+        let bytes = self.download(hash, bytes_max, Some(&self.cache.partial(&cache_key))).await?;
         let cache = Arc::clone(&self.cache);
-        Ok(blocking(move || cache.adopt(&named, bytes.len() as u64).map(|()| bytes.into())).await?)
+        Ok(blocking(move || cache.adopt(&cache_key, bytes.len() as u64).map(|()| bytes.into())).await?)
     }
 
-    /// The same from a coordinator, and nothing of it touches this disk.
-    pub(crate) async fn get_unkept(&self, hash: &Hash, bytes_max: u64) -> Result<Vec<u8>, ArtifactError> {
+    /// Downloads an artifact from a coordinator without writing anything to the local disk.
+    pub(crate) async fn get_uncached(&self, hash: &Hash, bytes_max: u64) -> Result<Vec<u8>, ArtifactError> {
         self.download(hash, bytes_max, None).await
     }
 
-    /// `partial`: the file that outlives this worker with what has come so far.
+    /// Downloads an artifact. `partial` is the file that keeps the bytes received so far, so that the download survives a restart.
     async fn download(&self, hash: &Hash, bytes_max: u64, partial: Option<&Path>) -> Result<Vec<u8>, ArtifactError> {
         let limit = bytes_max.min(ARTIFACT_BYTES_MAX);
         let mut last = None;
         let mut refused = 0;
-        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         while refused < REFUSED_ROUNDS_MAX {
             let mut answered = false;
-            for coordinator in self.coordinators.around() {
+            for coordinator in self.coordinators.preferred_first() {
                 match self.get_from(coordinator.channel.clone(), hash, limit, partial).await {
                     Ok(bytes) => return Ok(bytes),
-                    Err(Failed::Fatal(error)) => return Err(error),
-                    Err(Failed::Unreachable(status)) => last = Some(status),
-                    Err(Failed::Answered(status)) => (answered, last) = (true, Some(status)),
+                    Err(AttemptError::Fatal(error)) => return Err(error),
+                    Err(AttemptError::Unreachable(status)) => last = Some(status),
+                    Err(AttemptError::Refused(status)) => (answered, last) = (true, Some(status)),
                 }
             }
             refused += u32::from(answered);
@@ -176,14 +175,14 @@ impl Artifacts {
         Err(ArtifactError::Unavailable { artifact: hex::encode(hash), last })
     }
 
-    /// Goes on with a download at one coordinator.
+    /// Starts or resumes a download at one coordinator.
     async fn get_from(
         &self,
         channel: Channel,
         hash: &Hash,
         limit: u64,
         partial: Option<&Path>,
-    ) -> Result<Vec<u8>, Failed> {
+    ) -> Result<Vec<u8>, AttemptError> {
         let (mut bytes, mut file) = (Vec::new(), None);
         if let Some(path) = partial {
             let opened = OpenOptions::new().create(true).read(true).append(true).open(path).await;
@@ -194,7 +193,7 @@ impl Artifacts {
         let request = GetRequest { sha256: hash.to_vec(), offset: bytes.len() as u64, claim: self.read_claim(hash)? };
         let mut replies = match self.timed(client.get(request)).await {
             Ok(replies) => replies.into_inner(),
-            // The end of what we have may lie behind the end of the artifact: begin anew next time.
+            // The partial file may be longer than the artifact, so discard it and start again next time.
             Err(status) => {
                 if matches!(status.code(), Code::OutOfRange | Code::InvalidArgument) {
                     discard(partial).await?;
@@ -204,11 +203,11 @@ impl Artifacts {
         };
         loop {
             let Some(GetReply { data, size, .. }) = self.timed(replies.message()).await? else {
-                return Err(Failed::Unreachable(Status::unavailable("the download ended early")));
+                return Err(AttemptError::Unreachable(Status::unavailable("the download ended early")));
             };
             if size > limit {
                 discard(partial).await?;
-                return Err(Failed::Fatal(ArtifactError::TooLarge { artifact: hex::encode(hash), found: size, limit }));
+                return Err(AttemptError::Fatal(ArtifactError::TooLarge { artifact: hex::encode(hash), found: size, limit }));
             }
             if let Some((file, path)) = file.as_mut().zip(partial) {
                 file.write_all(&data).await.map_err(IdentityError::io("write", path))?;
@@ -225,27 +224,27 @@ impl Artifacts {
             return Ok(bytes);
         }
         discard(partial).await?;
-        Err(Failed::Answered(Status::data_loss("the bytes are not what their hash says")))
+        Err(AttemptError::Refused(Status::data_loss("the downloaded bytes do not match the artifact's hash")))
     }
 
-    fn read_claim(&self, hash: &Hash) -> Result<Option<Envelope>, Failed> {
+    fn read_claim(&self, hash: &Hash) -> Result<Option<Envelope>, AttemptError> {
         let claim = self.client.map(|(job, _)| self.sealer.read(hash, job));
-        claim.transpose().map_err(|error| Failed::Fatal(error.into()))
+        claim.transpose().map_err(|error| AttemptError::Fatal(error.into()))
     }
 
-    /// Stores bytes under their hash with a quorum of coordinators; returns once they have them on disk.
+    /// Caches an artifact locally and stores it with a quorum of coordinators. Returns once they have it on disk.
     pub(crate) async fn put(&self, hash: &Hash, bytes: Arc<[u8]>) -> Result<(), ArtifactError> {
-        let (cache, named, kept) = (Arc::clone(&self.cache), self.named(hash), Arc::clone(&bytes));
-        blocking(move || cache.write(&named, &kept)).await?;
+        let (cache, cache_key, cached) = (Arc::clone(&self.cache), self.cache_key(hash), Arc::clone(&bytes));
+        blocking(move || cache.write(&cache_key, &cached)).await?;
         self.send(hash, bytes).await
     }
 
-    /// The same without keeping it here: also where the disk is full.
+    /// Stores an artifact with a quorum without caching it locally, which also works when the disk is full.
     pub(crate) async fn send(&self, hash: &Hash, bytes: Arc<[u8]>) -> Result<(), ArtifactError> {
         self.send_for(hash, bytes, None).await
     }
 
-    /// The same, for a checkpoint: under which lease it is stored.
+    /// Stores an artifact with a quorum without caching it locally. `lease` is the lease under which a checkpoint is stored.
     pub(crate) async fn send_for(
         &self,
         hash: &Hash,
@@ -255,28 +254,28 @@ impl Artifacts {
         self.send_as(hash, bytes, Purpose::Storing(lease)).await
     }
 
-    /// Makes sure that a quorum holds it; a coordinator that has the bytes is not sent them again.
+    /// Ensures that a quorum holds an artifact, without resending the bytes to a coordinator that has them.
     pub(crate) async fn deliver(&self, hash: &Hash, bytes: Arc<[u8]>) -> Result<(), ArtifactError> {
         self.send_as(hash, bytes, Purpose::Delivering).await
     }
 
-    /// Hands it to one coordinator, that of the session if it answers, where other machines find it.
-    pub(crate) async fn pass(&self, hash: &Hash, bytes: Arc<[u8]>) -> Result<(), ArtifactError> {
-        self.send_as(hash, bytes, Purpose::Passing).await
+    /// Uploads an artifact to one coordinator, preferably the session's, from which other machines can fetch it.
+    pub(crate) async fn put_transient(&self, hash: &Hash, bytes: Arc<[u8]>) -> Result<(), ArtifactError> {
+        self.send_as(hash, bytes, Purpose::Transient).await
     }
 
     async fn send_as(&self, hash: &Hash, bytes: Arc<[u8]>, purpose: Purpose) -> Result<(), ArtifactError> {
         let mut last = None;
         let mut refused = 0;
-        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         while refused < REFUSED_ROUNDS_MAX {
             let mut answered = false;
-            for coordinator in self.coordinators.around() {
+            for coordinator in self.coordinators.preferred_first() {
                 match self.put_at(coordinator.channel.clone(), hash, &bytes, purpose).await {
                     Ok(()) => return Ok(()),
-                    Err(Failed::Fatal(error)) => return Err(error),
-                    Err(Failed::Unreachable(status)) => last = Some(status),
-                    Err(Failed::Answered(status)) => (answered, last) = (true, Some(status)),
+                    Err(AttemptError::Fatal(error)) => return Err(error),
+                    Err(AttemptError::Unreachable(status)) => last = Some(status),
+                    Err(AttemptError::Refused(status)) => (answered, last) = (true, Some(status)),
                 }
             }
             refused += u32::from(answered);
@@ -286,21 +285,21 @@ impl Artifacts {
         Err(ArtifactError::Refused { artifact: hex::encode(hash), last })
     }
 
-    async fn put_at(&self, channel: Channel, hash: &Hash, bytes: &Arc<[u8]>, purpose: Purpose) -> Result<(), Failed> {
+    async fn put_at(&self, channel: Channel, hash: &Hash, bytes: &Arc<[u8]>, purpose: Purpose) -> Result<(), AttemptError> {
         let mut client = ArtifactsClient::new(channel);
         let stat = self
             .timed(client.stat(StatRequest { sha256: hash.to_vec(), claim: self.read_claim(hash)? }))
             .await?
             .into_inner();
-        // Also a whole artifact is put again: one coordinator's copy is not a quorum's.
+        // Upload even if this coordinator has the complete artifact, because one copy is not a quorum.
         let received = match purpose {
             Purpose::Delivering if stat.complete => bytes.len() as u64,
             Purpose::Storing(_) | Purpose::Delivering if stat.received <= bytes.len() as u64 => stat.received,
-            Purpose::Storing(_) | Purpose::Delivering | Purpose::Passing => 0,
+            Purpose::Storing(_) | Purpose::Delivering | Purpose::Transient => 0,
         };
         match self.upload(&mut client, hash, bytes, received, purpose).await {
-            // Somebody else's upload may have moved the mark meanwhile.
-            Err(Failed::Answered(_)) if received > 0 => self.upload(&mut client, hash, bytes, 0, purpose).await,
+            // A concurrent upload may have changed the resume offset, so retry from the start.
+            Err(AttemptError::Refused(_)) if received > 0 => self.upload(&mut client, hash, bytes, 0, purpose).await,
             result => result,
         }
     }
@@ -312,16 +311,16 @@ impl Artifacts {
         bytes: &Arc<[u8]>,
         offset: u64,
         purpose: Purpose,
-    ) -> Result<(), Failed> {
+    ) -> Result<(), AttemptError> {
         let size = bytes.len() as u64;
         let lease = if let Purpose::Storing(lease) = purpose { lease } else { None };
-        let claim = self.sealer.put(hash, size, lease).map_err(|error| Failed::Fatal(error.into()))?;
+        let claim = self.sealer.put(hash, size, lease).map_err(|error| AttemptError::Fatal(error.into()))?;
         let header = PutHeader {
             sha256: hash.to_vec(),
             size,
             offset,
             claim: Some(claim),
-            passing: purpose == Purpose::Passing,
+            passing: purpose == Purpose::Transient,
             made_for: self.job(),
             renews: false,
         };
@@ -332,14 +331,14 @@ impl Artifacts {
             PutRequest { part: Some(Part::Data(bytes[at..end].to_vec())) }
         });
         let requests = std::iter::once(PutRequest { part: Some(Part::Header(header)) }).chain(chunks);
-        let patience = self.timeout + Duration::from_secs(size / SPEED_MIN);
-        let reply = timeout(patience, client.put(tokio_stream::iter(requests))).await;
+        let upload_timeout = self.timeout + Duration::from_secs(size / SPEED_MIN);
+        let reply = timeout(upload_timeout, client.put(tokio_stream::iter(requests))).await;
         reply.map_err(|_| Status::deadline_exceeded("the upload took too long"))??;
         Ok(())
     }
 
     async fn timed<T>(&self, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-        let late = |_| Err(Status::deadline_exceeded("no answer in time"));
+        let late = |_| Err(Status::deadline_exceeded("the coordinator did not respond in time"));
         timeout(self.timeout, call).await.unwrap_or_else(late)
     }
 }
@@ -352,13 +351,13 @@ async fn discard(partial: Option<&Path>) -> Result<(), IdentityError> {
     }
 }
 
-/// Runs disk work where it may block.
+/// Runs blocking disk work on the runtime's blocking thread pool.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work).await {
         Ok(done) => done,
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
-            // The runtime is going down: this task ends with it.
+            // The runtime is shutting down, and this task ends with it.
             Err(_) => std::future::pending().await,
         },
     }

@@ -1,4 +1,4 @@
-//! A flag that stops one piece of work, wherever it is: computing code polls it, waiting code awaits it.
+//! A cancellation token. Computing code polls it, and async code awaits it.
 
 use std::sync::{
     Arc,
@@ -6,7 +6,7 @@ use std::sync::{
 };
 use tokio::sync::Notify;
 
-/// Cheap to clone; once set it stays set.
+/// A cancellation token that is cheap to clone and stays set once it is set.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Cancel(Arc<Inner>);
 
@@ -22,7 +22,7 @@ impl Cancel {
         self.0.woken.notify_waiters();
     }
 
-    /// Whether anything besides the caller still has it.
+    /// Whether any other clone of this token still exists.
     pub(crate) fn is_held(&self) -> bool {
         Arc::strong_count(&self.0) > 1
     }
@@ -31,9 +31,9 @@ impl Cancel {
         self.0.set.load(Ordering::Acquire)
     }
 
-    /// Returns once it is set.
+    /// Waits until the token is set.
     pub(crate) async fn wait(&self) {
-        // Registered before the flag is read, so that a `set` in between is not missed.
+        // Register for the notification before reading the flag, so that a `set` in between is not missed.
         let woken = self.0.woken.notified();
         tokio::pin!(woken);
         woken.as_mut().enable();
@@ -42,7 +42,7 @@ impl Cancel {
         }
     }
 
-    /// What `work` gives, or `None` when it is stopped first; `work` is dropped then.
+    /// Runs `work` to completion, or drops it and returns `None` if the token is set first.
     pub(crate) async fn guard<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;

@@ -1,24 +1,24 @@
-//! What a worker needs to write blocks and does not have itself: the ledger's state machine. The program around it brings that.
+//! Traits for block verification. Writing blocks needs the ledger's state machine, which the worker does not depend on, so the embedding program supplies it.
 
 use matrixai_protocol::{Hash, blocks::BlockHeader};
 
-/// Makes a check that has nothing yet.
+/// A function that creates an empty block verifier.
 pub type NewBlockCheck = fn() -> Box<dyn LoadsBlock>;
 
-/// A check of a block while it takes the state that the block begins with. Errors are sentences for the log.
+/// The first phase of verifying a block: loading the state at which the block starts. Errors are messages for the log.
 pub trait LoadsBlock: Send {
-    /// Takes the next chunk of that state.
+    /// Loads the next chunk of the starting state.
     fn push(&mut self, chunk: &[u8]) -> Result<(), String>;
 
-    /// After the last one.
+    /// Finishes loading after the last chunk, and returns the verifier for the block's entries.
     fn finish(self: Box<Self>, cluster_id: &Hash) -> Result<Box<dyn ChecksBlock>, String>;
 }
 
-/// The same while it takes the block's entries.
+/// The second phase of verifying a block: applying its entries.
 pub trait ChecksBlock: Send {
-    /// Checks and applies the next.
+    /// Checks and applies the next entry.
     fn apply(&mut self, index: u64, entry: &[u8]) -> Result<(), String>;
 
-    /// After the last one: the block that was drawn, as it is found here, and its secret.
-    fn finish(self: Box<Self>, drawn: &BlockHeader) -> Result<(BlockHeader, Hash), String>;
+    /// Finishes after the last entry. Returns the header of the elected block as recomputed here, and the block's secret.
+    fn finish(self: Box<Self>, elected: &BlockHeader) -> Result<(BlockHeader, Hash), String>;
 }

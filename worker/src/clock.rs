@@ -1,46 +1,45 @@
-//! The worker's clocks: a monotonic one for its own waiting, and an estimate of ledger time for expiries and deadlines.
+//! The worker's clocks: a monotonic clock for local timers, and an estimate of ledger time for expiries and deadlines.
 //!
-//! Ledger time is the coordinators'; the estimate is what they last said plus what has passed since. The network's
-//! delay makes it late, never early, so a worker stops at a deadline a little after the ledger does, not before.
+//! The estimate is the ledger time last reported by a coordinator plus the time elapsed since. Network delay makes it late, never early, so a worker stops at a deadline slightly after the ledger does.
 
 use std::{
     sync::atomic::{AtomicI64, Ordering},
     time::Instant,
 };
 
-/// Shared by every task of the worker.
+/// The clock shared by all tasks of the worker.
 #[derive(Debug)]
 pub(crate) struct Clock {
     started: Instant,
-    /// Ledger time minus own time, milliseconds.
-    ahead_ms: AtomicI64,
+    /// Ledger time minus local time, in milliseconds.
+    offset_ms: AtomicI64,
 }
 
 impl Clock {
-    /// A clock that starts now and knows nothing of the ledger's yet.
+    /// Creates a clock that starts now and has no ledger time yet.
     pub(crate) fn start() -> Self {
-        Self { started: Instant::now(), ahead_ms: AtomicI64::new(0) }
+        Self { started: Instant::now(), offset_ms: AtomicI64::new(0) }
     }
 
-    /// Milliseconds since the start; never back.
+    /// Returns the monotonic milliseconds since the clock started.
     pub(crate) fn now_ms(&self) -> u64 {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// A coordinator said what ledger time it is.
+    /// Updates the estimate with a ledger time reported by a coordinator.
     pub(crate) fn observe(&self, ledger_ms: u64) {
-        let ahead = i64::try_from(ledger_ms).unwrap_or(i64::MAX).saturating_sub_unsigned(self.now_ms());
-        self.ahead_ms.store(ahead, Ordering::Relaxed);
+        let offset = i64::try_from(ledger_ms).unwrap_or(i64::MAX).saturating_sub_unsigned(self.now_ms());
+        self.offset_ms.store(offset, Ordering::Relaxed);
     }
 
-    /// Ledger time as far as known, ms since the Unix epoch.
+    /// Returns the estimated ledger time in ms since the Unix epoch.
     pub(crate) fn ledger_ms(&self) -> u64 {
         self.ledger_at(self.now_ms())
     }
 
-    /// What it was at an own time, as far as is known now.
-    pub(crate) fn ledger_at(&self, own_ms: u64) -> u64 {
-        own_ms.saturating_add_signed(self.ahead_ms.load(Ordering::Relaxed))
+    /// Converts a local time to ledger time with the current offset.
+    pub(crate) fn ledger_at(&self, local_ms: u64) -> u64 {
+        local_ms.saturating_add_signed(self.offset_ms.load(Ordering::Relaxed))
     }
 }
 
@@ -49,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ledger_time_runs_on_from_what_was_said() {
+    fn ledger_time_advances_from_the_last_observation() {
         let clock = Clock::start();
         clock.observe(1_700_000_000_000);
         let ledger = clock.ledger_ms();

@@ -1,93 +1,89 @@
-//! The cores on which this worker drills and trains. Everything heavy passes through here, so that one limit holds for all of it, and
-//! the CPU clock of its thread says what each piece cost.
+//! Admission control for CPU-heavy drilling and training. All such work passes through this module, so that one CPU limit covers it and each piece is measured by its thread's CPU clock.
 
 use crate::cancel::Cancel;
-use crate::pace::{Budget, Pacer, SystemTiming, Throttle};
+use crate::throttle::{Budget, Pacer, SystemTiming, Throttle};
 use std::{path::Path, sync::Arc, thread, time::Duration};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// All cores together. Pieces of work take equal parts, so however many the limit allows, they are as many as have room.
-const WHOLE: u32 = 1 << 20;
-/// What is added to the niceness of a thread that computes beside others: on cores that programs use whole it has a tenth of each, so
-/// what takes seconds alone is still done within a minute.
+/// The number of semaphore permits that represent all cores. Each piece of work takes an equal share, so exactly as many fit as the CPU limit allows.
+const ALL_PERMITS: u32 = 1 << 20;
+/// The niceness added to a background compute thread. It gets about a tenth of a core that a program keeps busy, so work that takes seconds alone still finishes within a minute.
 const NICE: i32 = 10;
 
-/// The way to the cores.
+/// The gate through which all heavy computation acquires CPU time.
 #[derive(Debug, Clone)]
 pub(crate) struct Compute {
     budget: Arc<Budget>,
-    room: Arc<Semaphore>,
-    /// For what is computed beside all that.
-    beside: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
+    /// The single permit for background work that runs concurrently with everything else.
+    background: Arc<Semaphore>,
 }
 
-/// The work was cancelled, or the worker is going down.
+/// The work was cancelled, or the worker is shutting down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stopped;
 
-/// Room for one piece of work.
+/// A permit to run one piece of work.
 #[derive(Debug)]
-pub(crate) struct Turn {
+pub(crate) struct ComputePermit {
     budget: Arc<Budget>,
     threads: u32,
-    room: Option<OwnedSemaphorePermit>,
+    permits: Option<OwnedSemaphorePermit>,
     nice: bool,
 }
 
 impl Compute {
-    /// By the limit in `data`, on a machine with so many cores.
+    /// Creates the gate for a machine with `cores` cores, using the CPU limit stored in `data`.
     pub(crate) fn new(data: &Path, cores: u32) -> Self {
-        let (room, beside) = (Arc::new(Semaphore::new(WHOLE as usize)), Arc::new(Semaphore::new(1)));
-        Self { budget: Arc::new(Budget::new(data, cores)), room, beside }
+        let (permits, background) = (Arc::new(Semaphore::new(ALL_PERMITS as usize)), Arc::new(Semaphore::new(1)));
+        Self { budget: Arc::new(Budget::new(data, cores)), permits, background }
     }
 
-    /// Pieces of work on one thread each that run side by side, by the limit as it is now.
-    pub(crate) fn at_once(&self) -> u32 {
+    /// Returns the number of single-threaded pieces of work that may run concurrently under the current limit.
+    pub(crate) fn concurrency(&self) -> u32 {
         self.budget.threads()
     }
 
-    /// Waits until one more thread may compute.
-    pub(crate) async fn turn(&self) -> Turn {
-        self.room_for(WHOLE / self.at_once(), 1).await
+    /// Waits for a permit to compute on one thread.
+    pub(crate) async fn acquire(&self) -> ComputePermit {
+        self.acquire_share(ALL_PERMITS / self.concurrency(), 1).await
     }
 
-    /// Waits until nothing else computes, for a piece of work that uses as many threads as the limit allows.
-    pub(crate) async fn turn_of_all(&self) -> Turn {
-        self.room_for(WHOLE, self.at_once()).await
+    /// Waits for an exclusive permit, for work that uses as many threads as the limit allows.
+    pub(crate) async fn acquire_exclusive(&self) -> ComputePermit {
+        self.acquire_share(ALL_PERMITS, self.concurrency()).await
     }
 
-    /// For a piece of work whose deadline waits for nothing else that computes here: it runs beside that, one such piece at a time, at
-    /// a low priority, and shares the limit with it.
-    pub(crate) async fn turn_beside(&self) -> Turn {
-        let room = Arc::clone(&self.beside).acquire_owned().await.ok();
-        Turn { budget: Arc::clone(&self.budget), threads: self.at_once(), room, nice: true }
+    /// Waits for a background permit, for work whose deadline cannot wait for other computation. Such work runs concurrently at low priority, one piece at a time, and counts towards the same CPU limit.
+    pub(crate) async fn acquire_background(&self) -> ComputePermit {
+        let permits = Arc::clone(&self.background).acquire_owned().await.ok();
+        ComputePermit { budget: Arc::clone(&self.budget), threads: self.concurrency(), permits, nice: true }
     }
 
-    async fn room_for(&self, part: u32, threads: u32) -> Turn {
-        // Nobody closes it: there is always a permit in the end.
-        let room = Arc::clone(&self.room).acquire_many_owned(part).await.ok();
-        Turn { budget: Arc::clone(&self.budget), threads, room, nice: false }
+    async fn acquire_share(&self, part: u32, threads: u32) -> ComputePermit {
+        // The semaphore is never closed, so acquiring always succeeds eventually.
+        let permits = Arc::clone(&self.permits).acquire_many_owned(part).await.ok();
+        ComputePermit { budget: Arc::clone(&self.budget), threads, permits, nice: false }
     }
 }
 
-impl Turn {
-    /// Runs `work` on a thread of its own. It must call `Pacer::go_on` every few milliseconds and end when that says so, giving
-    /// `None`. Returns its result and the CPU time of that thread.
+impl ComputePermit {
+    /// Runs `work` on its own thread, and returns its result and that thread's CPU time. `work` must call `Pacer::proceed` every few milliseconds, and return `None` when that returns `false`.
     pub(crate) async fn run<T: Send + 'static>(
         self,
         cancel: &Cancel,
         work: impl FnOnce(&mut Pacer<'_>) -> Option<T> + Send + 'static,
     ) -> Result<(T, Duration), Stopped> {
-        let Self { budget, threads, room, nice } = self;
+        let Self { budget, threads, permits, nice } = self;
         let cancel = cancel.clone();
         let piece = move || {
             let mut throttle = Throttle::begin(SystemTiming, budget, threads);
             let start = throttle.cpu();
             let result = (!cancel.is_set()).then(|| work(&mut Pacer::new(&mut throttle, &cancel))).flatten();
-            let took = throttle.cpu().saturating_sub(start);
+            let cpu_time = throttle.cpu().saturating_sub(start);
             throttle.end(&cancel);
-            drop(room);
-            result.map(|result| (result, took))
+            drop(permits);
+            result.map(|result| (result, cpu_time))
         };
         let piece = tokio::task::spawn_blocking(move || if nice { at_low_priority(piece) } else { piece() });
         match piece.await {
@@ -100,12 +96,12 @@ impl Turn {
     }
 }
 
-/// Runs `work` on a thread of its own, with all that it starts: a thread that was nice once stays so.
+/// Runs `work`, and any threads that it starts, at low priority. It uses a new thread, because a thread cannot lower its niceness again.
 fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     thread::scope(|scope| {
         let nice = scope.spawn(|| {
             if let Err(error) = rustix::process::nice(NICE) {
-                tracing::debug!(%error, "computes at the usual priority");
+                tracing::debug!(%error, "could not lower the thread's priority; computing at normal priority");
             }
             work()
         });
@@ -113,7 +109,7 @@ fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     })
 }
 
-/// Microseconds, for reports.
+/// Converts a duration to microseconds for reports.
 pub(crate) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
@@ -122,7 +118,7 @@ pub(crate) fn micros(time: Duration) -> u64 {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::pace::set_limit;
+    use crate::throttle::set_limit;
     use futures::FutureExt as _;
     use tokio::sync::oneshot;
 
@@ -132,14 +128,14 @@ mod tests {
         let compute = Compute::new(data.path(), 1);
         let cancel = Cancel::default();
         let sum = |_: &mut Pacer<'_>| Some((0..1_000_000u64).fold(0, |a, b| a ^ b.wrapping_mul(a | 1)));
-        let (sum, cpu) = compute.turn().await.run(&cancel, sum).await.unwrap();
+        let (sum, cpu) = compute.acquire().await.run(&cancel, sum).await.unwrap();
         assert!(sum < u64::MAX && cpu > Duration::ZERO);
         let (started, starting) = oneshot::channel();
-        let (turn, flag) = (compute.turn().await, cancel.clone());
+        let (turn, flag) = (compute.acquire().await, cancel.clone());
         let endless = tokio::spawn(async move {
             let spin = |pacer: &mut Pacer<'_>| -> Option<()> {
                 started.send(()).ok();
-                while pacer.go_on() {}
+                while pacer.proceed() {}
                 None
             };
             turn.run(&flag, spin).await
@@ -147,42 +143,42 @@ mod tests {
         starting.await.unwrap();
         cancel.set();
         assert_eq!(endless.await.unwrap().unwrap_err(), Stopped);
-        assert_eq!(compute.turn().await.run(&cancel, |_| Some(())).await.unwrap_err(), Stopped);
-        assert!(compute.turn().await.run(&Cancel::default(), |_| Some(())).await.is_ok());
+        assert_eq!(compute.acquire().await.run(&cancel, |_| Some(())).await.unwrap_err(), Stopped);
+        assert!(compute.acquire().await.run(&Cancel::default(), |_| Some(())).await.is_ok());
     }
 
     #[tokio::test]
-    async fn what_others_wait_for_runs_beside_everything_at_a_low_priority() {
+    async fn background_work_runs_concurrently_at_low_priority() {
         let data = tempfile::tempdir().unwrap();
         let compute = Compute::new(data.path(), 2);
         let usual = rustix::process::getpriority_process(None).unwrap();
-        let _all = compute.turn_of_all().now_or_never().unwrap();
-        let beside = compute.turn_beside().now_or_never().unwrap();
-        assert!(compute.turn_beside().now_or_never().is_none(), "one at a time");
+        let _all = compute.acquire_exclusive().now_or_never().unwrap();
+        let background = compute.acquire_background().now_or_never().unwrap();
+        assert!(compute.acquire_background().now_or_never().is_none(), "one at a time");
         let priority = |_: &mut Pacer<'_>| rustix::process::getpriority_process(None).ok();
-        let (nice, _) = beside.run(&Cancel::default(), priority).await.unwrap();
+        let (nice, _) = background.run(&Cancel::default(), priority).await.unwrap();
         assert_eq!(nice, (usual + NICE).min(19));
-        assert_eq!(rustix::process::getpriority_process(None).unwrap(), usual, "nobody else is slowed down");
+        assert_eq!(rustix::process::getpriority_process(None).unwrap(), usual, "other threads keep their priority");
     }
 
     #[tokio::test]
-    async fn as_many_compute_at_once_as_the_limit_has_cores() {
+    async fn concurrency_follows_the_cpu_limit() {
         let data = tempfile::tempdir().unwrap();
         let compute = Compute::new(data.path(), 7);
         for (limit, threads) in [(None, 7), (Some(3.0), 3), (Some(2.5), 3), (Some(0.5), 1), (Some(99.0), 7)] {
             if let Some(limit) = limit {
                 set_limit(data.path(), limit).unwrap();
             }
-            let mut turns = Vec::new();
-            while let Some(turn) = compute.turn().now_or_never() {
-                turns.push(turn);
+            let mut acquired = Vec::new();
+            while let Some(turn) = compute.acquire().now_or_never() {
+                acquired.push(turn);
             }
-            assert_eq!(turns.len(), threads, "{limit:?}");
-            assert!(compute.turn_of_all().now_or_never().is_none());
-            drop(turns);
-            let all = compute.turn_of_all().now_or_never().unwrap();
+            assert_eq!(acquired.len(), threads, "{limit:?}");
+            assert!(compute.acquire_exclusive().now_or_never().is_none());
+            drop(acquired);
+            let all = compute.acquire_exclusive().now_or_never().unwrap();
             assert_eq!(all.threads as usize, threads);
-            assert!(compute.turn().now_or_never().is_none());
+            assert!(compute.acquire().now_or_never().is_none());
         }
     }
 }

@@ -1,17 +1,16 @@
-//! Settings of a worker, in layers: the shipped `default.toml`, the user's file, `MATRIXAI__` environment variables,
-//! flags. A key nobody knows is an error, since a misspelt limit that is silently ignored uses somebody's whole core.
+//! The worker's settings, merged in this order: the shipped `default.toml`, the user's file, `MATRIXAI__` environment variables, and flags. An unknown key is an error, since a misspelt limit that was silently ignored could use more of the owner's machine than intended.
 
 mod containers;
-mod watching;
+mod telemetry;
 
 pub use containers::Containers;
-pub use watching::Watching;
+pub use telemetry::WorkerTelemetry;
 
 use crate::{
     checking::NewBlockCheck,
-    coordinators::{COORDINATORS_MAX, remembered},
-    hardware::Cards,
-    invitation::of_hex,
+    coordinators::{COORDINATORS_MAX, saved_addresses},
+    hardware::VisibleGpus,
+    invitation::parse_hex,
 };
 use matrixai_protocol::array::{GPUS_MAX, Resources, check_resources, is_host};
 pub use matrixai_transport::settings::ConfigError;
@@ -25,101 +24,101 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Every setting with its default, and what it means.
+/// The default settings file, which documents every setting.
 pub const DEFAULTS: &str = include_str!("default.toml");
-/// Most uploads beside the computing: each holds one delta in memory.
+/// The upper bound of `artifacts.uploads_max`. Each concurrent upload holds one delta in memory.
 const UPLOADS_MAX: usize = 64;
-/// Smallest share of a GPU's time.
+/// The smallest allowed `gpu_limit`.
 const GPU_LIMIT_MIN: f64 = 0.01;
-/// Least share of idle time for own units, but for none.
+/// The smallest allowed non-zero `own_share`.
 const OWN_SHARE_MIN: f64 = 0.01;
 
-/// Everything a worker can be told.
+/// The complete configuration of a worker.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// Folder that holds everything this worker keeps.
+    /// The data directory, which holds all of this worker's persistent state.
     pub data: PathBuf,
-    /// `host:port` of coordinators, at least one.
-    #[serde(deserialize_with = "listed")]
+    /// The `host:port` addresses of one or more coordinators.
+    #[serde(deserialize_with = "list_or_csv")]
     pub join: Vec<String>,
-    /// Cluster id in hex that the worker insists on; empty for the first that answers.
+    /// The required cluster ID in hex, or empty to accept the first cluster that answers.
     pub cluster: String,
-    /// Key file of the owner's account, for the enrolment; empty for none.
+    /// The key file of the owner's account, used for enrolment. Empty if there is none.
     pub owner_key: PathBuf,
-    /// Instead, the id of the account that is to enrol it, in hex; empty for none.
+    /// The ID in hex of the account that will enrol this machine, as an alternative to `owner_key`. Empty if there is none.
     pub owner_account: String,
-    /// What that account sees it waiting under, in hex; empty to make something up.
+    /// The invitation code in hex under which the owner sees the pending enrolment, or empty to generate one.
     pub invitation: String,
-    /// Cores for drilling and training, also a part of one; 0 leaves the data folder's `limit` file as it is.
+    /// The number of cores, possibly fractional, for drilling and training. A value of 0 leaves the data directory's `limit` file unchanged.
     pub cpu_limit: f64,
-    /// Cores that arrays' tasks may use together; 0: all.
+    /// The total number of cores that array tasks may use, or 0 for all.
     pub cores: u32,
-    /// Whose programs it runs.
+    /// The accounts whose programs this machine runs.
     pub programs: Programs,
-    /// Whether it drills, which measures it.
+    /// Whether the machine takes part in drilling (verified benchmarking), which measures its speed.
     pub drills: bool,
-    /// Share of its idle time that goes to units of its own, where the cluster has blocks.
+    /// The share of idle time spent on the machine's own work units, if the cluster produces blocks.
     pub own_share: f64,
-    /// No setting: the program around the worker puts it here. Without it the machine writes no blocks.
+    /// The block verifier. This is not a setting: the embedding program supplies it. Without it the machine writes no blocks.
     #[serde(skip)]
     pub block_check: Option<NewBlockCheck>,
-    /// Whether GPUs may drill.
+    /// Whether GPUs may be used for drilling.
     pub gpus: bool,
-    /// Share of each GPU's time for drilling, above 0 and at most 1.
+    /// The share of each GPU's time used for drilling, above 0 and at most 1.
     pub gpu_limit: f64,
-    /// GPUs that arrays' tasks may use.
+    /// The GPUs that array tasks may use.
     #[serde(deserialize_with = "task_gpus")]
     pub task_gpus: TaskGpus,
-    /// What else arrays' tasks may use.
+    /// The custom resources that array tasks may use.
     #[serde(deserialize_with = "resources")]
     pub resources: TaskResources,
-    /// Under which name or address others reach this machine; empty for the address that it speaks to the coordinators from.
+    /// The host name or address at which other machines reach this one. If empty, the local address of the connection to the coordinators is used.
     #[serde(deserialize_with = "host")]
     pub host: String,
-    /// Where the machine stands, for orders that ask for it (told once, at the enrolment); empty to say nothing.
+    /// The machine's region, for orders that require one. It is reported once, at enrolment, and may be empty.
     pub region: String,
-    /// When it does not work.
-    pub rest: Rest,
-    /// Trust in coordinators.
+    /// The conditions under which the machine pauses or takes no new work.
+    pub rest: PauseConfig,
+    /// The TLS settings for connections to coordinators.
     pub tls: Tls,
-    /// Logging.
+    /// The logging settings.
     pub log: Log,
-    /// Metrics and traces.
-    pub telemetry: Watching,
-    /// The session with a coordinator.
+    /// The settings for metrics and traces.
+    pub telemetry: WorkerTelemetry,
+    /// The settings for the session with a coordinator.
     pub session: Session,
-    /// Artifacts on this disk and on their way.
+    /// The settings for the artifact cache and uploads.
     pub artifacts: Artifacts,
-    /// Base models of language models.
+    /// The settings for downloading and caching base language models.
     pub models: Models,
-    /// Containers.
+    /// The container settings.
     pub containers: Containers,
 }
 
-/// What a machine has besides cores, memory and GPUs, such as `licence=2`.
+/// A machine's custom resources besides cores, memory and GPUs, such as `licence=2`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TaskResources(pub(crate) Resources);
 
-/// Whose programs a worker runs.
+/// The accounts whose programs a worker runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Programs {
-    /// Nobody's.
+    /// The worker runs no programs.
     None,
-    /// Those of the account that owns the machine.
+    /// The worker runs programs of the account that owns the machine.
     Owner,
-    /// Those of who rents it, too.
+    /// The worker runs programs of the owner and of accounts that rent the machine.
     Renters,
 }
 
 impl Programs {
-    /// Whether they include those of a guest, or else of the machine's owner.
-    pub(crate) fn admit(self, guest: bool) -> bool {
+    /// Whether this setting allows a program of a renter (`guest`), or otherwise of the machine's owner.
+    pub(crate) fn allows(self, guest: bool) -> bool {
         self >= if guest { Self::Renters } else { Self::Owner }
     }
 
-    /// The wire's name.
+    /// Returns the name used in the wire protocol.
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::None => "none",
@@ -129,71 +128,71 @@ impl Programs {
     }
 }
 
-/// GPUs that tasks may use.
+/// The GPUs that tasks may use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TaskGpus {
-    /// As many as there are.
+    /// All GPUs of the machine.
     All,
-    /// Those with these numbers.
-    These(Vec<u32>),
+    /// The GPUs with these indices.
+    Listed(Vec<u32>),
 }
 
 impl TaskGpus {
-    /// Their numbers on a machine with these GPUs. Whoever names some is believed that they are there, but not against what hides them.
-    pub(crate) fn numbers(&self, there: &Cards) -> Vec<u32> {
-        match (self, there) {
-            (Self::All, Cards::All(count)) => (0..*count).collect(),
-            (Self::All, Cards::These(seen)) => seen.iter().copied().collect(),
-            (Self::These(numbers), Cards::All(_)) => numbers.clone(),
-            (Self::These(numbers), Cards::These(seen)) => {
-                numbers.iter().copied().filter(|number| seen.contains(number)).collect()
+    /// Returns the indices of the allowed GPUs. Explicitly listed GPUs are assumed to exist, unless `CUDA_VISIBLE_DEVICES` hides them from the worker.
+    pub(crate) fn indices(&self, visible: &VisibleGpus) -> Vec<u32> {
+        match (self, visible) {
+            (Self::All, VisibleGpus::All(count)) => (0..*count).collect(),
+            (Self::All, VisibleGpus::Listed(seen)) => seen.iter().copied().collect(),
+            (Self::Listed(indices), VisibleGpus::All(_)) => indices.clone(),
+            (Self::Listed(indices), VisibleGpus::Listed(seen)) => {
+                indices.iter().copied().filter(|number| seen.contains(number)).collect()
             }
         }
     }
 
-    /// `all`, `none`, or numbers with commas.
+    /// Parses `all`, `none`, or a comma-separated list of indices.
     fn parse(text: &str) -> Option<Self> {
         match text.trim() {
             "all" => Some(Self::All),
-            "none" => Some(Self::These(Vec::new())),
+            "none" => Some(Self::Listed(Vec::new())),
             list => {
-                let numbers: BTreeSet<u32> = list.split(',').map(|n| n.trim().parse().ok()).collect::<Option<_>>()?;
-                (numbers.len() <= GPUS_MAX as usize).then(|| Self::These(numbers.into_iter().collect()))
+                let indices: BTreeSet<u32> = list.split(',').map(|n| n.trim().parse().ok()).collect::<Option<_>>()?;
+                (indices.len() <= GPUS_MAX as usize).then(|| Self::Listed(indices.into_iter().collect()))
             }
         }
     }
 }
 
-/// When a worker does not work, besides what `matrixai worker pause` and `drain` tell it.
+/// The conditions under which a worker pauses or drains, in addition to `matrixai worker pause` and `drain`.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Rest {
-    /// Hours of the day in which it takes nothing new, `08:00-18:00`; empty for none.
+pub struct PauseConfig {
+    /// The hours of the day in which the worker accepts no new work, such as `08:00-18:00`. Empty for none.
     #[serde(deserialize_with = "hours")]
     pub hours: Option<Hours>,
-    /// Whether it is paused while the machine runs on its battery.
+    /// Whether the worker pauses while the machine runs on battery.
     pub pause_on_battery: bool,
-    /// It is paused while a sensor of the processor is hotter than this, °C; 0: never.
+    /// The worker pauses while a CPU sensor is hotter than this many °C. A value of 0 disables the check.
     pub pause_above_celsius: u32,
-    /// It is paused until nobody has used the machine for so long, seconds; 0: people are no reason.
+    /// The worker pauses until the machine has had no user activity for this many seconds. A value of 0 disables the check.
     pub pause_while_used_s: u32,
-    /// Whether it is paused while another program computes on an NVIDIA GPU.
+    /// Whether the worker pauses while another program computes on an NVIDIA GPU.
     pub pause_for_gpu_programs: bool,
-    /// Whether it is paused while the machine's connection is metered.
+    /// Whether the worker pauses while the machine's network connection is metered.
     pub pause_on_metered: bool,
 }
 
-/// A part of every day, in minutes from midnight by the machine's clock; it may go over midnight.
+/// A daily time range in minutes after local midnight. The range may span midnight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Hours {
-    /// Its first minute.
+    /// The first minute of the range.
     pub from: u16,
-    /// The minute behind its last.
+    /// The first minute after the range.
     pub to: u16,
 }
 
 impl Hours {
-    /// Whether a minute of the day is in it.
+    /// Whether the range contains a minute of the day.
     #[must_use]
     pub const fn contains(self, minute: u16) -> bool {
         if self.from <= self.to {
@@ -203,7 +202,7 @@ impl Hours {
         }
     }
 
-    /// From `HH:MM-HH:MM`.
+    /// Parses `HH:MM-HH:MM`.
     fn parse(text: &str) -> Option<Self> {
         let minute = |text: &str| {
             let (hour, minute) = text.trim().split_once(':')?;
@@ -215,69 +214,69 @@ impl Hours {
     }
 }
 
-/// Trust in coordinators.
+/// The TLS settings for connections to coordinators.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tls {
-    /// Certificate (PEM) of the cluster's CA; empty for plaintext on loopback.
+    /// The PEM certificate of the cluster's CA, or empty for plaintext on loopback.
     pub ca: PathBuf,
 }
 
-/// Logging.
+/// The logging settings.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Log {
-    /// A level or an env-filter list.
+    /// A log level or a list of `EnvFilter` directives.
     pub level: String,
 }
 
-/// The session with a coordinator; milliseconds.
+/// The timing of the session with a coordinator.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Session {
-    /// First pause before another dial.
+    /// The initial delay in ms before reconnecting.
     pub backoff_ms_min: u64,
-    /// Longest pause before another dial.
+    /// The maximum delay in ms before reconnecting.
     pub backoff_ms_max: u64,
-    /// Longest wait for a dial, a hello's answer or a chunk.
+    /// The timeout in ms for connecting, for the reply to a hello message, and for each chunk of a transfer.
     pub timeout_ms: u64,
 }
 
-/// Artifacts on this disk and on their way.
+/// The settings for the artifact cache and uploads.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Artifacts {
-    /// Most bytes kept on this disk.
+    /// The maximum size of the local artifact cache in bytes.
     pub bytes_max: u64,
-    /// Most uploads at a time.
+    /// The maximum number of concurrent uploads.
     pub uploads_max: usize,
 }
 
-/// Where base models come from, and where they are kept.
+/// The settings for downloading and caching base models.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Models {
-    /// Address of the hub; empty: the usual one.
+    /// The address of the model hub, or empty for the default.
     pub hub: String,
-    /// A cache that others use, too; empty: one in the data folder.
+    /// A model cache shared with other programs, or empty for a private cache in the data directory.
     pub folder: PathBuf,
-    /// Most bytes in the latter.
+    /// The maximum size in bytes of the private model cache.
     pub bytes_max: u64,
 }
 
 impl Config {
-    /// Reads all layers. `flags` are dotted keys with their values, e.g. `("join", "10.0.0.1:7600,10.0.0.2:7600")`.
+    /// Loads and merges all configuration sources. `flags` are dotted keys with their values, e.g. `("join", "10.0.0.1:7600,10.0.0.2:7600")`.
     ///
     /// # Errors
-    /// [`ConfigError`] names the key, and the file where there is one.
+    /// The [`ConfigError`] names the invalid key, and the file if there is one.
     pub fn load(file: Option<&Path>, flags: &[(&str, String)]) -> Result<Self, ConfigError> {
         Self::layered(file, None, flags)
     }
 
-    /// The shipped settings with a data folder and coordinators, whatever the environment says: for embedding and tests.
+    /// Returns the default settings with a data directory and coordinators, ignoring the environment. Intended for embedding and tests.
     ///
     /// # Errors
-    /// As [`Config::load`].
+    /// See [`Config::load`].
     pub fn local(data: &Path, join: &[String]) -> Result<Self, ConfigError> {
         let flags = [("data", data.display().to_string()), ("join", join.join(","))];
         Self::layered(None, Some(Variables::new()), &flags)
@@ -290,31 +289,31 @@ impl Config {
     ) -> Result<Self, ConfigError> {
         let mut config: Self = layered(DEFAULTS, file, variables, flags)?;
         if config.join.is_empty() {
-            config.join = remembered(&config.data);
+            config.join = saved_addresses(&config.data);
         }
         config.validate()?;
         Ok(config)
     }
 
     fn validate(&self) -> Result<(), ConfigError> {
-        let wrong = |key, what: String| Err(ConfigError::Value { key, what });
+        let invalid = |key, what: String| Err(ConfigError::Value { key, what });
         if self.data.as_os_str().is_empty() {
-            return wrong("data", "is missing: the folder that this worker keeps everything in".to_owned());
+            return invalid("data", "is missing: set it to the directory in which this worker stores its state".to_owned());
         }
         if self.join.is_empty() {
-            let what = "is missing: any of the cluster's coordinators will do, and the data folder remembers them all";
-            return wrong("join", what.to_owned());
+            let what = "is missing: give the address of any coordinator of the cluster, and the data directory will remember all of them";
+            return invalid("join", what.to_owned());
         }
         if self.join.len() > COORDINATORS_MAX {
-            return wrong("join", format!("names {} coordinators, at most {COORDINATORS_MAX}", self.join.len()));
+            return invalid("join", format!("lists {} coordinators, but at most {COORDINATORS_MAX} are allowed", self.join.len()));
         }
         for (at, address) in self.join.iter().enumerate() {
             let port = address.rsplit_once(':').filter(|(host, _)| !host.is_empty());
             if !port.is_some_and(|(_, port)| port.parse::<u16>().is_ok_and(|port| port != 0)) {
-                return wrong("join", format!("{address:?} is no host:port"));
+                return invalid("join", format!("{address:?} is not a valid host:port"));
             }
             if self.join[..at].contains(address) {
-                return wrong("join", format!("{address} is named twice"));
+                return invalid("join", format!("{address} is listed twice"));
             }
             if self.certificates().is_none() {
                 let line = Dialer::default().line(address, Callee::Host);
@@ -322,50 +321,50 @@ impl Config {
             }
         }
         if !self.cluster.is_empty() && crate::identity::parse_hash(&self.cluster).is_none() {
-            return wrong("cluster", format!("{:?} is no cluster id: 64 hex digits", self.cluster));
+            return invalid("cluster", format!("{:?} is not a valid cluster ID: expected 64 hex digits", self.cluster));
         }
-        if !self.owner_account.is_empty() && of_hex::<20>(&self.owner_account).is_none() {
-            return wrong("owner_account", format!("{:?} is no account's id: 40 hex digits", self.owner_account));
+        if !self.owner_account.is_empty() && parse_hex::<20>(&self.owner_account).is_none() {
+            return invalid("owner_account", format!("{:?} is not a valid account ID: expected 40 hex digits", self.owner_account));
         }
         if !self.owner_account.is_empty() && !self.owner_key.as_os_str().is_empty() {
-            return wrong(
+            return invalid(
                 "owner_account",
-                "is for a worker without its owner's key file: name one of the two".to_owned(),
+                "cannot be combined with owner_key: set only one of the two".to_owned(),
             );
         }
-        if !self.invitation.is_empty() && of_hex::<8>(&self.invitation).is_none() {
-            return wrong("invitation", "is no invitation: 16 hex digits".to_owned());
+        if !self.invitation.is_empty() && parse_hex::<8>(&self.invitation).is_none() {
+            return invalid("invitation", "is not a valid invitation: expected 16 hex digits".to_owned());
         }
         if self.cpu_limit != 0.0 {
-            crate::pace::check_limit(self.cpu_limit)
+            crate::throttle::check_limit(self.cpu_limit)
                 .map_err(|what| ConfigError::Value { key: "cpu_limit", what: what.to_string() })?;
         }
         if !(GPU_LIMIT_MIN..=1.0).contains(&self.gpu_limit) {
-            return wrong("gpu_limit", format!("{} is no share of a GPU's time: {GPU_LIMIT_MIN} to 1", self.gpu_limit));
+            return invalid("gpu_limit", format!("{} is not a valid share of a GPU's time: use {GPU_LIMIT_MIN} to 1", self.gpu_limit));
         }
         if self.own_share != 0.0 && !(OWN_SHARE_MIN..=1.0).contains(&self.own_share) {
-            return wrong(
+            return invalid(
                 "own_share",
-                format!("{} is no share of idle time: 0, or {OWN_SHARE_MIN} to 1", self.own_share),
+                format!("{} is not a valid share of idle time: use 0, or {OWN_SHARE_MIN} to 1", self.own_share),
             );
         }
         if self.region.len() > crate::hardware::TEXT_BYTES_MAX {
-            return wrong(
+            return invalid(
                 "region",
-                format!("{} bytes, at most {}", self.region.len(), crate::hardware::TEXT_BYTES_MAX),
+                format!("is {} bytes long, but at most {} are allowed", self.region.len(), crate::hardware::TEXT_BYTES_MAX),
             );
         }
         if self.session.backoff_ms_min == 0 || self.session.backoff_ms_max < self.session.backoff_ms_min {
-            return wrong("session.backoff_ms_max", "must be at least backoff_ms_min, and that above 0".to_owned());
+            return invalid("session.backoff_ms_max", "must be at least backoff_ms_min, which must be above 0".to_owned());
         }
         if self.session.timeout_ms == 0 {
-            return wrong("session.timeout_ms", "0 ms would never reach anybody".to_owned());
+            return invalid("session.timeout_ms", "must be above 0".to_owned());
         }
         if self.artifacts.bytes_max == 0 {
-            return wrong("artifacts.bytes_max", "0 bytes would keep nothing".to_owned());
+            return invalid("artifacts.bytes_max", "must be above 0".to_owned());
         }
         if !(1..=UPLOADS_MAX).contains(&self.artifacts.uploads_max) {
-            return wrong("artifacts.uploads_max", format!("must be 1 to {UPLOADS_MAX}"));
+            return invalid("artifacts.uploads_max", format!("must be 1 to {UPLOADS_MAX}"));
         }
         self.telemetry.validate()?;
         self.containers.validate()
@@ -373,7 +372,7 @@ impl Config {
 }
 
 impl Config {
-    /// The files of TLS; none where plaintext is spoken.
+    /// Returns the TLS certificate files, or `None` if connections use plaintext.
     pub(crate) fn certificates(&self) -> Option<Files> {
         let ca = self.tls.ca.clone();
         (!ca.as_os_str().is_empty()).then_some(Files { ca, own: None })
@@ -386,20 +385,20 @@ fn hours<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Hours>, D::Error> 
         return Ok(None);
     }
     let hours = Hours::parse(&text).filter(|hours| hours.from != hours.to);
-    let wrong = || serde::de::Error::custom(format!("{text:?} are no hours: write them like 08:00-18:00"));
-    hours.map(Some).ok_or_else(wrong)
+    let invalid = || serde::de::Error::custom(format!("{text:?} is not a valid range of hours: write it like 08:00-18:00"));
+    hours.map(Some).ok_or_else(invalid)
 }
 
 fn task_gpus<'de, D: Deserializer<'de>>(from: D) -> Result<TaskGpus, D::Error> {
     let text = String::deserialize(from)?;
-    let wrong = || serde::de::Error::custom(format!("{text:?} names no GPUs: write all, none, or numbers like 0,2"));
-    TaskGpus::parse(&text).ok_or_else(wrong)
+    let invalid = || serde::de::Error::custom(format!("{text:?} is not a valid list of GPUs: write all, none, or numbers like 0,2"));
+    TaskGpus::parse(&text).ok_or_else(invalid)
 }
 
 fn host<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
     let text = String::deserialize(from)?;
-    let wrong = || serde::de::Error::custom(format!("host = {text:?}: give one name or address, without a port"));
-    if is_host(&text) { Ok(text) } else { Err(wrong()) }
+    let invalid = || serde::de::Error::custom(format!("host = {text:?}: give one name or address, without a port"));
+    if is_host(&text) { Ok(text) } else { Err(invalid()) }
 }
 
 fn resources<'de, D: Deserializer<'de>>(from: D) -> Result<TaskResources, D::Error> {
@@ -407,26 +406,26 @@ fn resources<'de, D: Deserializer<'de>>(from: D) -> Result<TaskResources, D::Err
     parse_resources(&text).map(TaskResources).map_err(serde::de::Error::custom)
 }
 
-/// Reads `licence=2,radio=1`; nothing of an empty text.
+/// Parses a resource list such as `licence=2,radio=1`. An empty text gives an empty list.
 ///
 /// # Errors
-/// Says what is no resource.
+/// Returns a message that names the invalid or repeated resource.
 pub fn parse_resources(text: &str) -> Result<Resources, String> {
     let mut resources = Resources::new();
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let one = part.split_once('=').and_then(|(name, amount)| Some((name.trim(), amount.trim().parse().ok()?)));
         let (name, amount) =
-            one.ok_or_else(|| format!("{part:?} is no resource: write NAME=AMOUNT, like licence=2"))?;
+            one.ok_or_else(|| format!("{part:?} is not a valid resource: write NAME=AMOUNT, like licence=2"))?;
         if resources.insert(name.to_owned(), amount).is_some() {
-            return Err(format!("the resource {name:?} is there twice"));
+            return Err(format!("the resource {name:?} is listed twice"));
         }
     }
     check_resources(&resources).map_err(|error| error.to_string())?;
     Ok(resources)
 }
 
-/// A list, or one string with commas: variables and flags cannot hold lists.
-fn listed<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
+/// Deserialises a list or a comma-separated string, because environment variables and flags cannot hold lists.
+fn list_or_csv<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
     enum Either {
@@ -449,8 +448,8 @@ mod tests {
     use std::fs;
 
     fn load(toml: &str, variables: &[(&str, &str)], flags: &[(&str, &str)]) -> Result<Config, ConfigError> {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("worker.toml");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("worker.toml");
         fs::write(&file, toml).unwrap();
         let variables = variables.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         let flags: Vec<_> = flags.iter().map(|(key, value)| (*key, (*value).to_owned())).collect();
@@ -505,15 +504,15 @@ mod tests {
     }
 
     #[test]
-    fn tasks_may_use_some_cards() {
+    fn task_gpus_selects_among_the_visible_gpus() {
         let toml = |gpus: &str| format!("data = \"/a\"\njoin = \"127.0.0.1:1\"\ntask_gpus = \"{gpus}\"\n");
-        let numbers = |gpus: &str, there: &Cards| load(&toml(gpus), &[], &[]).unwrap().task_gpus.numbers(there);
-        let all = ["all", "none", "3, 1,3"].map(|gpus| numbers(gpus, &Cards::All(2)));
+        let indices = |gpus: &str, visible: &VisibleGpus| load(&toml(gpus), &[], &[]).unwrap().task_gpus.indices(visible);
+        let all = ["all", "none", "3, 1,3"].map(|gpus| indices(gpus, &VisibleGpus::All(2)));
         assert_eq!(all, [vec![0, 1], vec![], vec![1, 3]]);
-        let seen = Cards::These([1, 2].into());
-        assert_eq!(["all", "3, 1,3"].map(|gpus| numbers(gpus, &seen)), [vec![1, 2], vec![1]]);
-        for wrong in ["", "1;2", "-1", "every"] {
-            assert!(refused(&toml(wrong)).contains("like 0,2"), "{wrong}");
+        let seen = VisibleGpus::Listed([1, 2].into());
+        assert_eq!(["all", "3, 1,3"].map(|gpus| indices(gpus, &seen)), [vec![1, 2], vec![1]]);
+        for invalid in ["", "1;2", "-1", "every"] {
+            assert!(refused(&toml(invalid)).contains("like 0,2"), "{invalid}");
         }
     }
 
@@ -522,14 +521,14 @@ mod tests {
         let toml = |text: &str| format!("data = \"/a\"\njoin = \"127.0.0.1:1\"\nresources = \"{text}\"\n");
         let found = load(&toml("licence = 2, radio=1"), &[], &[]).unwrap().resources.0;
         assert_eq!(found, [("licence".to_owned(), 2), ("radio".to_owned(), 1)].into());
-        for (wrong, why) in [
+        for (invalid, reason) in [
             ("licence", "like licence=2"),
             ("a=x", "like licence=2"),
             ("a=1,a=2", "twice"),
             ("A=1", "a-z"),
             ("a=0", "1 to"),
         ] {
-            assert!(refused(&toml(wrong)).contains(why), "{wrong}");
+            assert!(refused(&toml(invalid)).contains(reason), "{invalid}");
         }
     }
 
@@ -545,8 +544,8 @@ mod tests {
         assert_eq!(within("22:00-07:00", [1_320, 0, 420]), [true, true, false]);
         assert_eq!(within("22:00-24:00", [1_439, 0, 1_319]), [true, false, false]);
         assert!(load(&toml(""), &[], &[]).unwrap().rest.hours.is_none());
-        for wrong in ["8-18", "08:00", "25:00-26:00", "08:60-09:00", "08:00-08:00", "-"] {
-            assert!(refused(&toml(wrong)).contains("08:00-18:00"), "{wrong}");
+        for invalid in ["8-18", "08:00", "25:00-26:00", "08:60-09:00", "08:00-08:00", "-"] {
+            assert!(refused(&toml(invalid)).contains("08:00-18:00"), "{invalid}");
         }
     }
 

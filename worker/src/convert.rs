@@ -1,11 +1,10 @@
-//! Where wire types stop: assignments as a coordinator sends them become the agent's, commands become reports.
+//! Converts wire types at the worker's boundary: coordinators' assignments into the agent's types, and commands into reports.
 //!
-//! A coordinator is not trusted blindly: what it sends is checked against the same limits that the ledger keeps, so that
-//! no message can make this worker allocate or index beyond them.
+//! Assignments are validated against the same limits that the ledger enforces, so that no message from a coordinator can make this worker allocate or index beyond them.
 
 use crate::agent::{
-    Array, Assignment, Begin, BlockWork, Checkpoint, Drill, Open, Part, Reduce, Replay, Report, Return, Reveal, Rows,
-    Show, State, Task, Train, Verdict,
+    Array, Assignment, BeginRental, BlockWork, Checkpoint, Drill, Open, PartialChunk, Reduce, Replay, Report, ReturnChunks, Reveal, RowChallenge,
+    PublishArtifacts, TrainingState, Task, Train, Verdict,
 };
 use matrixai_proto::{
     convert::BadMessage,
@@ -21,17 +20,17 @@ use matrixai_training::Context;
 use prost::Message as _;
 use std::{ops::Range, sync::Arc};
 
-/// Longest key of an assignment.
+/// The maximum length of an assignment key in bytes.
 const KEY_BYTES_MAX: usize = 256;
 
-/// Why an assignment cannot be understood.
+/// The reason why an assignment is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum BadAssignment {
-    #[error("its key is empty or too long")]
+    #[error("the assignment's key is empty or too long")]
     Key,
-    #[error("it has no task that this version knows")]
+    #[error("the assignment has no task that this version of the worker supports")]
     NoTask,
-    #[error("field {0} is missing or of the wrong length")]
+    #[error("field {0} is missing or has the wrong length")]
     Field(&'static str),
     #[error(transparent)]
     Message(#[from] BadMessage),
@@ -55,18 +54,18 @@ pub fn assignment(wire: v1::Assignment) -> Result<Assignment, BadAssignment> {
         Wire::Reveal(reveal) => Task::Reveal(Reveal { unit: bytes("unit", &reveal.unit)? }),
         Wire::Rows(rows) => {
             let v1::RowsTask { unit, kernel, params, seed, program } = rows;
-            // Read as a drill is: it is the same unit.
+            // A row challenge describes the same work unit as a drill, so parse it as one.
             let drill = drill_task(&v1::DrillTask { unit, attempt: 0, kernel, params, seed, program })?;
             let Drill { unit, workload, seed, program, .. } = drill;
-            Task::Rows(Rows { unit, workload, seed, program })
+            Task::RowChallenge(RowChallenge { unit, workload, seed, program })
         }
         Wire::Train(train) => Task::Train(train_task(train)?),
         Wire::Reduce(reduce) => Task::Reduce(reduce_task(reduce)?),
         Wire::Replay(replay) => Task::Replay(replay_task(replay)?),
-        Wire::Show(show) => Task::Show(Show {
+        Wire::Show(show) => Task::PublishArtifacts(PublishArtifacts {
             job: bytes("job", &show.job)?,
-            kept: show.kept.iter().map(|hash| bytes("kept", hash)).collect::<Result<_, _>>()?,
-            passing: show.passing.iter().map(|hash| bytes("passing", hash)).collect::<Result<_, _>>()?,
+            durable: show.kept.iter().map(|hash| bytes("kept", hash)).collect::<Result<_, _>>()?,
+            transient: show.passing.iter().map(|hash| bytes("passing", hash)).collect::<Result<_, _>>()?,
             standby: show.standby,
         }),
         Wire::Open(open) => Task::Open(Open {
@@ -78,7 +77,7 @@ pub fn assignment(wire: v1::Assignment) -> Result<Assignment, BadAssignment> {
         Wire::Array(array) => Task::Array(array_task(array)?),
         Wire::ReturnBlocks(back) => {
             let v1::ReturnTask { job, attempt, from, stop, keep, grace_s } = back;
-            Task::Return(Return { job: bytes("job", &job)?, attempt, from, stop, keep, grace_s })
+            Task::ReturnChunks(ReturnChunks { job: bytes("job", &job)?, attempt, from, stop, keep, grace_s })
         }
         Wire::OwnUnit(v1::OwnUnitTask { number, size }) => {
             let workload = own_workload(size).ok_or(BadAssignment::Field("size"))?;
@@ -88,7 +87,7 @@ pub fn assignment(wire: v1::Assignment) -> Result<Assignment, BadAssignment> {
             Task::Block(BlockWork::Ticket { block, alpha: bytes("alpha", &alpha)?, weight, total_weight })
         }
         Wire::Write(write) => Task::Block(BlockWork::Write(Box::new((&write.header.unwrap_or_default()).try_into()?))),
-        Wire::Begin(begin) => Task::Begin(Begin { agreement: bytes("agreement", &begin.agreement)? }),
+        Wire::Begin(begin) => Task::BeginRental(BeginRental { agreement: bytes("agreement", &begin.agreement)? }),
     };
     Ok(Assignment { key: wire.key, deadline_ms: wire.deadline_ms, task })
 }
@@ -137,7 +136,7 @@ fn reduce_of(context: Arc<Context>, wire: &v1::ReduceTask) -> Result<Reduce, Bad
     if wire.deltas.len() != context.spec.virtual_workers as usize {
         return Err(BadAssignment::Range("the number of deltas"));
     }
-    let before = State { weights: bytes("weights", &wire.weights)?, momentum: bytes("momentum", &wire.momentum)? };
+    let before = TrainingState { weights: bytes("weights", &wire.weights)?, momentum: bytes("momentum", &wire.momentum)? };
     let deltas = wire.deltas.iter().map(|delta| bytes("deltas", delta)).collect::<Result<_, _>>()?;
     Ok(Reduce { context, round: wire.round, before: Some(before), deltas })
 }
@@ -162,7 +161,7 @@ fn replay_task(wire: v1::ReplayTask) -> Result<Replay, BadAssignment> {
 
 fn array_task(wire: v1::ArrayTask) -> Result<Array, BadAssignment> {
     let mut spec = wire.figures()?;
-    // A coordinator of an earlier version says it by that alone.
+    // Older coordinators mark a gang only by sending its hosts.
     spec.gang |= !wire.hosts.is_empty();
     spec.validate()?;
     let wanted = wire.program.ok_or(BadAssignment::Field("program"))?;
@@ -170,7 +169,7 @@ fn array_task(wire: v1::ArrayTask) -> Result<Array, BadAssignment> {
     let program = Program::try_from(wanted)?;
     program.validate()?;
     if wire.first >= wire.end || wire.end > spec.chunks().count() {
-        return Err(BadAssignment::Range("a block"));
+        return Err(BadAssignment::Range("a chunk"));
     }
     let (job, owner) = (bytes("job", &wire.job)?, bytes("owner", &wire.owner)?);
     let custody = wire.custody.map(Custody::try_from).transpose()?.map(Box::new);
@@ -178,7 +177,7 @@ fn array_task(wire: v1::ArrayTask) -> Result<Array, BadAssignment> {
     let v1::ArrayTask { attempt, first, end, any_order, unproven, copy, hosts, since_ms, guest, .. } = wire;
     let reported = wire.reported.iter().map(|run| run.first..run.first.saturating_add(run.count)).collect();
     let part = |part: &v1::BlockPart| {
-        Ok(Part { block: part.block, tasks: part.tasks, records: bytes("records", &part.records)? })
+        Ok(PartialChunk { chunk: part.block, tasks: part.tasks, records: bytes("records", &part.records)? })
     };
     let parts = wire.parts.iter().map(part).collect::<Result<_, BadAssignment>>()?;
     let program = Arc::new(program);
@@ -194,7 +193,7 @@ fn array_task(wire: v1::ArrayTask) -> Result<Array, BadAssignment> {
         any_order,
         spec,
         program,
-        copy,
+        speculative: copy,
         replaces: wire.replaces,
         accepts_cannot_start: wire.accepts_cannot_start,
         hosts,
@@ -206,15 +205,15 @@ fn array_task(wire: v1::ArrayTask) -> Result<Array, BadAssignment> {
     })
 }
 
-fn checkpoint(folder: &str, sets: &[v1::TaskCheckpoint]) -> Result<Option<Checkpoint>, BadAssignment> {
-    if folder.is_empty() {
+fn checkpoint(dir: &str, sets: &[v1::TaskCheckpoint]) -> Result<Option<Checkpoint>, BadAssignment> {
+    if dir.is_empty() {
         return Ok(None);
     }
-    if !is_contained_path(folder) {
-        return Err(ArrayError::Path { path: folder.to_owned() }.into());
+    if !is_contained_path(dir) {
+        return Err(ArrayError::Path { path: dir.to_owned() }.into());
     }
     let sets = sets.iter().map(|set| Ok((set.task, bytes("manifest", &set.manifest)?)));
-    Ok(Some(Checkpoint { folder: folder.to_owned(), sets: sets.collect::<Result<_, BadAssignment>>()? }))
+    Ok(Some(Checkpoint { dir: dir.to_owned(), sets: sets.collect::<Result<_, BadAssignment>>()? }))
 }
 
 fn context(wire: Option<v1::TrainingContext>) -> Result<Arc<Context>, BadAssignment> {
@@ -237,19 +236,19 @@ pub(crate) fn bytes<const N: usize>(name: &'static str, bytes: &[u8]) -> Result<
     bytes.try_into().map_err(|_| BadAssignment::Field(name))
 }
 
-/// Bytes that may be missing.
+/// Converts an optional fixed-length field, in which empty bytes mean `None`.
 fn optional<const N: usize>(name: &'static str, found: &[u8]) -> Result<Option<[u8; N]>, BadAssignment> {
     if found.is_empty() { Ok(None) } else { bytes(name, found).map(Some) }
 }
 
-/// A report of one command.
+/// Creates a report that contains one command.
 pub fn report(key: &str, part: u32, command: Kind) -> Report {
     let batch = v1::Batch { commands: vec![v1::Command { kind: Some(command) }], linked: false };
     Report { key: key.to_owned(), part, payload: batch.encode_to_vec() }
 }
 
-/// The blocks of an array that a report is about, if it says that they are done.
-pub(crate) fn blocks(report: &Report) -> Option<Range<u32>> {
+/// Returns the range of array chunks that a report marks as done, if it is such a report.
+pub(crate) fn completed_chunks(report: &Report) -> Option<Range<u32>> {
     let batch = v1::Batch::decode(report.payload.as_slice()).ok()?;
     match batch.commands.into_iter().next()?.kind? {
         Kind::BlocksDone(done) => Some(done.first..done.first.saturating_add(done.count)),
@@ -257,7 +256,7 @@ pub(crate) fn blocks(report: &Report) -> Option<Range<u32>> {
     }
 }
 
-/// The verdicts of an acknowledgement.
+/// Converts the outcomes in an acknowledgement to verdicts.
 pub fn verdicts(outcomes: Vec<v1::Outcome>) -> Vec<Verdict> {
     outcomes
         .into_iter()
@@ -270,7 +269,7 @@ pub fn verdicts(outcomes: Vec<v1::Outcome>) -> Vec<Verdict> {
 pub(crate) mod tests {
     use super::*;
 
-    /// The smallest training that makes sense.
+    /// Returns the context of a minimal valid training job.
     pub(crate) fn wire_context() -> v1::TrainingContext {
         let spec = v1::TrainingSpec {
             dataset: vec![1; 32],

@@ -1,5 +1,4 @@
-//! The coordinators that this worker may turn to: those of its settings, and those of which one of them has told since. To each there
-//! is a lazily dialled channel, and one is believed to be well at the moment.
+//! The coordinators that this worker can use: the configured ones, and those learned from a coordinator's member list. Each has a lazily connected channel, and the one that last responded is preferred.
 
 use crate::identity::write_atomically;
 use matrixai_transport::{AddressError, Callee, Dialer, Line};
@@ -11,47 +10,47 @@ use std::{
 };
 use tonic::transport::Channel;
 
-/// Most of them; more are not taken in.
+/// The maximum number of known coordinators. Further addresses are ignored.
 pub(crate) const COORDINATORS_MAX: usize = 64;
 
-/// Those of the settings in their order, then those that are told of.
+/// The known coordinators: the configured ones in order, followed by the learned ones.
 #[derive(Debug)]
 pub(crate) struct Coordinators {
     dialer: Dialer,
     timeout: Duration,
-    /// How many the settings name.
-    named: usize,
-    known: RwLock<Known>,
-    /// Where their addresses are written down, for the next start.
+    /// The number of coordinators that come from the configuration.
+    configured_count: usize,
+    known: RwLock<CoordinatorList>,
+    /// The file in which the addresses are saved for the next start.
     file: PathBuf,
 }
 
-/// The file in a worker's data folder that has them.
+/// The name of the file in the data directory that lists the coordinators' addresses.
 const FILE: &str = "coordinators";
 
-/// The addresses that a worker with this data folder knew last.
-pub(crate) fn remembered(data: &Path) -> Vec<String> {
+/// Returns the coordinator addresses last saved in this data directory.
+pub(crate) fn saved_addresses(data: &Path) -> Vec<String> {
     fs::read_to_string(data.join(FILE)).unwrap_or_default().lines().map(str::to_owned).collect()
 }
 
 #[derive(Debug)]
-struct Known {
+struct CoordinatorList {
     all: Vec<Arc<Coordinator>>,
-    /// Index of the one that last welcomed us.
+    /// The index of the coordinator that most recently accepted this worker.
     preferred: usize,
 }
 
 #[derive(Debug)]
 pub(crate) struct Coordinator {
     pub(crate) address: String,
-    /// For sessions, each of which dials anew and has heartbeats of its own.
-    pub(crate) line: Line,
-    /// For single calls: dialled when needed, and again after it broke or went silent.
+    /// The connection settings for sessions, each of which opens a new connection and has its own heartbeats.
+    pub(crate) target: Line,
+    /// The channel for individual calls. It connects on demand, and reconnects after a failure or a keep-alive timeout.
     pub(crate) channel: Channel,
 }
 
 impl Coordinators {
-    /// Takes the addresses; must be called inside the runtime. Nothing is dialled yet.
+    /// Creates the list without connecting. Must be called inside the Tokio runtime.
     pub(crate) fn new(
         addresses: &[String],
         dialer: &Dialer,
@@ -60,19 +59,19 @@ impl Coordinators {
     ) -> Result<Self, AddressError> {
         let new = |address: &String| Coordinator::new(address, dialer, timeout).map(Arc::new);
         let all = addresses.iter().map(new).collect::<Result<Vec<_>, _>>()?;
-        let known = RwLock::new(Known { all, preferred: 0 });
-        // Those that were only remembered may be forgotten.
-        let earlier = remembered(data);
-        let named = if earlier == addresses { 0 } else { addresses.len() };
-        let coordinators = Self { dialer: dialer.clone(), timeout, named, known, file: data.join(FILE) };
-        // The one that the settings name may be gone. Settings that name none of the earlier ones may mean another cluster.
-        if named > 0 && addresses.iter().any(|address| earlier.contains(address)) {
+        let known = RwLock::new(CoordinatorList { all, preferred: 0 });
+        // Addresses that come only from the saved file do not count as configured, so they may be forgotten later.
+        let earlier = saved_addresses(data);
+        let configured_count = if earlier == addresses { 0 } else { addresses.len() };
+        let coordinators = Self { dialer: dialer.clone(), timeout, configured_count, known, file: data.join(FILE) };
+        // Add the saved addresses, since the configured coordinator may be gone. If the two lists share no address, the configuration may refer to another cluster.
+        if configured_count > 0 && addresses.iter().any(|address| earlier.contains(address)) {
             coordinators.learn(&earlier);
         }
         Ok(coordinators)
     }
 
-    fn known(&self) -> RwLockReadGuard<'_, Known> {
+    fn known(&self) -> RwLockReadGuard<'_, CoordinatorList> {
         self.known.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -80,14 +79,14 @@ impl Coordinators {
         self.known().all.len()
     }
 
-    /// All of them, the preferred one first.
-    pub(crate) fn around(&self) -> Vec<Arc<Coordinator>> {
+    /// Returns all coordinators, starting with the preferred one.
+    pub(crate) fn preferred_first(&self) -> Vec<Arc<Coordinator>> {
         let known = self.known();
         let (before, from) = known.all.split_at(known.preferred.min(known.all.len()));
         from.iter().chain(before).cloned().collect()
     }
 
-    /// One of them, whatever the number.
+    /// Returns the coordinator at this index, modulo the number of coordinators.
     pub(crate) fn at(&self, number: usize) -> Arc<Coordinator> {
         let known = self.known();
         Arc::clone(&known.all[number % known.all.len()])
@@ -95,52 +94,52 @@ impl Coordinators {
 
     pub(crate) fn prefer(&self, coordinator: &Coordinator) {
         let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
-        let found = known.all.iter().position(|of| of.address == coordinator.address);
+        let found = known.all.iter().position(|candidate| candidate.address == coordinator.address);
         known.preferred = found.unwrap_or(known.preferred);
     }
 
-    /// A coordinator has said where all of them are. Whoever is no longer among them is forgotten, but for those of the settings.
+    /// Updates the list from a coordinator's member list. Coordinators missing from it are forgotten unless they are configured.
     pub(crate) fn learn(&self, addresses: &[String]) {
-        if self.named == 0 && addresses.is_empty() {
+        if self.configured_count == 0 && addresses.is_empty() {
             return;
         }
         let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
-        let preferred = known.all.get(known.preferred).map(|of| of.address.clone());
-        let earlier = known.all.split_off(self.named);
+        let preferred = known.all.get(known.preferred).map(|entry| entry.address.clone());
+        let earlier = known.all.split_off(self.configured_count);
         for address in addresses {
-            if known.all.len() >= COORDINATORS_MAX || known.all.iter().any(|of| of.address == *address) {
+            if known.all.len() >= COORDINATORS_MAX || known.all.iter().any(|entry| entry.address == *address) {
                 continue;
             }
-            let made = match earlier.iter().find(|of| of.address == *address) {
+            let created = match earlier.iter().find(|entry| entry.address == *address) {
                 Some(same) => Ok(Arc::clone(same)),
                 None => Coordinator::new(address, &self.dialer, self.timeout).map(Arc::new),
             };
-            match made {
+            match created {
                 Ok(coordinator) => known.all.push(coordinator),
-                Err(error) => tracing::debug!(address, %error, "another coordinator cannot be dialled from here"),
+                Err(error) => tracing::debug!(address, %error, "ignoring a coordinator address that this worker cannot use"),
             }
         }
-        known.preferred = known.all.iter().position(|of| Some(&of.address) == preferred.as_ref()).unwrap_or(0);
-        let all: String = known.all.iter().map(|of| format!("{}\n", of.address)).collect();
+        known.preferred = known.all.iter().position(|entry| Some(&entry.address) == preferred.as_ref()).unwrap_or(0);
+        let all: String = known.all.iter().map(|entry| format!("{}\n", entry.address)).collect();
         drop(known);
-        // Small, and only where something has changed.
+        // Blocking I/O is acceptable here, because the file is small and is written only when it changes.
         if fs::read_to_string(&self.file).ok().as_deref() != Some(&all)
             && let Err(error) = write_atomically(&self.file, all.as_bytes(), 0o644)
         {
-            tracing::warn!(%error, "the coordinators' addresses are not written down");
+            tracing::warn!(%error, "failed to save the coordinators' addresses");
         }
     }
 }
 
 impl Coordinator {
     fn new(address: &str, dialer: &Dialer, timeout: Duration) -> Result<Self, AddressError> {
-        let line = dialer.line(address, Callee::Host)?.tuned(|endpoint| endpoint.connect_timeout(timeout));
-        let channel = line.clone().kept_alive().lazy();
-        Ok(Self { address: address.to_owned(), line, channel })
+        let target = dialer.line(address, Callee::Host)?.tuned(|endpoint| endpoint.connect_timeout(timeout));
+        let channel = target.clone().kept_alive().lazy();
+        Ok(Self { address: address.to_owned(), target, channel })
     }
 }
 
-/// A pause that grows with each failure and is never the same on two machines.
+/// Exponential backoff with random jitter, so that machines do not retry in lockstep.
 #[derive(Debug)]
 pub(crate) struct Backoff {
     min: Duration,
@@ -157,13 +156,13 @@ impl Backoff {
         self.failures = 0;
     }
 
-    /// The next pause: between half of the step and the whole of it.
+    /// Returns the next delay, which is between half of the current step and the full step.
     pub(crate) fn next(&mut self) -> Duration {
         let step = self.min.saturating_mul(1 << self.failures.min(20)).min(self.max);
         self.failures = self.failures.saturating_add(1);
-        // Without random bytes all machines step alike, which is no worse than no jitter.
-        let dice: [u8; 1] = matrixai_proto::envelope::random().unwrap_or_default();
-        step / 2 + (step / 2).mul_f64(f64::from(dice[0]) / 255.0)
+        // If no random bytes are available, the backoff simply has no jitter.
+        let jitter: [u8; 1] = matrixai_proto::envelope::random().unwrap_or_default();
+        step / 2 + (step / 2).mul_f64(f64::from(jitter[0]) / 255.0)
     }
 }
 
@@ -176,52 +175,52 @@ mod tests {
         let ms = Duration::from_millis;
         let mut backoff = Backoff::new(ms(100), ms(500));
         for longest in [100, 200, 400, 500, 500, 500] {
-            let pause = backoff.next();
-            assert!(pause >= ms(longest / 2) && pause <= ms(longest), "{pause:?} of {longest}");
+            let delay = backoff.next();
+            assert!(delay >= ms(longest / 2) && delay <= ms(longest), "{delay:?} of {longest}");
         }
         backoff.reset();
         assert!(backoff.next() <= ms(100));
     }
 
     #[tokio::test]
-    async fn the_one_that_is_well_comes_first() -> Result<(), AddressError> {
+    async fn the_preferred_coordinator_comes_first() -> Result<(), AddressError> {
         let addresses = ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"].map(str::to_owned);
         let coordinators = Coordinators::new(&addresses, &Dialer::default(), Duration::from_secs(1), Path::new(""))?;
         coordinators.prefer(&coordinators.at(4));
-        assert_eq!(around(&coordinators), ["127.0.0.1:2", "127.0.0.1:3", "127.0.0.1:1"]);
+        assert_eq!(preferred_first(&coordinators), ["127.0.0.1:2", "127.0.0.1:3", "127.0.0.1:1"]);
         Ok(())
     }
 
-    fn around(coordinators: &Coordinators) -> Vec<String> {
-        coordinators.around().iter().map(|of| of.address.clone()).collect()
+    fn preferred_first(coordinators: &Coordinators) -> Vec<String> {
+        coordinators.preferred_first().iter().map(|coordinator| coordinator.address.clone()).collect()
     }
 
     #[tokio::test]
-    async fn others_are_told_of_and_forgotten() -> Result<(), Box<dyn std::error::Error>> {
+    async fn coordinators_are_learned_and_forgotten() -> Result<(), Box<dyn std::error::Error>> {
         let data = tempfile::tempdir()?;
         let addresses = |ports: &[u32]| ports.iter().map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>();
         let new = |ports: &[u32]| {
             Coordinators::new(&addresses(ports), &Dialer::default(), Duration::from_secs(1), data.path())
         };
         let coordinators = new(&[1])?;
-        // In plaintext only this machine is dialled.
+        // Without TLS, only loopback addresses are accepted.
         coordinators.learn(&[addresses(&[2, 1, 3]), vec!["192.0.2.1:7600".to_owned(), String::new()]].concat());
-        assert_eq!(around(&coordinators), addresses(&[1, 2, 3]));
+        assert_eq!(preferred_first(&coordinators), addresses(&[1, 2, 3]));
         coordinators.prefer(&coordinators.at(2));
         coordinators.learn(&addresses(&[3, 4]));
-        assert_eq!(around(&coordinators), addresses(&[3, 4, 1]));
+        assert_eq!(preferred_first(&coordinators), addresses(&[3, 4, 1]));
         coordinators.learn(&addresses(&(2..200).collect::<Vec<_>>()));
         assert_eq!(coordinators.len(), COORDINATORS_MAX);
         coordinators.learn(&[]);
-        assert_eq!(around(&coordinators), addresses(&[1]));
+        assert_eq!(preferred_first(&coordinators), addresses(&[1]));
 
-        // A later life needs no settings, and forgets them as well.
+        // After a restart the saved addresses work without configuration, and can also be forgotten.
         coordinators.learn(&addresses(&[5]));
-        assert_eq!(remembered(data.path()), addresses(&[1, 5]));
-        assert_eq!((around(&new(&[1])?), around(&new(&[7])?)), (addresses(&[1, 5]), addresses(&[7])));
+        assert_eq!(saved_addresses(data.path()), addresses(&[1, 5]));
+        assert_eq!((preferred_first(&new(&[1])?), preferred_first(&new(&[7])?)), (addresses(&[1, 5]), addresses(&[7])));
         let later = new(&[1, 5])?;
         later.learn(&addresses(&[5, 6]));
-        assert_eq!(around(&later), addresses(&[5, 6]));
+        assert_eq!(preferred_first(&later), addresses(&[5, 6]));
         Ok(())
     }
 }

@@ -1,10 +1,8 @@
-//! What this machine takes, as the ledger is told in each session and whenever it changes.
+//! Declares this machine's capacity to the ledger in each session and whenever it changes.
 //!
-//! The ledger keeps what was said last, by the time that each declaration carries. That is ledger time, which only a session tells for
-//! certain, and never before what a worker in this folder has said already, whatever the coordinators' clocks did since: so it is written
-//! down first.
+//! The ledger keeps the declaration with the latest timestamp. Timestamps use ledger time, which is reliably known only during a session. They must increase even across restarts and coordinator clock changes, so each is saved to disk before it is sent.
 
-use crate::{agent::Report, clock::Clock, convert, hardware::free_bytes, identity::write_atomically, rest::Standing};
+use crate::{agent::Report, clock::Clock, convert, hardware::free_bytes, identity::write_atomically, availability::WorkerStatus};
 use matrixai_proto::v1::{DeclareCapacity, Features, command::Kind};
 use std::{
     fs,
@@ -12,50 +10,50 @@ use std::{
     sync::Arc,
 };
 
-/// How the key of the report begins that says that this machine leaves.
-pub(crate) const FAREWELL: &str = "farewell/";
-/// The file in the data folder that has the time of the last declaration, ms.
+/// The key prefix of the report that announces that this machine is going offline.
+pub(crate) const OFFLINE_KEY_PREFIX: &str = "farewell/";
+/// The file in the data directory that holds the timestamp of the last declaration in ms.
 const FILE: &str = "declared";
 
 #[derive(Debug)]
 pub(crate) struct Declaration {
-    /// All but what changes while the worker runs.
-    settled: DeclareCapacity,
+    /// The part of the declaration that does not change while the worker runs.
+    base: DeclareCapacity,
     clock: Arc<Clock>,
     file: PathBuf,
-    said_ms: u64,
+    declared_ms: u64,
 }
 
 impl Declaration {
-    pub(crate) fn new(settled: DeclareCapacity, clock: Arc<Clock>, data: &Path) -> Self {
+    pub(crate) fn new(base: DeclareCapacity, clock: Arc<Clock>, data: &Path) -> Self {
         let file = data.join(FILE);
         let said_ms = fs::read_to_string(&file).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
-        Self { settled, clock, file, said_ms }
+        Self { base, clock, file, declared_ms: said_ms }
     }
 
-    /// What it can do beside programs on its own system; none where the cluster would not understand that.
+    /// Sets the features that the machine supports besides native programs, or `None` if the cluster would not understand them.
     pub(crate) fn set_features(&mut self, features: Option<Features>) {
-        self.settled.features = features.map(Box::new);
+        self.base.features = features.map(Box::new);
     }
 
-    /// That this machine works, or finishes what it has.
-    pub(crate) fn of(&mut self, standing: Standing) -> Report {
-        self.report("capacity/", DeclareCapacity { rests: standing != Standing::Works, ..self.settled.clone() })
+    /// Returns a declaration that this machine is accepting work or draining, according to `status`.
+    pub(crate) fn for_status(&mut self, status: WorkerStatus) -> Report {
+        self.report("capacity/", DeclareCapacity { rests: status != WorkerStatus::Working, ..self.base.clone() })
     }
 
-    /// That this machine leaves: its tasks go to others at once.
-    pub(crate) fn farewell(&mut self) -> Report {
-        self.report(FAREWELL, DeclareCapacity { leaves: true, ..self.settled.clone() })
+    /// Returns a declaration that this machine is going offline, so that its tasks are reassigned immediately.
+    pub(crate) fn going_offline(&mut self) -> Report {
+        self.report(OFFLINE_KEY_PREFIX, DeclareCapacity { leaves: true, ..self.base.clone() })
     }
 
     fn report(&mut self, kind: &str, declared: DeclareCapacity) -> Report {
-        self.said_ms = self.clock.ledger_ms().max(self.said_ms.saturating_add(1));
-        if let Err(error) = write_atomically(&self.file, format!("{}\n", self.said_ms).as_bytes(), 0o644) {
-            // It matters only if the ledger's time has stood still when the next worker starts.
-            tracing::warn!(%error, "the time of what this machine declares is not written down");
+        self.declared_ms = self.clock.ledger_ms().max(self.declared_ms.saturating_add(1));
+        if let Err(error) = write_atomically(&self.file, format!("{}\n", self.declared_ms).as_bytes(), 0o644) {
+            // The failure matters only if ledger time has not advanced when the worker next starts.
+            tracing::warn!(%error, "failed to save the timestamp of the capacity declaration");
         }
-        let declared = DeclareCapacity { free_bytes: free_bytes(), said_ms: self.said_ms, ..declared };
-        convert::report(&format!("{kind}{}", self.said_ms), 0, Kind::DeclareCapacity(declared))
+        let declared = DeclareCapacity { free_bytes: free_bytes(), said_ms: self.declared_ms, ..declared };
+        convert::report(&format!("{kind}{}", self.declared_ms), 0, Kind::DeclareCapacity(declared))
     }
 }
 
@@ -65,21 +63,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_said_before_what_was_said_already() {
+    fn declaration_timestamps_increase_across_restarts() {
         let data = tempfile::tempdir().unwrap();
         let clock = Arc::new(Clock::start());
         let new = || Declaration::new(DeclareCapacity::default(), Arc::clone(&clock), data.path());
-        let said = |report: Report| report.key.split_once('/').unwrap().1.parse::<u64>().unwrap();
+        let timestamp = |report: Report| report.key.split_once('/').unwrap().1.parse::<u64>().unwrap();
         clock.observe(1_000_000);
         let mut first = new();
-        let works = said(first.of(Standing::Works));
+        let works = timestamp(first.for_status(WorkerStatus::Working));
         assert!(works >= 1_000_000);
-        let left = said(first.farewell());
+        let left = timestamp(first.going_offline());
         assert!(left > works);
-        // Its next life hears of an earlier time, as it does of a coordinator that still reads what it missed.
+        // After a restart the worker sees an earlier ledger time, as it would from a coordinator that is still catching up.
         clock.observe(5_000);
-        assert!(said(new().of(Standing::Works)) > left);
+        assert!(timestamp(new().for_status(WorkerStatus::Working)) > left);
         clock.observe(2_000_000);
-        assert!(said(new().of(Standing::Works)) >= 2_000_000);
+        assert!(timestamp(new().for_status(WorkerStatus::Working)) >= 2_000_000);
     }
 }

@@ -1,7 +1,6 @@
-//! How a machine comes to belong to an account: the owner's key signs once, with the machine key's proof of possession
-//! inside. The owner's key is read for each attempt, dropped after it, and never again once a coordinator has welcomed us.
+//! Enrols a machine under an account. The owner's key signs one command that contains the machine key's proof of possession. The owner's key is read for each attempt and dropped afterwards, and is never read again once a coordinator has accepted the machine.
 
-use crate::identity::{Folder, IdentityError, account_id, read_key};
+use crate::identity::{DataDir, IdentityError, account_id, read_key};
 use crate::invitation::Invitation;
 use crate::sealer::Sealer;
 use matrixai_proto::{
@@ -11,29 +10,29 @@ use matrixai_proto::{
 use prost::Message as _;
 use std::path::PathBuf;
 
-/// Owns the data folder, which remembers whether the enrolment is done.
+/// The enrolment state. It owns the data directory, which records whether enrolment is complete.
 #[derive(Debug)]
 pub(crate) struct Enrolment {
-    folder: Folder,
-    /// Empty for none.
+    data_dir: DataDir,
+    /// The path of the owner's key file, or empty if there is none.
     owner_key: PathBuf,
     inventory: Inventory,
 }
 
 impl Enrolment {
-    pub(crate) fn new(folder: Folder, owner_key: PathBuf, inventory: Inventory) -> Self {
-        Self { folder, owner_key, inventory }
+    pub(crate) fn new(data_dir: DataDir, owner_key: PathBuf, inventory: Inventory) -> Self {
+        Self { data_dir, owner_key, inventory }
     }
 
-    /// Whether the owner's key can be read, if it will be needed.
+    /// Checks that the owner's key file is readable, if it will be needed.
     pub(crate) fn check(&self) -> Result<(), IdentityError> {
-        let needed = !self.folder.enrolled() && !self.owner_key.as_os_str().is_empty();
+        let needed = !self.data_dir.enrolled() && !self.owner_key.as_os_str().is_empty();
         if needed { read_key(&self.owner_key).map(drop) } else { Ok(()) }
     }
 
-    /// The owner's signed enrolment; none when there is nothing to do, or no key to do it with.
+    /// Returns the enrolment signed by the owner, or `None` if the machine is already enrolled or no owner key is configured.
     pub(crate) fn envelope(&self, sealer: &Sealer) -> Result<Option<Envelope>, IdentityError> {
-        if self.folder.enrolled() || self.owner_key.as_os_str().is_empty() {
+        if self.data_dir.enrolled() || self.owner_key.as_os_str().is_empty() {
             return Ok(None);
         }
         let owner = read_key(&self.owner_key)?;
@@ -44,7 +43,7 @@ impl Enrolment {
         Ok(Some(owner.seal(*sealer.cluster_id(), COMMANDS, id, expires_ms, batch.encode_to_vec())))
     }
 
-    /// What an account has to sign for this machine to be its own.
+    /// Returns the command that an account must sign to become this machine's owner.
     pub(crate) fn command(&self, sealer: &Sealer, account: &[u8; 20]) -> EnrolMachine {
         EnrolMachine {
             machine_key: sealer.machine_key().to_vec(),
@@ -53,11 +52,11 @@ impl Enrolment {
         }
     }
 
-    /// A coordinator knows this machine.
-    pub(crate) fn welcomed(&mut self) {
-        match self.folder.set_enrolled() {
-            Ok(()) => Invitation::forget(self.folder.root()),
-            Err(error) => tracing::warn!(%error, "the enrolment could not be noted: the owner is asked for again"),
+    /// Records that a coordinator has accepted this machine as enrolled.
+    pub(crate) fn mark_enrolled(&mut self) {
+        match self.data_dir.set_enrolled() {
+            Ok(()) => Invitation::forget(self.data_dir.root()),
+            Err(error) => tracing::warn!(%error, "failed to record the enrolment; it will be requested again"),
         }
     }
 }

@@ -1,9 +1,8 @@
-//! Who this worker is: the machine key, the cluster it belongs to, and the folder that holds both.
+//! The worker's identity: the machine key, its cluster, and the data directory that holds both.
 //!
-//! The folder is locked while a worker runs in it, carries a format version, and belongs to one cluster from the first
-//! contact on: a worker that followed a mistyped address into another cluster would sign for the wrong one.
+//! The directory is locked while a worker runs in it and has a format version. It is bound to one cluster at first contact, so that a mistyped address cannot make the worker sign for another cluster.
 
-use crate::coordinators::remembered;
+use crate::coordinators::saved_addresses;
 use matrixai_proto::envelope::{SignatureError, Signer};
 use matrixai_protocol::{Hash, sha256};
 use rustix::fs::{FlockOperation, flock};
@@ -16,106 +15,106 @@ use std::{
     time::Duration,
 };
 
-/// Layout of the data folder that this version reads and writes.
+/// The version of the data directory layout that this release reads and writes.
 const FORMAT: u32 = 1;
 const FORMAT_FILE: &str = "format.json";
 const KEY_FILE: &str = "machine.key";
 const LOCK_FILE: &str = "lock";
-/// Whoever asks whether a worker runs has its lock for a moment, which must not keep one from starting.
+/// Locking is retried, because a check for a running worker holds the lock briefly and must not prevent a start.
 const LOCK_TRIES: u32 = 5;
 const LOCK_PAUSE: Duration = Duration::from_millis(10);
-/// Mode bits by which others than the owner could read a key.
-const OTHERS: u32 = 0o077;
+/// The permission bits that give the group or other users access to a key file.
+const GROUP_AND_OTHER_BITS: u32 = 0o077;
 
-/// Why the data folder or a key file cannot be used.
+/// An error in using the data directory or a key file.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// The disk refused.
-    #[error("{doing} {}: {source}", path.display())]
+    /// A file system operation failed.
+    #[error("{operation} {}: {source}", path.display())]
     Io {
-        /// A verb phrase.
-        doing: &'static str,
-        /// What it was done to.
+        /// The operation that failed, as a verb phrase.
+        operation: &'static str,
+        /// The path on which the operation failed.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// Another process runs in the folder.
-    #[error("the folder {} is in use by another worker", .0.display())]
+    /// Another worker process has locked the data directory.
+    #[error("the directory {} is in use by another worker", .0.display())]
     InUse(PathBuf),
-    /// Nothing in the folder is a worker's.
-    #[error("{} is no worker's folder, it has no {KEY_FILE}: name the one that `matrixai worker --data` was started with", .0.display())]
+    /// The directory does not belong to a worker.
+    #[error("{} is not a worker's data directory, because it has no {KEY_FILE}: specify the directory that `matrixai worker --data` was started with", .0.display())]
     NoWorker(PathBuf),
-    /// A key file that others can read.
+    /// A key file is readable by other users.
     #[error("the key file {} can be read by others: run chmod 600 on it", .0.display())]
     Exposed(PathBuf),
-    /// Not 64 hex digits.
-    #[error("{} is no key file: it must hold 64 hex digits", .0.display())]
+    /// A key file does not contain 64 hex digits.
+    #[error("{} is not a valid key file: it must hold 64 hex digits", .0.display())]
     NotAKey(PathBuf),
-    /// Written by another version.
-    #[error("the folder {} is of format {found}, this worker reads format {FORMAT}", path.display())]
+    /// The data directory has a format that this release does not support.
+    #[error("the data directory {} has format {found}, but this worker reads format {FORMAT}", path.display())]
     Format {
-        /// The folder.
+        /// The data directory.
         path: PathBuf,
-        /// Its format.
+        /// The directory's format version.
         found: u32,
     },
     /// The format file is damaged.
     #[error("{} is not a worker's format file: {what}", path.display())]
-    NotAFormat {
-        /// The file.
+    InvalidFormatFile {
+        /// The path of the format file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the problem.
         what: String,
     },
-    /// The folder belongs to another cluster.
-    #[error("this worker's folder {} belongs to cluster {ours}, but {address} is part of cluster {theirs}", path.display())]
+    /// The data directory belongs to another cluster.
+    #[error("this worker's data directory {} belongs to cluster {ours}, but {address} is part of cluster {theirs}", path.display())]
     OtherCluster {
-        /// The folder.
+        /// The data directory.
         path: PathBuf,
-        /// The folder's cluster.
+        /// The ID of the data directory's cluster.
         ours: String,
-        /// Who answered.
+        /// The address of the coordinator that responded.
         address: String,
-        /// What it answered.
+        /// The ID of that coordinator's cluster.
         theirs: String,
     },
-    /// The system has no random bytes, or refuses the key.
-    #[error("make a machine key: {0}")]
+    /// The machine key could not be generated or is invalid.
+    #[error("create a machine key: {0}")]
     Key(#[from] SignatureError),
 }
 
 impl IdentityError {
-    pub(crate) fn io(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+    pub(crate) fn io(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
-        move |source| Self::Io { doing, path, source }
+        move |source| Self::Io { operation, path, source }
     }
 }
 
-/// What the format file remembers.
+/// The contents of the format file.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Format {
     format: u32,
-    /// Cluster id in hex; empty until the first contact.
+    /// The cluster ID in hex, or empty until the first contact.
     cluster_id: String,
-    /// Whether a coordinator has welcomed this machine: the owner's signature is not needed any more.
+    /// Whether a coordinator has accepted this machine, after which the owner's signature is no longer needed.
     enrolled: bool,
 }
 
-/// Makes a folder that only this user reads, also one that was there: programs of others run on this machine.
-pub(crate) fn private_folder(path: &Path) -> Result<(), IdentityError> {
-    let made = fs::create_dir_all(path).and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(0o700)));
-    made.map_err(IdentityError::io("make folder", path))
+/// Creates a directory, or restricts an existing one, so that only this user can access it. Other accounts' programs run on this machine.
+pub(crate) fn create_private_dir(path: &Path) -> Result<(), IdentityError> {
+    let created = fs::create_dir_all(path).and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(0o700)));
+    created.map_err(IdentityError::io("create directory", path))
 }
 
-/// Whether a worker runs in this data folder now.
+/// Whether a worker is currently running in this data directory.
 ///
 /// # Errors
-/// When none ever did, or the folder cannot be read.
+/// Fails if no worker has ever run in the directory, or if it cannot be read.
 pub fn is_running(data: &Path) -> Result<bool, IdentityError> {
     let key = data.join(KEY_FILE);
-    if !key.try_exists().map_err(IdentityError::io("look for", &key))? {
+    if !key.try_exists().map_err(IdentityError::io("check for", &key))? {
         return Err(IdentityError::NoWorker(data.to_owned()));
     }
     let path = data.join(LOCK_FILE);
@@ -126,57 +125,57 @@ pub fn is_running(data: &Path) -> Result<bool, IdentityError> {
     }
 }
 
-/// What a data folder says of its machine, whether or not its worker runs.
+/// The identity stored in a data directory, which can be read whether or not its worker is running.
 #[derive(Debug)]
-pub struct Known {
-    /// The machine's id; none before its first start, or before it has met its cluster.
+pub struct StoredIdentity {
+    /// The machine's ID, or `None` before the worker has first contacted its cluster.
     pub machine: Option<[u8; 20]>,
-    /// Its cluster's id, once it has met that.
+    /// The cluster's ID, or `None` before the first contact.
     pub cluster: Option<Hash>,
-    /// Whether it belongs to an account.
+    /// Whether the machine is enrolled under an account.
     pub enrolled: bool,
-    /// The coordinators that it knew last, host:port.
+    /// The last known coordinator addresses, as `host:port`.
     pub coordinators: Vec<String>,
 }
 
-impl Known {
-    /// Reads the folder, which need not be there.
+impl StoredIdentity {
+    /// Reads the identity from a data directory, which need not exist.
     ///
     /// # Errors
-    /// When something in it cannot be read.
-    pub fn of(data: &Path) -> Result<Self, IdentityError> {
+    /// Fails if a file in the directory cannot be read.
+    pub fn read(data: &Path) -> Result<Self, IdentityError> {
         let format = read_format(data)?;
         let (cluster, key) = (parse_hash(&format.cluster_id), data.join(KEY_FILE));
         let machine = match cluster {
             Some(cluster) if key.exists() => Some(machine_id(&cluster, &read_key(&key)?.public_key())),
             _ => None,
         };
-        Ok(Self { machine, cluster, enrolled: format.enrolled, coordinators: remembered(data) })
+        Ok(Self { machine, cluster, enrolled: format.enrolled, coordinators: saved_addresses(data) })
     }
 }
 
-/// Removes all that a data folder holds but for who its machine is.
+/// Removes everything from a data directory except the machine's identity.
 ///
 /// # Errors
-/// When a worker runs in it, or something cannot be removed.
+/// Fails if a worker is running in the directory, or if an entry cannot be removed.
 pub fn clear(data: &Path) -> Result<(), IdentityError> {
     if !data.exists() {
         return Ok(());
     }
-    let _locked = Folder::open(data)?;
+    let _locked = DataDir::open(data)?;
     for entry in fs::read_dir(data).map_err(IdentityError::io("read", data))? {
         let entry = entry.map_err(IdentityError::io("read", data))?;
-        if [KEY_FILE, FORMAT_FILE, LOCK_FILE].iter().any(|kept| entry.file_name() == *kept) {
+        if [KEY_FILE, FORMAT_FILE, LOCK_FILE].iter().any(|retained| entry.file_name() == *retained) {
             continue;
         }
-        let (path, is_folder) = (entry.path(), entry.file_type().is_ok_and(|kind| kind.is_dir()));
-        let removed = if is_folder { matrixai_container::remove(&path) } else { fs::remove_file(&path) };
+        let (path, is_dir) = (entry.path(), entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        let removed = if is_dir { matrixai_container::remove(&path) } else { fs::remove_file(&path) };
         removed.map_err(IdentityError::io("remove", &path))?;
     }
     Ok(())
 }
 
-/// Takes a lock until the file is closed, unless somebody else has it.
+/// Tries to take a lock, which lasts until the file is closed. Returns `true` if another process holds it.
 fn is_locked(lock: &File, operation: FlockOperation) -> io::Result<bool> {
     match flock(lock, operation) {
         Ok(()) => Ok(false),
@@ -185,19 +184,19 @@ fn is_locked(lock: &File, operation: FlockOperation) -> io::Result<bool> {
     }
 }
 
-/// The data folder, locked for as long as this lives.
+/// The data directory, locked for the lifetime of this value.
 #[derive(Debug)]
-pub(crate) struct Folder {
+pub(crate) struct DataDir {
     root: PathBuf,
     format: Format,
-    /// The lock goes with the descriptor, so that a killed worker leaves none behind.
+    /// The lock is tied to this file descriptor, so a killed worker leaves no stale lock.
     _lock: File,
 }
 
-impl Folder {
-    /// Makes or opens the folder and takes its lock.
+impl DataDir {
+    /// Creates or opens the data directory and locks it.
     pub(crate) fn open(root: &Path) -> Result<Self, IdentityError> {
-        fs::create_dir_all(root).map_err(IdentityError::io("make folder", root))?;
+        fs::create_dir_all(root).map_err(IdentityError::io("create directory", root))?;
         let path = root.join(LOCK_FILE);
         let lock = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
         let lock = lock.map_err(IdentityError::io("open", &path))?;
@@ -217,18 +216,18 @@ impl Folder {
         &self.root
     }
 
-    /// The cluster that the folder belongs to, once it does.
+    /// Returns the ID of the cluster to which the directory is bound, if any.
     pub(crate) fn cluster_id(&self) -> Option<Hash> {
         parse_hash(&self.format.cluster_id)
     }
 
-    /// Whether this machine was ever welcomed.
+    /// Whether a coordinator has ever accepted this machine.
     pub(crate) fn enrolled(&self) -> bool {
         self.format.enrolled
     }
 
-    /// Binds the folder to the cluster that answered at `address`, for good.
-    pub(crate) fn belong(&mut self, cluster: Hash, address: &str) -> Result<(), IdentityError> {
+    /// Permanently binds the directory to the cluster that responded at `address`.
+    pub(crate) fn bind_to_cluster(&mut self, cluster: Hash, address: &str) -> Result<(), IdentityError> {
         match self.cluster_id() {
             Some(ours) if ours == cluster => Ok(()),
             Some(ours) => Err(IdentityError::OtherCluster {
@@ -244,7 +243,7 @@ impl Folder {
         }
     }
 
-    /// Remembers that the enrolment is done.
+    /// Records that enrolment is complete.
     pub(crate) fn set_enrolled(&mut self) -> Result<(), IdentityError> {
         if self.format.enrolled {
             return Ok(());
@@ -253,7 +252,7 @@ impl Folder {
         self.save()
     }
 
-    /// The machine key; made at the first start.
+    /// Returns the machine key, generating it at the first start.
     pub(crate) fn machine_key(&self) -> Result<Signer, IdentityError> {
         let path = self.root.join(KEY_FILE);
         if path.exists() {
@@ -269,7 +268,7 @@ impl Folder {
     fn save(&self) -> Result<(), IdentityError> {
         let path = self.root.join(FORMAT_FILE);
         let text = serde_json::to_vec(&self.format)
-            .map_err(|error| IdentityError::NotAFormat { path: path.clone(), what: error.to_string() })?;
+            .map_err(|error| IdentityError::InvalidFormatFile { path: path.clone(), what: error.to_string() })?;
         write_atomically(&path, &text, 0o644)
     }
 }
@@ -283,24 +282,24 @@ fn read_format(root: &Path) -> Result<Format, IdentityError> {
         }
         Err(error) => return Err(IdentityError::io("read", &path)(error)),
     };
-    // The version first: another version's file may well have other fields.
+    // Parse the version first, because another version's file may have different fields.
     #[derive(Deserialize)]
     struct Version {
         format: u32,
     }
-    let wrong = |error: serde_json::Error| IdentityError::NotAFormat { path: path.clone(), what: error.to_string() };
-    let version: Version = serde_json::from_slice(&bytes).map_err(wrong)?;
+    let invalid = |error: serde_json::Error| IdentityError::InvalidFormatFile { path: path.clone(), what: error.to_string() };
+    let version: Version = serde_json::from_slice(&bytes).map_err(invalid)?;
     if version.format != FORMAT {
         return Err(IdentityError::Format { path: root.to_owned(), found: version.format });
     }
-    serde_json::from_slice(&bytes).map_err(wrong)
+    serde_json::from_slice(&bytes).map_err(invalid)
 }
 
-/// Reads a key file: 64 hex digits, for its owner's eyes alone.
+/// Reads a key file, which must contain 64 hex digits and be accessible only to its owner.
 pub(crate) fn read_key(path: &Path) -> Result<Signer, IdentityError> {
     let text = fs::read_to_string(path).map_err(IdentityError::io("read the key file", path))?;
-    let mode = fs::metadata(path).map_err(IdentityError::io("look at", path))?.permissions().mode();
-    if mode & OTHERS != 0 {
+    let mode = fs::metadata(path).map_err(IdentityError::io("read the metadata of", path))?.permissions().mode();
+    if mode & GROUP_AND_OTHER_BITS != 0 {
         return Err(IdentityError::Exposed(path.to_owned()));
     }
     let seed = parse_hash(text.trim()).ok_or_else(|| IdentityError::NotAKey(path.to_owned()))?;
@@ -324,24 +323,24 @@ pub(crate) fn write_atomically(path: &Path, bytes: &[u8], mode: u32) -> Result<(
         .map_err(IdentityError::io("make", &temp))?;
     file.write_all(bytes).and_then(|()| file.sync_all()).map_err(IdentityError::io("write", &temp))?;
     fs::rename(&temp, path).map_err(IdentityError::io("rename into place", path))?;
-    if let Some(folder) = path.parent() {
-        File::open(folder).and_then(|folder| folder.sync_all()).map_err(IdentityError::io("sync folder", folder))?;
+    if let Some(dir) = path.parent() {
+        File::open(dir).and_then(|dir| dir.sync_all()).map_err(IdentityError::io("sync directory", dir))?;
     }
     Ok(())
 }
 
-/// 32 bytes from 64 hex digits.
+/// Parses 64 hex digits into 32 bytes.
 pub(crate) fn parse_hash(text: &str) -> Option<Hash> {
     let mut hash = [0; 32];
     hex::decode_to_slice(text, &mut hash).ok().map(|()| hash)
 }
 
-/// Id of a machine of a cluster.
+/// Derives a machine's ID from its cluster and public key.
 pub(crate) fn machine_id(cluster: &Hash, key: &[u8; 32]) -> [u8; 20] {
     id(&sha256(&[b"MatrixAI/machine/v1", cluster, key]))
 }
 
-/// Id of the account of a key in a cluster.
+/// Derives an account's ID from its cluster and public key.
 pub(crate) fn account_id(cluster: &Hash, key: &[u8; 32]) -> [u8; 20] {
     id(&sha256(&[b"MatrixAI/account/v1", cluster, key]))
 }
@@ -360,40 +359,40 @@ mod tests {
     #[test]
     fn the_key_is_made_once_and_only_for_its_owner() {
         let temp = tempfile::tempdir().unwrap();
-        let folder = Folder::open(temp.path()).unwrap();
-        let key = folder.machine_key().unwrap().public_key();
-        assert_eq!(folder.machine_key().unwrap().public_key(), key);
+        let dir = DataDir::open(temp.path()).unwrap();
+        let key = dir.machine_key().unwrap().public_key();
+        assert_eq!(dir.machine_key().unwrap().public_key(), key);
         let path = temp.path().join(KEY_FILE);
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
-        assert!(matches!(folder.machine_key(), Err(IdentityError::Exposed(_))));
+        assert!(matches!(dir.machine_key(), Err(IdentityError::Exposed(_))));
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
         fs::write(&path, "not hex").unwrap();
-        assert!(matches!(folder.machine_key(), Err(IdentityError::NotAKey(_))));
+        assert!(matches!(dir.machine_key(), Err(IdentityError::NotAKey(_))));
     }
 
     #[test]
-    fn one_worker_a_folder_and_one_cluster_for_good() {
+    fn a_data_directory_has_one_worker_and_one_cluster() {
         let temp = tempfile::tempdir().unwrap();
-        let mut folder = Folder::open(temp.path()).unwrap();
-        assert!(matches!(Folder::open(temp.path()), Err(IdentityError::InUse(_))));
-        folder.belong([1; 32], "a:1").unwrap();
-        folder.set_enrolled().unwrap();
-        drop(folder);
-        let mut folder = Folder::open(temp.path()).unwrap();
-        assert!(folder.enrolled());
-        folder.belong([1; 32], "a:1").unwrap();
-        let error = folder.belong([2; 32], "b:2").unwrap_err();
+        let mut dir = DataDir::open(temp.path()).unwrap();
+        assert!(matches!(DataDir::open(temp.path()), Err(IdentityError::InUse(_))));
+        dir.bind_to_cluster([1; 32], "a:1").unwrap();
+        dir.set_enrolled().unwrap();
+        drop(dir);
+        let mut dir = DataDir::open(temp.path()).unwrap();
+        assert!(dir.enrolled());
+        dir.bind_to_cluster([1; 32], "a:1").unwrap();
+        let error = dir.bind_to_cluster([2; 32], "b:2").unwrap_err();
         assert!(matches!(error, IdentityError::OtherCluster { .. }), "{error}");
     }
 
     #[test]
-    fn a_folder_of_another_format_is_refused() {
+    fn a_data_directory_of_another_format_is_refused() {
         let temp = tempfile::tempdir().unwrap();
         fs::write(temp.path().join(FORMAT_FILE), r#"{"format":2,"colour":"blue"}"#).unwrap();
-        assert!(matches!(Folder::open(temp.path()), Err(IdentityError::Format { found: 2, .. })));
+        assert!(matches!(DataDir::open(temp.path()), Err(IdentityError::Format { found: 2, .. })));
         fs::write(temp.path().join(FORMAT_FILE), "{").unwrap();
-        assert!(matches!(Folder::open(temp.path()), Err(IdentityError::NotAFormat { .. })));
+        assert!(matches!(DataDir::open(temp.path()), Err(IdentityError::InvalidFormatFile { .. })));
     }
 
     #[test]
@@ -404,30 +403,30 @@ mod tests {
     }
 
     #[test]
-    fn only_a_workers_folder_is_asked_whether_one_runs() {
+    fn is_running_requires_a_workers_data_directory() {
         let temp = tempfile::tempdir().unwrap();
-        for folder in [temp.path().to_owned(), temp.path().join("nowhere")] {
-            assert!(matches!(is_running(&folder), Err(IdentityError::NoWorker(_))));
+        for dir in [temp.path().to_owned(), temp.path().join("nowhere")] {
+            assert!(matches!(is_running(&dir), Err(IdentityError::NoWorker(_))));
         }
-        let folder = Folder::open(temp.path()).unwrap();
-        folder.machine_key().unwrap();
+        let dir = DataDir::open(temp.path()).unwrap();
+        dir.machine_key().unwrap();
         assert!(is_running(temp.path()).unwrap());
-        drop(folder);
+        drop(dir);
         assert!(!is_running(temp.path()).unwrap());
-        Folder::open(temp.path()).unwrap();
+        DataDir::open(temp.path()).unwrap();
     }
 
     #[test]
-    fn a_folder_tells_whose_it_is_while_its_worker_runs() {
+    fn the_identity_is_readable_while_the_worker_runs() {
         let temp = tempfile::tempdir().unwrap();
-        let nobody = Known::of(&temp.path().join("nowhere")).unwrap();
-        assert!(nobody.machine.is_none() && !nobody.enrolled && nobody.coordinators.is_empty());
-        let mut folder = Folder::open(temp.path()).unwrap();
-        let key = folder.machine_key().unwrap().public_key();
-        assert!(Known::of(temp.path()).unwrap().machine.is_none(), "it has met no cluster");
-        folder.belong([1; 32], "a:1").unwrap();
-        folder.set_enrolled().unwrap();
-        let known = Known::of(temp.path()).unwrap();
+        let missing = StoredIdentity::read(&temp.path().join("nowhere")).unwrap();
+        assert!(missing.machine.is_none() && !missing.enrolled && missing.coordinators.is_empty());
+        let mut dir = DataDir::open(temp.path()).unwrap();
+        let key = dir.machine_key().unwrap().public_key();
+        assert!(StoredIdentity::read(temp.path()).unwrap().machine.is_none(), "the worker has not contacted a cluster yet");
+        dir.bind_to_cluster([1; 32], "a:1").unwrap();
+        dir.set_enrolled().unwrap();
+        let known = StoredIdentity::read(temp.path()).unwrap();
         assert_eq!((known.machine, known.enrolled), (Some(machine_id(&[1; 32], &key)), true));
     }
 }

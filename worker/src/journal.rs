@@ -1,10 +1,6 @@
-//! What this worker must remember over a crash to be paid for what it did: digests and salts behind its commitments,
-//! traces and salts behind its seals, and reports that nobody has acknowledged yet.
+//! The crash-safe journal of everything that the worker needs in order to be paid: the digests and salts behind its commitments, the traces and salts behind its seals, and unacknowledged reports.
 //!
-//! Losing the journal loses pay, never correctness: the ledger forfeits what is not revealed, and everything else is
-//! done again. So it is a sled database that may be thrown away; what cannot be opened is put aside and begun anew.
-//! sled's own `flush` never calls fsync, so each write here is followed by an fdatasync of its log file: when
-//! [`Journal::keep`] returns, the secret is on the disk, and only then may what it opens be sent.
+//! Losing the journal loses pay but never correctness: the ledger forfeits unrevealed commitments, and other work is redone. The journal is therefore a disposable sled database, which is quarantined and recreated if it cannot be opened. sled's `flush` never calls fsync, so each write is followed by an fdatasync of its log file. A secret is on disk when [`Journal::save`] returns, and only then may its commitment be sent.
 
 use crate::agent::Report;
 use crate::identity::IdentityError;
@@ -20,47 +16,47 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// sled's page cache; its default is a gigabyte.
+/// The size of sled's page cache, which defaults to a gigabyte.
 const CACHE_BYTES: u64 = 32 << 20;
 /// The file that sled appends to.
 const LOG_FILE: &str = "db";
-/// A unit is decided within minutes of its commitment.
-const COMMITMENTS_KEPT_MS: u64 = 24 * 3_600_000;
-/// A challenge comes when its job ends.
-const TRACES_KEPT_MS: u64 = 14 * 24 * 3_600_000;
-/// An unacknowledged report that old is about something long decided.
-const REPORTS_KEPT_MS: u64 = 24 * 3_600_000;
-/// Longest assignment key that is read back.
+/// The retention time of drilling commitments. A work unit is decided within minutes of its commitment.
+const COMMITMENT_RETENTION_MS: u64 = 24 * 3_600_000;
+/// The retention time of training traces. They are challenged only when their job ends.
+const TRACE_RETENTION_MS: u64 = 14 * 24 * 3_600_000;
+/// The retention time of unacknowledged reports. An older report concerns something that was decided long ago.
+const REPORT_RETENTION_MS: u64 = 24 * 3_600_000;
+/// The maximum length of an assignment key that is read back from the journal.
 const KEY_BYTES_MAX: usize = 512;
 
-/// Why the journal failed.
+/// An error from the journal.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
-    /// sled's.
-    #[error("{doing} the journal: {source}")]
+    /// A database operation failed.
+    #[error("{operation} the journal: {source}")]
     Sled {
-        /// A verb phrase.
-        doing: &'static str,
-        /// What sled said.
+        /// The operation that failed, as a verb phrase.
+        operation: &'static str,
+        /// The underlying sled error.
         source: sled::Error,
     },
-    /// The file system's.
+    /// A file system operation failed.
     #[error(transparent)]
     File(#[from] IdentityError),
 }
 
-fn failed(doing: &'static str) -> impl FnOnce(sled::Error) -> JournalError {
-    move |source| JournalError::Sled { doing, source }
+fn failed(operation: &'static str) -> impl FnOnce(sled::Error) -> JournalError {
+    move |source| JournalError::Sled { operation, source }
 }
 
-/// A value and the salt that hides it until it is opened: a unit's digest, or a segment's trace root.
+/// A committed value (a work unit's digest or a segment's trace root) and the salt that hides it until the commitment is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Secret {
     pub(crate) value: Hash,
     pub(crate) salt: [u8; 32],
 }
 
-/// What a secret is about.
+/// The commitment that a secret belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Subject {
     /// The commitment to a unit's digest.
@@ -83,7 +79,7 @@ impl Subject {
     }
 }
 
-/// The open database.
+/// The open journal database.
 #[derive(Debug)]
 pub(crate) struct Journal {
     db: sled::Db,
@@ -91,42 +87,41 @@ pub(crate) struct Journal {
     traces: sled::Tree,
     reports: sled::Tree,
     blocks: sled::Tree,
-    /// Another descriptor of sled's log, for fdatasync: it syncs the file, whoever wrote.
+    /// A second descriptor of sled's log file for fdatasync, which syncs the file regardless of which descriptor wrote to it.
     log: File,
-    /// Dropped last: whoever waits for [`Journal::open`]'s receiver knows that the database is closed.
+    /// This sender is dropped last, which tells the receiver from [`Journal::open`] that the database is closed.
     _open: mpsc::Sender<()>,
 }
 
 impl Journal {
-    /// Opens the journal in `folder`; a damaged one is renamed aside and a new one begun. The receiver ends when the
-    /// journal is closed.
-    pub(crate) fn open(folder: &Path) -> Result<(Self, mpsc::Receiver<()>), JournalError> {
-        match Self::try_open(folder) {
-            Err(JournalError::Sled { source: error, .. }) if is_damage(&error) => {
-                let aside = quarantine(folder)?;
+    /// Opens the journal in `dir`. A corrupt journal is renamed and replaced by an empty one. The returned receiver closes when the journal does.
+    pub(crate) fn open(dir: &Path) -> Result<(Self, mpsc::Receiver<()>), JournalError> {
+        match Self::try_open(dir) {
+            Err(JournalError::Sled { source: error, .. }) if is_corruption(&error) => {
+                let aside = quarantine(dir)?;
                 tracing::error!(
                     %error, aside = %aside.display(),
-                    "the journal could not be opened and was put aside: what was not revealed yet is not paid"
+                    "the journal is corrupt and was moved aside; work whose commitments were not yet revealed will not be paid"
                 );
-                Self::try_open(folder)
+                Self::try_open(dir)
             }
             result => result,
         }
     }
 
-    fn try_open(folder: &Path) -> Result<(Self, mpsc::Receiver<()>), JournalError> {
-        let config = sled::Config::new().path(folder).cache_capacity(CACHE_BYTES).flush_every_ms(None);
+    fn try_open(dir: &Path) -> Result<(Self, mpsc::Receiver<()>), JournalError> {
+        let config = sled::Config::new().path(dir).cache_capacity(CACHE_BYTES).flush_every_ms(None);
         let db = config.open().map_err(failed("open"))?;
         let tree = |name: &str| db.open_tree(name).map_err(failed("open"));
         let (commitments, traces, reports) = (tree("commitments.1")?, tree("traces.1")?, tree("reports.1")?);
-        let path = folder.join(LOG_FILE);
+        let path = dir.join(LOG_FILE);
         let log = File::open(&path).map_err(IdentityError::io("open", &path))?;
         let (open, closed) = mpsc::channel(1);
         Ok((Self { commitments, traces, reports, blocks: tree("blocks.1")?, db, log, _open: open }, closed))
     }
 
-    /// Writes reports, with a secret whose hash one gives away, and returns when they are on the disk.
-    pub(crate) fn keep(&self, secret: Option<(Subject, Secret)>, reports: &[Report]) -> Result<(), JournalError> {
+    /// Durably writes reports, along with the secret to which one of them commits. Returns once they are on disk.
+    pub(crate) fn save(&self, secret: Option<(Subject, Secret)>, reports: &[Report]) -> Result<(), JournalError> {
         if let Some((subject, secret)) = secret {
             let mut value = Vec::with_capacity(72);
             value.extend_from_slice(&now_ms().to_be_bytes());
@@ -142,8 +137,7 @@ impl Journal {
         self.sync()
     }
 
-    /// Notes that the block of this hash is signed, and returns when that is on the disk; `false` if another one of its draw was. A second
-    /// signature costs the deposit, and a coordinator can send a writer whatever it likes.
+    /// Durably records that the block with this hash is being signed. Returns `false` if a different block of the same election was already signed. Double signing forfeits the deposit, and a coordinator can send a block writer any block.
     pub(crate) fn may_sign(&self, header: &BlockHeader, hash: &Hash) -> Result<bool, JournalError> {
         let (key, value) =
             ([&header.number.to_be_bytes()[..], &header.alpha].concat(), [&now_ms().to_be_bytes()[..], hash].concat());
@@ -152,18 +146,18 @@ impl Journal {
         Ok(swapped.err().and_then(|before| before.current).is_none_or(|before| before.ends_with(hash)))
     }
 
-    /// The secret about a subject, if it was kept.
+    /// Returns the stored secret for a subject, if any.
     pub(crate) fn secret(&self, subject: &Subject) -> Result<Option<Secret>, JournalError> {
         let found = self.tree(subject).get(subject.key()).map_err(failed("read from"))?;
         Ok(found.as_deref().and_then(read_secret))
     }
 
-    /// The salt under which a value was kept about a subject; none where another value was.
+    /// Returns the stored salt for a subject if the stored value equals `value`, and `None` otherwise.
     pub(crate) fn salt(&self, subject: &Subject, value: &Hash) -> Result<Option<[u8; 32]>, JournalError> {
         Ok(self.secret(subject)?.filter(|earlier| earlier.value == *value).map(|earlier| earlier.salt))
     }
 
-    /// Reports that were kept and not forgotten.
+    /// Returns all stored reports that have not been acknowledged.
     pub(crate) fn reports(&self) -> Result<Vec<Report>, JournalError> {
         let mut reports = Vec::new();
         for row in &self.reports {
@@ -175,25 +169,25 @@ impl Journal {
         Ok(reports)
     }
 
-    /// The report was acknowledged. Not synced: to send an acknowledged report again is harmless.
+    /// Removes an acknowledged report. The removal is not synced, because resending an acknowledged report is harmless.
     pub(crate) fn forget(&self, key: &str, part: u32) -> Result<(), JournalError> {
         self.reports.remove(report_key(key, part)).map_err(failed("write to"))?;
         Ok(())
     }
 
-    /// Drops what can no longer be asked for.
+    /// Removes entries that are past their retention time.
     pub(crate) fn prune(&self) -> Result<(), JournalError> {
         let now = now_ms();
-        for (tree, kept_ms) in [
-            (&self.commitments, COMMITMENTS_KEPT_MS),
-            (&self.traces, TRACES_KEPT_MS),
-            (&self.reports, REPORTS_KEPT_MS),
+        for (tree, retention_ms) in [
+            (&self.commitments, COMMITMENT_RETENTION_MS),
+            (&self.traces, TRACE_RETENTION_MS),
+            (&self.reports, REPORT_RETENTION_MS),
             (&self.blocks, 2 * EQUIVOCATION_WINDOW_MS),
         ] {
             for row in tree {
                 let (key, value) = row.map_err(failed("read from"))?;
                 let written = value.first_chunk().map_or(0, |ms| u64::from_be_bytes(*ms));
-                if now.saturating_sub(written) > kept_ms {
+                if now.saturating_sub(written) > retention_ms {
                     tree.remove(key).map_err(failed("write to"))?;
                 }
             }
@@ -232,8 +226,8 @@ fn read_report_key(bytes: &[u8]) -> Option<(String, u32)> {
     Some((key.to_owned(), u32::from_be_bytes(*part)))
 }
 
-/// Whether an error is about what is on the disk. A folder in use or a full disk is no reason to begin anew.
-fn is_damage(error: &sled::Error) -> bool {
+/// Whether an error means that the data on disk is corrupt. A locked directory or a full disk does not justify recreating the journal.
+fn is_corruption(error: &sled::Error) -> bool {
     match error {
         sled::Error::Io(error) => matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof),
         sled::Error::Corruption { .. }
@@ -243,21 +237,21 @@ fn is_damage(error: &sled::Error) -> bool {
     }
 }
 
-/// Renames the folder to a name that is free.
-fn quarantine(folder: &Path) -> Result<PathBuf, IdentityError> {
-    let name = folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let mut aside = folder.with_file_name(format!("{name}.damaged-{}", now_ms()));
+/// Renames a corrupt journal directory to an unused name, and returns that path.
+fn quarantine(dir: &Path) -> Result<PathBuf, IdentityError> {
+    let name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let mut aside = dir.with_file_name(format!("{name}.damaged-{}", now_ms()));
     for n in 1.. {
         if !aside.exists() {
             break;
         }
-        aside = folder.with_file_name(format!("{name}.damaged-{}-{n}", now_ms()));
+        aside = dir.with_file_name(format!("{name}.damaged-{}-{n}", now_ms()));
     }
-    fs::rename(folder, &aside).map_err(IdentityError::io("put aside", folder))?;
+    fs::rename(dir, &aside).map_err(IdentityError::io("quarantine", dir))?;
     Ok(aside)
 }
 
-/// Wall clock, for the age of rows only.
+/// Returns the wall-clock time in ms, which is used only for the age of entries.
 fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(0))
 }
@@ -272,19 +266,19 @@ mod tests {
     }
 
     #[test]
-    fn what_was_kept_is_there_after_a_crash() {
+    fn saved_entries_survive_a_crash() {
         let temp = tempfile::tempdir().unwrap();
-        let folder = temp.path().join("journal");
+        let dir = temp.path().join("journal");
         let unit = Subject::Unit([7; 20]);
         let segment = Subject::Segment { job: [1; 20], round: 2, virtual_worker: 3 };
         let (one, two) = (Secret { value: [1; 32], salt: [2; 32] }, Secret { value: [3; 32], salt: [4; 32] });
-        let journal = Journal::open(&folder).unwrap().0;
-        journal.keep(Some((unit, one)), &[report("drill/07/1", 0)]).unwrap();
-        journal.keep(Some((segment, two)), &[report("train/01/2/9", 3)]).unwrap();
+        let journal = Journal::open(&dir).unwrap().0;
+        journal.save(Some((unit, one)), &[report("drill/07/1", 0)]).unwrap();
+        journal.save(Some((segment, two)), &[report("train/01/2/9", 3)]).unwrap();
         // A copy taken while the database is open is what a killed process leaves.
         let copy = temp.path().join("copy");
         fs::create_dir(&copy).unwrap();
-        for entry in fs::read_dir(&folder).unwrap().map(Result::unwrap).filter(|entry| entry.path().is_file()) {
+        for entry in fs::read_dir(&dir).unwrap().map(Result::unwrap).filter(|entry| entry.path().is_file()) {
             fs::copy(entry.path(), copy.join(entry.file_name())).unwrap();
         }
         let found = Journal::open(&copy).unwrap().0;
@@ -299,13 +293,13 @@ mod tests {
     }
 
     #[test]
-    fn one_block_of_a_draw_is_signed_also_after_a_restart() {
+    fn only_one_block_per_election_is_signed_even_after_a_restart() {
         let temp = tempfile::tempdir().unwrap();
-        let (folder, header) = (temp.path().join("journal"), BlockHeader { number: 7, ..BlockHeader::default() });
-        let journal = Journal::open(&folder).unwrap().0;
+        let (dir, header) = (temp.path().join("journal"), BlockHeader { number: 7, ..BlockHeader::default() });
+        let journal = Journal::open(&dir).unwrap().0;
         assert!(journal.may_sign(&header, &[1; 32]).unwrap());
         let copy = temp.path().join("copy");
-        assert!(std::process::Command::new("cp").arg("-r").args([&folder, &copy]).status().unwrap().success());
+        assert!(std::process::Command::new("cp").arg("-r").args([&dir, &copy]).status().unwrap().success());
         let journal = Journal::open(&copy).unwrap().0;
         journal.prune().unwrap();
         assert_eq!([2, 1].map(|hash| journal.may_sign(&header, &[hash; 32]).unwrap()), [false, true]);
@@ -313,14 +307,14 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_journal_is_put_aside() {
+    fn a_corrupt_journal_is_quarantined() {
         let temp = tempfile::tempdir().unwrap();
-        let folder = temp.path().join("journal");
-        drop(Journal::open(&folder).unwrap().0);
-        fs::write(folder.join("conf"), "not sled's").unwrap();
-        let journal = Journal::open(&folder).unwrap().0;
+        let dir = temp.path().join("journal");
+        drop(Journal::open(&dir).unwrap().0);
+        fs::write(dir.join("conf"), "not sled's").unwrap();
+        let journal = Journal::open(&dir).unwrap().0;
         assert_eq!(journal.reports().unwrap(), []);
-        journal.keep(None, &[report("a", 1)]).unwrap();
+        journal.save(None, &[report("a", 1)]).unwrap();
         let aside = fs::read_dir(temp.path()).unwrap().map(Result::unwrap);
         assert_eq!(aside.filter(|e| e.file_name().to_string_lossy().starts_with("journal.damaged-")).count(), 1);
     }
@@ -328,9 +322,9 @@ mod tests {
     #[test]
     fn a_journal_in_use_is_left_alone() {
         let temp = tempfile::tempdir().unwrap();
-        let folder = temp.path().join("journal");
-        let _open = Journal::open(&folder).unwrap();
-        assert!(Journal::open(&folder).is_err());
+        let dir = temp.path().join("journal");
+        let _open = Journal::open(&dir).unwrap();
+        assert!(Journal::open(&dir).is_err());
         assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
     }
 
@@ -339,9 +333,9 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let journal = Journal::open(&temp.path().join("journal")).unwrap().0;
         journal
-            .keep(Some((Subject::Unit([1; 20]), Secret { value: [1; 32], salt: [2; 32] })), &[report("a", 1)])
+            .save(Some((Subject::Unit([1; 20]), Secret { value: [1; 32], salt: [2; 32] })), &[report("a", 1)])
             .unwrap();
-        let mut old = (now_ms() - COMMITMENTS_KEPT_MS - 1000).to_be_bytes().to_vec();
+        let mut old = (now_ms() - COMMITMENT_RETENTION_MS - 1000).to_be_bytes().to_vec();
         old.extend_from_slice(&[0; 64]);
         journal.commitments.insert([9; 20], old).unwrap();
         journal.prune().unwrap();

@@ -1,29 +1,26 @@
-//! The process that starts the programs of arrays, one after the other: the worker has one for each task that runs at once.
+//! The launcher process, which runs array tasks one after another. The worker has one launcher for each concurrently running task.
 //!
-//! It is this program again, started with [`VERB`], small and with a single thread, so that a task costs a process and little
-//! else. It gives up its rights before it reads anything, once, instead of each task. Orders come and records go through its
-//! standard input, many at a time where tasks are short (`wire.rs`). When that closes, because the lease was cancelled or the worker is
-//! gone, it ends with everything that its programs started.
+//! A launcher is this program re-executed with [`LAUNCHER_SUBCOMMAND`]. It is small and single-threaded, so that a task costs little more than one process, and it drops its privileges once, before reading any input. Requests and task records travel over the socket on its standard input, in batches when tasks are short (`wire.rs`). When the socket closes, because the lease was cancelled or the worker is gone, the launcher exits and kills everything that its tasks started.
 
-pub(crate) mod apart;
+pub(crate) mod isolation;
 mod contained;
-pub(crate) mod family;
+pub(crate) mod process_tree;
 mod files;
 mod gang;
 mod input;
 mod masking;
 pub(crate) mod nobody;
-mod notice;
-mod orders;
+mod termination;
+mod requests;
 mod output;
 mod task;
-mod wanted;
+mod selection;
 pub(crate) mod wire;
 
 use contained::Container;
 use matrixai_proto::v1::TaskRecord;
-use orders::Orders;
-use output::Output;
+use requests::RequestQueue;
+use output::OutputCapture;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     io::Errno,
@@ -35,87 +32,86 @@ use std::{
     os::{fd::AsFd as _, unix::net::UnixStream},
     time::{Duration, Instant},
 };
-use task::Place;
+use task::TaskExecutor;
 
-pub(crate) use contained::MADE;
-pub(crate) use files::{ALL_MADE, left_at, open};
+pub(crate) use contained::WORK_UPPER_DIR;
+pub(crate) use files::{ALL_CREATED, staged_path, open};
 pub(crate) use task::{
-    BEHIND, ENDS, EXITED, IN_VAIN, INCOMPLETE, NOT_STARTED, SIGNALLED, SPENT, TIMED_OUT, UNABLE, WANTS_INPUT, fill,
-    not_started, record_of,
+    HANDED_BACK, FINAL_OUTCOMES, EXITED, PREEMPTED, INCOMPLETE, NOT_STARTED, SIGNALLED, SPENT, TIMED_OUT, UNABLE, WANTS_INPUT, substitute,
+    not_started, initial_record,
 };
-pub(crate) use wanted::{KEPT_MAX, fits};
+pub(crate) use selection::{OUTPUT_FILES_MAX, matches_pattern};
 
-/// The first argument that makes a process a launcher.
-pub(crate) const VERB: &str = "launch-programs";
+/// The hidden subcommand that makes a process a launcher.
+pub(crate) const LAUNCHER_SUBCOMMAND: &str = "launch-programs";
 
-/// The second argument of one that starts programs of somebody else than the machine's owner.
+/// The second argument of a launcher that runs programs of an account other than the machine's owner.
 pub(crate) const GUEST: &str = "guest";
 
-/// The second argument of one that is the first process of a container of crun, and of an engine's.
+/// The second arguments of a launcher that is the init process of a crun container, and of a Docker or Podman container.
 pub(crate) const CONTAINED: &str = "contained";
 pub(crate) const IN_ENGINE: &str = "in-engine";
 
-/// Whom programs run as where the worker may choose: nobody.
+/// The UID and GID of `nobody`, as which programs run if the worker can change users.
 pub(crate) const NOBODY: u32 = 65_534;
-/// Records are sent at the latest so long after they were made, while others are being made.
-const SEND_EVERY: Duration = Duration::from_millis(5);
-/// Records that are sent without waiting for that, bytes.
+/// The maximum time for which a finished task's record is buffered while further tasks run.
+const SEND_INTERVAL: Duration = Duration::from_millis(5);
+/// Buffered records are sent immediately once they reach this many bytes.
 const SEND_BYTES: usize = 64 << 10;
 
-/// Starts what it is told to until its standard input closes.
+/// Runs the requested tasks until the channel to the worker closes.
 ///
 /// # Errors
-/// When it may not change what it must before programs of others run, or the worker is gone.
+/// Fails if privileges cannot be dropped before running other accounts' programs, or if the worker is gone.
 pub(crate) fn run() -> io::Result<()> {
     let container = match std::env::args().nth(2).as_deref() {
-        Some(CONTAINED) => Some(Container::of_crun()),
-        Some(IN_ENGINE) => Some(Container::of_engine()),
+        Some(CONTAINED) => Some(Container::crun()),
+        Some(IN_ENGINE) => Some(Container::engine()),
         _ => None,
     };
     let channel = match &container {
         Some(Container::Engine { .. }) => UnixStream::connect(matrixai_container::CHANNEL)?,
         Some(Container::Crun { .. }) | None => UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?),
     };
-    let (mut orders, mut records) = (Orders::new(&channel), Records::new(&channel));
-    // Its programs inherit the pipes that it writes to. Their other ends are the worker's until it has given up its user.
+    let (mut requests, mut records) = (RequestQueue::new(&channel), RecordWriter::new(&channel));
+    // Tasks inherit the launcher's output pipes. Their read ends must be opened first, while the launcher still has the worker's user.
     let outputs = if container.is_some() {
         contained::enter()
     } else {
-        let outputs = Output::of(1).and_then(|stdout| Ok((stdout, Output::of(2)?)));
+        let outputs = OutputCapture::open(1).and_then(|stdout| Ok((stdout, OutputCapture::open(2)?)));
         outputs.and_then(|outputs| confine().map(|()| outputs))
     };
-    records.say_ready(outputs.as_ref().err())?;
-    let mut place = Place::new(outputs?, container);
+    records.send_ready(outputs.as_ref().err())?;
+    let mut executor = TaskExecutor::new(outputs?, container);
     loop {
-        // Records are sent early when nothing else is to be done.
+        // Flush buffered records early if no further request is waiting.
         let flush = || if is_readable(&channel) { Ok(()) } else { records.send() };
-        let Some(mut order) = orders.next(flush)? else { return Ok(()) };
-        if let Some(setup) = order.setup.take() {
-            place.set_up(*setup);
+        let Some(mut request) = requests.next(flush)? else { return Ok(()) };
+        if let Some(setup) = request.setup.take() {
+            executor.set_up(*setup);
         }
-        if place.spent {
-            records.push(&TaskRecord { end: SPENT.to_owned(), ..record_of(&order) })?;
+        if executor.spent {
+            records.push(&TaskRecord { end: SPENT.to_owned(), ..initial_record(&request) })?;
             return records.send();
         }
-        let record = place.run(&order, &mut orders, &mut records)?;
+        let record = executor.run(&request, &mut requests, &mut records)?;
         records.push(&record)?;
     }
 }
 
-/// Leaves this process and all that it starts no right that programs of others should not have. There is a single thread, hence
-/// what the system keeps for each thread is the process's.
+/// Drops the privileges that untrusted programs must not have, for this process and its descendants. The process is single-threaded, so the per-thread system calls apply to all of it.
 fn confine() -> io::Result<()> {
     setsid()?;
-    // What programs leave behind becomes this process's child, and ends with them.
+    // Become a subreaper, so that orphaned processes are reparented here and can be killed with their task.
     set_child_subreaper(Some(getpid()))?;
-    if nobody::can_be() {
+    if nobody::is_available() {
         if getpid() == Pid::INIT {
-            apart::see_only_own()?;
-            // Its owner's programs may share what is on the machine.
-            if std::env::args_os().nth(2).is_some_and(|whose| whose == GUEST) {
-                apart::have_own_places()?;
+            isolation::mount_private_proc()?;
+            // Only renters get private temporary directories; the owner's programs may share the machine's.
+            if std::env::args_os().nth(2).is_some_and(|argument| argument == GUEST) {
+                isolation::mount_private_tmp()?;
             }
-            apart::open_way_home()?;
+            isolation::expose_launcher_dir()?;
         }
         let (user, group) = (rustix::fs::Uid::from_raw(NOBODY), rustix::fs::Gid::from_raw(NOBODY));
         // Opening `/dev/stdout` or `/dev/stderr` opens the pipe again, which only its owner may do.
@@ -127,16 +123,16 @@ fn confine() -> io::Result<()> {
         set_thread_res_uid(user, user, user)?;
     }
     set_no_new_privs(true)?;
-    // Programs of the same user must not read or change it.
+    // Prevent programs of the same user from reading or tracing this process.
     set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     Ok(())
 }
 
-/// Whether something went wrong for want of what a machine should have, whatever was to be started.
-pub(crate) fn is_machines(error: &io::Error) -> bool {
-    let wants =
+/// Whether an error is caused by the machine (resource exhaustion or a disk fault) and not by the program being started.
+pub(crate) fn is_machine_fault(error: &io::Error) -> bool {
+    let machine_faults =
         [Errno::AGAIN, Errno::NOMEM, Errno::MFILE, Errno::NFILE, Errno::NOSPC, Errno::DQUOT, Errno::IO, Errno::ROFS];
-    Errno::from_io_error(error).is_some_and(|error| wants.contains(&error))
+    Errno::from_io_error(error).is_some_and(|error| machine_faults.contains(&error))
 }
 
 fn is_readable(channel: &UnixStream) -> bool {
@@ -144,22 +140,22 @@ fn is_readable(channel: &UnixStream) -> bool {
     poll(&mut [PollFd::new(channel, PollFlags::IN)], Some(&now)) == Ok(1)
 }
 
-/// Records on their way to the worker.
+/// A buffer of task records to send to the worker.
 #[derive(Debug)]
-struct Records<'a> {
+struct RecordWriter<'a> {
     channel: &'a UnixStream,
     bytes: Vec<u8>,
-    /// When the first of them was made.
+    /// The time at which the oldest buffered record was added.
     since: Option<Instant>,
 }
 
-impl<'a> Records<'a> {
+impl<'a> RecordWriter<'a> {
     fn new(channel: &'a UnixStream) -> Self {
         Self { channel, bytes: Vec::new(), since: None }
     }
 
-    /// A record of no task: programs can be started, or why not.
-    fn say_ready(&mut self, error: Option<&io::Error>) -> io::Result<()> {
+    /// Sends the initial record, which belongs to no task. It signals readiness, or carries the error that prevents starting programs.
+    fn send_ready(&mut self, error: Option<&io::Error>) -> io::Result<()> {
         let stderr = error.map(|error| error.to_string().into_bytes()).unwrap_or_default();
         self.push(&TaskRecord { stderr, ..TaskRecord::default() })?;
         self.send()
@@ -171,13 +167,13 @@ impl<'a> Records<'a> {
         if self.bytes.len() >= SEND_BYTES { self.send() } else { self.send_if_due(Instant::now()) }
     }
 
-    /// How long they may still wait.
-    fn wait(&self, now: Instant) -> Option<Duration> {
-        self.since.map(|since| SEND_EVERY.saturating_sub(now.saturating_duration_since(since)))
+    /// Returns the time until the buffered records must be sent, or `None` if there are none.
+    fn time_until_due(&self, now: Instant) -> Option<Duration> {
+        self.since.map(|since| SEND_INTERVAL.saturating_sub(now.saturating_duration_since(since)))
     }
 
     fn send_if_due(&mut self, now: Instant) -> io::Result<()> {
-        if self.wait(now) == Some(Duration::ZERO) { self.send() } else { Ok(()) }
+        if self.time_until_due(now) == Some(Duration::ZERO) { self.send() } else { Ok(()) }
     }
 
     fn send(&mut self) -> io::Result<()> {

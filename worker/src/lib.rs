@@ -1,9 +1,6 @@
-//! The worker: our agent on a machine. It keeps a session with any coordinator, computes what the machine is owed (drilling
-//! units, virtual workers of trainings, reductions, replays) on one throttled thread, and reports under the machine key.
+//! The worker is the MatrixAI agent on a machine. It maintains a session with one of the coordinators, computes the machine's assignments (drilling work units, virtual workers of training jobs, reductions and replays) on one throttled thread, and signs its reports with the machine key.
 //!
-//! How it hangs together: `session` turns messages into events, `actors` queues them, `agent` (pure) decides, `shell`
-//! performs, `run` computes by way of `compute` and `pace`, and runs programs by way of processes of `launcher`; `journal` and `artifacts` are the disk. Absent: ledger and
-//! matching rules, money, and any belief that a machine may state about its own speed.
+//! `session` turns messages into events, `actors` queues them, the pure `agent` decides, and `shell` performs its actions. `run` computes through `compute` and `throttle`, and runs programs in `launcher` processes. `journal` and `artifacts` hold the data on disk. The worker contains no ledger or matching rules, handles no money, and never makes claims about its own speed.
 
 mod actors;
 pub mod agent;
@@ -17,18 +14,18 @@ pub mod convert;
 mod coordinators;
 mod declaration;
 mod enrolment;
-mod figures;
+mod counters;
 mod hardware;
 mod identity;
 mod invitation;
 mod journal;
-mod knocking;
+mod enrolment_request;
 mod launcher;
 mod mailbox;
 mod metrics;
-mod pace;
-mod parting;
-mod rest;
+mod throttle;
+mod shutdown;
+mod availability;
 mod run;
 mod sealer;
 mod session;
@@ -38,14 +35,14 @@ pub mod symlinks;
 #[cfg(test)]
 mod tests;
 mod text;
-mod turns;
+mod keyed_locks;
 
 pub use config::{Config, DEFAULTS};
 pub use hardware::free_bytes;
-pub use identity::{Known, clear, is_running};
+pub use identity::{StoredIdentity, clear, is_running};
 pub use invitation::is_invited;
-pub use pace::{LimitError, limit, set_limit};
-pub use rest::{Told, tell};
+pub use throttle::{LimitError, limit, set_limit};
+pub use availability::{AvailabilityCommand, set_availability};
 
 use artifacts::{Artifacts, Cache};
 use cancel::Cancel;
@@ -53,7 +50,7 @@ use clock::Clock;
 use compute::Compute;
 use coordinators::{Backoff, Coordinators};
 use declaration::Declaration;
-use identity::{Folder, machine_id, parse_hash};
+use identity::{DataDir, machine_id, parse_hash};
 use invitation::Invitation;
 use journal::Journal;
 use matrixai_kernels::{Chosen, gpu::Gpus};
@@ -61,12 +58,12 @@ use matrixai_proto::v1;
 use matrixai_protocol::{Hash, drilling::Kernel};
 use matrixai_telemetry::{Collector, Traces};
 use matrixai_transport::{Certificates, Dialer};
-use parting::Notice;
-use rest::{Standing, Watch};
-use run::{ContainerHost, Env, KeptRows, Leases, Recorder, Runners, Tenants, Workplace};
+use shutdown::GracePeriod;
+use availability::{WorkerStatus, StatusMonitor};
+use run::{ContainerHost, RunnerEnv, RowCache, Leases, Recorder, Runners, Tenants, Workspace};
 use sealer::Sealer;
 use serde::Serialize;
-use session::{Met, Session, SessionError, cluster_of};
+use session::{CoordinatorStatus, Session, SessionError, cluster_of};
 use shell::{Outlet, Shell};
 use std::{
     io::{self, IsTerminal as _, Write as _},
@@ -76,57 +73,57 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// The file in the data folder that has the last ready line, for whoever has started a worker as a service and cannot read its output.
+/// The file in the data directory that holds the latest ready line, for callers that run the worker as a service and cannot read its output.
 pub const READY_FILE: &str = "ready.json";
-/// Threads for network and disk; computing has its own.
+/// The number of async runtime threads for network and disk I/O. Computation uses separate threads.
 const RUNTIME_THREADS: usize = 2;
-/// Longest wait for what still runs when the worker shuts down.
-const CLOSING_MAX: Duration = Duration::from_secs(5);
-/// Longest wait until the coordinators know that this machine leaves.
-const FAREWELL_MAX: Duration = Duration::from_secs(1);
-/// How often the journal drops what can no longer be asked for.
-const PRUNE_EVERY: Duration = Duration::from_secs(3600);
+/// The maximum time to wait for running work at shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum time to wait for the coordinators to acknowledge that this machine is going offline.
+const OFFLINE_NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The interval at which the journal removes entries that can no longer be requested.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Why a worker could not start or go on.
+/// An error that prevents a worker from starting or continuing.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The data folder, or a key.
+    /// The data directory or a key is unusable.
     #[error(transparent)]
     Identity(#[from] identity::IdentityError),
-    /// The journal.
+    /// The journal could not be opened or read.
     #[error(transparent)]
     Journal(#[from] journal::JournalError),
-    /// The CPU limit.
+    /// The CPU limit is invalid or could not be stored.
     #[error(transparent)]
     Limit(#[from] LimitError),
-    /// An address in `join`.
+    /// An address in `join` is invalid.
     #[error(transparent)]
     Address(#[from] matrixai_transport::AddressError),
-    /// The CA's certificate.
+    /// The CA certificate could not be loaded.
     #[error("TLS: {0}")]
     Tls(#[from] matrixai_transport::TlsError),
-    /// The address or the certificate of the metrics.
+    /// The address or certificate of the metrics endpoint is unusable.
     #[error(transparent)]
     Metrics(#[from] matrixai_telemetry::ServeError),
-    /// The collector of traces.
+    /// The trace exporter could not be set up.
     #[error(transparent)]
     Traces(#[from] matrixai_telemetry::ExportError),
-    /// The configuration names another cluster than the data folder or the coordinators.
-    #[error("the configuration insists on cluster {wanted}, but {who} belongs to {found}")]
+    /// The configuration pins a different cluster from that of the data directory or the coordinators.
+    #[error("the configuration requires cluster {wanted}, but {who} belongs to {found}")]
     WrongCluster {
-        /// The configuration's.
+        /// The cluster ID in the configuration.
         wanted: String,
-        /// The folder, or a coordinator's address.
+        /// The source of the conflicting ID: the data directory or a coordinator's address.
         who: String,
-        /// Its cluster.
+        /// The conflicting cluster ID.
         found: String,
     },
-    /// A thread, a signal handler or the standard output.
+    /// A system operation failed, such as starting a thread, installing a signal handler or writing to standard output.
     #[error("{0}: {1}")]
     System(&'static str, #[source] io::Error),
 }
 
-/// What a worker says on its standard output once it is set up, as one line of JSON.
+/// The line of JSON that a worker prints on standard output once it has started.
 #[derive(Debug, Clone, Serialize)]
 pub struct Ready {
     /// Always "ready".
@@ -135,42 +132,40 @@ pub struct Ready {
     pub machine: String,
     /// The machine's public key, in hex.
     pub machine_key: String,
-    /// Of a machine that waits for its owner: what he sees it under, in hex.
+    /// The invitation code, in hex, under which the owner sees a machine that is waiting for enrolment.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub invitation: Option<String>,
-    /// And the page on which he does.
+    /// The URL of the page on which the owner can enrol the machine.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub link: Option<String>,
     /// The accounts whose containers passed the worker's probe: "none", "owner" or "renters".
     pub containers: &'static str,
-    /// The accounts whose containers can reach the internet, in the same words.
+    /// The accounts whose containers can reach the internet: "none", "owner" or "renters".
     pub internet: &'static str,
     /// The container features that the settings allow but that do not work here, with reasons and remedies, in complete sentences.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub containers_missing: Option<String>,
-    /// Where it serves metrics, if it does.
+    /// The address of the metrics endpoint, if it is enabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metrics: Option<String>,
 }
 
-/// Workers start their own program again as launchers and as keepers of containers. Whatever embeds one calls this first, and ends with
-/// what it answers; none if this process is neither.
-pub fn assist() -> Option<io::Result<ExitCode>> {
+/// Runs this process as a task launcher or container shim if its first argument requests that, and returns `None` otherwise. The worker re-executes its own program for these roles, so an embedding program must call this first and exit with the result.
+pub fn run_helper_process() -> Option<io::Result<ExitCode>> {
     match std::env::args_os().nth(1)?.to_str()? {
-        launcher::VERB => Some(launcher::run().map(|()| ExitCode::SUCCESS)),
-        matrixai_container::VERB => Some(matrixai_container::run()),
+        launcher::LAUNCHER_SUBCOMMAND => Some(launcher::run().map(|()| ExitCode::SUCCESS)),
+        matrixai_container::HELPER_SUBCOMMAND => Some(matrixai_container::run()),
         _ => None,
     }
 }
 
-/// Runs a worker in this process until SIGTERM or ctrl-C, and then as long as its tasks have notice, or until the next of them: logs to the
-/// standard error, the ready line to the standard output.
+/// Runs a worker in this process, with logs on standard error and the ready line on standard output. After SIGTERM or Ctrl-C it waits for its tasks' grace period; a second signal makes it exit immediately.
 ///
 /// # Errors
-/// When it cannot start. A lost connection is no error: it is dialled again for ever.
+/// Fails if the worker cannot start. A lost connection is not an error, because the worker reconnects indefinitely.
 pub fn run(config: Config) -> Result<(), Error> {
     let filter = tracing_subscriber::EnvFilter::new(&config.log.level);
-    // Whoever embeds this may log already.
+    // Ignore the error, because the embedding program may have set up logging already.
     tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(io::stderr)
@@ -182,13 +177,13 @@ pub fn run(config: Config) -> Result<(), Error> {
             .worker_threads(RUNTIME_THREADS)
             .enable_all()
             .build()
-            .expect("the system gives threads and a timer")
+            .expect("the system can create the runtime's threads and timer")
     });
     system.block_on(async {
         let stop = signals()?;
         let collector = Collector::configured(&config.telemetry.otlp_endpoint, &config.telemetry.otlp_ca);
         let traces = collector.map(|to| Traces::start(&to, "matrixai-worker", Some(&config.data))).transpose()?;
-        let served = serve(config, say_ready, stop).await;
+        let served = serve(config, print_ready, stop).await;
         if let Some(traces) = traces {
             traces.shutdown().await;
         }
@@ -196,18 +191,17 @@ pub fn run(config: Config) -> Result<(), Error> {
     })
 }
 
-/// Runs a worker in the present actix system until `stop` completes; `ready` is called once, when the cluster is known and
-/// everything is set up.
+/// Runs a worker in the current actix system until `stop` completes. `ready` is called once, when the cluster is known and setup is complete.
 ///
 /// # Errors
-/// As [`run`].
+/// See [`run`].
 pub async fn serve(
     config: Config,
     ready: impl FnOnce(&Ready) -> io::Result<()>,
     stop: impl Future<Output = ()>,
 ) -> Result<(), Error> {
     let stopped = Cancel::default();
-    let working = work(config, ready, &stopped);
+    let working = run_worker(config, ready, &stopped);
     tokio::pin!(working, stop);
     tokio::select! {
         result = &mut working => return result,
@@ -217,67 +211,67 @@ pub async fn serve(
     working.await
 }
 
-async fn work(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>, stopped: &Cancel) -> Result<(), Error> {
-    let mut folder = Folder::open(&config.data)?;
-    let data = folder.root().to_owned();
-    let page = metrics::Page::start(&config.telemetry, &data).await?;
+async fn run_worker(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>, stopped: &Cancel) -> Result<(), Error> {
+    let mut data_dir = DataDir::open(&config.data)?;
+    let data = data_dir.root().to_owned();
+    let metrics_endpoint = metrics::MetricsEndpoint::start(&config.telemetry, &data).await?;
     if config.cpu_limit == 0.0 {
         limit(&data)?;
     } else {
         set_limit(&data, config.cpu_limit)?;
     }
-    let signer = folder.machine_key()?;
-    let invitation = match folder.enrolled() || !config.owner_key.as_os_str().is_empty() {
+    let signer = data_dir.machine_key()?;
+    let invitation = match data_dir.enrolled() || !config.owner_key.as_os_str().is_empty() {
         true => None,
-        false => Invitation::settle(&data, &config.owner_account, &config.invitation)?,
+        false => Invitation::resolve(&data, &config.owner_account, &config.invitation)?,
     };
     let gpus = Arc::new(if config.gpus { Gpus::find().limited(config.gpu_limit) } else { Gpus::default() });
     let kernels = tested_kernels(&gpus);
-    identity::private_folder(&data.join("journal"))?;
+    identity::create_private_dir(&data.join("journal"))?;
     let (journal, mut journal_closed) = Journal::open(&data.join("journal"))?;
     journal.prune()?;
     let journal = Arc::new(journal);
     let cache = Arc::new(Cache::open(&data.join("artifacts"), config.artifacts.bytes_max)?);
     let tenants = Tenants::open(&data.join("tenants"), Arc::clone(&cache))?;
-    let inventory = hardware::inventory(&data, &config.region, &gpus, !folder.enrolled());
-    let patience = Duration::from_millis(config.session.timeout_ms);
+    let inventory = hardware::inventory(&data, &config.region, &gpus, !data_dir.enrolled());
+    let timeout = Duration::from_millis(config.session.timeout_ms);
     let certificates = config.certificates().map(Certificates::read).transpose()?;
     if let Some(certificates) = &certificates {
-        // Ends with the runtime.
+        // The certificate watcher stops with the runtime.
         tokio::spawn(certificates.clone().watch());
     }
-    let coordinators = Arc::new(Coordinators::new(&config.join, &Dialer::new(certificates), patience, &config.data)?);
+    let coordinators = Arc::new(Coordinators::new(&config.join, &Dialer::new(certificates), timeout, &config.data)?);
     let clock = Arc::new(Clock::start());
 
-    check_pinned(&config.cluster, folder.cluster_id().as_ref(), "the data folder")?;
+    check_pinned(&config.cluster, data_dir.cluster_id().as_ref(), "the data directory")?;
     let Some(found) = stopped.guard(find_cluster(&coordinators, &config)).await else { return Ok(()) };
-    let (Met { cluster, web, .. }, address) = found;
+    let (CoordinatorStatus { cluster, web, .. }, address) = found;
     let pages = format!("{}://{web}", if config.certificates().is_some() { "https" } else { "http" });
     check_pinned(&config.cluster, Some(&cluster), &address)?;
-    folder.belong(cluster, &address)?;
+    data_dir.bind_to_cluster(cluster, &address)?;
 
     let machine_key = signer.public_key();
     let sealer = Arc::new(Sealer::new(signer, cluster, Arc::clone(&clock)));
-    let artifacts = Artifacts::new(cache, Arc::clone(&coordinators), Arc::clone(&sealer), patience);
+    let artifacts = Artifacts::new(cache, Arc::clone(&coordinators), Arc::clone(&sealer), timeout);
     let cores = if config.cores == 0 { inventory.cores } else { config.cores };
-    let cards = config.task_gpus.numbers(&hardware::Cards::find(&gpus));
+    let task_gpus = config.task_gpus.indices(&hardware::VisibleGpus::find(&gpus));
     let resources = hardware::resources(&config.resources.0, &data);
-    let trainings = run::TrainingStock::open(&data, &config.models)?;
-    // Ends with the runtime.
-    tokio::spawn(Arc::clone(&trainings).tidy(Arc::clone(&coordinators)));
-    tokio::spawn(Arc::clone(&tenants).tidy(Arc::clone(&coordinators), machine_id(&cluster, &machine_key)));
-    let workplace = Workplace::open(data.join("programs"), (cores, inventory.ram_bytes), &cards, &resources)?;
-    let containers = ContainerHost::open(&config, &data, &workplace, &cards, &gpus).await;
+    let trainings = run::TrainingStore::open(&data, &config.models)?;
+    // These clean-up tasks stop with the runtime.
+    tokio::spawn(Arc::clone(&trainings).clean_up_periodically(Arc::clone(&coordinators)));
+    tokio::spawn(Arc::clone(&tenants).clean_up_periodically(Arc::clone(&coordinators), machine_id(&cluster, &machine_key)));
+    let workspace = Workspace::open(data.join("programs"), (cores, inventory.ram_bytes), &task_gpus, &resources)?;
+    let containers = ContainerHost::open(&config, &data, &workspace, &task_gpus, &gpus).await;
     let mut capabilities = containers.capabilities();
     let probed = capabilities.borrow().clone();
-    let env = Arc::new(Env {
+    let env = Arc::new(RunnerEnv {
         trainings,
         tenants,
-        workplace,
+        workspace,
         containers,
         leases: Leases::default(),
         recorder: Recorder::default(),
-        figures: page.figures(),
+        counters: metrics_endpoint.counters(),
         compute: Compute::new(&data, hardware::cores()),
         disabled: kernels.disabled(),
         kernels: Arc::new(kernels),
@@ -289,43 +283,42 @@ async fn work(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>, stop
         machine_key,
         uploads_max: config.artifacts.uploads_max,
         dataset: Mutex::new(None),
-        rows: Arc::new(KeptRows::open(&data.join("rows"))),
+        rows: Arc::new(RowCache::open(&data.join("rows"))),
         own_share: config.own_share,
-        own_rested: watch::Sender::new(tokio::time::Instant::now()),
+        next_own_unit_at: watch::Sender::new(tokio::time::Instant::now()),
         block_check: config.block_check,
     });
-    let mut enrolment = enrolment::Enrolment::new(folder, config.owner_key, inventory);
+    let mut enrolment = enrolment::Enrolment::new(data_dir, config.owner_key, inventory);
     enrolment.check()?;
-    let digits = invitation.map(|invitation| hex::encode(invitation.bytes));
+    let invitation_hex = invitation.map(|invitation| hex::encode(invitation.bytes));
     let line = Ready {
         event: "ready",
         machine: hex::encode(machine_id(&cluster, &machine_key)),
         machine_key: hex::encode(machine_key),
-        link: digits.as_ref().map(|digits| format!("{pages}/share?invitation={digits}")),
-        invitation: digits,
+        link: invitation_hex.as_ref().map(|invitation_hex| format!("{pages}/share?invitation={invitation_hex}")),
+        invitation: invitation_hex,
         containers: probed.containers.as_str(),
         internet: probed.internet.as_str(),
         containers_missing: probed.missing,
-        metrics: page.address(),
+        metrics: metrics_endpoint.address(),
     };
-    leave_ready(&data, &line);
+    write_ready_file(&data, &line);
     ready(&line).map_err(|error| Error::System("write the ready line", error))?;
     if let Some(invitation) = invitation {
-        let (machine, link, digits) = (line.machine, line.link.unwrap_or_default(), hex::encode(invitation.bytes));
+        let (machine, link, invitation_hex) = (line.machine, line.link.unwrap_or_default(), hex::encode(invitation.bytes));
         tracing::info!(
-            "machine {machine} waits for its owner, who opens {link} or runs `matrixai machine enrol {digits}`"
+            "machine {machine} waits for its owner to enrol it: open {link} or run `matrixai machine enrol {invitation_hex}`"
         );
-        let knock = (invitation, enrolment.command(&sealer, &invitation.owner));
-        // If it is stopped first, the loop below does not begin.
-        if stopped.guard(knocking::until_enrolled(&coordinators, &cluster, knock, patience)).await.is_some() {
-            tracing::info!("its owner has enrolled it");
-            enrolment.welcomed();
+        let request = (invitation, enrolment.command(&sealer, &invitation.owner));
+        // If the worker is stopped before enrolment, the main loop below does not start.
+        if stopped.guard(enrolment_request::until_enrolled(&coordinators, &cluster, request, timeout)).await.is_some() {
+            tracing::info!("the owner has enrolled this machine");
+            enrolment.mark_enrolled();
         }
     }
-    if config.programs == config::Programs::Renters && !launcher::nobody::can_be() {
+    if config.programs == config::Programs::Renters && !launcher::nobody::is_available() {
         tracing::warn!(
-            "programs of others have the rights of this worker's user, and can read its key and whatever he can: only root can have them run \
-             as nobody, where that user exists"
+            "renters' programs run with the permissions of this worker's user and can read the machine key and that user's files: start the worker as root, on a system with the user `nobody`, to run them as nobody"
         );
     }
     let host = match config.host.as_str() {
@@ -333,24 +326,24 @@ async fn work(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>, stop
         "" => hardware::address_towards(&address).await,
         host => host.to_owned(),
     };
-    let settled = v1::DeclareCapacity {
+    let static_capacity = v1::DeclareCapacity {
         cores,
         programs: config.programs.as_str().to_owned(),
-        gpus: u32::try_from(cards.len()).unwrap_or(u32::MAX),
+        gpus: u32::try_from(task_gpus.len()).unwrap_or(u32::MAX),
         undrilled: !config.drills,
         resources: v1::Resource::all(&resources),
         host,
         ..v1::DeclareCapacity::default()
     };
-    let mut declaration = Declaration::new(settled, Arc::clone(&clock), &data);
-    let mut standing = Watch::start(data, config.rest);
-    page.joined(&env, cores, standing.clone());
+    let mut declaration = Declaration::new(static_capacity, Arc::clone(&clock), &data);
+    let mut status = StatusMonitor::start(data, config.rest);
+    metrics_endpoint.joined(&env, cores, status.clone());
     let (welcomed, mut welcomes) = watch::channel(false);
-    let pruning = tokio::spawn(prune_now_and_then(Arc::clone(&journal)));
-    // As long as it is paused there is neither an agent nor a session: to the coordinators it is away.
-    while stopped.guard(rest::until(&mut standing, Standing::may_run)).await.is_some() {
-        let (outlet, parted, farewell) = (Outlet::new(page.figures()), Cancel::default(), Cancel::default());
-        env.leases.go_on();
+    let pruning = tokio::spawn(prune_periodically(Arc::clone(&journal)));
+    // While the machine is paused it has neither an agent nor a session, so the coordinators see it as offline.
+    while stopped.guard(availability::wait_for_status(&mut status, WorkerStatus::may_run)).await.is_some() {
+        let (outlet, drained, offline_acked) = (Outlet::new(metrics_endpoint.counters()), Cancel::default(), Cancel::default());
+        env.leases.resume();
         let agent = agent::Agent::new(machine_key, journal.reports()?);
         let handle = actors::Handle::start(agent, Arc::clone(&clock), |mailbox| Shell {
             runners: Runners::new(Arc::clone(&env), mailbox.clone(), Arc::clone(&clock)),
@@ -358,9 +351,9 @@ async fn work(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>, stop
             sealer: Arc::clone(&sealer),
             journal: Arc::clone(&journal),
             mailbox,
-            said: None,
-            parted: parted.clone(),
-            farewell: farewell.clone(),
+            declared_capacity: None,
+            drained: drained.clone(),
+            offline_acked: offline_acked.clone(),
         });
         let session = Session {
             coordinators: Arc::clone(&coordinators),
@@ -368,88 +361,87 @@ async fn work(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>, stop
             clock: Arc::clone(&clock),
             outlet: outlet.clone(),
             mailbox: handle.mailbox.clone(),
-            holding: handle.holding.clone(),
+            held_keys: handle.holding.clone(),
             enrolment: &mut enrolment,
-            present: env.workplace.present(),
+            live_output: env.workspace.live_output(),
             containers: Arc::clone(&env.containers),
             settings: config.session.clone(),
             welcomed: &welcomed,
         };
-        let ends = Cancel::default();
+        let session_stop = Cancel::default();
         let follow = async {
             loop {
-                let now = *standing.borrow_and_update();
+                let now = *status.borrow_and_update();
                 if !now.may_run() {
                     break;
                 }
-                // Without a session nobody hears it, nor does this machine know the ledger's time. The next welcome brings it here again.
+                // Without a session, no coordinator would receive the declaration and the ledger time is unknown. The next welcome message repeats this step.
                 if outlet.is_open() {
                     declaration.set_features(welcomes.borrow().then(|| env.containers.features()));
-                    handle.mailbox.tell(agent::Event::Declared { report: declaration.of(now) }).await;
+                    handle.mailbox.send(agent::Event::Declared { report: declaration.for_status(now) }).await;
                 }
-                let news = async {
+                let changed = async {
                     tokio::select! {
                         welcome = welcomes.changed() => welcome.is_ok(),
                         probed = capabilities.changed() => probed.is_ok(),
-                        change = rest::next(&mut standing) => change.is_some(),
+                        change = availability::next_status(&mut status) => change.is_some(),
                     }
                 };
-                if stopped.guard(news).await != Some(true) {
+                if stopped.guard(changed).await != Some(true) {
                     break;
                 }
             }
-            let notice = Notice::of(*standing.borrow());
-            if !notice.is_none() {
-                let leaves = declaration.of(Standing::Drains("it leaves"));
-                handle.mailbox.tell(agent::Event::Declared { report: leaves }).await;
-                notice
-                    .give(&handle.mailbox, &env.leases, &parted, rest::until(&mut standing, Standing::is_at_once))
+            let grace_period = GracePeriod::for_status(*status.borrow());
+            if !grace_period.is_zero() {
+                let draining_report = declaration.for_status(WorkerStatus::Draining("it leaves"));
+                handle.mailbox.send(agent::Event::Declared { report: draining_report }).await;
+                grace_period
+                    .drain(&handle.mailbox, &env.leases, &drained, availability::wait_for_status(&mut status, WorkerStatus::is_immediate_pause))
                     .await;
             }
             if outlet.is_open() {
-                // Its tasks go to others now, and not only once it has been silent for long enough.
-                handle.mailbox.tell(agent::Event::Declared { report: declaration.farewell() }).await;
-                tokio::time::timeout(FAREWELL_MAX, farewell.wait()).await.ok();
+                // Announce the departure, so that tasks are reassigned now and not after the heartbeat timeout.
+                handle.mailbox.send(agent::Event::Declared { report: declaration.going_offline() }).await;
+                tokio::time::timeout(OFFLINE_NOTICE_TIMEOUT, offline_acked.wait()).await.ok();
             }
-            ends.set();
+            session_stop.set();
         };
-        tokio::join!(session.keep(&ends), follow);
+        tokio::join!(session.run(&session_stop), follow);
         handle.stop().await;
     }
     pruning.abort();
-    // It has a part of the journal until it is gone.
+    // Wait for the pruning task to end, because it holds a reference to the journal.
     pruning.await.ok();
     drop((env, journal));
-    // Until the last task is gone the folder cannot be opened again.
-    if tokio::time::timeout(CLOSING_MAX, journal_closed.recv()).await.is_err() {
-        tracing::warn!("some work did not end in time");
+    // The data directory cannot be reopened until the last task has released the journal.
+    if tokio::time::timeout(SHUTDOWN_TIMEOUT, journal_closed.recv()).await.is_err() {
+        tracing::warn!("some work did not stop before the shutdown timeout");
     }
     Ok(())
 }
 
-/// What GPUs drill where there are any. `fgemm` stays with the processor: trainings are split by its speed, and the processor
-/// computes those.
+/// The drilling kernels that run on GPUs if the machine has any. `fgemm` stays on the CPU, because training jobs are split by its speed and are computed on the CPU.
 const GPU_KERNELS: [Kernel; 3] = [Kernel::Igemm, Kernel::Memwalk, Kernel::Qmlp];
 
-/// Runs the known answers of all kernels on every path of this machine, on all of its cores, and says what will not be used.
+/// Runs the known-answer tests of all kernels for every implementation available on this machine, on all cores, and logs the implementations that fail.
 fn tested_kernels(gpus: &Arc<Gpus>) -> Chosen {
     for gpu in gpus.all() {
         tracing::info!(%gpu, "found a GPU");
         for trial in gpu.trials().iter().filter(|trial| !trial.right) {
             let (kernel, path) = (trial.kernel, trial.path.name());
-            tracing::error!(%gpu, %kernel, path, "missed its known answers and is not used for them");
+            tracing::error!(%gpu, %kernel, path, "the GPU failed a kernel's known-answer test and will not be used for that kernel");
         }
     }
     let chosen = Chosen::new(hardware::cores() as usize).with_gpus(Arc::clone(gpus), &GPU_KERNELS, |error| {
-        tracing::warn!(%error, "the GPUs did not compute a unit: the processor does");
+        tracing::warn!(%error, "the GPUs failed to compute a work unit; falling back to the CPU");
     });
     for trial in chosen.trials().iter().filter(|trial| !trial.right) {
-        tracing::error!(kernel = %trial.kernel, path = trial.path, "missed its known answers on this machine and is not used");
+        tracing::error!(kernel = %trial.kernel, path = trial.path, "a kernel implementation failed its known-answer test on this machine and will not be used");
     }
     for kernel in Kernel::BUILT_IN {
         match chosen.path(kernel) {
-            Some(path) => tracing::info!(%kernel, path, "drilling will be computed by"),
-            None => tracing::error!(%kernel, "no path of this machine knows the answers: this kernel is disabled"),
+            Some(path) => tracing::info!(%kernel, path, "selected the implementation of a drilling kernel"),
+            None => tracing::error!(%kernel, "every implementation of this kernel failed its known-answer test; the kernel is disabled"),
         }
     }
     chosen
@@ -464,20 +456,20 @@ fn check_pinned(wanted: &str, found: Option<&Hash>, who: &str) -> Result<(), Err
     }
 }
 
-/// Asks around until a coordinator says what cluster it is part of.
-async fn find_cluster(coordinators: &Coordinators, config: &Config) -> (Met, String) {
-    let patience = Duration::from_millis(config.session.timeout_ms);
+/// Queries the coordinators, with backoff, until one of them reports its cluster ID.
+async fn find_cluster(coordinators: &Coordinators, config: &Config) -> (CoordinatorStatus, String) {
+    let timeout = Duration::from_millis(config.session.timeout_ms);
     let (min, max) = (config.session.backoff_ms_min, config.session.backoff_ms_max);
     let mut backoff = Backoff::new(Duration::from_millis(min), Duration::from_millis(max));
     loop {
-        for coordinator in coordinators.around() {
-            match cluster_of(coordinator.channel.clone(), patience).await {
+        for coordinator in coordinators.preferred_first() {
+            match cluster_of(coordinator.channel.clone(), timeout).await {
                 Ok(met) => {
                     coordinators.prefer(&coordinator);
                     return (met, coordinator.address.clone());
                 }
                 Err(SessionError::NoCluster) => {
-                    tracing::info!(address = coordinator.address, "not part of a cluster yet");
+                    tracing::info!(address = coordinator.address, "the coordinator is not part of a cluster yet");
                 }
                 Err(error) => tracing::warn!(address = coordinator.address, %error, "no answer from a coordinator"),
             }
@@ -486,12 +478,12 @@ async fn find_cluster(coordinators: &Coordinators, config: &Config) -> (Met, Str
     }
 }
 
-async fn prune_now_and_then(journal: Arc<Journal>) {
+async fn prune_periodically(journal: Arc<Journal>) {
     loop {
-        tokio::time::sleep(PRUNE_EVERY).await;
+        tokio::time::sleep(PRUNE_INTERVAL).await;
         let journal = Arc::clone(&journal);
         if let Err(error) = artifacts::blocking(move || journal.prune()).await {
-            tracing::warn!(%error, "the journal keeps what it no longer needs");
+            tracing::warn!(%error, "failed to prune the journal");
         }
     }
 }
@@ -511,22 +503,22 @@ fn signals() -> Result<impl Future<Output = ()>, Error> {
         next().await;
         tokio::spawn(async move {
             next().await;
-            // Whatever was acknowledged is on disk, and launchers end with this process.
-            tracing::info!("told twice: it ends at once");
+            // Exiting is safe: everything acknowledged is on disk, and launchers exit with this process.
+            tracing::info!("received a second shutdown signal; exiting immediately");
             std::process::exit(0);
         });
     })
 }
 
-/// Writes [`READY_FILE`]. The worker does its work without it, on a full disk too.
-fn leave_ready(data: &std::path::Path, ready: &Ready) {
-    let line = serde_json::to_vec(ready).expect("texts are JSON");
+/// Writes [`READY_FILE`]. Failure is only logged, so that the worker also runs on a full disk.
+fn write_ready_file(data: &std::path::Path, ready: &Ready) {
+    let line = serde_json::to_vec(ready).expect("the ready line serialises to JSON");
     if let Err(error) = identity::write_atomically(&data.join(READY_FILE), &line, 0o600) {
-        tracing::warn!(%error, "the ready line is not written down");
+        tracing::warn!(%error, "failed to write the ready file");
     }
 }
 
-fn say_ready(ready: &Ready) -> io::Result<()> {
+fn print_ready(ready: &Ready) -> io::Result<()> {
     let mut line = serde_json::to_vec(ready)?;
     line.push(b'\n');
     let mut out = io::stdout().lock();

@@ -1,23 +1,23 @@
-//! How tasks tell the agent what happened, without knowing what carries it: an actor in the worker, a channel in tests.
+//! The channel through which tasks send events to the agent. It hides the transport, which is an actor in the worker and a plain channel in tests.
 
 use crate::agent::Event;
 use futures::future::BoxFuture;
 use std::{fmt, sync::Arc};
 
-/// Cheap to clone; waits while the agent's mailbox is full.
+/// A sender of events to the agent. It is cheap to clone, and waits while the agent's mailbox is full.
 #[derive(Clone)]
 pub(crate) struct Mailbox(Arc<dyn Fn(Event) -> BoxFuture<'static, bool> + Send + Sync>);
 
 impl Mailbox {
-    /// `deliver` says whether there was still an agent to take the event.
+    /// Creates a mailbox. `deliver` returns whether the agent was still running and received the event.
     pub(crate) fn new(deliver: impl Fn(Event) -> BoxFuture<'static, bool> + Send + Sync + 'static) -> Self {
         Self(Arc::new(deliver))
     }
 
-    /// Tells the agent. Without one the worker is going down and nothing matters any more.
-    pub(crate) async fn tell(&self, event: Event) {
+    /// Sends an event to the agent. If the agent has stopped, the worker is shutting down and the event is dropped.
+    pub(crate) async fn send(&self, event: Event) {
         if !(self.0)(event).await {
-            tracing::debug!("an event came after the agent's end");
+            tracing::debug!("dropping an event that arrived after the agent stopped");
         }
     }
 }

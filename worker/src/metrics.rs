@@ -1,16 +1,15 @@
-//! A worker's page for Prometheus, where its settings ask for one. It is served from the start, since a worker that finds no coordinator
-//! is what its owner most wants to hear of.
+//! The worker's optional Prometheus endpoint. It is served from startup, because owners especially want an alert for a worker that cannot reach a coordinator.
 
 mod earnings;
 
 use crate::{
     artifacts::blocking,
-    config::Watching,
-    figures::Figures,
+    config::WorkerTelemetry,
+    counters::Counters,
     hardware,
     identity::machine_id,
-    rest::{self, Standing},
-    run::Env,
+    availability::{self, WorkerStatus},
+    run::RunnerEnv,
 };
 use earnings::Earnings;
 use matrixai_telemetry::{MetricsServer, PemFiles, ServeError, MetricsPage};
@@ -21,84 +20,86 @@ use std::{
 };
 use tokio::sync::{Mutex, watch};
 
-/// The figures, and their server for as long as this lives.
+/// The metrics sources and their HTTP server, which runs until this value is dropped.
 #[derive(Debug)]
-pub(crate) struct Page {
+pub(crate) struct MetricsEndpoint {
     sources: Arc<Sources>,
     server: Option<MetricsServer>,
 }
 
 #[derive(Debug)]
 struct Sources {
-    figures: Arc<Figures>,
+    counters: Arc<Counters>,
     data: PathBuf,
     joined: OnceLock<Joined>,
     earnings: Mutex<Earnings>,
 }
 
-/// What there is once the cluster is found.
+/// The metrics sources that exist only after the worker has joined its cluster.
 #[derive(Debug)]
 struct Joined {
-    /// Weak, or the journal would stay open for the sake of this page.
-    env: Weak<Env>,
-    /// Cores for programs.
+    /// A weak reference, so that the metrics endpoint does not keep the journal open.
+    env: Weak<RunnerEnv>,
+    /// The number of cores available to programs.
     cores: u32,
-    standing: watch::Receiver<Standing>,
+    status: watch::Receiver<WorkerStatus>,
 }
 
-impl Page {
+impl MetricsEndpoint {
+    /// Starts the metrics server if the settings enable it.
+    ///
     /// # Errors
-    /// When the settings ask for a server that cannot be.
-    pub(crate) async fn start(settings: &Watching, data: &Path) -> Result<Self, ServeError> {
-        let (figures, joined, earnings) = Default::default();
-        let sources = Arc::new(Sources { figures, data: data.to_owned(), joined, earnings });
+    /// Fails if the configured server cannot be started.
+    pub(crate) async fn start(settings: &WorkerTelemetry, data: &Path) -> Result<Self, ServeError> {
+        let (counters, joined, earnings) = Default::default();
+        let sources = Arc::new(Sources { counters, data: data.to_owned(), joined, earnings });
         if settings.metrics.is_empty() {
             return Ok(Self { sources, server: None });
         }
         let files = PemFiles { cert: settings.metrics_cert.clone(), key: settings.metrics_key.clone() };
         let tls = (!files.cert.as_os_str().is_empty()).then_some(files);
         let served = Arc::clone(&sources);
-        let server = MetricsServer::start(&settings.metrics, tls, move || Arc::clone(&served).page()).await?;
-        tracing::info!(address = %server.address(), "metrics are served");
+        let server = MetricsServer::start(&settings.metrics, tls, move || Arc::clone(&served).render()).await?;
+        tracing::info!(address = %server.address(), "serving metrics");
         Ok(Self { sources, server: Some(server) })
     }
 
-    pub(crate) fn figures(&self) -> Arc<Figures> {
-        Arc::clone(&self.sources.figures)
+    pub(crate) fn counters(&self) -> Arc<Counters> {
+        Arc::clone(&self.sources.counters)
     }
 
-    /// Where it is served, if it is.
+    /// Returns the address of the metrics server, if it is enabled.
     pub(crate) fn address(&self) -> Option<String> {
         self.server.as_ref().map(|server| server.address().to_string())
     }
 
-    /// The worker is set up, with so many cores for programs.
-    pub(crate) fn joined(&self, env: &Arc<Env>, cores: u32, standing: watch::Receiver<Standing>) {
-        // A worker joins once.
-        let _ = self.sources.joined.set(Joined { env: Arc::downgrade(env), cores, standing });
+    /// Records that the worker is set up, with `cores` cores available to programs.
+    pub(crate) fn joined(&self, env: &Arc<RunnerEnv>, cores: u32, status: watch::Receiver<WorkerStatus>) {
+        // A worker joins only once, so the cell is always empty here.
+        let _ = self.sources.joined.set(Joined { env: Arc::downgrade(env), cores, status });
     }
 }
 
 impl Sources {
-    async fn page(self: Arc<Self>) -> String {
+    async fn render(self: Arc<Self>) -> String {
         let data = self.data.clone();
-        let mut sheet = blocking(move || of_machine(&data)).await;
-        self.figures.write(&mut sheet);
+        let mut sheet = blocking(move || machine_metrics(&data)).await;
+        self.counters.write(&mut sheet);
         let Some((joined, env)) = self.joined.get().and_then(|joined| Some((joined, joined.env.upgrade()?))) else {
             return sheet.text().to_owned();
         };
-        let now = match *joined.standing.borrow() {
-            Standing::Works => "works",
-            Standing::Drains(_) => "drains",
-            Standing::Paused { .. } => "paused",
+        let now = match *joined.status.borrow() {
+            WorkerStatus::Working => "works",
+            WorkerStatus::Draining(_) => "drains",
+            WorkerStatus::Paused { .. } => "paused",
         };
-        let standings = ["works", "drains", "paused"].map(|standing| (standing, f64::from(standing == now)));
-        sheet.add_labelled("matrixai_worker_standing", "1 for what its owner and its settings let it do", "standing", standings);
-        let free = env.workplace.room_left().cores;
+        let statuses = ["works", "drains", "paused"].map(|status| (status, f64::from(status == now)));
+        sheet.add_labelled("matrixai_worker_standing", "1 for the worker's current status: working, draining or paused", "standing", statuses);
+        let free = env.workspace.spare_capacity().cores;
         let cores = [("free", free.into()), ("taken", joined.cores.saturating_sub(free).into())];
-        sheet.add_labelled("matrixai_worker_task_cores", "Cores for programs, by whether a task has them", "state", cores);
+        sheet.add_labelled("matrixai_worker_task_cores", "Cores for programs, by whether they are allocated to a task", "state", cores);
         let machine = machine_id(env.sealer.cluster_id(), &env.machine_key);
-        let coordinator = env.coordinators.around().into_iter().next().filter(|_| self.figures.is_connected());
+        let coordinator = env.coordinators.preferred_first().into_iter().next().filter(|_| self.counters.is_connected());
         drop(env);
         let mut earnings = self.earnings.lock().await;
         if let Some(coordinator) = coordinator {
@@ -109,15 +110,15 @@ impl Sources {
     }
 }
 
-/// Reads files.
-fn of_machine(data: &Path) -> MetricsPage {
+/// Collects the machine's load, memory and temperature metrics. This reads files and may block.
+fn machine_metrics(data: &Path) -> MetricsPage {
     let mut sheet = MetricsPage::for_process("worker", data);
     let loads = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let load = loads.split(' ').next().and_then(|load| load.parse().ok()).unwrap_or(f64::NAN);
-    sheet.add("matrixai_worker_load", "Load average of the whole machine over a minute", load);
-    sheet.add("matrixai_worker_cores", "Cores of the machine", hardware::cores().into());
-    sheet.add("matrixai_worker_memory_free_bytes", "Memory that could be filled now", hardware::free_bytes() as f64);
-    let celsius = rest::celsius().map_or(f64::NAN, f64::from);
-    sheet.add("matrixai_worker_temperature_celsius", "Hottest sensor of the processor, NaN without any", celsius);
+    sheet.add("matrixai_worker_load", "One-minute load average of the whole machine", load);
+    sheet.add("matrixai_worker_cores", "Number of CPU cores of the machine", hardware::cores().into());
+    sheet.add("matrixai_worker_memory_free_bytes", "Memory currently available for allocation", hardware::free_bytes() as f64);
+    let celsius = availability::celsius().map_or(f64::NAN, f64::from);
+    sheet.add("matrixai_worker_temperature_celsius", "Temperature of the hottest CPU sensor, or NaN if there is none", celsius);
     sheet
 }

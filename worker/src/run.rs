@@ -1,6 +1,4 @@
-//! Runners: what happens between `Action::Run` and `Event::Finished`. A runner is an async function that fetches inputs,
-//! hands the heavy part to a thread that computes, and reports; it is dropped when its assignment is cancelled, and the
-//! thread notices within a few milliseconds.
+//! Runners carry out an assignment between `Action::Run` and `Event::Finished`. A runner is an async function that fetches inputs, passes heavy work to a compute thread, and reports. It is dropped when its assignment is cancelled, and the compute thread stops within a few milliseconds.
 
 mod array;
 mod blocks;
@@ -14,59 +12,59 @@ mod rows;
 mod tenants;
 mod train;
 
-pub(crate) use array::{ContainerHost, Leases, Present, Recorder, Workplace};
-pub(crate) use job::Env;
-pub(crate) use language::TrainingStock;
-pub(crate) use rows::KeptRows;
+pub(crate) use array::{ContainerHost, Leases, LiveOutput, Recorder, Workspace};
+pub(crate) use job::RunnerEnv;
+pub(crate) use language::TrainingStore;
+pub(crate) use rows::RowCache;
 pub(crate) use tenants::Tenants;
 
-use crate::agent::{Assignment, BlockWork, End, Event, FAILED_PART, Report, Task};
+use crate::agent::{Assignment, BlockWork, TaskEnd, Event, FAILED_PART, Report, Task};
 use crate::cancel::Cancel;
 use crate::clock::Clock;
 use crate::convert;
 use crate::identity::machine_id;
 use crate::journal::{Journal, Secret, Subject};
 use crate::mailbox::Mailbox;
-use crate::text::{cut, without_quotations};
-use job::{ALL_E6, Birth, Failure, Job, PROGRAM, hash, weights_bytes};
+use crate::text::{truncate, without_quotations};
+use job::{ALL_E6, WorkerStart, Failure, Job, PROGRAM, hash, weights_bytes};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::spec::Model;
-use observed::Observed;
+use observed::AssignmentTelemetry;
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Longest detail of a failure that the ledger takes, bytes.
+/// The maximum length in bytes of a failure's detail text that the ledger accepts.
 const DETAIL_BYTES_MAX: usize = 256;
 
-/// Starts and stops runners; the agent sees to it how many run.
+/// Starts and stops runners. The agent decides how many run at once.
 #[derive(Debug)]
 pub(crate) struct Runners {
-    env: Arc<Env>,
+    env: Arc<RunnerEnv>,
     mailbox: Mailbox,
     running: BTreeMap<String, Cancel>,
     clock: Arc<Clock>,
-    /// Own time from which on these run what they are given, ms.
+    /// The local time in ms at which this set of runners was created.
     since_ms: u64,
     after_crash: bool,
-    /// Known with the first task: only a session tells the ledger's time.
-    birth: Option<Birth>,
+    /// The worker's start in ledger time. It is set with the first task, because only a session provides ledger time.
+    worker_start: Option<WorkerStart>,
 }
 
 impl Runners {
-    pub(crate) fn new(env: Arc<Env>, mailbox: Mailbox, clock: Arc<Clock>) -> Self {
-        let (since_ms, after_crash) = (clock.now_ms(), env.workplace.was_left());
-        Self { env, mailbox, running: BTreeMap::new(), clock, since_ms, after_crash, birth: None }
+    pub(crate) fn new(env: Arc<RunnerEnv>, mailbox: Mailbox, clock: Arc<Clock>) -> Self {
+        let (since_ms, after_crash) = (clock.now_ms(), env.workspace.take_crash_flag());
+        Self { env, mailbox, running: BTreeMap::new(), clock, since_ms, after_crash, worker_start: None }
     }
 
-    /// Starts a runner; `Finished` follows.
+    /// Starts a runner, which sends a `Finished` event when it ends.
     pub(crate) fn start(&mut self, assignment: Assignment) {
         let cancel = Cancel::default();
-        // Those that ended by themselves need no stopping any more.
+        // Forget the tokens of runners that have already ended.
         self.running.retain(|_, cancel| cancel.is_held());
         self.running.insert(assignment.key.clone(), cancel.clone());
         let (ms, after_crash) = (self.clock.ledger_at(self.since_ms), self.after_crash);
-        let birth = *self.birth.get_or_insert(Birth { ms, after_crash });
-        let (artifacts, tenant) = match self.env.tenants.of(&assignment.task) {
-            Some((job, tenant)) => (self.env.artifacts.of_job(job, tenant.id), Some(tenant)),
+        let worker_start = *self.worker_start.get_or_insert(WorkerStart { ms, after_crash });
+        let (artifacts, tenant) = match self.env.tenants.for_task(&assignment.task) {
+            Some((job, tenant)) => (self.env.artifacts.for_job(job, tenant.id), Some(tenant)),
             None => (self.env.artifacts.clone(), None),
         };
         let job = Job {
@@ -76,37 +74,37 @@ impl Runners {
             mailbox: self.mailbox.clone(),
             key: assignment.key.as_str().into(),
             cancel,
-            birth,
-            apart: self.env.workplace.apart(),
+            worker_start,
+            as_nobody: self.env.workspace.as_nobody(),
         };
         tokio::spawn(async move {
             let machine = || machine_id(job.env.sealer.cluster_id(), &job.env.machine_key);
-            let observed = Observed::begin(&job.env.figures, &assignment.task, machine);
+            let observed = AssignmentTelemetry::begin(&job.env.counters, &assignment.task, machine);
             let result = job.cancel.guard(perform(&job, &assignment.task)).await.unwrap_or(Err(Failure::Stopped));
             let end = end(&assignment, result);
             observed.end(&end);
-            job.mailbox.tell(Event::Finished { key: assignment.key, end }).await;
+            job.mailbox.send(Event::Finished { key: assignment.key, end }).await;
         });
     }
 
-    /// What of arrays has not begun.
+    /// Returns the registry of active array leases and their unstarted tasks.
     pub(crate) fn leases(&self) -> Leases {
         self.env.leases.clone()
     }
 
-    /// What the tasks of arrays leave of this machine.
-    pub(crate) fn room_left(&self) -> v1::DeclareRoom {
-        self.env.workplace.room_left()
+    /// Returns the capacity of this machine that array tasks are not using.
+    pub(crate) fn spare_capacity(&self) -> v1::DeclareRoom {
+        self.env.workspace.spare_capacity()
     }
 
-    /// Stops the runner of this key.
+    /// Cancels the runner of this assignment.
     pub(crate) fn cancel(&mut self, key: &str) {
         if let Some(cancel) = self.running.remove(key) {
             cancel.set();
         }
     }
 
-    /// Stops whatever runs.
+    /// Cancels all runners.
     pub(crate) fn stop(&mut self) {
         std::mem::take(&mut self.running).into_values().for_each(|cancel| cancel.set());
     }
@@ -115,7 +113,7 @@ impl Runners {
 async fn perform(job: &Job, task: &Task) -> Result<(), Failure> {
     match task {
         Task::Drill(drill) => drill::run(job, drill).await,
-        Task::Rows(rows) => rows::run(job, rows).await,
+        Task::RowChallenge(rows) => rows::run(job, rows).await,
         Task::Train(task) => match task.context.spec.model {
             Model::Perceptron { .. } => train::run(job, task).await,
             Model::Language(_) => language::train(job, task).await,
@@ -128,32 +126,32 @@ async fn perform(job: &Job, task: &Task) -> Result<(), Failure> {
             Model::Perceptron { .. } => replay::run(job, task).await,
             Model::Language(_) => language::replay(job, task).await,
         },
-        Task::Show(task) => {
-            language::show(job, task);
+        Task::PublishArtifacts(task) => {
+            language::publish(job, task);
             Ok(())
         }
         Task::Block(work) => blocks::run(job, work).await,
         Task::Array(array) => {
             let result = array::run(job, array).await;
             let has_container = array.custody.as_ref().is_some_and(|custody| custody.container);
-            // Before the failure is reported, so that the ledger does not hand the tasks straight back to a machine that cannot run them.
+            // Probe before reporting the failure, so that the ledger does not reassign the tasks to a machine that cannot run them.
             if has_container && matches!(result, Err(Failure::CannotStart(_) | Failure::Internal(_))) {
                 job.env.containers.probe_again().await;
             }
             result
         }
-        Task::Reveal(_) | Task::Open(_) | Task::Return(_) | Task::Begin(_) => {
+        Task::Reveal(_) | Task::Open(_) | Task::ReturnChunks(_) | Task::BeginRental(_) => {
             Err(Failure::Internal("these are answered at once".to_owned()))
         }
     }
 }
 
-/// What the agent is told. A drill that fails is forfeited by silence: nobody is to learn what would have come out.
-fn end(assignment: &Assignment, result: Result<(), Failure>) -> End {
+/// Converts a runner's result into the outcome for the agent. A failed drill is forfeited without a report, so that nothing about its result leaks.
+fn end(assignment: &Assignment, result: Result<(), Failure>) -> TaskEnd {
     let mut false_delta = None;
     let (reason, detail) = match result {
-        Ok(()) => return End::Done,
-        Err(Failure::Stopped) => return End::Stopped,
+        Ok(()) => return TaskEnd::Done,
+        Err(Failure::Stopped) => return TaskEnd::Stopped,
         Err(Failure::BadData(detail)) => ("bad_data", detail),
         Err(Failure::FalseDelta(virtual_worker, delta)) => {
             false_delta = Some(v1::FalseDelta { virtual_worker, delta: delta.to_vec() });
@@ -168,58 +166,58 @@ fn end(assignment: &Assignment, result: Result<(), Failure>) -> End {
         Err(Failure::Program(detail)) => (PROGRAM, detail),
         Err(Failure::Crashed) => ("crashed", "its worker ended while it ran this".to_owned()),
     };
-    // Everybody reads the ledger. Whether a training is private a worker is not told.
+    // The ledger is public, so strip quoted data unless the job is known to be public. A worker is not told whether a training job is private.
     let public = matches!(&assignment.task, Task::Array(array) if array.private_vault().is_none());
     let detail = if public { detail } else { without_quotations(&detail) };
     tracing::warn!(key = assignment.key, reason, detail, "a task failed");
-    let (of, attempt, reduction) = match &assignment.task {
+    let (job_id, attempt, reduction) = match &assignment.task {
         Task::Train(train) => (train.context.job, train.attempt, false),
         Task::Replay(replay) => (replay.context.job, replay.attempt, false),
         Task::Array(array) => (array.job, array.attempt, false),
-        // A reduction has no lease, hence no attempt.
+        // A reduction has no lease, and therefore no attempt number.
         Task::Reduce(reduce) => (reduce.context.job, 0, true),
-        Task::Rows(_) => return End::Failed { report: None, retry: true },
-        // A log that does not hold is not fetched again and again.
+        Task::RowChallenge(_) => return TaskEnd::Failed { report: None, retry: true },
+        // Do not retry a block whose log entries are invalid.
         Task::Block(work) => {
-            return End::Failed { report: None, retry: matches!(work, BlockWork::Write(_)) && reason != "bad_data" };
+            return TaskEnd::Failed { report: None, retry: matches!(work, BlockWork::Write(_)) && reason != "bad_data" };
         }
-        Task::Drill(_) | Task::Show(_) | Task::Reveal(_) | Task::Open(_) | Task::Return(_) | Task::Begin(_) => {
-            return End::Failed { report: None, retry: false };
+        Task::Drill(_) | Task::PublishArtifacts(_) | Task::Reveal(_) | Task::Open(_) | Task::ReturnChunks(_) | Task::BeginRental(_) => {
+            return TaskEnd::Failed { report: None, retry: false };
         }
     };
     let failed = v1::TaskFailed {
-        job: of.to_vec(),
+        job: job_id.to_vec(),
         attempt,
         reason: reason.to_owned(),
-        detail: cut(&detail, DETAIL_BYTES_MAX).to_owned(),
+        detail: truncate(&detail, DETAIL_BYTES_MAX).to_owned(),
         block: None,
         false_delta,
     };
     let report = convert::report(&assignment.key, FAILED_PART, Kind::TaskFailed(failed));
-    End::Failed { report: Some(report), retry: reduction && reason != "bad_data" }
+    TaskEnd::Failed { report: Some(report), retry: reduction && reason != "bad_data" }
 }
 
-/// The report of what needs no computing: what opens a secret, that an agreement has begun, or what a lease does not need.
-pub(crate) fn opening(assignment: &Assignment, journal: &Journal, leases: &Leases) -> Option<Report> {
+/// Builds the report for an assignment that needs no computation: opening a commitment, confirming a rental's start, or returning chunks.
+pub(crate) fn immediate_report(assignment: &Assignment, journal: &Journal, leases: &Leases) -> Option<Report> {
     let (subject, command): (_, fn(&Task, Secret) -> Option<Kind>) = match &assignment.task {
         Task::Reveal(reveal) => (Subject::Unit(reveal.unit), drill::reveal),
         Task::Open(open) => {
             let (job, round, virtual_worker) = (open.job, open.round, open.virtual_worker);
             (Subject::Segment { job, round, virtual_worker }, train::open)
         }
-        Task::Return(back) => {
-            let (end, before) = leases.give_back(back);
-            let returned = v1::BlocksReturned { job: back.job.to_vec(), attempt: back.attempt, end, before };
+        Task::ReturnChunks(request) => {
+            let (end, before) = leases.give_back(request);
+            let returned = v1::BlocksReturned { job: request.job.to_vec(), attempt: request.attempt, end, before };
             return Some(convert::report(&assignment.key, 0, Kind::BlocksReturned(returned)));
         }
-        Task::Begin(begin) => {
+        Task::BeginRental(begin) => {
             let started = v1::AgreementStarted { agreement: begin.agreement.to_vec() };
             return Some(convert::report(&assignment.key, 0, Kind::AgreementStarted(started)));
         }
         Task::Drill(_)
         | Task::Block(_)
-        | Task::Show(_)
-        | Task::Rows(_)
+        | Task::PublishArtifacts(_)
+        | Task::RowChallenge(_)
         | Task::Train(_)
         | Task::Reduce(_)
         | Task::Replay(_)
@@ -230,7 +228,7 @@ pub(crate) fn opening(assignment: &Assignment, journal: &Journal, leases: &Lease
     let secret = match journal.secret(&subject) {
         Ok(secret) => secret?,
         Err(error) => {
-            tracing::error!(%error, key = assignment.key, "a secret could not be read");
+            tracing::error!(%error, key = assignment.key, "failed to read a commitment's secret from the journal");
             return None;
         }
     };

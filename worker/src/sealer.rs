@@ -1,4 +1,4 @@
-//! Signs with the machine key: one place knows the key, the cluster and what time to write into an envelope.
+//! Signs envelopes and claims with the machine key. This is the only module that holds the key, the cluster ID and the envelope lifetime.
 
 use crate::artifacts::Lease;
 use crate::clock::Clock;
@@ -14,9 +14,8 @@ use matrixai_protocol::{
 use prost::Message as _;
 use std::sync::Arc;
 
-/// Life of an envelope from when it is signed, ledger ms. Half of what the ledger allows, since the estimate of ledger
-/// time may be off.
-const LIFE_MS: u64 = 300_000;
+/// The lifetime of an envelope in ledger ms. It is half of the ledger's maximum, because the estimate of ledger time may be off.
+const ENVELOPE_LIFETIME_MS: u64 = 300_000;
 
 #[derive(Debug)]
 pub(crate) struct Sealer {
@@ -38,50 +37,50 @@ impl Sealer {
         self.signer.public_key()
     }
 
-    /// Ledger time at which an envelope signed now lapses.
+    /// Returns the ledger time at which an envelope signed now expires.
     pub(crate) fn expires_ms(&self) -> u64 {
-        self.clock.ledger_ms().saturating_add(LIFE_MS)
+        self.clock.ledger_ms().saturating_add(ENVELOPE_LIFETIME_MS)
     }
 
-    /// Commands under a given id, so that sending them again is recognised.
+    /// Signs commands under a given ID, so that the ledger recognises a resend.
     pub(crate) fn commands(&self, id: [u8; 16], payload: Vec<u8>) -> Envelope {
         self.signer.seal(self.cluster_id, COMMANDS, id, self.expires_ms(), payload)
     }
 
-    /// The claim that opens a session.
+    /// Signs the claim that opens a session.
     pub(crate) fn session(&self, claim: &SessionClaim) -> Result<Envelope, SignatureError> {
         Ok(self.signer.seal(self.cluster_id, SESSION, random()?, self.expires_ms(), claim.encode_to_vec()))
     }
 
-    /// Ledger time as far as it is known here, ms.
+    /// Returns the estimated ledger time in ms.
     pub(crate) fn now_ms(&self) -> u64 {
         self.clock.ledger_ms()
     }
 
-    /// The claim that an upload of this artifact is ours, or of the array whose lease this is.
+    /// Signs the claim that an artifact upload belongs to this machine, or to the array job of the given lease.
     pub(crate) fn put(&self, hash: &Hash, size: u64, lease: Option<Lease>) -> Result<Envelope, SignatureError> {
         let (job, attempt) = lease.map(|(job, attempt)| (job.to_vec(), attempt)).unwrap_or_default();
         let claim = PutClaim { sha256: hash.to_vec(), size, job, attempt, ..PutClaim::default() };
         Ok(self.signer.seal(self.cluster_id, ARTIFACT_PUT, random()?, self.expires_ms(), claim.encode_to_vec()))
     }
 
-    /// The claim that this machine reads an artifact for a job, or the standard input of the job itself.
+    /// Signs the claim that this machine reads an artifact for a job, or reads the job's standard input.
     pub(crate) fn read(&self, subject: &[u8], job: [u8; 20]) -> Result<Envelope, SignatureError> {
         let claim = ReadClaim { subject: subject.to_vec(), job: job.to_vec() };
         Ok(self.signer.seal(self.cluster_id, READ, random()?, self.expires_ms(), claim.encode_to_vec()))
     }
 
-    /// This machine's ticket for the draw of an alpha.
+    /// Returns this machine's lottery ticket, a VRF proof, for the election with input `alpha`.
     pub(crate) fn ticket(&self, alpha: &Hash) -> [u8; vrf::PROOF_BYTES] {
         vrf::prove(self.signer.seed(), alpha)
     }
 
-    /// Its signature as a block's writer.
+    /// Signs a block as its writer.
     pub(crate) fn statement(&self, header: &BlockHeader, ticket: &[u8], checked: &Hash) -> [u8; 64] {
         self.signer.sign_raw(&blocks::statement(&header.hash(&self.cluster_id), ticket, checked))
     }
 
-    /// Proof for the owner's enrolment that this machine holds its key.
+    /// Returns the proof of possession of the machine key, which the owner includes in the enrolment.
     pub(crate) fn possession(&self, owner: &[u8; 20]) -> [u8; 64] {
         let mut bytes = b"MatrixAI/enrol/v1".to_vec();
         bytes.extend_from_slice(&self.cluster_id);

@@ -1,28 +1,27 @@
-//! Performs the agent's actions. It decides nothing: what fails or is lost here is made up for by the agent's retries or
-//! by the coordinator sending again what it still owes.
+//! Performs the agent's actions and makes no decisions. Anything that fails or is lost here is recovered by the agent's retries, or by the coordinator resending its pending assignments.
 
-use crate::agent::{Action, Assignment, Event, Note, Report};
+use crate::agent::{Action, Assignment, Event, LogEvent, Report};
 use crate::artifacts::blocking;
 use crate::cancel::Cancel;
 use crate::convert;
-use crate::declaration::FAREWELL;
-use crate::figures::Figures;
+use crate::declaration::OFFLINE_KEY_PREFIX;
+use crate::counters::Counters;
 use crate::journal::Journal;
 use crate::mailbox::Mailbox;
-use crate::run::{Runners, opening};
+use crate::run::{Runners, immediate_report};
 use crate::sealer::Sealer;
 use matrixai_proto::v1::{DeclareRoom, Progress, WorkerMessage, command::Kind as Command, worker_message::Kind};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::mpsc;
 
-/// The way out through the present session, if there is one.
+/// The sender for outgoing messages on the current session, if there is one.
 #[derive(Debug, Clone)]
-pub(crate) struct Outlet(Arc<Mutex<Option<mpsc::Sender<WorkerMessage>>>>, Arc<Figures>);
+pub(crate) struct Outlet(Arc<Mutex<Option<mpsc::Sender<WorkerMessage>>>>, Arc<Counters>);
 
 impl Outlet {
-    /// Without a session; the figures are told whenever there is one.
-    pub(crate) fn new(figures: Arc<Figures>) -> Self {
-        Self(Arc::default(), figures)
+    /// Creates an outlet without a session. `counters` is updated whenever a session starts or ends.
+    pub(crate) fn new(counters: Arc<Counters>) -> Self {
+        Self(Arc::default(), counters)
     }
 
     pub(crate) fn set(&self, session: Option<mpsc::Sender<WorkerMessage>>) {
@@ -35,11 +34,11 @@ impl Outlet {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).is_some()
     }
 
-    /// Sends if there is a session and room in it.
+    /// Sends a message if there is a session and its queue has space.
     fn send(&self, kind: Kind) {
         let session = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if session.as_ref().is_none_or(|session| session.try_send(WorkerMessage { kind: Some(kind) }).is_err()) {
-            tracing::debug!("a message found no session or no room; what matters is sent again");
+            tracing::debug!("dropped a message because there is no session or its queue is full; reports will be resent");
         }
     }
 }
@@ -51,16 +50,16 @@ pub(crate) struct Shell {
     pub(crate) sealer: Arc<Sealer>,
     pub(crate) journal: Arc<Journal>,
     pub(crate) mailbox: Mailbox,
-    /// What was last said of the room that tasks leave, and since when all of them had begun.
-    pub(crate) said: Option<(u64, DeclareRoom)>,
-    /// Set once nothing is lost if this machine leaves.
-    pub(crate) parted: Cancel,
-    /// Set once the coordinators know that this machine leaves.
-    pub(crate) farewell: Cancel,
+    /// The last declared spare capacity, with the time since which all tasks had started.
+    pub(crate) declared_capacity: Option<(u64, DeclareRoom)>,
+    /// Set once the machine can shut down without losing work.
+    pub(crate) drained: Cancel,
+    /// Set once the coordinators have acknowledged that this machine is going offline.
+    pub(crate) offline_acked: Cancel,
 }
 
 impl Shell {
-    /// Must be called inside the runtime.
+    /// Performs one action. Must be called inside the Tokio runtime.
     pub(crate) fn perform(&mut self, action: Action) {
         match action {
             Action::Run(assignment) => {
@@ -68,43 +67,43 @@ impl Shell {
                 self.runners.start(assignment);
             }
             Action::Cancel { key } => {
-                tracing::debug!(key, "stopped: not owed any more, or too late");
+                tracing::debug!(key, "cancelled an assignment that was withdrawn or has expired");
                 self.runners.cancel(&key);
             }
             Action::Recall(assignment) => self.recall(assignment),
             Action::Send { id, report: Report { payload, .. } } => {
                 self.outlet.send(Kind::Envelope(self.sealer.commands(id, payload)));
             }
-            Action::Forget { key, .. } if key.starts_with(FAREWELL) => self.farewell.set(),
+            Action::Forget { key, .. } if key.starts_with(OFFLINE_KEY_PREFIX) => self.offline_acked.set(),
             Action::Forget { key, part } => self.forget(key, part),
             Action::Progress { key, done_e6 } => self.outlet.send(Kind::Progress(Progress { key, done_e6 })),
-            Action::AllBegun { since_ms, now_ms } => self.tell_room(since_ms, now_ms),
-            Action::Parted => self.parted.set(),
-            Action::Note(note) => log(note),
+            Action::AllStarted { since_ms, now_ms } => self.declare_spare_capacity(since_ms, now_ms),
+            Action::Drained => self.drained.set(),
+            Action::Log(event) => log(event),
         }
     }
 
-    /// Says what tasks leave of this machine, if that is something, and something else than before.
-    fn tell_room(&mut self, since_ms: u64, now_ms: u64) {
-        let left = (since_ms, self.runners.room_left());
-        if left.1.cores == 0 || self.said.as_ref() == Some(&left) {
+    /// Declares the machine's spare capacity, if it has free cores and the capacity has changed.
+    fn declare_spare_capacity(&mut self, since_ms: u64, now_ms: u64) {
+        let spare = (since_ms, self.runners.spare_capacity());
+        if spare.1.cores == 0 || self.declared_capacity.as_ref() == Some(&spare) {
             return;
         }
-        let report = convert::report(&format!("room/{now_ms}"), 0, Command::DeclareRoom(left.1.clone()));
-        self.said = Some(left);
+        let report = convert::report(&format!("room/{now_ms}"), 0, Command::DeclareRoom(spare.1.clone()));
+        self.declared_capacity = Some(spare);
         let mailbox = self.mailbox.clone();
-        tokio::spawn(async move { mailbox.tell(Event::Declared { report }).await });
+        tokio::spawn(async move { mailbox.send(Event::Declared { report }).await });
     }
 
     fn recall(&self, assignment: Assignment) {
         let (journal, mailbox, leases) = (Arc::clone(&self.journal), self.mailbox.clone(), self.runners.leases());
         tokio::spawn(async move {
             let (key, report) = blocking(move || {
-                let report = opening(&assignment, &journal, &leases);
+                let report = immediate_report(&assignment, &journal, &leases);
                 (assignment.key, report)
             })
             .await;
-            mailbox.tell(Event::Recalled { key, report }).await;
+            mailbox.send(Event::Recalled { key, report }).await;
         });
     }
 
@@ -112,24 +111,24 @@ impl Shell {
         let journal = Arc::clone(&self.journal);
         tokio::task::spawn_blocking(move || {
             if let Err(error) = journal.forget(&key, part) {
-                tracing::warn!(%error, key, "an acknowledged report stays in the journal");
+                tracing::warn!(%error, key, "failed to remove an acknowledged report from the journal");
             }
         });
     }
 }
 
-fn log(note: Note) {
-    match note {
-        // Other work came between, and the unit was made smaller.
-        Note::Refused { key, verdict } if key.starts_with("own/") && verdict.name == "stale_attempt" => {
-            tracing::debug!(key, "an own unit was replaced while it was computed");
+fn log(event: LogEvent) {
+    match event {
+        // Other work delayed the unit, so the ledger replaced it with a smaller one.
+        LogEvent::Refused { key, verdict } if key.starts_with("own/") && verdict.name == "stale_attempt" => {
+            tracing::debug!(key, "the machine's own work unit was replaced while it was being computed");
         }
-        Note::Refused { key, verdict } => {
+        LogEvent::Refused { key, verdict } => {
             tracing::warn!(key, refusal = verdict.name, detail = verdict.detail, "the ledger refused a report");
         }
-        Note::TooLate { key } => tracing::warn!(key, "given up: its deadline has passed"),
-        Note::NotInJournal { key } => tracing::error!(key, "the journal holds no secret to open"),
-        Note::TooMany { key } => tracing::warn!(key, "passed over: too many assignments are held"),
-        Note::Unheard { key } => tracing::warn!(key, "a report was never acknowledged and gave way to newer ones"),
+        LogEvent::DeadlinePassed { key } => tracing::warn!(key, "abandoned an assignment because its deadline has passed"),
+        LogEvent::NotInJournal { key } => tracing::error!(key, "cannot open a commitment because its secret is not in the journal"),
+        LogEvent::QueueFull { key } => tracing::warn!(key, "ignored an assignment because the queue is full"),
+        LogEvent::ReportDropped { key } => tracing::warn!(key, "dropped an unacknowledged report to make space for newer ones"),
     }
 }

@@ -1,4 +1,4 @@
-//! A command that its sender waits for: most reports go through the session, and nobody here needs to know when the ledger has them.
+//! Submits a command and waits for the ledger's decision. Most reports instead go through the session, where nothing waits for them.
 
 use crate::{
     coordinators::{Backoff, Coordinators},
@@ -13,37 +13,37 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::Status;
 
-/// How long one coordinator may take to answer.
-const ANSWER_WAIT: Duration = Duration::from_secs(10);
-/// Rounds over all coordinators; a quorum that elects a leader has one again by then.
+/// The timeout of one call to a coordinator.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum number of passes over all coordinators, which is long enough for a leader election.
 const ROUNDS_MAX: u32 = 30;
-/// Pauses between them.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The minimum and maximum backoff between passes.
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
-/// Why the ledger does not have it.
+/// The reason why a command did not reach the ledger or was refused.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SubmitError {
-    #[error("the ledger refused it: {name}: {detail}")]
+    #[error("the ledger refused the command: {name}: {detail}")]
     Refused { name: String, detail: String },
-    #[error("no coordinator leads that could be asked: {0}")]
+    #[error("no leading coordinator could be reached: {0}")]
     Unanswered(Status),
     #[error("sign a command: {0}")]
     Signature(#[from] SignatureError),
 }
 
-/// Asks one coordinator after the other until the one that leads has decided.
+/// Tries the coordinators in turn until the leader has accepted or refused the command.
 pub(crate) async fn submit(coordinators: &Coordinators, sealer: &Sealer, command: Kind) -> Result<(), SubmitError> {
     let batch = Batch { commands: vec![Command { kind: Some(command) }], linked: false }.encode_to_vec();
-    // The same one each time: it happens once, however often it arrives.
+    // Reuse one envelope for every attempt, so that the command is applied only once.
     let envelope = sealer.commands(random()?, batch);
-    let mut last = Status::unavailable("none is known");
-    let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+    let mut last = Status::unavailable("no coordinator is known");
+    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     for _ in 0..ROUNDS_MAX {
-        for coordinator in coordinators.around() {
+        for coordinator in coordinators.preferred_first() {
             let mut client = LedgerClient::new(coordinator.channel.clone());
-            let answer = client.submit(SubmitRequest { envelope: Some(envelope.clone()) });
-            match timeout(ANSWER_WAIT, answer).await {
+            let call = client.submit(SubmitRequest { envelope: Some(envelope.clone()) });
+            match timeout(CALL_TIMEOUT, call).await {
                 Ok(Ok(reply)) => {
                     let refused = reply.into_inner().outcomes.into_iter().find(|outcome| outcome.code != 0);
                     let refusal = |outcome: matrixai_proto::v1::Outcome| SubmitError::Refused {
@@ -53,7 +53,7 @@ pub(crate) async fn submit(coordinators: &Coordinators, sealer: &Sealer, command
                     return refused.map_or(Ok(()), |outcome| Err(refusal(outcome)));
                 }
                 Ok(Err(status)) => last = status,
-                Err(_) => last = Status::deadline_exceeded("no answer in time"),
+                Err(_) => last = Status::deadline_exceeded("the coordinator did not respond in time"),
             }
         }
         tokio::time::sleep(backoff.next()).await;

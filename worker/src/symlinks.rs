@@ -1,8 +1,6 @@
-//! Symbolic links that travel with a job's files, in either direction.
+//! Symlinks that are transferred with a job's input or output files.
 //!
-//! A link travels only in its *portable* form: a relative target in which all `..` come first, and no more of them than the link has parent
-//! folders. If none of those parents is itself a link, such a target cannot leave the folder tree. Senders convert links to this form, and
-//! receivers accept no other.
+//! A symlink is transferred only in its *portable* form: a relative target in which all `..` components come first, and there are no more of them than the link has parent directories. If none of those parents is itself a symlink, such a target cannot leave the tree. Senders convert symlinks to this form, and receivers accept no other.
 
 use matrixai_protocol::array::is_contained_path;
 use std::{
@@ -10,16 +8,15 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-/// The portable target of the link at `root/path`, or `None` if it leads out of `root`, which must be canonical.
+/// Returns the portable target of the symlink at `root/path`, or `None` if it leads out of `root`, which must be canonical.
 ///
 /// # Errors
-/// When the link cannot be read.
+/// Fails if the symlink cannot be read.
 pub fn portable_target(root: &Path, path: &str) -> io::Result<Option<String>> {
     let link = root.join(path);
     let parent = link.parent().unwrap_or(root);
     let written = normalised(&parent.join(fs::read_link(&link)?));
-    // The text is kept where it is accurate, so that a chain of links stays one. It is not where `..` follows a link, or where an absolute
-    // target names the root by another path.
+    // Keep the written target if it is accurate, so that a chain of symlinks is preserved. It is inaccurate if `..` follows a symlink, or if an absolute target names the root by another path.
     let destination = match fs::canonicalize(&link) {
         Ok(real) if !real.starts_with(root) => return Ok(None),
         Ok(real) if !written.starts_with(root) || fs::canonicalize(&written).ok().as_ref() != Some(&real) => real,
@@ -35,7 +32,7 @@ pub fn portable_target(root: &Path, path: &str) -> io::Result<Option<String>> {
     Ok(target.filter(|target| destination_of(path, target).is_some()).map(str::to_owned))
 }
 
-/// The path, relative to the root, that the link at `path` names; empty for the root itself. `None` if the target is not portable.
+/// Returns the path, relative to the root, to which the symlink at `path` points, or an empty string for the root itself. Returns `None` if the target is not portable.
 pub fn destination_of(path: &str, target: &str) -> Option<String> {
     if !is_contained_path(path) || target.is_empty() {
         return None;
@@ -54,7 +51,7 @@ pub fn destination_of(path: &str, target: &str) -> Option<String> {
     Some(names.join("/")).filter(|destination| destination.is_empty() || is_contained_path(destination))
 }
 
-/// An absolute path without `.` and `..`, by its text alone.
+/// Lexically removes `.` and `..` from an absolute path.
 fn normalised(path: &Path) -> PathBuf {
     let mut plain = PathBuf::new();
     for part in path.components() {
@@ -88,8 +85,8 @@ mod tests {
 
     #[test]
     fn links_within_the_root_become_portable() {
-        let folder = tempfile::tempdir().unwrap();
-        let root = fs::canonicalize(folder.path()).unwrap().join("root");
+        let dir = tempfile::tempdir().unwrap();
+        let root = fs::canonicalize(dir.path()).unwrap().join("root");
         fs::create_dir_all(root.join("a/deep")).unwrap();
         fs::write(root.join("a/file"), "").unwrap();
         let absolute = root.join("a/file").display().to_string();

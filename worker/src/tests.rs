@@ -1,5 +1,5 @@
-//! The whole worker against a scripted coordinator: what a person would see it do, from the hello to the reports.
-#![allow(clippy::unwrap_used)]
+//! End-to-end tests of the whole worker against a scripted coordinator, from the hello message to the reports.
+#![set_memory_limit(clippy::unwrap_used)]
 
 mod artifacts;
 mod fake;
@@ -10,17 +10,17 @@ mod sessions;
 mod work;
 
 use crate::{Config, Error, Ready, serve};
-use fake::{Fake, Store};
+use fake::{FakeCoordinator, Store};
 use std::{path::Path, sync::Arc, time::Duration};
 use tokio::{sync::oneshot, task::JoinHandle};
 
-/// A test that hangs ends here.
-const STORY_MAX: Duration = Duration::from_secs(120);
+/// The timeout for a test that hangs.
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Runs a story in an actix system, as the worker itself runs.
-fn story<T>(story: impl Future<Output = T>) -> T {
-    let told = actix::System::new().block_on(async { tokio::time::timeout(STORY_MAX, story).await });
-    told.expect("the story ends in time")
+/// Runs a test in an actix system, as the worker itself runs.
+fn run_test<T>(test: impl Future<Output = T>) -> T {
+    let result = actix::System::new().block_on(async { tokio::time::timeout(TEST_TIMEOUT, test).await });
+    result.expect("the test finishes within its timeout")
 }
 
 /// A running worker.
@@ -33,16 +33,16 @@ struct Worker {
 impl Worker {
     async fn start(config: Config) -> Self {
         let (stop, stopping) = oneshot::channel::<()>();
-        let (say, said) = oneshot::channel();
+        let (ready_sender, ready_receiver) = oneshot::channel();
         let ready = |ready: &Ready| {
-            say.send(ready.clone()).unwrap();
+            ready_sender.send(ready.clone()).unwrap();
             Ok(())
         };
         let done = actix::spawn(async move {
             let stopping = async { stopping.await.unwrap_or(()) };
             serve(config, ready, stopping).await
         });
-        Self { ready: said.await.unwrap(), stop, done }
+        Self { ready: ready_receiver.await.unwrap(), stop, done }
     }
 
     async fn stop(self) {
@@ -51,9 +51,9 @@ impl Worker {
     }
 }
 
-/// A coordinator and the settings of a worker that joins it.
-async fn cluster(data: &Path) -> (Fake, Config) {
-    let fake = Fake::start(&Arc::new(Store::default())).await;
+/// Starts a fake coordinator, and returns it with the settings of a worker that joins it.
+async fn cluster(data: &Path) -> (FakeCoordinator, Config) {
+    let fake = FakeCoordinator::start(&Arc::new(Store::default())).await;
     let config = Config::local(data, std::slice::from_ref(&fake.address)).unwrap();
     (fake, config)
 }

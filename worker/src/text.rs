@@ -1,15 +1,15 @@
-//! Texts within the limits that the ledger sets them.
+//! Truncates and redacts texts that are sent to the ledger.
 
-/// At most `max` bytes of a text, ending between characters.
-pub(crate) fn cut(text: &str, max: usize) -> &str {
+/// Truncates a text to at most `max` bytes at a character boundary.
+pub(crate) fn truncate(text: &str, max: usize) -> &str {
     let end = (0..=max.min(text.len())).rev().find(|&end| text.is_char_boundary(end)).unwrap_or(0);
     &text[..end]
 }
 
-/// A message without what it quotes of a user's files.
+/// Redacts the quoted part of a message, which may come from a user's private files.
 pub(crate) fn without_quotations(message: &str) -> String {
     match message.split_once('"') {
-        Some((before, rest)) => format!("{before}…{}", rest.rsplit_once('"').map_or("", |(_, behind)| behind)),
+        Some((before, rest)) => format!("{before}…{}", rest.rsplit_once('"').map_or("", |(_, after)| after)),
         None => message.to_owned(),
     }
 }
@@ -29,9 +29,9 @@ mod tests {
 
     #[test]
     fn details_are_cut_between_characters() {
-        assert_eq!(cut("abc", 5), "abc");
-        assert_eq!(cut("abc", 2), "ab");
-        assert_eq!(cut("aéz", 2), "a");
-        assert_eq!(cut("aéz", 3), "aé");
+        assert_eq!(truncate("abc", 5), "abc");
+        assert_eq!(truncate("abc", 2), "ab");
+        assert_eq!(truncate("aéz", 2), "a");
+        assert_eq!(truncate("aéz", 3), "aé");
     }
 }

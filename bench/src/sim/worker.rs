@@ -12,7 +12,7 @@ use matrixai_state::{
     ids::{Hash, MachineId},
 };
 use matrixai_worker::{
-    agent::{Action, Agent, Assignment, BlockWork, End, Event, Report, Task, Verdict},
+    agent::{Action, Agent, Assignment, BlockWork, TaskEnd, Event, Report, Task, Verdict},
     convert,
 };
 use report::Secrets;
@@ -91,7 +91,7 @@ pub struct LongPrograms {
 #[derive(Debug)]
 enum Later {
     Produced { key: String, report: Report },
-    Finished { key: String, end: End },
+    Finished { key: String, end: TaskEnd },
     Draining { key: String },
     Declared { report: Report },
     Recalled { key: String, report: Option<Report> },
@@ -193,7 +193,7 @@ impl SimWorker {
 
     /// Returns the keys of the assignments that the worker holds, which it announces to a new session.
     pub fn holding(&self) -> Vec<String> {
-        self.agent.holding()
+        self.agent.held_keys()
     }
 
     /// Handles a new session with the given ledger time, or a disconnection if the time is `None`.
@@ -278,7 +278,7 @@ impl SimWorker {
                         | Later::Draining { key: of } => *of != key,
                         Later::Recalled { .. } | Later::Declared { .. } => true,
                     });
-                    self.after(RECALL_US, Later::Finished { key, end: End::Stopped }, &mut actions);
+                    self.after(RECALL_US, Later::Finished { key, end: TaskEnd::Stopped }, &mut actions);
                 }
                 Action::Recall(assignment) => {
                     let report = self.secrets.open(&self.key, self.behaviour, &assignment);
@@ -289,15 +289,15 @@ impl SimWorker {
                     self.journal.remove(&(key, part));
                 }
                 // Long-running programs occupy the whole machine, so there is no spare capacity to report.
-                Action::AllBegun { .. } if self.programs.is_some() => {}
-                Action::AllBegun { since_ms, now_ms } => {
+                Action::AllStarted { .. } if self.programs.is_some() => {}
+                Action::AllStarted { since_ms, now_ms } => {
                     if std::mem::replace(&mut self.spare_reported_ms, since_ms) != since_ms {
                         let room = Kind::DeclareRoom(v1::DeclareRoom { cores: 2, ..v1::DeclareRoom::default() });
                         let report = convert::report(&format!("room/{now_ms}"), 0, room);
                         self.after(RECALL_US, Later::Declared { report }, &mut actions);
                     }
                 }
-                Action::Progress { .. } | Action::Parted | Action::Note(_) => {}
+                Action::Progress { .. } | Action::Drained | Action::Log(_) => {}
             }
         }
         actions
@@ -327,7 +327,7 @@ impl SimWorker {
         for report in reports {
             self.after(over_us, Later::Produced { key: key.clone(), report }, actions);
         }
-        self.after(over_us + 1, Later::Finished { key, end: End::Done }, actions);
+        self.after(over_us + 1, Later::Finished { key, end: TaskEnd::Done }, actions);
     }
 
     fn run_for_blocks(&mut self, key: &str, work: &BlockWork, actions: &mut Vec<WorkerAction>) {
@@ -336,7 +336,7 @@ impl SimWorker {
         if let Some(kind) = self.block_writer.as_ref().and_then(|block_writer| block_writer.report(self.behaviour, work)) {
             self.after(took_us, Later::Produced { key: key.to_owned(), report: convert::report(key, 0, kind) }, actions);
         }
-        self.after(took_us + 1, Later::Finished { key: key.to_owned(), end: End::Done }, actions);
+        self.after(took_us + 1, Later::Finished { key: key.to_owned(), end: TaskEnd::Done }, actions);
     }
 
     fn run(&mut self, assignment: &Assignment, actions: &mut Vec<WorkerAction>) {
@@ -348,13 +348,13 @@ impl SimWorker {
             // Each chunk takes a few milliseconds, and each report adds a fixed delay.
             Task::Array(array) => self.weight * u64::from(array.end - array.first) * CHUNK_OPS,
             Task::Reduce(_)
-            | Task::Rows(_)
+            | Task::RowChallenge(_)
             | Task::Reveal(_)
             | Task::Open(_)
-            | Task::Show(_)
+            | Task::PublishArtifacts(_)
             | Task::Block(_)
-            | Task::Return(_)
-            | Task::Begin(_) => 0,
+            | Task::ReturnChunks(_)
+            | Task::BeginRental(_) => 0,
         };
         let each_us = REDUCE_US + ops * 1_000_000 / self.ops_per_s * self.behaviour.slow;
         let mut at_us = 0;
@@ -370,7 +370,7 @@ impl SimWorker {
             at_us += each_us;
             self.after(at_us, Later::Produced { key: key.clone(), report }, actions);
         }
-        self.after(at_us + 1, Later::Finished { key, end: End::Done }, actions);
+        self.after(at_us + 1, Later::Finished { key, end: TaskEnd::Done }, actions);
     }
 }
 

@@ -12,7 +12,7 @@ use crate::{
         packing::{Packed, Source},
     },
 };
-use matrixai_images::{FoundImage, Lookup, Pause};
+use matrixai_images::{FoundImage, Lookup, RetrySleep};
 use matrixai_proto::v1;
 use matrixai_protocol::{
     ARTIFACT_BYTES_MAX,
@@ -247,7 +247,7 @@ fn secrets(file: &ArrayFile) -> Result<Vec<u8>> {
 /// An image, and how its layers reach machines.
 fn find(name: &str, file: &ArrayFile, base: &Path) -> Result<(FoundImage, Layers)> {
     let wanted = file.platform.as_deref().map(architecture).transpose()?;
-    let pause = Pause::new(|time, error| {
+    let pause = RetrySleep::new(|time, error| {
         output::note(&format!("The registry is asked again in {:.1} s ({error}).", time.as_secs_f64()));
         std::thread::sleep(time);
         true
@@ -290,7 +290,7 @@ fn architecture(platform: &str) -> Result<&'static str> {
 }
 
 fn described(file: &ArrayFile, found: &FoundImage, layers: Layers) -> v1::Image {
-    let matrixai_images::Defaults { entrypoint, cmd, env, user, working_dir } = found.defaults.clone();
+    let matrixai_images::ImageDefaults { entrypoint, cmd, env, user, working_dir } = found.defaults.clone();
     let pulled = found.repository.clone().filter(|_| layers == Layers::Pull);
     let (registry, repository) = pulled.map(|from| (from.registry, from.name)).unwrap_or_default();
     let layers = found.layers.iter().map(|layer| v1::ImageLayer {

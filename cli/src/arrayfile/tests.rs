@@ -1,5 +1,5 @@
 //! Files of arrays as people write them: what is read, and what is refused.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 use super::*;
 use std::fs;
 

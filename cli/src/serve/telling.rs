@@ -12,7 +12,7 @@ use crate::{
 use matrixai_coordinator::views;
 use matrixai_proto::v1;
 use matrixai_protocol::calendar;
-use matrixai_worker::{Known, Told};
+use matrixai_worker::{StoredIdentity, AvailabilityCommand};
 use serde_json::json;
 use std::{
     error::Error,
@@ -48,34 +48,34 @@ pub(super) fn run(verb: &WorkerVerb, ca: Option<&PathBuf>, format: Format) -> Re
         }
         WorkerVerb::Pause { data, now: true } => (
             data,
-            Told::PauseNow,
+            AvailabilityCommand::PauseNow,
             "pause",
             "ends what it runs within a second, and is paused until `worker resume`",
             PAUSED_LATER,
         ),
         WorkerVerb::Pause { data, now: false } => (
             data,
-            Told::Pause,
+            AvailabilityCommand::Pause,
             "pause",
             "tells what it runs to end, kills it after 30 s (--now: at once), and is paused until `worker resume`; what is cut off begins again later",
             PAUSED_LATER,
         ),
         WorkerVerb::Drain { data } => (
             data,
-            Told::Drain,
+            AvailabilityCommand::Drain,
             "drain",
             "finishes what it has, and takes nothing new until `worker resume`",
             "it will take nothing new when it starts, until `worker resume`",
         ),
-        WorkerVerb::Resume { data } => (data, Told::Resume, "resume", "works", "it will work when it starts"),
+        WorkerVerb::Resume { data } => (data, AvailabilityCommand::Resume, "resume", "works", "it will work when it starts"),
     };
     let (runs, folder) = (runs(data)?, data.display().to_string());
-    matrixai_worker::tell(data, told).map_err(|error| wrong(&error))?;
+    matrixai_worker::set_availability(data, told).map_err(|error| wrong(&error))?;
     let what = if runs { now.to_owned() } else { format!("is not running now; {later}") };
     output::note(&format!("the worker in {folder} {what}"));
-    let rent = if told == Told::Resume { None } else { rent(data, ca) };
+    let rent = if told == AvailabilityCommand::Resume { None } else { rent(data, ca) };
     if let Some(rent) = &rent {
-        output::note(&consequences(rent, told == Told::Drain));
+        output::note(&consequences(rent, told == AvailabilityCommand::Drain));
     }
     if format == Format::Json {
         let rent = rent.as_ref().map(views::agreement);
@@ -86,7 +86,7 @@ pub(super) fn run(verb: &WorkerVerb, ca: Option<&PathBuf>, format: Format) -> Re
 
 /// Under which agreement somebody has the machine of a folder; none if nobody has it, or no coordinator says so soon.
 fn rent(data: &Path, ca: Option<&PathBuf>) -> Option<v1::Agreement> {
-    let known = Known::of(data).ok()?;
+    let known = StoredIdentity::read(data).ok()?;
     let machine = known.machine?.to_vec();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     let asking = async {

@@ -174,7 +174,7 @@ impl Shown {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![set_memory_limit(clippy::unwrap_used)]
     use super::{screen::Focus, *};
     use ratatui::{Terminal, backend::TestBackend};
 

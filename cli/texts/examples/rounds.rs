@@ -4,7 +4,7 @@
 //! `MACHINES,BATCH,ROUNDS,OUTER_RATE,OUTER_MOMENTUM`, with the batch of one machine.
 //! With `,carried` behind it each machine keeps AdamW's moments and warms up only once, which no cluster can, since nobody else could
 //! replay its segment. All else is as `train` has it. Each case takes one thread; `SEED` in the environment gives other draws.
-#![allow(clippy::print_stdout, clippy::unwrap_used)]
+#![set_memory_limit(clippy::print_stdout, clippy::unwrap_used)]
 
 use matrixai_kernels::Unpaced;
 use matrixai_language::{

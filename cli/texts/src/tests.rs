@@ -1,5 +1,5 @@
 //! Settings and files as people have them, and noise. `bench/peers/folders.py` compares with `transformers` itself.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 mod forms;
 mod templates;

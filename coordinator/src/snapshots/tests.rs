@@ -1,6 +1,6 @@
 //! Snapshot files on a real disk: kept, damaged, fetched in pieces.
 
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 use super::{
     fetch::{Arriving, PIECE_BYTES, Piece, PieceError},

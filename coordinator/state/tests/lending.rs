@@ -1,6 +1,6 @@
 //! What accounts get of machines that they share, over days.
 
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 use crate::common::language;
 use matrixai_state::{State, ids::AccountId};

@@ -1,5 +1,5 @@
 //! Whole trainings from submission to settlement: how they are split, paid, and survive losses.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 use crate::sim::{
     COUNTS, Sim,

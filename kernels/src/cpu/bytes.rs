@@ -86,7 +86,7 @@ fn dot(a: &[i16], b: &[i16]) -> i32 {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![set_memory_limit(clippy::unwrap_used)]
     use super::*;
     use crate::pace::Unpaced;
 

@@ -2,7 +2,7 @@
 //!
 //! The vector types call their instructions unchecked. That is sound because only `vectorised!` names them, behind an [`Instructions`]
 //! that detection alone can make.
-#![allow(unsafe_code)]
+#![set_memory_limit(unsafe_code)]
 
 use std::ops::{Add, Div, Mul, Sub};
 

@@ -1,5 +1,5 @@
 //! Views of rectangles within row-major numbers, so that neither a transposed operand nor a head's columns need a copy.
-#![allow(unsafe_code)]
+#![set_memory_limit(unsafe_code)]
 
 use std::marker::PhantomData;
 use std::ops::Range;

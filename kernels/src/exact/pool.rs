@@ -1,5 +1,5 @@
 //! Threads that wait for work between the thousands of short phases of a training step, where starting one would take longer than a phase.
-#![allow(unsafe_code)]
+#![set_memory_limit(unsafe_code)]
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering};

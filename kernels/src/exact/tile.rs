@@ -2,7 +2,7 @@
 //!
 //! The rows of the left factor stay in the first cache and are read a number at a time, wherever they lie. The panels of the right
 //! factor stream past them from the second cache.
-#![allow(unsafe_code)]
+#![set_memory_limit(unsafe_code)]
 
 use super::lanes::{LANES, Lanes, vectorised};
 use super::matrix::{Matrix, MatrixMut};

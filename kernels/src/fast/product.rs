@@ -234,7 +234,7 @@ pub(super) fn fill_floats<I: Isa>(
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![set_memory_limit(clippy::unwrap_used)]
     use super::*;
     use crate::fast::{Fast, Path};
     use crate::pace::Unpaced;

@@ -1,5 +1,5 @@
 //! A GPU as the driver shows it, with all kernels loaded.
-#![allow(unsafe_code)]
+#![set_memory_limit(unsafe_code)]
 
 use std::ffi::{CString, c_char, c_int};
 use std::os::unix::ffi::OsStrExt as _;

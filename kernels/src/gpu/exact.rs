@@ -2,7 +2,7 @@
 //!
 //! A crew can hand it every product of a step. The operators on rows are compared one by one. Absent: tensors that stay on the device.
 //! Every call copies its operands there and back, so no worker trains this way.
-#![allow(unsafe_code)]
+#![set_memory_limit(unsafe_code)]
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};

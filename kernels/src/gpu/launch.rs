@@ -3,7 +3,7 @@
 //! A launch is unsafe for what it lets a device do with the addresses that it is given. Here each gets them from the buffers
 //! that it was made for, with the sizes that those were allocated by, and every buffer outlives its stream's work: a `Queue`
 //! waits for it when it is dropped, and whoever owns both drops the queue first.
-#![allow(unsafe_code)]
+#![set_memory_limit(unsafe_code)]
 
 use cust::context::CurrentContext;
 use cust::error::CudaResult;

@@ -1,5 +1,5 @@
 //! The kernels' code: PTX, which the driver translates for the device that it finds (and remembers, in its own cache).
-#![allow(unsafe_code)]
+#![set_memory_limit(unsafe_code)]
 
 use cust::error::{CudaError, CudaResult};
 use cust::function::Function;
@@ -111,7 +111,7 @@ pub(super) const SIMT: Tile = Tile { rows: 128, columns: 128 };
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![set_memory_limit(clippy::unwrap_used)]
     use std::fs;
     use std::path::Path;
 

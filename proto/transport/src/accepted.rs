@@ -88,7 +88,7 @@ impl AsyncWrite for Accepted {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    #![set_memory_limit(clippy::unwrap_used)]
     use super::*;
     use crate::Places;
     use tokio::{

@@ -1,106 +1,106 @@
-//! All that a keeper has to know of its container. It is a file on the host, and has nothing of a job's command line or secrets.
+//! The container description that a shim reads. It is stored in a file on the host, so it contains neither the job's command line nor its secrets.
 
-use crate::{Edits, EngineJob, IdMap};
+use crate::{ContainerEdits, EngineJob, IdMap};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
-/// The folder in each container that is ours; no image has it.
-pub const OWN: &str = "/.matrixai";
+/// The directory reserved for MatrixAI in every container. Images cannot supply it.
+pub const RESERVED_DIR: &str = "/.matrixai";
 
-/// One container.
+/// The description of one container.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Blueprint {
-    /// The runtime's program, unless an engine runs it.
+    /// The path of the crun executable. Unused if a container engine runs the container.
     pub crun: PathBuf,
-    /// Whether that crun ignores `defaultErrnoRet` in a seccomp profile.
+    /// Whether this version of crun ignores `defaultErrnoRet` in a seccomp profile.
     pub crun_ignores_default_errno: bool,
-    /// See `crun`.
+    /// The Docker or Podman settings, if an engine runs the container instead of crun.
     pub engine: Option<EngineJob>,
-    /// Whose its ids are on the host.
+    /// The mapping of the container's user and group IDs to those of the host.
     pub ids: IdMap,
-    /// Whom its first process runs as.
+    /// The user that the container's init process runs as.
     pub user: ContainerUser,
-    /// Unpacked layers, the lowest first; none: the host's system folders, read-only.
+    /// The unpacked image layers, lowest first. If the list is empty, the host's system directories are mounted read-only instead.
     pub layers: Vec<PathBuf>,
-    /// An empty folder for what is written outside the working folder, which is seen read-only as `upper` in [`OWN`].
+    /// An empty directory that receives writes outside the working directory. The container sees those changes read-only as `upper` in [`RESERVED_DIR`].
     pub scratch: PathBuf,
-    /// The working folder in the container. It shows `made` over `files` over what the image has there.
+    /// The working directory in the container: an overlay of `made` on `files` on the image's contents at that path.
     pub working_dir: String,
-    /// See `working_dir`.
+    /// The host directory with the job's files, which is a read-only layer of `working_dir`.
     pub files: Option<PathBuf>,
-    /// Takes what is written in the working folder; on the same file system as `scratch`.
+    /// The overlay's upper directory, which receives writes to the working directory. It must be on the same file system as `scratch`.
     pub made: PathBuf,
-    /// What else it sees of the host.
+    /// Additional bind mounts from the host.
     pub binds: Vec<Bind>,
-    /// Its first process, and the folder in which that starts.
+    /// The command line of the container's init process.
     pub command: Vec<String>,
-    /// See `command`.
+    /// The directory in which the init process starts.
     pub command_dir: String,
-    /// Whom it reaches.
+    /// The container's network access.
     pub networking: Networking,
-    /// A file that lists more networks which it must not reach, one in each line. The worker replaces it when they change.
+    /// A file that lists additional networks to block, one per line. The worker replaces the file when the list changes.
     pub closed_networks_file: PathBuf,
-    /// The worker's `/proc/self/cgroup`. The container sees only the control groups that it does not share with the worker.
+    /// The contents of the worker's `/proc/self/cgroup`. The container sees only the cgroups that it does not share with the worker.
     pub worker_cgroups: String,
-    /// Its GPUs.
-    pub devices: Edits,
-    /// Size of `/dev/shm`, bytes.
+    /// The CDI container edits that expose the container's GPUs.
+    pub devices: ContainerEdits,
+    /// The size of `/dev/shm` in bytes.
     pub shm_bytes: u64,
-    /// It is ended when one of them is exceeded.
+    /// The disk quotas. The container is killed when it exceeds any of them.
     pub quotas: Vec<DiskQuota>,
 }
 
 /// A user in a container.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerUser {
-    /// Its id.
+    /// The user ID.
     pub uid: u32,
-    /// Its first group.
+    /// The primary group ID.
     pub gid: u32,
-    /// Its other groups.
+    /// The supplementary group IDs.
     pub groups: Vec<u32>,
-    /// Its home folder.
+    /// The user's home directory.
     pub home: String,
 }
 
-/// A file or folder of the host in a container.
+/// A bind mount of a host file or directory into a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bind {
-    /// On the host.
+    /// The path on the host.
     pub source: PathBuf,
-    /// In the container: within [`OWN`], unless it has no layers.
+    /// The path in the container. It is under [`RESERVED_DIR`] unless the container has no image layers.
     pub target: String,
-    /// Whether it may be changed.
+    /// Whether the container may write to the mount.
     pub writable: bool,
-    /// Whether its owners on the host are ids of containers, as in layers: so it outlives the ids of one job.
+    /// Whether the files are owned by container IDs on disk, as in image layers, and need an idmapped mount. Such files can outlive the ID range of one job.
     pub shifted: bool,
 }
 
 impl Bind {
-    /// Read-only, with the owners that it has on the host.
-    pub fn shown(source: impl Into<PathBuf>, target: impl Into<String>) -> Self {
+    /// Returns a read-only bind mount that keeps the host's file ownership.
+    pub fn read_only(source: impl Into<PathBuf>, target: impl Into<String>) -> Self {
         Self { source: source.into(), target: target.into(), writable: false, shifted: false }
     }
 }
 
-/// Whom a container reaches.
+/// The network access of a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Networking {
-    /// Itself.
+    /// Loopback only.
     None,
-    /// The internet, and of the host's networks these, in CIDR notation.
+    /// Internet access, plus the listed host networks in CIDR notation.
     Internet(Vec<String>),
-    /// Whomever the host reaches, and it is reached as the host is.
+    /// The container shares the host's network namespace for incoming and outgoing connections.
     Host,
 }
 
-/// How much some folders may hold together.
+/// A limit on the combined disk usage of some directories.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskQuota {
-    /// On the host.
+    /// The host directories whose usage counts towards the quota.
     pub folders: Vec<PathBuf>,
-    /// On disk.
+    /// The maximum disk usage in bytes.
     pub bytes: u64,
-    /// What the user is told when it is exceeded.
+    /// The message shown to the user when the quota is exceeded.
     pub complaint: String,
 }

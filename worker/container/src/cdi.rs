@@ -1,7 +1,6 @@
-//! GPUs as the Container Device Interface describes them: files that say which devices, libraries, variables and hooks a container needs for
-//! each. crun does not read them, so they are merged into its configuration here.
+//! GPU support through the Container Device Interface (CDI). CDI files list the device nodes, libraries, environment variables and hooks that a container needs for each GPU. crun does not read them, so this module merges them into its configuration.
 
-use crate::tools::{output, program};
+use crate::tools::{run_for_output, find_program};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::{
@@ -11,19 +10,19 @@ use std::{
     process::Command,
 };
 
-/// The kind that goes first where a machine has several.
+/// The preferred CDI device kind if a machine has several.
 const NVIDIA: &str = "nvidia.com/gpu";
 /// The device that stands for all GPUs together. Under WSL2 it is the only one.
 const ALL: &str = "all";
 
-/// The GPUs of one kind.
+/// A CDI specification of the GPUs of one kind.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct CdiDevices {
     kind: String,
     devices: Vec<Device>,
-    /// What any of them needs.
-    container_edits: Edits,
+    /// The container edits that every device needs.
+    container_edits: ContainerEdits,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -31,25 +30,25 @@ pub struct CdiDevices {
 struct Device {
     name: String,
     #[serde(default)]
-    container_edits: Edits,
+    container_edits: ContainerEdits,
 }
 
-/// What a container needs for some devices.
+/// The CDI container edits that expose a set of devices to a container.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Edits {
-    /// `NAME=VALUE`.
+pub struct ContainerEdits {
+    /// Environment variables as `NAME=VALUE`.
     pub env: Vec<String>,
-    /// The devices as `KIND=NAME`, for an engine, which reads the files itself.
+    /// The device names as `KIND=NAME`, for Docker or Podman, which read the CDI files themselves.
     pub(crate) names: Vec<String>,
-    device_nodes: Vec<Node>,
+    device_nodes: Vec<DeviceNode>,
     mounts: Vec<Mount>,
     hooks: Vec<Hook>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Node {
+struct DeviceNode {
     path: String,
     host_path: Option<String>,
 }
@@ -76,12 +75,12 @@ struct Hook {
 }
 
 impl CdiDevices {
-    /// The GPUs that the files in these folders describe; later ones count. Files that cannot be read are logged and passed over.
-    pub fn read(folders: &[PathBuf]) -> Option<Self> {
+    /// Reads the GPU specification from the CDI files in these directories. Later files take precedence. Unreadable files are logged and skipped.
+    pub fn read(dirs: &[PathBuf]) -> Option<Self> {
         let mut files: Vec<PathBuf> = Vec::new();
-        for folder in folders {
+        for dir in dirs {
             let mut here: Vec<PathBuf> =
-                fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
+                fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
             here.sort_unstable();
             files.extend(
                 here.into_iter().filter(|file| file.extension().is_some_and(|end| end == "json" || end == "yaml")),
@@ -89,41 +88,40 @@ impl CdiDevices {
         }
         let read = |file: &Path| {
             let read = fs::read_to_string(file).and_then(|text| Self::parse(&text));
-            read.inspect_err(|error| tracing::warn!(%error, file = %file.display(), "this is no CDI file")).ok()
+            read.inspect_err(|error| tracing::warn!(%error, file = %file.display(), "skipping an unreadable or invalid CDI file")).ok()
         };
         let gpus = files.iter().filter_map(|file| read(file)).filter(|found| found.kind.ends_with("/gpu"));
         gpus.max_by_key(|found| found.kind == NVIDIA)
     }
 
-    /// What NVIDIA's container toolkit says of this machine now.
+    /// Generates a CDI specification for this machine with the NVIDIA Container Toolkit.
     ///
     /// # Errors
-    /// When it is not installed, or fails.
+    /// Fails if `nvidia-ctk` is not installed or fails.
     pub fn generate() -> io::Result<Self> {
         let missing = || {
             io::Error::other(
-                "no CDI file describes its GPUs, and there is no nvidia-ctk to make one: install NVIDIA's container toolkit",
+                "no CDI file describes this machine's GPUs, and there is no nvidia-ctk to generate one: install NVIDIA's container toolkit",
             )
         };
-        Self::parse(&output(Command::new(program("nvidia-ctk").ok_or_else(missing)?).args(["cdi", "generate"]))?)
+        Self::parse(&run_for_output(Command::new(find_program("nvidia-ctk").ok_or_else(missing)?).args(["cdi", "generate"]))?)
     }
 
     fn parse(text: &str) -> io::Result<Self> {
-        // YAML has no tabs where JSON may.
+        // Try JSON first, because JSON allows tabs where YAML does not.
         serde_json::from_str(text).or_else(|_| serde_yaml_ng::from_str(text)).map_err(io::Error::other)
     }
 
-    /// How many are named by numbers from 0 on.
+    /// Returns the number of devices that are named by consecutive indices from 0.
     pub fn count(&self) -> u32 {
         (0..u32::MAX).find(|number| self.device(&number.to_string()).is_none()).unwrap_or(0)
     }
 
-    /// Returns the container edits for these GPUs, each named by its number and, if that is known, its UUID: numbers change when cards do. `count` is the number of GPUs in
-    /// the machine. Where the files describe them only together, a container gets all of them or none.
+    /// Returns the container edits for these GPUs. Each is identified by its index and, if known, its UUID, because indices change when the hardware does. `count` is the number of GPUs in the machine. If the CDI files describe only an `all` device, a container must request every GPU.
     ///
     /// # Errors
-    /// When one is not described.
-    pub fn edits(&self, gpus: &[(u32, Option<String>)], count: usize) -> io::Result<Edits> {
+    /// Fails if no CDI file describes one of the GPUs.
+    pub fn edits(&self, gpus: &[(u32, Option<String>)], count: usize) -> io::Result<ContainerEdits> {
         let find = |(number, uuid): &(u32, Option<String>)| {
             let device =
                 uuid.as_deref().and_then(|uuid| self.device(uuid)).or_else(|| self.device(&number.to_string()));
@@ -132,10 +130,10 @@ impl CdiDevices {
         let devices = match &self.devices[..] {
             [only] if only.name == ALL && gpus.len() >= count => vec![only],
             [only] if only.name == ALL => {
-                let why = format!(
+                let reason = format!(
                     "CDI describes this machine's {count} GPUs only together, so a container must take all of them"
                 );
-                return Err(io::Error::other(why));
+                return Err(io::Error::other(reason));
             }
             _ => gpus.iter().map(find).collect::<io::Result<_>>()?,
         };
@@ -155,15 +153,14 @@ impl CdiDevices {
     }
 }
 
-impl Edits {
-    /// The device nodes and variables alone, for a container without an image. It has the host's libraries already, in read-only folders where
-    /// mount points cannot be created and where NVIDIA's hooks fail to write.
+impl ContainerEdits {
+    /// Keeps only the device nodes and environment variables, for a container without an image. Such a container already has the host's libraries, in read-only directories where mount points cannot be created and NVIDIA's hooks fail to write.
     #[must_use]
     pub fn for_host_system(self) -> Self {
         Self { mounts: Vec::new(), hooks: Vec::new(), ..self }
     }
 
-    /// The runtime's mounts. A device node that is made in a user namespace cannot be opened, so the host's is bound.
+    /// Returns the OCI mounts. Device nodes are bind-mounted from the host, because a node created in a user namespace cannot be opened.
     pub(crate) fn mounts(&self) -> impl Iterator<Item = Value> {
         let nodes = self.device_nodes.iter().map(|node| {
             let source = node.host_path.as_ref().unwrap_or(&node.path);
@@ -175,7 +172,7 @@ impl Edits {
         }))
     }
 
-    /// The runtime's hooks, by when they run.
+    /// Returns the OCI hooks, grouped by lifecycle stage.
     pub(crate) fn hooks(&self) -> Value {
         let mut hooks: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
         for hook in &self.hooks {
@@ -191,7 +188,7 @@ impl Edits {
 mod tests {
     use super::*;
 
-    /// Made up, in the form that NVIDIA's tool writes.
+    /// A synthetic CDI file in the format that `nvidia-ctk` writes.
     const MOCK: &str = "---
 cdiVersion: 0.5.0
 kind: nvidia.com/gpu
@@ -214,16 +211,16 @@ containerEdits:
 
     #[test]
     fn a_gpu_is_found_by_its_uuid_before_its_number() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for (name, text) in [
             ("a.yaml", MOCK),
             ("b.json", "{\t\"kind\": \"amd.com/gpu\"}"),
             ("c.json", "{"),
             ("d.yaml", "kind: x.com/net"),
         ] {
-            fs::write(folder.path().join(name), text).unwrap();
+            fs::write(dir.path().join(name), text).unwrap();
         }
-        let found = CdiDevices::read(&[folder.path().to_owned(), "/nowhere".into()]).unwrap();
+        let found = CdiDevices::read(&[dir.path().to_owned(), "/nowhere".into()]).unwrap();
         assert_eq!((found.kind.as_str(), found.count()), (NVIDIA, 1));
         let seen = |uuid: &str| -> Vec<Value> {
             found

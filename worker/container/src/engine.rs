@@ -1,12 +1,11 @@
-//! Docker or Podman instead of crun, through the Engine API on their socket. The engine makes root and isolation; it is given each image once,
-//! and a container for each task, since nobody can see from outside what a task has changed in one.
+//! Runs containers with Docker or Podman instead of crun, through the Engine API on their socket. The engine provides the rootfs and the isolation. Each image is loaded once, but each task gets a new container, because the worker cannot see from outside what a task changed in one.
 
-mod keeper;
+mod shim;
 mod socket;
 
-pub(crate) use keeper::keep;
+pub(crate) use shim::run_shim;
 
-use crate::doing;
+use crate::error_context;
 use matrixai_images::Digest;
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
@@ -20,78 +19,79 @@ use std::{
 };
 use tar::{Builder, Header};
 
-/// The socket in the folder of a container's first process on which that gets what would be its standard input.
+/// The name of the Unix socket, in the init process's directory, that replaces its standard input under an engine.
 pub const CHANNEL: &str = "channel";
-/// Images that one account has in the engine: those that it used last.
+/// The maximum number of images that one account keeps in the engine. The least recently used ones are removed.
 const IMAGES_MAX: usize = 8;
 
-/// An engine that answers.
+/// A reachable Docker or Podman engine.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Engine {
     socket: PathBuf,
     podman: bool,
-    /// Whether root in its containers is somebody else on the host.
+    /// Whether root in the engine's containers maps to an unprivileged host user.
     pub unprivileged: bool,
 }
 
-/// What an engine has to know of a container beside its blueprint.
+/// The settings that an engine needs for a container in addition to its blueprint.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct EngineJob {
-    /// Who runs it.
+    /// The engine that runs the container.
     pub engine: Engine,
-    /// As [`Engine::provide`] has named it.
+    /// The image name returned by [`Engine::ensure_image`].
     pub image: String,
-    /// A folder within the working folder that the worker reads while the task runs; empty for none.
+    /// A subdirectory of the working directory that the worker reads while the task runs. Empty if there is none.
     pub shared: String,
-    /// Bytes; 0 for all.
+    /// The memory limit in bytes, or 0 for no limit.
     pub memory_bytes: u64,
-    /// Cores, and processes with their threads.
+    /// The CPU limit in cores.
     pub cores: u32,
-    /// See `cores`.
+    /// The maximum number of processes and threads.
     pub processes: u32,
 }
 
-/// What a note in an account's folder says: that an engine has an image of his.
+/// A record, stored in an account's directory, that an engine holds one of the account's images.
 #[derive(Debug, Serialize, Deserialize)]
-struct Loan {
+struct ImageRecord {
     socket: PathBuf,
     image: String,
 }
 
 impl Engine {
+    /// Connects to the engine that listens on `socket`.
+    ///
     /// # Errors
-    /// When nobody answers there, or somebody whose files this process could not remove.
+    /// Fails if no engine answers, or if the engine runs as a user whose files this process could not remove.
     pub fn connect(socket: &Path) -> io::Result<Self> {
         let socket = std::path::absolute(socket)?;
-        let owner = fs::metadata(&socket).map_err(doing(socket.display()))?.uid();
+        let owner = fs::metadata(&socket).map_err(error_context(socket.display()))?.uid();
         if !geteuid().is_root() && owner != geteuid().as_raw() {
             return Err(io::Error::other(
-                "the worker must be root, or the user whose engine that is: it removes what containers leave",
+                "the worker must run as root or as the user who owns the engine's socket, so that it can remove the files that containers leave",
             ));
         }
-        let ask = |path: &str| Socket::new(&socket).get(path).map(|answer| answer.unwrap_or_default());
-        let (version, security) = (ask("/version")?, ask("/info")?["SecurityOptions"].to_string());
+        let query = |path: &str| Socket::new(&socket).get(path).map(|answer| answer.unwrap_or_default());
+        let (version, security) = (query("/version")?, query("/info")?["SecurityOptions"].to_string());
         let unprivileged = ["name=rootless", "name=userns"].iter().any(|option| security.contains(option));
         Ok(Self { podman: version["Components"].to_string().contains("Podman"), unprivileged, socket })
     }
 
-    /// The name of an image of these layers, each with the bytes of its blob. If the engine lacks it, it gets what `blob` opens. `notes` is a
-    /// folder of the account's, for [`Engine::release`]; `name` has only lowercase letters, digits and a colon before its tag. Blocks.
+    /// Returns the name of an image made of `layers` (each a diff ID and a blob size), loading it from the readers that `blob` opens if the engine lacks it. `records` is a per-account directory that [`Engine::release`] reads. `name` may contain only lowercase letters, digits and a colon before its tag. This call blocks.
     ///
     /// # Errors
-    /// Those of `blob`, and what the engine says.
-    pub fn provide(
+    /// Returns the errors of `blob` and of the engine.
+    pub fn ensure_image(
         &self,
-        (notes, name): (&Path, &str),
+        (records, name): (&Path, &str),
         layers: &[(Digest, u64)],
         mut blob: impl FnMut(usize) -> io::Result<Box<dyn Read + Send>> + Send,
     ) -> io::Result<String> {
         let (socket, image) = (Socket::new(&self.socket), format!("localhost/matrixai-{name}"));
-        fs::create_dir_all(notes)?;
-        fs::write(notes.join(name), serde_json::to_vec(&Loan { socket: self.socket.clone(), image: image.clone() })?)?;
-        Self::release(notes, IMAGES_MAX)?;
-        let is_there = || socket.get(&format!("/images/{image}/json")).map(|found| found.is_some());
-        if is_there()? {
+        fs::create_dir_all(records)?;
+        fs::write(records.join(name), serde_json::to_vec(&ImageRecord { socket: self.socket.clone(), image: image.clone() })?)?;
+        Self::release(records, IMAGES_MAX)?;
+        let image_exists = || socket.get(&format!("/images/{image}/json")).map(|found| found.is_some());
+        if image_exists()? {
             return Ok(image);
         }
         let diff_ids: Vec<String> =
@@ -99,7 +99,7 @@ impl Engine {
         let config = json!({ "architecture": crate::architecture(), "os": "linux", "config": {}, "rootfs": { "type": "layers", "diff_ids": diff_ids } });
         let files: Vec<String> = (0..layers.len()).map(|number| format!("{number}.tar")).collect();
         let manifest = json!([{ "Config": "config.json", "RepoTags": [image], "Layers": files }]);
-        let said = socket.send_archive("POST", "/images/load?quiet=1", |archive| {
+        let message = socket.send_archive("POST", "/images/load?quiet=1", |archive| {
             [("manifest.json", manifest), ("config.json", config)]
                 .iter()
                 .try_for_each(|(name, value)| append_json(archive, name, value))?;
@@ -108,30 +108,30 @@ impl Engine {
                 archive.append_data(&mut header(*bytes), file, blob(number)?.take(*bytes))
             })
         })?;
-        // Docker has answered 200 before it knows.
-        if is_there()? {
+        // Docker answers 200 before the load has finished, so check that the image exists.
+        if image_exists()? {
             Ok(image)
         } else {
-            Err(io::Error::other(format!("the engine does not take it: {}", said.trim())))
+            Err(io::Error::other(format!("the container engine rejected the image: {}", message.trim())))
         }
     }
 
-    /// Takes an account's images out of their engines, but for so many that were used last. Blocks.
+    /// Removes an account's images from their engines, except for the `keep_count` most recently used. This call blocks.
     ///
     /// # Errors
-    /// When an engine keeps one; its note stays then.
-    pub fn release(notes: &Path, kept: usize) -> io::Result<()> {
-        let all = fs::read_dir(notes).into_iter().flatten().flatten();
+    /// Fails if an engine cannot remove an image. The image's record is then retained.
+    pub fn release(records: &Path, keep_count: usize) -> io::Result<()> {
+        let all = fs::read_dir(records).into_iter().flatten().flatten();
         let mut used: Vec<_> =
-            all.filter_map(|note| Some((note.metadata().ok()?.modified().ok()?, note.path()))).collect();
+            all.filter_map(|record| Some((record.metadata().ok()?.modified().ok()?, record.path()))).collect();
         used.sort_unstable();
-        for (_, note) in used.iter().rev().skip(kept) {
-            if let Ok(Loan { socket, image }) = serde_json::from_slice(&fs::read(note)?)
+        for (_, record) in used.iter().rev().skip(keep_count) {
+            if let Ok(ImageRecord { socket, image }) = serde_json::from_slice(&fs::read(record)?)
                 && socket.exists()
             {
                 Socket::new(&socket).delete(&format!("/images/{image}"))?;
             }
-            fs::remove_file(note)?;
+            fs::remove_file(record)?;
         }
         Ok(())
     }

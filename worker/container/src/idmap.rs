@@ -1,8 +1,8 @@
-//! Mounts that show a folder of the host elsewhere: read-only, without devices, and with other owners (mount_setattr(2), Linux 5.12).
+//! Bind mounts of host directories that are `nodev`, `nosuid`, and optionally read-only and idmapped (mount_setattr(2), Linux 5.12).
 
 use crate::{
-    doing,
-    ids::{IDS, VERB, leave},
+    error_context,
+    ids::{IDS_PER_CONTAINER, HELPER_SUBCOMMAND, unshare},
 };
 use rustix::{
     fs::CWD,
@@ -20,30 +20,30 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// A user namespace whose ids from 0 on are the host's from `first` on.
-pub(crate) fn shift(first: u32) -> io::Result<File> {
+/// Creates a user namespace that maps IDs from 0 to the host IDs from `first`.
+pub(crate) fn create_user_namespace(first: u32) -> io::Result<File> {
     let mut command = Command::new("/proc/self/exe");
-    command.args([VERB, "wait"]).stdin(Stdio::piped());
+    command.args([HELPER_SUBCOMMAND, "wait"]).stdin(Stdio::piped());
     #[expect(
         unsafe_code,
         reason = "a namespace needs a process, and this is the only way to act between its fork and its exec"
     )]
     // SAFETY: a single system call, which neither allocates nor locks.
     unsafe {
-        command.pre_exec(|| leave(UnshareFlags::NEWUSER))
+        command.pre_exec(|| unshare(UnshareFlags::NEWUSER))
     };
-    let mut holder = command.spawn().map_err(doing("make a user namespace"))?;
+    let mut holder = command.spawn().map_err(error_context("create a user namespace"))?;
     let at = |file: &str| format!("/proc/{}/{file}", holder.id());
-    let mapped = ["uid_map", "gid_map"].into_iter().try_for_each(|map| fs::write(at(map), format!("0 {first} {IDS}")));
+    let mapped = ["uid_map", "gid_map"].into_iter().try_for_each(|map| fs::write(at(map), format!("0 {first} {IDS_PER_CONTAINER}")));
     let namespace = mapped.and_then(|()| File::open(at("ns/user")));
     holder.kill()?;
     holder.wait()?;
-    namespace.map_err(doing("map ids"))
+    namespace.map_err(error_context("map ids"))
 }
 
-/// Shows `source`, with all that is mounted in it, at `target`; through a namespace of [`shift`] its owners are shifted.
-pub(crate) fn show(source: &Path, target: &Path, writable: bool, through: Option<&File>) -> io::Result<()> {
-    let failed = || doing(format!("mount {}", source.display()));
+/// Bind-mounts `source` recursively at `target`. With a namespace from [`create_user_namespace`], the mount is idmapped.
+pub(crate) fn bind_mount(source: &Path, target: &Path, writable: bool, user_namespace: Option<&File>) -> io::Result<()> {
+    let failed = || error_context(format!("mount {}", source.display()));
     let clone = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
     let tree = open_tree(CWD, source, clone).map_err(io::Error::from).map_err(failed())?;
     let read_only = if writable { 0 } else { libc::MOUNT_ATTR_RDONLY };
@@ -51,10 +51,10 @@ pub(crate) fn show(source: &Path, target: &Path, writable: bool, through: Option
         attr_set: libc::MOUNT_ATTR_NODEV
             | libc::MOUNT_ATTR_NOSUID
             | read_only
-            | through.map_or(0, |_| libc::MOUNT_ATTR_IDMAP),
+            | user_namespace.map_or(0, |_| libc::MOUNT_ATTR_IDMAP),
         attr_clr: 0,
         propagation: 0,
-        userns_fd: through.map_or(0, |namespace| namespace.as_raw_fd().unsigned_abs().into()),
+        userns_fd: user_namespace.map_or(0, |namespace| namespace.as_raw_fd().unsigned_abs().into()),
     };
     let flags = libc::AT_EMPTY_PATH | libc::AT_RECURSIVE;
     #[expect(unsafe_code, reason = "no safe crate has this call")]

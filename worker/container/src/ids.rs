@@ -1,6 +1,6 @@
-//! Whose the ids of a container are on the host (user_namespaces(7)). Root in a container is never the host's.
+//! Maps a container's user and group IDs to those of the host (user_namespaces(7)). Root in a container is never the host's root.
 
-use crate::{blueprint::ContainerUser, doing, tools::program};
+use crate::{blueprint::ContainerUser, error_context, tools::find_program};
 use rustix::{
     process::{getegid, geteuid},
     thread::{UnshareFlags, unshare_unsafe},
@@ -14,43 +14,43 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// The first argument that makes a process a helper (`helper.rs`). Whatever embeds this calls [`crate::run`] when it is started with it.
-pub const VERB: &str = "keep-container";
+/// The hidden subcommand that makes a process a container helper (`helper.rs`). The embedding program must call [`crate::run`] when this is its first argument.
+pub const HELPER_SUBCOMMAND: &str = "keep-container";
 
-/// Ids of one container.
-pub(crate) const IDS: u32 = 65_536;
-/// Host ids that a root worker gives to containers: the top of what systemd leaves to them, far above `/etc/subuid`.
-const OF_CONTAINERS: Range<u32> = 0x6000_0000..0x6fff_0000;
+/// The number of user or group IDs mapped into one container.
+pub(crate) const IDS_PER_CONTAINER: u32 = 65_536;
+/// The host IDs that a root worker assigns to containers: the top of the range that systemd reserves for containers, far above `/etc/subuid`.
+const CONTAINER_HOST_IDS: Range<u32> = 0x6000_0000..0x6fff_0000;
 
-/// What this process can give to containers.
+/// The host IDs that this process can map into containers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HostIds {
-    /// Any: it is the host's root.
+    /// Any ID, because the process is the host's root.
     All,
-    /// The same on a kernel whose overlays take no idmapped layers (before Linux 5.19), so that all containers share one range.
+    /// Any ID, but the kernel's overlayfs does not support idmapped layers (before Linux 5.19), so all containers share one range.
     Fixed,
-    /// Its own, and a range that `/etc/subuid` and `/etc/subgid` give its user, from these on.
+    /// The process's own ID, plus the ranges from `/etc/subuid` and `/etc/subgid` that start at this UID and GID.
     Subordinate(u32, u32),
-    /// Its own.
+    /// Only the process's own ID.
     Own,
 }
 
 /// How one container's ids are mapped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum IdMap {
-    /// To as many of the host's, from this one on.
+    /// Container IDs map to a contiguous range of host IDs that starts at this ID.
     Shifted(u32),
-    /// The same, with layers that were unpacked for exactly these ids and need no idmapped mounts.
+    /// Like `Shifted`, but the layers were unpacked for exactly this range and need no idmapped mounts.
     Fixed(u32),
-    /// Root to the worker's user, the others to his subordinate users and groups from these on.
+    /// Root maps to the worker's user. Other IDs map to the subordinate ranges that start at this UID and GID.
     Ranged(u32, u32),
-    /// Its user to the worker's; there are no others.
+    /// The container's user maps to the worker's user, and no other ID is mapped.
     Single,
 }
 
 impl HostIds {
-    /// Looks at who this process is.
-    pub fn find() -> Self {
+    /// Detects which host IDs this process may use.
+    pub fn detect() -> Self {
         let read = |file: &str| fs::read_to_string(file).unwrap_or_default();
         let uid = geteuid().as_raw();
         if uid == 0 {
@@ -61,36 +61,36 @@ impl HostIds {
         let name =
             passwd.lines().find(|line| line.split(':').nth(2) == Some(&number)).and_then(|line| line.split(':').next());
         let first = |file: &str| subordinate(&read(file), &[name.unwrap_or(&number), &number]);
-        let has_tools = ["newuidmap", "newgidmap"].into_iter().all(|tool| program(tool).is_some());
+        let has_tools = ["newuidmap", "newgidmap"].into_iter().all(|tool| find_program(tool).is_some());
         first("/etc/subuid")
             .zip(first("/etc/subgid"))
             .filter(|_| has_tools)
             .map_or(Self::Own, |(uid, gid)| Self::Subordinate(uid, gid))
     }
 
-    /// The map of a container that starts as root or does not. `number` chooses among the ranges of a root worker.
+    /// Returns the ID map for a container. `as_root` says whether the container starts as root, and `number` selects one of a root worker's ranges.
     ///
-    /// A worker that is not root must be the container's user, or it could not read what that leaves.
+    /// A non-root worker must map the container's user to itself, or it could not read the files that the container writes.
     pub fn map(self, as_root: bool, number: u32) -> IdMap {
         match self {
-            Self::All => IdMap::Shifted(OF_CONTAINERS.start + number % (OF_CONTAINERS.len() as u32 / IDS) * IDS),
-            Self::Fixed => IdMap::Fixed(OF_CONTAINERS.end),
+            Self::All => IdMap::Shifted(CONTAINER_HOST_IDS.start + number % (CONTAINER_HOST_IDS.len() as u32 / IDS_PER_CONTAINER) * IDS_PER_CONTAINER),
+            Self::Fixed => IdMap::Fixed(CONTAINER_HOST_IDS.end),
             Self::Subordinate(uid, gid) if as_root => IdMap::Ranged(uid, gid),
             Self::Subordinate(..) | Self::Own => IdMap::Single,
         }
     }
 }
 
-/// The first id of a range that is large enough, of lines `USER:FIRST:COUNT`.
+/// Returns the first ID of a sufficiently large range in a file of `USER:FIRST:COUNT` lines.
 fn subordinate(file: &str, names: &[&str]) -> Option<u32> {
     file.lines().find_map(|line| {
         let [name, first, count] = line.trim().split(':').collect::<Vec<_>>()[..] else { return None };
-        (names.contains(&name) && count.parse::<u32>().ok()? >= IDS - 1).then(|| first.parse().ok())?
+        (names.contains(&name) && count.parse::<u32>().ok()? >= IDS_PER_CONTAINER - 1).then(|| first.parse().ok())?
     })
 }
 
 impl IdMap {
-    /// To whom the worker gives what is to be a user's; none where its own files are that user's.
+    /// Returns the host UID and GID that must own the files of a container user, or `None` if the worker's own files already appear as that user's.
     pub const fn on_host(self, user: &ContainerUser) -> Option<(u32, u32)> {
         match self {
             Self::Shifted(first) | Self::Fixed(first) => Some((first + user.uid, first + user.gid)),
@@ -98,7 +98,7 @@ impl IdMap {
         }
     }
 
-    /// Layers are unpacked apart for each of these names, since their owners on disk differ.
+    /// Returns the name of the layer cache for this kind of map. Each kind needs its own unpacked layers, because file ownership on disk differs.
     pub(crate) const fn flavour(self) -> &'static str {
         match self {
             Self::Shifted(_) => "owned",
@@ -108,66 +108,66 @@ impl IdMap {
         }
     }
 
-    /// The runtime's mappings within the keeper's namespace, for a container whose user or group has this id.
+    /// Returns the OCI ID mappings, relative to the shim's namespace, for a container whose user or group has this ID.
     pub(crate) fn mappings(self, id: u32) -> Value {
-        let piece =
+        let extent =
             |inside: u32, outside: u32, size: u32| json!({ "containerID": inside, "hostID": outside, "size": size });
         match self {
-            Self::Shifted(first) | Self::Fixed(first) => json!([piece(0, first, IDS)]),
-            // The kernel wants the pieces of the outer map.
-            Self::Ranged(..) => json!([piece(0, 0, 1), piece(1, 1, IDS - 1)]),
-            Self::Single => json!([piece(id, 0, 1)]),
+            Self::Shifted(first) | Self::Fixed(first) => json!([extent(0, first, IDS_PER_CONTAINER)]),
+            // The kernel requires each extent to lie within one extent of the parent namespace's map.
+            Self::Ranged(..) => json!([extent(0, 0, 1), extent(1, 1, IDS_PER_CONTAINER - 1)]),
+            Self::Single => json!([extent(id, 0, 1)]),
         }
     }
 
-    /// Makes this process root of a namespace with all ids that it may have, unless it is the host's root. It must have a single thread.
+    /// Makes this process root of a new user namespace with all the IDs available to it, unless it is the host's root. The process must be single-threaded.
     pub(crate) fn enter(self) -> io::Result<()> {
         let (uid, gid) = (geteuid().as_raw(), getegid().as_raw());
-        let leave_users = || leave(UnshareFlags::NEWUSER).map_err(doing("make a user namespace"));
+        let unshare_user = || unshare(UnshareFlags::NEWUSER).map_err(error_context("create a user namespace"));
         match self {
             Self::Shifted(_) | Self::Fixed(_) => Ok(()),
             Self::Single => {
-                leave_users()?;
+                unshare_user()?;
                 let maps = [
                     ("setgroups", "deny".to_owned()),
                     ("uid_map", format!("0 {uid} 1")),
                     ("gid_map", format!("0 {gid} 1")),
                 ];
                 maps.into_iter()
-                    .try_for_each(|(file, map)| fs::write(format!("/proc/self/{file}"), map).map_err(doing(file)))
+                    .try_for_each(|(file, map)| fs::write(format!("/proc/self/{file}"), map).map_err(error_context(file)))
             }
             Self::Ranged(users, groups) => {
-                // The tools work only from outside.
+                // `newuidmap` and `newgidmap` must run outside the new namespace.
                 let mut outside = Command::new("/proc/self/exe");
-                outside.args([VERB, "map"]).args([std::process::id(), users, groups].map(|id| id.to_string()));
+                outside.args([HELPER_SUBCOMMAND, "map"]).args([std::process::id(), users, groups].map(|id| id.to_string()));
                 let mut outside = outside.stdin(Stdio::piped()).spawn()?;
-                let left = leave_users();
+                let unshared = unshare_user();
                 let mapped = outside.wait()?.success();
-                left.and(if mapped { Ok(()) } else { Err(io::Error::other("newuidmap or newgidmap failed")) })
+                unshared.and(if mapped { Ok(()) } else { Err(io::Error::other("newuidmap or newgidmap failed")) })
             }
         }
     }
 }
 
-/// The other half of [`IdMap::enter`]: once standard input closes, maps the ids of a process.
+/// The outside half of [`IdMap::enter`]: waits for standard input to close, then writes the ID maps of `process`.
 pub(crate) fn map_from_outside(process: &str, users: &str, groups: &str) -> io::Result<()> {
     io::stdin().read_to_end(&mut Vec::new())?;
     for (tool, own, first) in [("newuidmap", geteuid().as_raw(), users), ("newgidmap", getegid().as_raw(), groups)] {
-        let tool = program(tool).ok_or_else(|| io::Error::other(format!("there is no {tool}")))?;
-        let map = [process, "0", &own.to_string(), "1", "1", first, &(IDS - 1).to_string()];
+        let tool = find_program(tool).ok_or_else(|| io::Error::other(format!("{tool} is not installed")))?;
+        let map = [process, "0", &own.to_string(), "1", "1", first, &(IDS_PER_CONTAINER - 1).to_string()];
         if !Command::new(&tool).args(map).status()?.success() {
-            return Err(io::Error::other(format!("{} refuses", tool.display())));
+            return Err(io::Error::other(format!("{} refused to write the ID map", tool.display())));
         }
     }
     Ok(())
 }
 
-/// Leaves namespaces that this thread has in common with others.
-pub(crate) fn leave(what: UnshareFlags) -> io::Result<()> {
-    debug_assert!(!what.contains(UnshareFlags::FILES));
-    #[expect(unsafe_code, reason = "the system's call has no other form")]
-    // SAFETY: only descriptors that were left could harm other threads.
-    unsafe { unshare_unsafe(what) }?;
+/// Calls unshare(2) to move this thread into new namespaces.
+pub(crate) fn unshare(flags: UnshareFlags) -> io::Result<()> {
+    debug_assert!(!flags.contains(UnshareFlags::FILES));
+    #[expect(unsafe_code, reason = "unshare(2) has no safe wrapper")]
+    // SAFETY: only unsharing the file descriptor table could harm other threads, and callers never request that.
+    unsafe { unshare_unsafe(flags) }?;
     Ok(())
 }
 
@@ -181,7 +181,7 @@ mod tests {
         assert_eq!((subordinate(file, &["alice", "1000"]), subordinate(file, &["alice"])), (Some(200_000), None));
         for number in [0, 1, 4_094, 4_095, u32::MAX] {
             let IdMap::Shifted(first) = HostIds::All.map(true, number) else { panic!("root shifts") };
-            assert!(OF_CONTAINERS.contains(&first) && OF_CONTAINERS.contains(&(first + IDS - 1)), "{first}");
+            assert!(CONTAINER_HOST_IDS.contains(&first) && CONTAINER_HOST_IDS.contains(&(first + IDS_PER_CONTAINER - 1)), "{first}");
         }
         assert_eq!(HostIds::Fixed.map(true, 1), HostIds::Fixed.map(false, 2), "its layers are unpacked for one range");
         let some = HostIds::Subordinate(1, 2);

@@ -1,8 +1,6 @@
-//! Containers without a daemon: unpacked layers, a root made of them, and crun around it (`docs/decisions/0038-containers.md`).
+//! A daemonless container sandbox: unpacked layers, an overlay rootfs built from them, and crun as the OCI runtime (`docs/decisions/0038-containers.md`).
 //!
-//! Whoever wants one writes a [`Blueprint`] and starts a *keeper* for it (`keeper.rs`): the embedding program again, with [`VERB`]. The keeper
-//! has mounts and process numbers of its own, so whatever it sets up goes with it, however it ends. With Docker or Podman
-//! instead (`engine.rs`) the keeper speaks to their socket. Absent: jobs, coordinators, async.
+//! The caller writes a [`Blueprint`] and starts a *shim* for it (`shim.rs`), which is the embedding program re-executed with [`HELPER_SUBCOMMAND`]. The shim has its own mount and PID namespaces, so the kernel removes everything it sets up when it exits for any reason. With Docker or Podman (`engine.rs`), the shim talks to the engine's socket instead. This crate knows nothing of jobs or coordinators and has no async code.
 
 mod blueprint;
 mod cdi;
@@ -11,41 +9,41 @@ mod engine;
 mod helper;
 mod idmap;
 mod ids;
-mod keeper;
+mod shim;
 mod lookup;
 mod mount_points;
 mod network;
 mod quota;
 mod remedy;
 mod remove;
-mod root;
+mod rootfs;
 mod runtime;
 mod sample;
 mod seccomp;
-mod shelf;
+mod layer_cache;
 mod specification;
 mod tools;
 
-pub use blueprint::{Bind, Blueprint, ContainerUser, DiskQuota, Networking, OWN};
-pub use cdi::{CdiDevices, Edits};
+pub use blueprint::{Bind, Blueprint, ContainerUser, DiskQuota, Networking, RESERVED_DIR};
+pub use cdi::{CdiDevices, ContainerEdits};
 pub use engine::{CHANNEL, Engine, EngineJob};
-pub use helper::{keeper, run};
-pub use ids::{HostIds, IdMap, VERB};
-pub use keeper::is_image_at_fault;
-pub use lookup::Stack;
-pub use quota::{DISK_FULL, OVER_QUOTA, bytes_of};
+pub use helper::{shim_command, run};
+pub use ids::{HostIds, IdMap, HELPER_SUBCOMMAND};
+pub use shim::is_image_at_fault;
+pub use lookup::LayerStack;
+pub use quota::{DISK_FULL, OVER_QUOTA, disk_usage};
 pub use remedy::{remedy_for_containers, remedy_for_internet};
 pub use remove::remove;
 pub use runtime::{Runtime, architecture};
 pub use sample::sample_layer;
-pub use shelf::{LayerShelf, Shelved};
+pub use layer_cache::{LayerCache, CachedLayer};
 
 use std::{fmt::Display, io};
 
-/// Says what was being done when something failed.
-fn doing<E: Into<io::Error>>(what: impl Display) -> impl FnOnce(E) -> io::Error {
+/// Returns a function that prefixes an error with the operation that failed.
+fn error_context<E: Into<io::Error>>(operation: impl Display) -> impl FnOnce(E) -> io::Error {
     move |error| {
         let error: io::Error = error.into();
-        io::Error::new(error.kind(), format!("{what}: {error}"))
+        io::Error::new(error.kind(), format!("{operation}: {error}"))
     }
 }

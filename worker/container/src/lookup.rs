@@ -1,6 +1,6 @@
-//! What an image has, read from its unpacked layers before any of it is mounted. No link in it leads out of it.
+//! Looks up files in an image's unpacked layers before they are mounted. Symlinks cannot escape from the image.
 
-use crate::{blueprint::ContainerUser, ids::IDS};
+use crate::{blueprint::ContainerUser, ids::IDS_PER_CONTAINER};
 use rustix::{
     fs::{FileType, Mode, OFlags, ResolveFlags, fstat, openat2, readlinkat},
     io::Errno,
@@ -12,25 +12,25 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Longest `/etc/passwd` or `/etc/group` that is read, bytes.
+/// The maximum number of bytes read from `/etc/passwd` or `/etc/group`.
 const FILE_BYTES_MAX: u64 = 4 << 20;
-/// Links that are followed from one layer to another.
+/// The maximum number of symlinks followed across layers.
 const LINKS_MAX: usize = 8;
 
-/// Layers, the lowest first.
+/// The unpacked layers of an image, lowest first.
 #[derive(Debug, Clone, Copy)]
-pub struct Stack<'a>(pub &'a [PathBuf]);
+pub struct LayerStack<'a>(pub &'a [PathBuf]);
 
-impl Stack<'_> {
-    /// Whether the image has anything under a path.
-    pub fn has(&self, path: &str) -> bool {
+impl LayerStack<'_> {
+    /// Whether a path exists in the image.
+    pub fn contains(&self, path: &str) -> bool {
         self.find(Path::new(path)).is_some()
     }
 
-    /// Whom an image's `USER` names, as Docker reads it: `USER[:GROUP]`, by names or numbers; root if it is empty.
+    /// Resolves an image's `USER[:GROUP]` setting as Docker does, by name or number. An empty setting means root.
     ///
     /// # Errors
-    /// Says which name the image lacks.
+    /// Returns a message that names the user or group missing from the image.
     pub fn user(&self, named: &str) -> Result<ContainerUser, String> {
         let (user, group) = named.split_once(':').unwrap_or((named, ""));
         let user = if user.is_empty() { "0" } else { user };
@@ -51,13 +51,13 @@ impl Stack<'_> {
         };
         let name = known.filter(|_| group.is_empty()).map(|row| row[0]);
         let member = groups.iter().filter(|row| row.len() >= 4 && row[3].split(',').any(|member| Some(member) == name));
-        let groups = member.filter_map(|row| id(row[2])).filter(|gid| *gid < IDS).take(IDS as usize / 64).collect();
+        let groups = member.filter_map(|row| id(row[2])).filter(|gid| *gid < IDS_PER_CONTAINER).take(IDS_PER_CONTAINER as usize / 64).collect();
         let home = known
             .map(|row| row[5])
             .filter(|home| !home.is_empty())
             .unwrap_or(if uid == 0 && passwd.is_empty() { "/root" } else { "/" });
-        // Files of higher ids are unpacked as nobody's, so that is who runs.
-        let mapped = |id: u32| if id < IDS { id } else { IDS - 2 };
+        // Files with IDs outside the mapped range are unpacked as owned by `nobody`, so such a user runs as `nobody` too.
+        let mapped = |id: u32| if id < IDS_PER_CONTAINER { id } else { IDS_PER_CONTAINER - 2 };
         Ok(ContainerUser { uid: mapped(uid), gid: mapped(gid), groups, home: home.to_owned() })
     }
 
@@ -71,7 +71,7 @@ impl Stack<'_> {
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// What the topmost layer has that has anything there.
+    /// Opens a path in the topmost layer that contains it.
     fn find(&self, path: &Path) -> Option<(OwnedFd, FileType)> {
         let mut path = path.to_owned();
         for _ in 0..LINKS_MAX {
@@ -86,7 +86,7 @@ impl Stack<'_> {
                 FileType::Symlink => {
                     path = path.parent()?.join(readlinkat(&found, "", Vec::new()).ok()?.to_str().ok()?)
                 }
-                // A whiteout.
+                // A character device is an overlayfs whiteout, which marks a deleted file.
                 FileType::CharacterDevice => return None,
                 kind => return Some((found, kind)),
             }
@@ -107,20 +107,20 @@ mod tests {
 
     #[test]
     fn users_are_those_of_the_image_wherever_its_links_point() {
-        let folder = tempfile::tempdir().unwrap();
-        let layers = ["low", "high"].map(|name| folder.path().join(name));
-        ["low/store", "high/etc"].iter().for_each(|name| fs::create_dir_all(folder.path().join(name)).unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let layers = ["low", "high"].map(|name| dir.path().join(name));
+        ["low/store", "high/etc"].iter().for_each(|name| fs::create_dir_all(dir.path().join(name)).unwrap());
         fs::write(layers[0].join("store/passwd"), "short\napp:x:1000:100::/home/app:/bin/sh\n").unwrap();
         symlink("/store/passwd", layers[1].join("etc/passwd")).unwrap();
         fs::write(layers[1].join("etc/group"), "video:x:44:other,app\nstaff:x:50:\n").unwrap();
         symlink("../../../../../../etc/hosts", layers[1].join("out")).unwrap();
-        let stack = Stack(&layers);
+        let stack = LayerStack(&layers);
         let user = |named: &str| stack.user(named).map(|user| (user.uid, user.gid, user.groups, user.home));
         assert_eq!(user("app"), Ok((1_000, 100, vec![44], "/home/app".to_owned())));
         assert_eq!(user("1000:staff"), Ok((1_000, 50, vec![], "/home/app".to_owned())));
         assert_eq!(user("1234"), Ok((1_234, 0, vec![], "/".to_owned())));
         assert_eq!((user("").unwrap().0, user("root:root").unwrap().1, user("1000680000").unwrap().0), (0, 0, 65_534));
         assert!(user("daemon").unwrap_err().contains("not in its /etc/passwd"), "the host has one");
-        assert!(stack.has("/store") && !stack.has("/out"));
+        assert!(stack.contains("/store") && !stack.contains("/out"));
     }
 }

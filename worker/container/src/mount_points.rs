@@ -1,10 +1,8 @@
-//! Mount points in a container's root that no image controls.
+//! Creates mount points in a container's rootfs so that an image cannot redirect them.
 //!
-//! The crun versions that distributions ship follow symbolic links of the root file system while they set a container up (CVE-2026-47766 and
-//! others). The keeper therefore resolves every destination itself, creates it, and gives crun a path without links. The container has not
-//! started yet and its layers are read-only, so nothing can change such a path between this check and crun's use of it.
+//! The crun versions that distributions ship follow symlinks in the rootfs while they set up a container (CVE-2026-47766 and others). The shim therefore resolves and creates every destination itself, and gives crun a path without symlinks. The container has not started yet and its layers are read-only, so nothing can change such a path between this check and crun's use of it.
 
-use crate::blueprint::OWN;
+use crate::blueprint::RESERVED_DIR;
 use std::{
     ffi::OsString,
     fs::{self, File},
@@ -13,41 +11,41 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-/// The folders on which crun mounts file systems of its own. They come from the keeper's layer, and unpacking removes them from all others.
-pub(crate) const RUNTIME_FOLDERS: [&str; 3] = ["/dev", "/proc", "/sys"];
-/// The most links that one path may pass through, as in Linux.
+/// The directories on which crun mounts its own file systems. They come from the shim's layer, and unpacking removes them from all other layers.
+pub(crate) const RUNTIME_DIRS: [&str; 3] = ["/dev", "/proc", "/sys"];
+/// The maximum number of symlinks followed in one path, as in Linux.
 const LINKS_MAX: usize = 40;
 
 /// The assembled root of a container that has not started.
 #[derive(Debug)]
 pub(crate) struct MountPoints {
     root: PathBuf,
-    /// The host's user and group that own what is created; none where this process is the container's root.
+    /// The host UID and GID that own new mount points, or `None` if this process is the container's root user.
     owner: Option<(u32, u32)>,
-    /// The destinations that were prepared for crun: as they were requested, and as they were resolved.
+    /// The destinations prepared for crun, as pairs of the requested and the resolved path.
     prepared: Vec<(PathBuf, PathBuf)>,
 }
 
 impl MountPoints {
-    /// Fails unless each of [`RUNTIME_FOLDERS`] is a real, empty folder. Unpacking guarantees that; this check does not depend on it.
-    pub(crate) fn of(root: &Path, owner: Option<(u32, u32)>) -> io::Result<Self> {
+    /// Fails unless each of [`RUNTIME_DIRS`] is a real, empty directory. Unpacking guarantees that, and this check is defence in depth.
+    pub(crate) fn new(root: &Path, owner: Option<(u32, u32)>) -> io::Result<Self> {
         let points = Self { root: root.to_owned(), owner, prepared: Vec::new() };
-        for name in RUNTIME_FOLDERS {
-            let folder = points.on_host(Path::new(name));
-            if !fs::symlink_metadata(&folder)?.is_dir() || fs::read_dir(folder)?.next().is_some() {
+        for name in RUNTIME_DIRS {
+            let dir = points.on_host(Path::new(name));
+            if !fs::symlink_metadata(&dir)?.is_dir() || fs::read_dir(dir)?.next().is_some() {
                 return Err(io::Error::other(format!("a layer of the image supplies {name}")));
             }
         }
         Ok(points)
     }
 
-    /// Where the keeper sees a path of the container. The path must have no links.
+    /// Converts a container path, which must contain no symlinks, to the path at which the shim sees it.
     pub(crate) fn on_host(&self, path: &Path) -> PathBuf {
         self.root.join(path.strip_prefix("/").unwrap_or(path))
     }
 
-    /// Resolves a folder as the container would, and creates what is missing of it. Returns its path in the container, without links.
-    pub(crate) fn folder(&self, path: &Path) -> io::Result<PathBuf> {
+    /// Resolves a directory as the container would, and creates any missing components. Returns its symlink-free path in the container.
+    pub(crate) fn resolve_dir(&self, path: &Path) -> io::Result<PathBuf> {
         let (mut resolved, mut pending, mut links) = (PathBuf::from("/"), reversed_names(path), 0);
         while let Some(name) = pending.pop() {
             if name == ".." {
@@ -62,7 +60,7 @@ impl MountPoints {
                 Ok(found) if found.is_symlink() => {
                     links += 1;
                     if links > LINKS_MAX {
-                        return Err(io::Error::other(format!("it passes through more than {LINKS_MAX} links")));
+                        return Err(io::Error::other(format!("the path passes through more than {LINKS_MAX} links")));
                     }
                     let target = fs::read_link(&file)?;
                     if target.is_absolute() {
@@ -70,7 +68,7 @@ impl MountPoints {
                     }
                     pending.extend(reversed_names(&target));
                 }
-                Ok(_) => return Err(io::Error::other(format!("{next:?} is not a folder in the image"))),
+                Ok(_) => return Err(io::Error::other(format!("{next:?} is not a directory in the image"))),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     self.create(&file, true)?;
                     resolved = next;
@@ -81,48 +79,47 @@ impl MountPoints {
         Ok(resolved)
     }
 
-    /// Creates the mount point for a file or a folder of the host, and returns its path in the container, without links. A link or a special
-    /// file that the image has under the last name is replaced. Links in the folders above are followed, because `/lib` is one in most images.
-    pub(crate) fn prepare(&mut self, destination: &Path, is_folder: bool) -> io::Result<PathBuf> {
+    /// Creates the mount point for a host file or directory, and returns its symlink-free path in the container. A symlink or special file at the last component is replaced. Symlinks in parent directories are followed, because `/lib` is one in most images.
+    pub(crate) fn prepare(&mut self, destination: &Path, is_dir: bool) -> io::Result<PathBuf> {
         let (Some(parent), Some(name)) = (destination.parent(), destination.file_name()) else {
-            return Err(io::Error::other("it has no file name"));
+            return Err(io::Error::other("the mount destination has no file name"));
         };
-        let resolved = self.folder(parent)?.join(name);
+        let resolved = self.resolve_dir(parent)?.join(name);
         refuse_reserved(&resolved)?;
-        // Otherwise links could lead one mount into another, where crun would create the mount point in a folder of the host.
+        // Without this check, symlinks could nest one mount inside another, and crun would create the mount point in a host directory.
         let nested = |one: &Path, other: &Path| (one.starts_with(other), other.starts_with(one));
         for (other, other_resolved) in &self.prepared {
             let (within, around) = nested(&resolved, other_resolved);
             if within != around && (within, around) != nested(destination, other) {
-                return Err(io::Error::other(format!("links in the image make it overlap {}", other.display())));
+                return Err(io::Error::other(format!("symlinks in the image make the mount overlap {}", other.display())));
             }
         }
         let file = self.on_host(&resolved);
         match fs::symlink_metadata(&file) {
-            Ok(found) if found.is_dir() && !is_folder => return Err(io::Error::other("it is a folder in the image")),
-            Ok(found) if found.is_dir() || found.is_file() && !is_folder => {}
-            Ok(_) => fs::remove_file(&file).and_then(|()| self.create(&file, is_folder))?,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => self.create(&file, is_folder)?,
+            Ok(found) if found.is_dir() && !is_dir => return Err(io::Error::other("the mount destination is a directory in the image")),
+            Ok(found) if found.is_dir() || found.is_file() && !is_dir => {}
+            Ok(_) => fs::remove_file(&file).and_then(|()| self.create(&file, is_dir))?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => self.create(&file, is_dir)?,
             Err(error) => return Err(error),
         }
         self.prepared.push((destination.to_owned(), resolved.clone()));
         Ok(resolved)
     }
 
-    fn create(&self, file: &Path, is_folder: bool) -> io::Result<()> {
-        if is_folder { fs::create_dir(file) } else { File::create_new(file).map(drop) }?;
+    fn create(&self, file: &Path, is_dir: bool) -> io::Result<()> {
+        if is_dir { fs::create_dir(file) } else { File::create_new(file).map(drop) }?;
         self.owner.map_or(Ok(()), |(uid, gid)| lchown(file, Some(uid), Some(gid)))
     }
 }
 
 fn refuse_reserved(path: &Path) -> io::Result<()> {
-    match RUNTIME_FOLDERS.into_iter().chain([OWN]).find(|reserved| path.starts_with(reserved)) {
-        Some(reserved) => Err(io::Error::other(format!("it leads into {reserved}, which is reserved for the runtime"))),
+    match RUNTIME_DIRS.into_iter().chain([RESERVED_DIR]).find(|reserved| path.starts_with(reserved)) {
+        Some(reserved) => Err(io::Error::other(format!("the path leads into {reserved}, which is reserved for the runtime"))),
         None => Ok(()),
     }
 }
 
-/// The names of a path, the first one last, so that they can be popped in order.
+/// Returns the components of a path in reverse, so that they can be popped in order.
 fn reversed_names(path: &Path) -> Vec<OsString> {
     let names = path.components().filter(|part| matches!(part, Component::Normal(_) | Component::ParentDir));
     names.rev().map(|part| part.as_os_str().to_owned()).collect()
@@ -134,7 +131,7 @@ mod tests {
     use super::*;
     use std::os::unix::fs::symlink;
 
-    /// A root with these links, beside an empty folder that stands for the host. `OUTSIDE` in a target is that folder's absolute path.
+    /// Creates a rootfs with these symlinks, next to an empty directory that represents the host. `OUTSIDE` in a target is replaced by that directory's absolute path.
     fn root_with(links: &[(&str, &str)]) -> (tempfile::TempDir, io::Result<MountPoints>) {
         let home = tempfile::tempdir().unwrap();
         let (root, outside) = (home.path().join("root"), home.path().join("outside"));
@@ -146,7 +143,7 @@ mod tests {
         for name in ["dev", "proc", "sys"].iter().filter(|name| !root.join(name).is_symlink()) {
             fs::create_dir_all(root.join(name)).unwrap();
         }
-        let points = MountPoints::of(&root, None);
+        let points = MountPoints::new(&root, None);
         (home, points)
     }
 
@@ -185,7 +182,7 @@ mod tests {
         }
         assert!(prepared(&[("lib", "/")], "/lib/dev").unwrap_err().contains("reserved"));
         assert!(prepared(&[("etc", "etc")], "/etc/hosts").unwrap_err().contains("more than 40 links"));
-        assert!(prepared(&[("etc/hosts/x", "y")], "/etc/hosts").unwrap_err().contains("a folder in the image"));
+        assert!(prepared(&[("etc/hosts/x", "y")], "/etc/hosts").unwrap_err().contains("a directory in the image"));
     }
 
     #[test]

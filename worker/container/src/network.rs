@@ -1,12 +1,11 @@
-//! The internet for a container, and nothing of the host's networks. pasta carries its packets from outside, so the host's routes and firewall
-//! stay as they are. The rules are in a network namespace that the container does not own: it can neither change them nor send past them.
+//! Gives a container internet access while blocking the host's local networks. pasta forwards the packets in user space, so the host's routes and firewall are unchanged. The nftables rules live in a network namespace that the container does not own, so it can neither change nor bypass them.
 
 use crate::{
-    doing,
-    ids::leave,
-    tools::{output, program},
+    error_context,
+    ids::unshare,
+    tools::{run_for_output, find_program},
 };
-use matrixai_images::{Network, closed_networks};
+use matrixai_images::{Network, blocked_networks};
 use rustix::{
     mount::{MountFlags, mount, mount_bind},
     thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space},
@@ -20,19 +19,19 @@ use std::{
     thread,
 };
 
-/// The namespace's file, and its view of `/sys`, in the current folder.
+/// The mount points, in the current directory, of the network namespace and of its sysfs.
 pub(crate) const NAMESPACE: &str = "network";
 pub(crate) const SYS: &str = "sys";
-/// Where names are asked: pasta hands that on to the host's name server, which is mostly in a closed network. From RFC 2544's range.
+/// The container's DNS server address, from the RFC 2544 range. pasta forwards queries to the host's resolver, which is usually in a blocked network.
 pub(crate) const NAME_SERVER: &str = "198.18.0.53";
 
-/// The folder below which the AppArmor profile of Debian's and Ubuntu's pasta lets it open network namespaces, and the file that it gets there.
+/// The directory under which the AppArmor profile of Debian and Ubuntu lets pasta open network namespaces, and the namespace file created there.
 const USERS_RUN: &str = "/run/user";
 const NAMESPACE_FOR_PASTA: &str = "/run/user/0/netns/job";
 
-/// The two programs that this needs. The error names the packages of those that are missing.
+/// Finds `pasta` and `nft`. The error names the packages that provide the missing programs.
 pub(crate) fn tools() -> io::Result<(PathBuf, PathBuf)> {
-    let (missing, packages) = match (program("pasta"), program("nft")) {
+    let (missing, packages) = match (find_program("pasta"), find_program("nft")) {
         (Some(pasta), Some(nft)) => return Ok((pasta, nft)),
         (None, Some(_)) => ("pasta is", "passt"),
         (Some(_), None) => ("nft is", "nftables"),
@@ -42,68 +41,68 @@ pub(crate) fn tools() -> io::Result<(PathBuf, PathBuf)> {
     Err(io::Error::other(format!("{missing} not installed. Run `sudo apt install {packages}`{note}")))
 }
 
-/// The rules in a container's network.
+/// The nftables firewall in a container's network namespace.
 #[derive(Debug)]
 pub(crate) struct Firewall {
     nft: PathBuf,
-    open: Vec<Network>,
-    closed: Vec<Network>,
+    allowed: Vec<Network>,
+    blocked: Vec<Network>,
     /// See `Blueprint::closed_networks_file`.
-    closed_file: PathBuf,
+    blocked_networks_file: PathBuf,
 }
 
 impl Firewall {
-    /// Makes the namespace with its rules, and connects it. `open`: what of the host's networks may be reached all the same.
-    pub(crate) fn raise(open: &[String], closed_file: &Path) -> io::Result<Self> {
+    /// Creates the network namespace, installs its rules and connects it. `allowed` lists the host networks that remain reachable.
+    pub(crate) fn install(allowed: &[String], blocked_networks_file: &Path) -> io::Result<Self> {
         let (pasta, nft) = tools()?;
         File::create(NAMESPACE)?;
         fs::create_dir(SYS)?;
-        on_a_thread(|| {
-            leave(UnshareFlags::NEWNET)?;
+        run_on_thread(|| {
+            unshare(UnshareFlags::NEWNET)?;
             mount_bind("/proc/thread-self/ns/net", NAMESPACE)?;
-            // As in Docker; the container has no rights in this namespace.
+            // Allow binding low ports, as Docker does, because the container has no capabilities in this namespace.
             fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")?;
             let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
             Ok(mount("sysfs", SYS, "sysfs", flags, None::<&std::ffi::CStr>)?)
         })
-        .map_err(doing("make a network namespace"))?;
+        .map_err(error_context("create a network namespace"))?;
         let mut firewall = Self {
             nft,
-            open: open.iter().filter_map(|text| text.parse().ok()).collect(),
-            closed: Vec::new(),
-            closed_file: closed_file.to_owned(),
+            allowed: allowed.iter().filter_map(|text| text.parse().ok()).collect(),
+            blocked: Vec::new(),
+            blocked_networks_file: blocked_networks_file.to_owned(),
         };
-        firewall.renew()?;
-        on_a_thread(|| connect(&pasta))?;
+        firewall.refresh()?;
+        run_on_thread(|| connect(&pasta))?;
         Ok(firewall)
     }
 
-    /// Closes the networks that the host has now: it may have joined a VPN since, and its router may have a new outside address.
-    pub(crate) fn renew(&mut self) -> io::Result<()> {
-        let mut closed = closed_networks();
-        for line in fs::read_to_string(&self.closed_file).map_err(doing(self.closed_file.display()))?.lines() {
-            closed.push(line.parse().map_err(io::Error::other)?);
+    /// Blocks the host's current networks. The host may have joined a VPN, or its router may have a new public address.
+    pub(crate) fn refresh(&mut self) -> io::Result<()> {
+        let mut blocked = blocked_networks();
+        for line in fs::read_to_string(&self.blocked_networks_file).map_err(error_context(self.blocked_networks_file.display()))?.lines() {
+            blocked.push(line.parse().map_err(io::Error::other)?);
         }
-        if closed == self.closed {
+        if blocked == self.blocked {
             return Ok(());
         }
-        fs::write("rules", rules(&closed, &self.open))?;
-        on_a_thread(|| {
+        fs::write("rules", rules(&blocked, &self.allowed))?;
+        run_on_thread(|| {
             move_into_link_name_space(File::open(NAMESPACE)?.as_fd(), Some(LinkNameSpaceType::Network))?;
-            output(Command::new(&self.nft).arg("-f").arg(Path::new("rules")))
+            run_for_output(Command::new(&self.nft).arg("-f").arg(Path::new("rules")))
         })?;
-        self.closed = closed;
+        self.blocked = blocked;
         Ok(())
     }
 }
 
-/// Starts pasta for the namespace. This gives the calling thread mounts of its own, so that the rest of the keeper still sees `/run/user`.
+/// Starts pasta for the namespace. The calling thread gets its own mount namespace, so that the rest of the shim still sees `/run/user`.
 fn connect(pasta: &Path) -> io::Result<()> {
     let mut namespace = std::path::absolute(NAMESPACE)?;
-    // pasta goes on in the background once it is connected, and with its outputs: so these are no pipes.
-    let said = File::create("pasta")?;
+    // pasta daemonises once connected and keeps its output open, so the output goes to a file instead of a pipe.
+    let message = File::create("pasta")?;
     if Path::new(USERS_RUN).is_dir() {
-        leave(UnshareFlags::NEWNS | UnshareFlags::FS)?;
+        unshare(UnshareFlags::NEWNS | UnshareFlags::FS)?;
         let permitted = Path::new(NAMESPACE_FOR_PASTA);
         mount("tmpfs", USERS_RUN, "tmpfs", MountFlags::NOSUID | MountFlags::NODEV, c"mode=755")?;
         permitted.parent().map_or(Ok(()), fs::create_dir_all)?;
@@ -114,26 +113,26 @@ fn connect(pasta: &Path) -> io::Result<()> {
     let mut command = Command::new(pasta);
     command.args(["--quiet", "--runas", "0", "--config-net", "--ipv4-only", "--no-map-gw"]);
     command.args(["--dns-forward", NAME_SERVER, "-t", "none", "-u", "none", "-T", "none", "-U", "none"]);
-    // pasta ends with the keeper's process namespace, and need not watch a file that goes away with this thread.
+    // pasta exits with the shim's PID namespace, so it need not watch the namespace file, which disappears with this thread.
     command.args(["--no-netns-quit", "--netns-only", "--netns"]).arg(namespace);
     let status =
-        command.stdin(Stdio::null()).stdout(said.try_clone()?).stderr(said).status().map_err(doing("pasta"))?;
+        command.stdin(Stdio::null()).stdout(message.try_clone()?).stderr(message).status().map_err(error_context("pasta"))?;
     if status.success() {
         return Ok(());
     }
-    let said = fs::read_to_string("pasta")?;
-    // pasta also complains about every message that no syslog takes.
-    let reasons: Vec<&str> = said.lines().filter(|line| !line.ends_with("bytes to syslog")).collect();
+    let message = fs::read_to_string("pasta")?;
+    // pasta also prints a warning for every message that it cannot send to syslog.
+    let reasons: Vec<&str> = message.lines().filter(|line| !line.ends_with("bytes to syslog")).collect();
     Err(io::Error::other(format!("pasta failed ({status}): {}", reasons.join("; "))))
 }
 
-/// Namespaces are a thread's, and so this one stays in the host's.
-fn on_a_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-    thread::scope(|scope| scope.spawn(work).join()).unwrap_or_else(|_| Err(io::Error::other("a thread has ended")))
+/// Runs `work` on a new thread. Namespaces are per thread, so the calling thread stays in the host's.
+fn run_on_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    thread::scope(|scope| scope.spawn(work).join()).unwrap_or_else(|_| Err(io::Error::other("the network setup thread panicked")))
 }
 
-/// One transaction of nftables. IPv6 is dropped altogether.
-fn rules(closed: &[Network], open: &[Network]) -> String {
+/// Returns the ruleset as one nftables transaction. All external IPv6 traffic is dropped.
+fn rules(blocked: &[Network], allowed: &[Network]) -> String {
     let lines = |networks: &[Network], verdict: &str| -> String {
         networks
             .iter()
@@ -144,7 +143,7 @@ fn rules(closed: &[Network], open: &[Network]) -> String {
     format!(
         "flush ruleset\ntable inet job {{\n chain out {{\n  type filter hook output priority 0; policy drop;\n  oif lo accept\n  \
          ip daddr {NAME_SERVER} meta l4proto {{ tcp, udp }} th dport 53 accept\n{}{}  meta nfproto ipv4 accept\n }}\n}}\n",
-        lines(open, "accept"),
-        lines(closed, "reject"),
+        lines(allowed, "accept"),
+        lines(blocked, "reject"),
     )
 }

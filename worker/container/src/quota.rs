@@ -1,7 +1,6 @@
-//! What a container has written, by looking: the one way that covers all its folders, on any file system and without root.
+//! Enforces disk quotas by polling, the only method that covers all of a container's directories on any file system and without root.
 //!
-//! The disk's free room is cheap to ask, so that is watched, and folders are gone through only when it has shrunk enough to matter, and now
-//! and then. A quota can be exceeded by what is written between two looks.
+//! Free disk space is cheap to query, so it is polled often. Directories are scanned periodically, and whenever free space has shrunk enough that a quota could be exceeded. A container can overshoot by the amount that it writes between two checks.
 
 use crate::blueprint::DiskQuota;
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, openat, statat, statvfs};
@@ -11,66 +10,66 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How the line begins in which a keeper says that it has ended its container for this.
+/// The prefix of the line with which a shim reports that it killed its container for disk usage.
 pub const OVER_QUOTA: &str = "over quota: ";
-/// The rest of that line when no quota is exceeded, but the host is running out of room.
+/// The text after [`OVER_QUOTA`] when no quota is exceeded but the host is running out of disk space.
 pub const DISK_FULL: &str = "the machine's disk is full";
-/// How often the free room is asked.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// Folders are gone through for at most one part in so many of the time, unless the free room says that they must be.
-const WALKING_PART: u32 = 50;
-const WALK_EVERY: Duration = Duration::from_secs(1);
-/// What each file counts at least, bytes: a disk also runs out of inodes.
+/// The interval at which free disk space is polled.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Periodic directory scans use at most 1/N of the wall time, where N is this value. Scans triggered by low free space are not limited.
+const WALK_TIME_DIVISOR: u32 = 50;
+const WALK_INTERVAL: Duration = Duration::from_secs(1);
+/// The minimum size in bytes charged per directory entry, because a disk can also run out of inodes.
 const ENTRY_BYTES: u64 = 4_096;
-/// Folders within each other that are looked into. Deeper ones could hide anything, and count as too much.
+/// The maximum directory depth that is scanned. A deeper tree could hide data, so it counts as exceeding the quota.
 const DEPTH_MAX: u32 = 256;
-/// What is left to the worker and the host, bytes, or half of what there was.
-const LEFT_BYTES: u64 = 512 << 20;
-/// Below that a container is ended that has written so much, bytes; below half of it any, since a removed file that is still open is in no folder.
-const MUCH_BYTES: u64 = 16 << 20;
+/// The free space in bytes reserved for the worker and the host, capped at half of the initially free space.
+const RESERVE_BYTES: u64 = 512 << 20;
+/// When free space falls below the reserve, a container that has written more than this many bytes is killed. Below half the reserve every container is killed, because a scan cannot see deleted files that are still open.
+const HEAVY_WRITER_BYTES: u64 = 16 << 20;
 
-/// Follows the quotas of one container.
+/// Monitors the disk quotas of one container.
 #[derive(Debug)]
-pub(crate) struct Watchman<'a> {
+pub(crate) struct QuotaMonitor<'a> {
     quotas: &'a [DiskQuota],
     disk: &'a Path,
-    left_bytes: u64,
-    /// Folders are gone through when less is free, bytes, or at this time.
+    reserve_bytes: u64,
+    /// The next directory scan happens when free space falls below this many bytes, or at `walk_at`.
     walk_below: u64,
     walk_at: Instant,
 }
 
-impl<'a> Watchman<'a> {
-    /// `disk`: a folder on the file system that they are on.
+impl<'a> QuotaMonitor<'a> {
+    /// Creates a monitor. `disk` is any directory on the file system that holds the quota directories.
     pub(crate) fn new(quotas: &'a [DiskQuota], disk: &'a Path) -> Self {
-        let (free, least) = (free(disk), quotas.iter().map(|quota| quota.bytes).min().unwrap_or(0));
-        let left_bytes = LEFT_BYTES.min(free / 2);
+        let (free, smallest_quota) = (free(disk), quotas.iter().map(|quota| quota.bytes).min().unwrap_or(0));
+        let reserve_bytes = RESERVE_BYTES.min(free / 2);
         Self {
             quotas,
             disk,
-            left_bytes,
-            walk_below: free.saturating_sub(least).max(left_bytes),
-            walk_at: Instant::now() + WALK_EVERY,
+            reserve_bytes,
+            walk_below: free.saturating_sub(smallest_quota).max(reserve_bytes),
+            walk_at: Instant::now() + WALK_INTERVAL,
         }
     }
 
-    /// Why the container must end, if it must.
-    pub(crate) fn look(&mut self) -> Option<&'a str> {
-        let (free, began) = (free(self.disk), Instant::now());
-        if free >= self.walk_below && began < self.walk_at {
+    /// Checks disk usage, and returns the reason to kill the container if there is one.
+    pub(crate) fn check(&mut self) -> Option<&'a str> {
+        let (free, started) = (free(self.disk), Instant::now());
+        if free >= self.walk_below && started < self.walk_at {
             return None;
         }
         let (mut slack, mut written) = (u64::MAX, None);
         for quota in self.quotas {
-            let used = quota.folders.iter().map(|folder| bytes_of(folder)).fold(0, u64::saturating_add);
-            let Some(left) = quota.bytes.checked_sub(used) else { return Some(&quota.complaint) };
-            (slack, written) = (slack.min(left), written.or(Some(used)));
+            let used = quota.folders.iter().map(|dir| disk_usage(dir)).fold(0, u64::saturating_add);
+            let Some(remaining) = quota.bytes.checked_sub(used) else { return Some(&quota.complaint) };
+            (slack, written) = (slack.min(remaining), written.or(Some(used)));
         }
-        if free < self.left_bytes / 2 || free < self.left_bytes && written.is_some_and(|bytes| bytes > MUCH_BYTES) {
+        if free < self.reserve_bytes / 2 || free < self.reserve_bytes && written.is_some_and(|bytes| bytes > HEAVY_WRITER_BYTES) {
             return Some(DISK_FULL);
         }
-        self.walk_below = free.saturating_sub(slack).max(self.left_bytes);
-        self.walk_at = Instant::now() + WALK_EVERY.max(began.elapsed() * WALKING_PART);
+        self.walk_below = free.saturating_sub(slack).max(self.reserve_bytes);
+        self.walk_at = Instant::now() + WALK_INTERVAL.max(started.elapsed() * WALK_TIME_DIVISOR);
         None
     }
 }
@@ -79,23 +78,23 @@ fn free(disk: &Path) -> u64 {
     statvfs(disk).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// What a folder takes on its disk, bytes. Links are not followed, and what cannot be read is left out.
-pub fn bytes_of(folder: &Path) -> u64 {
-    within(CWD, folder, 0)
+/// Returns the disk usage of a directory in bytes. Symlinks are not followed, and unreadable entries are skipped.
+pub fn disk_usage(dir: &Path) -> u64 {
+    disk_usage_at(CWD, dir, 0)
 }
 
-fn within(parent: impl AsFd, name: impl rustix::path::Arg, depth: u32) -> u64 {
+fn disk_usage_at(parent: impl AsFd, name: impl rustix::path::Arg, depth: u32) -> u64 {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let Ok(folder) = openat(parent, name, flags, Mode::empty()) else { return 0 };
+    let Ok(dir) = openat(parent, name, flags, Mode::empty()) else { return 0 };
     if depth > DEPTH_MAX {
         return u64::MAX;
     }
-    let entries = Dir::read_from(&folder).into_iter().flatten().map_while(Result::ok);
+    let entries = Dir::read_from(&dir).into_iter().flatten().map_while(Result::ok);
     let sizes = entries.filter(|entry| ![c".", c".."].contains(&entry.file_name())).filter_map(|entry| {
-        let found = statat(&folder, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW).ok()?;
+        let found = statat(&dir, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW).ok()?;
         let own = u64::try_from(found.st_blocks).unwrap_or(0).saturating_mul(512).max(ENTRY_BYTES);
-        let is_folder = FileType::from_raw_mode(found.st_mode) == FileType::Directory;
-        Some(own.saturating_add(if is_folder { within(folder.as_fd(), entry.file_name(), depth + 1) } else { 0 }))
+        let is_dir = FileType::from_raw_mode(found.st_mode) == FileType::Directory;
+        Some(own.saturating_add(if is_dir { disk_usage_at(dir.as_fd(), entry.file_name(), depth + 1) } else { 0 }))
     });
     sizes.fold(0, u64::saturating_add)
 }
@@ -108,8 +107,8 @@ mod tests {
 
     #[test]
     fn files_count_with_their_blocks_and_links_lead_nowhere() {
-        let folder = tempfile::tempdir().unwrap();
-        let at = folder.path();
+        let dir = tempfile::tempdir().unwrap();
+        let at = dir.path();
         fs::create_dir(at.join("a")).unwrap();
         fs::write(
             at.join("a/large"),
@@ -118,14 +117,14 @@ mod tests {
         .unwrap();
         fs::write(at.join("empty"), "").unwrap();
         std::os::unix::fs::symlink("/usr", at.join("link")).unwrap();
-        let used = bytes_of(at);
+        let used = disk_usage(at);
         assert!((3 * ENTRY_BYTES + 1..2 << 20).contains(&used), "{used}");
-        let look = |bytes| {
+        let check = |bytes| {
             let quotas = [DiskQuota { folders: vec![at.to_owned()], bytes, complaint: "too much".to_owned() }];
-            Watchman { walk_at: Instant::now(), ..Watchman::new(&quotas, at) }.look().map(str::to_owned)
+            QuotaMonitor { walk_at: Instant::now(), ..QuotaMonitor::new(&quotas, at) }.check().map(str::to_owned)
         };
-        assert_eq!((look(used), look(used - 1)), (None, Some("too much".to_owned())));
+        assert_eq!((check(used), check(used - 1)), (None, Some("too much".to_owned())));
         fs::create_dir_all(at.join("d/".repeat(DEPTH_MAX as usize + 1))).unwrap();
-        assert_eq!(bytes_of(at), u64::MAX);
+        assert_eq!(disk_usage(at), u64::MAX);
     }
 }

@@ -3,7 +3,7 @@
 use crate::ids::HostIds;
 use std::{fs, io};
 
-/// Kernel settings that keep ordinary users from using user namespaces, with the value that does so.
+/// Kernel settings that stop unprivileged users from using user namespaces, each with its restricting value.
 const RESTRICTIONS: [(&str, &str); 3] = [
     // Ubuntu 24.04 lets a user create the namespace, and AppArmor then denies every capability in it.
     ("kernel.apparmor_restrict_unprivileged_userns", "1"),
@@ -12,7 +12,7 @@ const RESTRICTIONS: [(&str, &str); 3] = [
 ];
 const TUN: &str = "/dev/net/tun";
 
-/// The remedy for a container that did not start although crun is installed, if one is known. It is a complete sentence.
+/// Returns advice, as a complete sentence, for a container that failed to start although crun is installed. Returns `None` if no remedy is known.
 pub fn remedy_for_containers(ids: HostIds, error: &str) -> Option<String> {
     let setting = |name: &str| fs::read_to_string(format!("/proc/sys/{}", name.replace('.', "/"))).ok();
     remedy(ids, error, setting)

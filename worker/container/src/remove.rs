@@ -1,8 +1,8 @@
-//! Removing what programs have left, however much and however deep that is.
+//! Removes the directory trees that jobs leave behind, whatever their size or depth.
 
 use crate::{
-    ids::{HostIds, IdMap, VERB},
-    tools::output,
+    ids::{HostIds, IdMap, HELPER_SUBCOMMAND},
+    tools::run_for_output,
 };
 use std::{
     fs::{self, Permissions},
@@ -13,63 +13,63 @@ use std::{
     process::Command,
 };
 
-/// What the owner of a folder needs to empty it.
-const OWN: u32 = 0o700;
+/// The permission bits that the owner of a directory needs to empty it.
+const OWNER_RWX: u32 = 0o700;
 
-/// Removes a folder with all that is in it, also what a program has closed to its own user. Nobody may write to it any more.
+/// Removes a directory recursively, including entries that a job made inaccessible to its own user. No process may still be writing to it.
 ///
-/// Folders in it are moved up, emptied there, and so on: neither the stack nor open files nor paths grow with their depth.
+/// Subdirectories are moved to the top level and emptied there, so that stack use, open files and path lengths do not grow with depth.
 ///
 /// # Errors
-/// When something cannot be removed; the rest may be gone then.
-pub fn remove(folder: &Path) -> io::Result<()> {
-    match remove_own(folder) {
+/// Fails if an entry cannot be removed. Other entries may already be gone.
+pub fn remove(dir: &Path) -> io::Result<()> {
+    match remove_own(dir) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            // Other users of a container are the worker's only within a namespace.
-            let HostIds::Subordinate(users, groups) = HostIds::find() else { return Err(error) };
+            // The worker can remove files of a container's other users only from inside a user namespace that maps them.
+            let HostIds::Subordinate(users, groups) = HostIds::detect() else { return Err(error) };
             let map = serde_json::to_string(&IdMap::Ranged(users, groups))?;
-            output(Command::new("/proc/self/exe").args([VERB, "remove", &map]).arg(folder)).map(drop)
+            run_for_output(Command::new("/proc/self/exe").args([HELPER_SUBCOMMAND, "remove", &map]).arg(dir)).map(drop)
         }
         removed => removed,
     }
 }
 
-/// The same with the rights that this process has.
-pub(crate) fn remove_own(folder: &Path) -> io::Result<()> {
-    // No program could have guessed the names that they get.
-    let (secret, mut moved) = (RandomState::new().hash_one(folder), 0u64);
+/// Removes a directory recursively with this process's own permissions.
+pub(crate) fn remove_own(dir: &Path) -> io::Result<()> {
+    // Moved directories get random names, so that a job cannot plant a collision.
+    let (secret, mut moved) = (RandomState::new().hash_one(dir), 0u64);
     loop {
-        let mut folders = false;
-        open_up(folder)?;
-        for entry in fs::read_dir(folder)? {
+        let mut found_dirs = false;
+        grant_owner_access(dir)?;
+        for entry in fs::read_dir(dir)? {
             let entry = entry?;
             if !entry.file_type()?.is_dir() {
                 fs::remove_file(entry.path())?;
                 continue;
             }
-            folders = true;
-            open_up(&entry.path())?;
-            for within in fs::read_dir(entry.path())? {
-                let within = within?;
-                if within.file_type()?.is_dir() {
-                    open_up(&within.path())?;
-                    fs::rename(within.path(), folder.join(format!("{secret}-{moved}")))?;
+            found_dirs = true;
+            grant_owner_access(&entry.path())?;
+            for child in fs::read_dir(entry.path())? {
+                let child = child?;
+                if child.file_type()?.is_dir() {
+                    grant_owner_access(&child.path())?;
+                    fs::rename(child.path(), dir.join(format!("{secret}-{moved}")))?;
                     moved += 1;
                 } else {
-                    fs::remove_file(within.path())?;
+                    fs::remove_file(child.path())?;
                 }
             }
             fs::remove_dir(entry.path())?;
         }
-        if !folders {
-            return fs::remove_dir(folder);
+        if !found_dirs {
+            return fs::remove_dir(dir);
         }
     }
 }
 
-fn open_up(folder: &Path) -> io::Result<()> {
-    let mode = fs::symlink_metadata(folder)?.permissions().mode();
-    if mode & OWN == OWN { Ok(()) } else { fs::set_permissions(folder, Permissions::from_mode(OWN)) }
+fn grant_owner_access(dir: &Path) -> io::Result<()> {
+    let mode = fs::symlink_metadata(dir)?.permissions().mode();
+    if mode & OWNER_RWX == OWNER_RWX { Ok(()) } else { fs::set_permissions(dir, Permissions::from_mode(OWNER_RWX)) }
 }
 
 #[cfg(test)]
@@ -79,14 +79,14 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     #[test]
-    fn depth_closed_folders_and_links_do_not_keep_it() {
+    fn deep_trees_inaccessible_directories_and_symlinks_are_removed() {
         let home = tempfile::tempdir().unwrap();
         let (left, kept) = (home.path().join("left"), home.path().join("kept"));
         fs::create_dir_all(&kept).unwrap();
         fs::write(kept.join("file"), "").unwrap();
         fs::create_dir(&left).unwrap();
         symlink(&kept, left.join("link")).unwrap();
-        // Deeper than a path may be long: the innermost first, each is put into the next.
+        // Build a tree deeper than `PATH_MAX` from the inside out, by moving each directory into a new parent.
         let [top, next] = ["top", "next"].map(|name| left.join(name));
         fs::create_dir(&top).unwrap();
         for _ in 0..6_000 {

@@ -1,11 +1,11 @@
-//! What this machine has for containers: crun, and the embedding program in a form that runs in any image.
+//! The machine's container runtime (crun or an engine), and the mounts that let the embedding program run inside any image.
 
 use crate::{
-    blueprint::{Bind, OWN},
+    blueprint::{Bind, RESERVED_DIR},
     engine::Engine,
-    ids::{HostIds, VERB},
+    ids::{HostIds, HELPER_SUBCOMMAND},
     network,
-    tools::{output, program},
+    tools::{run_for_output, find_program},
 };
 use std::{
     fs::{self, Permissions},
@@ -16,11 +16,11 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-/// Versions of crun from this one on honour `defaultErrnoRet` in a seccomp profile. Ubuntu 22.04 has 0.17, which does not.
+/// The first crun version that honours `defaultErrnoRet` in a seccomp profile. Ubuntu 22.04 ships 0.17, which does not.
 const WITH_DEFAULT_ERRNO: (u32, u32) = (1, 0);
 const OWN_PROGRAM: &str = "/proc/self/exe";
 
-/// This machine's architecture as OCI names it.
+/// Returns this machine's CPU architecture under its OCI name.
 pub fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -29,71 +29,71 @@ pub fn architecture() -> &'static str {
     }
 }
 
-/// The runtime of this machine.
+/// The container runtime of this machine.
 #[derive(Debug)]
 pub struct Runtime {
-    /// Its program; empty with an engine.
+    /// The path of crun, or an empty path if an engine is used.
     pub crun: PathBuf,
-    /// Whether that program ignores `defaultErrnoRet` in a seccomp profile, or does not say its version.
+    /// Whether crun ignores `defaultErrnoRet` in a seccomp profile, or does not report its version.
     pub crun_ignores_default_errno: bool,
-    /// Docker or Podman, where the owner prefers that.
+    /// The Docker or Podman engine, if the owner configured one.
     pub engine: Option<Engine>,
-    /// Why it must not run images of others than the machine's owner.
-    pub flaw: Option<&'static str>,
-    /// What its containers' ids can be.
+    /// The reason, if any, why this runtime is unsafe for images of accounts other than the machine's owner.
+    pub isolation_flaw: Option<&'static str>,
+    /// The host IDs available to containers.
     pub ids: HostIds,
-    /// The loader, if this program has one, and its libraries by the names that it asks for.
+    /// This program's dynamic loader, if it has one, and its shared libraries by soname.
     loader: Option<PathBuf>,
     libraries: Vec<(String, PathBuf)>,
-    /// Where this program is copied if containers cannot have its own file.
+    /// The path to which this program is copied if its own executable cannot be mounted into containers.
     copy: Mutex<PathBuf>,
 }
 
 impl Runtime {
-    /// `crun`: its file, or empty to look for it. `folder`: an empty one that is this runtime's.
+    /// Locates crun. `crun` is its path, or empty to search for it. `dir` is an empty directory for this runtime's own use.
     ///
     /// # Errors
-    /// When there is none, or it cannot be started.
-    pub fn find(crun: &Path, folder: &Path) -> io::Result<Self> {
+    /// Fails if crun is not installed or cannot be started.
+    pub fn find(crun: &Path, dir: &Path) -> io::Result<Self> {
         let named = Some(crun).filter(|crun| !crun.as_os_str().is_empty()).map(std::path::absolute).transpose()?;
         let missing = || {
             io::Error::other("crun is not installed. Install it with `sudo apt install crun`, and restart the worker")
         };
-        let crun = named.or_else(|| program("crun")).ok_or_else(missing)?;
-        let crun_ignores_default_errno = ignores_default_errno(&output(Command::new(&crun).arg("--version"))?);
-        Ok(Self { crun, crun_ignores_default_errno, ids: HostIds::find(), ..Self::with_own_program(folder)? })
+        let crun = named.or_else(|| find_program("crun")).ok_or_else(missing)?;
+        let crun_ignores_default_errno = ignores_default_errno(&run_for_output(Command::new(&crun).arg("--version"))?);
+        Ok(Self { crun, crun_ignores_default_errno, ids: HostIds::detect(), ..Self::with_own_program(dir)? })
     }
 
-    /// The same with the engine at a socket.
+    /// Creates a runtime that uses the Docker or Podman engine at `socket`.
     ///
     /// # Errors
-    /// As [`Engine::connect`].
-    pub fn of_engine(socket: &Path, folder: &Path) -> io::Result<Self> {
+    /// See [`Engine::connect`].
+    pub fn with_engine(socket: &Path, dir: &Path) -> io::Result<Self> {
         let engine = Engine::connect(socket)?;
-        let flaw = (!engine.unprivileged)
+        let isolation_flaw = (!engine.unprivileged)
             .then_some("the engine is not rootless and does not remap users. Use such an engine, or crun");
-        Ok(Self { engine: Some(engine), flaw, ..Self::with_own_program(folder)? })
+        Ok(Self { engine: Some(engine), isolation_flaw, ..Self::with_own_program(dir)? })
     }
 
-    fn with_own_program(folder: &Path) -> io::Result<Self> {
-        // What `ldd` does. A static program says nothing.
-        let traced = output(Command::new(OWN_PROGRAM).args([VERB, "wait"]).env("LD_TRACE_LOADED_OBJECTS", "1"))?;
+    fn with_own_program(dir: &Path) -> io::Result<Self> {
+        // List the shared libraries as `ldd` does. A statically linked program prints nothing.
+        let traced = run_for_output(Command::new(OWN_PROGRAM).args([HELPER_SUBCOMMAND, "wait"]).env("LD_TRACE_LOADED_OBJECTS", "1"))?;
         let (mut loader, mut libraries) = (None, Vec::new());
         for line in traced.lines().filter_map(|line| Some(line.trim().rsplit_once(" (0x")?.0)) {
             match line.split_once(" => ") {
                 Some((name, file)) if !name.contains('/') => libraries.push((name.to_owned(), file.into())),
-                // The loader is named by its path, and the system's own library by none.
+                // The loader is listed by its path, and the vDSO has no path.
                 Some((_, file)) => loader = Some(file.into()),
                 None if line.starts_with('/') => loader = Some(line.into()),
                 None => {}
             }
         }
-        let copy = Mutex::new(folder.join("program"));
+        let copy = Mutex::new(dir.join("program"));
         Ok(Self {
             crun: PathBuf::new(),
             crun_ignores_default_errno: false,
             engine: None,
-            flaw: None,
+            isolation_flaw: None,
             ids: HostIds::Own,
             loader,
             libraries,
@@ -101,25 +101,24 @@ impl Runtime {
         })
     }
 
-    /// Checks that this machine has what the internet in containers needs.
+    /// Checks that the programs needed for internet access from containers are installed.
     ///
     /// # Errors
-    /// Says what to install.
+    /// The error names the packages to install.
     pub fn check_internet(&self) -> io::Result<()> {
         if self.engine.is_some() { Ok(()) } else { network::tools().map(drop) }
     }
 
-    /// The command that starts the embedding program in a container, and what it has to see for that. The program brings the host's loader and
-    /// libraries, so it needs nothing of an image, as if it were static.
+    /// Returns the command that starts the embedding program in a container, and the bind mounts that it needs. The mounts include the host's loader and libraries, so the program depends on nothing in the image.
     ///
     /// # Errors
-    /// When its file was replaced or is closed to others, and no copy can be made.
+    /// Fails if the executable was replaced or is not world-executable, and it cannot be copied.
     pub fn own_program(&self) -> io::Result<(Vec<String>, Vec<Bind>)> {
-        let [program, loader, libraries] = ["program", "loader", "lib"].map(|name| format!("{OWN}/{name}"));
-        let mut binds = vec![Bind::shown(self.own_file()?, &program)];
+        let [program, loader, libraries] = ["program", "loader", "lib"].map(|name| format!("{RESERVED_DIR}/{name}"));
+        let mut binds = vec![Bind::read_only(self.own_file()?, &program)];
         let Some(file) = &self.loader else { return Ok((vec![program], binds)) };
-        binds.push(Bind::shown(file, &loader));
-        binds.extend(self.libraries.iter().map(|(name, file)| Bind::shown(file, format!("{libraries}/{name}"))));
+        binds.push(Bind::read_only(file, &loader));
+        binds.extend(self.libraries.iter().map(|(name, file)| Bind::read_only(file, format!("{libraries}/{name}"))));
         Ok((vec![loader, "--inhibit-cache".to_owned(), "--library-path".to_owned(), libraries, program], binds))
     }
 
@@ -141,13 +140,13 @@ impl Runtime {
     }
 }
 
-fn ignores_default_errno(said: &str) -> bool {
-    version(said).is_none_or(|version| version < WITH_DEFAULT_ERRNO)
+fn ignores_default_errno(version_output: &str) -> bool {
+    version(version_output).is_none_or(|version| version < WITH_DEFAULT_ERRNO)
 }
 
-/// `crun version 1.8.1`
-fn version(said: &str) -> Option<(u32, u32)> {
-    let mut numbers = said.lines().next()?.split_whitespace().nth(2)?.split(['.', '-']).map(str::parse);
+/// Parses the major and minor version from output such as `crun version 1.8.1`.
+fn version(version_output: &str) -> Option<(u32, u32)> {
+    let mut numbers = version_output.lines().next()?.split_whitespace().nth(2)?.split(['.', '-']).map(str::parse);
     Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }
 

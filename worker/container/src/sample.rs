@@ -3,10 +3,10 @@
 use std::io;
 use tar::{Builder, EntryType, Header};
 
-/// The only layer of that image, as a tar archive. It has a folder and a file that belongs to a user other than root.
+/// Returns the only layer of the probe image as a tar archive. It contains a directory and a file owned by a non-root user.
 ///
 /// # Errors
-/// None in practice: the archive is written to memory.
+/// Does not fail in practice, because the archive is written to memory.
 pub fn sample_layer() -> io::Result<Vec<u8>> {
     let mut archive = Builder::new(Vec::new());
     for (path, kind, owner, bytes) in

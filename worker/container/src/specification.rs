@@ -1,20 +1,20 @@
-//! What crun is told of a container: `config.json` of the OCI runtime specification, with the rights that Docker gives by default.
+//! Builds the OCI runtime `config.json` for crun, with the same privileges that Docker grants by default.
 
 use crate::{
     blueprint::{Blueprint, Networking},
     cgroup::{self, CGROUPS},
-    doing,
+    error_context,
     ids::IdMap,
-    keeper::blame_image,
-    mount_points::{MountPoints, RUNTIME_FOLDERS},
+    shim::blame_image,
+    mount_points::{MountPoints, RUNTIME_DIRS},
     network::{NAME_SERVER, NAMESPACE, SYS},
-    root::ROOT,
+    rootfs::ROOT,
     seccomp,
 };
 use serde_json::{Value, json};
 use std::{fs, io, path::Path};
 
-/// What root may do, within the container's own namespaces.
+/// The capabilities of root within the container's own namespaces.
 const CAPABILITIES: [&str; 14] = [
     "CAP_AUDIT_WRITE",
     "CAP_CHOWN",
@@ -31,7 +31,7 @@ const CAPABILITIES: [&str; 14] = [
     "CAP_SETUID",
     "CAP_SYS_CHROOT",
 ];
-/// What tells of the host, and what would change it.
+/// The paths that reveal information about the host and are masked. `READ_ONLY` lists the paths that could modify the host.
 const MASKED: [&str; 10] = [
     "/proc/acpi",
     "/proc/asound",
@@ -47,10 +47,10 @@ const MASKED: [&str; 10] = [
 const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 const HOST_NAME: &str = "job";
 
-/// `stage`: the folder with the root and the network, into which files of `/etc` are written.
-pub(crate) fn of(blueprint: &Blueprint, stage: &Path, points: &mut MountPoints) -> io::Result<Value> {
+/// Builds the runtime configuration. `stage` is the directory with the rootfs and the network namespace; the generated `/etc` files are written there.
+pub(crate) fn build(blueprint: &Blueprint, stage: &Path, points: &mut MountPoints) -> io::Result<Value> {
     let Blueprint { user, ids, networking, devices, .. } = blueprint;
-    let has = if user.uid == 0 { &CAPABILITIES[..] } else { &[] };
+    let granted = if user.uid == 0 { &CAPABILITIES[..] } else { &[] };
     let groups = if *ids == IdMap::Single { &[] } else { user.groups.as_slice() };
     let mut namespaces = Vec::from(["user", "pid", "mount", "ipc", "cgroup"].map(|kind| json!({ "type": kind })));
     let mut specification = json!({
@@ -60,9 +60,9 @@ pub(crate) fn of(blueprint: &Blueprint, stage: &Path, points: &mut MountPoints) 
             // Without HOME, crun would open the image's /etc/passwd to look it up.
             "args": blueprint.command, "cwd": blueprint.command_dir, "env": ["PATH=/", "HOME=/"],
             "user": { "uid": user.uid, "gid": user.gid, "additionalGids": groups },
-            "capabilities": { "bounding": CAPABILITIES, "permitted": has, "effective": has },
+            "capabilities": { "bounding": CAPABILITIES, "permitted": granted, "effective": granted },
             "rlimits": limits(blueprint),
-            // Where memory runs out the worker is the last to go.
+            // Make the OOM killer prefer the container to the worker.
             "oomScoreAdj": 500,
         },
         "mounts": with_safe_destinations(mounts(blueprint, stage)?, blueprint, points)?,
@@ -80,7 +80,7 @@ pub(crate) fn of(blueprint: &Blueprint, stage: &Path, points: &mut MountPoints) 
         Networking::Internet(_) => namespaces.push(json!({ "type": "network", "path": stage.join(NAMESPACE) })),
         Networking::Host => {}
     }
-    // A gang's tasks tell each other their hosts' names.
+    // Host networking keeps the host's name, because the tasks of a gang exchange host names.
     if *networking != Networking::Host {
         namespaces.push(json!({ "type": "uts" }));
         specification["hostname"] = HOST_NAME.into();
@@ -89,10 +89,10 @@ pub(crate) fn of(blueprint: &Blueprint, stage: &Path, points: &mut MountPoints) 
     Ok(specification)
 }
 
-/// No core dumps; and no single file beyond all quotas, since one call could fill the disk between two looks at it.
+/// Returns the resource limits. Core dumps are disabled, and no file may exceed the largest quota, because one system call could fill the disk between two quota checks.
 fn limits(blueprint: &Blueprint) -> Value {
     use rustix::process::{Resource, getrlimit};
-    let limit = |kind: &str, most: u64| json!({ "type": kind, "soft": most, "hard": most });
+    let limit = |kind: &str, maximum: u64| json!({ "type": kind, "soft": maximum, "hard": maximum });
     let own = |resource| getrlimit(resource).maximum.unwrap_or(u64::MAX);
     let file_bytes =
         blueprint.quotas.iter().map(|quota| quota.bytes).chain([blueprint.shm_bytes]).max().unwrap_or(u64::MAX);
@@ -103,7 +103,7 @@ fn limits(blueprint: &Blueprint) -> Value {
     ])
 }
 
-/// Replaces each destination within the image by a mount point that exists and has no links in its path.
+/// Replaces each mount destination within the image by an existing mount point whose path has no symlinks.
 fn with_safe_destinations(
     mut mounts: Vec<Value>,
     blueprint: &Blueprint,
@@ -112,15 +112,15 @@ fn with_safe_destinations(
     for mount in &mut mounts {
         let [destination, source] =
             ["destination", "source"].map(|key| Path::new(mount[key].as_str().unwrap_or_default()));
-        // These are within file systems that crun has just created.
-        if RUNTIME_FOLDERS.iter().any(|folder| destination.starts_with(folder)) {
+        // These destinations are inside file systems that crun has just created.
+        if RUNTIME_DIRS.iter().any(|dir| destination.starts_with(dir)) {
             continue;
         }
-        let is_folder = !source.is_absolute() || source.metadata().map_err(doing(source.display()))?.is_dir();
-        let prepared = points.prepare(destination, is_folder).and_then(|path| {
-            path.into_os_string().into_string().map_err(|_| io::Error::other("a link in its path is not UTF-8"))
+        let is_dir = !source.is_absolute() || source.metadata().map_err(error_context(source.display()))?.is_dir();
+        let prepared = points.prepare(destination, is_dir).and_then(|path| {
+            path.into_os_string().into_string().map_err(|_| io::Error::other("a symlink in its path is not valid UTF-8"))
         });
-        let prepared = prepared.map_err(doing(format!("make the mount point {}", destination.display())));
+        let prepared = prepared.map_err(error_context(format!("create the mount point {}", destination.display())));
         mount["destination"] = prepared.map_err(blame_image(blueprint))?.into();
     }
     Ok(mounts)
@@ -137,25 +137,25 @@ fn mounts(blueprint: &Blueprint, stage: &Path) -> io::Result<Vec<Value>> {
         new("/dev/mqueue", "mqueue", &["nosuid", "noexec", "nodev"]),
     ];
     let own = format!("127.0.0.1 localhost {HOST_NAME}\n::1 localhost ip6-localhost\n");
-    let of_host = |file: &str| fs::read_to_string(file).unwrap_or_default();
+    let read_host_file = |file: &str| fs::read_to_string(file).unwrap_or_default();
     let (sys, hosts, names) = match blueprint.networking {
         Networking::None => (new("/sys", "sysfs", &["nosuid", "noexec", "nodev", "ro"]), own, String::new()),
         Networking::Internet(_) => (bound("/sys", &stage.join(SYS)), own, format!("nameserver {NAME_SERVER}\n")),
         Networking::Host => {
             fs::create_dir(stage.join(SYS))?;
             let flags = rustix::mount::MountFlags::RDONLY;
-            // Only who owns the network may mount one anew.
+            // Mounting a new sysfs requires owning the network namespace, so fall back to an empty directory.
             if rustix::mount::mount("sysfs", stage.join(SYS), "sysfs", flags, None::<&std::ffi::CStr>).is_err() {
                 fs::create_dir_all(stage.join(SYS).join("fs/cgroup"))?;
             }
-            (bound("/sys", &stage.join(SYS)), of_host("/etc/hosts"), of_host("/etc/resolv.conf"))
+            (bound("/sys", &stage.join(SYS)), read_host_file("/etc/hosts"), read_host_file("/etc/resolv.conf"))
         }
     };
     mounts.push(sys);
-    // Not crun's own type "cgroup": it would take the stage for version 1, and bind the host's groups where it may not mount any.
+    // Avoid crun's mount type "cgroup": it would mistake the staging tmpfs for cgroup v1, and bind the host's cgroups when it may not mount new ones.
     let staged = stage.join(cgroup::STAGED);
     mounts.push(bound(CGROUPS, &staged));
-    // One by one, because crun 1.8 leaves out the mounts below a recursive bind.
+    // Bind each hierarchy separately, because crun 1.8 omits the submounts of a recursive bind.
     for hierarchy in cgroup::hierarchies(&staged)? {
         mounts.push(bound(&format!("{CGROUPS}/{hierarchy}"), &staged.join(hierarchy)));
     }

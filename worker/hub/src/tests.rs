@@ -1,5 +1,5 @@
 //! Downloads from servers on loopback that behave as hubs, mirrors and bad lines do.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 use crate::{Hub, HubError};
 use matrixai_protocol::{

@@ -1,4 +1,4 @@
-//! Images in files: what `docker save` writes, and OCI folders and archives.
+//! Reads images from files: `docker save` archives, OCI archives and OCI layout directories.
 
 use crate::{
     digest::{self, Digest},
@@ -19,10 +19,10 @@ use std::{
 const DOCKER_LIST: &str = "manifest.json";
 pub(crate) const OCI_INDEX: &str = "index.json";
 
-/// An entry of Docker's list.
+/// An entry of Docker's `manifest.json`.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Saved {
+struct SavedImage {
     config: String,
     repo_tags: Option<Vec<String>>,
     layers: Option<Vec<String>>,
@@ -40,8 +40,8 @@ type Contents = (Configuration, Vec<Section>);
 
 pub(crate) fn read(path: &Path, tag: Option<&str>, architecture: &str) -> Result<Contents, ImageError> {
     let files = Files::open(path).map_err(|error| {
-        let why = quoted(error.to_string());
-        ImageError(format!("{} cannot be read as an image ({why}): write it with `docker save`", path.display()))
+        let reason = quoted(error.to_string());
+        ImageError(format!("{} cannot be read as an image ({reason}): create it with `docker save`", path.display()))
     })?;
     let has = |name| files.section(name).is_ok();
     let (docker, oci) = (has(DOCKER_LIST), has(OCI_INDEX));
@@ -49,7 +49,7 @@ pub(crate) fn read(path: &Path, tag: Option<&str>, architecture: &str) -> Result
     match (docker, oci) {
         (true, false) => archive.docker(),
         (false, true) => archive.oci(),
-        // Docker's list names what was saved, its index also platforms that were not. But only the index has them all if all were.
+        // Docker's `manifest.json` lists the saved images, while its OCI index also lists platforms that were not saved. However, if all platforms were saved, only the index lists them all.
         (true, true) => match archive.docker() {
             Ok(found) if found.0.architecture == architecture => Ok(found),
             other => archive.oci().or(other),
@@ -61,7 +61,7 @@ pub(crate) fn read(path: &Path, tag: Option<&str>, architecture: &str) -> Result
     }
 }
 
-/// Whether a file begins as a tar archive or a compressed one does.
+/// Whether a file starts with the magic bytes of a tar archive, gzip or zstd.
 pub(crate) fn is_archive(path: &Path) -> bool {
     let mut header = tar::Header::new_old();
     let read = File::open(path).and_then(|mut file| file.read(header.as_mut_bytes()));
@@ -71,12 +71,12 @@ pub(crate) fn is_archive(path: &Path) -> bool {
 
 impl Archive<'_> {
     fn docker(&self) -> Result<Contents, ImageError> {
-        let list: Vec<Saved> = manifest::parse(&self.document(DOCKER_LIST)?, DOCKER_LIST)?;
+        let list: Vec<SavedImage> = manifest::parse(&self.document(DOCKER_LIST)?, DOCKER_LIST)?;
         let list = self.choose(list, |saved| saved.repo_tags.clone().unwrap_or_default())?;
         let mut found = None;
         for saved in list.iter().take(CHOICES_MAX) {
             let mut bytes = self.document(&saved.config)?;
-            // It is named after its digest: `HEX.json`, `blobs/sha256/HEX` or `sha256:HEX`.
+            // The configuration file is named after its digest: `HEX.json`, `blobs/sha256/HEX` or `sha256:HEX`.
             let digits = saved.config.trim_end_matches(".json").rsplit(['/', ':']).next().unwrap_or_default();
             if let Ok(digest) = digest::parse(&format!("sha256:{digits}")) {
                 bytes = digest::verify(bytes, &digest)?;
@@ -88,7 +88,7 @@ impl Archive<'_> {
             }
         }
         let Some((configuration, layers)) = found else {
-            fail!("{} has no image for linux/{}: build one for that", self.path.display(), self.architecture);
+            fail!("{} has no image for linux/{}: build one for that platform", self.path.display(), self.architecture);
         };
         configuration.expect_layers(layers.len())?;
         Ok((configuration, layers.iter().map(|name| self.section(name)).collect::<Result<_, _>>()?))
@@ -104,13 +104,13 @@ impl Archive<'_> {
         Ok((image.configuration, layers))
     }
 
-    /// The entries that the tag means. Several remain only if they have the same names, and so differ by platform.
+    /// Returns the entries that match the tag. Several remain only if they have the same names, and so differ by platform.
     fn choose<T>(&self, mut entries: Vec<T>, names: impl Fn(&T) -> Vec<String>) -> Result<Vec<T>, ImageError> {
         let all: BTreeSet<_> = entries.iter().flat_map(&names).map(quoted).collect();
         let all = all.into_iter().take(CHOICES_MAX).collect::<Vec<_>>().join(", ");
         let path = self.path.display();
         if let Some(tag) = self.tag {
-            entries.retain(|entry| names(entry).iter().any(|name| means(tag, name)));
+            entries.retain(|entry| names(entry).iter().any(|name| matches_name(tag, name)));
             if entries.is_empty() {
                 fail!("{path} has no image {}: its images are [{all}]", quoted(tag));
             }
@@ -138,8 +138,8 @@ impl Archive<'_> {
     }
 }
 
-/// `wanted` is the name, its tag alone, or the name written another way.
-fn means(wanted: &str, name: &str) -> bool {
+/// Whether `wanted` matches an image name: as the exact name, as its tag alone, or as an equivalent spelling.
+fn matches_name(wanted: &str, name: &str) -> bool {
     wanted == name
         || name.rsplit_once(':').is_some_and(|(_, tag)| tag == wanted)
         || ImageName::parse(wanted).is_ok_and(|wanted| ImageName::parse(name) == Ok(wanted))

@@ -1,6 +1,6 @@
-//! Manifests and configurations on the user's disk, by digest. Docker Hub counts every GET of a manifest as a pull.
+//! A disk cache of image manifests and configurations, keyed by digest. Docker Hub counts every GET of a manifest towards its pull limit.
 //!
-//! The cache only saves requests: a file that is missing, damaged or cannot be written is no error.
+//! The cache only saves requests, so a missing, corrupt or unwritable file is not an error.
 
 use crate::{
     digest::{self, Digest},
@@ -18,32 +18,32 @@ use std::{
 const FILES_MAX: usize = 1024;
 const BYTES_MAX: u64 = 64 << 20;
 
-/// `matrixai/manifests` in the user's cache folder.
-pub(crate) fn user_folder() -> Option<PathBuf> {
+/// Returns `matrixai/manifests` in the user's cache directory.
+pub(crate) fn default_dir() -> Option<PathBuf> {
     let named = |name| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     Some(named("XDG_CACHE_HOME").or_else(|| Some(named("HOME")?.join(".cache")))?.join("matrixai/manifests"))
 }
 
-/// The document with this digest. It is verified, so processes may write the same file at once.
-pub(crate) fn read(folder: &Path, digest: &Digest) -> Option<Vec<u8>> {
+/// Reads the cached document with this digest. The contents are verified, so concurrent writes of the same file are safe.
+pub(crate) fn read(dir: &Path, digest: &Digest) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
-    File::open(folder.join(hex::encode(digest))).ok()?.take(DOCUMENT_BYTES_MAX).read_to_end(&mut bytes).ok()?;
+    File::open(dir.join(hex::encode(digest))).ok()?.take(DOCUMENT_BYTES_MAX).read_to_end(&mut bytes).ok()?;
     digest::verify(bytes, digest).ok()
 }
 
-pub(crate) fn write(folder: &Path, bytes: &[u8]) -> io::Result<()> {
+pub(crate) fn write(dir: &Path, bytes: &[u8]) -> io::Result<()> {
     // The configuration of a private image may hold secrets in its environment.
-    DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-    fs::write(folder.join(hex::encode(digest::of(bytes))), bytes)?;
-    trim(folder, FILES_MAX, BYTES_MAX)
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    fs::write(dir.join(hex::encode(digest::of(bytes))), bytes)?;
+    trim(dir, FILES_MAX, BYTES_MAX)
 }
 
-fn trim(folder: &Path, files_max: usize, bytes_max: u64) -> io::Result<()> {
+fn trim(dir: &Path, files_max: usize, bytes_max: u64) -> io::Result<()> {
     let described = |entry: fs::DirEntry| {
         let found = entry.metadata().ok()?;
         Some((found.modified().ok()?, found.len(), entry.path()))
     };
-    let mut files: Vec<_> = fs::read_dir(folder)?.flatten().filter_map(described).collect();
+    let mut files: Vec<_> = fs::read_dir(dir)?.flatten().filter_map(described).collect();
     files.sort_unstable();
     let mut total_bytes = 0u64;
     for (newer, (_, bytes, path)) in files.into_iter().rev().enumerate() {
@@ -62,17 +62,17 @@ mod tests {
 
     #[test]
     fn the_oldest_files_go_first() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let documents = [b"one", b"two", b"six"];
         for (age, bytes) in (0..).zip(documents) {
-            write(folder.path(), bytes).unwrap();
-            let file = File::open(folder.path().join(hex::encode(digest::of(bytes)))).unwrap();
+            write(dir.path(), bytes).unwrap();
+            let file = File::open(dir.path().join(hex::encode(digest::of(bytes)))).unwrap();
             file.set_modified(SystemTime::now() - Duration::from_secs(100 * age)).unwrap();
         }
-        let kept = || documents.map(|bytes| read(folder.path(), &digest::of(bytes)).is_some());
-        trim(folder.path(), 2, 100).unwrap();
-        assert_eq!(kept(), [true, true, false]);
-        trim(folder.path(), 2, 5).unwrap();
-        assert_eq!(kept(), [true, false, false]);
+        let cached = || documents.map(|bytes| read(dir.path(), &digest::of(bytes)).is_some());
+        trim(dir.path(), 2, 100).unwrap();
+        assert_eq!(cached(), [true, true, false]);
+        trim(dir.path(), 2, 5).unwrap();
+        assert_eq!(cached(), [true, false, false]);
     }
 }

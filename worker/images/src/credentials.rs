@@ -1,4 +1,4 @@
-//! What `docker login` and `podman login` have stored for a repository (containers-auth.json(5), docker-credential-helpers).
+//! Reads the registry credentials stored by `docker login` and `podman login` (containers-auth.json(5), docker-credential-helpers).
 
 use crate::{
     error::{ImageError, fail, quoted},
@@ -18,12 +18,12 @@ use std::{
 };
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// A helper may ask a person to unlock a key ring.
+/// The timeout for a credential helper, which may prompt the user to unlock a keyring.
 const HELPER_WAIT: Duration = Duration::from_secs(60);
-/// Docker keeps its hub's credentials under this name.
+/// The key under which Docker stores the credentials for Docker Hub.
 const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
 
-/// Without `Debug`, so that nothing prints it.
+/// Registry credentials. The type deliberately lacks `Debug`, so that they cannot be logged.
 pub(crate) enum Credentials {
     /// `user:password` in Base64.
     Basic(String),
@@ -31,24 +31,24 @@ pub(crate) enum Credentials {
     Refresh(String),
 }
 
-/// The files to look in, in order.
+/// Returns the credential files to search, in order of precedence.
 pub(crate) fn files() -> Vec<PathBuf> {
     let variable = |name| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let files = [
-        variable("DOCKER_CONFIG").map(|folder| folder.join("config.json")),
-        variable("HOME").map(|folder| folder.join(".docker/config.json")),
+        variable("DOCKER_CONFIG").map(|dir| dir.join("config.json")),
+        variable("HOME").map(|dir| dir.join(".docker/config.json")),
         variable("REGISTRY_AUTH_FILE"),
-        variable("XDG_RUNTIME_DIR").map(|folder| folder.join("containers/auth.json")),
+        variable("XDG_RUNTIME_DIR").map(|dir| dir.join("containers/auth.json")),
     ];
     files.into_iter().flatten().collect()
 }
 
-/// The first that a file has. A broken file or helper is an error only if no other has any.
+/// Returns the first credentials found for a repository. A broken file or helper is an error only if no other source has credentials.
 pub(crate) fn find(files: &[PathBuf], repository: &Repository) -> Result<Option<Credentials>, ImageError> {
     let mut failure = None;
     for path in files {
         let Ok(file) = File::open(path) else { continue };
-        // The parser's own message could quote a secret.
+        // Discard the parser's own message, because it could quote a secret.
         let found = serde_json::from_reader(std::io::BufReader::new(file.take(FILE_BYTES_MAX)))
             .map_err(|_| ImageError(format!("{} is not JSON: repair or remove it", path.display())))
             .and_then(|settings| in_settings(&settings, repository));
@@ -63,18 +63,18 @@ pub(crate) fn find(files: &[PathBuf], repository: &Repository) -> Result<Option<
 
 fn in_settings(settings: &Value, repository: &Repository) -> Result<Option<Credentials>, ImageError> {
     let whole = format!("{}/{}/", repository.registry, repository.name);
-    // Podman's keys may name a part of a registry; the longest wins.
+    // Podman's keys may name a namespace within a registry. The longest matching prefix wins.
     let entry = |table: &str| {
         let entries = settings[table].as_object()?.iter().map(|(key, value)| (registry_name(key) + "/", value));
         entries.filter(|(key, _)| whole.starts_with(key)).max_by_key(|(key, _)| key.len()).map(|(_, value)| value)
     };
     let stored = entry("auths").and_then(|auth| {
-        let refresh = word(&auth["identitytoken"]).map(|token| Credentials::Refresh(token.to_owned()));
+        let refresh = non_empty_str(&auth["identitytoken"]).map(|token| Credentials::Refresh(token.to_owned()));
         refresh
-            .or_else(|| word(&auth["auth"]).map(|encoded| Credentials::Basic(encoded.to_owned())))
-            .or_else(|| Some(basic(word(&auth["username"])?, word(&auth["password"])?)))
+            .or_else(|| non_empty_str(&auth["auth"]).map(|encoded| Credentials::Basic(encoded.to_owned())))
+            .or_else(|| Some(basic(non_empty_str(&auth["username"])?, non_empty_str(&auth["password"])?)))
     });
-    let helper = entry("credHelpers").and_then(word).or_else(|| word(&settings["credsStore"]));
+    let helper = entry("credHelpers").and_then(non_empty_str).or_else(|| non_empty_str(&settings["credsStore"]));
     match helper.map(|helper| ask_helper(helper, &repository.registry)) {
         Some(Ok(Some(found))) => Ok(Some(found)),
         Some(Err(error)) if stored.is_none() => Err(error),
@@ -91,10 +91,10 @@ fn ask_helper(helper: &str, registry: &str) -> Result<Option<Credentials>, Image
         Err(error) => fail!("the credential helper {} does not start ({error}): install it", quoted(&program)),
     };
     if let Some(mut input) = child.stdin.take() {
-        // A helper that does not listen says so by its answer.
+        // Ignore write errors: a helper that does not read its input shows that in its response.
         let _ = input.write_all(if registry == DOCKER_HUB { DOCKER_HUB_KEY } else { registry }.as_bytes());
     }
-    let output = child.stdout.take().expect("it was piped");
+    let output = child.stdout.take().expect("standard output is piped");
     let (sender, receiver) = mpsc::channel();
     thread::spawn(move || sender.send(serde_json::from_reader::<_, Value>(output.take(FILE_BYTES_MAX)).ok()));
     let answer = receiver.recv_timeout(HELPER_WAIT);
@@ -103,8 +103,8 @@ fn ask_helper(helper: &str, registry: &str) -> Result<Option<Credentials>, Image
     let Ok(answer) = answer else {
         fail!("the credential helper {} does not answer: unlock its key ring", quoted(&program));
     };
-    // One that has nothing answers in plain words.
-    Ok(answer.and_then(|answer| match (word(&answer["Username"])?, word(&answer["Secret"])?) {
+    // A helper without credentials for the registry responds with plain text instead of JSON.
+    Ok(answer.and_then(|answer| match (non_empty_str(&answer["Username"])?, non_empty_str(&answer["Secret"])?) {
         ("<token>", token) => Some(Credentials::Refresh(token.to_owned())),
         (user, password) => Some(basic(user, password)),
     }))
@@ -114,6 +114,6 @@ fn basic(user: &str, password: &str) -> Credentials {
     Credentials::Basic(STANDARD.encode(format!("{user}:{password}")))
 }
 
-fn word(value: &Value) -> Option<&str> {
-    value.as_str().filter(|word| !word.is_empty())
+fn non_empty_str(value: &Value) -> Option<&str> {
+    value.as_str().filter(|text| !text.is_empty())
 }

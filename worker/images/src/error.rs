@@ -1,9 +1,9 @@
-//! The one error of this crate. Callers show it and decide nothing by it, so it is words.
+//! The crate's only error type. It is a plain message, because callers display it and never branch on it.
 
-/// Of a text that a stranger wrote, in a message.
+/// The maximum number of characters of untrusted text quoted in an error message.
 const QUOTED_CHARS_MAX: usize = 200;
 
-/// What went wrong with an image, and what to do about it. It never holds credentials.
+/// An image error with its remedy. The message never contains credentials.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ImageError(pub(crate) String);
@@ -14,7 +14,7 @@ macro_rules! fail {
 }
 pub(crate) use fail;
 
-/// A stranger's text, short and without control characters.
+/// Quotes untrusted text for an error message, truncating it and escaping control characters.
 pub(crate) fn quoted(text: impl AsRef<[u8]>) -> String {
     format!("{:?}", String::from_utf8_lossy(text.as_ref()).chars().take(QUOTED_CHARS_MAX).collect::<String>())
 }

@@ -1,4 +1,4 @@
-//! The files of a saved image, in a folder or in a tar archive, read in place and by several threads at once.
+//! Access to the files of a saved image, in a directory or a tar archive. Files are read in place, and several threads can read at once.
 
 use crate::{
     manifest::DOCUMENT_BYTES_MAX,
@@ -17,12 +17,12 @@ use std::{
 
 const MEMBERS_MAX: usize = 1 << 16;
 const LINKS_MAX: usize = 8;
-/// Of all headers of an archive, long names included.
+/// The maximum total size of an archive's headers, including long names.
 const HEADERS_BYTES_MAX: u64 = 64 << 20;
 const DECOMPRESSED_BYTES_MAX: u64 = 256 << 30;
 
 pub(crate) enum Files {
-    Folder(PathBuf),
+    Directory(PathBuf),
     Tar(Arc<File>, BTreeMap<Vec<u8>, Member>),
 }
 
@@ -31,7 +31,7 @@ pub(crate) enum Member {
     Link(Vec<u8>),
 }
 
-/// A part of an open file, with a position of its own.
+/// A byte range of an open file, with its own read position.
 #[derive(Clone)]
 pub(crate) struct Section {
     file: Arc<File>,
@@ -39,15 +39,15 @@ pub(crate) struct Section {
     pub(crate) bytes: u64,
 }
 
-/// Seeks freely and reads a limited amount.
+/// A reader for tar headers that can seek freely but limits the total number of bytes read.
 struct Headers<'a>(io::Take<&'a File>);
 
 impl Files {
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         if path.is_dir() {
-            return Ok(Self::Folder(path.to_owned()));
+            return Ok(Self::Directory(path.to_owned()));
         }
-        let mut file = regular(path)?;
+        let mut file = open_regular(path)?;
         let mut start = [0; 4];
         file.read_exact_at(&mut start, 0)?;
         if stream::is_compressed(&start) {
@@ -65,12 +65,12 @@ impl Files {
                 }
                 Some(target) if kind.is_symlink() || kind.is_hard_link() => Member::Link(key(&target)),
                 _ if !kind.is_file() => continue,
-                _ if start.saturating_add(bytes) > file_bytes => return Err(io::Error::other("it is cut short")),
+                _ if start.saturating_add(bytes) > file_bytes => return Err(io::Error::other("the archive is truncated")),
                 _ => Member::Bytes { start, bytes },
             };
             members.insert(key(&name), member);
             if members.len() > MEMBERS_MAX {
-                return Err(io::Error::other(format!("it has more than {MEMBERS_MAX} files")));
+                return Err(io::Error::other(format!("the archive has more than {MEMBERS_MAX} files")));
             }
         }
         Ok(Self::Tar(Arc::new(file), members))
@@ -79,8 +79,8 @@ impl Files {
     pub(crate) fn section(&self, name: &str) -> io::Result<Section> {
         let mut name = &key(name.as_bytes());
         match self {
-            Self::Folder(folder) => {
-                let file = regular(&folder.join(&*String::from_utf8_lossy(name)))?;
+            Self::Directory(dir) => {
+                let file = open_regular(&dir.join(&*String::from_utf8_lossy(name)))?;
                 Ok(Section { start: 0, bytes: file.metadata()?.len(), file: Arc::new(file) })
             }
             Self::Tar(file, members) => {
@@ -90,7 +90,7 @@ impl Files {
                         Member::Link(target) => name = target,
                     }
                 }
-                Err(io::Error::other("its links go round in a circle"))
+                Err(io::Error::other("the archive's links form a cycle"))
             }
         }
     }
@@ -98,7 +98,7 @@ impl Files {
     pub(crate) fn document(&self, name: &str) -> io::Result<Vec<u8>> {
         let mut section = self.section(name)?;
         if section.bytes > DOCUMENT_BYTES_MAX {
-            return Err(io::Error::other(format!("it has more than {DOCUMENT_BYTES_MAX} bytes")));
+            return Err(io::Error::other(format!("the file is larger than {DOCUMENT_BYTES_MAX} bytes")));
         }
         let mut bytes = Vec::new();
         section.read_to_end(&mut bytes)?;
@@ -132,31 +132,31 @@ fn key(path: &[u8]) -> Vec<u8> {
     components(path).join(&b'/')
 }
 
-/// Opening a pipe would wait for ever.
-fn regular(path: &Path) -> io::Result<File> {
-    if fs::metadata(path)?.is_file() { File::open(path) } else { Err(io::Error::other("it is no regular file")) }
+/// Opens a regular file. Other types are refused, because opening a FIFO would block forever.
+fn open_regular(path: &Path) -> io::Result<File> {
+    if fs::metadata(path)?.is_file() { File::open(path) } else { Err(io::Error::other("not a regular file")) }
 }
 
-/// In a file without a name. Else the archive would be decompressed from its start for each layer.
+/// Decompresses an archive into an unlinked temporary file. Otherwise the archive would be decompressed from its start for each layer.
 fn decompressed_copy(archive: File) -> io::Result<File> {
-    let random = rand::generate::<[u8; 16]>(&SystemRandom::new()).map_err(|_| io::Error::other("no random bits"))?;
+    let random = rand::generate::<[u8; 16]>(&SystemRandom::new()).map_err(|_| io::Error::other("the system's random number generator failed"))?;
     let name = format!("matrixai-image-{}", hex::encode(random.expose()));
-    let create = |folder: PathBuf| {
-        let path = folder.join(&name);
+    let create = |dir: PathBuf| {
+        let path = dir.join(&name);
         let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
         fs::remove_file(path).map(|()| file)
     };
-    // /tmp is often memory.
+    // Prefer `/var/tmp`, because `/tmp` is often a tmpfs.
     let first = env::var_os("TMPDIR").map_or_else(|| "/var/tmp".into(), PathBuf::from);
     let mut copy = create(first).or_else(|_| create("/tmp".into()))?;
     let mut writer = BufWriter::with_capacity(BUFFER_BYTES, &copy);
     let copied = io::copy(&mut stream::decompressed(archive)?.take(DECOMPRESSED_BYTES_MAX), &mut writer);
     match copied.and_then(|bytes| writer.flush().map(|()| bytes)) {
         Ok(DECOMPRESSED_BYTES_MAX) => {
-            Err(io::Error::other(format!("it unpacks to {DECOMPRESSED_BYTES_MAX} bytes or more")))
+            Err(io::Error::other(format!("the archive decompresses to {DECOMPRESSED_BYTES_MAX} bytes or more")))
         }
         Err(error) if error.kind() == io::ErrorKind::StorageFull => {
-            Err(io::Error::other("there is no room to decompress it; set TMPDIR to a larger disk"))
+            Err(io::Error::other("there is not enough space to decompress the archive; set TMPDIR to a larger disk"))
         }
         copied => {
             drop(writer);

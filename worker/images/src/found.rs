@@ -1,12 +1,12 @@
-//! From what a user calls an image to its settings and layers, in a file or in a registry.
+//! Resolves an image reference to the image's configuration and layers, in a file or in a registry.
 
 use crate::{
     archive,
     digest::Digest,
     error::{ImageError, fail},
     files::Section,
-    lookup::{Described, Lookup, Visibility},
-    manifest::{Configuration, Defaults, LayerName},
+    lookup::{RemoteImage, Lookup, Visibility},
+    manifest::{Configuration, ImageDefaults, LayerDescriptor},
     name::{ImageName, Repository},
     registry::Registry,
 };
@@ -23,19 +23,19 @@ const FILE_ENDINGS: [&str; 4] = [".tar", ".tgz", ".tar.gz", ".tar.zst"];
 /// An image whose manifest and configuration were read and verified.
 #[derive(Debug)]
 pub struct FoundImage {
-    pub defaults: Defaults,
-    /// As OCI calls it: `amd64`.
+    pub defaults: ImageDefaults,
+    /// The CPU architecture under its OCI name, such as `amd64`.
     pub architecture: String,
-    /// The lowest first, at most 127.
-    pub layers: Vec<LayerName>,
-    /// Of the platform's manifest in a registry, of the configuration in an archive.
+    /// The image's layers, lowest first. There are at most 127.
+    pub layers: Vec<LayerDescriptor>,
+    /// The digest of the platform's manifest for a registry image, or of the configuration for an archive.
     pub digest: Digest,
     pub repository: Option<Repository>,
     /// The image can be read without credentials and its registry has a public address, so any machine can pull it.
     pub public: bool,
-    /// The image is in a registry that has not asked for credentials. Where a rate limit hides whether it would, `public` is false.
+    /// Whether the image is in a registry that has not asked for credentials. If a rate limit hides whether it would, `public` is false.
     pub anonymous: bool,
-    /// The archive or folder, if it is one.
+    /// The path of the archive or directory, if the image is local.
     pub file: Option<PathBuf>,
     source: Source,
 }
@@ -46,16 +46,14 @@ enum Source {
 }
 
 impl FoundImage {
-    /// `name` is the path, relative to `base`, of a `docker save` archive, an OCI archive or an OCI folder, with `:TAG` if it holds
-    /// several images; or else a name in a registry. The prefixes `oci:`, `oci-archive:`, `docker-archive:` and `docker://` say which.
+    /// Finds an image. `name` is a registry reference, or the path relative to `base` of a `docker save` archive, an OCI archive or an OCI layout directory, with `:TAG` if it holds several images. The prefixes `oci:`, `oci-archive:`, `docker-archive:` and `docker://` select the kind explicitly.
     ///
-    /// Of several platforms, Linux on `architecture` is taken; a single image is answered whatever its architecture. A registry is
-    /// asked anonymously first, then with what `docker login` or `podman login` has stored.
+    /// From a multi-platform image, Linux on `architecture` is selected; a single-platform image is returned whatever its architecture. A registry is queried anonymously first, then with the credentials stored by `docker login` or `podman login`.
     pub fn find(name: &str, base: &Path, architecture: &str) -> Result<Self, ImageError> {
         Self::find_with(name, base, architecture, &Lookup::default())
     }
 
-    /// The same, with the caller's cache and pauses.
+    /// Like [`Self::find`], with the caller's manifest cache and retry delays.
     pub fn find_with(name: &str, base: &Path, architecture: &str, lookup: &Lookup) -> Result<Self, ImageError> {
         match locate(name, base)? {
             Some((path, tag)) => Self::in_file(path, tag, architecture),
@@ -63,7 +61,7 @@ impl FoundImage {
         }
     }
 
-    /// The blob of a layer as it is stored: tar, gzip or zstd. It is not hashed: [`crate::unpack`] does that.
+    /// Opens a layer's blob in its stored form (tar, gzip or zstd). The digest is verified later, by [`crate::unpack`].
     pub fn open(&self, layer: usize) -> Result<Box<dyn Read + Send>, ImageError> {
         match &self.source {
             Source::Files(sections) if layer < sections.len() => Ok(Box::new(sections[layer].clone())),
@@ -78,7 +76,7 @@ impl FoundImage {
     }
 
     fn in_registry(name: &ImageName, architecture: &str, lookup: &Lookup) -> Result<Self, ImageError> {
-        let Described { registry, digest, image, visibility } = lookup.describe(name, architecture)?;
+        let RemoteImage { registry, digest, image, visibility } = lookup.describe(name, architecture)?;
         Ok(Self {
             digest,
             repository: Some(name.repository.clone()),
@@ -91,8 +89,8 @@ impl FoundImage {
     fn new(configuration: Configuration, source: Source) -> Self {
         let Configuration { digest, defaults, architecture, diff_ids } = configuration;
         let layer = |(index, diff_id): (usize, Digest)| match &source {
-            Source::Files(sections) => LayerName { diff_id, digest: None, bytes: sections[index].bytes },
-            Source::Registry(_, blobs) => LayerName { diff_id, digest: Some(blobs[index].0), bytes: blobs[index].1 },
+            Source::Files(sections) => LayerDescriptor { diff_id, digest: None, bytes: sections[index].bytes },
+            Source::Registry(_, blobs) => LayerDescriptor { diff_id, digest: Some(blobs[index].0), bytes: blobs[index].1 },
         };
         let layers = diff_ids.into_iter().enumerate().map(layer).collect();
         Self {
@@ -110,7 +108,7 @@ impl FoundImage {
 }
 
 impl fmt::Debug for Source {
-    /// Without the credentials.
+    /// Prints only the variant, so that credentials are not shown.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Files(_) => "Files",
@@ -119,7 +117,7 @@ impl fmt::Debug for Source {
     }
 }
 
-/// The path and the tag, if the name is a file's.
+/// Returns the path and the tag if the name refers to a local file or directory.
 fn locate<'a>(name: &'a str, base: &Path) -> Result<Option<(PathBuf, Option<&'a str>)>, ImageError> {
     if name.starts_with("docker://") {
         return Ok(None);
@@ -128,21 +126,21 @@ fn locate<'a>(name: &'a str, base: &Path) -> Result<Option<(PathBuf, Option<&'a 
     let name = prefixed.unwrap_or(name);
     // Both a path and a tag may hold colons.
     let tagged = name.match_indices(':').map(|(colon, _)| (&name[..colon], Some(&name[colon + 1..])));
-    let readings: Vec<_> = [(name, None)].into_iter().chain(tagged).filter(|(path, _)| !path.is_empty()).collect();
-    let meant = |path: &str| {
+    let candidates: Vec<_> = [(name, None)].into_iter().chain(tagged).filter(|(path, _)| !path.is_empty()).collect();
+    let looks_like_path = |path: &str| {
         prefixed.is_some() || path.starts_with(['/', '.', '~']) || FILE_ENDINGS.iter().any(|end| path.ends_with(end))
     };
-    for &(written, tag) in &readings {
+    for &(written, tag) in &candidates {
         let path = base.join(written);
-        // A script called `python` does not hide `python:3`.
-        let archive = path.is_file() && (meant(written) || archive::is_archive(&path));
+        // A local script called `python` must not shadow the registry image `python:3`.
+        let archive = path.is_file() && (looks_like_path(written) || archive::is_archive(&path));
         if archive || path.join(archive::OCI_INDEX).is_file() && path.join("blobs").is_dir() {
             return Ok(Some((path, tag)));
         }
     }
-    match readings.iter().rev().find(|(path, _)| meant(path)).map(|(path, _)| base.join(path)) {
+    match candidates.iter().rev().find(|(path, _)| looks_like_path(path)).map(|(path, _)| base.join(path)) {
         Some(path) if path.exists() => {
-            fail!("{} is neither an archive nor an OCI folder: write one with `docker save`", path.display())
+            fail!("{} is neither an archive nor an OCI layout directory: create one with `docker save`", path.display())
         }
         Some(path) => fail!("{} does not exist: check the path, or write it with `docker save`", path.display()),
         None => Ok(None),

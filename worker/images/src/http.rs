@@ -1,9 +1,9 @@
-//! Where requests may go. Redirects are followed here, so that each is checked and so that a token stays with its own origin.
+//! The HTTP client for registries, with its address restrictions. Redirects are followed here, so that each target is checked and a token is sent only to its own origin.
 
 use crate::{
     error::{ImageError, fail, quoted},
     name::is_loopback,
-    network::{Network, closed_networks},
+    network::{Network, blocked_networks},
     retry::{Cause, Failure},
 };
 use std::{
@@ -24,8 +24,8 @@ use ureq::{
 };
 
 const REDIRECTS_MAX: usize = 5;
-const CONNECT: Duration = Duration::from_secs(10);
-const SILENCE: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const IO_TIMEOUT: Duration = Duration::from_secs(30);
 
 static TLS: LazyLock<TlsConfig> = LazyLock::new(|| {
     let system = rustls_native_certs::load_native_certs().certs;
@@ -37,19 +37,18 @@ static TLS: LazyLock<TlsConfig> = LazyLock::new(|| {
     tls.build()
 });
 
-/// Without `Debug`: a proxy's address may hold a password.
+/// An HTTP client. It lacks `Debug`, because a proxy URL may contain a password.
 pub(crate) struct Http {
     direct: Agent,
-    /// For all but loopback.
-    outward: Agent,
+    /// The agent for all hosts except loopback.
+    external: Agent,
 }
 
-/// A resolver that answers only addresses which a stranger may reach. What it answers is what is dialled, so a name that changes
-/// its address between two look-ups gains nothing.
+/// A resolver that returns only addresses that untrusted jobs may reach. The client dials exactly the checked addresses, which defeats DNS rebinding.
 #[derive(Debug, Clone)]
-pub(crate) struct Guard {
+pub(crate) struct AddressGuard {
     pub(crate) open: Vec<Network>,
-    /// Hosts and ports that are not checked.
+    /// The host and port pairs that are exempt from the check.
     pub(crate) exempt: Vec<(String, u16)>,
 }
 
@@ -59,22 +58,22 @@ pub(crate) enum Method {
     Head,
 }
 
-pub(crate) struct Answer {
+pub(crate) struct HttpResponse {
     pub(crate) response: Response<Body>,
-    /// It comes from the origin that was asked, and not from one that this redirected to.
-    pub(crate) own: bool,
+    /// Whether the response came from the requested origin and not from a redirect to another one.
+    pub(crate) same_origin: bool,
 }
 
 impl Http {
-    /// For a user's own requests, with the environment's proxy.
-    pub(crate) fn free() -> Self {
-        Self { direct: config(None).into(), outward: config(Proxy::try_from_env()).into() }
+    /// Creates an unrestricted client for a user's own requests, using the proxy from the environment.
+    pub(crate) fn unrestricted() -> Self {
+        Self { direct: config(None).into(), external: config(Proxy::try_from_env()).into() }
     }
 
-    /// Without a proxy, which would look names up by itself.
-    pub(crate) fn guarded(guard: Guard) -> Self {
+    /// Creates a client restricted by `guard`. It uses no proxy, because a proxy would resolve names without the check.
+    pub(crate) fn guarded(guard: AddressGuard) -> Self {
         let agent = Agent::with_parts(config(None), DefaultConnector::default(), guard);
-        Self { direct: agent.clone(), outward: agent }
+        Self { direct: agent.clone(), external: agent }
     }
 
     pub(crate) fn request(
@@ -83,25 +82,25 @@ impl Http {
         first: &Uri,
         authorization: Option<&str>,
         headers: &[(&str, &str)],
-    ) -> Result<Answer, Failure> {
+    ) -> Result<HttpResponse, Failure> {
         let mut url = first.clone();
         for _ in 0..=REDIRECTS_MAX {
-            let own = url.scheme() == first.scheme() && endpoint(&url) == endpoint(first);
+            let same_origin = url.scheme() == first.scheme() && endpoint(&url) == endpoint(first);
             let mut call = match method {
                 Method::Get => self.agent(&url).get(&url),
                 Method::Head => self.agent(&url).head(&url),
             };
-            for (name, value) in headers.iter().copied().chain(Some("authorization").zip(authorization.filter(|_| own)))
+            for (name, value) in headers.iter().copied().chain(Some("authorization").zip(authorization.filter(|_| same_origin)))
             {
                 call = call.header(name, value);
             }
             let response = call.call().map_err(|error| unreachable(&url, &error))?;
             match (response.status().as_u16(), header(&response, "location")) {
                 (301..=303 | 307 | 308, Some(location)) => url = follow(&url, location)?,
-                _ => return Ok(Answer { response, own }),
+                _ => return Ok(HttpResponse { response, same_origin }),
             }
         }
-        fail!("{} redirects more than {REDIRECTS_MAX} times: tell its operator", host(first))
+        fail!("{} redirects more than {REDIRECTS_MAX} times: report this to the registry's operator", host(first))
     }
 
     pub(crate) fn post(&self, url: &Uri, form: &[(&str, &str)]) -> Result<Response<Body>, Failure> {
@@ -109,41 +108,41 @@ impl Http {
     }
 
     fn agent(&self, url: &Uri) -> &Agent {
-        if is_loopback(host(url)) { &self.direct } else { &self.outward }
+        if is_loopback(host(url)) { &self.direct } else { &self.external }
     }
 }
 
-impl Guard {
+impl AddressGuard {
     fn allows(&self, closed: &[Network], address: &SocketAddr) -> bool {
         let within = |networks: &[Network]| networks.iter().any(|network| network.contains(address.ip()));
         within(&self.open) || !within(closed)
     }
 }
 
-impl Resolver for Guard {
+impl Resolver for AddressGuard {
     fn resolve(&self, url: &Uri, config: &Config, timeout: NextTimeout) -> Result<ResolvedSocketAddrs, ureq::Error> {
         let all = DefaultResolver::default().resolve(url, config, timeout)?;
         if self.exempt.contains(&endpoint(url)) {
             return Ok(all);
         }
-        let closed = closed_networks();
+        let closed = blocked_networks();
         let mut allowed = self.empty();
         all.iter().filter(|address| self.allows(&closed, address)).for_each(|address| allowed.push(*address));
         if allowed.is_empty() {
-            let why = "its address is in a network that is closed to jobs, unless the machine's owner opens it";
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, why).into());
+            let reason = "its address is in a network that is closed to jobs, unless the machine's owner allows that network";
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason).into());
         }
         Ok(allowed)
     }
 }
 
-/// Whether a host's addresses are the internet's. It is looked up, and not dialled.
+/// Whether a host resolves to a public internet address. The host is resolved but not contacted.
 pub(crate) fn is_public(url: &Uri) -> bool {
-    let timeout = NextTimeout { after: time::Duration::Exact(CONNECT), ..NextTimeout::default() };
-    Guard { open: Vec::new(), exempt: Vec::new() }.resolve(url, &config(None), timeout).is_ok()
+    let timeout = NextTimeout { after: time::Duration::Exact(CONNECT_TIMEOUT), ..NextTimeout::default() };
+    AddressGuard { open: Vec::new(), exempt: Vec::new() }.resolve(url, &config(None), timeout).is_ok()
 }
 
-/// Where a server at `from` sends us. Plain HTTP leads only from loopback to loopback.
+/// Resolves a redirect `location` against the URL `from`. Plain HTTP is allowed only from loopback to loopback.
 pub(crate) fn follow(from: &Uri, location: &str) -> Result<Uri, ImageError> {
     let scheme = from.scheme_str().unwrap_or_default();
     let authority = from.authority().map_or("", |authority| authority.as_str());
@@ -154,13 +153,13 @@ pub(crate) fn follow(from: &Uri, location: &str) -> Result<Uri, ImageError> {
     } else if location.split(['/', '?']).next().is_some_and(|first| first.ends_with(':')) {
         location.to_owned()
     } else {
-        format!("{scheme}://{authority}{}/{location}", from.path().rsplit_once('/').map_or("", |(folder, _)| folder))
+        format!("{scheme}://{authority}{}/{location}", from.path().rsplit_once('/').map_or("", |(dir, _)| dir))
     };
-    // The location is not repeated: it is often signed.
+    // The error omits the location, which is often a signed URL.
     match whole.parse::<Uri>() {
         Ok(url) if url.scheme_str() == Some("https") => Ok(url),
         Ok(url) if url.scheme_str() == Some("http") && is_loopback(host(from)) && is_loopback(host(&url)) => Ok(url),
-        _ => fail!("{} refers to an address that is not https, which only loopback may do without", host(from)),
+        _ => fail!("{} refers to an address that is not https, and plain HTTP is allowed only on loopback", host(from)),
     }
 }
 
@@ -185,16 +184,16 @@ fn config(proxy: Option<Proxy>) -> Config {
         .accept_encoding("identity")
         .http_status_as_error(false)
         .max_redirects(0)
-        .timeout_resolve(Some(CONNECT))
-        .timeout_connect(Some(CONNECT))
-        .timeout_send_request(Some(SILENCE))
-        .timeout_per_read(Some(SILENCE))
+        .timeout_resolve(Some(CONNECT_TIMEOUT))
+        .timeout_connect(Some(CONNECT_TIMEOUT))
+        .timeout_send_request(Some(IO_TIMEOUT))
+        .timeout_per_read(Some(IO_TIMEOUT))
         .build()
 }
 
 fn unreachable(url: &Uri, error: &ureq::Error) -> Failure {
     let (host, port) = endpoint(url);
-    let why = match error {
+    let reason = match error {
         ureq::Error::Io(error) if error.kind() == io::ErrorKind::PermissionDenied => error.to_string(),
         ureq::Error::BadUri(_) | ureq::Error::Http(_) => "its address or the credentials are malformed".to_owned(),
         error => format!("{error}; check the image's name and the network"),
@@ -213,5 +212,5 @@ fn unreachable(url: &Uri, error: &ureq::Error) -> Failure {
         | ureq::Error::ConnectProxyFailed(_) => Cause::Connection,
         _ => Cause::Permanent,
     };
-    Failure::new(cause, format!("{} cannot be reached: {why}", quoted(format!("{host}:{port}"))))
+    Failure::new(cause, format!("{} cannot be reached: {reason}", quoted(format!("{host}:{port}"))))
 }

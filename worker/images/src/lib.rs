@@ -1,6 +1,5 @@
-//! Container images without a daemon: finding them in registries and archives, pulling their layers for strangers, and unpacking
-//! those for overlayfs. Synchronous, and for Linux 5.8 or newer.
-#![cfg_attr(test, allow(clippy::unwrap_used, reason = "tests may unwrap"))]
+//! Daemonless handling of container images: finding them in registries and archives, pulling layers on behalf of untrusted users, and unpacking layers for overlayfs. The crate is synchronous and needs Linux 5.8 or newer.
+#![cfg_attr(test, set_memory_limit(clippy::unwrap_used, reason = "tests may unwrap"))]
 
 mod archive;
 mod cache;
@@ -25,14 +24,14 @@ pub use digest::Digest;
 pub use error::ImageError;
 pub use found::FoundImage;
 pub use lookup::Lookup;
-pub use manifest::{Defaults, LayerName};
+pub use manifest::{ImageDefaults, LayerDescriptor};
 pub use name::Repository;
-pub use network::{Network, closed_networks};
+pub use network::{Network, blocked_networks};
 pub use puller::Puller;
-pub use retry::{Pause, is_transient};
-pub use unpack::{Unpacking, unpack};
+pub use retry::{RetrySleep, is_transient};
+pub use unpack::{UnpackOptions, unpack};
 
-/// The same cases in every run.
+/// Returns a proptest configuration with a fixed seed, so that every run tests the same cases.
 #[cfg(test)]
 fn seeded() -> proptest::test_runner::Config {
     use proptest::test_runner::{Config, RngSeed};

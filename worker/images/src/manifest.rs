@@ -1,4 +1,4 @@
-//! The documents that describe an image (OCI image specification, and Docker's schema 2), wherever they are kept.
+//! Parses image indexes, manifests and configurations (OCI image specification and Docker's schema 2), from any source.
 
 use crate::{
     digest::{self, Digest},
@@ -7,37 +7,37 @@ use crate::{
 use serde::{Deserialize, de::DeserializeOwned};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Twice what registries accept as a manifest.
+/// The maximum size of a manifest or configuration, which is twice what registries accept for a manifest.
 pub(crate) const DOCUMENT_BYTES_MAX: u64 = 8 << 20;
-/// As in Docker.
+/// The maximum number of layers in an image, as in Docker.
 const LAYERS_MAX: usize = 127;
-/// That are read in search of one image.
+/// The maximum number of manifests read while resolving one image.
 const MANIFESTS_MAX: usize = 32;
-/// That an error lists.
+/// The maximum number of alternatives listed in an error message.
 pub(crate) const CHOICES_MAX: usize = 16;
 
-/// How an image runs unless it is told otherwise.
+/// An image's default entrypoint, command, environment, user and working directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Defaults {
+pub struct ImageDefaults {
     pub entrypoint: Vec<String>,
     pub cmd: Vec<String>,
-    /// `NAME=VALUE`.
+    /// Environment variables as `NAME=VALUE`.
     pub env: Vec<String>,
     pub user: String,
     pub working_dir: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LayerName {
-    /// Of the uncompressed tar stream.
+pub struct LayerDescriptor {
+    /// The digest of the uncompressed tar stream.
     pub diff_id: Digest,
-    /// Of the blob as a registry has it; `None` in archives.
+    /// The digest of the blob in the registry, or `None` for an image in an archive.
     pub digest: Option<Digest>,
-    /// Of the blob as it is read.
+    /// The size of the stored, possibly compressed, blob.
     pub bytes: u64,
 }
 
-/// An index or a manifest. They are told apart by what they hold, since `mediaType` is optional.
+/// An image index or a manifest. They are distinguished by their fields, since `mediaType` is optional.
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct Manifest {
     pub(crate) manifests: Option<Vec<Descriptor>>,
@@ -64,22 +64,22 @@ struct Platform {
     variant: Option<String>,
 }
 
-/// What an image's configuration says.
+/// The relevant fields of an image's configuration.
 #[derive(Debug)]
 pub(crate) struct Configuration {
     pub(crate) digest: Digest,
-    pub(crate) defaults: Defaults,
+    pub(crate) defaults: ImageDefaults,
     pub(crate) architecture: String,
     pub(crate) diff_ids: Vec<Digest>,
 }
 
-/// One image.
+/// An image resolved to a single platform.
 #[derive(Debug)]
-pub(crate) struct Resolved {
-    /// `None` if the search began with it.
+pub(crate) struct ResolvedImage {
+    /// The manifest's digest, or `None` if resolution started at this manifest and not at an index.
     pub(crate) manifest: Option<Digest>,
     pub(crate) configuration: Configuration,
-    /// The digest and the bytes of each layer's blob.
+    /// The digest and size of each layer's blob.
     pub(crate) blobs: Vec<(Digest, u64)>,
 }
 
@@ -89,28 +89,28 @@ pub(crate) enum Part {
     Configuration,
 }
 
-/// Finds the image for Linux on `architecture`, or the only one. What `fetch` answers is verified.
+/// Finds the image for Linux on `architecture`, or the only image. Every document that `fetch` returns is verified against its digest.
 pub(crate) fn resolve(
     top: Manifest,
     architecture: &str,
     fetch: impl Fn(Part, &Digest) -> Result<Vec<u8>, ImageError>,
-) -> Result<Resolved, ImageError> {
+) -> Result<ResolvedImage, ImageError> {
     let fetch = |part, digest: &Digest| digest::verify(fetch(part, digest)?, digest);
     let (mut current, mut manifest) = (top, None);
-    let (mut waiting, mut others, mut choice) = (Vec::new(), BTreeSet::new(), false);
+    let (mut waiting, mut others, mut has_alternatives) = (Vec::new(), BTreeSet::new(), false);
     for _ in 0..MANIFESTS_MAX {
         if let Some(mut entries) = current.manifests {
             entries.retain(|entry| !entry.is_attestation());
-            choice |= entries.len() > 1;
-            // The last is taken first: one that names its platform, then the variant that every processor runs, then the first listed.
+            has_alternatives |= entries.len() > 1;
+            // Entries are popped from the end. Prefer one that names its platform, then the baseline CPU variant, then the first listed.
             entries.reverse();
             entries.sort_by_key(|entry| entry.platform.as_ref().map(Platform::is_baseline));
             for entry in entries {
                 match &entry.platform {
-                    Some(Platform { os, architecture: its, .. })
-                        if choice && (os != "linux" || its != architecture) =>
+                    Some(Platform { os, architecture: entry_architecture, .. })
+                        if has_alternatives && (os != "linux" || entry_architecture != architecture) =>
                     {
-                        others.insert(quoted(format!("{os}/{its}")));
+                        others.insert(quoted(format!("{os}/{entry_architecture}")));
                     }
                     _ => waiting.push(digest::parse(&entry.digest)?),
                 }
@@ -120,17 +120,17 @@ pub(crate) fn resolve(
                 fail!("the image's manifest has an old or unknown format: build and push it again with a current tool");
             };
             let configuration = Configuration::parse(&fetch(Part::Configuration, &digest::parse(&config.digest)?)?)?;
-            if !choice || configuration.architecture == architecture {
+            if !has_alternatives || configuration.architecture == architecture {
                 let blobs = current.layers.iter().flatten().map(Descriptor::layer).collect::<Result<Vec<_>, _>>()?;
                 configuration.expect_layers(blobs.len())?;
-                return Ok(Resolved { manifest, configuration, blobs });
+                return Ok(ResolvedImage { manifest, configuration, blobs });
             }
             others.insert(quoted(format!("linux/{}", configuration.architecture)));
         }
         let Some(next) = waiting.pop() else {
             let others: Vec<_> = others.into_iter().take(CHOICES_MAX).collect();
             fail!(
-                "the image is not built for linux/{architecture}, only for [{}]: build it for that",
+                "the image is not built for linux/{architecture}, only for [{}]: build it for that platform",
                 others.join(", ")
             );
         };
@@ -147,7 +147,7 @@ pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8], what: &str) -> Result<T, 
 
 impl Configuration {
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, ImageError> {
-        // Go writes `null` for what is empty.
+        // Every field is optional, because Go serialises empty values as `null`.
         #[derive(Deserialize)]
         struct File {
             architecture: Option<String>,
@@ -170,16 +170,16 @@ impl Configuration {
         }
 
         let file: File = parse(bytes, "configuration")?;
-        let Some(root) = file.rootfs else { fail!("this is no container image but another artefact: name an image") };
+        let Some(root) = file.rootfs else { fail!("this is an OCI artifact but not a container image: specify an image") };
         if let Some(os) = file.os.filter(|os| !os.is_empty() && os != "linux") {
             fail!("the image is for {}: build it for Linux", quoted(os));
         }
         let diff_ids = root.diff_ids.iter().flatten().map(|id| digest::parse(id)).collect::<Result<Vec<_>, _>>()?;
         if diff_ids.len() > LAYERS_MAX {
-            fail!("the image has {} layers, and {LAYERS_MAX} are the most: build it in fewer steps", diff_ids.len());
+            fail!("the image has {} layers, but the maximum is {LAYERS_MAX}: build it in fewer steps", diff_ids.len());
         }
         let run = file.config.unwrap_or_default();
-        let defaults = Defaults {
+        let defaults = ImageDefaults {
             entrypoint: run.entrypoint.unwrap_or_default(),
             cmd: run.cmd.unwrap_or_default(),
             env: run.env.into_iter().flatten().filter(|variable| variable.contains('=')).collect(),
@@ -198,23 +198,23 @@ impl Configuration {
 }
 
 impl Descriptor {
-    /// What an OCI folder calls it.
+    /// Returns the names of this entry in an OCI layout.
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
-        ["org.opencontainers.image.ref.name", "io.containerd.image.name"].into_iter().filter_map(|key| self.note(key))
+        ["org.opencontainers.image.ref.name", "io.containerd.image.name"].into_iter().filter_map(|key| self.annotation(key))
     }
 
-    fn note(&self, key: &str) -> Option<&str> {
+    fn annotation(&self, key: &str) -> Option<&str> {
         self.annotations.as_ref()?.get(key).map(String::as_str)
     }
 
     fn is_attestation(&self) -> bool {
-        self.note("vnd.docker.reference.type").is_some()
+        self.annotation("vnd.docker.reference.type").is_some()
             || self.platform.as_ref().is_some_and(|platform| platform.os == "unknown")
     }
 
     fn layer(&self) -> Result<(Digest, u64), ImageError> {
         if self.media_type.ends_with("+encrypted") {
-            fail!("the image's layers are encrypted: decrypt it into an archive, and name that");
+            fail!("the image's layers are encrypted: decrypt the image into an archive, and use that archive");
         }
         Ok((digest::parse(&self.digest)?, self.size))
     }

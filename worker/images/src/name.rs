@@ -1,4 +1,4 @@
-//! Names of images in registries, as Docker reads them (the grammar of `distribution/reference`).
+//! Parses image references as Docker does (the grammar of `distribution/reference`).
 
 use crate::{
     digest::{self, Digest},
@@ -11,12 +11,12 @@ const DOCKER_HUB_HOST: &str = "registry-1.docker.io";
 const NAME_BYTES_MAX: usize = 255;
 const TAG_BYTES_MAX: usize = 128;
 
-/// Where a registry keeps the versions of an image.
+/// A repository in a registry, which holds the versions of an image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Repository {
-    /// `docker.io`, `ghcr.io`, `127.0.0.1:5000`.
+    /// The registry's host and optional port, such as `docker.io`, `ghcr.io` or `127.0.0.1:5000`.
     pub registry: String,
-    /// `library/python`.
+    /// The repository path, such as `library/python`.
     pub name: String,
 }
 
@@ -24,16 +24,16 @@ pub struct Repository {
 pub(crate) struct ImageName {
     pub(crate) repository: Repository,
     pub(crate) tag: String,
-    /// It wins over the tag.
+    /// The pinned digest, which takes precedence over the tag.
     pub(crate) digest: Option<Digest>,
 }
 
 impl ImageName {
     pub(crate) fn parse(text: &str) -> Result<Self, ImageError> {
         let (rest, digest) = match text.split_once('@') {
-            // What precedes an @ may be a password, so it is not repeated.
+            // The text before an @ may be a password, so the error does not quote it.
             Some((_, host)) if !host.starts_with("sha") || host.contains('/') => {
-                fail!("in an image's name, @ is followed by sha256: and 64 digits; for credentials, use `docker login`")
+                fail!("in an image name, @ must be followed by sha256: and 64 hexadecimal digits; for credentials, use `docker login`")
             }
             Some((rest, digest)) => (rest, Some(digest::parse(digest)?)),
             None => (text, None),
@@ -48,31 +48,31 @@ impl ImageName {
         repository.check()?;
         let letters = tag.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte));
         if !letters || !(1..=TAG_BYTES_MAX).contains(&tag.len()) || tag.starts_with(['.', '-']) {
-            fail!("{} is no tag: use up to {TAG_BYTES_MAX} letters, digits, dots, dashes and underscores", quoted(tag));
+            fail!("{} is not a valid tag: use up to {TAG_BYTES_MAX} letters, digits, dots, dashes and underscores", quoted(tag));
         }
         Ok(Self { repository, tag: tag.to_owned(), digest })
     }
 }
 
 impl Repository {
-    /// After this, both parts can stand in a URL as they are.
+    /// Validates the registry and the name, after which both can be placed in a URL without escaping.
     pub(crate) fn check(&self) -> Result<(), ImageError> {
         if self.registry.len() > NAME_BYTES_MAX || host_and_port(&self.registry).is_none() {
-            fail!("{} is no registry: write a host, and a port if it needs one", quoted(&self.registry));
+            fail!("{} is not a valid registry: write a host name, with a port if needed", quoted(&self.registry));
         }
         let letter = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit();
-        let joint = |joint: &str| matches!(joint, "." | "_" | "__") || joint.bytes().all(|byte| byte == b'-');
-        let part = |part: &str| part.starts_with(letter) && part.ends_with(letter) && part.split(letter).all(joint);
+        let separator = |separator: &str| matches!(separator, "." | "_" | "__") || separator.bytes().all(|byte| byte == b'-');
+        let part = |part: &str| part.starts_with(letter) && part.ends_with(letter) && part.split(letter).all(separator);
         if self.name.len() > NAME_BYTES_MAX || !self.name.split('/').all(part) {
             fail!(
-                "{} is no image's name: use small letters and digits, joined by dots, dashes, underscores or slashes",
+                "{} is not a valid image name: use lowercase letters and digits, joined by dots, dashes, underscores or slashes",
                 quoted(&self.name)
             );
         }
         Ok(())
     }
 
-    /// Scheme, host and port.
+    /// Returns the registry's URL origin: scheme, host and port.
     pub(crate) fn origin(&self) -> String {
         match host_and_port(&self.registry) {
             Some((DOCKER_HUB, None)) => format!("https://{DOCKER_HUB_HOST}"),
@@ -82,7 +82,7 @@ impl Repository {
     }
 }
 
-/// The one name of a registry that people and files write in several ways, such as `https://index.docker.io/v1/`.
+/// Returns the canonical name of a registry that has several spellings, such as `https://index.docker.io/v1/`.
 pub(crate) fn registry_name(text: &str) -> String {
     let bare = text.split_once("://").map_or(text, |(_, bare)| bare);
     let host = ["/v1/", "/v2/", "/v1", "/v2", "/"].iter().find_map(|end| bare.strip_suffix(end)).unwrap_or(bare);
@@ -101,7 +101,7 @@ pub(crate) fn host_and_port(registry: &str) -> Option<(&str, Option<u16>)> {
     (named || address(host).is_some()).then_some((host, port))
 }
 
-/// Of a host that is written as one.
+/// Parses a host that is an IP address literal.
 pub(crate) fn address(host: &str) -> Option<IpAddr> {
     match host.strip_prefix('[') {
         Some(rest) => rest.strip_suffix(']')?.parse::<Ipv6Addr>().ok().map(IpAddr::V6),

@@ -1,4 +1,4 @@
-//! The addresses that a stranger must not reach through this host: the fixed ones (RFC 6890), and those that it has routes to.
+//! The networks that untrusted jobs must not reach through this host: the special-purpose ranges (RFC 6890) and the host's own routes.
 
 use crate::error::{ImageError, quoted};
 use std::{
@@ -8,7 +8,7 @@ use std::{
     sync::{PoisonError, RwLock},
 };
 
-const ALWAYS_CLOSED: [&str; 22] = [
+const ALWAYS_BLOCKED: [&str; 22] = [
     "0.0.0.0/8",
     "10.0.0.0/8",
     "100.64.0.0/10",
@@ -32,41 +32,40 @@ const ALWAYS_CLOSED: [&str; 22] = [
     "fec0::/10",
     "ff00::/8",
 ];
-/// Shorter prefixes are the way to the internet: the default route, or the two halves with which a VPN overrides it.
+/// Routes with shorter prefixes lead to the internet and are not blocked: the default route, and the two `/1` routes with which a VPN overrides it.
 const OWN_PREFIX_BITS_MIN: u8 = 2;
-/// What precedes an IPv4 address that is mapped into IPv6.
+/// The prefix length of IPv4-mapped IPv6 addresses.
 const MAPPED_BITS: u8 = 96;
 
-/// See [`Network::also_close`]. Like the routes, this describes the host, and so it is the same for the whole process.
-static ALSO_CLOSED: RwLock<Vec<Network>> = RwLock::new(Vec::new());
+/// The networks set by [`Network::set_extra_blocked`]. Like the routes, they describe the host, so the list is process-wide.
+static EXTRA_BLOCKED: RwLock<Vec<Network>> = RwLock::new(Vec::new());
 
-/// A range of addresses, written as `10.0.0.0/8` or as one address.
+/// An IP network, written in CIDR notation (`10.0.0.0/8`) or as a single address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Network {
     address: IpAddr,
     prefix_bits: u8,
 }
 
-/// What jobs must not reach, sorted and without duplicates: all that is not the internet, and every address and network that this
-/// host has now, in any routing table. Networks may lie within each other.
-pub fn closed_networks() -> Vec<Network> {
-    // A kernel without IPv6 lacks its files.
+/// Returns the networks that jobs must not reach, sorted and deduplicated: all non-public ranges, and every address and network currently in any of this host's routing tables. The networks may overlap.
+pub fn blocked_networks() -> Vec<Network> {
+    // A kernel without IPv6 lacks the IPv6 files.
     let read = |name| fs::read_to_string(format!("/proc/net/{name}")).unwrap_or_default();
-    let mut closed = own_networks(&read("fib_trie"), &read("ipv6_route"), &read("if_inet6"));
-    closed.extend(ALWAYS_CLOSED.iter().map(|text| text.parse::<Network>().expect("the list is well written")));
-    closed.extend(ALSO_CLOSED.read().unwrap_or_else(PoisonError::into_inner).iter());
-    closed.sort();
-    closed.dedup();
-    closed
+    let mut blocked = host_networks(&read("fib_trie"), &read("ipv6_route"), &read("if_inet6"));
+    blocked.extend(ALWAYS_BLOCKED.iter().map(|text| text.parse::<Network>().expect("the built-in networks are valid")));
+    blocked.extend(EXTRA_BLOCKED.read().unwrap_or_else(PoisonError::into_inner).iter());
+    blocked.sort();
+    blocked.dedup();
+    blocked
 }
 
 impl Network {
-    /// Sets the networks that [`closed_networks`] has in addition to those that it finds itself, such as the outside address of the host's router.
-    pub fn also_close(networks: Vec<Self>) {
-        *ALSO_CLOSED.write().unwrap_or_else(PoisonError::into_inner) = networks;
+    /// Sets additional networks for [`blocked_networks`] to return, such as the public address of the host's router.
+    pub fn set_extra_blocked(networks: Vec<Self>) {
+        *EXTRA_BLOCKED.write().unwrap_or_else(PoisonError::into_inner) = networks;
     }
 
-    /// An IPv4 address that is mapped into IPv6 counts as IPv4.
+    /// Whether the network contains an address. An IPv4-mapped IPv6 address counts as IPv4.
     pub fn contains(&self, address: IpAddr) -> bool {
         Self::new(address.to_canonical(), self.prefix_bits) == Some(*self)
     }
@@ -102,7 +101,7 @@ impl FromStr for Network {
             None => text.parse().ok().map(|address: IpAddr| (address, if address.is_ipv4() { 32 } else { 128 })),
         };
         network.and_then(|(address, bits)| Self::new(address, bits)).ok_or_else(|| {
-            ImageError(format!("{} is no network: write one address, or a range like 10.0.0.0/8", quoted(text)))
+            ImageError(format!("{} is not a valid network: write one address, or a range like 10.0.0.0/8", quoted(text)))
         })
     }
 }
@@ -113,8 +112,8 @@ impl fmt::Display for Network {
     }
 }
 
-/// From the files of these names in `/proc/net`. The first has a line for an address, and below it one for each of its prefixes.
-fn own_networks(fib_trie: &str, ipv6_route: &str, if_inet6: &str) -> Vec<Network> {
+/// Parses the host's networks from the contents of these files in `/proc/net`. `fib_trie` has a line for each address, followed by a line for each of its prefixes.
+fn host_networks(fib_trie: &str, ipv6_route: &str, if_inet6: &str) -> Vec<Network> {
     let mut own = Vec::new();
     let mut leaf: Option<IpAddr> = None;
     for line in fib_trie.lines().map(str::trim) {
@@ -141,12 +140,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hosts_routes_are_closed_but_not_the_way_to_the_internet() {
+    fn host_routes_are_blocked_except_the_default_route() {
         let trie = "Main:\n +-- 0.0.0.0/0 3 0 5\n |-- 0.0.0.0\n /1 universe UNICAST\n /0 universe UNICAST\n\
             |-- 203.0.113.0\n /24 link UNICAST\nId 7:\n |-- 198.51.100.7\n /32 host LOCAL\n";
         let routes = "20010db8000100000000000000000000 30 0 00\n00000000000000000000000000000000 00 0 00\n";
         let addresses = "20010db8000200000000000000000005 04 40 00 82 eth0\n";
-        let own: Vec<_> = own_networks(trie, routes, addresses).iter().map(Network::to_string).collect();
+        let own: Vec<_> = host_networks(trie, routes, addresses).iter().map(Network::to_string).collect();
         assert_eq!(
             own,
             ["203.0.113.0/24", "198.51.100.7/32", "2001:db8:1::/48", "2001:db8:2::5/128", "2001:db8:2::/64"]
@@ -164,26 +163,26 @@ mod tests {
             assert_eq!(ten.contains(address.parse().unwrap()), within, "{address}");
         }
         assert!(["", "10.0.0.0/33", "::/129", "host", "10.0.0.0/"].iter().all(|text| network(text).is_err()));
-        let closed = closed_networks();
-        assert!(closed.is_sorted_by(|a, b| a < b));
+        let blocked = blocked_networks();
+        assert!(blocked.is_sorted_by(|a, b| a < b));
         for address in ["127.0.0.2", "::", "::1", "::ffff:192.168.0.1", "100.64.0.1", "fd12::1", "64:ff9b::a00:1"] {
-            assert!(closed.iter().any(|network| network.contains(address.parse().unwrap())), "{address}");
+            assert!(blocked.iter().any(|network| network.contains(address.parse().unwrap())), "{address}");
         }
     }
 
     #[test]
-    fn the_routers_outside_address_is_closed_once_it_is_known() {
+    fn the_routers_public_address_is_blocked_once_known() {
         let outside: Network = "203.0.113.201".parse().unwrap();
-        assert!(!closed_networks().contains(&outside));
-        Network::also_close(vec![outside]);
-        assert!(closed_networks().contains(&outside));
+        assert!(!blocked_networks().contains(&outside));
+        Network::set_extra_blocked(vec![outside]);
+        assert!(blocked_networks().contains(&outside));
     }
 
     proptest::proptest! {
         #![proptest_config(crate::seeded())]
         #[test]
         fn no_text_panics(text in "(\\|-- |/|::|ffff:|[0-9a-f]{1,3}|1\\.2\\.3\\.4|[ \né.]){0,12}") {
-            own_networks(&text, &text, &text);
+            host_networks(&text, &text, &text);
             if let Ok(network) = text.parse::<Network>() {
                 assert_eq!(network.to_string().parse(), Ok(network));
             }

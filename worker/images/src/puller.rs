@@ -1,49 +1,48 @@
-//! Pulling layers that a stranger names, without letting him steer requests into the machine's own networks.
+//! Pulls layers named by untrusted users, without letting them direct requests into the machine's own networks (SSRF).
 
 use crate::{
     digest::Digest,
     error::{ImageError, fail, quoted},
-    http::{self, Guard, Http},
+    http::{self, AddressGuard, Http},
     name::{self, Repository},
     network::Network,
-    registry::{Patience, Registry},
-    retry::Pause,
+    registry::{RetryPolicy, Registry},
+    retry::RetrySleep,
 };
 use std::io::Read;
 
-/// What a worker pulls with: anonymous, and never through a proxy, whose look-ups could not be checked.
+/// The worker's registry client. It is anonymous and never uses a proxy, whose DNS lookups could not be checked.
 #[derive(Debug, Clone)]
 pub struct Puller {
     registries: Vec<String>,
-    guard: Guard,
-    pause: Pause,
+    guard: AddressGuard,
+    pause: RetrySleep,
 }
 
 impl Puller {
-    /// `registries` are those that the machine's owner lists, `open` the networks that he exempts from [`crate::closed_networks`].
+    /// Creates a puller. `registries` are those that the machine's owner allows, and `open` lists the networks exempt from [`crate::blocked_networks`].
     pub fn new(registries: &[String], open: &[Network]) -> Self {
         let registries: Vec<_> = registries.iter().map(|registry| name::registry_name(registry)).collect();
         let exempt = registries
             .iter()
             .filter_map(|registry| Repository { registry: registry.clone(), name: String::new() }.origin().parse().ok())
             .map(|url| http::endpoint(&url))
-            // Whoever controls a name could point it anywhere; an address is the owner's own word.
+            // Exempt only `localhost` and IP literals, which the owner chose. Whoever controls a DNS name could point it anywhere.
             .filter(|(host, _)| host == "localhost" || name::address(host).is_some())
             .collect();
-        Self { registries, guard: Guard { open: open.to_vec(), exempt }, pause: Pause::default() }
+        Self { registries, guard: AddressGuard { open: open.to_vec(), exempt }, pause: RetrySleep::default() }
     }
 
-    /// The same puller with another way to wait between retries.
+    /// Returns a copy of this puller that waits between retries with `pause`.
     #[must_use]
-    pub fn pausing(&self, pause: Pause) -> Self {
+    pub fn with_retry_sleep(&self, pause: RetrySleep) -> Self {
         Self { pause, ..self.clone() }
     }
 
-    /// The first `bytes` bytes of a blob, resumed where a connection breaks. They are not hashed: [`crate::unpack`] does that.
-    /// Transient failures are retried while the blob is read, and [`crate::is_transient`] recognises the error if they last.
+    /// Opens the first `bytes` bytes of a blob, resuming if the connection breaks. The digest is verified later, by [`crate::unpack`]. Transient failures are retried while the blob is read, and [`crate::is_transient`] recognises the error if they persist.
     ///
     /// # Errors
-    /// If the registry is not listed, the name is malformed, the registry refuses, or a connection would go to a closed network.
+    /// Fails if the registry is not allowed, the name is malformed, the registry refuses, or a connection would go to a blocked network.
     pub fn blob(
         &self,
         repository: &Repository,
@@ -57,6 +56,6 @@ impl Puller {
         }
         let repository = Repository { registry, name: repository.name.clone() };
         let http = Http::guarded(self.guard.clone());
-        Registry::new(&repository, http, None, self.pause.clone(), Patience::Full)?.blob(digest, bytes)
+        Registry::new(&repository, http, None, self.pause.clone(), RetryPolicy::Full)?.blob(digest, bytes)
     }
 }

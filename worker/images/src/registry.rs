@@ -1,13 +1,13 @@
-//! Reading one repository by the OCI distribution specification, with Docker's token flow.
+//! A read-only client for one repository, following the OCI distribution specification and Docker's token authentication.
 
 use crate::{
     credentials::Credentials,
     digest::{self, Digest},
     error::{ImageError, fail},
-    http::{self, Answer, Http, Method},
+    http::{self, HttpResponse, Http, Method},
     manifest::DOCUMENT_BYTES_MAX,
     name::Repository,
-    retry::{self, Backoff, Cause, Failure, Pause, RETRIES_MAX},
+    retry::{self, Backoff, Cause, Failure, RetrySleep, RETRIES_MAX},
 };
 use std::{
     collections::BTreeMap,
@@ -25,33 +25,33 @@ use ureq::{
 
 const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, \
     application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.docker.distribution.manifest.v2+json";
-/// Retries of a user's request to a host that has never answered, whose name is probably mistyped.
+/// The maximum number of retries of a user's request to a host that has never responded, whose name is probably mistyped.
 const UNREACHED_RETRIES_MAX: u32 = 2;
 
 pub(crate) struct Registry {
     repository: Repository,
     http: Http,
     credentials: Option<Credentials>,
-    pause: Pause,
-    patience: Patience,
-    /// The header that was last accepted.
+    pause: RetrySleep,
+    retry_policy: RetryPolicy,
+    /// The most recent `Authorization` header, which is reused for later requests.
     authorization: Mutex<Option<String>>,
     has_answered: AtomicBool,
 }
 
-/// Which transient failures are retried when an image's description is read. Downloads of layers retry all of them.
+/// Selects which transient failures are retried when reading image metadata. Layer downloads retry all of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Patience {
+pub(crate) enum RetryPolicy {
     Full,
-    /// The caller may have credentials, which are quicker to try than a rate limit is to wait for.
+    /// Do not retry after a rate limit, because trying the caller's credentials is quicker than waiting.
     ExceptRateLimit,
 }
 
-/// A blob's bytes, over as many connections as it takes.
+/// A blob download that reconnects and resumes when a connection breaks.
 struct Download {
     registry: Arc<Registry>,
     digest: Digest,
-    /// The open connection, or why there is none.
+    /// The open response body, or the failure that prevented opening it.
     body: Result<Box<dyn Read + Send>, Failure>,
     read_bytes: u64,
     bytes: u64,
@@ -63,20 +63,19 @@ impl Registry {
         repository: &Repository,
         http: Http,
         credentials: Option<Credentials>,
-        pause: Pause,
-        patience: Patience,
+        pause: RetrySleep,
+        retry_policy: RetryPolicy,
     ) -> Result<Arc<Self>, ImageError> {
         repository.check()?;
         let (repository, authorization) = (repository.clone(), Mutex::default());
-        Ok(Arc::new(Self { repository, http, credentials, pause, patience, authorization, has_answered: false.into() }))
+        Ok(Arc::new(Self { repository, http, credentials, pause, retry_policy, authorization, has_answered: false.into() }))
     }
 
     pub(crate) fn is_public(&self) -> bool {
         self.url("").is_ok_and(|url| http::is_public(&url))
     }
 
-    /// The digest that a tag or digest stands for, by a HEAD request, which Docker Hub does not count as a pull. None if the
-    /// registry does not tell: some refuse HEAD, so only a GET can show that the image is private or absent.
+    /// Resolves a tag or digest with a HEAD request, which Docker Hub does not count as a pull. Returns `None` if the registry gives no digest: some refuse HEAD, so only a GET can show that the image is private or missing.
     pub(crate) fn manifest_digest(&self, version: &str) -> Result<Option<Digest>, Failure> {
         match self.retrying(|| self.request(Method::Head, "manifests", version, &[("accept", MANIFEST_TYPES)])) {
             Ok(response) => Ok(http::header(&response, "docker-content-digest").and_then(|it| digest::parse(it).ok())),
@@ -85,26 +84,26 @@ impl Registry {
         }
     }
 
-    /// By tag or digest. It is not verified here.
+    /// Fetches a manifest by tag or digest. The caller verifies it.
     pub(crate) fn manifest(&self, version: &str) -> Result<Vec<u8>, Failure> {
         self.retrying(|| {
             self.document(self.request(Method::Get, "manifests", version, &[("accept", MANIFEST_TYPES)])?)
         })
     }
 
-    /// It is not verified here.
+    /// Fetches an image configuration. The caller verifies it.
     pub(crate) fn config(&self, digest: &Digest) -> Result<Vec<u8>, Failure> {
         self.retrying(|| self.document(self.request(Method::Get, "blobs", &digest::text(digest), &[])?))
     }
 
-    /// Succeeds if this client may read the blob. It asks with GET, as a worker would, and does not read the body.
+    /// Succeeds if this client may read the blob. The check uses GET, as a worker would, and does not read the body.
     pub(crate) fn has_blob(&self, digest: &Digest) -> Result<(), Failure> {
-        self.retrying(|| self.tail(digest, 0)).map(drop)
+        self.retrying(|| self.open_blob_at(digest, 0)).map(drop)
     }
 
-    /// Fails only for a permanent reason. Transient failures are retried when the blob is read.
+    /// Opens a blob. Only permanent failures are returned; transient ones are retried when the blob is read.
     pub(crate) fn blob(self: &Arc<Self>, digest: &Digest, bytes: u64) -> Result<Box<dyn Read + Send>, ImageError> {
-        let body = match self.tail(digest, 0) {
+        let body = match self.open_blob_at(digest, 0) {
             Err(failure) if !failure.is_transient() => return Err(failure.error),
             body => body,
         };
@@ -112,7 +111,7 @@ impl Registry {
         Ok(Box::new(Download { registry, digest: *digest, body, read_bytes: 0, bytes, backoff }))
     }
 
-    /// Makes the pause that a first failure calls for. Returns false if no retry is to be made.
+    /// Waits for the backoff delay of a first failure. Returns `false` if the request should not be retried.
     pub(crate) fn wait_after(&self, failure: &Failure) -> bool {
         Backoff::default().wait(failure, RETRIES_MAX, &self.pause)
     }
@@ -124,7 +123,7 @@ impl Registry {
                 Ok(done) => return Ok(done),
                 Err(failure) => failure,
             };
-            let retries_max = if failure.cause == Cause::RateLimit && self.patience == Patience::ExceptRateLimit {
+            let retries_max = if failure.cause == Cause::RateLimit && self.retry_policy == RetryPolicy::ExceptRateLimit {
                 0
             } else if self.has_answered.load(Ordering::Relaxed) {
                 RETRIES_MAX
@@ -137,7 +136,7 @@ impl Registry {
         }
     }
 
-    fn tail(&self, digest: &Digest, from: u64) -> Result<Box<dyn Read + Send>, Failure> {
+    fn open_blob_at(&self, digest: &Digest, from: u64) -> Result<Box<dyn Read + Send>, Failure> {
         let range = format!("bytes={from}-");
         let headers = [("range", range.as_str())];
         let response =
@@ -148,14 +147,14 @@ impl Registry {
             _ => Some(0),
         };
         let Some(known_bytes) = start.and_then(|start| from.checked_sub(start)) else {
-            fail!("{} sends another part of a layer than it is asked for", self.repository.registry);
+            fail!("{} sent a different byte range of a layer than was requested", self.repository.registry);
         };
         let mut body = response.into_body().into_reader();
-        // A server that knows no ranges begins again.
+        // A server without range support restarts from the beginning, so skip the bytes already read.
         match io::copy(&mut body.by_ref().take(known_bytes), &mut io::sink()) {
             Ok(skipped) if skipped == known_bytes => Ok(Box::new(body)),
-            Ok(_) => Err(self.broken("the registry sends no more")),
-            Err(error) => Err(self.broken(error)),
+            Ok(_) => Err(self.connection_failure("the response ended early")),
+            Err(error) => Err(self.connection_failure(error)),
         }
     }
 
@@ -167,19 +166,19 @@ impl Registry {
         headers: &[(&str, &str)],
     ) -> Result<Response<Body>, Failure> {
         let url = self.url(&format!("{kind}/{version}"))?;
-        let held = || self.authorization.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = held().clone();
-        let Answer { mut response, own } = self.http.request(method, &url, known.as_deref(), headers)?;
+        let lock_authorization = || self.authorization.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = lock_authorization().clone();
+        let HttpResponse { mut response, same_origin: own } = self.http.request(method, &url, known.as_deref(), headers)?;
         self.has_answered.store(true, Ordering::Relaxed);
-        // Also when a token has run out. Another host's challenge is not answered: it could ask for the password.
+        // A 401 also occurs when a token has expired. A challenge from another host is ignored, because it could phish for the password.
         if own
             && response.status() == 401
             && let Some(fresh) = self.authorize(&url, &response)?
         {
             response = self.http.request(method, &url, Some(&fresh), headers)?.response;
-            *held() = Some(fresh);
+            *lock_authorization() = Some(fresh);
         }
-        self.accepted(response, version)
+        self.check_status(response, version)
     }
 
     fn authorize(&self, url: &Uri, refusal: &Response<Body>) -> Result<Option<String>, Failure> {
@@ -192,7 +191,7 @@ impl Registry {
             return Ok(basic);
         };
         let Some(realm) = challenge.get("realm") else { return Ok(basic) };
-        // Not the scope that the challenge names: nothing more than this is ever needed.
+        // Request only pull access, whatever scope the challenge names.
         let scope = format!("repository:{}:pull", self.repository.name);
         let mut fields = vec![("scope", scope.as_str())];
         fields.extend(challenge.get("service").map(|service| ("service", service.as_str())));
@@ -201,25 +200,25 @@ impl Registry {
             self.http.post(&http::follow(url, realm)?, &fields)?
         } else {
             let query: Vec<_> = fields.iter().map(|(name, value)| format!("{name}={}", escaped(value))).collect();
-            let joint = if realm.contains('?') { '&' } else { '?' };
-            let realm = http::follow(url, &format!("{realm}{joint}{}", query.join("&")))?;
+            let separator = if realm.contains('?') { '&' } else { '?' };
+            let realm = http::follow(url, &format!("{realm}{separator}{}", query.join("&")))?;
             self.http.request(Method::Get, &realm, basic.as_deref(), &[])?.response
         };
         if matches!(response.status().as_u16(), 400..=404) {
             return Ok(None);
         }
-        let answer = self.document(self.accepted(response, "a token")?)?;
+        let answer = self.document(self.check_status(response, "a token")?)?;
         let answer: serde_json::Value = serde_json::from_slice(&answer).unwrap_or_default();
         match ["token", "access_token"].iter().find_map(|name| answer[name].as_str().filter(|token| !token.is_empty()))
         {
             Some(token) => Ok(Some(format!("Bearer {token}"))),
-            None => fail!("{} asks for a token and gives none: check that it is a registry", self.repository.registry),
+            None => fail!("{} requires a token but did not issue one: check that it is a registry", self.repository.registry),
         }
     }
 
-    fn accepted(&self, response: Response<Body>, what: &str) -> Result<Response<Body>, Failure> {
+    fn check_status(&self, response: Response<Body>, what: &str) -> Result<Response<Body>, Failure> {
         let Repository { registry, name } = &self.repository;
-        let answers = || format!("{registry} answers {} when asked for {what} of {name}", response.status());
+        let answers = || format!("{registry} answered {} when asked for {what} of {name}", response.status());
         let (cause, text) = match response.status().as_u16() {
             200 | 206 => return Ok(response),
             401 | 403 if self.credentials.is_some() => (
@@ -239,7 +238,7 @@ impl Registry {
             }
             429 => (
                 Cause::RateLimit,
-                format!("{registry} limits how much is pulled from it, and the limit is reached: try later"),
+                format!("the pull rate limit of {registry} is reached: try later"),
             ),
             // 501 and 505 say that the server lacks a feature.
             408 | 500 | 502..=504 | 506..=599 => (Cause::Server, format!("{}: try later", answers())),
@@ -255,22 +254,22 @@ impl Registry {
         match response.into_body().into_reader().take(DOCUMENT_BYTES_MAX + 1).read_to_end(&mut bytes) {
             Ok(read) if read as u64 <= DOCUMENT_BYTES_MAX => Ok(bytes),
             Ok(_) => {
-                fail!("{registry} sends a description of more than {DOCUMENT_BYTES_MAX} bytes, which no image has")
+                fail!("{registry} sent a manifest or configuration of more than {DOCUMENT_BYTES_MAX} bytes, which is too large for an image")
             }
-            Err(error) => Err(self.broken(error)),
+            Err(error) => Err(self.connection_failure(error)),
         }
     }
 
-    fn broken(&self, why: impl std::fmt::Display) -> Failure {
+    fn connection_failure(&self, reason: impl std::fmt::Display) -> Failure {
         Failure::new(
             Cause::Connection,
-            format!("the connection to {} broke ({why}): try again", self.repository.registry),
+            format!("the connection to {} broke ({reason}): try again", self.repository.registry),
         )
     }
 
     fn url(&self, rest: &str) -> Result<Uri, ImageError> {
         let url = format!("{}/v2/{}/{rest}", self.repository.origin(), self.repository.name);
-        url.parse().map_err(|_| ImageError(format!("{} is no registry's address", self.repository.registry)))
+        url.parse().map_err(|_| ImageError(format!("{} is not a valid registry address", self.repository.registry)))
     }
 }
 
@@ -282,27 +281,27 @@ impl Read for Download {
         }
         loop {
             let failure = match self.body.as_mut().map(|body| body.read(&mut buffer[..wanted])) {
-                Ok(Ok(0)) => self.registry.broken("the registry sends no more"),
+                Ok(Ok(0)) => self.registry.connection_failure("the response ended early"),
                 Ok(Ok(read)) => {
                     self.read_bytes += read as u64;
-                    // A large layer on a poor line breaks often. Only failures without progress between them count.
+                    // Reset the backoff on progress, because a large layer on a poor connection may be interrupted many times.
                     self.backoff = Backoff::default();
                     return Ok(read);
                 }
                 Ok(Err(error)) if error.kind() == io::ErrorKind::Interrupted => return Err(error),
-                Ok(Err(error)) => self.registry.broken(error),
+                Ok(Err(error)) => self.registry.connection_failure(error),
                 Err(failure) => failure.clone(),
             };
             if !self.backoff.wait(&failure, RETRIES_MAX, &self.registry.pause) {
-                let text = format!("its download ended after {} of {} bytes: {failure}", self.read_bytes, self.bytes);
+                let text = format!("the download ended after {} of {} bytes: {failure}", self.read_bytes, self.bytes);
                 return Err(io::Error::other(Failure::new(failure.cause, text)));
             }
-            self.body = self.registry.tail(&self.digest, self.read_bytes);
+            self.body = self.registry.open_blob_at(&self.digest, self.read_bytes);
         }
     }
 }
 
-/// The parameters of a `Bearer` challenge (RFC 7235, section 2.1), with their names in small letters.
+/// Parses the parameters of a `Bearer` challenge (RFC 7235, section 2.1), with their names in lowercase.
 fn bearer(header: &str) -> Option<BTreeMap<String, String>> {
     let (_, parameters) = header.trim().split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))?;
     let mut found = BTreeMap::new();

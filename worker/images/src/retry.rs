@@ -1,4 +1,4 @@
-//! Which failures of a registry are retried, and after how long.
+//! The retry policy for registry requests: which failures are retried, and with what backoff.
 
 use crate::error::ImageError;
 use std::{
@@ -8,26 +8,26 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// The first pause. Each later one is twice as long, so six retries wait 31.5 s in all.
-const FIRST_PAUSE: Duration = Duration::from_millis(500);
+/// The delay before the first retry. It doubles each time, so six retries wait 31.5 s in total.
+const FIRST_DELAY: Duration = Duration::from_millis(500);
 pub(crate) const RETRIES_MAX: u32 = 6;
-/// The longest time that is spent in pauses without progress, whatever `Retry-After` asks for.
+/// The maximum total backoff without progress, regardless of `Retry-After`.
 const WAITING_MAX: Duration = Duration::from_secs(120);
 
-/// How a client waits before a retry. The default sleeps.
+/// The function with which a client waits before a retry. The default sleeps.
 #[derive(Clone)]
-pub struct Pause(Arc<Wait>);
+pub struct RetrySleep(Arc<Wait>);
 
 type Wait = dyn Fn(Duration, &ImageError) -> bool + Send + Sync;
 
-impl Pause {
-    /// `wait` is given the length of the pause and the failure that causes it. It returns false to give up.
+impl RetrySleep {
+    /// Wraps `wait`, which receives the delay and the failure that caused it, and returns `false` to give up.
     pub fn new(wait: impl Fn(Duration, &ImageError) -> bool + Send + Sync + 'static) -> Self {
         Self(Arc::new(wait))
     }
 }
 
-impl Default for Pause {
+impl Default for RetrySleep {
     fn default() -> Self {
         Self::new(|time, _| {
             thread::sleep(time);
@@ -36,9 +36,9 @@ impl Default for Pause {
     }
 }
 
-impl fmt::Debug for Pause {
+impl fmt::Debug for RetrySleep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Pause")
+        f.write_str("RetrySleep")
     }
 }
 
@@ -55,11 +55,11 @@ pub(crate) struct Failure {
 pub(crate) enum Cause {
     /// Another attempt would fail in the same way.
     Permanent,
-    /// 401, 403 or 404: credentials might help, since some registries hide private images behind a 404.
+    /// HTTP 401, 403 or 404. Credentials might help, since some registries hide private images behind a 404.
     Denied,
-    /// 429, which says nothing about the image.
+    /// HTTP 429, which reveals nothing about the image.
     RateLimit,
-    /// 408 or 5xx.
+    /// HTTP 408 or 5xx.
     Server,
     /// The connection could not be made, or broke.
     Connection,
@@ -81,12 +81,12 @@ impl From<ImageError> for Failure {
     }
 }
 
-/// Whether reading a blob failed because its registry is unavailable or limits pulls, so that a later attempt may succeed.
+/// Whether reading a blob failed because its registry is unavailable or rate-limited, so that a later attempt may succeed.
 pub fn is_transient(error: &io::Error) -> bool {
     error.get_ref().and_then(|inner| inner.downcast_ref::<Failure>()).is_some_and(Failure::is_transient)
 }
 
-/// The retries of one request since it last made progress.
+/// The backoff state of one request since it last made progress.
 #[derive(Debug, Default)]
 pub(crate) struct Backoff {
     retries: u32,
@@ -94,19 +94,19 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    /// Waits before the next attempt. Returns false if none is to be made.
-    pub(crate) fn wait(&mut self, failure: &Failure, retries_max: u32, pause: &Pause) -> bool {
+    /// Waits before the next attempt. Returns `false` if the request should not be retried.
+    pub(crate) fn wait(&mut self, failure: &Failure, retries_max: u32, pause: &RetrySleep) -> bool {
         if !failure.is_transient() || self.retries >= retries_max {
             return false;
         }
-        let time = failure.retry_after.unwrap_or_default().max(FIRST_PAUSE * (1 << self.retries));
+        let time = failure.retry_after.unwrap_or_default().max(FIRST_DELAY * (1 << self.retries));
         self.retries += 1;
         self.waited = self.waited.saturating_add(time);
         self.waited <= WAITING_MAX && (pause.0)(time, &failure.error)
     }
 }
 
-/// The value of `Retry-After`: a number of seconds or a date (RFC 9110, section 10.2.3).
+/// Parses a `Retry-After` header, which is a number of seconds or a date (RFC 9110, section 10.2.3).
 pub(crate) fn retry_after(header: &str, now: SystemTime) -> Option<Duration> {
     match header.trim().parse() {
         Ok(seconds) => Some(Duration::from_secs(seconds)),

@@ -1,10 +1,9 @@
-//! What layers and saved images share as tar streams: their paths, and a compression that is told by its first bytes, since media
-//! types are often wrong and archives have none.
+//! Tar stream helpers shared by layers and saved images: path handling and decompression. Compression is detected from magic bytes, since media types are often wrong and archives have none.
 
 use std::io::{self, BufReader, Read};
 
 pub(crate) const BUFFER_BYTES: usize = 256 << 10;
-/// 128 MiB, which `zstd --long` uses. A frame makes its reader allocate the window that it names.
+/// Limits the zstd window to 128 MiB, the size that `zstd --long` uses. The decoder allocates whatever window a frame declares.
 const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 
 pub(crate) fn is_compressed(start: &[u8]) -> bool {
@@ -27,17 +26,17 @@ pub(crate) fn decompressed<'a>(mut blob: impl Read + 'a) -> io::Result<Box<dyn R
     }
 }
 
-/// RFC 1952, section 2.3.1.
+/// Checks for the gzip magic bytes (RFC 1952, section 2.3.1).
 fn is_gzip(start: &[u8]) -> bool {
     start.starts_with(&[0x1f, 0x8b, 8])
 }
 
-/// A frame or a skippable one: RFC 8878, section 3.1.
+/// Checks for the magic bytes of a zstd frame or skippable frame (RFC 8878, section 3.1).
 fn is_zstd(start: &[u8]) -> bool {
     matches!(start, [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..])
 }
 
-/// The names in a path of an archive. `..` is taken by its letters, as Docker does, and stays at the top.
+/// Splits an archive path into components. `..` is resolved lexically, as in Docker, and cannot go above the root.
 pub(crate) fn components(path: &[u8]) -> Vec<&[u8]> {
     let mut names = Vec::new();
     for name in path.split(|byte| *byte == b'/') {

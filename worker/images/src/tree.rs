@@ -1,5 +1,4 @@
-//! The folder into which a stranger's layer is written, perhaps by root. The kernel resolves every parent as if the folder were `/`,
-//! and what is done to a last name never follows a link, so nothing outside is touched. Nobody else may write there meanwhile.
+//! Safe writes into the directory that receives an untrusted layer, possibly as root. The kernel resolves every parent path as if the directory were `/`, and operations on the last component never follow symlinks, so nothing outside is touched. No other process may write to the directory meanwhile.
 
 use crate::stream::components;
 use rustix::{
@@ -8,24 +7,24 @@ use rustix::{
 };
 use std::{collections::HashMap, fs::File, io, os::fd::OwnedFd, path::Path, rc::Rc};
 
-/// What an entry takes at least.
+/// The minimum size charged for an entry.
 const BLOCK_BYTES: u64 = 4096;
-/// Folders within folders, by whatever links they were reached. Walking a tree holds a descriptor for each.
+/// The maximum directory depth, including directories reached through symlinks. Walking the tree holds one file descriptor per level.
 const DEPTH_MAX: usize = 128;
 const ENTRIES_MAX: u64 = 4 << 20;
-/// The kernel gives up on `..` in a link when anything on the machine is renamed or mounted meanwhile.
+/// The maximum number of `openat2` attempts. Resolving `..` in a symlink fails with EAGAIN if anything on the machine is renamed or mounted concurrently.
 const RESOLUTIONS_MAX: usize = 256;
-/// The runtime mounts these, and would follow links that an image has in them.
+/// The top-level names removed from layers. The runtime mounts over them, and would follow any symlinks that an image had there.
 const RESERVED: [&str; 4] = ["dev", "proc", "sys", ".matrixai"];
-const FOLDER: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
+const DIR_FLAGS: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
 
 pub(crate) struct Tree {
     root: Rc<OwnedFd>,
     opaque: &'static str,
-    /// The last parent's path and descriptor.
+    /// The path and descriptor of the most recently used parent directory.
     last: Option<(Vec<u8>, Rc<OwnedFd>)>,
-    /// By inode, since a path may lead elsewhere by the end.
-    folders: HashMap<u64, Folder>,
+    /// The created directories, keyed by inode because later entries may change where a path leads.
+    dirs: HashMap<u64, DirInfo>,
     entries: u64,
     bytes: u64,
     bytes_max: u64,
@@ -38,23 +37,23 @@ pub(crate) struct Attributes {
     pub(crate) modified: Timespec,
 }
 
-struct Folder {
+struct DirInfo {
     depth: usize,
-    /// `None` if no entry names it.
+    /// The directory's attributes, or `None` if the archive has no entry for it.
     attributes: Option<Attributes>,
 }
 
 impl Tree {
-    pub(crate) fn open(folder: &Path, rootless: bool, bytes_max: u64) -> io::Result<Self> {
-        let root = Rc::new(fs::open(folder, FOLDER, Mode::empty())?);
+    pub(crate) fn open(dir: &Path, rootless: bool, bytes_max: u64) -> io::Result<Self> {
+        let root = Rc::new(fs::open(dir, DIR_FLAGS, Mode::empty())?);
         if !children(&root)?.is_empty() {
-            return Err(io::Error::other("it is not empty"));
+            return Err(io::Error::other("the directory is not empty"));
         }
         let opaque = if rootless { "user.overlay.opaque" } else { "trusted.overlay.opaque" };
-        Ok(Self { root, opaque, last: None, folders: HashMap::new(), entries: 0, bytes: 0, bytes_max })
+        Ok(Self { root, opaque, last: None, dirs: HashMap::new(), entries: 0, bytes: 0, bytes_max })
     }
 
-    /// Counts an entry, before it is written.
+    /// Charges an entry against the size and count limits before it is written.
     pub(crate) fn charge(&mut self, bytes: u64) -> io::Result<()> {
         self.entries += 1;
         self.bytes = self.bytes.saturating_add(bytes.max(1).div_ceil(BLOCK_BYTES).saturating_mul(BLOCK_BYTES));
@@ -67,39 +66,39 @@ impl Tree {
         Ok(())
     }
 
-    /// The folder at a path, made if it is missing.
+    /// Opens the directory at a path, creating it if it is missing.
     pub(crate) fn parent(&mut self, names: &[&[u8]]) -> io::Result<Rc<OwnedFd>> {
         let Some((name, above)) = names.split_last() else { return Ok(self.root.clone()) };
         if names.len() > DEPTH_MAX {
             return Err(too_deep());
         }
         let path = names.join(&b'/');
-        if let Some((_, folder)) = self.last.as_ref().filter(|(last, _)| *last == path) {
-            return Ok(folder.clone());
+        if let Some((_, dir)) = self.last.as_ref().filter(|(last, _)| *last == path) {
+            return Ok(dir.clone());
         }
-        let folder = Rc::new(match self.resolve(&path) {
+        let dir = Rc::new(match self.resolve(&path) {
             Err(Errno::NOENT | Errno::NOTDIR) => {
                 let above = self.parent(above)?;
                 if status(&above, name)?.is_some_and(|found| kind(&found) != FileType::CharacterDevice) {
-                    return Err(io::Error::other("its folder is a file, or a link to nothing in this layer"));
+                    return Err(io::Error::other("its parent is a file, or a symlink whose target is not in this layer"));
                 }
                 self.charge(0)?;
-                self.folder(&above, name, None)?
+                self.create_dir(&above, name, None)?
             }
             Err(Errno::NOSYS) => return Err(io::Error::other("this kernel has no openat2; use Linux 5.8 or newer")),
             resolved => resolved?,
         });
-        self.last = Some((path, folder.clone()));
-        Ok(folder)
+        self.last = Some((path, dir.clone()));
+        Ok(dir)
     }
 
-    pub(crate) fn folder(
+    pub(crate) fn create_dir(
         &mut self,
         parent: &OwnedFd,
         name: &[u8],
         attributes: Option<Attributes>,
     ) -> io::Result<OwnedFd> {
-        let depth = self.folders.get(&fs::fstat(parent)?.st_ino).map_or(0, |parent| parent.depth) + 1;
+        let depth = self.dirs.get(&fs::fstat(parent)?.st_ino).map_or(0, |parent| parent.depth) + 1;
         if depth > DEPTH_MAX {
             return Err(too_deep());
         }
@@ -107,13 +106,13 @@ impl Tree {
         if earlier != Some(FileType::Directory) {
             self.replacing(parent, name, || fs::mkdirat(parent, name, Mode::RWXU))?;
         }
-        let folder = enter(parent, name)?;
-        // It takes the place of a whiteout, and must go on hiding what is below.
+        let dir = open_dir(parent, name)?;
+        // A directory that replaces a whiteout must be opaque, so that it still hides the lower layers.
         if earlier == Some(FileType::CharacterDevice) {
-            self.make_opaque(&folder)?;
+            self.make_opaque(&dir)?;
         }
-        self.folders.insert(fs::fstat(&folder)?.st_ino, Folder { depth, attributes });
-        Ok(folder)
+        self.dirs.insert(fs::fstat(&dir)?.st_ino, DirInfo { depth, attributes });
+        Ok(dir)
     }
 
     pub(crate) fn file(&mut self, parent: &OwnedFd, name: &[u8]) -> io::Result<File> {
@@ -121,19 +120,19 @@ impl Tree {
         Ok(self.replacing(parent, name, || fs::openat(parent, name, flags, Mode::RUSR | Mode::WUSR))?.into())
     }
 
-    pub(crate) fn symlink(&mut self, parent: &OwnedFd, name: &[u8], target: &[u8], its: Attributes) -> io::Result<()> {
+    pub(crate) fn symlink(&mut self, parent: &OwnedFd, name: &[u8], target: &[u8], attributes: Attributes) -> io::Result<()> {
         self.replacing(parent, name, || fs::symlinkat(target, parent, name))?;
-        its.apply_at(parent, name)
+        attributes.apply_at(parent, name)
     }
 
-    pub(crate) fn fifo(&mut self, parent: &OwnedFd, name: &[u8], its: Attributes) -> io::Result<()> {
+    pub(crate) fn fifo(&mut self, parent: &OwnedFd, name: &[u8], attributes: Attributes) -> io::Result<()> {
         self.replacing(parent, name, || fs::mknodat(parent, name, FileType::Fifo, Mode::RUSR, 0))?;
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        its.apply(&fs::openat(parent, name, flags, Mode::empty())?.into())
+        attributes.apply(&fs::openat(parent, name, flags, Mode::empty())?.into())
     }
 
     pub(crate) fn hard_link(&mut self, parent: &OwnedFd, name: &[u8], target: &[u8]) -> io::Result<()> {
-        let missing = || io::Error::other("it is a hard link to no file of this layer");
+        let missing = || io::Error::other("the hard link's target is not a file in this layer");
         let mut names = components(target);
         let target = names.pop().ok_or_else(missing)?;
         names.insert(0, b".");
@@ -145,52 +144,51 @@ impl Tree {
         self.replacing(parent, name, || fs::linkat(&from, target, parent, name, AtFlags::empty()))
     }
 
-    /// Hides what lower layers have under a name. What this layer has there stays (OCI image specification, "Whiteouts").
+    /// Creates a whiteout that hides a name in lower layers. An entry of this layer with that name stays (OCI image specification, "Whiteouts").
     pub(crate) fn whiteout(&mut self, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
         if matches!(name, b"" | b"." | b"..") {
-            return Err(io::Error::other("it is a whiteout without a name"));
+            return Err(io::Error::other("the entry is a whiteout without a name"));
         }
         match status(parent, name)?.map(|found| kind(&found)) {
             None => Ok(fs::mknodat(parent, name, FileType::CharacterDevice, Mode::empty(), 0)?),
-            Some(FileType::Directory) => self.make_opaque(&enter(parent, name)?),
+            Some(FileType::Directory) => self.make_opaque(&open_dir(parent, name)?),
             Some(_) => Ok(()),
         }
     }
 
-    pub(crate) fn make_opaque(&self, folder: &OwnedFd) -> io::Result<()> {
-        fs::fsetxattr(folder, self.opaque, b"y", XattrFlags::empty()).map_err(|error| {
+    pub(crate) fn make_opaque(&self, dir: &OwnedFd) -> io::Result<()> {
+        fs::fsetxattr(dir, self.opaque, b"y", XattrFlags::empty()).map_err(|error| {
             io::Error::other(format!("{} cannot be set ({error}); keep images on ext4, XFS or Btrfs", self.opaque))
         })
     }
 
-    /// Answers the bytes taken. Reserved names go now, and not entry by entry, so that it does not matter how they were reached.
-    /// `root_id` is the user and group of the folders that no entry names; without it they stay the caller's.
+    /// Completes the layer and returns its disk usage in bytes. Reserved names are removed here and not per entry, so that it does not matter how they were reached. `root_id` is the UID and GID for directories without an archive entry; if it is `None`, the caller keeps owning them.
     pub(crate) fn finish(self, root_id: Option<u32>) -> io::Result<u64> {
         for name in RESERVED {
             remove(&self.root, name.as_bytes())?;
         }
-        self.settle(&self.root, root_id.filter(|id| *id != 0))?;
+        self.apply_dir_attributes(&self.root, root_id.filter(|id| *id != 0))?;
         Ok(self.bytes)
     }
 
-    /// Gives the folders within one their attributes, the deepest first, since a mode may shut us out.
-    fn settle(&self, parent: &OwnedFd, root_id: Option<u32>) -> io::Result<()> {
+    /// Applies attributes to all subdirectories, deepest first, since a directory's mode may deny further access.
+    fn apply_dir_attributes(&self, parent: &OwnedFd, root_id: Option<u32>) -> io::Result<()> {
         for (name, kind) in children(parent)? {
-            let folder = match kind {
-                FileType::Directory | FileType::Unknown => match enter(parent, &name) {
+            let dir = match kind {
+                FileType::Directory | FileType::Unknown => match open_dir(parent, &name) {
                     Err(Errno::NOTDIR | Errno::LOOP) => continue,
                     entered => entered?,
                 },
                 _ => continue,
             };
-            self.settle(&folder, root_id)?;
-            match self.folders.get(&fs::fstat(&folder)?.st_ino).and_then(|folder| folder.attributes) {
-                Some(attributes) => attributes.apply(&folder.into())?,
+            self.apply_dir_attributes(&dir, root_id)?;
+            match self.dirs.get(&fs::fstat(&dir)?.st_ino).and_then(|dir| dir.attributes) {
+                Some(attributes) => attributes.apply(&dir.into())?,
                 None => {
                     if let Some(id) = root_id {
-                        fs::fchown(&folder, Some(Uid::from_raw(id)), Some(Gid::from_raw(id)))?;
+                        fs::fchown(&dir, Some(Uid::from_raw(id)), Some(Gid::from_raw(id)))?;
                     }
-                    fs::fchmod(&folder, Mode::from_raw_mode(0o755))?;
+                    fs::fchmod(&dir, Mode::from_raw_mode(0o755))?;
                 }
             }
         }
@@ -199,7 +197,7 @@ impl Tree {
 
     fn resolve(&self, path: &[u8]) -> rustix::io::Result<OwnedFd> {
         let inside = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-        let mut attempts = (0..RESOLUTIONS_MAX).map(|_| fs::openat2(&*self.root, path, FOLDER, Mode::empty(), inside));
+        let mut attempts = (0..RESOLUTIONS_MAX).map(|_| fs::openat2(&*self.root, path, DIR_FLAGS, Mode::empty(), inside));
         attempts.find(|attempt| !matches!(attempt, Err(Errno::AGAIN))).unwrap_or(Err(Errno::AGAIN))
     }
 
@@ -211,7 +209,7 @@ impl Tree {
     ) -> io::Result<T> {
         match make() {
             Err(Errno::EXIST) => {
-                // The last parent's path may have led through what goes.
+                // The cached parent path may have passed through the entry that is being removed.
                 self.last = None;
                 remove(parent, name)?;
                 Ok(make()?)
@@ -222,7 +220,7 @@ impl Tree {
 }
 
 impl Attributes {
-    /// The owner first, since a new one clears the setuid bits.
+    /// Applies the attributes to a file. The owner is set first, because changing it clears the setuid bits.
     pub(crate) fn apply(&self, file: &File) -> io::Result<()> {
         if let Some((user, group)) = self.owner {
             fs::fchown(file, Some(user), Some(group))?;
@@ -231,7 +229,7 @@ impl Attributes {
         Ok(fs::futimens(file, &self.times())?)
     }
 
-    /// Of a symbolic link, which has no mode.
+    /// Applies the attributes to a symlink, which has no mode.
     fn apply_at(&self, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
         if let Some((user, group)) = self.owner {
             fs::chownat(parent, name, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
@@ -248,17 +246,17 @@ fn remove(parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
     match fs::unlinkat(parent, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => Ok(()),
         Err(Errno::ISDIR) => {
-            let folder = enter(parent, name)?;
-            children(&folder)?.iter().try_for_each(|(child, _)| remove(&folder, child))?;
+            let dir = open_dir(parent, name)?;
+            children(&dir)?.iter().try_for_each(|(child, _)| remove(&dir, child))?;
             Ok(fs::unlinkat(parent, name, AtFlags::REMOVEDIR)?)
         }
         Err(error) => Err(error.into()),
     }
 }
 
-fn children(folder: &OwnedFd) -> io::Result<Vec<(Vec<u8>, FileType)>> {
+fn children(dir: &OwnedFd) -> io::Result<Vec<(Vec<u8>, FileType)>> {
     let mut children = Vec::new();
-    for entry in Dir::read_from(folder)? {
+    for entry in Dir::read_from(dir)? {
         let entry = entry?;
         let name = entry.file_name().to_bytes();
         if !matches!(name, b"." | b"..") {
@@ -268,8 +266,8 @@ fn children(folder: &OwnedFd) -> io::Result<Vec<(Vec<u8>, FileType)>> {
     Ok(children)
 }
 
-fn enter(parent: &OwnedFd, name: &[u8]) -> rustix::io::Result<OwnedFd> {
-    fs::openat(parent, name, FOLDER | OFlags::NOFOLLOW, Mode::empty())
+fn open_dir(parent: &OwnedFd, name: &[u8]) -> rustix::io::Result<OwnedFd> {
+    fs::openat(parent, name, DIR_FLAGS | OFlags::NOFOLLOW, Mode::empty())
 }
 
 fn status(parent: &OwnedFd, name: &[u8]) -> io::Result<Option<Stat>> {
@@ -284,5 +282,5 @@ fn kind(status: &Stat) -> FileType {
 }
 
 fn too_deep() -> io::Error {
-    io::Error::other(format!("it lies more than {DEPTH_MAX} folders deep"))
+    io::Error::other(format!("the entry is more than {DEPTH_MAX} directories deep"))
 }

@@ -1,4 +1,4 @@
-//! From a layer's blob to a lower directory of overlayfs. The caller's thread reads and decompresses, a second hashes, a third writes.
+//! Unpacks a layer blob into an overlayfs lower directory. The caller's thread reads and decompresses, a second thread hashes, and a third writes.
 
 use crate::{
     digest::{self, Digest},
@@ -21,27 +21,26 @@ use std::{
 use tar::{Entry, EntryType};
 
 const CHUNKS_WAITING_MAX: usize = 16;
-/// Of PAX headers, long names and sparse maps of one entry, which are held in memory.
+/// The maximum size of one entry's PAX headers, long names and sparse maps, which are held in memory.
 const HEADERS_BYTES_MAX: u64 = 1 << 20;
-/// After an archive's end. Writers pad to some kilobytes.
+/// The maximum padding after the end of an archive. Tar writers normally add a few kilobytes.
 const PADDING_BYTES_MAX: u64 = 16 << 20;
-/// Of a blob, for one chunk of what it holds. zstd:chunked has a table of contents that yields nothing.
+/// The maximum compressed input consumed per chunk of output. It is generous because zstd:chunked has a table of contents that produces no output.
 const IDLE_BYTES_MAX: u64 = 64 << 20;
-/// Some writers leave out the last file's padding and the two empty blocks, and Docker accepts that.
+/// The number of zero bytes appended to the stream. Some writers omit the last file's padding and the two end blocks, and Docker accepts that.
 const ENDING_BYTES: u64 = 1024;
 const ID_MAX: u64 = 65535;
 const NOBODY: u32 = 65534;
 
 #[derive(Debug, Clone, Copy)]
-pub struct Unpacking {
-    /// Files get the archive's ids (65534 for those above 65535), setuid bits and, where it can be set, `security.capability`.
-    /// Else everything stays the caller's.
+pub struct UnpackOptions {
+    /// Whether files get the archive's owner IDs (65534 for those above 65535), setuid bits and, where possible, `security.capability`. Otherwise the caller owns everything.
     pub owners: bool,
-    /// With `owners`, this is added to every user and group id.
+    /// The offset added to every user and group ID if `owners` is set.
     pub first_id: u32,
-    /// Opaque folders are marked with `user.overlay.opaque` instead of `trusted.overlay.opaque`.
+    /// Whether opaque directories are marked with `user.overlay.opaque` instead of `trusted.overlay.opaque`.
     pub rootless: bool,
-    /// The most bytes on disk, each entry counting at least 4096.
+    /// The maximum disk usage in bytes. Each entry counts as at least 4096.
     pub bytes_max: u64,
 }
 
@@ -53,22 +52,20 @@ struct Chunks {
     position: usize,
 }
 
-/// Fails instead of reading more than is left, which is set anew for each part of a stream.
-struct Rationed<'a, R> {
+/// A reader that fails when its byte budget is exhausted. The caller resets the budget for each part of a stream.
+struct LimitedReader<'a, R> {
     inner: R,
     left_bytes: &'a Cell<u64>,
-    excess: &'static str,
+    limit_message: &'static str,
 }
 
-/// Unpacks one layer (tar, gzip or zstd) into an empty folder that nobody else writes to, and answers the bytes it takes.
+/// Unpacks one layer (tar, gzip or zstd) into an empty directory that no other process writes to, and returns its disk usage in bytes.
 ///
-/// Nothing outside the folder is touched, and the folder's own mode stays. Whiteouts get overlayfs's form. Device nodes, other
-/// extended attributes, and `dev`, `proc`, `sys` and `.matrixai` at the top are left out.
+/// Nothing outside the directory is touched, and the directory's own mode is unchanged. Whiteouts are converted to the overlayfs format. Device nodes, other extended attributes, and the top-level `dev`, `proc`, `sys` and `.matrixai` are omitted.
 ///
 /// # Errors
-/// If the SHA-256 of the uncompressed stream is not `diff_id`, or the layer is malformed or exceeds a limit. What the folder holds
-/// then must be removed, and never used.
-pub fn unpack(blob: impl Read, folder: &Path, diff_id: &Digest, how: Unpacking) -> Result<u64, ImageError> {
+/// Fails if the SHA-256 of the uncompressed stream is not `diff_id`, or if the layer is malformed or exceeds a limit. The directory's contents must then be removed and never used.
+pub fn unpack(blob: impl Read, dir: &Path, diff_id: &Digest, options: UnpackOptions) -> Result<u64, ImageError> {
     let (to_hash, hashing) = sync_channel::<Chunk>(CHUNKS_WAITING_MAX);
     let (to_write, receiver) = sync_channel(CHUNKS_WAITING_MAX);
     let (read, hash, written) = thread::scope(|scope| {
@@ -78,29 +75,29 @@ pub fn unpack(blob: impl Read, folder: &Path, diff_id: &Digest, how: Unpacking) 
             context.finish()
         });
         let written =
-            scope.spawn(move || write(Chunks { receiver, current: Chunk::default(), position: 0 }, folder, how));
-        // Headers take less than an entry counts, so twice the limit is more than an honest layer has.
-        let read = feed(blob, how.bytes_max.saturating_mul(2).saturating_add(PADDING_BYTES_MAX), [to_hash, to_write]);
+            scope.spawn(move || write(Chunks { receiver, current: Chunk::default(), position: 0 }, dir, options));
+        // An entry's headers are smaller than its charged size, so a legitimate layer's stream is less than twice the disk limit.
+        let read = feed(blob, options.bytes_max.saturating_mul(2).saturating_add(PADDING_BYTES_MAX), [to_hash, to_write]);
         (read, hash.join().expect("hashing does not panic"), written.join().expect("writing does not panic"))
     });
-    // A stream that breaks also confuses the writer, so it is the cause.
+    // Report a read error first, because a broken stream also makes the writer fail.
     if let Err(error) = read {
         fail!("the layer {} cannot be read: {error}", digest::text(diff_id));
     }
     let bytes =
-        written.map_err(|why| ImageError(format!("the layer {} cannot be unpacked: {why}", digest::text(diff_id))))?;
+        written.map_err(|reason| ImageError(format!("the layer {} cannot be unpacked: {reason}", digest::text(diff_id))))?;
     if hash.as_ref() != diff_id {
         let (named, found) = (digest::text(diff_id), digest::text(hash.as_ref()));
-        fail!("the layer {named} does not match its digest, it has {found}: push or save the image again");
+        fail!("the layer {named} does not match its digest (computed {found}): push or save the image again");
     }
     Ok(bytes)
 }
 
-/// Ends early, and well, if the writer has given up.
+/// Decompresses the blob and sends its chunks to the hasher and the writer. Returns `Ok` early if the writer has stopped.
 fn feed(blob: impl Read, bytes_max: u64, senders: [SyncSender<Chunk>; 2]) -> io::Result<()> {
     let left_bytes = &Cell::new(IDLE_BYTES_MAX);
-    let excess = "its compressed stream goes on without holding anything";
-    let mut plain = stream::decompressed(Rationed { inner: blob, left_bytes, excess })?;
+    let limit_message = "the compressed stream continues without producing any data";
+    let mut plain = stream::decompressed(LimitedReader { inner: blob, left_bytes, limit_message })?;
     let mut bytes = 0u64;
     loop {
         let mut chunk = vec![0; BUFFER_BYTES];
@@ -121,40 +118,40 @@ fn feed(blob: impl Read, bytes_max: u64, senders: [SyncSender<Chunk>; 2]) -> io:
     }
 }
 
-fn write(mut chunks: Chunks, folder: &Path, how: Unpacking) -> Result<u64, String> {
-    let mut tree = Tree::open(folder, how.rootless, how.bytes_max)
-        .map_err(|error| format!("{} does not take it: {error}", folder.display()))?;
+fn write(mut chunks: Chunks, dir: &Path, options: UnpackOptions) -> Result<u64, String> {
+    let mut tree = Tree::open(dir, options.rootless, options.bytes_max)
+        .map_err(|error| format!("cannot write to {}: {error}", dir.display()))?;
     let left_bytes = &Cell::new(HEADERS_BYTES_MAX);
     let inner = chunks.by_ref().chain(io::repeat(0).take(ENDING_BYTES));
     let mut archive =
-        tar::Archive::new(Rationed { inner, left_bytes, excess: "an entry has more than 1 MiB of headers" });
+        tar::Archive::new(LimitedReader { inner, left_bytes, limit_message: "an entry has more than 1 MiB of headers" });
     let malformed =
-        |error: io::Error| format!("it is no sound tar archive ({}); build the image again", quoted(error.to_string()));
+        |error: io::Error| format!("it is not a valid tar archive ({}); build the image again", quoted(error.to_string()));
     let mut buffer = vec![0; BUFFER_BYTES];
     for entry in archive.entries().map_err(malformed)? {
         let mut entry = entry.map_err(malformed)?;
         left_bytes.set(u64::MAX);
         let path = entry.path_bytes().into_owned();
-        add(&mut tree, &mut entry, &path, how, &mut buffer)
+        add(&mut tree, &mut entry, &path, options, &mut buffer)
             .and_then(|()| io::copy(&mut entry, &mut io::sink()))
             .map_err(|error| format!("at {}, {error}", quoted(&path)))?;
         left_bytes.set(HEADERS_BYTES_MAX);
     }
     if io::copy(&mut chunks.take(PADDING_BYTES_MAX + 1), &mut io::sink()).map_err(malformed)? > PADDING_BYTES_MAX {
-        return Err(format!("more than {PADDING_BYTES_MAX} bytes of padding follow its end"));
+        return Err(format!("more than {PADDING_BYTES_MAX} bytes of padding follow the end of the archive"));
     }
-    tree.finish(how.owners.then_some(how.first_id)).map_err(|error| format!("its folders cannot be completed: {error}"))
+    tree.finish(options.owners.then_some(options.first_id)).map_err(|error| format!("its directories cannot be finalised: {error}"))
 }
 
 fn add(
     tree: &mut Tree,
     entry: &mut Entry<'_, impl Read>,
     path: &[u8],
-    how: Unpacking,
+    options: UnpackOptions,
     buffer: &mut [u8],
 ) -> io::Result<()> {
     use EntryType::{Continuous, Directory, Fifo, GNUSparse, Link, Regular, Symlink};
-    // Of a sparse file, this is the size with its holes.
+    // For a sparse file, this size includes the holes.
     tree.charge(entry.size())?;
     let (kind, names) = (entry.header().entry_type(), components(path));
     let Some((&name, above)) = names.split_last() else { return Ok(()) };
@@ -162,7 +159,7 @@ fn add(
         let parent = tree.parent(above)?;
         return match hidden {
             b".wh..opq" => tree.make_opaque(&parent),
-            // What AUFS kept for itself.
+            // Skip AUFS's internal metadata.
             _ if hidden.starts_with(b".wh.") => Ok(()),
             _ => tree.whiteout(&parent, hidden),
         };
@@ -170,29 +167,29 @@ fn add(
     if !matches!(kind, Regular | Continuous | GNUSparse | Directory | Symlink | Link | Fifo) {
         return Ok(());
     }
-    let (attributes, capability) = attributes(entry, how)?;
+    let (attributes, capability) = attributes(entry, options)?;
     let parent = tree.parent(above)?;
     let target = entry.link_name_bytes().unwrap_or_default().into_owned();
     match kind {
         Symlink => tree.symlink(&parent, name, &target, attributes),
         Link => tree.hard_link(&parent, name, &target),
         Fifo => tree.fifo(&parent, name, attributes),
-        // The oldest archives mark folders by the slash alone.
-        _ if kind == Directory || path.ends_with(b"/") => tree.folder(&parent, name, Some(attributes)).map(drop),
+        // The oldest tar formats mark directories only by a trailing slash.
+        _ if kind == Directory || path.ends_with(b"/") => tree.create_dir(&parent, name, Some(attributes)).map(drop),
         _ => {
             let mut file = tree.file(&parent, name)?;
             let mut left_bytes = entry.size();
             while left_bytes > 0 {
                 let filled = fill(entry, buffer)?;
                 if filled == 0 {
-                    return Err(io::Error::other("the archive is cut short"));
+                    return Err(io::Error::other("the archive is truncated"));
                 }
                 file.write_all(&buffer[..filled])?;
                 left_bytes = left_bytes.saturating_sub(filled as u64);
             }
             attributes.apply(&file)?;
             if let Some(capability) = capability {
-                // Not every file system has it, and most programs run without.
+                // Ignore errors: not every file system supports file capabilities, and most programs run without them.
                 let _ = fsetxattr(&file, "security.capability", &capability, XattrFlags::empty());
             }
             Ok(())
@@ -200,18 +197,18 @@ fn add(
     }
 }
 
-/// With the value of `security.capability`.
-fn attributes(entry: &mut Entry<'_, impl Read>, how: Unpacking) -> io::Result<(Attributes, Option<Vec<u8>>)> {
-    let (header, owners) = (entry.header(), how.owners);
-    // Some writers leave numbers blank.
-    let id = |id: io::Result<u64>| how.first_id + id.map_or(0, |id| if id > ID_MAX { NOBODY } else { id as u32 });
+/// Returns an entry's attributes and the value of its `security.capability`.
+fn attributes(entry: &mut Entry<'_, impl Read>, options: UnpackOptions) -> io::Result<(Attributes, Option<Vec<u8>>)> {
+    let (header, owners) = (entry.header(), options.owners);
+    // Some tar writers leave numeric fields blank.
+    let id = |id: io::Result<u64>| options.first_id + id.map_or(0, |id| if id > ID_MAX { NOBODY } else { id as u32 });
     let mut attributes = Attributes {
         owner: owners.then(|| (Uid::from_raw(id(header.uid())), Gid::from_raw(id(header.gid())))),
         mode: Mode::from_raw_mode(header.mode().unwrap_or(0) & if owners { 0o7777 } else { 0o1777 }),
         modified: Timespec { tv_sec: header.mtime().unwrap_or(0).try_into().unwrap_or(0), tv_nsec: 0 },
     };
     let mut capability = None;
-    // The `tar` crate cannot read a value that holds a line feed. Such a record is lost, but not those after it.
+    // The `tar` crate cannot read a PAX value that contains a line feed. Such a record is skipped, but later records are still read.
     for record in entry.pax_extensions()?.into_iter().flatten().flatten() {
         match record.key_bytes() {
             b"SCHILY.xattr.security.capability" if owners => capability = Some(record.value_bytes().to_vec()),
@@ -225,7 +222,7 @@ fn attributes(entry: &mut Entry<'_, impl Read>, how: Unpacking) -> io::Result<(A
     Ok((attributes, capability))
 }
 
-/// Seconds with a decimal fraction.
+/// Parses a timestamp in seconds with an optional decimal fraction.
 fn time(text: &str) -> Option<Timespec> {
     let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
     let nanoseconds: u32 = format!("{fraction:0<9.9}").parse().ok()?;
@@ -258,11 +255,11 @@ impl Read for Chunks {
     }
 }
 
-impl<R: Read> Read for Rationed<'_, R> {
+impl<R: Read> Read for LimitedReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let left_bytes = self.left_bytes.get();
         if left_bytes == 0 {
-            return Err(io::Error::other(self.excess));
+            return Err(io::Error::other(self.limit_message));
         }
         let read = self.inner.by_ref().take(left_bytes).read(buffer)?;
         self.left_bytes.set(left_bytes - read as u64);

@@ -1,6 +1,6 @@
 //! Times the products of a training step beside `fgemm`, and whole steps: `cargo run --release -p matrixai-language --example steps --
 //! [THREADS]`. Every figure is the best of the runs that fit in two seconds, and of three at least.
-#![allow(clippy::unwrap_used, clippy::print_stdout)]
+#![set_memory_limit(clippy::unwrap_used, clippy::print_stdout)]
 
 use matrixai_kernels::{
     Compute, Fast, Unpaced,

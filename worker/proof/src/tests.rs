@@ -1,5 +1,5 @@
 //! Tests on real trainings; those of language models are a few of the campaign's.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 #[path = "../examples/campaign/chains.rs"]
 mod chains;

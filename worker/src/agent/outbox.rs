@@ -1,6 +1,4 @@
-//! Reports on their way: each is sent until it is acknowledged, under one command id, so that a ledger that has it
-//! already answers with the first outcome. Acknowledged ones are remembered for a while, in case their assignment is
-//! sent again by a coordinator that lags behind.
+//! The outbox of reports to the ledger. Each report is resent under the same command ID until it is acknowledged, so a ledger that already has it answers with the original outcome. Acknowledged reports are remembered for a while, in case a lagging coordinator sends their assignment again.
 
 use matrixai_protocol::sha256;
 use std::{
@@ -8,64 +6,64 @@ use std::{
     ops::RangeInclusive,
 };
 
-/// Id of a command, unique per machine key.
+/// The ID of a command, unique per machine key.
 pub type CommandId = [u8; 16];
 
-/// Part of a report that says that its assignment failed; the others number what an assignment yields.
+/// The part number of a report that says its assignment failed. Other part numbers index an assignment's results.
 pub const FAILED_PART: u32 = u32::MAX;
 
-/// First and longest pause before an unacknowledged report is sent again.
+/// The initial and maximum delays in ms before an unacknowledged report is resent.
 pub(super) const RETRY_MS_MIN: u64 = 2_000;
 pub(super) const RETRY_MS_MAX: u64 = 16_000;
-/// Pause after a relay that failed: the quorum may be electing.
-pub(super) const RELAY_AGAIN_MS: u64 = 250;
-/// Most reports that wait for an acknowledgement; the oldest gives way.
+/// The delay in ms before resending after a failed relay, which may mean that the coordinators are electing a leader.
+pub(super) const RELAY_RETRY_MS: u64 = 250;
+/// The maximum number of unacknowledged batches or array reports. The oldest is dropped beyond that.
 const WAITING_MAX: usize = 4_096;
-/// Acknowledged reports that are remembered.
+/// The maximum number of acknowledged reports that are remembered.
 const SETTLED_MAX: usize = 2_048;
-/// Reports in one envelope: of drills, and of arrays.
-const TOGETHER_MAX: usize = 32;
-const ARRAYS_TOGETHER_MAX: usize = 256;
-/// How long the first of these waits for others that are done in no time, ms.
+/// The maximum numbers of drilling reports and of array reports in one envelope.
+const BATCH_REPORTS_MAX: usize = 32;
+const ARRAY_BATCH_REPORTS_MAX: usize = 256;
+/// The time in ms for which the first array report waits to be batched with reports of near-instant leases.
 const ARRAYS_GATHER_MS: u64 = 5;
-/// A report that was refused for its time alone is sent anew this many times.
+/// The maximum number of times that a report is resent under a new command ID after a transient refusal.
 const GENERATIONS_MAX: u32 = 8;
-/// Refusals that say nothing about the report: another envelope, a little later, may pass.
-const PASSING_REFUSALS: [&str; 4] = ["expired", "expires_too_far", "window_full", "id_reused"];
+/// Transient refusals, which concern the envelope and not the report. A new envelope sent a little later may succeed.
+const TRANSIENT_REFUSALS: [&str; 4] = ["expired", "expires_too_far", "window_full", "id_reused"];
 
-/// One thing to tell the ledger: a batch of commands, encoded.
+/// A report to the ledger: an encoded batch of commands.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
-    /// The assignment's.
+    /// The key of the assignment that the report belongs to.
     pub key: String,
-    /// Which of the assignment's reports: the virtual worker of a training, otherwise 0.
+    /// The index among the assignment's reports: the virtual worker for a training job, otherwise 0.
     pub part: u32,
-    /// Canonical bytes of a `Batch`.
+    /// The canonical encoding of a `Batch`.
     pub payload: Vec<u8>,
 }
 
-/// What became of one command.
+/// The ledger's outcome for one command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verdict {
-    /// 0 when done.
+    /// The refusal code, or 0 on success.
     pub code: u32,
     pub name: String,
     pub detail: String,
 }
 
-/// Reports that travel in one envelope, under one command id, until it is answered.
+/// Reports that are sent in one envelope under one command ID until the envelope is acknowledged.
 #[derive(Debug)]
-struct Letter {
-    /// Of one command each, unless it is alone.
+struct ReportBatch {
+    /// The reports. If there are several, each contains exactly one command.
     reports: Vec<Report>,
     generation: u32,
     tries: u32,
     due_ms: u64,
 }
 
-/// A report that is in no letter yet.
+/// A report that has not been added to a batch yet.
 #[derive(Debug)]
-struct Loose {
+struct UnbatchedReport {
     report: Report,
     generation: u32,
     due_ms: u64,
@@ -74,14 +72,14 @@ struct Loose {
 #[derive(Debug)]
 pub(super) struct Outbox {
     machine_key: [u8; 32],
-    waiting: BTreeMap<CommandId, Letter>,
-    /// Command ids in the order in which their letters came, for the bound.
+    waiting: BTreeMap<CommandId, ReportBatch>,
+    /// The command IDs in order of creation, so that the oldest batch can be evicted.
     order: VecDeque<CommandId>,
-    /// Reports that others may go along with, at most [`TOGETHER_MAX`].
-    loose: Vec<Loose>,
-    /// Reports of arrays, in their order: those that come while a letter of others is on its way make the next one.
-    arrays: VecDeque<Loose>,
-    array_letter: Option<CommandId>,
+    /// Reports waiting to be batched, at most [`BATCH_REPORTS_MAX`].
+    unbatched: Vec<UnbatchedReport>,
+    /// Array reports in order. Those that arrive while an array batch is in flight form the next batch.
+    arrays: VecDeque<UnbatchedReport>,
+    array_batch: Option<CommandId>,
     settled: BTreeMap<(String, u32), Report>,
     settled_order: VecDeque<(String, u32)>,
 }
@@ -92,73 +90,72 @@ impl Outbox {
             machine_key,
             waiting: BTreeMap::new(),
             order: VecDeque::new(),
-            loose: Vec::new(),
+            unbatched: Vec::new(),
             arrays: VecDeque::new(),
-            array_letter: None,
+            array_batch: None,
             settled: BTreeMap::new(),
             settled_order: VecDeque::new(),
         }
     }
 
-    /// Takes a report that is due then, or as soon as another one goes that it may go along with; one that is here already stays as
-    /// it is. What had to give way is returned.
+    /// Adds a report to be sent at `due_ms`, or earlier if it can join another batch. A duplicate is ignored. Returns the reports that were evicted to make space.
     pub(super) fn add(&mut self, report: Report, due_ms: u64) -> Vec<Report> {
         self.insert(report, 0, due_ms)
     }
 
     fn insert(&mut self, report: Report, generation: u32, due_ms: u64) -> Vec<Report> {
-        let of_array = report.key.starts_with(ARRAY);
-        if !of_array && !goes_along(&report.key) {
-            return self.post(vec![report], generation, due_ms);
+        let is_array = report.key.starts_with(ARRAY_KEY_PREFIX);
+        if !is_array && !is_batchable(&report.key) {
+            return self.add_batch(vec![report], generation, due_ms);
         }
         if self.reports().any(|other| (&other.key, other.part) == (&report.key, report.part)) {
             return Vec::new();
         }
-        let loose = Loose { report, generation, due_ms };
-        if of_array {
-            // What is sent anew goes before what has not been sent: the ledger counts blocks in their order.
+        let unbatched = UnbatchedReport { report, generation, due_ms };
+        if is_array {
+            // Resent reports go before unsent ones, because the ledger counts chunks in order.
             let first = self.arrays.iter().position(|other| other.generation == 0).filter(|_| generation > 0);
-            self.arrays.insert(first.unwrap_or(self.arrays.len()), loose);
+            self.arrays.insert(first.unwrap_or(self.arrays.len()), unbatched);
             let oldest = if self.arrays.len() > WAITING_MAX { self.arrays.pop_front() } else { None };
-            return oldest.into_iter().map(|loose| loose.report).collect();
+            return oldest.into_iter().map(|unbatched| unbatched.report).collect();
         }
-        self.loose.push(loose);
-        if self.loose.len() < TOGETHER_MAX { Vec::new() } else { self.seal(due_ms) }
+        self.unbatched.push(unbatched);
+        if self.unbatched.len() < BATCH_REPORTS_MAX { Vec::new() } else { self.seal(due_ms) }
     }
 
-    /// Everything loose becomes a letter, those of each generation one.
+    /// Groups all unbatched reports into batches, one per generation.
     fn seal(&mut self, due_ms: u64) -> Vec<Report> {
         let mut generations: BTreeMap<u32, Vec<Report>> = BTreeMap::new();
-        for loose in std::mem::take(&mut self.loose) {
-            generations.entry(loose.generation).or_default().push(loose.report);
+        for unbatched in std::mem::take(&mut self.unbatched) {
+            generations.entry(unbatched.generation).or_default().push(unbatched.report);
         }
-        generations.into_iter().flat_map(|(generation, reports)| self.post(reports, generation, due_ms)).collect()
+        generations.into_iter().flat_map(|(generation, reports)| self.add_batch(reports, generation, due_ms)).collect()
     }
 
-    /// What waits of arrays becomes a letter, unless there is one already, or `more` will have come in a moment.
+    /// Batches the waiting array reports, unless an array batch is in flight or `more` reports are expected shortly.
     fn seal_arrays(&mut self, now: u64, more: bool) {
         let gathers = self.arrays.front().is_some_and(|first| now < first.due_ms + ARRAYS_GATHER_MS);
-        let gathers = more && gathers && self.arrays.len() < ARRAYS_TOGETHER_MAX;
-        if gathers || self.array_letter.is_some_and(|id| self.waiting.contains_key(&id)) {
+        let gathers = more && gathers && self.arrays.len() < ARRAY_BATCH_REPORTS_MAX;
+        if gathers || self.array_batch.is_some_and(|id| self.waiting.contains_key(&id)) {
             return;
         }
         let generation = self.arrays.front().map_or(0, |first| first.generation);
-        let ready = |loose: &&Loose| loose.due_ms <= now && loose.generation == generation;
-        let count = self.arrays.iter().take(ARRAYS_TOGETHER_MAX).take_while(ready).count();
+        let ready = |unbatched: &&UnbatchedReport| unbatched.due_ms <= now && unbatched.generation == generation;
+        let count = self.arrays.iter().take(ARRAY_BATCH_REPORTS_MAX).take_while(ready).count();
         if count > 0 {
-            let reports: Vec<Report> = self.arrays.drain(..count).map(|loose| loose.report).collect();
+            let reports: Vec<Report> = self.arrays.drain(..count).map(|unbatched| unbatched.report).collect();
             let id = command_id(&self.machine_key, &reports, generation);
-            self.array_letter = Some(id);
+            self.array_batch = Some(id);
             self.order.push_back(id);
-            self.waiting.insert(id, Letter { reports, generation, tries: 0, due_ms: now });
+            self.waiting.insert(id, ReportBatch { reports, generation, tries: 0, due_ms: now });
         }
     }
 
-    fn post(&mut self, reports: Vec<Report>, generation: u32, due_ms: u64) -> Vec<Report> {
+    fn add_batch(&mut self, reports: Vec<Report>, generation: u32, due_ms: u64) -> Vec<Report> {
         let id = command_id(&self.machine_key, &reports, generation);
         self.waiting.entry(id).or_insert_with(|| {
             self.order.push_back(id);
-            Letter { reports, generation, tries: 0, due_ms }
+            ReportBatch { reports, generation, tries: 0, due_ms }
         });
         if self.waiting.len() <= WAITING_MAX {
             return Vec::new();
@@ -171,51 +168,49 @@ impl Outbox {
         Vec::new()
     }
 
-    /// Letters whose time has come, each with its command id, as one report; they are due again after a longer pause. `more`: further
-    /// reports of arrays come within milliseconds.
+    /// Returns the batches that are due, each merged into one report with its command ID, and schedules their retries with exponential backoff. `more` says that further array reports will arrive within milliseconds.
     pub(super) fn due(&mut self, now: u64, more: bool) -> Vec<(CommandId, Report)> {
-        if self.loose.iter().any(|loose| loose.due_ms <= now) {
+        if self.unbatched.iter().any(|unbatched| unbatched.due_ms <= now) {
             self.seal(now);
         }
         self.seal_arrays(now, more);
         let mut due = Vec::new();
-        for (id, letter) in &mut self.waiting {
-            if letter.due_ms <= now {
-                let pause = (RETRY_MS_MIN << letter.tries.min(8)).min(RETRY_MS_MAX);
-                letter.tries += 1;
-                letter.due_ms = now + pause;
-                due.extend(whole(&letter.reports).map(|report| (*id, report)));
+        for (id, batch) in &mut self.waiting {
+            if batch.due_ms <= now {
+                let pause = (RETRY_MS_MIN << batch.tries.min(8)).min(RETRY_MS_MAX);
+                batch.tries += 1;
+                batch.due_ms = now + pause;
+                due.extend(merge(&batch.reports).map(|report| (*id, report)));
             }
         }
         due
     }
 
-    /// A new session: everything is due, since what the old one carried may be lost.
+    /// Makes every batch due for a new session, since messages sent on the old one may be lost.
     pub(super) fn make_due(&mut self, now: u64) {
-        for letter in self.waiting.values_mut() {
-            (letter.due_ms, letter.tries) = (now, 0);
+        for batch in self.waiting.values_mut() {
+            (batch.due_ms, batch.tries) = (now, 0);
         }
     }
 
-    /// An acknowledgement with one verdict per command, or none when the relay failed. Answers the reports that are done with, each
-    /// with its first refusal, if there was one; the others are sent again later.
+    /// Handles an acknowledgement with one verdict per command, or none if the relay failed. Returns the settled reports, each with its first refusal if any. The other reports are resent later.
     pub(super) fn acked(&mut self, id: &CommandId, verdicts: &[Verdict], now: u64) -> Vec<(Report, Option<Verdict>)> {
-        let Some(mut letter) = self.waiting.remove(id) else { return Vec::new() };
+        let Some(mut batch) = self.waiting.remove(id) else { return Vec::new() };
         if verdicts.is_empty() {
-            letter.due_ms = letter.due_ms.min(now + RELAY_AGAIN_MS);
-            self.waiting.insert(*id, letter);
+            batch.due_ms = batch.due_ms.min(now + RELAY_RETRY_MS);
+            self.waiting.insert(*id, batch);
             return Vec::new();
         }
         self.order.retain(|other| other != id);
-        let alone = letter.reports.len() == 1;
+        let alone = batch.reports.len() == 1;
         let mut done = Vec::new();
-        for (at, report) in letter.reports.into_iter().enumerate() {
+        for (at, report) in batch.reports.into_iter().enumerate() {
             let mut own = if alone { verdicts.iter() } else { verdicts.get(at..=at).unwrap_or(verdicts).iter() };
             let refused = own.find(|verdict| verdict.code != 0);
-            let passing = refused.is_some_and(|verdict| PASSING_REFUSALS.contains(&verdict.name.as_str()));
-            if passing && letter.generation < GENERATIONS_MAX {
-                // Under its old id the ledger would only repeat the refusal.
-                self.insert(report, letter.generation + 1, now + RETRY_MS_MIN);
+            let transient = refused.is_some_and(|verdict| TRANSIENT_REFUSALS.contains(&verdict.name.as_str()));
+            if transient && batch.generation < GENERATIONS_MAX {
+                // Use a new command ID, because the ledger would only repeat the refusal for the old one.
+                self.insert(report, batch.generation + 1, now + RETRY_MS_MIN);
                 continue;
             }
             self.settle(report.clone());
@@ -224,10 +219,10 @@ impl Outbox {
         done
     }
 
-    /// Everything that waits for its acknowledgement.
+    /// Returns all unacknowledged reports.
     fn reports(&self) -> impl Iterator<Item = &Report> {
-        let loose = self.loose.iter().chain(&self.arrays).map(|loose| &loose.report);
-        self.waiting.values().flat_map(|letter| &letter.reports).chain(loose)
+        let unbatched = self.unbatched.iter().chain(&self.arrays).map(|unbatched| &unbatched.report);
+        self.waiting.values().flat_map(|batch| &batch.reports).chain(unbatched)
     }
 
     fn settle(&mut self, report: Report) {
@@ -236,7 +231,7 @@ impl Outbox {
             self.settled_order.push_back(name);
         }
         if self.settled_order.len() > 2 * SETTLED_MAX {
-            // Most were forgotten long ago.
+            // Compact the order list, since most of its entries refer to reports that were already forgotten.
             self.settled_order.retain(|name| self.settled.contains_key(name));
         }
         while self.settled.len() > SETTLED_MAX {
@@ -245,63 +240,62 @@ impl Outbox {
         }
     }
 
-    /// The assignment is owed again although it was reported: everything about it is sent once more.
-    pub(super) fn revive(&mut self, key: &str, now: u64) {
-        let again: Vec<Report> = self.settled.range(all_of(key)).map(|(_, report)| report.clone()).collect();
+    /// Resends all acknowledged reports of an assignment that was assigned again.
+    pub(super) fn resend(&mut self, key: &str, now: u64) {
+        let again: Vec<Report> = self.settled.range(key_range(key)).map(|(_, report)| report.clone()).collect();
         for report in again {
             self.add(report, now);
         }
     }
 
-    /// The assignment is not owed any more: what was acknowledged about it need not be remembered.
+    /// Forgets the acknowledged reports of a withdrawn assignment.
     pub(super) fn forget(&mut self, key: &str) {
-        let names: Vec<(String, u32)> = self.settled.range(all_of(key)).map(|(name, _)| name.clone()).collect();
+        let names: Vec<(String, u32)> = self.settled.range(key_range(key)).map(|(name, _)| name.clone()).collect();
         for name in names {
             self.settled.remove(&name);
         }
     }
 
-    /// What was reported of an assignment, acknowledged or not.
-    pub(super) fn of(&self, key: &str) -> impl Iterator<Item = &Report> {
-        let settled = self.settled.range(all_of(key)).map(|(_, report)| report);
+    /// Returns all reports of an assignment, acknowledged or not.
+    pub(super) fn reports_for(&self, key: &str) -> impl Iterator<Item = &Report> {
+        let settled = self.settled.range(key_range(key)).map(|(_, report)| report);
         self.reports().filter(move |report| report.key == key).chain(settled)
     }
 
-    /// The parts of that.
+    /// Returns the sorted part numbers of all reports of an assignment.
     pub(super) fn parts(&self, key: &str) -> Vec<u32> {
-        let mut parts: Vec<u32> = self.of(key).map(|report| report.part).collect();
+        let mut parts: Vec<u32> = self.reports_for(key).map(|report| report.part).collect();
         parts.sort_unstable();
         parts.dedup();
         parts
     }
 
-    /// Assignments with a report that waits for its acknowledgement.
+    /// Returns the keys of the assignments that have unacknowledged reports.
     pub(super) fn keys(&self) -> impl Iterator<Item = &str> {
         self.reports().map(|report| report.key.as_str())
     }
 }
 
-/// The names of an assignment's reports.
-fn all_of(key: &str) -> RangeInclusive<(String, u32)> {
+/// Returns the range of `(key, part)` pairs that covers all reports of an assignment.
+fn key_range(key: &str) -> RangeInclusive<(String, u32)> {
     (key.to_owned(), 0)..=(key.to_owned(), u32::MAX)
 }
 
-/// How the keys of arrays' leases begin.
-pub(super) const ARRAY: &str = "array/";
+/// The prefix of the assignment keys of array leases.
+pub(super) const ARRAY_KEY_PREFIX: &str = "array/";
 
-/// Whether a report may share an envelope with others of its kind: commitments and their openings may, since the ledger answers them
-/// alike however often they come, and under whatever id.
-pub(super) fn goes_along(key: &str) -> bool {
+/// Whether a report may share an envelope with others. Drilling commitments and their openings may, because the ledger handles them idempotently under any command ID.
+pub(super) fn is_batchable(key: &str) -> bool {
     ["drill/", "reveal/"].iter().any(|kind| key.starts_with(kind))
 }
 
-/// A letter's reports as one, named by the first. Batches of commands one behind the other are the encoding of one batch.
-fn whole(reports: &[Report]) -> Option<Report> {
+/// Merges a batch into one report named after the first. Concatenated protobuf `Batch` encodings form a valid `Batch`.
+fn merge(reports: &[Report]) -> Option<Report> {
     let payload = reports.iter().flat_map(|report| &report.payload).copied().collect();
     reports.first().map(|first| Report { payload, ..first.clone() })
 }
 
-/// The same letter always has the same id, and a report that travels alone also after a restart.
+/// Derives a deterministic command ID from a batch. A report that is sent alone therefore keeps its ID across restarts.
 fn command_id(machine_key: &[u8; 32], reports: &[Report], generation: u32) -> CommandId {
     let generation = generation.to_le_bytes();
     let mut names: Vec<Vec<u8>> = Vec::with_capacity(reports.len());
@@ -331,7 +325,7 @@ mod tests {
             assert_eq!(outbox.add(report("a", part), 0), []);
         }
         assert_eq!(outbox.add(report("b", 0), 0), [report("a", 0)]);
-        assert_eq!(outbox.add(report("b", 0), 0), [], "it is here already");
+        assert_eq!(outbox.add(report("b", 0), 0), [], "a duplicate is ignored");
     }
 
     #[test]
@@ -347,7 +341,7 @@ mod tests {
         assert_eq!((outbox.parts("a")[0], outbox.order.len()), (1, 0));
         outbox.forget("a");
         assert_eq!(outbox.parts("a"), Vec::<u32>::new());
-        // Their names go when there are many of them.
+        // The order list is compacted once it grows large.
         for part in 0..=SETTLED_MAX as u32 {
             outbox.settle(report("b", part));
         }
@@ -371,21 +365,21 @@ mod tests {
     }
 
     #[test]
-    fn reports_of_arrays_go_in_order_and_the_next_ones_when_the_last_were_answered() {
+    fn array_reports_are_sent_in_order_with_one_batch_in_flight() {
         let mut outbox = Outbox::new([1; 32]);
         let numbered = |part: u32| Report { key: format!("array/{}/1", part % 2), part, payload: vec![part as u8] };
         let verdict = |code, name: &str| Verdict { code, name: name.to_owned(), detail: String::new() };
         let sent = |outbox: &mut Outbox, now| outbox.due(now, false).pop().map(|(id, report)| (id, report.payload));
         outbox.add(numbered(1), 0);
         let (id, payload) = sent(&mut outbox, 0).unwrap();
-        assert_eq!(payload, [1], "nothing is on its way: it goes at once");
+        assert_eq!(payload, [1], "no batch is in flight, so the report is sent immediately");
         (2..=4).for_each(|part| assert_eq!(outbox.add(numbered(part), 10), []));
         assert_eq!(sent(&mut outbox, 20), None);
         outbox.acked(&id, &[verdict(0, "done")], 20);
         let (id, payload) = sent(&mut outbox, 20).unwrap();
         assert_eq!(payload, [2, 3, 4]);
 
-        // Too late, all but the first: they are sent anew, before what came meanwhile.
+        // All but the first expired. They are resent before the report that arrived meanwhile.
         outbox.add(numbered(5), 30);
         let done = outbox.acked(&id, &[verdict(0, "done"), verdict(7, "expired"), verdict(7, "expired")], 30);
         assert_eq!(done, [(numbered(2), None)]);
@@ -397,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_goes_along_and_each_is_answered_for_itself() {
+    fn waiting_reports_are_batched_and_acknowledged_individually() {
         let mut outbox = Outbox::new([1; 32]);
         let (first, second, opened) = (report("drill/1/1", 0), report("drill/2/1", 0), report("reveal/3", 0));
         outbox.add(first.clone(), 5_000);
@@ -408,7 +402,7 @@ mod tests {
         let due = outbox.due(200, false);
         let mut payloads: Vec<Vec<u8>> = due.iter().map(|(_, report)| report.payload.clone()).collect();
         payloads.sort();
-        assert_eq!(payloads, [vec![1], vec![1, 1, 1]], "what may not share an envelope has its own");
+        assert_eq!(payloads, [vec![1], vec![1, 1, 1]], "a report that cannot be batched gets its own envelope");
         assert_eq!(outbox.keys().count(), 4);
 
         let (id, _) = due.into_iter().find(|(_, report)| report.payload.len() == 3).unwrap();
@@ -416,7 +410,7 @@ mod tests {
         let verdicts = [verdict(0, "done"), verdict(9, "stale_attempt"), verdict(7, "expired")];
         let refused = Some(verdicts[1].clone());
         assert_eq!(outbox.acked(&id, &verdicts, 1_000), [(first, None), (opened, refused)]);
-        assert_eq!(outbox.parts("drill/2/1"), [0], "it is sent again");
+        assert_eq!(outbox.parts("drill/2/1"), [0], "the expired report is resent");
         let again = outbox.due(1_000 + RETRY_MS_MIN, false);
         assert!(again.iter().any(|(other, report)| *other != id && report.key == "drill/2/1"), "{again:?}");
     }

@@ -1,4 +1,4 @@
-//! What a worker can be asked to do, in its own words; `convert.rs` makes these from the wire.
+//! The worker's own types for the work that it can be assigned. `convert.rs` builds them from the wire types.
 
 use matrixai_protocol::{
     Hash,
@@ -9,11 +9,11 @@ use matrixai_protocol::{
 use matrixai_training::Context;
 use std::{ops::Range, sync::Arc};
 
-/// Something owed, told apart by its key: the same key is the same work, however often it is sent.
+/// Work assigned to this machine. The key identifies it: the same key is the same work, however often it is sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Assignment {
     pub key: String,
-    /// Ledger time by which it must be reported; 0 for none.
+    /// The ledger time by which the result must be reported, or 0 for no deadline.
     pub deadline_ms: u64,
     pub task: Task,
 }
@@ -24,74 +24,74 @@ pub enum Task {
     Train(Train),
     Reduce(Reduce),
     Replay(Replay),
-    Show(Show),
-    /// Open the commitment to a unit.
+    PublishArtifacts(PublishArtifacts),
+    /// Open the commitment to a drilling work unit.
     Reveal(Reveal),
-    /// Show the rows behind a digest that is looked at.
-    Rows(Rows),
-    /// Open the seal of a segment.
+    /// Answer a row challenge by publishing the rows behind a disputed digest.
+    RowChallenge(RowChallenge),
+    /// Open the sealed commitment to a training segment.
     Open(Open),
-    /// Run the tasks of some blocks of an array.
+    /// Run the tasks of some chunks of an array job.
     Array(Array),
-    /// Give back what of an array's blocks has not begun.
-    Return(Return),
-    /// Say that an agreement has begun: the machine is rented, and the agent that says so is there.
-    Begin(Begin),
+    /// Return an array lease's unstarted chunks to the scheduler.
+    ReturnChunks(ReturnChunks),
+    /// Confirm that a rental agreement has started and that the machine's worker is online.
+    BeginRental(BeginRental),
     Block(BlockWork),
 }
 
-/// What a machine does for blocks.
+/// The work that a machine does for block production.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BlockWork {
-    /// Compute a unit that no other machine has, and commit to its digest.
+    /// Compute a work unit that no other machine receives, and commit to its digest.
     OwnUnit { number: u64, size: u32, workload: Workload },
-    /// Make a ticket, and send it if it is promising.
+    /// Compute a lottery ticket for the block writer election, and submit it if it is likely to win.
     Ticket { block: u64, alpha: Hash, weight: u64, total_weight: u64 },
-    /// Apply the entries of this block, and sign what comes out.
+    /// Apply the entries of this block, and sign the result.
     Write(Box<BlockHeader>),
 }
 
-/// Compute a unit and commit to its digest.
+/// An assignment to compute a drilling work unit and commit to its digest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Drill {
     pub unit: [u8; 20],
     pub attempt: u32,
     pub workload: Workload,
     pub seed: [u8; 32],
-    /// The artifact that a program is.
+    /// The artifact hash of the program, if the workload is a custom program.
     pub program: Option<[u8; 32]>,
 }
 
-/// Compute these virtual workers' rounds, in order, reporting each.
+/// An assignment to compute one training round for each of these virtual workers in order, and report each.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Train {
     pub context: Arc<Context>,
     pub round: u32,
     pub attempt: u32,
     pub virtual_workers: Vec<u32>,
-    /// Weights artifact that the round starts from.
+    /// The hash of the weights artifact from which the round starts.
     pub weights: Hash,
 }
 
-/// Make the model after `round` rounds: the first one, or from the state before it and all deltas.
+/// An assignment to compute the model after `round` rounds: the initial model for round 0, otherwise the previous state with all deltas applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reduce {
     pub context: Arc<Context>,
     pub round: u32,
-    /// State before; absent for round 0.
-    pub before: Option<State>,
-    /// In order of the virtual workers.
+    /// The previous training state, or `None` for round 0.
+    pub before: Option<TrainingState>,
+    /// The hashes of the deltas, ordered by virtual worker.
     pub deltas: Vec<Hash>,
 }
 
-/// Artifacts of a checkpoint.
+/// The artifact hashes of a training checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct State {
+pub struct TrainingState {
     pub weights: Hash,
     pub momentum: Hash,
 }
 
-/// Compute one segment again and say what came out; evaluate the first and the last model.
+/// An assignment to recompute one training segment and report the result, and to evaluate the first and last models.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Replay {
     pub context: Arc<Context>,
@@ -102,18 +102,18 @@ pub struct Replay {
     pub weights: Hash,
     pub first: Hash,
     pub last: Hash,
-    /// Models that one machine made alone: to be made again.
+    /// The reductions that only one machine computed, which must be recomputed.
     pub remake: Vec<Reduce>,
 }
 
-/// Store artifacts of a language model's training that others may need.
+/// An assignment to upload artifacts of a language model training job that other machines may need.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Show {
+pub struct PublishArtifacts {
     pub job: [u8; 20],
-    /// With a quorum of coordinators, and with one.
-    pub kept: Vec<Hash>,
-    pub passing: Vec<Hash>,
-    /// Another member is asked, too, and goes first.
+    /// The artifacts to store with a quorum of coordinators. Those in `transient` go to a single coordinator.
+    pub durable: Vec<Hash>,
+    pub transient: Vec<Hash>,
+    /// Whether this machine is a standby, because another member was also asked and goes first.
     pub standby: bool,
 }
 
@@ -122,13 +122,13 @@ pub struct Reveal {
     pub unit: [u8; 20],
 }
 
-/// The unit whose results are looked at, to be computed again if its rows are not kept.
+/// A row challenge for a drilling work unit. The unit is recomputed if its rows are no longer stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Rows {
+pub struct RowChallenge {
     pub unit: [u8; 20],
     pub workload: Workload,
     pub seed: [u8; 32],
-    /// The artifact that a program is.
+    /// The artifact hash of the program, if the workload is a custom program.
     pub program: Option<[u8; 32]>,
 }
 
@@ -141,131 +141,131 @@ pub struct Open {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Begin {
+pub struct BeginRental {
     pub agreement: [u8; 20],
 }
 
-/// Run the tasks of these blocks and report them.
+/// A lease to run the tasks of a range of chunks of an array job and report them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Array {
     pub job: [u8; 20],
-    /// Whose it is.
+    /// The account that owns the job.
     pub owner: [u8; 20],
     pub attempt: u32,
-    /// The first block that is not reported, and the one behind the last.
+    /// The first unreported chunk. `end` is one past the last chunk.
     pub first: u32,
     pub end: u32,
-    /// Runs of blocks between them that are reported.
+    /// The ranges of chunks between `first` and `end` that are already reported.
     pub reported: Vec<Range<u32>>,
-    /// What is done of blocks that are not whole.
-    pub parts: Vec<Part>,
-    /// Whether tasks that fail are given back: nothing of the array has succeeded here, and others can run it.
+    /// The progress of partially completed chunks.
+    pub parts: Vec<PartialChunk>,
+    /// Whether failed tasks are returned to the scheduler, because no task of the job has succeeded on this machine and other machines can run it.
     pub unproven: bool,
-    /// Whether whole blocks are reported in whatever order they are done; otherwise from the first on.
+    /// Whether chunks are reported in completion order. Otherwise they are reported in index order.
     pub any_order: bool,
     pub spec: ArraySpec,
     pub program: Arc<Program>,
-    /// Another machine runs these blocks too: each is reported by itself.
-    pub copy: bool,
-    /// That other machine is unreachable, so this copy stores checkpoints in its place.
+    /// Whether this is a speculative copy of chunks that another machine also runs. Each chunk is then reported separately.
+    pub speculative: bool,
+    /// Whether the machine with the original lease is unreachable, so that this speculative copy stores checkpoints in its place.
     pub replaces: bool,
     /// Whether the cluster knows the failure reason "cannot_start".
     pub accepts_cannot_start: bool,
-    /// Of a gang: under which name or address each of its tasks is reached, by their indices.
+    /// For a gang, the host name or address of each task, by task index.
     pub hosts: Vec<String>,
-    /// Whether its owner is somebody else than the machine's.
+    /// Whether the job's owner is a different account from the machine's owner.
     pub guest: bool,
-    /// Ledger time at which it was given or last reported, ms.
+    /// The ledger time in ms at which the lease was assigned or last reported.
     pub since_ms: u64,
-    /// The folder whose files outlive this machine, if it has one.
+    /// The job's checkpoint directory and saved checkpoints, if it uses checkpoints.
     pub checkpoint: Option<Checkpoint>,
-    /// Who reads its files, and its bundle; none for a public one whose program is in the ledger.
+    /// The access control for the job's files and its bundle, or `None` for a public job whose program is stored in the ledger.
     pub custody: Option<Box<Custody>>,
-    /// Under which its owner rents this machine, if he does.
+    /// The agreement under which the job's owner rents this machine, if any.
     pub agreement: Option<[u8; 20]>,
 }
 
-/// Where tasks leave files that their next attempts find, and the sets that some begin with.
+/// The directory in which tasks leave files for their next attempt, and the checkpoints from which some tasks resume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Checkpoint {
-    /// Within a task's working folder.
-    pub folder: String,
-    /// By the tasks' places in the array.
+    /// The path of the checkpoint directory, relative to a task's working directory.
+    pub dir: String,
+    /// The checkpoint manifests to restore, by task position in the array.
     pub sets: Vec<(u64, Hash)>,
 }
 
-/// What is done of a block that is not whole.
+/// The progress of a partially completed chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Part {
-    pub block: u32,
-    /// How many tasks.
+pub struct PartialChunk {
+    pub chunk: u32,
+    /// The number of completed tasks.
     pub tasks: u32,
-    /// The artifact with their records.
+    /// The hash of the artifact with those tasks' records.
     pub records: Hash,
 }
 
-/// Give back the blocks of a lease, from this one on, that have not begun.
+/// A request to return the unstarted chunks of a lease, starting at chunk `from`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Return {
+pub struct ReturnChunks {
     pub job: [u8; 20],
     pub attempt: u32,
     pub from: u32,
-    /// Those that have begun are told to end, and are given back when they have.
+    /// Whether running tasks are also asked to exit, and are returned once they have.
     pub stop: bool,
-    /// What ends because of that is reported instead, however it ends.
+    /// Whether the stopped tasks are reported with whatever outcome they have, instead of being returned.
     pub keep: bool,
-    /// How long they may still take, seconds; 0 without `keep`: until they are taken back.
+    /// The grace period in seconds for running tasks. A value of 0 without `keep` means until the lease is revoked.
     pub grace_s: u32,
 }
 
 impl Array {
-    /// Its vault, if it is private.
+    /// Returns the job's vault if the job is private.
     pub(crate) fn private_vault(&self) -> Option<Vault> {
         self.custody.as_ref().filter(|custody| !custody.public).map(|custody| custody.vault)
     }
 
-    /// Runs of blocks that are still to be reported.
-    pub fn left(&self) -> Vec<Range<u32>> {
+    /// Returns the ranges of chunks that have not been reported yet.
+    pub fn unreported(&self) -> Vec<Range<u32>> {
         let mut reported = self.reported.clone();
         reported.sort_unstable_by_key(|run| run.start);
-        let (mut left, mut from) = (Vec::new(), self.first);
+        let (mut remaining, mut from) = (Vec::new(), self.first);
         for run in reported.into_iter().chain(std::iter::once(self.end..self.end)) {
             if from < run.start.min(self.end) {
-                left.push(from..run.start.min(self.end));
+                remaining.push(from..run.start.min(self.end));
             }
             from = from.max(run.end);
         }
-        left
+        remaining
     }
 }
 
-/// When a task's turn comes; the smaller first.
+/// The scheduling priority of a task. Smaller values run first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Turn {
-    /// Needs no computing, at most the journal.
-    AtOnce,
-    /// Runs beside whatever has the slot: its deadline waits for no program.
-    Beside,
-    /// Others wait for it.
+pub enum TaskPriority {
+    /// The task needs no computation, at most a journal lookup.
+    Immediate,
+    /// The task runs concurrently with the holder of the compute slot, because its deadline cannot wait for a program to finish.
+    Concurrent,
+    /// A reduction, for which other machines are waiting.
     Reduce,
-    /// Its time is being measured.
+    /// A drill, whose duration is measured.
     Drill,
-    /// The long work.
+    /// Long-running work: training, replay or array tasks.
     Segment,
-    /// What is done while there is nothing else.
+    /// Work that runs only when the machine is otherwise idle.
     Idle,
 }
 
 impl Task {
-    pub fn turn(&self) -> Turn {
+    pub fn priority(&self) -> TaskPriority {
         match self {
-            Self::Reveal(_) | Self::Open(_) | Self::Return(_) | Self::Begin(_) => Turn::AtOnce,
-            Self::Rows(_) | Self::Show(_) => Turn::Beside,
-            Self::Block(BlockWork::Ticket { .. } | BlockWork::Write(_)) => Turn::Beside,
-            Self::Block(BlockWork::OwnUnit { .. }) => Turn::Idle,
-            Self::Reduce(_) => Turn::Reduce,
-            Self::Drill(_) => Turn::Drill,
-            Self::Train(_) | Self::Replay(_) | Self::Array(_) => Turn::Segment,
+            Self::Reveal(_) | Self::Open(_) | Self::ReturnChunks(_) | Self::BeginRental(_) => TaskPriority::Immediate,
+            Self::RowChallenge(_) | Self::PublishArtifacts(_) => TaskPriority::Concurrent,
+            Self::Block(BlockWork::Ticket { .. } | BlockWork::Write(_)) => TaskPriority::Concurrent,
+            Self::Block(BlockWork::OwnUnit { .. }) => TaskPriority::Idle,
+            Self::Reduce(_) => TaskPriority::Reduce,
+            Self::Drill(_) => TaskPriority::Drill,
+            Self::Train(_) | Self::Replay(_) | Self::Array(_) => TaskPriority::Segment,
         }
     }
 }

@@ -1,6 +1,6 @@
-//! The core's behaviour as exact actions: each test is a little story of events.
+//! Tests of the agent. Each feeds it a sequence of events and asserts the exact actions.
 
-use super::outbox::{RELAY_AGAIN_MS, RETRY_MS_MAX, RETRY_MS_MIN};
+use super::outbox::{RELAY_RETRY_MS, RETRY_MS_MAX, RETRY_MS_MIN};
 use super::*;
 use crate::convert;
 use matrixai_proto::v1;
@@ -62,7 +62,7 @@ fn array(key: &str) -> Assignment {
         any_order: true,
         spec,
         program,
-        copy: false,
+        speculative: false,
         hosts,
         guest: false,
         since_ms: 0,
@@ -79,8 +79,8 @@ fn reveal(key: &str) -> Assignment {
 
 fn rows(key: &str) -> Assignment {
     let workload = Workload::new(Kernel::Fgemm, [8, 8, 8, 1, 0, 0, 0, 0]).expect("a valid workload");
-    let rows = Rows { unit: [1; 20], workload, seed: [2; 32], program: None };
-    Assignment { deadline_ms: 0, ..task(key, Task::Rows(rows)) }
+    let rows = RowChallenge { unit: [1; 20], workload, seed: [2; 32], program: None };
+    Assignment { deadline_ms: 0, ..task(key, Task::RowChallenge(rows)) }
 }
 
 fn report(key: &str, part: u32) -> Report {
@@ -92,7 +92,7 @@ fn produced(key: &str, part: u32) -> Event {
 }
 
 fn finished(key: &str) -> Event {
-    Event::Finished { key: key.to_owned(), end: End::Done }
+    Event::Finished { key: key.to_owned(), end: TaskEnd::Done }
 }
 
 fn done() -> Vec<Verdict> {
@@ -103,21 +103,21 @@ fn refused(name: &str) -> Vec<Verdict> {
     vec![Verdict { code: 9, name: name.to_owned(), detail: String::new() }]
 }
 
-/// An agent with a clock.
-struct Story {
+/// An agent with a simulated clock.
+struct Harness {
     agent: Agent,
     now: u64,
 }
 
-impl Story {
+impl Harness {
     fn offline(restored: Vec<Report>) -> Self {
         Self { agent: Agent::new([9; 32], restored), now: 1_000 }
     }
 
     fn online() -> Self {
-        let mut story = Self::offline(Vec::new());
-        assert_eq!(story.connect(), []);
-        story
+        let mut harness = Self::offline(Vec::new());
+        assert_eq!(harness.connect(), []);
+        harness
     }
 
     fn on(&mut self, event: Event) -> Vec<Action> {
@@ -146,7 +146,7 @@ impl Story {
     }
 }
 
-/// The one report among actions, and the id it goes under.
+/// Returns the only report sent by these actions, with its command ID.
 fn sent(actions: &[Action]) -> (CommandId, Report) {
     let mut all = actions.iter().filter_map(|action| match action {
         Action::Send { id, report } => Some((*id, report.clone())),
@@ -170,32 +170,32 @@ fn started(actions: &[Action]) -> Vec<&str> {
 
 #[test]
 fn a_drill_is_run_reported_and_acknowledged() {
-    let mut story = Story::online();
-    assert_eq!(story.assign(drill("d")), [Action::Run(drill("d"))]);
-    assert_eq!(story.agent.holding(), ["d"]);
-    let actions = story.on(produced("d", 0));
-    let (id, told) = sent(&actions);
-    assert_eq!(told, report("d", 0));
-    assert_eq!(story.on(finished("d")), []);
-    assert_eq!(story.agent.holding(), ["d"], "finished and not acknowledged");
-    assert_eq!(story.ack(id, done()), [Action::Forget { key: "d".to_owned(), part: 0 }]);
-    assert_eq!(story.agent.holding(), Vec::<String>::new());
-    assert_eq!(story.ack(id, done()), [], "a second acknowledgement means nothing");
-    assert_eq!(story.after(60_000), []);
+    let mut harness = Harness::online();
+    assert_eq!(harness.assign(drill("d")), [Action::Run(drill("d"))]);
+    assert_eq!(harness.agent.held_keys(), ["d"]);
+    let actions = harness.on(produced("d", 0));
+    let (id, sent_report) = sent(&actions);
+    assert_eq!(sent_report, report("d", 0));
+    assert_eq!(harness.on(finished("d")), []);
+    assert_eq!(harness.agent.held_keys(), ["d"], "finished and not acknowledged");
+    assert_eq!(harness.ack(id, done()), [Action::Forget { key: "d".to_owned(), part: 0 }]);
+    assert_eq!(harness.agent.held_keys(), Vec::<String>::new());
+    assert_eq!(harness.ack(id, done()), [], "a second acknowledgement means nothing");
+    assert_eq!(harness.after(60_000), []);
 }
 
 #[test]
-fn one_slot_and_the_urgent_first() {
-    let mut story = Story::online();
-    assert_eq!(started(&story.assign(train("t1", &[0]))), ["t1"]);
+fn one_task_runs_at_a_time_in_priority_order() {
+    let mut harness = Harness::online();
+    assert_eq!(started(&harness.assign(train("t1", &[0]))), ["t1"]);
     for waiting in [train("t2", &[1]), drill("d1"), drill("d2"), reduce("r"), train("t1", &[0])] {
-        assert_eq!(story.assign(waiting), []);
+        assert_eq!(harness.assign(waiting), []);
     }
     // A reveal needs no slot.
-    assert_eq!(story.assign(reveal("v")), [Action::Recall(reveal("v"))]);
+    assert_eq!(harness.assign(reveal("v")), [Action::Recall(reveal("v"))]);
     let mut order = Vec::new();
     let mut running = "t1".to_owned();
-    while let [Action::Run(next)] = &story.on(finished(&running))[..] {
+    while let [Action::Run(next)] = &harness.on(finished(&running))[..] {
         running = next.key.clone();
         order.push(running.clone());
     }
@@ -203,311 +203,311 @@ fn one_slot_and_the_urgent_first() {
 }
 
 #[test]
-fn rows_are_shown_beside_whatever_runs() {
+fn row_challenges_run_concurrently_with_any_task() {
     for runs in [array("a"), train("a", &[0]), drill("a"), reduce("a")] {
-        let mut story = Story::online();
-        assert_eq!(started(&story.assign(runs)), ["a"]);
-        let asked: Vec<String> = (0..=BESIDE_MAX).map(|unit| format!("rows/{unit}")).collect();
-        for key in &asked[..BESIDE_MAX] {
-            assert_eq!(started(&story.assign(rows(key))), [key]);
+        let mut harness = Harness::online();
+        assert_eq!(started(&harness.assign(runs)), ["a"]);
+        let asked: Vec<String> = (0..=CONCURRENT_ROW_CHALLENGES_MAX).map(|unit| format!("rows/{unit}")).collect();
+        for key in &asked[..CONCURRENT_ROW_CHALLENGES_MAX] {
+            assert_eq!(started(&harness.assign(rows(key))), [key]);
         }
-        assert_eq!(story.assign(rows(&asked[BESIDE_MAX])), [], "so many at a time");
-        assert_eq!(started(&story.on(finished(&asked[0]))), [&asked[BESIDE_MAX]]);
-        assert_eq!(story.assign(drill("d")), [], "they give nobody the slot");
-        assert_eq!(story.agent.holding().len(), 2 + BESIDE_MAX);
-        let failed = End::Failed { report: None, retry: true };
-        assert_eq!(story.on(Event::Finished { key: asked[1].clone(), end: failed }), []);
-        assert_eq!(started(&story.after(AGAIN_MS)), [&asked[1]], "it is tried until it is done");
-        assert_eq!(started(&story.on(finished("a"))), ["d"], "nor do they keep it");
+        assert_eq!(harness.assign(rows(&asked[CONCURRENT_ROW_CHALLENGES_MAX])), [], "the concurrency limit is reached");
+        assert_eq!(started(&harness.on(finished(&asked[0]))), [&asked[CONCURRENT_ROW_CHALLENGES_MAX]]);
+        assert_eq!(harness.assign(drill("d")), [], "row challenges do not free the compute slot");
+        assert_eq!(harness.agent.held_keys().len(), 2 + CONCURRENT_ROW_CHALLENGES_MAX);
+        let failed = TaskEnd::Failed { report: None, retry: true };
+        assert_eq!(harness.on(Event::Finished { key: asked[1].clone(), end: failed }), []);
+        assert_eq!(started(&harness.after(RETRY_DELAY_MS)), [&asked[1]], "a row challenge is retried until it succeeds");
+        assert_eq!(started(&harness.on(finished("a"))), ["d"], "row challenges do not hold the compute slot");
     }
 }
 
 #[test]
 fn the_same_assignment_twice_is_the_same_work() {
-    let mut story = Story::online();
-    assert_eq!(started(&story.assign(drill("d"))), ["d"]);
-    assert_eq!(story.assign(drill("d")), []);
-    let (id, _) = sent(&story.on(produced("d", 0)));
-    story.on(finished("d"));
-    // Finished, its report on the way: not run again.
-    assert_eq!(story.assign(drill("d")), []);
-    story.ack(id, done());
+    let mut harness = Harness::online();
+    assert_eq!(started(&harness.assign(drill("d"))), ["d"]);
+    assert_eq!(harness.assign(drill("d")), []);
+    let (id, _) = sent(&harness.on(produced("d", 0)));
+    harness.on(finished("d"));
+    // The drill is finished and its report is in flight, so it is not run again.
+    assert_eq!(harness.assign(drill("d")), []);
+    harness.ack(id, done());
     // Acknowledged, but a coordinator that lags sends it again: the report goes out once more, under the same id.
-    assert_eq!(sent(&story.assign(drill("d"))), (id, report("d", 0)));
+    assert_eq!(sent(&harness.assign(drill("d"))), (id, report("d", 0)));
 }
 
 #[test]
 fn reports_are_repeated_until_they_are_acknowledged() {
-    let mut story = Story::online();
-    story.assign(drill("d"));
-    let (id, _) = sent(&story.on(produced("d", 0)));
-    assert_eq!(story.after(RETRY_MS_MIN - 1), []);
-    assert_eq!(sent(&story.after(1)).0, id);
-    assert_eq!(story.after(RETRY_MS_MIN), [], "the pauses grow");
-    assert_eq!(sent(&story.after(RETRY_MS_MIN)).0, id);
+    let mut harness = Harness::online();
+    harness.assign(drill("d"));
+    let (id, _) = sent(&harness.on(produced("d", 0)));
+    assert_eq!(harness.after(RETRY_MS_MIN - 1), []);
+    assert_eq!(sent(&harness.after(1)).0, id);
+    assert_eq!(harness.after(RETRY_MS_MIN), [], "the retry delay grows");
+    assert_eq!(sent(&harness.after(RETRY_MS_MIN)).0, id);
     for _ in 0..20 {
-        assert_eq!(sent(&story.after(RETRY_MS_MAX)).0, id);
+        assert_eq!(sent(&harness.after(RETRY_MS_MAX)).0, id);
     }
-    // The relay failed: the same again, soon.
-    assert_eq!(story.ack(id, Vec::new()), []);
-    assert_eq!(sent(&story.after(RELAY_AGAIN_MS)).0, id);
-    assert_eq!(story.ack(id, done()), [Action::Forget { key: "d".to_owned(), part: 0 }]);
-    assert_eq!(story.after(RETRY_MS_MAX), []);
+    // The relay failed, so the same envelope is resent after a short delay.
+    assert_eq!(harness.ack(id, Vec::new()), []);
+    assert_eq!(sent(&harness.after(RELAY_RETRY_MS)).0, id);
+    assert_eq!(harness.ack(id, done()), [Action::Forget { key: "d".to_owned(), part: 0 }]);
+    assert_eq!(harness.after(RETRY_MS_MAX), []);
 }
 
 #[test]
 fn nothing_is_sent_without_a_session_and_everything_with_the_next() {
-    let mut story = Story::online();
-    story.assign(train("t", &[0, 1]));
-    assert_eq!(story.on(Event::Disconnected), []);
-    assert_eq!(story.on(produced("t", 0)), []);
-    assert_eq!(story.on(produced("t", 1)), []);
-    assert_eq!(story.on(finished("t")), []);
-    assert_eq!(story.after(60_000), []);
-    assert_eq!(story.agent.holding(), ["t"]);
-    let actions = story.connect();
+    let mut harness = Harness::online();
+    harness.assign(train("t", &[0, 1]));
+    assert_eq!(harness.on(Event::Disconnected), []);
+    assert_eq!(harness.on(produced("t", 0)), []);
+    assert_eq!(harness.on(produced("t", 1)), []);
+    assert_eq!(harness.on(finished("t")), []);
+    assert_eq!(harness.after(60_000), []);
+    assert_eq!(harness.agent.held_keys(), ["t"]);
+    let actions = harness.connect();
     let sent = actions.iter().filter(|action| matches!(action, Action::Send { .. })).count();
     assert_eq!((sent, actions.len()), (2, 2), "{actions:?}");
-    assert_eq!(story.assign(train("t", &[0, 1])), [], "what is finished is not run again");
+    assert_eq!(harness.assign(train("t", &[0, 1])), [], "what is finished is not run again");
 }
 
 #[test]
 fn work_goes_on_while_the_session_is_down() {
-    let mut story = Story::online();
-    story.assign(train("t1", &[0]));
-    story.assign(train("t2", &[1]));
-    story.on(Event::Disconnected);
-    assert_eq!(started(&story.on(finished("t1"))), ["t2"]);
+    let mut harness = Harness::online();
+    harness.assign(train("t1", &[0]));
+    harness.assign(train("t2", &[1]));
+    harness.on(Event::Disconnected);
+    assert_eq!(started(&harness.on(finished("t1"))), ["t2"]);
 }
 
 #[test]
 fn withdrawn_work_stops() {
-    let mut story = Story::online();
-    story.assign(train("t", &[0]));
-    story.assign(drill("d"));
-    story.assign(drill("e"));
-    assert_eq!(story.withdraw("d"), []);
-    assert_eq!(story.withdraw("t"), [Action::Cancel { key: "t".to_owned() }]);
-    assert_eq!(story.withdraw("t"), [], "once is enough");
-    assert_eq!(story.agent.holding(), ["e"]);
-    // The slot is free only when the runner has let go.
-    let stopped = Event::Finished { key: "t".to_owned(), end: End::Stopped };
-    assert_eq!(started(&story.on(stopped)), ["e"]);
+    let mut harness = Harness::online();
+    harness.assign(train("t", &[0]));
+    harness.assign(drill("d"));
+    harness.assign(drill("e"));
+    assert_eq!(harness.withdraw("d"), []);
+    assert_eq!(harness.withdraw("t"), [Action::Cancel { key: "t".to_owned() }]);
+    assert_eq!(harness.withdraw("t"), [], "once is enough");
+    assert_eq!(harness.agent.held_keys(), ["e"]);
+    // The slot is free only once the runner has stopped.
+    let stopped = Event::Finished { key: "t".to_owned(), end: TaskEnd::Stopped };
+    assert_eq!(started(&harness.on(stopped)), ["e"]);
 }
 
 #[test]
-fn withdrawn_and_owed_again_runs_again() {
-    let mut story = Story::online();
-    story.assign(train("t", &[0, 1, 2]));
-    let (id, _) = sent(&story.on(produced("t", 1)));
-    story.withdraw("t");
-    assert_eq!(story.assign(train("t", &[0, 1, 2])), [], "the slot is still taken");
-    let stopped = Event::Finished { key: "t".to_owned(), end: End::Done };
-    // What was reported before is left out.
-    assert_eq!(story.on(stopped), [Action::Run(train("t", &[0, 2]))]);
-    // And what has waited for its acknowledgement all the while is still repeated.
-    assert_eq!(sent(&story.after(RETRY_MS_MIN)).0, id);
+fn a_withdrawn_assignment_runs_again_when_reassigned() {
+    let mut harness = Harness::online();
+    harness.assign(train("t", &[0, 1, 2]));
+    let (id, _) = sent(&harness.on(produced("t", 1)));
+    harness.withdraw("t");
+    assert_eq!(harness.assign(train("t", &[0, 1, 2])), [], "the slot is still taken");
+    let stopped = Event::Finished { key: "t".to_owned(), end: TaskEnd::Done };
+    // The part that was already reported is skipped.
+    assert_eq!(harness.on(stopped), [Action::Run(train("t", &[0, 2]))]);
+    // The unacknowledged report is still resent.
+    assert_eq!(sent(&harness.after(RETRY_MS_MIN)).0, id);
 }
 
 #[test]
 fn a_finished_assignment_that_was_withdrawn_may_come_back() {
-    let mut story = Story::online();
-    story.assign(drill("d"));
-    let (id, _) = sent(&story.on(produced("d", 0)));
-    story.on(finished("d"));
-    story.ack(id, done());
-    story.withdraw("d");
-    assert_eq!(started(&story.assign(drill("d"))), ["d"]);
+    let mut harness = Harness::online();
+    harness.assign(drill("d"));
+    let (id, _) = sent(&harness.on(produced("d", 0)));
+    harness.on(finished("d"));
+    harness.ack(id, done());
+    harness.withdraw("d");
+    assert_eq!(started(&harness.assign(drill("d"))), ["d"]);
 }
 
 #[test]
-fn what_is_too_late_stops_or_never_starts() {
-    let mut story = Story::online();
-    story.assign(train("t", &[0]));
-    story.assign(drill("d"));
-    assert_eq!(story.after(60_000), []);
-    let late = |key: &str| Action::Note(Note::TooLate { key: key.to_owned() });
-    assert_eq!(story.after(1), [late("d"), late("t"), Action::Cancel { key: "t".to_owned() }]);
-    assert_eq!(story.after(1), []);
-    let stopped = Event::Finished { key: "t".to_owned(), end: End::Stopped };
-    assert_eq!(story.on(stopped), []);
-    // No deadline: never late.
+fn expired_assignments_stop_or_never_start() {
+    let mut harness = Harness::online();
+    harness.assign(train("t", &[0]));
+    harness.assign(drill("d"));
+    assert_eq!(harness.after(60_000), []);
+    let late = |key: &str| Action::Log(LogEvent::DeadlinePassed { key: key.to_owned() });
+    assert_eq!(harness.after(1), [late("d"), late("t"), Action::Cancel { key: "t".to_owned() }]);
+    assert_eq!(harness.after(1), []);
+    let stopped = Event::Finished { key: "t".to_owned(), end: TaskEnd::Stopped };
+    assert_eq!(harness.on(stopped), []);
+    // An assignment without a deadline never expires.
     let endless = Assignment { deadline_ms: 0, ..drill("e") };
-    assert_eq!(started(&story.assign(endless)), ["e"]);
-    assert_eq!(story.after(1_000_000), []);
+    assert_eq!(started(&harness.assign(endless)), ["e"]);
+    assert_eq!(harness.after(1_000_000), []);
 }
 
 #[test]
-fn refusals_end_a_report_unless_they_are_about_its_time() {
-    let mut story = Story::online();
-    story.assign(train("t", &[0, 1]));
-    let (first, _) = sent(&story.on(produced("t", 0)));
-    let actions = story.ack(first, refused("stale_attempt"));
-    assert!(matches!(&actions[..], [Action::Forget { .. }, Action::Note(Note::Refused { .. })]), "{actions:?}");
-    assert_eq!(story.after(RETRY_MS_MAX), []);
-    let (old, _) = sent(&story.on(produced("t", 1)));
-    assert_eq!(story.ack(old, refused("expired")), []);
-    let (new, told) = sent(&story.after(RETRY_MS_MIN));
-    assert_eq!(told, report("t", 1));
+fn only_transient_refusals_are_retried() {
+    let mut harness = Harness::online();
+    harness.assign(train("t", &[0, 1]));
+    let (first, _) = sent(&harness.on(produced("t", 0)));
+    let actions = harness.ack(first, refused("stale_attempt"));
+    assert!(matches!(&actions[..], [Action::Forget { .. }, Action::Log(LogEvent::Refused { .. })]), "{actions:?}");
+    assert_eq!(harness.after(RETRY_MS_MAX), []);
+    let (old, _) = sent(&harness.on(produced("t", 1)));
+    assert_eq!(harness.ack(old, refused("expired")), []);
+    let (new, sent_report) = sent(&harness.after(RETRY_MS_MIN));
+    assert_eq!(sent_report, report("t", 1));
     assert_ne!(new, old, "the ledger remembers the refusal under the old id");
-    assert_eq!(story.ack(new, done()), [Action::Forget { key: "t".to_owned(), part: 1 }]);
-    // A ledger that never accepts its time is not asked for ever.
-    let (mut id, _) = sent(&story.on(produced("t", 2)));
+    assert_eq!(harness.ack(new, done()), [Action::Forget { key: "t".to_owned(), part: 1 }]);
+    // Retries are bounded if the ledger keeps refusing the envelope as expired.
+    let (mut id, _) = sent(&harness.on(produced("t", 2)));
     let mut tries = 0;
-    while story.ack(id, refused("expired")).is_empty() {
-        (id, _) = sent(&story.after(RETRY_MS_MIN));
+    while harness.ack(id, refused("expired")).is_empty() {
+        (id, _) = sent(&harness.after(RETRY_MS_MIN));
         tries += 1;
         assert!(tries < 100);
     }
 }
 
 #[test]
-fn a_restart_goes_on_with_what_was_not_acknowledged() {
-    let mut story = Story::online();
-    story.assign(train("t", &[0, 1]));
-    let (id, _) = sent(&story.on(produced("t", 0)));
-    let mut story = Story::offline(vec![report("t", 0), report("d", 0)]);
-    assert_eq!(story.agent.holding(), ["d", "t"]);
-    let actions = story.connect();
+fn unacknowledged_reports_are_resent_after_a_restart() {
+    let mut harness = Harness::online();
+    harness.assign(train("t", &[0, 1]));
+    let (id, _) = sent(&harness.on(produced("t", 0)));
+    let mut harness = Harness::offline(vec![report("t", 0), report("d", 0)]);
+    assert_eq!(harness.agent.held_keys(), ["d", "t"]);
+    let actions = harness.connect();
     let again: Vec<_> = actions.iter().filter(|action| matches!(action, Action::Send { .. })).collect();
     assert_eq!(again.len(), 2);
-    assert!(again.contains(&&Action::Send { id, report: report("t", 0) }), "under the id of the earlier life");
-    // Only what is missing is computed.
-    assert_eq!(story.assign(train("t", &[0, 1])), [Action::Run(train("t", &[1]))]);
-    assert_eq!(story.assign(drill("d")), [], "and what was reported is not run again");
+    assert!(again.contains(&&Action::Send { id, report: report("t", 0) }), "the command ID is the same as before the restart");
+    // Only the missing part is computed.
+    assert_eq!(harness.assign(train("t", &[0, 1])), [Action::Run(train("t", &[1]))]);
+    assert_eq!(harness.assign(drill("d")), [], "and what was reported is not run again");
 }
 
 #[test]
 fn a_lease_without_anything_left_is_finished() {
-    let mut story = Story::offline(vec![report("t", 0), report("t", 1)]);
-    story.connect();
-    assert_eq!(story.assign(train("t", &[0, 1])), []);
-    assert_eq!(started(&story.assign(drill("d"))), ["d"], "the slot is free");
+    let mut harness = Harness::offline(vec![report("t", 0), report("t", 1)]);
+    harness.connect();
+    assert_eq!(harness.assign(train("t", &[0, 1])), []);
+    assert_eq!(started(&harness.assign(drill("d"))), ["d"], "the slot is free");
 }
 
 #[test]
 fn openings_come_from_the_journal() {
-    let mut story = Story::online();
-    assert_eq!(story.assign(reveal("v")), [Action::Recall(reveal("v"))]);
-    assert_eq!(story.assign(reveal("v")), [], "asked already");
-    assert_eq!(story.agent.holding(), ["v"]);
+    let mut harness = Harness::online();
+    assert_eq!(harness.assign(reveal("v")), [Action::Recall(reveal("v"))]);
+    assert_eq!(harness.assign(reveal("v")), [], "asked already");
+    assert_eq!(harness.agent.held_keys(), ["v"]);
     let found = Event::Recalled { key: "v".to_owned(), report: Some(report("v", 0)) };
-    let (id, told) = sent(&story.on(found));
-    assert_eq!(told, report("v", 0));
-    assert_eq!(story.assign(reveal("v")), []);
-    story.ack(id, done());
-    story.assign(reveal("w"));
+    let (id, sent_report) = sent(&harness.on(found));
+    assert_eq!(sent_report, report("v", 0));
+    assert_eq!(harness.assign(reveal("v")), []);
+    harness.ack(id, done());
+    harness.assign(reveal("w"));
     let nothing = Event::Recalled { key: "w".to_owned(), report: None };
-    assert_eq!(story.on(nothing), [Action::Note(Note::NotInJournal { key: "w".to_owned() })]);
-    assert_eq!(story.assign(reveal("w")), [], "the journal is not asked twice");
+    assert_eq!(harness.on(nothing), [Action::Log(LogEvent::NotInJournal { key: "w".to_owned() })]);
+    assert_eq!(harness.assign(reveal("w")), [], "the journal is not asked twice");
 }
 
 #[test]
 fn failures_are_reported_and_reductions_tried_again() {
-    let mut story = Story::online();
+    let mut harness = Harness::online();
     let failed = |key: &str, retry| Event::Finished {
         key: key.to_owned(),
-        end: End::Failed { report: Some(report(key, FAILED_PART)), retry },
+        end: TaskEnd::Failed { report: Some(report(key, FAILED_PART)), retry },
     };
-    story.assign(train("t", &[0]));
-    let (id, told) = sent(&story.on(failed("t", true)));
-    assert_eq!(told, report("t", FAILED_PART));
-    story.ack(id, done());
-    assert_eq!(sent(&story.assign(train("t", &[0]))).0, id, "it failed: it is not run again");
+    harness.assign(train("t", &[0]));
+    let (id, sent_report) = sent(&harness.on(failed("t", true)));
+    assert_eq!(sent_report, report("t", FAILED_PART));
+    harness.ack(id, done());
+    assert_eq!(sent(&harness.assign(train("t", &[0]))).0, id, "it failed: it is not run again");
 
-    assert_eq!(started(&story.assign(reduce("r"))), ["r"]);
-    assert_eq!(story.on(failed("r", true)), []);
-    assert_eq!(started(&story.assign(drill("d"))), ["d"], "others are not kept waiting");
-    story.on(finished("d"));
-    assert_eq!(story.assign(reduce("r")), []);
-    assert_eq!(started(&story.after(AGAIN_MS)), ["r"]);
-    assert_eq!(sent(&story.on(failed("r", false))).1, report("r", FAILED_PART));
+    assert_eq!(started(&harness.assign(reduce("r"))), ["r"]);
+    assert_eq!(harness.on(failed("r", true)), []);
+    assert_eq!(started(&harness.assign(drill("d"))), ["d"], "others are not kept waiting");
+    harness.on(finished("d"));
+    assert_eq!(harness.assign(reduce("r")), []);
+    assert_eq!(started(&harness.after(RETRY_DELAY_MS)), ["r"]);
+    assert_eq!(sent(&harness.on(failed("r", false))).1, report("r", FAILED_PART));
 
-    assert_eq!(started(&story.assign(drill("e"))), ["e"]);
-    let silent = Event::Finished { key: "e".to_owned(), end: End::Failed { report: None, retry: false } };
-    story.on(silent);
-    assert_eq!(story.assign(drill("e")), []);
+    assert_eq!(started(&harness.assign(drill("e"))), ["e"]);
+    let silent = Event::Finished { key: "e".to_owned(), end: TaskEnd::Failed { report: None, retry: false } };
+    harness.on(silent);
+    assert_eq!(harness.assign(drill("e")), []);
 }
 
 #[test]
-fn a_deadline_that_was_put_off_holds() {
-    let mut story = Story::online();
-    story.assign(reduce("r"));
-    story.assign(drill("d"));
+fn an_extended_deadline_is_honoured() {
+    let mut harness = Harness::online();
+    harness.assign(reduce("r"));
+    harness.assign(drill("d"));
     let later = |assignment: Assignment| Assignment { deadline_ms: LEDGER_MS + 90_000, ..assignment };
-    assert_eq!(story.assign(later(reduce("r"))), []);
-    assert_eq!(story.assign(later(drill("d"))), []);
-    assert_eq!(story.after(90_000), []);
-    assert_eq!(story.after(1).len(), 3);
+    assert_eq!(harness.assign(later(reduce("r"))), []);
+    assert_eq!(harness.assign(later(drill("d"))), []);
+    assert_eq!(harness.after(90_000), []);
+    assert_eq!(harness.after(1).len(), 3);
 }
 
 #[test]
-fn more_than_can_be_held_is_passed_over() {
-    let mut story = Story::online();
-    story.assign(drill("first"));
+fn assignments_beyond_the_queue_limit_are_ignored() {
+    let mut harness = Harness::online();
+    harness.assign(drill("first"));
     for n in 0..HELD_MAX {
-        assert_eq!(story.assign(drill(&format!("d{n}"))), []);
+        assert_eq!(harness.assign(drill(&format!("d{n}"))), []);
     }
-    assert_eq!(story.assign(drill("over")), [Action::Note(Note::TooMany { key: "over".to_owned() })]);
-    story.withdraw("d0");
-    assert_eq!(story.assign(drill("over")), []);
+    assert_eq!(harness.assign(drill("over")), [Action::Log(LogEvent::QueueFull { key: "over".to_owned() })]);
+    harness.withdraw("d0");
+    assert_eq!(harness.assign(drill("over")), []);
 }
 
 #[test]
-fn what_a_stranger_says_about_unknown_things_changes_nothing() {
-    let mut story = Story::online();
-    assert_eq!(story.withdraw("x"), []);
-    assert_eq!(story.ack([1; 16], done()), []);
-    assert_eq!(story.on(finished("x")), []);
-    assert_eq!(story.on(Event::Recalled { key: "x".to_owned(), report: Some(report("x", 0)) }), []);
+fn events_about_unknown_keys_are_ignored() {
+    let mut harness = Harness::online();
+    assert_eq!(harness.withdraw("x"), []);
+    assert_eq!(harness.ack([1; 16], done()), []);
+    assert_eq!(harness.on(finished("x")), []);
+    assert_eq!(harness.on(Event::Recalled { key: "x".to_owned(), report: Some(report("x", 0)) }), []);
 }
 
 #[test]
-fn reports_of_leases_that_take_no_time_go_together() {
-    let mut story = Story::online();
+fn reports_of_near_instant_leases_are_batched() {
+    let mut harness = Harness::online();
     let keys = ["array/1", "array/2", "array/3", "array/4", "array/5"];
-    keys.iter().for_each(|key| drop(story.assign(array(key))));
-    // Answers how many reports each letter had that went out.
+    keys.iter().for_each(|key| drop(harness.assign(array(key))));
+    // Returns the number of reports in each batch that was sent.
     let mut finish = |key, after_ms| {
-        story.now += after_ms;
-        let actions = [story.on(produced(key, 1)), story.on(finished(key))].concat();
-        let letters = actions.into_iter().filter_map(|action| match action {
+        harness.now += after_ms;
+        let actions = [harness.on(produced(key, 1)), harness.on(finished(key))].concat();
+        let batches = actions.into_iter().filter_map(|action| match action {
             Action::Send { id, report } => Some((id, report.payload.len())),
             _ => None,
         });
-        let letters: Vec<(CommandId, usize)> = letters.collect();
-        letters.iter().for_each(|(id, _)| drop(story.ack(*id, done())));
-        letters.into_iter().map(|(_, reports)| reports).collect::<Vec<_>>()
+        let batches: Vec<(CommandId, usize)> = batches.collect();
+        batches.iter().for_each(|(id, _)| drop(harness.ack(*id, done())));
+        batches.into_iter().map(|(_, reports)| reports).collect::<Vec<_>>()
     };
-    assert_eq!(finish("array/1", 50), [1], "nobody knows yet how long they take");
+    assert_eq!(finish("array/1", 50), [1], "no burst has been detected yet");
     assert!(finish("array/2", 1).is_empty());
-    assert_eq!(finish("array/3", 50), [2], "this one took its time");
+    assert_eq!(finish("array/3", 50), [2], "a slow lease ends the burst");
     assert!(finish("array/4", 1).is_empty());
-    assert_eq!(finish("array/5", 1), [2], "nothing comes behind it");
+    assert_eq!(finish("array/5", 1), [2], "no further lease is queued");
 }
 
 #[test]
-fn who_has_begun_everything_says_so_again_and_again() {
-    let mut story = Story::online();
-    let begun = |since_ms, now_ms| vec![Action::AllBegun { since_ms, now_ms }];
-    assert!(matches!(story.assign(array("a"))[..], [Action::Run(_)]));
-    assert_eq!(story.after(100), [], "it has tasks that have not begun");
-    assert_eq!(story.on(Event::Draining { key: "a".to_owned() }), [], "not before time has passed");
-    assert_eq!(story.after(100), begun(LEDGER_MS + 100, LEDGER_MS + 200));
-    assert_eq!(story.after(100), begun(LEDGER_MS + 100, LEDGER_MS + 300));
-    assert_eq!(started(&story.assign(rows("r"))), ["r"]);
-    // (An assignment sets the clock anew.)
-    assert_eq!(story.after(100), begun(LEDGER_MS - 200, LEDGER_MS + 100), "what is shown beside it takes no room");
-    story.on(finished("r"));
-    // Another one begins beside it.
-    assert!(matches!(story.assign(array("b"))[..], [Action::Run(_)]));
-    assert_eq!(story.after(100), []);
-    assert_eq!(story.on(Event::Draining { key: "b".to_owned() }), []);
-    // (The second assignment has set the clock anew.)
-    assert_eq!(story.after(100), begun(LEDGER_MS + 100, LEDGER_MS + 200));
-    assert_eq!(story.on(finished("a")), []);
-    assert_eq!(story.after(100), begun(LEDGER_MS + 100, LEDGER_MS + 300));
-    // Where nothing runs there is nothing to say.
-    assert_eq!(story.on(finished("b")), []);
-    assert_eq!(story.after(100), []);
+fn all_started_is_reported_on_every_tick() {
+    let mut harness = Harness::online();
+    let begun = |since_ms, now_ms| vec![Action::AllStarted { since_ms, now_ms }];
+    assert!(matches!(harness.assign(array("a"))[..], [Action::Run(_)]));
+    assert_eq!(harness.after(100), [], "it has tasks that have not begun");
+    assert_eq!(harness.on(Event::Draining { key: "a".to_owned() }), [], "not before time has passed");
+    assert_eq!(harness.after(100), begun(LEDGER_MS + 100, LEDGER_MS + 200));
+    assert_eq!(harness.after(100), begun(LEDGER_MS + 100, LEDGER_MS + 300));
+    assert_eq!(started(&harness.assign(rows("r"))), ["r"]);
+    // An assignment resynchronises the ledger clock.
+    assert_eq!(harness.after(100), begun(LEDGER_MS - 200, LEDGER_MS + 100), "a concurrent row challenge uses no capacity");
+    harness.on(finished("r"));
+    // A second lease starts while the first one drains.
+    assert!(matches!(harness.assign(array("b"))[..], [Action::Run(_)]));
+    assert_eq!(harness.after(100), []);
+    assert_eq!(harness.on(Event::Draining { key: "b".to_owned() }), []);
+    // The second assignment has resynchronised the ledger clock.
+    assert_eq!(harness.after(100), begun(LEDGER_MS + 100, LEDGER_MS + 200));
+    assert_eq!(harness.on(finished("a")), []);
+    assert_eq!(harness.after(100), begun(LEDGER_MS + 100, LEDGER_MS + 300));
+    // Nothing is reported when no task is running.
+    assert_eq!(harness.on(finished("b")), []);
+    assert_eq!(harness.after(100), []);
 }

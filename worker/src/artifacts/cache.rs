@@ -1,9 +1,8 @@
-//! Artifacts on this disk, by hash. Everything here can be fetched again, so nothing is synced and the least recently used
-//! makes room; what is read is hashed first, so a damaged file is as good as none.
+//! The local artifact cache, keyed by hash, with least-recently-used eviction. Everything can be downloaded again, so nothing is synced. Files are hashed on every read, and a corrupt file counts as missing.
 //!
-//! What was fetched or made for a tenant has a name of his, since hashes are no secrets: another one's job could name them.
+//! A tenant's artifacts are stored under tenant-specific names, because hashes are not secret and another tenant's job could request them.
 
-use crate::identity::{IdentityError, parse_hash, private_folder};
+use crate::identity::{IdentityError, parse_hash, create_private_dir};
 use matrixai_protocol::{Hash, sha256};
 use std::{
     collections::BTreeMap,
@@ -17,23 +16,23 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// Folder of downloads that are not whole.
+/// The directory of incomplete downloads.
 const PARTIAL: &str = "partial";
-/// A download that nobody went on with for this long is given up.
-const PARTIAL_KEPT: Duration = Duration::from_secs(24 * 3600);
+/// An incomplete download is deleted if it has not been resumed for this long.
+const PARTIAL_MAX_AGE: Duration = Duration::from_secs(24 * 3600);
 
-/// Bytes of a name that say whose it is.
+/// The number of leading bytes of a cache file name that identify its tenant.
 const TENANT_BYTES: usize = 8;
 
-/// An artifact, and the name under which it is kept.
+/// An artifact's hash and the name under which it is cached.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Named {
+pub(super) struct CacheKey {
     pub(super) hash: Hash,
     pub(super) name: Hash,
 }
 
-impl Named {
-    /// `tenant`: an account, or a training; none for what everybody may have.
+impl CacheKey {
+    /// Creates a cache key. `tenant` is an account or a training job, or `None` for a public artifact.
     pub(super) fn new(hash: Hash, tenant: Option<&[u8; 20]>) -> Self {
         let Some(tenant) = tenant else { return Self { hash, name: hash } };
         let mut name = sha256(&[tenant, &hash]);
@@ -54,7 +53,7 @@ pub(crate) struct Cache {
 struct Index {
     files: BTreeMap<Hash, Entry>,
     bytes: u64,
-    /// Counts uses; the larger, the later.
+    /// A logical clock that increases with every access.
     uses: u64,
 }
 
@@ -65,19 +64,19 @@ struct Entry {
 }
 
 impl Cache {
-    /// Opens the folder and counts what is in it.
+    /// Opens the cache directory and indexes its contents.
     pub(crate) fn open(root: &Path, bytes_max: u64) -> Result<Self, IdentityError> {
-        private_folder(root)?;
+        create_private_dir(root)?;
         let partial = root.join(PARTIAL);
-        fs::create_dir_all(&partial).map_err(IdentityError::io("make folder", &partial))?;
+        fs::create_dir_all(&partial).map_err(IdentityError::io("create directory", &partial))?;
         drop_stale(&partial)?;
         let mut found = Vec::new();
-        for folder in entries(root)?.into_iter().filter(|path| path.is_dir() && *path != partial) {
-            for path in entries(&folder)? {
-                let meta = fs::metadata(&path).map_err(IdentityError::io("look at", &path))?;
+        for dir in entries(root)?.into_iter().filter(|path| path.is_dir() && *path != partial) {
+            for path in entries(&dir)? {
+                let meta = fs::metadata(&path).map_err(IdentityError::io("read the metadata of", &path))?;
                 match path.file_name().and_then(|name| name.to_str()).and_then(parse_hash) {
                     Some(hash) => found.push((meta.modified().unwrap_or(SystemTime::UNIX_EPOCH), hash, meta.len())),
-                    // A write that was cut off.
+                    // The file is left over from an interrupted write.
                     None => fs::remove_file(&path).map_err(IdentityError::io("remove", &path))?,
                 }
             }
@@ -85,14 +84,14 @@ impl Cache {
         found.sort_unstable();
         let cache = Self { root: root.to_owned(), bytes_max, index: Mutex::default(), writes: AtomicU64::new(0) };
         for (_, hash, size) in found {
-            cache.book(hash, size);
+            cache.record_access(hash, size);
         }
-        cache.make_room(None)?;
+        cache.evict(None)?;
         Ok(cache)
     }
 
-    /// The artifact's bytes, if they are here and are what their name says.
-    pub(super) fn read(&self, Named { hash, name }: &Named) -> Result<Option<Arc<[u8]>>, IdentityError> {
+    /// Returns an artifact's bytes if they are cached and match their hash.
+    pub(super) fn read(&self, CacheKey { hash, name }: &CacheKey) -> Result<Option<Arc<[u8]>>, IdentityError> {
         let path = self.path(name);
         let bytes = match fs::read(&path) {
             Ok(bytes) => bytes,
@@ -100,25 +99,25 @@ impl Cache {
             Err(error) => return Err(IdentityError::io("read", &path)(error)),
         };
         if sha256(&[&bytes]) != *hash {
-            tracing::warn!(path = %path.display(), "an artifact changed on disk: it is fetched again");
+            tracing::warn!(path = %path.display(), "a cached artifact is corrupt; downloading it again");
             self.remove(name)?;
             return Ok(None);
         }
-        self.book(*name, bytes.len() as u64);
-        // Only so that a restart knows the order of use.
+        self.record_access(*name, bytes.len() as u64);
+        // Update the modification time so that the eviction order survives a restart.
         if let Ok(file) = OpenOptions::new().write(true).open(&path) {
             file.set_modified(SystemTime::now()).ok();
         }
         Ok(Some(bytes.into()))
     }
 
-    /// Keeps bytes under their hash, which the caller has computed.
-    pub(super) fn write(&self, Named { name, .. }: &Named, bytes: &[u8]) -> Result<(), IdentityError> {
+    /// Caches bytes under their hash, which the caller has computed.
+    pub(super) fn write(&self, CacheKey { name, .. }: &CacheKey, bytes: &[u8]) -> Result<(), IdentityError> {
         let path = self.path(name);
         if path.exists() {
             return Ok(());
         }
-        // Of its own: two tasks may keep the same bytes at a time.
+        // Use a unique temporary name, because two tasks may cache the same bytes concurrently.
         let temp = path.with_extension(format!("new{}", self.writes.fetch_add(1, Ordering::Relaxed)));
         let write = |temp: &Path| {
             fs::create_dir_all(temp.parent().unwrap_or(temp))?;
@@ -126,37 +125,37 @@ impl Cache {
             fs::rename(temp, &path)
         };
         write(&temp).map_err(IdentityError::io("write", &path))?;
-        self.book(*name, bytes.len() as u64);
-        self.make_room(Some(name))
+        self.record_access(*name, bytes.len() as u64);
+        self.evict(Some(name))
     }
 
-    /// Keeps a download that is whole and right.
-    pub(super) fn adopt(&self, named: &Named, size: u64) -> Result<(), IdentityError> {
-        let path = self.path(&named.name);
+    /// Moves a complete, verified download into the cache.
+    pub(super) fn adopt(&self, key: &CacheKey, size: u64) -> Result<(), IdentityError> {
+        let path = self.path(&key.name);
         let moved =
-            fs::create_dir_all(path.parent().unwrap_or(&path)).and_then(|()| fs::rename(self.partial(named), &path));
+            fs::create_dir_all(path.parent().unwrap_or(&path)).and_then(|()| fs::rename(self.partial(key), &path));
         moved.map_err(IdentityError::io("write", &path))?;
-        self.book(named.name, size);
-        self.make_room(Some(&named.name))
+        self.record_access(key.name, size);
+        self.evict(Some(&key.name))
     }
 
-    /// Removes all that is kept for a tenant.
+    /// Removes all cached artifacts of a tenant.
     pub(crate) fn forget(&self, tenant: &[u8; 20]) -> Result<(), IdentityError> {
-        let is_his = |name: &Hash| name[..TENANT_BYTES] == tenant[..TENANT_BYTES];
-        let his: Vec<Hash> =
-            self.index.lock().unwrap_or_else(PoisonError::into_inner).files.keys().copied().filter(is_his).collect();
-        his.iter().try_for_each(|name| self.remove(name))?;
+        let belongs_to_tenant = |name: &Hash| name[..TENANT_BYTES] == tenant[..TENANT_BYTES];
+        let tenant_files: Vec<Hash> =
+            self.index.lock().unwrap_or_else(PoisonError::into_inner).files.keys().copied().filter(belongs_to_tenant).collect();
+        tenant_files.iter().try_for_each(|name| self.remove(name))?;
         for path in entries(&self.root.join(PARTIAL))? {
-            if path.file_name().and_then(|name| parse_hash(name.to_str()?)).is_some_and(|name| is_his(&name)) {
+            if path.file_name().and_then(|name| parse_hash(name.to_str()?)).is_some_and(|name| belongs_to_tenant(&name)) {
                 fs::remove_file(&path).map_err(IdentityError::io("remove", &path))?;
             }
         }
         Ok(())
     }
 
-    /// Where a download of the artifact is written.
-    pub(super) fn partial(&self, named: &Named) -> PathBuf {
-        self.root.join(PARTIAL).join(hex::encode(named.name))
+    /// Returns the path of an artifact's incomplete download.
+    pub(super) fn partial(&self, key: &CacheKey) -> PathBuf {
+        self.root.join(PARTIAL).join(hex::encode(key.name))
     }
 
     fn path(&self, hash: &Hash) -> PathBuf {
@@ -164,8 +163,8 @@ impl Cache {
         self.root.join(&name[..2]).join(&name)
     }
 
-    /// Counts a file, or notes another use of it.
-    fn book(&self, hash: Hash, size: u64) {
+    /// Adds a file to the index, or records another access to it.
+    fn record_access(&self, hash: Hash, size: u64) {
         let index = &mut *self.index.lock().unwrap_or_else(PoisonError::into_inner);
         index.uses += 1;
         if let Some(before) = index.files.insert(hash, Entry { size, used: index.uses }) {
@@ -174,8 +173,8 @@ impl Cache {
         index.bytes = index.bytes.saturating_add(size);
     }
 
-    /// Removes what was used longest ago until the rest fits; `spared` stays even if it alone is too large.
-    fn make_room(&self, spared: Option<&Hash>) -> Result<(), IdentityError> {
+    /// Evicts the least recently used files until the cache fits its limit. `spared` stays even if it alone exceeds the limit.
+    fn evict(&self, spared: Option<&Hash>) -> Result<(), IdentityError> {
         loop {
             let victim = {
                 let index = self.index.lock().unwrap_or_else(PoisonError::into_inner);
@@ -204,15 +203,15 @@ impl Cache {
     }
 }
 
-fn entries(folder: &Path) -> Result<Vec<PathBuf>, IdentityError> {
-    let read = fs::read_dir(folder).map_err(IdentityError::io("list", folder))?;
-    read.map(|entry| entry.map(|entry| entry.path()).map_err(IdentityError::io("list", folder))).collect()
+fn entries(dir: &Path) -> Result<Vec<PathBuf>, IdentityError> {
+    let read = fs::read_dir(dir).map_err(IdentityError::io("list", dir))?;
+    read.map(|entry| entry.map(|entry| entry.path()).map_err(IdentityError::io("list", dir))).collect()
 }
 
 fn drop_stale(partial: &Path) -> Result<(), IdentityError> {
     for path in entries(partial)? {
         let modified = fs::metadata(&path).and_then(|meta| meta.modified());
-        if modified.ok().and_then(|at| at.elapsed().ok()).is_none_or(|age| age > PARTIAL_KEPT) {
+        if modified.ok().and_then(|at| at.elapsed().ok()).is_none_or(|age| age > PARTIAL_MAX_AGE) {
             fs::remove_file(&path).map_err(IdentityError::io("remove", &path))?;
         }
     }
@@ -224,14 +223,14 @@ fn drop_stale(partial: &Path) -> Result<(), IdentityError> {
 mod tests {
     use super::*;
 
-    fn keep(cache: &Cache, bytes: &[u8]) -> Named {
-        let hash = Named::new(sha256(&[bytes]), None);
+    fn keep(cache: &Cache, bytes: &[u8]) -> CacheKey {
+        let hash = CacheKey::new(sha256(&[bytes]), None);
         cache.write(&hash, bytes).unwrap();
         hash
     }
 
     #[test]
-    fn the_least_recently_used_makes_room() {
+    fn the_least_recently_used_artifact_is_evicted() {
         let temp = tempfile::tempdir().unwrap();
         let cache = Cache::open(temp.path(), 30).unwrap();
         let (a, b, c) = (keep(&cache, &[1; 10]), keep(&cache, &[2; 10]), keep(&cache, &[3; 10]));
@@ -241,14 +240,14 @@ mod tests {
         for hash in [a, c, d] {
             assert!(cache.read(&hash).unwrap().is_some());
         }
-        // One that is larger than the limit is kept alone.
+        // An artifact larger than the limit evicts all others and is kept.
         let large = keep(&cache, &[5; 40]);
         assert!(cache.read(&large).unwrap().is_some());
         assert_eq!(cache.read(&a).unwrap(), None);
     }
 
     #[test]
-    fn a_restart_finds_what_is_there_and_keeps_to_a_smaller_limit() {
+    fn a_restart_reindexes_the_cache_and_applies_a_smaller_limit() {
         let temp = tempfile::tempdir().unwrap();
         let cache = Cache::open(temp.path(), 100).unwrap();
         let (a, b) = (keep(&cache, &[1; 10]), keep(&cache, &[2; 10]));
@@ -261,13 +260,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_for_a_tenant_is_his_alone_and_goes_with_him() {
+    fn tenant_artifacts_are_isolated_and_removed_with_the_tenant() {
         let temp = tempfile::tempdir().unwrap();
         let cache = Cache::open(temp.path(), 100).unwrap();
         let [one, other, anybody] =
-            [Some(&[1; 20]), Some(&[2; 20]), None].map(|tenant| Named::new(sha256(&[b"model"]), tenant));
+            [Some(&[1; 20]), Some(&[2; 20]), None].map(|tenant| CacheKey::new(sha256(&[b"model"]), tenant));
         cache.write(&one, b"model").unwrap();
-        let has = |cache: &Cache| [one, other, anybody].map(|named| cache.read(&named).unwrap().is_some());
+        let has = |cache: &Cache| [one, other, anybody].map(|key| cache.read(&key).unwrap().is_some());
         assert_eq!(has(&cache), [true, false, false]);
         cache.write(&other, b"model").unwrap();
         fs::write(cache.partial(&one), "mo").unwrap();

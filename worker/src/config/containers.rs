@@ -1,6 +1,6 @@
-//! Settings of containers: whose run here, whom they reach, and how much disk they get.
+//! Container settings: which accounts may run containers, their network access, and their disk quotas.
 
-use super::{ConfigError, Programs, listed};
+use super::{ConfigError, Programs, list_or_csv};
 use matrixai_images::Network;
 use serde::{Deserialize, Deserializer, de::IntoDeserializer as _};
 use std::path::PathBuf;
@@ -9,47 +9,47 @@ use std::path::PathBuf;
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Containers {
-    /// Whose containers run; none: those whose programs do.
+    /// The accounts whose containers may run. `None` means the same accounts as the `programs` setting.
     #[serde(deserialize_with = "whose")]
     pub whose: Option<Programs>,
-    /// Whose of them may reach the internet.
+    /// The accounts whose containers may reach the internet.
     pub internet: Programs,
-    /// Registries that layers are pulled from.
-    #[serde(deserialize_with = "listed")]
+    /// The registries from which layers may be pulled.
+    #[serde(deserialize_with = "list_or_csv")]
     pub registries: Vec<String>,
-    /// Networks of the host that containers and pulls may reach all the same.
+    /// Otherwise blocked networks that containers and image pulls may reach.
     #[serde(deserialize_with = "networks")]
     pub open_networks: Vec<Network>,
-    /// Further networks that they must not reach.
+    /// Additional networks that containers and image pulls must not reach.
     #[serde(deserialize_with = "networks")]
     pub closed_networks: Vec<Network>,
-    /// `NAME=VALUE` for all containers.
-    #[serde(deserialize_with = "listed")]
+    /// Environment variables, as `NAME=VALUE`, set in all containers.
+    #[serde(deserialize_with = "list_or_csv")]
     pub env: Vec<String>,
-    /// The runtime's program; empty to look for it.
+    /// The path of crun, or empty to search for it.
     pub crun: PathBuf,
-    /// The socket of Docker or Podman, to run them instead; empty for none.
+    /// The socket of a Docker or Podman engine to use instead of crun, or empty for none.
     pub engine: PathBuf,
-    /// Has no effect. It is accepted because released settings have it.
+    /// This setting has no effect. It is accepted because released settings files contain it.
     pub old_crun: bool,
-    /// Folders of CDI files.
-    #[serde(deserialize_with = "listed")]
+    /// The directories that contain CDI files.
+    #[serde(deserialize_with = "list_or_csv")]
     pub cdi: Vec<String>,
-    /// Most bytes of public layers, and of each account's own.
+    /// The maximum size in bytes of the public layer cache, and of each account's private layer cache.
     pub layers_bytes_max: u64,
-    /// Most bytes that a task writes whose job asks for no disk.
+    /// The maximum number of bytes that a task may write if its job requests no disk space.
     pub disk_bytes_max: u64,
-    /// Most bytes of an account's cache, and of each of its environments.
+    /// The maximum size in bytes of an account's cache, and of each of its environments.
     pub cache_bytes_max: u64,
-    /// Most processes and threads in one container.
+    /// The maximum number of processes and threads in one container.
     pub processes_max: u32,
 }
 
 impl Containers {
     pub(super) fn validate(&self) -> Result<(), ConfigError> {
-        let wrong = |key, what: &str| Err(ConfigError::Value { key, what: what.to_owned() });
+        let invalid = |key, what: &str| Err(ConfigError::Value { key, what: what.to_owned() });
         if self.env.iter().any(|variable| variable.find('=').is_none_or(|at| at == 0)) {
-            return wrong("containers.env", "write NAME=VALUE");
+            return invalid("containers.env", "write NAME=VALUE");
         }
         let limits = [
             ("containers.layers_bytes_max", self.layers_bytes_max),
@@ -57,7 +57,7 @@ impl Containers {
             ("containers.cache_bytes_max", self.cache_bytes_max),
             ("containers.processes_max", self.processes_max.into()),
         ];
-        limits.into_iter().find(|(_, most)| *most == 0).map_or(Ok(()), |(key, _)| wrong(key, "must be above 0"))
+        limits.into_iter().find(|(_, maximum)| *maximum == 0).map_or(Ok(()), |(key, _)| invalid(key, "must be above 0"))
     }
 }
 
@@ -67,5 +67,5 @@ fn whose<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Programs>, D::Erro
 }
 
 fn networks<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Network>, D::Error> {
-    listed(from)?.iter().map(|text| text.parse().map_err(serde::de::Error::custom)).collect()
+    list_or_csv(from)?.iter().map(|text| text.parse().map_err(serde::de::Error::custom)).collect()
 }

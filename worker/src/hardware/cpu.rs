@@ -1,6 +1,6 @@
-//! The processor: its name, and the instruction sets that matter for speed.
+//! Detects the CPU model and the instruction set extensions that affect speed.
 
-/// Name of the first processor in /proc/cpuinfo; the fields differ by architecture.
+/// Returns the model name of the first CPU in `/proc/cpuinfo`. The field name differs by architecture.
 pub(super) fn model(cpuinfo: &str) -> Option<String> {
     ["model name", "Model", "cpu model", "uarch"].iter().find_map(|wanted| {
         cpuinfo.lines().find_map(|line| {
@@ -11,7 +11,7 @@ pub(super) fn model(cpuinfo: &str) -> Option<String> {
     })
 }
 
-/// Lists the extensions of the macro's names that this processor has.
+/// Returns the supported x86-64 extensions among those that affect speed.
 #[cfg(target_arch = "x86_64")]
 pub(super) fn isa() -> Vec<String> {
     macro_rules! detected {
@@ -37,7 +37,7 @@ pub(super) fn isa() -> Vec<String> {
     all.into_iter().filter(|(_, has)| *has).map(|(name, _)| name.to_owned()).collect()
 }
 
-/// Lists the extensions of the macro's names that this processor has.
+/// Returns the supported AArch64 extensions among those that affect speed.
 #[cfg(target_arch = "aarch64")]
 pub(super) fn isa() -> Vec<String> {
     macro_rules! detected {
@@ -47,7 +47,7 @@ pub(super) fn isa() -> Vec<String> {
     all.into_iter().filter(|(_, has)| *has).map(|(name, _)| name.to_owned()).collect()
 }
 
-/// Other processors have no list yet: nothing is claimed of them.
+/// Returns no extensions, because detection is not implemented for other architectures.
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
 pub(super) fn isa() -> Vec<String> {
     Vec::new()

@@ -1,4 +1,4 @@
-//! What the disk under the data folder takes for good: one synced write, when the machine is enrolled.
+//! Measures the durable write speed of the data directory's disk with one synced write at enrolment.
 
 use std::{
     fs::{self, File},
@@ -7,13 +7,13 @@ use std::{
     time::Instant,
 };
 
-/// Bytes of the write: enough for a figure, a moment for the slowest disk, and no wear.
+/// The size of the test write: large enough to measure, but quick on the slowest disk and negligible for wear.
 const BYTES: usize = 16 << 20;
 const BLOCK_BYTES: usize = 1 << 20;
 const FILE: &str = "speed.tmp";
 
-/// Bytes a second; 0 when it could not be written.
-pub(super) fn written_per_s(data: &Path) -> u64 {
+/// Returns the write speed in bytes per second, or 0 if the test write failed.
+pub(super) fn write_bytes_per_s(data: &Path) -> u64 {
     let path = data.join(FILE);
     let measured = write(&path);
     fs::remove_file(&path).ok();
@@ -24,22 +24,22 @@ pub(super) fn written_per_s(data: &Path) -> u64 {
 }
 
 fn write(path: &Path) -> io::Result<u64> {
-    // Nothing that a file system could make smaller.
-    let mut draw = 0x9e37_79b9_7f4a_7c15_u64;
+    // Use pseudo-random data so that the file system cannot compress it.
+    let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let block: Vec<u8> = std::iter::repeat_with(|| {
-        draw ^= draw << 13;
-        draw ^= draw >> 7;
-        draw ^= draw << 17;
-        draw.to_le_bytes()
+        state ^= state << 13;
+        state ^= state >> 7;
+        state ^= state << 17;
+        state.to_le_bytes()
     })
     .take(BLOCK_BYTES / 8)
     .flatten()
     .collect();
     let mut file = File::create(path)?;
-    let begun = Instant::now();
+    let started = Instant::now();
     for _ in 0..BYTES / BLOCK_BYTES {
         file.write_all(&block)?;
     }
     file.sync_data()?;
-    Ok((BYTES as f64 / begun.elapsed().as_secs_f64()) as u64)
+    Ok((BYTES as f64 / started.elapsed().as_secs_f64()) as u64)
 }

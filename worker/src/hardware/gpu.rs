@@ -1,25 +1,23 @@
-//! Graphics processors, from what the kernel and its drivers say in /sys and /proc, and from the driver library where the
-//! kernels have opened one.
+//! Detects GPUs from `/sys` and `/proc`, and from the driver library if the compute kernels have loaded one.
 //!
-//! NVIDIA's driver names its devices under /proc/driver/nvidia but not their memory (and the PCI window is no measure of
-//! it), so that is left 0 until its library says; AMD's driver says both.
+//! NVIDIA's driver lists model names under `/proc/driver/nvidia` but not memory sizes (and the PCI BAR size does not indicate them), so memory is 0 until its library reports it. AMD's driver reports both.
 
 use std::{fs, path::Path};
 
-/// PCI class of display controllers: the first byte of three.
+/// The PCI base class of display controllers, which is the first of the three class bytes.
 const DISPLAY_CLASS: &str = "0x03";
-/// Makers whose display controllers can compute; emulated and management ones are not listed.
-const MAKERS: [(&str, &str); 3] = [("0x10de", "NVIDIA"), ("0x1002", "AMD"), ("0x8086", "Intel")];
+/// The vendors whose display controllers can compute. Emulated and management controllers are excluded.
+const VENDORS: [(&str, &str); 3] = [("0x10de", "NVIDIA"), ("0x1002", "AMD"), ("0x8086", "Intel")];
 
-/// One device; memory in bytes, 0 where the driver does not say.
+/// A detected GPU. Its memory size is 0 if the driver does not report it.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Found {
+pub(super) struct DetectedGpu {
     pub(super) model: String,
     pub(super) ram_bytes: u64,
 }
 
-/// Devices in order of their bus addresses. `root` is "/" except in tests.
-pub(super) fn find(root: &Path) -> Vec<Found> {
+/// Returns the GPUs in order of PCI address. `root` is "/" except in tests.
+pub(super) fn find(root: &Path) -> Vec<DetectedGpu> {
     let devices = root.join("sys/bus/pci/devices");
     let mut slots: Vec<_> =
         fs::read_dir(&devices).into_iter().flatten().flatten().map(|entry| entry.file_name()).collect();
@@ -27,28 +25,27 @@ pub(super) fn find(root: &Path) -> Vec<Found> {
     slots.into_iter().filter_map(|slot| device(root, &devices.join(&slot), &slot.to_string_lossy())).collect()
 }
 
-/// Adds what the driver library knows, (model, bytes of memory) a device: memories, and devices that a container hides from
-/// /sys.
-pub(super) fn with_drivers<'a>(mut found: Vec<Found>, known: impl Iterator<Item = (&'a str, u64)>) -> Vec<Found> {
+/// Merges in the (model, memory bytes) pairs from the driver library, which supply memory sizes and any devices that a container hides from `/sys`.
+pub(super) fn with_drivers<'a>(mut found: Vec<DetectedGpu>, known: impl Iterator<Item = (&'a str, u64)>) -> Vec<DetectedGpu> {
     for (model, ram_bytes) in known {
         match found.iter_mut().find(|device| device.model == model && device.ram_bytes == 0) {
             Some(device) => device.ram_bytes = ram_bytes,
-            None => found.push(Found { model: model.to_owned(), ram_bytes }),
+            None => found.push(DetectedGpu { model: model.to_owned(), ram_bytes }),
         }
     }
     found
 }
 
-fn device(root: &Path, path: &Path, slot: &str) -> Option<Found> {
+fn device(root: &Path, path: &Path, slot: &str) -> Option<DetectedGpu> {
     let read = |name: &str| fs::read_to_string(path.join(name)).map(|text| text.trim().to_owned()).unwrap_or_default();
     if !read("class").starts_with(DISPLAY_CLASS) {
         return None;
     }
     let vendor = read("vendor");
-    let (_, maker) = MAKERS.iter().find(|(id, _)| *id == vendor)?;
+    let (_, vendor_name) = VENDORS.iter().find(|(id, _)| *id == vendor)?;
     let named = nvidia_model(root, slot).or_else(|| Some(read("product_name")).filter(|name| !name.is_empty()));
-    let model = named.unwrap_or_else(|| format!("{maker} device {}", read("device")));
-    Some(Found { model, ram_bytes: read("mem_info_vram_total").parse().unwrap_or(0) })
+    let model = named.unwrap_or_else(|| format!("{vendor_name} device {}", read("device")));
+    Some(DetectedGpu { model, ram_bytes: read("mem_info_vram_total").parse().unwrap_or(0) })
 }
 
 fn nvidia_model(root: &Path, slot: &str) -> Option<String> {
@@ -81,12 +78,12 @@ mod tests {
             ("sys/bus/pci/devices/0000:00:06.0/device", "0x2330\n"),
             ("proc/driver/nvidia/gpus/0000:00:06.0/information", "Model: \t\t NVIDIA H100 80GB HBM3\nIRQ:   \t\t 41\n"),
         ]);
-        assert_eq!(find(root.path()), [Found { model: "NVIDIA H100 80GB HBM3".to_owned(), ram_bytes: 0 }]);
+        assert_eq!(find(root.path()), [DetectedGpu { model: "NVIDIA H100 80GB HBM3".to_owned(), ram_bytes: 0 }]);
     }
 
     #[test]
     fn the_driver_library_adds_memories_and_hidden_devices() {
-        let device = |model: &str, ram_bytes| Found { model: model.to_owned(), ram_bytes };
+        let device = |model: &str, ram_bytes| DetectedGpu { model: model.to_owned(), ram_bytes };
         let found = vec![device("NVIDIA T4", 0), device("AMD", 8), device("NVIDIA T4", 0)];
         let known = [("NVIDIA T4", 16), ("NVIDIA T4", 15), ("NVIDIA A100", 80)];
         let expected = [device("NVIDIA T4", 16), device("AMD", 8), device("NVIDIA T4", 15), device("NVIDIA A100", 80)];
@@ -105,7 +102,7 @@ mod tests {
             ("sys/bus/pci/devices/0000:00:03.0/class", "0x020000"),
             ("sys/bus/pci/devices/0000:00:03.0/vendor", "0x8086"),
         ]);
-        assert_eq!(find(root.path()), [Found { model: "AMD device 0x744c".to_owned(), ram_bytes: 25_753_026_560 }]);
+        assert_eq!(find(root.path()), [DetectedGpu { model: "AMD device 0x744c".to_owned(), ram_bytes: 25_753_026_560 }]);
         assert_eq!(find(Path::new("/nonexistent")), []);
     }
 }

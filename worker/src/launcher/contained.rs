@@ -1,10 +1,9 @@
-//! A launcher as the first process of a container. Between two tasks it takes back what the first has left; where that cannot be done, as when a
-//! file of the image was changed, the container is spent and the next task gets a new one.
+//! A launcher that runs as the init process of a container. Between tasks it removes the files that the previous task created. If that cannot restore the original state, for example after a file of the image was changed, the container is spent and the next task gets a new one.
 //!
-//! It sees the writable layers of both overlays as they are on disk, which is all that tasks have changed, and removes through the overlays.
+//! The launcher inspects the upper layers of both overlays, which contain all changes by tasks, and removes files through the overlays.
 
-use super::{output::Output, wanted::Folder};
-use matrixai_container::OWN;
+use super::{output::OutputCapture, selection::TaskDir};
+use matrixai_container::RESERVED_DIR;
 use rustix::{
     fs::{Mode, fchmod},
     io::Errno,
@@ -21,98 +20,97 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// The writable layer of the working folder, in the launcher's folder.
-pub(crate) const MADE: &str = "made";
-/// Files and folders that are taken back; with more a new container is there sooner.
-const LEFT_MAX: usize = 2_048;
-/// How far the times of files may be behind the clock: a tick.
+/// The name, in the launcher's directory, of the working directory's upper layer.
+pub(crate) const WORK_UPPER_DIR: &str = "made";
+/// The maximum number of entries to clean up between tasks. With more, starting a new container is faster.
+const CLEANUP_ENTRIES_MAX: usize = 2_048;
+/// The maximum lag of file timestamps behind the system clock, which is one kernel tick.
 const FILE_CLOCK_LAG: Duration = Duration::from_millis(10);
-/// What tasks write to that is in memory.
+/// The in-memory file system to which tasks can write.
 const SHARED_MEMORY: &str = "/dev/shm";
 
-/// Gives this process pipes of its own as outputs, which every user of the container may open as `/dev/stdout`.
-pub(super) fn enter() -> io::Result<(Output, Output)> {
+/// Replaces this process's standard output and error with pipes that any user in the container may reopen as `/dev/stdout`.
+pub(super) fn enter() -> io::Result<(OutputCapture, OutputCapture)> {
     let ((_stdout, to_stdout), (_stderr, to_stderr)) = (io::pipe()?, io::pipe()?);
     [&to_stdout, &to_stderr].into_iter().try_for_each(|pipe| fchmod(pipe, Mode::from_raw_mode(0o666)))?;
     dup2_stdout(to_stdout)?;
     dup2_stderr(to_stderr)?;
-    let outputs = (Output::of(1)?, Output::of(2)?);
-    // Programs of the same user must not read or change it.
+    let outputs = (OutputCapture::open(1)?, OutputCapture::open(2)?);
+    // Prevent programs of the same user from reading or tracing this process.
     set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     Ok(outputs)
 }
 
-/// Ends all other processes that this user may end, at once: a fork bomb outruns whoever ends them one by one.
-pub(super) fn end_all() {
-    // To the system the group of the first process means all.
+/// Kills all other processes that this user may signal, in one call, because a fork bomb outruns killing them one by one.
+pub(super) fn kill_all() {
+    // Signalling process group 1 is `kill(-1)`, which means all processes.
     kill_process_group(Pid::INIT, Signal::KILL).ok();
 }
 
-/// The container that this launcher is in.
+/// The kind of container in which this launcher runs.
 #[derive(Debug)]
 pub(super) enum Container {
-    /// `first`: what was in the root's writable layer before any task.
+    /// A crun container. `first` lists the entries of the rootfs's upper layer before any task ran.
     Crun { first: BTreeSet<PathBuf> },
-    /// It has one task, which has made whatever has changed since then.
-    Engine { began: SystemTime },
+    /// A Docker or Podman container, which runs a single task. Every file changed since `started` is that task's.
+    Engine { started: SystemTime },
 }
 
 impl Container {
-    pub(super) fn of_crun() -> Self {
+    pub(super) fn crun() -> Self {
         Self::Crun { first: entries(&upper()).unwrap_or_default().into_iter().map(|(path, _)| path).collect() }
     }
 
-    pub(super) fn of_engine() -> Self {
-        Self::Engine { began: SystemTime::now() - FILE_CLOCK_LAG }
+    pub(super) fn engine() -> Self {
+        Self::Engine { started: SystemTime::now() - FILE_CLOCK_LAG }
     }
 
-    /// Where a task's files are.
-    pub(super) fn folder<'a>(&self, working_dir: &'a Path) -> Folder<'a> {
+    /// Returns the location of a task's files.
+    pub(super) fn task_dir<'a>(&self, working_dir: &'a Path) -> TaskDir<'a> {
         match self {
-            Self::Crun { .. } => Folder { made: Path::new(MADE), shown: Some(working_dir), since: None },
-            Self::Engine { began } => Folder { made: working_dir, shown: Some(working_dir), since: Some(*began) },
+            Self::Crun { .. } => TaskDir { upper: Path::new(WORK_UPPER_DIR), merged: Some(working_dir), since: None },
+            Self::Engine { started } => TaskDir { upper: working_dir, merged: Some(working_dir), since: Some(*started) },
         }
     }
 
-    /// Takes back what a task has left; answers whether another can follow.
-    pub(super) fn tidy(&self, working_dir: &Path) -> bool {
+    /// Removes the files that a task created, and returns whether the container can run another task.
+    pub(super) fn reset(&self, working_dir: &Path) -> bool {
         let Self::Crun { first } = self else { return false };
         let (none, upper, memory) = (BTreeSet::new(), upper(), Path::new(SHARED_MEMORY));
-        let layers = [(&*upper, Path::new("/"), first), (Path::new(MADE), working_dir, &none), (memory, memory, &none)];
+        let layers = [(&*upper, Path::new("/"), first), (Path::new(WORK_UPPER_DIR), working_dir, &none), (memory, memory, &none)];
         let is_alone =
             matches!(wait(WaitOptions::NOHANG), Err(Errno::CHILD)) && test_kill_process_group(Pid::INIT).is_err();
-        is_alone && layers.into_iter().all(|(layer, shown, first)| undo(layer, shown, first).unwrap_or(false))
+        is_alone && layers.into_iter().all(|(layer, merged, first)| undo(layer, merged, first).unwrap_or(false))
     }
 }
 
 fn upper() -> PathBuf {
-    Path::new(OWN).join("upper")
+    Path::new(RESERVED_DIR).join("upper")
 }
 
-/// Removes what a writable layer has beside `first`; answers whether all is as it was. A folder of the image stays in the layer once something
-/// was put into it, and whatever else of the image is removed leaves a mark there.
-fn undo(layer: &Path, shown: &Path, first: &BTreeSet<PathBuf>) -> io::Result<bool> {
+/// Removes the entries of an upper layer that are not in `first`, and returns whether the original state is restored. Copied-up directories may remain, but removing any other file of the image leaves a whiteout.
+fn undo(layer: &Path, merged: &Path, first: &BTreeSet<PathBuf>) -> io::Result<bool> {
     let mut changed = false;
-    for (path, is_folder) in entries(layer)?.into_iter().rev().filter(|(path, _)| !first.contains(path)) {
-        changed |= if is_folder {
-            fs::remove_dir(shown.join(path)).is_ok()
+    for (path, is_dir) in entries(layer)?.into_iter().rev().filter(|(path, _)| !first.contains(path)) {
+        changed |= if is_dir {
+            fs::remove_dir(merged.join(path)).is_ok()
         } else {
-            fs::remove_file(shown.join(path)).map(|()| true)?
+            fs::remove_file(merged.join(path)).map(|()| true)?
         };
     }
-    Ok(!changed || entries(layer)?.iter().all(|(path, is_folder)| *is_folder || first.contains(path)))
+    Ok(!changed || entries(layer)?.iter().all(|(path, is_dir)| *is_dir || first.contains(path)))
 }
 
-/// All that is in a folder, each folder before what is in it, and whether it is one.
-fn entries(folder: &Path) -> io::Result<Vec<(PathBuf, bool)>> {
+/// Lists a directory recursively, parents before their contents, with a flag for each entry that is a directory.
+fn entries(dir: &Path) -> io::Result<Vec<(PathBuf, bool)>> {
     let (mut found, mut open) = (Vec::new(), vec![PathBuf::new()]);
     while let Some(at) = open.pop() {
-        for entry in fs::read_dir(folder.join(&at))? {
+        for entry in fs::read_dir(dir.join(&at))? {
             let entry = entry?;
-            let (path, is_folder) = (at.join(entry.file_name()), entry.file_type()?.is_dir());
-            open.extend(is_folder.then(|| path.clone()));
-            found.push((path, is_folder));
-            if found.len() > LEFT_MAX {
+            let (path, is_dir) = (at.join(entry.file_name()), entry.file_type()?.is_dir());
+            open.extend(is_dir.then(|| path.clone()));
+            found.push((path, is_dir));
+            if found.len() > CLEANUP_ENTRIES_MAX {
                 return Err(io::ErrorKind::FileTooLarge.into());
             }
         }

@@ -1,10 +1,9 @@
-//! The files that are kept of a task's folder. Small ones go with its record; others are left in the launcher's folder, under names
-//! that the worker knows.
+//! Collects a task's output files. Small files are inlined in its record, and larger ones are staged in the launcher's directory under names that the worker knows.
 
 use super::{
-    task::fill,
-    wanted::{self, Folder, KEPT_MAX},
-    wire::Order,
+    task::substitute,
+    selection::{self, TaskDir, OUTPUT_FILES_MAX},
+    wire::LaunchRequest,
 };
 use crate::symlinks::{destination_of, portable_target};
 use matrixai_proto::v1::OutputFile;
@@ -18,90 +17,90 @@ use std::{
     path::Path,
 };
 
-/// Files that go with a record, bytes: each, and together.
-const SMALL_BYTES_MAX: u64 = 64 << 10;
-const ALL_SMALL_BYTES_MAX: u64 = 256 << 10;
-/// The name that stands for all that a task has made.
-pub(crate) const ALL_MADE: &str = "*";
-const ANY_MAY_RUN: u32 = 0o111;
+/// The size limits in bytes for files inlined in a record: per file, and in total.
+const INLINE_BYTES_MAX: u64 = 64 << 10;
+const INLINE_TOTAL_BYTES_MAX: u64 = 256 << 10;
+/// The pattern that stands for everything that a task created.
+pub(crate) const ALL_CREATED: &str = "*";
+const EXECUTE_BITS: u32 = 0o111;
 
-/// Where a task's file is left that does not go with its record: relative to its launcher's folder.
-pub(crate) fn left_at(order: &Order, place: impl std::fmt::Display) -> String {
-    format!("o{}.{}.{place}", order.index, order.attempt)
+/// Returns the path, relative to the launcher's directory, at which an output that is too large to inline is staged.
+pub(crate) fn staged_path(request: &LaunchRequest, slot: impl std::fmt::Display) -> String {
+    format!("o{}.{}.{slot}", request.index, request.attempt)
 }
 
-/// Takes what these names stand for out of a task's folder.
-pub(super) fn keep(names: &[String], order: &Order, folder: Folder<'_>) -> Vec<OutputFile> {
-    let mut kept = Kept::new(order, folder);
-    let names: Vec<String> = names.iter().map(|name| fill(name, order)).collect();
+/// Collects the outputs that match these names from a task's directory.
+pub(super) fn collect(names: &[String], request: &LaunchRequest, dir: TaskDir<'_>) -> Vec<OutputFile> {
+    let mut outputs = OutputCollector::new(request, dir);
+    let names: Vec<String> = names.iter().map(|name| substitute(name, request)).collect();
     for name in names.iter().cloned() {
-        match wanted::files(&name, folder) {
-            Ok(found) => found.into_iter().for_each(|path| kept.add(path, None)),
-            Err(_) if is_contained_path(&name) && folder.shown.is_some_and(|shown| shown.join(&name).is_file()) => {
-                kept.add(name, None)
+        match selection::files(&name, dir) {
+            Ok(found) => found.into_iter().for_each(|path| outputs.add(path, None)),
+            Err(_) if is_contained_path(&name) && dir.merged.is_some_and(|shown| shown.join(&name).is_file()) => {
+                outputs.add(name, None)
             }
-            Err(problem) => kept.add(name, Some(problem)),
+            Err(problem) => outputs.add(name, Some(problem)),
         }
     }
-    // A file that is asked for by name must arrive with its contents, or the task has failed.
-    for file in kept.files.iter_mut().filter(|file| names.contains(&file.path)) {
+    // A file requested by name must be delivered with its contents, or the task has failed.
+    for file in outputs.files.iter_mut().filter(|file| names.contains(&file.path)) {
         let destination = destination_of(&file.path, &file.target);
-        let is_kept = |to: &String| kept.paths.iter().any(|path| Path::new(path).starts_with(to));
-        if let Some(destination) = destination.filter(|to| !is_kept(to)) {
+        let is_collected = |to: &String| outputs.paths.iter().any(|path| Path::new(path).starts_with(to));
+        if let Some(destination) = destination.filter(|to| !is_collected(to)) {
             file.problem = format!("it is a link to {destination}, which is not kept: add that with --keep");
         } else if file.kind != OutputFile::SKIPPED {
             continue;
         }
         (file.kind, file.target) = Default::default();
     }
-    kept.files
+    outputs.files
 }
 
-/// The same of whatever a task has made in a container.
-pub(super) fn keep_all(order: &Order, folder: Folder<'_>) -> Vec<OutputFile> {
-    let mut kept = Kept::new(order, folder);
-    let wanted::Made { paths, skipped, more } = wanted::made(folder);
-    paths.into_iter().for_each(|path| kept.add(path, None));
+/// Collects everything that a task created in a container's working directory.
+pub(super) fn collect_all(request: &LaunchRequest, dir: TaskDir<'_>) -> Vec<OutputFile> {
+    let mut outputs = OutputCollector::new(request, dir);
+    let selection::CreatedFiles { paths, skipped, truncated: more } = selection::created_files(dir);
+    paths.into_iter().for_each(|path| outputs.add(path, None));
     if more {
-        let why =
-            format!("at most {KEPT_MAX} files are kept: name those that are wanted (--keep), or pack them (`tar`)");
-        kept.add(ALL_MADE.to_owned(), Some(io::Error::other(why)));
+        let reason =
+            format!("at most {OUTPUT_FILES_MAX} files are kept: select the ones you need (--keep), or pack them (`tar`)");
+        outputs.add(ALL_CREATED.to_owned(), Some(io::Error::other(reason)));
     }
-    let skipped = skipped.into_iter().take(KEPT_MAX - kept.files.len());
-    kept.files.extend(skipped.map(|(path, why)| OutputFile {
+    let skipped = skipped.into_iter().take(OUTPUT_FILES_MAX - outputs.files.len());
+    outputs.files.extend(skipped.map(|(path, reason)| OutputFile {
         path,
         kind: OutputFile::SKIPPED.to_owned(),
-        problem: why.to_owned(),
+        problem: reason.to_owned(),
         ..OutputFile::default()
     }));
-    kept.files
+    outputs.files
 }
 
-/// What is kept of a task so far.
-struct Kept<'a> {
-    order: &'a Order,
-    folder: Folder<'a>,
+/// The outputs collected from a task so far.
+struct OutputCollector<'a> {
+    request: &'a LaunchRequest,
+    dir: TaskDir<'a>,
     files: Vec<OutputFile>,
     paths: BTreeSet<String>,
-    /// Bytes that may still be kept: with the record, and in all.
-    small: u64,
-    all: u64,
+    /// The remaining byte budgets for inlined files and for all files.
+    inline_budget: u64,
+    total_budget: u64,
 }
 
-impl<'a> Kept<'a> {
-    fn new(order: &'a Order, folder: Folder<'a>) -> Self {
+impl<'a> OutputCollector<'a> {
+    fn new(request: &'a LaunchRequest, dir: TaskDir<'a>) -> Self {
         let (files, paths) = Default::default();
-        Self { order, folder, files, paths, small: ALL_SMALL_BYTES_MAX, all: SAVED_BYTES_MAX }
+        Self { request, dir, files, paths, inline_budget: INLINE_TOTAL_BYTES_MAX, total_budget: SAVED_BYTES_MAX }
     }
 
     fn add(&mut self, path: String, problem: Option<io::Error>) {
-        // Two names may stand for one file.
+        // Two patterns may match the same file.
         if !self.paths.insert(path.clone()) {
             return;
         }
-        if let Some(last) = self.files.get_mut(KEPT_MAX - 1) {
-            // Several names have too many files together. The last entry says so, and fails the task.
-            let problem = format!("at most {KEPT_MAX} files are kept: pack them (`tar`)");
+        if let Some(last) = self.files.get_mut(OUTPUT_FILES_MAX - 1) {
+            // The patterns match too many files in total. The last entry reports that, which fails the task.
+            let problem = format!("at most {OUTPUT_FILES_MAX} files are kept: pack them (`tar`)");
             *last = OutputFile { path, problem, ..OutputFile::default() };
         } else {
             let mut file = OutputFile { path, ..OutputFile::default() };
@@ -116,17 +115,17 @@ impl<'a> Kept<'a> {
         if !is_contained_path(&file.path) {
             OutputFile::SKIPPED.clone_into(&mut file.kind);
             return Err(io::Error::other(
-                "this is no path that can be kept: it is too long, or has strange characters",
+                "this path cannot be saved as an output: it is too long or contains unsupported characters",
             ));
         }
-        let path = self.folder.root().join(&file.path);
+        let path = self.dir.root().join(&file.path);
         let found = fs::symlink_metadata(&path)?;
         if !found.is_file() {
             let (kind, description) = if found.is_dir() {
                 (OutputFile::FOLDER, "it is an empty folder".to_owned())
             } else if !found.is_symlink() {
                 (OutputFile::SKIPPED, "it is a socket, a pipe or a device".to_owned())
-            } else if let Some(target) = portable_target(&fs::canonicalize(self.folder.root())?, &file.path)? {
+            } else if let Some(target) = portable_target(&fs::canonicalize(self.dir.root())?, &file.path)? {
                 file.target = target;
                 (OutputFile::LINK, format!("it is a link to {}", file.target))
             } else {
@@ -135,29 +134,29 @@ impl<'a> Kept<'a> {
             (file.kind, file.problem) = (kind.to_owned(), description);
             return Ok(());
         }
-        let left = self.all.checked_sub(found.len());
-        self.all = left.ok_or_else(|| io::Error::other(format!("all files have more than {SAVED_BYTES_MAX} bytes")))?;
-        (file.bytes, file.executable) = (found.len(), found.permissions().mode() & ANY_MAY_RUN != 0);
-        if found.len() > SMALL_BYTES_MAX.min(self.small) {
-            let left_at = left_at(self.order, self.files.len());
-            return match self.folder.shown {
-                // Nothing may be taken from under an overlay. What the task has not made is only seen through that.
-                Some(_) => fs::hard_link(self.folder.made.join(&file.path), &left_at)
-                    .or_else(|_| fs::copy(path, left_at).map(drop)),
-                None => fs::rename(path, left_at),
+        let remaining = self.total_budget.checked_sub(found.len());
+        self.total_budget = remaining.ok_or_else(|| io::Error::other(format!("the outputs exceed {SAVED_BYTES_MAX} bytes in total")))?;
+        (file.bytes, file.executable) = (found.len(), found.permissions().mode() & EXECUTE_BITS != 0);
+        if found.len() > INLINE_BYTES_MAX.min(self.inline_budget) {
+            let staged = staged_path(self.request, self.files.len());
+            return match self.dir.merged {
+                // Files must not be moved out of a mounted overlay's upper layer, so link them. Files that the task did not create are visible only through the overlay and are copied.
+                Some(_) => fs::hard_link(self.dir.upper.join(&file.path), &staged)
+                    .or_else(|_| fs::copy(path, staged).map(drop)),
+                None => fs::rename(path, staged),
             };
         }
         open(&path)?.take(found.len()).read_to_end(&mut file.data)?;
-        self.small -= found.len();
+        self.inline_budget -= found.len();
         Ok(())
     }
 }
 
-/// Opens what should be a file that a program has left: not a link to somebody else's, nor a pipe that nobody writes to.
+/// Opens a regular file that a program left. Symlinks, which could point to other users' files, and FIFOs, which could block, are refused.
 pub(crate) fn open(path: &Path) -> io::Result<File> {
     let flags = i32::try_from((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits()).unwrap_or(0);
     let file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
-    if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("this is no file")) }
+    if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("not a regular file")) }
 }
 
 #[cfg(test)]
@@ -166,34 +165,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_cannot_be_kept_says_why() {
-        let folder = tempfile::tempdir().unwrap();
-        let home = folder.path().join("home");
+    fn an_output_that_cannot_be_collected_reports_why() {
+        let dir = tempfile::tempdir().unwrap();
+        let home = dir.path().join("home");
         fs::create_dir_all(home.join("sub")).unwrap();
         fs::write(home.join("7.txt"), "seven").unwrap();
         std::os::unix::fs::symlink("/etc/passwd", home.join("link")).unwrap();
         let names = ["{index}.txt", "sub", "link", "gone", "{line}"].map(str::to_owned);
-        let order = Order { index: 7, line: Some("../7.txt".to_owned()), ..Order::default() };
-        let kept = keep(&names, &order, Folder::plain(&home));
-        assert_eq!((kept[0].path.as_str(), kept[0].data.as_slice(), kept[0].bytes), ("7.txt", &b"seven"[..], 5));
-        assert!(kept[0].problem.is_empty() && !kept[0].executable);
-        let problems: Vec<&str> = kept[1..].iter().map(|file| file.problem.as_str()).collect();
+        let request = LaunchRequest { index: 7, line: Some("../7.txt".to_owned()), ..LaunchRequest::default() };
+        let outputs = collect(&names, &request, TaskDir::plain(&home));
+        assert_eq!((outputs[0].path.as_str(), outputs[0].data.as_slice(), outputs[0].bytes), ("7.txt", &b"seven"[..], 5));
+        assert!(outputs[0].problem.is_empty() && !outputs[0].executable);
+        let problems: Vec<&str> = outputs[1..].iter().map(|file| file.problem.as_str()).collect();
         assert_eq!(
             problems[..2],
-            ["the task has made no file there", "it is a link that leads out of the working folder"]
+            ["the task created no file at this path", "it is a link that leads out of the working folder"]
         );
-        assert!(kept[1..].iter().all(OutputFile::is_missing));
-        // A pipe that nobody writes to is not waited for.
+        assert!(outputs[1..].iter().all(OutputFile::is_missing));
+        // Opening a FIFO without a writer does not block.
         let pipe = home.join("pipe");
         assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
-        assert_eq!(open(&pipe).unwrap_err().to_string(), "this is no file");
-        assert!(problems[2].contains("No such file") && problems[3].contains("no path within"), "{problems:?}");
+        assert_eq!(open(&pipe).unwrap_err().to_string(), "not a regular file");
+        assert!(problems[2].contains("No such file") && problems[3].contains("not within the working directory"), "{problems:?}");
     }
 
     #[test]
-    fn links_and_empty_folders_are_kept_and_the_rest_is_named() {
-        let folder = tempfile::tempdir().unwrap();
-        let (home, out) = (folder.path(), folder.path().join("out"));
+    fn symlinks_and_empty_directories_are_collected_and_skipped_files_are_listed() {
+        let dir = tempfile::tempdir().unwrap();
+        let (home, out) = (dir.path(), dir.path().join("out"));
         fs::create_dir_all(out.join("empty")).unwrap();
         fs::write(out.join("model"), "1").unwrap();
         fs::write(home.join(".hidden"), "1").unwrap();
@@ -204,19 +203,19 @@ mod tests {
             files.iter().map(|file| format!("{} {} {}", file.path, file.kind, file.target).trim().to_owned()).collect()
         };
         let named = |names: &[&str]| {
-            keep(
+            collect(
                 &names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>(),
-                &Order::default(),
-                Folder::plain(home),
+                &LaunchRequest::default(),
+                TaskDir::plain(home),
             )
         };
         let expected =
             ["latest link out/model", "out/empty folder", "out/model", "out/outside skipped", "out/socket skipped"];
-        let kept = named(&["latest", "out"]);
-        assert_eq!(kinds(&kept), expected);
-        assert!(!kept.iter().any(OutputFile::is_missing));
+        let outputs = named(&["latest", "out"]);
+        assert_eq!(kinds(&outputs), expected);
+        assert!(!outputs.iter().any(OutputFile::is_missing));
         assert_eq!(
-            kinds(&keep_all(&Order::default(), Folder::plain(home))),
+            kinds(&collect_all(&LaunchRequest::default(), TaskDir::plain(home))),
             [&expected[..], &[".hidden skipped"]].concat()
         );
         let alone = named(&["latest"]);
@@ -225,31 +224,31 @@ mod tests {
 
     #[test]
     fn too_many_files_and_strange_names_are_reported() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for name in ["a", "b"] {
-            fs::create_dir(folder.path().join(name)).unwrap();
-            (0..=KEPT_MAX / 2).for_each(|at| fs::write(folder.path().join(format!("{name}/{at}")), "").unwrap());
+            fs::create_dir(dir.path().join(name)).unwrap();
+            (0..=OUTPUT_FILES_MAX / 2).for_each(|at| fs::write(dir.path().join(format!("{name}/{at}")), "").unwrap());
         }
-        fs::write(folder.path().join("a/\n"), "").unwrap();
-        let kept = keep(&["a", "b"].map(str::to_owned), &Order::default(), Folder::plain(folder.path()));
-        assert_eq!((kept[0].path.as_str(), kept[0].kind.as_str()), ("a/\n", OutputFile::SKIPPED));
-        assert!(kept.len() == KEPT_MAX && kept[KEPT_MAX - 1].is_missing());
+        fs::write(dir.path().join("a/\n"), "").unwrap();
+        let outputs = collect(&["a", "b"].map(str::to_owned), &LaunchRequest::default(), TaskDir::plain(dir.path()));
+        assert_eq!((outputs[0].path.as_str(), outputs[0].kind.as_str()), ("a/\n", OutputFile::SKIPPED));
+        assert!(outputs.len() == OUTPUT_FILES_MAX && outputs[OUTPUT_FILES_MAX - 1].is_missing());
     }
 
     #[test]
     fn a_file_is_kept_once() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir(folder.path().join("out")).unwrap();
-        ["1", "2"].iter().for_each(|name| fs::write(folder.path().join("out").join(name), name).unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("out")).unwrap();
+        ["1", "2"].iter().for_each(|name| fs::write(dir.path().join("out").join(name), name).unwrap());
         let names = ["out/2", "out"].map(str::to_owned);
-        let kept = keep(&names, &Order::default(), Folder::plain(folder.path()));
-        let kept: Vec<(&str, &[u8])> = kept.iter().map(|file| (file.path.as_str(), file.data.as_slice())).collect();
-        assert_eq!(kept, [("out/2", &b"2"[..]), ("out/1", &b"1"[..])]);
+        let outputs = collect(&names, &LaunchRequest::default(), TaskDir::plain(dir.path()));
+        let outputs: Vec<(&str, &[u8])> = outputs.iter().map(|file| (file.path.as_str(), file.data.as_slice())).collect();
+        assert_eq!(outputs, [("out/2", &b"2"[..]), ("out/1", &b"1"[..])]);
     }
 
     #[test]
-    fn what_stands_in_doubled_braces_is_the_programs_own() {
-        let order = Order { index: 7, line: Some("{index}".to_owned()), ..Order::default() };
+    fn doubled_braces_escape_placeholders() {
+        let request = LaunchRequest { index: 7, line: Some("{index}".to_owned()), ..LaunchRequest::default() };
         for (text, filled) in [
             ("a{index}b{line}", "a7b{index}"),
             ("f\"{{index}} {{line}} {index}\"", "f\"{index} {line} 7\""),
@@ -257,8 +256,8 @@ mod tests {
             ("{ind{index}ex} {", "{ind7ex} {"),
             ("{other}", "{other}"),
         ] {
-            assert_eq!(fill(text, &order), filled);
+            assert_eq!(substitute(text, &request), filled);
         }
-        assert_eq!(fill("{line} {{line}}", &Order::default()), "{line} {{line}}", "it has none");
+        assert_eq!(substitute("{line} {{line}}", &LaunchRequest::default()), "{line} {{line}}", "the task has no input line");
     }
 }

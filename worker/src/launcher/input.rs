@@ -1,5 +1,4 @@
-//! The pipe that is a task's standard input. The launcher asks the worker for one chunk at a time, and only after the pipe has taken the
-//! previous one, so a program that reads slowly or never holds back the whole chain up to the client.
+//! The pipe that feeds a task's standard input. The launcher requests one chunk at a time from the worker, and only after the pipe has accepted the previous one, so a slow reader applies backpressure all the way to the client.
 
 use super::wire::InputChunk;
 use rustix::fs::{Mode, OFlags, fchmod, fcntl_setfl};
@@ -8,10 +7,10 @@ use std::io::{self, PipeReader, PipeWriter, Write as _};
 /// The launcher's end of the pipe.
 #[derive(Debug, Default)]
 pub(super) struct Input {
-    /// Absent once the input has ended or the program has closed its end, and for a task without input.
+    /// The write end, or `None` if the input has ended, the program closed its end, or the task has no input.
     pipe: Option<PipeWriter>,
     chunk: InputChunk,
-    /// Bytes of the chunk that are in the pipe.
+    /// The number of bytes of the current chunk already written to the pipe.
     written: usize,
     requested: bool,
 }
@@ -26,7 +25,7 @@ impl Input {
         Ok((Self { pipe: Some(writer), ..Self::default() }, reader))
     }
 
-    /// Takes the chunk that was requested.
+    /// Accepts the requested chunk of input.
     pub(super) fn receive(&mut self, chunk: InputChunk) {
         (self.chunk, self.written, self.requested) = (chunk, 0, false);
     }
@@ -51,7 +50,7 @@ impl Input {
         !std::mem::replace(&mut self.requested, true)
     }
 
-    /// The pipe, while data waits for room in it.
+    /// Returns the pipe if data is waiting for it to become writable.
     pub(super) fn blocked(&self) -> Option<&PipeWriter> {
         self.pipe.as_ref().filter(|_| self.written < self.chunk.data.len())
     }

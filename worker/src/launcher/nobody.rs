@@ -1,20 +1,19 @@
-//! Whether programs can have other rights than the worker: it must be root, and `nobody` somebody in its user namespace (user_namespaces(7)), which
-//! he is not where only one id is mapped.
+//! Determines whether programs can run as `nobody` instead of as the worker's user. The worker must be root, and `nobody` must be mapped in its user namespace (user_namespaces(7)), which is not so if only one ID is mapped.
 
 use super::NOBODY;
 use rustix::process::geteuid;
 use std::fs;
 
 /// Whether this process can become `nobody`.
-pub(crate) fn can_be() -> bool {
-    let says = |file: &str| fs::read_to_string(format!("/proc/self/{file}")).unwrap_or_default();
+pub(crate) fn is_available() -> bool {
+    let read_proc = |file: &str| fs::read_to_string(format!("/proc/self/{file}")).unwrap_or_default();
     geteuid().is_root()
-        && is_mapped(&says("uid_map"))
-        && is_mapped(&says("gid_map"))
-        && says("setgroups").trim() != "deny"
+        && is_mapped(&read_proc("uid_map"))
+        && is_mapped(&read_proc("gid_map"))
+        && read_proc("setgroups").trim() != "deny"
 }
 
-/// Whether a map of ids, `FIRST THERE COUNT` a line, has `nobody`. One that cannot be read says nothing.
+/// Whether an ID map (`INSIDE OUTSIDE COUNT` per line) includes `nobody`. An unreadable map is assumed to include it.
 fn is_mapped(map: &str) -> bool {
     let has = |line: &str| {
         let mut numbers = line.split_whitespace().map(|number| number.parse::<u64>().unwrap_or(0));
@@ -29,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_is_there_if_he_is_mapped() {
+    fn nobody_is_available_only_if_mapped() {
         assert!(is_mapped("         0          0 4294967295\n"));
         assert!(is_mapped("0 1000 1\n1 100000 65536\n"));
         assert!(!is_mapped("         0       1000          1\n") && !is_mapped("0 100000 65534\n"));

@@ -1,4 +1,4 @@
-//! What a task writes: its beginning goes with its record, and all of it into a file once that is more.
+//! Captures a task's standard output or error. The beginning is inlined in the task's record, and longer output is also written in full to a file.
 
 use super::masking::Masking;
 use matrixai_proto::v1::OutputFile;
@@ -11,29 +11,28 @@ use std::{
     path::PathBuf,
 };
 
-/// What goes with a task's record of each of its outputs, bytes; what is longer is also kept as a file.
-const BEGINNING_BYTES: usize = 64 << 10;
-/// Reads of an output after a task's end: more than the system keeps of it.
+/// The number of bytes of each output stream that are inlined in a task's record. Longer output is also saved as a file.
+const HEAD_BYTES: usize = 64 << 10;
+/// The maximum number of reads that drain an output after its task exits, which is more than a pipe can buffer.
 const LAST_READS_MAX: usize = 32;
 
-/// The other end of a pipe that all tasks write to, one after the other, and what the present one wrote.
+/// The read end of a pipe shared by the launcher's successive tasks, and the current task's output so far.
 #[derive(Debug)]
-pub(super) struct Output {
+pub(super) struct OutputCapture {
     pub(super) reader: File,
     chunk: Vec<u8>,
     pub(super) masking: Masking,
-    pub(super) beginning: Vec<u8>,
+    pub(super) head: Vec<u8>,
     pub(super) bytes: u64,
-    /// Where all of it goes once that is more.
-    pub(super) all: Option<PathBuf>,
-    /// Where it goes now, or why it cannot.
+    /// The path to which the full output is written if it exceeds the inline limit.
+    pub(super) spill_path: Option<PathBuf>,
+    /// The open file with the full output, or the error that prevents writing it.
     file: Option<io::Result<File>>,
 }
 
-impl Output {
-    /// Opens the pipe that this process has as its standard output (1) or error (2). It never ends, since the launcher itself
-    /// could write to it, too: so reading must not block.
-    pub(super) fn of(descriptor: u32) -> io::Result<Self> {
+impl OutputCapture {
+    /// Opens the read end of this process's standard output (1) or error (2) pipe. Reads are non-blocking, because the launcher holds the write end and so the pipe never reaches EOF.
+    pub(super) fn open(descriptor: u32) -> io::Result<Self> {
         let flags = i32::try_from(OFlags::NONBLOCK.bits()).unwrap_or(0);
         let path = format!("/proc/self/fd/{descriptor}");
         let reader = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
@@ -41,22 +40,22 @@ impl Output {
             reader,
             chunk: vec![0; 64 << 10],
             masking: Masking::default(),
-            beginning: Vec::new(),
+            head: Vec::new(),
             bytes: 0,
-            all: None,
+            spill_path: None,
             file: None,
         })
     }
 
-    /// Reads some of what is there; false if there is nothing.
+    /// Reads some of the available output. Returns `false` if there is none.
     pub(super) fn read(&mut self) -> bool {
         let Ok(count) = self.reader.read(&mut self.chunk) else { return false };
         let chunk = std::mem::take(&mut self.chunk);
-        if self.masking.is_idle() {
+        if self.masking.is_empty() {
             self.add(&chunk[..count]);
         } else {
-            let shown = self.masking.pass(&chunk[..count], false);
-            self.add(&shown);
+            let masked = self.masking.filter(&chunk[..count], false);
+            self.add(&masked);
         }
         self.chunk = chunk;
         count > 0
@@ -64,17 +63,17 @@ impl Output {
 
     fn add(&mut self, new: &[u8]) {
         self.bytes += new.len() as u64;
-        if self.file.is_none() && self.beginning.len() + new.len() > BEGINNING_BYTES {
-            let all = self.all.take();
+        if self.file.is_none() && self.head.len() + new.len() > HEAD_BYTES {
+            let all = self.spill_path.take();
             self.file = all.map(|path| {
-                // Programs can write to the folder: nothing that they put there is written through.
+                // Use `create_new`, because programs can write to the directory and could plant a symlink there.
                 let mut file = OpenOptions::new().write(true).create_new(true).open(path)?;
-                file.write_all(&self.beginning).map(|()| file)
+                file.write_all(&self.head).map(|()| file)
             });
         }
         if let Some(Ok(file)) = &mut self.file {
             let written = if self.bytes > OUTPUT_BYTES_MAX {
-                Err(io::Error::other(format!("it wrote more than {OUTPUT_BYTES_MAX} bytes")))
+                Err(io::Error::other(format!("the task wrote more than {OUTPUT_BYTES_MAX} bytes")))
             } else {
                 file.write_all(new)
             };
@@ -82,8 +81,8 @@ impl Output {
                 self.file = Some(Err(error));
             }
         }
-        let room = BEGINNING_BYTES - self.beginning.len();
-        self.beginning.extend(new.iter().take(room));
+        let space_left = HEAD_BYTES - self.head.len();
+        self.head.extend(new.iter().take(space_left));
     }
 
     pub(super) fn read_rest(&mut self) {
@@ -92,11 +91,11 @@ impl Output {
                 break;
             }
         }
-        let held = self.masking.pass(&[], true);
+        let held = self.masking.filter(&[], true);
         self.add(&held);
     }
 
-    /// Its beginning, how much there was, and where all of it is left if that is more.
+    /// Returns the beginning of the output, its total size, and the entry for the full file if one was needed, and resets the capture.
     pub(super) fn take(&mut self) -> (Vec<u8>, u64, Option<OutputFile>) {
         let bytes = std::mem::take(&mut self.bytes);
         let all = self.file.take().map(|file| OutputFile {
@@ -104,6 +103,6 @@ impl Output {
             problem: file.err().map(|error| error.to_string()).unwrap_or_default(),
             ..OutputFile::default()
         });
-        (std::mem::take(&mut self.beginning), bytes, all)
+        (std::mem::take(&mut self.head), bytes, all)
     }
 }

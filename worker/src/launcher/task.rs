@@ -1,22 +1,21 @@
-//! One task: a process in a folder and a process group of its own, whose output is read as it comes, and which ends with all
-//! that it started when it takes too long, or is not wanted any more (`notice.rs`).
+//! Runs one task as a process with its own directory and process group, and streams its output. The task and all its descendants are killed if it times out or is stopped (`termination.rs`).
 
 use super::{
-    Records,
-    contained::{self, Container, MADE},
-    family,
-    files::{self, left_at},
+    RecordWriter,
+    contained::{self, Container, WORK_UPPER_DIR},
+    process_tree,
+    files::{self, staged_path},
     gang,
     input::Input,
-    is_machines,
+    is_machine_fault,
     masking::Masking,
-    notice::Notice,
-    orders::Orders,
-    output::Output,
-    wanted::Folder,
-    wire::{Order, Setup},
+    termination::Termination,
+    requests::RequestQueue,
+    output::OutputCapture,
+    selection::TaskDir,
+    wire::{LaunchRequest, JobSetup},
 };
-use crate::hardware::BY_BUS;
+use crate::hardware::PCI_BUS_ORDER;
 use matrixai_container::remove;
 use matrixai_proto::v1::{Bundle, TaskRecord, Variable};
 use rustix::{
@@ -33,108 +32,107 @@ use std::{
 };
 use wait4::Wait4 as _;
 
-/// How tasks end, in the order of their numbers in a block's hash.
-pub(crate) const ENDS: [&str; 5] = [EXITED, SIGNALLED, TIMED_OUT, NOT_STARTED, INCOMPLETE];
+/// The final outcomes of a task, ordered by their numbers in a chunk's hash.
+pub(crate) const FINAL_OUTCOMES: [&str; 5] = [EXITED, SIGNALLED, TIMED_OUT, NOT_STARTED, INCOMPLETE];
 pub(crate) const EXITED: &str = "exited";
 pub(crate) const SIGNALLED: &str = "signalled";
 pub(crate) const TIMED_OUT: &str = "timed_out";
 pub(crate) const NOT_STARTED: &str = "not_started";
-/// Nothing could be started here. No task ends so: the worker gives its lease back.
+/// An internal outcome: this machine cannot start programs, so the worker returns the lease.
 pub(crate) const UNABLE: &str = "unable";
-/// It was not begun, or had to end for others. No task ends so: it runs again later.
-pub(crate) const IN_VAIN: &str = "in_vain";
-/// It waited behind one that takes long. No task ends so: another launcher has it.
-pub(crate) const BEHIND: &str = "behind";
-/// Its container cannot be used again. No task ends so: a new one has it.
+/// An internal outcome: the task was preempted or never started, and runs again later.
+pub(crate) const PREEMPTED: &str = "in_vain";
+/// An internal outcome: the task was queued behind a long-running one and is handed to another launcher.
+pub(crate) const HANDED_BACK: &str = "behind";
+/// An internal outcome: the container cannot be reused, so the task runs in a new one.
 pub(crate) const SPENT: &str = "spent";
-/// The task runs, and has room for the next chunk of its standard input. No task ends so.
+/// An internal message: the task is still running and is ready for the next chunk of its standard input.
 pub(crate) const WANTS_INPUT: &str = "wants_input";
-/// The task exited with 0 and lacks a file that was to be kept, or a part of its standard input.
+/// The task exited with 0, but a requested output file or part of its standard input is missing.
 pub(crate) const INCOMPLETE: &str = "incomplete";
 
-/// How often a silent task is looked at: how much memory it has, what it left behind. Short ones are looked at, too. Whoever runs longer than that
-/// holds up nobody behind it.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-const LOOK_FIRST: Duration = Duration::from_millis(10);
-/// The same where the system does not tell when a process ends.
-const LOOK_BLINDLY_EVERY: Duration = Duration::from_millis(1);
-/// How often a task that goes on writing is told of; in its first second sooner, for whoever waits for its first line.
-const TELL_FIRST: Duration = Duration::from_millis(20);
-const TELL_EVERY: Duration = Duration::from_secs(1);
-/// Where programs are looked for, unless their environment says something else.
+/// The interval at which a task's memory is sampled and its orphans are reaped. The first poll comes sooner, so that short tasks are sampled too. Tasks queued behind one that runs longer than the interval are handed back.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const FIRST_POLL_DELAY: Duration = Duration::from_millis(10);
+/// The poll interval if the kernel has no pidfd to signal a process's exit.
+const POLL_INTERVAL_WITHOUT_PIDFD: Duration = Duration::from_millis(1);
+/// The delay before a running task's first output is reported, which is short for users waiting for the first line, and the maximum interval between later reports.
+const FIRST_REPORT_DELAY: Duration = Duration::from_millis(20);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// The default `PATH` of tasks.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Where tasks run one after the other: what each needs anew would cost more than the shortest of them.
+/// Runs tasks one after another, reusing resources whose setup would cost more than a short task.
 #[derive(Debug)]
-pub(super) struct Place {
-    setup: Setup,
+pub(super) struct TaskExecutor {
+    setup: JobSetup,
     container: Option<Container>,
-    /// A task has left in it what the next one must not find.
+    /// Whether a task left changes in the container that the next task must not see.
     pub(super) spent: bool,
-    /// The folder of tasks without inputs, if it is there; another one when what a task left cannot be removed.
-    folder: u32,
-    there: bool,
-    /// The program that was looked for last, where, and its file.
-    found: (String, String, PathBuf),
-    stdout: Output,
-    stderr: Output,
+    /// The number that names the directory for tasks without inputs, and whether it exists. The number increases whenever a task leaves files behind.
+    dir_number: u32,
+    dir_exists: bool,
+    /// The most recent program lookup: the program name, the `PATH`, and the resolved file.
+    program_lookup: (String, String, PathBuf),
+    stdout: OutputCapture,
+    stderr: OutputCapture,
     stdin: Input,
 }
 
-/// What came of a process.
-struct Ended {
+/// The result of a task's process.
+struct ProcessResult {
     status: Option<ExitStatus>,
-    notice: Notice,
+    termination: Termination,
     peak_kib: u64,
 }
 
-impl Place {
-    pub(super) fn new((stdout, stderr): (Output, Output), container: Option<Container>) -> Self {
+impl TaskExecutor {
+    pub(super) fn new((stdout, stderr): (OutputCapture, OutputCapture), container: Option<Container>) -> Self {
         Self {
-            setup: Setup::default(),
+            setup: JobSetup::default(),
             container,
             spent: false,
-            folder: 0,
-            there: false,
-            found: Default::default(),
+            dir_number: 0,
+            dir_exists: false,
+            program_lookup: Default::default(),
             stdout,
             stderr,
             stdin: Input::default(),
         }
     }
 
-    /// Tasks from now on are this array's.
-    pub(super) fn set_up(&mut self, setup: Setup) {
+    /// Configures the executor for the following tasks, which belong to this array job.
+    pub(super) fn set_up(&mut self, setup: JobSetup) {
         let masking =
             || Masking::new(setup.secrets.iter().flat_map(|secrets| &secrets.env).map(|secret| secret.value.as_str()));
         (self.stdout.masking, self.stderr.masking) = (masking(), masking());
         self.setup = setup;
     }
 
-    /// Runs a task to its end. An error: nobody wants it any more, and it has ended.
+    /// Runs a task to completion. An error means that the worker is gone, and the task has then been killed.
     pub(super) fn run(
         &mut self,
-        order: &Order,
-        orders: &mut Orders<'_>,
-        records: &mut Records<'_>,
+        request: &LaunchRequest,
+        requests: &mut RequestQueue<'_>,
+        records: &mut RecordWriter<'_>,
     ) -> io::Result<TaskRecord> {
-        let began = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let started = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let start = Instant::now();
-        let record = TaskRecord { started_us: micros(began), ..record_of(order) };
-        if orders.stop().is_some() {
-            return Ok(TaskRecord { end: IN_VAIN.to_owned(), ..record });
+        let record = TaskRecord { started_us: micros(started), ..initial_record(request) };
+        if requests.stop().is_some() {
+            return Ok(TaskRecord { end: PREEMPTED.to_owned(), ..record });
         }
-        // The programs before it had these, too, and may have changed how they are written to.
+        // Reset the pipes' status flags, which earlier programs shared and may have changed.
         fcntl_setfl(io::stdout(), OFlags::empty())?;
         fcntl_setfl(io::stderr(), OFlags::empty())?;
-        let mut child = match self.command(order).and_then(|mut command| command.spawn()) {
+        let mut child = match self.command(request).and_then(|mut command| command.spawn()) {
             Ok(child) => child,
             Err(error) => {
                 self.stdin = Input::default();
                 let program = self.setup.argv.first().map_or("", String::as_str);
                 let record = not_started(record, &format!("{program}: {error}"));
-                let there = Path::new(&self.folder_of(order)).is_dir();
-                return Ok(if there && !is_machines(&error) {
+                let dir_exists = Path::new(&self.task_dir(request)).is_dir();
+                return Ok(if dir_exists && !is_machine_fault(&error) {
                     record
                 } else {
                     TaskRecord { end: UNABLE.to_owned(), ..record }
@@ -143,21 +141,21 @@ impl Place {
         };
         let [limit_s, grace_s] = [self.setup.time_limit_s, self.setup.grace_s].map(|s| Duration::from_secs(s.into()));
         let limit = (!limit_s.is_zero()).then(|| start + limit_s);
-        self.stdout.all = Some(left_at(order, "stdout").into());
-        self.stderr.all = Some(left_at(order, "stderr").into());
-        let ended = self.follow(&mut child, (limit, grace_s), orders, records, &record)?;
+        self.stdout.spill_path = Some(staged_path(request, "stdout").into());
+        self.stderr.spill_path = Some(staged_path(request, "stderr").into());
+        let ended = self.supervise(&mut child, (limit, grace_s), requests, records, &record)?;
         self.stdin = Input::default();
-        let own = PathBuf::from(self.folder_of(order));
-        let folder = self
+        let own = PathBuf::from(self.task_dir(request));
+        let dir = self
             .container
             .as_ref()
-            .map_or(Folder::plain(&own), |container| container.folder(Path::new(&self.setup.working_dir)));
-        let outputs = if self.setup.keeps_all {
-            files::keep_all(order, folder)
+            .map_or(TaskDir::plain(&own), |container| container.task_dir(Path::new(&self.setup.working_dir)));
+        let outputs = if self.setup.collects_all {
+            files::collect_all(request, dir)
         } else {
-            files::keep(&self.setup.outputs, order, folder)
+            files::collect(&self.setup.outputs, request, dir)
         };
-        self.tidy(order);
+        self.clean_up(request);
         let (stdout, stdout_bytes, all_stdout) = self.stdout.take();
         let (stderr, stderr_bytes, all_stderr) = self.stderr.take();
         let (end, code) = end(&ended);
@@ -179,129 +177,127 @@ impl Place {
         })
     }
 
-    /// Where what a task writes is, in the launcher's folder.
-    fn folder_of(&self, order: &Order) -> String {
-        let own = || if self.container.is_some() { MADE.to_owned() } else { self.folder.to_string() };
-        order.folder.clone().unwrap_or_else(own)
+    /// Returns the directory, relative to the launcher's, that receives a task's files.
+    fn task_dir(&self, request: &LaunchRequest) -> String {
+        let own = || if self.container.is_some() { WORK_UPPER_DIR.to_owned() } else { self.dir_number.to_string() };
+        request.input_dir.clone().unwrap_or_else(own)
     }
 
-    fn command(&mut self, order: &Order) -> io::Result<Command> {
-        let (setup, folder) = (&self.setup, self.folder_of(order));
-        if self.container.is_none() && order.folder.is_none() && !self.there {
-            fs::create_dir(&folder)?;
-            self.there = true;
+    fn command(&mut self, request: &LaunchRequest) -> io::Result<Command> {
+        let (setup, dir) = (&self.setup, self.task_dir(request));
+        if self.container.is_none() && request.input_dir.is_none() && !self.dir_exists {
+            fs::create_dir(&dir)?;
+            self.dir_exists = true;
         }
         let (working_dir, start_dir) = match self.container {
             Some(_) => (PathBuf::from(&setup.working_dir), setup.start_dir.clone()),
-            None => (Path::new(&setup.folder).join(&folder), folder),
+            None => (Path::new(&setup.launcher_dir).join(&dir), dir),
         };
-        let mut argv = setup.argv.iter().map(|text| fill(text, order));
+        let mut argv = setup.argv.iter().map(|text| substitute(text, request));
         let program = argv.next().unwrap_or_default();
         let own = setup.base_env.iter().chain(&setup.env).rfind(|variable| variable.name == "PATH");
-        let path = own.map_or_else(|| PATH.to_owned(), |variable| fill(&variable.value, order));
-        if (&self.found.0, &self.found.1) != (&program, &path) {
-            let file = found(&program, &path, Path::new(&start_dir));
-            self.found = (program.clone(), path, file);
+        let path = own.map_or_else(|| PATH.to_owned(), |variable| substitute(&variable.value, request));
+        if (&self.program_lookup.0, &self.program_lookup.1) != (&program, &path) {
+            let file = resolve_program(&program, &path, Path::new(&start_dir));
+            self.program_lookup = (program.clone(), path, file);
         }
         let checkpoint = Some(&setup.checkpoint).filter(|named| !named.is_empty()).map(|named| working_dir.join(named));
-        let as_it_is = |variable: &'_ Variable| (variable.name.clone(), variable.value.clone());
+        let verbatim = |variable: &'_ Variable| (variable.name.clone(), variable.value.clone());
         let mut stdin = Stdio::null();
         if setup.has_input {
             let (input, pipe) = Input::open()?;
             (self.stdin, stdin) = (input, pipe.into());
         }
-        let mut command = Command::new(&self.found.2);
+        let mut command = Command::new(&self.program_lookup.2);
         command
             .args(argv)
             .env_clear()
             .env("PATH", PATH)
             .env("HOME", working_dir)
-            .envs(setup.base_env.iter().map(as_it_is))
+            .envs(setup.base_env.iter().map(verbatim))
             .env("MATRIXAI_JOB", &setup.job)
-            .env("MATRIXAI_INDEX", order.told().to_string())
-            .env("MATRIXAI_ATTEMPT", order.attempt.to_string())
-            .env("MATRIXAI_LEASE", order.lease.to_string())
+            .env("MATRIXAI_INDEX", request.visible_index().to_string())
+            .env("MATRIXAI_ATTEMPT", request.attempt.to_string())
+            .env("MATRIXAI_LEASE", request.lease.to_string())
             .env("MATRIXAI_TASKS", setup.tasks.to_string())
-            .env("MATRIXAI_CORES", order.cores.to_string())
-            .envs(gang::variables(setup, order))
-            .envs(checkpoint.map(|folder| ("MATRIXAI_CHECKPOINT", folder)))
-            .envs(order.line.as_ref().map(|line| ("MATRIXAI_LINE", line)))
-            .envs(order.gpus.as_ref().map(|gpus| ("CUDA_VISIBLE_DEVICES", gpus)))
-            .env(BY_BUS.0, BY_BUS.1)
-            .envs(setup.env.iter().map(|variable| (&variable.name, fill(&variable.value, order))))
-            .envs(setup.secrets.iter().flat_map(|secrets| &secrets.env).map(as_it_is))
+            .env("MATRIXAI_CORES", request.cores.to_string())
+            .envs(gang::variables(setup, request))
+            .envs(checkpoint.map(|dir| ("MATRIXAI_CHECKPOINT", dir)))
+            .envs(request.line.as_ref().map(|line| ("MATRIXAI_LINE", line)))
+            .envs(request.gpus.as_ref().map(|gpus| ("CUDA_VISIBLE_DEVICES", gpus)))
+            .env(PCI_BUS_ORDER.0, PCI_BUS_ORDER.1)
+            .envs(setup.env.iter().map(|variable| (&variable.name, substitute(&variable.value, request))))
+            .envs(setup.secrets.iter().flat_map(|secrets| &secrets.env).map(verbatim))
             .current_dir(start_dir)
             .stdin(stdin)
             .process_group(0);
         Ok(command)
     }
 
-    /// Follows a process to its end, which is when it has ended, not when whatever it left behind does: that is ended too. Only where it was
-    /// told to end the others of its group have their time, since a shell may end before what it runs.
-    /// `limit`: until when it may run, and how long it may still take then; `record`: what is known of it so far.
-    fn follow(
+    /// Supervises a task until its main process exits, and then kills anything that it left running. During a grace period the rest of its process group may finish too, since a shell may exit before its children. `limit` and `grace` are the time limit and its grace period, and `record` is the task's record so far.
+    fn supervise(
         &mut self,
         process: &mut Child,
         (limit, grace): (Option<Instant>, Duration),
-        orders: &mut Orders<'_>,
-        records: &mut Records<'_>,
+        requests: &mut RequestQueue<'_>,
+        records: &mut RecordWriter<'_>,
         record: &TaskRecord,
-    ) -> io::Result<Ended> {
+    ) -> io::Result<ProcessResult> {
         let child =
-            i32::try_from(process.id()).ok().and_then(Pid::from_raw).ok_or_else(|| io::Error::other("no id"))?;
-        let end = pidfd_open(child, PidfdFlags::empty()).ok();
-        let look_every = if end.is_some() { LOOK_EVERY } else { LOOK_BLINDLY_EVERY };
-        let began = Instant::now();
-        let (mut status, mut peak_kib, mut notice) = (None, 0, Notice::new(child, limit, grace));
-        let mut look_at = Instant::now() + look_every.min(LOOK_FIRST);
-        let (mut tell_at, mut told, mut prompted) = (began + TELL_FIRST, 0, began);
+            i32::try_from(process.id()).ok().and_then(Pid::from_raw).ok_or_else(|| io::Error::other("the child process has no valid PID"))?;
+        let pidfd = pidfd_open(child, PidfdFlags::empty()).ok();
+        let poll_interval = if pidfd.is_some() { POLL_INTERVAL } else { POLL_INTERVAL_WITHOUT_PIDFD };
+        let started = Instant::now();
+        let (mut status, mut peak_kib, mut termination) = (None, 0, Termination::new(child, limit, grace));
+        let mut next_poll = Instant::now() + poll_interval.min(FIRST_POLL_DELAY);
+        let (mut next_report, mut reported_bytes, mut prompted) = (started + FIRST_REPORT_DELAY, 0, started);
         loop {
             let now = Instant::now();
-            notice.heed(orders.stop(), now);
-            if notice.is_over(now) || status.is_some() && (!notice.is_given() || notice.is_heard()) {
+            termination.apply_stop(requests.stop(), now);
+            if termination.should_kill(now) || status.is_some() && (!termination.has_started() || termination.group_has_exited()) {
                 break;
             }
-            if let Some(chunk) = orders.take_input() {
+            if let Some(chunk) = requests.take_input() {
                 self.stdin.receive(chunk);
-                // Somebody may be waiting for the answer, as for the first line.
-                (prompted, tell_at) = (now, tell_at.min(now + TELL_FIRST));
+                // Report output promptly after new input, because a user may be waiting for the response.
+                (prompted, next_report) = (now, next_report.min(now + FIRST_REPORT_DELAY));
             }
             if self.stdin.feed() {
-                let request = TaskRecord { end: WANTS_INPUT.to_owned(), ..record.clone() };
-                if let Err(error) = records.push(&request).and_then(|()| records.send()) {
-                    family::end(process, child, status);
+                let input_request = TaskRecord { end: WANTS_INPUT.to_owned(), ..record.clone() };
+                if let Err(error) = records.push(&input_request).and_then(|()| records.send()) {
+                    process_tree::kill_tree(process, child, status);
                     return Err(error);
                 }
             }
-            let until_look = look_at.saturating_duration_since(now);
-            let until_due = notice.due().map(|due| due.saturating_duration_since(now));
-            let until_told =
-                (self.stdout.bytes + self.stderr.bytes > told).then(|| tell_at.saturating_duration_since(now));
-            let wait = [until_due, until_told, records.wait(now)].into_iter().flatten().fold(until_look, Duration::min);
+            let until_poll = next_poll.saturating_duration_since(now);
+            let until_due = termination.next_deadline().map(|due| due.saturating_duration_since(now));
+            let until_report =
+                (self.stdout.bytes + self.stderr.bytes > reported_bytes).then(|| next_report.saturating_duration_since(now));
+            let wait = [until_due, until_report, records.time_until_due(now)].into_iter().flatten().fold(until_poll, Duration::min);
             let mut fds = vec![
-                PollFd::new(orders.channel, PollFlags::IN),
+                PollFd::new(requests.channel, PollFlags::IN),
                 PollFd::new(&self.stdout.reader, PollFlags::IN),
                 PollFd::new(&self.stderr.reader, PollFlags::IN),
             ];
-            let watched_end = end.as_ref().filter(|_| status.is_none());
-            fds.extend(watched_end.map(|end| PollFd::new(end, PollFlags::IN)));
+            let watched_pidfd = pidfd.as_ref().filter(|_| status.is_none());
+            fds.extend(watched_pidfd.map(|pidfd| PollFd::new(pidfd, PollFlags::IN)));
             fds.extend(self.stdin.blocked().map(|pipe| PollFd::new(pipe, PollFlags::OUT)));
             let wait = Timespec { tv_sec: wait.as_secs().try_into().unwrap_or(0), tv_nsec: wait.subsec_nanos().into() };
             let polled = poll(&mut fds, Some(&wait)).is_ok();
-            let happened = |place: usize| polled && fds.get(place).is_some_and(|fd| !fd.revents().is_empty());
-            let (heard, out, err) = (happened(0), happened(1), happened(2));
-            let over = watched_end.is_some() && happened(3)
-                || end.is_none() && status.is_none() && family::has_ended(WaitId::Pid(child));
-            let gone = heard && !orders.hear().unwrap_or(false);
+            let happened = |position: usize| polled && fds.get(position).is_some_and(|fd| !fd.revents().is_empty());
+            let (channel_readable, out, err) = (happened(0), happened(1), happened(2));
+            let exited = watched_pidfd.is_some() && happened(3)
+                || pidfd.is_none() && status.is_none() && process_tree::has_exited(WaitId::Pid(child));
+            let gone = channel_readable && !requests.receive().unwrap_or(false);
             let sent = if gone { Err(io::ErrorKind::BrokenPipe.into()) } else { records.send_if_due(Instant::now()) };
             if sent.is_err() {
-                family::end(process, child, status);
+                process_tree::kill_tree(process, child, status);
                 sent?;
             }
-            if over && !notice.is_given() {
+            if exited && !termination.has_started() {
                 break;
             }
-            if over && let Ok(used) = process.wait4() {
+            if exited && let Ok(used) = process.wait4() {
                 (status, peak_kib) = (Some(used.status), peak_kib.max(used.rusage.maxrss >> 10));
             }
             if out {
@@ -311,123 +307,122 @@ impl Place {
                 self.stderr.read();
             }
             let written = self.stdout.bytes + self.stderr.bytes;
-            if written > told && Instant::now() >= tell_at {
-                (told, tell_at) = (written, Instant::now() + prompted.elapsed().min(TELL_EVERY));
-                if let Err(error) = records.push(&self.so_far(record)) {
-                    family::end(process, child, status);
+            if written > reported_bytes && Instant::now() >= next_report {
+                (reported_bytes, next_report) = (written, Instant::now() + prompted.elapsed().min(REPORT_INTERVAL));
+                if let Err(error) = records.push(&self.interim_record(record)) {
+                    process_tree::kill_tree(process, child, status);
                     return Err(error);
                 }
             }
-            if Instant::now() >= look_at {
-                look_at = Instant::now() + look_every;
-                if began.elapsed() >= LOOK_EVERY {
-                    for order in orders.hand_back() {
-                        let behind = TaskRecord { end: BEHIND.to_owned(), ..record_of(&order) };
-                        if let Err(error) = records.push(&behind) {
-                            family::end(process, child, status);
+            if Instant::now() >= next_poll {
+                next_poll = Instant::now() + poll_interval;
+                if started.elapsed() >= POLL_INTERVAL {
+                    for queued in requests.hand_back() {
+                        let handed_back = TaskRecord { end: HANDED_BACK.to_owned(), ..initial_record(&queued) };
+                        if let Err(error) = records.push(&handed_back) {
+                            process_tree::kill_tree(process, child, status);
                             return Err(error);
                         }
                     }
                 }
-                peak_kib = peak_kib.max(family::memory_kib(child));
-                family::reap_orphans(child);
+                peak_kib = peak_kib.max(process_tree::memory_kib(child));
+                process_tree::reap_orphans(child);
             }
         }
         if self.container.is_some() {
-            contained::end_all();
+            contained::kill_all();
         }
-        let (status, used_kib) = family::end(process, child, status);
+        let (status, used_kib) = process_tree::kill_tree(process, child, status);
         self.stdout.read_rest();
         self.stderr.read_rest();
-        Ok(Ended { status, notice, peak_kib: peak_kib.max(used_kib) })
+        Ok(ProcessResult { status, termination, peak_kib: peak_kib.max(used_kib) })
     }
 
-    /// What a task has written that has not ended.
-    fn so_far(&self, record: &TaskRecord) -> TaskRecord {
+    /// Returns an interim record with a running task's output so far.
+    fn interim_record(&self, record: &TaskRecord) -> TaskRecord {
         TaskRecord {
-            stdout: self.stdout.beginning.clone(),
+            stdout: self.stdout.head.clone(),
             stdout_bytes: self.stdout.bytes,
-            stderr: self.stderr.beginning.clone(),
+            stderr: self.stderr.head.clone(),
             stderr_bytes: self.stderr.bytes,
             ..record.clone()
         }
     }
 
-    /// The next task finds an empty folder.
-    fn tidy(&mut self, order: &Order) {
+    /// Cleans up so that the next task starts in an empty directory.
+    fn clean_up(&mut self, request: &LaunchRequest) {
         if let Some(container) = &self.container {
-            // The worker has yet to read its last checkpoint.
-            self.spent = !self.setup.checkpoint.is_empty() || !container.tidy(Path::new(&self.setup.working_dir));
+            // A container with a checkpoint directory is not reused, because the worker has yet to read the last checkpoint.
+            self.spent = !self.setup.checkpoint.is_empty() || !container.reset(Path::new(&self.setup.working_dir));
             return;
         }
-        let folder = self.folder.to_string();
-        let empty = || fs::read_dir(&folder).is_ok_and(|mut entries| entries.next().is_none());
-        if order.folder.is_none() && !empty() {
-            // What cannot be removed goes with the launcher's folder.
-            remove(Path::new(&folder)).ok();
-            (self.folder, self.there) = (self.folder + 1, false);
+        let dir = self.dir_number.to_string();
+        let empty = || fs::read_dir(&dir).is_ok_and(|mut entries| entries.next().is_none());
+        if request.input_dir.is_none() && !empty() {
+            // Anything that cannot be removed now is removed later with the launcher's directory.
+            remove(Path::new(&dir)).ok();
+            (self.dir_number, self.dir_exists) = (self.dir_number + 1, false);
         }
     }
 }
 
-/// The record of a task whose program could not be started.
-pub(crate) fn not_started(record: TaskRecord, why: &str) -> TaskRecord {
-    let stderr = format!("{why}\n").into_bytes();
+/// Returns the record of a task whose program could not be started.
+pub(crate) fn not_started(record: TaskRecord, reason: &str) -> TaskRecord {
+    let stderr = format!("{reason}\n").into_bytes();
     let stderr_bytes = stderr.len() as u64;
     TaskRecord { end: NOT_STARTED.to_owned(), stderr, stderr_bytes, ..record }
 }
 
-/// What is known of a task before it begins.
-pub(crate) fn record_of(order: &Order) -> TaskRecord {
+/// Returns the initial record of a task that has not started yet.
+pub(crate) fn initial_record(request: &LaunchRequest) -> TaskRecord {
     TaskRecord {
-        index: order.index,
-        attempt: order.attempt,
-        resumed: order.resumes,
+        index: request.index,
+        attempt: request.attempt,
+        resumed: request.resumes,
         bundle_revision: Bundle::REVISION,
         ..TaskRecord::default()
     }
 }
 
-fn end(ended: &Ended) -> (&'static str, i32) {
-    // None if it ended by itself, which it may also do when it is told to.
+fn end(ended: &ProcessResult) -> (&'static str, i32) {
+    // The signal is 0 if the task exited by itself, which it may also do after SIGTERM.
     let signal = ended.status.and_then(|status| status.signal()).unwrap_or(0);
-    if ended.notice.is_late() {
+    if ended.termination.is_timed_out() {
         return (TIMED_OUT, signal);
     }
-    if ended.notice.is_in_vain() {
-        return (IN_VAIN, signal);
+    if ended.termination.is_preempted() {
+        return (PREEMPTED, signal);
     }
     ended.status.and_then(|status| status.code()).map_or((SIGNALLED, signal), |code| (EXITED, code))
 }
 
-/// A text with a task's index and line in their places. What stands in doubled braces is the program's own: `{{index}}` becomes `{index}`.
-pub(crate) fn fill(text: &str, order: &Order) -> String {
+/// Substitutes a task's `{index}` and `{line}` in a text. Doubled braces escape a placeholder: `{{index}}` becomes `{index}`.
+pub(crate) fn substitute(text: &str, request: &LaunchRequest) -> String {
     if !text.contains('{') {
         return text.to_owned();
     }
-    let index = order.told().to_string();
-    let places = [Some(("{index}", index.as_str())), order.line.as_deref().map(|line| ("{line}", line))];
+    let index = request.visible_index().to_string();
+    let placeholders = [Some(("{index}", index.as_str())), request.line.as_deref().map(|line| ("{line}", line))];
     let (mut filled, mut rest) = (String::with_capacity(text.len()), text);
     while let Some(at) = rest.find('{') {
         let (before, from) = rest.split_at(at);
         filled.push_str(before);
-        let found = places.iter().flatten().find_map(|(place, value)| {
-            let own = from.strip_prefix('{').and_then(|inner| inner.strip_prefix(place)?.strip_prefix('}'));
-            own.map(|behind| (*place, behind)).or_else(|| Some((*value, from.strip_prefix(place)?)))
+        let resolve_program = placeholders.iter().flatten().find_map(|(position, value)| {
+            let own = from.strip_prefix('{').and_then(|inner| inner.strip_prefix(position)?.strip_prefix('}'));
+            own.map(|after| (*position, after)).or_else(|| Some((*value, from.strip_prefix(position)?)))
         });
-        let (put, behind) = found.unwrap_or_else(|| from.split_at(1));
+        let (put, after) = resolve_program.unwrap_or_else(|| from.split_at(1));
         filled.push_str(put);
-        rest = behind;
+        rest = after;
     }
     filled + rest
 }
 
-/// The file of a program that is named without a folder: the first that this user may run in those of `path`, which may be within the task's.
-/// (Where a search in `PATH` is left to the system, it copies the launcher first.)
-fn found(program: &str, path: &str, folder: &Path) -> PathBuf {
+/// Resolves a program name to the first executable file in `path`, whose entries may be relative to the task's directory. Leaving the search to the standard library would make it fork the launcher, which is slower.
+fn resolve_program(program: &str, path: &str, dir: &Path) -> PathBuf {
     let files = path.split(':').filter(|_| !program.contains('/')).map(|within| Path::new(within).join(program));
     let may_run = |file: &PathBuf| {
-        let file = folder.join(file);
+        let file = dir.join(file);
         file.is_file() && access(&file, Access::EXEC_OK).is_ok()
     };
     files.into_iter().find(may_run).unwrap_or_else(|| program.into())

@@ -1,59 +1,59 @@
-//! What the worker and its launchers say to each other: messages behind their lengths.
+//! The length-prefixed protobuf messages between the worker and its launchers.
 
 use matrixai_proto::v1;
 use prost::Message;
 use std::io::{self, BufRead};
 
-/// Longest message: what is kept of a task's outputs, or the arguments of a program and a line.
+/// The maximum message size, which must fit a task's inlined outputs, or a program's arguments and an input line.
 pub(crate) const BYTES_MAX: usize = 64 << 20;
 
-/// What is the same for all tasks of an array: told with its first one.
+/// The settings common to all tasks of an array job, which are sent with its first task.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Setup {
-    /// The program and its arguments, with places for index and line.
+pub(crate) struct JobSetup {
+    /// The program and its arguments, with `{index}` and `{line}` placeholders.
     #[prost(string, repeated, tag = "1")]
     pub(crate) argv: Vec<String>,
     #[prost(message, repeated, tag = "2")]
     pub(crate) env: Vec<v1::Variable>,
-    /// The job's id, in hex.
+    /// The job's ID in hex.
     #[prost(string, tag = "3")]
     pub(crate) job: String,
-    /// Longest time that a task may run, seconds; 0: no limit.
+    /// A task's time limit in seconds, or 0 for no limit.
     #[prost(uint32, tag = "4")]
     pub(crate) time_limit_s: u32,
-    /// Path of the folder that the launcher is started in.
+    /// The path of the directory in which the launcher is started.
     #[prost(string, tag = "5")]
-    pub(crate) folder: String,
-    /// Files that are kept, with places for index and line.
+    pub(crate) launcher_dir: String,
+    /// The output patterns, with `{index}` and `{line}` placeholders.
     #[prost(string, repeated, tag = "6")]
     pub(crate) outputs: Vec<String>,
-    /// How many tasks the array has.
+    /// The number of tasks in the array job.
     #[prost(uint64, tag = "7")]
     pub(crate) tasks: u64,
-    /// Under which name or address each task of a gang is reached, with commas; empty for others.
+    /// The comma-separated host names or addresses of a gang's tasks, or empty for other jobs.
     #[prost(string, tag = "8")]
     pub(crate) hosts: String,
-    /// How long a task may still take that has run for as long as it may, seconds.
+    /// The grace period in seconds after a task reaches its time limit.
     #[prost(uint32, tag = "9")]
     pub(crate) grace_s: u32,
-    /// The folder whose files outlive the machine, in each task's; empty for none.
+    /// The checkpoint directory, relative to each task's directory, or empty if there is none.
     #[prost(string, tag = "15")]
     pub(crate) checkpoint: String,
-    /// Variables that stand as they are, below all others: those of an image.
+    /// The image's environment variables. They have the lowest precedence, and placeholders in them are not substituted.
     #[prost(message, repeated, tag = "16")]
     pub(crate) base_env: Vec<v1::Variable>,
-    /// Variables whose values no output shows.
+    /// The secret environment variables, whose values are masked in output.
     #[prost(message, optional, tag = "17")]
     pub(crate) secrets: Option<Secrets>,
-    /// In a container: the folder with tasks' files, and the one in which they begin.
+    /// In a container, the directory with the tasks' files, and the directory in which tasks start.
     #[prost(string, tag = "18")]
     pub(crate) working_dir: String,
     #[prost(string, tag = "19")]
     pub(crate) start_dir: String,
-    /// In a container: whatever a task makes in its working folder is kept.
+    /// Whether everything that a task creates in a container's working directory is saved as output.
     #[prost(bool, tag = "20")]
-    pub(crate) keeps_all: bool,
-    /// The task's standard input is a pipe, for which the launcher requests chunks.
+    pub(crate) collects_all: bool,
+    /// Whether the task's standard input is a pipe, for which the launcher requests chunks.
     #[prost(bool, tag = "30")]
     pub(crate) has_input: bool,
 }
@@ -64,7 +64,7 @@ pub(crate) struct Setup {
 pub(crate) struct InputChunk {
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) data: Vec<u8>,
-    /// The input ends after it.
+    /// Whether this is the last chunk of input.
     #[prost(bool, tag = "2")]
     pub(crate) last: bool,
 }
@@ -75,7 +75,7 @@ impl std::fmt::Debug for InputChunk {
     }
 }
 
-/// Variables that no log shows.
+/// Secret environment variables, which `Debug` omits so that they are never logged.
 #[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
 pub(crate) struct Secrets {
@@ -89,50 +89,50 @@ impl std::fmt::Debug for Secrets {
     }
 }
 
-/// What runs is to end, and nothing more begins.
+/// A request to stop the running task and to start no further tasks.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub(crate) struct Stop {
-    /// How long it may still take, ms.
+pub(crate) struct StopRequest {
+    /// The grace period in ms.
     #[prost(uint64, tag = "1")]
     pub(crate) grace_ms: u64,
-    /// What came of it counts; otherwise it runs again.
+    /// Whether the stopped task's result counts. Otherwise the task runs again.
     #[prost(bool, tag = "2")]
     pub(crate) keep: bool,
-    /// It computes only where nobody else wants to from now on.
+    /// Whether the task is set to the lowest CPU priority for its grace period.
     #[prost(bool, tag = "3")]
-    pub(crate) nicest: bool,
+    pub(crate) lowest_priority: bool,
 }
 
-/// One task, or none but the end of what runs.
+/// A message to a launcher: a task to run, a stop request, or a chunk of input.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct Order {
+pub(crate) struct LaunchRequest {
     #[prost(uint64, tag = "1")]
     pub(crate) index: u64,
     #[prost(uint32, tag = "2")]
     pub(crate) attempt: u32,
     #[prost(string, optional, tag = "3")]
     pub(crate) line: Option<String>,
-    /// A folder with its inputs, in the launcher's; the launcher has one of its own for tasks without.
+    /// The directory, within the launcher's, that holds the task's inputs. Tasks without inputs use a directory that the launcher creates.
     #[prost(string, optional, tag = "4")]
-    pub(crate) folder: Option<String>,
-    /// The index that it is told, if that is another.
+    pub(crate) input_dir: Option<String>,
+    /// The index that the program sees, if it differs from `index`.
     #[prost(uint64, optional, tag = "5")]
     pub(crate) stands_for: Option<u64>,
-    /// The GPUs that it may use, as `CUDA_VISIBLE_DEVICES` has them, where there are any.
+    /// The task's GPUs as a value for `CUDA_VISIBLE_DEVICES`, if the machine has any.
     #[prost(string, optional, tag = "6")]
     pub(crate) gpus: Option<String>,
-    /// Another array begins with it.
+    /// The job's settings, if this task is the launcher's first of another array job.
     #[prost(message, optional, boxed, tag = "7")]
-    pub(crate) setup: Option<Box<Setup>>,
-    /// The cores that it was to have.
+    pub(crate) setup: Option<Box<JobSetup>>,
+    /// The number of cores allocated to the task.
     #[prost(uint32, tag = "8")]
     pub(crate) cores: u32,
-    /// Number of the lease under which it runs.
+    /// The number of the lease under which the task runs.
     #[prost(uint32, tag = "9")]
     pub(crate) lease: u32,
-    /// Nothing of the others is there with it.
+    /// A stop request. No other field is set with it.
     #[prost(message, optional, tag = "10")]
-    pub(crate) stop: Option<Stop>,
+    pub(crate) stop: Option<StopRequest>,
     /// Input for the running task. No other field is set with it.
     #[prost(message, optional, tag = "20")]
     pub(crate) input: Option<InputChunk>,
@@ -141,21 +141,21 @@ pub(crate) struct Order {
     pub(crate) resumes: bool,
 }
 
-impl Order {
-    /// The index that its program is told.
-    pub(crate) fn told(&self) -> u64 {
+impl LaunchRequest {
+    /// Returns the index that the task's program sees.
+    pub(crate) fn visible_index(&self) -> u64 {
         self.stands_for.unwrap_or(self.index)
     }
 }
 
-/// Adds a message behind its length.
+/// Appends a message with its length prefix.
 pub(crate) fn frame(message: &impl Message, to: &mut Vec<u8>) {
     let length = u32::try_from(message.encoded_len()).unwrap_or(u32::MAX);
     to.extend(length.to_le_bytes());
-    message.encode(to).expect("a vector takes whatever there is");
+    message.encode(to).expect("encoding into a `Vec` cannot fail");
 }
 
-/// Takes the first message off what was received, if all of it is there.
+/// Removes and returns the first message in the buffer, if it has been received completely.
 pub(crate) fn take<M: Message + Default>(received: &mut Vec<u8>) -> io::Result<Option<M>> {
     let Some((head, rest)) = received.split_first_chunk::<4>() else { return Ok(None) };
     let length = length(*head)?;
@@ -165,13 +165,13 @@ pub(crate) fn take<M: Message + Default>(received: &mut Vec<u8>) -> io::Result<O
     Ok(Some(message))
 }
 
-/// The length of the next message, which its first four bytes say.
+/// Decodes and validates a four-byte length prefix.
 fn length(bytes: [u8; 4]) -> io::Result<usize> {
     let length = usize::try_from(u32::from_le_bytes(bytes)).unwrap_or(usize::MAX);
-    if length <= BYTES_MAX { Ok(length) } else { Err(io::Error::other("a message is too long")) }
+    if length <= BYTES_MAX { Ok(length) } else { Err(io::Error::other("a launcher message exceeds the size limit")) }
 }
 
-/// Reads a message; none when there will be no more.
+/// Reads a message, or returns `None` at the end of the stream.
 pub(crate) fn read<M: Message + Default>(from: &mut impl BufRead) -> io::Result<Option<M>> {
     if from.fill_buf()?.is_empty() {
         return Ok(None);
@@ -190,19 +190,19 @@ mod tests {
 
     #[test]
     fn messages_are_read_as_they_were_written() {
-        let orders = [1, 2].map(|index| Order { index, line: Some("a b".to_owned()), ..Order::default() });
+        let requests = [1, 2].map(|index| LaunchRequest { index, line: Some("a b".to_owned()), ..LaunchRequest::default() });
         let mut bytes = Vec::new();
-        orders.iter().for_each(|order| frame(order, &mut bytes));
+        requests.iter().for_each(|request| frame(request, &mut bytes));
         let mut from = bytes.as_slice();
-        assert_eq!(orders.each_ref().map(|_| read::<Order>(&mut from).unwrap().unwrap()), orders);
-        assert!(read::<Order>(&mut from).unwrap().is_none());
-        assert!(read::<Order>(&mut &bytes[..9]).is_err(), "half a message");
+        assert_eq!(requests.each_ref().map(|_| read::<LaunchRequest>(&mut from).unwrap().unwrap()), requests);
+        assert!(read::<LaunchRequest>(&mut from).unwrap().is_none());
+        assert!(read::<LaunchRequest>(&mut &bytes[..9]).is_err(), "half a message");
         let mut received = Vec::new();
         let taken = bytes.iter().filter_map(|byte| {
             received.push(*byte);
-            take::<Order>(&mut received).unwrap()
+            take::<LaunchRequest>(&mut received).unwrap()
         });
-        assert_eq!(taken.collect::<Vec<_>>(), orders);
-        assert!(read::<Order>(&mut &[0xff; 64][..]).is_err(), "longer than any");
+        assert_eq!(taken.collect::<Vec<_>>(), requests);
+        assert!(read::<LaunchRequest>(&mut &[0xff; 64][..]).is_err(), "longer than any");
     }
 }

@@ -1,24 +1,23 @@
-//! A lease of an array: its tasks run as many at once as the cores allow, and whole blocks are reported within a second or so
-//! (`reporter.rs`). Once all of them have begun, the next lease begins beside the last ones.
+//! Runs a lease of an array job. Tasks run with as much concurrency as the cores allow, and completed chunks are reported within about a second (`reporter.rs`). Once all tasks have started, the next lease can start alongside the last ones.
 
 mod bundle;
-mod cards;
+mod gpu_pool;
 mod checkpoint;
 mod container;
 mod cores;
-mod ending;
-mod folder;
+mod stop;
+mod workspace;
 mod inputs;
 mod leases;
-mod left;
+mod pending;
 mod limits;
 mod lines;
-mod made;
+mod task_files;
 mod outcome;
 mod outputs;
 mod pack;
 mod parts;
-mod present;
+mod live_output;
 mod range;
 mod records;
 mod reporter;
@@ -30,18 +29,18 @@ mod texts;
 mod trial;
 
 pub(crate) use container::ContainerHost;
-pub(crate) use folder::Workplace;
+pub(crate) use workspace::Workspace;
 pub(crate) use leases::Leases;
-pub(crate) use present::Present;
+pub(crate) use live_output::LiveOutput;
 pub(crate) use records::Recorder;
 
 use super::{ALL_E6, Failure, Job};
 use crate::{
     agent::{Array, Event, FAILED_PART, Report},
     convert,
-    launcher::{self, wire::Order},
+    launcher::{self, wire::LaunchRequest},
 };
-use bundle::Provisions;
+use bundle::PreparedJob;
 use inputs::Inputs;
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{
@@ -55,46 +54,46 @@ use std::{
     ops::Range,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
-use tasks::{Rest, Tasks};
-use texts::Texts;
+use tasks::{Remainder, TaskDispatcher};
+use texts::TaskParameters;
 use tokio::{sync::mpsc, time::Instant};
 
-/// How long a report's tasks must have run together for it to outlive this process, microseconds.
-const KEPT_FROM_US: u64 = 1_000_000;
-/// Blocks of tasks that do nothing which are hashed before anybody looks whether to stop.
-const BLOCKS_AT_ONCE: u32 = 1_024;
-/// Tasks that do nothing which are hashed where they are.
-const HERE_MAX: u64 = 256;
+/// The total task run time in microseconds from which a report is saved in the journal, so that it survives a restart.
+const JOURNAL_THRESHOLD_US: u64 = 1_000_000;
+/// The number of chunks of no-op tasks hashed between two cancellation checks.
+const CHUNKS_PER_CHECK: u32 = 1_024;
+/// The maximum number of no-op tasks that are hashed inline instead of on a compute thread.
+const INLINE_TASKS_MAX: u64 = 256;
 
 pub(super) async fn run(job: &Job, array: &Array) -> Result<(), Failure> {
-    let blocks = array.spec.chunks();
-    if array.since_ms < job.birth.ms && (array.spec.gang || job.birth.after_crash) {
-        // The others of a gang run without its part; and whatever ends workers must not do so for ever.
+    let chunks = array.spec.chunks();
+    if array.since_ms < job.worker_start.ms && (array.spec.gang || job.worker_start.after_crash) {
+        // Fail a lease from before a restart if it is part of a gang, whose other tasks ran on without it, or if the worker crashed, to avoid a crash loop.
         return Err(Failure::Crashed);
     }
     match &array.program.work {
         Work::Nothing if array.program.lines.is_some() || !array.program.more_lines.is_empty() => {
             return lines::run(job, array).await;
         }
-        Work::Nothing => return do_nothing(job, array, blocks).await,
+        Work::Nothing => return run_noop(job, array, chunks).await,
         Work::Drill(workload) => return range::run(job, array, *workload).await,
         Work::Command(_) | Work::Bundle => {}
     }
-    let held = Provisions::hold(job, array).await?;
-    let (array, provisions) = (&held.provisions.opened(array), &held.provisions);
-    let job = &Job { apart: job.apart && provisions.container.is_none(), ..job.clone() };
-    let texts = Texts::fetch(job, array).await?;
-    let inputs = Inputs::fetch(job, array, &texts, provisions).await?;
+    let held = PreparedJob::acquire(job, array).await?;
+    let (array, prepared) = (&held.prepared.apply_to(array), &held.prepared);
+    let job = &Job { as_nobody: job.as_nobody && prepared.container.is_none(), ..job.clone() };
+    let texts = TaskParameters::fetch(job, array).await?;
+    let inputs = Inputs::fetch(job, array, &texts, prepared).await?;
     let (done, records) = mpsc::channel(RECORDS_WAITING_MAX);
     let known = parts::fetch(job, array).await;
-    let tasks = Tasks::new(job, array, provisions, texts, inputs, &known, done);
-    let mut reporter = Reporter::new(job, array, blocks, &provisions.salt);
-    known.into_iter().for_each(|record| reporter.know(record));
-    // Reports go out while tasks run; both end when the lease is cancelled.
-    let (rest, reported) = tokio::try_join!(tasks.run(), reporter.run(records))?;
-    match rest {
-        // An urgent job waits for the machine. What had begun and is not reported runs again later.
-        Rest::Stopped(begun) if blocks.start(reported) < begun => {
+    let tasks = TaskDispatcher::new(job, array, prepared, texts, inputs, &known, done);
+    let mut reporter = Reporter::new(job, array, chunks, &prepared.salt);
+    known.into_iter().for_each(|record| reporter.add_reported(record));
+    // Reports are sent while tasks run. Both futures are dropped if the lease is cancelled.
+    let (remainder, reported) = tokio::try_join!(tasks.run(), reporter.run(records))?;
+    match remainder {
+        // The lease was preempted by an urgent job. Tasks that started but were not reported run again later.
+        Remainder::Stopped(started) if chunks.start(reported) < started => {
             let returned = v1::BlocksReturned {
                 job: array.job.to_vec(),
                 attempt: array.attempt,
@@ -102,42 +101,41 @@ pub(super) async fn run(job: &Job, array: &Array) -> Result<(), Failure> {
                 ..v1::BlocksReturned::default()
             };
             let report = convert::report(&job.key, FAILED_PART, Kind::BlocksReturned(returned));
-            job.mailbox.tell(Event::Produced { report, done_e6: ALL_E6 }).await;
+            job.mailbox.send(Event::Produced { report, done_e6: ALL_E6 }).await;
             Ok(())
         }
-        Rest::Stopped(_) | Rest::None => Ok(()),
-        Rest::Failed(why) => Err(Failure::Program(why)),
+        Remainder::Stopped(_) | Remainder::None => Ok(()),
+        Remainder::Failed(reason) => Err(Failure::Program(reason)),
     }
 }
 
-/// Hands on reports of blocks whose tasks ran for so long. What took a while is first written down; the rest costs less to run again, should
-/// the worker end before it is acknowledged, than to write.
-async fn tell(job: &Job, reports: Vec<Report>, ran_us: u64, done_e6: u32) -> Result<(), Failure> {
-    if ran_us >= KEPT_FROM_US {
+/// Sends the reports of chunks whose tasks ran for `ran_us` in total. Expensive results are journalled first. Cheap ones are not, because rerunning them after a crash costs less than the write.
+async fn send_reports(job: &Job, reports: Vec<Report>, ran_us: u64, done_e6: u32) -> Result<(), Failure> {
+    if ran_us >= JOURNAL_THRESHOLD_US {
         return job.report_all(reports, None, done_e6).await;
     }
     for report in reports {
-        job.mailbox.tell(Event::Produced { report, done_e6 }).await;
+        job.mailbox.send(Event::Produced { report, done_e6 }).await;
     }
     Ok(())
 }
 
-/// Tasks without a program: what is measured is everything around them.
-async fn do_nothing(job: &Job, array: &Array, blocks: TaskChunks) -> Result<(), Failure> {
-    let left = array.left();
-    let tasks: u64 = left.iter().map(|run| blocks.tasks_of(run.start, run.end - run.start)).sum();
-    let hash = move |go_on: &mut dyn FnMut() -> bool| {
+/// Runs no-op tasks, which exist to measure the scheduler's overhead.
+async fn run_noop(job: &Job, array: &Array, chunks: TaskChunks) -> Result<(), Failure> {
+    let unreported = array.unreported();
+    let tasks: u64 = unreported.iter().map(|run| chunks.tasks_of(run.start, run.end - run.start)).sum();
+    let hash = move |proceed: &mut dyn FnMut() -> bool| {
         let roots =
-            left.into_iter().map(|run| Some((run.clone(), report_root(&nothing_of(blocks, run, &mut *go_on)?))));
+            unreported.into_iter().map(|run| Some((run.clone(), report_root(&noop_chunk_hashes(chunks, run, &mut *proceed)?))));
         roots.collect::<Option<Vec<(Range<u32>, Hash)>>>()
     };
-    let roots = if tasks <= HERE_MAX {
-        // To wake other threads for them would take longer.
+    let roots = if tasks <= INLINE_TASKS_MAX {
+        // Hashing inline is faster than waking a compute thread.
         hash(&mut || true)
     } else {
-        let (roots, _) = job.compute(move |pacer| hash(&mut || pacer.go_on())).await?;
-        // What is left is to be written and reported, beside the next lease.
-        job.mailbox.tell(Event::Draining { key: job.key.to_string() }).await;
+        let (roots, _) = job.compute(move |pacer| hash(&mut || pacer.proceed())).await?;
+        // Only journalling and reporting remain, so the next lease may start.
+        job.mailbox.send(Event::Draining { key: job.key.to_string() }).await;
         Some(roots)
     };
     let report = |(run, root): (Range<u32>, Hash)| {
@@ -146,22 +144,22 @@ async fn do_nothing(job: &Job, array: &Array, blocks: TaskChunks) -> Result<(), 
         let done = v1::BlocksDone { job: job_id, attempt, first, count, root, ..v1::BlocksDone::default() };
         convert::report(&job.key, run.end, Kind::BlocksDone(done))
     };
-    tell(job, roots.ok_or(Failure::Stopped)?.into_iter().map(report).collect(), 0, ALL_E6).await
+    send_reports(job, roots.ok_or(Failure::Stopped)?.into_iter().map(report).collect(), 0, ALL_E6).await
 }
 
-/// When a task without a process began.
-struct Began {
+/// The start time of a task that runs without a process.
+struct TaskStart {
     unix: Duration,
     from: Instant,
 }
 
-impl Began {
+impl TaskStart {
     fn now() -> Self {
         Self { unix: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(), from: Instant::now() }
     }
 
-    /// The record of a task that has succeeded and written this.
-    fn wrote(self, order: &Order, stdout: Vec<u8>) -> v1::TaskRecord {
+    /// Returns the record of a task that succeeded with this standard output.
+    fn into_record(self, order: &LaunchRequest, stdout: Vec<u8>) -> v1::TaskRecord {
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         v1::TaskRecord {
             index: order.index,
@@ -177,16 +175,16 @@ impl Began {
     }
 }
 
-/// The hashes of blocks whose tasks did nothing; none if somebody does not go on.
-fn nothing_of(blocks: TaskChunks, all: Range<u32>, go_on: &mut dyn FnMut() -> bool) -> Option<Vec<Hash>> {
+/// Returns the hashes of chunks of no-op tasks, or `None` if `proceed` returns `false`.
+fn noop_chunk_hashes(chunks: TaskChunks, all: Range<u32>, proceed: &mut dyn FnMut() -> bool) -> Option<Vec<Hash>> {
     let nothing = TaskResult { end: 0, code: 0, stdout: sha256(&[]) };
     let (first, mut results) = (all.start, Vec::new());
-    let hashes = all.map(|block| {
-        if (block - first).is_multiple_of(BLOCKS_AT_ONCE) && !go_on() {
+    let hashes = all.map(|chunk| {
+        if (chunk - first).is_multiple_of(CHUNKS_PER_CHECK) && !proceed() {
             return None;
         }
-        results.resize(usize::try_from(blocks.tasks_of(block, 1)).unwrap_or(0), nothing);
-        Some(chunk_hash(blocks.start(block), &results))
+        results.resize(usize::try_from(chunks.tasks_of(chunk, 1)).unwrap_or(0), nothing);
+        Some(chunk_hash(chunks.start(chunk), &results))
     });
     hashes.collect()
 }

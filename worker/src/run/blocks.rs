@@ -1,6 +1,6 @@
-//! A machine's part in blocks (protocol.md §6): units of its own, tickets, and the blocks that it is drawn to write.
+//! A machine's role in block production (protocol.md §6): its own work units, lottery tickets, and the blocks that it is elected to write.
 //!
-//! Only what it signs is journalled. What gets lost is still owed, and is done again.
+//! Only signatures are journalled. Any other lost work remains assigned and is redone.
 
 use super::{ALL_E6, Failure, Job, rows};
 use crate::{
@@ -22,15 +22,15 @@ use prost::Message as _;
 use std::{sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// Longest wait for a coordinator to take a ticket, and for its next message of a block.
-const SHOW_WAIT: Duration = Duration::from_secs(5);
-const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// Largest message: an entry of the log, or a chunk of the state.
+/// The timeouts for a coordinator to accept a ticket, and for its next message while streaming a block.
+const TICKET_TIMEOUT: Duration = Duration::from_secs(5);
+const STREAM_TIMEOUT: Duration = Duration::from_secs(30);
+/// The maximum size of a message, which is a log entry or a chunk of the state.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
-/// Entries that have come and are applied in one turn.
-const ENTRIES_AT_ONCE: usize = 64;
-/// A state is loaded whose snapshot has at most one part in so many of this machine's memory.
-const MEMORY_PARTS: u64 = 4;
+/// The maximum number of received log entries applied under one compute permit.
+const ENTRIES_PER_BATCH: usize = 64;
+/// A state snapshot is loaded only if it is at most 1/N of this machine's memory, where N is this value.
+const MEMORY_DIVISOR: u64 = 4;
 
 pub(super) async fn run(job: &Job, work: &BlockWork) -> Result<(), Failure> {
     match (work, job.env.block_check) {
@@ -39,14 +39,14 @@ pub(super) async fn run(job: &Job, work: &BlockWork) -> Result<(), Failure> {
             ticket(job, *block, alpha, (*weight, *total_weight)).await;
             Ok(())
         }
-        (BlockWork::Write(drawn), Some(check)) => write(job, drawn, check).await,
-        // A seat that it could not fill is better another machine's.
+        (BlockWork::Write(elected), Some(check)) => write(job, elected, check).await,
+        // Without a block verifier, leave the writer's seat to a machine that can fill it.
         (BlockWork::Ticket { .. } | BlockWork::Write(_), None) => Ok(()),
     }
 }
 
 async fn report(job: &Job, command: Kind) {
-    job.mailbox.tell(Event::Produced { report: convert::report(&job.key, 0, command), done_e6: ALL_E6 }).await;
+    job.mailbox.send(Event::Produced { report: convert::report(&job.key, 0, command), done_e6: ALL_E6 }).await;
 }
 
 async fn own_unit(job: &Job, number: u64, size: u32, workload: Workload) -> Result<(), Failure> {
@@ -54,13 +54,13 @@ async fn own_unit(job: &Job, number: u64, size: u32, workload: Workload) -> Resu
     if env.own_share == 0.0 || env.disabled.contains(&workload.kernel()) || workload.memory_bytes() > env.ram_bytes {
         return Ok(());
     }
-    let rested = *env.own_rested.borrow();
-    sleep_until(rested).await;
-    let (begun, seed) = (Instant::now(), blocks::own_seed(env.sealer.cluster_id(), &env.machine_key, number));
-    let rows = rows::compute(job, env.compute.turn_of_all(), workload, seed, None).await?;
-    env.own_rested.send_replace(begun + begun.elapsed().div_f64(env.own_share));
+    let resume_at = *env.next_own_unit_at.borrow();
+    sleep_until(resume_at).await;
+    let (started, seed) = (Instant::now(), blocks::own_seed(env.sealer.cluster_id(), &env.machine_key, number));
+    let rows = rows::compute(job, env.compute.acquire_exclusive(), workload, seed, None).await?;
+    env.next_own_unit_at.send_replace(started + started.elapsed().div_f64(env.own_share));
     let digest = digest(&workload.header(&seed), &rows).to_vec();
-    rows::keep(job, workload, seed, rows).await;
+    rows::store(job, workload, seed, rows).await;
     report(job, Kind::CommitOwnUnit(v1::CommitOwnUnit { number, size, digest })).await;
     Ok(())
 }
@@ -76,16 +76,16 @@ async fn ticket(job: &Job, block: u64, alpha: &Hash, (weight, total): (u64, u64)
     report(job, Kind::EnterTicket(ticket.clone())).await;
     let show = |coordinator: Arc<Coordinator>| {
         let (mut client, ticket) = (BlocksClient::new(coordinator.channel.clone()), ticket.clone());
-        // One that is away signs no draw either.
-        async move { drop(timeout(SHOW_WAIT, client.show_ticket(ticket)).await) }
+        // Ignore an unreachable coordinator, which does not sign the election either.
+        async move { drop(timeout(TICKET_TIMEOUT, client.show_ticket(ticket)).await) }
     };
-    join_all(job.env.coordinators.around().into_iter().map(show)).await;
+    join_all(job.env.coordinators.preferred_first().into_iter().map(show)).await;
 }
 
-async fn write(job: &Job, drawn: &BlockHeader, check: NewBlockCheck) -> Result<(), Failure> {
+async fn write(job: &Job, elected: &BlockHeader, check: NewBlockCheck) -> Result<(), Failure> {
     let mut last = Failure::internal("no coordinator is known");
-    for coordinator in job.env.coordinators.around() {
-        match found(job, &coordinator, drawn, check).await {
+    for coordinator in job.env.coordinators.preferred_first() {
+        match recompute_block(job, &coordinator, elected, check).await {
             Ok((header, secret)) => {
                 let (sealer, key) = (&job.env.sealer, job.env.machine_key);
                 let (journal, hash) = (Arc::clone(&job.env.journal), header.hash(sealer.cluster_id()));
@@ -106,56 +106,56 @@ async fn write(job: &Job, drawn: &BlockHeader, check: NewBlockCheck) -> Result<(
     Err(last)
 }
 
-/// The block, and its secret, by the state and the entries that one coordinator sends.
-async fn found(
+/// Recomputes the block and its secret from the state and the log entries that one coordinator sends.
+async fn recompute_block(
     job: &Job,
     from: &Coordinator,
-    drawn: &BlockHeader,
+    elected: &BlockHeader,
     check: NewBlockCheck,
 ) -> Result<(BlockHeader, Hash), Failure> {
-    let claim = job.env.sealer.read(&drawn.alpha, [0; 20]).map_err(Failure::internal)?.encode_to_vec();
+    let claim = job.env.sealer.read(&elected.alpha, [0; 20]).map_err(Failure::internal)?.encode_to_vec();
     let mut client = BlocksClient::new(from.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let request = v1::FetchBlockStartRequest { block: drawn.number, claim };
-    let mut pieces = patiently(client.fetch_block_start(request)).await?.into_inner();
+    let request = v1::FetchBlockStartRequest { block: elected.number, claim };
+    let mut pieces = with_timeout(client.fetch_block_start(request)).await?.into_inner();
     let (mut loading, mut bytes) = (check(), 0);
-    while let Some(v1::BlockStartPiece { chunk }) = patiently(pieces.message()).await? {
+    while let Some(v1::BlockStartPiece { chunk }) = with_timeout(pieces.message()).await? {
         bytes += chunk.len() as u64;
-        if bytes > job.env.ram_bytes / MEMORY_PARTS {
+        if bytes > job.env.ram_bytes / MEMORY_DIVISOR {
             return Err(Failure::internal("the state is too large for this machine's memory"));
         }
-        loading = beside(job, move |_| loading.push(&chunk).map(|()| loading)).await?;
+        loading = run_in_background(job, move |_| loading.push(&chunk).map(|()| loading)).await?;
     }
     let cluster_id = *job.env.sealer.cluster_id();
-    let mut checking = beside(job, move |_| loading.finish(&cluster_id)).await?;
+    let mut checking = run_in_background(job, move |_| loading.finish(&cluster_id)).await?;
 
     let mut client = ClusterClient::new(from.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let request = v1::ExportLogRequest { from_index: drawn.behind.saturating_add(1), to_index: drawn.through };
-    let mut entries = patiently(client.export_log(request)).await?.into_inner().ready_chunks(ENTRIES_AT_ONCE);
-    while let Some(some) = timeout(SILENCE_MAX, entries.next()).await.map_err(Failure::internal)? {
-        let some: Vec<_> =
-            some.into_iter().collect::<Result<_, _>>().map_err(|status| Failure::internal(status.message()))?;
-        let apply = move |go_on: &mut dyn FnMut() -> bool| {
-            for entry in some.into_iter().take_while(|_| go_on()) {
+    let request = v1::ExportLogRequest { from_index: elected.behind.saturating_add(1), to_index: elected.through };
+    let mut entries = with_timeout(client.export_log(request)).await?.into_inner().ready_chunks(ENTRIES_PER_BATCH);
+    while let Some(batch) = timeout(STREAM_TIMEOUT, entries.next()).await.map_err(Failure::internal)? {
+        let batch: Vec<_> =
+            batch.into_iter().collect::<Result<_, _>>().map_err(|status| Failure::internal(status.message()))?;
+        let apply = move |proceed: &mut dyn FnMut() -> bool| {
+            for entry in batch.into_iter().take_while(|_| proceed()) {
                 checking.apply(entry.index, &entry.entry)?;
             }
             Ok(checking)
         };
-        checking = beside(job, apply).await?;
+        checking = run_in_background(job, apply).await?;
     }
-    let drawn = *drawn;
-    beside(job, move |_| checking.finish(&drawn)).await
+    let elected = *elected;
+    run_in_background(job, move |_| checking.finish(&elected)).await
 }
 
-async fn patiently<T>(call: impl Future<Output = Result<T, tonic::Status>>) -> Result<T, Failure> {
-    timeout(SILENCE_MAX, call).await.map_err(Failure::internal)?.map_err(|status| Failure::internal(status.message()))
+async fn with_timeout<T>(call: impl Future<Output = Result<T, tonic::Status>>) -> Result<T, Failure> {
+    timeout(STREAM_TIMEOUT, call).await.map_err(Failure::internal)?.map_err(|status| Failure::internal(status.message()))
 }
 
-/// Works within the owner's limit, beside whatever has the slot.
-async fn beside<T: Send + 'static>(
+/// Runs work in the background within the owner's CPU limit, concurrently with the holder of the compute slot.
+async fn run_in_background<T: Send + 'static>(
     job: &Job,
     work: impl FnOnce(&mut dyn FnMut() -> bool) -> Result<T, String> + Send + 'static,
 ) -> Result<T, Failure> {
-    let turn = job.env.compute.turn_beside().await;
-    let paced = turn.run(&job.cancel, move |pacer| Some(work(&mut || pacer.go_on())).filter(|_| pacer.go_on()));
-    paced.await?.0.map_err(Failure::BadData)
+    let permit = job.env.compute.acquire_background().await;
+    let throttled = permit.run(&job.cancel, move |pacer| Some(work(&mut || pacer.proceed())).filter(|_| pacer.proceed()));
+    throttled.await?.0.map_err(Failure::BadData)
 }

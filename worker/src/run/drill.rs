@@ -1,4 +1,4 @@
-//! A drilling unit: compute, keep the rows, journal digest and salt, commit. The digest itself leaves this machine only in the reveal.
+//! Runs a drilling work unit: computes it, stores its rows, journals the digest and salt, and sends the commitment. The digest itself leaves this machine only in the reveal.
 
 use super::{ALL_E6, Failure, Job, rows};
 use crate::agent::{Drill, Task};
@@ -15,15 +15,15 @@ pub(super) async fn run(job: &Job, drill: &Drill) -> Result<(), Failure> {
     let subject = Subject::Unit(drill.unit);
     let rows = compute_rows(job, drill.workload, drill.seed, drill.program).await?;
     let found = digest(&drill.workload.header(&drill.seed), &rows);
-    // From the commitment on it may be asked for them, whatever becomes of this process.
-    rows::keep(job, drill.workload, drill.seed, rows).await;
-    let secret = job.hide(subject, found).await?;
+    // Store the rows first, because they can be challenged from the commitment on, even after a restart.
+    rows::store(job, drill.workload, drill.seed, rows).await;
+    let secret = job.salted(subject, found).await?;
     let commitment = commitment(&drill.unit, &job.env.machine_key, &secret.value, &secret.salt);
     let commit = v1::CommitUnit { unit: drill.unit.to_vec(), attempt: drill.attempt, commitment: commitment.to_vec() };
     job.report(0, Kind::CommitUnit(commit), Some((subject, secret)), ALL_E6).await
 }
 
-/// The digest of a workload with its seed; `program` is the artifact that a program is.
+/// Computes the digest of a workload with its seed. `program` is the artifact hash of a custom program.
 pub(super) async fn compute(job: &Job, workload: Workload, seed: Hash, program: Option<Hash>) -> Result<Hash, Failure> {
     let rows = compute_rows(job, workload, seed, program).await?;
     Ok(digest(&workload.header(&seed), &rows))
@@ -35,14 +35,14 @@ async fn compute_rows(job: &Job, workload: Workload, seed: Hash, program: Option
         return Err(Failure::Internal(format!("kernel {kernel} missed its known answers and is disabled")));
     }
     let needed = workload.memory_bytes();
-    let there = if workload.measures_memory() { hardware::free_bytes() } else { job.env.ram_bytes };
-    if needed > there {
-        return Err(Failure::Internal(format!("the unit needs {needed} bytes of memory, and there are {there}")));
+    let available = if workload.measures_memory() { hardware::free_bytes() } else { job.env.ram_bytes };
+    if needed > available {
+        return Err(Failure::Internal(format!("the unit needs {needed} bytes of memory, and there are {available}")));
     }
-    rows::compute(job, job.env.compute.turn_of_all(), workload, seed, program).await
+    rows::compute(job, job.env.compute.acquire_exclusive(), workload, seed, program).await
 }
 
-/// The command that opens a commitment.
+/// Returns the command that opens a drilling commitment.
 pub(super) fn reveal(task: &Task, secret: Secret) -> Option<Kind> {
     let Task::Reveal(reveal) = task else { return None };
     Some(Kind::RevealUnit(v1::RevealUnit {

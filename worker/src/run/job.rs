@@ -1,6 +1,6 @@
-//! What every runner works with: the worker's cores, artifacts and journal, the way to report, and the ways to fail.
+//! The context that every runner uses: the worker's cores, artifacts and journal, the reporting functions, and the kinds of failure.
 
-use super::{ContainerHost, KeptRows, Leases, Recorder, Tenants, TrainingStock, Workplace, tenants::Tenant};
+use super::{ContainerHost, RowCache, Leases, Recorder, Tenants, TrainingStore, Workspace, tenants::Tenant};
 use crate::agent::{Event, Report};
 use crate::artifacts::{ArtifactError, Artifacts, blocking};
 use crate::cancel::Cancel;
@@ -8,10 +8,10 @@ use crate::checking::NewBlockCheck;
 use crate::compute::{Compute, Stopped, micros};
 use crate::convert;
 use crate::coordinators::Coordinators;
-use crate::figures::Figures;
+use crate::counters::Counters;
 use crate::journal::{Journal, Secret, Subject};
 use crate::mailbox::Mailbox;
-use crate::pace::Pacer;
+use crate::throttle::Pacer;
 use crate::sealer::Sealer;
 use matrixai_kernels::Compute as Kernels;
 use matrixai_proto::v1::command::Kind;
@@ -22,20 +22,20 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-/// Why an array's tasks are given back whose program failed where nothing of the array has succeeded.
+/// The failure reason for array tasks that are returned because the program failed on a machine where no task of the job has succeeded.
 pub(super) const PROGRAM: &str = "program";
-/// All of an assignment, in millionths.
+/// The progress of a completed assignment, in millionths.
 pub(super) const ALL_E6: u32 = 1_000_000;
 
-/// What all runners share.
-pub(crate) struct Env {
+/// The state that all runners share.
+pub(crate) struct RunnerEnv {
     pub(crate) compute: Compute,
     pub(crate) kernels: Arc<dyn Kernels>,
-    /// Kernels that missed a known answer at the start.
+    /// The kernels that failed their known-answer test at startup.
     pub(crate) disabled: Vec<Kernel>,
-    /// Memory of this machine, bytes.
+    /// The machine's memory in bytes.
     pub(crate) ram_bytes: u64,
-    /// For no job: see [`Job::artifacts`].
+    /// The artifact client that is not tied to a job. See [`Job::artifacts`].
     pub(crate) artifacts: Artifacts,
     pub(crate) tenants: Arc<Tenants>,
     pub(crate) coordinators: Arc<Coordinators>,
@@ -43,59 +43,59 @@ pub(crate) struct Env {
     pub(crate) journal: Arc<Journal>,
     pub(crate) machine_key: [u8; 32],
     pub(crate) uploads_max: usize,
-    /// Where arrays' programs run.
-    pub(crate) workplace: Workplace,
-    /// Whose programs run here, and what containers have.
+    /// The workspace in which array tasks run.
+    pub(crate) workspace: Workspace,
+    /// The container runtime, and the accounts whose programs may run here.
     pub(crate) containers: Arc<ContainerHost>,
-    /// What of arrays has not begun.
+    /// The registry of array leases and their unstarted tasks.
     pub(crate) leases: Leases,
-    /// Where the records of their tasks gather.
+    /// The batcher that uploads task records.
     pub(crate) recorder: Recorder,
-    pub(crate) figures: Arc<Figures>,
-    /// The data set that was parsed last: a machine works on one job for many rounds.
+    pub(crate) counters: Arc<Counters>,
+    /// The most recently parsed data set, cached because a machine works on one job for many rounds.
     pub(crate) dataset: Mutex<Option<(TrainingSpec, Arc<Dataset>)>>,
-    /// What it holds of language models.
-    pub(crate) trainings: Arc<TrainingStock>,
-    /// The rows behind the digests of the last units.
-    pub(crate) rows: Arc<KeptRows>,
-    /// The share of its idle time that goes to units of its own, and when it has rested enough after the last.
+    /// The models, checkpoints and deltas of language model training jobs.
+    pub(crate) trainings: Arc<TrainingStore>,
+    /// The stored rows behind the digests of recent drilling work units.
+    pub(crate) rows: Arc<RowCache>,
+    /// The share of idle time spent on the machine's own work units, and the earliest time at which the next one may start.
     pub(crate) own_share: f64,
-    pub(crate) own_rested: tokio::sync::watch::Sender<tokio::time::Instant>,
+    pub(crate) next_own_unit_at: tokio::sync::watch::Sender<tokio::time::Instant>,
     pub(crate) block_check: Option<NewBlockCheck>,
 }
 
-impl fmt::Debug for Env {
+impl fmt::Debug for RunnerEnv {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Env").finish_non_exhaustive()
     }
 }
 
-/// Why a task could not be done.
+/// The reason why an assignment could not be completed.
 #[derive(Debug)]
 pub(super) enum Failure {
     Stopped,
-    /// The input is wrong: the job's fault.
+    /// The input is invalid, which is the job's fault.
     BadData(String),
-    /// Another member of a language model's training lied about this delta: its virtual worker and hash.
+    /// Another member of a language model training job reported a false delta, given by its virtual worker and hash.
     FalseDelta(u32, Hash),
-    /// An artifact could not be had.
+    /// An artifact could not be downloaded.
     LostInput(ArtifactError),
-    /// This machine's fault.
+    /// An error that is this machine's fault.
     Internal(String),
     /// A container or a launcher did not start through this machine's fault, before any code of the job had run here.
     CannotStart(String),
-    /// It had begun before this worker did.
+    /// The lease started before this worker did, so a previous worker was interrupted while running it.
     Crashed,
-    /// An array's program failed here, where nothing of the array has succeeded.
+    /// An array job's program failed on this machine, where none of its tasks has succeeded.
     Program(String),
 }
 
 impl Failure {
-    pub(super) fn bad_data(why: impl fmt::Display) -> Self {
-        Self::BadData(why.to_string())
+    pub(super) fn bad_data(reason: impl fmt::Display) -> Self {
+        Self::BadData(reason.to_string())
     }
 
-    pub(super) fn unfetched(error: ArtifactError) -> Self {
+    pub(super) fn from_download(error: ArtifactError) -> Self {
         match error {
             ArtifactError::TooLarge { .. } => Self::bad_data(error),
             ArtifactError::Disk(error) => Self::internal(error),
@@ -103,8 +103,8 @@ impl Failure {
         }
     }
 
-    pub(super) fn internal(why: impl fmt::Display) -> Self {
-        Self::Internal(why.to_string())
+    pub(super) fn internal(reason: impl fmt::Display) -> Self {
+        Self::Internal(reason.to_string())
     }
 }
 
@@ -114,43 +114,43 @@ impl From<Stopped> for Failure {
     }
 }
 
-/// What of an earlier worker on this machine, or of this one before it was paused, may have ended under way.
+/// The start of this worker or its resumption after a pause, which identifies leases that may have been interrupted.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Birth {
-    /// Ledger time from which on this one runs what it is given, ms.
+pub(super) struct WorkerStart {
+    /// The ledger time in ms from which this worker has been running assignments.
     pub(super) ms: u64,
-    /// Whether the one before was killed.
+    /// Whether the previous worker was killed.
     pub(super) after_crash: bool,
 }
 
-/// One running assignment.
+/// The context of one running assignment.
 #[derive(Debug, Clone)]
 pub(super) struct Job {
-    pub(super) env: Arc<Env>,
-    /// Reads and stores in the name of its job.
+    pub(super) env: Arc<RunnerEnv>,
+    /// The artifact client that reads and stores on behalf of the assignment's job.
     pub(super) artifacts: Artifacts,
-    /// For whom it works; none for drilling.
+    /// The tenant that the work belongs to, or `None` for drilling.
     pub(super) tenant: Option<Arc<Tenant>>,
     pub(super) mailbox: Mailbox,
     pub(super) key: Arc<str>,
     pub(super) cancel: Cancel,
-    pub(super) birth: Birth,
-    /// Whether its programs are another user of the machine, who could link to files that are not his. In a container they see none.
-    pub(super) apart: bool,
+    pub(super) worker_start: WorkerStart,
+    /// Whether programs run as `nobody` on the host, in which case they could link to files that they do not own. In a container they see no such files.
+    pub(super) as_nobody: bool,
 }
 
 impl Job {
-    /// Computes on a thread; the CPU time is in microseconds. `work` gives `None` only when its pacer said stop.
+    /// Runs `work` on a compute thread, and returns its result and CPU time in microseconds. `work` must return `None` only when its pacer signals a stop.
     pub(super) async fn compute<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Pacer<'_>) -> Option<T> + Send + 'static,
     ) -> Result<(T, u64), Failure> {
-        let (result, took) = self.env.compute.turn().await.run(&self.cancel, work).await?;
-        Ok((result, micros(took)))
+        let (result, cpu_time) = self.env.compute.acquire().await.run(&self.cancel, work).await?;
+        Ok((result, micros(cpu_time)))
     }
 
     pub(super) async fn fetch(&self, hash: &Hash, bytes_max: u64) -> Result<Arc<[u8]>, Failure> {
-        self.artifacts.get(hash, bytes_max).await.map_err(Failure::unfetched)
+        self.artifacts.get(hash, bytes_max).await.map_err(Failure::from_download)
     }
 
     pub(super) async fn store(&self, hash: &Hash, bytes: Vec<u8>) -> Result<(), Failure> {
@@ -158,13 +158,13 @@ impl Job {
         stored.map_err(Failure::internal)
     }
 
-    /// Weights, or anything of their shape.
+    /// Downloads weights, or any artifact of the same shape, such as momentum.
     pub(super) async fn fetch_weights(&self, context: &Context, hash: &Hash) -> Result<Weights, Failure> {
         let bytes = self.fetch(hash, weights_bytes(context)).await?;
         Weights::from_bytes(&context.spec, &bytes).map_err(Failure::bad_data)
     }
 
-    /// The job's data set, parsed.
+    /// Returns the job's parsed data set.
     pub(super) async fn dataset(&self, context: &Arc<Context>) -> Result<Arc<Dataset>, Failure> {
         let known = |slot: &Option<(TrainingSpec, Arc<Dataset>)>| {
             slot.as_ref().filter(|(spec, _)| *spec == context.spec).map(|(_, data)| Arc::clone(data))
@@ -177,7 +177,7 @@ impl Job {
         let (parsed, _) = self
             .compute(move |pacer| {
                 let parsed = Dataset::parse(&bytes, &for_thread.spec);
-                pacer.go_on().then_some(parsed)
+                pacer.proceed().then_some(parsed)
             })
             .await?;
         let data = Arc::new(parsed.map_err(Failure::bad_data)?);
@@ -186,10 +186,8 @@ impl Job {
         Ok(data)
     }
 
-    /// A value with what hides it: the salt of an earlier run that came to the same value, so that whichever of two leases counts, this
-    /// machine can open what it sent; otherwise a new one. What an earlier run found is never taken for granted: a cluster that was
-    /// restored from a backup gives the same ids to other things.
-    pub(super) async fn hide(&self, subject: Subject, value: Hash) -> Result<Secret, Failure> {
+    /// Pairs a value with a salt for a commitment. The salt of an earlier run with the same value is reused, so that this machine can open its commitment whichever lease counts. The earlier value itself is never trusted, because a cluster restored from a backup reuses IDs.
+    pub(super) async fn salted(&self, subject: Subject, value: Hash) -> Result<Secret, Failure> {
         let journal = Arc::clone(&self.env.journal);
         let earlier = blocking(move || journal.salt(&subject, &value)).await;
         let salt = match earlier.map_err(Failure::internal)? {
@@ -199,7 +197,7 @@ impl Job {
         Ok(Secret { value, salt })
     }
 
-    /// Journals the report with the secret behind it, waits until both are on disk, then hands it to the agent.
+    /// Durably journals a report and its secret, then passes the report to the agent.
     pub(super) async fn report(
         &self,
         part: u32,
@@ -210,18 +208,18 @@ impl Job {
         self.report_all(vec![convert::report(&self.key, part, command)], secret, done_e6).await
     }
 
-    /// The same for several reports, which wait for the disk once.
+    /// Like [`Self::report`], for several reports with a single disk sync.
     pub(super) async fn report_all(
         &self,
         reports: Vec<Report>,
         secret: Option<(Subject, Secret)>,
         done_e6: u32,
     ) -> Result<(), Failure> {
-        let (journal, kept) = (Arc::clone(&self.env.journal), reports.clone());
-        let written: Result<(), _> = blocking(move || journal.keep(secret, &kept)).await;
+        let (journal, journalled) = (Arc::clone(&self.env.journal), reports.clone());
+        let written: Result<(), _> = blocking(move || journal.save(secret, &journalled)).await;
         written.map_err(Failure::internal)?;
         for report in reports {
-            self.mailbox.tell(Event::Produced { report, done_e6 }).await;
+            self.mailbox.send(Event::Produced { report, done_e6 }).await;
         }
         Ok(())
     }
@@ -231,12 +229,12 @@ pub(super) fn weights_bytes(context: &Context) -> u64 {
     context.spec.parameters().saturating_mul(size_of::<f32>() as u64)
 }
 
-/// A salt that nobody can guess.
+/// Generates a random salt.
 fn salt() -> Result<[u8; 32], Failure> {
     matrixai_proto::envelope::random().map_err(|_| Failure::Internal("the system gives no random bytes".to_owned()))
 }
 
-/// A hash of bytes, on a thread that may be busy for a while.
+/// Hashes bytes on the blocking thread pool, and returns the hash with the bytes.
 pub(super) async fn hash(bytes: Vec<u8>) -> (Hash, Vec<u8>) {
     blocking(move || (sha256(&[&bytes]), bytes)).await
 }

@@ -1,18 +1,17 @@
-//! Tasks of language models (protocol.md §2.8): a segment, a checkpoint, a replay. Each has all the cores that this worker may use.
+//! Runners for language model training (protocol.md §2.8): segments, checkpoints and replays. Each uses all the cores available to this worker.
 //!
-//! What a machine makes stays on its own disk until the verdict (`stock.rs`), and only deltas travel. What it lacks it fetches, or makes
-//! again (`recovery.rs`).
+//! Checkpoints stay on the machine's own disk until the verdict (`store.rs`), and normally only deltas are transferred. Missing data is downloaded or recomputed (`recovery.rs`).
 
-mod learner;
+mod trainer;
 mod recovery;
-mod stock;
+mod store;
 
-pub(crate) use stock::TrainingStock;
-pub(super) use stock::ledger_job;
+pub(crate) use store::TrainingStore;
+pub(super) use store::ledger_job;
 
-use super::{ALL_E6, Failure, Job, replay::UNMADE, train};
-use crate::agent::{Reduce, Replay, Show, Train};
-use learner::Learner;
+use super::{ALL_E6, Failure, Job, replay::UNREPRODUCIBLE, train};
+use crate::agent::{Reduce, Replay, PublishArtifacts, Train};
+use trainer::ModelHandle;
 use matrixai_language::rounds::{
     checkpoint,
     excerpt::{EXCERPT_BYTES_MAX, Excerpt},
@@ -25,12 +24,12 @@ use std::{
     time::Duration,
 };
 
-/// How long a member leaves it to a segment's prover to show what the verifier needs.
+/// How long a standby member waits for a segment's prover to upload what the verifier needs.
 const STANDBY: Duration = Duration::from_secs(10);
-/// After this nobody waits for what is shown.
-const SHOWING_MAX: Duration = Duration::from_secs(3_600);
+/// The timeout for publishing artifacts, after which no machine is waiting for them.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(3_600);
 
-/// A checkpoint as it is reported.
+/// A checkpoint in the form in which it is reported.
 struct Reduced {
     weights: Hash,
     momentum: Hash,
@@ -39,24 +38,24 @@ struct Reduced {
 }
 
 pub(super) async fn train(job: &Job, task: &Train) -> Result<(), Failure> {
-    let learner = Learner::of(job, &task.context).await?;
-    let start = Arc::new(recovery::weights(&learner, task.round, &task.weights).await?);
+    let trainer = ModelHandle::acquire(job, &task.context).await?;
+    let start = Arc::new(recovery::weights(&trainer, task.round, &task.weights).await?);
     let reported = AtomicU32::new(0);
     for &virtual_worker in &task.virtual_workers {
-        let mut segment = learner.segment(Arc::clone(&start), task.round, virtual_worker).await?;
+        let mut segment = trainer.segment(Arc::clone(&start), task.round, virtual_worker).await?;
         let delta: Arc<[u8]> = std::mem::take(&mut segment.delta).into();
-        learner.keep(Arc::clone(&delta)).await?;
-        job.artifacts.pass(&segment.delta_hash, delta).await.map_err(Failure::internal)?;
-        train::report(job, task, virtual_worker, segment, learner.take_cpu_us(), &reported).await?;
+        trainer.store(Arc::clone(&delta)).await?;
+        job.artifacts.put_transient(&segment.delta_hash, delta).await.map_err(Failure::internal)?;
+        train::report(job, task, virtual_worker, segment, trainer.take_cpu_us(), &reported).await?;
     }
     Ok(())
 }
 
 pub(super) async fn reduce(job: &Job, task: &Reduce) -> Result<(), Failure> {
-    let learner = Learner::of(job, &task.context).await?;
-    let Reduced { weights, momentum, reading, excerpt } = reduced(&learner, task).await?;
+    let trainer = ModelHandle::acquire(job, &task.context).await?;
+    let Reduced { weights, momentum, reading, excerpt } = reduced(&trainer, task).await?;
     if let Some(before) = task.before.filter(|_| reading.diverged_at.is_some()) {
-        recovery::confirm_divergence(&learner, task.round - 1, &before, &task.deltas).await?;
+        recovery::confirm_divergence(&trainer, task.round - 1, &before, &task.deltas).await?;
     }
     job.store(&reading.excerpt, excerpt).await?;
     let report = v1::RoundReduced {
@@ -64,24 +63,23 @@ pub(super) async fn reduce(job: &Job, task: &Reduce) -> Result<(), Failure> {
         round: task.round,
         weights: weights.to_vec(),
         momentum: momentum.to_vec(),
-        cpu_us: learner.take_cpu_us(),
+        cpu_us: trainer.take_cpu_us(),
         reading: Some(reading.into()),
         ..Default::default()
     };
     job.report(0, Kind::RoundReduced(report), None, ALL_E6).await
 }
 
-/// Before a verifier reports, a quorum holds what the buyer needs to check the same, and from the last segment's the result: nobody is paid
-/// for a model that was not delivered.
+/// Replays a segment as its verifier. Before reporting, it ensures that a quorum holds what the buyer needs to repeat the check, and for the last segment the final model, so that nobody is paid for an undelivered model.
 pub(super) async fn replay(job: &Job, task: &Replay) -> Result<(), Failure> {
-    let learner = Learner::of(job, &task.context).await?;
-    let start = Arc::new(recovery::weights(&learner, task.round, &task.weights).await?);
-    let segment = learner.segment(Arc::clone(&start), task.round, task.virtual_worker).await?;
+    let trainer = ModelHandle::acquire(job, &task.context).await?;
+    let start = Arc::new(recovery::weights(&trainer, task.round, &task.weights).await?);
+    let segment = trainer.segment(Arc::clone(&start), task.round, task.virtual_worker).await?;
     let mut remade = Vec::new();
     for reduce in &task.remake {
-        remade.push(match reduced(&learner, reduce).await {
-            Ok(made) => sha256(&[&made.weights, &made.reading.bound_to(&made.momentum)]).to_vec(),
-            Err(Failure::BadData(_) | Failure::FalseDelta(..)) => UNMADE.to_vec(),
+        remade.push(match reduced(&trainer, reduce).await {
+            Ok(created) => sha256(&[&created.weights, &created.reading.bound_to(&created.momentum)]).to_vec(),
+            Err(Failure::BadData(_) | Failure::FalseDelta(..)) => UNREPRODUCIBLE.to_vec(),
             Err(failure) => return Err(failure),
         });
     }
@@ -91,7 +89,7 @@ pub(super) async fn replay(job: &Job, task: &Replay) -> Result<(), Failure> {
     }
     let is_last = task.segment + 1 == task.context.spec.segments();
     if is_last {
-        let last = recovery::weights(&learner, task.context.spec.rounds, &task.last).await?;
+        let last = recovery::weights(&trainer, task.context.spec.rounds, &task.last).await?;
         artifacts.deliver(&task.last, last.to_bytes().into()).await.map_err(Failure::internal)?;
     }
     let report = v1::SegmentReplayed {
@@ -102,63 +100,63 @@ pub(super) async fn replay(job: &Job, task: &Replay) -> Result<(), Failure> {
         delta: segment.delta_hash.to_vec(),
         marks: segment.marks,
         remade,
-        condition_failed: is_last && condition_fails(&learner).await?,
-        cpu_us: learner.take_cpu_us(),
+        condition_failed: is_last && condition_fails(&trainer).await?,
+        cpu_us: trainer.take_cpu_us(),
         ..Default::default()
     };
     job.report(0, Kind::SegmentReplayed(report), None, ALL_E6).await
 }
 
-/// Stores what this member has of these artifacts, in the background: no other task waits for a slow link.
-pub(super) fn show(job: &Job, task: &Show) {
+/// Uploads those of the requested artifacts that this member has, in the background so that no other task waits for a slow link.
+pub(super) fn publish(job: &Job, task: &PublishArtifacts) {
     let (env, artifacts, task) = (Arc::clone(&job.env), job.artifacts.clone(), task.clone());
-    // A link that has not carried the last round's checkpoint yet is left to the deltas.
-    if task.kept.is_empty() && env.trainings.link.try_lock().is_err() {
+    // Skip an optional upload if the previous one is still running, to leave the link to the deltas.
+    if task.durable.is_empty() && env.trainings.upload_lock.try_lock().is_err() {
         return;
     }
-    tokio::spawn(tokio::time::timeout(SHOWING_MAX, async move {
+    tokio::spawn(tokio::time::timeout(PUBLISH_TIMEOUT, async move {
         if task.standby {
             tokio::time::sleep(STANDBY).await;
         }
-        let _link = env.trainings.link.lock().await;
-        for hash in task.kept.iter().chain(&task.passing) {
+        let _upload_guard = env.trainings.upload_lock.lock().await;
+        for hash in task.durable.iter().chain(&task.transient) {
             let Some(bytes) = env.trainings.read(task.job, *hash).await else { continue };
-            let shown = if task.kept.contains(hash) {
+            let result = if task.durable.contains(hash) {
                 artifacts.deliver(hash, bytes).await
             } else {
-                artifacts.pass(hash, bytes).await
+                artifacts.put_transient(hash, bytes).await
             };
-            if let Err(error) = shown {
-                tracing::warn!(%error, "a checkpoint could not be shown");
+            if let Err(error) = result {
+                tracing::warn!(%error, "failed to upload a checkpoint for other members");
             }
         }
     }));
 }
 
-async fn reduced(learner: &Learner<'_>, task: &Reduce) -> Result<Reduced, Failure> {
-    let made = match task.before {
-        None => learner.first(),
+async fn reduced(trainer: &ModelHandle<'_>, task: &Reduce) -> Result<Reduced, Failure> {
+    let created = match task.before {
+        None => trainer.initial_checkpoint(),
         Some(before) => {
-            let before = recovery::checkpoint(learner, task.round - 1, &before).await?;
-            recovery::next(learner, before, task.round - 1, &task.deltas).await?
+            let before = recovery::checkpoint(trainer, task.round - 1, &before).await?;
+            recovery::next(trainer, before, task.round - 1, &task.deltas).await?
         }
     };
-    let (weights, momentum) = learner.keep_checkpoint(&made).await?;
-    let read = learner.compute(move |course, model, pacer| {
-        checkpoint::read(course, model, made.weights.as_slice(), made.diverged_at, pacer).ok()
+    let (weights, momentum) = trainer.store_checkpoint(&created).await?;
+    let read = trainer.compute(move |course, model, pacer| {
+        checkpoint::read(course, model, created.weights.as_slice(), created.diverged_at, pacer).ok()
     });
     let (reading, excerpt) = read.await?;
     Ok(Reduced { weights, momentum, reading, excerpt })
 }
 
-/// Whether one of the six conditions fails. So they do where the members have not stored what they read.
-async fn condition_fails(learner: &Learner<'_>) -> Result<bool, Failure> {
+/// Whether any of the six proof-of-training conditions fails. They also fail if the members did not store their checkpoint readings.
+async fn condition_fails(trainer: &ModelHandle<'_>) -> Result<bool, Failure> {
     let mut checkpoints = Vec::new();
-    for round in learner.chain().await? {
+    for round in trainer.chain().await? {
         let Some(Ok(reading)) = round.reading.map(CheckpointReading::try_from) else { return Ok(true) };
-        let Ok(bytes) = learner.job.fetch(&reading.excerpt, EXCERPT_BYTES_MAX).await else { return Ok(true) };
-        let Ok(excerpt) = Excerpt::parse(&learner.course(), &bytes) else { return Ok(true) };
+        let Ok(bytes) = trainer.job.fetch(&reading.excerpt, EXCERPT_BYTES_MAX).await else { return Ok(true) };
+        let Ok(excerpt) = Excerpt::parse(&trainer.course(), &bytes) else { return Ok(true) };
         checkpoints.push((reading, excerpt));
     }
-    learner.compute(move |course, _, _| Some(conditions(course, &checkpoints).iter().any(|one| one.failed()))).await
+    trainer.compute(move |course, _, _| Some(conditions(course, &checkpoints).iter().any(|one| one.failed()))).await
 }

@@ -1,55 +1,54 @@
-//! An assignment as it is seen from outside: counted by its kind, and a span in the trace of its job. Why one failed is not told here,
-//! since that may quote a private job.
+//! Telemetry for an assignment: counters by kind, and a span in its job's trace. Failure reasons are omitted, since they may quote a private job.
 
 use crate::{
-    agent::{BlockWork, End, Task},
-    figures::Figures,
+    agent::{BlockWork, TaskEnd, Task},
+    counters::Counters,
 };
 use matrixai_telemetry::JobSpan;
 use std::time::Instant;
 
-/// One that runs.
-pub(super) struct Observed<'a> {
-    figures: &'a Figures,
+/// The telemetry of a running assignment.
+pub(super) struct AssignmentTelemetry<'a> {
+    counters: &'a Counters,
     kind: &'static str,
-    begun: Instant,
+    started: Instant,
     span: Option<JobSpan>,
 }
 
-impl<'a> Observed<'a> {
-    /// `machine` is only asked where traces are exported.
-    pub(super) fn begin(figures: &'a Figures, task: &Task, machine: impl FnOnce() -> [u8; 20]) -> Self {
+impl<'a> AssignmentTelemetry<'a> {
+    /// Starts recording an assignment. `machine` is called only if traces are exported.
+    pub(super) fn begin(counters: &'a Counters, task: &Task, machine: impl FnOnce() -> [u8; 20]) -> Self {
         let (kind, job, numbers): (_, _, &[(_, u64)]) = match task {
             Task::Drill(_) => ("drill", None, &[]),
-            Task::Rows(_) => ("rows", None, &[]),
-            Task::Train(of) => {
-                ("train", Some(of.context.job), &[("round", of.round.into()), ("attempt", of.attempt.into())])
+            Task::RowChallenge(_) => ("rows", None, &[]),
+            Task::Train(inner) => {
+                ("train", Some(inner.context.job), &[("round", inner.round.into()), ("attempt", inner.attempt.into())])
             }
-            Task::Reduce(of) => ("reduce", Some(of.context.job), &[("round", of.round.into())]),
-            Task::Replay(of) => {
-                ("replay", Some(of.context.job), &[("round", of.round.into()), ("segment", of.segment)])
+            Task::Reduce(inner) => ("reduce", Some(inner.context.job), &[("round", inner.round.into())]),
+            Task::Replay(inner) => {
+                ("replay", Some(inner.context.job), &[("round", inner.round.into()), ("segment", inner.segment)])
             }
-            Task::Show(of) => ("show", Some(of.job), &[]),
-            Task::Array(of) => ("tasks", Some(of.job), &[("block", of.first.into()), ("attempt", of.attempt.into())]),
+            Task::PublishArtifacts(inner) => ("show", Some(inner.job), &[]),
+            Task::Array(inner) => ("tasks", Some(inner.job), &[("block", inner.first.into()), ("attempt", inner.attempt.into())]),
             Task::Block(BlockWork::OwnUnit { .. }) => ("own_unit", None, &[]),
             Task::Block(BlockWork::Ticket { .. }) => ("ticket", None, &[]),
             Task::Block(BlockWork::Write(_)) => ("block", None, &[]),
-            Task::Reveal(_) | Task::Open(_) | Task::Return(_) | Task::Begin(_) => ("at_once", None, &[]),
+            Task::Reveal(_) | Task::Open(_) | Task::ReturnChunks(_) | Task::BeginRental(_) => ("at_once", None, &[]),
         };
         let span = job.and_then(|job| JobSpan::begin(job, kind)).map(|span| {
             numbers.iter().fold(span.id("machine", &machine()), |span, (key, value)| span.number(key, *value))
         });
-        figures.begun(kind);
-        Self { figures, kind, begun: Instant::now(), span }
+        counters.record_start(kind);
+        Self { counters, kind, started: Instant::now(), span }
     }
 
-    pub(super) fn end(self, end: &End) {
+    pub(super) fn end(self, end: &TaskEnd) {
         let (outcome, failed) = match end {
-            End::Done => ("done", false),
-            End::Stopped => ("stopped", false),
-            End::Failed { .. } => ("failed", true),
+            TaskEnd::Done => ("done", false),
+            TaskEnd::Stopped => ("stopped", false),
+            TaskEnd::Failed { .. } => ("failed", true),
         };
-        self.figures.ended(self.kind, outcome, self.begun.elapsed());
+        self.counters.record_end(self.kind, outcome, self.started.elapsed());
         if let Some(span) = self.span {
             span.end_as(outcome, failed);
         }

@@ -1,7 +1,6 @@
-//! The model after a round, made by every member for itself: all deltas in order of their virtual workers, or for round 0
-//! the first weights. Both artifacts of the new state are stored before the round is reported.
+//! Computes the model after a round, which every member does independently: it adds all deltas in order of their virtual workers, or creates the initial weights for round 0. Both artifacts of the new state are stored before the round is reported.
 
-use super::{ALL_E6, Failure, Job, hash, train::go_on, weights_bytes};
+use super::{ALL_E6, Failure, Job, hash, train::check_pace, weights_bytes};
 use crate::agent::Reduce;
 use futures::{StreamExt as _, TryStreamExt as _};
 use matrixai_proto::v1::{self, command::Kind};
@@ -16,11 +15,11 @@ use matrixai_training::{
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::sync::mpsc;
 
-/// Deltas that are fetched at a time, and that wait to be added.
+/// The number of deltas downloaded concurrently, and queued for adding.
 const FETCHES_MAX: usize = 4;
 
-/// What came out.
-struct Made {
+/// The result of a reduction.
+struct Reduction {
     weights: Vec<u8>,
     momentum: Vec<u8>,
     watch_correct: u32,
@@ -28,30 +27,30 @@ struct Made {
 }
 
 pub(super) async fn run(job: &Job, reduce: &Reduce) -> Result<(), Failure> {
-    let (made, cpu_us) = make(job, reduce).await?;
-    let ((weights, weights_bytes), (momentum, momentum_bytes)) = tokio::join!(hash(made.weights), hash(made.momentum));
+    let (reduction, cpu_us) = reduce_model(job, reduce).await?;
+    let ((weights, weights_bytes), (momentum, momentum_bytes)) = tokio::join!(hash(reduction.weights), hash(reduction.momentum));
     tokio::try_join!(job.store(&weights, weights_bytes), job.store(&momentum, momentum_bytes))?;
     let reduced = v1::RoundReduced {
         job: reduce.context.job.to_vec(),
         round: reduce.round,
         weights: weights.to_vec(),
         momentum: momentum.to_vec(),
-        watch_correct: made.watch_correct,
-        watch_total: made.watch_total,
+        watch_correct: reduction.watch_correct,
+        watch_total: reduction.watch_total,
         cpu_us,
         reading: None,
     };
     job.report(0, Kind::RoundReduced(reduced), None, ALL_E6).await
 }
 
-/// Makes a model again that another machine made without anybody who checked; answers its fingerprint, and the time that it took.
+/// Recomputes a model that another machine computed without a cross-check. Returns its fingerprint and the CPU time used.
 pub(super) async fn remake(job: &Job, reduce: &Reduce) -> Result<(Hash, u64), Failure> {
-    let (made, cpu_us) = make(job, reduce).await?;
-    let ((weights, _), (momentum, _)) = tokio::join!(hash(made.weights), hash(made.momentum));
+    let (reduction, cpu_us) = reduce_model(job, reduce).await?;
+    let ((weights, _), (momentum, _)) = tokio::join!(hash(reduction.weights), hash(reduction.momentum));
     Ok((sha256(&[&weights, &momentum]), cpu_us))
 }
 
-async fn make(job: &Job, reduce: &Reduce) -> Result<(Made, u64), Failure> {
+async fn reduce_model(job: &Job, reduce: &Reduce) -> Result<(Reduction, u64), Failure> {
     let data = job.dataset(&reduce.context).await?;
     match reduce.before {
         None => first(job, reduce, data).await,
@@ -63,23 +62,23 @@ async fn make(job: &Job, reduce: &Reduce) -> Result<(Made, u64), Failure> {
     }
 }
 
-async fn first(job: &Job, reduce: &Reduce, data: Arc<Dataset>) -> Result<(Made, u64), Failure> {
+async fn first(job: &Job, reduce: &Reduce, data: Arc<Dataset>) -> Result<(Reduction, u64), Failure> {
     let context = Arc::clone(&reduce.context);
     job.compute(move |pacer| {
         let (weights, momentum) = initial(&context);
-        finish(&context, &data, &weights, &momentum, &mut || go_on(pacer))
+        finish(&context, &data, &weights, &momentum, &mut || check_pace(pacer))
     })
     .await
 }
 
-/// Adds the deltas on the computing thread as they come, so that only a few are in memory.
+/// Adds the deltas on the compute thread as they arrive, so that only a few are in memory.
 async fn step(
     job: &Job,
     reduce: &Reduce,
     data: Arc<Dataset>,
     weights: Weights,
     momentum: Weights,
-) -> Result<(Made, u64), Failure> {
+) -> Result<(Reduction, u64), Failure> {
     let (sender, mut deltas) = mpsc::channel::<Arc<[u8]>>(FETCHES_MAX);
     let context = Arc::clone(&reduce.context);
     let adding = job.compute(move |pacer| {
@@ -92,26 +91,26 @@ async fn step(
             if let Err(error) = reducer.add(&delta) {
                 return Some(Err(error.to_string()));
             }
-            if !pacer.go_on() {
+            if !pacer.proceed() {
                 return None;
             }
         }
         match reducer.finish(&weights, &momentum) {
-            Ok((weights, momentum)) => finish(&context, &data, &weights, &momentum, &mut || go_on(pacer)).map(Ok),
+            Ok((weights, momentum)) => finish(&context, &data, &weights, &momentum, &mut || check_pace(pacer)).map(Ok),
             Err(error) => Some(Err(error.to_string())),
         }
     });
     let (fed, added) = tokio::join!(feed(job, reduce, sender), adding);
-    // What was not fetched cannot have been added: its error is the reason, if there is one.
+    // Report a download error first, because it is the cause of any failure to add.
     fed?;
-    let (made, cpu_us) = added?;
-    Ok((made.map_err(Failure::BadData)?, cpu_us))
+    let (reduction, cpu_us) = added?;
+    Ok((reduction.map_err(Failure::BadData)?, cpu_us))
 }
 
-/// Fetches deltas a few at a time and hands them over in order.
+/// Downloads deltas a few at a time and forwards them in order.
 async fn feed(job: &Job, reduce: &Reduce, sender: mpsc::Sender<Arc<[u8]>>) -> Result<(), Failure> {
     let limit = weights_bytes(&reduce.context);
-    // Two virtual workers may have the same delta; one artifact is fetched by one task only.
+    // Two virtual workers may have the same delta, so each distinct artifact is downloaded only once.
     let mut first_of: BTreeMap<&Hash, usize> = BTreeMap::new();
     for (v, delta) in reduce.deltas.iter().enumerate() {
         first_of.entry(delta).or_insert(v);
@@ -132,7 +131,7 @@ async fn feed(job: &Job, reduce: &Reduce, sender: mpsc::Sender<Arc<[u8]>>) -> Re
             job.fetch(delta, limit).await?
         };
         if sender.send(bytes).await.is_err() {
-            // The adding has ended: it knows why.
+            // The adding thread has stopped, and reports its own error.
             return Ok(());
         }
     }
@@ -145,9 +144,9 @@ fn finish(
     weights: &Weights,
     momentum: &Weights,
     pace: &mut dyn FnMut() -> Result<(), matrixai_training::pace::Stopped>,
-) -> Option<Made> {
+) -> Option<Reduction> {
     let watch_correct = correct(&context.spec, weights, &data.watch, pace).ok()?;
-    Some(Made {
+    Some(Reduction {
         weights: weights.to_bytes(),
         momentum: momentum.to_bytes(),
         watch_correct,

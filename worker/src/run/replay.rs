@@ -1,15 +1,14 @@
-//! A verifier's replay: one segment computed again from its inputs by hash, and the first and the last model evaluated on
-//! the validation rows. What the prover claims is not an input, so it cannot be copied. Models that one machine made alone are made again.
+//! A verifier's replay: recomputes one segment from its inputs, given by hash, and evaluates the first and last models on the validation set. The prover's claim is not an input, so it cannot be copied. Models that only one machine computed are recomputed too.
 
-use super::{ALL_E6, Failure, Job, reduce, train::go_on};
+use super::{ALL_E6, Failure, Job, reduce, train::check_pace};
 use crate::agent::Replay;
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::Hash;
 use matrixai_training::{model::correct, segment::run_segment, weights::Weights};
 use std::sync::Arc;
 
-/// The fingerprint of a model that cannot be made: none has it.
-pub(super) const UNMADE: Hash = [0; 32];
+/// The fingerprint reported for a model that cannot be recomputed. It matches no real model.
+pub(super) const UNREPRODUCIBLE: Hash = [0; 32];
 
 pub(super) async fn run(job: &Job, replay: &Replay) -> Result<(), Failure> {
     let data = job.dataset(&replay.context).await?;
@@ -17,7 +16,7 @@ pub(super) async fn run(job: &Job, replay: &Replay) -> Result<(), Failure> {
     let (context, rows, round, v) =
         (Arc::clone(&replay.context), Arc::clone(&data), replay.round, replay.virtual_worker);
     let (segment, segment_us) =
-        job.compute(move |pacer| run_segment(&context, &rows, &theta, round, v, &mut || go_on(pacer)).ok()).await?;
+        job.compute(move |pacer| run_segment(&context, &rows, &theta, round, v, &mut || check_pace(pacer)).ok()).await?;
     let first = job.fetch_weights(&replay.context, &replay.first).await?;
     let last = job.fetch_weights(&replay.context, &replay.last).await?;
     let total = data.validation.len();
@@ -25,19 +24,19 @@ pub(super) async fn run(job: &Job, replay: &Replay) -> Result<(), Failure> {
     let ((first_correct, last_correct), evaluation_us) = job
         .compute(move |pacer| {
             let mut count =
-                |model: &Weights| correct(&context.spec, model, &rows.validation, &mut || go_on(pacer)).ok();
+                |model: &Weights| correct(&context.spec, model, &rows.validation, &mut || check_pace(pacer)).ok();
             Some((count(&first)?, count(&last)?))
         })
         .await?;
     let (mut remade, mut remaking_us) = (Vec::new(), 0);
     for reduce in &replay.remake {
         let (fingerprint, cpu_us) = match reduce::remake(job, reduce).await {
-            // Whoever made a model had everything that it is made of. What nobody has leads to no model.
+            // A machine that really computed a model had all its inputs, so missing inputs mean that the model is invalid.
             Err(failure @ (Failure::LostInput(_) | Failure::BadData(_))) => {
-                tracing::warn!(?failure, "a model cannot be made again");
-                (UNMADE, 0)
+                tracing::warn!(?failure, "failed to recompute a model");
+                (UNREPRODUCIBLE, 0)
             }
-            made => made?,
+            created => created?,
         };
         remade.push(fingerprint.to_vec());
         remaking_us += cpu_us;

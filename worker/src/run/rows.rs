@@ -1,15 +1,14 @@
-//! The rows behind this machine's digests: shown where a result is looked at (protocol.md §1.1 step 5), beside whatever runs. What is no
-//! longer kept is computed again; a machine that does not show its rows is given nothing new.
+//! Answers row challenges by publishing the rows behind this machine's drilling digests (protocol.md §1.1 step 5), concurrently with other work. Rows that are no longer stored are recomputed. A machine that does not answer gets no new work.
 
-mod kept;
+mod cache;
 
-pub(crate) use kept::KeptRows;
+pub(crate) use cache::RowCache;
 
 use super::{ALL_E6, Failure, Job, hash};
 use crate::{
-    agent::{Event, Rows},
+    agent::{Event, RowChallenge},
     artifacts::blocking,
-    compute::{Turn, micros},
+    compute::{ComputePermit, micros},
     convert, hardware,
 };
 use matrixai_kernels::{Compute as Kernels, Program};
@@ -20,37 +19,37 @@ use matrixai_protocol::{
 };
 use std::sync::Arc;
 
-pub(super) async fn run(job: &Job, task: &Rows) -> Result<(), Failure> {
-    let Rows { unit, workload, seed, program } = *task;
+pub(super) async fn run(job: &Job, task: &RowChallenge) -> Result<(), Failure> {
+    let RowChallenge { unit, workload, seed, program } = *task;
     let all = Arc::clone(&job.env.rows);
     let rows = match blocking(move || all.get(&workload, &seed)).await {
         Some(rows) => rows,
         None => {
-            let rows = compute(job, job.env.compute.turn_beside(), workload, seed, program).await?;
-            keep(job, workload, seed, Arc::clone(&rows)).await;
+            let rows = compute(job, job.env.compute.acquire_background(), workload, seed, program).await?;
+            store(job, workload, seed, Arc::clone(&rows)).await;
             rows
         }
     };
     let bytes = rows.iter().flat_map(|row| row.to_le_bytes()).collect();
     let (hash, bytes) = hash(bytes).await;
-    // Nothing of this needs the disk: what gets lost is asked for again, and a full one must not make a machine silent.
+    // Avoid the disk: a lost answer is requested again, and a full disk must not make the machine unresponsive to challenges.
     job.artifacts.send(&hash, bytes.into()).await.map_err(|error| Failure::Internal(error.to_string()))?;
-    let shown = ShowRows { unit: unit.to_vec(), rows: hash.to_vec() };
-    let report = convert::report(&job.key, 0, Kind::ShowRows(shown));
-    job.mailbox.tell(Event::Produced { report, done_e6: ALL_E6 }).await;
+    let answer = ShowRows { unit: unit.to_vec(), rows: hash.to_vec() };
+    let report = convert::report(&job.key, 0, Kind::ShowRows(answer));
+    job.mailbox.send(Event::Produced { report, done_e6: ALL_E6 }).await;
     Ok(())
 }
 
-/// Keeps the rows of a unit as long as there is room for them.
-pub(super) async fn keep(job: &Job, workload: Workload, seed: [u8; 32], rows: Arc<[u64]>) {
+/// Stores the rows of a work unit for as long as space allows.
+pub(super) async fn store(job: &Job, workload: Workload, seed: [u8; 32], rows: Arc<[u64]>) {
     let all = Arc::clone(&job.env.rows);
-    blocking(move || all.keep(&workload, &seed, rows)).await;
+    blocking(move || all.insert(&workload, &seed, rows)).await;
 }
 
-/// Computes the rows of a unit when this turn comes.
+/// Computes the rows of a work unit once `permit` is granted.
 pub(super) async fn compute(
     job: &Job,
-    turn: impl Future<Output = Turn>,
+    permit: impl Future<Output = ComputePermit>,
     workload: Workload,
     seed: [u8; 32],
     program: Option<Hash>,
@@ -62,13 +61,13 @@ pub(super) async fn compute(
         }
         None => Arc::clone(&job.env.kernels),
     };
-    let (rows, cpu) = turn.await.run(&job.cancel, move |pacer| kernels.rows(&workload, &seed, pacer).ok()).await?;
+    let (rows, cpu) = permit.await.run(&job.cancel, move |pacer| kernels.rows(&workload, &seed, pacer).ok()).await?;
     let cpu_us = micros(cpu);
-    tracing::debug!(key = &*job.key, kernel = %workload.kernel(), ops = workload.ops(), cpu_us, "a unit is computed");
+    tracing::debug!(key = &*job.key, kernel = %workload.kernel(), ops = workload.ops(), cpu_us, "computed a work unit");
     Ok(rows.into())
 }
 
-/// The program of a unit.
+/// Downloads and prepares the custom program of a work unit.
 async fn fetch(job: &Job, program: &Hash, workload: &Workload) -> Result<Program, Failure> {
     if !workload.is_of(program) {
         return Err(Failure::BadData("the unit is of another program".to_owned()));

@@ -1,14 +1,13 @@
-//! What this machine keeps for others between their jobs: cached artifacts, private layers, environments, caches. A tenant is an account, or a
-//! training. What a renter has here goes when his rent ends, and a training's when it is closed, also if that was while this worker was away.
+//! The data that this machine keeps for tenants between their jobs: cached artifacts, private layers, environments and caches. A tenant is an account or a training job. A renter's data is removed when the rental ends, and a training job's when it closes, even if that happened while this worker was offline.
 
 use super::language::ledger_job;
 use crate::{
     agent::Task,
     artifacts::{Cache, blocking},
     coordinators::Coordinators,
-    identity::{IdentityError, private_folder},
+    identity::{IdentityError, create_private_dir},
 };
-use matrixai_container::{Engine, LayerShelf, remove};
+use matrixai_container::{Engine, LayerCache, remove};
 use matrixai_proto::v1::{ExplainMachineRequest, market_client::MarketClient};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -20,25 +19,25 @@ use std::{
 };
 use tonic::Code;
 
-/// How often the ledger is asked whether somebody has left who has nothing running.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
-const ANSWER_WAIT: Duration = Duration::from_secs(10);
-/// How long things stay for the machine's owner, and those whom he lends it, after their last job.
+/// The interval at which the ledger is asked whether an idle tenant has left.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long data is kept after the last job of the machine's owner, or of an account that the owner lends it to.
 const IDLE_MAX: Duration = Duration::from_secs(30 * 24 * 3_600);
-/// The file in a tenant's folder that has his [`Stay`]; it is written anew after so long, so that its time says when he was here.
-const STAY_FILE: &str = "stay";
+/// The file in a tenant's directory that holds its [`Retention`], and the interval at which it is rewritten so that its modification time shows the last use.
+const RETENTION_FILE: &str = "stay";
 const RENEW_AFTER: Duration = Duration::from_secs(3_600);
 
 type Id = [u8; 20];
 
-/// How long a tenant stays.
+/// How long a tenant's data is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-enum Stay {
-    /// As long as this agreement runs.
+enum Retention {
+    /// Until this rental agreement ends.
     Rent(Id),
-    /// He is a training, until that is closed.
+    /// Until the training job closes.
     Training,
-    /// Until he has not come for long.
+    /// Until the tenant has been idle for [`IDLE_MAX`].
     Open,
 }
 
@@ -49,157 +48,157 @@ pub(crate) struct Tenants {
     known: Mutex<BTreeMap<Id, Arc<Tenant>>>,
 }
 
-/// Nothing of a tenant is removed while anybody has this.
+/// A tenant's local data. It is not removed while any reference to this value exists.
 #[derive(Debug)]
 pub(super) struct Tenant {
     pub(super) id: Id,
-    /// Closed to other users of the machine.
-    pub(super) folder: PathBuf,
-    /// As it is on disk, and since when.
-    stay: Mutex<Option<(Stay, SystemTime)>>,
-    layers: Mutex<Option<Arc<LayerShelf>>>,
+    /// The tenant's directory, which other users of the machine cannot access.
+    pub(super) dir: PathBuf,
+    /// The retention stored on disk, and the time at which it was written.
+    retention: Mutex<Option<(Retention, SystemTime)>>,
+    layers: Mutex<Option<Arc<LayerCache>>>,
 }
 
 impl Tenants {
     pub(crate) fn open(root: &Path, cache: Arc<Cache>) -> Result<Arc<Self>, IdentityError> {
-        private_folder(root)?;
+        create_private_dir(root)?;
         let root = std::path::absolute(root).map_err(IdentityError::io("find", root))?;
         let mut known = BTreeMap::new();
         for entry in fs::read_dir(&root).map_err(IdentityError::io("list", &root))?.flatten() {
             let id = entry.file_name().to_str().and_then(|name| Id::try_from(hex::decode(name).ok()?).ok());
             let Some(id) = id else {
-                // A removal that was cut off.
+                // The entry is left over from an interrupted removal.
                 remove(&entry.path()).ok();
                 continue;
             };
-            let file = entry.path().join(STAY_FILE);
-            let stay = fs::read(&file).ok().and_then(|text| serde_json::from_slice(&text).ok());
-            let stay = stay.zip(fs::metadata(&file).and_then(|found| found.modified()).ok());
-            known.insert(id, Tenant::new(id, entry.path(), stay));
+            let file = entry.path().join(RETENTION_FILE);
+            let retention = fs::read(&file).ok().and_then(|text| serde_json::from_slice(&text).ok());
+            let retention = retention.zip(fs::metadata(&file).and_then(|found| found.modified()).ok());
+            known.insert(id, Tenant::new(id, entry.path(), retention));
         }
         Ok(Arc::new(Self { root, cache, known: Mutex::new(known) }))
     }
 
-    /// The job that an assignment belongs to, and its tenant; none for what is no job's.
-    pub(super) fn of(&self, task: &Task) -> Option<(Id, Arc<Tenant>)> {
-        let training = |job: Id| (job, job, Stay::Training);
-        let (job, id, stay) = match task {
-            Task::Array(array) => (array.job, array.owner, array.agreement.map_or(Stay::Open, Stay::Rent)),
+    /// Returns the job and the tenant of an assignment, or `None` if it belongs to no job.
+    pub(super) fn for_task(&self, task: &Task) -> Option<(Id, Arc<Tenant>)> {
+        let training = |job: Id| (job, job, Retention::Training);
+        let (job, id, retention) = match task {
+            Task::Array(array) => (array.job, array.owner, array.agreement.map_or(Retention::Open, Retention::Rent)),
             Task::Train(task) => training(task.context.job),
             Task::Reduce(task) => training(task.context.job),
             Task::Replay(task) => training(task.context.job),
-            Task::Show(task) => training(task.job),
+            Task::PublishArtifacts(task) => training(task.job),
             Task::Drill(_)
             | Task::Block(_)
-            | Task::Rows(_)
+            | Task::RowChallenge(_)
             | Task::Reveal(_)
             | Task::Open(_)
-            | Task::Return(_)
-            | Task::Begin(_) => {
+            | Task::ReturnChunks(_)
+            | Task::BeginRental(_) => {
                 return None;
             }
         };
         let new = || Tenant::new(id, self.root.join(hex::encode(id)), None);
         let tenant = Arc::clone(lock(&self.known).entry(id).or_insert_with(new));
-        tenant.note(stay);
+        tenant.set_retention(retention);
         Some((job, tenant))
     }
 
-    /// Removes what those have left who are gone, for as long as the worker runs.
-    pub(crate) async fn tidy(self: Arc<Self>, coordinators: Arc<Coordinators>, machine: Id) {
+    /// Periodically removes the data of tenants that have left, for as long as the worker runs.
+    pub(crate) async fn clean_up_periodically(self: Arc<Self>, coordinators: Arc<Coordinators>, machine: Id) {
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(CLEANUP_INTERVAL).await;
             let idle = |(id, tenant): (&Id, &Arc<Tenant>)| {
-                (Arc::strong_count(tenant) == 1).then(|| (*id, *lock(&tenant.stay)))
+                (Arc::strong_count(tenant) == 1).then(|| (*id, *lock(&tenant.retention)))
             };
             let idle: Vec<_> = lock(&self.known).iter().filter_map(idle).collect();
-            for (id, stay) in idle {
-                let gone = match stay {
-                    Some((Stay::Rent(agreement), _)) => {
-                        rent_of(&coordinators, machine).await.is_some_and(|now| now != agreement)
+            for (id, retention) in idle {
+                let gone = match retention {
+                    Some((Retention::Rent(agreement), _)) => {
+                        current_agreement(&coordinators, machine).await.is_some_and(|now| now != agreement)
                     }
-                    Some((Stay::Training, _)) => {
+                    Some((Retention::Training, _)) => {
                         let known = ledger_job(&coordinators, id).await;
                         known.map_or_else(|status| status.code() == Code::NotFound, |job| job.closed_ms > 0)
                     }
-                    Some((Stay::Open, since)) => since.elapsed().is_ok_and(|idle| idle > IDLE_MAX),
+                    Some((Retention::Open, since)) => since.elapsed().is_ok_and(|idle| idle > IDLE_MAX),
                     None => true,
                 };
                 let tenants = Arc::clone(&self);
-                if gone && let Err(error) = blocking(move || tenants.evict(id, stay)).await {
-                    tracing::warn!(%error, "what a tenant has left stays");
+                if gone && let Err(error) = blocking(move || tenants.evict(id, retention)).await {
+                    tracing::warn!(%error, "failed to remove a former tenant's data");
                 }
             }
         }
     }
 
-    /// Removes all of a tenant, unless he has come back meanwhile. Blocks.
-    fn evict(&self, id: Id, stay: Option<(Stay, SystemTime)>) -> io::Result<()> {
-        let (aside, notes) =
-            (self.root.join("leaving"), lock(&self.known).get(&id).map(|tenant| tenant.engine_notes()));
-        // An engine that does not answer is asked again, so the notes stay until it has.
-        notes.map_or(Ok(()), |notes| Engine::release(&notes, 0))?;
+    /// Removes all data of a tenant, unless the tenant has become active again. This call blocks.
+    fn evict(&self, id: Id, retention: Option<(Retention, SystemTime)>) -> io::Result<()> {
+        let (trash, records) =
+            (self.root.join("leaving"), lock(&self.known).get(&id).map(|tenant| tenant.engine_records_dir()));
+        // If the engine does not respond, keep the image records so that the removal is retried.
+        records.map_or(Ok(()), |records| Engine::release(&records, 0))?;
         {
             let mut known = lock(&self.known);
-            let left = |tenant: &&Arc<Tenant>| Arc::strong_count(tenant) == 1 && *lock(&tenant.stay) == stay;
-            let Some(tenant) = known.get(&id).filter(left) else { return Ok(()) };
+            let has_left = |tenant: &&Arc<Tenant>| Arc::strong_count(tenant) == 1 && *lock(&tenant.retention) == retention;
+            let Some(tenant) = known.get(&id).filter(has_left) else { return Ok(()) };
             self.cache.forget(&id).map_err(io::Error::other)?;
-            fs::create_dir_all(&aside)?;
-            if tenant.folder.exists() {
-                fs::rename(&tenant.folder, aside.join(hex::encode(id)))?;
+            fs::create_dir_all(&trash)?;
+            if tenant.dir.exists() {
+                fs::rename(&tenant.dir, trash.join(hex::encode(id)))?;
             }
             known.remove(&id);
         }
-        remove(&aside)
+        remove(&trash)
     }
 }
 
 impl Tenant {
-    fn new(id: Id, folder: PathBuf, stay: Option<(Stay, SystemTime)>) -> Arc<Self> {
-        Arc::new(Self { id, folder, stay: Mutex::new(stay), layers: Mutex::default() })
+    fn new(id: Id, dir: PathBuf, retention: Option<(Retention, SystemTime)>) -> Arc<Self> {
+        Arc::new(Self { id, dir, retention: Mutex::new(retention), layers: Mutex::default() })
     }
 
-    fn note(&self, stay: Stay) {
-        let mut known = lock(&self.stay);
-        if known.is_some_and(|(known, since)| known == stay && since.elapsed().is_ok_and(|age| age < RENEW_AFTER)) {
+    fn set_retention(&self, retention: Retention) {
+        let mut known = lock(&self.retention);
+        if known.is_some_and(|(known, since)| known == retention && since.elapsed().is_ok_and(|age| age < RENEW_AFTER)) {
             return;
         }
-        *known = Some((stay, SystemTime::now()));
-        let written = fs::create_dir_all(&self.folder)
-            .and_then(|()| fs::write(self.folder.join(STAY_FILE), serde_json::to_vec(&stay)?));
+        *known = Some((retention, SystemTime::now()));
+        let written = fs::create_dir_all(&self.dir)
+            .and_then(|()| fs::write(self.dir.join(RETENTION_FILE), serde_json::to_vec(&retention)?));
         if let Err(error) = written {
-            // The next worker removes a folder that says nothing.
-            tracing::warn!(%error, "how long a tenant stays is not written down");
+            // The next worker removes a tenant directory that has no retention file.
+            tracing::warn!(%error, "failed to save a tenant's retention file");
         }
     }
 
-    /// The folder that says which images of his Docker or Podman have.
-    pub(super) fn engine_notes(&self) -> PathBuf {
-        self.folder.join("engine")
+    /// Returns the directory that records which of the tenant's images Docker or Podman holds.
+    pub(super) fn engine_records_dir(&self) -> PathBuf {
+        self.dir.join("engine")
     }
 
-    /// The layers that came with his jobs. Blocks the first time.
-    pub(super) fn layers(&self, bytes_max: u64) -> io::Result<Arc<LayerShelf>> {
+    /// Returns the cache of the layers uploaded with the tenant's jobs. The first call blocks.
+    pub(super) fn layers(&self, bytes_max: u64) -> io::Result<Arc<LayerCache>> {
         let mut layers = lock(&self.layers);
         match &*layers {
-            Some(shelf) => Ok(Arc::clone(shelf)),
-            None => Ok(Arc::clone(layers.insert(Arc::new(LayerShelf::open(&self.folder.join("layers"), bytes_max)?)))),
+            Some(cache) => Ok(Arc::clone(cache)),
+            None => Ok(Arc::clone(layers.insert(Arc::new(LayerCache::open(&self.dir.join("layers"), bytes_max)?)))),
         }
     }
 }
 
-/// The agreement under which a machine is rented now, empty for none; none if no coordinator says.
-async fn rent_of(coordinators: &Coordinators, machine: Id) -> Option<Vec<u8>> {
-    for coordinator in coordinators.around() {
+/// Returns the machine's current rental agreement, which is empty if it is not rented, or `None` if no coordinator responds.
+async fn current_agreement(coordinators: &Coordinators, machine: Id) -> Option<Vec<u8>> {
+    for coordinator in coordinators.preferred_first() {
         let mut client = MarketClient::new(coordinator.channel.clone());
-        let asked = client.explain_machine(ExplainMachineRequest { machine: machine.to_vec() });
-        if let Ok(Ok(reply)) = tokio::time::timeout(ANSWER_WAIT, asked).await {
+        let call = client.explain_machine(ExplainMachineRequest { machine: machine.to_vec() });
+        if let Ok(Ok(reply)) = tokio::time::timeout(CALL_TIMEOUT, call).await {
             return Some(reply.into_inner().machine?.agreement);
         }
     }
     None
 }
 
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,11 +1,10 @@
-//! A lease of a training's round: as many virtual workers side by side as there are cores for, in order. While the next are computed, the
-//! last ones' deltas are on their way; a virtual worker is reported once its delta is stored and its sealed trace journalled.
+//! Runs a lease of a training round: its virtual workers in order, as many concurrently as there are cores. Deltas are uploaded while the next ones are computed. A virtual worker is reported once its delta is stored and its sealed trace is journalled.
 
 use super::{ALL_E6, Failure, Job};
 use crate::agent::{Task, Train};
 use crate::compute::micros;
 use crate::journal::{Secret, Subject};
-use crate::pace::Pacer;
+use crate::throttle::Pacer;
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::training::seal;
 use matrixai_training::{
@@ -22,20 +21,20 @@ pub(super) async fn run(job: &Job, train: &Train) -> Result<(), Failure> {
     let data = job.dataset(&train.context).await?;
     let theta = Arc::new(job.fetch_weights(&train.context, &train.weights).await?);
     let reported = Arc::new(AtomicU32::new(0));
-    // Dropped with this future: a cancelled lease uploads nothing more.
+    // The set is dropped with this future, so a cancelled lease stops uploading.
     let mut segments = JoinSet::new();
     for &v in &train.virtual_workers {
-        while segments.len() >= job.env.uploads_max + job.env.compute.at_once() as usize - 1 {
+        while segments.len() >= job.env.uploads_max + job.env.compute.concurrency() as usize - 1 {
             joined(segments.join_next().await)?;
         }
-        let turn = job.env.compute.turn().await;
+        let permit = job.env.compute.acquire().await;
         let (context, data, theta) = (Arc::clone(&train.context), Arc::clone(&data), Arc::clone(&theta));
         let (job, train, reported) = (job.clone(), train.clone(), Arc::clone(&reported));
         segments.spawn(async move {
             let round = train.round;
             let segment =
-                move |pacer: &mut Pacer<'_>| run_segment(&context, &data, &theta, round, v, &mut || go_on(pacer)).ok();
-            let (mut segment, cpu) = turn.run(&job.cancel, segment).await?;
+                move |pacer: &mut Pacer<'_>| run_segment(&context, &data, &theta, round, v, &mut || check_pace(pacer)).ok();
+            let (mut segment, cpu) = permit.run(&job.cancel, segment).await?;
             job.store(&segment.delta_hash, std::mem::take(&mut segment.delta)).await?;
             report(&job, &train, v, segment, micros(cpu), &reported).await
         });
@@ -57,7 +56,7 @@ pub(super) async fn report(
 ) -> Result<(), Failure> {
     let Segment { delta_hash, trace_root, marks, .. } = segment;
     let subject = Subject::Segment { job: train.context.job, round: train.round, virtual_worker: v };
-    let secret = job.hide(subject, trace_root).await?;
+    let secret = job.salted(subject, trace_root).await?;
     let sealed = seal(&train.context.job, train.round, v, &job.env.machine_key, &secret.value, &secret.salt);
     let done = v1::TaskDone {
         job: train.context.job.to_vec(),
@@ -75,9 +74,9 @@ pub(super) async fn report(
     job.report(v, Kind::TaskDone(done), Some((subject, secret)), done_e6).await
 }
 
-/// A pacer's word in the form that trainings want it.
-pub(super) fn go_on(pacer: &mut Pacer<'_>) -> Result<(), Stopped> {
-    if pacer.go_on() { Ok(()) } else { Err(Stopped) }
+/// Adapts a pacer's check to the `Result` that the training code expects.
+pub(super) fn check_pace(pacer: &mut Pacer<'_>) -> Result<(), Stopped> {
+    if pacer.proceed() { Ok(()) } else { Err(Stopped) }
 }
 
 fn joined(ended: Option<Result<Result<(), Failure>, JoinError>>) -> Result<(), Failure> {
@@ -91,7 +90,7 @@ fn joined(ended: Option<Result<Result<(), Failure>, JoinError>>) -> Result<(), F
     }
 }
 
-/// The command that opens a seal.
+/// Returns the command that opens a sealed trace.
 pub(super) fn open(task: &Task, secret: Secret) -> Option<Kind> {
     let Task::Open(open) = task else { return None };
     Some(Kind::TraceOpened(v1::TraceOpened {

@@ -1,7 +1,7 @@
-//! Transfers: resumed where they broke off, tried elsewhere, believed only by hash.
+//! Tests of artifact transfers: resumption, failover to other coordinators, and hash verification.
 
-use super::fake::{CLUSTER, Fake, Fault, Store};
-use super::story;
+use super::fake::{CLUSTER, FakeCoordinator, Fault, Store};
+use super::run_test;
 use crate::artifacts::{ArtifactError, Artifacts, Cache};
 use crate::clock::Clock;
 use crate::coordinators::Coordinators;
@@ -10,7 +10,7 @@ use matrixai_proto::envelope::Signer;
 use matrixai_protocol::sha256;
 use std::{path::Path, sync::Arc, time::Duration};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn bytes(len: usize) -> Vec<u8> {
     (0..len).map(|i| (i % 251) as u8).collect()
@@ -21,21 +21,21 @@ fn artifacts(data: &Path, addresses: &[String]) -> Artifacts {
     clock.observe(super::fake::LEDGER_MS);
     let sealer = Arc::new(Sealer::new(Signer::generate().unwrap(), CLUSTER, clock));
     let coordinators =
-        Arc::new(Coordinators::new(addresses, &matrixai_transport::Dialer::default(), PATIENCE, data).unwrap());
-    Artifacts::new(Arc::new(Cache::open(data, 1 << 20).unwrap()), coordinators, sealer, PATIENCE)
+        Arc::new(Coordinators::new(addresses, &matrixai_transport::Dialer::default(), TIMEOUT, data).unwrap());
+    Artifacts::new(Arc::new(Cache::open(data, 1 << 20).unwrap()), coordinators, sealer, TIMEOUT)
 }
 
 #[test]
-fn a_broken_download_goes_on_where_it_was() {
-    story(async {
+fn an_interrupted_download_resumes() {
+    run_test(async {
         let data = tempfile::tempdir().unwrap();
-        let fake = Fake::start(&Arc::default()).await;
-        let hash = fake.store.keep(&bytes(3500));
+        let fake = FakeCoordinator::start(&Arc::default()).await;
+        let hash = fake.store.insert(&bytes(3500));
         fake.store.get_faults.lock().unwrap().extend([Fault::BreakAfterChunk, Fault::BreakAfterChunk]);
         let artifacts = artifacts(data.path(), std::slice::from_ref(&fake.address));
         assert_eq!(artifacts.get(&hash, 3500).await.unwrap()[..], bytes(3500));
         assert_eq!(*fake.store.offsets.lock().unwrap(), [0, 1000, 2000]);
-        // From the disk now.
+        // The second read comes from the local cache.
         fake.store.artifacts.lock().unwrap().clear();
         assert_eq!(artifacts.get(&hash, 3500).await.unwrap().len(), 3500);
         assert_eq!(fake.store.offsets.lock().unwrap().len(), 3);
@@ -44,39 +44,39 @@ fn a_broken_download_goes_on_where_it_was() {
 
 #[test]
 fn wrong_bytes_are_thrown_away_and_fetched_elsewhere() {
-    story(async {
+    run_test(async {
         let data = tempfile::tempdir().unwrap();
         let store = Arc::new(Store::default());
-        let (one, two) = (Fake::start(&store).await, Fake::start(&store).await);
-        let hash = store.keep(&bytes(1500));
+        let (one, two) = (FakeCoordinator::start(&store).await, FakeCoordinator::start(&store).await);
+        let hash = store.insert(&bytes(1500));
         store.get_faults.lock().unwrap().extend([Fault::WrongBytes, Fault::NotFound]);
-        // One of the addresses is nobody's.
-        let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-        let artifacts = artifacts(data.path(), &[nobody, one.address.clone(), two.address.clone()]);
+        // Nothing listens on one of the addresses.
+        let unused_address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+        let artifacts = artifacts(data.path(), &[unused_address, one.address.clone(), two.address.clone()]);
         assert_eq!(artifacts.get(&hash, 1500).await.unwrap()[..], bytes(1500));
         assert_eq!(*store.offsets.lock().unwrap(), [0, 0, 0]);
     });
 }
 
 #[test]
-fn what_nobody_has_or_is_too_large_is_given_up() {
-    story(async {
+fn missing_or_oversized_artifacts_fail() {
+    run_test(async {
         let data = tempfile::tempdir().unwrap();
-        let fake = Fake::start(&Arc::default()).await;
+        let fake = FakeCoordinator::start(&Arc::default()).await;
         let artifacts = artifacts(data.path(), std::slice::from_ref(&fake.address));
         let error = artifacts.get(&[1; 32], 10).await.unwrap_err();
         assert!(matches!(error, ArtifactError::Unavailable { .. }), "{error}");
-        let hash = fake.store.keep(&bytes(100));
+        let hash = fake.store.insert(&bytes(100));
         let error = artifacts.get(&hash, 99).await.unwrap_err();
         assert!(matches!(error, ArtifactError::TooLarge { found: 100, limit: 99, .. }), "{error}");
     });
 }
 
 #[test]
-fn a_broken_upload_goes_on_where_it_was() {
-    story(async {
+fn an_interrupted_upload_resumes() {
+    run_test(async {
         let data = tempfile::tempdir().unwrap();
-        let fake = Fake::start(&Arc::default()).await;
+        let fake = FakeCoordinator::start(&Arc::default()).await;
         *fake.store.put_breaks.lock().unwrap() = 1;
         let artifacts = artifacts(data.path(), std::slice::from_ref(&fake.address));
         let large = bytes(1_200_000);
@@ -84,9 +84,9 @@ fn a_broken_upload_goes_on_where_it_was() {
         artifacts.put(&hash, large.clone().into()).await.unwrap();
         assert!(fake.store.has(&hash));
         assert_eq!(*fake.store.offsets.lock().unwrap(), [0, 512 << 10]);
-        // What was stored is on this disk too.
+        // An uploaded artifact is also cached locally.
         assert_eq!(artifacts.get(&hash, 2_000_000).await.unwrap()[..], large);
-        // Again: whole on one coordinator is not held by a quorum yet.
+        // The artifact is uploaded again, because one coordinator's complete copy is not a quorum.
         artifacts.put(&hash, large.into()).await.unwrap();
         assert_eq!(*fake.store.offsets.lock().unwrap(), [0, 512 << 10, 0]);
     });

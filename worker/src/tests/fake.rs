@@ -1,5 +1,4 @@
-//! A coordinator for tests: real gRPC on a loopback port, and a script in place of a ledger. It checks what a real one
-//! would check first (signatures, cluster, claims), hands each session to the test, and keeps artifacts in memory.
+//! A fake coordinator for tests, with real gRPC on a loopback port and a test script in place of a ledger. It performs a real coordinator's ingress validation (signatures, cluster, claims), hands each session to the test, and keeps artifacts in memory.
 
 use matrixai_proto::{
     decode_strict,
@@ -28,38 +27,38 @@ use tonic::{Request, Response, Status, Streaming, transport::Server};
 
 pub(crate) const CLUSTER: Hash = [0xc1; 32];
 pub(crate) const LEDGER_MS: u64 = 1_700_000_000_000;
-/// Long enough that only a test about silence meets it.
+/// A heartbeat timeout long enough that only the test of timeouts reaches it.
 const SILENCE_MS: u64 = 600_000;
 const CHUNK_BYTES: usize = 1000;
 
-/// What a transfer is made to do instead of working.
+/// A fault injected into a download.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// One chunk, then the stream breaks.
+    /// The stream breaks after one chunk.
     BreakAfterChunk,
-    /// Other bytes than asked for.
+    /// The response has the wrong bytes.
     WrongBytes,
-    /// Not here.
+    /// The artifact is reported as missing.
     NotFound,
 }
 
-/// Artifacts and faults; coordinators of one cluster share them.
+/// The artifacts and injected faults that the fake coordinators of one cluster share.
 #[derive(Debug, Default)]
 pub(crate) struct Store {
     pub(crate) artifacts: Mutex<BTreeMap<Hash, Vec<u8>>>,
     partial: Mutex<BTreeMap<Hash, Vec<u8>>>,
-    /// For the next downloads, one each.
+    /// The faults to inject into the next downloads, one per download.
     pub(crate) get_faults: Mutex<VecDeque<Fault>>,
-    /// Uploads that break off after their first chunk.
+    /// The number of uploads that will break after their first chunk.
     pub(crate) put_breaks: Mutex<u32>,
-    /// How long ago the time is that the status tells, ms.
+    /// The number of ms by which the status reply's time lags behind.
     pub(crate) late_ms: Mutex<u64>,
-    /// Offsets that downloads and uploads began at.
+    /// The offsets at which downloads and uploads started.
     pub(crate) offsets: Mutex<Vec<u64>>,
 }
 
 impl Store {
-    pub(crate) fn keep(&self, bytes: &[u8]) -> Hash {
+    pub(crate) fn insert(&self, bytes: &[u8]) -> Hash {
         let hash = sha256(&[bytes]);
         self.artifacts.lock().unwrap().insert(hash, bytes.to_vec());
         hash
@@ -74,23 +73,23 @@ impl Store {
     }
 }
 
-/// One coordinator.
+/// One fake coordinator.
 #[derive(Debug)]
-pub(crate) struct Fake {
+pub(crate) struct FakeCoordinator {
     pub(crate) address: String,
     pub(crate) store: Arc<Store>,
-    links: mpsc::Receiver<Link>,
+    links: mpsc::Receiver<FakeSession>,
 }
 
 /// One session, seen from the coordinator. Dropping it ends the session.
 #[derive(Debug)]
-pub(crate) struct Link {
-    /// The hello, before it is welcomed.
+pub(crate) struct FakeSession {
+    /// The claim from the worker's hello message.
     pub(crate) claim: SessionClaim,
     pub(crate) machine_key: [u8; 32],
     pub(crate) enrolment: Option<Envelope>,
     incoming: Streaming<WorkerMessage>,
-    /// Reports that came together with one that was handed on.
+    /// The remaining reports of a batch whose first report was already returned.
     more: VecDeque<Kind>,
     outgoing: mpsc::Sender<Result<CoordinatorMessage, Status>>,
 }
@@ -98,10 +97,10 @@ pub(crate) struct Link {
 #[derive(Debug, Clone)]
 struct Service {
     store: Arc<Store>,
-    links: mpsc::Sender<Link>,
+    links: mpsc::Sender<FakeSession>,
 }
 
-impl Fake {
+impl FakeCoordinator {
     pub(crate) async fn start(store: &Arc<Store>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -115,20 +114,20 @@ impl Fake {
         Self { address, store: Arc::clone(store), links }
     }
 
-    /// The next session, welcomed.
-    pub(crate) async fn session(&mut self) -> Link {
+    /// Waits for the next session and welcomes it.
+    pub(crate) async fn session(&mut self) -> FakeSession {
         let link = self.hello().await;
         link.welcome(SILENCE_MS).await;
         link
     }
 
-    /// The next session's hello, still waiting for its welcome.
-    pub(crate) async fn hello(&mut self) -> Link {
+    /// Waits for the next session's hello message, without welcoming it.
+    pub(crate) async fn hello(&mut self) -> FakeSession {
         self.links.recv().await.unwrap()
     }
 }
 
-impl Link {
+impl FakeSession {
     pub(crate) async fn welcome(&self, silence_ms: u64) {
         let machine = crate::identity::machine_id(&CLUSTER, &self.machine_key).to_vec();
         let welcome =
@@ -146,8 +145,8 @@ impl Link {
         self.send(ToWorker::Withdraw(Withdraw { key: key.to_owned() })).await;
     }
 
-    /// What a task has written that runs. Progress is passed over, and so are reports: they come again.
-    pub(crate) async fn look(&mut self, job: [u8; 20], task: u64, part: OutputPart) -> Option<TaskRecord> {
+    /// Requests a running task's output. Progress messages are skipped, and so are reports, which the worker resends.
+    pub(crate) async fn read_output(&mut self, job: [u8; 20], task: u64, part: OutputPart) -> Option<TaskRecord> {
         self.send(ToWorker::Look(Look { number: 1, job: job.to_vec(), task, part: Some(part) })).await;
         loop {
             match self.message().await.unwrap() {
@@ -170,13 +169,12 @@ impl Link {
         self.send(ToWorker::Ack(Ack { command_id: envelope.command_id.clone(), outcomes })).await;
     }
 
-    /// Nobody hears it once the worker has closed the stream, which `message` tells.
+    /// Sends a message, ignoring the error if the worker has closed the stream, which `message` reports.
     async fn send(&self, kind: ToWorker) {
         self.outgoing.send(Ok(CoordinatorMessage { kind: Some(kind) })).await.ok();
     }
 
-    /// The next message, whatever it is; none when the worker has closed the stream. What every worker says by itself, what it
-    /// takes of arrays, is acknowledged and passed over.
+    /// Returns the next message, or `None` if the worker has closed the stream. Capacity declarations, which every worker sends, are acknowledged and skipped.
     pub(crate) async fn message(&mut self) -> Option<FromWorker> {
         loop {
             let message = self.incoming.message().await.ok().flatten()?.kind.unwrap();
@@ -187,7 +185,7 @@ impl Link {
         }
     }
 
-    /// What the worker says next that it takes, acknowledged.
+    /// Returns the worker's next capacity declaration, after acknowledging it.
     pub(crate) async fn declared(&mut self) -> v1::DeclareCapacity {
         loop {
             let message = self.incoming.message().await.unwrap().unwrap().kind.unwrap();
@@ -200,14 +198,14 @@ impl Link {
         }
     }
 
-    /// The next report, which comes alone.
+    /// Returns the next report, which must be alone in its envelope.
     pub(crate) async fn report(&mut self) -> (Envelope, Kind) {
         let (envelope, mut kinds) = self.reports().await;
         assert_eq!(kinds.len(), 1);
         (envelope, kinds.remove(0))
     }
 
-    /// The next reports, checked; progress is passed over.
+    /// Returns the next verified batch of reports, skipping progress messages.
     async fn reports(&mut self) -> (Envelope, Vec<Kind>) {
         loop {
             match self.message().await.unwrap() {
@@ -222,7 +220,7 @@ impl Link {
         }
     }
 
-    /// The next report, acknowledged as done. What takes no time comes with others.
+    /// Returns the next report, after acknowledging it as done. Quick results arrive in batches.
     pub(crate) async fn accepted(&mut self) -> Kind {
         if let Some(kind) = self.more.pop_front() {
             return kind;
@@ -243,7 +241,7 @@ fn declares(envelope: &Envelope) -> bool {
     )
 }
 
-/// The payload of an envelope that a coordinator would let in.
+/// Validates an envelope as a coordinator would, and returns its payload.
 fn open<M: prost::Message + Default>(envelope: &Envelope, method: &str) -> Result<M, Status> {
     verify(envelope).map_err(|error| Status::unauthenticated(error.to_string()))?;
     let lives = envelope.expires_ms.checked_sub(LEDGER_MS).is_some_and(|ms| ms > 0 && ms <= 600_000);
@@ -271,7 +269,7 @@ impl Agent for Service {
         let mut claim: SessionClaim = open(&claim, SESSION)?;
         claim.holding.retain(|key| !key.starts_with("capacity/"));
         let (outgoing, stream) = mpsc::channel(64);
-        let link = Link { claim, machine_key, enrolment, incoming, more: VecDeque::new(), outgoing };
+        let link = FakeSession { claim, machine_key, enrolment, incoming, more: VecDeque::new(), outgoing };
         self.links.send(link).await.map_err(|_| Status::unavailable("the test is over"))?;
         Ok(Response::new(ReceiverStream::new(stream)))
     }
@@ -305,9 +303,9 @@ impl Artifacts for Service {
             }
         }
         if sha256(&[&bytes]) != hash {
-            return Err(Status::data_loss("the bytes are not what their hash says"));
+            return Err(Status::data_loss("the uploaded bytes do not match their hash"));
         }
-        self.store.keep(&bytes);
+        self.store.insert(&bytes);
         Ok(Response::new(PutReply { replicas: 2 }))
     }
 

@@ -1,7 +1,7 @@
-//! Programs of arrays as a coordinator sees them: what is told to end has time to save what it has, and nothing of that is lost.
+//! Tests of array tasks as a coordinator sees them: a stopped task gets time to save its state, and nothing that it saves is lost.
 
-use super::fake::{LEDGER_MS, Link, Store};
-use super::{Worker, cluster, story};
+use super::fake::{LEDGER_MS, FakeSession, Store};
+use super::{Worker, cluster, run_test};
 use crate::config::Programs;
 use matrixai_proto::v1::{
     ArrayTask, Batch, BlocksDone, Bundle, Container, Custody, OutputPart, Program, ReturnTask, TaskRecord, TaskRecords,
@@ -13,21 +13,21 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Launchers are this program again, also when it is the one that runs tests: then it becomes a launcher before it becomes that.
+/// Launchers re-execute the current program, which here is the test binary. This constructor turns it into a launcher before the test harness starts.
 #[used]
 #[unsafe(link_section = ".init_array")]
 #[expect(unsafe_code, reason = "nothing else runs before the main function of tests")]
 static FIRST: extern "C" fn() = first;
 
 extern "C" fn first() {
-    if let Some(ended) = crate::assist() {
+    if let Some(ended) = crate::run_helper_process() {
         std::process::exit(i32::from(!ended.is_ok_and(|code| code == std::process::ExitCode::SUCCESS)));
     }
 }
 
 pub(super) const JOB: [u8; 20] = [7; 20];
 
-/// Tasks that run a shell's script each.
+/// Returns a lease of tasks that each run a shell script.
 pub(super) fn array(tasks: u64, script: &str, outputs: &[&str]) -> ArrayTask {
     let program = Program {
         argv: ["sh", "-c", script].map(str::to_owned).to_vec(),
@@ -50,7 +50,7 @@ pub(super) fn array(tasks: u64, script: &str, outputs: &[&str]) -> ArrayTask {
     }
 }
 
-/// What came of the tasks of a report.
+/// Returns the task records of a report.
 pub(super) fn records(store: &Store, done: &BlocksDone) -> Vec<TaskRecord> {
     let artifacts = store.artifacts.lock().unwrap();
     let records = TaskRecords::decode(artifacts[done.records.as_slice()].as_slice()).unwrap();
@@ -58,8 +58,8 @@ pub(super) fn records(store: &Store, done: &BlocksDone) -> Vec<TaskRecord> {
     records.tasks.into_iter().filter(own).collect()
 }
 
-/// The next report of an array's tasks.
-async fn done(link: &mut Link, store: &Store) -> Vec<TaskRecord> {
+/// Returns the task records of the next report.
+async fn done(link: &mut FakeSession, store: &Store) -> Vec<TaskRecord> {
     match link.accepted().await {
         Kind::BlocksDone(done) => records(store, &done),
         other => panic!("blocks: {other:?}"),
@@ -67,52 +67,52 @@ async fn done(link: &mut Link, store: &Store) -> Vec<TaskRecord> {
 }
 
 /// Waits until a task has written something.
-async fn until_it_writes(link: &mut Link, task: u64) {
-    while link.look(JOB, task, OutputPart::default()).await.is_none() {}
+async fn until_it_writes(link: &mut FakeSession, task: u64) {
+    while link.read_output(JOB, task, OutputPart::default()).await.is_none() {}
 }
 
-/// Whoever ends for a signal has saved something, after a while in which the shell around it is long gone.
+/// A script that saves its state on SIGTERM, after a delay during which its parent shell has already exited.
 const SAVES: &str =
     "(trap 'sleep 0.3; echo saved > state; exit 3' TERM; echo begun; while :; do sleep 0.05; done); echo after";
 
 #[test]
-fn what_is_told_to_end_saves_what_it_has() {
-    story(async {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut fake, config) = cluster(folder.path()).await;
+fn a_stopped_task_can_save_its_state() {
+    run_test(async {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut fake, config) = cluster(dir.path()).await;
         let worker = Worker::start(config).await;
         let mut link = fake.session().await;
-        let told = ReturnTask { job: JOB.to_vec(), attempt: 1, from: 0, stop: true, keep: true, grace_s: 60 };
+        let request = ReturnTask { job: JOB.to_vec(), attempt: 1, from: 0, stop: true, keep: true, grace_s: 60 };
 
-        // The job is over: what came of it is reported as usual.
+        // The job has ended, so the stopped task's result is reported as usual.
         link.assign("array/a/1", Task::Array(array(1, SAVES, &["state"]))).await;
         until_it_writes(&mut link, 0).await;
-        link.assign("stop/a/1", Task::ReturnBlocks(told.clone())).await;
-        assert!(matches!(link.accepted().await, Kind::BlocksReturned(back) if back.end == 1));
+        link.assign("stop/a/1", Task::ReturnBlocks(request.clone())).await;
+        assert!(matches!(link.accepted().await, Kind::BlocksReturned(returned) if returned.end == 1));
         let task = done(&mut link, &fake.store).await.remove(0);
         assert_eq!((task.end.as_str(), task.code, task.stdout.as_slice()), ("signalled", 15, &b"begun\n"[..]));
         assert_eq!(task.outputs[0].data, b"saved\n", "{task:?}");
 
-        // Others need the machine: it runs again elsewhere.
+        // The task is preempted, so it is returned to run elsewhere.
         link.assign("array/a/2", Task::Array(ArrayTask { attempt: 2, ..array(1, SAVES, &[]) })).await;
         until_it_writes(&mut link, 0).await;
-        let others = ReturnTask { attempt: 2, keep: false, grace_s: 0, ..told.clone() };
+        let others = ReturnTask { attempt: 2, keep: false, grace_s: 0, ..request.clone() };
         link.assign("stop/a/2", Task::ReturnBlocks(others)).await;
-        assert!(matches!(link.accepted().await, Kind::BlocksReturned(back) if back.end == 1));
-        assert!(matches!(link.accepted().await, Kind::BlocksReturned(back) if back.end == 0));
+        assert!(matches!(link.accepted().await, Kind::BlocksReturned(returned) if returned.end == 1));
+        assert!(matches!(link.accepted().await, Kind::BlocksReturned(returned) if returned.end == 0));
 
-        // Who does not want to hear it is ended.
+        // A task that ignores SIGTERM is killed.
         let deaf = "trap '' TERM; echo begun; while :; do sleep 0.05; done";
         link.assign("array/a/3", Task::Array(ArrayTask { attempt: 3, ..array(1, deaf, &[]) })).await;
         until_it_writes(&mut link, 0).await;
-        let begun = Instant::now();
-        link.assign("stop/a/3", Task::ReturnBlocks(ReturnTask { attempt: 3, grace_s: 1, ..told })).await;
+        let started = Instant::now();
+        link.assign("stop/a/3", Task::ReturnBlocks(ReturnTask { attempt: 3, grace_s: 1, ..request })).await;
         assert!(matches!(link.accepted().await, Kind::BlocksReturned(_)));
         let task = done(&mut link, &fake.store).await.remove(0);
         assert_eq!((task.end.as_str(), task.code, task.stdout.as_slice()), ("signalled", 9, &b"begun\n"[..]));
-        assert!(begun.elapsed() >= Duration::from_secs(1));
+        assert!(started.elapsed() >= Duration::from_secs(1));
 
-        // Also at its time limit.
+        // A task also gets a grace period at its time limit.
         let short = ArrayTask { attempt: 4, time_limit_s: 1, ..array(1, SAVES, &["state"]) };
         link.assign("array/a/4", Task::Array(short)).await;
         let task = done(&mut link, &fake.store).await.remove(0);
@@ -122,16 +122,16 @@ fn what_is_told_to_end_saves_what_it_has() {
 }
 
 #[test]
-fn a_worker_that_stops_gives_notice_and_reports_what_is_done() {
-    story(async {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut fake, mut config) = cluster(&folder.path().join("data")).await;
+fn shutdown_gives_a_grace_period_and_reports_finished_tasks() {
+    run_test(async {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut fake, mut config) = cluster(&dir.path().join("data")).await;
         config.cores = 2;
         let worker = Worker::start(config).await;
         let mut link = fake.session().await;
-        // Programs are somebody else there, who must find it.
-        let heard = folder.path().join("heard");
-        std::fs::set_permissions(folder.path(), std::fs::Permissions::from_mode(0o777)).unwrap();
+        // Programs may run as another user, who must be able to write the file.
+        let heard = dir.path().join("heard");
+        std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o777)).unwrap();
         let hears =
             format!("trap 'echo told > {}; exit' TERM; echo begun; while :; do sleep 0.05; done", heard.display());
         let script = format!("[ {{index}} = 0 ] && exit; {hears}");
@@ -148,7 +148,7 @@ fn a_worker_that_stops_gives_notice_and_reports_what_is_done() {
             reported
         });
         assert_eq!(std::fs::read_to_string(heard).unwrap(), "told\n");
-        // The other one runs again.
+        // The stopped task is not reported, and runs again later.
         assert!(
             matches!(&reported[..], [Kind::BlocksDone(done)] if (done.first, done.count) == (0, 1)),
             "{reported:?}"
@@ -157,22 +157,22 @@ fn a_worker_that_stops_gives_notice_and_reports_what_is_done() {
 }
 
 #[test]
-fn a_bundle_gets_no_more_than_the_owner_allows_whatever_the_ledger_was_told() {
-    story(async {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut fake, mut config) = cluster(folder.path()).await;
+fn a_bundle_is_checked_against_the_owners_settings() {
+    run_test(async {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut fake, mut config) = cluster(dir.path()).await;
         (config.programs, config.containers.whose) = (Programs::Owner, Some(Programs::Renters));
         let worker = Worker::start(config).await;
         let mut link = fake.session().await;
         let contained = |internet| Some(Container { internet, ..Container::default() });
         let cases = [
             (contained(false), "ran\n", ""),
-            (None, "", "this machine's owner does not allow you programs on its own system\n"),
-            (contained(true), "", "this machine's owner does not allow you the internet\n"),
+            (None, "", "this machine's owner does not allow you to run programs directly on the host\n"),
+            (contained(true), "", "this machine's owner does not allow you internet access\n"),
         ];
         for (number, (container, stdout, stderr)) in (1u8..).zip(cases) {
             let bundle = Bundle { argv: ["echo", "ran"].map(str::to_owned).to_vec(), container, ..Bundle::default() };
-            let bundle = fake.store.keep(&bundle.encode_to_vec()).to_vec();
+            let bundle = fake.store.insert(&bundle.encode_to_vec()).to_vec();
             let lease = ArrayTask {
                 job: vec![number; 20],
                 guest: true,

@@ -1,6 +1,6 @@
-//! What a machine shows of its drilling results: the rows behind them, also after a restart, and when they are no longer kept.
+//! Tests of row challenges: the machine publishes the rows behind its drilling results, also after a restart and when they are no longer cached.
 
-use super::{Worker, cluster, fake::Link, story};
+use super::{Worker, cluster, fake::FakeSession, run_test};
 use matrixai_proto::v1::{DrillTask, RowsTask, ShowRows, assignment::Task, command::Kind};
 use matrixai_protocol::drilling::{Kernel, Workload, commitment, digest};
 use std::fs;
@@ -9,7 +9,7 @@ const PARAMS: [u32; 8] = [64, 64, 64, 1, 0, 0, 0, 0];
 const UNIT: [u8; 20] = [7; 20];
 const SEED: [u8; 32] = [5; 32];
 
-async fn shown(link: &mut Link, key: &str) -> ShowRows {
+async fn shown(link: &mut FakeSession, key: &str) -> ShowRows {
     let (unit, kernel, params) = (UNIT.to_vec(), "igemm".to_owned(), PARAMS.to_vec());
     link.assign(key, Task::Rows(RowsTask { unit, kernel, params, seed: SEED.to_vec(), program: Vec::new() })).await;
     match link.accepted().await {
@@ -20,17 +20,17 @@ async fn shown(link: &mut Link, key: &str) -> ShowRows {
 
 #[test]
 fn rows_are_kept_from_the_commitment_on() {
-    story(async {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut fake, config) = cluster(folder.path()).await;
+    run_test(async {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut fake, config) = cluster(dir.path()).await;
         let worker = Worker::start(config.clone()).await;
         let mut link = fake.session().await;
         let (unit, kernel, params) = (UNIT.to_vec(), "igemm".to_owned(), PARAMS.to_vec());
         let drill = DrillTask { unit, attempt: 1, kernel, params, seed: SEED.to_vec(), program: Vec::new() };
         link.assign("drill/u/1", Task::Drill(drill)).await;
         let Kind::CommitUnit(committed) = link.accepted().await else { panic!("a commitment") };
-        let kept: Vec<_> = fs::read_dir(folder.path().join("rows")).unwrap().collect();
-        assert_eq!(kept.len(), 1, "before anybody is told of the result");
+        let kept: Vec<_> = fs::read_dir(dir.path().join("rows")).unwrap().collect();
+        assert_eq!(kept.len(), 1, "the rows are stored before the commitment is sent");
         worker.stop().await;
 
         let worker = Worker::start(config).await;
@@ -50,10 +50,10 @@ fn rows_are_kept_from_the_commitment_on() {
 }
 
 #[test]
-fn what_is_no_longer_kept_is_computed_again() {
-    story(async {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut fake, config) = cluster(folder.path()).await;
+fn evicted_rows_are_recomputed() {
+    run_test(async {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut fake, config) = cluster(dir.path()).await;
         let worker = Worker::start(config).await;
         let mut link = fake.session().await;
         let first = shown(&mut link, "rows/1").await;

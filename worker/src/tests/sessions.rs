@@ -1,7 +1,7 @@
-//! Sessions: hello, enrolment, pings, acknowledgements, and what happens when a coordinator goes away.
+//! Tests of sessions: hello, enrolment, pings, acknowledgements, and coordinator failures.
 
-use super::fake::{CLUSTER, Fake, LEDGER_MS, Store};
-use super::{Worker, cluster, story};
+use super::fake::{CLUSTER, FakeCoordinator, LEDGER_MS, Store};
+use super::{Worker, cluster, run_test};
 use crate::identity::{account_id, machine_id};
 use crate::{Config, Error, serve};
 use matrixai_proto::{
@@ -31,7 +31,7 @@ fn commitment_in(kind: Kind) -> (Vec<u8>, u32, Vec<u8>) {
 
 #[test]
 fn a_machine_enrols_once_with_its_owners_signature() {
-    story(async {
+    run_test(async {
         let data = tempfile::tempdir().unwrap();
         let (mut fake, mut config) = cluster(&data.path().join("worker")).await;
         let owner = Signer::from_seed([4; 32]).unwrap();
@@ -50,7 +50,7 @@ fn a_machine_enrols_once_with_its_owners_signature() {
         worker.stop().await;
         drop(link);
 
-        // Welcomed once, the owner's key is not needed any more.
+        // After the first welcome, the owner's key is no longer needed.
         fs::remove_file(&config.owner_key).unwrap();
         let worker = Worker::start(config).await;
         let link = fake.session().await;
@@ -73,7 +73,7 @@ fn check_enrolment(envelope: &Envelope, owner: &Signer, machine_key: &[u8; 32]) 
 
 #[test]
 fn a_drill_is_committed_acknowledged_and_revealed() {
-    story(async {
+    run_test(async {
         let data = tempfile::tempdir().unwrap();
         let (mut fake, config) = cluster(data.path()).await;
         let worker = Worker::start(config).await;
@@ -111,11 +111,11 @@ fn a_drill_is_committed_acknowledged_and_revealed() {
 }
 
 #[test]
-fn the_next_coordinator_is_told_what_is_held() {
-    story(async {
+fn held_assignments_are_announced_to_the_next_coordinator() {
+    run_test(async {
         let data = tempfile::tempdir().unwrap();
         let store = Arc::new(Store::default());
-        let (mut one, mut two) = (Fake::start(&store).await, Fake::start(&store).await);
+        let (mut one, mut two) = (FakeCoordinator::start(&store).await, FakeCoordinator::start(&store).await);
         let config = Config::local(data.path(), &[one.address.clone(), two.address.clone()]).unwrap();
         let worker = Worker::start(config).await;
         let mut link = one.session().await;
@@ -128,7 +128,7 @@ fn the_next_coordinator_is_told_what_is_held() {
         assert_eq!(link.claim.holding, ["drill/1/1"]);
         let (again, _) = link.report().await;
         assert_eq!((first.command_id, first.payload), (again.command_id.clone(), again.payload.clone()));
-        // It is still owed as far as this coordinator knows: not computed again, and answered as before.
+        // This coordinator still sees the assignment as pending. The worker resends its report without recomputing.
         link.assign("drill/1/1", drill(1, 32)).await;
         link.ack(&again, &["done"]).await;
         link.assign("drill/2/1", drill(2, 32)).await;
@@ -139,11 +139,11 @@ fn the_next_coordinator_is_told_what_is_held() {
 }
 
 #[test]
-fn what_a_machine_takes_is_said_in_each_session_by_the_ledgers_time() {
-    story(async {
+fn capacity_is_declared_in_each_session_with_ledger_time() {
+    run_test(async {
         let data = tempfile::tempdir().unwrap();
         let (mut fake, config) = cluster(data.path()).await;
-        // Its status is that of a coordinator which still reads what it missed.
+        // The status reply is that of a coordinator that is still catching up.
         *fake.store.late_ms.lock().unwrap() = 100_000;
         let worker = Worker::start(config.clone()).await;
         let mut link = fake.session().await;
@@ -153,7 +153,7 @@ fn what_a_machine_takes_is_said_in_each_session_by_the_ledgers_time() {
         let mut link = fake.session().await;
         let second = link.declared().await;
         assert!(second.said_ms > first.said_ms, "{second:?}");
-        // It rests while what it has ends, if the ledger hears of that before it leaves.
+        // The worker may declare that it is draining before it declares that it is going offline.
         let ((), farewell) = tokio::join!(worker.stop(), async {
             loop {
                 let declared = link.declared().await;
@@ -173,7 +173,7 @@ fn what_a_machine_takes_is_said_in_each_session_by_the_ledgers_time() {
 
 #[test]
 fn a_restarted_worker_stands_by_its_commitment() {
-    story(async {
+    run_test(async {
         let data = tempfile::tempdir().unwrap();
         let (mut fake, config) = cluster(data.path()).await;
         let worker = Worker::start(config.clone()).await;
@@ -189,12 +189,12 @@ fn a_restarted_worker_stands_by_its_commitment() {
         let (again, kind) = link.report().await;
         assert_eq!((first.command_id, first.payload), (again.command_id.clone(), again.payload.clone()));
         link.ack(&again, &["done"]).await;
-        // The same unit under another attempt: the same commitment, for its salt is kept.
+        // Another attempt at the same unit gives the same commitment, because the salt is reused.
         let (_, _, committed) = commitment_in(kind);
         let Task::Drill(unit) = drill(1, 32) else { panic!("a drill") };
         link.assign("drill/1/2", Task::Drill(DrillTask { attempt: 2, ..unit.clone() })).await;
         assert_eq!(commitment_in(link.accepted().await), (vec![1; 20], 2, committed.clone()));
-        // A restored cluster gives the id to a unit with other inputs: what was found for the first is not its result.
+        // A restored cluster reuses the ID for a unit with other inputs, so the earlier result must not be reused.
         link.assign("drill/1/3", Task::Drill(DrillTask { attempt: 3, seed: vec![99; 32], ..unit })).await;
         let (_, attempt, other) = commitment_in(link.accepted().await);
         assert!(attempt == 3 && other != committed);
@@ -203,13 +203,13 @@ fn a_restarted_worker_stands_by_its_commitment() {
 }
 
 #[test]
-fn withdrawn_work_makes_room() {
-    story(async {
+fn withdrawn_work_frees_the_compute_slot() {
+    run_test(async {
         let data = tempfile::tempdir().unwrap();
         let (mut fake, config) = cluster(data.path()).await;
         let worker = Worker::start(config).await;
         let mut link = fake.session().await;
-        // Hours of work.
+        // This drill would take hours.
         link.assign("drill/1/1", drill(1, 20_000)).await;
         link.assign("drill/2/1", drill(2, 32)).await;
         link.withdraw("drill/1/1").await;
@@ -220,8 +220,8 @@ fn withdrawn_work_makes_room() {
 }
 
 #[test]
-fn a_silent_coordinator_is_left() {
-    story(async {
+fn an_unresponsive_coordinator_is_abandoned() {
+    run_test(async {
         let data = tempfile::tempdir().unwrap();
         let (mut fake, config) = cluster(data.path()).await;
         let worker = Worker::start(config).await;
@@ -236,7 +236,7 @@ fn a_silent_coordinator_is_left() {
 
 #[test]
 fn another_cluster_is_refused() {
-    story(async {
+    run_test(async {
         let data = tempfile::tempdir().unwrap();
         let (_fake, mut config) = cluster(data.path()).await;
         config.cluster = "ab".repeat(32);
@@ -244,9 +244,9 @@ fn another_cluster_is_refused() {
         assert!(matches!(error, Error::WrongCluster { .. }), "{error}");
 
         config.cluster = String::new();
-        let mut folder = crate::identity::Folder::open(data.path()).unwrap();
-        folder.belong([0xab; 32], "earlier").unwrap();
-        drop(folder);
+        let mut dir = crate::identity::DataDir::open(data.path()).unwrap();
+        dir.bind_to_cluster([0xab; 32], "earlier").unwrap();
+        drop(dir);
         let error = serve(config, |_| Ok(()), std::future::pending()).await.unwrap_err();
         assert!(error.to_string().contains("belongs to cluster"), "{error}");
     });
@@ -254,7 +254,7 @@ fn another_cluster_is_refused() {
 
 #[test]
 fn a_worker_that_never_finds_its_cluster_can_still_be_stopped() {
-    story(async {
+    run_test(async {
         let data = tempfile::tempdir().unwrap();
         // A port that is bound but never answers.
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

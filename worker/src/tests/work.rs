@@ -1,8 +1,7 @@
-//! Trainings end to end: a machine that is the only member of a job, and what it reports compared with the pure
-//! recomputation.
+//! End-to-end tests of training on a machine that is a job's only member. Its reports are compared with a pure recomputation.
 
-use super::fake::{Link, Store};
-use super::{Worker, cluster, story};
+use super::fake::{FakeSession, Store};
+use super::{Worker, cluster, run_test};
 use matrixai_proto::v1::{
     BeginTask, OpenTask, ReduceTask, ReplayTask, RoundReduced, TaskDone, TrainTask, TrainingContext, TrainingSpec,
     assignment::Task, command::Kind,
@@ -15,7 +14,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 const V: u32 = 4;
 
-/// Two clouds of points, and rows enough for every part.
+/// Returns a CSV data set of two point clusters, with enough rows for every split.
 fn csv() -> Vec<u8> {
     let mut text = String::new();
     for i in 0..80 {
@@ -25,11 +24,11 @@ fn csv() -> Vec<u8> {
     text.into_bytes()
 }
 
-/// A job over a data set, on the wire and as the mathematics sees it.
+/// Returns a training job over a data set, both as its wire message and as a parsed context.
 fn job(store: &Store, data: &[u8]) -> (TrainingContext, Arc<Context>) {
     let mut wire = crate::convert::tests::wire_context();
     let spec = wire.spec.as_mut().unwrap();
-    spec.dataset = store.keep(data).to_vec();
+    spec.dataset = store.insert(data).to_vec();
     spec.dataset_bytes = data.len() as u64;
     spec.virtual_workers = V;
     spec.feature_scale = 16;
@@ -45,7 +44,7 @@ fn job(store: &Store, data: &[u8]) -> (TrainingContext, Arc<Context>) {
     }
 }
 
-async fn reduced(link: &mut Link, key: &str, task: ReduceTask) -> RoundReduced {
+async fn reduced(link: &mut FakeSession, key: &str, task: ReduceTask) -> RoundReduced {
     link.assign(key, Task::Reduce(task)).await;
     match link.accepted().await {
         Kind::RoundReduced(reduced) => reduced,
@@ -53,7 +52,7 @@ async fn reduced(link: &mut Link, key: &str, task: ReduceTask) -> RoundReduced {
     }
 }
 
-async fn trained(link: &mut Link, store: &Store, key: &str, task: TrainTask) -> Vec<TaskDone> {
+async fn trained(link: &mut FakeSession, store: &Store, key: &str, task: TrainTask) -> Vec<TaskDone> {
     let count = task.virtual_workers.len();
     link.assign(key, Task::Train(task)).await;
     let mut done = BTreeMap::new();
@@ -76,9 +75,9 @@ fn hash(bytes: &[u8]) -> Hash {
 
 #[test]
 fn a_training_round_gives_the_bits_of_the_recomputation() {
-    story(async {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut fake, config) = cluster(folder.path()).await;
+    run_test(async {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut fake, config) = cluster(dir.path()).await;
         let (wire, context) = job(&fake.store, &csv());
         let data = Dataset::parse(&csv(), &context.spec).unwrap();
         let (theta, momentum) = reduce::initial(&context);
@@ -106,7 +105,7 @@ fn a_training_round_gives_the_bits_of_the_recomputation() {
             assert_eq!((hash(&task.delta), task.attempt), (segment.delta_hash, 3));
         }
 
-        // Own deltas come from the cache: the coordinators may well have lost them.
+        // The worker's own deltas come from its cache, even if the coordinators have lost them.
         for task in &done {
             fake.store.artifacts.lock().unwrap().remove(&hash(&task.delta));
         }
@@ -147,9 +146,9 @@ fn a_training_round_gives_the_bits_of_the_recomputation() {
         assert_eq!(hash(&replayed.trace_root), segments[2].trace_root);
         assert_eq!(hash(&replayed.delta), segments[2].delta_hash);
         assert_eq!((replayed.segment, replayed.attempt), (2, 9));
-        let made = [(&theta, &momentum), (&theta1, &momentum1)];
-        let made = made.map(|(weights, momentum)| sha256(&[&weights.hash(), &momentum.hash()]).to_vec());
-        assert_eq!(replayed.remade, made);
+        let created = [(&theta, &momentum), (&theta1, &momentum1)];
+        let created = created.map(|(weights, momentum)| sha256(&[&weights.hash(), &momentum.hash()]).to_vec());
+        assert_eq!(replayed.remade, created);
         assert_eq!(replayed.validation_total as usize, data.validation.len());
         let right = |model: &Weights| correct(&context.spec, model, &data.validation, &mut unpaced).unwrap();
         assert_eq!((replayed.first_correct, replayed.last_correct), (right(&theta), right(&theta1)));
@@ -170,12 +169,12 @@ fn a_training_round_gives_the_bits_of_the_recomputation() {
 
 #[test]
 fn a_restart_in_mid_lease_computes_only_what_is_missing_and_keeps_its_seals() {
-    story(async {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut fake, config) = cluster(folder.path()).await;
+    run_test(async {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut fake, config) = cluster(dir.path()).await;
         let (wire, context) = job(&fake.store, &csv());
         let (theta, _) = reduce::initial(&context);
-        let weights = fake.store.keep(&theta.to_bytes()).to_vec();
+        let weights = fake.store.insert(&theta.to_bytes()).to_vec();
         let lease = |attempt, virtual_workers| TrainTask {
             context: Some(wire.clone()),
             round: 0,
@@ -205,7 +204,7 @@ fn a_restart_in_mid_lease_computes_only_what_is_missing_and_keeps_its_seals() {
             let Kind::TaskDone(done) = kind else { panic!("a virtual worker: {kind:?}") };
             after.insert(done.virtual_worker, (envelope.command_id, done));
         }
-        assert_eq!((&after[&0], &after[&1]), (&before[&0], &before[&1]), "sent again as it was, CPU time and all");
+        assert_eq!((&after[&0], &after[&1]), (&before[&0], &before[&1]), "the reports are resent unchanged, including the CPU time");
         // Another lease of the same segment has the same seal: either can be opened.
         let again = trained(&mut link, &fake.store, "train/j/0/7", lease(7, vec![1])).await;
         assert_eq!(again[0].sealed_trace, before[&1].1.sealed_trace);
@@ -214,10 +213,10 @@ fn a_restart_in_mid_lease_computes_only_what_is_missing_and_keeps_its_seals() {
 }
 
 #[test]
-fn what_cannot_be_done_is_said_with_its_reason() {
-    story(async {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut fake, config) = cluster(folder.path()).await;
+fn failures_are_reported_with_their_reason() {
+    run_test(async {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut fake, config) = cluster(dir.path()).await;
         let worker = Worker::start(config).await;
         let mut link = fake.session().await;
         let (bad, _) = job(&fake.store, b"1,2,0\n3,four,1\n");
@@ -238,16 +237,16 @@ fn what_cannot_be_done_is_said_with_its_reason() {
         let Kind::TaskFailed(failed) = link.accepted().await else { panic!("a failure") };
         assert_eq!((failed.reason.as_str(), failed.attempt), ("lost_input", 5));
 
-        // Deltas that are no numbers make no model: nobody's machine is at fault.
+        // Deltas that contain NaN yield no model, which is not the machine's fault.
         let (wire, context) = job(&fake.store, &csv());
         let (theta, momentum) = reduce::initial(&context);
         let poison = Weights::new(vec![f32::NAN; theta.len()]).to_bytes();
         let poisoned = ReduceTask {
             context: Some(wire),
             round: 1,
-            weights: fake.store.keep(&theta.to_bytes()).to_vec(),
-            momentum: fake.store.keep(&momentum.to_bytes()).to_vec(),
-            deltas: vec![fake.store.keep(&poison).to_vec(); V as usize],
+            weights: fake.store.insert(&theta.to_bytes()).to_vec(),
+            momentum: fake.store.insert(&momentum.to_bytes()).to_vec(),
+            deltas: vec![fake.store.insert(&poison).to_vec(); V as usize],
         };
         link.assign("reduce/g/1", Task::Reduce(poisoned)).await;
         let Kind::TaskFailed(failed) = link.accepted().await else { panic!("a failure") };
@@ -258,10 +257,10 @@ fn what_cannot_be_done_is_said_with_its_reason() {
 }
 
 #[test]
-fn a_tight_limit_slows_the_work_but_not_its_figures() {
-    story(async {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut fake, mut config) = cluster(folder.path()).await;
+fn a_cpu_limit_slows_the_work_without_inflating_its_cpu_time() {
+    run_test(async {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut fake, mut config) = cluster(dir.path()).await;
         config.cpu_limit = 0.5;
         let (mut wire, _) = job(&fake.store, &csv());
         let spec: &mut TrainingSpec = wire.spec.as_mut().unwrap();
@@ -280,7 +279,7 @@ fn a_tight_limit_slows_the_work_but_not_its_figures() {
         let start = std::time::Instant::now();
         let done = trained(&mut link, &fake.store, "train/j/0/1", train).await;
         let cpu_us: u64 = done.iter().map(|task| task.cpu_us).sum();
-        // Half a core, less what one saved period allows.
+        // Half a core, allowing for one period of throttle credit.
         let wall_us = start.elapsed().as_micros() as u64 + 50_000;
         assert!(cpu_us <= wall_us * 6 / 10, "{cpu_us} us of {wall_us} us");
         worker.stop().await;

@@ -1,5 +1,5 @@
 //! Every fault of a data set is named with its line.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 mod support;
 

@@ -1,5 +1,5 @@
 //! The shipped data set: it parses as the examples declare it, and a short training on it gets well above chance.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 mod support;
 

@@ -1,5 +1,5 @@
 //! The contract of a training: same bits from any split, in any order, on any replay; and nothing wrong goes unnoticed.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 mod support;
 

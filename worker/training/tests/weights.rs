@@ -1,5 +1,5 @@
 //! Encodings of weights: bytes, hash, and the model file.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 mod support;
 

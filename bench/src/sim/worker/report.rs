@@ -105,8 +105,8 @@ impl Secrets {
                         [run.start..middle, middle..run.end]
                     }
                 };
-                let each = array.left().into_iter().flatten().map(|block| block..block + 1).filter(|_| array.copy);
-                let halves = array.left().into_iter().flat_map(halves).filter(|_| !array.copy).chain(each);
+                let each = array.unreported().into_iter().flatten().map(|block| block..block + 1).filter(|_| array.speculative);
+                let halves = array.unreported().into_iter().flat_map(halves).filter(|_| !array.speculative).chain(each);
                 let done = |Range { start: first, end }: Range<u32>| {
                     let done = v1::BlocksDone {
                         job: array.job.to_vec(),
@@ -123,7 +123,7 @@ impl Secrets {
                 let halves: Vec<Range<u32>> = halves.filter(|run| !run.is_empty()).collect();
                 // If chunks have several tasks, one task is reported ahead of the rest.
                 let part =
-                    halves.first().filter(|_| array.any_order && !array.copy && array.spec.chunks().block_tasks > 1);
+                    halves.first().filter(|_| array.any_order && !array.speculative && array.spec.chunks().block_tasks > 1);
                 let part = part.map(|run| {
                     let (job, attempt, block) = (array.job.to_vec(), array.attempt, run.start);
                     let (root, records) = (sha256(&[b"part"]).to_vec(), sha256(&[b"records"]).to_vec());
@@ -132,11 +132,11 @@ impl Secrets {
                 });
                 part.into_iter().chain(halves.into_iter().map(done)).collect()
             }
-            Task::Rows(rows) => {
+            Task::RowChallenge(rows) => {
                 let shown = sha256(&[b"rows", &rows.seed, key]).to_vec();
                 vec![report(0, Kind::ShowRows(v1::ShowRows { unit: rows.unit.to_vec(), rows: shown }))]
             }
-            Task::Reveal(_) | Task::Open(_) | Task::Show(_) | Task::Block(_) | Task::Return(_) | Task::Begin(_) => {
+            Task::Reveal(_) | Task::Open(_) | Task::PublishArtifacts(_) | Task::Block(_) | Task::ReturnChunks(_) | Task::BeginRental(_) => {
                 Vec::new()
             }
         }
@@ -155,17 +155,17 @@ impl Secrets {
                 salt: segment_salt(key, &open.job, open.round, open.virtual_worker).to_vec(),
             }),
             // All chunks have already started, so none can be returned.
-            Task::Return(back) => Kind::BlocksReturned(v1::BlocksReturned {
+            Task::ReturnChunks(back) => Kind::BlocksReturned(v1::BlocksReturned {
                 job: back.job.to_vec(),
                 attempt: back.attempt,
                 end: u32::MAX,
                 before: Vec::new(),
             }),
-            Task::Begin(begin) => Kind::AgreementStarted(v1::AgreementStarted { agreement: begin.agreement.to_vec() }),
+            Task::BeginRental(begin) => Kind::AgreementStarted(v1::AgreementStarted { agreement: begin.agreement.to_vec() }),
             Task::Drill(_)
-            | Task::Show(_)
+            | Task::PublishArtifacts(_)
             | Task::Block(_)
-            | Task::Rows(_)
+            | Task::RowChallenge(_)
             | Task::Train(_)
             | Task::Reduce(_)
             | Task::Replay(_)

@@ -2,7 +2,7 @@
 //! goes on. None is believed, so it does not matter to the replay who sent what.
 
 // As in the auditor itself: an error is made once, and ends the audit.
-#![allow(clippy::result_large_err)]
+#![set_memory_limit(clippy::result_large_err)]
 
 use crate::{
     client::{Client, message_bytes_max},

@@ -3,7 +3,7 @@
 //! alone; none of them is believed.
 
 // As in the auditor itself: an error is made once, and ends the audit.
-#![allow(clippy::result_large_err)]
+#![set_memory_limit(clippy::result_large_err)]
 
 use super::live;
 use crate::{

@@ -1,5 +1,5 @@
 //! Tests of reading tables, in one binary because linking takes longer than running them.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 mod categories;
 mod formats;

@@ -1,4 +1,4 @@
-//! HTTP on a Unix socket. Paths name no version of the API, since new engines refuse old ones; nothing is used that has changed since 1.41.
+//! An HTTP client for the Engine API on a Unix socket. Paths carry no API version, because new engines refuse old versions; the client uses nothing that has changed since version 1.41.
 
 use serde_json::Value;
 use std::{
@@ -19,8 +19,8 @@ use ureq::{
     },
 };
 
-/// How long an engine may be silent: it unpacks a whole image before it answers.
-const SILENCE_MAX: Duration = Duration::from_secs(1_800);
+/// The read and write timeout. It is long because an engine unpacks a whole image before it responds.
+const IO_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 #[derive(Debug, Clone)]
 pub(super) struct Socket(Agent);
@@ -28,10 +28,10 @@ pub(super) struct Socket(Agent);
 impl Socket {
     pub(super) fn new(path: &Path) -> Self {
         let config = Agent::config_builder().http_status_as_error(false).proxy(None).max_redirects(0).build();
-        Self(Agent::with_parts(config, Dialer(path.to_owned()), NoNames))
+        Self(Agent::with_parts(config, Dialer(path.to_owned()), PlaceholderResolver))
     }
 
-    /// None if there is no such thing.
+    /// Sends a GET request. Returns `None` if the engine answers 404.
     pub(super) fn get(&self, path: &str) -> io::Result<Option<Value>> {
         self.call("GET", path, "", ())?.map(|text| Ok(serde_json::from_str(&text)?)).transpose()
     }
@@ -40,14 +40,14 @@ impl Socket {
         self.call("DELETE", path, "", ()).map(drop)
     }
 
-    /// Without a body if it is null.
+    /// Sends a POST request, with no body if `body` is null.
     pub(super) fn post(&self, path: &str, body: &Value) -> io::Result<Value> {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let answer = self.call("POST", path, "application/json", body)?.ok_or_else(|| missing(path))?;
         Ok(serde_json::from_str(&answer).unwrap_or_default())
     }
 
-    /// Sends an archive while it is written.
+    /// Streams a tar archive to the engine while `write` produces it.
     pub(super) fn send_archive(
         &self,
         method: &str,
@@ -68,35 +68,35 @@ impl Socket {
     fn call(&self, method: &str, path: &str, kind: &str, body: impl AsSendBody) -> io::Result<Option<String>> {
         let request = Request::builder().method(method).uri(format!("http://engine{path}"));
         let request = if kind.is_empty() { request } else { request.header("content-type", kind) };
-        let failed = |error: ureq::Error| io::Error::other(format!("the engine: {error}"));
+        let failed = |error: ureq::Error| io::Error::other(format!("container engine error: {error}"));
         let mut response = self.0.run(request.body(body).map_err(io::Error::other)?).map_err(failed)?;
         let text = response.body_mut().read_to_string().map_err(failed)?;
         match response.status() {
             status if status.is_success() => Ok(Some(text)),
             StatusCode::NOT_FOUND => Ok(None),
             _ => {
-                let said = serde_json::from_str::<Value>(&text).unwrap_or_default();
-                Err(io::Error::other(format!("the engine: {}", said["message"].as_str().unwrap_or(&text))))
+                let message = serde_json::from_str::<Value>(&text).unwrap_or_default();
+                Err(io::Error::other(format!("container engine error: {}", message["message"].as_str().unwrap_or(&text))))
             }
         }
     }
 }
 
 fn missing(path: &str) -> io::Error {
-    io::Error::other(format!("the engine lacks what {path} names"))
+    io::Error::other(format!("the container engine answered 404 Not Found for {path}"))
 }
 
 #[derive(Debug)]
 struct Dialer(PathBuf);
 
 impl Connector for Dialer {
-    type Out = Line;
+    type Out = Connection;
 
-    fn connect(&self, details: &ConnectionDetails<'_>, _: Option<()>) -> Result<Option<Line>, ureq::Error> {
+    fn connect(&self, details: &ConnectionDetails<'_>, _: Option<()>) -> Result<Option<Connection>, ureq::Error> {
         let stream = UnixStream::connect(&self.0)?;
-        stream.set_read_timeout(Some(SILENCE_MAX))?;
-        stream.set_write_timeout(Some(SILENCE_MAX))?;
-        Ok(Some(Line {
+        stream.set_read_timeout(Some(IO_TIMEOUT))?;
+        stream.set_write_timeout(Some(IO_TIMEOUT))?;
+        Ok(Some(Connection {
             stream,
             buffers: LazyBuffers::new(details.config.input_buffer_size(), details.config.output_buffer_size()),
         }))
@@ -105,12 +105,12 @@ impl Connector for Dialer {
 
 /// A connection for one request.
 #[derive(Debug)]
-struct Line {
+struct Connection {
     stream: UnixStream,
     buffers: LazyBuffers,
 }
 
-impl Transport for Line {
+impl Transport for Connection {
     fn buffers(&mut self) -> &mut dyn Buffers {
         &mut self.buffers
     }
@@ -130,11 +130,11 @@ impl Transport for Line {
     }
 }
 
-/// The client wants an address, which nobody dials.
+/// A resolver that returns a placeholder. The HTTP client requires an IP address, which is never dialled.
 #[derive(Debug)]
-struct NoNames;
+struct PlaceholderResolver;
 
-impl Resolver for NoNames {
+impl Resolver for PlaceholderResolver {
     fn resolve(&self, _: &Uri, _: &Config, _: NextTimeout) -> Result<ResolvedSocketAddrs, ureq::Error> {
         let mut addresses = self.empty();
         addresses.push(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));

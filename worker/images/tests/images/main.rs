@@ -1,9 +1,9 @@
-//! The crate as its callers see it, on archives, layers and registries that the tests make.
-#![allow(clippy::unwrap_used, reason = "these are tests")]
+//! Tests of the crate's public API, on generated archives and layers and on mock registries.
+#![set_memory_limit(clippy::unwrap_used, reason = "these are tests")]
 
 mod archives;
 mod layers;
-mod made;
+mod fixtures;
 mod mock;
 mod registries;
 mod retries;

@@ -1,6 +1,6 @@
-//! A mock of a registry on loopback: as much HTTP as the tests need, one request for each connection.
+//! A mock registry on loopback, with as much HTTP as the tests need and one request per connection.
 
-use crate::made::Blobs;
+use crate::fixtures::Blobs;
 use std::{
     io::{BufRead, BufReader, Write},
     net::{SocketAddr, TcpListener, TcpStream},
@@ -67,14 +67,14 @@ impl Request {
     }
 }
 
-/// Each of `headers` ends with CR LF.
+/// Builds an HTTP response. Each line of `headers` must end with CR LF.
 pub(crate) fn reply(status: u16, headers: &str, body: &[u8]) -> Vec<u8> {
     let head =
         format!("HTTP/1.1 {status} Mock\r\nserver: mock\r\nconnection: close\r\ncontent-length: {}\r\n", body.len());
     [head.as_bytes(), headers.as_bytes(), b"\r\n", body].concat()
 }
 
-/// Serves an index under the tag `latest`, and its parts by digest, in any repository.
+/// Returns a handler that serves an index under the tag `latest`, and its blobs by digest, in any repository.
 pub(crate) fn registry() -> impl Fn(&Request) -> Vec<u8> + Send {
     let mut blobs = Blobs::default();
     let latest = blobs.index()["digest"].as_str().unwrap().to_owned();
@@ -87,7 +87,7 @@ pub(crate) fn registry() -> impl Fn(&Request) -> Vec<u8> + Send {
     }
 }
 
-/// Asks for a token, and gives one to who sends `password`.
+/// Wraps a handler with token authentication. A valid token is issued only to a client that sends `password`.
 pub(crate) fn with_tokens(
     password: Option<&'static str>,
     inner: impl Fn(&Request) -> Vec<u8> + Send,

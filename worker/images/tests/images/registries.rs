@@ -1,7 +1,7 @@
-//! Finding and pulling from mock registries.
+//! Tests of finding and pulling images from mock registries.
 
-use crate::{made::*, mock::*};
-use matrixai_images::{FoundImage, ImageError, Lookup, Pause, Puller, Repository};
+use crate::{fixtures::*, mock::*};
+use matrixai_images::{FoundImage, ImageError, Lookup, RetrySleep, Puller, Repository};
 use serde_json::json;
 use std::{
     env, fs,
@@ -11,12 +11,12 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
-/// `me:password`.
+/// The Basic authorization header for `me:password`.
 const BASIC: &str = "Basic bWU6cGFzc3dvcmQ=";
 
-/// Without a cache, and without retries.
+/// Returns lookup options with no cache and no retries.
 fn lookup() -> Lookup {
-    Lookup { cache: None, pause: Pause::new(|_, _| false) }
+    Lookup { cache: None, pause: RetrySleep::new(|_, _| false) }
 }
 
 fn find(mock: &Mock, version: &str) -> Result<FoundImage, ImageError> {
@@ -33,7 +33,7 @@ pub(crate) fn repository(mock: &Mock) -> Repository {
 
 fn pull(mock: &Mock, open: &[&str], blob: &[u8]) -> Result<Vec<u8>, ImageError> {
     let open: Vec<_> = open.iter().map(|network| network.parse().unwrap()).collect();
-    Puller::new(&[mock.address.to_string()], &open).blob(&repository(mock), &sha(blob), blob.len() as u64).map(all)
+    Puller::new(&[mock.address.to_string()], &open).blob(&repository(mock), &sha(blob), blob.len() as u64).map(read_all)
 }
 
 #[test]
@@ -59,11 +59,11 @@ fn altered_documents_are_refused() {
         let mock = Mock::start(
             move |request| if request.path().contains(kind) { reply(200, "", b"{}") } else { honest(request) },
         );
-        assert_says(find(&mock, ""), "does not match its digest");
+        assert_error_contains(find(&mock, ""), "does not match its digest");
     }
 }
 
-/// It runs itself again, in an environment of its own.
+/// The test re-executes itself in a clean environment.
 #[test]
 fn stored_credentials_are_tried_second() {
     let Some(home) = env::var_os("MATRIXAI_TEST_HOME") else {
@@ -73,12 +73,12 @@ fn stored_credentials_are_tried_second() {
         again.args(["--exact", "registries::stored_credentials_are_tried_second"]).current_dir(home.path()).env_clear();
         again.envs(["MATRIXAI_TEST_HOME", "DOCKER_CONFIG", "XDG_RUNTIME_DIR", "PATH"].map(|name| (name, home.path())));
         let output = again.env("ALL_PROXY", format!("http://{}", proxy.address)).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stdout);
-        assert!(said.contains("1 passed") && proxy.requests().is_empty(), "{said}");
+        let message = String::from_utf8_lossy(&output.stdout);
+        assert!(message.contains("1 passed") && proxy.requests().is_empty(), "{message}");
         return;
     };
     let home = Path::new(&home);
-    // The shell, told to `get`, runs the script of that name.
+    // The helper is `/bin/sh`, so the argument `get` runs the script of that name.
     symlink("/bin/sh", home.join("docker-credential-mock")).unwrap();
     fs::write(home.join("get"), r#"echo '{"Username": "me", "Secret": "password"}'"#).unwrap();
     fs::create_dir(home.join("containers")).unwrap();
@@ -89,7 +89,7 @@ fn stored_credentials_are_tried_second() {
     });
     for mock in [basic, Mock::start(with_tokens(Some(BASIC), registry()))] {
         let host = mock.address.to_string();
-        assert_says(find(&mock, ""), "docker login");
+        assert_error_contains(find(&mock, ""), "docker login");
         for (file, settings) in [
             ("config.json", json!({"auths": {format!("http://{host}/v2/"): {"auth": &BASIC[6..]}}})),
             ("config.json", json!({"credHelpers": {&host: "mock"}, "credsStore": "absent"})),
@@ -100,23 +100,23 @@ fn stored_credentials_are_tried_second() {
             let found = find(&mock, "").unwrap();
             assert_image(&found, "amd64");
             assert!(!found.anonymous && !format!("{found:?}").contains(&BASIC[6..]));
-            assert_says(find(&mock, ":absent"), "does not have absent");
+            assert_error_contains(find(&mock, ":absent"), "does not have absent");
             fs::remove_file(home.join(file)).unwrap();
         }
         fs::write(home.join("config.json"), json!({"auths": {&host: {"auth": "bm8="}}}).to_string()).unwrap();
-        assert_says(find(&mock, ""), "stored credentials too");
+        assert_error_contains(find(&mock, ""), "stored credentials too");
     }
 
-    // Without credentials, a rate limit is waited for.
+    // Without credentials, the client waits out a rate limit.
     let (inner, limited) = (registry(), AtomicBool::new(true));
     let mock = Mock::start(move |request| match limited.swap(false, Ordering::Relaxed) {
         true => reply(429, "retry-after: 9\r\n", b""),
         false => inner(request),
     });
-    let pause = Pause::new(|time, _| time.as_secs() == 9);
+    let pause = RetrySleep::new(|time, _| time.as_secs() == 9);
     assert!(find_with(&mock, "", &Lookup { cache: None, pause }).unwrap().anonymous);
 
-    // The anonymous rate limit is reached. What anonymous clients get for blobs shows whether the image is public.
+    // The anonymous rate limit is reached, so the response to an anonymous blob request shows whether the image is public.
     for (for_blobs, anonymous) in [(200, true), (429, true), (401, false)] {
         let inner = registry();
         let mock = Mock::start(move |request| match request.header("authorization") {
@@ -135,8 +135,8 @@ fn stored_credentials_are_tried_second() {
 
 #[test]
 fn a_known_image_costs_one_head_request() {
-    let folder = tempfile::tempdir().unwrap();
-    let lookup = Lookup { cache: Some(folder.path().join("manifests")), ..lookup() };
+    let dir = tempfile::tempdir().unwrap();
+    let lookup = Lookup { cache: Some(dir.path().join("manifests")), ..lookup() };
     let methods = |mock: &Mock, version: &str| {
         let before = mock.requests().len();
         let found = find_with(mock, version, &lookup).unwrap();
@@ -150,14 +150,14 @@ fn a_known_image_costs_one_head_request() {
     let pinned = format!("@sha256:{}", hex::encode(digest));
     assert_eq!(methods(&mock, &pinned), (digest, "HEAD".to_owned()));
 
-    fs::write(folder.path().join("manifests").join(hex::encode(digest)), "damaged").unwrap();
+    fs::write(dir.path().join("manifests").join(hex::encode(digest)), "damaged").unwrap();
     assert_eq!(methods(&mock, "").1, "HEAD GET");
     let inner = registry();
     let without_head =
         Mock::start(move |request| if request.method() == "HEAD" { reply(405, "", b"") } else { inner(request) });
     assert_eq!(methods(&without_head, "").1, "HEAD GET");
-    // The cache does not stand in for an image that was deleted.
-    assert_says(find_with(&Mock::start(|_| reply(404, "", b"")), &pinned, &lookup), "does not have");
+    // The cache must not hide that an image was deleted.
+    assert_error_contains(find_with(&Mock::start(|_| reply(404, "", b"")), &pinned, &lookup), "does not have");
 
     let mut blobs = Blobs::default();
     let moved = blobs.image("arm64")["digest"].as_str().unwrap().to_owned();
@@ -169,32 +169,32 @@ fn a_known_image_costs_one_head_request() {
 }
 
 #[test]
-fn a_puller_asks_only_listed_registries_for_sound_names() {
+fn a_puller_requests_only_valid_names_from_allowed_registries() {
     let mock = Mock::start(registry());
-    assert_says(Puller::new(&[], &[]).blob(&repository(&mock), &[0; 32], 1).map(drop), "has not listed");
+    assert_error_contains(Puller::new(&[], &[]).blob(&repository(&mock), &[0; 32], 1).map(drop), "has not listed");
     for name in ["../admin", "a?b", "a#", "a\r\nb", ""] {
         let repository = Repository { name: name.into(), ..repository(&mock) };
-        assert_says(
+        assert_error_contains(
             Puller::new(&[mock.address.to_string()], &[]).blob(&repository, &[0; 32], 1).map(drop),
-            "no image's name",
+            "not a valid image name",
         );
     }
     assert!(mock.requests().is_empty());
 }
 
 #[test]
-fn a_puller_is_not_led_into_closed_networks() {
+fn a_puller_is_not_redirected_into_blocked_networks() {
     let other = Mock::start(|_| reply(200, "", b"blob and more"));
     let address = other.address;
     let redirects =
         Mock::start(with_tokens(None, move |_| reply(307, &format!("location: http://{address}/\r\n"), b"")));
     let realm = format!("www-authenticate: Bearer realm=\"http://localhost:{}/\"\r\n", address.port());
-    assert_says(pull(&redirects, &[], b"blob"), "closed to jobs");
-    assert_says(pull(&Mock::start(move |_| reply(401, &realm, b"")), &[], b"blob"), "closed to jobs");
+    assert_error_contains(pull(&redirects, &[], b"blob"), "closed to jobs");
+    assert_error_contains(pull(&Mock::start(move |_| reply(401, &realm, b"")), &[], b"blob"), "closed to jobs");
     assert!(other.requests().is_empty());
 
     assert_eq!(pull(&redirects, &["127.0.0.1"], b"blob").unwrap(), b"blob");
     assert_eq!(other.requests()[0].header("authorization"), None);
     let circle = Mock::start(|_| reply(302, "location: /again\r\n", b""));
-    assert_says(pull(&circle, &[], b"blob"), "more than 5 times");
+    assert_error_contains(pull(&circle, &[], b"blob"), "more than 5 times");
 }

@@ -1,11 +1,11 @@
-//! Transient failures of mock registries. Pauses are recorded instead of slept.
+//! Tests of transient failures of mock registries. Retry delays are recorded instead of slept.
 
 use crate::{
-    made::*,
+    fixtures::*,
     mock::*,
     registries::{find_with, repository},
 };
-use matrixai_images::{Lookup, Pause, Puller, is_transient};
+use matrixai_images::{Lookup, RetrySleep, Puller, is_transient};
 use std::{
     io::{self, Read},
     sync::{
@@ -17,20 +17,20 @@ use std::{
 const BLOB: &[u8] = b"0123456789";
 const ALL_PAUSES_MS: [u128; 6] = [500, 1_000, 2_000, 4_000, 8_000, 16_000];
 
-fn recorded() -> (Pause, Receiver<u128>) {
+fn recorded() -> (RetrySleep, Receiver<u128>) {
     let (sender, pauses_ms) = channel();
-    (Pause::new(move |time, _| sender.send(time.as_millis()).is_ok()), pauses_ms)
+    (RetrySleep::new(move |time, _| sender.send(time.as_millis()).is_ok()), pauses_ms)
 }
 
-/// The blob, and the pauses in milliseconds.
+/// Pulls the test blob, and returns it with the retry delays in milliseconds.
 fn pull(mock: &Mock) -> (io::Result<Vec<u8>>, Vec<u128>) {
     let ((pause, pauses_ms), mut bytes) = (recorded(), Vec::new());
-    let puller = Puller::new(&[mock.address.to_string()], &[]).pausing(pause);
+    let puller = Puller::new(&[mock.address.to_string()], &[]).with_retry_sleep(pause);
     let read = puller.blob(&repository(mock), &sha(BLOB), 10).unwrap().read_to_end(&mut bytes);
     (read.map(|_| bytes), pauses_ms.try_iter().collect())
 }
 
-/// Gives these answers first. An empty one closes the connection.
+/// Starts a mock that sends these responses first. An empty response closes the connection.
 fn after(failures: Vec<Vec<u8>>, inner: impl Fn(&Request) -> Vec<u8> + Send + 'static) -> Mock {
     let count = AtomicUsize::new(0);
     Mock::start(move |request| {
@@ -69,7 +69,7 @@ fn progress_resets_the_count_of_retries() {
 
     let without_ranges = Mock::start(|request| reply(200, "", &BLOB[..request.header("range").map_or(3, |_| 10)]));
     assert_eq!(pull(&without_ranges).0.unwrap(), BLOB);
-    // The same bytes again are no progress.
+    // Receiving the same bytes again does not count as progress.
     let (blob, pauses_ms) = pull(&Mock::start(|_| reply(200, "", &BLOB[..3])));
     assert!(blob.unwrap_err().to_string().contains("after 3 of 10 bytes") && pauses_ms == ALL_PAUSES_MS);
 }
@@ -91,6 +91,6 @@ fn manifests_configurations_and_tokens_are_retried() {
 #[test]
 fn a_user_waits_only_briefly_for_a_host_that_never_answers() {
     let (pause, pauses_ms) = recorded();
-    assert_says(find_with(&Mock::start(|_| Vec::new()), "", &Lookup { cache: None, pause }), "cannot be reached");
+    assert_error_contains(find_with(&Mock::start(|_| Vec::new()), "", &Lookup { cache: None, pause }), "cannot be reached");
     assert_eq!(pauses_ms.try_iter().collect::<Vec<_>>(), ALL_PAUSES_MS[..2]);
 }

@@ -1,5 +1,5 @@
 //! A small training through its rounds, and each thing that travels between them.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 use super::{
     checkpoint::{self, DeltaSum, LanguageCheckpoint},

@@ -1,5 +1,5 @@
 //! Tests of the definition, and of the fast path against it.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 mod gradients;
 mod operators;

@@ -2,7 +2,7 @@
 //! what catches the forged ones. Fails if more than one honest training fails a check, or a forgery is accepted.
 //!
 //!     cargo run --release -p matrixai-proof --example campaign [HONEST [FORGED_OF_EACH_KIND]]
-#![allow(clippy::print_stdout)]
+#![set_memory_limit(clippy::print_stdout)]
 
 mod chains;
 mod forgeries;

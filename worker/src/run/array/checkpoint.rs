@@ -1,10 +1,8 @@
-//! Checkpoints of a lease's tasks: what a program leaves in the folder that its job names is stored while it runs, and the next attempt, on
-//! whatever machine, finds it there (`docs/decisions/0033-checkpoints.md`).
+//! Checkpoints of a lease's tasks. The files that a program writes to its job's checkpoint directory are uploaded while it runs, and restored for the next attempt on any machine (`docs/decisions/0033-checkpoints.md`).
 //!
-//! A folder is looked at now and then (`listing.rs`); when its files are a whole set (`whole.rs`), that is cut into parts by its contents (`cutting.rs`), and
-//! those that are new are sent (`storing.rs`). A task that begins is given the set of which the ledger has told (`restoring.rs`).
+//! The directory is polled (`listing.rs`). When its files form a complete checkpoint (`completeness.rs`), they are split into content-defined parts (`chunking.rs`), and the new parts are uploaded (`storing.rs`). A starting task gets the checkpoint that the ledger names for it (`restoring.rs`).
 
-mod cutting;
+mod chunking;
 mod listing;
 mod restoring;
 mod storing;
@@ -12,10 +10,10 @@ mod storing;
 #[allow(clippy::unwrap_used)]
 mod tests;
 mod watching;
-mod whole;
+mod completeness;
 
 use super::{
-    folder::{Owner, TaskFolder},
+    workspace::{Owner, OwnedDir},
     outcome::succeeded,
 };
 use crate::{
@@ -32,58 +30,58 @@ use std::{
     path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
-use storing::Stored;
-use watching::Watch;
-use whole::Ended;
+use storing::StoredCheckpoint;
+use watching::WatchHandle;
+use completeness::ProgramExit;
 
-/// The checkpoints of the tasks of a lease. Dropped, nothing more is stored.
+/// The checkpoint handling for a lease's tasks. Uploads stop when this is dropped.
 #[derive(Debug)]
-pub(super) struct Checkpoints(Option<Arc<Lease>>);
+pub(super) struct Checkpoints(Option<Arc<CheckpointLease>>);
 
-/// A lease of an array that keeps checkpoints.
+/// The shared checkpoint state of one lease.
 #[derive(Debug)]
-struct Lease {
+struct CheckpointLease {
     job: Job,
     array: [u8; 20],
     attempt: u32,
-    /// Relative to each task's folder.
-    folder: String,
-    /// Whether its tasks run all at once.
+    /// The checkpoint directory, relative to each task's directory.
+    dir: String,
+    /// Whether the job is a gang, whose tasks all run at the same time.
     gang: bool,
-    /// Whether its tasks' sets count: those of a copy do not.
+    /// Whether this lease uploads checkpoints. A speculative copy normally does not.
     stores: bool,
-    /// What each task goes on from.
+    /// The manifest of each task's latest checkpoint.
     newest: Mutex<BTreeMap<u64, Hash>>,
-    /// The folders of those that run.
-    watches: Mutex<BTreeMap<u64, Watch>>,
+    /// The watchers of the running tasks' checkpoint directories.
+    watches: Mutex<BTreeMap<u64, WatchHandle>>,
 }
 
-/// A task that is about to begin.
+/// The checkpoint state of a task that is about to start.
 #[derive(Debug)]
-pub(super) struct Begun {
-    lease: Arc<Lease>,
+pub(super) struct PendingCheckpoint {
+    lease: Arc<CheckpointLease>,
     task: u64,
     restored: Option<Restored>,
-    stored: Stored,
+    stored: StoredCheckpoint,
 }
 
 impl Checkpoints {
     pub(super) fn new(job: &Job, array: &Array) -> Self {
-        let lease = array.checkpoint.as_ref().map(|checkpoint| Lease {
+        let lease = array.checkpoint.as_ref().map(|checkpoint| CheckpointLease {
             job: job.clone(),
             array: array.job,
             attempt: array.attempt,
-            folder: checkpoint.folder.clone(),
+            dir: checkpoint.dir.clone(),
             gang: array.spec.gang,
-            stores: !array.copy || array.replaces,
+            stores: !array.speculative || array.replaces,
             newest: Mutex::new(checkpoint.sets.iter().copied().collect()),
             watches: Mutex::default(),
         });
         Self(lease.map(Arc::new))
     }
 
-    /// Fetches what a task goes on from; nothing if its array keeps no checkpoints.
-    pub(super) async fn begin(&self, task: u64) -> Result<Option<Begun>, Failure> {
+    /// Downloads the checkpoint from which a task resumes, if it has one. Returns `None` if the job does not use checkpoints.
+    pub(super) async fn begin(&self, task: u64) -> Result<Option<PendingCheckpoint>, Failure> {
         let Some(lease) = &self.0 else { return Ok(None) };
         let newest = lock(&lease.newest).get(&task).copied();
         let (restored, stored) = match newest {
@@ -91,20 +89,20 @@ impl Checkpoints {
                 let (restored, stored) = restoring::fetch(&lease.job, (lease.array, task), manifest).await?;
                 (Some(restored), stored)
             }
-            None => (None, Stored::default()),
+            None => (None, StoredCheckpoint::default()),
         };
-        Ok(Some(Begun { lease: Arc::clone(lease), task, restored, stored }))
+        Ok(Some(PendingCheckpoint { lease: Arc::clone(lease), task, restored, stored }))
     }
 
-    /// A task has ended: stores what it has written last, if that is whole and needed.
+    /// Handles the end of a task by uploading its final checkpoint, if that is complete and still needed.
     pub(super) async fn end(&self, task: u64, record: &TaskRecord) {
         let Some(lease) = &self.0 else { return };
         let watch = lock(&lease.watches).remove(&task);
-        // One that succeeded runs again only if others of its gang fail.
+        // A successful task runs again only if another task of its gang fails.
         if let Some(watch) = watch.filter(|_| lease.gang || !succeeded(record)) {
-            // Whoever failed may have done so while it was writing. One that had to end has no code if it did so by itself.
+            // A failed task may have been in the middle of a write. A stopped task that exited by itself has code 0.
             let finished = record.end != SIGNALLED && record.code == 0;
-            watch.end(if finished { Ended::ByItself } else { Ended::Killed }).await;
+            watch.end(if finished { ProgramExit::Normal } else { ProgramExit::Killed }).await;
         }
     }
 }
@@ -117,27 +115,27 @@ impl Drop for Checkpoints {
     }
 }
 
-impl Begun {
-    /// Whether the task finds the files of an earlier run.
+impl PendingCheckpoint {
+    /// Whether the task resumes from the checkpoint of an earlier attempt.
     pub(super) const fn resumes(&self) -> bool {
         self.restored.is_some()
     }
 
-    /// Puts the checkpoint folder into the task's folder, which no program can reach yet.
-    pub(super) fn place(&self, task: &Path, owner: Owner) -> io::Result<()> {
-        restoring::place(self.restored.as_ref(), task, &self.lease.folder, owner)
+    /// Installs the checkpoint directory in the task's directory, which no program can reach yet.
+    pub(super) fn install(&self, task: &Path, owner: Owner) -> io::Result<()> {
+        restoring::position(self.restored.as_ref(), task, &self.lease.dir, owner)
     }
 
-    /// The program is about to begin in this folder, which stays until its last set is stored.
-    pub(super) async fn watch(self, folder: &Arc<TaskFolder>) {
+    /// Starts watching the task's directory just before its program starts. The directory is retained until the last checkpoint is uploaded.
+    pub(super) async fn watch(self, dir: &Arc<OwnedDir>) {
         let Self { lease, task, stored, .. } = self;
         if lease.stores {
-            let watch = Watch::start(Arc::clone(&lease), task, Arc::clone(folder), stored).await;
+            let watch = WatchHandle::start(Arc::clone(&lease), task, Arc::clone(dir), stored).await;
             lock(&lease.watches).insert(task, watch);
         }
     }
 }
 
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,27 +1,27 @@
-//! Containers on this machine: whose may run, what they are made of, and what the ledger is told of that.
+//! This machine's container support: which accounts may run containers, the shared runtime and caches, and the capabilities declared to the ledger.
 
-mod cell;
+mod instance;
 mod environment;
 mod layers;
-mod outside;
+mod public_addresses;
 mod plan;
 mod probe;
 
-pub(super) use cell::Cell;
+pub(super) use instance::ContainerInstance;
 pub(super) use plan::ContainerPlan;
 
-use super::folder::{RUNTIME, TaskFolder, Workplace};
+use super::workspace::{RUNTIME_DIR_PREFIX, OwnedDir, Workspace};
 use crate::{
     agent::Array,
     artifacts::blocking,
     config::{self, Config, Programs},
     hardware,
 };
-use matrixai_container::{CdiDevices, Edits, HostIds, LayerShelf, Runtime, architecture};
+use matrixai_container::{CdiDevices, ContainerEdits, HostIds, LayerCache, Runtime, architecture};
 use matrixai_images::Puller;
 use matrixai_kernels::gpu::Gpus;
 use matrixai_proto::{envelope::random, v1};
-use outside::OutsideAddresses;
+use public_addresses::PublicAddresses;
 use probe::{Capabilities, probe};
 use std::{
     io,
@@ -35,71 +35,71 @@ use std::{
 };
 use tokio::sync::watch;
 
-/// The file in the runtime's folder from which keepers read the networks that are closed beside the host's own.
-const CLOSED_NETWORKS: &str = "closed-networks";
-/// While a capability is missing it is probed again, after pauses that double from the first of these to the second.
+/// The file in the runtime's directory from which shims read the networks to block in addition to the host's own.
+const BLOCKED_NETWORKS_FILE: &str = "closed-networks";
+/// The minimum and maximum exponential backoff for probing a missing capability again.
 const RETRY_AFTER_MIN: Duration = Duration::from_secs(15);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(900);
 
-/// What this machine's owner allows, as far as it can be done here.
+/// The container capabilities that the owner allows and that work on this machine.
 #[derive(Debug)]
 pub(crate) struct ContainerHost {
     programs: Programs,
     /// The capabilities that the settings allow, and those of them that the last probe confirmed.
     allowed: Capabilities,
     working: watch::Sender<Capabilities>,
-    /// When the last probe began. It is locked while one runs.
+    /// The time at which the last probe started. The lock is held while a probe runs.
     probed: tokio::sync::Mutex<Instant>,
-    /// The features that no probe changes.
+    /// The declared features that do not depend on probes.
     features: v1::Features,
-    equipment: Option<Arc<Equipment>>,
-    workplace: Workplace,
+    resources: Option<Arc<ContainerResources>>,
+    workspace: Workspace,
 }
 
-/// What all containers share.
+/// The runtime, caches and settings that all containers share.
 #[derive(Debug)]
-struct Equipment {
+struct ContainerResources {
     settings: config::Containers,
     runtime: Runtime,
     /// Whether a probe has found that containers need [`HostIds::Fixed`].
     fixed_ids: AtomicBool,
-    /// Layers of public images.
-    shelf: LayerShelf,
+    /// The cache of public image layers.
+    layer_cache: LayerCache,
     puller: Puller,
-    outside: Mutex<OutsideAddresses>,
-    /// Or why no GPU can be passed on. Each probe reads them again, because an update of the driver changes them.
+    public_addresses: Mutex<PublicAddresses>,
+    /// The CDI devices, or the reason why no GPU can be passed to containers. Each probe rereads them, because a driver update changes them.
     devices: Mutex<Result<CdiDevices, String>>,
     /// The GPUs that tasks may use, and the UUIDs of all that the machine has.
-    cards: Vec<u32>,
+    gpu_list: Vec<u32>,
     uuids: Vec<Option<String>>,
-    /// Counts jobs, each of which has ids of its own. It begins anywhere: a host may have several workers.
+    /// A counter that gives each job its own ID range. It starts at a random value, because a host may run several workers.
     jobs: AtomicU32,
-    folder: TaskFolder,
+    dir: OwnedDir,
 }
 
 impl ContainerHost {
-    /// Probes what the settings allow, and says in the log what is missing. `cards` are the GPUs that tasks may use.
+    /// Probes the capabilities that the settings allow, and logs those that do not work. `gpu_list` holds the GPUs that tasks may use.
     pub(crate) async fn open(
         config: &Config,
         data: &Path,
-        workplace: &Workplace,
-        cards: &[u32],
+        workspace: &Workspace,
+        gpu_list: &[u32],
         gpus: &Gpus,
     ) -> Arc<Self> {
         let (settings, programs) = (&config.containers, config.programs);
         let containers = settings.whose.unwrap_or(programs);
         let mut allowed =
             Capabilities { containers, internet: settings.internet.min(containers), gpus: true, missing: None };
-        let (mut equipment, mut working) = (None, Capabilities::NONE);
+        let (mut resources, mut working) = (None, Capabilities::NONE);
         if containers != Programs::None {
-            let (settings, layers, place) = (settings.clone(), data.join("layers"), workplace.clone());
-            let (cards, gpu_count) = (cards.to_vec(), gpus.all().len());
-            match blocking(move || Equipment::find(settings, &layers, &place, cards, gpu_count)).await {
+            let (settings, layers, shared_workspace) = (settings.clone(), data.join("layers"), workspace.clone());
+            let (gpu_list, gpu_count) = (gpu_list.to_vec(), gpus.all().len());
+            match blocking(move || ContainerResources::find(settings, &layers, &shared_workspace, gpu_list, gpu_count)).await {
                 Ok(found) => {
                     if found.runtime.engine.is_some() {
-                        allowed = with_engine(allowed, found.runtime.flaw);
+                        allowed = with_engine(allowed, found.runtime.isolation_flaw);
                     }
-                    working = probe(equipment.insert(Arc::new(found)), workplace, &allowed).await;
+                    working = probe(resources.insert(Arc::new(found)), workspace, &allowed).await;
                 }
                 Err(error) => working = Capabilities::unable(&error, None),
             }
@@ -111,7 +111,7 @@ impl ContainerHost {
         }
         let features = v1::Features {
             arch: architecture().to_owned(),
-            limits: workplace.limits().hold(),
+            limits: workspace.limits().are_enforced(),
             ..v1::Features::default()
         };
         let host = Arc::new(Self {
@@ -119,37 +119,37 @@ impl ContainerHost {
             allowed,
             working: watch::Sender::new(working),
             probed: tokio::sync::Mutex::new(Instant::now()),
-            features: hardware::with_gpus(features, cards, gpus),
-            equipment,
-            workplace: workplace.clone(),
+            features: hardware::with_gpus(features, gpu_list, gpus),
+            resources,
+            workspace: workspace.clone(),
         });
-        if host.equipment.is_some() {
+        if host.resources.is_some() {
             tokio::spawn(retry_while_missing(Arc::downgrade(&host), host.capabilities(), host.allowed.clone()));
         }
         host
     }
 
-    /// The capabilities that work now. The receiver is notified when a probe finds something else.
+    /// Returns a receiver of the currently working capabilities, which is notified when a probe finds a change.
     pub(crate) fn capabilities(&self) -> watch::Receiver<Capabilities> {
         self.working.subscribe()
     }
 
-    /// The features that are declared to the ledger.
+    /// Returns the features to declare to the ledger.
     pub(crate) fn features(&self) -> v1::Features {
         advertised(self.features.clone(), &self.working.borrow(), self.programs)
     }
 
-    /// Probes again, withdraws what no longer works, and restores what works again.
+    /// Probes again, withdrawing capabilities that no longer work and restoring those that work again.
     pub(crate) async fn probe_again(&self) {
-        let (asked, Some(equipment)) = (Instant::now(), &self.equipment) else { return };
+        let (requested_at, Some(resources)) = (Instant::now(), &self.resources) else { return };
         let mut probed = self.probed.lock().await;
         // Leases that fail together share one probe.
-        if *probed > asked {
+        if *probed > requested_at {
             return;
         }
-        let began = Instant::now();
-        let found = probe(equipment, &self.workplace, &self.allowed).await;
-        *probed = began;
+        let started = Instant::now();
+        let found = probe(resources, &self.workspace, &self.allowed).await;
+        *probed = started;
         self.working.send_if_modified(|working| {
             let kinds = |of: &Capabilities| (of.containers, of.internet, of.gpus);
             let changed = kinds(working) != kinds(&found);
@@ -163,38 +163,38 @@ impl ContainerHost {
         });
     }
 
-    /// Closes the address from which a coordinator sees this worker connect, also to containers that run already.
-    pub(crate) fn close_outside_address(&self, address: IpAddr) {
-        let Some(equipment) = self.equipment.as_ref().filter(|_| !address.is_loopback()) else { return };
-        match equipment.outside.lock().unwrap_or_else(PoisonError::into_inner).close(address) {
+    /// Blocks the public address from which a coordinator sees this worker connect, including for containers that are already running.
+    pub(crate) fn block_public_address(&self, address: IpAddr) {
+        let Some(resources) = self.resources.as_ref().filter(|_| !address.is_loopback()) else { return };
+        match resources.public_addresses.lock().unwrap_or_else(PoisonError::into_inner).block(address) {
             Ok(true) => {
-                tracing::info!(%address, "coordinators see this machine at an address that is now closed to containers")
+                tracing::info!(%address, "blocked containers from reaching this machine's public address, as reported by a coordinator")
             }
             Ok(false) => {}
             Err(error) => {
-                tracing::error!(%address, %error, "this machine's outside address cannot be closed to containers")
+                tracing::error!(%address, %error, "failed to block containers from reaching this machine's public address")
             }
         }
     }
 
-    /// Checks that the machine's owner allows what a bundle wants.
+    /// Checks that the machine's owner allows everything that a bundle requires.
     pub(super) fn admit(&self, array: &Array, container: Option<&v1::Container>) -> Result<(), String> {
-        let wants = [
-            // The containers of a gang have the machine's network.
-            (container.is_none() || array.spec.gang, self.programs, "programs on its own system"),
-            (container.is_some(), self.allowed.containers, "containers"),
-            (container.is_some_and(needs_internet), self.allowed.internet, "the internet"),
+        let requirements = [
+            // The containers of a gang use the host's network, so they need the same permission as native programs.
+            (container.is_none() || array.spec.gang, self.programs, "to run programs directly on the host"),
+            (container.is_some(), self.allowed.containers, "to run containers"),
+            (container.is_some_and(needs_internet), self.allowed.internet, "internet access"),
         ];
-        let refused = wants.into_iter().find(|(wanted, whose, _)| *wanted && !whose.admit(array.guest));
+        let refused = requirements.into_iter().find(|(wanted, accounts, _)| *wanted && !accounts.allows(array.guest));
         refused.map_or(Ok(()), |(.., what)| Err(format!("this machine's owner does not allow you {what}")))
     }
 
-    /// The equipment for a container that the owner allows, or why the machine cannot run it at present.
-    fn equipment_for(&self, container: &v1::Container) -> Result<&Arc<Equipment>, String> {
+    /// Returns the shared runtime for an allowed container, or the reason why the machine cannot run it at present.
+    fn resources_for(&self, container: &v1::Container) -> Result<&Arc<ContainerResources>, String> {
         let working = self.working.borrow();
         let needed = if needs_internet(container) { working.internet } else { working.containers };
-        let equipment = self.equipment.as_ref().filter(|_| needed != Programs::None);
-        equipment.ok_or_else(|| working.missing.clone().unwrap_or_else(|| "no container runs here".to_owned()))
+        let resources = self.resources.as_ref().filter(|_| needed != Programs::None);
+        resources.ok_or_else(|| working.missing.clone().unwrap_or_else(|| "no container runs here".to_owned()))
     }
 }
 
@@ -204,7 +204,7 @@ fn needs_internet(container: &v1::Container) -> bool {
 
 /// Reduces what the settings allow to what is safe with Docker or Podman. `flaw` says why the engine must not run renters' images.
 fn with_engine(mut allowed: Capabilities, flaw: Option<&str>) -> Capabilities {
-    // An engine's network has the host's networks in it.
+    // An engine's bridge network can reach the host's networks, so only the owner gets internet access.
     allowed.internet = allowed.internet.min(Programs::Owner);
     match flaw.filter(|_| allowed.containers == Programs::Renters) {
         Some(flaw) => Capabilities {
@@ -215,8 +215,7 @@ fn with_engine(mut allowed: Capabilities, flaw: Option<&str>) -> Capabilities {
     }
 }
 
-/// Adds what works to the features. Orders find GPUs by `Features.gpus`, whether or not their tasks run in containers. GPUs that containers do
-/// not get are therefore left out, unless renters can only run programs on the host, which do get them.
+/// Adds the working capabilities to the features. Orders match GPUs by `Features.gpus`, whether or not their tasks run in containers. GPUs that containers cannot use are therefore omitted, unless renters can only run programs on the host, which can use them.
 fn advertised(mut features: v1::Features, working: &Capabilities, programs: Programs) -> v1::Features {
     if !working.gpus && working.containers != Programs::None && working.containers >= programs {
         (features.gpus, features.gpu_model, features.gpu_ram_bytes) = Default::default();
@@ -228,56 +227,56 @@ fn advertised(mut features: v1::Features, working: &Capabilities, programs: Prog
     }
 }
 
-/// Probes again while something is missing, since the network may come up later and the owner may install a package. Ends with the host.
+/// Probes again while a capability is missing, since the network may come up later or the owner may install a package. Stops when the host is dropped.
 async fn retry_while_missing(
     host: Weak<ContainerHost>,
     mut working: watch::Receiver<Capabilities>,
     allowed: Capabilities,
 ) {
     while working.wait_for(|working| *working != allowed).await.is_ok() {
-        let mut pause = RETRY_AFTER_MIN;
+        let mut delay = RETRY_AFTER_MIN;
         while *working.borrow() != allowed {
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(delay).await;
             let Some(host) = host.upgrade() else { return };
             host.probe_again().await;
-            pause = (pause * 2).min(RETRY_AFTER_MAX);
+            delay = (delay * 2).min(RETRY_AFTER_MAX);
         }
     }
 }
 
-impl Equipment {
-    /// `gpu_count` is the number of GPUs that the driver's library shows. Blocks.
+impl ContainerResources {
+    /// Sets up the runtime and the layer cache. `gpu_count` is the number of GPUs that the driver library reports. This call blocks.
     fn find(
         settings: config::Containers,
         layers: &Path,
-        workplace: &Workplace,
-        cards: Vec<u32>,
+        workspace: &Workspace,
+        gpu_list: Vec<u32>,
         gpu_count: usize,
     ) -> io::Result<Self> {
-        let folder = workplace.closed_folder(RUNTIME)?;
+        let dir = workspace.create_private_dir(RUNTIME_DIR_PREFIX)?;
         let runtime = match settings.engine.as_os_str().is_empty() {
-            true => Runtime::find(&settings.crun, &folder.0)?,
-            false => Runtime::of_engine(&settings.engine, &folder.0)?,
+            true => Runtime::find(&settings.crun, &dir.0)?,
+            false => Runtime::with_engine(&settings.engine, &dir.0)?,
         };
-        // Under WSL2 the driver lists none.
+        // Under WSL2 the driver lists no GPUs in `/proc`.
         let mut uuids = hardware::uuids();
-        uuids.resize(uuids.len().max(gpu_count).max(cards.len()), None);
+        uuids.resize(uuids.len().max(gpu_count).max(gpu_list.len()), None);
         Ok(Self {
             runtime,
             fixed_ids: AtomicBool::new(false),
-            shelf: LayerShelf::open(&std::path::absolute(layers)?, settings.layers_bytes_max)?,
+            layer_cache: LayerCache::open(&std::path::absolute(layers)?, settings.layers_bytes_max)?,
             puller: Puller::new(&settings.registries, &settings.open_networks),
-            outside: Mutex::new(OutsideAddresses::new(folder.0.join(CLOSED_NETWORKS), &settings.closed_networks)?),
+            public_addresses: Mutex::new(PublicAddresses::new(dir.0.join(BLOCKED_NETWORKS_FILE), &settings.closed_networks)?),
             devices: Mutex::new(Ok(CdiDevices::default())),
-            cards,
+            gpu_list,
             uuids,
             jobs: u32::from_le_bytes(random().unwrap_or_default()).into(),
-            folder,
+            dir,
             settings,
         })
     }
 
-    /// The ids that containers can get.
+    /// Returns the host IDs available to containers.
     fn ids(&self) -> HostIds {
         if self.fixed_ids.load(Ordering::Relaxed) { HostIds::Fixed } else { self.runtime.ids }
     }
@@ -289,17 +288,17 @@ impl Equipment {
         *self.devices.lock().unwrap_or_else(PoisonError::into_inner) = devices;
     }
 
-    /// What a container needs for these GPUs, and what `CUDA_VISIBLE_DEVICES` says in it: it has no others, and counts them from 0.
-    fn gpus(&self, numbers: &[u32]) -> io::Result<(Edits, String)> {
-        if numbers.is_empty() {
+    /// Returns the CDI edits for these GPUs, and the container's `CUDA_VISIBLE_DEVICES`. The container has only these GPUs and numbers them from 0.
+    fn gpus(&self, indices: &[u32]) -> io::Result<(ContainerEdits, String)> {
+        if indices.is_empty() {
             return Ok(Default::default());
         }
         let gpus: Vec<_> =
-            numbers.iter().map(|number| (*number, self.uuids.get(*number as usize).cloned().flatten())).collect();
+            indices.iter().map(|number| (*number, self.uuids.get(*number as usize).cloned().flatten())).collect();
         let devices = self.devices.lock().unwrap_or_else(PoisonError::into_inner);
-        let edits = devices.as_ref().map_err(|why| io::Error::other(why.clone()))?.edits(&gpus, self.uuids.len())?;
+        let edits = devices.as_ref().map_err(|reason| io::Error::other(reason.clone()))?.edits(&gpus, self.uuids.len())?;
         let names: Vec<String> =
-            gpus.into_iter().enumerate().map(|(place, (_, uuid))| uuid.unwrap_or_else(|| place.to_string())).collect();
+            gpus.into_iter().enumerate().map(|(position, (_, uuid))| uuid.unwrap_or_else(|| position.to_string())).collect();
         Ok((edits, names.join(",")))
     }
 }

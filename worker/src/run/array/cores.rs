@@ -1,4 +1,4 @@
-//! The cores that tasks share. Each task has its own, of one NUMA node where that has enough of them free; a task that is pinned keeps to them.
+//! Allocates CPU cores to tasks. Each task gets its own cores, from one NUMA node if that has enough free. A pinned task is restricted to them.
 
 use rustix::{
     process::Pid,
@@ -11,35 +11,35 @@ use std::{
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Where the system lists its NUMA nodes.
+/// The sysfs directory that lists NUMA nodes.
 const NODES: &str = "/sys/devices/system/node";
 
-/// All that tasks may use.
+/// The pool of cores that tasks may use.
 #[derive(Debug, Clone)]
-pub(super) struct Cores {
+pub(super) struct CorePool {
     permits: Arc<Semaphore>,
     all: u32,
-    /// Numbers of those that are free, by NUMA node.
+    /// The numbers of the free cores, by NUMA node.
     free: Arc<Mutex<Vec<Vec<u32>>>>,
 }
 
-/// Cores that are a launcher's until this is dropped.
+/// The cores allocated to a launcher. They are released when this is dropped.
 #[derive(Debug)]
-pub(super) struct Own {
-    from: Cores,
-    /// With their nodes.
+pub(super) struct CoreAllocation {
+    pool: CorePool,
+    /// The allocated cores as (NUMA node, core) pairs.
     numbers: Vec<(usize, u32)>,
-    /// Dropped last: whoever gets it finds the numbers.
+    /// The permit is dropped last, so that the next holder finds the cores back in the free list.
     _permit: OwnedSemaphorePermit,
 }
 
-impl Cores {
-    /// So many cores; more than the machine has share those that there are.
+impl CorePool {
+    /// Creates a pool of `all` cores. If that exceeds the machine's cores, they are oversubscribed.
     pub(super) fn new(all: u32) -> Self {
-        Self::of(all, &nodes())
+        Self::with_nodes(all, &nodes())
     }
 
-    fn of(all: u32, nodes: &[Vec<u32>]) -> Self {
+    fn with_nodes(all: u32, nodes: &[Vec<u32>]) -> Self {
         let numbers = nodes.iter().enumerate().flat_map(|(node, cores)| cores.iter().map(move |core| (node, *core)));
         let mut free = vec![Vec::new(); nodes.len()];
         for (node, core) in numbers.cycle().take(all as usize) {
@@ -53,17 +53,17 @@ impl Cores {
         self.all
     }
 
-    /// Those that nobody has or waits for.
-    pub(super) fn left(&self) -> u32 {
+    /// Returns the number of cores that are neither allocated nor awaited.
+    pub(super) fn free_count(&self) -> u32 {
         u32::try_from(self.permits.available_permits()).unwrap_or(u32::MAX)
     }
 
-    /// Waits for so many to be free, or for all if there are fewer.
-    pub(super) async fn take(&self, wanted: u32) -> Own {
+    /// Waits until `wanted` cores are free, or all of them if the pool is smaller, and allocates them.
+    pub(super) async fn allocate(&self, wanted: u32) -> CoreAllocation {
         let wanted = wanted.min(self.all);
         let permit = Arc::clone(&self.permits).acquire_many_owned(wanted).await.expect("the semaphore is never closed");
         let numbers = pick(&mut self.free(), wanted as usize);
-        Own { from: self.clone(), numbers, _permit: permit }
+        CoreAllocation { pool: self.clone(), numbers, _permit: permit }
     }
 
     fn free(&self) -> MutexGuard<'_, Vec<Vec<u32>>> {
@@ -71,12 +71,12 @@ impl Cores {
     }
 }
 
-/// Takes free cores: of the fullest node that has enough, so that others stay whole; if none has, of those with most.
+/// Takes free cores from the fullest NUMA node that has enough, so that other nodes stay whole. If no node has enough, starts with the emptiest.
 fn pick(free: &mut [Vec<u32>], wanted: usize) -> Vec<(usize, u32)> {
     let mut nodes: Vec<usize> = (0..free.len()).collect();
     nodes.sort_by_key(|node| {
-        let has = free[*node].len();
-        if has >= wanted { (0, has) } else { (1, usize::MAX - has) }
+        let available = free[*node].len();
+        if available >= wanted { (0, available) } else { (1, usize::MAX - available) }
     });
     let mut taken = Vec::with_capacity(wanted);
     for node in nodes {
@@ -89,21 +89,21 @@ fn pick(free: &mut [Vec<u32>], wanted: usize) -> Vec<(usize, u32)> {
     taken
 }
 
-impl Own {
-    /// Has a launcher, and what it starts from now on, keep to these cores; or use all again.
+impl CoreAllocation {
+    /// Pins a launcher and its future children to these cores, or unpins it if `pinned` is false.
     pub(super) fn pin(&self, launcher: Pid, pinned: bool) {
         let numbers = self.numbers.iter().map(|(_, core)| *core);
         let all = || sched_getaffinity(None);
         let cores = if pinned { Ok(set_of(numbers)) } else { all() };
         if let Err(error) = cores.and_then(|cores| sched_setaffinity(Some(launcher), &cores)) {
-            tracing::debug!(%error, "tasks do not keep to their cores");
+            tracing::debug!(%error, "failed to set the CPU affinity of tasks");
         }
     }
 }
 
-impl Drop for Own {
+impl Drop for CoreAllocation {
     fn drop(&mut self) {
-        let mut free = self.from.free();
+        let mut free = self.pool.free();
         for (node, core) in self.numbers.drain(..) {
             free[node].push(core);
             lowest_last(&mut free[node]);
@@ -111,7 +111,7 @@ impl Drop for Own {
     }
 }
 
-/// They are taken from the end.
+/// Sorts cores in descending order, because they are popped from the end.
 fn lowest_last(cores: &mut [u32]) {
     cores.sort_unstable_by_key(|core| Reverse(*core));
 }
@@ -122,7 +122,7 @@ fn set_of(cores: impl Iterator<Item = u32>) -> CpuSet {
     set
 }
 
-/// The cores that this process may use, by NUMA node; all in one where the system does not tell.
+/// Returns the cores that this process may use, by NUMA node, or as a single node if the topology is unknown.
 fn nodes() -> Vec<Vec<u32>> {
     let allowed = sched_getaffinity(None).unwrap_or_else(|_| set_of(0..1));
     let allowed = |core: &u32| (*core as usize) < CpuSet::MAX_CPU && allowed.is_set(*core as usize);
@@ -137,7 +137,7 @@ fn nodes() -> Vec<Vec<u32>> {
     nodes
 }
 
-/// `0-3,8`
+/// Parses a CPU list such as `0-3,8`.
 fn parse(list: &str) -> Vec<u32> {
     let range = |part: &str| {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
@@ -152,30 +152,30 @@ mod tests {
     use super::*;
     use futures::FutureExt as _;
 
-    fn numbers(own: &Own) -> Vec<u32> {
+    fn numbers(own: &CoreAllocation) -> Vec<u32> {
         own.numbers.iter().map(|(_, core)| *core).collect()
     }
 
     #[tokio::test]
     async fn a_task_has_cores_of_one_node_where_it_can() {
-        let cores = Cores::of(8, &[vec![0, 1, 2, 3], vec![4, 5, 6, 7]]);
-        let three = cores.take(3).await;
+        let cores = CorePool::with_nodes(8, &[vec![0, 1, 2, 3], vec![4, 5, 6, 7]]);
+        let three = cores.allocate(3).await;
         assert_eq!(numbers(&three), [0, 1, 2]);
-        // One is left there, and goes to who needs no more.
-        let (four, one) = (cores.take(4).await, cores.take(1).await);
+        // The one core left on that node goes to a task that needs only one.
+        let (four, one) = (cores.allocate(4).await, cores.allocate(1).await);
         assert_eq!((numbers(&four), numbers(&one)), (vec![4, 5, 6, 7], vec![3]));
-        assert!(cores.take(1).now_or_never().is_none(), "none is free");
+        assert!(cores.allocate(1).now_or_never().is_none(), "none is free");
         drop((three, four));
-        let five = cores.take(5).await;
+        let five = cores.allocate(5).await;
         assert_eq!(numbers(&five), [4, 5, 6, 7, 0]);
         drop((one, five));
-        assert_eq!(numbers(&cores.take(99).await).len(), 8);
+        assert_eq!(numbers(&cores.allocate(99).await).len(), 8);
     }
 
     #[tokio::test]
     async fn more_cores_than_there_are_share_them() {
-        let cores = Cores::of(5, &[vec![0, 1]]);
-        let mut all = numbers(&cores.take(5).await);
+        let cores = CorePool::with_nodes(5, &[vec![0, 1]]);
+        let mut all = numbers(&cores.allocate(5).await);
         all.sort_unstable();
         assert_eq!(all, [0, 0, 0, 1, 1]);
         assert!(nodes().iter().all(|cores| !cores.is_empty()));

@@ -1,13 +1,13 @@
-//! Files that tasks find in their folders: those that all of an array have, and those that each has of the task that it follows.
+//! The input files of tasks: those shared by the whole array job, and those that each task receives from its upstream task in another job.
 
 use super::{
     super::{Failure, Job},
-    bundle::Provisions,
-    folder::TaskFolder,
+    bundle::PreparedJob,
+    workspace::OwnedDir,
     outcome::succeeded,
     pack::Unpacked,
-    sources::{self, Source},
-    texts::Texts,
+    sources::{self, UpstreamReader},
+    texts::TaskParameters,
 };
 use crate::{agent::Array, artifacts::blocking, hardware::free_disk};
 use matrixai_proto::v1::OutputFile;
@@ -24,35 +24,35 @@ use std::{
     sync::{Arc, PoisonError, Weak},
 };
 
-/// Files and links by the paths that a task finds them under; `None` stands for an empty folder.
+/// Input files and symlinks, keyed by their path in the task's directory. `None` stands for an empty directory.
 type Files = BTreeMap<PathBuf, Option<PathBuf>>;
 
-/// The inputs of the array of this id.
-pub(super) type Newest = ([u8; 20], Weak<Shared>);
+/// An array job's ID and its shared inputs.
+pub(super) type LatestInputs = ([u8; 20], Weak<SharedInputs>);
 
-/// What tasks of a lease find.
+/// The input files of a lease's tasks.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Inputs {
     packed: Option<Arc<Unpacked>>,
-    shared: Option<Arc<Shared>>,
-    each: Option<Arc<Each>>,
+    shared: Option<Arc<SharedInputs>>,
+    per_task: Option<Arc<PerTaskInputs>>,
 }
 
-/// What all tasks find, once for all leases of an array.
+/// The inputs common to all tasks, which are downloaded once for all leases of a job.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct SharedInputs {
     files: Files,
     _store: Store,
 }
 
-/// What each task finds by itself, for those of one lease.
+/// The per-task inputs of one lease.
 #[derive(Debug)]
-struct Each {
-    /// Those that the tasks follow.
-    of: FilesOf,
+struct PerTaskInputs {
+    /// The upstream job whose outputs the tasks receive.
+    upstream: FilesOf,
     files: BTreeMap<u64, Files>,
-    /// Tasks that follow one without success.
-    barred: BTreeSet<u64>,
+    /// The tasks whose upstream task failed.
+    blocked: BTreeSet<u64>,
     _store: Store,
 }
 
@@ -60,44 +60,44 @@ impl Inputs {
     pub(super) async fn fetch(
         job: &Job,
         array: &Array,
-        texts: &Texts,
-        provisions: &Provisions,
+        parameters: &TaskParameters,
+        prepared: &PreparedJob,
     ) -> Result<Self, Failure> {
         Ok(Self {
-            packed: provisions.files.clone(),
+            packed: prepared.files.clone(),
             shared: shared(job, array).await?,
-            each: each(job, array, texts).await?,
+            per_task: each(job, array, parameters).await?,
         })
     }
 
     pub(super) const fn is_empty(&self) -> bool {
-        self.packed.is_none() && self.shared.is_none() && self.each.is_none()
+        self.packed.is_none() && self.shared.is_none() && self.per_task.is_none()
     }
 
-    /// The files of the task of an index: under which path it finds each, and where that is. An empty folder is nowhere.
-    pub(super) fn of(&self, index: u64) -> impl Iterator<Item = (&PathBuf, Option<PathBuf>)> {
-        let own = self.each.as_ref().and_then(|each| each.files.get(&index));
+    /// Returns a task's inputs as pairs of the path in its directory and the source file. An empty directory has no source.
+    pub(super) fn for_task(&self, index: u64) -> impl Iterator<Item = (&PathBuf, Option<PathBuf>)> {
+        let own = self.per_task.as_ref().and_then(|each| each.files.get(&index));
         let fetched = self.shared.iter().flat_map(|shared| &shared.files).chain(own.into_iter().flatten());
         let packed =
             self.packed.iter().flat_map(|packed| packed.paths.iter().map(|path| (path, Some(packed.root.join(path)))));
-        let folders = self.packed.iter().flat_map(|packed| packed.folders.iter().map(|path| (path, None)));
-        packed.chain(folders).chain(fetched.map(|(path, file)| (path, file.clone())))
+        let dirs = self.packed.iter().flat_map(|packed| packed.dirs.iter().map(|path| (path, None)));
+        packed.chain(dirs).chain(fetched.map(|(path, file)| (path, file.clone())))
     }
 
-    /// Why the task of an index is not to be run, if it is not.
-    pub(super) fn bar(&self, index: u64) -> Option<String> {
-        let each = self.each.as_ref().filter(|each| each.barred.contains(&index))?;
-        Some(format!("task {index} of job {}, which it follows, has failed", hex::encode(each.of.job)))
+    /// Returns the reason why a task must not run, if its upstream task failed.
+    pub(super) fn blocked_reason(&self, index: u64) -> Option<String> {
+        let each = self.per_task.as_ref().filter(|each| each.blocked.contains(&index))?;
+        Some(format!("task {index} of job {}, which it depends on, has failed", hex::encode(each.upstream.job)))
     }
 }
 
-/// Fetches what all tasks find, unless another lease of the array has it.
-async fn shared(job: &Job, array: &Array) -> Result<Option<Arc<Shared>>, Failure> {
+/// Downloads the inputs common to all tasks, unless another lease of the job already holds them.
+async fn shared(job: &Job, array: &Array) -> Result<Option<Arc<SharedInputs>>, Failure> {
     let program = &array.program;
     if program.inputs.is_empty() && program.files_of.is_empty() {
         return Ok(None);
     }
-    let newest = &job.env.workplace.inputs;
+    let newest = &job.env.workspace.inputs;
     let known = newest.lock().unwrap_or_else(PoisonError::into_inner).clone();
     if let Some(shared) = known.filter(|(job, _)| *job == array.job).and_then(|(_, shared)| shared.upgrade()) {
         return Ok(Some(shared));
@@ -105,62 +105,62 @@ async fn shared(job: &Job, array: &Array) -> Result<Option<Arc<Shared>>, Failure
     let (mut store, mut files) = (Store::new(job)?, Files::new());
     for input in &program.inputs {
         let bytes = job.fetch(&input.sha256, ARTIFACT_BYTES_MAX).await?;
-        store.make(&mut files, &input.path, input.executable)?.write_all(&bytes).map_err(|error| local(&error))?;
+        store.create_file(&mut files, &input.path, input.executable)?.write_all(&bytes).map_err(|error| local_failure(&error))?;
     }
     for of in &program.files_of {
-        let mut source = Source::new(job, *of);
+        let mut source = UpstreamReader::new(job, *of);
         while let Some(tasks) = source.next().await? {
             for task in tasks {
-                store.keep_files(job, &mut files, of, task).await?;
+                store.store_files(job, &mut files, of, task).await?;
             }
         }
     }
-    let shared = Arc::new(Shared { files, _store: store });
+    let shared = Arc::new(SharedInputs { files, _store: store });
     *newest.lock().unwrap_or_else(PoisonError::into_inner) = Some((array.job, Arc::downgrade(&shared)));
     Ok(Some(shared))
 }
 
-/// Fetches the files of those tasks that the tasks of a lease follow.
-async fn each(job: &Job, array: &Array, texts: &Texts) -> Result<Option<Arc<Each>>, Failure> {
+/// Downloads the outputs of the upstream tasks of a lease's tasks.
+async fn each(job: &Job, array: &Array, parameters: &TaskParameters) -> Result<Option<Arc<PerTaskInputs>>, Failure> {
     let Some(of) = array.program.each_of else { return Ok(None) };
-    let blocks = array.spec.chunks();
-    let leased = blocks.start(array.first)..blocks.start(array.end);
-    let mut wanted: BTreeSet<u64> = leased.map(|index| texts.stands_for(index).unwrap_or(index)).collect();
-    let (mut store, mut files, mut barred) = (Store::new(job)?, BTreeMap::new(), BTreeSet::new());
-    let mut source = Source::new(job, of);
-    // Their own paths: a task finds the files of one other only.
+    let chunks = array.spec.chunks();
+    let leased = chunks.start(array.first)..chunks.start(array.end);
+    let mut wanted: BTreeSet<u64> = leased.map(|index| parameters.stands_for(index).unwrap_or(index)).collect();
+    let (mut store, mut files, mut blocked) = (Store::new(job)?, BTreeMap::new(), BTreeSet::new());
+    let mut source = UpstreamReader::new(job, of);
+    // Keep the files' original paths, because each task has only one upstream task.
     let alone = FilesOf { tasks: 1, ..of };
     while let Some(next) = wanted.first() {
-        source.pass_over_to(*next);
+        source.skip_to(*next);
         let Some(tasks) = source.next().await? else {
             return Err(Failure::BadData(format!("job {} has no task {next}", hex::encode(of.job))));
         };
         for task in tasks.into_iter().filter(|task| wanted.contains(&task.index)) {
             if succeeded(&task) {
-                store.keep_files(job, files.entry(task.index).or_default(), &alone, task).await?;
+                store.store_files(job, files.entry(task.index).or_default(), &alone, task).await?;
             } else {
-                barred.insert(task.index);
+                blocked.insert(task.index);
             }
         }
-        wanted = wanted.split_off(&source.behind());
+        wanted = wanted.split_off(&source.position());
     }
-    Ok(Some(Arc::new(Each { of, files, barred, _store: store })))
+    Ok(Some(Arc::new(PerTaskInputs { upstream: of, files, blocked, _store: store })))
 }
 
-/// Where inputs are kept.
+/// The private directory in which input files are stored.
 #[derive(Debug)]
 struct Store {
-    folder: TaskFolder,
+    dir: OwnedDir,
     count: usize,
 }
 
 impl Store {
     fn new(job: &Job) -> Result<Self, Failure> {
-        Ok(Self { folder: job.env.workplace.closed_folder('i').map_err(|error| local(&error))?, count: 0 })
+        Ok(Self { dir: job.env.workspace.create_private_dir('i').map_err(|error| local_failure(&error))?, count: 0 })
     }
 
-    /// Keeps the files of another job's task.
-    async fn keep_files(
+    /// Stores the output files of an upstream task as inputs.
+    async fn store_files(
         &mut self,
         job: &Job,
         files: &mut Files,
@@ -169,7 +169,7 @@ impl Store {
     ) -> Result<(), Failure> {
         for (path, file) in sources::files(of, task)? {
             if file.kind == OutputFile::LINK {
-                symlink(&file.target, self.add(files, &path)?).map_err(|error| local(&error))?;
+                symlink(&file.target, self.add(files, &path)?).map_err(|error| local_failure(&error))?;
                 continue;
             }
             if file.kind == OutputFile::FOLDER {
@@ -177,40 +177,40 @@ impl Store {
                 files.entry(path.into()).or_default();
                 continue;
             }
-            let mut kept = self.make(files, &path, file.executable)?;
+            let mut stored = self.create_file(files, &path, file.executable)?;
             let artifacts = sources::artifacts(&file)?;
             if artifacts.is_empty() {
-                kept.write_all(&file.data).map_err(|error| local(&error))?;
+                stored.write_all(&file.data).map_err(|error| local_failure(&error))?;
             }
-            // A stranger's record can name one large part any number of times, at no cost to its author.
-            if free_disk(&self.folder.0).is_some_and(|free| free < file.bytes) {
-                return Err(local(&io::ErrorKind::StorageFull.into()));
+            // Check free space, because an untrusted record can list one large part any number of times at no cost to its author.
+            if free_disk(&self.dir.0).is_some_and(|free| free < file.bytes) {
+                return Err(local_failure(&io::ErrorKind::StorageFull.into()));
             }
-            let mut left = file.bytes;
+            let mut remaining = file.bytes;
             for hash in artifacts {
                 let bytes = job.fetch(&hash, ARTIFACT_BYTES_MAX).await?;
                 let longer = || Failure::BadData(format!("the file {path:?} is longer than its record says"));
-                left = left.checked_sub(bytes.len() as u64).ok_or_else(longer)?;
-                kept = blocking(move || kept.write_all(&bytes).map(|()| kept)).await.map_err(|error| local(&error))?;
+                remaining = remaining.checked_sub(bytes.len() as u64).ok_or_else(longer)?;
+                stored = blocking(move || stored.write_all(&bytes).map(|()| stored)).await.map_err(|error| local_failure(&error))?;
             }
         }
         Ok(())
     }
 
-    /// An empty file that tasks find under a path.
-    fn make(&mut self, files: &mut Files, path: &str, executable: bool) -> Result<File, Failure> {
+    /// Creates an empty input file that tasks see at `path`.
+    fn create_file(&mut self, files: &mut Files, path: &str, executable: bool) -> Result<File, Failure> {
         let mode = Permissions::from_mode(if executable { 0o555 } else { 0o444 });
-        let made = File::create_new(self.add(files, path)?).and_then(|file| file.set_permissions(mode).map(|()| file));
-        made.map_err(|error| local(&error))
+        let created = File::create_new(self.add(files, path)?).and_then(|file| file.set_permissions(mode).map(|()| file));
+        created.map_err(|error| local_failure(&error))
     }
 
-    /// Reserves the place of a file or a link that tasks find under a path.
+    /// Reserves the storage path of an input file or symlink that tasks see at `path`.
     fn add(&mut self, files: &mut Files, path: &str) -> Result<PathBuf, Failure> {
         self.count_entry()?;
-        let kept = self.folder.0.join(self.count.to_string());
-        match files.insert(Path::new(path).to_owned(), Some(kept.clone())) {
+        let stored = self.dir.0.join(self.count.to_string());
+        match files.insert(Path::new(path).to_owned(), Some(stored.clone())) {
             Some(_) => Err(Failure::BadData(format!("a task would find two files as {path:?}"))),
-            None => Ok(kept),
+            None => Ok(stored),
         }
     }
 
@@ -223,6 +223,6 @@ impl Store {
     }
 }
 
-fn local(error: &io::Error) -> Failure {
+fn local_failure(error: &io::Error) -> Failure {
     Failure::Internal(format!("keep an input: {error}"))
 }

@@ -1,7 +1,7 @@
-//! What of arrays' leases has not begun, so that it can be given back when others would be done with it sooner.
+//! Tracks the unstarted tasks of array leases, so that they can be returned when other machines would finish them sooner (work stealing).
 
-use super::{ending::Ending, left::Left};
-use crate::agent::{Array, Return};
+use super::{stop::PendingStop, pending::PendingTasks};
+use crate::agent::{Array, ReturnChunks};
 use matrixai_protocol::array::TaskChunks;
 use std::{
     collections::VecDeque,
@@ -9,136 +9,136 @@ use std::{
     time::Duration,
 };
 
-/// Leases that are remembered: more than a machine has at a time.
+/// The number of leases remembered, which is more than a machine holds at once.
 const LEASES_MAX: usize = 512;
 
-/// The newest leases.
+/// The registry of this machine's most recent array leases.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Leases(Arc<Mutex<Newest>>);
+pub(crate) struct Leases(Arc<Mutex<Registry>>);
 
 #[derive(Debug, Default)]
-struct Newest {
-    known: VecDeque<Known>,
-    /// What those hear that begin while the worker stops: the longest notice, and whether they compute only where nobody else wants to.
+struct Registry {
+    entries: VecDeque<LeaseEntry>,
+    /// The maximum grace period and the low-priority flag, which apply to leases that start while the worker is stopping.
     stopping: Option<(Duration, bool)>,
 }
 
 #[derive(Debug)]
-struct Known {
+struct LeaseEntry {
     job: [u8; 20],
     attempt: u32,
-    state: State,
-    /// What has begun was told to end.
-    told: bool,
+    state: LeaseProgress,
+    /// Whether the lease's running tasks have been asked to stop.
+    stop_requested: bool,
 }
 
 #[derive(Debug)]
-enum State {
-    /// It has not begun, and ends before this block when it does.
-    Cut(u32),
-    /// It runs, or is over. With the notice that its job wants, seconds.
-    Begun(TaskChunks, Weak<Mutex<Left>>, u32),
+enum LeaseProgress {
+    /// The lease has not started. When it does, it ends before this chunk.
+    Truncated(u32),
+    /// The lease is running or has finished. The last field is the job's grace period in seconds.
+    Started(TaskChunks, Weak<Mutex<PendingTasks>>, u32),
 }
 
 impl Leases {
-    /// A lease begins, without what was given back.
-    pub(super) fn begin(&self, array: &Array, left: &Arc<Mutex<Left>>) {
-        let blocks = array.spec.chunks();
-        let begun = State::Begun(blocks, Arc::downgrade(left), array.spec.grace_s);
-        let (before, stopping) = self.replace(array.job, array.attempt, begun);
-        let mut left = left.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(State::Cut(end)) = before {
-            left.end = left.end.min(blocks.start(end)).max(left.next);
+    /// Registers a starting lease, and removes any chunks that were already returned.
+    pub(super) fn begin(&self, array: &Array, pending: &Arc<Mutex<PendingTasks>>) {
+        let chunks = array.spec.chunks();
+        let started = LeaseProgress::Started(chunks, Arc::downgrade(pending), array.spec.grace_s);
+        let (before, stopping) = self.replace(array.job, array.attempt, started);
+        let mut pending = pending.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(LeaseProgress::Truncated(end)) = before {
+            pending.end = pending.end.min(chunks.start(end)).max(pending.next);
         }
-        if let Some((most, nicest)) = stopping {
-            left.ending.give(Ending::of_worker(array.spec.grace_s, most, nicest));
-            cut(&mut left, blocks, 0);
+        if let Some((maximum, lowest_priority)) = stopping {
+            pending.stop.signal(PendingStop::from_worker(array.spec.grace_s, maximum, lowest_priority));
+            truncate(&mut pending, chunks, 0);
         }
     }
 
-    /// Leaves blocks to others that have not begun; answers the one behind the last that stays, and those before it that do not.
-    pub(crate) fn give_back(&self, back: &Return) -> (u32, Vec<u32>) {
-        let begun = {
-            let mut newest = self.newest();
-            let mut known = newest.known.iter_mut();
-            known.find(|lease| (lease.job, lease.attempt) == (back.job, back.attempt)).and_then(|lease| {
-                lease.told |= back.stop;
+    /// Returns unstarted chunks to the scheduler. The result is the lease's new end, and the earlier chunks that are also returned.
+    pub(crate) fn give_back(&self, request: &ReturnChunks) -> (u32, Vec<u32>) {
+        let started = {
+            let mut registry = self.registry();
+            let mut entries = registry.entries.iter_mut();
+            entries.find(|lease| (lease.job, lease.attempt) == (request.job, request.attempt)).and_then(|lease| {
+                lease.stop_requested |= request.stop;
                 match &lease.state {
-                    State::Cut(_) => None,
-                    State::Begun(blocks, left, _) => Some((*blocks, left.upgrade())),
+                    LeaseProgress::Truncated(_) => None,
+                    LeaseProgress::Started(chunks, pending, _) => Some((*chunks, pending.upgrade())),
                 }
             })
         };
-        match begun {
-            Some((blocks, Some(left))) => {
-                let mut left = left.lock().unwrap_or_else(PoisonError::into_inner);
-                if back.stop {
-                    left.ending.give(Ending::wanted(back));
-                    left.owed = true;
+        match started {
+            Some((chunks, Some(pending))) => {
+                let mut pending = pending.lock().unwrap_or_else(PoisonError::into_inner);
+                if request.stop {
+                    pending.stop.signal(PendingStop::from_ledger(request));
+                    pending.must_return = true;
                 }
-                left.asked = true;
-                let end = cut(&mut left, blocks, back.from);
-                // Of larger blocks something may have begun.
-                let before = if blocks.block_tasks == 1 { left.take_back(blocks.start(back.from)) } else { Vec::new() };
+                pending.steal_requested = true;
+                let end = truncate(&mut pending, chunks, request.from);
+                // A chunk with several tasks may have partly started, so only single-task chunks are returned individually.
+                let before = if chunks.block_tasks == 1 { pending.take_back(chunks.start(request.from)) } else { Vec::new() };
                 (end, before.into_iter().filter_map(|task| u32::try_from(task).ok()).collect())
             }
-            // Over: all of it stays.
+            // The lease has finished, so nothing is returned.
             Some((_, None)) => (u32::MAX, Vec::new()),
             None => {
-                self.replace(back.job, back.attempt, State::Cut(back.from));
-                (back.from, Vec::new())
+                self.replace(request.job, request.attempt, LeaseProgress::Truncated(request.from));
+                (request.from, Vec::new())
             }
         }
     }
 
-    /// Whether what has begun of a lease was told to end.
-    pub(super) fn is_ending(&self, array: &Array) -> bool {
-        self.newest().known.iter().any(|lease| (lease.job, lease.attempt) == (array.job, array.attempt) && lease.told)
+    /// Whether a lease's running tasks have been asked to stop.
+    pub(super) fn is_stopping(&self, array: &Array) -> bool {
+        self.registry().entries.iter().any(|lease| (lease.job, lease.attempt) == (array.job, array.attempt) && lease.stop_requested)
     }
 
-    /// The worker stops, or its owner wants the machine: what runs has so much notice at most, and nothing more begins until `go_on`.
-    pub(crate) fn stop_all(&self, most: Duration, nicest: bool) {
-        let mut newest = self.newest();
-        newest.stopping = Some((most, nicest));
-        for lease in &mut newest.known {
-            lease.told = true;
-            if let State::Begun(blocks, left, grace_s) = &lease.state
-                && let Some(left) = left.upgrade()
+    /// Stops all leases with a grace period of at most `maximum`, for a shutdown or pause. Nothing starts until `resume` is called.
+    pub(crate) fn stop_all(&self, maximum: Duration, lowest_priority: bool) {
+        let mut registry = self.registry();
+        registry.stopping = Some((maximum, lowest_priority));
+        for lease in &mut registry.entries {
+            lease.stop_requested = true;
+            if let LeaseProgress::Started(chunks, pending, grace_s) = &lease.state
+                && let Some(pending) = pending.upgrade()
             {
-                let mut left = left.lock().unwrap_or_else(PoisonError::into_inner);
-                left.ending.give(Ending::of_worker(*grace_s, most, nicest));
-                cut(&mut left, *blocks, 0);
+                let mut pending = pending.lock().unwrap_or_else(PoisonError::into_inner);
+                pending.stop.signal(PendingStop::from_worker(*grace_s, maximum, lowest_priority));
+                truncate(&mut pending, *chunks, 0);
             }
         }
     }
 
-    pub(crate) fn go_on(&self) {
-        self.newest().stopping = None;
+    pub(crate) fn resume(&self) {
+        self.registry().stopping = None;
     }
 
-    /// Answers what was known of it, and what `stop_all` said last.
-    fn replace(&self, job: [u8; 20], attempt: u32, state: State) -> (Option<State>, Option<(Duration, bool)>) {
-        let mut newest = self.newest();
-        let known = &mut newest.known;
-        let at = known.iter().position(|lease| (lease.job, lease.attempt) == (job, attempt));
-        let before = at.and_then(|at| known.remove(at)).map(|lease| lease.state);
-        known.push_back(Known { job, attempt, state, told: false });
-        if known.len() > LEASES_MAX {
-            known.pop_front();
+    /// Replaces a lease's state. Returns its previous state and the settings of the current `stop_all`, if any.
+    fn replace(&self, job: [u8; 20], attempt: u32, state: LeaseProgress) -> (Option<LeaseProgress>, Option<(Duration, bool)>) {
+        let mut registry = self.registry();
+        let entries = &mut registry.entries;
+        let at = entries.iter().position(|lease| (lease.job, lease.attempt) == (job, attempt));
+        let before = at.and_then(|at| entries.remove(at)).map(|lease| lease.state);
+        entries.push_back(LeaseEntry { job, attempt, state, stop_requested: false });
+        if entries.len() > LEASES_MAX {
+            entries.pop_front();
         }
-        (before, newest.stopping)
+        (before, registry.stopping)
     }
 
-    fn newest(&self) -> MutexGuard<'_, Newest> {
+    fn registry(&self) -> MutexGuard<'_, Registry> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Has a lease end before this block, or behind the last that has begun: a block is reported whole. Answers which that is.
-fn cut(left: &mut Left, blocks: TaskChunks, from: u32) -> u32 {
-    let begun = left.next.div_ceil(u64::from(blocks.block_tasks.max(1)));
-    let end = u32::try_from(begun).unwrap_or(u32::MAX).max(from);
-    left.end = left.end.min(blocks.start(end));
+/// Truncates a lease before chunk `from`, or after the last started chunk if that is later, since chunks are reported whole. Returns the new end.
+fn truncate(pending: &mut PendingTasks, chunks: TaskChunks, from: u32) -> u32 {
+    let started = pending.next.div_ceil(u64::from(chunks.block_tasks.max(1)));
+    let end = u32::try_from(started).unwrap_or(u32::MAX).max(from);
+    pending.end = pending.end.min(chunks.start(end));
     end
 }
 
@@ -150,7 +150,7 @@ mod tests {
 
     const JOB: [u8; 20] = [1; 20];
 
-    /// A lease of blocks 10 to 20, of two tasks each.
+    /// Returns a lease of chunks 10 to 20, each with two tasks.
     fn lease(attempt: u32) -> Array {
         let tasks = 2 * matrixai_protocol::array::CHUNKS_MAX;
         let spec = ArraySpec { tasks, ..ArraySpec::default() };
@@ -169,7 +169,7 @@ mod tests {
             any_order: true,
             spec,
             program,
-            copy: false,
+            speculative: false,
             hosts: Vec::new(),
             guest: false,
             since_ms: 0,
@@ -179,29 +179,29 @@ mod tests {
         }
     }
 
-    fn left(next: u64) -> Arc<Mutex<Left>> {
-        Arc::new(Mutex::new(Left::new(next, 40)))
+    fn pending(next: u64) -> Arc<Mutex<PendingTasks>> {
+        Arc::new(Mutex::new(PendingTasks::new(next, 40)))
     }
 
     #[test]
-    fn what_has_begun_stays() {
-        let (leases, running) = (Leases::default(), left(20));
+    fn started_chunks_are_not_returned() {
+        let (leases, running) = (Leases::default(), pending(20));
         leases.begin(&lease(1), &running);
-        let back = |attempt, from| {
-            leases.give_back(&Return { job: JOB, attempt, from, stop: false, keep: false, grace_s: 0 }).0
+        let request = |attempt, from| {
+            leases.give_back(&ReturnChunks { job: JOB, attempt, from, stop: false, keep: false, grace_s: 0 }).0
         };
         running.lock().unwrap().next = 25;
-        assert_eq!(back(1, 15), 15);
+        assert_eq!(request(1, 15), 15);
         assert_eq!(running.lock().unwrap().end, 30);
-        // The 13th block has begun.
-        assert_eq!(back(1, 11), 13);
+        // The 13th chunk has started.
+        assert_eq!(request(1, 11), 13);
         assert_eq!(running.lock().unwrap().end, 26);
         drop(running);
-        assert_eq!(back(1, 11), u32::MAX, "it is over");
+        assert_eq!(request(1, 11), u32::MAX, "the lease has finished");
 
-        // One that waits for its turn is cut when it begins.
-        assert_eq!(back(2, 12), 12);
-        let running = left(20);
+        // A lease that is still queued is truncated when it starts.
+        assert_eq!(request(2, 12), 12);
+        let running = pending(20);
         leases.begin(&lease(2), &running);
         assert_eq!(running.lock().unwrap().end, 24);
     }

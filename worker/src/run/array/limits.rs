@@ -1,8 +1,6 @@
-//! What programs may take of the machine, where control groups can be made for them (cgroups(7), of either version): all together
-//! the cores that tasks have here, most of the memory and half of the processes; and each no more memory than its job asked
-//! for. Elsewhere nothing limits them.
+//! Resource limits for programs, where cgroups (v1 or v2) can be created. All programs together get the cores allotted to tasks, most of the memory and half of the process IDs, and each task gets no more memory than its job requested. Without cgroups, programs are not limited.
 
-use super::outcome::{remark, succeeded};
+use super::outcome::{append_stderr, succeeded};
 use crate::launcher::SIGNALLED;
 use matrixai_proto::v1::TaskRecord;
 use std::{
@@ -15,203 +13,202 @@ use std::{
     },
 };
 
-/// Where the system has its control groups.
+/// The cgroup mount point.
 const ROOT: &str = "/sys/fs/cgroup";
-/// How the groups of programs are called, in front of the worker's number.
-const NAME: &str = "programs-";
-/// Programs have all cores in periods of so many microseconds.
+/// The name prefix of the programs' cgroup, which is followed by the worker's PID.
+const NAME_PREFIX: &str = "programs-";
+/// The CPU bandwidth period in microseconds.
 const PERIOD_US: u64 = 100_000;
-/// One part in so many of the machine's memory is never theirs.
-const LEFT: u64 = 16;
-/// The signal by which the system ends programs for want of memory.
+/// One part in this many of the machine's memory is withheld from programs.
+const RESERVE_DIVISOR: u64 = 16;
+/// The number of SIGKILL, which the OOM killer sends.
 const KILL: i32 = 9;
-/// What a launcher takes beside its program, bytes.
+/// The memory in bytes allowed for a launcher in addition to its program.
 pub(super) const LAUNCHER_BYTES: u64 = 32 << 20;
-/// The same with the keeper, the runtime and the network of a container.
+/// The memory in bytes allowed for a launcher together with a container's shim, runtime and network helper.
 const CONTAINER_BYTES: u64 = 64 << 20;
 const PROCESSES: &str = "pids.max";
 
-/// The group of all programs, if there is one.
+/// The cgroup of all programs, if one could be created.
 #[derive(Debug, Clone)]
-pub(super) struct Limits(Option<Arc<All>>);
+pub(super) struct Limits(Option<Arc<ProgramsCgroup>>);
 
 #[derive(Debug)]
-struct All {
-    /// The folder of the group that limits memory, in which each launcher has one of its own.
+struct ProgramsCgroup {
+    /// The memory cgroup, in which each launcher has a child cgroup.
     memory: PathBuf,
-    /// Folders of what else is limited, where that is kept apart.
+    /// The cgroups of the other controllers, which are separate hierarchies in cgroup v1.
     others: Vec<PathBuf>,
     files: &'static Files,
-    made: AtomicU64,
+    next_number: AtomicU64,
 }
 
-/// How the two versions call things.
+/// The names of the control files in one cgroup version.
 #[derive(Debug)]
 struct Files {
     memory: &'static str,
     unlimited: &'static str,
-    /// Has a line `oom_kill N`.
+    /// The file that has an `oom_kill N` line.
     events: &'static str,
 }
 
-const FIRST: Files = Files { memory: "memory.limit_in_bytes", unlimited: "-1", events: "memory.oom_control" };
-const SECOND: Files = Files { memory: "memory.max", unlimited: "max", events: "memory.events" };
+const V1: Files = Files { memory: "memory.limit_in_bytes", unlimited: "-1", events: "memory.oom_control" };
+const V2: Files = Files { memory: "memory.max", unlimited: "max", events: "memory.events" };
 
-/// A launcher's group, with all that it starts. Removed when this is dropped, if nothing of it runs any more.
+/// The cgroup of a launcher and its descendants. It is removed on drop if it has no processes.
 #[derive(Debug)]
-pub(super) struct Group {
-    folder: PathBuf,
-    /// Where its processes are counted, if that is elsewhere.
-    counted: Option<PathBuf>,
+pub(super) struct LauncherCgroup {
+    dir: PathBuf,
+    /// The launcher's cgroup in the separate `pids` hierarchy, if there is one.
+    pids_dir: Option<PathBuf>,
     files: &'static Files,
-    /// What it takes beside its programs, bytes.
+    /// The memory in bytes added to the limit for the launcher itself.
     own_bytes: u64,
-    /// What its programs may have, bytes; 0: no limit of their own.
+    /// The programs' memory limit in bytes, or 0 for no limit of their own.
     bytes: u64,
-    /// Programs of it that the system has ended for want of memory.
-    killed: u64,
+    /// The number of OOM kills seen in this cgroup so far.
+    oom_kills: u64,
 }
 
 impl Limits {
-    /// For so many cores, on a machine with so much memory.
+    /// Creates the programs' cgroup with a limit of `cores` cores, on a machine with `ram_bytes` of memory.
     pub(super) fn new(cores: u32, ram_bytes: u64) -> Self {
         let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        match All::make(Path::new(ROOT), &own, cores, ram_bytes) {
+        match ProgramsCgroup::create(Path::new(ROOT), &own, cores, ram_bytes) {
             Ok(all) => Self(Some(Arc::new(all))),
             Err(error) => {
-                tracing::warn!(%error, "no control group can be made here: programs may take what they get");
+                tracing::warn!(%error, "cannot create a cgroup, so programs run without CPU, memory or process limits");
                 Self(None)
             }
         }
     }
 
-    /// Whether anything limits programs here.
-    pub(super) const fn hold(&self) -> bool {
+    /// Whether cgroup limits are enforced on this machine.
+    pub(super) const fn are_enforced(&self) -> bool {
         self.0.is_some()
     }
 
-    /// A group for a process that has started nothing yet. `processes_max`: of a container.
-    pub(super) fn group(&self, launcher: u32, processes_max: Option<u32>) -> Option<Group> {
+    /// Moves a launcher that has no children yet into a new cgroup. `processes_max` is set for a container.
+    pub(super) fn group(&self, launcher: u32, processes_max: Option<u32>) -> Option<LauncherCgroup> {
         let all = self.0.as_ref()?;
-        let name = all.made.fetch_add(1, Ordering::Relaxed).to_string();
-        let (folder, own_bytes) = (all.memory.join(&name), processes_max.map_or(LAUNCHER_BYTES, |_| CONTAINER_BYTES));
-        let group = fs::create_dir(&folder).map(|()| Group {
-            folder,
-            counted: None,
+        let name = all.next_number.fetch_add(1, Ordering::Relaxed).to_string();
+        let (dir, own_bytes) = (all.memory.join(&name), processes_max.map_or(LAUNCHER_BYTES, |_| CONTAINER_BYTES));
+        let group = fs::create_dir(&dir).map(|()| LauncherCgroup {
+            dir,
+            pids_dir: None,
             files: all.files,
             own_bytes,
             bytes: 0,
-            killed: 0,
+            oom_kills: 0,
         });
         let joined = group.and_then(|mut group| {
-            if let Some(most) = processes_max {
-                group.counted =
+            if let Some(maximum) = processes_max {
+                group.pids_dir =
                     all.others.iter().find(|other| other.join(PROCESSES).exists()).map(|pids| pids.join(&name));
-                group.counted.iter().try_for_each(fs::create_dir)?;
-                let limit = group.counted.as_ref().unwrap_or(&group.folder).join(PROCESSES);
+                group.pids_dir.iter().try_for_each(fs::create_dir)?;
+                let limit = group.pids_dir.as_ref().unwrap_or(&group.dir).join(PROCESSES);
                 if limit.exists() {
-                    fs::write(limit, most.to_string())?;
+                    fs::write(limit, maximum.to_string())?;
                 }
             }
-            let groups = all.others.iter().chain([&group.folder]).chain(&group.counted);
+            let groups = all.others.iter().chain([&group.dir]).chain(&group.pids_dir);
             groups
                 .map(|group| group.join("cgroup.procs"))
                 .try_for_each(|procs| fs::write(procs, launcher.to_string()))?;
             Ok(group)
         });
-        joined.inspect_err(|error| tracing::warn!(%error, "a program is not limited")).ok()
+        joined.inspect_err(|error| tracing::warn!(%error, "failed to create a launcher's cgroup; its programs are not limited")).ok()
     }
 }
 
-impl All {
-    /// `own`: the groups of this process, as `/proc/self/cgroup` lists them.
-    fn make(root: &Path, own: &str, cores: u32, ram_bytes: u64) -> io::Result<Self> {
-        let second = root.join("cgroup.controllers").exists();
-        let name = format!("{NAME}{}", process::id());
-        let made = |limits: &str| {
-            let group = group_of(own, if second { "" } else { limits });
-            let group = group.ok_or_else(|| io::Error::other(format!("this process has no group for {limits}")))?;
-            let above = if second { passing(root, group)? } else { root.join(limits).join(group) };
-            clear(&above)?;
-            let folder = above.join(&name);
-            fs::create_dir(&folder)?;
-            Ok::<_, io::Error>(folder)
+impl ProgramsCgroup {
+    /// Creates the programs' cgroups. `own` is the contents of `/proc/self/cgroup`.
+    fn create(root: &Path, own: &str, cores: u32, ram_bytes: u64) -> io::Result<Self> {
+        let is_v2 = root.join("cgroup.controllers").exists();
+        let name = format!("{NAME_PREFIX}{}", process::id());
+        let create_cgroup = |limits: &str| {
+            let group = group_of(own, if is_v2 { "" } else { limits });
+            let group = group.ok_or_else(|| io::Error::other(format!("this process has no cgroup for the {limits} controller")))?;
+            let parent = if is_v2 { delegating_cgroup(root, group)? } else { root.join(limits).join(group) };
+            remove_stale(&parent)?;
+            let dir = parent.join(&name);
+            fs::create_dir(&dir)?;
+            Ok::<_, io::Error>(dir)
         };
-        let memory = made("memory")?;
-        let all = if second {
+        let memory = create_cgroup("memory")?;
+        let all = if is_v2 {
             fs::write(memory.join("cgroup.subtree_control"), "+memory")?;
-            // Not every group may count processes.
+            // The `pids` controller may be unavailable.
             fs::write(memory.join("cgroup.subtree_control"), "+memory +pids").ok();
-            Self { memory, others: Vec::new(), files: &SECOND, made: AtomicU64::new(0) }
+            Self { memory, others: Vec::new(), files: &V2, next_number: AtomicU64::new(0) }
         } else {
-            // Without these the memory is limited all the same.
-            let others = ["cpu", "pids"].into_iter().filter_map(|limits| made(limits).ok()).collect();
-            Self { memory, others, files: &FIRST, made: AtomicU64::new(0) }
+            // The memory limit applies even if these controllers are unavailable.
+            let others = ["cpu", "pids"].into_iter().filter_map(|limits| create_cgroup(limits).ok()).collect();
+            Self { memory, others, files: &V1, next_number: AtomicU64::new(0) }
         };
         if ram_bytes > 0 {
-            fs::write(all.memory.join(all.files.memory), (ram_bytes - ram_bytes / LEFT).to_string())?;
+            fs::write(all.memory.join(all.files.memory), (ram_bytes - ram_bytes / RESERVE_DIVISOR).to_string())?;
         }
         let quota_us = u64::from(cores) * PERIOD_US;
         let processes = fs::read_to_string("/proc/sys/kernel/pid_max").ok().and_then(|max| max.trim().parse().ok());
         let processes = processes.unwrap_or(1u64 << 15) / 2;
-        for folder in all.others.iter().chain([&all.memory]) {
+        for dir in all.others.iter().chain([&all.memory]) {
             let limits = [
                 ("cpu.max", format!("{quota_us} {PERIOD_US}")),
                 ("cpu.cfs_quota_us", quota_us.to_string()),
                 (PROCESSES, processes.to_string()),
             ];
-            // Each is in one of the folders.
-            for (file, value) in limits.iter().filter(|(file, _)| folder.join(file).exists()) {
-                fs::write(folder.join(file), value)?;
+            // Each control file exists in only one of the cgroups.
+            for (file, value) in limits.iter().filter(|(file, _)| dir.join(file).exists()) {
+                fs::write(dir.join(file), value)?;
             }
         }
         Ok(all)
     }
 }
 
-impl Drop for All {
+impl Drop for ProgramsCgroup {
     fn drop(&mut self) {
-        for folder in self.others.iter().chain([&self.memory]) {
-            // What is left in it ends with the worker, and the group stays empty.
-            fs::remove_dir(folder).ok();
+        for dir in self.others.iter().chain([&self.memory]) {
+            // If processes remain, they exit with the worker and the empty cgroup is left behind.
+            fs::remove_dir(dir).ok();
         }
     }
 }
 
-impl Group {
-    /// Limits the programs that it starts from now on.
-    pub(super) fn allow(&mut self, bytes: u64) {
+impl LauncherCgroup {
+    /// Sets the memory limit for the programs that the launcher starts from now on.
+    pub(super) fn set_memory_limit(&mut self, bytes: u64) {
         if bytes == self.bytes {
             return;
         }
         let limit = if bytes == 0 { self.files.unlimited.to_owned() } else { (bytes + self.own_bytes).to_string() };
-        match fs::write(self.folder.join(self.files.memory), limit) {
+        match fs::write(self.dir.join(self.files.memory), limit) {
             Ok(()) => {
                 self.bytes = bytes;
-                // Or the rest would go there, which helps nobody. Not every system has any.
-                let swap = self.folder.join("memory.swap.max");
+                // Disable swap, or the excess would only be swapped out. Not every system has the control file.
+                let swap = self.dir.join("memory.swap.max");
                 if swap.exists() {
                     fs::write(swap, if bytes == 0 { "max" } else { "0" }).ok();
                 }
             }
-            Err(error) => tracing::warn!(%error, "a program's memory is not limited"),
+            Err(error) => tracing::warn!(%error, "failed to set a program's memory limit"),
         }
     }
 
-    /// Says in a task's record if something of it was ended for want of memory: then it has failed, whatever its program made of that. Only one
-    /// that failed, or took much of what it may have, is looked at: the next one may run by now.
-    pub(super) fn explain(&mut self, record: &mut TaskRecord) {
-        let much = self.bytes > 0 && record.peak_kib << 10 >= self.bytes / 2;
-        if succeeded(record) && !much {
+    /// Marks a task as failed if any of its processes was OOM-killed, whatever its exit status. Only tasks that failed or used at least half of their limit are checked, because the next task may already be running.
+    pub(super) fn check_oom(&mut self, record: &mut TaskRecord) {
+        let near_limit = self.bytes > 0 && record.peak_kib << 10 >= self.bytes / 2;
+        if succeeded(record) && !near_limit {
             return;
         }
-        let killed = killed(&fs::read_to_string(self.folder.join(self.files.events)).unwrap_or_default());
-        if killed > std::mem::replace(&mut self.killed, killed) {
-            let most = match self.bytes >> 20 {
-                0 => "there is".to_owned(),
+        let oom_kill_count = oom_kill_count(&fs::read_to_string(self.dir.join(self.files.events)).unwrap_or_default());
+        if oom_kill_count > std::mem::replace(&mut self.oom_kills, oom_kill_count) {
+            let maximum = match self.bytes >> 20 {
+                0 => "was available".to_owned(),
                 mib => format!("the {mib} MiB that its job asks for"),
             };
-            remark(record, &format!("ended by the system: it needed more memory than {most}"));
+            append_stderr(record, &format!("killed by the system: it needed more memory than {maximum}"));
             if succeeded(record) {
                 (record.end, record.code) = (SIGNALLED.to_owned(), KILL);
             }
@@ -219,76 +216,74 @@ impl Group {
     }
 }
 
-impl Drop for Group {
+impl Drop for LauncherCgroup {
     fn drop(&mut self) {
-        for folder in self.counted.iter().chain([&self.folder]) {
-            if let Err(error) = fs::remove_dir(folder) {
-                tracing::debug!(%error, group = %folder.display(), "a control group stays");
+        for dir in self.pids_dir.iter().chain([&self.dir]) {
+            if let Err(error) = fs::remove_dir(dir) {
+                tracing::debug!(%error, group = %dir.display(), "failed to remove a cgroup");
             }
         }
     }
 }
 
-/// The group of a process for what it limits, below that one's root; the second version has one for everything, without a name.
+/// Returns a process's cgroup path for a controller, relative to the hierarchy's root. cgroup v2 has a single hierarchy with an empty controller name.
 fn group_of<'a>(own: &'a str, limits: &str) -> Option<&'a str> {
     let mut groups = own.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
     groups.find(|(names, _)| names.split(',').any(|name| name == limits)).map(|(_, path)| path.trim_start_matches('/'))
 }
 
-/// Removes what workers left that were killed.
-fn clear(above: &Path) -> io::Result<()> {
-    let folders = |at: &Path| Ok::<_, io::Error>(fs::read_dir(at)?.flatten().filter(|entry| entry.path().is_dir()));
-    let gone = |name: &str| name.strip_prefix(NAME).is_some_and(|worker| !Path::new("/proc").join(worker).exists());
-    for left in folders(above)?.filter(|entry| gone(&entry.file_name().to_string_lossy())) {
-        folders(&left.path())?.for_each(|launcher| drop(fs::remove_dir(launcher.path())));
-        // One in which something still runs stays.
-        fs::remove_dir(left.path()).ok();
+/// Removes the cgroups left behind by workers that were killed.
+fn remove_stale(parent: &Path) -> io::Result<()> {
+    let dirs = |at: &Path| Ok::<_, io::Error>(fs::read_dir(at)?.flatten().filter(|entry| entry.path().is_dir()));
+    let gone = |name: &str| name.strip_prefix(NAME_PREFIX).is_some_and(|worker| !Path::new("/proc").join(worker).exists());
+    for stale in dirs(parent)?.filter(|entry| gone(&entry.file_name().to_string_lossy())) {
+        dirs(&stale.path())?.for_each(|launcher| drop(fs::remove_dir(launcher.path())));
+        // A cgroup that still has processes cannot be removed.
+        fs::remove_dir(stale.path()).ok();
     }
     Ok(())
 }
 
-/// The group of the second version in which those of programs are made: this process's own, or the next above it that passes limits on. Only root may
-/// make any there; it needs that where its shell is in the same group. None is left behind that has a limit of its own.
-fn passing(root: &Path, own: &str) -> io::Result<PathBuf> {
+/// Returns the cgroup v2 parent for the programs' cgroup: this process's own, or the nearest ancestor that can delegate controllers. Only root can use an ancestor, which it needs when it shares a cgroup with its shell. The search never escapes a cgroup that has its own limit.
+fn delegating_cgroup(root: &Path, own: &str) -> io::Result<PathBuf> {
     let own = root.join(own);
     let mut refused = None;
     for group in own.ancestors().take_while(|group| group.starts_with(root)) {
-        match pass_on(group) {
+        match enable_controllers(group) {
             Ok(()) => return Ok(group.to_owned()),
             Err(error) => refused = refused.or(Some(error)),
         }
-        let limited = |file: &str| fs::read_to_string(group.join(file)).is_ok_and(|most| !most.starts_with("max"));
+        let limited = |file: &str| fs::read_to_string(group.join(file)).is_ok_and(|maximum| !maximum.starts_with("max"));
         if limited("memory.max") || limited("cpu.max") {
             break;
         }
     }
-    Err(refused.unwrap_or_else(|| io::Error::other("this process has no group")))
+    Err(refused.unwrap_or_else(|| io::Error::other("this process has no cgroup")))
 }
 
-/// Lets a group of the second version pass its limits on to groups in it, as far as it has them itself. For that no process may be in it: this
-/// one moves out of the way if it is alone, as a service to which its group was delegated is.
-fn pass_on(group: &Path) -> io::Result<()> {
+/// Enables a v2 cgroup's controllers for its children. That requires the cgroup to have no processes, so this process moves to a child cgroup if it is the only member, as a service with a delegated cgroup is.
+fn enable_controllers(group: &Path) -> io::Result<()> {
     let has = fs::read_to_string(group.join("cgroup.controllers"))?;
     let has = |limits: &&str| has.split_whitespace().any(|name| name == *limits);
     if !has(&"memory") {
         return Err(io::Error::other(format!("memory cannot be limited below {}", group.display())));
     }
-    // All of them are passed on, or none.
+    // The write enables either all of the controllers or none.
     let wanted: Vec<String> =
         ["cpu", "memory", "pids"].iter().filter(|limits| has(limits)).map(|name| format!("+{name}")).collect();
-    let pass_on = || fs::write(group.join("cgroup.subtree_control"), wanted.join(" "));
-    let Err(error) = pass_on() else { return Ok(()) };
+    let enable_controllers = || fs::write(group.join("cgroup.subtree_control"), wanted.join(" "));
+    let Err(error) = enable_controllers() else { return Ok(()) };
     let own = process::id().to_string();
     if error.kind() != io::ErrorKind::ResourceBusy || fs::read_to_string(group.join("cgroup.procs"))?.trim() != own {
         return Err(error);
     }
-    let aside = group.join("worker");
-    fs::create_dir(&aside)?;
-    fs::write(aside.join("cgroup.procs"), own)?;
-    pass_on()
+    let leaf = group.join("worker");
+    fs::create_dir(&leaf)?;
+    fs::write(leaf.join("cgroup.procs"), own)?;
+    enable_controllers()
 }
 
-fn killed(events: &str) -> u64 {
+fn oom_kill_count(events: &str) -> u64 {
     let count = events.lines().find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse().ok());
     count.unwrap_or(0)
 }
@@ -299,85 +294,85 @@ mod tests {
     use super::*;
     use crate::launcher::EXITED;
 
-    /// A system's folder with these in it.
-    fn system(folders: &[&str]) -> tempfile::TempDir {
+    /// Creates a fake cgroup file system with these directories.
+    fn system(dirs: &[&str]) -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
-        folders.iter().for_each(|folder| fs::create_dir_all(root.path().join(folder)).unwrap());
+        dirs.iter().for_each(|dir| fs::create_dir_all(root.path().join(dir)).unwrap());
         root
     }
 
-    fn says(folder: &Path, file: &str) -> String {
-        fs::read_to_string(folder.join(file)).unwrap()
+    fn read_file(dir: &Path, file: &str) -> String {
+        fs::read_to_string(dir.join(file)).unwrap()
     }
 
     #[test]
-    fn groups_of_the_first_version_are_apart() {
+    fn cgroup_v1_uses_separate_hierarchies() {
         let root = system(&["memory/a/b/programs-9999999/7", "cpu/c", "pids"]);
         let own = "4:memory:/a/b\n2:cpuacct,cpu:/c\n1:name=systemd:/\n0::/\n";
-        let all = All::make(root.path(), own, 3, 1_600).unwrap();
+        let all = ProgramsCgroup::create(root.path(), own, 3, 1_600).unwrap();
         assert!(all.memory.starts_with(root.path().join("memory/a/b")) && all.others.len() == 1, "{all:?}");
-        assert_eq!(says(&all.memory, "memory.limit_in_bytes"), "1500");
-        assert!(!root.path().join("memory/a/b/programs-9999999").exists(), "what nobody uses is removed");
+        assert_eq!(read_file(&all.memory, "memory.limit_in_bytes"), "1500");
+        assert!(!root.path().join("memory/a/b/programs-9999999").exists(), "a stale cgroup is removed");
         let limits = Limits(Some(Arc::new(all)));
         let mut group = limits.group(77, None).unwrap();
-        assert_eq!(says(&group.folder, "cgroup.procs"), "77");
-        group.allow(1 << 20);
-        assert_eq!(says(&group.folder, "memory.limit_in_bytes"), (33u64 << 20).to_string());
-        group.allow(0);
-        assert_eq!(says(&group.folder, "memory.limit_in_bytes"), "-1");
+        assert_eq!(read_file(&group.dir, "cgroup.procs"), "77");
+        group.set_memory_limit(1 << 20);
+        assert_eq!(read_file(&group.dir, "memory.limit_in_bytes"), (33u64 << 20).to_string());
+        group.set_memory_limit(0);
+        assert_eq!(read_file(&group.dir, "memory.limit_in_bytes"), "-1");
     }
 
     #[test]
-    fn a_group_of_the_second_version_has_all_limits() {
+    fn cgroup_v2_has_all_limits_in_one_hierarchy() {
         let root = system(&["service", "user/session"]);
         let has = |group: &str, controllers: &str| {
             fs::write(root.path().join(group).join("cgroup.controllers"), controllers).unwrap();
         };
         has("", "cpu memory pids");
         has("service", "cpuset cpu memory pids");
-        let all = All::make(root.path(), "0::/service\n", 3, 1_600).unwrap();
-        assert_eq!(says(&root.path().join("service"), "cgroup.subtree_control"), "+cpu +memory +pids");
+        let all = ProgramsCgroup::create(root.path(), "0::/service\n", 3, 1_600).unwrap();
+        assert_eq!(read_file(&root.path().join("service"), "cgroup.subtree_control"), "+cpu +memory +pids");
 
-        // What the group of a user's session lacks may be had above it, unless it would be rid of a limit there.
+        // An ancestor cgroup is used if the user's session lacks a controller, unless that would escape a limit.
         has("user", "memory pids");
         has("user/session", "pids");
-        let above = All::make(root.path(), "0::/user/session\n", 3, 1_600).unwrap();
-        assert!(above.memory.starts_with(root.path().join("user")), "{above:?}");
-        assert_eq!(says(&root.path().join("user"), "cgroup.subtree_control"), "+memory +pids");
+        let parent = ProgramsCgroup::create(root.path(), "0::/user/session\n", 3, 1_600).unwrap();
+        assert!(parent.memory.starts_with(root.path().join("user")), "{parent:?}");
+        assert_eq!(read_file(&root.path().join("user"), "cgroup.subtree_control"), "+memory +pids");
         fs::write(root.path().join("user/session/memory.max"), "500\n").unwrap();
-        assert!(All::make(root.path(), "0::/user/session\n", 3, 1_600).is_err());
-        assert_eq!((says(&all.memory, "memory.max"), all.others.len()), ("1500".to_owned(), 0));
-        assert!(All::make(root.path(), "4:memory:/\n", 3, 0).is_err(), "it is in none");
+        assert!(ProgramsCgroup::create(root.path(), "0::/user/session\n", 3, 1_600).is_err());
+        assert_eq!((read_file(&all.memory, "memory.max"), all.others.len()), ("1500".to_owned(), 0));
+        assert!(ProgramsCgroup::create(root.path(), "4:memory:/\n", 3, 0).is_err(), "the process has no v2 cgroup");
     }
 
     #[test]
-    fn want_of_memory_is_told_once() {
+    fn an_oom_kill_is_reported_once() {
         let root = system(&["1"]);
-        let mut group = Group {
-            folder: root.path().join("1"),
-            counted: None,
+        let mut group = LauncherCgroup {
+            dir: root.path().join("1"),
+            pids_dir: None,
             own_bytes: 0,
-            files: &SECOND,
+            files: &V2,
             bytes: 64 << 20,
-            killed: 0,
+            oom_kills: 0,
         };
-        let told = |group: &mut Group| {
+        let stderr_after_check = |group: &mut LauncherCgroup| {
             let mut record = TaskRecord::default();
-            group.explain(&mut record);
+            group.check_oom(&mut record);
             String::from_utf8(record.stderr).unwrap()
         };
-        assert_eq!(told(&mut group), "");
-        fs::write(group.folder.join("memory.events"), "oom 2\noom_kill 1\n").unwrap();
-        assert!(told(&mut group).contains("more memory than the 64 MiB"));
-        assert_eq!(told(&mut group), "");
+        assert_eq!(stderr_after_check(&mut group), "");
+        fs::write(group.dir.join("memory.events"), "oom 2\noom_kill 1\n").unwrap();
+        assert!(stderr_after_check(&mut group).contains("more memory than the 64 MiB"));
+        assert_eq!(stderr_after_check(&mut group), "");
 
-        // A shell may go on when what it ran was ended.
-        fs::write(group.folder.join("memory.events"), "oom 3\noom_kill 2\n").unwrap();
+        // A shell may exit successfully after its child was OOM-killed.
+        fs::write(group.dir.join("memory.events"), "oom 3\noom_kill 2\n").unwrap();
         let mut shell = TaskRecord { end: EXITED.to_owned(), peak_kib: 1 << 10, ..TaskRecord::default() };
-        group.explain(&mut shell);
-        assert!(succeeded(&shell), "that was another one");
+        group.check_oom(&mut shell);
+        assert!(succeeded(&shell), "the OOM kill belonged to another task");
         shell.peak_kib = 60 << 10;
-        group.explain(&mut shell);
+        group.check_oom(&mut shell);
         assert_eq!((shell.end.as_str(), shell.code), (SIGNALLED, KILL));
     }
 }

@@ -1,11 +1,11 @@
-//! What a task's record says of its end, and what of it is hashed.
+//! Interprets a task's outcome, and computes the hashed part of its record.
 
 use crate::launcher;
 use matrixai_proto::v1;
 use matrixai_protocol::{array::TaskResult, sha256};
 
-/// Adds a line of ours to a task's errors.
-pub(super) fn remark(record: &mut v1::TaskRecord, line: &str) {
+/// Appends a message from the worker to a task's standard error.
+pub(super) fn append_stderr(record: &mut v1::TaskRecord, line: &str) {
     record.stderr_bytes += line.len() as u64 + 1;
     record.stderr.extend(line.bytes().chain([b'\n']));
 }
@@ -14,10 +14,9 @@ pub(super) fn succeeded(task: &v1::TaskRecord) -> bool {
     task.end == launcher::EXITED && task.code == 0
 }
 
-/// What two honest machines agree on. Of what was not kept only the length is known, which is hashed with the rest, and so are the
-/// hashes of its files. `salt` is its bundle's: the ledger shows these hashes, and a short output could be guessed.
+/// Returns the result on which two honest machines agree. Its hash covers the length and inlined beginning of standard output, and the hashes of the output files. `salt` comes from the job's bundle, because the ledger publishes these hashes and a short output could be guessed.
 pub(super) fn result(task: &v1::TaskRecord, salt: &[u8]) -> TaskResult {
-    let end = launcher::ENDS.iter().position(|end| *end == task.end).unwrap_or(launcher::ENDS.len());
+    let end = launcher::FINAL_OUTCOMES.iter().position(|end| *end == task.end).unwrap_or(launcher::FINAL_OUTCOMES.len());
     let files: Vec<u8> = task.outputs.iter().flat_map(|file| &file.sha256).copied().collect();
     let stdout = sha256(&[salt, &task.stdout_bytes.to_le_bytes(), &task.stdout, &files]);
     TaskResult { end: u8::try_from(end).unwrap_or(u8::MAX), code: task.code, stdout }

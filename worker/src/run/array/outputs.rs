@@ -1,14 +1,14 @@
-//! Files that tasks have made: taken out of their launchers' folders at once, and stored before their tasks are reported.
+//! Tasks' output files. They are moved out of the launcher's directory immediately, and uploaded before their task is reported.
 
 use super::{
     super::{Failure, Job},
-    folder::Workplace,
-    made::open_made,
+    workspace::Workspace,
+    task_files::open_task_file,
     outcome::succeeded,
 };
 use crate::{
     artifacts::{ArtifactError, blocking},
-    launcher::{self, INCOMPLETE, KEPT_MAX, fill, fits, left_at, wire::Order},
+    launcher::{self, INCOMPLETE, OUTPUT_FILES_MAX, substitute, matches_pattern, staged_path, wire::LaunchRequest},
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream::FuturesUnordered};
 use matrixai_container::remove;
@@ -26,20 +26,19 @@ use std::{
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-/// Records that wait while a report is stored.
+/// The maximum number of records queued while a report is being stored.
 pub(super) const RECORDS_WAITING_MAX: usize = 4_096;
-/// Files of tasks that are stored at once, and how large others are, of which one is at a time, bytes: each is held in memory meanwhile.
-const STORED_MAX: usize = 4;
+/// The number of tasks whose files are uploaded concurrently, and the size in bytes above which a task's files are uploaded one task at a time. Files are held in memory during upload.
+const CONCURRENT_UPLOADS: usize = 4;
 const LARGE_BYTES: u64 = 64 << 20;
 
-/// Stores the files of tasks that are done, and hands on each task's record as soon as its own are there: no task waits for what another one
-/// left, unless both left much.
+/// Uploads the files of finished tasks, and forwards each record as soon as its own files are stored. Small uploads never wait for large ones.
 pub(super) async fn store_all(
     job: &Job,
-    mut done: mpsc::Receiver<Finished>,
+    mut done: mpsc::Receiver<FinishedTask>,
     records: mpsc::Sender<TaskRecord>,
 ) -> Result<(), Failure> {
-    let (small, large) = (Semaphore::new(STORED_MAX), Semaphore::new(1));
+    let (small, large) = (Semaphore::new(CONCURRENT_UPLOADS), Semaphore::new(1));
     let (mut storing, mut more) = (FuturesUnordered::new(), true);
     while more || !storing.is_empty() {
         let record = tokio::select! {
@@ -47,8 +46,8 @@ pub(super) async fn store_all(
             finished = done.recv(), if more && storing.len() < RECORDS_WAITING_MAX => match finished {
                 Some(finished) if finished.files.is_empty() => finished.store(job).await?,
                 Some(finished) => {
-                    let turn = if finished.bytes() > LARGE_BYTES { &large } else { &small };
-                    storing.push(finished.store_in_turn(job, turn));
+                    let limiter = if finished.bytes() > LARGE_BYTES { &large } else { &small };
+                    storing.push(finished.store_limited(job, limiter));
                     continue;
                 }
                 None => {
@@ -57,216 +56,215 @@ pub(super) async fn store_all(
                 }
             },
         };
-        // Nobody listens any more when the lease has ended.
+        // The receiver is gone if the lease has ended.
         records.send(record).await.ok();
     }
     Ok(())
 }
 
-/// What is kept of each output of an attempt that failed, where another follows.
-const LAST_WORDS_BYTES: u64 = 64 << 10;
+/// The number of trailing bytes of each output stream that are retained from a failed attempt that is retried.
+const FAILURE_TAIL_BYTES: u64 = 64 << 10;
 
-/// A task that is done, and those of its files that do not go with its record.
+/// A finished task, and those of its files that are not inlined in its record.
 #[derive(Debug, Default)]
-pub(super) struct Finished {
+pub(super) struct FinishedTask {
     pub(super) record: TaskRecord,
-    files: Vec<Taken>,
-    /// It has succeeded also if one of them cannot be kept.
+    files: Vec<PendingFile>,
+    /// Whether the task succeeds even if an output cannot be saved.
     optional: bool,
-    /// For the files.
-    _room: Option<OwnedSemaphorePermit>,
+    /// The files' share of the upload budget.
+    _budget: Option<OwnedSemaphorePermit>,
 }
 
-/// Which of a record's files one is.
+/// Identifies one of a record's files.
 #[derive(Debug, Clone, Copy)]
-enum Which {
-    /// One that was to be kept, by its place.
-    Kept(usize),
-    /// All that the task wrote.
+enum FileRef {
+    /// An output file, by its index in the record.
+    Output(usize),
+    /// The task's complete standard output.
     Stdout,
     Stderr,
 }
 
-impl Which {
-    fn of(self, record: &mut TaskRecord) -> Option<&mut OutputFile> {
+impl FileRef {
+    fn entry(self, record: &mut TaskRecord) -> Option<&mut OutputFile> {
         match self {
-            Self::Kept(place) => record.outputs.get_mut(place),
+            Self::Output(index) => record.outputs.get_mut(index),
             Self::Stdout => record.all_stdout.as_mut(),
             Self::Stderr => record.all_stderr.as_mut(),
         }
     }
 
-    /// How it is called in the folder of its launcher.
-    fn left_at(self, order: &Order) -> String {
+    /// Returns the name under which the file is staged in the launcher's directory.
+    fn staged_name(self, request: &LaunchRequest) -> String {
         match self {
-            Self::Kept(place) => left_at(order, place),
-            Self::Stdout => left_at(order, "stdout"),
-            Self::Stderr => left_at(order, "stderr"),
+            Self::Output(index) => staged_path(request, index),
+            Self::Stdout => staged_path(request, "stdout"),
+            Self::Stderr => staged_path(request, "stderr"),
         }
     }
 }
 
-/// A file that is removed when this is dropped.
+/// A file awaiting upload, which is removed when this is dropped.
 #[derive(Debug)]
-struct Taken {
-    which: Which,
+struct PendingFile {
+    which: FileRef,
     path: PathBuf,
 }
 
-impl From<TaskRecord> for Finished {
-    /// A task without files.
+impl From<TaskRecord> for FinishedTask {
+    /// Wraps the record of a task without files.
     fn from(record: TaskRecord) -> Self {
         Self { record, ..Self::default() }
     }
 }
 
-impl Finished {
-    /// Takes a task's files out of the folder of its launcher, where others' programs could change them. Waits while too many are not
-    /// stored yet. `optional`: nobody has asked for these `names` in particular.
-    pub(super) async fn take(
-        workplace: &Workplace,
+impl FinishedTask {
+    /// Moves a task's files out of its launcher's directory, where other programs could change them. Waits while the upload budget is exhausted. `optional` means that the user did not request these `names` explicitly.
+    pub(super) async fn collect(
+        workspace: &Workspace,
         home: &Path,
         (names, optional): (&[String], bool),
-        order: &Order,
+        request: &LaunchRequest,
         mut record: TaskRecord,
     ) -> Self {
-        // Programs could have taken the launcher over: where a file is put is not theirs to say.
-        let wanted: Vec<String> = names.iter().map(|name| fill(name, order)).collect();
-        let is_wanted = |path: &str| wanted.iter().any(|name| name == path || is_contained_path(path) && fits(name, path));
+        // Filter the paths, because a program could have compromised the launcher and must not choose where files are placed.
+        let wanted: Vec<String> = names.iter().map(|name| substitute(name, request)).collect();
+        let is_wanted = |path: &str| wanted.iter().any(|name| name == path || is_contained_path(path) && matches_pattern(name, path));
         // Entries that only report an omitted path need no storage.
         record
             .outputs
             .retain(|file| is_wanted(&file.path) || file.kind == OutputFile::SKIPPED && !file.problem.is_empty());
-        record.outputs.truncate(KEPT_MAX);
-        let kept = (0..record.outputs.len()).map(Which::Kept);
-        let (mut left, mut bytes) = (Vec::new(), 0);
-        for which in kept.chain([Which::Stdout, Which::Stderr]) {
-            let Some(file) = which.of(&mut record) else { continue };
+        record.outputs.truncate(OUTPUT_FILES_MAX);
+        let outputs = (0..record.outputs.len()).map(FileRef::Output);
+        let (mut staged, mut bytes) = (Vec::new(), 0);
+        for which in outputs.chain([FileRef::Stdout, FileRef::Stderr]) {
+            let Some(file) = which.entry(&mut record) else { continue };
             if file.problem.is_empty() && file.data.is_empty() && file.bytes > 0 {
-                let at = home.join(which.left_at(order));
+                let at = home.join(which.staged_name(request));
                 bytes += fs::symlink_metadata(&at).map_or(0, |found| found.len());
-                left.push((which, at));
+                staged.push((which, at));
             }
         }
-        // For all at once: who waited for more with some in hand would keep others waiting, and they him.
-        let room = if left.is_empty() { None } else { Some(workplace.room_for(bytes).await) };
+        // Reserve space for all files at once, because acquiring it piecemeal could deadlock with other tasks.
+        let budget = if staged.is_empty() { None } else { Some(workspace.reserve_output(bytes).await) };
         let mut files = Vec::new();
-        for (which, at) in left {
-            let path = workplace.fresh('o');
+        for (which, at) in staged {
+            let path = workspace.fresh_path('o');
             match fs::rename(at, &path) {
-                Ok(()) => files.push(Taken { which, path }),
+                Ok(()) => files.push(PendingFile { which, path }),
                 Err(error) => {
-                    if let Some(file) = which.of(&mut record) {
+                    if let Some(file) = which.entry(&mut record) {
                         file.problem = error.to_string();
                     }
                 }
             }
         }
-        let mut finished = Self { record, files, optional, _room: room };
-        finished.judge(names.len());
+        let mut finished = Self { record, files, optional, _budget: budget };
+        finished.check_outputs(names.len());
         finished
     }
 
-    /// What is left of an attempt that failed, where the task is tried again: the end of what it wrote, which says why.
-    pub(super) fn last_words(self) -> TaskRecord {
+    /// Returns the record of a failed attempt that will be retried, with the end of its output, which usually explains the failure.
+    pub(super) fn into_failure_record(self) -> TaskRecord {
         let mut record = self.record;
-        for taken in self.files {
-            let total = match taken.which {
-                Which::Stdout => record.stdout_bytes,
-                Which::Stderr => record.stderr_bytes,
-                Which::Kept(_) => continue,
+        for pending in self.files {
+            let total = match pending.which {
+                FileRef::Stdout => record.stdout_bytes,
+                FileRef::Stderr => record.stderr_bytes,
+                FileRef::Output(_) => continue,
             };
-            let (from, mut bytes) = (total.saturating_sub(LAST_WORDS_BYTES), Vec::new());
-            let read = launcher::open(&taken.path).and_then(|mut file| {
+            let (from, mut bytes) = (total.saturating_sub(FAILURE_TAIL_BYTES), Vec::new());
+            let read = launcher::open(&pending.path).and_then(|mut file| {
                 file.seek(SeekFrom::Start(from))?;
-                file.take(LAST_WORDS_BYTES).read_to_end(&mut bytes)
+                file.take(FAILURE_TAIL_BYTES).read_to_end(&mut bytes)
             });
-            match (read, taken.which) {
-                (Ok(_), Which::Stdout) => (record.stdout, record.stdout_from) = (bytes, from),
-                (Ok(_), Which::Stderr) => (record.stderr, record.stderr_from) = (bytes, from),
+            match (read, pending.which) {
+                (Ok(_), FileRef::Stdout) => (record.stdout, record.stdout_from) = (bytes, from),
+                (Ok(_), FileRef::Stderr) => (record.stderr, record.stderr_from) = (bytes, from),
                 _ => {}
             }
         }
         TaskRecord { outputs: Vec::new(), all_stdout: None, all_stderr: None, last_failed: None, ..record }
     }
 
-    async fn store_in_turn(self, job: &Job, turn: &Semaphore) -> Result<TaskRecord, Failure> {
-        let _turn = turn.acquire().await;
+    async fn store_limited(self, job: &Job, limiter: &Semaphore) -> Result<TaskRecord, Failure> {
+        let _permit = limiter.acquire().await;
         self.store(job).await
     }
 
-    /// How much it left that is to be stored, bytes.
+    /// Returns the total size in bytes of the files to upload.
     fn bytes(&self) -> u64 {
-        let size = |taken: &Taken| fs::symlink_metadata(&taken.path).map_or(0, |found| found.len());
+        let size = |pending: &PendingFile| fs::symlink_metadata(&pending.path).map_or(0, |found| found.len());
         self.files.iter().map(size).fold(0, u64::saturating_add)
     }
 
-    /// Whoever lacks a file has not succeeded.
-    fn judge(&mut self, wanted: usize) {
+    /// Marks the task as incomplete if a required output is missing.
+    fn check_outputs(&mut self, wanted: usize) {
         let outputs = &self.record.outputs;
-        let lacks = outputs.len() < wanted || outputs.iter().any(OutputFile::is_missing);
-        if lacks && !self.optional && succeeded(&self.record) {
+        let is_missing_output = outputs.len() < wanted || outputs.iter().any(OutputFile::is_missing);
+        if is_missing_output && !self.optional && succeeded(&self.record) {
             self.record.end = INCOMPLETE.to_owned();
         }
     }
 
-    /// Stores its files; answers the record that names them.
+    /// Uploads the task's files, and returns the record that refers to them.
     pub(super) async fn store(mut self, job: &Job) -> Result<TaskRecord, Failure> {
-        for taken in std::mem::take(&mut self.files) {
-            let Some(file) = taken.which.of(&mut self.record) else { continue };
-            match taken.store(job, file).await {
+        for pending in std::mem::take(&mut self.files) {
+            let Some(file) = pending.which.entry(&mut self.record) else { continue };
+            match pending.store(job, file).await {
                 Ok(()) => {}
-                Err(Unstored::File(problem)) => file.problem = problem,
-                Err(Unstored::Machine(error)) => return Err(Failure::internal(error)),
+                Err(StoreError::File(problem)) => file.problem = problem,
+                Err(StoreError::Machine(error)) => return Err(Failure::internal(error)),
             }
         }
         for file in self.record.outputs.iter_mut().filter(|file| file.sha256.is_empty() && file.problem.is_empty()) {
             (file.sha256, file.bytes) = (sha256(&[&file.data]).to_vec(), file.data.len() as u64);
         }
-        self.judge(0);
+        self.check_outputs(0);
         Ok(self.record)
     }
 }
 
-/// Why a file is not stored.
-enum Unstored {
-    /// Every machine would find that.
+/// The reason why a file was not uploaded.
+enum StoreError {
+    /// A problem with the file, which would occur on any machine.
     File(String),
     Machine(ArtifactError),
 }
 
-impl From<io::Error> for Unstored {
+impl From<io::Error> for StoreError {
     fn from(error: io::Error) -> Self {
         Self::File(error.to_string())
     }
 }
 
-impl From<ArtifactError> for Unstored {
+impl From<ArtifactError> for StoreError {
     fn from(error: ArtifactError) -> Self {
         match error {
-            // The owner has no room left for it.
+            // A refusal means that the job owner's storage quota is exhausted.
             ArtifactError::Refused { last, .. } => Self::File(last.message().to_owned()),
             error => Self::Machine(error),
         }
     }
 }
 
-impl Taken {
-    /// Stores it as one artifact, or in parts where it is too large for that, and says so in `named`.
-    async fn store(self, job: &Job, named: &mut OutputFile) -> Result<(), Unstored> {
-        let (file, found) = open_made(&self.path, job.apart)?;
-        let most = if matches!(self.which, Which::Kept(_)) { SAVED_BYTES_MAX } else { OUTPUT_BYTES_MAX };
-        if found.len() > most {
-            return Err(Unstored::File(format!("it has more than {most} bytes")));
+impl PendingFile {
+    /// Uploads the file as one artifact, or in parts if it is too large, and records the hashes in `entry`.
+    async fn store(self, job: &Job, entry: &mut OutputFile) -> Result<(), StoreError> {
+        let (file, found) = open_task_file(&self.path, job.as_nobody)?;
+        let maximum = if matches!(self.which, FileRef::Output(_)) { SAVED_BYTES_MAX } else { OUTPUT_BYTES_MAX };
+        if found.len() > maximum {
+            return Err(StoreError::File(format!("the file has more than {maximum} bytes")));
         }
         let mut file = file.take(found.len());
         if found.len() <= OUTPUT_BYTES_MAX {
             let (hash, bytes) = blocking(move || part(&mut file, OUTPUT_BYTES_MAX)).await?;
-            (named.sha256, named.bytes, named.parts) = (hash.to_vec(), bytes.len() as u64, Vec::new());
+            (entry.sha256, entry.bytes, entry.parts) = (hash.to_vec(), bytes.len() as u64, Vec::new());
             return Ok(job.artifacts.put(&hash, bytes).await?);
         }
         let (mut whole, mut sending) = (Sha256::new(), FuturesUnordered::new());
-        (named.bytes, named.parts) = (0, Vec::new());
+        (entry.bytes, entry.parts) = (0, Vec::new());
         loop {
             let read = move || {
                 let (hash, bytes) = part(&mut file, PACK_PART_BYTES_MAX.into())?;
@@ -278,30 +276,30 @@ impl Taken {
             if bytes.is_empty() {
                 break;
             }
-            named.bytes += bytes.len() as u64;
-            named.parts.push(hash.to_vec());
+            entry.bytes += bytes.len() as u64;
+            entry.parts.push(hash.to_vec());
             sending.push(async move { job.artifacts.send(&hash, bytes).await });
-            if sending.len() >= STORED_MAX {
+            if sending.len() >= CONCURRENT_UPLOADS {
                 sending.next().await.transpose()?;
             }
         }
-        named.sha256 = whole.finish().to_vec();
+        entry.sha256 = whole.finish().to_vec();
         Ok(sending.try_collect().await?)
     }
 }
 
-/// The next bytes of a file, so many at most, and their hash.
-fn part(file: &mut io::Take<File>, most: u64) -> io::Result<(Hash, Arc<[u8]>)> {
-    let mut bytes = Vec::with_capacity(usize::try_from(file.limit().min(most)).unwrap_or(0));
-    file.take(most).read_to_end(&mut bytes)?;
+/// Reads the next part of a file, up to `maximum` bytes, and returns it with its hash.
+fn part(file: &mut io::Take<File>, maximum: u64) -> io::Result<(Hash, Arc<[u8]>)> {
+    let mut bytes = Vec::with_capacity(usize::try_from(file.limit().min(maximum)).unwrap_or(0));
+    file.take(maximum).read_to_end(&mut bytes)?;
     Ok((sha256(&[&bytes]), bytes.into()))
 }
 
-impl Drop for Taken {
+impl Drop for PendingFile {
     fn drop(&mut self) {
-        // A program could have put a folder there.
+        // A program could have replaced the file with a directory.
         if let Err(error) = fs::remove_file(&self.path).or_else(|_| remove(&self.path)) {
-            tracing::warn!(%error, file = %self.path.display(), "a task's file stays");
+            tracing::warn!(%error, file = %self.path.display(), "failed to remove a task's output file");
         }
     }
 }

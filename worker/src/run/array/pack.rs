@@ -1,10 +1,9 @@
-//! The files of a bundle, written into one folder as their parts come. Links are made last and only in their portable form, so no path
-//! leads out of the folder.
+//! Unpacks a bundle's files into one directory while their parts are downloaded. Symlinks are created last and only in their portable form, so no path leads out of the directory.
 
 use super::{
     super::{Failure, Job},
-    bundle::Setback,
-    folder::{Owner, TaskFolder, make_folders},
+    bundle::PrepareError,
+    workspace::{Owner, OwnedDir, create_dirs},
 };
 use crate::{artifacts::blocking, symlinks::destination_of};
 use futures::{StreamExt as _, stream};
@@ -23,42 +22,42 @@ use std::{
     sync::Arc,
 };
 
-/// Parts that are fetched at once.
-pub(super) const FETCHED_AT_ONCE: usize = 3;
-/// What a pack leaves free on the disk, bytes, or half of what there is.
-const LEFT_BYTES: u64 = 1 << 30;
+/// The number of parts downloaded concurrently.
+pub(super) const CONCURRENT_DOWNLOADS: usize = 3;
+/// The disk space in bytes that unpacking leaves free, capped at half of the currently free space.
+const RESERVE_BYTES: u64 = 1 << 30;
 
-/// How tasks get at the files.
+/// How tasks access the unpacked files.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Use {
-    /// By links, so nobody may change them.
+pub(super) enum FileAccess {
+    /// Through hard links, so the files must be read-only.
     Linked,
-    /// Below an overlay, as files of the container's user.
+    /// As the lower layer of an overlay, owned by the container's user.
     Overlaid(Owner),
 }
 
-/// A pack's files; removed when this is dropped.
+/// A pack's unpacked files, which are removed when this is dropped.
 #[derive(Debug)]
 pub(super) struct Unpacked {
-    /// Closed to others; `root` is in it.
-    _folder: TaskFolder,
+    /// The private directory that contains `root`.
+    _dir: OwnedDir,
     pub(super) root: PathBuf,
-    /// Of its files and links, and of its empty folders, within `root`.
+    /// The paths, relative to `root`, of the files and symlinks, and of the empty directories.
     pub(super) paths: Vec<PathBuf>,
-    pub(super) folders: Vec<PathBuf>,
-    /// Of their paths and contents.
+    pub(super) dirs: Vec<PathBuf>,
+    /// A hash of the files' paths and contents.
     pub(super) digest: Hash,
 }
 
-pub(super) async fn unpack(job: &Job, pack: Option<Pack>, used: Use) -> Result<Option<Arc<Unpacked>>, Setback> {
+pub(super) async fn unpack(job: &Job, pack: Option<Pack>, access: FileAccess) -> Result<Option<Arc<Unpacked>>, PrepareError> {
     let Some(pack) = pack else { return Ok(None) };
     let (digest, entries) = (sha256(&[&pack.encode_to_vec()]), pack.entries());
-    let Pack { files, parts, folders, links } = pack;
+    let Pack { files, parts, folders: dirs, links } = pack;
     let bytes = files.iter().fold(0u64, |sum, file| sum.saturating_add(file.bytes));
     if entries > PACK_FILES_MAX
         || bytes != parts.iter().map(|part| u64::from(part.bytes)).sum::<u64>()
         || !files.iter().all(|file| is_contained_path(&file.path))
-        || !folders.iter().all(|folder| is_contained_path(folder))
+        || !dirs.iter().all(|dir| is_contained_path(dir))
         || !links.iter().all(|link| destination_of(&link.path, &link.target).is_some())
     {
         return Err(Failure::bad_data(
@@ -66,24 +65,24 @@ pub(super) async fn unpack(job: &Job, pack: Option<Pack>, used: Use) -> Result<O
         )
         .into());
     }
-    let folder = job.env.workplace.closed_folder('p')?;
-    let free = rustix::fs::statvfs(&folder.0)
+    let dir = job.env.workspace.create_private_dir('p')?;
+    let free = rustix::fs::statvfs(&dir.0)
         .map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
         .map_err(io::Error::from)?;
-    if bytes > free - LEFT_BYTES.min(free / 2) {
-        return Err(Setback::Tasks(format!(
-            "the job's files have {} MiB, and this machine's disk has {} free",
+    if bytes > free - RESERVE_BYTES.min(free / 2) {
+        return Err(PrepareError::Tasks(format!(
+            "the job's files need {} MiB, but this machine's disk has only {} MiB free",
             bytes >> 20,
             free >> 20
         )));
     }
     let paths = files.iter().map(|file| &file.path).chain(links.iter().map(|link| &link.path));
-    let (paths, folders) = (paths.map(PathBuf::from).collect(), folders.into_iter().map(PathBuf::from).collect());
-    let root = folder.0.join("files");
+    let (paths, dirs) = (paths.map(PathBuf::from).collect(), dirs.into_iter().map(PathBuf::from).collect());
+    let root = dir.0.join("files");
     fs::create_dir(&root)?;
     let mut writer = Writer {
-        unpacked: Unpacked { _folder: folder, root, paths, folders, digest },
-        used,
+        unpacked: Unpacked { _dir: dir, root, paths, dirs, digest },
+        access,
         files: files.into_iter(),
         open: None,
     };
@@ -96,16 +95,16 @@ pub(super) async fn unpack(job: &Job, pack: Option<Pack>, used: Use) -> Result<O
                 Err(Failure::bad_data("a part of its files is too short"))
             }
         })
-        .buffered(FETCHED_AT_ONCE);
+        .buffered(CONCURRENT_DOWNLOADS);
     while let Some(part) = fetching.next().await {
         let part = part?;
         writer = blocking(move || writer.write(&part)).await?;
     }
-    // Empty files may be all there is.
+    // The final empty write creates any remaining empty files.
     Ok(Some(Arc::new(blocking(move || writer.write(&[])?.finish(&links)).await?)))
 }
 
-/// The artifact that a part is.
+/// Returns the artifact hash of a part, after validating it.
 pub(super) fn hash_of(part: &PackPart) -> Result<Hash, Failure> {
     let hash = Hash::try_from(part.sha256.as_slice()).ok().filter(|_| part.bytes <= PACK_PART_BYTES_MAX);
     hash.ok_or_else(|| Failure::bad_data("its bundle has a part that is none"))
@@ -113,63 +112,63 @@ pub(super) fn hash_of(part: &PackPart) -> Result<Hash, Failure> {
 
 struct Writer {
     unpacked: Unpacked,
-    used: Use,
-    /// Those that are not made yet.
+    access: FileAccess,
+    /// The files that have not been created yet.
     files: std::vec::IntoIter<PackedFile>,
-    /// The one that is being written, and how much of it is still to come.
+    /// The file being written and its remaining bytes.
     open: Option<(File, u64)>,
 }
 
 impl Writer {
     fn write(mut self, mut bytes: &[u8]) -> io::Result<Self> {
         loop {
-            if let Some((file, left)) = &mut self.open {
-                let (now, later) = bytes.split_at(bytes.len().min(usize::try_from(*left).unwrap_or(usize::MAX)));
+            if let Some((file, remaining)) = &mut self.open {
+                let (now, later) = bytes.split_at(bytes.len().min(usize::try_from(*remaining).unwrap_or(usize::MAX)));
                 file.write_all(now)?;
-                (*left, bytes) = (*left - now.len() as u64, later);
-                if *left > 0 {
+                (*remaining, bytes) = (*remaining - now.len() as u64, later);
+                if *remaining > 0 {
                     return Ok(self);
                 }
             }
             let Some(next) = self.files.next() else { return Ok(self) };
-            let made =
-                self.make(&next).map_err(|error| io::Error::other(format!("the job's file {}: {error}", next.path)))?;
-            self.open = Some((made, next.bytes));
+            let created =
+                self.create_file(&next).map_err(|error| io::Error::other(format!("the job's file {}: {error}", next.path)))?;
+            self.open = Some((created, next.bytes));
         }
     }
 
-    /// Adds the empty folders and the links. All folders come first: a link among the parents of another link could lead that one outside.
+    /// Creates the empty directories and the symlinks. All directories come first, because a symlink among another symlink's parents could lead it outside.
     fn finish(self, links: &[PackedLink]) -> io::Result<Unpacked> {
-        let owner = match self.used {
-            Use::Linked => None,
-            Use::Overlaid(owner) => owner,
+        let owner = match self.access {
+            FileAccess::Linked => None,
+            FileAccess::Overlaid(owner) => owner,
         };
-        let Unpacked { root, folders, .. } = &self.unpacked;
+        let Unpacked { root, dirs, .. } = &self.unpacked;
         let parents = links.iter().filter_map(|link| Path::new(&link.path).parent());
-        for folder in folders.iter().map(PathBuf::as_path).chain(parents) {
-            make_folders(root, folder, owner)?;
+        for dir in dirs.iter().map(PathBuf::as_path).chain(parents) {
+            create_dirs(root, dir, owner)?;
         }
         for PackedLink { path, target } in links {
             let link = root.join(path);
-            let made = symlink(target, &link)
+            let created = symlink(target, &link)
                 .and_then(|()| owner.map_or(Ok(()), |(uid, gid)| lchown(&link, Some(uid), Some(gid))));
-            made.map_err(|error| io::Error::other(format!("the job's link {path}: {error}")))?;
+            created.map_err(|error| io::Error::other(format!("the job's link {path}: {error}")))?;
         }
         Ok(self.unpacked)
     }
 
-    fn make(&self, file: &PackedFile) -> io::Result<File> {
-        let (owner, mode) = match self.used {
-            Use::Linked => (None, 0o444),
-            Use::Overlaid(owner) => (owner, 0o644),
+    fn create_file(&self, file: &PackedFile) -> io::Result<File> {
+        let (owner, mode) = match self.access {
+            FileAccess::Linked => (None, 0o444),
+            FileAccess::Overlaid(owner) => (owner, 0o644),
         };
         let (root, path) = (&self.unpacked.root, Path::new(&file.path));
-        make_folders(root, path.parent().unwrap_or(Path::new("")), owner)?;
-        let made = File::create_new(root.join(path))?;
+        create_dirs(root, path.parent().unwrap_or(Path::new("")), owner)?;
+        let created = File::create_new(root.join(path))?;
         if let Some((uid, gid)) = owner {
-            fchown(&made, Some(uid), Some(gid))?;
+            fchown(&created, Some(uid), Some(gid))?;
         }
-        made.set_permissions(Permissions::from_mode(if file.executable { mode | 0o111 } else { mode }))?;
-        Ok(made)
+        created.set_permissions(Permissions::from_mode(if file.executable { mode | 0o111 } else { mode }))?;
+        Ok(created)
     }
 }

@@ -1,38 +1,37 @@
-//! Tasks that drill: each computes a kernel with a seed of its own, and writes the seed and the digest, which `matrixai drill digest` computes
-//! again anywhere.
+//! Runs array tasks that compute a drilling kernel. Each uses its own seed and prints the seed and the digest, which `matrixai drill digest` can recompute anywhere.
 
 use super::{
     super::{Failure, Job, drill},
-    Began, RECORDS_WAITING_MAX,
-    left::Left,
+    TaskStart, RECORDS_WAITING_MAX,
+    pending::PendingTasks,
     reporter::Reporter,
-    texts::Texts,
+    texts::TaskParameters,
 };
 use crate::agent::Array;
 use matrixai_protocol::{array::range_seed, drilling::Workload};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::mpsc;
 
-/// One after the other on the computing thread.
+/// Runs the lease's tasks sequentially on a compute thread.
 pub(super) async fn run(job: &Job, array: &Array, workload: Workload) -> Result<(), Failure> {
-    let blocks = array.spec.chunks();
-    let texts = Texts::fetch(job, array).await?;
-    let left = Arc::new(Mutex::new(Left::of(array, &[])));
-    job.env.leases.begin(array, &left);
+    let chunks = array.spec.chunks();
+    let parameters = TaskParameters::fetch(job, array).await?;
+    let pending = Arc::new(Mutex::new(PendingTasks::for_lease(array, &[])));
+    job.env.leases.begin(array, &pending);
     let (done, records) = mpsc::channel(RECORDS_WAITING_MAX);
     let all = async move {
-        let next = || left.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let next = || pending.lock().unwrap_or_else(PoisonError::into_inner).take();
         while let Some(index) = next() {
-            let told = texts.order(index, 1);
-            let began = Began::now();
-            let seed = range_seed(&array.job, told.told());
+            let request = parameters.request(index, 1);
+            let started = TaskStart::now();
+            let seed = range_seed(&array.job, request.visible_index());
             let digest = drill::compute(job, workload, seed, None).await?;
             let stdout = format!("{} {}\n", hex::encode(seed), hex::encode(digest)).into_bytes();
-            // Nobody listens any more when the lease has ended.
-            done.send(began.wrote(&told, stdout).into()).await.ok();
+            // The receiver is gone if the lease has ended.
+            done.send(started.into_record(&request, stdout).into()).await.ok();
         }
         Ok(())
     };
-    tokio::try_join!(all, Reporter::new(job, array, blocks, &[]).run(records))?;
+    tokio::try_join!(all, Reporter::new(job, array, chunks, &[]).run(records))?;
     Ok(())
 }

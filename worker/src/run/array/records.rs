@@ -1,5 +1,4 @@
-//! Tasks' records on their way to the coordinators. To store one takes as long as to store thousands, so those of small leases go
-//! together: while some are being stored, others gather.
+//! Uploads task records to the coordinators. Storing one record takes as long as storing thousands, so the records of small leases are batched while an earlier batch is being stored (group commit).
 
 use super::super::{Failure, Job, hash};
 use crate::agent::Array;
@@ -9,18 +8,18 @@ use prost::Message as _;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::OnceCell;
 
-/// Records that are stored by themselves, bytes.
-const ALONE_BYTES: usize = 64 << 10;
+/// Records of at least this total size in bytes are stored without batching.
+const UNBATCHED_BYTES: usize = 64 << 10;
 
-/// Where records gather.
+/// Batches task records for upload.
 #[derive(Debug, Default)]
 pub(crate) struct Recorder {
-    gathering: Mutex<Option<Arc<Batch>>>,
-    /// Held while a batch is stored.
-    turn: tokio::sync::Mutex<()>,
+    open_batch: Mutex<Option<Arc<Batch>>>,
+    /// The lock that is held while a batch is being stored.
+    upload_lock: tokio::sync::Mutex<()>,
 }
 
-/// Records that share an artifact: those of one account's arrays that have the same readers, since whoever has one of them can read all.
+/// Records that share an artifact. They belong to one account's jobs with the same readers, since access to the artifact reveals all of them.
 #[derive(Debug)]
 struct Batch {
     readers: ([u8; 20], Option<Vault>),
@@ -29,15 +28,15 @@ struct Batch {
 }
 
 impl Recorder {
-    /// Stores records with a quorum of coordinators; answers the hash of the artifact that has them.
+    /// Stores records with a quorum of coordinators, and returns the hash of the artifact that contains them.
     pub(super) async fn store(&self, job: &Job, array: &Array, tasks: Vec<TaskRecord>) -> Result<Hash, Failure> {
-        if tasks.iter().map(prost::Message::encoded_len).sum::<usize>() >= ALONE_BYTES {
+        if tasks.iter().map(prost::Message::encoded_len).sum::<usize>() >= UNBATCHED_BYTES {
             return put(job, tasks).await;
         }
         let batch = self.gather(array, tasks);
-        // Whoever comes first stores it for all; should that one be cancelled, another does.
+        // The first caller stores the batch for everyone. If it is cancelled, another caller takes over.
         let stored = batch.stored.get_or_try_init(|| async {
-            let _turn = self.turn.lock().await;
+            let _guard = self.upload_lock.lock().await;
             self.close(&batch);
             let tasks = batch.tasks.lock().unwrap_or_else(PoisonError::into_inner).clone();
             put(job, tasks).await
@@ -46,22 +45,22 @@ impl Recorder {
     }
 
     fn gather(&self, array: &Array, tasks: Vec<TaskRecord>) -> Arc<Batch> {
-        let mut gathering = self.gathering.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open_batch = self.open_batch.lock().unwrap_or_else(PoisonError::into_inner);
         let readers = (array.owner, array.private_vault());
-        let open = gathering.take().filter(|batch| batch.readers == readers);
+        let open = open_batch.take().filter(|batch| batch.readers == readers);
         let batch =
             open.unwrap_or_else(|| Arc::new(Batch { readers, tasks: Mutex::default(), stored: OnceCell::new() }));
         let tasks = tasks.into_iter().map(|task| TaskRecord { job: array.job.to_vec(), ..task });
         batch.tasks.lock().unwrap_or_else(PoisonError::into_inner).extend(tasks);
-        *gathering = Some(Arc::clone(&batch));
+        *open_batch = Some(Arc::clone(&batch));
         batch
     }
 
-    /// Nothing more comes into this batch.
+    /// Closes a batch to further records.
     fn close(&self, batch: &Arc<Batch>) {
-        let mut gathering = self.gathering.lock().unwrap_or_else(PoisonError::into_inner);
-        if gathering.as_ref().is_some_and(|open| Arc::ptr_eq(open, batch)) {
-            *gathering = None;
+        let mut open_batch = self.open_batch.lock().unwrap_or_else(PoisonError::into_inner);
+        if open_batch.as_ref().is_some_and(|open| Arc::ptr_eq(open, batch)) {
+            *open_batch = None;
         }
     }
 }

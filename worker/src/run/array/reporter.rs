@@ -1,15 +1,13 @@
-//! What came of a lease's tasks on its way to the ledger: each whole block is reported about a second after its last task was done, in
-//! whatever order that is. So a task that hangs hides nothing of what is done behind it, and whatever ends the lease costs only what had not ended.
+//! Reports the results of a lease's tasks to the ledger. Each complete chunk is reported about a second after its last task finishes, in any order. A hanging task therefore hides no later results, and losing the lease costs only the unfinished work.
 //!
-//! Where blocks have many tasks, one that is not whole after two seconds is reported in part, each time with all that is done of it: the ledger
-//! keeps the last of these reports, and whoever gets the block later runs the rest.
+//! A multi-task chunk that is still incomplete after two seconds is reported partially, each time with all of its finished tasks. The ledger keeps the latest partial report, and the chunk's next holder runs the remaining tasks.
 
 use super::{
     super::{ALL_E6, Failure, Job},
     RECORDS_WAITING_MAX,
     outcome::{result, succeeded},
-    outputs::{self, Finished},
-    tell,
+    outputs::{self, FinishedTask},
+    send_reports,
 };
 use crate::{agent::Array, convert, launcher};
 use matrixai_proto::v1::{self, command::Kind};
@@ -22,85 +20,85 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-/// How long a whole block waits for others before it is reported.
+/// How long a complete chunk waits to be batched with others before it is reported.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
-/// Those that are younger by then wait for their neighbours: where tasks are short, these are done in a moment, and one report has all.
+/// Chunks completed more recently than this wait for their neighbours, so that short tasks share one report.
 const GATHER: Duration = Duration::from_millis(250);
-/// How long tasks wait for the rest of their block, and records of the block that are sent again with each part of it, bytes a second.
+/// The delay before an incomplete chunk is reported partially, and the rate limit in bytes per second for resending its records with each partial report.
 const PART_AFTER: Duration = Duration::from_secs(2);
 const PART_BYTES_PER_S: usize = 1 << 20;
-/// Numbers of such reports begin here, behind those of blocks; a block has fewer tasks than two to this power.
+/// Partial reports are numbered from here, above those of complete chunks. A chunk has fewer than 2^`PART_BITS` tasks.
 const PARTS_FROM: u32 = 1 << 30;
 const PART_BITS: u32 = 12;
-/// Records that are reported at once, bytes: an artifact is held in memory while it is stored.
+/// Records are reported once they total this many bytes, because an artifact is held in memory while it is stored.
 const RECORDS_BYTES_MAX: usize = 16 << 20;
 
-/// Collects records and reports whole blocks.
+/// Collects task records and reports complete chunks.
 pub(super) struct Reporter<'a> {
     job: &'a Job,
     array: &'a Array,
-    blocks: TaskChunks,
-    /// Hashed with each result.
+    chunks: TaskChunks,
+    /// The salt that is hashed with each result.
     salt: &'a [u8],
-    /// Runs of blocks that are not reported.
-    left: Vec<Range<u32>>,
-    /// Blocks of which tasks are done.
-    open: BTreeMap<u32, Open>,
+    /// The ranges of chunks that have not been reported.
+    unreported: Vec<Range<u32>>,
+    /// The unreported chunks that have finished tasks.
+    open: BTreeMap<u32, OpenChunk>,
     bytes: usize,
-    /// When it reports next; none while no block is whole.
+    /// The time of the next report, or `None` if nothing is waiting.
     due: Option<Instant>,
 }
 
-/// What is known of a block that is not reported.
+/// The finished tasks of an unreported chunk.
 #[derive(Debug, Default)]
-struct Open {
+struct OpenChunk {
     tasks: Vec<v1::TaskRecord>,
     bytes: usize,
-    /// Since when all of its tasks are done.
-    whole: Option<Instant>,
-    /// When those that are done are to be reported; none if they are.
-    part: Option<Instant>,
+    /// The time at which the chunk's last task finished.
+    completed_at: Option<Instant>,
+    /// The time at which a partial report is due, or `None` if no finished task is unreported.
+    partial_due: Option<Instant>,
 }
 
 impl<'a> Reporter<'a> {
-    pub(super) fn new(job: &'a Job, array: &'a Array, blocks: TaskChunks, salt: &'a [u8]) -> Self {
-        Self { job, array, blocks, salt, left: array.left(), open: BTreeMap::new(), bytes: 0, due: None }
+    pub(super) fn new(job: &'a Job, array: &'a Array, chunks: TaskChunks, salt: &'a [u8]) -> Self {
+        Self { job, array, chunks, salt, unreported: array.unreported(), open: BTreeMap::new(), bytes: 0, due: None }
     }
 
-    /// A task was done, and reported with a part of its block.
-    pub(super) fn know(&mut self, record: v1::TaskRecord) {
-        let block = self.block_of(&record);
+    /// Adds the record of a task that was already reported in a partial report.
+    pub(super) fn add_reported(&mut self, record: v1::TaskRecord) {
+        let chunk = self.chunk_of(&record);
         self.add(record);
-        if let Some(open) = self.open.get_mut(&block) {
-            open.part = None;
+        if let Some(open) = self.open.get_mut(&chunk) {
+            open.partial_due = None;
         }
     }
 
-    fn block_of(&self, record: &v1::TaskRecord) -> u32 {
-        u32::try_from(record.index / u64::from(self.blocks.block_tasks)).unwrap_or(u32::MAX)
+    fn chunk_of(&self, record: &v1::TaskRecord) -> u32 {
+        u32::try_from(record.index / u64::from(self.chunks.block_tasks)).unwrap_or(u32::MAX)
     }
 
-    /// Another task is done.
+    /// Adds the record of a finished task.
     pub(super) fn add(&mut self, record: v1::TaskRecord) {
-        let block = self.block_of(&record);
-        let (open, bytes) = (self.open.entry(block).or_default(), record.encoded_len());
+        let chunk = self.chunk_of(&record);
+        let (open, bytes) = (self.open.entry(chunk).or_default(), record.encoded_len());
         open.tasks.push(record);
         open.bytes += bytes;
         self.bytes += bytes;
-        if open.tasks.len() as u64 == self.blocks.tasks_of(block, 1) {
+        if open.tasks.len() as u64 == self.chunks.tasks_of(chunk, 1) {
             let now = Instant::now();
-            (open.whole, open.part) = (Some(now), None);
+            (open.completed_at, open.partial_due) = (Some(now), None);
             self.due = Some(self.due.map_or(now + REPORT_AFTER, |due| due.min(now + REPORT_AFTER)));
-        } else if open.part.is_none() && self.array.any_order && !self.array.copy {
+        } else if open.partial_due.is_none() && self.array.any_order && !self.array.speculative {
             let wait = Duration::from_secs((open.bytes / PART_BYTES_PER_S) as u64).max(PART_AFTER);
             let due = Instant::now() + wait;
-            open.part = Some(due);
+            open.partial_due = Some(due);
             self.due = Some(self.due.map_or(due, |other| other.min(due)));
         }
     }
 
-    /// Reports now and then, and what is left once no more tasks come. Answers the first block that it has not reported.
-    pub(super) async fn run(self, done: mpsc::Receiver<Finished>) -> Result<u32, Failure> {
+    /// Reports periodically until no more tasks arrive, then reports the rest. Returns the first unreported chunk.
+    pub(super) async fn run(self, done: mpsc::Receiver<FinishedTask>) -> Result<u32, Failure> {
         let (stored, records) = mpsc::channel(RECORDS_WAITING_MAX);
         let ((), next) = tokio::try_join!(outputs::store_all(self.job, done, stored), self.collect(records))?;
         Ok(next)
@@ -114,17 +112,17 @@ impl<'a> Reporter<'a> {
             };
             match next {
                 Ok(Some(record)) => {
-                    let broken = self.array.spec.gang && !succeeded(&record) && !self.left.is_empty();
-                    // Where all were told to end each has its own time for that.
-                    let broken = broken && !self.job.env.leases.is_ending(self.array);
+                    let broken = self.array.spec.gang && !succeeded(&record) && !self.unreported.is_empty();
+                    // If the whole gang is being stopped, each task gets its own grace period.
+                    let broken = broken && !self.job.env.leases.is_stopping(self.array);
                     self.add(record);
                     if broken {
-                        self.give_up().await?;
+                        self.fail_gang().await?;
                     }
                 }
                 Ok(None) => {
                     self.report().await?;
-                    return Ok(self.next());
+                    return Ok(self.first_unreported());
                 }
                 Err(_) => {}
             }
@@ -132,67 +130,66 @@ impl<'a> Reporter<'a> {
         }
     }
 
-    /// Reports now and then, and when there is much to say.
+    /// Sends a report if one is due or if the buffered records are large.
     pub(super) async fn report_if_due(&mut self) -> Result<(), Failure> {
         let now = Instant::now();
         if self.bytes >= RECORDS_BYTES_MAX {
             self.report().await
         } else if self.due.is_some_and(|due| due <= now) {
-            self.report_runs(self.whole(now - GATHER), self.parts(now)).await
+            self.report_runs(self.complete_ranges(now - GATHER), self.due_partials(now)).await
         } else {
             Ok(())
         }
     }
 
-    /// Reports all whole blocks.
+    /// Reports all complete chunks.
     pub(super) async fn report(&mut self) -> Result<(), Failure> {
-        self.report_runs(self.whole(Instant::now()), Vec::new()).await
+        self.report_runs(self.complete_ranges(Instant::now()), Vec::new()).await
     }
 
-    /// A gang's others wait for a task that has failed: all that this machine has of it is reported at once, as if what still runs had
-    /// been ended, which it is when the coordinators have heard of it.
-    async fn give_up(&mut self) -> Result<(), Failure> {
-        for block in
-            self.left.clone().into_iter().flatten().filter(|block| !self.open.contains_key(block)).collect::<Vec<_>>()
+    /// Reports all of this machine's tasks of a gang immediately after one has failed, because the others would wait for it. Running tasks are reported as terminated, which they are once the coordinators react.
+    async fn fail_gang(&mut self) -> Result<(), Failure> {
+        for chunk in
+            self.unreported.clone().into_iter().flatten().filter(|chunk| !self.open.contains_key(chunk)).collect::<Vec<_>>()
         {
-            // A gang's blocks have one task.
-            let (index, end, code) = (self.blocks.start(block), launcher::SIGNALLED.to_owned(), Signal::TERM.as_raw());
+            // A gang's chunks have one task each.
+            let (index, end, code) = (self.chunks.start(chunk), launcher::SIGNALLED.to_owned(), Signal::TERM.as_raw());
             self.add(v1::TaskRecord { index, attempt: 1, end, code, ..v1::TaskRecord::default() });
         }
         self.report().await
     }
 
-    /// The first block that is not reported.
-    fn next(&self) -> u32 {
-        self.left.first().map_or(self.array.end, |run| run.start)
+    /// Returns the first unreported chunk.
+    fn first_unreported(&self) -> u32 {
+        self.unreported.first().map_or(self.array.end, |run| run.start)
     }
 
-    /// Runs of whole blocks that may be reported, of which the first was whole by then.
-    fn whole(&self, by: Instant) -> Vec<Range<u32>> {
-        let mut next = self.next();
-        if !self.array.any_order && self.open.get(&next).is_none_or(|open| open.whole.is_none()) {
+    /// Returns the reportable ranges of complete chunks whose oldest chunk was complete at time `by`.
+    fn complete_ranges(&self, by: Instant) -> Vec<Range<u32>> {
+        let mut next = self.first_unreported();
+        if !self.array.any_order && self.open.get(&next).is_none_or(|open| open.completed_at.is_none()) {
             return Vec::new();
         }
         let mut runs: Vec<(Range<u32>, Instant)> = Vec::new();
-        for (block, since) in self.open.iter().filter_map(|(block, open)| Some((*block, open.whole?))) {
-            // Of what others run too each block counts by itself.
-            match runs.last_mut().filter(|(run, _)| run.end == block && !self.array.copy) {
-                Some((run, first)) => (run.end, *first) = (block + 1, since.min(*first)),
-                None => runs.push((block..block + 1, since)),
+        for (chunk, since) in self.open.iter().filter_map(|(chunk, open)| Some((*chunk, open.completed_at?))) {
+            // A speculative copy reports each chunk separately.
+            match runs.last_mut().filter(|(run, _)| run.end == chunk && !self.array.speculative) {
+                Some((run, first)) => (run.end, *first) = (chunk + 1, since.min(*first)),
+                None => runs.push((chunk..chunk + 1, since)),
             }
         }
-        let may = |(run, first): (Range<u32>, Instant)| {
-            let may = if self.array.any_order { first <= by } else { run.start == next };
-            next = if may { run.end } else { next };
-            may.then_some(run)
+        let reportable = |(run, first): (Range<u32>, Instant)| {
+            let reportable = if self.array.any_order { first <= by } else { run.start == next };
+            next = if reportable { run.end } else { next };
+            reportable.then_some(run)
         };
-        runs.into_iter().filter_map(may).collect()
+        runs.into_iter().filter_map(reportable).collect()
     }
 
-    /// Blocks that are to be reported in part by now.
-    fn parts(&self, by: Instant) -> Vec<u32> {
-        let due = self.open.iter().filter(|(_, open)| open.part.is_some_and(|due| due <= by));
-        due.map(|(block, _)| *block).collect()
+    /// Returns the chunks whose partial report is due at time `by`.
+    fn due_partials(&self, by: Instant) -> Vec<u32> {
+        let due = self.open.iter().filter(|(_, open)| open.partial_due.is_some_and(|due| due <= by));
+        due.map(|(chunk, _)| *chunk).collect()
     }
 
     async fn report_runs(&mut self, runs: Vec<Range<u32>>, parts: Vec<u32>) -> Result<(), Failure> {
@@ -200,10 +197,10 @@ impl<'a> Reporter<'a> {
         for run in runs {
             all.push(self.take(run, &mut tasks));
         }
-        let parts: Vec<v1::BlockPart> = parts.into_iter().filter_map(|block| self.part(block, &mut tasks)).collect();
-        // What is left is younger, or waits for blocks before it.
+        let parts: Vec<v1::BlockPart> = parts.into_iter().filter_map(|chunk| self.partial_report(chunk, &mut tasks)).collect();
+        // The remaining chunks are more recent, or are waiting for earlier chunks.
         let now = Instant::now();
-        let due = |open: &Open| open.whole.map(|since| since + REPORT_AFTER).or(open.part);
+        let due = |open: &OpenChunk| open.completed_at.map(|since| since + REPORT_AFTER).or(open.partial_due);
         let due = self.open.values().filter_map(due).min();
         self.due = due.map(|due| if due > now { due } else { now + REPORT_AFTER });
         if all.is_empty() && parts.is_empty() {
@@ -222,48 +219,48 @@ impl<'a> Reporter<'a> {
         };
         let reports = all.into_iter().map(report).chain(parts.into_iter().map(report_part)).collect();
         let count = u64::from(self.array.end - self.array.first).max(1);
-        let left: u64 = self.left.iter().map(|run| run.len() as u64).sum();
-        let done_e6 = count.saturating_sub(left) * u64::from(ALL_E6) / count;
+        let unreported: u64 = self.unreported.iter().map(|run| run.len() as u64).sum();
+        let done_e6 = count.saturating_sub(unreported) * u64::from(ALL_E6) / count;
         let done_e6 = u32::try_from(done_e6).unwrap_or(ALL_E6);
-        tell(self.job, reports, ran_us, done_e6).await
+        send_reports(self.job, reports, ran_us, done_e6).await
     }
 
-    /// Copies the records of a block that is not whole to others; answers what is to be said of it.
-    fn part(&mut self, block: u32, all: &mut Vec<v1::TaskRecord>) -> Option<v1::BlockPart> {
-        let open = self.open.get_mut(&block)?;
-        open.part = None;
+    /// Copies the records of an incomplete chunk to `all`, and returns its partial report.
+    fn partial_report(&mut self, chunk: u32, all: &mut Vec<v1::TaskRecord>) -> Option<v1::BlockPart> {
+        let open = self.open.get_mut(&chunk)?;
+        open.partial_due = None;
         open.tasks.sort_unstable_by_key(|task| task.index);
         all.extend_from_slice(&open.tasks);
         let results: Vec<TaskResult> = open.tasks.iter().map(|task| result(task, self.salt)).collect();
         Some(v1::BlockPart {
             job: self.array.job.to_vec(),
             attempt: self.array.attempt,
-            block,
+            block: chunk,
             tasks: open.tasks.len() as u32,
             failed: open.tasks.iter().filter(|task| !succeeded(task)).count() as u32,
             ran_us: open.tasks.iter().map(|task| task.ran_us).sum(),
-            root: chunk_hash(self.blocks.start(block), &results).to_vec(),
+            root: chunk_hash(self.chunks.start(chunk), &results).to_vec(),
             records: Vec::new(),
         })
     }
 
-    /// Takes the records of a run of whole blocks to others; answers what is to be said of it.
+    /// Moves the records of a range of complete chunks to `all`, and returns their report.
     fn take(&mut self, run: Range<u32>, all: &mut Vec<v1::TaskRecord>) -> v1::BlocksDone {
         let (mut hashes, mut failed, mut ran_us) = (Vec::with_capacity(run.len()), 0, 0);
-        for block in run.clone() {
-            let Open { mut tasks, bytes, .. } = self.open.remove(&block).unwrap_or_default();
+        for chunk in run.clone() {
+            let OpenChunk { mut tasks, bytes, .. } = self.open.remove(&chunk).unwrap_or_default();
             self.bytes -= bytes;
             tasks.sort_unstable_by_key(|task| task.index);
             failed += tasks.iter().filter(|task| !succeeded(task)).count() as u64;
             ran_us += tasks.iter().map(|task| task.ran_us).sum::<u64>();
             hashes.push(chunk_hash(
-                self.blocks.start(block),
+                self.chunks.start(chunk),
                 &tasks.iter().map(|task| result(task, self.salt)).collect::<Vec<_>>(),
             ));
             all.append(&mut tasks);
         }
-        let without = |left: &Range<u32>| [left.start..run.start.min(left.end), run.end.max(left.start)..left.end];
-        self.left = self.left.iter().flat_map(without).filter(|left| !left.is_empty()).collect();
+        let without = |unreported: &Range<u32>| [unreported.start..run.start.min(unreported.end), run.end.max(unreported.start)..unreported.end];
+        self.unreported = self.unreported.iter().flat_map(without).filter(|unreported| !unreported.is_empty()).collect();
         v1::BlocksDone {
             job: self.array.job.to_vec(),
             attempt: self.array.attempt,

@@ -1,24 +1,24 @@
-//! A launcher from the worker's side: what it was given, what it answered, and its end.
+//! The worker's handle to a launcher process: the tasks sent to it, its responses, and its termination.
 
 use super::{
-    bundle::Provisions,
-    checkpoint::Begun,
-    container::{Cell, ContainerPlan},
-    cores::Own,
-    ending::GRACE_S_MAX,
-    folder::{TaskFolder, Workplace},
+    bundle::PreparedJob,
+    checkpoint::PendingCheckpoint,
+    container::{ContainerInstance, ContainerPlan},
+    cores::CoreAllocation,
+    stop::GRACE_S_MAX,
+    workspace::{OwnedDir, Workspace},
     inputs::Inputs,
-    limits::Group,
-    outcome::{remark, succeeded},
-    present::{Present, Running},
+    limits::LauncherCgroup,
+    outcome::{append_stderr, succeeded},
+    live_output::{LiveOutput, RunningTask},
     stdin::{StdinFeed, StdinSource},
 };
 use crate::{
     agent::Array,
     artifacts::blocking,
     launcher::{
-        self, BEHIND, GUEST, MADE, SIGNALLED, SPENT, VERB, WANTS_INPUT, apart, family, left_at, not_started, record_of,
-        wire::{self, Order, Setup, Stop},
+        self, HANDED_BACK, GUEST, WORK_UPPER_DIR, SIGNALLED, SPENT, LAUNCHER_SUBCOMMAND, WANTS_INPUT, isolation, process_tree, staged_path, not_started, initial_record,
+        wire::{self, LaunchRequest, JobSetup, StopRequest},
     },
 };
 use matrixai_proto::v1::{self, TaskRecord};
@@ -43,358 +43,357 @@ use tokio::{
     time::timeout,
 };
 
-/// Tasks that a launcher has beside the one that runs: as many as take so long together, microseconds. Fewer would leave it
-/// waiting for more, others could do what it has not begun. If what runs takes long after all, they come back.
+/// A launcher's queue holds about this many microseconds of work, up to `AHEAD_MAX` tasks. A shorter queue would leave it idle, and a longer one would hold tasks that other launchers could run. Queued tasks are handed back if the running one takes long.
 const AHEAD_US: u64 = 20_000;
 const AHEAD_MAX: u64 = 64;
-/// Bytes that are read at once.
+/// The size of one read in bytes.
 const READ_BYTES: usize = 64 << 10;
-/// How long a launcher has to end its programs, s.
-const END_S_MAX: i64 = 2;
-/// How long one may take to say whether it can start programs when that is tried.
-const TRIED_FOR: Duration = Duration::from_secs(5);
-const CONTAINED_WITHIN: Duration = Duration::from_secs(20);
+/// The time in seconds that a launcher gets to kill its programs and exit.
+const EXIT_TIMEOUT_S: i64 = 2;
+/// The timeouts for a probed launcher to report readiness, on the host and in a container.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+const CONTAINER_PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A process that runs tasks one after the other. Dropped, it ends with all that they started.
+/// A process that runs tasks one after another. Dropping it kills the process and everything that its tasks started.
 #[derive(Debug)]
 pub(super) struct Launcher {
     channel: UnixStream,
     unsent: Vec<u8>,
     received: Vec<u8>,
     process: Option<Child>,
-    /// Holds the folders that its tasks run in.
-    folder: Option<TaskFolder>,
-    /// What it and its tasks may take, where that can be limited.
-    group: Option<Group>,
-    /// The container whose first process it is, and that one's working folder once it has a task.
-    cell: Option<Cell>,
-    working_folder: Option<Arc<TaskFolder>>,
-    /// Its container was furnished for one task.
+    /// The launcher's directory, which contains its tasks' directories.
+    dir: Option<OwnedDir>,
+    /// The cgroup that limits the launcher and its tasks, if cgroups are available.
+    group: Option<LauncherCgroup>,
+    /// The container in which the launcher is the init process, and that container's working directory once it has a task.
+    container: Option<ContainerInstance>,
+    working_dir: Option<Arc<OwnedDir>>,
+    /// Whether the container was set up for a single task.
     single_use: bool,
-    /// Its container runs no more tasks.
+    /// Whether the container can run no more tasks.
     spent: bool,
-    /// Whether its programs are another user of the machine, who could link to files that are not his.
-    apart: bool,
-    /// The closed folder above its own that it has covered with an empty one.
+    /// Whether programs run as `nobody`, in which case they could link to files that they do not own.
+    as_nobody: bool,
+    /// The inaccessible ancestor directory that the launcher has covered with an empty tmpfs.
     covered: Option<PathBuf>,
     ready: bool,
-    /// It begins nothing more.
+    /// Whether the launcher has been told to start no more tasks.
     stopped: bool,
     pinned: bool,
-    /// The array whose tasks it has, and what it is to be told of that with the next one.
+    /// The ID of the array job whose tasks the launcher runs.
     job: [u8; 20],
-    present: Present,
-    /// Where its tasks find each other, if they are a gang's.
+    live_output: LiveOutput,
+    /// The hosts of the current gang, if the job is one, followed by the job setup to send with the next task.
     hosts: String,
-    untold: Option<Box<Setup>>,
-    /// The standard input of that array's only task, and whether the launcher waits for a chunk of it.
+    pending_setup: Option<Box<JobSetup>>,
+    /// The standard input of the job's only task, and whether the launcher is waiting for a chunk of it.
     stdin: Option<StdinSource>,
     wants_input: bool,
-    given: VecDeque<Given>,
-    /// What runs takes long: nothing more waits behind it.
-    late: bool,
-    /// How long the last task took, microseconds; 0 before the first.
+    dispatched: VecDeque<DispatchedTask>,
+    /// Whether the running task is slow, so that no more tasks are queued behind it.
+    is_slow: bool,
+    /// The duration of the last task in microseconds, or 0 before the first.
     task_us: u64,
-    made: u64,
+    dir_count: u64,
 }
 
 #[derive(Debug)]
-struct Given {
-    order: Order,
-    /// Removed when its task is done, and its last checkpoint is stored.
-    _folder: Option<Arc<TaskFolder>>,
+struct DispatchedTask {
+    request: LaunchRequest,
+    /// The task's directory, which is removed once the task has finished and its last checkpoint is stored.
+    _dir: Option<Arc<OwnedDir>>,
     stdin: Option<StdinFeed>,
 }
 
-/// What became of tasks that a launcher was given.
+/// A launcher's response about the tasks that it was given.
 #[derive(Debug)]
-pub(super) enum Answer {
-    /// It has none.
-    Nothing,
-    /// One is done.
-    Done(Order, Box<TaskRecord>),
-    /// It has not begun one, since another takes long.
-    Behind(Order),
-    /// Its container has not begun these, and is over.
-    Spent(Vec<Order>),
-    /// The launcher ended before these, of which the first may have begun.
-    Gone(Vec<Order>, io::Error),
+pub(super) enum LauncherResponse {
+    /// The launcher has no tasks.
+    Idle,
+    /// A task has finished.
+    Done(LaunchRequest, Box<TaskRecord>),
+    /// A task was handed back unstarted, because the running one is slow.
+    HandedBack(LaunchRequest),
+    /// The container is spent and did not start these tasks.
+    Spent(Vec<LaunchRequest>),
+    /// The launcher exited before finishing these tasks, of which the first may have started.
+    Exited(Vec<LaunchRequest>, io::Error),
 }
 
 impl Launcher {
-    /// Blocks. `guest`: for programs of somebody else than the machine's owner.
-    pub(super) fn start(workplace: &Workplace, guest: bool) -> io::Result<Self> {
-        let folder = workplace.folder()?;
-        let home = std::fs::canonicalize(&folder.0)?;
-        let covered = apart::covered(&home).filter(|_| workplace.numbers_apart()).map(Path::to_owned);
-        let (ours, process) = process(&folder.0, workplace.numbers_apart(), guest)?;
-        let mut launcher = Self::new(workplace, folder, ours, process, None)?;
+    /// Starts a launcher on the host. `guest` is set for programs of an account other than the machine's owner. This call blocks.
+    pub(super) fn start(workspace: &Workspace, guest: bool) -> io::Result<Self> {
+        let dir = workspace.create_dir()?;
+        let home = std::fs::canonicalize(&dir.0)?;
+        let covered = isolation::inaccessible_ancestor(&home).filter(|_| workspace.has_pid_namespaces()).map(Path::to_owned);
+        let (ours, process) = process(&dir.0, workspace.has_pid_namespaces(), guest)?;
+        let mut launcher = Self::new(workspace, dir, ours, process, None)?;
         launcher.covered = covered;
         Ok(launcher)
     }
 
-    /// Whether it hides a folder from its programs that has been opened to them since it started.
+    /// Whether the launcher covers a directory that has become accessible to its programs since it started.
     pub(super) fn hides_too_much(&self) -> bool {
-        self.covered.as_deref().is_some_and(|folder| !apart::is_closed(folder))
+        self.covered.as_deref().is_some_and(|dir| !isolation::is_inaccessible(dir))
     }
 
-    /// One in a container with these GPUs, which is made when it is given its first task.
-    pub(super) async fn contain(workplace: &Workplace, plan: Arc<ContainerPlan>, cards: &[u32]) -> io::Result<Self> {
-        let (workplace, cards) = (workplace.clone(), cards.to_vec());
+    /// Starts a launcher for a container with these GPUs. The container is created when it gets its first task.
+    pub(super) async fn start_in_container(workspace: &Workspace, plan: Arc<ContainerPlan>, gpu_list: &[u32]) -> io::Result<Self> {
+        let (workspace, gpu_list) = (workspace.clone(), gpu_list.to_vec());
         blocking(move || {
-            let (cell, ours, process) = Cell::start(&workplace, plan, cards)?;
-            Self::new(&workplace, TaskFolder(cell.home()), ours, process, Some(cell))
+            let (container, ours, process) = ContainerInstance::start(&workspace, plan, gpu_list)?;
+            Self::new(&workspace, OwnedDir(container.home()), ours, process, Some(container))
         })
         .await
     }
 
     fn new(
-        workplace: &Workplace,
-        folder: TaskFolder,
+        workspace: &Workspace,
+        dir: OwnedDir,
         ours: net::UnixStream,
         process: Child,
-        cell: Option<Cell>,
+        container: Option<ContainerInstance>,
     ) -> io::Result<Self> {
         ours.set_nonblocking(true)?;
-        // It starts nothing before it is told to.
-        let group = workplace.limits().group(process.id(), cell.as_ref().map(Cell::processes_max));
+        // The launcher starts nothing before its first request, so it can be moved into the cgroup safely.
+        let group = workspace.limits().group(process.id(), container.as_ref().map(ContainerInstance::processes_max));
         Ok(Self {
             channel: UnixStream::from_std(ours)?,
             unsent: Vec::new(),
             received: Vec::new(),
             process: Some(process),
-            folder: Some(folder),
+            dir: Some(dir),
             group,
-            apart: workplace.apart() && cell.is_none(),
+            as_nobody: workspace.as_nobody() && container.is_none(),
             covered: None,
-            cell,
-            working_folder: None,
+            container,
+            working_dir: None,
             single_use: false,
             spent: false,
             ready: false,
             stopped: false,
             job: [0; 20],
-            present: workplace.present(),
+            live_output: workspace.live_output(),
             hosts: String::new(),
             pinned: false,
-            untold: None,
+            pending_setup: None,
             stdin: None,
             wants_input: false,
-            given: VecDeque::new(),
-            late: false,
+            dispatched: VecDeque::new(),
+            is_slow: false,
             task_us: 0,
-            made: 0,
+            dir_count: 0,
         })
     }
 
-    /// Whether it can run tasks in such containers with these GPUs, or on the machine's own system.
-    pub(super) fn is_of(&self, plan: Option<&Arc<ContainerPlan>>, cards: &[u32]) -> bool {
-        match (&self.cell, plan) {
-            (Some(cell), Some(plan)) => cell.is_of(plan, cards),
-            (cell, plan) => cell.is_none() && plan.is_none(),
+    /// Whether the launcher runs in a container with this plan and these GPUs, or on the host if `plan` is `None`.
+    pub(super) fn matches(&self, plan: Option<&Arc<ContainerPlan>>, gpu_list: &[u32]) -> bool {
+        match (&self.container, plan) {
+            (Some(container), Some(plan)) => container.matches(plan, gpu_list),
+            (container, plan) => container.is_none() && plan.is_none(),
         }
     }
 
-    /// Makes its container, waits until it could start programs there, and leaves nothing of it.
-    pub(super) async fn try_out(mut self, workplace: &Workplace) -> io::Result<()> {
-        let folder = workplace.furnish(
-            self.home().join(MADE),
-            self.cell.as_ref().and_then(Cell::owner),
+    /// Probes the container: creates it, waits until it is ready to start programs, and removes it.
+    pub(super) async fn probe(mut self, workspace: &Workspace) -> io::Result<()> {
+        let dir = workspace.create_task_dir(
+            self.home().join(WORK_UPPER_DIR),
+            self.container.as_ref().and_then(ContainerInstance::owner),
             &Inputs::default(),
             0,
             None,
         )?;
-        self.begin_in(Arc::new(folder));
-        let ready = timeout(CONTAINED_WITHIN, self.wait_until_ready()).await.unwrap_or_else(|late| Err(late.into()));
-        let ready = ready.map_err(|error| io::Error::other(self.why_gone(&error)));
-        let ending = self.end();
+        self.create_container(Arc::new(dir));
+        let ready = timeout(CONTAINER_PROBE_TIMEOUT, self.wait_until_ready()).await.unwrap_or_else(|late| Err(late.into()));
+        let ready = ready.map_err(|error| io::Error::other(self.exit_reason(&error)));
+        let cleanup = self.shut_down();
         drop(self);
-        blocking(move || ending.map(JoinHandle::join)).await;
+        blocking(move || cleanup.map(JoinHandle::join)).await;
         ready
     }
 
-    /// Has its keeper make the container over this folder.
-    fn begin_in(&mut self, folder: Arc<TaskFolder>) {
-        self.working_folder = Some(folder);
+    /// Signals the shim to create the container with this working directory.
+    fn create_container(&mut self, dir: Arc<OwnedDir>) {
+        self.working_dir = Some(dir);
         self.unsent.insert(0, 0);
     }
 
-    /// What it is told with its next task.
-    pub(super) fn set_up(&mut self, setup: Setup) {
-        self.untold = Some(Box::new(match &self.cell {
-            Some(cell) => cell.tell(setup),
+    /// Sets the job setup that is sent with the next task.
+    pub(super) fn set_up(&mut self, setup: JobSetup) {
+        self.pending_setup = Some(Box::new(match &self.container {
+            Some(container) => container.extend_setup(setup),
             None => setup,
         }));
     }
 
-    /// Tasks that it is given from now on are this array's.
-    pub(super) fn serve(&mut self, array: &Array, provisions: &Provisions) {
+    /// Configures the launcher for the tasks of this array job.
+    pub(super) fn serve(&mut self, array: &Array, prepared: &PreparedJob) {
         let hosts = array.hosts.join(",");
         if (self.job, &self.hosts) == (array.job, &hosts) {
             return;
         }
         if let Some(group) = &mut self.group {
-            group.allow(array.spec.memory_bytes);
+            group.set_memory_limit(array.spec.memory_bytes);
         }
         let program = &array.program;
         let variable = |(name, value): &(String, String)| v1::Variable { name: name.clone(), value: value.clone() };
-        self.set_up(Setup {
+        self.set_up(JobSetup {
             argv: if let Work::Command(argv) = &program.work { argv.clone() } else { Vec::new() },
             env: program.env.iter().map(variable).collect(),
             job: hex::encode(array.job),
             time_limit_s: array.spec.time_limit_s,
-            folder: self.home().display().to_string(),
+            launcher_dir: self.home().display().to_string(),
             outputs: program.outputs.clone(),
             tasks: array.spec.tasks,
             hosts: hosts.clone(),
             grace_s: array.spec.grace_s.min(GRACE_S_MAX),
-            checkpoint: array.checkpoint.as_ref().map(|checkpoint| checkpoint.folder.clone()).unwrap_or_default(),
-            secrets: provisions.secrets.clone(),
-            keeps_all: provisions.keeps_all,
-            has_input: provisions.stdin.is_some(),
-            ..Setup::default()
+            checkpoint: array.checkpoint.as_ref().map(|checkpoint| checkpoint.dir.clone()).unwrap_or_default(),
+            secrets: prepared.secrets.clone(),
+            collects_all: prepared.collects_all,
+            has_input: prepared.stdin.is_some(),
+            ..JobSetup::default()
         });
-        self.stdin.clone_from(&provisions.stdin);
+        self.stdin.clone_from(&prepared.stdin);
         (self.job, self.hosts, self.task_us) = (array.job, hosts, 0);
     }
 
-    /// Has its tasks keep to these cores from now on, or to none in particular.
-    pub(super) fn keep_to(&mut self, cores: &Own, pinned: bool) {
+    /// Pins future tasks to these cores, or unpins them.
+    pub(super) fn pin_to(&mut self, cores: &CoreAllocation, pinned: bool) {
         if let Some(id) = self.id().filter(|_| pinned || self.pinned) {
             cores.pin(id, pinned);
             self.pinned = pinned;
         }
     }
 
-    /// Whether it should have another task. `alone`: only if it has none.
-    pub(super) fn wants(&self, alone: bool) -> bool {
+    /// Whether the launcher should get another task. If `alone` is set, that is so only when it has none.
+    pub(super) fn has_capacity(&self, alone: bool) -> bool {
         let ahead = AHEAD_US.checked_div(self.task_us).unwrap_or(0).min(AHEAD_MAX);
-        // While answers are there to be read, more orders would be a message each.
-        let several = !alone && !self.late && self.received.is_empty();
-        !self.spent && !self.single_use && (self.given.is_empty() || several && (self.given.len() as u64) <= ahead)
+        // Read pending responses first, so that new requests are sent in one batch.
+        let several = !alone && !self.is_slow && self.received.is_empty();
+        !self.spent && !self.single_use && (self.dispatched.is_empty() || several && (self.dispatched.len() as u64) <= ahead)
     }
 
-    /// Gives it a task, in a folder of its own if that needs any files.
-    pub(super) async fn give(
+    /// Sends a task to the launcher, creating a directory for it if it has inputs or a checkpoint.
+    pub(super) async fn dispatch(
         &mut self,
-        mut order: Order,
-        workplace: &Workplace,
+        mut request: LaunchRequest,
+        workspace: &Workspace,
         inputs: &Inputs,
-        checkpoint: Option<Begun>,
+        checkpoint: Option<PendingCheckpoint>,
     ) -> io::Result<()> {
-        let mut folder = None;
-        order.resumes = checkpoint.as_ref().is_some_and(Begun::resumes);
+        let mut dir = None;
+        request.resumes = checkpoint.as_ref().is_some_and(PendingCheckpoint::resumes);
         let has_own = !inputs.is_empty() || checkpoint.is_some();
-        let is_first = self.cell.is_some() && self.working_folder.is_none();
-        if let Some(home) = self.folder.as_ref().filter(|_| has_own || is_first) {
-            self.made += 1;
-            let name = if is_first { MADE.to_owned() } else { format!("t{}", self.made) };
-            let owner = self.cell.as_ref().map_or(workplace.owner(), Cell::owner);
-            let (workplace, inputs, path) = (workplace.clone(), inputs.clone(), home.0.join(&name));
-            let index = order.told();
+        let is_first = self.container.is_some() && self.working_dir.is_none();
+        if let Some(home) = self.dir.as_ref().filter(|_| has_own || is_first) {
+            self.dir_count += 1;
+            let name = if is_first { WORK_UPPER_DIR.to_owned() } else { format!("t{}", self.dir_count) };
+            let owner = self.container.as_ref().map_or(workspace.owner(), ContainerInstance::owner);
+            let (workspace, inputs, path) = (workspace.clone(), inputs.clone(), home.0.join(&name));
+            let index = request.visible_index();
             let furnish = move || {
-                let made = workplace.furnish(path, owner, &inputs, index, checkpoint.as_ref());
-                made.map(|made| (Arc::new(made), checkpoint))
+                let created = workspace.create_task_dir(path, owner, &inputs, index, checkpoint.as_ref());
+                created.map(|created| (Arc::new(created), checkpoint))
             };
-            let (made, checkpoint) = blocking(furnish).await?;
+            let (created, checkpoint) = blocking(furnish).await?;
             if let Some(checkpoint) = checkpoint {
-                checkpoint.watch(&made).await;
+                checkpoint.watch(&created).await;
             }
             if is_first {
-                self.single_use = has_own || self.cell.as_ref().is_some_and(Cell::is_engines);
-                self.begin_in(made);
+                self.single_use = has_own || self.container.as_ref().is_some_and(ContainerInstance::uses_engine);
+                self.create_container(created);
             } else {
-                (folder, order.folder) = (Some(made), Some(name));
+                (dir, request.input_dir) = (Some(created), Some(name));
             }
         }
-        if let Some(cell) = &self.cell {
-            order.gpus = Some(cell.gpus.clone());
+        if let Some(container) = &self.container {
+            request.gpus = Some(container.gpus.clone());
         }
-        order.setup = self.untold.take();
-        wire::frame(&order, &mut self.unsent);
-        order.setup = None;
-        self.given.push_back(Given { order, _folder: folder, stdin: self.stdin.as_ref().map(StdinSource::feed) });
+        request.setup = self.pending_setup.take();
+        wire::frame(&request, &mut self.unsent);
+        request.setup = None;
+        self.dispatched.push_back(DispatchedTask { request, _dir: dir, stdin: self.stdin.as_ref().map(StdinSource::feed) });
         Ok(())
     }
 
-    /// Has what it runs end, and nothing more begin.
-    pub(super) fn stop(&mut self, stop: Stop) {
+    /// Asks the launcher to stop its running task and start no more.
+    pub(super) fn stop(&mut self, stop: StopRequest) {
         self.stopped = true;
-        wire::frame(&Order { stop: Some(stop), ..Order::default() }, &mut self.unsent);
+        wire::frame(&LaunchRequest { stop: Some(stop), ..LaunchRequest::default() }, &mut self.unsent);
     }
 
-    /// Whether it begins nothing more.
+    /// Whether the launcher has been told to stop.
     pub(super) const fn is_stopped(&self) -> bool {
         self.stopped
     }
 
-    /// Waits for the next task to be done. Nothing is lost when this is dropped before.
-    pub(super) async fn answer(&mut self) -> Answer {
+    /// Waits for the launcher's next response. This method is cancellation-safe.
+    pub(super) async fn next_response(&mut self) -> LauncherResponse {
         if self.spent {
-            return Answer::Spent(self.given.drain(..).map(|given| given.order).collect());
+            return LauncherResponse::Spent(self.dispatched.drain(..).map(|dispatched| dispatched.request).collect());
         }
-        if self.given.is_empty() {
-            return Answer::Nothing;
+        if self.dispatched.is_empty() {
+            return LauncherResponse::Idle;
         }
-        let answer = self.record().await;
-        if answer.as_ref().is_ok_and(|record| record.end == SPENT) {
-            return Answer::Spent(self.given.drain(..).map(|given| given.order).collect());
+        let response = self.record().await;
+        if response.as_ref().is_ok_and(|record| record.end == SPENT) {
+            return LauncherResponse::Spent(self.dispatched.drain(..).map(|dispatched| dispatched.request).collect());
         }
-        let answer = answer.or_else(|error| self.last_record(&error).ok_or(error));
-        if let Ok(record) = &answer
-            && record.end == BEHIND
-            && let Some(given) = self.place_of(record).and_then(|place| self.given.remove(place))
+        let response = response.or_else(|error| self.container_failure_record(&error).ok_or(error));
+        if let Ok(record) = &response
+            && record.end == HANDED_BACK
+            && let Some(dispatched) = self.position_of(record).and_then(|position| self.dispatched.remove(position))
         {
-            self.late = true;
-            return Answer::Behind(given.order);
+            self.is_slow = true;
+            return LauncherResponse::HandedBack(dispatched.request);
         }
-        self.forget();
-        (self.late, self.wants_input) = (false, false);
-        match answer {
-            Ok(mut record) => match self.given.pop_front() {
-                Some(given) => {
+        self.clear_live_output();
+        (self.is_slow, self.wants_input) = (false, false);
+        match response {
+            Ok(mut record) => match self.dispatched.pop_front() {
+                Some(dispatched) => {
                     self.task_us = record.ran_us.max(1);
-                    if let Some(stdin) = given.stdin {
+                    if let Some(stdin) = dispatched.stdin {
                         stdin.conclude(&mut record);
                     }
                     if let Some(group) = self.group.as_mut() {
-                        group.explain(&mut record);
+                        group.check_oom(&mut record);
                     }
-                    let failed = self.cell.as_ref().filter(|_| !succeeded(&record));
-                    if let Some(why) = failed.and_then(|cell| cell.explanation(&record.stderr)) {
-                        remark(&mut record, &why);
+                    let failed = self.container.as_ref().filter(|_| !succeeded(&record));
+                    if let Some(reason) = failed.and_then(|container| container.explanation(&record.stderr)) {
+                        append_stderr(&mut record, &reason);
                     }
                     self.spent |= self.single_use;
-                    Answer::Done(given.order, Box::new(record))
+                    LauncherResponse::Done(dispatched.request, Box::new(record))
                 }
-                None => Answer::Nothing,
+                None => LauncherResponse::Idle,
             },
             Err(error) => {
-                let error = if self.ready { error } else { io::Error::other(self.why_gone(&error)) };
-                tracing::warn!(%error, "a launcher of programs ended");
-                Answer::Gone(self.given.drain(..).map(|given| given.order).collect(), error)
+                let error = if self.ready { error } else { io::Error::other(self.exit_reason(&error)) };
+                tracing::warn!(%error, "a task launcher exited unexpectedly");
+                LauncherResponse::Exited(self.dispatched.drain(..).map(|dispatched| dispatched.request).collect(), error)
             }
         }
     }
 
-    /// The record of the task whose container could not be made through the job's fault, or was ended for what it wrote; otherwise none.
-    fn last_record(&mut self, error: &io::Error) -> Option<TaskRecord> {
-        let (cell, order) = (self.cell.as_ref()?, &self.given.front()?.order);
+    /// Returns a record for the current task if its container failed to start through the job's fault or was killed for disk usage.
+    fn container_failure_record(&mut self, error: &io::Error) -> Option<TaskRecord> {
+        let (container, request) = (self.container.as_ref()?, &self.dispatched.front()?.request);
         let record = if self.ready {
-            let (why, so_far) =
-                (cell.excess()?, self.present.so_far(self.job, order.index).unwrap_or_else(|| record_of(order)));
-            let (stdout_bytes, stderr_bytes) = (so_far.stdout.len() as u64, so_far.stderr.len() as u64);
+            let (reason, interim) =
+                (container.quota_violation()?, self.live_output.interim_record(self.job, request.index).unwrap_or_else(|| initial_record(request)));
+            let (stdout_bytes, stderr_bytes) = (interim.stdout.len() as u64, interim.stderr.len() as u64);
             let mut record = TaskRecord {
                 end: SIGNALLED.to_owned(),
                 code: Signal::KILL.as_raw(),
                 stdout_bytes,
                 stderr_bytes,
-                ..so_far
+                ..interim
             };
-            remark(&mut record, &format!("ended by its worker: {why}"));
+            append_stderr(&mut record, &format!("killed by its worker: {reason}"));
             record
-        } else if cell.is_job_at_fault() {
-            not_started(record_of(order), &format!("its container cannot be made: {}", self.why_gone(error)))
+        } else if container.is_job_at_fault() {
+            not_started(initial_record(request), &format!("its container cannot be created: {}", self.exit_reason(error)))
         } else {
             return None;
         };
@@ -402,22 +401,22 @@ impl Launcher {
         Some(record)
     }
 
-    fn why_gone(&self, error: &io::Error) -> String {
-        self.cell.as_ref().map(Cell::last_words).filter(|words| !words.is_empty()).unwrap_or_else(|| error.to_string())
+    fn exit_reason(&self, error: &io::Error) -> String {
+        self.container.as_ref().map(ContainerInstance::shim_log).filter(|log| !log.is_empty()).unwrap_or_else(|| error.to_string())
     }
 
-    /// Its process, which leads the session of all that its tasks start.
+    /// Returns the launcher's PID, which is the session leader of everything that its tasks start.
     pub(super) fn id(&self) -> Option<Pid> {
         let id = self.process.as_ref().and_then(|process| i32::try_from(process.id()).ok());
         id.and_then(Pid::from_raw)
     }
 
-    /// The folder that its tasks' folders are in.
+    /// Returns the launcher's directory, which contains its tasks' directories.
     pub(super) fn home(&self) -> &Path {
-        self.folder.as_ref().map_or(Path::new(""), |folder| &folder.0)
+        self.dir.as_ref().map_or(Path::new(""), |dir| &dir.0)
     }
 
-    /// Whether it could ever start programs.
+    /// Whether the launcher ever reported that it can start programs.
     pub(super) const fn was_ready(&self) -> bool {
         self.ready
     }
@@ -429,7 +428,7 @@ impl Launcher {
                 return Err(io::Error::other(String::from_utf8_lossy(&ready.stderr).into_owned()));
             }
             self.ready = true;
-            self.cell.iter().for_each(Cell::note_started);
+            self.container.iter().for_each(ContainerInstance::mark_started);
         }
         Ok(())
     }
@@ -438,10 +437,10 @@ impl Launcher {
         self.wait_until_ready().await?;
         loop {
             let record = self.next().await?;
-            // Programs could have taken it over: nothing else is believed.
-            let place = self.place_of(&record).filter(|place| (*place > 0) == (record.end == BEHIND));
-            let Some(order) = place.and_then(|place| self.given.get(place)).map(|given| &given.order) else {
-                return Err(io::Error::other("it answered for a task that it was not given"));
+            // Accept only records of dispatched tasks, because a program could have compromised the launcher.
+            let position = self.position_of(&record).filter(|position| (*position > 0) == (record.end == HANDED_BACK));
+            let Some(request) = position.and_then(|position| self.dispatched.get(position)).map(|dispatched| &dispatched.request) else {
+                return Err(io::Error::other("the launcher sent a record for a task that it was not given"));
             };
             if record.end == WANTS_INPUT {
                 self.wants_input = true;
@@ -450,37 +449,37 @@ impl Launcher {
             if !record.end.is_empty() {
                 return Ok(record);
             }
-            let [stdout, stderr] = ["stdout", "stderr"].map(|output| self.home().join(left_at(order, output)));
-            let record = TaskRecord { stands_for: order.stands_for, ..record };
-            self.present.note(self.job, Running { record, stdout, stderr, apart: self.apart });
+            let [stdout, stderr] = ["stdout", "stderr"].map(|output| self.home().join(staged_path(request, output)));
+            let record = TaskRecord { stands_for: request.stands_for, ..record };
+            self.live_output.update(self.job, RunningTask { record, stdout, stderr, as_nobody: self.as_nobody });
         }
     }
 
-    /// The place of a record's task among those that it has.
-    fn place_of(&self, record: &TaskRecord) -> Option<usize> {
-        self.given.iter().position(|given| (given.order.index, given.order.attempt) == (record.index, record.attempt))
+    /// Returns the position of a record's task in the launcher's queue.
+    fn position_of(&self, record: &TaskRecord) -> Option<usize> {
+        self.dispatched.iter().position(|dispatched| (dispatched.request.index, dispatched.request.attempt) == (record.index, record.attempt))
     }
 
-    /// How many tasks it has that it has not begun.
-    pub(super) fn ahead(&self) -> usize {
-        self.given.len().saturating_sub(1)
+    /// Returns the number of queued tasks that have not started.
+    pub(super) fn queued_count(&self) -> usize {
+        self.dispatched.len().saturating_sub(1)
     }
 
-    /// Starts the thread that removes what is left of it. It ends when its channel closes, which is when this is dropped.
-    fn end(&mut self) -> Option<JoinHandle<()>> {
+    /// Spawns the thread that reaps the launcher and removes its resources. The launcher exits when its channel closes, which happens when this value is dropped.
+    fn shut_down(&mut self) -> Option<JoinHandle<()>> {
         let process = self.process.take()?;
-        let left = (self.working_folder.take(), self.folder.take(), self.group.take(), self.cell.take());
-        let ending = std::thread::Builder::new().name("launcher-end".to_owned()).spawn(move || {
-            end(process);
-            drop(left);
+        let resources = (self.working_dir.take(), self.dir.take(), self.group.take(), self.container.take());
+        let cleanup = std::thread::Builder::new().name("launcher-end".to_owned()).spawn(move || {
+            reap(process);
+            drop(resources);
         });
-        ending.inspect_err(|error| tracing::warn!(%error, "a launcher of programs ends unseen")).ok()
+        cleanup.inspect_err(|error| tracing::warn!(%error, "failed to start the thread that cleans up a task launcher")).ok()
     }
 
-    /// The task that it was given first does not run any more.
-    fn forget(&self) {
-        if let Some(given) = self.given.front() {
-            self.present.forget(self.job, given.order.index);
+    /// Removes the live output of the first queued task, which is no longer running.
+    fn clear_live_output(&self) {
+        if let Some(dispatched) = self.dispatched.front() {
+            self.live_output.remove(self.job, dispatched.request.index);
         }
     }
 
@@ -492,13 +491,13 @@ impl Launcher {
             self.received.reserve(READ_BYTES);
             let (mut from, mut to) = self.channel.split();
             // A launcher that requests chunks without reading them must not fill this process's memory.
-            let feed = self.given.front_mut().and_then(|given| given.stdin.as_mut());
+            let feed = self.dispatched.front_mut().and_then(|dispatched| dispatched.stdin.as_mut());
             let feed = feed.filter(|_| self.wants_input && self.unsent.is_empty());
-            // Both at once: a launcher whose records nobody reads takes no orders either.
+            // Read and write concurrently, because a launcher whose records are not read stops reading requests.
             tokio::select! {
                 Some(chunk) = async { Some(feed?.next().await) } => {
                     self.wants_input = false;
-                    wire::frame(&Order { input: Some(chunk), ..Order::default() }, &mut self.unsent);
+                    wire::frame(&LaunchRequest { input: Some(chunk), ..LaunchRequest::default() }, &mut self.unsent);
                 }
                 read = from.read_buf(&mut self.received) => {
                     if read? == 0 {
@@ -506,7 +505,7 @@ impl Launcher {
                     }
                 }
                 written = to.write(&self.unsent), if !self.unsent.is_empty() => {
-                    // One that has ended may have answered before: that is still read, and then its end.
+                    // Ignore a write error: a launcher that exited may have sent records first, which are still read before EOF.
                     self.unsent.drain(..written.unwrap_or(self.unsent.len()));
                 }
             }
@@ -514,30 +513,30 @@ impl Launcher {
     }
 }
 
-/// Starts a launcher in a folder. `apart`: with process numbers of its own.
-fn process(folder: &Path, apart: bool, guest: bool) -> io::Result<(net::UnixStream, Child)> {
+/// Spawns a launcher process in a directory, in its own PID namespace if `pid_namespace` is set.
+fn process(dir: &Path, pid_namespace: bool, guest: bool) -> io::Result<(net::UnixStream, Child)> {
     let (ours, theirs) = net::UnixStream::pair()?;
     let ((_stdout, to_stdout), (_stderr, to_stderr)) = (io::pipe()?, io::pipe()?);
-    // This program, also if its file was replaced.
+    // Use `/proc/self/exe`, which works even if the executable was replaced.
     let mut command = Command::new("/proc/self/exe");
     command
-        .arg(VERB)
+        .arg(LAUNCHER_SUBCOMMAND)
         .args(guest.then_some(GUEST))
         .env_clear()
-        .current_dir(folder)
+        .current_dir(dir)
         .stdin(Stdio::from(OwnedFd::from(theirs)));
     command.stdout(to_stdout).stderr(to_stderr);
-    Ok((ours, if apart { launcher::apart::start(&mut command)? } else { command.spawn()? }))
+    Ok((ours, if pid_namespace { launcher::isolation::spawn_in_pid_namespace(&mut command)? } else { command.spawn()? }))
 }
 
-/// Tries whether launchers can have process numbers of their own.
+/// Tests whether launchers can run in their own PID namespace.
 ///
 /// # Errors
-/// Why not.
-pub(super) fn try_apart(folder: &Path) -> io::Result<()> {
-    let (ours, mut process) = process(folder, true, true)?;
+/// Returns the reason if they cannot.
+pub(super) fn probe_pid_namespace(dir: &Path) -> io::Result<()> {
+    let (ours, mut process) = process(dir, true, true)?;
     let ready =
-        ours.set_read_timeout(Some(TRIED_FOR)).and_then(|()| wire::read::<TaskRecord>(&mut BufReader::new(&ours)));
+        ours.set_read_timeout(Some(PROBE_TIMEOUT)).and_then(|()| wire::read::<TaskRecord>(&mut BufReader::new(&ours)));
     drop(ours);
     process.kill().ok();
     process.wait()?;
@@ -551,22 +550,22 @@ pub(super) fn try_apart(folder: &Path) -> io::Result<()> {
 
 impl Drop for Launcher {
     fn drop(&mut self) {
-        self.forget();
-        self.end();
+        self.clear_live_output();
+        self.shut_down();
     }
 }
 
-/// Waits for a launcher to end, and sees to it that nothing is left of what it started.
-fn end(mut process: Child) {
+/// Waits for a launcher to exit, killing it if necessary, and kills any processes that it left.
+fn reap(mut process: Child) {
     let Some(id) = i32::try_from(process.id()).ok().and_then(Pid::from_raw) else { return };
-    let over = pidfd_open(id, PidfdFlags::empty()).is_ok_and(|ended| {
-        let wait = Timespec { tv_sec: END_S_MAX, tv_nsec: 0 };
+    let exited = pidfd_open(id, PidfdFlags::empty()).is_ok_and(|ended| {
+        let wait = Timespec { tv_sec: EXIT_TIMEOUT_S, tv_nsec: 0 };
         poll(&mut [PollFd::new(&ended, PollFlags::IN)], Some(&wait)) == Ok(1)
     });
-    if !over {
+    if !exited {
         process.kill().ok();
     }
-    // Its session keeps its number while it is not waited for, and it may have been killed by what it ran.
-    family::end_session(id);
+    // Kill the session before reaping the launcher, so that its ID cannot be reused. A task may have killed the launcher and survived it.
+    process_tree::kill_session(id);
     process.wait().ok();
 }

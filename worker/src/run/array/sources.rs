@@ -1,4 +1,4 @@
-//! What came of another job's tasks, and the files that they have made: the records that their reports name.
+//! Reads the task records and output files of an upstream job, through the reports that the ledger lists for it.
 
 use super::super::{Failure, Job};
 use crate::coordinators::Backoff;
@@ -13,48 +13,48 @@ use matrixai_protocol::{
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// Reports that are asked for at once.
-const REPORTS: u32 = 100;
-/// Rounds in which a coordinator answers without the reports before the search is given up. Rounds during an outage do not count.
+/// The number of reports requested per call.
+const REPORTS_PER_CALL: u32 = 100;
+/// The search is abandoned after this many passes in which a coordinator responds without the reports. Passes during an outage do not count.
 const ROUNDS_MAX: u32 = 8;
-/// How long one has to answer.
-const PATIENCE: Duration = Duration::from_secs(5);
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The timeout of one call to a coordinator.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
-/// What came of a job's tasks, in order.
+/// An iterator over the task records of an upstream job, in order.
 #[derive(Debug)]
-pub(super) struct Source<'a> {
+pub(super) struct UpstreamReader<'a> {
     job: &'a Job,
-    of: FilesOf,
-    /// The first task whose report has not been asked for.
+    upstream: FilesOf,
+    /// The first task that has not been read yet.
     next: u64,
     reports: std::vec::IntoIter<ArrayReport>,
 }
 
-impl<'a> Source<'a> {
-    pub(super) fn new(job: &'a Job, of: FilesOf) -> Self {
-        Self { job, of, next: 0, reports: Vec::new().into_iter() }
+impl<'a> UpstreamReader<'a> {
+    pub(super) fn new(job: &'a Job, upstream: FilesOf) -> Self {
+        Self { job, upstream, next: 0, reports: Vec::new().into_iter() }
     }
 
-    /// Goes on with the report of this task, if that is further on.
-    pub(super) fn pass_over_to(&mut self, task: u64) {
+    /// Skips ahead to the report that contains this task.
+    pub(super) fn skip_to(&mut self, task: u64) {
         self.next = self.next.max(task);
     }
 
-    /// The task behind the last report.
-    pub(super) const fn behind(&self) -> u64 {
+    /// Returns the index after the last task that has been read.
+    pub(super) const fn position(&self) -> u64 {
         self.next
     }
 
-    /// What the next report says of its tasks, if they left anything; none behind the last report.
+    /// Returns the task records of the next report, which may be empty, or `None` after the last report.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<TaskRecord>>, Failure> {
         let report = loop {
             match self.reports.next() {
                 Some(report) if end(&report) <= self.next => {}
                 Some(report) => break report,
-                None if self.next >= self.of.tasks => return Ok(None),
-                None => self.reports = self.ask().await?.into_iter(),
+                None if self.next >= self.upstream.tasks => return Ok(None),
+                None => self.reports = self.fetch_reports().await?.into_iter(),
             }
         };
         if report.first > self.next {
@@ -63,30 +63,30 @@ impl<'a> Source<'a> {
         self.next = end(&report);
         let records = match <[u8; 32]>::try_from(report.records.as_slice()) {
             Ok(hash) => self.job.fetch(&hash, ARTIFACT_BYTES_MAX).await?,
-            // Nothing was kept.
+            // The report has no stored records.
             Err(_) => return Ok(Some(Vec::new())),
         };
-        of_report(&records, &self.of.job, &report).map(Some).map_err(|error| wrong(&error))
+        of_report(&records, &self.upstream.job, &report).map(Some).map_err(|error| bad_records(&error))
     }
 
-    /// Reports from the next task on. A coordinator may not have heard of the last ones yet: then another is asked.
-    async fn ask(&self) -> Result<Vec<ArrayReport>, Failure> {
-        let request = ListReportsRequest { job: self.of.job.to_vec(), from: self.next, limit: REPORTS };
+    /// Fetches the reports from the next task on. A coordinator may lag behind, in which case another is asked.
+    async fn fetch_reports(&self) -> Result<Vec<ArrayReport>, Failure> {
+        let request = ListReportsRequest { job: self.upstream.job.to_vec(), from: self.next, limit: REPORTS_PER_CALL };
         let coordinators = &self.job.env.coordinators;
-        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         let mut answered_rounds = 0;
         while answered_rounds < ROUNDS_MAX {
             let mut answered = false;
-            for coordinator in coordinators.around() {
+            for coordinator in coordinators.preferred_first() {
                 let mut client = JobsClient::new(coordinator.channel.clone());
-                let Ok(reply) = timeout(PATIENCE, client.list_reports(request.clone())).await else { continue };
+                let Ok(reply) = timeout(CALL_TIMEOUT, client.list_reports(request.clone())).await else { continue };
                 // Only a failure of the connection has a source. Any other status is a coordinator's answer.
                 answered |= reply.as_ref().err().is_none_or(|status| std::error::Error::source(status).is_none());
                 if let Ok(reply) = reply {
                     let mut reports = reply.into_inner().reports;
-                    // A coordinator that is behind may know some of it in part.
-                    let whole = reports.iter().take_while(|report| report.done == 0).count();
-                    reports.truncate(whole);
+                    // A lagging coordinator may have only partial reports for some chunks.
+                    let complete = reports.iter().take_while(|report| report.done == 0).count();
+                    reports.truncate(complete);
                     if reports.first().is_some_and(|first| first.first <= self.next && self.next < end(first)) {
                         return Ok(reports);
                     }
@@ -99,36 +99,36 @@ impl<'a> Source<'a> {
     }
 
     fn unknown(&self) -> Failure {
-        let (job, next) = (hex::encode(self.of.job), self.next);
+        let (job, next) = (hex::encode(self.upstream.job), self.next);
         Failure::Internal(format!("no coordinator says what came of task {next} of job {job}"))
     }
 }
 
-/// The task behind a report's last.
+/// Returns the index after a report's last task.
 const fn end(report: &ArrayReport) -> u64 {
     report.first.saturating_add(report.tasks)
 }
 
-fn wrong(error: &dyn std::fmt::Display) -> Failure {
+fn bad_records(error: &dyn std::fmt::Display) -> Failure {
     Failure::BadData(format!("records of another job: {error}"))
 }
 
-/// The files that a task has left, with the paths that they are to be found under.
-pub(super) fn files(of: &FilesOf, task: TaskRecord) -> Result<Vec<(String, OutputFile)>, Failure> {
+/// Returns an upstream task's output files, with the paths at which dependent tasks see them.
+pub(super) fn files(upstream: &FilesOf, task: TaskRecord) -> Result<Vec<(String, OutputFile)>, Failure> {
     let index = task.stands_for.unwrap_or(task.index);
-    let place = |file: OutputFile| {
-        let place = of.place(index, &file.path);
-        if is_contained_path(&place) { Ok((place, file)) } else { Err(wrong(&format!("{place:?} is no path within a folder"))) }
+    let destination = |file: OutputFile| {
+        let destination = upstream.place(index, &file.path);
+        if is_contained_path(&destination) { Ok((destination, file)) } else { Err(bad_records(&format!("{destination:?} is no path within a folder"))) }
     };
-    let travels = |file: &OutputFile| match file.kind.as_str() {
+    let is_transferable = |file: &OutputFile| match file.kind.as_str() {
         "" => file.problem.is_empty(),
         OutputFile::LINK => crate::symlinks::destination_of(&file.path, &file.target).is_some(),
         kind => kind == OutputFile::FOLDER,
     };
-    task.outputs.into_iter().filter(travels).map(place).collect()
+    task.outputs.into_iter().filter(is_transferable).map(destination).collect()
 }
 
-/// The artifacts that a file's bytes lie in; none if they came with its record.
+/// Returns the artifacts that hold a file's contents, or none if the contents are inlined in the record.
 pub(super) fn artifacts(file: &OutputFile) -> Result<Vec<Hash>, Failure> {
     let hashes = match file.parts.as_slice() {
         _ if file.data.len() as u64 == file.bytes => &[],
@@ -136,6 +136,6 @@ pub(super) fn artifacts(file: &OutputFile) -> Result<Vec<Hash>, Failure> {
         parts => parts,
     };
     let hash =
-        |hash: &Vec<u8>| Hash::try_from(hash.as_slice()).map_err(|_| wrong(&format!("{:?} has no hash", file.path)));
+        |hash: &Vec<u8>| Hash::try_from(hash.as_slice()).map_err(|_| bad_records(&format!("{:?} has no hash", file.path)));
     hashes.iter().map(hash).collect()
 }

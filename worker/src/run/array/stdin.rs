@@ -1,4 +1,4 @@
-//! Where a task's standard input comes from: its bundle, or the client that submitted the job (`docs/decisions/0041-standard-input.md`).
+//! The sources of a task's standard input: its bundle, or the client that submitted the job (`docs/decisions/0041-standard-input.md`).
 
 use super::outcome;
 use crate::{
@@ -14,12 +14,12 @@ use tokio::{
 };
 use tonic::Code;
 
-/// Bytes of a bundle's input that the launcher gets at once.
+/// The size in bytes of the chunks in which a bundle's input is sent to the launcher.
 const CHUNK_BYTES: usize = 512 << 10;
-/// A call waits for the client for some seconds, and may then bring a chunk over a slow link.
-const CALL_WAIT: Duration = Duration::from_secs(20);
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The timeout of one call, which long-polls the client for several seconds and may then transfer a chunk over a slow link.
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// The input is cut off when the client has been absent for this long. A task that waits for it occupies a machine, which may be paid for.
 const CLIENT_ABSENT_MAX: Duration = Duration::from_secs(300);
 
@@ -38,7 +38,7 @@ pub(super) struct Stream {
 }
 
 impl std::fmt::Debug for StdinSource {
-    /// Without the input, which is private.
+    /// Omits the input, which is private.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("StdinSource").finish_non_exhaustive()
     }
@@ -51,16 +51,16 @@ enum Fetched {
     CutOff(CutOff),
 }
 
-/// Why the rest of an input will never come.
+/// The reason why the rest of the input will never arrive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CutOff {
-    /// The client has left with input that this run has not received.
+    /// The client exited with input that this run has not received.
     Abandoned,
     /// The client cannot be reached. It may never have had any input, as with a silent pipe that it inherited.
     Unreachable,
 }
 
-/// The input of one run of a task, from its beginning. One chunk is fetched ahead, until this is dropped.
+/// The input stream of one run of a task, from the beginning. One chunk is prefetched until this is dropped.
 #[derive(Debug)]
 pub(super) struct StdinFeed {
     fetched: mpsc::Receiver<Fetched>,
@@ -81,7 +81,7 @@ impl StdinSource {
         Self::Streamed(Stream { job, coordinators: Arc::clone(coordinators), sealer: Arc::clone(sealer) })
     }
 
-    /// Starts to fetch the input for a run of the task.
+    /// Starts fetching the input for a run of the task.
     pub(super) fn feed(&self) -> StdinFeed {
         let (source, (sender, fetched)) = (self.clone(), mpsc::channel(1));
         tokio::spawn(async move {
@@ -95,7 +95,7 @@ impl StdinSource {
 
     async fn fetch(&self, sender: &mpsc::Sender<Fetched>) {
         let (mut offset, mut coordinator) = (0, 0);
-        while let Ok(room) = sender.reserve().await {
+        while let Ok(slot) = sender.reserve().await {
             let chunk = match self {
                 Self::Bundled(all) => {
                     let end = all.len().min(offset + CHUNK_BYTES);
@@ -105,11 +105,11 @@ impl StdinSource {
             };
             let chunk = match chunk {
                 Ok(chunk) => chunk,
-                Err(why) => return room.send(Fetched::CutOff(why)),
+                Err(reason) => return slot.send(Fetched::CutOff(reason)),
             };
             let last = chunk.last;
             offset += chunk.data.len();
-            room.send(Fetched::Chunk(chunk));
+            slot.send(Fetched::Chunk(chunk));
             if last {
                 return;
             }
@@ -118,16 +118,16 @@ impl StdinSource {
 }
 
 impl Stream {
-    /// Waits for the input at an offset. `turn` counts failed calls, and selects the coordinator.
-    async fn chunk(&self, offset: u64, turn: &mut usize) -> Result<InputChunk, CutOff> {
-        let (mut backoff, mut absent, mut too_old) = (Backoff::new(PAUSE_MIN, PAUSE_MAX), Duration::ZERO, 0);
+    /// Waits for the input at an offset. `failed_calls` counts failed calls, and selects the coordinator.
+    async fn chunk(&self, offset: u64, failed_calls: &mut usize) -> Result<InputChunk, CutOff> {
+        let (mut backoff, mut absent, mut too_old) = (Backoff::new(BACKOFF_MIN, BACKOFF_MAX), Duration::ZERO, 0);
         loop {
-            let coordinators = self.coordinators.around();
-            let coordinator = coordinators.iter().cycle().nth(*turn % coordinators.len().max(1));
+            let coordinators = self.coordinators.preferred_first();
+            let coordinator = coordinators.iter().cycle().nth(*failed_calls % coordinators.len().max(1));
             let mut client = StdinClient::new(coordinator.ok_or(CutOff::Unreachable)?.channel.clone());
             let claim = self.sealer.read(&self.job, self.job).ok();
             let (request, called) = (ReadStdinRequest { job: self.job.to_vec(), claim, offset }, Instant::now());
-            match timeout(CALL_WAIT, client.read_stdin(request)).await {
+            match timeout(CALL_TIMEOUT, client.read_stdin(request)).await {
                 Ok(Ok(reply)) => {
                     let ReadStdinReply { data, ended, abandoned, client_absent } = reply.into_inner();
                     if ended || !data.is_empty() {
@@ -152,14 +152,14 @@ impl Stream {
             if too_old >= coordinators.len() {
                 return Err(CutOff::Unreachable);
             }
-            *turn += 1;
+            *failed_calls += 1;
             sleep(backoff.next()).await;
         }
     }
 }
 
 impl StdinFeed {
-    /// The next chunk. Cancelling this future loses nothing.
+    /// Returns the next chunk. This method is cancellation-safe.
     pub(super) async fn next(&mut self) -> InputChunk {
         match self.fetched.recv().await {
             Some(Fetched::Chunk(chunk)) => {
@@ -167,24 +167,24 @@ impl StdinFeed {
                 chunk
             }
             end => {
-                if let Some(Fetched::CutOff(why)) = end {
-                    self.cut_off = Some(why);
+                if let Some(Fetched::CutOff(reason)) = end {
+                    self.cut_off = Some(reason);
                 }
                 InputChunk { data: Vec::new(), last: true }
             }
         }
     }
 
-    /// Adds to the record of the task how much input it was given. A result that was computed from a part of the input is no success.
+    /// Records how much input the task received, and marks it as incomplete if it ran on truncated input.
     pub(super) fn conclude(self, record: &mut TaskRecord) {
         record.stdin_bytes = self.bytes;
-        let Some(why) = self.cut_off else { return };
+        let Some(reason) = self.cut_off else { return };
         let remark = format!(
             "matrixai: the standard input was cut off after {} bytes, because `run` no longer forwards it",
             self.bytes
         );
-        outcome::remark(record, &remark);
-        if (self.bytes > 0 || why == CutOff::Abandoned) && record.end == EXITED {
+        outcome::append_stderr(record, &remark);
+        if (self.bytes > 0 || reason == CutOff::Abandoned) && record.end == EXITED {
             INCOMPLETE.clone_into(&mut record.end);
         }
     }
@@ -209,14 +209,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_task_does_not_succeed_on_a_part_of_its_input() {
-        for (received, why, end) in [
+        for (received, reason, end) in [
             ("half", CutOff::Unreachable, INCOMPLETE),
             ("", CutOff::Abandoned, INCOMPLETE),
             ("", CutOff::Unreachable, EXITED),
         ] {
             let (sender, fetched) = mpsc::channel(2);
             sender.try_send(Fetched::Chunk(InputChunk { data: received.into(), last: false })).unwrap();
-            sender.try_send(Fetched::CutOff(why)).unwrap();
+            sender.try_send(Fetched::CutOff(reason)).unwrap();
             let mut feed = StdinFeed { fetched, bytes: 0, cut_off: None };
             assert_eq!((feed.next().await.last, feed.next().await.last), (false, true));
             let mut record = TaskRecord { end: EXITED.to_owned(), ..TaskRecord::default() };

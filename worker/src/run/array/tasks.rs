@@ -1,24 +1,24 @@
-//! The tasks of a lease, handed to as many launchers as run at once.
+//! Dispatches the tasks of a lease to launchers, one launcher for each concurrently running task.
 
 use super::{
     super::{Failure, Job, PROGRAM},
-    bundle::Provisions,
-    cards::Taken,
+    bundle::PreparedJob,
+    gpu_pool::GpuAllocation,
     checkpoint::Checkpoints,
-    cores::Own,
-    ending::Listener,
+    cores::CoreAllocation,
+    stop::StopListener,
     inputs::Inputs,
-    left::Left,
+    pending::PendingTasks,
     outcome::succeeded,
-    outputs::Finished,
-    slot::{Answer, Launcher},
-    texts::Texts,
+    outputs::FinishedTask,
+    slot::{LauncherResponse, Launcher},
+    texts::TaskParameters,
     trial::Trial,
 };
 use crate::{
-    agent::{Array, Event, Return},
+    agent::{Array, Event, ReturnChunks},
     convert,
-    launcher::{IN_VAIN, INCOMPLETE, SIGNALLED, UNABLE, is_machines, not_started, record_of, wire::Order},
+    launcher::{PREEMPTED, INCOMPLETE, SIGNALLED, UNABLE, is_machine_fault, not_started, initial_record, wire::LaunchRequest},
 };
 use futures::future::try_join_all;
 use matrixai_proto::v1::{self, TaskRecord, command::Kind};
@@ -38,402 +38,401 @@ use tokio::{
     time::timeout,
 };
 
-/// How long it may take until a worker hears what its programs were told.
-const TOLD_WITHIN: Duration = Duration::from_secs(1);
-/// A task has failed once so many launchers ended while it was the only one that they had.
-const BURIED_MAX: u32 = 3;
+/// How long to wait for the worker's own stop signal after a task was terminated by SIGTERM.
+const STOP_SIGNAL_WAIT: Duration = Duration::from_secs(1);
+/// A task fails after this many launchers have died while it was their only task.
+const LAUNCHER_CRASHES_MAX: u32 = 3;
 
-/// What of a lease is to be run, and where its records go.
-pub(super) struct Tasks<'a> {
+/// The dispatcher of a lease's tasks, and the channel for their records.
+pub(super) struct TaskDispatcher<'a> {
     job: &'a Job,
     array: &'a Array,
-    provisions: &'a Provisions,
-    texts: Texts,
+    prepared: &'a PreparedJob,
+    parameters: TaskParameters,
     inputs: Inputs,
     checkpoints: Checkpoints,
-    left: Arc<Mutex<Left>>,
-    /// Told when a launcher gives tasks back, and when none has any more that it has not begun.
+    pending: Arc<Mutex<PendingTasks>>,
+    /// Notified when a launcher hands tasks back, and when no launcher has queued tasks any more.
     changed: Notify,
-    /// Whether a launcher has answered for one of the tasks.
+    /// Whether any launcher has become ready for this lease, so that the job's code may have run.
     has_run: AtomicBool,
-    done: mpsc::Sender<Finished>,
+    done: mpsc::Sender<FinishedTask>,
 }
 
-/// What of a lease was not run, and why.
+/// The part of a lease that did not run, and the reason.
 #[derive(Debug)]
-pub(super) enum Rest {
+pub(super) enum Remainder {
     None,
-    /// It was stopped; the task behind the last that had begun.
+    /// The lease was stopped. The value is the index after the last task that started.
     Stopped(u64),
-    /// The program does not work on this machine; what came of the last task.
+    /// The program does not work on this machine. The value describes the last failure.
     Failed(String),
 }
 
-/// Reports of single tasks that are given back have the numbers of their blocks from here on, behind those of all others.
-const GIVEN_BACK_FROM: u32 = 1 << 31;
+/// The base of the report numbers for individually returned tasks, which is above all other report numbers.
+const RETURNED_REPORT_BASE: u32 = 1 << 31;
 
-/// What of its machine a task takes, as long as this is not dropped.
-struct Room {
-    cores: Own,
-    cards: Taken,
+/// The machine resources allocated to a task. They are released when this is dropped.
+struct TaskAllocation {
+    cores: CoreAllocation,
+    gpus: GpuAllocation,
     _others: (Option<OwnedSemaphorePermit>, Option<OwnedSemaphorePermit>, Vec<OwnedSemaphorePermit>),
 }
 
-impl<'a> Tasks<'a> {
+impl<'a> TaskDispatcher<'a> {
     pub(super) fn new(
         job: &'a Job,
         array: &'a Array,
-        provisions: &'a Provisions,
-        texts: Texts,
+        prepared: &'a PreparedJob,
+        parameters: TaskParameters,
         inputs: Inputs,
         known: &[TaskRecord],
-        done: mpsc::Sender<Finished>,
+        done: mpsc::Sender<FinishedTask>,
     ) -> Self {
-        // A gang's tasks run at once: none waits behind another. What one goes on from is fetched when it begins.
+        // Dispatch one task at a time for a gang, whose tasks must not queue, and with checkpoints, which are downloaded when a task starts.
         let alone = array.spec.gang || array.checkpoint.is_some();
-        let mut left = Left::of(array, known);
-        (left.alone, left.trial) = (alone, Trial::of(array));
-        let left = Arc::new(Mutex::new(left));
-        job.env.leases.begin(array, &left);
+        let mut pending = PendingTasks::for_lease(array, known);
+        (pending.alone, pending.trial) = (alone, Trial::of(array));
+        let pending = Arc::new(Mutex::new(pending));
+        job.env.leases.begin(array, &pending);
         Self {
             job,
             array,
-            provisions,
-            texts,
+            prepared,
+            parameters,
             inputs,
             checkpoints: Checkpoints::new(job, array),
-            left,
+            pending,
             changed: Notify::new(),
             has_run: AtomicBool::new(false),
             done,
         }
     }
 
-    /// Runs all of them and hands on what came of them. Answers what is left.
-    pub(super) async fn run(self) -> Result<Rest, Failure> {
-        let workplace = &self.job.env.workplace;
-        if !workplace.suffices(&self.array.spec) {
+    /// Runs all tasks and forwards their records. Returns the part of the lease that did not run.
+    pub(super) async fn run(self) -> Result<Remainder, Failure> {
+        let workspace = &self.job.env.workspace;
+        if !workspace.suffices(&self.array.spec) {
             return Err(Failure::Internal("this machine has not the GPUs and resources that a task needs".to_owned()));
         }
-        let forms = workplace.forms(&self.array.spec);
+        let variants = workspace.variants(&self.array.spec);
         let tasks = self.array.spec.chunks().tasks_of(self.array.first, self.array.end - self.array.first);
         let tasks = usize::try_from(tasks).unwrap_or(usize::MAX);
-        try_join_all(forms.into_iter().take(tasks).map(|form| self.run_some(form))).await?;
-        let left = self.left();
-        Ok(match &left.trial {
-            _ if left.owed => Rest::Stopped(left.end),
-            _ if left.ending.is_given() => Rest::None,
-            Trial::Failed(why) if left.next < left.end || !left.again.is_empty() => Rest::Failed(why.clone()),
-            Trial::Failed(_) | Trial::Open | Trial::Over => Rest::None,
+        try_join_all(variants.into_iter().take(tasks).map(|variant| self.run_slot(variant))).await?;
+        let pending = self.pending();
+        Ok(match &pending.trial {
+            _ if pending.must_return => Remainder::Stopped(pending.end),
+            _ if pending.stop.is_set() => Remainder::None,
+            Trial::Failed(reason) if pending.next < pending.end || !pending.retries.is_empty() => Remainder::Failed(reason.clone()),
+            Trial::Failed(_) | Trial::Open | Trial::Over => Remainder::None,
         })
     }
 
-    /// Has one launcher run tasks until none is left.
-    async fn run_some(&self, form: &ResourceVariant) -> Result<(), Failure> {
-        let workplace = &self.job.env.workplace;
-        let mut ending = self.left().ending.listen();
-        let room = tokio::select! {
-            room = self.room(form) => room,
-            _ = ending.next() => return Ok(()),
+    /// Runs tasks on one launcher until none is left.
+    async fn run_slot(&self, variant: &ResourceVariant) -> Result<(), Failure> {
+        let workspace = &self.job.env.workspace;
+        let mut stop = self.pending().stop.listen();
+        let allocation = tokio::select! {
+            allocation = self.allocate(variant) => allocation,
+            _ = stop.next() => return Ok(()),
         };
-        let (mut launcher, mut ahead): (Option<Launcher>, usize) = (None, 0);
+        let (mut launcher, mut queued): (Option<Launcher>, usize) = (None, 0);
         loop {
-            while launcher.as_ref().is_none_or(|launcher| launcher.wants(self.left().alone)) {
-                let Some(mut order) = self.take().await else { break };
-                if let Some(why) = self.inputs.bar(order.told()) {
-                    // Another attempt would find the same.
-                    self.hand_on(&order, not_started(record_of(&order), &why).into()).await;
+            while launcher.as_ref().is_none_or(|launcher| launcher.has_capacity(self.pending().alone)) {
+                let Some(mut request) = self.next_request().await else { break };
+                if let Some(reason) = self.inputs.blocked_reason(request.visible_index()) {
+                    // Do not retry, because another attempt would fail in the same way.
+                    self.forward(&request, not_started(initial_record(&request), &reason).into()).await;
                     continue;
                 }
-                if let Some(why) = &self.provisions.obstacle {
-                    self.judge(&order, not_started(record_of(&order), why).into()).await;
+                if let Some(reason) = &self.prepared.obstacle {
+                    self.finish_attempt(&request, not_started(initial_record(&request), reason).into()).await;
                     continue;
                 }
-                (order.gpus, order.cores) = (Some(room.cards.visible()), form.cores);
+                (request.gpus, request.cores) = (Some(allocation.gpus.visible()), variant.cores);
                 let to = match &mut launcher {
                     Some(launcher) => launcher,
                     none => {
-                        let started = workplace.launcher(self.array, self.provisions, room.cards.numbers()).await;
+                        let started = workspace.launcher(self.array, self.prepared, allocation.gpus.indices()).await;
                         let mut started = started.map_err(|error| self.cannot_start(error))?;
-                        started.keep_to(&room.cores, self.array.spec.pinned);
+                        started.pin_to(&allocation.cores, self.array.spec.pinned);
                         none.insert(started)
                     }
                 };
-                let checkpoint = self.checkpoints.begin(order.index).await?;
-                if let Err(error) = to.give(order.clone(), workplace, &self.inputs, checkpoint).await {
-                    if is_machines(&error) || !to.home().is_dir() {
+                let checkpoint = self.checkpoints.begin(request.index).await?;
+                if let Err(error) = to.dispatch(request.clone(), workspace, &self.inputs, checkpoint).await {
+                    if is_machine_fault(&error) || !to.home().is_dir() {
                         return Err(self.cannot_start(error));
                     }
-                    self.judge(&order, not_started(record_of(&order), &format!("its folder: {error}")).into()).await;
+                    self.finish_attempt(&request, not_started(initial_record(&request), &format!("cannot create the task's directory: {error}")).into()).await;
                 }
             }
-            self.note_ahead(&mut ahead, launcher.as_ref());
-            self.leave_late().await;
-            let Some(answering) = &mut launcher else {
-                if self.wait_for_more(&mut ending).await {
+            self.update_queued(&mut queued, launcher.as_ref());
+            self.return_handed_back().await;
+            let Some(active) = &mut launcher else {
+                if self.wait_for_more(&mut stop).await {
                     continue;
                 }
                 return Ok(());
             };
-            let answer = tokio::select! {
-                answer = answering.answer() => answer,
-                ending = ending.next() => {
-                    answering.stop(ending.stop());
+            let response = tokio::select! {
+                response = active.next_response() => response,
+                stop = stop.next() => {
+                    active.stop(stop.to_request());
                     continue;
                 }
             };
-            self.has_run.fetch_or(answering.was_ready(), Ordering::Relaxed);
-            if let Answer::Done(order, record) = &answer {
-                self.checkpoints.end(order.index, record).await;
+            self.has_run.fetch_or(active.was_ready(), Ordering::Relaxed);
+            if let LauncherResponse::Done(request, record) = &response {
+                self.checkpoints.end(request.index, record).await;
             }
-            match answer {
-                Answer::Done(_, record) if record.end == IN_VAIN => {}
-                Answer::Done(_, record) if record.end == UNABLE => {
-                    // It begins with the program's name.
-                    let why = String::from_utf8_lossy(&record.stderr);
-                    let why = why.rsplit_once(": ").filter(|_| self.is_private()).map_or(&*why, |(_, error)| error);
-                    return Err(unable(io::Error::other(why.to_owned())));
+            match response {
+                LauncherResponse::Done(_, record) if record.end == PREEMPTED => {}
+                LauncherResponse::Done(_, record) if record.end == UNABLE => {
+                    // The message starts with the program's name, which is removed for a private job.
+                    let reason = String::from_utf8_lossy(&record.stderr);
+                    let reason = reason.rsplit_once(": ").filter(|_| self.is_private()).map_or(&*reason, |(_, error)| error);
+                    return Err(launch_failure(io::Error::other(reason.to_owned())));
                 }
-                Answer::Done(order, record) => {
-                    // Whoever ends this worker may tell its programs, too: then it hears of that in the same moment.
-                    if was_told(&record)
-                        && !self.left().ending.is_given()
-                        && let Ok(ending) = timeout(TOLD_WITHIN, ending.next()).await
+                LauncherResponse::Done(request, record) => {
+                    // Whatever stops this worker may signal its programs too. The worker's own stop then arrives at about the same time.
+                    if was_terminated(&record)
+                        && !self.pending().stop.is_set()
+                        && let Ok(stop) = timeout(STOP_SIGNAL_WAIT, stop.next()).await
                     {
-                        answering.stop(ending.stop());
-                        if !ending.stop().keep {
+                        active.stop(stop.to_request());
+                        if !stop.to_request().keep {
                             continue;
                         }
                     }
-                    let names = (&self.array.program.outputs[..], self.provisions.keeps_all);
-                    // Up to here only a cut-off standard input makes a task incomplete, and no other attempt would get more of it.
-                    let is_final = self.provisions.stdin.is_some() && record.end == INCOMPLETE;
-                    let finished = Finished::take(workplace, answering.home(), names, &order, *record).await;
+                    let names = (&self.array.program.outputs[..], self.prepared.collects_all);
+                    // At this point only truncated standard input makes a task incomplete, and another attempt would not get more of it.
+                    let is_final = self.prepared.stdin.is_some() && record.end == INCOMPLETE;
+                    let finished = FinishedTask::collect(workspace, active.home(), names, &request, *record).await;
                     if is_final {
-                        self.hand_on(&order, finished).await;
+                        self.forward(&request, finished).await;
                     } else {
-                        self.judge(&order, finished).await;
+                        self.finish_attempt(&request, finished).await;
                     }
                 }
-                Answer::Behind(order) => {
+                LauncherResponse::HandedBack(request) => {
                     {
-                        let mut left = self.left();
-                        left.hand_back(order.index, order.attempt);
-                        left.came_back |= left.asked;
+                        let mut pending = self.pending();
+                        pending.hand_back(request.index, request.attempt);
+                        pending.handed_back |= pending.steal_requested;
                     }
                     self.changed.notify_waiters();
                 }
-                Answer::Spent(orders) => {
+                LauncherResponse::Spent(requests) => {
                     launcher = None;
-                    let mut left = self.left();
-                    orders.iter().rev().for_each(|order| left.hand_back(order.index, order.attempt));
+                    let mut pending = self.pending();
+                    requests.iter().rev().for_each(|request| pending.hand_back(request.index, request.attempt));
                 }
-                Answer::Gone(orders, error) => {
-                    if !answering.was_ready() {
+                LauncherResponse::Exited(requests, error) => {
+                    if !active.was_ready() {
                         return Err(self.cannot_start(error));
                     }
                     launcher = None;
-                    self.bury(orders).await;
+                    self.handle_launcher_crash(requests).await;
                 }
-                Answer::Nothing if self.wait_for_more(&mut ending).await => {}
-                Answer::Nothing => break,
+                LauncherResponse::Idle if self.wait_for_more(&mut stop).await => {}
+                LauncherResponse::Idle => break,
             }
         }
         if let Some(launcher) = launcher.filter(|launcher| !launcher.is_stopped()) {
-            workplace.keep(self.array, launcher);
+            workspace.park(self.array, launcher);
         }
         Ok(())
     }
 
-    /// How the lease ends when a launcher or its container does not start through this machine's fault.
+    /// Returns the lease's failure when a launcher or its container does not start through this machine's fault.
     fn cannot_start(&self, error: io::Error) -> Failure {
-        match &self.provisions.container {
+        match &self.prepared.container {
             Some(plan) => plan.failure(&error),
-            // Programs of the job that have run could have caused it.
-            None if self.has_run.load(Ordering::Relaxed) => unable(error),
+            // The job's programs have already run and could have caused the failure.
+            None if self.has_run.load(Ordering::Relaxed) => launch_failure(error),
             None => Failure::CannotStart(format!("programs cannot be started here: {error}")),
         }
     }
 
-    /// Notes how many tasks this launcher has that it has not begun.
-    fn note_ahead(&self, noted: &mut usize, launcher: Option<&Launcher>) {
-        let now = launcher.map_or(0, Launcher::ahead);
+    /// Updates the lease's count of queued tasks with this launcher's current queue length.
+    fn update_queued(&self, noted: &mut usize, launcher: Option<&Launcher>) {
+        let now = launcher.map_or(0, Launcher::queued_count);
         if now != *noted {
-            let mut left = self.left();
-            left.ahead = left.ahead + now - *noted;
+            let mut pending = self.pending();
+            pending.queued = pending.queued + now - *noted;
             *noted = now;
-            if left.ahead == 0 {
+            if pending.queued == 0 {
                 self.changed.notify_waiters();
             }
         }
     }
 
-    /// Leaves what came back from behind a task that takes long to another machine, if one has asked for what had not begun here.
-    async fn leave_late(&self) {
-        let late = {
-            let mut left = self.left();
-            left.ahead == 0 && std::mem::take(&mut left.came_back)
+    /// Returns the tasks handed back from behind a slow task to the scheduler, if another machine has asked for unstarted work.
+    async fn return_handed_back(&self) {
+        let should_return = {
+            let mut pending = self.pending();
+            pending.queued == 0 && std::mem::take(&mut pending.handed_back)
         };
-        if !late {
+        if !should_return {
             return;
         }
         let (job, attempt) = (self.array.job, self.array.attempt);
-        let back = Return { job, attempt, from: 0, stop: false, keep: true, grace_s: 0 };
-        let (end, before) = self.job.env.leases.give_back(&back);
-        let key = late_key(&self.job.key, end, &before);
+        let request = ReturnChunks { job, attempt, from: 0, stop: false, keep: true, grace_s: 0 };
+        let (end, before) = self.job.env.leases.give_back(&request);
+        let key = return_key(&self.job.key, end, &before);
         let returned = v1::BlocksReturned { job: job.to_vec(), attempt, end, before };
         let report = convert::report(&key, 0, Kind::BlocksReturned(returned));
-        self.job.mailbox.tell(Event::Declared { report }).await;
+        self.job.mailbox.send(Event::Declared { report }).await;
     }
 
-    /// Waits while other launchers have tasks that they have not begun: they come back if another one takes long. Answers whether there are some to run.
-    async fn wait_for_more(&self, ending: &mut Listener) -> bool {
+    /// Waits while other launchers have queued tasks, which they may hand back. Returns whether there are tasks to run.
+    async fn wait_for_more(&self, stop: &mut StopListener) -> bool {
         loop {
             let mut changed = pin!(self.changed.notified());
             changed.as_mut().enable();
             {
-                let left = self.left();
-                if left.has_some() || left.ahead == 0 || left.ending.is_given() {
-                    return left.has_some();
+                let pending = self.pending();
+                if pending.has_ready() || pending.queued == 0 || pending.stop.is_set() {
+                    return pending.has_ready();
                 }
             }
             tokio::select! {
                 () = changed => {}
-                _ = ending.next() => return false,
+                _ = stop.next() => return false,
             }
         }
     }
 
-    /// Waits for what a task takes of this machine.
-    async fn room(&self, form: &ResourceVariant) -> Room {
-        let workplace = &self.job.env.workplace;
-        let place = workplace.place(self.array).await;
-        let cores = workplace.cores(form.cores).await;
-        let memory = workplace.memory(&self.array.spec).await;
-        let cards = workplace.cards(form).await;
-        Room { cores, cards, _others: (place, memory, workplace.resources(form).await) }
+    /// Waits for and allocates the machine resources that a task needs.
+    async fn allocate(&self, variant: &ResourceVariant) -> TaskAllocation {
+        let workspace = &self.job.env.workspace;
+        let task_permit = workspace.task_permit(self.array).await;
+        let cores = workspace.cores(variant.cores).await;
+        let memory = workspace.memory(&self.array.spec).await;
+        let gpus = workspace.gpus(variant).await;
+        TaskAllocation { cores, gpus, _others: (task_permit, memory, workspace.resources(variant).await) }
     }
 
-    /// The next task that nobody has.
-    async fn take(&self) -> Option<Order> {
-        let (next, all_begun) = {
-            let mut left = self.left();
-            if left.ending.is_given() || left.trial.has_failed() {
+    /// Takes the next task to dispatch.
+    async fn next_request(&self) -> Option<LaunchRequest> {
+        let (next, all_started) = {
+            let mut pending = self.pending();
+            if pending.stop.is_set() || pending.trial.has_failed() {
                 return None;
             }
-            let again = left.again.pop();
-            let next = again.or_else(|| left.take().map(|index| (index, 1)));
-            let all_begun = left.next == left.end && !left.told;
-            left.told |= all_begun;
-            (next, all_begun)
+            let again = pending.retries.pop();
+            let next = again.or_else(|| pending.take().map(|index| (index, 1)));
+            let all_started = pending.next == pending.end && !pending.draining_sent;
+            pending.draining_sent |= all_started;
+            (next, all_started)
         };
-        if all_begun {
-            self.job.mailbox.tell(Event::Draining { key: self.job.key.to_string() }).await;
+        if all_started {
+            self.job.mailbox.send(Event::Draining { key: self.job.key.to_string() }).await;
         }
         let (index, attempt) = next?;
-        Some(self.texts.order(index, attempt))
+        Some(self.parameters.request(index, attempt))
     }
 
-    /// A task that failed is tried again while it may be; otherwise its record counts.
-    async fn judge(&self, order: &Order, mut finished: Finished) {
-        finished.record.stands_for = order.stands_for;
+    /// Handles a finished attempt: retries a failed task if it has retries left, and otherwise forwards its record.
+    async fn finish_attempt(&self, request: &LaunchRequest, mut finished: FinishedTask) {
+        finished.record.stands_for = request.stands_for;
         let failed = {
-            let mut left = self.left();
-            // What was told to end says nothing of the program.
-            if left.ending.is_given() { None } else { left.trial.take(&finished.record, self.is_private()) }
+            let mut pending = self.pending();
+            // A task that was stopped reveals nothing about whether the program works.
+            if pending.stop.is_set() { None } else { pending.trial.record_result(&finished.record, self.is_private()) }
         };
-        if let Some(why) = failed {
-            return self.give_back(order, why).await;
+        if let Some(reason) = failed {
+            return self.give_back(request, reason).await;
         }
-        if !succeeded(&finished.record) && order.attempt <= self.array.spec.retries {
-            let mut left = self.left();
-            if !left.ending.is_given() {
-                left.again.push((order.index, order.attempt + 1));
-                left.failed.insert(order.index, finished.last_words());
+        if !succeeded(&finished.record) && request.attempt <= self.array.spec.retries {
+            let mut pending = self.pending();
+            if !pending.stop.is_set() {
+                pending.retries.push((request.index, request.attempt + 1));
+                pending.failed.insert(request.index, finished.into_failure_record());
                 return;
             }
         }
-        self.hand_on(order, finished).await;
+        self.forward(request, finished).await;
     }
 
-    /// Leaves a task to others that failed where none has succeeded.
-    async fn give_back(&self, order: &Order, detail: String) {
-        // Until something succeeds nothing more begins: others can have the room.
-        self.job.mailbox.tell(Event::Draining { key: self.job.key.to_string() }).await;
+    /// Returns a failed task to the scheduler, because no task of the job has succeeded on this machine.
+    async fn give_back(&self, request: &LaunchRequest, detail: String) {
+        // Nothing more starts until a task succeeds, so other leases can use the capacity.
+        self.job.mailbox.send(Event::Draining { key: self.job.key.to_string() }).await;
         if self.array.spec.chunks().block_tasks > 1 {
-            // Its block goes with the rest of the lease, unless the program works here after all.
-            self.left().again.push((order.index, order.attempt));
+            // The task's chunk is returned with the rest of the lease, unless the program turns out to work here.
+            self.pending().retries.push((request.index, request.attempt));
             return;
         }
-        let block = u32::try_from(order.index).unwrap_or(u32::MAX);
+        let chunk = u32::try_from(request.index).unwrap_or(u32::MAX);
         let failed = v1::TaskFailed {
             job: self.array.job.to_vec(),
             attempt: self.array.attempt,
             reason: PROGRAM.to_owned(),
             detail,
-            block: Some(block),
+            block: Some(chunk),
             false_delta: None,
         };
-        let report = convert::report(&self.job.key, GIVEN_BACK_FROM | block, Kind::TaskFailed(failed));
-        self.job.mailbox.tell(Event::Declared { report }).await;
+        let report = convert::report(&self.job.key, RETURNED_REPORT_BASE | chunk, Kind::TaskFailed(failed));
+        self.job.mailbox.send(Event::Declared { report }).await;
     }
 
-    async fn hand_on(&self, order: &Order, mut finished: Finished) {
-        finished.record.stands_for = order.stands_for;
-        finished.record.last_failed = self.left().failed.remove(&order.index).map(Box::new);
-        // Nobody listens any more when the lease has ended.
+    async fn forward(&self, request: &LaunchRequest, mut finished: FinishedTask) {
+        finished.record.stands_for = request.stands_for;
+        finished.record.last_failed = self.pending().failed.remove(&request.index).map(Box::new);
+        // The receiver is gone if the lease has ended.
         self.done.send(finished).await.ok();
     }
 
-    /// A launcher is gone: one of its tasks killed it, or the system did for want of memory. Which one shows when each runs alone, again and
-    /// again: it may also have been somebody on this machine.
-    async fn bury(&self, orders: Vec<Order>) {
-        let alone = match orders.as_slice() {
-            [order] => Some(order).filter(|order| self.left().bury(order.index) >= BURIED_MAX),
+    /// Handles a launcher that died, killed by one of its tasks or by the OOM killer. Its tasks are retried one at a time to find the culprit, and several times, since a local user may have killed it.
+    async fn handle_launcher_crash(&self, requests: Vec<LaunchRequest>) {
+        let alone = match requests.as_slice() {
+            [request] => Some(request).filter(|request| self.pending().record_crash(request.index) >= LAUNCHER_CRASHES_MAX),
             _ => None,
         };
-        if let Some(order) = alone {
+        if let Some(request) = alone {
             let (end, code) = (SIGNALLED.to_owned(), Signal::KILL.as_raw());
-            let record = TaskRecord { end, code, ..record_of(order) };
-            return self.judge(order, record.into()).await;
+            let record = TaskRecord { end, code, ..initial_record(request) };
+            return self.finish_attempt(request, record.into()).await;
         }
-        let mut left = self.left();
-        left.alone = true;
-        left.again.extend(orders.iter().rev().map(|order| (order.index, order.attempt)));
+        let mut pending = self.pending();
+        pending.alone = true;
+        pending.retries.extend(requests.iter().rev().map(|request| (request.index, request.attempt)));
     }
 
-    /// Whether the ledger must learn nothing of what its tasks are told and write.
+    /// Whether the tasks' inputs and outputs must be kept out of the public ledger.
     fn is_private(&self) -> bool {
         self.array.private_vault().is_some()
     }
 
-    fn left(&self) -> MutexGuard<'_, Left> {
-        self.left.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pending(&self) -> MutexGuard<'_, PendingTasks> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Whether a task was ended by whoever wants all to end.
-fn was_told(record: &TaskRecord) -> bool {
+/// Whether a task was terminated by SIGTERM, as in a system shutdown.
+fn was_terminated(record: &TaskRecord) -> bool {
     record.end == SIGNALLED && record.code == Signal::TERM.as_raw()
 }
 
-fn unable(error: io::Error) -> Failure {
+fn launch_failure(error: io::Error) -> Failure {
     Failure::Internal(format!("programs cannot be started here: {error}"))
 }
 
-/// The name of a report of what came back late. Reports of one name count once, so it says which tasks they are: each goes back only once.
-fn late_key(lease: &str, end: u32, before: &[u32]) -> String {
+/// Returns the key of a report that returns handed-back tasks. Reports are deduplicated by key, so the key identifies the tasks, each of which is returned only once.
+fn return_key(lease: &str, end: u32, before: &[u32]) -> String {
     format!("late/{lease}/{end}/{}", before.first().unwrap_or(&end))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::late_key;
+    use super::return_key;
 
     #[test]
     fn returns_of_as_many_tasks_have_different_names() {
-        let [one, other] = [[5], [9]].map(|before| late_key("array/a/1", 31, &before));
+        let [one, other] = [[5], [9]].map(|before| return_key("array/a/1", 31, &before));
         assert_ne!(one, other);
-        assert_eq!(late_key("array/a/1", 31, &[]), late_key("array/a/1", 31, &[]), "nothing new is said once");
+        assert_eq!(return_key("array/a/1", 31, &[]), return_key("array/a/1", 31, &[]), "an identical return has the same key");
     }
 }

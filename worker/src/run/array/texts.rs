@@ -1,29 +1,29 @@
-//! What tasks are told besides their arguments: a line of a text each, and the index that each stands for.
+//! The per-task parameters besides arguments: each task's input line, and the index that its program sees.
 
 use super::super::{Failure, Job};
-use crate::{agent::Array, launcher::wire::Order};
+use crate::{agent::Array, launcher::wire::LaunchRequest};
 use std::sync::Arc;
 
-/// Largest artifact of lines.
+/// The maximum size of an artifact of input lines.
 const BYTES_MAX: u64 = 1 << 30;
 
-/// The texts of an array.
+/// The input lines and index mapping of an array job.
 #[derive(Debug, Default)]
-pub(super) struct Texts {
-    /// By the first task that each belongs to, ascending; none: tasks have no lines.
+pub(super) struct TaskParameters {
+    /// The blocks of lines in ascending order, each with the index of its first task. Empty if tasks have no lines.
     lines: Vec<(u64, Lines)>,
     indices: Option<Lines>,
-    /// Number of the lease that they are for.
+    /// The number of the lease that the parameters belong to.
     lease: u32,
 }
 
-impl Texts {
+impl TaskParameters {
     pub(super) async fn fetch(job: &Job, array: &Array) -> Result<Self, Failure> {
         let tasks = array.spec.tasks;
         let (mut lines, mut indices) = (Vec::new(), None);
-        let blocks = array.spec.chunks();
-        let mut leased = blocks.start(array.first)..blocks.start(array.end);
-        // As many lines as the highest index needs.
+        let chunks = array.spec.chunks();
+        let mut leased = chunks.start(array.first)..chunks.start(array.end);
+        // The number of lines needed to cover the highest index.
         let mut needed = tasks;
         if let Some(hash) = &array.program.indices {
             let text = Lines::new(job.fetch(hash, BYTES_MAX).await?, tasks)?;
@@ -35,7 +35,7 @@ impl Texts {
         let parts =
             array.program.lines.iter().map(|hash| (0, hash)).chain(more.iter().map(|(first, hash)| (*first, hash)));
         for ((first, hash), end) in parts.zip(more.iter().map(|(first, _)| *first).chain([needed])) {
-            // Of those that were appended only what this lease needs.
+            // Download only the appended blocks of lines that this lease needs.
             if first < leased.end && leased.start < end {
                 lines.push((first, Lines::new(job.fetch(hash, BYTES_MAX).await?, end.saturating_sub(first))?));
             }
@@ -43,36 +43,36 @@ impl Texts {
         Ok(Self { lines, indices, lease: array.attempt })
     }
 
-    /// The index that a task is told instead of its own.
+    /// Returns the index that a task's program sees instead of its own, if the job remaps indices.
     pub(super) fn stands_for(&self, index: u64) -> Option<u64> {
         self.indices.as_ref().and_then(|indices| indices.line(index).parse().ok())
     }
 
-    /// What the task of an index is told.
-    pub(super) fn order(&self, index: u64, attempt: u32) -> Order {
+    /// Builds the launcher request for the task with this index.
+    pub(super) fn request(&self, index: u64, attempt: u32) -> LaunchRequest {
         let stands_for = self.stands_for(index);
         let at = stands_for.unwrap_or(index);
         let part = self.lines.iter().rfind(|(first, _)| *first <= at);
         let line = part.map(|(first, lines)| lines.line(at.saturating_sub(*first)));
-        Order { index, attempt, line, stands_for, lease: self.lease, ..Order::default() }
+        LaunchRequest { index, attempt, line, stands_for, lease: self.lease, ..LaunchRequest::default() }
     }
 }
 
-/// Lines whose beginning is kept: one in so many, since a text may have more of them than there is memory for.
+/// The offset of every Nth line is indexed, since a text may have too many lines to index them all in memory.
 const MARKED_EVERY: u64 = 64;
 
 /// A text with a line for each task.
 #[derive(Debug)]
 struct Lines {
     text: Arc<[u8]>,
-    /// Where every [`MARKED_EVERY`]th begins.
+    /// The byte offset of every [`MARKED_EVERY`]th line.
     marks: Vec<u32>,
 }
 
 impl Lines {
     fn new(text: Arc<[u8]>, tasks: u64) -> Result<Self, Failure> {
         if let Err(error) = str::from_utf8(&text) {
-            // Changed, it could be the name of another file.
+            // Refuse invalid UTF-8 instead of replacing it, because a changed line could name a different file.
             let before = text.iter().take(error.valid_up_to()).filter(|byte| **byte == b'\n').count();
             return Err(Failure::BadData(format!("line {} of its list is not UTF-8", before + 1)));
         }
@@ -89,16 +89,16 @@ impl Lines {
         Ok(Self { text, marks })
     }
 
-    /// A task's line without its end.
+    /// Returns a task's line without its line ending.
     fn line(&self, index: u64) -> String {
         let mark = usize::try_from(index / MARKED_EVERY).ok().and_then(|mark| self.marks.get(mark));
         let from = mark.and_then(|from| self.text.get(*from as usize..)).unwrap_or_default();
-        let behind = usize::try_from(index % MARKED_EVERY).unwrap_or_default();
-        let line = from.split_inclusive(|byte| *byte == b'\n').nth(behind).unwrap_or_default();
+        let lines_to_skip = usize::try_from(index % MARKED_EVERY).unwrap_or_default();
+        let line = from.split_inclusive(|byte| *byte == b'\n').nth(lines_to_skip).unwrap_or_default();
         String::from_utf8_lossy(line).trim_end_matches(['\n', '\r']).to_owned()
     }
 
-    /// The highest of the indices in the first lines.
+    /// Parses the first `tasks` lines as indices and returns the highest.
     fn highest(&self, tasks: u64) -> Result<u64, Failure> {
         let number = |at| {
             let line = self.line(at);
@@ -119,7 +119,7 @@ mod tests {
         assert_eq!((0..4).map(|index| lines.line(index)).collect::<Vec<_>>(), ["a b", "", "c", ""]);
         assert!(matches!(Lines::new(Arc::from(&b"a\nb\n"[..]), 3), Err(Failure::BadData(_))));
         let latin = Lines::new(Arc::from(&b"a\ncaf\xe9\n"[..]), 2);
-        assert!(matches!(latin, Err(Failure::BadData(why)) if why.contains("line 2")));
+        assert!(matches!(latin, Err(Failure::BadData(reason)) if reason.contains("line 2")));
         assert!(Lines::new(Arc::from(&b"a\nb\n"[..]), 2).is_ok());
         let numbers: String = (0..1_000).map(|number| format!("{number}\n")).collect();
         let lines = Lines::new(Arc::from(numbers.as_bytes()), 1_000).unwrap();
@@ -131,11 +131,11 @@ mod tests {
         let text = |text: &'static str, tasks| Lines::new(Arc::from(text.as_bytes()), tasks).unwrap();
         let indices = text("2\n0\n", 2);
         assert_eq!(indices.highest(2).unwrap(), 2);
-        assert!(matches!(text("2\nx\n", 2).highest(2), Err(Failure::BadData(why)) if why.contains("line 2")));
-        let texts = Texts { lines: vec![(0, text("a\nb\nc\n", 3))], indices: Some(indices), lease: 7 };
-        let told = [0, 1].map(|index| texts.order(index, 1)).map(|order| (order.index, order.told(), order.line));
-        assert_eq!(told, [(0, 2, Some("c".to_owned())), (1, 0, Some("a".to_owned()))]);
-        let texts = Texts { lines: vec![(0, text("a\nb\n", 2)), (2, text("c\nd\n", 2))], indices: None, lease: 7 };
-        assert_eq!([1, 2, 3].map(|index| texts.order(index, 1).line.unwrap()), ["b", "c", "d"]);
+        assert!(matches!(text("2\nx\n", 2).highest(2), Err(Failure::BadData(reason)) if reason.contains("line 2")));
+        let parameters = TaskParameters { lines: vec![(0, text("a\nb\nc\n", 3))], indices: Some(indices), lease: 7 };
+        let seen = [0, 1].map(|index| parameters.request(index, 1)).map(|request| (request.index, request.visible_index(), request.line));
+        assert_eq!(seen, [(0, 2, Some("c".to_owned())), (1, 0, Some("a".to_owned()))]);
+        let parameters = TaskParameters { lines: vec![(0, text("a\nb\n", 2)), (2, text("c\nd\n", 2))], indices: None, lease: 7 };
+        assert_eq!([1, 2, 3].map(|index| parameters.request(index, 1).line.unwrap()), ["b", "c", "d"]);
     }
 }

@@ -1,28 +1,27 @@
-//! Whether an array's program works on this machine. Until one of its tasks has succeeded here, one that fails may fail for what this machine lacks:
-//! then others are to run it, as long as there are any.
+//! Determines whether an array job's program works on this machine. Until a task has succeeded here, a failure may be due to something that this machine lacks, so the task is returned for other machines to run, as long as there are any.
 
 use super::outcome::succeeded;
 use crate::{
     agent::Array,
     launcher::{INCOMPLETE, NOT_STARTED, SIGNALLED, TIMED_OUT},
-    text::cut,
+    text::truncate,
 };
 use matrixai_proto::v1::TaskRecord;
 
-/// Whoever ran so long, microseconds, could run here; and on every other machine it would take as long to fail.
+/// A task that ran for this many microseconds evidently can run here, and would take as long to fail on any other machine.
 const WORKS_AFTER_US: u64 = 600_000_000;
-/// How much of what a task wrote last is told, bytes.
+/// The maximum number of bytes of a task's last error line that are reported.
 const LINE_BYTES_MAX: usize = 160;
 
-/// What is known of it.
+/// The state of a program's trial on this machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) enum Trial {
-    /// A task has succeeded here, or nobody else could run it.
+    /// A task has succeeded here, or no other machine could run the job.
     #[default]
     Over,
-    /// Nothing has ended.
+    /// No task has finished yet.
     Open,
-    /// What came of the last task that failed; none has succeeded.
+    /// No task has succeeded. The value describes the last failure.
     Failed(String),
 }
 
@@ -31,8 +30,8 @@ impl Trial {
         if array.unproven { Self::Open } else { Self::Over }
     }
 
-    /// Takes note of a task that has ended. Answers what others are to know if they are to run it: of a `private` one nothing that it wrote.
-    pub(super) fn take(&mut self, record: &TaskRecord, private: bool) -> Option<String> {
+    /// Records a finished task. Returns a description of the failure if the task should be returned to the scheduler. For a `private` job the description includes none of its output.
+    pub(super) fn record_result(&mut self, record: &TaskRecord, private: bool) -> Option<String> {
         if *self == Self::Over || record.end == TIMED_OUT || record.ran_us >= WORKS_AFTER_US {
             return None;
         }
@@ -40,19 +39,19 @@ impl Trial {
             *self = Self::Over;
             return None;
         }
-        let why = told(record, if private { &[] } else { &record.stderr });
-        *self = Self::Failed(why.clone());
-        Some(why)
+        let reason = describe_failure(record, if private { &[] } else { &record.stderr });
+        *self = Self::Failed(reason.clone());
+        Some(reason)
     }
 
-    /// Whether nothing more is to begin here.
+    /// Whether the trial has failed, so that no more tasks start here.
     pub(super) const fn has_failed(&self) -> bool {
         matches!(self, Self::Failed(_))
     }
 }
 
-/// What came of a task that failed, as a part of a sentence.
-fn told(record: &TaskRecord, errors: &[u8]) -> String {
+/// Describes a task's failure as a sentence fragment.
+fn describe_failure(record: &TaskRecord, errors: &[u8]) -> String {
     let (task, code) = (record.stands_for.unwrap_or(record.index), record.code);
     let how = match record.end.as_str() {
         SIGNALLED => format!("was ended by signal {code}"),
@@ -62,9 +61,9 @@ fn told(record: &TaskRecord, errors: &[u8]) -> String {
     };
     let written = String::from_utf8_lossy(errors);
     let last = written.lines().rev().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default();
-    // It must not steer the terminal of whoever reads it.
+    // Strip control characters, so that the output cannot control the reader's terminal.
     let last: String = last.chars().filter(|character| !character.is_control()).collect();
-    let last = cut(last.trim_end_matches('.'), LINE_BYTES_MAX);
+    let last = truncate(last.trim_end_matches('.'), LINE_BYTES_MAX);
     if last.is_empty() { format!("task {task} {how}") } else { format!("task {task} {how}: {last}") }
 }
 
@@ -77,16 +76,16 @@ mod tests {
     }
 
     #[test]
-    fn what_fails_before_anything_succeeds_is_for_others() {
+    fn failures_before_the_first_success_are_returned() {
         let mut trial = Trial::Open;
         let missing = record("exited", 127, "trying\nsh: 1: \u{1b}blender: not found.\n\n");
-        assert_eq!(trial.take(&missing, false).as_deref(), Some("task 3 exited with 127: sh: 1: blender: not found"));
-        assert_eq!(Trial::Open.take(&missing, true).as_deref(), Some("task 3 exited with 127"));
+        assert_eq!(trial.record_result(&missing, false).as_deref(), Some("task 3 exited with 127: sh: 1: blender: not found"));
+        assert_eq!(Trial::Open.record_result(&missing, true).as_deref(), Some("task 3 exited with 127"));
         assert!(trial.has_failed());
-        assert_eq!(trial.take(&record(TIMED_OUT, 0, ""), false), None, "every machine would wait as long");
-        assert_eq!(trial.take(&TaskRecord { ran_us: WORKS_AFTER_US, ..missing.clone() }, false), None);
-        assert_eq!(trial.take(&record("exited", 0, ""), false), None);
-        assert_eq!((trial.take(&missing, false), trial.has_failed()), (None, false), "it works here");
-        assert_eq!(Trial::Open.take(&record(SIGNALLED, 9, ""), false).as_deref(), Some("task 3 was ended by signal 9"));
+        assert_eq!(trial.record_result(&record(TIMED_OUT, 0, ""), false), None, "a timeout would occur on every machine");
+        assert_eq!(trial.record_result(&TaskRecord { ran_us: WORKS_AFTER_US, ..missing.clone() }, false), None);
+        assert_eq!(trial.record_result(&record("exited", 0, ""), false), None);
+        assert_eq!((trial.record_result(&missing, false), trial.has_failed()), (None, false), "it works here");
+        assert_eq!(Trial::Open.record_result(&record(SIGNALLED, 9, ""), false).as_deref(), Some("task 3 was ended by signal 9"));
     }
 }

@@ -1,8 +1,7 @@
-//! Checkpoints and deltas, wherever they are: on this disk, with a coordinator, or nowhere. Each is a function of the order and the beacon, so
-//! what is lost is computed again, and must come to the hash that the ledger has.
+//! Obtains checkpoints and deltas from this disk or a coordinator, or recomputes them. Each is a deterministic function of the job and the beacon, so a recomputed one must match the hash in the ledger.
 
-use super::learner::Learner;
-use crate::{agent::State, run::Failure};
+use super::trainer::ModelHandle;
+use crate::{agent::TrainingState, run::Failure};
 use matrixai_language::rounds::{
     checkpoint::{DeltaSum, LanguageCheckpoint},
     delta::{self, BadDelta},
@@ -15,162 +14,162 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a checkpoint is waited for that a member is to show: so long, and what its bytes take at 10 Mbit/s.
-const SHOWING_WAIT: Duration = Duration::from_secs(15);
+/// The time to wait for a checkpoint that another member is uploading, in addition to its transfer time at 10 Mbit/s.
+const UPLOAD_WAIT: Duration = Duration::from_secs(15);
 const LINK_BYTES_PER_S: u64 = 1_250_000;
 
-/// The weights of the checkpoint behind so many rounds.
-pub(super) async fn weights(learner: &Learner<'_>, round: u32, hash: &Hash) -> Result<Weights, Failure> {
+/// Returns the weights of the checkpoint after `round` rounds.
+pub(super) async fn weights(trainer: &ModelHandle<'_>, round: u32, hash: &Hash) -> Result<Weights, Failure> {
     if round > 0
-        && let Some(weights) = shown(learner, hash).await?
+        && let Some(weights) = await_weights(trainer, hash).await?
     {
         return Ok(weights);
     }
-    Ok(rebuilt(learner, round).await?.weights)
+    Ok(rebuild(trainer, round).await?.weights)
 }
 
-/// The same with its outer momentum.
+/// Returns the checkpoint after `round` rounds, including its outer momentum.
 pub(super) async fn checkpoint(
-    learner: &Learner<'_>,
+    trainer: &ModelHandle<'_>,
     round: u32,
-    named: &State,
+    expected: &TrainingState,
 ) -> Result<LanguageCheckpoint, Failure> {
     if round > 0
-        && let Some(weights) = shown(learner, &named.weights).await?
-        && let Some(momentum) = shown(learner, &named.momentum).await?
+        && let Some(weights) = await_weights(trainer, &expected.weights).await?
+        && let Some(momentum) = await_weights(trainer, &expected.momentum).await?
     {
         return Ok(LanguageCheckpoint { weights, momentum, diverged_at: None });
     }
-    rebuilt(learner, round).await
+    rebuild(trainer, round).await
 }
 
-/// The checkpoint behind a round (from 0), of the one before it and these deltas.
+/// Computes the checkpoint after a round (counted from 0), from the previous checkpoint and these deltas.
 pub(super) async fn next(
-    learner: &Learner<'_>,
+    trainer: &ModelHandle<'_>,
     before: LanguageCheckpoint,
     round: u32,
     deltas: &[Hash],
 ) -> Result<LanguageCheckpoint, Failure> {
-    let mut sum = DeltaSum::new(&learner.course());
+    let mut sum = DeltaSum::new(&trainer.course());
     for (virtual_worker, hash) in (0..).zip(deltas) {
-        let delta = match found(learner, hash, delta::bytes(learner.course().language)).await {
+        let delta = match try_load(trainer, hash, delta::bytes(trainer.course().language)).await {
             Ok(Some(delta)) => delta,
-            // That it is too long is a coordinator's word, on which nobody is accused.
+            // Only a coordinator claims that the delta is too large, so recompute it instead of accusing a member.
             Ok(None) | Err(Failure::BadData(_)) => {
-                tracing::warn!(round, virtual_worker, "a delta is lost: it is computed again");
-                computed(learner, before.weights.clone(), (round, virtual_worker), hash).await?
+                tracing::warn!(round, virtual_worker, "a delta is unavailable; recomputing it");
+                recompute_delta(trainer, before.weights.clone(), (round, virtual_worker), hash).await?
             }
             Err(failure) => return Err(failure),
         };
-        let added = learner.compute(move |course, _, _| Some(sum.add(course, &delta).map(|()| sum)));
+        let added = trainer.compute(move |course, _, _| Some(sum.add(course, &delta).map(|()| sum)));
         sum = added.await?.map_err(|BadDelta| Failure::FalseDelta(virtual_worker, *hash))?;
     }
-    learner.compute(move |course, _, _| Some(before.next(course, &sum))).await
+    trainer.compute(move |course, _, _| Some(before.next(course, &sum))).await
 }
 
-/// Computes the first segment of a round (from 0) that is said to have diverged. That claim takes five bytes and ends the training.
+/// Recomputes the first segment of a round (counted from 0) that is claimed to have diverged. The claim is only five bytes and ends the training job, so it must be verified.
 pub(super) async fn confirm_divergence(
-    learner: &Learner<'_>,
+    trainer: &ModelHandle<'_>,
     round: u32,
-    before: &State,
+    before: &TrainingState,
     deltas: &[Hash],
 ) -> Result<(), Failure> {
     for (virtual_worker, hash) in (0..).zip(deltas) {
-        if learner.kept(hash).await.is_some_and(|delta| delta::is_divergence(&delta)) {
-            let start = weights(learner, round, &before.weights).await?;
-            return computed(learner, start, (round, virtual_worker), hash).await.map(drop);
+        if trainer.read_stored(hash).await.is_some_and(|delta| delta::is_divergence(&delta)) {
+            let start = weights(trainer, round, &before.weights).await?;
+            return recompute_delta(trainer, start, (round, virtual_worker), hash).await.map(drop);
         }
     }
     Ok(())
 }
 
-async fn computed(
-    learner: &Learner<'_>,
+async fn recompute_delta(
+    trainer: &ModelHandle<'_>,
     start: Weights,
     (round, virtual_worker): (u32, u32),
     hash: &Hash,
 ) -> Result<Arc<[u8]>, Failure> {
-    let segment = learner.segment(Arc::new(start), round, virtual_worker).await?;
+    let segment = trainer.segment(Arc::new(start), round, virtual_worker).await?;
     if segment.delta_hash != *hash {
         return Err(Failure::FalseDelta(virtual_worker, *hash));
     }
     let delta: Arc<[u8]> = segment.delta.into();
-    learner.keep(Arc::clone(&delta)).await?;
+    trainer.store(Arc::clone(&delta)).await?;
     Ok(delta)
 }
 
-/// Goes through the rounds again, from the newest checkpoint before this one that is to be had.
-async fn rebuilt(learner: &Learner<'_>, round: u32) -> Result<LanguageCheckpoint, Failure> {
+/// Recomputes a checkpoint by replaying the rounds since the newest available earlier one.
+async fn rebuild(trainer: &ModelHandle<'_>, round: u32) -> Result<LanguageCheckpoint, Failure> {
     if round == 0 {
-        return Ok(learner.first());
+        return Ok(trainer.initial_checkpoint());
     }
-    tracing::warn!(round, "a checkpoint is nowhere: it is made again");
-    let chain = learner.chain().await?;
+    tracing::warn!(round, "a checkpoint is unavailable; recomputing it");
+    let chain = trainer.chain().await?;
     let chain = chain.get(..=round as usize).ok_or_else(|| Failure::internal("the ledger lacks a round"))?;
-    let (mut made, mut from) = (learner.first(), 0);
+    let (mut created, mut from) = (trainer.initial_checkpoint(), 0);
     for earlier in (1..round).rev() {
-        // Coordinators hold none but the newest.
-        if let Some(there) = at_hand(learner, &chain[earlier as usize], earlier + 1 == round).await? {
-            (made, from) = (there, earlier);
+        // Coordinators hold only the newest checkpoint.
+        if let Some(available) = try_load_checkpoint(trainer, &chain[earlier as usize], earlier + 1 == round).await? {
+            (created, from) = (available, earlier);
             break;
         }
     }
-    for (before, figure) in (from..).zip(&chain[from as usize + 1..]) {
-        let deltas: Vec<Hash> = figure.deltas.iter().map(|delta| hash(delta)).collect::<Result<_, _>>()?;
-        let unmade = || Failure::BadData(format!("checkpoint {} is not what its deltas give", figure.round));
-        made = match next(learner, made, before, &deltas).await {
-            // The ledger takes an accusation only for the round that is open.
-            Err(Failure::FalseDelta(..)) => return Err(unmade()),
-            made => made?,
+    for (before, entry) in (from..).zip(&chain[from as usize + 1..]) {
+        let deltas: Vec<Hash> = entry.deltas.iter().map(|delta| hash(delta)).collect::<Result<_, _>>()?;
+        let mismatch = || Failure::BadData(format!("checkpoint {} is not what its deltas give", entry.round));
+        created = match next(trainer, created, before, &deltas).await {
+            // The ledger accepts an accusation only for the current round.
+            Err(Failure::FalseDelta(..)) => return Err(mismatch()),
+            created => created?,
         };
-        if learner.keep_checkpoint(&made).await? != (hash(&figure.weights)?, hash(&figure.momentum)?) {
-            return Err(unmade());
+        if trainer.store_checkpoint(&created).await? != (hash(&entry.weights)?, hash(&entry.momentum)?) {
+            return Err(mismatch());
         }
     }
-    Ok(made)
+    Ok(created)
 }
 
-async fn at_hand(
-    learner: &Learner<'_>,
-    figure: &v1::RoundFigure,
-    ask: bool,
+async fn try_load_checkpoint(
+    trainer: &ModelHandle<'_>,
+    entry: &v1::RoundFigure,
+    may_download: bool,
 ) -> Result<Option<LanguageCheckpoint>, Failure> {
-    let named = hash(&figure.weights)?;
-    if (ask || learner.kept(&named).await.is_some())
-        && let Some(weights) = numbers(learner, &named).await?
-        && let Some(momentum) = numbers(learner, &hash(&figure.momentum)?).await?
+    let expected = hash(&entry.weights)?;
+    if (may_download || trainer.read_stored(&expected).await.is_some())
+        && let Some(weights) = try_load_weights(trainer, &expected).await?
+        && let Some(momentum) = try_load_weights(trainer, &hash(&entry.momentum)?).await?
     {
         return Ok(Some(LanguageCheckpoint { weights, momentum, diverged_at: None }));
     }
     Ok(None)
 }
 
-/// Numbers that a member may be storing just now.
-async fn shown(learner: &Learner<'_>, hash: &Hash) -> Result<Option<Weights>, Failure> {
-    let travel = Duration::from_secs(4 * learner.context.spec.parameters() / LINK_BYTES_PER_S);
-    let until = Instant::now() + SHOWING_WAIT + travel;
+/// Downloads weights that another member may still be uploading, waiting for a limited time.
+async fn await_weights(trainer: &ModelHandle<'_>, hash: &Hash) -> Result<Option<Weights>, Failure> {
+    let transfer_time = Duration::from_secs(4 * trainer.context.spec.parameters() / LINK_BYTES_PER_S);
+    let until = Instant::now() + UPLOAD_WAIT + transfer_time;
     loop {
-        // Each try asks all coordinators several times, with pauses.
-        let numbers = numbers(learner, hash).await?;
-        if numbers.is_some() || Instant::now() >= until {
-            return Ok(numbers);
+        // Each attempt asks all coordinators several times, with backoff.
+        let loaded = try_load_weights(trainer, hash).await?;
+        if loaded.is_some() || Instant::now() >= until {
+            return Ok(loaded);
         }
     }
 }
 
-async fn numbers(learner: &Learner<'_>, hash: &Hash) -> Result<Option<Weights>, Failure> {
-    let spec = &learner.context.spec;
-    let bytes = found(learner, hash, 4 * spec.parameters()).await?;
+async fn try_load_weights(trainer: &ModelHandle<'_>, hash: &Hash) -> Result<Option<Weights>, Failure> {
+    let spec = &trainer.context.spec;
+    let bytes = try_load(trainer, hash, 4 * spec.parameters()).await?;
     bytes.map(|bytes| Weights::from_bytes(spec, &bytes).map_err(Failure::bad_data)).transpose()
 }
 
-/// An artifact from this disk or a coordinator, kept from now on.
-async fn found(learner: &Learner<'_>, hash: &Hash, bytes_max: u64) -> Result<Option<Arc<[u8]>>, Failure> {
-    if let Some(bytes) = learner.kept(hash).await {
+/// Returns an artifact from this disk or a coordinator, and stores it locally.
+async fn try_load(trainer: &ModelHandle<'_>, hash: &Hash, bytes_max: u64) -> Result<Option<Arc<[u8]>>, Failure> {
+    if let Some(bytes) = trainer.read_stored(hash).await {
         return Ok(Some(bytes));
     }
-    match learner.job.fetch(hash, bytes_max).await {
-        Ok(bytes) => learner.keep(Arc::clone(&bytes)).await.map(|_| Some(bytes)),
+    match trainer.job.fetch(hash, bytes_max).await {
+        Ok(bytes) => trainer.store(Arc::clone(&bytes)).await.map(|_| Some(bytes)),
         Err(Failure::LostInput(_)) => Ok(None),
         Err(failure) => Err(failure),
     }

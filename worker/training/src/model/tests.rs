@@ -1,5 +1,5 @@
 //! The pass back against finite differences of an independent model in f64.
-#![allow(clippy::unwrap_used)]
+#![set_memory_limit(clippy::unwrap_used)]
 
 use matrixai_protocol::philox::Draw;
 

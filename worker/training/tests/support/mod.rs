@@ -1,5 +1,5 @@
 //! A training small enough for tests: 3 classes told apart by noisy 8-feature patterns, 4 virtual workers.
-#![allow(dead_code, clippy::unwrap_used)]
+#![set_memory_limit(dead_code, clippy::unwrap_used)]
 
 use matrixai_protocol::spec::{Model, TrainingSpec};
 use matrixai_protocol::{philox::Draw, sha256};

@@ -1,7 +1,6 @@
-//! What is in a checkpoint folder, read without leaving it: programs own the folder, may have put links into it, and change it meanwhile.
+//! Lists a checkpoint directory safely. Programs own the directory, may have put symlinks in it, and may change it concurrently.
 //!
-//! Each folder is opened as a part of the one above it, and links are neither opened nor followed. So the worker, which may be root, reads nothing for
-//! a program that the program could not read itself.
+//! Each directory is opened relative to its parent, and symlinks are neither opened nor followed. The worker, which may be root, therefore reads nothing that the program could not read itself.
 
 use crate::launcher::NOBODY;
 use matrixai_protocol::{
@@ -24,57 +23,56 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-/// Folders within each other.
+/// The maximum directory depth.
 const DEPTH_MAX: usize = 64;
-const ANY_MAY_RUN: u32 = 0o111;
+const EXECUTE_BITS: u32 = 0o111;
 
-/// A file of the folder.
+/// A file in a checkpoint directory.
 #[derive(Debug, Clone)]
-pub(super) struct Found {
-    /// Relative to the folder.
+pub(super) struct ListedFile {
+    /// The path relative to the checkpoint directory.
     pub(super) path: Vec<u8>,
-    /// Its number among the links.
+    /// The number under which the file is hard-linked.
     pub(super) link: usize,
     pub(super) bytes: u64,
     pub(super) executable: bool,
     inode: u64,
-    /// When its bytes were changed last, since 1970.
+    /// The file's modification time since the Unix epoch.
     changed: Duration,
 }
 
-/// All files, by their paths.
+/// The files of a checkpoint directory, sorted by path.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Listing {
-    pub(super) files: Vec<Found>,
+    pub(super) files: Vec<ListedFile>,
     pub(super) bytes: u64,
-    /// When a file or folder was changed last, since 1970.
+    /// The latest modification time of any file or directory, since the Unix epoch.
     pub(super) changed: Duration,
-    /// The same for the files' bytes alone.
+    /// The latest modification time of any file, ignoring directories.
     pub(super) written: Duration,
 }
 
 impl Listing {
-    /// Lists a folder within a task's folder. `apart`: programs run as somebody else, and only what they have made counts. Each file is also linked
-    /// under its number into `links`: what is there stays, even if the program replaces or removes it.
+    /// Lists a directory within a task's directory. If `as_nobody` is set, programs run as `nobody` and only that user's files count. Each file is also hard-linked by number into `links`, where it survives even if the program replaces or removes it.
     ///
     /// # Errors
-    /// `NotFound` where the folder is not there or is a link; `FileTooLarge` where there is more than a set may have.
-    pub(super) fn of(task: &Path, folder: &str, apart: bool, links: Option<&Path>) -> io::Result<Self> {
+    /// Returns `NotFound` if the directory is missing or is a symlink, and `FileTooLarge` if it exceeds a checkpoint's limits.
+    pub(super) fn scan(task: &Path, dir: &str, as_nobody: bool, links: Option<&Path>) -> io::Result<Self> {
         let mut listing = Self::default();
-        let root = open(task, folder)?;
-        listing.add(&root, &[], 0, &Reading { apart, links })?;
+        let root = open(task, dir)?;
+        listing.add(&root, &[], 0, &ListOptions { as_nobody, links })?;
         listing.files.sort_unstable_by(|one, other| one.path.cmp(&other.path));
         Ok(listing)
     }
 
-    /// Tells whether anything has changed.
-    pub(super) fn print(&self) -> Hash {
+    /// Returns a fingerprint of the files' metadata, which changes whenever a file does.
+    pub(super) fn fingerprint(&self) -> Hash {
         let mut hasher = Sha256::new();
         for file in &self.files {
             hasher.update(&(file.path.len() as u64).to_le_bytes());
             hasher.update(&file.path);
-            for figure in [file.bytes, file.inode, file.changed.as_secs()] {
-                hasher.update(&figure.to_le_bytes());
+            for value in [file.bytes, file.inode, file.changed.as_secs()] {
+                hasher.update(&value.to_le_bytes());
             }
             hasher.update(&file.changed.subsec_nanos().to_le_bytes());
             hasher.update(&[file.executable.into()]);
@@ -82,89 +80,89 @@ impl Listing {
         hasher.finish()
     }
 
-    fn add(&mut self, folder: &File, prefix: &[u8], depth: usize, how: &Reading<'_>) -> io::Result<()> {
-        let here = PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd()));
-        self.changed = self.changed.max(modified(&folder.metadata()?));
+    fn add(&mut self, dir: &File, prefix: &[u8], depth: usize, options: &ListOptions<'_>) -> io::Result<()> {
+        let here = PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()));
+        self.changed = self.changed.max(modified(&dir.metadata()?));
         for entry in fs::read_dir(&here)? {
             let name = entry?.file_name();
-            let Some(found) = gone_or(fs::symlink_metadata(here.join(&name)))? else { continue };
+            let Some(found) = ignore_missing(fs::symlink_metadata(here.join(&name)))? else { continue };
             let path = [prefix, name.as_bytes()].concat();
             if path.len() > PATH_BYTES_MAX || depth > DEPTH_MAX {
-                return Err(too_much("a path that is too long"));
+                return Err(limit_error("a path that is too long"));
             }
             if found.is_dir() {
-                let within = open_in(&here, &name);
-                if let Some(within) = gone_or(within)? {
-                    self.add(&within, &[&path[..], b"/"].concat(), depth + 1, how)?;
+                let subdir = open_in(&here, &name);
+                if let Some(subdir) = ignore_missing(subdir)? {
+                    self.add(&subdir, &[&path[..], b"/"].concat(), depth + 1, options)?;
                 }
-            } else if found.is_file() && (!how.apart || found.uid() == NOBODY) {
-                self.take(path, &here.join(&name), found, how)?;
+            } else if found.is_file() && (!options.as_nobody || found.uid() == NOBODY) {
+                self.add_file(path, &here.join(&name), found, options)?;
             }
         }
         Ok(())
     }
 
-    fn take(&mut self, path: Vec<u8>, at: &Path, mut found: Metadata, how: &Reading<'_>) -> io::Result<()> {
+    fn add_file(&mut self, path: Vec<u8>, at: &Path, mut found: Metadata, options: &ListOptions<'_>) -> io::Result<()> {
         if self.files.len() >= FILES_MAX {
-            return Err(too_much("more files than a checkpoint may have"));
+            return Err(limit_error("more files than a checkpoint may have"));
         }
-        if let Some(links) = how.links {
-            // Neither follows a link; so what is linked is looked at, not what was there before.
+        if let Some(links) = options.links {
+            // Neither call follows symlinks, and the new link is checked instead of the original path, which the program could have swapped.
             let link = links.join(self.files.len().to_string());
             fs::hard_link(at, &link)?;
             found = fs::symlink_metadata(&link)?;
-            if !found.is_file() || how.apart && found.uid() != NOBODY {
+            if !found.is_file() || options.as_nobody && found.uid() != NOBODY {
                 return Err(ErrorKind::NotFound.into());
             }
         }
         let changed = modified(&found);
         (self.changed, self.written) = (self.changed.max(changed), self.written.max(changed));
-        let executable = found.permissions().mode() & ANY_MAY_RUN != 0;
+        let executable = found.permissions().mode() & EXECUTE_BITS != 0;
         self.bytes = self.bytes.saturating_add(found.len());
         let link = self.files.len();
-        self.files.push(Found { path, link, bytes: found.len(), executable, inode: found.ino(), changed });
-        if self.bytes > SET_BYTES_MAX { Err(too_much("more bytes than a checkpoint may have")) } else { Ok(()) }
+        self.files.push(ListedFile { path, link, bytes: found.len(), executable, inode: found.ino(), changed });
+        if self.bytes > SET_BYTES_MAX { Err(limit_error("more bytes than a checkpoint may have")) } else { Ok(()) }
     }
 }
 
-/// How a folder is read.
-struct Reading<'a> {
-    apart: bool,
+/// The options for listing a checkpoint directory.
+struct ListOptions<'a> {
+    as_nobody: bool,
     links: Option<&'a Path>,
 }
 
-/// The file that says that a set is whole: beside the folder, so that it is never a part of it. When it was made or written last, and which it is.
-pub(super) fn mark(task: &Path, folder: &str) -> Option<(u64, Duration)> {
-    let (above, name) = folder.rsplit_once('/').map_or((None, folder), |(above, name)| (Some(above), name));
-    let above = above.map_or_else(|| open_alone(task), |above| open(task, above)).ok()?;
-    let path = format!("/proc/self/fd/{}/{name}{MARK}", above.as_raw_fd());
+/// Returns the inode and modification time of the marker file with which a program declares a checkpoint complete. The marker is next to the directory, so that it is never part of the checkpoint.
+pub(super) fn marker(task: &Path, dir: &str) -> Option<(u64, Duration)> {
+    let (parent, name) = dir.rsplit_once('/').map_or((None, dir), |(parent, name)| (Some(parent), name));
+    let parent = parent.map_or_else(|| open_nofollow(task), |parent| open(task, parent)).ok()?;
+    let path = format!("/proc/self/fd/{}/{name}{MARKER_SUFFIX}", parent.as_raw_fd());
     fs::symlink_metadata(path).ok().map(|found| (found.ino(), modified(&found)))
 }
 
-/// What the name of that file adds to the folder's.
-pub(super) const MARK: &str = ".whole";
+/// The suffix appended to the checkpoint directory's name to form the marker file's name.
+pub(super) const MARKER_SUFFIX: &str = ".whole";
 
-/// Opens a folder within a task's folder, which no link leads to.
-fn open(task: &Path, folder: &str) -> io::Result<File> {
-    folder.split('/').try_fold(open_alone(task)?, |above, name| {
-        open_in(Path::new(&format!("/proc/self/fd/{}", above.as_raw_fd())), OsStr::new(name))
+/// Opens a directory within a task's directory without following symlinks.
+fn open(task: &Path, dir: &str) -> io::Result<File> {
+    dir.split('/').try_fold(open_nofollow(task)?, |parent, name| {
+        open_in(Path::new(&format!("/proc/self/fd/{}", parent.as_raw_fd())), OsStr::new(name))
     })
 }
 
-fn open_alone(folder: &Path) -> io::Result<File> {
+fn open_nofollow(dir: &Path) -> io::Result<File> {
     let flags = OFlags::NOFOLLOW | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let flags = i32::try_from(flags.bits()).unwrap_or(0);
-    let opened = OpenOptions::new().read(true).custom_flags(flags).open(folder);
-    // A link, or a file.
+    let opened = OpenOptions::new().read(true).custom_flags(flags).open(dir);
+    // Treat a symlink or a regular file as a missing directory.
     opened.map_err(|error| if error.kind() == ErrorKind::PermissionDenied { error } else { ErrorKind::NotFound.into() })
 }
 
-fn open_in(above: &Path, name: &OsStr) -> io::Result<File> {
-    open_alone(&above.join(name))
+fn open_in(parent: &Path, name: &OsStr) -> io::Result<File> {
+    open_nofollow(&parent.join(name))
 }
 
-/// Nothing where it was removed meanwhile.
-fn gone_or<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+/// Maps `NotFound` to `None`, for entries that were removed concurrently.
+fn ignore_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         result => result.map(Some),
@@ -175,6 +173,6 @@ fn modified(found: &Metadata) -> Duration {
     found.modified().unwrap_or(SystemTime::UNIX_EPOCH).duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-fn too_much(what: &str) -> io::Error {
-    io::Error::new(ErrorKind::FileTooLarge, format!("its folder has {what}"))
+fn limit_error(what: &str) -> io::Error {
+    io::Error::new(ErrorKind::FileTooLarge, format!("the checkpoint directory has {what}"))
 }

@@ -1,11 +1,10 @@
-//! The files of a set, fetched for a task that goes on from it.
+//! Downloads the checkpoint from which a task resumes.
 //!
-//! They are made where no program can reach them, and moved into the task's folder before its program begins. Their paths come from another machine, and are
-//! checked: nothing is written outside that folder.
+//! The files are written where no program can reach them, and are moved into the task's directory before its program starts. Their paths come from another machine and are validated, so nothing is written outside that directory.
 
 use super::{
-    super::folder::{Owner, TaskFolder, give_to, make_folders},
-    storing::Stored,
+    super::workspace::{Owner, OwnedDir, set_owner, create_dirs},
+    storing::StoredCheckpoint,
 };
 use crate::{
     artifacts::blocking,
@@ -28,45 +27,45 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Parts that are fetched at once.
-const FETCHED_AT_ONCE: usize = 4;
+/// The number of parts downloaded concurrently.
+const CONCURRENT_DOWNLOADS: usize = 4;
 
-/// Files that are ready to be put into a task's folder, by their numbers.
+/// Downloaded checkpoint files, staged under their indices and ready to move into a task's directory.
 #[derive(Debug)]
 pub(super) struct Restored {
-    made: TaskFolder,
+    staging: OwnedDir,
     files: Vec<PathBuf>,
 }
 
-/// Fetches a set for a task; answers also what of it need not be sent again.
-pub(super) async fn fetch(job: &Job, task: Origin, manifest: Hash) -> Result<(Restored, Stored), Failure> {
-    let named = job.fetch(&manifest, MANIFEST_BYTES_MAX).await?;
-    let bad = |why: &str| Failure::BadData(format!("the checkpoint {} {why}", hex::encode(manifest)));
-    let (of, (files, parts)) = read(&named).map_err(bad)?;
+/// Downloads a checkpoint for a task. Also returns the parts that need not be uploaded again.
+pub(super) async fn fetch(job: &Job, task: Origin, manifest: Hash) -> Result<(Restored, StoredCheckpoint), Failure> {
+    let manifest_bytes = job.fetch(&manifest, MANIFEST_BYTES_MAX).await?;
+    let bad = |reason: &str| Failure::BadData(format!("the checkpoint {} {reason}", hex::encode(manifest)));
+    let (origin, (files, parts)) = read(&manifest_bytes).map_err(bad)?;
     let bytes = files.iter().map(|(_, bytes, _)| *bytes).sum();
-    let made = TaskFolder(job.env.workplace.fresh('c'));
-    let mut writer = blocking(move || Writer::new(made, &files)).await.map_err(local)?;
-    // Parts of another job are not this one's.
-    let known = if of == task { parts.iter().map(|(hash, _)| *hash).collect() } else { BTreeSet::new() };
+    let staging = OwnedDir(job.env.workspace.fresh_path('c'));
+    let mut writer = blocking(move || Writer::new(staging, &files)).await.map_err(local_failure)?;
+    // Parts of another job or task cannot be reused for this task's uploads.
+    let known = if origin == task { parts.iter().map(|(hash, _)| *hash).collect() } else { BTreeSet::new() };
     let fetching = stream::iter(parts).map(|(hash, bytes)| async move {
         let artifact = job.fetch(&hash, u64::from(PART_BYTES_MAX) + HEAD_BYTES as u64).await?;
-        let fits = checkpoint::read(&artifact).is_some_and(|(from, part)| from == of && part.len() == bytes as usize);
+        let fits = checkpoint::read(&artifact).is_some_and(|(from, part)| from == origin && part.len() == bytes as usize);
         if fits { Ok(artifact) } else { Err(bad("has a part that is none")) }
     });
-    let mut fetching = std::pin::pin!(fetching.buffered(FETCHED_AT_ONCE));
+    let mut fetching = std::pin::pin!(fetching.buffered(CONCURRENT_DOWNLOADS));
     while let Some(artifact) = fetching.next().await {
         let artifact = artifact?;
-        writer = blocking(move || writer.write(&artifact[HEAD_BYTES..]).map(|()| writer)).await.map_err(local)?;
+        writer = blocking(move || writer.write(&artifact[HEAD_BYTES..]).map(|()| writer)).await.map_err(local_failure)?;
     }
-    Ok((writer.done(), Stored { manifest, bytes, parts: known }))
+    Ok((writer.into_restored(), StoredCheckpoint { manifest, bytes, parts: known }))
 }
 
 pub(super) type Files = Vec<(PathBuf, u64, bool)>;
 pub(super) type Parts = Vec<(Hash, u32)>;
 
-/// Reads what names a set, and checks it against everything that it could do here.
-pub(super) fn read(named: &[u8]) -> Result<(Origin, (Files, Parts)), &'static str> {
-    let (of, set) = checkpoint::read(named).ok_or("is none")?;
+/// Decodes a checkpoint manifest, and validates its paths and sizes.
+pub(super) fn read(manifest_bytes: &[u8]) -> Result<(Origin, (Files, Parts)), &'static str> {
+    let (origin, set) = checkpoint::read(manifest_bytes).ok_or("is none")?;
     let set: Checkpoint = bounded::decode(set).map_err(|_| "cannot be read")?;
     let bytes: u64 = set.files.iter().fold(0, |sum, file| file.bytes.saturating_add(sum));
     let parts: u64 = set.parts.iter().map(|part| u64::from(part.bytes)).sum();
@@ -77,71 +76,70 @@ pub(super) fn read(named: &[u8]) -> Result<(Origin, (Files, Parts)), &'static st
     let files = set.files.iter().map(|file| Some((path(&file.path)?, file.bytes, file.executable)));
     let files = files.collect::<Option<Files>>().ok_or("has a file outside of its folder")?;
     let parts = set.parts.iter().map(|part| Some((part.sha256.as_slice().try_into().ok()?, part.bytes)));
-    Ok((of, (files, parts.collect::<Option<Parts>>().ok_or("has a part without a hash")?)))
+    Ok((origin, (files, parts.collect::<Option<Parts>>().ok_or("has a part without a hash")?)))
 }
 
-/// Writes a stream of bytes into one file after the other.
+/// Splits a byte stream into consecutive files.
 #[derive(Debug)]
 pub(super) struct Writer {
-    made: TaskFolder,
+    staging: OwnedDir,
     paths: Vec<PathBuf>,
     sizes: Vec<u64>,
-    /// The file that is being written, by its number, and how much of it is still to come.
+    /// The index, handle and remaining bytes of the file being written.
     open: Option<(usize, File, u64)>,
 }
 
 impl Writer {
-    pub(super) fn new(made: TaskFolder, files: &Files) -> io::Result<Self> {
-        fs::create_dir(&made.0)?;
-        fs::set_permissions(&made.0, Permissions::from_mode(0o700))?;
-        for (place, (_, _, executable)) in files.iter().enumerate() {
-            let file = made.0.join(place.to_string());
+    pub(super) fn new(staging: OwnedDir, files: &Files) -> io::Result<Self> {
+        fs::create_dir(&staging.0)?;
+        fs::set_permissions(&staging.0, Permissions::from_mode(0o700))?;
+        for (position, (_, _, executable)) in files.iter().enumerate() {
+            let file = staging.0.join(position.to_string());
             File::create(&file)?;
             fs::set_permissions(&file, Permissions::from_mode(if *executable { 0o755 } else { 0o644 }))?;
         }
         let (paths, sizes) = files.iter().map(|(path, bytes, _)| (path.clone(), *bytes)).unzip();
-        Ok(Self { made, paths, sizes, open: None })
+        Ok(Self { staging, paths, sizes, open: None })
     }
 
     pub(super) fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            let (place, file, left) = match &mut self.open {
+            let (position, file, remaining) = match &mut self.open {
                 Some(open) if open.2 > 0 => open,
                 open => {
-                    let place = open.as_ref().map_or(0, |(place, ..)| place + 1);
-                    let size = self.sizes.get(place).ok_or(io::ErrorKind::InvalidData)?;
-                    let file = File::options().write(true).open(self.made.0.join(place.to_string()))?;
-                    open.insert((place, file, *size))
+                    let position = open.as_ref().map_or(0, |(position, ..)| position + 1);
+                    let size = self.sizes.get(position).ok_or(io::ErrorKind::InvalidData)?;
+                    let file = File::options().write(true).open(self.staging.0.join(position.to_string()))?;
+                    open.insert((position, file, *size))
                 }
             };
-            let (now, later) = bytes.split_at(bytes.len().min(usize::try_from(*left).unwrap_or(usize::MAX)));
-            file.write_all(now).inspect_err(|error| tracing::warn!(%error, file = place, "write a checkpoint"))?;
-            *left -= now.len() as u64;
+            let (now, later) = bytes.split_at(bytes.len().min(usize::try_from(*remaining).unwrap_or(usize::MAX)));
+            file.write_all(now).inspect_err(|error| tracing::warn!(%error, file = position, "failed to write a checkpoint file"))?;
+            *remaining -= now.len() as u64;
             bytes = later;
         }
         Ok(())
     }
 
-    /// All of them are written.
-    pub(super) fn done(self) -> Restored {
-        Restored { made: self.made, files: self.paths }
+    /// Finishes after all files are written.
+    pub(super) fn into_restored(self) -> Restored {
+        Restored { staging: self.staging, files: self.paths }
     }
 }
 
-/// Puts a checkpoint folder into a task's folder that no program can reach yet, with the files of a set if there is one. What a task is given anyway lies there
-/// already, and gives way to what an earlier attempt made of it.
-pub(super) fn place(restored: Option<&Restored>, task: &Path, folder: &str, owner: Owner) -> io::Result<()> {
-    make_folders(task, Path::new(folder), owner)?;
-    let Some(Restored { made, files }) = restored else { return Ok(()) };
-    let root = task.join(folder);
+/// Creates the checkpoint directory in a task's directory that no program can reach yet, and moves in the restored files if there are any. They replace task inputs of the same name.
+pub(super) fn position(restored: Option<&Restored>, task: &Path, dir: &str, owner: Owner) -> io::Result<()> {
+    create_dirs(task, Path::new(dir), owner)?;
+    let Some(Restored { staging, files }) = restored else { return Ok(()) };
+    let root = task.join(dir);
     for (number, path) in files.iter().enumerate() {
-        make_folders(&root, path.parent().unwrap_or(Path::new("")), owner)?;
-        fs::rename(made.0.join(number.to_string()), root.join(path))?;
-        give_to(&root.join(path), owner)?;
+        create_dirs(&root, path.parent().unwrap_or(Path::new("")), owner)?;
+        fs::rename(staging.0.join(number.to_string()), root.join(path))?;
+        set_owner(&root.join(path), owner)?;
     }
     Ok(())
 }
 
-fn local(error: io::Error) -> Failure {
+fn local_failure(error: io::Error) -> Failure {
     Failure::Internal(format!("restore a checkpoint: {error}"))
 }

@@ -1,14 +1,14 @@
-//! A set of files on its way to the coordinators: linked, cut, sent as far as it is new, and named in the ledger.
+//! Uploads a checkpoint: hard-links its files, splits them into parts, sends the new parts to the coordinators, and records the manifest in the ledger.
 
 use super::{
-    Lease,
-    cutting::{Files, Part, manifest},
+    CheckpointLease,
+    chunking::{LinkedFiles, Part, manifest},
     listing::Listing,
     lock,
 };
 use crate::{
     artifacts::{ArtifactError, blocking},
-    run::array::folder::TaskFolder,
+    run::array::workspace::OwnedDir,
     submit::{self, SubmitError},
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -31,24 +31,24 @@ use std::{
 };
 use tokio::{sync::oneshot, time::timeout};
 
-/// Parts that are sent at once: beside the program, and when that has ended and others wait for the machine.
-const SENT_AT_ONCE: usize = 2;
-const SENT_AT_ONCE_LAST: usize = 8;
-/// How long a set may take, and how long parts count as there that were sent for one that was given up. Coordinators keep what no set names for a day.
-const TAKES_MAX: Duration = Duration::from_secs(12 * 3_600);
-pub(super) const SENT_FOR_MS: u64 = 8 * 3_600_000;
-/// A part: where no coordinator takes any, files that the program has removed must not fill this disk for hours.
-const PART_TAKES_MAX: Duration = Duration::from_secs(600);
-/// The last one of a task, for which its lease waits.
-const TAKES_MAX_LAST: Duration = Duration::from_secs(300);
-/// How much a thread gives way that reads files while programs run: as much as the system lets it.
-const GIVES_WAY: i32 = 19;
+/// The number of concurrent part uploads while the program runs, and after it has exited, when other work is waiting for the machine.
+const CONCURRENT_UPLOADS: usize = 2;
+const CONCURRENT_UPLOADS_FINAL: usize = 8;
+/// The timeout for uploading a checkpoint, and how long the parts of an abandoned upload are assumed to remain stored. Coordinators keep unreferenced parts for a day.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(12 * 3_600);
+pub(super) const SENT_PARTS_TTL_MS: u64 = 8 * 3_600_000;
+/// The timeout for one part. If no coordinator accepts uploads, links to files that the program removed must not fill this disk for hours.
+const PART_TIMEOUT: Duration = Duration::from_secs(600);
+/// The timeout for a task's final checkpoint, for which its lease waits.
+const FINAL_UPLOAD_TIMEOUT: Duration = Duration::from_secs(300);
+/// The niceness of the thread that reads checkpoint files, which is the lowest priority so that programs are not slowed down.
+const LOWEST_PRIORITY: i32 = 19;
 
-/// Why a set was not stored.
+/// The reason why a checkpoint was not uploaded.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Dropped {
-    /// The program has gone on writing. It is quiet again some time.
-    #[error("its files changed meanwhile")]
+pub(super) enum UploadError {
+    /// The program kept writing. The upload is retried once the directory is quiet again.
+    #[error("the checkpoint's files changed during the upload")]
     Changed,
     #[error("{0}")]
     Files(io::Error),
@@ -56,152 +56,152 @@ pub(super) enum Dropped {
     Artifact(#[from] ArtifactError),
     #[error(transparent)]
     Ledger(#[from] SubmitError),
-    #[error("it took too long")]
-    Slow,
+    #[error("the checkpoint upload timed out")]
+    TimedOut,
 }
 
-impl From<io::Error> for Dropped {
+impl From<io::Error> for UploadError {
     fn from(error: io::Error) -> Self {
-        // Files that are gone, or shorter than they were.
+        // These errors mean that a file was removed or truncated.
         let changed = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof);
         if changed { Self::Changed } else { Self::Files(error) }
     }
 }
 
-/// What is to be stored.
+/// A checkpoint to upload.
 #[derive(Debug)]
-pub(super) struct Set {
-    pub(super) lease: Arc<Lease>,
+pub(super) struct CheckpointUpload {
+    pub(super) lease: Arc<CheckpointLease>,
     pub(super) task: u64,
-    pub(super) folder: Arc<TaskFolder>,
-    /// Tells the files that were seen from others.
-    pub(super) print: Hash,
-    /// Ledger time since which they are there, ms.
+    pub(super) dir: Arc<OwnedDir>,
+    /// The fingerprint of the files when they were found complete.
+    pub(super) fingerprint: Hash,
+    /// The ledger time in ms since which the files have been unchanged.
     pub(super) from_ms: u64,
-    /// Whether the program itself said that they are whole: then it may go on writing others.
-    pub(super) said: bool,
-    /// Whether the program has ended.
+    /// Whether the program marked the checkpoint as complete, in which case it may keep writing other files.
+    pub(super) marked: bool,
+    /// Whether the program has exited, so that this is its final checkpoint.
     pub(super) last: bool,
 }
 
-/// What is stored of a task.
+/// A task's most recently stored checkpoint.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Stored {
+pub(super) struct StoredCheckpoint {
     pub(super) manifest: Hash,
-    /// Bytes of all files.
+    /// The total size of the files in bytes.
     pub(super) bytes: u64,
-    /// The parts that need not be sent again while it is kept.
+    /// The parts that need not be uploaded again while this checkpoint is retained.
     pub(super) parts: BTreeSet<Hash>,
 }
 
-/// Parts that were sent of sets that are not stored yet.
+/// The uploaded parts of checkpoints whose upload has not completed.
 pub(super) type Sent = Arc<Mutex<SentParts>>;
 
 #[derive(Debug, Default)]
 pub(super) struct SentParts {
     pub(super) parts: BTreeSet<Hash>,
-    /// Ledger time before which none of them was sent, ms.
+    /// The ledger time in ms before which none of these parts was uploaded.
     pub(super) since_ms: u64,
 }
 
-/// A set that was read once.
-struct Cut {
-    files: Arc<Files>,
+/// A checkpoint that has been split into parts.
+struct SplitCheckpoint {
+    files: Arc<LinkedFiles>,
     parts: Vec<Part>,
     manifest: Checkpoint,
     bytes: u64,
     until_ms: u64,
-    _links: TaskFolder,
+    _links: OwnedDir,
 }
 
-impl Set {
-    /// Stores what is not `known`.
-    pub(super) async fn store(self, known: &BTreeSet<Hash>, sent: &Sent) -> Result<Stored, Dropped> {
-        let takes = if self.last { TAKES_MAX_LAST } else { TAKES_MAX };
-        timeout(takes, self.send(known, sent)).await.unwrap_or(Err(Dropped::Slow))
+impl CheckpointUpload {
+    /// Uploads the checkpoint, skipping the parts in `known`.
+    pub(super) async fn store(self, known: &BTreeSet<Hash>, sent: &Sent) -> Result<StoredCheckpoint, UploadError> {
+        let limit = if self.last { FINAL_UPLOAD_TIMEOUT } else { UPLOAD_TIMEOUT };
+        timeout(limit, self.send(known, sent)).await.unwrap_or(Err(UploadError::TimedOut))
     }
 
-    fn of(&self) -> Origin {
+    fn origin(&self) -> Origin {
         (self.lease.array, self.task)
     }
 
-    async fn send(self, known: &BTreeSet<Hash>, sent: &Sent) -> Result<Stored, Dropped> {
-        let cut = self.cut().await?;
-        let (job, of, lease) = (&self.lease.job, self.of(), (self.lease.array, self.lease.attempt));
+    async fn send(self, known: &BTreeSet<Hash>, sent: &Sent) -> Result<StoredCheckpoint, UploadError> {
+        let split = self.split().await?;
+        let (job, origin, lease) = (&self.lease.job, self.origin(), (self.lease.array, self.lease.attempt));
         let is_new = |part: &&Part| !known.contains(&part.hash) && !lock(sent).parts.contains(&part.hash);
-        let new: BTreeMap<Hash, Part> = cut.parts.iter().filter(is_new).map(|part| (part.hash, *part)).collect();
+        let new: BTreeMap<Hash, Part> = split.parts.iter().filter(is_new).map(|part| (part.hash, *part)).collect();
         let count = new.len();
-        let at_once = if self.last { SENT_AT_ONCE_LAST } else { SENT_AT_ONCE };
+        let concurrency = if self.last { CONCURRENT_UPLOADS_FINAL } else { CONCURRENT_UPLOADS };
         let sending = stream::iter(new.into_values()).map(|part| {
-            let files = Arc::clone(&cut.files);
+            let files = Arc::clone(&split.files);
             async move {
-                let artifact = blocking(move || files.read(&part, of)).await?;
+                let artifact = blocking(move || files.read(&part, origin)).await?;
                 let bytes = artifact.len() as u64;
                 let sending = job.artifacts.send_for(&part.hash, artifact.into(), Some(lease));
-                timeout(PART_TAKES_MAX, sending).await.map_err(|_| Dropped::Slow)??;
+                timeout(PART_TIMEOUT, sending).await.map_err(|_| UploadError::TimedOut)??;
                 lock(sent).parts.insert(part.hash);
-                Ok::<u64, Dropped>(bytes)
+                Ok::<u64, UploadError>(bytes)
             }
         });
         let bytes_sent =
-            sending.buffer_unordered(at_once).try_fold(0, |sum, bytes| async move { Ok(sum + bytes) }).await?;
-        let named = [&checkpoint::head(of)[..], &cut.manifest.encode_to_vec()].concat();
-        let named_hash = sha256(&[&named]);
-        job.artifacts.send_for(&named_hash, named.into(), Some(lease)).await?;
+            sending.buffer_unordered(concurrency).try_fold(0, |sum, bytes| async move { Ok(sum + bytes) }).await?;
+        let manifest_bytes = [&checkpoint::head(origin)[..], &split.manifest.encode_to_vec()].concat();
+        let manifest_hash = sha256(&[&manifest_bytes]);
+        job.artifacts.send_for(&manifest_hash, manifest_bytes.into(), Some(lease)).await?;
         let save = SaveCheckpoint {
             job: self.lease.array.to_vec(),
             attempt: self.lease.attempt,
             task: self.task,
-            manifest: named_hash.to_vec(),
-            bytes: cut.bytes,
+            manifest: manifest_hash.to_vec(),
+            bytes: split.bytes,
             from_ms: self.from_ms,
-            until_ms: cut.until_ms,
+            until_ms: split.until_ms,
         };
         submit::submit(&job.env.coordinators, &job.env.sealer, Kind::SaveCheckpoint(save)).await?;
-        let (task, bytes, parts) = (self.task, cut.bytes, cut.parts.len());
-        tracing::info!(task, bytes, parts, new = count, sent = bytes_sent, "a checkpoint is stored");
+        let (task, bytes, parts) = (self.task, split.bytes, split.parts.len());
+        tracing::info!(task, bytes, parts, new = count, sent = bytes_sent, "stored a checkpoint");
         lock(sent).parts.clear();
-        Ok(Stored { manifest: named_hash, bytes: cut.bytes, parts: cut.parts.iter().map(|part| part.hash).collect() })
+        Ok(StoredCheckpoint { manifest: manifest_hash, bytes: split.bytes, parts: split.parts.iter().map(|part| part.hash).collect() })
     }
 
-    /// Reads the files and finds out where their parts begin.
-    async fn cut(&self) -> Result<Cut, Dropped> {
-        let workplace = &self.lease.job.env.workplace;
-        let (links, apart, of) = (TaskFolder(workplace.fresh('c')), self.lease.job.apart, self.of());
-        let (folder, lease, print, said) = (Arc::clone(&self.folder), Arc::clone(&self.lease), self.print, self.said);
-        let wanted = Arc::new(());
-        let while_wanted = Arc::downgrade(&wanted);
-        let cut = aside(move || {
+    /// Links and reads the files, and finds the part boundaries.
+    async fn split(&self) -> Result<SplitCheckpoint, UploadError> {
+        let workspace = &self.lease.job.env.workspace;
+        let (links, as_nobody, origin) = (OwnedDir(workspace.fresh_path('c')), self.lease.job.as_nobody, self.origin());
+        let (dir, lease, fingerprint, marked) = (Arc::clone(&self.dir), Arc::clone(&self.lease), self.fingerprint, self.marked);
+        let alive = Arc::new(());
+        let alive_token = Arc::downgrade(&alive);
+        let split = run_at_low_priority(move || {
             fs::create_dir(&links.0)?;
             fs::set_permissions(&links.0, Permissions::from_mode(0o700))?;
-            let look = |links| Listing::of(&folder.0, &lease.folder, apart, links);
-            let listing = look(Some(&links.0))?;
-            let same = || Ok::<bool, Dropped>(look(None)?.print() == print);
-            if listing.print() != print || !same()? {
-                return Err(Dropped::Changed);
+            let list = |links| Listing::scan(&dir.0, &lease.dir, as_nobody, links);
+            let listing = list(Some(&links.0))?;
+            let same = || Ok::<bool, UploadError>(list(None)?.fingerprint() == fingerprint);
+            if listing.fingerprint() != fingerprint || !same()? {
+                return Err(UploadError::Changed);
             }
             let until_ms = lease.job.env.sealer.now_ms();
-            let files = Files::new(&links.0, &listing, while_wanted);
-            let parts = files.cut(of)?;
-            // What a program says to be whole is, whatever comes next to it. Of others it may just go on.
-            if !said && !same()? {
-                return Err(Dropped::Changed);
+            let files = LinkedFiles::new(&links.0, &listing, alive_token);
+            let parts = files.split(origin)?;
+            // A marked checkpoint stays valid whatever is written next to it. An unmarked one is discarded if the program wrote anything.
+            if !marked && !same()? {
+                return Err(UploadError::Changed);
             }
             let (manifest, bytes) = (manifest(&listing, &parts), listing.bytes);
-            Ok(Cut { files: Arc::new(files), parts, manifest, bytes, until_ms, _links: links })
+            Ok(SplitCheckpoint { files: Arc::new(files), parts, manifest, bytes, until_ms, _links: links })
         });
-        let cut = cut.await?;
-        drop(wanted);
-        cut
+        let split = split.await?;
+        drop(alive);
+        split
     }
 }
 
-/// Runs what reads much on a thread that gives way to programs.
-async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+/// Runs I/O-heavy work on a low-priority thread, so that programs are not slowed down.
+async fn run_at_low_priority<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
     let (done, result) = oneshot::channel();
     thread::Builder::new().name("checkpoint".to_owned()).spawn(move || {
-        // Linux has it by thread. It reads all the same where that is not allowed.
-        setpriority_process(Some(gettid()), GIVES_WAY).ok();
+        // Linux applies niceness per thread. The work still runs if the call fails.
+        setpriority_process(Some(gettid()), LOWEST_PRIORITY).ok();
         done.send(work()).ok();
     })?;
     result.await.map_err(io::Error::other)

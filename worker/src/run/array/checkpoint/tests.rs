@@ -1,11 +1,11 @@
-//! Folders as programs leave them, cut into parts and put together again.
+//! Tests that list checkpoint directories, split them into parts, and restore them.
 
 use super::{
-    cutting::{Files, Part, manifest},
+    chunking::{LinkedFiles, Part, manifest},
     listing::{self, Listing},
-    restoring::{Writer, place, read},
+    restoring::{Writer, position, read},
 };
-use crate::run::array::folder::TaskFolder;
+use crate::run::array::workspace::OwnedDir;
 use matrixai_proto::v1::{Checkpoint, CheckpointFile, CheckpointPart};
 use matrixai_protocol::{
     checkpoint::{self, FILES_MAX, HEAD_BYTES, Origin},
@@ -22,9 +22,9 @@ use std::{
 };
 use tempfile::TempDir;
 
-const OF: Origin = ([1; 20], 4);
+const ORIGIN: Origin = ([1; 20], 4);
 
-/// A task's folder with a checkpoint folder, and one for links beside it.
+/// Creates a task directory with a checkpoint directory, and a second directory for hard links.
 fn task() -> (TempDir, TempDir) {
     let (task, links) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     fs::create_dir_all(task.path().join("a/kept/sub")).unwrap();
@@ -32,107 +32,107 @@ fn task() -> (TempDir, TempDir) {
 }
 
 fn list(task: &Path, links: Option<&Path>) -> Listing {
-    Listing::of(task, "a/kept", false, links).unwrap()
+    Listing::scan(task, "a/kept", false, links).unwrap()
 }
 
-/// Bytes that are the same each time and never repeat.
+/// Returns deterministic bytes without repetitions.
 fn noise(bytes: usize) -> Vec<u8> {
     (0..bytes as u64 / 8).flat_map(|word| mix64(word).to_le_bytes()).collect()
 }
 
-/// Cuts what is there; answers the files, to be read again while the second is not dropped, and the parts.
-fn cut(task: &Path) -> (Files, TempDir, Listing, Vec<Part>) {
+/// Splits a task's checkpoint. The returned files stay readable while the returned temporary directory exists.
+fn split(task: &Path) -> (LinkedFiles, TempDir, Listing, Vec<Part>) {
     let (links, wanted) = (tempfile::tempdir().unwrap(), Arc::new(()));
     let listing = list(task, Some(links.path()));
-    let files = Files::new(links.path(), &listing, Arc::downgrade(&wanted));
-    let parts = files.cut(OF).unwrap();
+    let files = LinkedFiles::new(links.path(), &listing, Arc::downgrade(&wanted));
+    let parts = files.split(ORIGIN).unwrap();
     (files, links, listing, parts)
 }
 
 #[test]
-fn links_lead_nowhere() {
+fn symlinks_are_not_followed() {
     let (task, outside) = task();
     fs::write(outside.path().join("secret"), "secret").unwrap();
-    let kept = task.path().join("a/kept");
-    fs::write(kept.join("sub/weights"), "w").unwrap();
-    symlink(outside.path().join("secret"), kept.join("link")).unwrap();
-    symlink(outside.path(), kept.join("folder")).unwrap();
-    assert!(std::process::Command::new("mkfifo").arg(kept.join("pipe")).status().unwrap().success());
+    let checkpoint_dir = task.path().join("a/kept");
+    fs::write(checkpoint_dir.join("sub/weights"), "w").unwrap();
+    symlink(outside.path().join("secret"), checkpoint_dir.join("link")).unwrap();
+    symlink(outside.path(), checkpoint_dir.join("folder")).unwrap();
+    assert!(std::process::Command::new("mkfifo").arg(checkpoint_dir.join("pipe")).status().unwrap().success());
     let found = list(task.path(), None);
     assert_eq!(found.files.iter().map(|file| file.path.as_slice()).collect::<Vec<_>>(), [b"sub/weights"]);
-    // Nor does one in the place of the folder, or of one above it.
-    fs::rename(&kept, task.path().join("b")).unwrap();
-    let nothing = |folder: &str| Listing::of(task.path(), folder, false, None).unwrap_err().kind();
+    // A symlink is not followed in place of the checkpoint directory or of its parent either.
+    fs::rename(&checkpoint_dir, task.path().join("b")).unwrap();
+    let nothing = |dir: &str| Listing::scan(task.path(), dir, false, None).unwrap_err().kind();
     assert_eq!(nothing("a/kept"), ErrorKind::NotFound, "it does not exist yet");
-    symlink(outside.path(), &kept).unwrap();
+    symlink(outside.path(), &checkpoint_dir).unwrap();
     assert_eq!(nothing("a/kept"), ErrorKind::NotFound);
     symlink(task.path().join("b"), task.path().join("c")).unwrap();
     assert_eq!(nothing("c/sub"), ErrorKind::NotFound);
 }
 
 #[test]
-fn whatever_changes_is_seen() {
+fn every_change_alters_the_fingerprint() {
     let (task, _) = task();
-    let (kept, mut seen) = (task.path().join("a/kept"), BTreeSet::new());
-    let mut differs = |what: &str| assert!(seen.insert(list(task.path(), None).print()), "{what}");
+    let (checkpoint_dir, mut seen) = (task.path().join("a/kept"), BTreeSet::new());
+    let mut differs = |what: &str| assert!(seen.insert(list(task.path(), None).fingerprint()), "{what}");
     differs("there is nothing");
-    fs::write(kept.join("weights"), "one").unwrap();
+    fs::write(checkpoint_dir.join("weights"), "one").unwrap();
     differs("a file was written");
-    fs::write(kept.join("new"), "one").unwrap();
-    fs::rename(kept.join("new"), kept.join("weights")).unwrap();
+    fs::write(checkpoint_dir.join("new"), "one").unwrap();
+    fs::rename(checkpoint_dir.join("new"), checkpoint_dir.join("weights")).unwrap();
     differs("it was replaced");
-    fs::set_permissions(kept.join("weights"), Permissions::from_mode(0o755)).unwrap();
-    differs("it may be run");
-    fs::rename(kept.join("weights"), kept.join("sub/weights")).unwrap();
+    fs::set_permissions(checkpoint_dir.join("weights"), Permissions::from_mode(0o755)).unwrap();
+    differs("it became executable");
+    fs::rename(checkpoint_dir.join("weights"), checkpoint_dir.join("sub/weights")).unwrap();
     differs("it was moved");
-    assert_eq!(listing::mark(task.path(), "a/kept"), None);
+    assert_eq!(listing::marker(task.path(), "a/kept"), None);
     fs::write(task.path().join("a/kept.whole"), "").unwrap();
-    assert!(listing::mark(task.path(), "a/kept").is_some());
-    assert!(!seen.insert(list(task.path(), None).print()), "the mark is no part of it");
+    assert!(listing::marker(task.path(), "a/kept").is_some());
+    assert!(!seen.insert(list(task.path(), None).fingerprint()), "the marker file is not part of the checkpoint");
 }
 
 #[test]
-fn an_insertion_costs_the_parts_around_it() {
+fn an_insertion_changes_only_nearby_parts() {
     let (task, _) = task();
-    let kept = task.path().join("a/kept");
+    let checkpoint_dir = task.path().join("a/kept");
     let mut bytes = noise(16 << 20);
-    fs::write(kept.join("weights"), &bytes).unwrap();
-    let before: BTreeSet<_> = cut(task.path()).3.iter().map(|part| part.hash).collect();
+    fs::write(checkpoint_dir.join("weights"), &bytes).unwrap();
+    let before: BTreeSet<_> = split(task.path()).3.iter().map(|part| part.hash).collect();
     assert!(before.len() > 16, "{}", before.len());
     bytes.splice(5 << 20..5 << 20, *b"inserted");
-    fs::write(kept.join("weights"), &bytes).unwrap();
-    fs::write(kept.join("zeal"), "a later file").unwrap();
-    let after = cut(task.path()).3;
+    fs::write(checkpoint_dir.join("weights"), &bytes).unwrap();
+    fs::write(checkpoint_dir.join("zeal"), "a later file").unwrap();
+    let after = split(task.path()).3;
     let new = after.iter().filter(|part| !before.contains(&part.hash)).count();
     assert!((1..=4).contains(&new), "{new} of {} parts are new", after.len());
 }
 
 #[test]
-fn a_set_is_found_as_it_was() {
+fn a_checkpoint_is_restored_exactly() {
     let (task, _) = task();
-    let kept = task.path().join("a/kept");
+    let checkpoint_dir = task.path().join("a/kept");
     let files =
         [("sub/weights", noise(3 << 20)), ("empty", Vec::new()), ("run", b"#!".to_vec()), ("sub/z", noise(800))];
     for (path, bytes) in &files {
-        fs::write(kept.join(path), bytes).unwrap();
+        fs::write(checkpoint_dir.join(path), bytes).unwrap();
     }
-    fs::set_permissions(kept.join("run"), Permissions::from_mode(0o755)).unwrap();
-    let (links, _folder, listing, parts) = cut(task.path());
-    // The program goes on: what it replaces or removes is still there.
-    fs::remove_dir_all(&kept).unwrap();
+    fs::set_permissions(checkpoint_dir.join("run"), Permissions::from_mode(0o755)).unwrap();
+    let (links, _folder, listing, parts) = split(task.path());
+    // The hard links keep the files even if the program replaces or removes them.
+    fs::remove_dir_all(&checkpoint_dir).unwrap();
 
-    let named = [&checkpoint::head(OF)[..], &manifest(&listing, &parts).encode_to_vec()].concat();
-    let (of, (found, named)) = read(&named).unwrap();
-    assert_eq!((of, named.len()), (OF, parts.len()));
-    let made = tempfile::tempdir().unwrap();
-    let mut writer = Writer::new(TaskFolder(made.path().join("files")), &found).unwrap();
+    let named = [&checkpoint::head(ORIGIN)[..], &manifest(&listing, &parts).encode_to_vec()].concat();
+    let (origin, (found, named)) = read(&named).unwrap();
+    assert_eq!((origin, named.len()), (ORIGIN, parts.len()));
+    let created = tempfile::tempdir().unwrap();
+    let mut writer = Writer::new(OwnedDir(created.path().join("files")), &found).unwrap();
     for part in &parts {
-        writer.write(&links.read(part, OF).unwrap()[HEAD_BYTES..]).unwrap();
+        writer.write(&links.read(part, ORIGIN).unwrap()[HEAD_BYTES..]).unwrap();
     }
     let next = tempfile::tempdir().unwrap();
     fs::create_dir_all(next.path().join("a/kept")).unwrap();
     fs::write(next.path().join("a/kept/run"), "an input that the program had replaced").unwrap();
-    place(Some(&writer.done()), next.path(), "a/kept", None).unwrap();
+    position(Some(&writer.into_restored()), next.path(), "a/kept", None).unwrap();
     for (path, bytes) in &files {
         assert_eq!(&fs::read(next.path().join("a/kept").join(path)).unwrap(), bytes, "{path}");
     }
@@ -146,19 +146,19 @@ fn files_that_are_written_in_place_are_noticed() {
     let (task, _) = task();
     let weights = task.path().join("a/kept/weights");
     fs::write(&weights, noise(1 << 20)).unwrap();
-    let (files, _folder, _, parts) = cut(task.path());
+    let (files, _folder, _, parts) = split(task.path());
     fs::write(&weights, vec![7; 1 << 20]).unwrap();
-    assert_eq!(files.read(&parts[0], OF).unwrap_err().kind(), ErrorKind::UnexpectedEof);
+    assert_eq!(files.read(&parts[0], ORIGIN).unwrap_err().kind(), ErrorKind::UnexpectedEof);
     fs::write(&weights, "short").unwrap();
-    assert_eq!(files.read(&parts[0], OF).unwrap_err().kind(), ErrorKind::UnexpectedEof);
+    assert_eq!(files.read(&parts[0], ORIGIN).unwrap_err().kind(), ErrorKind::UnexpectedEof);
 }
 
 #[test]
-fn what_another_machine_names_is_not_believed() {
+fn invalid_manifests_are_refused() {
     let file = |path: &str, bytes| CheckpointFile { path: path.into(), bytes, executable: false };
     let part = |bytes| CheckpointPart { sha256: vec![3; 32], bytes };
     let refused = |files, parts| {
-        let named = [&checkpoint::head(OF)[..], &Checkpoint { files, parts }.encode_to_vec()].concat();
+        let named = [&checkpoint::head(ORIGIN)[..], &Checkpoint { files, parts }.encode_to_vec()].concat();
         read(&named).unwrap_err()
     };
     for path in ["../a", "/etc/passwd", "a/../../b", ""] {

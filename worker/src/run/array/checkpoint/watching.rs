@@ -1,13 +1,13 @@
-//! Looks at a task's checkpoint folder as long as the task runs, and has its sets stored.
+//! Polls a task's checkpoint directory while the task runs, and uploads each complete checkpoint.
 
 use super::{
-    Lease,
+    CheckpointLease,
     listing::{self, Listing},
     lock,
-    storing::{Dropped, SENT_FOR_MS, Sent, SentParts, Set, Stored},
-    whole::{Ended, Look, Whole},
+    storing::{UploadError, SENT_PARTS_TTL_MS, Sent, SentParts, CheckpointUpload, StoredCheckpoint},
+    completeness::{ProgramExit, Scan, Completeness},
 };
-use crate::{artifacts::blocking, run::array::folder::TaskFolder, submit};
+use crate::{artifacts::blocking, run::array::workspace::OwnedDir, submit};
 use matrixai_proto::v1::{SaveCheckpoint, command::Kind};
 use matrixai_protocol::checkpoint::INTERVAL_MS_MIN;
 use std::{
@@ -17,33 +17,33 @@ use std::{
 };
 use tokio::{sync::oneshot, task::JoinHandle, time::timeout};
 
-/// How often a folder is looked at; and the part of the time that this may take, where it has very many files.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-const LOOK_PART: u32 = 50;
-/// After a set could not be stored the next one waits; twice as long each time.
-const PAUSE_MIN: Duration = Duration::from_secs(30);
-const PAUSE_MAX: Duration = Duration::from_secs(3_600);
+/// The poll interval, and the divisor that limits polling of a very large directory to 1/N of the wall time.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_TIME_DIVISOR: u32 = 50;
+/// The minimum and maximum exponential backoff after a failed upload.
+const BACKOFF_MIN: Duration = Duration::from_secs(30);
+const BACKOFF_MAX: Duration = Duration::from_secs(3_600);
 
-/// How long after a gang's task has stored a set the ledger hears that the folder still has it; twice as long each time.
+/// The initial and maximum intervals at which a gang task confirms to the ledger that its stored checkpoint is still current. The interval doubles each time.
 const CONFIRMED_AFTER_MIN: Duration = Duration::from_secs(2);
 const CONFIRMED_AFTER_MAX: Duration = Duration::from_millis(INTERVAL_MS_MIN);
 
-/// The folder of a task that runs. Dropped, nothing more of it is stored.
+/// A handle to the watcher of a running task's checkpoint directory. Uploads stop when it is dropped.
 #[derive(Debug)]
-pub(super) struct Watch {
-    ended: Option<oneshot::Sender<Ended>>,
+pub(super) struct WatchHandle {
+    ended: Option<oneshot::Sender<ProgramExit>>,
     watching: JoinHandle<()>,
 }
 
-impl Watch {
-    /// The program must not begin before this returns: what the first look finds counts as stored already.
-    pub(super) async fn start(lease: Arc<Lease>, task: u64, folder: Arc<TaskFolder>, stored: Stored) -> Self {
+impl WatchHandle {
+    /// Starts watching. The program must not start before this returns, because the first scan's files count as already stored.
+    pub(super) async fn start(lease: Arc<CheckpointLease>, task: u64, dir: Arc<OwnedDir>, stored: StoredCheckpoint) -> Self {
         let (ended, end) = oneshot::channel();
         let watcher = Watcher {
             since_ms: lease.job.env.sealer.now_ms(),
             lease,
             task,
-            folder,
+            dir,
             stored,
             sent: Arc::default(),
             announced: false,
@@ -51,86 +51,86 @@ impl Watch {
             failures: 0,
             last_ms: 0,
         };
-        let found = watcher.look().await.unwrap_or_default();
+        let found = watcher.scan().await.unwrap_or_default();
         Self { ended: Some(ended), watching: tokio::spawn(watcher.run(found, end)) }
     }
 
-    /// Waits until what was written last is stored, if it is whole.
-    pub(super) async fn end(mut self, how: Ended) {
+    /// Signals that the task has exited, and waits until its final checkpoint is uploaded, if that is complete.
+    pub(super) async fn end(mut self, exit: ProgramExit) {
         if let Some(ended) = self.ended.take() {
-            ended.send(how).ok();
+            ended.send(exit).ok();
         }
         if let Err(error) = (&mut self.watching).await {
-            tracing::error!(%error, "a checkpoint folder is not watched any more");
+            tracing::error!(%error, "the checkpoint watcher failed");
         }
     }
 }
 
-impl Drop for Watch {
+impl Drop for WatchHandle {
     fn drop(&mut self) {
         self.watching.abort();
     }
 }
 
 struct Watcher {
-    lease: Arc<Lease>,
+    lease: Arc<CheckpointLease>,
     task: u64,
-    folder: Arc<TaskFolder>,
-    stored: Stored,
-    /// Parts of a set that was given up, if that began lately: they are there, too.
+    dir: Arc<OwnedDir>,
+    stored: StoredCheckpoint,
+    /// The parts already uploaded for a recently abandoned checkpoint, which need not be sent again.
     sent: Sent,
-    /// Whether the ledger knows that a gang's task writes something.
+    /// Whether the ledger has been told that this gang task writes checkpoints.
     announced: bool,
-    /// Ledger time since which the folder has what is stored, ms.
+    /// The ledger time in ms since which the directory has held the stored checkpoint.
     since_ms: u64,
-    /// When that is confirmed next, and how long after the time before.
+    /// The time of the next confirmation, and the current confirmation interval.
     confirmed: (Instant, Duration),
-    /// Sets in a row that could not be stored.
+    /// The number of consecutive failed uploads.
     failures: u32,
-    /// Ledger time at which the last one was begun, ms.
+    /// The ledger time in ms at which the last upload started.
     last_ms: u64,
 }
 
 impl Watcher {
-    async fn run(mut self, found: Look, mut end: oneshot::Receiver<Ended>) {
-        let (mut whole, mut pause, mut ended) = (Whole::new(&found), LOOK_EVERY, None);
+    async fn run(mut self, found: Scan, mut end: oneshot::Receiver<ProgramExit>) {
+        let (mut completeness, mut delay, mut ended) = (Completeness::new(&found), POLL_INTERVAL, None);
         loop {
             if ended.is_none() {
-                ended = match timeout(pause, &mut end).await {
+                ended = match timeout(delay, &mut end).await {
                     Ok(Ok(ended)) => Some(ended),
                     Ok(Err(_)) => return,
                     Err(_) => None,
                 };
             }
-            let (last, began, now_ms) = (ended, Instant::now(), self.lease.job.env.sealer.now_ms());
-            match self.look().await {
-                Ok(look) => {
-                    pause = LOOK_EVERY.max(began.elapsed() * LOOK_PART);
-                    self.announce(&look).await;
-                    if last.is_none() && whole.holds(&look) {
+            let (last, started, now_ms) = (ended, Instant::now(), self.lease.job.env.sealer.now_ms());
+            match self.scan().await {
+                Ok(scan) => {
+                    delay = POLL_INTERVAL.max(started.elapsed() * POLL_TIME_DIVISOR);
+                    self.announce(&scan).await;
+                    if last.is_none() && completeness.is_unchanged(&scan) {
                         self.confirm(now_ms).await;
                     }
                     if self.may_store(last)
-                        && let Some(since) = whole.is(&look, last)
+                        && let Some(since) = completeness.complete_since(&scan, last)
                     {
                         tokio::select! {
-                            stored = self.store(&look, since, last.is_some()) => if stored {
-                                whole.is_stored(&look);
+                            stored = self.store(&scan, since, last.is_some()) => if stored {
+                                completeness.mark_stored(&scan);
                             },
-                            // What it has written since counts more. Parts that were sent are not sent again.
-                            how = &mut end, if last.is_none() => match how {
-                                Ok(how) => ended = Some(how),
+                            // If the task exits, abandon this upload in favour of its final state. Uploaded parts are not sent again.
+                            exit = &mut end, if last.is_none() => match exit {
+                                Ok(exit) => ended = Some(exit),
                                 Err(_) => return,
                             },
                         }
                     }
                     if self.failures > 0 {
-                        pause = PAUSE_MIN.saturating_mul(1 << self.failures.min(10)).min(PAUSE_MAX);
+                        delay = BACKOFF_MIN.saturating_mul(1 << self.failures.min(10)).min(BACKOFF_MAX);
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(task = self.task, %error, "no checkpoint is stored");
-                    pause = PAUSE_MIN;
+                    tracing::warn!(task = self.task, %error, "failed to scan the checkpoint directory; no checkpoint was stored");
+                    delay = BACKOFF_MIN;
                 }
             }
             if last.is_some() {
@@ -139,49 +139,49 @@ impl Watcher {
         }
     }
 
-    /// At most one set begins in each minute of the ledger's time: so those of a gang begin together, wherever its tasks run.
-    fn may_store(&self, ended: Option<Ended>) -> bool {
+    /// Whether an upload may start. At most one starts per minute of ledger time, which aligns the checkpoints of a gang across machines.
+    fn may_store(&self, ended: Option<ProgramExit>) -> bool {
         ended.is_some() || self.lease.job.env.sealer.now_ms() / INTERVAL_MS_MIN > self.last_ms / INTERVAL_MS_MIN
     }
 
-    async fn look(&self) -> io::Result<Look> {
-        let (folder, lease) = (Arc::clone(&self.folder), Arc::clone(&self.lease));
+    async fn scan(&self) -> io::Result<Scan> {
+        let (dir, lease) = (Arc::clone(&self.dir), Arc::clone(&self.lease));
         blocking(move || {
-            let listing = match Listing::of(&folder.0, &lease.folder, lease.job.apart, None) {
-                // It may not have been made yet, or is being replaced.
+            let listing = match Listing::scan(&dir.0, &lease.dir, lease.job.as_nobody, None) {
+                // The directory may not exist yet, or is being replaced.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Listing::default(),
                 listing => listing?,
             };
-            Ok(Look {
-                print: (!listing.files.is_empty()).then(|| listing.print()),
+            Ok(Scan {
+                fingerprint: (!listing.files.is_empty()).then(|| listing.fingerprint()),
                 changed: listing.changed,
                 written: listing.written,
-                mark: listing::mark(&folder.0, &lease.folder),
+                marker: listing::marker(&dir.0, &lease.dir),
                 now: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(),
             })
         })
         .await
     }
 
-    /// Of a gang the ledger must know who writes anything, before the first of them has stored it: none goes on without the others' part.
-    async fn announce(&mut self, look: &Look) {
-        if self.announced || !self.lease.gang || look.print.is_none() {
+    /// Tells the ledger that this gang task writes checkpoints. The ledger must know that before any task has stored one, so that no task resumes without the others' checkpoints.
+    async fn announce(&mut self, scan: &Scan) {
+        if self.announced || !self.lease.gang || scan.fingerprint.is_none() {
             return;
         }
         let (job, attempt, task) = (self.lease.array.to_vec(), self.lease.attempt, self.task);
-        let begun = SaveCheckpoint { job, attempt, task, ..SaveCheckpoint::default() };
+        let announcement = SaveCheckpoint { job, attempt, task, ..SaveCheckpoint::default() };
         let env = &self.lease.job.env;
-        let told = submit::submit(&env.coordinators, &env.sealer, Kind::SaveCheckpoint(begun)).await;
-        self.announced = told.inspect_err(|error| tracing::warn!(task, %error, "tell of a checkpoint")).is_ok();
+        let result = submit::submit(&env.coordinators, &env.sealer, Kind::SaveCheckpoint(announcement)).await;
+        self.announced = result.inspect_err(|error| tracing::warn!(task, %error, "failed to announce a checkpoint to the ledger")).is_ok();
     }
 
-    /// Of a gang the ledger must know how long a folder has had a set: others may store theirs later, and go on together with this one.
+    /// Tells the ledger that a gang task's stored checkpoint is still current, so that it can be combined with checkpoints that other tasks store later.
     async fn confirm(&mut self, until_ms: u64) {
         let (due, after) = self.confirmed;
         if !self.lease.gang || Instant::now() < due {
             return;
         }
-        let still = SaveCheckpoint {
+        let confirmation = SaveCheckpoint {
             job: self.lease.array.to_vec(),
             attempt: self.lease.attempt,
             task: self.task,
@@ -191,42 +191,42 @@ impl Watcher {
             until_ms,
         };
         let env = &self.lease.job.env;
-        let told = submit::submit(&env.coordinators, &env.sealer, Kind::SaveCheckpoint(still));
-        if let Ok(Err(error)) = timeout(after, told).await {
-            tracing::warn!(task = self.task, %error, "confirm a checkpoint");
+        let result = submit::submit(&env.coordinators, &env.sealer, Kind::SaveCheckpoint(confirmation));
+        if let Ok(Err(error)) = timeout(after, result).await {
+            tracing::warn!(task = self.task, %error, "failed to confirm a checkpoint to the ledger");
         }
         let next = after.saturating_mul(2).min(CONFIRMED_AFTER_MAX);
         self.confirmed = (Instant::now() + next, next);
     }
 
-    /// Stores a set; answers whether it is.
-    async fn store(&mut self, look: &Look, since: Duration, last: bool) -> bool {
-        let Some(print) = look.print else { return false };
+    /// Uploads a checkpoint and returns whether it was stored.
+    async fn store(&mut self, scan: &Scan, since: Duration, last: bool) -> bool {
+        let Some(fingerprint) = scan.fingerprint else { return false };
         let (task, now_ms) = (self.task, self.lease.job.env.sealer.now_ms());
-        let ago_ms = u64::try_from(look.now.saturating_sub(since).as_millis()).unwrap_or(u64::MAX);
-        let (lease, folder, said) = (Arc::clone(&self.lease), Arc::clone(&self.folder), look.mark.is_some());
+        let ago_ms = u64::try_from(scan.now.saturating_sub(since).as_millis()).unwrap_or(u64::MAX);
+        let (lease, dir, marked) = (Arc::clone(&self.lease), Arc::clone(&self.dir), scan.marker.is_some());
         let from_ms = now_ms.saturating_sub(ago_ms);
-        let set = Set { lease, task, folder, print, from_ms, said, last };
+        let upload = CheckpointUpload { lease, task, dir, fingerprint, from_ms, marked, last };
         self.last_ms = now_ms;
         {
             let mut sent = lock(&self.sent);
-            if now_ms.saturating_sub(sent.since_ms) > SENT_FOR_MS {
+            if now_ms.saturating_sub(sent.since_ms) > SENT_PARTS_TTL_MS {
                 *sent = SentParts { since_ms: now_ms, ..SentParts::default() };
             }
         }
-        match set.store(&self.stored.parts, &self.sent).await {
+        match upload.store(&self.stored.parts, &self.sent).await {
             Ok(stored) => {
                 lock(&self.lease.newest).insert(task, stored.manifest);
                 (self.stored, self.failures, self.since_ms) = (stored, 0, from_ms);
                 self.confirmed = (Instant::now() + CONFIRMED_AFTER_MIN, CONFIRMED_AFTER_MIN);
                 true
             }
-            Err(Dropped::Changed) => {
-                tracing::debug!(task, "a checkpoint changed while it was read");
+            Err(UploadError::Changed) => {
+                tracing::debug!(task, "a checkpoint changed while it was being read");
                 false
             }
             Err(error) => {
-                tracing::warn!(task, %error, "a checkpoint is not stored");
+                tracing::warn!(task, %error, "failed to store a checkpoint");
                 self.failures = self.failures.saturating_add(1);
                 false
             }

@@ -1,6 +1,7 @@
-"""Builds a Python environment: `python3 -c THIS FOLDER REQUIREMENTS`, in the job's working folder.
+"""Builds a Python environment. Run as `python3 -c THIS DIRECTORY REQUIREMENTS` in the job's working directory.
 
-Without REQUIREMENTS it is that of pyproject.toml, by uv. FOLDER gets `venv`, and `resolved.txt` with the versions.
+If REQUIREMENTS is empty, uv installs the project in pyproject.toml. DIRECTORY receives `venv`, and
+`resolved.txt` with the installed versions.
 """
 
 import os
@@ -18,13 +19,13 @@ for package in sorted(importlib.metadata.distributions(), key=lambda package: pa
 
 
 def run(*command: str) -> None:
-    """Ends the build if the command fails; all that it says goes to the standard error."""
+    """Runs a command with all its output on standard error, and aborts the build if it fails."""
     if subprocess.run(command, stdout=sys.stderr, check=False).returncode:
         sys.exit(1)
 
 
 def with_pip(venv: str, *wanted: str) -> None:
-    """Installs into a new environment. What an image has installed counts as there."""
+    """Installs packages into a new virtual environment, which also sees the image's packages."""
     python = venv + "/bin/python"
     shared = [] if "MATRIXAI_SYSTEM" in os.environ else ["--system-site-packages"]
     if find_spec("ensurepip"):
@@ -50,7 +51,7 @@ def with_uv(folder: str) -> None:
 
 
 def main(folder: str, requirements: str) -> None:
-    """Builds it, and writes down what came of that."""
+    """Builds the environment and records its resolved package versions."""
     os.environ.update(PIP_NO_CACHE_DIR="1", PIP_DISABLE_PIP_VERSION_CHECK="1", PIP_PROGRESS_BAR="off")
     if requirements:
         with_pip(folder + "/venv", "-r", "./" + requirements)

@@ -1,0 +1,152 @@
+//! A task's handle to a language model. The model is loaded once per training job, and all computation on it goes through this handle.
+
+use super::store::{LoadedModel, ledger_job};
+use crate::{
+    artifacts::blocking,
+    compute::micros,
+    hardware,
+    throttle::Pacer,
+    run::{Failure, Job},
+};
+use matrixai_language::{
+    rounds::{checkpoint::LanguageCheckpoint, course::Course, segment},
+    tokens::TokenSet,
+    transformer::Transformer,
+};
+use matrixai_proto::v1;
+use matrixai_protocol::{Hash, language::LanguageSpec};
+use matrixai_training::{Context, segment::Segment, weights::Weights};
+use std::sync::{
+    Arc, Mutex, PoisonError,
+    atomic::{AtomicU64, Ordering},
+};
+
+pub(super) struct ModelHandle<'a> {
+    pub(super) job: &'a Job,
+    /// The task's own context, because a training job that ends early has fewer rounds than when the model was loaded.
+    pub(super) context: Arc<Context>,
+    loaded: Arc<LoadedModel>,
+    cpu_us: AtomicU64,
+}
+
+impl<'a> ModelHandle<'a> {
+    pub(super) async fn acquire(job: &'a Job, context: &Arc<Context>) -> Result<Self, Failure> {
+        let is_same = |loaded: &Arc<LoadedModel>| {
+            let mut known = Context::clone(&loaded.context);
+            known.spec.rounds = context.spec.rounds;
+            known == **context
+        };
+        // Drop another job's model before this one allocates its memory.
+        let known = job.env.trainings.loaded().take().filter(is_same);
+        let loaded = match known {
+            Some(loaded) => loaded,
+            None => Arc::new(load(job, context).await?),
+        };
+        *job.env.trainings.loaded() = Some(Arc::clone(&loaded));
+        Ok(Self { job, context: Arc::clone(context), loaded, cpu_us: AtomicU64::new(0) })
+    }
+
+    pub(super) fn course(&self) -> Course<'_> {
+        Course::new(&self.context, &self.loaded.tokens)
+    }
+
+    pub(super) fn initial_checkpoint(&self) -> LanguageCheckpoint {
+        LanguageCheckpoint::first(&self.loaded.initial_weights)
+    }
+
+    /// Runs `work` with the model on all cores. `work` must return `None` only when its pacer signals a stop.
+    pub(super) async fn compute<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Course<'_>, &mut Transformer, &mut Pacer<'_>) -> Option<T> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let (context, loaded, cores) = (Arc::clone(&self.context), Arc::clone(&self.loaded), &self.job.env.compute);
+        let working = cores.acquire_exclusive().await.run(&self.job.cancel, move |pacer| {
+            let model = &mut *loaded.model.lock().unwrap_or_else(PoisonError::into_inner);
+            work(&Course::new(&context, &loaded.tokens), model, pacer)
+        });
+        let (result, cpu_time) = working.await?;
+        // Estimate the total CPU time, since the other threads run and pause along with the measured one.
+        self.cpu_us.fetch_add(micros(cpu_time * cores.concurrency()), Ordering::Relaxed);
+        Ok(result)
+    }
+
+    /// Returns and resets the accumulated CPU time in microseconds.
+    pub(super) fn take_cpu_us(&self) -> u64 {
+        self.cpu_us.swap(0, Ordering::Relaxed)
+    }
+
+    pub(super) async fn segment(&self, start: Arc<Weights>, round: u32, v: u32) -> Result<Segment, Failure> {
+        self.compute(move |course, model, pacer| segment::run(course, model, start.as_slice(), (round, v), pacer).ok())
+            .await
+    }
+
+    /// Stores an artifact locally until the verdict, and returns its hash.
+    pub(super) async fn store(&self, bytes: Arc<[u8]>) -> Result<Hash, Failure> {
+        let stored = self.job.env.trainings.write(self.context.job, bytes).await;
+        stored.map_err(|error| Failure::Internal(format!("keep a checkpoint or a delta: {error}")))
+    }
+
+    /// Stores a checkpoint's weights and outer momentum locally, and returns their hashes.
+    pub(super) async fn store_checkpoint(&self, created: &LanguageCheckpoint) -> Result<(Hash, Hash), Failure> {
+        Ok((self.store(created.weights.to_bytes().into()).await?, self.store(created.momentum.to_bytes().into()).await?))
+    }
+
+    pub(super) async fn read_stored(&self, hash: &Hash) -> Option<Arc<[u8]>> {
+        self.job.env.trainings.read(self.context.job, *hash).await
+    }
+
+    /// Returns the ledger's chain of checkpoints, starting at round 0.
+    pub(super) async fn chain(&self) -> Result<Vec<v1::RoundFigure>, Failure> {
+        let job = ledger_job(&self.job.env.coordinators, self.context.job).await;
+        Ok(job.map_err(|status| Failure::Internal(format!("ask for the training: {}", status.message())))?.rounds)
+    }
+}
+
+async fn load(job: &Job, context: &Arc<Context>) -> Result<LoadedModel, Failure> {
+    let language = context.spec.language().expect("the task belongs to a language model").clone();
+    let (needed, available) = (language.memory_bytes(), job.env.ram_bytes);
+    if needed > available {
+        return Err(Failure::Internal(format!("the model needs {needed} bytes of memory, and there are {available}")));
+    }
+    let data = job.fetch(&context.spec.dataset, context.spec.dataset_bytes).await?;
+    let base = base_files(job, &language).await?;
+    let adapter = match language.adapter() {
+        Some(file) => Some(job.fetch(&file.sha256, file.bytes).await?),
+        None => None,
+    };
+    let context = Arc::clone(context);
+    let build = move || {
+        let tokens = TokenSet::parse(&data, &language).map_err(Failure::bad_data)?;
+        let seed = Course::new(&context, &tokens).weights_seed();
+        let base: Vec<&[u8]> = base.iter().map(|file| &file[..]).collect();
+        let model = Transformer::new(&language, &base, adapter.as_deref(), &seed, hardware::cores() as usize);
+        let model = model.map_err(Failure::bad_data)?;
+        Ok(LoadedModel { context, tokens, initial_weights: model.trained().to_vec(), model: Mutex::new(model) })
+    };
+    job.compute(|_| Some(build())).await?.0
+}
+
+async fn base_files(job: &Job, language: &LanguageSpec) -> Result<Vec<Arc<[u8]>>, Failure> {
+    let mut files = Vec::new();
+    let Some(base) = &language.base else { return Ok(files) };
+    for file in &base.files {
+        let Some(model) = base.hub.clone() else {
+            files.push(job.fetch(&file.sha256, file.bytes).await?);
+            continue;
+        };
+        let (store, file, cancel) = (Arc::clone(&job.env.trainings), file.clone(), job.cancel.clone());
+        match blocking(move || store.base_file(&model, &file, &mut |_| !cancel.is_set()).map(Arc::from)).await {
+            Ok(bytes) => files.push(bytes),
+            // Log the error but do not report it, because it may name the owner's private hub and reports are public.
+            Err(error) => {
+                tracing::warn!(%error, "failed to download a base model");
+                return Err(if error.is_absent() {
+                    Failure::bad_data("the hub has no base model of this name, revision and hash")
+                } else {
+                    Failure::internal("the base model could not be fetched from the hub")
+                });
+            }
+        }
+    }
+    Ok(files)
+}
