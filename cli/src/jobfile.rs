@@ -10,7 +10,7 @@ use crate::{
 use form::{DataPart, TrainingPart};
 use matrixai_proto::v1;
 use matrixai_protocol::spec::{Model, TrainingSpec};
-use matrixai_tables::{Setting, SettingStyle, TableFault, TableLesson, default_spec, learn_from};
+use matrixai_tables::{Setting, SettingStyle, TableError, PreparedTable, default_spec, prepare_decoded_table};
 use std::{
     io::{BufRead as _, IsTerminal as _},
     path::Path,
@@ -88,8 +88,8 @@ impl Origin {
     }
 
     /// The message for a fault. `text` is the job file, or the one that the options stand for.
-    fn message(self, fault: &TableFault, text: &str) -> String {
-        match (self, fault.settled_by.first()) {
+    fn message(self, fault: &TableError, text: &str) -> String {
+        match (self, fault.remedies.first()) {
             (Self::Up, Some(Setting::Label(_))) => fault.message(SettingStyle::Options),
             (Self::Up, Some(_)) => {
                 format!("{fault}\nSave this job file with that line, and run `up --job FILE`:\n\n{text}")
@@ -100,7 +100,7 @@ impl Origin {
 }
 
 /// What a person chooses of the lines that settle a fault; none ends it.
-type Ask = fn(&TableFault, SettingStyle) -> Result<Option<String>>;
+type Ask = fn(&TableError, SettingStyle) -> Result<Option<String>>;
 
 fn read_asking(path: &Path, text: &str, origin: Origin, ask: Ask) -> Result<Job> {
     let mut file = parse(text).map_err(|error| CliError::usage(format!("{}: {error}", path.display())))?;
@@ -111,7 +111,7 @@ fn read_asking(path: &Path, text: &str, origin: Origin, ask: Ask) -> Result<Job>
     let table = tablefile::read(&data)?;
     let mut decided = String::new();
     loop {
-        let fault = match learn_from(&table, &file.data.wishes(file.training.seed, origin.style())) {
+        let fault = match prepare_decoded_table(&table, &file.data.wishes(file.training.seed, origin.style())) {
             Ok(lesson) => return of_table(&file, lesson, origin.style()),
             Err(fault) => fault,
         };
@@ -174,8 +174,8 @@ fn with_lines(text: &str, lines: &str) -> Result<String> {
 }
 
 /// Lets a person choose among the lines that settle what is wrong; none where nobody sits before a terminal, or nothing was chosen.
-fn ask(fault: &TableFault, style: SettingStyle) -> Result<Option<String>> {
-    let choices = &fault.settled_by;
+fn ask(fault: &TableError, style: SettingStyle) -> Result<Option<String>> {
+    let choices = &fault.remedies;
     // Lists would have to be joined with those of the file, and that is quicker done there.
     let asked = !choices.is_empty() && !choices.iter().any(Setting::is_list_entry);
     if !asked || !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
@@ -185,12 +185,12 @@ fn ask(fault: &TableFault, style: SettingStyle) -> Result<Option<String>> {
     choices
         .iter()
         .zip(1..)
-        .for_each(|(choice, number)| crate::output::note(&format!("  {number}  {}", choice.written(style))));
+        .for_each(|(choice, number)| crate::output::note(&format!("  {number}  {}", choice.render(style))));
     crate::output::note("Which one? (its number, or Enter to end)");
     let mut answer = String::new();
     std::io::stdin().lock().read_line(&mut answer).map_err(|error| CliError::local("read the answer", error))?;
     let number = answer.trim().parse::<usize>().ok().and_then(|number| number.checked_sub(1));
-    Ok(number.and_then(|number| choices.get(number)).map(|choice| choice.written(SettingStyle::JobFile)))
+    Ok(number.and_then(|number| choices.get(number)).map(|choice| choice.render(SettingStyle::JobFile)))
 }
 
 /// Puts a job file and a data set of integers together and checks both, so that nothing bad is uploaded.
@@ -218,7 +218,7 @@ pub(crate) fn assemble(file: &JobFile, data: Vec<u8>) -> Result<Job> {
 }
 
 /// The same for a data set that was made of a table.
-fn of_table(file: &JobFile, lesson: TableLesson, style: SettingStyle) -> Result<Job> {
+fn of_table(file: &JobFile, lesson: PreparedTable, style: SettingStyle) -> Result<Job> {
     let validate_every = file.data.wishes(0, style).validate_every;
     let spec = spec(file, default_spec(&lesson, validate_every))?;
     check(&spec, &lesson.bytes)?;
@@ -435,7 +435,7 @@ mod tests {
     }
 
     /// Tests have nobody to ask, also where somebody runs them on a terminal.
-    fn nobody(_: &TableFault, _: SettingStyle) -> Result<Option<String>> {
+    fn nobody(_: &TableError, _: SettingStyle) -> Result<Option<String>> {
         Ok(None)
     }
 
@@ -487,7 +487,7 @@ mod tests {
         assert_eq!(of_csv_asking(&path, Some("kind"), nobody).unwrap().spec.classes, 2);
         assert_eq!(of_csv_asking(&path, Some("3"), nobody).unwrap().spec.classes, 2);
         let error = of_csv_asking(&path, None, nobody).unwrap_err().message;
-        assert!(error.contains("which of its 3 columns is to be learnt?") && error.contains("--label kind"), "{error}");
+        assert!(error.contains("which of its 3 columns should the model predict?") && error.contains("--label kind"), "{error}");
         std::fs::write(&path, "1,2,0\n3,4,1\n".repeat(40)).unwrap();
         let job = of_csv_asking(&path, None, nobody).unwrap();
         assert_eq!(
@@ -516,7 +516,7 @@ mod tests {
     fn an_answer_becomes_a_line_of_the_file() {
         let text = "[data]\nfile = 'a'\nlabel = 'b'\n[order]\ntotal_limit = '1'\n";
         let file = parse(&with_lines(text, "decimal = \",\"\nlabel = 2\n").unwrap()).unwrap();
-        assert_eq!((file.data.decimal, file.data.label), (Some(','), Some(matrixai_tables::LabelPlace::Number(2))));
+        assert_eq!((file.data.decimal, file.data.label), (Some(','), Some(matrixai_tables::LabelColumn::Number(2))));
     }
 
     #[test]

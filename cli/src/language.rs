@@ -1,26 +1,26 @@
-//! Language models as people use them: from options and files to a training, here or on a cluster, and from its folder to text.
+//! The CLI's language model commands: preparing a training job from options and files, running it locally or on a cluster, and generating text from the saved model.
 
 pub(crate) mod cluster;
 mod corpus;
-mod crew;
+mod selection;
 mod estimate;
-mod figures;
-pub(crate) mod here;
+mod hyperparameters;
+pub(crate) mod local;
 mod interrupt;
 pub(crate) mod jobfile;
 mod loading;
 pub(crate) mod merge;
-mod papers;
+mod metadata;
 mod preparation;
 mod pretrained;
 mod rental;
 pub(crate) mod sampling;
 mod source;
-pub(crate) mod speaker;
+pub(crate) mod generator;
 mod summary;
 mod work;
 
 pub(crate) use crate::args::TrainWishes;
-pub(crate) use papers::{Papers, out_folder, paper_names};
-pub(crate) use preparation::{Prepared, prepare};
-pub(crate) use speaker::tell;
+pub(crate) use metadata::{ModelMetadata, output_directory, metadata_file_names};
+pub(crate) use preparation::{PreparedTraining, prepare};
+pub(crate) use generator::generate_sample;

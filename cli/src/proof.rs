@@ -1,20 +1,19 @@
-//! A trained model's folder with its proof: made from a cluster, then shown and verified without one. What can be computed again is
-//! checked by `matrixai-proof`; what only the ledger knows rests on the coordinators' signatures.
+//! Creates a model directory with its proof of training from a cluster, and shows and verifies it offline. `matrixai-proof` checks everything that can be recomputed; facts that only the ledger knows rest on the coordinators' signatures.
 
 mod attestation;
-mod folder;
-mod making;
+mod directory;
+mod make;
 mod model;
-mod picture;
+mod plot;
 mod readme;
 mod receipt;
 mod settlement;
-mod showing;
+mod show;
 mod transcript;
-mod verifying;
+mod verify;
 
 pub(crate) use attestation::TrustAnchor;
-pub(crate) use making::{job_of, make};
-pub(crate) use receipt::receipt_in;
-pub(crate) use showing::show;
-pub(crate) use verifying::{Depth, Verification};
+pub(crate) use make::{job_of, make};
+pub(crate) use receipt::read_receipt_file;
+pub(crate) use show::show;
+pub(crate) use verify::{ReplayDepth, Verification};

@@ -5,7 +5,7 @@ use crate::{
     error::{CliError, Result},
     output, text,
 };
-use matrixai_tables::{JsonRows, TableFault, TableText};
+use matrixai_tables::{JsonRows, TableError, TableText};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::de::DeserializeOwned;
 use std::{
@@ -75,7 +75,7 @@ fn in_child<T: DeserializeOwned>(bytes: &[u8], form: Option<&str>) -> Result<Dec
     let _ = child.stdin.take().map(|mut input| input.write_all(bytes));
     let answer = child.wait_with_output().map_err(failed)?.stdout;
     Ok(serde_json::from_slice(&answer)
-        .unwrap_or_else(|_| Err(TableFault::unreadable("it is damaged, or takes too much memory or time").to_string())))
+        .unwrap_or_else(|_| Err(TableError::unreadable("it is damaged, or takes too much memory or time").to_string())))
 }
 
 /// Lowers a limit of this process, unless it is lower already.

@@ -247,7 +247,7 @@ async fn write_up(
     if let FirstTraining::Language(file, _) = training
         && unmet.is_empty()
     {
-        let story = tokio::task::block_in_place(|| language::tell(&model, &file.prompt))?;
+        let story = tokio::task::block_in_place(|| language::generate_sample(&model, &file.prompt))?;
         page.push_str(&format!("\nThe model writes:\n\n{}\n", story.trim()));
         value["story"] = json!(story.trim());
     }

@@ -7,7 +7,7 @@ use crate::harness::{
     machine::{Behaviour, Liar, Machine, SALT},
     trainings::{Trainings, put},
 };
-use matrixai_kernels::{Chosen, Compute as _, Unpaced};
+use matrixai_kernels::{KernelDispatcher, Compute as _, Unthrottled};
 use matrixai_proto::{
     envelope::Signer,
     v1::{
@@ -101,7 +101,7 @@ struct UnitResult {
     rows: Vec<u64>,
 }
 
-static KERNELS: LazyLock<Chosen> = LazyLock::new(|| Chosen::new(1));
+static KERNELS: LazyLock<KernelDispatcher> = LazyLock::new(|| KernelDispatcher::new(1));
 
 impl Driller {
     fn new(way: Strategy) -> Self {
@@ -121,7 +121,7 @@ impl Driller {
         let seed: Hash = drill.seed.clone().try_into().unwrap();
         let times = if matches!(self.way, Strategy::SlowWalker) { STALL_REPEATS } else { 1 };
         let compute = move || {
-            let rows = || KERNELS.rows(&workload, &seed, &mut Unpaced).unwrap();
+            let rows = || KERNELS.rows(&workload, &seed, &mut Unthrottled).unwrap();
             (1..times).for_each(|_| drop(rows()));
             rows()
         };

@@ -93,7 +93,7 @@ fn rented_machines_train_a_counting_model_and_an_adapter() {
     // One machine trains alone, starting from the buyer's model. Other machines fetch its checkpoints and replay the following segments.
     let train = "train --model counter --data counting.jsonl --rank 2 --steps 12 --machines 1 --rounds 3 --out adapter";
     let (code, message) = buyer(&cluster, &format!("{train} --total 0.000001")).unwrap_err();
-    assert!(code == 1 && message.contains("do not rent"), "{message}");
+    assert!(code == 1 && message.contains("is not enough to rent"), "{message}");
     let receipt = buyer(&cluster, train).unwrap();
     assert!(receipt["method"] == "lora" && receipt["proof"]["verdict"] == "accepted", "{receipt}");
     assert!(home.join("adapter/adapter_model.safetensors").exists());

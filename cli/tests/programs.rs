@@ -9,7 +9,7 @@ use crate::{
         machine::{Behaviour, Machine, SALT},
     },
 };
-use matrixai_kernels::{Chosen, Compute as _, Unpaced};
+use matrixai_kernels::{KernelDispatcher, Compute as _, Unthrottled};
 use matrixai_proto::v1::{
     AdminAction, CommitUnit, Propose, PublishCampaign, RevealUnit, ShowRows, admin_action, assignment::Task,
     command::Kind,
@@ -29,7 +29,7 @@ const ROWS: &str = "4";
 
 /// A cheat that computes the built-in kernels honestly, but fabricates the rows of a project's program.
 struct Forger {
-    kernels: Chosen,
+    kernels: KernelDispatcher,
     digests: Mutex<BTreeMap<Vec<u8>, Hash>>,
 }
 
@@ -37,7 +37,7 @@ impl Forger {
     fn rows(&self, workload: &Workload, seed: &Hash) -> Vec<u64> {
         match workload.kernel() {
             Kernel::Program => vec![9; usize::try_from(workload.rows()).unwrap()],
-            _ => self.kernels.rows(workload, seed, &mut Unpaced).unwrap(),
+            _ => self.kernels.rows(workload, seed, &mut Unthrottled).unwrap(),
         }
     }
 }
@@ -126,7 +126,7 @@ fn a_projects_program_is_drilled_for_its_money() {
     assert!(reason.contains("a row takes 8879000 steps in 1 pages of memory, and the campaign says 17758000"), "{reason}");
 
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    Machine::take_over(&mut cluster, 2).serve(&runtime, Forger { kernels: Chosen::new(1), digests: Mutex::default() });
+    Machine::take_over(&mut cluster, 2).serve(&runtime, Forger { kernels: KernelDispatcher::new(1), digests: Mutex::default() });
     let forger = cluster.workers[2].text("machine");
     cluster.until("the machine is back", |cluster| status(cluster, &forger) != "offline");
     let publish = ["drill", "publish", "program", ROWS, "--program", file, "--key", "operator.key"];

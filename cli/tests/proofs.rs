@@ -34,7 +34,7 @@ fn honest_copy(folder: &Path) {
     let all = copy.answer(&["verify", "--all", "--cluster-id", shown["cluster_id"].as_str().unwrap()], 0);
     assert!(all["holds"] == true && all["confirmed"]["replays"].is_string(), "{all}");
     assert!(all["confirmed"]["training"].is_string() && all["not_checked"]["cluster"].is_null(), "{all}");
-    copy.refused(&["--cluster-id", &"00".repeat(32)], "it is of cluster");
+    copy.refused(&["--cluster-id", &"00".repeat(32)], "it comes from cluster");
     copy.edit(RECEIPT, |receipt| receipt["shares"][0]["speed_now"] = json!(1));
     let quick = copy.answer(&["verify", "--quick"], 0);
     assert!(quick["confirmed"]["replays"].is_null() && quick["not_checked"]["replays"].is_string(), "{quick}");
@@ -83,7 +83,7 @@ fn altered_files(folder: &Path) {
     }
     let other = ["model.safetensors", "adapter_model.safetensors"].into_iter().find(|name| !folder.join(name).exists());
     copy.write(other.unwrap(), b"other weights");
-    copy.refused(&[], "no part of this training");
+    copy.refused(&[], "not produced by this training job");
 }
 
 fn other_signers(folder: &Path) {
@@ -118,13 +118,13 @@ fn lying_coordinators(folder: &Path) {
     lie("what the escrow paid", |job| job.shares[0].paid.push('1'));
     lie("the share of machine", |job| job.shares[0].tasks += 1);
     lie("own owner", |job| job.shares.iter_mut().for_each(|share| share.account = vec![1; 20]));
-    lie("another prover", |job| proof(job).replayed[0].prover = proof(job).replayed[0].verifier.clone());
+    lie("a different prover", |job| proof(job).replayed[0].prover = proof(job).replayed[0].verifier.clone());
     lie("were replayed, but", |job| proof(job).replayed.truncate(1));
 
     let copy = FolderCopy::of(folder);
     let liar = copy.sign_again(|job| proof(job).replayed[0].trace_root = vec![0; 32]);
     copy.edit(RECEIPT, |receipt| receipt["proof"]["replayed"][0]["trace_root"] = json!("00".repeat(32)));
-    copy.refused(&["--coordinator", &liar], "segment 0 gives another trace");
+    copy.refused(&["--coordinator", &liar], "segment 0 gives a different trace");
 }
 
 /// Returns the sorted files of a model's directory and of its proof.

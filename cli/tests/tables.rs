@@ -3,7 +3,7 @@
 
 use crate::harness::{Cluster, PROGRAM};
 use matrixai_protocol::philox::Draw;
-use matrixai_tables::{LabelPlace, TableWishes, default_spec, learn};
+use matrixai_tables::{LabelColumn, TableOptions, default_spec, prepare};
 use matrixai_training::weights::{Weights, to_safetensors};
 use serde_json::{Value, json};
 use std::{
@@ -29,9 +29,9 @@ fn plan(table: &[u8]) -> Output {
 
 /// Runs `predict` with the folder of a model for `houses.csv` whose weights are all zero, so that it predicts its first class.
 fn predict(first_class: &str, table: &[u8], options: &[&str]) -> (String, String) {
-    let mut wishes = TableWishes::of(LabelPlace::Named("kind".to_owned()));
+    let mut wishes = TableOptions::of(LabelColumn::Named("kind".to_owned()));
     wishes.leave_out = ["built", "seen", "price", "risk", "sold", "rooms"].map(str::to_owned).to_vec();
-    let mut lesson = learn(&houses("csv"), &wishes).unwrap();
+    let mut lesson = prepare_table(&houses("csv"), &wishes).unwrap();
     lesson.recipe.classes[0] = first_class.to_owned();
     let spec = default_spec(&lesson, 5);
     let model = to_safetensors(&spec, &Weights::zeros(&spec), Some(json!(lesson.recipe))).unwrap();

@@ -87,7 +87,7 @@ fn a_model_learns_answers_and_an_adapter_changes_them() {
     home.refuses("train --here --model chats-model --merge", 2, "nothing to merge");
 
     home.put("other-model/notes.md", "mine");
-    home.refuses(&format!("{tune} --adapter other-model --rank 8"), 2, "another --rank");
+    home.refuses(&format!("{tune} --adapter other-model --rank 8"), 2, "differs from the saved adapter");
     home.done(&format!("{tune} --adapter other-model --steps 1 --merge"));
     assert!(home.has("other-model/notes.md") && !home.has("other-model/adapter_config.json"));
     fs::remove_dir_all(home.0.path().join("chats-model")).unwrap();
@@ -167,7 +167,7 @@ fn early_stopping_keeps_the_best_weights_and_generation_exceeds_the_context() {
         home.done(&format!("generate two-model --temperature 50 --max-tokens 30 --seed {seed}"))["ids"].clone()
     };
     assert!(ids(1) == ids(1) && ids(1) != ids(2) && ids(1).as_array().unwrap().len() > 8);
-    home.refuses("generate two-model 0123456789", 2, "takes 8 at most");
+    home.refuses("generate two-model 0123456789", 2, "context length is 8");
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn invalid_requests_are_refused_with_a_reason_and_leave_no_files() {
     home.put("broken.jsonl", format!("{CHATS}{{\"prompt\":"));
     home.put("empty.txt", "\n");
     for (options, code, reason) in [
-        ("--data chats.jsonl --out mine", 2, "no earlier result"),
+        ("--data chats.jsonl --out mine", 2, "does not hold an earlier result"),
         ("--data chats.jsonl --out ids.txt/model", 4, "cannot write"),
         ("--data broken.jsonl", 2, "line 3"),
         ("--data empty.txt", 2, "no text"),

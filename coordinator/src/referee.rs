@@ -6,7 +6,7 @@
 //! as wrong as a wrong row: its machine cannot say how it came to its result.
 
 use crate::artifacts::{ArtifactError, Artifacts};
-use matrixai_kernels::{Chosen, Compute, Program, Unpaced, row};
+use matrixai_kernels::{KernelDispatcher, Compute, Program, Unthrottled, row};
 use matrixai_protocol::{
     Hash,
     drilling::{PROGRAM_BYTES_MAX, digest},
@@ -39,7 +39,7 @@ type Rows = Option<Vec<u64>>;
 #[derive(Debug)]
 pub(crate) struct Referee {
     artifacts: Artifacts,
-    kernels: Arc<OnceLock<Chosen>>,
+    kernels: Arc<OnceLock<KernelDispatcher>>,
     turn: Semaphore,
 }
 
@@ -68,8 +68,8 @@ impl Referee {
             let truth = |number| {
                 let (workload, seed) = (&case.workload, &case.seed);
                 let truth = match &program {
-                    Some(program) => program.row(workload, seed, number, &mut Unpaced),
-                    None => row(workload, seed, number, &mut Unpaced),
+                    Some(program) => program.row(workload, seed, number, &mut Unthrottled),
+                    None => row(workload, seed, number, &mut Unthrottled),
                 };
                 truth.ok().flatten()
             };
@@ -77,7 +77,7 @@ impl Referee {
                 (Method::Whole, Some(program)) => whole(&case, program),
                 // All known answers are computed first: a coordinator that is wrong must not judge.
                 (Method::Whole, None) => {
-                    whole(&case, kernels.get_or_init(|| Chosen::new(1)).of(case.workload.kernel())?)
+                    whole(&case, kernels.get_or_init(|| KernelDispatcher::new(1)).of(case.workload.kernel())?)
                 }
                 (Method::Rows, _) => compare(&case, &lists, truth),
                 (Method::Sample(drawn), _) => sample(&case, &lists, drawn, truth),
@@ -123,7 +123,7 @@ impl Referee {
 }
 
 fn whole(case: &Case, compute: &dyn Compute) -> Option<Found> {
-    let truth = compute.run(&case.workload, &case.seed, &mut Unpaced).ok()?;
+    let truth = compute.run(&case.workload, &case.seed, &mut Unthrottled).ok()?;
     let places = (0u32..).zip(&case.parties);
     Some(Found { wrong: places.filter(|(_, (digest, _))| *digest != truth).map(|(at, _)| at).collect(), row: None })
 }
@@ -216,14 +216,14 @@ mod tests {
         let mut computed = Vec::new();
         let found = compare(&case, &lists, |number| {
             computed.push(number);
-            row(&case.workload, &SEED, number, &mut Unpaced).unwrap()
+            row(&case.workload, &SEED, number, &mut Unthrottled).unwrap()
         });
         (found.unwrap(), computed)
     }
 
     #[test]
     fn one_row_computed_again_names_the_liar() {
-        let truth = Reference.rows(&workload(), &SEED, &mut Unpaced).unwrap();
+        let truth = Reference.rows(&workload(), &SEED, &mut Unthrottled).unwrap();
         let mut lie = truth.clone();
         lie[5] ^= 1;
         let lists = vec![Some(truth.clone()), Some(lie.clone()), Some(truth.clone())];
@@ -233,7 +233,7 @@ mod tests {
 
     #[test]
     fn liars_who_differ_from_each_other_are_all_named() {
-        let truth = Reference.rows(&workload(), &SEED, &mut Unpaced).unwrap();
+        let truth = Reference.rows(&workload(), &SEED, &mut Unthrottled).unwrap();
         let lie = |row: usize| {
             let mut rows = truth.clone();
             rows[row] = 9;
@@ -248,7 +248,7 @@ mod tests {
 
     #[test]
     fn whoever_cannot_say_how_it_came_to_its_result_is_wrong() {
-        let truth = Reference.rows(&workload(), &SEED, &mut Unpaced).unwrap();
+        let truth = Reference.rows(&workload(), &SEED, &mut Unthrottled).unwrap();
         let silent = (party(&truth).0, None);
         // Of the first no rows are to be had; those of the second are not what it revealed; the last has shown none yet.
         let (parties, lists) =
@@ -259,11 +259,11 @@ mod tests {
 
     #[test]
     fn one_row_shows_that_nobody_computed_what_all_agree_on() {
-        let truth = Reference.rows(&workload(), &SEED, &mut Unpaced).unwrap();
+        let truth = Reference.rows(&workload(), &SEED, &mut Unthrottled).unwrap();
         let agreed = vec![5; truth.len()];
         let found = |rows: &[u64], lists: Vec<Rows>| {
             let case = case(Method::Sample(3), vec![party(rows), party(rows), (party(rows).0, None)]);
-            sample(&case, &lists, 3, |number| row(&workload(), &SEED, number, &mut Unpaced).unwrap()).unwrap()
+            sample(&case, &lists, 3, |number| row(&workload(), &SEED, number, &mut Unthrottled).unwrap()).unwrap()
         };
         let all = |rows: &Vec<u64>| vec![Some(rows.clone()), Some(rows.clone()), None];
         assert_eq!(found(&truth, all(&truth)), Found { wrong: Vec::new(), row: None });
@@ -274,9 +274,9 @@ mod tests {
 
     #[test]
     fn a_unit_computed_whole_names_everyone_with_another_result() {
-        let truth = Reference.run(&workload(), &SEED, &mut Unpaced).unwrap();
+        let truth = Reference.run(&workload(), &SEED, &mut Unthrottled).unwrap();
         let parties = vec![(truth, None), ([9; 32], None)];
         let case = case(Method::Whole, parties);
-        assert_eq!(whole(&case, &Chosen::new(1)), Some(Found { wrong: vec![1], row: None }));
+        assert_eq!(whole(&case, &KernelDispatcher::new(1)), Some(Found { wrong: vec![1], row: None }));
     }
 }

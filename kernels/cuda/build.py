@@ -1,7 +1,7 @@
-"""What build.sh runs: compiles every kernel to PTX for Turing and for Ampere and later, and reports on the machine code.
+"""Compiles every kernel to PTX for Turing and for Ampere or later, and reports on the machine code. build.sh runs this script.
 
-The first line of each PTX file has the hash of its sources (the .cu and every .cuh, in order of their names), which a test
-compares: nobody needs a compiler to see that they have parted."""
+The first line of each PTX file holds the hash of its sources (the .cu file and every .cuh file, sorted by name). A test
+compares that hash, so stale PTX is detected without a compiler."""
 
 import hashlib
 import pathlib
@@ -13,9 +13,9 @@ from collections import Counter
 
 HERE = pathlib.Path(__file__).parent
 PTX = HERE.parent / "ptx"
-# PTX of CUDA 11.0: every driver since 2020 reads it. ptxas refuses what that version does not have.
+# This is the PTX version of CUDA 11.0, which every driver since 2020 supports. ptxas rejects newer instructions.
 PTX_VERSION = "7.0"
-# Compiled for; what a driver would translate that for.
+# Maps each PTX target to the architectures that a driver would compile it for.
 TARGETS = {75: [75], 80: [80, 86, 89, 90]}
 INNER = ["IMMA", "IDP", "FFMA", "FMUL", "FADD", "LDG", "LDS", "MOV"]
 
@@ -44,12 +44,12 @@ def compile_ptx(nvcc: pathlib.Path, source: pathlib.Path, target: int) -> pathli
 
 
 def weight(found: Counter[str]) -> float:
-    """Which part of a loop's instructions is arithmetic."""
+    """Returns the fraction of a loop's instructions that are arithmetic."""
     return sum(found[kind] for kind in INNER[:5]) / max(found["all"], 1)
 
 
 def inner_loop(machine_code: str) -> str:
-    """Instructions of the tightest loop with the most arithmetic, by kind."""
+    """Counts, by kind, the instructions of the loop with the highest share of arithmetic."""
     code = [(int(at, 16), text) for at, text in re.findall(r"/\*([0-9a-f]{4,})\*/\s+([^;]+);", machine_code)]
     best: Counter[str] = Counter()
     for end, text in code:
@@ -66,11 +66,11 @@ def inner_loop(machine_code: str) -> str:
 
 def report(tools: pathlib.Path, ptx: pathlib.Path, architecture: int, folder: str) -> bool:
     cubin = pathlib.Path(folder) / "code.cubin"
-    said = run(tools / "ptxas", "-v", f"-arch=sm_{architecture}", ptx, "-o", cubin)
+    assembler_log = run(tools / "ptxas", "-v", f"-arch=sm_{architecture}", ptx, "-o", cubin)
     code = re.split(r"Function : ", run(tools / "cuobjdump", "-sass", cubin))[1:]
     loops = {part.split()[0]: inner_loop(part) for part in code}
     spilled = False
-    for part in re.split(r"Compiling entry function '", said)[1:]:
+    for part in re.split(r"Compiling entry function '", assembler_log)[1:]:
         name = part.split("'")[0]
         [registers] = re.findall(r"Used (\d+) registers", part)[:1]
         spills = [int(count) for count in re.findall(r"(\d+) bytes spill", part)]

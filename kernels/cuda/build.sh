@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Makes kernels/ptx from kernels/cuda, and reports what the assembler makes of it: registers, spills and inner loops on every
-# architecture. Needs Python 3 with pip and a C++ compiler, no GPU and no CUDA toolkit: that comes from PyPI (230 MB, kept in
-# CUDA_VENV, by default target/cuda). Run it after every change of a kernel, and commit both.
+# Generates kernels/ptx from kernels/cuda, and reports the registers, spills and inner loops on every architecture. It needs
+# Python 3 with pip and a C++ compiler, but no GPU. The CUDA compiler is installed from PyPI (230 MB, kept in CUDA_VENV, by
+# default target/cuda). Run this script after every change to a kernel, and commit both the source and the PTX.
 set -euo pipefail
 cd "$(dirname "$0")"
 venv=${CUDA_VENV:-$(pwd)/../../target/cuda}

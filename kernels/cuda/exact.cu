@@ -1,9 +1,10 @@
-// The operators of language models, with the bits of their definition (protocol.md §2.9).
+// The language model operators, bit-identical to their reference definition (protocol.md §2.9).
 //
-// nvcc fuses `a * b + c` unless told otherwise, and the mock's compiler does not, so the mock alone would prove nothing. All arithmetic
-// therefore goes through `Real`, whose operators name their rounding, and a test reads the PTX for any that does not.
+// nvcc fuses `a * b + c` by default and the mock's compiler does not, so the mock alone would
+// prove nothing. All arithmetic therefore goes through `Real`, whose operators specify their
+// rounding, and a test scans the PTX for any instruction that does not.
 //
-// Never ran on a GPU, and not tuned for one.
+// This code has never run on a GPU and is not tuned for one.
 #include "common.cuh"
 
 #define INLINE __device__ __forceinline__
@@ -26,7 +27,8 @@ INLINE Real magnitude(Real a) { return fabsf(a.value); }
 INLINE Real larger(Real top, Real x) { return top < x ? x : top; }
 INLINE Real without_dust(Real x) { return magnitude(x) < 0x1p-100f ? Real(0) : x; }
 
-// e^x for x <= 0. Adding 1.5 * 2^23 rounds to an integer, and leaves that in the lowest bits.
+// Returns e^x for x <= 0. Adding 1.5 * 2^23 rounds to an integer and leaves it in the
+// lowest bits.
 INLINE Real exponential(Real x) {
     Real rounded = x * 1.44269504f + 12582912.0f, k = rounded - 12582912.0f;
     Real r = (x - k * 0.693359375f) - k * -2.12194440e-4f;
@@ -41,10 +43,11 @@ INLINE Real sigmoid(Real x) {
     return (x < 0 ? e : Real(1)) / (1 + e);
 }
 
-// Half a warp takes a row, each thread one of the 16 lanes of its sums. A thread reads back only what it wrote itself.
+// Half a warp handles a row, with each thread as one of the 16 lanes of its sums. A thread
+// reads back only what it wrote itself.
 constexpr u32 LANES = 16, PIECE = 4096;
 
-// Four arrays of `rows` x `length` numbers, and the operator's constants.
+// Four arrays of `rows` x `length` values, and the operator's constants.
 struct Operands {
     Real *numbers;
     u32 rows, length;
@@ -54,7 +57,7 @@ struct Operands {
 struct Row {
     Real *a, *b, *c, *d;
     u32 length, lane;
-    // Threads beyond the last row touch no memory, but take part in their warp's exchanges.
+    // Threads beyond the last row access no memory, but take part in their warp's shuffles.
     bool exists;
 
     INLINE Row(const Operands &all) : length(all.length), lane(threadIdx.x % LANES) {
@@ -74,7 +77,7 @@ struct Row {
         return own;
     }
 
-    // Of x * y, or of x alone without y.
+    // Returns the sum of x * y, or of x if y is null.
     INLINE Real sum(const Real *x, const Real *y = nullptr) const {
         Real total = 0;
 #pragma unroll 1
@@ -88,11 +91,13 @@ struct Row {
     INLINE Real mean(const Real *x, const Real *y = nullptr) const { return sum(x, y) / (float)length; }
 };
 
-// A block of 256 threads makes 64 x 64 results, each thread 4 x 4 that lie 16 apart, from 16 terms at a time.
+// A block of 256 threads computes 64 x 64 results, 16 terms at a time. Each thread
+// computes 4 x 4 results that are 16 apart.
 constexpr u32 SIDE = 64, TERMS = 16, EACH = SIDE / LANES;
 
-// out += leftT * right, with `left` as terms x rows and `right` as terms x columns, in blocks of terms that end at `ends`. The zeros
-// beyond a block's end can only turn its chain's -0 into +0, which no total sees.
+// Computes out += leftT * right, where `left` is terms x rows and `right` is terms x
+// columns, in summation blocks that end at `ends`. The zero padding beyond a block's end
+// can only turn its sum from -0 into +0, which does not affect any total.
 KERNEL void __launch_bounds__(LANES * LANES)
 exact_product(const Real *left, const Real *right, Real *out, u32 rows, u32 columns, const u32 *ends, u32 blocks) {
     SHARED(Real, panels);
@@ -122,7 +127,8 @@ exact_product(const Real *left, const Real *right, Real *out, u32 rows, u32 colu
     }
 }
 
-// a: the input; b: the weight; writes c, the normed input, and d, the result. Constants: whether it is centred, epsilon.
+// Applies LayerNorm or RMSNorm to the input a with the weight b, and writes the normalised
+// input to c and the result to d. The constants are whether to centre, and epsilon.
 KERNEL void exact_norm(Operands all) {
     Row r(all);
     Real mean = all.constants[0] != 0 ? r.mean(r.a) : Real(0);
@@ -131,7 +137,8 @@ KERNEL void exact_norm(Operands all) {
     r.each([&](u32 i) { r.c[i] = r.c[i] * factor, r.d[i] = r.c[i] * r.b[i]; });
 }
 
-// a: the gradient, in place; b: the weight; c: the normed input; d: first the row's factor. Constant: whether it is centred.
+// The norm's backward pass, which updates the gradient a in place. b is the weight, c the
+// normalised input, and d[0] the row's scale factor. The constant is whether to centre.
 KERNEL void exact_norm_back(Operands all) {
     Row r(all);
     r.each([&](u32 i) { r.a[i] = r.a[i] * r.b[i]; });
@@ -139,7 +146,8 @@ KERNEL void exact_norm_back(Operands all) {
     r.each([&](u32 i) { r.a[i] = (r.a[i] - mean - r.c[i] * slope) * r.d[0]; });
 }
 
-// a: the input, which becomes its gradient; c: the result's gradient; writes d, the result.
+// Applies GELU to the input a and writes the result to d. Given the output gradient c, it
+// also replaces a with its gradient.
 KERNEL void exact_gelu(Operands all) {
     Row r(all);
     r.each([&](u32 i) {
@@ -149,7 +157,7 @@ KERNEL void exact_gelu(Operands all) {
     });
 }
 
-// The same with two inputs: a is the gate, b is up.
+// Works like `exact_gelu`, but applies SwiGLU to the two inputs a (gate) and b (up).
 KERNEL void exact_swiglu(Operands all) {
     Row r(all);
     r.each([&](u32 i) {
@@ -159,7 +167,8 @@ KERNEL void exact_swiglu(Operands all) {
     });
 }
 
-// a, b: the halves of a head, in place; c, d: cosines and sines. Constant: -1 on the way back, else 1.
+// Applies RoPE in place to a and b, the halves of a head, with the cosines c and sines d.
+// The constant is -1 in the backward pass and 1 otherwise.
 KERNEL void exact_rotate(Operands all) {
     Row r(all);
     r.each([&](u32 i) {
@@ -168,7 +177,8 @@ KERNEL void exact_rotate(Operands all) {
     });
 }
 
-// a: scores, which become P; b: dP, which becomes dS; c, d: the two rows whose product is D. Constant: the scale.
+// Runs the softmax and its backward pass: the scores a become P, and the gradient b
+// changes from dP to dS. D is the dot product of c and d. The constant is the scale.
 KERNEL void exact_softmax(Operands all) {
     Row r(all);
     Real scale = all.constants[0], top = __uint_as_float(0xff800000);
@@ -179,7 +189,8 @@ KERNEL void exact_softmax(Operands all) {
     r.each([&](u32 i) { r.a[i] = r.a[i] / total, r.b[i] = r.a[i] * (r.b[i] - mean) * scale; });
 }
 
-// a: weights; b: gradients, which become +0; c, d: the moments. Constants: the fields of `AdamStep` in order.
+// Applies one AdamW step to the weights a with the moments c and d, and resets the
+// gradients b to +0. The constants are the fields of `AdamStep` in order.
 KERNEL void exact_adamw(Operands all) {
     Row r(all);
     const float *k = all.constants;

@@ -1,18 +1,21 @@
-// K2 `fgemm`: C[i][j] = sum over q of A[i][q] * B[q][j] in fp32, q ascending, rounded after every product and sum (`rounded`)
-// or once for both (`fused`). Full mantissas in a fixed order leave nothing for tensor cores, or for splitting the sum.
+// K2 `fgemm`: C[i][j] = sum over q of A[i][q] * B[q][j] in fp32, in ascending q. It rounds after
+// every product and sum (`rounded`) or once for both (`fused`). Full mantissas in a fixed order
+// rule out tensor cores and splitting the sum.
 //
-// Roofline: 2 m n k T operations. A tile of 128 x 128 reads 1 KiB for 32,768 operations of a word of depth: 32 a byte; the
-// T4, which asks for 25 of its DRAM, has them shared by neighbouring tiles in the second cache besides. Digests take 26
-// integer instructions for k fused ones, 1% at k = 2600. With m = n = k = 4096 (137 G operations):
+// Roofline: the kernel does 2 m n k T operations. A tile of 128 x 128 reads 1 KiB for the 32,768
+// operations of one word of depth, which is 32 operations per byte. The T4 needs 25 per byte of
+// DRAM, and neighbouring tiles also share their operands in L2. A digest takes 26 integer
+// instructions per k fused ones, which is 1% at k = 2600. With m = n = k = 4096 (137 G
+// operations), the times are:
 //
-//              fused peak      time       rounded: a product and a sum are two instructions, half the peak
+//              fused peak      fused      rounded (two instructions, so half the peak)
 //   T4         8.1 T/s         17.0 ms    33.9 ms
 //   A100       19.5            7.0        14.1
 //   RTX 4090   82.6            1.7        3.3
 //   H100 SXM   66.9            2.1        4.1
 //
-// Never ran on a GPU: the peaks are datasheets', the rest is arithmetic. Of kernels built like this one 80 to 90% of the
-// peak is usual.
+// This code has never run on a GPU. The peaks come from data sheets, and the rest is calculated.
+// Kernels of this design usually reach 80 to 90% of the peak.
 #include "simt.cuh"
 
 template <class Arithmetic>

@@ -1,29 +1,32 @@
-// Inputs of the products, from Philox, in the form that `common.cuh` describes.
+// Generates the operands of matrix products with Philox, in the layout that `common.cuh`
+// describes.
 //
-// Roofline: 16 bytes take 20 wide multiplications, 20 three-way xors and some 20 additions of keys: about 4 integer
-// instructions a byte. The two operands of a 4096^3 igemm (34 MB) take 0.033 ms on a T4 (4.1 T instructions/s), 0.014 on an A100
-// (9.7), 0.007 on an RTX 4090 (20.6) and 0.008 on an H100 (16.7), a thirtieth to a tenth of the product at its peak; writing
-// them takes the memory 0.10, 0.02, 0.03 and 0.01 ms, which is what bounds this.
+// Roofline: 16 bytes take 20 wide multiplications, 20 three-way xors and about 20 key additions,
+// or about 4 integer instructions per byte. The two operands of a 4096^3 igemm (34 MB) take 0.033
+// ms on a T4 (4.1 T instructions/s), 0.014 on an A100 (9.7), 0.007 on an RTX 4090 (20.6) and 0.008
+// on an H100 (16.7), which is a thirtieth to a tenth of the product at its peak. Writing them to
+// memory takes 0.10, 0.02, 0.03 and 0.01 ms, so the kernel is memory bound.
 //
-// Never ran on a GPU: the rates are datasheets', the rest is arithmetic.
+// This code has never run on a GPU. The rates come from data sheets, and the rest is calculated.
 #include "common.cuh"
 
-// A word as a float in [-0.5, 0.5) with a full mantissa.
+// Converts a word into a float in [-0.5, 0.5) with a full mantissa.
 __device__ __forceinline__ u32 to_float(u32 word) {
     return __float_as_uint(__fadd_rn(__uint_as_float(word >> 9 | 0x3f800000), -1.5f));
 }
 
-// The first bytes of a word, the others 0.
+// Keeps the first `count` bytes of a word and zeroes the others.
 __device__ __forceinline__ u32 first_bytes(u32 word, u32 count) { return count >= 4 ? word : word & ((1u << count * 8) - 1); }
 
-// 16 bytes of each row of a pair, as two chunks of a left operand.
+// Stores 16 bytes of each row of a pair as two chunks of a left operand.
 __device__ __forceinline__ void store_left(uint4 *panel, u32 pair, u32 chunk, uint4 upper, uint4 lower) {
     panel[left_place(pair, chunk * 2)] = make_uint4(upper.x, lower.x, upper.y, lower.y);
     panel[left_place(pair, chunk * 2 + 1)] = make_uint4(upper.z, lower.z, upper.w, lower.w);
 }
 
-// Rows `first_row..` of int8 tensors [..][k], one a z, as either operand. A thread makes 16 bytes of both rows of a pair; blocks: x over a
-// panel, y over panels.
+// Generates the rows of int8 tensors [..][k] from `first_row` on, as either operand. Each
+// thread generates 16 bytes of both rows of a pair. In the grid, x covers a panel, y the
+// panels and z the tensors.
 KERNEL void fill_bytes(uint4 *out, uint2 key, u32 stream, u32 tensor, u64 first_row, u32 rows, u32 padded_rows, u32 k, u32 panels, u32 left) {
     u32 slot = blockIdx.x * blockDim.x + threadIdx.x, pair = slot / ROW_CHUNKS, chunk = slot % ROW_CHUNKS;
     if (pair >= padded_rows / 2) return;
@@ -50,7 +53,7 @@ KERNEL void fill_bytes(uint4 *out, uint2 key, u32 stream, u32 tensor, u64 first_
     }
 }
 
-// Rows `first_row..` of float tensors [..][k], as left operands.
+// Generates the rows of float tensors [..][k] from `first_row` on, as left operands.
 KERNEL void fill_float_rows(uint4 *out, uint2 key, u32 stream, u32 tensor, u64 first_row, u32 rows, u32 padded_rows, u32 k, u32 panels) {
     u32 slot = blockIdx.x * blockDim.x + threadIdx.x, pair = slot / ROW_CHUNKS, chunk = slot % ROW_CHUNKS;
     if (pair >= padded_rows / 2) return;
@@ -69,7 +72,8 @@ KERNEL void fill_float_rows(uint4 *out, uint2 key, u32 stream, u32 tensor, u64 f
     }
 }
 
-// All columns of float tensors [k][n], as rows of right operands. A thread makes four of each way and turns them.
+// Generates all columns of float tensors [k][n] as the rows of right operands. Each thread
+// generates and transposes 4 x 4 values.
 KERNEL void fill_float_columns(uint4 *out, uint2 key, u32 stream, u32 tensor, u32 n, u32 padded_rows, u32 k, u32 panels) {
     u32 slot = blockIdx.x * blockDim.x + threadIdx.x;
     u32 column = slot / ROW_CHUNKS * 4, chunk = slot % ROW_CHUNKS;

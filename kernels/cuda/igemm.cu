@@ -1,18 +1,21 @@
-// K1 `igemm`: C[i][j] = sum over q of A[i][q] * B[j][q], int8, exact in int32; only the digests of C's rows leave the chip.
+// K1 `igemm`: C[i][j] = sum over q of A[i][q] * B[j][q] for int8, exact in int32. Only the digests
+// of C's rows leave the chip.
 //
-// Roofline: 2 m n k T operations. A tile of 128 x 256 reads 384 bytes for 65,536 operations: 171 a byte, more than any
-// memory below asks for (T4 406 a byte of DRAM: eight by five tiles that run together share theirs in the second cache).
-// Digests take 26 integer instructions for 2 k operations. With k = 4096, m = n = 4096:
+// Roofline: the kernel does 2 m n k T operations. A tile of 128 x 256 reads 384 bytes for 65,536
+// operations, or 171 operations per byte. A T4 needs 406 per byte of DRAM, but the eight by five
+// tiles that run together share their operands in L2. A digest takes 26 integer instructions per 2
+// k operations. With m = n = k = 4096, the times are:
 //
-//              int8 peak   product   DRAM (operands once)   digests              so at best
-//   T4         130 T/s     1.06 ms   0.10 ms                0.11 ms (4.1 T/s)    91% of the peak
-//   A100       624         0.22      0.02                   0.04    (9.7)        83%
-//   RTX 4090   661         0.21      0.03                   0.02    (20.6)       91%
-//   H100 SXM   1979        0.07      0.01                   0.03    (16.7)       73%, and `mma.sync` reaches some 60% there
+//              int8 peak   product   DRAM (operands once)   digests             at best
+//   T4         130 T/s     1.06 ms   0.10 ms                0.11 ms (4.1 T/s)   91% of the peak
+//   A100       624         0.22      0.02                   0.04    (9.7)       83%
+//   RTX 4090   661         0.21      0.03                   0.02    (20.6)      91%
+//   H100 SXM   1979        0.07      0.01                   0.03    (16.7)      73%
 //
-// Without tensor cores four multiplications an instruction: 4 x the fp32 rate, 32, 78, 330 and 268 T/s at most.
+// On the H100, `mma.sync` reaches only about 60% of the peak. Without tensor cores, an instruction
+// does four multiplications, which gives at most 4 x the fp32 rate: 32, 78, 330 and 268 T/s.
 //
-// Never ran on a GPU: the peaks are datasheets', the rest is arithmetic.
+// This code has never run on a GPU. The peaks come from data sheets, and the rest is calculated.
 #include "mma.cuh"
 #include "simt.cuh"
 

@@ -1,22 +1,25 @@
-// int8 products on tensor cores: a tile of 128 x 256 by 8 warps of 64 x 64 each.
+// Int8 matrix products on tensor cores. A tile of 128 x 256 is computed by 8 warps of 64 x 64
+// each.
 //
-// The sum over the inner product is exact, so its order is free, and so is which column a tensor core takes for which.
-// A thread reads 16 bytes of a row of B at once and feeds them to two instructions as if they were the bytes that the manual
-// asks for, with A and B permuted alike; a chunk of A is an instruction's operand as it is. The columns are dealt out so that
-// each thread ends up with 16 neighbours.
+// The sum over the inner dimension is exact, so both its order and the assignment of columns to
+// tensor core positions are free. A thread reads 16 bytes of a row of B at once and feeds them to
+// two instructions in place of the bytes that the manual specifies, with A permuted in the same
+// way. A chunk of A is already an instruction operand. The columns are assigned so that each
+// thread ends up with 16 adjacent ones.
 //
-// A warp and panel: 64 instructions of 4096 multiplications for 16 loads of 512 bytes. Shared memory delivers those in 64
-// cycles, a quarter of what the tensor cores of a T4 take (8 warps share 1024 multiplications a cycle), half on an A100 (2048).
+// Per panel, a warp issues 64 instructions of 4096 multiplications and 16 loads of 512 bytes.
+// Shared memory delivers those in 64 cycles, which is a quarter of the tensor core time on a T4 (8
+// warps share 1024 multiplications per cycle) and half of it on an A100 (2048).
 #pragma once
 #include "tile.cuh"
 
 constexpr u32 MMA_ROWS = 128, MMA_COLUMNS = 256;
 
-// Products of a warp: 4 x 8 instructions of 16 x 8.
+// The accumulators of a warp, for 4 x 8 instructions of 16 x 8.
 typedef int Sums[4][8][4];
 
 struct MmaLane {
-    // In the manual's words: group, and thread in group.
+    // `group` and `thread` are the PTX manual's group id and thread id in the group.
     u32 group, thread, row, column;
 
     __device__ __forceinline__ MmaLane() {
@@ -33,7 +36,7 @@ struct MmaLane {
             for (u32 step = 0; step < 2; step++) a[i][step] = panel[left_place(row / 2 + i * 8 + group, thread * 2 + step)];
 #pragma unroll
         for (u32 j = 0; j < 8; j++) {
-            // What the tensor core takes for column 8j + group of the warp's.
+            // Load the column that the tensor core treats as column 8j + group of the warp.
             uint4 b = panel[MMA_ROWS * ROW_CHUNKS + right_place(column + group / 2 * 16 + j * 2 + group % 2, thread)];
 #pragma unroll
             for (u32 i = 0; i < 4; i++) mma_m16n8k32(sums[i][j], a[i][0], b.x, b.y);
@@ -42,9 +45,10 @@ struct MmaLane {
         }
     }
 
-    // Calls `take` with every pair of rows of the tile that this thread has a part of: the upper one, the first of its 16
-    // columns, and the sums of both, which it forgets. Registers cannot be indexed, so the sums move up: unrolled, this would
-    // be most of the program.
+    // Calls `take` for every pair of rows of which this thread holds a part, passing the upper
+    // row, the first of its 16 columns and the sums of both rows. The sums are consumed:
+    // registers cannot be indexed, so they are shifted down after each pair. Unrolling the
+    // loop instead would make it most of the program.
     template <class Take> __device__ __forceinline__ void each_pair(Sums &sums, Take take) const {
 #pragma unroll 1
         for (u32 i = 0; i < 4; i++) {

@@ -1,13 +1,16 @@
-// What a device reaches in registers alone: the instructions of each kernel, the same threads, no memory. The figures of the
-// others are told beside these.
+// Measures a device's peak throughput with each kernel's instructions and thread layout, on
+// registers only. The speeds of the real kernels are reported next to these peaks.
 //
-// Roofline: by the datasheets, T operations/s of T4, A100, RTX 4090, H100 SXM: int8 on tensor cores 130, 624, 661, 1979 (`mma.sync`
-// gets some 60% of the last); `dp4a` 32, 78, 330, 268; fp32 fused 8.1, 19.5, 82.6, 66.9; rounded half of that.
+// Roofline: the data sheet peaks of the T4, A100, RTX 4090 and H100 SXM in T operations/s are 130,
+// 624, 661 and 1979 for int8 on tensor cores (`mma.sync` reaches about 60% of the last); 32, 78,
+// 330 and 268 for `dp4a`; 8.1, 19.5, 82.6 and 66.9 for fused fp32; and half of that for unfused
+// fp32.
 //
-// Never ran on a GPU.
+// This code has never run on a GPU.
 #include "simt.cuh"
 
-// 16 independent sums a warp, each 16 x 8: 16 * 8192 operations a step.
+// Each warp has 16 independent accumulators of 16 x 8, which gives 16 * 8192 operations
+// per step.
 KERNEL void __launch_bounds__(THREADS, 1) peak_mma(u32 *out, u32 steps) {
     u32 seed = threadIdx.x * 0x01010101u + blockIdx.x;
     int sums[16][4] = {};
@@ -20,10 +23,11 @@ KERNEL void __launch_bounds__(THREADS, 1) peak_mma(u32 *out, u32 steps) {
     out[blockIdx.x * THREADS + threadIdx.x] = all;
 }
 
-// 64 sums a thread, as in a tile.
+// Each thread has 64 accumulators, as in a tile.
 template <class Arithmetic> __device__ __forceinline__ void peak(u32 *out, u32 steps) {
     typename Arithmetic::Sum sums[64];
-    // A small float, by which the sums hardly grow; any bytes will do. Each product is of a sum, or it would be made once.
+    // As a float, the factor is so small that the sums hardly grow; as bytes, any value works.
+    // Every product involves an accumulator, so that it cannot be hoisted out of the loop.
     u32 factor = 0x30000003 + blockIdx.x;
 #pragma unroll
     for (u32 i = 0; i < 64; i++) sums[i] = 1 + threadIdx.x;

@@ -1,24 +1,28 @@
-// K4 `qmlp`: layers of a quantised perceptron: the product of int8 activations and weights, exact, then a rounding shift, a
-// clamp and a leak. Activations leave a layer in the form in which the next one reads them.
+// K4 `qmlp`: the layers of a quantised MLP. Each is an exact product of int8 activations and
+// weights, followed by a rounding shift, a clamp and a leaky ReLU. A layer writes its activations
+// in the layout that the next layer reads.
 //
-// Roofline: 2 b d^2 D operations; the product is `igemm`'s. A layer reads its weights once: 2 b operations a byte, so memory
-// does not matter from b = 203 (T4), 153 (A100), 328 (RTX 4090) and 295 (H100) on; but making them takes 4 integer
-// instructions a byte, as long as the product at b = 63 on a T4, 129 on an A100, 64 and 237. Class L (b = 8192, d = 4096, D = 64,
-// 17.6 T operations) takes 135, 28, 27 and 9 ms at the peaks of 130, 624, 661 and 1979 T/s. Class S (b = 256, d = 1024) has 8 tiles: it
-// keeps 8 multiprocessors of 40, 108, 128 or 132 busy, and measures latency.
+// Roofline: the kernel does 2 b d^2 D operations, with the same product as `igemm`. A layer reads
+// its weights once and does 2 b operations per byte, so it is compute bound from b = 203 (T4), 153
+// (A100), 328 (RTX 4090) and 295 (H100). Generating the weights takes 4 integer instructions per
+// byte, which is as long as the product at b = 63, 129, 64 and 237 on these GPUs. Class L (b =
+// 8192, d = 4096, D = 64, 17.6 T operations) takes 135, 28, 27 and 9 ms at the peaks of 130, 624,
+// 661 and 1979 T/s. Class S (b = 256, d = 1024) has 8 tiles, so it occupies only 8 of 40, 108, 128
+// or 132 multiprocessors and measures latency.
 //
-// Never ran on a GPU: the peaks are datasheets', the rest is arithmetic.
+// This code has never run on a GPU. The peaks come from data sheets, and the rest is calculated.
 #include "mma.cuh"
 #include "simt.cuh"
 
-// The next layer's input, 0 to 255: an int8. The sum and its rounding term stay within 32 bits (d <= 65536).
+// Returns the next layer's int8 input as a byte. The sum plus its rounding term fits in 32
+// bits (d <= 65536).
 __device__ __forceinline__ u32 activate(int sum, u32 shift) {
     int value = (sum + (1 << (shift - 1))) >> shift;
     value = max(-127, min(127, value));
     return (u32)(value < 0 ? value >> 2 : value) & 0xff;
 }
 
-// Sums of rows and columns beyond the matrices are 0, and so is what becomes of them.
+// The sums of padding rows and columns are 0, and so are their activations.
 KERNEL void __launch_bounds__(THREADS, 1)
 qmlp_mma(const uint4 *x, const uint4 *weights, Shape shape, u32 first_tile, uint4 *y, u32 shift) {
     SHARED(uint4, shared);
@@ -46,7 +50,7 @@ qmlp_dp4a(const uint4 *x, const uint4 *weights, Shape shape, u32 first_tile, uin
     SimtLane<Bytes> lane;
     int sums[8][8] = {};
     Panels<SIMT_ROWS, SIMT_COLUMNS>(x, weights, shape, tile, shared).each(shape.panels, [&](const uint4 *panel) { lane.multiply(panel, sums); });
-    // Columns 16 apart: every second chunk, four a panel.
+    // This thread's columns are 16 apart, so they lie in every second chunk, four per panel.
     u32 first = tile.column / 64, panel_bytes = shape.padded_rows * 64;
     lane.each_pair(sums, [&](u32 pair, const int(&values)[2][8]) {
         uint8_t *to = (uint8_t *)(y + left_place(tile.row / 2 + pair, lane.column / 8)) + lane.column % 8 / 4 * 8 + lane.column % 4;
@@ -60,7 +64,7 @@ qmlp_dp4a(const uint4 *x, const uint4 *weights, Shape shape, u32 first_tile, uin
     });
 }
 
-// Digests of the last layer's output, a warp a pair of rows.
+// Computes the digests of the last layer's output, with one warp per pair of rows.
 KERNEL void qmlp_digest(const uint4 *y, Shape shape, Digests digests) {
     u32 pair = (blockIdx.x * blockDim.x + threadIdx.x) / 32;
     if (pair >= shape.padded_rows / 2) return;

@@ -1,15 +1,17 @@
-// Products on ordinary cores: a tile of 128 x 128, 8 x 8 sums a thread, each a chain of its own in the order of the inner
-// product, as `fgemm` demands. A word is a float or four int8.
+// Matrix products on ordinary CUDA cores, in tiles of 128 x 128 with 8 x 8 accumulators per
+// thread. Each accumulator sums in the order of the inner dimension, as `fgemm` requires. A word
+// is a float or four int8.
 //
-// A thread and chunk of 16 bytes: 16 loads for 256 multiplications and additions. Its rows and columns are 16 apart, so
-// that eight threads side by side read eight rows in a row, which is free of bank conflicts.
+// Per 16-byte chunk, a thread does 16 loads for 256 multiply-adds. Its rows and columns are 16
+// apart, so that eight adjacent threads read eight consecutive rows, which avoids bank conflicts.
 #pragma once
 #include "digest.cuh"
 #include "tile.cuh"
 
 constexpr u32 SIMT_ROWS = 128, SIMT_COLUMNS = 128, SIMT_APART = 16;
 
-// Words of depth at a time: four where registers allow it. Turing has the next panel in some of them.
+// The number of words of depth processed at a time. It is four if there are enough
+// registers; Turing uses some of them to stage the next panel.
 #if __CUDA_ARCH__ >= 800
 constexpr u32 DEPTH = 4;
 #else
@@ -23,9 +25,10 @@ struct Bytes {
     static __device__ __forceinline__ u32 bits(int sum) { return (u32)sum; }
 };
 
-// The intrinsics say how often it rounds; the compiler would fuse what is written as a product and a sum.
+// The intrinsics make each rounding explicit, because the compiler would fuse a plain
+// product and sum.
 struct Rounded {
-    // The products need registers of their own.
+    // The unfused products need their own registers.
     static constexpr u32 WORDS = 2;
     typedef float Sum;
     static __device__ __forceinline__ float step(u32 a, u32 b, float sum) {
@@ -44,7 +47,7 @@ struct Fused {
 template <class Arithmetic> struct SimtLane {
     typedef typename Arithmetic::Sum Sum;
     static constexpr u32 WORDS = Arithmetic::WORDS;
-    // First of this thread's pairs and columns. A warp has 4 x 8 threads.
+    // This thread's first row pair and first column. A warp is arranged as 4 x 8 threads.
     u32 pair, column;
 
     __device__ __forceinline__ SimtLane() {
@@ -52,7 +55,7 @@ template <class Arithmetic> struct SimtLane {
         pair = warp / 2 * 4 + lane / 8, column = warp % 2 * 8 + lane % 8;
     }
 
-    // WORDS of the column's chunk.
+    // Loads WORDS words of a column's chunk.
     static __device__ __forceinline__ void load(const uint4 *chunk, u32 piece, u32 (&to)[WORDS]) {
         if constexpr (WORDS == 4) {
             uint4 from = *chunk;
@@ -64,7 +67,7 @@ template <class Arithmetic> struct SimtLane {
     }
 
     __device__ __forceinline__ void multiply(const uint4 *panel, Sum (&sums)[8][8]) const {
-        // Unrolled it would not fit the instruction cache.
+        // If this loop were unrolled, it would not fit in the instruction cache.
 #pragma unroll 1
         for (u32 at = 0; at < 16; at += WORDS) {
             u32 left[8][WORDS];
@@ -86,7 +89,8 @@ template <class Arithmetic> struct SimtLane {
         }
     }
 
-    // Calls `take` with every pair of this thread's and the sums of both rows, and forgets them: as in `mma.cuh`.
+    // Calls `take` for each of this thread's row pairs with the sums of both rows. The sums
+    // are consumed, as in `mma.cuh`.
     template <class Take> __device__ __forceinline__ void each_pair(Sum (&sums)[8][8], Take take) const {
 #pragma unroll 1
         for (u32 i = 0; i < 4; i++) {

@@ -1,16 +1,17 @@
-// A tile of a product: which one a block of threads computes, and how the panels of its operands reach shared memory while
-// the ones before are multiplied. From Ampere on the copies bypass the registers, two panels ahead; Turing loads the next
-// panel into registers before it multiplies the present one, and stores it afterwards.
+// The tiling of a matrix product: which tile a thread block computes, and how the panels of its
+// operands are pipelined into shared memory while earlier ones are multiplied. On Ampere and
+// later, the copies bypass the registers and run two panels ahead. Turing loads the next panel
+// into registers before it multiplies the current one, and stores it afterwards.
 #pragma once
 #include "instructions.cuh"
 
 constexpr u32 THREADS = 256;
 
-// One product after another in memory, a z each.
+// The shape of a batch of products, which are consecutive in memory with one per grid z.
 struct Shape {
-    // Rows of C, and where they begin among those of the whole product.
+    // The number of rows and columns of C.
     u32 rows, columns;
-    // Of the operands, as filled: multiples of every tile.
+    // The padded dimensions of the operands, which are multiples of every tile size.
     u32 padded_rows, padded_columns, panels;
 };
 
@@ -18,8 +19,8 @@ struct Tile {
     u32 row, column;
 };
 
-// Blocks that run at the same time share rows and columns, so that the second cache reads each of them once: they go down
-// eight tiles, then one to the right.
+// Maps a block number to a tile, going down eight tiles before moving one to the right.
+// Concurrent blocks then share rows and columns, so that L2 loads each of them only once.
 __device__ __forceinline__ Tile tile_of(u32 number, const Shape &shape, u32 tile_rows, u32 tile_columns) {
     u32 down = (shape.rows + tile_rows - 1) / tile_rows, across = (shape.columns + tile_columns - 1) / tile_columns;
     u32 group = number / (8 * across), first = group * 8;
@@ -37,7 +38,7 @@ template <u32 ROWS, u32 COLUMNS> struct Panels {
     static constexpr u32 A_EACH = ROWS * ROW_CHUNKS / THREADS, EACH = CHUNKS / THREADS;
 
     const uint4 *a, *b;
-    // Chunks from one panel to the next.
+    // The number of chunks between consecutive panels.
     u32 a_step, b_step;
     uint4 *shared;
 
@@ -48,11 +49,12 @@ template <u32 ROWS, u32 COLUMNS> struct Panels {
         b = b_all + (u64)blockIdx.z * shape.panels * b_step + tile.column * ROW_CHUNKS + threadIdx.x;
     }
 
-    // The next panel's chunk that this thread copies as its i-th.
+    // Returns the i-th chunk of the next panel that this thread copies.
     __device__ __forceinline__ const uint4 *chunk(u32 i) const { return i < A_EACH ? a + i * THREADS : b + (i - A_EACH) * THREADS; }
     __device__ __forceinline__ void advance() { a += a_step, b += b_step; }
 
-    // Calls `multiply` with every panel in shared memory: ROWS rows of A, then COLUMNS rows of B.
+    // Calls `multiply` with each panel in shared memory, which holds ROWS rows of A followed
+    // by COLUMNS rows of B.
     template <class Multiply> __device__ __forceinline__ void each(u32 panels, Multiply multiply) {
         u32 reading = 0, writing = 0;
 #if __CUDA_ARCH__ >= 800
@@ -62,14 +64,15 @@ template <u32 ROWS, u32 COLUMNS> struct Panels {
                 for (u32 i = 0; i < EACH; i++) copy_async(shared + writing * CHUNKS + i * THREADS + threadIdx.x, chunk(i));
                 advance();
             }
-            // Also when it is empty: groups are counted.
+            // An empty group is committed too, because waiting counts groups.
             copy_commit();
             writing = writing + 1 == STAGES ? 0 : writing + 1;
         };
         for (u32 ahead = 0; ahead < STAGES - 1; ahead++) fetch(ahead < panels);
         for (u32 panel = 0; panel < panels; panel++) {
             copy_wait<STAGES - 2>();
-            // Everybody's part of this panel is there, and nobody reads the one before, whose place is written next.
+            // After the barrier, all threads' parts of this panel have arrived, and no thread still
+            // reads the previous panel, whose buffer is overwritten next.
             __syncthreads();
             fetch(panel + STAGES - 1 < panels);
             multiply(shared + reading * CHUNKS);

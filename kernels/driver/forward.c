@@ -16,17 +16,17 @@ enum { SUCCESS = 0, NO_DEVICE = 100, NOT_FOUND = 500 };
 
 #define HIDDEN __attribute__((visibility("hidden")))
 
-/* NULL: the system's. */
+/* The path of the driver library, or NULL for the system's driver. */
 static const char *wanted;
 static void *library;
 static pthread_once_t opened = PTHREAD_ONCE_INIT;
 
 static void open_library(void) {
-    /* Without a version the name belongs to the toolkit, and may be a stub. */
+    /* The unversioned name belongs to the CUDA toolkit and may be a stub. */
     library = dlopen(wanted ? wanted : "libcuda.so.1", RTLD_NOW | RTLD_LOCAL);
 }
 
-/* The function of that name. A driver that lacks one is too old for whoever calls it. */
+/* Looks up a driver function by name. A driver that lacks it is too old for the caller. */
 static void *find(void **place, const char *name) {
     void *function = __atomic_load_n(place, __ATOMIC_ACQUIRE);
     if (!function) {
@@ -37,7 +37,7 @@ static void *find(void **place, const char *name) {
     return function;
 }
 
-/* Whether there is a driver. The first call decides which: `path` is a library to take its place, or NULL. */
+/* Returns whether a driver is available. The first call selects it: `path` is a library to use in its place, or NULL. */
 HIDDEN int matrixai_cuda_open(const char *path) {
     static void *init;
     wanted = path;
@@ -78,7 +78,7 @@ typedef uintptr_t W;
     }
 #include "calls.h"
 
-/* cust panics when an error has no text, so here there always is one. */
+/* cust panics if an error has no description, so this function always provides one. */
 HIDDEN int cuGetErrorString(int error, const char **text) {
     static void *place;
     int (*function)(int, const char **) = (int (*)(int, const char **))find(&place, "cuGetErrorString");

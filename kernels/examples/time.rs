@@ -1,25 +1,23 @@
-//! Times the reference or a fast path on one core: `cargo run --release -p matrixai-kernels --example time -- avx2 fgemm
-//! 512 512 512 1 0`. With a path alone, or nothing (`reference`), a table of sizes; with a program for units (`deploy/examples/life.wat`) 64 of its rows. Times are the process's CPU time where Linux tells it (in steps of 10 ms, so
-//! each workload is repeated for a second), else wall time.
+//! Benchmarks the reference or a SIMD implementation on one core: `cargo run --release -p matrixai-kernels --example time -- avx2 fgemm 512 512 512 1 0`. With only an implementation name, or no argument (`reference`), it runs a table of sizes. With a WebAssembly drilling program (`deploy/examples/life.wat`), it runs 64 rows. Times are the process's CPU time where Linux reports it, and wall time otherwise. CPU time has a resolution of 10 ms, so each workload is repeated for a second.
 #![set_memory_limit(clippy::unwrap_used)]
 
 use std::io::Write as _;
 use std::time::Instant;
 
-use matrixai_kernels::{Compute, Fast, Pace, Program, Reference, Stopped};
+use matrixai_kernels::{Compute, SimdKernels, Throttle, Program, Reference, Stopped};
 use matrixai_protocol::{
     drilling::{Kernel, Workload},
     sha256,
 };
 
-/// Remembers the longest time between ticks.
+/// A throttle that records the longest time between ticks.
 struct Gaps {
     last: Instant,
     ticks: u32,
     longest_us: u128,
 }
 
-impl Pace for Gaps {
+impl Throttle for Gaps {
     fn tick(&mut self) -> Result<(), Stopped> {
         self.longest_us = self.longest_us.max(self.last.elapsed().as_micros());
         self.last = Instant::now();
@@ -37,7 +35,7 @@ fn main() {
         let (steps, pages) = program.measure(1).unwrap();
         return time_unit(&program, &Workload::of_program(&sha256(&[&bytes]), 64, steps, pages).unwrap());
     }
-    let fast = Fast::available(1).into_iter().find(|fast| fast.name() == path);
+    let fast = SimdKernels::available(1).into_iter().find(|fast| fast.name() == path);
     let compute: &dyn Compute = match &fast {
         Some(fast) => fast,
         None => &Reference,
@@ -89,7 +87,7 @@ fn time_unit(compute: &dyn Compute, workload: &Workload) {
     .unwrap();
 }
 
-/// User and system time of this process, milliseconds.
+/// Returns the user and system CPU time of this process in milliseconds.
 fn cpu_ms() -> Option<f64> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     let mut fields = stat.rsplit(')').next()?.split_whitespace().skip(11);

@@ -1,35 +1,33 @@
-//! Row digests (§1.4) at the speed the kernels need. The definition is `matrixai_protocol::drilling::row_digest`; here
-//! are forms for the element types that kernels hold.
+//! Fast row digests (§1.4) for the element types of the kernels. `matrixai_protocol::drilling::row_digest` is the definition.
 //!
-//! A row digest is a sum, so a row may come in parts: each part names its first column, and the parts' digests are
-//! added (wrapping).
+//! A row digest is a sum, so a row may be digested in parts: each part is given its first column, and the partial digests are added with wrapping.
 
 use matrixai_protocol::philox::{GOLDEN, mix64};
 
-/// Part of a row digest of f32 values from `column` on, by their bits.
+/// Returns the partial row digest of the bit patterns of f32 values that start at `column`.
 #[must_use]
 pub fn of_floats(row: u64, column: u64, values: &[f32]) -> u64 {
     sum(row, column, values.iter().map(|v| v.to_bits()))
 }
 
-/// Part of a row digest of 32-bit patterns from `column` on.
+/// Returns the partial row digest of 32-bit words that start at `column`.
 pub(crate) fn of_words(row: u64, column: u64, values: &[u32]) -> u64 {
     sum(row, column, values.iter().copied())
 }
 
-/// Part of a row digest of i32 values from `column` on.
+/// Returns the partial row digest of i32 values that start at `column`.
 #[must_use]
 pub fn of_ints(row: u64, column: u64, values: &[i32]) -> u64 {
     sum(row, column, values.iter().map(|&v| v as u32))
 }
 
-/// Part of a row digest of sign-extended bytes from `column` on.
+/// Returns the partial row digest of sign-extended bytes that start at `column`.
 #[must_use]
 pub fn of_bytes(row: u64, column: u64, values: &[i8]) -> u64 {
     sum(row, column, values.iter().map(|&v| i32::from(v) as u32))
 }
 
-/// (row << 32 | column) * G steps by G from column to column, which saves the multiplication.
+/// Computes a partial row digest. (row << 32 | column) * G grows by G from column to column, which saves a multiplication.
 #[inline]
 fn sum(row: u64, column: u64, values: impl Iterator<Item = u32>) -> u64 {
     let mut position = (row << 32 | column).wrapping_mul(GOLDEN);
@@ -70,13 +68,13 @@ mod tests {
         for wrong in [[5, 6, 7, 9], [6, 5, 7, 8], [4, 7, 7, 8]] {
             assert_ne!(rows(&right), rows(&wrong));
         }
-        // The same values in another row, and rows in another order.
+        // The digest also changes if the same values are in another row or the rows are reordered.
         assert_ne!(of_ints(0, 0, &right), of_ints(1, 0, &right));
         assert_ne!(
             digest(b"header", &[of_ints(0, 0, &right), of_ints(1, 0, &right)]),
             digest(b"header", &[of_ints(1, 0, &right), of_ints(0, 0, &right)])
         );
-        // Signed zeros are different bits.
+        // Positive and negative zero have different digests.
         assert_ne!(of_floats(0, 0, &[0.0]), of_floats(0, 0, &[-0.0]));
     }
 }

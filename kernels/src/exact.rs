@@ -1,25 +1,23 @@
-//! The operators that models are trained with (protocol.md §2.9). Their bits depend neither on the processor nor on the number of threads:
-//! vectors and threads put different results side by side, and never split or reorder one sum.
+//! The bit-reproducible operators for training models (protocol.md §2.9). Their results depend neither on the CPU nor on the number of threads, because SIMD lanes and threads work on separate outputs and never split or reorder a sum.
 //!
-//! Every operator is written once, for vectors of 16 numbers (`lanes`). The drilling kernels' tiles are not used here: they continue one
-//! chain over packed operands of a fixed pitch, while these add up blocks and read activations where they lie.
+//! Every operator is written once, for SIMD vectors of 16 floats (`lanes`). The drilling kernels' tiles are not reused here: those continue a single accumulator over packed operands with a fixed stride, whereas these operators add up blocks and read activations in place.
 
 mod attention;
-mod crew;
+mod thread_pool;
 mod floats;
 mod lanes;
 mod matrix;
 mod packed;
-mod pool;
+mod helper_threads;
 mod product;
 mod rows;
 mod tile;
 
-pub use attention::{Attended, HeadGradients};
-pub use crew::{Crew, Hand, Shift};
+pub use attention::{AttentionHead, HeadGradients};
+pub use thread_pool::{ThreadPool, ThreadContext, PoolScope};
 pub use floats::Floats;
-pub use lanes::Instructions;
+pub use lanes::InstructionSet;
 pub use matrix::{Matrix, MatrixMut};
 pub use packed::{BLOCK, Packed};
-pub use product::{Factor, Multiplier, Product, ProductRoom};
+pub use product::{Factor, MatmulDevice, Product, ProductScratch};
 pub use rows::{AdamStep, PIECE};

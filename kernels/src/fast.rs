@@ -1,9 +1,8 @@
-//! The fast implementations of a CPU: the same bits as the reference, in the instructions that the processor has,
-//! found when the program runs, on as many threads as wished.
+//! The SIMD implementations of the drilling kernels. They match the reference bit for bit, use the instruction sets detected at run time, and run on any number of threads.
 //!
-//! `isa` is the seam: what differs between processors. `product` blocks and packs for it, `team` shares the work out.
+//! `isa` holds everything that differs between CPUs, `product` does the blocking and packing, and `thread_group` distributes the work.
 
-/// An expression in which `$isa` is the path's own type: the one place that lists them all.
+/// Evaluates an expression with `$isa` bound to the concrete type of the instruction set. This is the only place that dispatches over all of them.
 macro_rules! on_path {
     ($path:expr, $isa:ident => $do:expr) => {
         match $path {
@@ -25,18 +24,18 @@ mod isa;
 mod memwalk;
 mod product;
 mod qmlp;
-mod rehearsal;
-mod team;
+mod microbenchmark;
+mod thread_group;
 
 use matrixai_protocol::drilling::{Kernel, Workload};
 
 use crate::Compute;
-use crate::pace::{Pace, Stopped};
+use crate::throttle::{Throttle, Stopped};
 use isa::Isa;
-pub use rehearsal::Rehearsal;
-pub(crate) use team::Team;
+pub use microbenchmark::Microbenchmark;
+pub(crate) use thread_group::ThreadGroup;
 
-/// A set of instructions that this processor has.
+/// A SIMD instruction set that this CPU supports.
 #[derive(Debug, Clone, Copy)]
 enum Path {
     #[cfg(target_arch = "x86_64")]
@@ -49,15 +48,15 @@ enum Path {
     Neon(isa::neon::Neon),
 }
 
-/// The kernels in one set of instructions.
+/// The drilling kernels implemented with one SIMD instruction set.
 #[derive(Debug, Clone, Copy)]
-pub struct Fast {
+pub struct SimdKernels {
     path: Path,
     threads: usize,
 }
 
-impl Fast {
-    /// All that this processor can run, the fastest first; none where it has nothing better than the reference.
+impl SimdKernels {
+    /// Lists the SIMD implementations that this CPU supports, fastest first. The list is empty if only the reference can run.
     #[must_use]
     pub fn available(threads: usize) -> Vec<Self> {
         let mut paths: Vec<Path> = Vec::new();
@@ -73,14 +72,14 @@ impl Fast {
     }
 }
 
-impl Compute for Fast {
+impl Compute for SimdKernels {
     fn name(&self) -> &'static str {
         on_path!(self.path, isa => name(isa))
     }
 
-    fn rows(&self, workload: &Workload, seed: &[u8; 32], pace: &mut dyn Pace) -> Result<Vec<u64>, Stopped> {
-        let team = &mut Team::new(self.threads, pace);
-        on_path!(self.path, isa => rows(isa, workload, seed, team))
+    fn rows(&self, workload: &Workload, seed: &[u8; 32], throttle: &mut dyn Throttle) -> Result<Vec<u64>, Stopped> {
+        let thread_group = &mut ThreadGroup::new(self.threads, throttle);
+        on_path!(self.path, isa => rows(isa, workload, seed, thread_group))
     }
 }
 
@@ -88,16 +87,16 @@ fn name<I: Isa>(_: I) -> &'static str {
     I::NAME
 }
 
-/// Row digests of a workload, in order.
-fn rows<I: Isa>(isa: I, workload: &Workload, seed: &[u8; 32], team: &mut Team<'_>) -> Result<Vec<u64>, Stopped> {
+/// Computes a workload's row digests in order.
+fn rows<I: Isa>(isa: I, workload: &Workload, seed: &[u8; 32], thread_group: &mut ThreadGroup<'_>) -> Result<Vec<u64>, Stopped> {
     let key = Workload::key(&workload.header(seed));
     let [a, b, c, d, e, ..] = *workload.params();
     let size = |param: u32| param as usize;
     match workload.kernel() {
-        Kernel::Igemm => igemm::rows(isa, key, (size(a), size(b), size(c)), d, team),
-        Kernel::Fgemm => fgemm::rows(isa, key, (size(a), size(b), size(c)), (d, e == 1), team),
-        Kernel::Memwalk => memwalk::rows(isa, key, (workload.table_words() as usize, b, c), team),
-        Kernel::Qmlp => qmlp::rows(isa, key, (size(a), size(b)), (c, d), team),
+        Kernel::Igemm => igemm::rows(isa, key, (size(a), size(b), size(c)), d, thread_group),
+        Kernel::Fgemm => fgemm::rows(isa, key, (size(a), size(b), size(c)), (d, e == 1), thread_group),
+        Kernel::Memwalk => memwalk::rows(isa, key, (workload.table_words() as usize, b, c), thread_group),
+        Kernel::Qmlp => qmlp::rows(isa, key, (size(a), size(b)), (c, d), thread_group),
         Kernel::Program => Ok(Vec::new()),
     }
 }

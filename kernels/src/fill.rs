@@ -1,25 +1,24 @@
-//! Inputs from Philox (§1.3): 16-byte block b of stream s, tensor t is philox(b_lo, b_hi, s, t). Any range can be made
-//! alone, so kernels make rows when they need them and a row can be recomputed without the rest.
+//! Generates kernel inputs with the Philox counter-based generator (§1.3). The 16-byte block b of tensor t in stream s is philox(b_lo, b_hi, s, t). Any range can be generated independently, so kernels generate rows on demand and a single row can be recomputed without the rest.
 
-// What makes several blocks at once is for x86-64 so far.
+// Only x86-64 has code that generates several blocks at once so far.
 #![cfg_attr(not(target_arch = "x86_64"), set_memory_limit(dead_code))]
 
 use matrixai_protocol::philox::Philox;
 
-use crate::pace::{OPS_PER_FILLED_BYTE, Pacer, Stopped};
+use crate::throttle::{OPS_PER_FILLED_BYTE, ThrottleTicker, Stopped};
 
 const BLOCK_BYTES: usize = 16;
 const BLOCK_WORDS: usize = 4;
-/// Bytes or floats made between two looks at the pace.
+/// The number of bytes or floats generated between two reports to the throttle.
 pub(crate) const PIECE: usize = 1 << 14;
 
-/// Rounds of Philox and its constants, for those who do several blocks at once.
+/// The number of Philox rounds. It and the constants below are used by the SIMD implementations.
 const ROUNDS: usize = 10;
 pub(crate) const MULTIPLIER_A: u32 = 0xD251_1F53;
 pub(crate) const MULTIPLIER_B: u32 = 0xCD9E_8D57;
 const WEYL: [u32; 2] = [0x9E37_79B9, 0xBB67_AE85];
 
-/// One tensor of one stream.
+/// A pseudo-random tensor, identified by key, stream and tensor number.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Tensor {
     key: [u32; 2],
@@ -32,7 +31,7 @@ impl Tensor {
         Self { key, stream, tensor }
     }
 
-    /// The key of every round.
+    /// Returns the Philox key for each round.
     pub(crate) fn round_keys(&self) -> [[u32; 2]; ROUNDS] {
         std::array::from_fn(|round| {
             [0, 1].map(|word| self.key[word].wrapping_add(WEYL[word].wrapping_mul(round as u32)))
@@ -44,7 +43,7 @@ impl Tensor {
         Philox::new(self.key).block([number as u32, (number >> 32) as u32, self.stream, self.tensor])
     }
 
-    /// Elements `first..` as signed bytes.
+    /// Fills `out` with signed bytes, starting at element `first`.
     pub(crate) fn bytes(&self, first: u64, out: &mut [i8]) {
         self.bytes_by(first, out, |number, blocks| {
             for (block, number) in blocks.iter_mut().zip(number..) {
@@ -53,7 +52,7 @@ impl Tensor {
         });
     }
 
-    /// Elements `first..` as signed bytes; `blocks` makes those in the middle, which begin at the number it is given.
+    /// Fills `out` with signed bytes, starting at element `first`. `blocks` generates the whole blocks in the middle, given the number of the first one.
     pub(crate) fn bytes_by(&self, first: u64, out: &mut [i8], blocks: impl FnOnce(u64, &mut [[i8; BLOCK_BYTES]])) {
         let (head, body, number) = split(first, out, BLOCK_BYTES);
         if !head.is_empty() {
@@ -67,16 +66,16 @@ impl Tensor {
         blocks(number, whole);
     }
 
-    /// `bytes` in pieces, counted as work.
-    pub(crate) fn bytes_paced(&self, first: u64, out: &mut [i8], pacer: &mut Pacer<'_>) -> Result<(), Stopped> {
+    /// Works like `bytes`, but in pieces that are reported to the throttle.
+    pub(crate) fn bytes_throttled(&self, first: u64, out: &mut [i8], ticker: &mut ThrottleTicker<'_>) -> Result<(), Stopped> {
         for (piece, at) in out.chunks_mut(PIECE).zip((first..).step_by(PIECE)) {
             self.bytes(at, piece);
-            pacer.work(piece.len() as u64 * OPS_PER_FILLED_BYTE)?;
+            ticker.record_ops(piece.len() as u64 * OPS_PER_FILLED_BYTE)?;
         }
         Ok(())
     }
 
-    /// Elements `first..` as floats in [-0.5, 0.5) with full mantissas: bits((x>>9)|0x3f800000) - 1.5 (§1.5).
+    /// Fills `out` with floats in [-0.5, 0.5) with full mantissas, starting at element `first`: bits((x>>9)|0x3f800000) - 1.5 (§1.5).
     pub(crate) fn floats(&self, first: u64, out: &mut [f32]) {
         self.words_by(first, out, to_float, |number, blocks| {
             for (block, number) in blocks.iter_mut().zip(number..) {
@@ -85,7 +84,7 @@ impl Tensor {
         });
     }
 
-    /// Elements `first..`, made from words by `convert`; `blocks` makes those in the middle, likewise.
+    /// Fills `out` with words mapped by `convert`, starting at element `first`. `blocks` generates the whole blocks in the middle, given the number of the first one.
     pub(crate) fn words_by<T: Copy>(
         &self,
         first: u64,
@@ -106,7 +105,7 @@ impl Tensor {
     }
 }
 
-/// Cuts `out` where the first whole block begins, and says which block that is.
+/// Splits `out` where the first whole block begins, and returns that block's number.
 fn split<T>(first: u64, out: &mut [T], block: usize) -> (&mut [T], &mut [T], u64) {
     let head = (first.next_multiple_of(block as u64) - first) as usize;
     let (head, body) = out.split_at_mut(head.min(out.len()));

@@ -1,13 +1,8 @@
-//! Drilling on NVIDIA GPUs, through cust. Nothing of NVIDIA's is needed to build or to start: the driver is opened when
-//! somebody asks for GPUs, and where there is none there are no GPUs.
+//! Runs the drilling kernels on NVIDIA GPUs through cust. No NVIDIA software is needed to build or start the program: the driver is loaded on demand, and without one there are no GPUs.
 //!
-//! `device` opens the driver, `module` holds the kernels' code, `unit` is a unit as a sequence of launches, `launch` makes them,
-//! `rhythm` has a GPU rest in between. `exact` has the arithmetic of language models.
-//! The kernels themselves are in `cuda/`. Products and batches are shared out by rows among all GPUs; a walk, whose lanes read
-//! each other's words, is one's. Every GPU computes the known answers by itself, and is not used for a kernel that it misses.
+//! `device` opens the driver, `module` holds the kernels' PTX, `unit` turns a work unit into a sequence of launches, `launch` performs them, and `duty_cycle` idles a GPU in between. `exact` has the operators of language models. The kernels themselves are in `cuda/`. Products and batches are split by rows among all GPUs, whereas `memwalk` runs on one GPU because its lanes read each other's words. Every GPU runs the known-answer tests itself and is not used for a kernel that it fails.
 //!
-//! Absent: any belief in what ran only on the mock driver (`mock`). What a real GPU made of these kernels is in its report
-//! (`matrixai drill selftest --gpu`).
+//! A run on the mock driver (`mock`) proves nothing about real hardware. `matrixai drill selftest --gpu` reports how a real GPU performs.
 
 mod device;
 mod exact;
@@ -15,7 +10,7 @@ mod launch;
 mod mock;
 mod module;
 mod peak;
-mod rhythm;
+mod duty_cycle;
 mod unit;
 
 use std::fmt;
@@ -29,150 +24,150 @@ use cust::error::CudaError;
 use matrixai_protocol::Hash;
 use matrixai_protocol::drilling::{Kernel, Workload, digest};
 
-use crate::pace::{Pace, Stopped};
+use crate::throttle::{Throttle, Stopped};
 use crate::selftest::{Case, cases};
 use device::Device;
 pub use exact::ExactGpu;
 pub use mock::build_mock_driver;
 pub use peak::Peak;
-use unit::Part;
+use unit::UnitShare;
 
-/// How often the pace is ticked while GPUs compute.
+/// The interval at which the throttle is ticked while GPUs compute.
 const TICK: Duration = Duration::from_millis(1);
 
-/// Which cores multiply.
+/// The kind of GPU cores that a kernel variant runs on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Path {
-    /// int8 by `mma`.
+pub enum GpuVariant {
+    /// Tensor cores, which multiply int8 with `mma`.
     TensorCores,
-    /// int8 by `dp4a`, floats, and whatever else.
+    /// Ordinary CUDA cores, which multiply int8 with `dp4a` and do all other work.
     Cores,
 }
 
-impl Path {
-    /// Those that have the kernel, the faster first.
+impl GpuVariant {
+    /// Returns the variants in which a kernel is implemented, fastest first.
     #[must_use]
-    pub const fn of(kernel: Kernel) -> &'static [Path] {
+    pub const fn of(kernel: Kernel) -> &'static [GpuVariant] {
         match kernel {
-            Kernel::Igemm | Kernel::Qmlp => &[Path::TensorCores, Path::Cores],
-            Kernel::Fgemm | Kernel::Memwalk => &[Path::Cores],
+            Kernel::Igemm | Kernel::Qmlp => &[GpuVariant::TensorCores, GpuVariant::Cores],
+            Kernel::Fgemm | Kernel::Memwalk => &[GpuVariant::Cores],
             Kernel::Program => &[],
         }
     }
 
-    /// Name for logs and figures.
+    /// Returns the variant's name for logs and metrics.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
-            Path::TensorCores => "cuda-mma",
-            Path::Cores => "cuda",
+            GpuVariant::TensorCores => "cuda-mma",
+            GpuVariant::Cores => "cuda",
         }
     }
 }
 
-/// Why GPUs computed nothing.
+/// The reason why a GPU computation produced no result.
 #[derive(Debug, thiserror::Error)]
-pub enum Trouble {
+pub enum GpuError {
     #[error(transparent)]
     Stopped(#[from] Stopped),
-    /// No GPU knows the kernel's answers, or none is left that works.
+    /// No working GPU has passed the known-answer tests for this kernel.
     #[error("no GPU here computes {0}")]
     None(Kernel),
-    /// What the driver said.
-    #[error("the CUDA driver says {0}")]
+    /// The CUDA driver returned an error.
+    #[error("the CUDA driver reports: {0}")]
     Driver(CudaError),
 }
 
-impl From<CudaError> for Trouble {
+impl From<CudaError> for GpuError {
     fn from(error: CudaError) -> Self {
         Self::Driver(error)
     }
 }
 
-/// What one GPU's known answers came to.
+/// The result of one GPU's known-answer tests for one kernel variant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct GpuTrial {
+pub struct GpuSelfTestResult {
     pub kernel: Kernel,
-    pub path: Path,
-    /// Whether all answers were right; a path that missed one is never used on that GPU.
-    pub right: bool,
+    pub path: GpuVariant,
+    /// Whether all answers were correct. A variant that fails is never used on that GPU.
+    pub passed: bool,
 }
 
-/// One GPU.
+/// A GPU with the results of its self-tests.
 #[derive(Debug)]
 pub struct Gpu {
     device: Device,
-    trials: Vec<GpuTrial>,
-    /// Whether the driver gave it up: a broken context stays broken.
+    self_tests: Vec<GpuSelfTestResult>,
+    /// Whether the driver has reported an error. A broken CUDA context does not recover.
     lost: AtomicBool,
 }
 
 impl Gpu {
     fn new(device: Device) -> Self {
-        let mut gpu = Self { device, trials: Vec::new(), lost: AtomicBool::new(false) };
+        let mut gpu = Self { device, self_tests: Vec::new(), lost: AtomicBool::new(false) };
         let paths =
-            Kernel::BUILT_IN.into_iter().flat_map(|kernel| Path::of(kernel).iter().map(move |&path| (kernel, path)));
-        gpu.trials = paths.map(|(kernel, path)| GpuTrial { kernel, path, right: gpu.knows(kernel, path) }).collect();
+            Kernel::BUILT_IN.into_iter().flat_map(|kernel| GpuVariant::of(kernel).iter().map(move |&path| (kernel, path)));
+        gpu.self_tests = paths.map(|(kernel, path)| GpuSelfTestResult { kernel, path, passed: gpu.passes_self_test(kernel, path) }).collect();
         gpu
     }
 
-    fn knows(&self, kernel: Kernel, path: Path) -> bool {
-        cases(kernel).filter(|case| computes(&case.workload)).all(|Case { workload, seed, digest }| {
+    fn passes_self_test(&self, kernel: Kernel, path: GpuVariant) -> bool {
+        cases(kernel).filter(|case| is_supported(&case.workload)).all(|Case { workload, seed, digest }| {
             self.run(path, &workload, &seed, &AtomicBool::new(false)).is_ok_and(|found| found == digest)
         })
     }
 
-    /// The driver's name of it.
+    /// Returns the GPU's name as the driver reports it.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.device.name
     }
 
-    /// Bytes of its memory.
+    /// Returns the size of the GPU's memory in bytes.
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
         self.device.memory_bytes
     }
 
-    /// Compute capability, e.g. (8, 0), and number of multiprocessors.
+    /// Returns the compute capability, such as (8, 0), and the number of multiprocessors.
     #[must_use]
     pub fn architecture(&self) -> ((i32, i32), u32) {
         (self.device.capability, self.device.multiprocessors)
     }
 
-    /// What its memory moves in a second at most, as the driver describes it; 0 where it does not.
+    /// Returns the peak memory bandwidth in bytes per second, or 0 if the driver does not report it.
     #[must_use]
     pub fn memory_bytes_per_s(&self) -> u64 {
         self.device.memory_bytes_per_s
     }
 
-    /// Its known answers, path by path.
+    /// Returns the GPU's self-test results for each kernel variant.
     #[must_use]
-    pub fn trials(&self) -> &[GpuTrial] {
-        &self.trials
+    pub fn self_tests(&self) -> &[GpuSelfTestResult] {
+        &self.self_tests
     }
 
-    /// The fastest path that is right, if it still works.
+    /// Returns the fastest variant of a kernel that passed the self-test, or `None` if there is none or the GPU has failed.
     #[must_use]
-    pub fn path(&self, kernel: Kernel) -> Option<Path> {
-        let right = self.trials.iter().find(|trial| trial.right && trial.kernel == kernel)?;
-        (!self.lost.load(Ordering::Relaxed)).then_some(right.path)
+    pub fn path(&self, kernel: Kernel) -> Option<GpuVariant> {
+        let passed = self.self_tests.iter().find(|result| result.passed && result.kernel == kernel)?;
+        (!self.lost.load(Ordering::Relaxed)).then_some(passed.path)
     }
 
-    /// Digest of a unit by this GPU alone and this path, right or not: for known answers and reports.
+    /// Computes a work unit's digest on this GPU with the given variant, even one that failed its self-test. It is used for self-tests and reports.
     ///
     /// # Errors
-    /// `Trouble`; `stop` is looked at every 100 ms or so.
-    pub fn run(&self, path: Path, workload: &Workload, seed: &[u8; 32], stop: &AtomicBool) -> Result<Hash, Trouble> {
+    /// Returns the driver's error, or `Stopped` once `stop` is set. `stop` is polled about every 100 ms.
+    pub fn run(&self, path: GpuVariant, workload: &Workload, seed: &[u8; 32], stop: &AtomicBool) -> Result<Hash, GpuError> {
         let rows =
-            self.part(&Part { workload, seed, path, rows: 0..shared_rows(workload), stop, rest_per_work: 0.0 })?;
+            self.part(&UnitShare { workload, seed, path, rows: 0..shared_rows(workload), stop, idle_ratio: 0.0 })?;
         Ok(digest(&workload.header(seed), &rows))
     }
 
-    fn part(&self, part: &Part<'_>) -> Result<Vec<u64>, Trouble> {
+    fn part(&self, part: &UnitShare<'_>) -> Result<Vec<u64>, GpuError> {
         let result = part.compute(&self.device);
-        // A unit too large for it is no fault of the device.
-        if matches!(result, Err(Trouble::Driver(error)) if error != CudaError::OutOfMemory) {
+        // Running out of memory on a large work unit does not mean that the device is broken.
+        if matches!(result, Err(GpuError::Driver(error)) if error != CudaError::OutOfMemory) {
             self.lost.store(true, Ordering::Relaxed);
         }
         result
@@ -183,106 +178,105 @@ impl Gpu {
 #[derive(Debug, Default)]
 pub struct Gpus {
     all: Vec<Gpu>,
-    /// How long they rest for a time that they worked.
-    rest_per_work: f64,
+    /// The ratio of idle time to working time.
+    idle_ratio: f64,
 }
 
 impl Gpus {
-    /// Asks the driver of this machine, and has every GPU compute the known answers: a second or so, the first time some more
-    /// while the driver translates the kernels.
+    /// Finds this machine's GPUs and runs the known-answer tests on each. That takes about a second, and longer the first time while the driver compiles the PTX.
     #[must_use]
     pub fn find() -> Self {
-        Self::behind(None)
+        Self::with_driver(None)
     }
 
-    /// The pretended GPUs of a mock driver. None where this process has opened another driver before.
+    /// Returns the simulated GPUs of a mock driver. The set is empty if this process has already opened another driver.
     #[must_use]
     pub fn mocked(library: &std::path::Path) -> Self {
-        Self::behind(Some(library))
+        Self::with_driver(Some(library))
     }
 
-    fn behind(library: Option<&std::path::Path>) -> Self {
+    fn with_driver(library: Option<&std::path::Path>) -> Self {
         if !device::open_driver(library) {
             return Self::default();
         }
-        Self { all: Device::all().into_iter().map(Gpu::new).collect(), rest_per_work: 0.0 }
+        Self { all: Device::all().into_iter().map(Gpu::new).collect(), idle_ratio: 0.0 }
     }
 
-    /// The same, but that units have only a share of each one's time, above 0 and at most 1.
+    /// Limits work units to the fraction `share` of each GPU's time, which must be above 0 and at most 1.
     #[must_use]
     pub fn limited(self, share: f64) -> Self {
-        Self { rest_per_work: share.recip() - 1.0, ..self }
+        Self { idle_ratio: share.recip() - 1.0, ..self }
     }
 
-    /// In the driver's order.
+    /// Returns all GPUs in the driver's order.
     #[must_use]
     pub fn all(&self) -> &[Gpu] {
         &self.all
     }
 
-    /// Name of what computes a kernel; none where no GPU does.
+    /// Returns the variant that computes a kernel, or `None` if no GPU can compute it.
     #[must_use]
-    pub fn path(&self, kernel: Kernel) -> Option<Path> {
+    pub fn path(&self, kernel: Kernel) -> Option<GpuVariant> {
         self.all.iter().find_map(|gpu| gpu.path(kernel))
     }
 
-    /// Digest of a unit, by all GPUs that know its kernel.
+    /// Computes a work unit's digest on all GPUs that support its kernel.
     ///
     /// # Errors
-    /// As [`Gpus::rows`].
-    pub fn run(&self, workload: &Workload, seed: &[u8; 32], pace: &mut dyn Pace) -> Result<Hash, Trouble> {
-        Ok(digest(&workload.header(seed), &self.rows(workload, seed, pace)?))
+    /// Fails in the same cases as [`Gpus::rows`].
+    pub fn run(&self, workload: &Workload, seed: &[u8; 32], throttle: &mut dyn Throttle) -> Result<Hash, GpuError> {
+        Ok(digest(&workload.header(seed), &self.rows(workload, seed, throttle)?))
     }
 
-    /// Row digests of a unit, by all GPUs that know its kernel. `pace` is ticked every millisecond.
+    /// Computes a work unit's row digests on all GPUs that support its kernel. `throttle` is ticked every millisecond.
     ///
     /// # Errors
-    /// `Stopped` as soon as the work under way has ended; `Driver` when a GPU failed: the others are used from then on.
-    pub fn rows(&self, workload: &Workload, seed: &[u8; 32], pace: &mut dyn Pace) -> Result<Vec<u64>, Trouble> {
+    /// Returns `Stopped` after a cancellation, once the launches in progress have ended. Returns `Driver` if a GPU failed; later calls use only the other GPUs.
+    pub fn rows(&self, workload: &Workload, seed: &[u8; 32], throttle: &mut dyn Throttle) -> Result<Vec<u64>, GpuError> {
         let kernel = workload.kernel();
-        if !computes(workload) {
-            return Err(Trouble::None(kernel));
+        if !is_supported(workload) {
+            return Err(GpuError::None(kernel));
         }
-        let able = self.all.iter().filter_map(|gpu| Some((gpu, gpu.path(kernel)?)));
-        let mut able: Vec<_> = able.collect();
-        // The lanes of a walk read each other's words.
+        let capable = self.all.iter().filter_map(|gpu| Some((gpu, gpu.path(kernel)?)));
+        let mut capable: Vec<_> = capable.collect();
+        // `memwalk` runs on a single GPU, because its lanes read each other's words.
         if kernel == Kernel::Memwalk {
-            able.sort_by_key(|(gpu, _)| std::cmp::Reverse(gpu.memory_bytes()));
-            able.truncate(1);
+            capable.sort_by_key(|(gpu, _)| std::cmp::Reverse(gpu.memory_bytes()));
+            capable.truncate(1);
         }
         let total = shared_rows(workload);
-        able.truncate(total as usize);
-        if able.is_empty() {
-            return Err(Trouble::None(kernel));
+        capable.truncate(total as usize);
+        if capable.is_empty() {
+            return Err(GpuError::None(kernel));
         }
-        let (stop, count) = (&AtomicBool::new(false), able.len() as u32);
+        let (stop, count) = (&AtomicBool::new(false), capable.len() as u32);
         let cut = |n: u32| (u64::from(total) * u64::from(n) / u64::from(count)) as u32;
-        let parts = able.iter().zip(0..).map(|(&(gpu, path), n)| {
+        let parts = capable.iter().zip(0..).map(|(&(gpu, path), n)| {
             let rows = cut(n)..cut(n + 1);
-            (gpu, Part { workload, seed, path, rows, stop, rest_per_work: self.rest_per_work })
+            (gpu, UnitShare { workload, seed, path, rows, stop, idle_ratio: self.idle_ratio })
         });
         let parts: Vec<_> = parts.collect();
-        let results = side_by_side(&parts, stop, pace)?;
+        let results = run_concurrently(&parts, stop, throttle)?;
         let ranges: Vec<_> = parts.iter().map(|(_, part)| part.rows.clone()).collect();
-        Ok(woven(&ranges, &results))
+        Ok(interleave(&ranges, &results))
     }
 }
 
-/// Whether GPUs are made for a unit. Those that measure memory mean the processor's, and only they have tables of any size.
-pub(crate) fn computes(workload: &Workload) -> bool {
+/// Whether GPUs can compute a workload. Work units that measure memory refer to the host's RAM, and only the CPU supports tables whose size is not a power of two.
+pub(crate) fn is_supported(workload: &Workload) -> bool {
     workload.kernel() != Kernel::Memwalk || workload.table_words().is_power_of_two() && !workload.measures_memory()
 }
 
-/// Rows that GPUs may share out: of each product, or of the batch; of a walk it is one row, whatever it has.
+/// Returns the number of rows that can be split among GPUs: those of each product, or of the batch. `memwalk` cannot be split and counts as one row.
 fn shared_rows(workload: &Workload) -> u32 {
     if workload.kernel() == Kernel::Memwalk { 1 } else { workload.params()[0] }
 }
 
-/// A thread for each GPU, while the caller's ticks the pace.
-fn side_by_side(parts: &[(&Gpu, Part<'_>)], stop: &AtomicBool, pace: &mut dyn Pace) -> Result<Vec<Vec<u64>>, Trouble> {
+/// Runs each GPU's share on its own thread, while the calling thread ticks the throttle.
+fn run_concurrently(parts: &[(&Gpu, UnitShare<'_>)], stop: &AtomicBool, throttle: &mut dyn Throttle) -> Result<Vec<Vec<u64>>, GpuError> {
     thread::scope(|scope| {
         let (done, finished) = mpsc::channel::<()>();
-        let work = |(gpu, part): &(&Gpu, Part<'_>), done: mpsc::Sender<()>| {
+        let work = |(gpu, part): &(&Gpu, UnitShare<'_>), done: mpsc::Sender<()>| {
             let rows = gpu.part(part);
             if rows.is_err() {
                 stop.store(true, Ordering::Relaxed);
@@ -299,19 +293,19 @@ fn side_by_side(parts: &[(&Gpu, Part<'_>)], stop: &AtomicBool, pace: &mut dyn Pa
             .collect();
         drop(done);
         let mut stopped = Ok(());
-        // Ends when the last sender is gone.
+        // The loop ends when the last sender is dropped.
         while finished.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
             if stopped.is_ok() {
-                stopped = pace.tick();
+                stopped = throttle.tick();
                 stop.fetch_or(stopped.is_err(), Ordering::Relaxed);
             }
         }
         let results = threads.into_iter().map(|thread| thread.join().expect("this thread does not panic"));
         let results: Vec<_> = results.collect();
         stopped?;
-        // One that failed stopped the others: what it says is the reason.
+        // A GPU that failed has stopped the others, so its error is the one to report.
         let (stopped, mut others): (Vec<_>, Vec<_>) =
-            results.into_iter().partition(|result| matches!(result, Err(Trouble::Stopped(_))));
+            results.into_iter().partition(|result| matches!(result, Err(GpuError::Stopped(_))));
         if let Some(failed) = others.iter().position(Result::is_err) {
             return others.swap_remove(failed).map(|_| Vec::new());
         }
@@ -319,8 +313,8 @@ fn side_by_side(parts: &[(&Gpu, Part<'_>)], stop: &AtomicBool, pace: &mut dyn Pa
     })
 }
 
-/// Digests of all rows in order, from those of ranges of them: each has its rows of the first product, then of the second.
-fn woven(ranges: &[Range<u32>], results: &[Vec<u64>]) -> Vec<u64> {
+/// Merges the GPUs' row digests into row order. Each GPU's result holds its rows of the first product, then of the second, and so on.
+fn interleave(ranges: &[Range<u32>], results: &[Vec<u64>]) -> Vec<u64> {
     let [rows] = results else {
         let products = results[0].len() / ranges[0].len();
         let of_product = |product: usize| {
@@ -345,8 +339,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_of_several_gpus_are_woven_product_by_product() {
-        assert_eq!(woven(&[0..2, 2..3], &[vec![0, 1, 10, 11], vec![2, 12]]), [0, 1, 2, 10, 11, 12]);
-        assert_eq!(woven(std::slice::from_ref(&(0..1)), &[vec![5, 6, 7]]), [5, 6, 7]);
+    fn rows_of_several_gpus_are_interleaved_product_by_product() {
+        assert_eq!(interleave(&[0..2, 2..3], &[vec![0, 1, 10, 11], vec![2, 12]]), [0, 1, 2, 10, 11, 12]);
+        assert_eq!(interleave(std::slice::from_ref(&(0..1)), &[vec![5, 6, 7]]), [5, 6, 7]);
     }
 }

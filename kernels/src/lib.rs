@@ -1,22 +1,16 @@
-//! The drilling kernels (protocol.md §1.5): what a machine computes to show its speed.
-//! `exact` has the operators that models are trained with (§2.9).
+//! The compute kernels for drilling (verified benchmarking, protocol.md §1.5), which a machine runs to prove its speed. The module `exact` has the bit-reproducible operators for training models (§2.9).
 //!
-//! `cpu` holds the reference of each: it *defines* the answer. A faster implementation (`fast`) is another `Compute`,
-//! must give the same bits as the reference on the known answers (`selftest`), and is switched off where it does not
-//! (`Chosen`): a fast wrong answer costs its quorum the credit. GPUs (`gpu`) are held to the same.
+//! `cpu` holds the reference implementation of each kernel, which *defines* the result. A faster implementation (`fast`) is another `Compute`. It must match the reference bit for bit in the known-answer tests (`selftest`) and is disabled otherwise (`KernelDispatcher`), because a wrong result costs its quorum the credit. The same rule applies to GPUs (`gpu`).
 //!
-//! Absent: network, async, clocks, threads beyond the end of a call (but for those of an `exact::Crew`). Whoever calls brings a `Pace`, which is asked every
-//! millisecond or two whether to go on: limits on CPU use and withdrawal of a unit both act there. `unsafe` is in
-//! `fast::isa` and `exact` (calls of instructions that were detected, loads and stores), `pages` (one call of the system) and `gpu`
-//! (calls of the driver).
-mod chosen;
+//! The crate has no networking, async code or clocks, and no threads that outlive a call except those of an `exact::ThreadPool`. The caller supplies a `Throttle`, which is polled every millisecond or two; both CPU limits and the cancellation of a work unit act through it. `unsafe` appears only in `fast::isa` and `exact` (SIMD intrinsics after feature detection, loads and stores), `pages` (one system call) and `gpu` (driver calls).
+mod dispatch;
 mod cpu;
 pub mod digest;
 pub mod exact;
 mod fast;
 mod fill;
 pub mod gpu;
-mod pace;
+mod throttle;
 mod pages;
 mod program;
 mod row;
@@ -26,36 +20,35 @@ pub mod whetstone;
 use matrixai_protocol::Hash;
 use matrixai_protocol::drilling::{Workload, digest};
 
-pub use chosen::{Chosen, Trial};
-pub use fast::{Fast, Rehearsal};
-pub use pace::{Pace, Stopped, Unpaced};
+pub use dispatch::{KernelDispatcher, SelfTestResult};
+pub use fast::{SimdKernels, Microbenchmark};
+pub use throttle::{Throttle, Stopped, Unthrottled};
 pub use program::{Program, ProgramError};
 pub use row::row;
 pub use selftest::{selftest, selftest_of};
 
-/// An implementation of all kernels, or of a program's units ([`Program`]).
+/// An implementation of all built-in kernels, or of the work units of a WebAssembly [`Program`].
 pub trait Compute: Send + Sync {
-    /// Name for logs and figures, e.g. "avx2".
+    /// Returns the implementation's name for logs and metrics, such as "avx2".
     fn name(&self) -> &'static str;
 
-    /// The row digests of the workload under the seed, in order: what the digest is made of, and what settles a disagreement
-    /// row by row (§1.1 step 5). `pace` is ticked at least about every 2 ms of work on a full core.
+    /// Computes the workload's row digests for the seed, in order. They make up the final digest, and they settle a disagreement row by row (§1.1 step 5). `throttle` is ticked about every 2 ms of work on a full core, or more often.
     ///
     /// # Errors
-    /// `Stopped` as soon as a tick says so; nothing is kept.
-    fn rows(&self, workload: &Workload, seed: &[u8; 32], pace: &mut dyn Pace) -> Result<Vec<u64>, Stopped>;
+    /// Returns `Stopped` as soon as a tick does. Partial results are discarded.
+    fn rows(&self, workload: &Workload, seed: &[u8; 32], throttle: &mut dyn Throttle) -> Result<Vec<u64>, Stopped>;
 
-    /// Digest of the workload under the seed (§1.4).
+    /// Computes the workload's digest for the seed (§1.4).
     ///
     /// # Errors
-    /// As [`Compute::rows`].
-    fn run(&self, workload: &Workload, seed: &[u8; 32], pace: &mut dyn Pace) -> Result<Hash, Stopped> {
-        let rows = self.rows(workload, seed, pace)?;
+    /// Fails in the same cases as [`Compute::rows`].
+    fn run(&self, workload: &Workload, seed: &[u8; 32], throttle: &mut dyn Throttle) -> Result<Hash, Stopped> {
+        let rows = self.rows(workload, seed, throttle)?;
         Ok(digest(&workload.header(seed), &rows))
     }
 }
 
-/// The CPU reference: one thread, any hardware, baseline instructions unless built for more.
+/// The CPU reference implementation. It is single-threaded, runs on any hardware, and uses only baseline instructions unless built for more.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Reference;
 
@@ -64,7 +57,7 @@ impl Compute for Reference {
         "reference"
     }
 
-    fn rows(&self, workload: &Workload, seed: &[u8; 32], pace: &mut dyn Pace) -> Result<Vec<u64>, Stopped> {
-        cpu::rows(workload, seed, pace)
+    fn rows(&self, workload: &Workload, seed: &[u8; 32], throttle: &mut dyn Throttle) -> Result<Vec<u64>, Stopped> {
+        cpu::rows(workload, seed, throttle)
     }
 }

@@ -1,10 +1,9 @@
-//! Memory for tables that are read at random. In pages of 4 KiB nearly every read of a table larger than some MiB waits for
-//! its address to be translated first; in huge ones none does (half as many reads again a second on 32 MiB, measured).
+//! Allocates huge pages for tables that are read at random. With 4 KiB pages, nearly every read of a table larger than a few MiB causes a TLB miss. Huge pages avoid that, and gave 50% more reads per second on a 32 MiB table.
 
-/// That many zeros, in huge pages if the system gives them to those who ask.
+/// Allocates `words` zeros, in transparent huge pages if the system provides them on request.
 pub(crate) fn zeros<T: Copy + Default>(words: usize) -> Vec<T> {
     let table = vec![T::default(); words];
-    // Now, since pages come into being when they are first written.
+    // The request must come now, since pages are allocated when they are first written.
     #[cfg(target_os = "linux")]
     ask_for_huge_pages(&table);
     table
@@ -17,15 +16,15 @@ fn ask_for_huge_pages<T>(table: &[T]) {
     unsafe extern "C" {
         fn madvise(address: *mut c_void, bytes: usize, advice: c_int) -> c_int;
     }
-    /// Of Linux's headers, on every architecture that Rust has.
+    /// The value from the Linux headers, which is the same on every architecture that Rust supports.
     const MADV_HUGEPAGE: c_int = 14;
-    /// Bytes of a huge page of x86-64, and a multiple of every small one.
+    /// The size of an x86-64 huge page, which is a multiple of every base page size.
     const HUGE: usize = 2 << 20;
     let range = table.as_ptr_range();
     let begin = range.start.addr().next_multiple_of(HUGE);
     let bytes = range.end.addr().saturating_sub(begin) / HUGE * HUGE;
     if bytes > 0 {
-        // SAFETY: whole pages of the table, whose contents stay as they are. A refusal leaves small pages.
+        // SAFETY: the range covers whole pages of the table, and the call does not change their contents. If it fails, the table keeps small pages.
         unsafe { madvise(range.start.with_addr(begin).cast_mut().cast(), bytes, MADV_HUGEPAGE) };
     }
 }

@@ -1,19 +1,18 @@
-//! Known answers of every kernel, run at each start of a worker: an implementation that misses one is not used. Those
-//! published (§1.6) are tiny, so there are some of our own, of shapes that fill no block of any implementation evenly.
+//! The known-answer tests of every kernel, which run whenever a worker starts. An implementation that fails one is not used. The published answers (§1.6) have tiny shapes, so further ones are added whose shapes are not a multiple of any implementation's block size.
 
 use matrixai_protocol::Hash;
 use matrixai_protocol::drilling::{Kernel, Workload};
 
-use crate::{Compute, Reference, Unpaced};
+use crate::{Compute, Reference, Unthrottled};
 
-/// An answer: seed 00 01 … 1f.
+/// A known answer for the seed 00 01 … 1f.
 struct KnownAnswer {
     kernel: Kernel,
     params: [u32; 8],
-    /// Digest of the first row.
+    /// The digest of the first row.
     #[cfg(test)]
     row: u64,
-    /// In hex.
+    /// The workload's digest in hex.
     digest: &'static str,
 }
 
@@ -90,7 +89,7 @@ const KNOWN_ANSWERS: [KnownAnswer; 10] = [
     },
 ];
 
-/// Seed of all known answers.
+/// The seed of all known answers.
 pub(crate) const SEED: [u8; 32] = {
     let mut seed = [0; 32];
     let mut i = 0;
@@ -101,20 +100,20 @@ pub(crate) const SEED: [u8; 32] = {
     seed
 };
 
-/// The reference against all known answers, kernel by kernel; a few milliseconds.
+/// Tests the reference against all known answers, kernel by kernel. This takes a few milliseconds.
 #[must_use]
 pub fn selftest() -> Vec<(Kernel, bool)> {
     selftest_of(&Reference)
 }
 
-/// Any implementation against all known answers: (kernel, whether all its answers are right), in the order of `ALL`.
+/// Tests an implementation against all known answers. Returns each kernel of `Kernel::BUILT_IN` with whether all its answers were correct.
 #[must_use]
 pub fn selftest_of(compute: &dyn Compute) -> Vec<(Kernel, bool)> {
-    let right = |case: Case| compute.run(&case.workload, &case.seed, &mut Unpaced) == Ok(case.digest);
-    Kernel::BUILT_IN.map(|kernel| (kernel, cases(kernel).all(right))).to_vec()
+    let passes = |case: Case| compute.run(&case.workload, &case.seed, &mut Unthrottled) == Ok(case.digest);
+    Kernel::BUILT_IN.map(|kernel| (kernel, cases(kernel).all(passes))).to_vec()
 }
 
-/// A known answer, ready to be tried.
+/// A parsed known-answer test case.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Case {
     pub(crate) workload: Workload,
@@ -122,7 +121,7 @@ pub(crate) struct Case {
     pub(crate) digest: Hash,
 }
 
-/// All known answers of a kernel.
+/// Iterates over the known-answer test cases of a kernel.
 pub(crate) fn cases(kernel: Kernel) -> impl Iterator<Item = Case> {
     KNOWN_ANSWERS.iter().filter(move |known| known.kernel == kernel).map(|known| {
         let workload = Workload::new(known.kernel, known.params).expect("known answers are of workloads");
@@ -141,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reference_knows_all_answers() {
+    fn the_reference_passes_all_known_answer_tests() {
         assert_eq!(selftest(), Kernel::BUILT_IN.map(|kernel| (kernel, true)));
     }
 
@@ -149,7 +148,7 @@ mod tests {
     fn first_rows_are_those_published() {
         for known in &KNOWN_ANSWERS {
             let workload = Workload::new(known.kernel, known.params).unwrap();
-            let rows = Reference.rows(&workload, &SEED, &mut Unpaced).unwrap();
+            let rows = Reference.rows(&workload, &SEED, &mut Unthrottled).unwrap();
             assert_eq!(format!("{:016x}", rows[0]), format!("{:016x}", known.row), "{}", known.kernel);
             assert_eq!(rows.len() as u64, workload.rows());
         }

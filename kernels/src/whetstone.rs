@@ -1,26 +1,23 @@
-//! K5, `whetx`: the Whetstone benchmark of 1972 in Longbottom's form of 1996 (§4.4), a calibration of one core.
+//! K5 `whetx`: the Whetstone benchmark of 1972 in Longbottom's 1996 version (§4.4), which calibrates one core.
 //!
-//! It has no seed, so anybody could know its answers beforehand: it earns nothing and proves nothing to others. What it
-//! gives is a machine's own idea of the unit that power is counted in: a core of 1,000 MWIPS that computes for a day has done
-//! 200 ut. Its functions come from a pinned build of the crate `libm`, so that every machine does the same work and has the
-//! same answers; the system's own differ in the last bits.
+//! The benchmark has no seed, so its answers can be known in advance, and it earns no credit and proves nothing to others. It gives a machine its own estimate of the unit of computing power: a core of 1,000 MWIPS does 200 ut in a day. The mathematical functions come from a pinned version of the `libm` crate, so that every machine does the same work and gets the same answers; system libraries differ in the last bits.
 
 use std::hint::black_box;
 
-/// Passes of one call's loops. 100,000 Whetstone instructions are one.
-const INSTRUCTIONS_A_LOOP: f64 = 100_000.0;
+/// The number of Whetstone instructions in one loop.
+const INSTRUCTIONS_PER_LOOP: f64 = 100_000.0;
 
 const T: f64 = 0.499_999_75;
 const T1: f64 = 0.500_000_25;
 const T2: f64 = 2.0;
 
-/// What the eight sections end with: the four elements of section 1, then one number each; section 4 its first element.
+/// The results of the eight sections: the four array elements of section 1, then one number per section. Section 4 contributes its first element.
 pub type Answers = [f64; 11];
 
-/// One pass with `loops` times the shortest loops; the answers depend on it.
+/// Runs one pass of the benchmark with its loop counts multiplied by `loops`. The answers depend on that number.
 #[must_use]
 pub fn pass(loops: u32) -> Answers {
-    // The compiler must take them for anything.
+    // `black_box` keeps the compiler from folding the constants.
     let (t, t1, t2) = (black_box(T), black_box(T1), black_box(T2));
     let mut e = [1.0, -1.0, -1.0, -1.0];
     elements(&mut e, t, t, 120 * loops);
@@ -46,13 +43,13 @@ pub fn pass(loops: u32) -> Answers {
     ]
 }
 
-/// Millions of Whetstone instructions a second, from the passes of `loops` that were done in so many seconds of CPU time.
+/// Returns the speed in millions of Whetstone instructions per second, given `passes` passes of `loops` loops in `seconds` of CPU time.
 #[must_use]
 pub fn mwips(loops: u32, passes: u32, seconds: f64) -> f64 {
-    INSTRUCTIONS_A_LOOP * f64::from(loops) * f64::from(passes) / seconds / 1e6
+    INSTRUCTIONS_PER_LOOP * f64::from(loops) * f64::from(passes) / seconds / 1e6
 }
 
-/// Sections 1 and 2. Halving is exact, so a product with the inverse is the quotient.
+/// Runs sections 1 and 2 (array elements). Halving is exact, so multiplying by the inverse equals dividing.
 fn elements(e: &mut [f64; 4], t: f64, last: f64, times: u32) {
     for _ in 0..times {
         e[0] = (e[0] + e[1] + e[2] - e[3]) * t;
@@ -62,7 +59,7 @@ fn elements(e: &mut [f64; 4], t: f64, last: f64, times: u32) {
     }
 }
 
-/// Section 3: three jumps that nothing may foresee, and that always end at 1.
+/// Runs section 3: three conditional jumps that the compiler cannot predict and that always end at 1.
 fn conditions(times: u32) -> f64 {
     let one = black_box(1_i64);
     let (mut j, mut k) = (one, one);
@@ -74,7 +71,7 @@ fn conditions(times: u32) -> f64 {
     j as f64
 }
 
-/// Section 4. Its numbers are 0 from the second step on; the work is the same.
+/// Runs section 4 (integer arithmetic). Its values are 0 from the second step on, but the work is the same.
 fn integers(e: &mut [f64; 4], times: u32) {
     let (mut j, mut k, mut l) = (e[0] as i64, 2_i64, 3_i64);
     for _ in 0..times {
@@ -86,7 +83,7 @@ fn integers(e: &mut [f64; 4], times: u32) {
     }
 }
 
-/// Section 5: one time less than the others count.
+/// Runs section 5 (trigonometric functions), which loops once less than `times`.
 fn trigonometry(t: f64, t2: f64, times: u32) -> f64 {
     use libm::{atan, cos, sin};
     let (mut x, mut y) = (0.5, 0.5);
@@ -97,7 +94,7 @@ fn trigonometry(t: f64, t2: f64, times: u32) -> f64 {
     x
 }
 
-/// Section 6.
+/// Runs section 6 (procedure calls).
 fn calls(t: f64, t1: f64, t2: f64, times: u32) -> f64 {
     #[inline(never)]
     fn call(v: &mut [f64; 3], t: f64, t1: f64, t2: f64) {
@@ -113,7 +110,7 @@ fn calls(t: f64, t1: f64, t2: f64, times: u32) -> f64 {
     v[0]
 }
 
-/// Section 7.
+/// Runs section 7 (array references).
 fn references(times: u32) -> f64 {
     #[inline(never)]
     fn refer(e: &mut [f64; 3]) {
@@ -128,7 +125,7 @@ fn references(times: u32) -> f64 {
     e[0]
 }
 
-/// Section 8.
+/// Runs section 8 (standard functions).
 fn standard(t1: f64, times: u32) -> f64 {
     (0..times).fold(0.75, |x, _| libm::sqrt(libm::exp(libm::log(x) / t1)))
 }
@@ -137,7 +134,7 @@ fn standard(t1: f64, times: u32) -> f64 {
 mod tests {
     use super::*;
 
-    /// Bits of the specification, for ten times the shortest loops.
+    /// The bit patterns of the specified answers for `loops` = 10.
     const KNOWN: [u64; 11] = [
         0xbfb1_1c3b_1d9c_3db5,
         0xbfdd_d73a_cd87_386a,

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# The tests of the kernels and of language models compiled for Arm and run under qemu, NEON path included: kernels/tests/aarch64.sh [TEST_FILTER]
+# Runs the tests of the kernels and of language models, including the NEON code, under QEMU: kernels/tests/aarch64.sh [TEST_FILTER]
 # Needs Debian's gcc-aarch64-linux-gnu, libc6-dev-arm64-cross and qemu-user-static, and `rustup target add aarch64-unknown-linux-gnu`.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
-# `max` has the dot products, which the default processor may lack.
+# The CPU model `max` has the dot product extension, which the default model may lack.
 export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUNNER="qemu-aarch64-static -cpu max -L /usr/aarch64-linux-gnu"
 cargo test --locked -p matrixai-kernels -p matrixai-language --target aarch64-unknown-linux-gnu --lib --test oracle -- --skip cuda_ "$@"

@@ -1,8 +1,7 @@
-//! The reference against a slow oracle: the kernels once more, written straight from their definitions (§1.5), one
-//! element at a time. What must fail is here too: arithmetic that is nearly right.
+//! Tests the reference against a slow oracle, which implements the kernels directly from their definitions (§1.5), one element at a time. It also checks that nearly correct arithmetic is detected.
 #![set_memory_limit(clippy::unwrap_used)]
 
-use matrixai_kernels::{Compute as _, Fast, Pace, Reference, Stopped, Unpaced, selftest};
+use matrixai_kernels::{Compute as _, SimdKernels, Throttle, Reference, Stopped, Unthrottled, selftest};
 use matrixai_protocol::drilling::{Kernel, Workload, digest, row_digest};
 use matrixai_protocol::philox::{GOLDEN, Philox, mix64};
 
@@ -17,7 +16,7 @@ fn workload(kernel: Kernel, params: &[u32]) -> Workload {
     Workload::new(kernel, all).unwrap()
 }
 
-/// Word `index` of a tensor.
+/// Returns word `index` of a tensor.
 fn word(key: [u32; 2], stream: u32, tensor: u32, index: usize) -> u32 {
     let block = index as u64 / 4;
     Philox::new(key).block([block as u32, (block >> 32) as u32, stream, tensor])[index % 4]
@@ -31,7 +30,7 @@ fn float(key: [u32; 2], stream: u32, tensor: u32, index: usize) -> f32 {
     f32::from_bits((word(key, stream, tensor, index) >> 9) | 0x3f80_0000) - 1.5
 }
 
-/// Row digests of a product whose elements `dot` gives from a row of A and a column of B.
+/// Returns the row digests of a product whose elements `dot` computes from a row of A and a column of B.
 fn products<T: Copy>(
     workload: &Workload,
     a: impl Fn([u32; 2], u32, usize) -> T,
@@ -80,7 +79,7 @@ fn fused(acc: f32, a: f32, b: f32) -> f32 {
     a.mul_add(b, acc)
 }
 
-/// vpmaddubsw: A as unsigned (xor 0x80), pairs of products saturated to i16; then 128 * sum of B is taken off.
+/// Emulates vpmaddubsw: A is made unsigned (xor 0x80), pairs of products saturate to i16, and 128 * the sum of B is subtracted.
 fn saturating(a: &[i8], b: &[i8]) -> u32 {
     let pair = |a: &[i8], b: &[i8]| {
         let product = |i: usize| i32::from(a[i] as u8 ^ 0x80) * i32::from(b[i]);
@@ -136,17 +135,17 @@ fn qmlp(workload: &Workload) -> Vec<u64> {
 }
 
 fn check(workload: &Workload, expect: &[u64]) {
-    let rows = Reference.rows(workload, &SEED, &mut Unpaced).unwrap();
+    let rows = Reference.rows(workload, &SEED, &mut Unthrottled).unwrap();
     assert_eq!(rows, expect, "{workload:?}");
     assert_eq!(rows.len() as u64, workload.rows());
     let expect = digest(&workload.header(&SEED), expect);
-    assert_eq!(Reference.run(workload, &SEED, &mut Unpaced).unwrap(), expect);
-    for fast in [1, 3].into_iter().flat_map(Fast::available) {
-        assert_eq!(fast.run(workload, &SEED, &mut Unpaced).unwrap(), expect, "{workload:?} by {}", fast.name());
+    assert_eq!(Reference.run(workload, &SEED, &mut Unthrottled).unwrap(), expect);
+    for fast in [1, 3].into_iter().flat_map(SimdKernels::available) {
+        assert_eq!(fast.run(workload, &SEED, &mut Unthrottled).unwrap(), expect, "{workload:?} by {}", fast.name());
     }
 }
 
-/// (m, n, k, T): around every tile and block, several products, and single rows and columns.
+/// The test shapes (m, n, k, T). They lie around every tile and block size, and include several products and single rows and columns.
 const SHAPES: [[u32; 4]; 9] = [
     [1, 1, 1, 1],
     [5, 7, 33, 3],
@@ -179,7 +178,7 @@ fn fgemm_is_the_oracle() {
 
 #[test]
 fn memwalk_is_the_oracle() {
-    // Groups of 1 to 32 lanes, and several groups.
+    // The cases cover groups of 1 to 32 lanes, and several groups.
     let powers_of_two = [[8, 0, 1, 0], [8, 1, 3, 0], [12, 5, 2, 0], [13, 6, 2, 0], [14, 7, 1, 0]];
     for params in powers_of_two.into_iter().chain([[10, 0, 1, 1], [13, 3, 2, 7], [16, 6, 1, 31]]) {
         let workload = workload(Kernel::Memwalk, &params);
@@ -198,7 +197,7 @@ fn qmlp_is_the_oracle() {
 #[test]
 fn an_fma_contracted_fgemm_fails_the_known_answer() {
     let workload = workload(Kernel::Fgemm, &[64, 64, 64, 1, 0]);
-    let known = Reference.run(&workload, &SEED, &mut Unpaced).unwrap();
+    let known = Reference.run(&workload, &SEED, &mut Unthrottled).unwrap();
     assert!(selftest().contains(&(Kernel::Fgemm, true)));
     assert_eq!(digest(&workload.header(&SEED), &fgemm(&workload, rounded)), known);
     assert_ne!(digest(&workload.header(&SEED), &fgemm(&workload, fused)), known);
@@ -207,20 +206,20 @@ fn an_fma_contracted_fgemm_fails_the_known_answer() {
 #[test]
 fn a_saturating_igemm_fails_the_known_answer() {
     let workload = workload(Kernel::Igemm, &[64, 64, 64, 1]);
-    let known = Reference.run(&workload, &SEED, &mut Unpaced).unwrap();
+    let known = Reference.run(&workload, &SEED, &mut Unthrottled).unwrap();
     assert!(selftest().contains(&(Kernel::Igemm, true)));
     assert_eq!(digest(&workload.header(&SEED), &igemm(&workload, exact)), known);
     assert_ne!(digest(&workload.header(&SEED), &igemm(&workload, saturating)), known);
-    // Where no pair saturates it would be right: the fault is the saturation.
+    // The result is correct if no pair saturates, so saturation is the only fault.
     assert_eq!(saturating(&[1, 2, 3], &[4, -5, 6]), exact(&[1, 2, 3], &[4, -5, 6]));
     assert_ne!(saturating(&[127, 127], &[127, 127]), exact(&[127, 127], &[127, 127]));
 }
 
 #[test]
 fn rows_are_numbered_through_all_products() {
-    // With the number of the first product's rows, the second product would have other digests.
+    // The second product would have different digests if it reused the first product's row numbers.
     let workload = workload(Kernel::Igemm, &[4, 6, 8, 2]);
-    let rows = Reference.rows(&workload, &SEED, &mut Unpaced).unwrap();
+    let rows = Reference.rows(&workload, &SEED, &mut Unthrottled).unwrap();
     let expect = igemm(&workload, exact);
     assert_eq!(rows, expect);
     let key = Workload::key(&workload.header(&SEED));
@@ -250,12 +249,12 @@ fn one_wrong_element_changes_the_digest() {
 fn another_seed_is_another_answer() {
     for (kernel, params) in SIZES {
         let workload = workload(kernel, params);
-        let run = |seed| Reference.run(&workload, &seed, &mut Unpaced).unwrap();
+        let run = |seed| Reference.run(&workload, &seed, &mut Unthrottled).unwrap();
         assert_ne!(run([1; 32]), run([2; 32]));
     }
 }
 
-/// A few milliseconds each: enough for several ticks.
+/// Workloads of a few milliseconds each, which is enough for several ticks.
 const SIZES: [(Kernel, &[u32]); 5] = [
     (Kernel::Igemm, &[256, 256, 512, 2]),
     (Kernel::Fgemm, &[256, 256, 256, 2, 0]),
@@ -264,13 +263,13 @@ const SIZES: [(Kernel, &[u32]); 5] = [
     (Kernel::Qmlp, &[128, 512, 2, 9]),
 ];
 
-/// Counts ticks, and stops at one of them.
+/// A throttle that counts ticks and cancels at tick `last`.
 struct StopAt {
     ticks: u32,
     last: u32,
 }
 
-impl Pace for StopAt {
+impl Throttle for StopAt {
     fn tick(&mut self) -> Result<(), Stopped> {
         assert!(self.ticks < self.last, "ticked after the stop");
         self.ticks += 1;
@@ -283,12 +282,12 @@ fn a_stop_ends_every_kernel_at_once() {
     for (kernel, params) in SIZES {
         let workload = workload(kernel, params);
         for last in [1, 2, 3] {
-            let mut pace = StopAt { ticks: 0, last };
-            assert_eq!(Reference.run(&workload, &SEED, &mut pace), Err(Stopped), "{kernel}");
-            assert_eq!(pace.ticks, last);
+            let mut throttle = StopAt { ticks: 0, last };
+            assert_eq!(Reference.run(&workload, &SEED, &mut throttle), Err(Stopped), "{kernel}");
+            assert_eq!(throttle.ticks, last);
         }
-        let mut pace = StopAt { ticks: 0, last: u32::MAX };
-        let paced = Reference.run(&workload, &SEED, &mut pace);
-        assert_eq!(paced, Reference.run(&workload, &SEED, &mut Unpaced));
+        let mut throttle = StopAt { ticks: 0, last: u32::MAX };
+        let paced = Reference.run(&workload, &SEED, &mut throttle);
+        assert_eq!(paced, Reference.run(&workload, &SEED, &mut Unthrottled));
     }
 }

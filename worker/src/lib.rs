@@ -53,7 +53,7 @@ use declaration::Declaration;
 use identity::{DataDir, machine_id, parse_hash};
 use invitation::Invitation;
 use journal::Journal;
-use matrixai_kernels::{Chosen, gpu::Gpus};
+use matrixai_kernels::{KernelDispatcher, gpu::Gpus};
 use matrixai_proto::v1;
 use matrixai_protocol::{Hash, drilling::Kernel};
 use matrixai_telemetry::{Collector, Traces};
@@ -424,18 +424,18 @@ async fn run_worker(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>
 const GPU_KERNELS: [Kernel; 3] = [Kernel::Igemm, Kernel::Memwalk, Kernel::Qmlp];
 
 /// Runs the known-answer tests of all kernels for every implementation available on this machine, on all cores, and logs the implementations that fail.
-fn tested_kernels(gpus: &Arc<Gpus>) -> Chosen {
+fn tested_kernels(gpus: &Arc<Gpus>) -> KernelDispatcher {
     for gpu in gpus.all() {
         tracing::info!(%gpu, "found a GPU");
-        for trial in gpu.trials().iter().filter(|trial| !trial.right) {
+        for trial in gpu.self_tests().iter().filter(|trial| !trial.passed) {
             let (kernel, path) = (trial.kernel, trial.path.name());
             tracing::error!(%gpu, %kernel, path, "the GPU failed a kernel's known-answer test and will not be used for that kernel");
         }
     }
-    let chosen = Chosen::new(hardware::cores() as usize).with_gpus(Arc::clone(gpus), &GPU_KERNELS, |error| {
+    let chosen = KernelDispatcher::new(hardware::cores() as usize).with_gpus(Arc::clone(gpus), &GPU_KERNELS, |error| {
         tracing::warn!(%error, "the GPUs failed to compute a work unit; falling back to the CPU");
     });
-    for trial in chosen.trials().iter().filter(|trial| !trial.right) {
+    for trial in chosen.self_tests().iter().filter(|trial| !trial.passed) {
         tracing::error!(kernel = %trial.kernel, path = trial.path, "a kernel implementation failed its known-answer test on this machine and will not be used");
     }
     for kernel in Kernel::BUILT_IN {

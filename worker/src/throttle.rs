@@ -260,7 +260,7 @@ impl<'a> Pacer<'a> {
     }
 }
 
-impl matrixai_kernels::Pace for Pacer<'_> {
+impl matrixai_kernels::Throttle for Pacer<'_> {
     fn tick(&mut self) -> Result<(), matrixai_kernels::Stopped> {
         if self.proceed() { Ok(()) } else { Err(matrixai_kernels::Stopped) }
     }

@@ -1,7 +1,7 @@
 //! The fields of a training's job file. Of those that may be absent, `jobfile.rs` says what they are then.
 
 use crate::duration::time;
-use matrixai_tables::{DateOrder, LabelPlace, SettingStyle, TableWishes, Target};
+use matrixai_tables::{DateOrder, LabelColumn, SettingStyle, TableOptions, PredictionTask};
 use serde::{Deserialize, Deserializer, de::Error as _};
 use std::path::PathBuf;
 
@@ -32,8 +32,8 @@ pub(crate) struct DataPart {
     pub(crate) classes: Option<u32>,
     pub(crate) scale: Option<u32>,
     #[serde(default, deserialize_with = "label")]
-    pub(crate) label: Option<LabelPlace>,
-    pub(crate) task: Option<Target>,
+    pub(crate) label: Option<LabelColumn>,
+    pub(crate) task: Option<PredictionTask>,
     #[serde(default, deserialize_with = "decimal")]
     pub(crate) decimal: Option<char>,
     #[serde(default, deserialize_with = "dates")]
@@ -97,10 +97,10 @@ impl DataPart {
     }
 
     /// How the table is to be read; without a label the refusal lists the columns.
-    pub(crate) fn wishes(&self, seed: u64, style: SettingStyle) -> TableWishes {
-        let label = self.label.clone().unwrap_or_else(|| LabelPlace::Named(String::new()));
-        let default = TableWishes::of(label);
-        TableWishes {
+    pub(crate) fn wishes(&self, seed: u64, style: SettingStyle) -> TableOptions {
+        let label = self.label.clone().unwrap_or_else(|| LabelColumn::Named(String::new()));
+        let default = TableOptions::of(label);
+        TableOptions {
             decimal: self.decimal,
             dates: self.dates,
             target: self.task,
@@ -121,7 +121,7 @@ fn some_time<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error
 }
 
 /// A column's name, or its number from 1.
-fn label<'de, D: Deserializer<'de>>(from: D) -> Result<Option<LabelPlace>, D::Error> {
+fn label<'de, D: Deserializer<'de>>(from: D) -> Result<Option<LabelColumn>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]
     enum Written {
@@ -131,8 +131,8 @@ fn label<'de, D: Deserializer<'de>>(from: D) -> Result<Option<LabelPlace>, D::Er
     let written =
         Written::deserialize(from).map_err(|_| D::Error::custom("write a column's name, or its number from 1"))?;
     Ok(Some(match written {
-        Written::Number(number) => LabelPlace::Number(number),
-        Written::Name(name) => LabelPlace::Named(name),
+        Written::Number(number) => LabelColumn::Number(number),
+        Written::Name(name) => LabelColumn::Named(name),
     }))
 }
 

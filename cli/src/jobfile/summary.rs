@@ -5,7 +5,7 @@ use crate::{
     money::{mai, wire_mai},
 };
 use matrixai_proto::v1;
-use matrixai_tables::{LeftOut, Setting, SettingStyle, TableLesson, Target};
+use matrixai_tables::{ExcludedColumn, Setting, SettingStyle, PreparedTable, PredictionTask};
 
 /// Columns and classes that are named.
 const NAMED_MAX: usize = 8;
@@ -52,7 +52,7 @@ fn headed(head: &str, text: &str) -> String {
 }
 
 /// Rows, columns by kind, what was left out and why, the label, and the model.
-pub(super) fn of(file: &str, lesson: &TableLesson, spec: &v1::TrainingSpec, style: SettingStyle) -> Summary {
+pub(super) fn of(file: &str, lesson: &PreparedTable, spec: &v1::TrainingSpec, style: SettingStyle) -> Summary {
     let mut lines = vec![format!("{file}: {} rows", lesson.rows)];
     let mut line = |head: &str, text: String| lines.push(headed(head, &text));
     let kinds = [(lesson.numbers, "of numbers"), (lesson.categories, "of categories"), (lesson.dates, "of dates")];
@@ -74,24 +74,24 @@ pub(super) fn of(file: &str, lesson: &TableLesson, spec: &v1::TrainingSpec, styl
     Summary { lines, notes: lesson.notes.clone() }
 }
 
-fn left_out(all: &[LeftOut]) -> String {
+fn left_out(all: &[ExcludedColumn]) -> String {
     let name =
-        |left: &LeftOut| if left.column.is_empty() { "a column".to_owned() } else { format!("{:?}", left.column) };
+        |left: &ExcludedColumn| if left.column.is_empty() { "a column".to_owned() } else { format!("{:?}", left.column) };
     let named = all.iter().take(NAMED_MAX).map(|left| format!("{} ({})", name(left), left.why));
     let more = all.len().saturating_sub(NAMED_MAX);
     let more = if more > 0 { format!(", and {more} more") } else { String::new() };
     format!("{}{more}", named.collect::<Vec<_>>().join(", "))
 }
 
-fn label(lesson: &TableLesson, style: SettingStyle) -> String {
+fn label(lesson: &PreparedTable, style: SettingStyle) -> String {
     let name = &lesson.recipe.label;
     match (lesson.recipe.task, lesson.range) {
-        (Target::Regression, Some((least, most))) => {
+        (PredictionTask::Regression, Some((least, most))) => {
             format!(
                 "{name:?}, a number from {} to {} ({} takes its values as classes)",
                 least as f32,
                 most as f32,
-                Setting::Task(Target::Classification).written(style)
+                Setting::Task(PredictionTask::Classification).render(style)
             )
         }
         _ => {

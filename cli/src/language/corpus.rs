@@ -1,4 +1,4 @@
-//! The file that a training learns from, read as its name says.
+//! Reads the training data, choosing the format from the file's extension.
 
 use crate::{
     args::{EXAMPLE_DATA, TrainWishes},
@@ -9,7 +9,7 @@ use flate2::read::MultiGzDecoder;
 use matrixai_protocol::{Hash, sha256};
 use matrixai_tables::{TEXT_BYTES_MAX, TableText};
 use matrixai_texts::{
-    TextFault,
+    TextError,
     datafile::{self, DataFile},
     records::{self, TextRecord},
     report::DataReport,
@@ -19,42 +19,42 @@ use std::{fmt, path::Path};
 
 const STORIES: &str = "stories";
 const STANDARD_INPUT: &str = "-";
-/// The bytes at the start of a file in which the header of a table is looked for.
+/// The number of bytes at the start of a file that are searched for a table header.
 const HEADER_BYTES_MAX: usize = 4096;
 
 #[derive(Debug)]
-pub(super) enum Content {
+pub(super) enum CorpusContent {
     Records(Vec<TextRecord>),
-    /// The text of `--tokens`.
+    /// The contents of the `--tokens` file.
     Ids(String),
 }
 
 #[derive(Debug)]
 pub(super) struct Corpus {
-    /// What it is, for people.
+    /// A description of the data for display.
     pub(super) title: String,
-    /// SHA-256 of the file as it lies there.
+    /// The SHA-256 of the file as stored on disk, before decompression.
     pub(super) hash: Hash,
-    pub(super) content: Content,
+    pub(super) content: CorpusContent,
     pub(super) report: DataReport,
 }
 
 impl Corpus {
-    pub(super) fn read(wishes: &TrainWishes) -> Result<Self> {
-        let path = path(wishes)?;
+    pub(super) fn read(options: &TrainWishes) -> Result<Self> {
+        let path = path(options)?;
         let title = path.display().to_string();
-        match title.strip_prefix(EXAMPLE_DATA).filter(|_| wishes.tokens.is_none()) {
+        match title.strip_prefix(EXAMPLE_DATA).filter(|_| options.tokens.is_none()) {
             Some(STORIES) => {
-                let text = stories::written(stories::EXAMPLE_BYTES);
-                let title = format!("{title}, which a program wrote from a list of words");
+                let text = stories::generate(stories::EXAMPLE_BYTES);
+                let title = format!("{title}, generated from a list of words");
                 Ok(Self {
                     title,
                     hash: sha256(&[text.as_bytes()]),
-                    content: Content::Records(records::of_prose(&text)),
+                    content: CorpusContent::Records(records::split_prose(&text)),
                     report: DataReport::default(),
                 })
             }
-            Some(_) => Err(CliError::usage(format!("there is no {title}, only {EXAMPLE_DATA}{STORIES}"))),
+            Some(_) => Err(CliError::usage(format!("there is no example dataset {title}; the only one is {EXAMPLE_DATA}{STORIES}"))),
             None => {
                 let mut bytes = match path == Path::new(STANDARD_INPUT) {
                     true => text::limited(path, std::io::stdin().lock(), TEXT_BYTES_MAX)?,
@@ -64,13 +64,13 @@ impl Corpus {
                 if bytes.starts_with(&[0x1f, 0x8b]) {
                     bytes = text::limited(path, MultiGzDecoder::new(bytes.as_slice()), TEXT_BYTES_MAX)?;
                 }
-                let wrong = |why: String| CliError::usage(format!("{title}: {why}"));
-                let (content, report) = if wishes.tokens.is_some() {
-                    (Content::Ids(plain(bytes).map_err(wrong)?), DataReport::default())
+                let usage_error = |reason: String| CliError::usage(format!("{title}: {reason}"));
+                let (content, report) = if options.tokens.is_some() {
+                    (CorpusContent::Ids(decode_text(bytes).map_err(usage_error)?), DataReport::default())
                 } else {
                     let file = if TableText::is_binary(&bytes) { rows(&bytes)? } else { records(path, bytes) };
-                    let DataFile { records, report, .. } = file.map_err(wrong)?;
-                    (Content::Records(records), report)
+                    let DataFile { records, report, .. } = file.map_err(usage_error)?;
+                    (CorpusContent::Records(records), report)
                 };
                 Ok(Self { title, hash, content, report })
             }
@@ -78,36 +78,36 @@ impl Corpus {
     }
 
     pub(super) fn has_chats(&self) -> bool {
-        matches!(&self.content, Content::Records(records) if records.iter().any(TextRecord::is_chat))
+        matches!(&self.content, CorpusContent::Records(records) if records.iter().any(TextRecord::is_chat))
     }
 
-    pub(super) fn wrong(&self, what: impl fmt::Display) -> CliError {
+    pub(super) fn usage_error(&self, what: impl fmt::Display) -> CliError {
         CliError::usage(format!("{}: {what}", self.title))
     }
 }
 
-/// What the training is called: its file's name without endings.
-pub(super) fn name(wishes: &TrainWishes) -> Result<String> {
-    let stem = unpacked(path(wishes)?).file_stem().unwrap_or_default().to_string_lossy();
+/// Returns the job's default name, which is the data file's name without extensions.
+pub(super) fn name(options: &TrainWishes) -> Result<String> {
+    let stem = without_gz_extension(path(options)?).file_stem().unwrap_or_default().to_string_lossy();
     Ok(text::job_name(stem.trim_start_matches(EXAMPLE_DATA).trim_start_matches(STANDARD_INPUT), "text"))
 }
 
-fn path(wishes: &TrainWishes) -> Result<&Path> {
-    let lacking =
-        || CliError::usage(format!("say what it shall learn: --data FILE, or try --data {EXAMPLE_DATA}{STORIES}"));
-    wishes.tokens.as_deref().or(wishes.data.as_deref()).ok_or_else(lacking)
+fn path(options: &TrainWishes) -> Result<&Path> {
+    let missing =
+        || CliError::usage(format!("no training data was given: pass --data FILE, or try --data {EXAMPLE_DATA}{STORIES}"));
+    options.tokens.as_deref().or(options.data.as_deref()).ok_or_else(missing)
 }
 
-fn unpacked(path: &Path) -> &Path {
+fn without_gz_extension(path: &Path) -> &Path {
     path.file_stem()
         .filter(|_| path.extension().is_some_and(|end| end.eq_ignore_ascii_case("gz")))
         .map_or(path, Path::new)
 }
 
-/// The examples of a Parquet file or a workbook, or what is wrong with it.
+/// Reads the examples of a Parquet file or a workbook. The inner error describes a problem with the content.
 fn rows(bytes: &[u8]) -> Result<std::result::Result<DataFile, String>> {
     Ok(tablefile::json_rows(bytes)?.and_then(|rows| {
-        let mut file = DataFile::of_rows(&rows.lines).map_err(or_table)?;
+        let mut file = DataFile::of_rows(&rows.lines).map_err(with_label_hint)?;
         rows.other_sheets.iter().for_each(|name| file.report.unread.add(&format!("the sheet {name:?}")));
         Ok(file)
     }))
@@ -117,30 +117,30 @@ fn records(path: &Path, bytes: Vec<u8>) -> std::result::Result<DataFile, String>
     let json = |text: &str| DataFile::of_json(text).map_err(|fault| fault.to_string());
     let start = &bytes[..bytes.len().min(HEADER_BYTES_MAX) & !1];
     let has_header = matrixai_tables::plain_text(start).is_ok_and(|start| datafile::is_table(&start));
-    match unpacked(path).extension().unwrap_or_default().to_string_lossy().to_lowercase().as_str() {
-        "csv" | "tsv" | "tab" | "psv" => DataFile::of_table(&bytes).map_err(or_table),
-        "jsonl" | "ndjson" | "json" => json(&plain(bytes)?),
+    match without_gz_extension(path).extension().unwrap_or_default().to_string_lossy().to_lowercase().as_str() {
+        "csv" | "tsv" | "tab" | "psv" => DataFile::of_table(&bytes).map_err(with_label_hint),
+        "jsonl" | "ndjson" | "json" => json(&decode_text(bytes)?),
         "parquet" | "xlsx" | "xls" | "ods" => {
             Err("the content does not match the file's extension: download or export it again".to_owned())
         }
-        // A pipe has no ending, and spreadsheets save tables as .txt, too.
-        _ if has_header => DataFile::of_table(&bytes).map_err(or_table),
-        ending => match plain(bytes)? {
-            text if ending != "txt" && datafile::is_json(&text) => json(&text),
+        // A pipe has no extension, and spreadsheet programs also save tables as .txt.
+        _ if has_header => DataFile::of_table(&bytes).map_err(with_label_hint),
+        extension => match decode_text(bytes)? {
+            text if extension != "txt" && datafile::is_json(&text) => json(&text),
             text => Ok(DataFile::of_prose(&text)),
         },
     }
 }
 
-fn or_table(fault: TextFault) -> String {
-    format!("{fault}; to learn a column of a table, name it with --label")
+fn with_label_hint(fault: TextError) -> String {
+    format!("{fault}; to predict a column of a table, name it with --label")
 }
 
-fn plain(bytes: Vec<u8>) -> std::result::Result<String, String> {
+fn decode_text(bytes: Vec<u8>) -> std::result::Result<String, String> {
     let zeros = bytes.contains(&0);
     match text::utf8(bytes) {
         Ok(text) if !text.contains('\0') => Ok(text),
-        Err(why) if !zeros => Err(why),
-        _ => Err("this is no text: save it as .txt, .jsonl, .csv or .parquet".to_owned()),
+        Err(reason) if !zeros => Err(reason),
+        _ => Err("this is not a text file: save it as .txt, .jsonl, .csv or .parquet".to_owned()),
     }
 }

@@ -1,9 +1,8 @@
-//! The expected time and cost of a training on a crew. It follows what the ledger does: a round lasts as long as its slowest member
-//! needs, each machine is paid for its own time at its own price, and verifiers are drawn at random.
+//! Estimates the time and cost of a training job on the selected machines. The estimate mirrors the ledger: a round lasts as long as its slowest member needs, each machine is paid for its own time at its own price, and verifiers are elected at random.
 
 use super::{
-    crew::{Candidate, Crew},
-    work::Work,
+    selection::{Candidate, MachineSelection},
+    work::TrainingCost,
 };
 use matrixai_language::rounds::delta;
 use matrixai_protocol::{philox::Draw, spec::TrainingSpec};
@@ -11,10 +10,10 @@ use matrixai_protocol::{philox::Draw, spec::TrainingSpec};
 /// The bandwidth that is assumed for a machine, in Mbit/s, unless it shares a network with the coordinators.
 pub(super) const LINK_MBIT: u32 = 50;
 const LOCAL_LINK_MBIT: u32 = 1_000;
-/// Seconds for matching, beacons and verdict, and those that each round takes besides.
+/// The fixed overhead in seconds for matching, beacon rounds and the verdict. `ROUND_S` is the additional overhead of each round.
 const START_S: f64 = 5.0;
 const ROUND_S: f64 = 0.5;
-/// The draws of verifiers over which the replays are averaged.
+/// The number of simulated verifier elections over which replay time and cost are averaged.
 const TRIALS: u32 = 64;
 
 #[derive(Debug, Clone, Copy)]
@@ -25,8 +24,8 @@ pub(super) struct Estimate {
 }
 
 impl Estimate {
-    /// `link_mbit` is the bandwidth that the buyer has named.
-    pub(super) fn of(spec: &TrainingSpec, work: &Work, crew: &Crew, link_mbit: Option<u32>) -> Self {
+    /// Computes the estimate. `link_mbit` is the bandwidth that the buyer specified, if any.
+    pub(super) fn of(spec: &TrainingSpec, work: &TrainingCost, selection: &MachineSelection, link_mbit: Option<u32>) -> Self {
         let language = spec.language().expect("a language model's training");
         let transfer_s = |machine: &Candidate, bytes: u64| {
             let usual = if machine.is_nearby { LOCAL_LINK_MBIT } else { LINK_MBIT };
@@ -38,38 +37,38 @@ impl Estimate {
         };
         let (segment, checkpoint) = (work.segment(spec.steps_per_round, spec.batch), work.checkpoint(language.watched));
         let (rounds, delta, weights) = (f64::from(spec.rounds), delta::bytes(language), 4 * language.trainable_parameters());
-        let slowest = |seconds: &dyn Fn(&Candidate) -> f64| crew.members.iter().map(seconds).fold(0.0, f64::max);
+        let slowest = |seconds: &dyn Fn(&Candidate) -> f64| selection.members.iter().map(seconds).fold(0.0, f64::max);
         let rent = |machine: &Candidate, seconds: f64| machine.price.saturating_mul((seconds * 1e3) as u128) / 1_000;
 
         // Members are paid for their segments only. Loading and checkpoints take time, but cost nothing.
         let segment_s = |member: &Candidate| compute_s(member, segment) + transfer_s(member, delta);
-        let exchange_s = slowest(&|member| transfer_s(member, delta * (crew.members.len() as u64 - 1)));
+        let exchange_s = slowest(&|member| transfer_s(member, delta * (selection.members.len() as u64 - 1)));
         let training_s = slowest(&loading_s)
             + rounds * (slowest(&segment_s) + exchange_s + ROUND_S)
             + (rounds + 1.0) * slowest(&|member| compute_s(member, checkpoint));
-        let training = crew.members.iter().map(|member| rent(member, rounds * segment_s(member)));
+        let training = selection.members.iter().map(|member| rent(member, rounds * segment_s(member)));
 
-        let (mut draw, mut replaying_s, mut replaying) = (Draw::new(&[0; 32], 0), 0.0, 0u128);
-        let machines: Vec<&Candidate> = crew.outsiders.iter().chain(&crew.members).collect();
+        let (mut rng, mut replaying_s, mut replaying) = (Draw::new(&[0; 32], 0), 0.0, 0u128);
+        let machines: Vec<&Candidate> = selection.non_members.iter().chain(&selection.members).collect();
         for _ in 0..TRIALS {
             let mut busy_s = vec![0.0; machines.len()];
-            for _ in 0..replayed(spec) {
-                let prover = &crew.members[draw.below(crew.members.len() as u64) as usize];
+            for _ in 0..replayed_segments(spec) {
+                let prover = &selection.members[rng.below(selection.members.len() as u64) as usize];
                 let mut pool: Vec<usize> =
-                    (0..machines.len()).filter(|at| machines[*at].owner != prover.owner).collect();
-                // Members verify only if no outsider can.
-                if pool.first().is_some_and(|first| *first < crew.outsiders.len()) {
-                    pool.retain(|at| *at < crew.outsiders.len());
+                    (0..machines.len()).filter(|index| machines[*index].owner != prover.owner).collect();
+                // Members act as verifiers only if no other machine is eligible.
+                if pool.first().is_some_and(|first| *first < selection.non_members.len()) {
+                    pool.retain(|index| *index < selection.non_members.len());
                 }
-                let Some(&at) = pool.get(draw.below(pool.len().max(1) as u64) as usize) else { continue };
-                let (verifier, is_outsider) = (machines[at], at < crew.outsiders.len());
-                if is_outsider && busy_s[at] == 0.0 {
-                    busy_s[at] = loading_s(verifier);
+                let Some(&index) = pool.get(rng.below(pool.len().max(1) as u64) as usize) else { continue };
+                let (verifier, is_outsider) = (machines[index], index < selection.non_members.len());
+                if is_outsider && busy_s[index] == 0.0 {
+                    busy_s[index] = loading_s(verifier);
                 }
-                // Every verifier stores the segment's first weights. An outsider has to get them from the prover before.
+                // Every verifier uploads the segment's initial weights. A verifier that is not a member must first download them from the prover.
                 let fetching_s =
                     if is_outsider { transfer_s(prover, weights) + transfer_s(verifier, weights) } else { 0.0 };
-                busy_s[at] += fetching_s + compute_s(verifier, segment) + transfer_s(verifier, weights);
+                busy_s[index] += fetching_s + compute_s(verifier, segment) + transfer_s(verifier, weights);
             }
             replaying_s += busy_s.iter().copied().fold(0.0, f64::max);
             replaying = machines
@@ -85,8 +84,8 @@ impl Estimate {
     }
 }
 
-/// The segments that other owners replay: the drawn ones, the first and the last.
-pub(super) fn replayed(spec: &TrainingSpec) -> u64 {
+/// Returns the number of segments that other owners replay: the sampled ones, the first and the last.
+pub(super) fn replayed_segments(spec: &TrainingSpec) -> u64 {
     spec.segments().min(u64::from(spec.spot_checks) + 2)
 }
 
@@ -99,7 +98,7 @@ mod tests {
     /// Estimates five rounds of two members with three replays, on machines of (price, seconds for a segment).
     fn estimate(offered: &[(u128, f64)], is_nearby: bool, link_mbit: Option<u32>) -> (f64, f64) {
         let language = llama([6, 384, 6, 6, 1024, 2048], false, 128);
-        let work = Work::of(&language, 1.0);
+        let work = TrainingCost::of(&language, 1.0);
         let spec = TrainingSpec {
             virtual_workers: 2,
             rounds: 5,
@@ -112,7 +111,7 @@ mod tests {
             Candidate { owner: vec![owner], price, speed, gain: 2.0, is_nearby }
         });
         let Estimate { seconds, price_seconds } =
-            Estimate::of(&spec, &work, &Crew::of(offered.collect(), Some(2)).unwrap(), link_mbit);
+            Estimate::of(&spec, &work, &MachineSelection::select(offered.collect(), Some(2)).unwrap(), link_mbit);
         (seconds, price_seconds as f64)
     }
 
@@ -128,7 +127,7 @@ mod tests {
         // All three kinds of machine cost 120,000 for a segment. The slow outsider replays three, one after another.
         let (fast, half, quarter) = ((1200, 100.0), (600, 200.0), (300, 400.0));
         assert_near(estimate(&[fast, half, quarter], true, None), (5.0 * 200.0 + 3.0 * 400.0, 13.0 * 120_000.0));
-        // Two like members replay for each other. On average the busier one has 2.25 of three segments.
+        // Two identical members verify each other. On average the busier one replays 2.25 of the three segments.
         assert_near(estimate(&[fast, fast], true, None), (7.25 * 100.0, 13.0 * 120_000.0));
     }
 

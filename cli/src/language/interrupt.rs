@@ -1,4 +1,4 @@
-//! Lets a local training finish its step and save its weights when it is asked to stop.
+//! Lets a local training job finish its current step and save its weights when it receives a stop signal.
 
 use crate::{
     error::{CliError, Result},

@@ -1,6 +1,6 @@
-//! A language model's training as a job file: the options of `train` under `[language]` and `[order]`.
+//! The job file for training a language model, which holds the options of `train` under `[language]` and `[order]`.
 
-use super::{Prepared, TrainWishes, cluster, prepare};
+use super::{PreparedTraining, TrainWishes, cluster, prepare};
 use crate::{
     args::MarketWishes,
     error::{CliError, Result},
@@ -13,10 +13,10 @@ use std::path::Path;
 #[serde(deny_unknown_fields)]
 pub(crate) struct LanguageFile {
     name: Option<String>,
-    /// Everybody reads its data and its models.
+    /// Whether everybody may read the job's data and models.
     #[serde(default)]
     public: bool,
-    /// What `up` has the trained model go on from.
+    /// The prompt that `matrixai up` passes to the trained model.
     #[serde(default)]
     pub(crate) prompt: String,
     pub(crate) language: TrainWishes,
@@ -25,7 +25,7 @@ pub(crate) struct LanguageFile {
 }
 
 impl LanguageFile {
-    /// None where the text is another kind of job file, or no TOML: whoever reads those says what is wrong.
+    /// Parses a language job file. Returns `None` if the text is another kind of job file or is not TOML, so that the general job file parser reports the error.
     pub(crate) fn read(path: &Path, text: &str) -> Result<Option<Self>> {
         if !text.parse::<toml::Table>().is_ok_and(|table| table.contains_key("language")) {
             return Ok(None);
@@ -36,15 +36,15 @@ impl LanguageFile {
         Ok(Some(Self { language: file.language.relative_to(path.parent().unwrap_or(Path::new(""))), ..file }))
     }
 
-    /// Fetches the model and reads the data.
-    pub(crate) fn prepare(&self) -> Result<Prepared> {
+    /// Downloads the model and reads the training data.
+    pub(crate) fn prepare(&self) -> Result<PreparedTraining> {
         let prepared = tokio::task::block_in_place(|| prepare(&self.language))?;
-        Ok(Prepared { name: self.name.clone().unwrap_or(prepared.name), ..prepared })
+        Ok(PreparedTraining { name: self.name.clone().unwrap_or(prepared.name), ..prepared })
     }
 
-    /// `job submit` and `job plan`.
-    pub(crate) async fn run(&self, desk: &Desk) -> Result<()> {
-        let (client, signer) = (desk.client().await?, desk.signer()?);
-        cluster::run(desk, (&client, &signer), &self.prepare()?, &self.order, None).await
+    /// Runs `job submit` or `job plan` for this file.
+    pub(crate) async fn run(&self, context: &Desk) -> Result<()> {
+        let (client, signer) = (context.client().await?, context.signer()?);
+        cluster::run(context, (&client, &signer), &self.prepare()?, &self.order, None).await
     }
 }

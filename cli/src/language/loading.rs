@@ -1,6 +1,6 @@
-//! A model in this machine's memory, if that suffices.
+//! Loads a model into local memory, after checking that it fits.
 
-use super::pretrained::{Pretrained, StartFiles};
+use super::pretrained::{Pretrained, InitialWeightFiles};
 use crate::{
     error::{CliError, Code, Result},
     text,
@@ -13,24 +13,24 @@ use matrixai_protocol::{
 };
 use std::path::PathBuf;
 
-/// Refuses what the system would kill half way; `advice` says what needs less.
+/// Fails early if `bytes` exceeds the free memory, rather than being killed by the OOM killer later. `advice` tells the user how to reduce memory use.
 pub(super) fn check_memory(bytes: u64, advice: &str) -> Result<()> {
     match matrixai_worker::free_bytes() {
-        // Zero: the system does not say.
+        // Zero means that the operating system does not report free memory.
         free if free == 0 || bytes <= free => Ok(()),
         free => {
             let (bytes, free) = (HumanBytes(bytes), HumanBytes(free));
             Err(CliError::new(
                 Code::Local,
-                format!("this needs about {bytes} of memory, and {free} are free: {advice}"),
+                format!("this needs about {bytes} of memory, but only {free} are free: {advice}"),
             )
             .named("memory"))
         }
     }
 }
 
-/// `seed` draws the weights that no file has. Without `threads` there is one a core.
-pub(super) fn load(spec: &LanguageSpec, files: &StartFiles, seed: &Hash, threads: Option<u16>) -> Result<Transformer> {
+/// Loads a model. `seed` initialises the weights that no file provides. `threads` defaults to one per CPU core.
+pub(super) fn load(spec: &LanguageSpec, files: &InitialWeightFiles, seed: &Hash, threads: Option<u16>) -> Result<Transformer> {
     let read = |path: &PathBuf| text::bytes_of(path, FILE_BYTES_MAX);
     let base = files.base.iter().map(read).collect::<Result<Vec<_>>>()?;
     let adapter = files.adapter.as_ref().map(read).transpose()?;
@@ -39,14 +39,14 @@ pub(super) fn load(spec: &LanguageSpec, files: &StartFiles, seed: &Hash, threads
         .map_err(|fault| CliError::usage(format!("the model's weights cannot be used: {fault}")))
 }
 
-/// A saved model with its adapter, for generating or merging.
+/// Loads a saved model and its adapter for generation or merging.
 pub(super) fn load_saved(saved: &Pretrained, threads: Option<u16>) -> Result<Transformer> {
     let mut spec = untrained_spec(saved.decoder.clone(), saved.adapter.as_ref().map(|(_, lora)| lora.clone()));
     let files = saved.fetch_into(&mut spec)?;
     load(&spec, &files, &[0; 32], threads)
 }
 
-/// The spec of a model outside a training. Its settings for training are the least that a spec may have.
+/// Builds the spec of a model that will not be trained. Its training settings are the smallest valid values.
 pub(super) fn untrained_spec(decoder: Decoder, lora: Option<Lora>) -> LanguageSpec {
     LanguageSpec {
         sequence: decoder.positions.min(SEQUENCE_MAX),

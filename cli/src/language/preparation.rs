@@ -1,175 +1,175 @@
-//! From wishes to all that a training needs, wherever it runs. Nothing is written or spent here.
+//! Turns training options into everything that a local or cluster training job needs. This step writes no output and spends no money.
 
 use super::{
-    corpus::{self, Content, Corpus},
-    figures,
-    papers::Papers,
-    pretrained::{Pretrained, StartFiles},
+    corpus::{self, CorpusContent, Corpus},
+    hyperparameters,
+    metadata::ModelMetadata,
+    pretrained::{Pretrained, InitialWeightFiles},
     summary,
 };
 use crate::{
     args::TrainWishes,
     error::{CliError, Result},
 };
-use matrixai_language::tokens::TokenSet;
+use matrixai_language::tokens::TokenDataset;
 use matrixai_protocol::{language::LanguageSpec, spec::TrainingSpec};
 use matrixai_texts::{
     PLAIN_TEMPLATE, config,
     examples::Tokenized,
-    scratch::{self, SizeWishes},
-    tokenizer::{CONFIG, FolderTexts, ModelTokenizer, TEMPLATE, TOKENIZER},
+    scratch::{self, ModelSizeOptions},
+    tokenizer::{CONFIG, ModelTextFiles, ModelTokenizer, TEMPLATE, TOKENIZER},
 };
 use std::path::PathBuf;
 
-/// Tokens on which a loss is taken, and the fewest and most examples that this may be.
-const WATCHED_TOKENS: u32 = 2048;
-const WATCHED: [u32; 2] = [8, 64];
+/// The target number of tokens in a loss evaluation. `EVAL_EXAMPLES` bounds the resulting number of examples.
+const EVAL_TOKENS: u32 = 2048;
+const EVAL_EXAMPLES: [u32; 2] = [8, 64];
 
 #[derive(Debug)]
-pub(crate) struct Prepared {
+pub(crate) struct PreparedTraining {
     pub(crate) name: String,
-    /// With all steps as one round of one machine. A cluster's limits have not been checked.
+    /// The spec, with all steps in one round on one machine. It has not been checked against a cluster's limits.
     pub(crate) spec: TrainingSpec,
-    /// Whether nobody has named steps or batch, so that they may be fitted to the machines.
-    pub(super) are_steps_ours: bool,
-    pub(crate) tokens: TokenSet,
-    /// Those of the spec's `buyers_files`, in their order.
+    /// Whether the user left both steps and batch size unspecified, so that they may be adapted to the machines.
+    pub(super) uses_default_steps: bool,
+    pub(crate) tokens: TokenDataset,
+    /// The local paths of the spec's `buyers_files`, in the same order.
     pub(crate) files: Vec<PathBuf>,
-    /// All that it starts from, also what the hub has.
-    pub(super) start: StartFiles,
-    /// Lines for people.
+    /// All initial weight files, including those available on the Hub.
+    pub(super) start: InitialWeightFiles,
+    /// The summary lines shown to the user.
     pub(crate) summary: Vec<String>,
-    pub(crate) papers: Papers,
+    pub(crate) metadata: ModelMetadata,
 }
 
-/// A corpus as one model reads it.
-struct Reading {
+/// A corpus tokenized for one model.
+struct TokenizedCorpus {
     examples: Tokenized,
-    /// The tokenizer's files, with a base model's others.
-    texts: FolderTexts,
+    /// The tokenizer files, together with the other metadata files of a base model.
+    texts: ModelTextFiles,
     vocabulary: u32,
     notes: Vec<String>,
 }
 
-/// Reads, fetches and tokenizes: it blocks for as long as that takes.
-pub(crate) fn prepare(wishes: &TrainWishes) -> Result<Prepared> {
-    prepare_if(wishes, &|_| Ok(()))
+/// Reads the data, downloads the model and tokenizes the examples. This call blocks until all of that is done.
+pub(crate) fn prepare(options: &TrainWishes) -> Result<PreparedTraining> {
+    prepare_if(options, &|_| Ok(()))
 }
 
-/// The same, unless `admit` refuses the spec, which it sees before any weights are fetched.
-pub(super) fn prepare_if(wishes: &TrainWishes, admit: &dyn Fn(&LanguageSpec) -> Result<()>) -> Result<Prepared> {
-    figures::check(wishes)?;
-    let corpus = Corpus::read(wishes)?;
-    let open = || Pretrained::open(wishes.model.as_deref(), wishes.revision.as_deref(), wishes.adapter.as_deref());
-    let model = figures::has_base(wishes).then(open).transpose()?;
+/// Works like [`prepare`], but first lets `admit` reject the spec before any weights are downloaded.
+pub(super) fn prepare_if(options: &TrainWishes, admit: &dyn Fn(&LanguageSpec) -> Result<()>) -> Result<PreparedTraining> {
+    hyperparameters::check(options)?;
+    let corpus = Corpus::read(options)?;
+    let open = || Pretrained::open(options.model.as_deref(), options.revision.as_deref(), options.adapter.as_deref());
+    let model = hyperparameters::has_base(options).then(open).transpose()?;
     let model = model.as_ref();
-    let sequence = figures::sequence(wishes, model.map(|model| &model.decoder))?;
-    let Reading { examples, mut texts, vocabulary, notes } = Reading::of(&corpus, model, wishes, sequence)?;
-    let (seed, longest) = (wishes.seed.unwrap_or(0), examples.longest() as u32);
-    let held_back = figures::held_back(wishes, examples.count())?;
-    let tokens = examples.to_set(held_back, seed, corpus.hash).map_err(|fault| corpus.wrong(fault))?;
+    let sequence = hyperparameters::sequence(options, model.map(|model| &model.decoder))?;
+    let TokenizedCorpus { examples, mut texts, vocabulary, notes } = TokenizedCorpus::of(&corpus, model, options, sequence)?;
+    let (seed, longest) = (options.seed.unwrap_or(0), examples.longest() as u32);
+    let validation_size = hyperparameters::validation_size(options, examples.count())?;
+    let tokens = examples.to_dataset(validation_size, seed, corpus.hash).map_err(|fault| corpus.usage_error(fault))?;
 
     let (decoder, lora) = match model {
         Some(Pretrained { decoder, adapter, .. }) => {
-            (decoder.clone(), figures::lora(wishes, decoder.family, adapter.as_ref().map(|(_, saved)| saved))?)
+            (decoder.clone(), hyperparameters::lora(options, decoder.family, adapter.as_ref().map(|(_, saved)| saved))?)
         }
         None => {
             let size =
-                SizeWishes { layers: wishes.layers, width: wishes.width, heads: wishes.heads, inner: wishes.inner };
+                ModelSizeOptions { layers: options.layers, width: options.width, heads: options.heads, inner: options.inner };
             let decoder = scratch::decoder(size, tokens.tokens(), vocabulary, sequence.max(longest));
             let decoder = decoder.map_err(|fault| CliError::usage(fault.to_string()))?;
-            let mark = texts.contains_key(TOKENIZER).then_some(scratch::MARK_ID);
-            texts.insert(CONFIG.to_owned(), config::written(&decoder, mark));
+            let eos_id = texts.contains_key(TOKENIZER).then_some(scratch::EOS_ID);
+            texts.insert(CONFIG.to_owned(), config::config_json(&decoder, eos_id));
             (decoder, None)
         }
     };
     let mut language = LanguageSpec {
-        schedule: figures::schedule(wishes, &decoder, tokens.trained_on())?,
+        schedule: hyperparameters::schedule(options, &decoder, tokens.training_len())?,
         decoder,
         base: None,
         lora: None,
-        optimiser: figures::optimiser(wishes),
+        optimiser: hyperparameters::optimiser(options),
         sequence: longest,
         mean_tokens: tokens.mean_tokens(),
-        watched: (WATCHED_TOKENS / tokens.mean_tokens()).clamp(WATCHED[0], WATCHED[1]),
-        patience: wishes.patience.unwrap_or(0),
+        watched: (EVAL_TOKENS / tokens.mean_tokens()).clamp(EVAL_EXAMPLES[0], EVAL_EXAMPLES[1]),
+        patience: options.patience.unwrap_or(0),
         papers: None,
     };
-    // Adapters pass only with their base model's files, and are validated when those are known.
+    // A LoRA spec is valid only with its base model's files, so it is validated later, once those are known.
     language.validate().map_err(|error| CliError::usage(error.to_string()))?;
     language.lora = lora;
     admit(&language)?;
     let start = model.map(|model| model.fetch_into(&mut language)).transpose()?.unwrap_or_default();
 
     let private = language.base.as_ref().is_some_and(|base| base.hub.is_none());
-    let batch = figures::batch(wishes);
-    let mut summary = summary::of_model(model, &language);
-    summary.extend(summary::of_data(&corpus, &tokens, &examples, sequence));
-    summary.push(summary::of_steps(&language.schedule, batch, tokens.trained_on()));
+    let batch = hyperparameters::batch(options);
+    let mut summary = summary::model_lines(model, &language);
+    summary.extend(summary::data_lines(&corpus, &tokens, &examples, sequence));
+    summary.push(summary::steps_line(&language.schedule, batch, tokens.training_len()));
     summary.extend(notes.iter().map(|note| summary::line("Note", note)));
-    Ok(Prepared {
-        name: corpus::name(wishes)?,
+    Ok(PreparedTraining {
+        name: corpus::name(options)?,
         files: start.base.iter().filter(|_| private).chain(&start.adapter).cloned().collect(),
-        papers: Papers::new(texts, model.zip(language.lora.as_ref()).filter(|_| !wishes.merge))?,
+        metadata: ModelMetadata::new(texts, model.zip(language.lora.as_ref()).filter(|_| !options.merge))?,
         spec: TrainingSpec::of_language(language, &tokens.to_bytes(), batch, seed),
-        are_steps_ours: wishes.steps.or(wishes.batch).or(wishes.accumulate).is_none(),
+        uses_default_steps: options.steps.or(options.batch).or(options.accumulate).is_none(),
         tokens,
         start,
         summary,
     })
 }
 
-impl Reading {
-    /// It has at least one example, and no id beyond the vocabulary.
-    fn of(corpus: &Corpus, model: Option<&Pretrained>, wishes: &TrainWishes, sequence: u32) -> Result<Self> {
-        let wrong = |fault| corpus.wrong(fault);
+impl TokenizedCorpus {
+    /// Tokenizes a corpus. The result has at least one example and no token id outside the vocabulary.
+    fn of(corpus: &Corpus, model: Option<&Pretrained>, options: &TrainWishes, sequence: u32) -> Result<Self> {
+        let usage_error = |fault| corpus.usage_error(fault);
         let mut texts = model.map(|model| model.texts.clone()).unwrap_or_default();
-        let mut vocabulary = model.map(|model| model.decoder.vocabulary).or(wishes.vocabulary);
+        let mut vocabulary = model.map(|model| model.decoder.vocabulary).or(options.vocabulary);
         let mut notes = Vec::new();
         let examples = match &corpus.content {
-            Content::Ids(text) => {
+            CorpusContent::Ids(text) => {
                 let (batch, sequence) =
-                    (figures::batch(wishes) as usize, wishes.sequence.map(|tokens| tokens as usize));
-                let (examples, spare) = Tokenized::of_ids(text, batch, sequence).map_err(wrong)?;
-                notes.extend((spare > 0).then(|| format!("ids behind the batch are not used: {spare}")));
-                notes.extend(wishes.data.is_some().then(|| "--data is not read beside --tokens".to_owned()));
+                    (hyperparameters::batch(options) as usize, options.sequence.map(|tokens| tokens as usize));
+                let (examples, spare) = Tokenized::of_ids(text, batch, sequence).map_err(usage_error)?;
+                notes.extend((spare > 0).then(|| format!("token ids beyond the first batch are ignored: {spare}")));
+                notes.extend(options.data.is_some().then(|| "--data is ignored because --tokens is given".to_owned()));
                 examples
             }
-            Content::Records(records) => {
+            CorpusContent::Records(records) => {
                 let mut tokenizer = match model {
                     Some(model) => model.tokenizer()?,
                     None => {
-                        let (files, size) = scratch::tokenizer(records, wishes.vocabulary).map_err(wrong)?;
+                        let (files, size) = scratch::tokenizer(records, options.vocabulary).map_err(usage_error)?;
                         (texts, vocabulary) = (files, Some(size));
-                        ModelTokenizer::new(&texts).map_err(wrong)?
+                        ModelTokenizer::new(&texts).map_err(usage_error)?
                     }
                 };
                 match (corpus.has_chats(), tokenizer.has_template()) {
                     (true, false) => {
                         texts.insert(TEMPLATE.to_owned(), PLAIN_TEMPLATE.to_owned());
-                        notes.push("the model has no chat template, and gets a plain one".to_owned());
+                        notes.push("the model has no chat template, so a plain one is added".to_owned());
                     }
-                    (false, true) => notes.push("these texts are no chats: `generate --raw` continues such".to_owned()),
+                    (false, true) => notes.push("the data is plain text rather than chats: use `generate --raw` with the trained model".to_owned()),
                     _ => {}
                 }
                 if let Some(time) = tokenizer.template_time().filter(|_| corpus.has_chats()) {
                     notes.push(format!("the chat template sees the date {} in every example", time.date()));
                 }
                 if model.is_some() {
-                    tokenizer.save_ends(&mut texts);
+                    tokenizer.save_eos_ids(&mut texts);
                 }
-                Tokenized::of_records(records, &mut tokenizer, sequence as usize).map_err(wrong)?
+                Tokenized::of_records(records, &mut tokenizer, sequence as usize).map_err(usage_error)?
             }
         };
         let highest = examples.highest_id();
         let vocabulary = vocabulary.unwrap_or(highest.saturating_add(1).max(2));
         match examples.count() {
             0 if corpus.has_chats() => {
-                Err(corpus.wrong(format!("no answer begins within {sequence} tokens: raise --sequence")))
+                Err(corpus.usage_error(format!("no answer begins within {sequence} tokens: raise --sequence")))
             }
-            0 => Err(corpus.wrong("it has no text")),
+            0 => Err(corpus.usage_error("the file has no text")),
             _ if highest >= vocabulary => {
-                Err(corpus.wrong(format!("it has the token id {highest}, and the model's vocabulary is {vocabulary}")))
+                Err(corpus.usage_error(format!("the data has the token id {highest}, but the model's vocabulary size is {vocabulary}")))
             }
             _ => Ok(Self { examples, texts, vocabulary, notes }),
         }

@@ -1,51 +1,50 @@
-//! A model that somebody has saved, perhaps with an adapter. Opening it reads only its small files, so that whatever is wrong with
-//! them is said before gigabytes are fetched.
+//! A pretrained model, optionally with a LoRA adapter. Opening it reads only its config and tokenizer files, so that errors in them are reported before gigabytes of weights are downloaded.
 
-use super::source::{ADAPTER_CONFIG, ADAPTER_WEIGHTS, Source};
+use super::source::{ADAPTER_CONFIG, ADAPTER_WEIGHTS, ModelSource};
 use crate::error::{CliError, Result};
 use matrixai_protocol::language::{BaseModel, Decoder, LanguageSpec, Lora, RANK_MAX};
 use matrixai_texts::{
     adapter::{self, AdapterConfig},
     config::ModelConfig,
     tokenizer::{
-        CONFIG, FolderTexts, GENERATION_CONFIG, ModelTokenizer, SPECIAL_TOKENS, TEMPLATE, TOKENIZER, TOKENIZER_CONFIG,
+        CONFIG, ModelTextFiles, GENERATION_CONFIG, ModelTokenizer, SPECIAL_TOKENS, TEMPLATE, TOKENIZER, TOKENIZER_CONFIG,
     },
 };
 use std::path::{Path, PathBuf};
 
-/// The last two are not read here; some classes of `transformers` want them.
+/// The names of the tokenizer files. MatrixAI does not read the last two, but some `transformers` classes require them.
 pub(super) const TOKENIZER_FILES: [&str; 6] =
     [TOKENIZER, TOKENIZER_CONFIG, SPECIAL_TOKENS, TEMPLATE, "vocab.json", "merges.txt"];
 
 #[derive(Debug)]
 pub(super) struct Pretrained {
-    pub(super) base: Source,
+    pub(super) base: ModelSource,
     pub(super) decoder: Decoder,
-    /// Its adapter, whose `start` is not known yet.
-    pub(super) adapter: Option<(Source, Lora)>,
-    /// Whether model or adapter ask for dropout.
+    /// The model's LoRA adapter. Its `start` file is not known until the weights are downloaded.
+    pub(super) adapter: Option<(ModelSource, Lora)>,
+    /// Whether the model or the adapter is configured to use dropout.
     pub(super) dropout: bool,
-    pub(super) texts: FolderTexts,
+    pub(super) texts: ModelTextFiles,
 }
 
-/// Where the files that a training starts from lie on this machine.
+/// The local paths of a training job's initial weights.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct StartFiles {
+pub(crate) struct InitialWeightFiles {
     pub(super) base: Vec<PathBuf>,
     pub(super) adapter: Option<PathBuf>,
 }
 
 impl Pretrained {
-    /// `model` may be an adapter's folder, and may be left out beside `adapter`: an adapter names its base model.
+    /// Opens a model. `model` may be an adapter's directory, and may be omitted if `adapter` is given, because an adapter names its base model.
     pub(super) fn open(model: Option<&str>, revision: Option<&str>, adapter: Option<&Path>) -> Result<Self> {
         let is_adapter = |name: &&str| adapter.is_none() && Path::new(name).join(ADAPTER_CONFIG).is_file();
         let (model, adapter) =
-            model.filter(is_adapter).map_or((model, adapter), |folder| (None, Some(Path::new(folder))));
+            model.filter(is_adapter).map_or((model, adapter), |directory| (None, Some(Path::new(directory))));
         let adapter = adapter.map(saved_adapter).transpose()?;
         let base = match (model, &adapter) {
-            (Some(name), _) => Source::open(name, revision)?,
-            (None, Some((source, AdapterConfig { base: Some(name), revision: its, .. }))) => {
-                Source::open(name, revision.or(its.as_deref()))
+            (Some(name), _) => ModelSource::open(name, revision)?,
+            (None, Some((source, AdapterConfig { base: Some(name), revision: adapter_revision, .. }))) => {
+                ModelSource::open(name, revision.or(adapter_revision.as_deref()))
                     .map_err(|error| CliError { message: format!("the base model of {source}: {error}"), ..error })?
             }
             (None, _) => {
@@ -53,42 +52,42 @@ impl Pretrained {
             }
         };
         if revision.is_some() && base.revision().is_none() {
-            return Err(CliError::usage(format!("--revision is for a model at the hub, and {base} is a folder")));
+            return Err(CliError::usage(format!("--revision applies only to models on the Hugging Face Hub, but {base} is a local directory")));
         }
-        let json = base.text(CONFIG)?.ok_or_else(|| base.wrong(CONFIG, "it is missing: this is no model's folder"))?;
+        let json = base.text(CONFIG)?.ok_or_else(|| base.file_error(CONFIG, "the file is missing, so this is not a model directory"))?;
         let ModelConfig { decoder, mut dropout } =
-            ModelConfig::parse(&json).map_err(|fault| base.wrong(CONFIG, fault))?;
+            ModelConfig::parse(&json).map_err(|fault| base.file_error(CONFIG, fault))?;
 
-        let mut texts = FolderTexts::from([(CONFIG.to_owned(), json)]);
-        // An adapter was trained with the tokenizer and the template that lie beside it.
-        let words = match &adapter {
+        let mut texts = ModelTextFiles::from([(CONFIG.to_owned(), json)]);
+        // An adapter was trained with the tokenizer and chat template in its own directory, so those take precedence.
+        let tokenizer_source = match &adapter {
             Some((source, _)) if source.text(TOKENIZER)?.is_some() => source,
             _ => &base,
         };
-        let settings = if words.text(GENERATION_CONFIG)?.is_some() { words } else { &base };
+        let settings = if tokenizer_source.text(GENERATION_CONFIG)?.is_some() { tokenizer_source } else { &base };
         for (source, name) in
-            TOKENIZER_FILES.map(|name| (words, name)).into_iter().chain([(settings, GENERATION_CONFIG)])
+            TOKENIZER_FILES.map(|name| (tokenizer_source, name)).into_iter().chain([(settings, GENERATION_CONFIG)])
         {
             texts.extend(source.text(name)?.map(|text| (name.to_owned(), text)));
         }
         let adapter = adapter.map(|(source, config)| -> Result<_> {
             dropout |= config.dropout;
             let targets = adapter::targets(decoder.family, &config.targets)
-                .map_err(|fault| source.wrong(ADAPTER_CONFIG, fault))?;
+                .map_err(|fault| source.file_error(ADAPTER_CONFIG, fault))?;
             Ok((source, Lora { rank: config.rank, alpha_e12: config.alpha_e12, targets, start: None }))
         });
         Ok(Self { base, adapter: adapter.transpose()?, decoder, dropout, texts })
     }
 
-    /// Its chat template sees the present time for as long as the tokenizer lives, so a training has one date.
+    /// Builds the tokenizer. The date that its chat template sees is fixed now, so all examples of a training job use the same date.
     pub(super) fn tokenizer(&self) -> Result<ModelTokenizer> {
         let tokenizer =
             ModelTokenizer::new(&self.texts).map_err(|fault| CliError::usage(format!("{}: {fault}", self.base)))?;
         Ok(tokenizer.at_time(chrono::Local::now().naive_local()))
     }
 
-    /// Fetches and hashes the weights, and enters them in the spec.
-    pub(super) fn fetch_into(&self, spec: &mut LanguageSpec) -> Result<StartFiles> {
+    /// Downloads and hashes the weight files, and records them in `spec`.
+    pub(super) fn fetch_into(&self, spec: &mut LanguageSpec) -> Result<InitialWeightFiles> {
         let mut adapter = None;
         if let Some(((source, _), lora)) = self.adapter.as_ref().zip(spec.lora.as_mut()) {
             let start = source.tensors(ADAPTER_WEIGHTS)?;
@@ -97,18 +96,18 @@ impl Pretrained {
         let (files, base): (Vec<_>, _) = self.base.weights()?.into_iter().map(|local| (local.file, local.path)).unzip();
         spec.base = Some(BaseModel { hub: files.first().and_then(|file| self.base.public(file)), files });
         spec.validate().map_err(|error| CliError::usage(format!("{}: {error}", self.base)))?;
-        Ok(StartFiles { base, adapter })
+        Ok(InitialWeightFiles { base, adapter })
     }
 }
 
-fn saved_adapter(folder: &Path) -> Result<(Source, AdapterConfig)> {
-    let source = Source::folder(folder)?;
+fn saved_adapter(directory: &Path) -> Result<(ModelSource, AdapterConfig)> {
+    let source = ModelSource::directory(directory)?;
     let json = source
         .text(ADAPTER_CONFIG)?
-        .ok_or_else(|| source.wrong(ADAPTER_CONFIG, "it is missing: this is no adapter's folder"))?;
-    let config = AdapterConfig::parse(&json).map_err(|fault| source.wrong(ADAPTER_CONFIG, fault))?;
+        .ok_or_else(|| source.file_error(ADAPTER_CONFIG, "the file is missing, so this is not an adapter directory"))?;
+    let config = AdapterConfig::parse(&json).map_err(|fault| source.file_error(ADAPTER_CONFIG, fault))?;
     if !(1..=RANK_MAX).contains(&config.rank) {
-        return Err(source.wrong(ADAPTER_CONFIG, format!("`r` is {}, and must be 1 to {RANK_MAX}", config.rank)));
+        return Err(source.file_error(ADAPTER_CONFIG, format!("`r` is {}, and must be 1 to {RANK_MAX}", config.rank)));
     }
     Ok((source, config))
 }

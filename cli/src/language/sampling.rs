@@ -1,27 +1,27 @@
-//! The choice of the next token: by temperature, from the nucleus of the likeliest ones (Holtzman et al., arXiv 1904.09751).
+//! Samples the next token with temperature and nucleus (top-p) sampling (Holtzman et al., arXiv 1904.09751).
 
-use super::figures::within;
+use super::hyperparameters::check_range;
 use crate::error::Result;
 use matrixai_protocol::{philox::Draw, sha256};
 
-/// Tokens that are e to this times less likely than the best are left out, so that few have to be sorted.
+/// Tokens whose log-probability is more than this far below the best token's are dropped, so that few have to be sorted.
 const NEGLIGIBLE: f64 = 20.0;
 
 pub(crate) struct Sampler {
     temperature: f64,
     top_p: f64,
-    draw: Draw,
+    rng: Draw,
 }
 
 impl Sampler {
     pub(crate) fn new(temperature: f64, top_p: f64, seed: u64) -> Result<Self> {
-        within("temperature", temperature, 0.0, 100.0)?;
-        within("top-p", top_p, 0.0, 1.0)?;
-        Ok(Self { temperature, top_p, draw: Draw::new(&sha256(&[b"MatrixAI/generate/v1", &seed.to_le_bytes()]), 0) })
+        check_range("temperature", temperature, 0.0, 100.0)?;
+        check_range("top-p", top_p, 0.0, 1.0)?;
+        Ok(Self { temperature, top_p, rng: Draw::new(&sha256(&[b"MatrixAI/generate/v1", &seed.to_le_bytes()]), 0) })
     }
 
-    /// None if a logit is no finite number.
-    pub(super) fn choose(&mut self, logits: &[f32]) -> Option<u32> {
+    /// Samples a token id. Returns `None` if a logit is NaN or infinite.
+    pub(super) fn sample(&mut self, logits: &[f32]) -> Option<u32> {
         let best = logits.iter().try_fold(f32::MIN, |best, logit| logit.is_finite().then(|| best.max(*logit)))?;
         if self.temperature == 0.0 {
             return logits.iter().position(|logit| *logit == best).map(|id| id as u32);
@@ -35,9 +35,9 @@ impl Sampler {
             total += *weight;
             *weight = total;
         }
-        let reaching = |mass: f64| weights.iter().find(|(_, so_far)| *so_far >= mass);
+        let reaching = |mass: f64| weights.iter().find(|(_, cumulative)| *cumulative >= mass);
         let (_, nucleus) = reaching(self.top_p * total)?;
-        reaching(nucleus * (f64::from(self.draw.next_u32()) / f64::from(u32::MAX))).map(|(id, _)| *id)
+        reaching(nucleus * (f64::from(self.rng.next_u32()) / f64::from(u32::MAX))).map(|(id, _)| *id)
     }
 }
 
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_come_as_often_as_they_are_likely() {
+    fn token_frequencies_match_their_probabilities() {
         let logits = [0.1f32, 0.6, 0.3].map(f32::ln);
         for (temperature, top_p, shares) in [
             (1.0, 1.0, [0.1, 0.6, 0.3]),
@@ -56,9 +56,9 @@ mod tests {
             (0.0, 1.0, [0.0, 1.0, 0.0]),
         ] {
             let (mut sampler, mut seen) = (Sampler::new(temperature, top_p, 1).unwrap(), [0.0f64; 3]);
-            (0..10_000).for_each(|_| seen[sampler.choose(&logits).unwrap() as usize] += 1e-4);
+            (0..10_000).for_each(|_| seen[sampler.sample(&logits).unwrap() as usize] += 1e-4);
             assert!(seen.iter().zip(shares).all(|(seen, share)| (seen - share).abs() < 0.02), "{seen:?}");
-            assert_eq!(sampler.choose(&[1.0, f32::NAN]), None);
+            assert_eq!(sampler.sample(&[1.0, f32::NAN]), None);
         }
     }
 }

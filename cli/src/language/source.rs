@@ -1,4 +1,4 @@
-//! Where a model's files come from: a folder, or the hub.
+//! Locates a model's files in a local directory or on the Hugging Face Hub.
 
 use crate::{
     error::{CliError, Code, Result},
@@ -21,56 +21,56 @@ pub(super) const WEIGHTS: &str = "model.safetensors";
 pub(super) const ADAPTER_WEIGHTS: &str = "adapter_model.safetensors";
 pub(super) const ADAPTER_CONFIG: &str = "adapter_config.json";
 const INDEX: &str = "model.safetensors.index.json";
-/// Smaller downloads are over before anybody wonders, bytes.
-const SHOWN_BYTES_MIN: u64 = 4 << 20;
+/// The smallest download, in bytes, for which a progress bar is shown.
+const PROGRESS_BYTES_MIN: u64 = 4 << 20;
 
 #[derive(Debug)]
-pub(super) enum Source {
-    /// Its canonical path.
-    Folder(PathBuf),
+pub(super) enum ModelSource {
+    /// A local directory, by its canonical path.
+    Directory(PathBuf),
     Hub(HubRevision),
 }
 
-/// A safetensors file, and where it lies on this machine.
+/// A safetensors file and its local path.
 #[derive(Debug, Clone)]
 pub(super) struct LocalFile {
     pub(super) file: ModelFile,
     pub(super) path: PathBuf,
 }
 
-impl Source {
-    /// A folder if there is one of that name, else a model at the hub.
+impl ModelSource {
+    /// Opens the local directory `name` if it exists, and otherwise the Hub model of that name.
     pub(super) fn open(name: &str, revision: Option<&str>) -> Result<Self> {
         let model = HubModel { name: name.to_owned(), revision: "main".to_owned() };
         if Path::new(name).exists() || model.validate().is_err() {
-            return Self::folder(Path::new(name));
+            return Self::directory(Path::new(name));
         }
         let model = HubModel { revision: revision.map_or(model.revision, str::to_owned), ..model };
-        let revision = Hub::of_user()
-            .reporting_pauses(output::note)
+        let revision = Hub::from_environment()
+            .with_retry_notifier(output::note)
             .revision(&model)
-            .map_err(|error| of_hub(&format!("{name} is no folder, and"), &error))?;
+            .map_err(|error| hub_error(&format!("{name} is not a local directory, and"), &error))?;
         if revision.is_offline() {
-            output::note(&format!("{name} is taken from the cache, without the hub."));
+            output::note(&format!("Using the cached copy of {name} without contacting the Hub."));
         }
         Ok(Self::Hub(revision))
     }
 
-    pub(super) fn folder(path: &Path) -> Result<Self> {
-        let folder = fs::canonicalize(path).ok().filter(|folder| folder.is_dir());
-        let wrong = || format!("{} is no folder: name the one that has the model's or adapter's files", path.display());
-        folder.map(Self::Folder).ok_or_else(|| CliError::usage(wrong()))
+    pub(super) fn directory(path: &Path) -> Result<Self> {
+        let directory = fs::canonicalize(path).ok().filter(|directory| directory.is_dir());
+        let file_error = || format!("{} is not a directory: name the directory that contains the model's or adapter's files", path.display());
+        directory.map(Self::Directory).ok_or_else(|| CliError::usage(file_error()))
     }
 
-    /// The commit of a model at the hub, where that serves it.
+    /// Returns the revision of a Hub model, which is a commit hash if the Hub reports one.
     pub(super) fn revision(&self) -> Option<&str> {
         match self {
-            Self::Folder(_) => None,
+            Self::Directory(_) => None,
             Self::Hub(revision) => Some(&revision.model().revision),
         }
     }
 
-    /// Where strangers get this file without a token.
+    /// Returns the Hub model from which anyone can download this file without an access token, if there is one.
     pub(super) fn public(&self, file: &ModelFile) -> Option<HubModel> {
         match self {
             Self::Hub(revision) if revision.is_public(&file.name) => Some(revision.model().clone()),
@@ -82,27 +82,27 @@ impl Source {
         self.path(name, text::WRITTEN_BYTES_MAX)?.map(|path| text::read(&path, text::WRITTEN_BYTES_MAX)).transpose()
     }
 
-    /// The model's weights: one file, or the shards that an index names, by their names.
+    /// Returns the model's weight files: a single file, or the shards listed in the index, sorted by name.
     pub(super) fn weights(&self) -> Result<Vec<LocalFile>> {
         let index = if self.path(WEIGHTS, FILE_BYTES_MAX)?.is_some() { None } else { self.text(INDEX)? };
         let Some(index) = index else { return Ok(vec![self.tensors(WEIGHTS)?]) };
-        let index: Value = index.parse().map_err(|error| self.wrong(INDEX, error))?;
+        let index: Value = index.parse().map_err(|error| self.file_error(INDEX, error))?;
         let shards = index["weight_map"].as_object().into_iter().flatten();
         let shards: BTreeSet<&str> = shards.map(|(_, shard)| shard.as_str().unwrap_or_default()).collect();
         if !(1..=FILES_MAX as usize).contains(&shards.len()) || !shards.iter().all(|shard| is_plain(shard)) {
-            return Err(self.wrong(INDEX, format!("`weight_map` must name 1 to {FILES_MAX} files beside it")));
+            return Err(self.file_error(INDEX, format!("`weight_map` must name 1 to {FILES_MAX} files in the same directory")));
         }
         shards.into_iter().map(|shard| self.tensors(shard)).collect()
     }
 
     pub(super) fn tensors(&self, name: &str) -> Result<LocalFile> {
         let absent = || {
-            self.wrong(name, "it is missing; weights are read from safetensors alone, as `save_pretrained` writes them")
+            self.file_error(name, "the file is missing; weights are read only from safetensors files, as `save_pretrained` writes them")
         };
         let path = self.path(name, FILE_BYTES_MAX)?.ok_or_else(absent)?;
         let bytes = text::bytes_of(&path, FILE_BYTES_MAX)?;
         if bytes.starts_with(b"version https://git-lfs") {
-            return Err(self.wrong(name, "it only points at the weights: fetch them with `git lfs pull`"));
+            return Err(self.file_error(name, "the file is only a Git LFS pointer: download the weights with `git lfs pull`"));
         }
         let file = ModelFile { name: name.to_owned(), sha256: sha256(&[&bytes]), bytes: bytes.len() as u64 };
         if matches!(self, Self::Hub(revision) if revision.recorded_sha256(name).is_some_and(|hash| hash != file.sha256))
@@ -110,55 +110,55 @@ impl Source {
             let blob = fs::canonicalize(&path).unwrap_or(path);
             return Err(CliError::local(
                 &format!("use {}", blob.display()),
-                "it is damaged; remove it, and it is fetched again",
+                "the cached file is damaged; delete it so that it is downloaded again",
             ));
         }
         Ok(LocalFile { file, path })
     }
 
-    /// What is wrong with one of its files.
-    pub(super) fn wrong(&self, file: &str, what: impl fmt::Display) -> CliError {
+    /// Builds a usage error about one of the model's files.
+    pub(super) fn file_error(&self, file: &str, what: impl fmt::Display) -> CliError {
         CliError::usage(format!("{self}/{file}: {what}"))
     }
 
     fn path(&self, name: &str, bytes_max: u64) -> Result<Option<PathBuf>> {
         let revision = match self {
-            Self::Folder(folder) => return Ok(Some(folder.join(name)).filter(|path| path.exists())),
+            Self::Directory(directory) => return Ok(Some(directory.join(name)).filter(|path| path.exists())),
             Self::Hub(revision) => revision,
         };
         let mut bar = None;
-        let path = revision.file(name, bytes_max, &mut |so_far, bytes| {
-            if bytes >= SHOWN_BYTES_MIN {
-                bar.get_or_insert_with(|| download_bar(name, so_far, bytes)).set_position(so_far);
+        let path = revision.file(name, bytes_max, &mut |downloaded, bytes| {
+            if bytes >= PROGRESS_BYTES_MIN {
+                bar.get_or_insert_with(|| download_bar(name, downloaded, bytes)).set_position(downloaded);
             }
         });
         bar.iter().for_each(ProgressBar::finish_and_clear);
-        path.map_err(|error| of_hub(&format!("{self}/{name}:"), &error))
+        path.map_err(|error| hub_error(&format!("{self}/{name}:"), &error))
     }
 }
 
-impl fmt::Display for Source {
-    /// The name by which it is opened again, also by `transformers`.
+impl fmt::Display for ModelSource {
+    /// Writes the name under which the model can be reopened, here or with `transformers`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Folder(folder) => folder.display().fmt(f),
+            Self::Directory(directory) => directory.display().fmt(f),
             Self::Hub(revision) => revision.model().name.fmt(f),
         }
     }
 }
 
-/// It is drawn only on a terminal.
-fn download_bar(name: &str, so_far: u64, bytes: u64) -> ProgressBar {
+/// Creates a download progress bar, which is drawn only on a terminal.
+fn download_bar(name: &str, downloaded: u64, bytes: u64) -> ProgressBar {
     output::note(&format!("Fetching {name} ({})", HumanBytes(bytes)));
     let style = ProgressStyle::with_template("{wide_bar} {bytes}, {bytes_per_sec}, {eta} left");
-    ProgressBar::new(bytes).with_position(so_far).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
+    ProgressBar::new(bytes).with_position(downloaded).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
 }
 
-fn of_hub(subject: &str, error: &HubError) -> CliError {
+fn hub_error(subject: &str, error: &HubError) -> CliError {
     let code = match error {
         _ if error.is_local() => Code::Local,
         HubError::Unreachable(_) => Code::Unreachable,
-        HubError::OtherBytes => Code::Refused,
+        HubError::HashMismatch => Code::Refused,
         _ => Code::Usage,
     };
     CliError::new(code, format!("{subject} {error}"))

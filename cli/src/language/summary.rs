@@ -1,9 +1,9 @@
-//! What a training will do, in lines for people.
+//! Formats the summary that describes a training job before it starts.
 
 use super::{corpus::Corpus, pretrained::Pretrained, work};
 use crate::output::count;
 use indicatif::HumanCount;
-use matrixai_language::tokens::TokenSet;
+use matrixai_language::tokens::TokenDataset;
 use matrixai_protocol::language::{RateDecay, E12, LanguageSpec, RateSchedule};
 use matrixai_texts::{adapter, examples::Tokenized};
 
@@ -11,7 +11,7 @@ pub(super) fn line(label: &str, text: &str) -> String {
     format!("{label:<10}{text}")
 }
 
-pub(super) fn of_model(model: Option<&Pretrained>, language: &LanguageSpec) -> Vec<String> {
+pub(super) fn model_lines(model: Option<&Pretrained>, language: &LanguageSpec) -> Vec<String> {
     let decoder = &language.decoder;
     let name = match model.map(|model| (&model.base, model.base.revision())) {
         Some((base, Some(revision))) => format!("{base} at {revision:.8}"),
@@ -39,29 +39,29 @@ pub(super) fn of_model(model: Option<&Pretrained>, language: &LanguageSpec) -> V
     let mut lines =
         vec![line("Model", &format!("{name}, {}", parameters(decoder.parameters()))), line("Method", &method)];
     if let Some(model) = model {
-        lines.extend(model.adapter.iter().map(|(source, _)| line("", &format!("going on from {source}"))));
-        lines.extend(model.dropout.then(|| line("", "dropout, which the model's settings ask for, is not used")));
+        lines.extend(model.adapter.iter().map(|(source, _)| line("", &format!("continuing from {source}"))));
+        lines.extend(model.dropout.then(|| line("", "the model's config asks for dropout, which is not applied")));
     }
     lines
 }
 
-pub(super) fn of_data(corpus: &Corpus, tokens: &TokenSet, examples: &Tokenized, sequence: u32) -> Vec<String> {
-    let answers = match work::counted(tokens) {
+pub(super) fn data_lines(corpus: &Corpus, tokens: &TokenDataset, examples: &Tokenized, sequence: u32) -> Vec<String> {
+    let answers = match work::loss_tokens(tokens) {
         all if all == tokens.tokens() => String::new(),
         some => format!(" ({} in answers)", HumanCount(some)),
     };
-    let [trained_on, inputs] = [tokens.trained_on() as u64, tokens.tokens()].map(HumanCount);
-    let sizes = format!("{trained_on} with {inputs} tokens{answers}; {} held back", tokens.held_back());
+    let [trained_on, inputs] = [tokens.training_len() as u64, tokens.tokens()].map(HumanCount);
+    let sizes = format!("{trained_on} with {inputs} tokens{answers}; {} for validation", tokens.validation_len());
     let mut lines = vec![line("Data", &corpus.title), line("Examples", &sizes)];
-    for (number, noun, fate) in [
-        (examples.cut, "example", format!("cut to {sequence} tokens (--sequence)")),
+    for (number, noun, description) in [
+        (examples.truncated, "example", format!("truncated to {sequence} tokens (--sequence)")),
         (examples.split, "paragraph", format!("split into pieces of at most {sequence} tokens")),
     ] {
-        lines.extend((number > 0).then(|| line("", &format!("{} {fate}", count(number as u64, noun)))));
+        lines.extend((number > 0).then(|| line("", &format!("{} {description}", count(number as u64, noun)))));
     }
     let report = &corpus.report;
     let left_out = report.left_out.iter().map(|(reason, tally)| (tally, format!("left out, {reason}")));
-    for (tally, fate) in left_out.chain([
+    for (tally, description) in left_out.chain([
         (&examples.left_out, format!("left out, with nothing to learn within {sequence} tokens")),
         (&report.with_empty_message, "with an empty message, which stays in the chat".to_owned()),
         (&report.shortened, "with messages after the last answer, which are not used".to_owned()),
@@ -75,16 +75,16 @@ pub(super) fn of_data(corpus: &Corpus, tokens: &TokenSet, examples: &Tokenized, 
         ),
     ]) {
         let number = tally.count() as u64;
-        lines.extend((number > 0).then(|| line("", &format!("{} {fate} ({tally})", count(number, "example")))));
+        lines.extend((number > 0).then(|| line("", &format!("{} {description} ({tally})", count(number, "example")))));
     }
-    for (names, fate) in [(&report.as_json, "trained on as JSON text"), (&report.unread, "not read")] {
-        lines.extend((!names.is_empty()).then(|| line("", &format!("{fate}: {names}"))));
+    for (names, description) in [(&report.as_json, "trained on as JSON text"), (&report.unread, "not read")] {
+        lines.extend((!names.is_empty()).then(|| line("", &format!("{description}: {names}"))));
     }
     lines
 }
 
-pub(super) fn of_steps(schedule: &RateSchedule, batch: u32, examples: usize) -> String {
-    let passes = f64::from(schedule.steps) * f64::from(batch) / examples as f64;
+pub(super) fn steps_line(schedule: &RateSchedule, batch: u32, examples: usize) -> String {
+    let epochs = f64::from(schedule.steps) * f64::from(batch) / examples as f64;
     let decline = match schedule.decline {
         RateDecay::Constant => "constant",
         RateDecay::Linear => "linear",
@@ -93,7 +93,7 @@ pub(super) fn of_steps(schedule: &RateSchedule, batch: u32, examples: usize) -> 
     let (steps, rate) = (HumanCount(schedule.steps.into()), schedule.peak_e12 as f64 / E12 as f64);
     line(
         "Steps",
-        &format!("{steps} of {} ({passes:.2} passes), rate {rate:.1e}, {decline}", count(batch.into(), "example")),
+        &format!("{steps} of {} ({epochs:.2} epochs), rate {rate:.1e}, {decline}", count(batch.into(), "example")),
     )
 }
 

@@ -7,7 +7,7 @@ use matrixai_protocol::spec::TrainingSpec;
 use matrixai_training::{
     dataset::{Dataset, Labels, Rows},
     model,
-    pace::unpaced,
+    throttle::unthrottled,
     weights::Weights,
 };
 
@@ -20,7 +20,7 @@ pub(super) fn of(
     let spec = convert::spec(spec).ok()?;
     let data = Dataset::parse(dataset, &spec).ok()?;
     // A large training set is represented by the tenth of it that the workers evaluate too.
-    let training = if data.train.len() <= TRAINING_ROWS_MAX { &data.train } else { &data.watch };
+    let training = if data.train.len() <= TRAINING_ROWS_MAX { &data.train } else { &data.monitor };
     let evaluate = |(round, bytes): &(u32, Vec<u8>)| {
         let weights = Weights::from_bytes(&spec, bytes).ok()?;
         let (training, validation) = (fit(&spec, &weights, training)?, fit(&spec, &weights, &data.validation)?);
@@ -35,9 +35,9 @@ const TRAINING_ROWS_MAX: usize = 10_000;
 fn fit(spec: &TrainingSpec, weights: &Weights, rows: &Rows) -> Option<FitMetrics> {
     let features = (0..rows.len()).flat_map(|row| rows.row(row)).copied().collect();
     Some(FitMetrics {
-        correct: model::correct(spec, weights, rows, &mut unpaced).ok()?,
+        correct: model::correct(spec, weights, rows, &mut unthrottled).ok()?,
         rows: u32::try_from(rows.len()).ok()?,
-        loss: mean_loss(&model::answers(spec, weights, features), spec.classes as usize, rows.labels()),
+        loss: mean_loss(&model::predict(spec, weights, features), spec.classes as usize, rows.labels()),
         is_regression: matches!(rows.labels(), Labels::Values(_)),
     })
 }

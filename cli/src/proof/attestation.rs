@@ -1,10 +1,8 @@
-//! What only the ledger knows of a training, signed by the coordinators.
+//! The ledger's record of a training job, signed by the coordinators.
 //!
-//! A cluster's id is the hash of its genesis, and the genesis names the first coordinators' keys, so a majority of their signatures ties a
-//! record to the id. Coordinators that joined later are known to the log alone: once half of the first ones are gone, the reader has to
-//! name the keys to trust.
+//! A cluster's id is the hash of its genesis, and the genesis lists the initial coordinators' keys, so signatures from a majority of them tie a record to the cluster id. Coordinators that joined later are recorded only in the log. Once half of the initial coordinators have left, the verifying user must name the keys to trust.
 
-use super::folder::{ModelFolder, RECORD_BYTES_MAX, unproven};
+use super::directory::{ModelDirectory, RECORD_BYTES_MAX, unproven};
 use crate::{
     client::{Client, ask, message_bytes_max},
     error::Result,
@@ -26,33 +24,33 @@ use tonic::transport::Channel;
 const GENESIS: &str = "proof/genesis.pb";
 const RECORD: &str = "proof/job.pb";
 const SIGNATURES: &str = "proof/signatures.json";
-/// Largest genesis, and list of signatures.
+/// The maximum size of the genesis and of the list of signatures.
 const SMALL_BYTES_MAX: u64 = 64 << 10;
-/// How long coordinators have to sign; how long the others have once a majority has; and the pause before one is asked again.
+/// How long to wait for signatures. `STRAGGLERS_WAIT` is the extra wait once a majority has signed, and `RETRY_DELAY` is the pause before a coordinator is asked again.
 const SIGNING_WAIT: Duration = Duration::from_secs(10);
 const STRAGGLERS_WAIT: Duration = Duration::from_millis(200);
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// What the reader knows of the cluster from elsewhere than the folder.
+/// The facts about a cluster that the verifying user knows independently of the model directory.
 #[derive(Debug, Default)]
 pub(crate) struct TrustAnchor {
     pub(crate) cluster_id: Option<Hash>,
-    /// Node keys that count in place of the genesis's, unless there are none.
+    /// The node keys to trust in place of those in the genesis. If the list is empty, the genesis keys are trusted.
     pub(crate) coordinators: Vec<Hash>,
 }
 
 #[derive(Debug)]
 pub(super) struct SignedRecord {
     genesis: Vec<u8>,
-    /// The bytes of a `v1::Job`, as they were signed.
+    /// The encoded `v1::Job`, exactly as it was signed.
     record: Vec<u8>,
-    /// By node key; both in hex digits.
+    /// The signatures by node key, both hex-encoded.
     signatures: BTreeMap<String, String>,
 }
 
 impl SignedRecord {
-    /// Asks every coordinator; those that do not answer in time, or sign other bytes than the first, are left out.
-    pub(super) async fn gather(client: &Client, job: &[u8]) -> Result<Self> {
+    /// Collects signatures from all coordinators. It skips those that do not answer in time or that sign a different record than the first.
+    pub(super) async fn collect(client: &Client, job: &[u8]) -> Result<Self> {
         let request = v1::GetJobRequest { job: job.to_vec() };
         let genesis = ask!(client, cluster_client::ClusterClient.get_genesis, v1::GetGenesisRequest {})?.genesis;
         let first = ask!(client, jobs_client::JobsClient.attest_training, request.clone())?;
@@ -61,7 +59,7 @@ impl SignedRecord {
         let members = client.status().await?.nodes.into_iter().map(|node| node.grpc);
         let addresses: BTreeSet<String> = members.chain(client.addresses().iter().cloned()).collect();
         let channels = addresses.iter().filter_map(|address| client.channel(address).ok());
-        let mut answers: FuturesUnordered<_> = channels.map(|channel| attested(channel, &request)).collect();
+        let mut answers: FuturesUnordered<_> = channels.map(|channel| request_attestation(channel, &request)).collect();
         let mut deadline = Instant::now() + SIGNING_WAIT;
         while let Ok(Some(envelope)) = timeout_at(deadline, answers.next()).await {
             signed.add(&envelope);
@@ -72,17 +70,17 @@ impl SignedRecord {
         Ok(signed)
     }
 
-    pub(super) fn read(folder: &ModelFolder) -> Result<Self> {
-        let (genesis, record) = (folder.read(GENESIS, SMALL_BYTES_MAX)?, folder.read(RECORD, RECORD_BYTES_MAX)?);
-        let signatures = serde_json::from_slice(&folder.read(SIGNATURES, SMALL_BYTES_MAX)?);
+    pub(super) fn read(directory: &ModelDirectory) -> Result<Self> {
+        let (genesis, record) = (directory.read(GENESIS, SMALL_BYTES_MAX)?, directory.read(RECORD, RECORD_BYTES_MAX)?);
+        let signatures = serde_json::from_slice(&directory.read(SIGNATURES, SMALL_BYTES_MAX)?);
         let signatures = signatures.map_err(|error| unproven(format!("`{SIGNATURES}` is malformed: {error}")))?;
         Ok(Self { genesis, record, signatures })
     }
 
-    pub(super) fn write(&self, folder: &ModelFolder) -> Result<()> {
-        folder.write(GENESIS, &self.genesis)?;
-        folder.write(RECORD, &self.record)?;
-        folder.write(SIGNATURES, format!("{:#}\n", serde_json::json!(self.signatures)).as_bytes())
+    pub(super) fn write(&self, directory: &ModelDirectory) -> Result<()> {
+        directory.write(GENESIS, &self.genesis)?;
+        directory.write(RECORD, &self.record)?;
+        directory.write(SIGNATURES, format!("{:#}\n", serde_json::json!(self.signatures)).as_bytes())
     }
 
     pub(super) fn cluster_id(&self) -> Hash {
@@ -94,16 +92,16 @@ impl SignedRecord {
             .map_err(|error| unproven(format!("`{RECORD}` is malformed: {error}")))
     }
 
-    /// Every signature must be right, and more than half of the trusted keys must have one. Answers who signed, in words.
+    /// Checks that every signature is valid and that a majority of the trusted keys have signed. Returns a description of the signers.
     pub(super) fn check(&self, anchor: &TrustAnchor) -> Result<String> {
-        if let Some(wanted) = anchor.cluster_id.filter(|wanted| *wanted != self.cluster_id()) {
-            let [found, wanted] = [self.cluster_id(), wanted].map(hex::encode);
-            return Err(unproven(format!("it is of cluster {found}, not of {wanted}")));
+        if let Some(expected) = anchor.cluster_id.filter(|expected| *expected != self.cluster_id()) {
+            let [found, expected] = [self.cluster_id(), expected].map(hex::encode);
+            return Err(unproven(format!("it comes from cluster {found}, not from {expected}")));
         }
         if let Some((key, _)) = self.signatures.iter().find(|(key, signature)| !self.is_signed(key, signature)) {
-            return Err(unproven(format!("the signature of {key:.64} is not over `{RECORD}` and `{GENESIS}`")));
+            return Err(unproven(format!("the signature of {key:.64} does not match `{RECORD}` and `{GENESIS}`")));
         }
-        let (trusted, whose): (BTreeSet<String>, _) = if anchor.coordinators.is_empty() {
+        let (trusted, key_origin): (BTreeSet<String>, _) = if anchor.coordinators.is_empty() {
             let genesis = matrixai_proto::bounded::decode::<v1::Genesis>(&self.genesis);
             let genesis = genesis.map_err(|error| unproven(format!("`{GENESIS}` is malformed: {error}")))?;
             (genesis.nodes.iter().map(|node| hex::encode(&node.key)).collect(), "of the genesis")
@@ -111,12 +109,12 @@ impl SignedRecord {
             (anchor.coordinators.iter().map(hex::encode).collect(), "that you named")
         };
         let signers = trusted.iter().filter(|key| self.signatures.contains_key(*key)).count();
-        let signed = format!("{signers} of the {} coordinators {whose} signed the ledger's record", trusted.len());
+        let signed = format!("{signers} of the {} coordinators {key_origin} signed the ledger's record", trusted.len());
         if 2 * signers > trusted.len() {
             return Ok(signed);
         }
         Err(unproven(format!(
-            "{signed}, which is no majority; if others took their place, name those with --coordinator"
+            "{signed}, which is not a majority; if other coordinators have replaced them, name those with --coordinator"
         )))
     }
 
@@ -141,13 +139,13 @@ impl SignedRecord {
     }
 }
 
-/// Asks one coordinator until it answers, as it does not during an election; the caller limits the time.
-async fn attested(channel: Channel, request: &v1::GetJobRequest) -> v1::Envelope {
+/// Requests an attestation from one coordinator, retrying because it does not answer during an election. The caller enforces the timeout.
+async fn request_attestation(channel: Channel, request: &v1::GetJobRequest) -> v1::Envelope {
     let mut jobs = JobsClient::new(channel).max_decoding_message_size(message_bytes_max());
     loop {
         match jobs.attest_training(request.clone()).await {
             Ok(reply) => return reply.into_inner(),
-            Err(_) => sleep(PAUSE).await,
+            Err(_) => sleep(RETRY_DELAY).await,
         }
     }
 }

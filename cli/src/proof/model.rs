@@ -1,16 +1,16 @@
-//! The model of a proof: the files that it starts from, its examiner, and the files that its last checkpoint makes.
+//! The model that a proof covers: its initial weight files, its auditor, and the model files derived from its last checkpoint.
 
 use super::{
-    folder::{ModelFolder, RECEIPT, place, unproven},
+    directory::{ModelDirectory, RECEIPT, evidence_path, unproven},
     readme::Usage,
 };
 use crate::{
     error::{CliError, Code, Result},
-    language::{Papers, paper_names},
+    language::{ModelMetadata, metadata_file_names},
     result::evaluation::Evaluation,
 };
 use matrixai_hub::Hub;
-use matrixai_proof::audit::{Evidence, Examiner, Exhibit, Flaw, LanguageExaminer, PerceptronExaminer, Transcript};
+use matrixai_proof::audit::{EvidenceReader, Auditor, EvidenceFile, ProofError, LanguageAuditor, PerceptronAuditor, Transcript};
 use matrixai_protocol::{
     language::{HubModel, LanguageSpec, ModelFile},
     sha256,
@@ -29,132 +29,132 @@ pub(super) enum HubAccess {
 }
 
 pub(super) enum ProvenModel<'a> {
-    /// With its config and tokenizer.
-    Papered(Box<LanguageExaminer<'a>>, Papers),
-    /// One file: a perceptron, or a language model that was ordered without papers.
-    Bare { examiner: Box<dyn Examiner + 'a>, name: &'static str, bytes: Vec<u8>, perceptron: Option<Perceptron> },
+    /// A language model with its config and tokenizer files.
+    WithMetadata(Box<LanguageAuditor<'a>>, ModelMetadata),
+    /// A single weights file: an MLP, or a language model that was submitted without metadata.
+    WeightsOnly { auditor: Box<dyn Auditor + 'a>, name: &'static str, bytes: Vec<u8>, perceptron: Option<Perceptron> },
 }
 
-/// The facts about a perceptron that follow from its data set.
+/// The facts about an MLP that are derived from its dataset.
 pub(super) struct Perceptron {
-    /// Present if the data set was made from a table.
+    /// The preprocessing recipe, if the dataset was created from a table.
     recipe: Option<Recipe>,
     evaluation: Option<Evaluation>,
 }
 
-/// What the buyer stored with the order besides the data set.
-pub(super) fn buyers_exhibits(language: &LanguageSpec) -> impl Iterator<Item = Exhibit> {
-    language.buyers_files().map(start_exhibit).chain(papers_exhibit(language))
+/// Returns the files other than the dataset that the buyer uploaded with the job.
+pub(super) fn buyer_evidence(language: &LanguageSpec) -> impl Iterator<Item = EvidenceFile> {
+    language.buyers_files().map(initial_weights_evidence).chain(metadata_evidence(language))
 }
 
 impl<'a> ProvenModel<'a> {
     pub(super) fn open(
-        folder: &ModelFolder,
+        directory: &ModelDirectory,
         transcript: &'a Transcript,
-        evidence: &'a Evidence<'a>,
+        evidence: &'a EvidenceReader<'a>,
         access: HubAccess,
     ) -> Result<Self> {
         let Some(language) = transcript.context.spec.language() else { return Self::perceptron(transcript, evidence) };
         let base = language.base.iter().flat_map(|base| base.files.iter().map(|file| (base.hub.as_ref(), file)));
-        let base = base.map(|(hub, file)| start_file(folder, hub, file, access)).collect::<Result<Vec<_>>>()?;
-        let adapter = language.adapter().map(|file| start_file(folder, None, file, access)).transpose()?;
+        let base = base.map(|(hub, file)| read_initial_weights(directory, hub, file, access)).collect::<Result<Vec<_>>>()?;
+        let adapter = language.adapter().map(|file| read_initial_weights(directory, None, file, access)).transpose()?;
         let base: Vec<&[u8]> = base.iter().map(Vec::as_slice).collect();
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
-        let mut examiner = Box::new(LanguageExaminer::new(transcript, evidence, &base, adapter.as_deref(), threads)?);
-        if let Some(papers) = papers_exhibit(language) {
-            return Ok(Self::Papered(examiner, Papers::from_bytes(&papers.read(evidence)?)?));
+        let mut auditor = Box::new(LanguageAuditor::new(transcript, evidence, &base, adapter.as_deref(), threads)?);
+        if let Some(metadata) = metadata_evidence(language) {
+            return Ok(Self::WithMetadata(auditor, ModelMetadata::from_bytes(&metadata.read(evidence)?)?));
         }
         let name = if language.lora.is_some() { ADAPTER } else { WHOLE_MODEL };
-        Ok(Self::Bare { bytes: examiner.trained_model().to_safetensors(), examiner, name, perceptron: None })
+        Ok(Self::WeightsOnly { bytes: auditor.trained_model().to_safetensors(), auditor, name, perceptron: None })
     }
 
-    fn perceptron(transcript: &'a Transcript, evidence: &'a Evidence<'a>) -> Result<Self> {
-        let (spec, examiner) = (&transcript.context.spec, PerceptronExaminer::new(transcript, evidence)?);
+    fn perceptron(transcript: &'a Transcript, evidence: &'a EvidenceReader<'a>) -> Result<Self> {
+        let (spec, auditor) = (&transcript.context.spec, PerceptronAuditor::new(transcript, evidence)?);
         let (data, weights) = (transcript.data().read(evidence)?, transcript.read_weights(spec.rounds, evidence)?);
         let recipe = matrixai_tables::recipe_of(&data);
         let table = recipe.as_ref().and_then(|recipe| serde_json::to_value(recipe).ok());
         let bytes = to_safetensors(spec, &weights, table).map_err(unproven)?;
         let perceptron = Some(Perceptron { recipe, evaluation: Evaluation::of(spec, &weights, &data) });
-        Ok(Self::Bare { examiner: Box::new(examiner), name: WHOLE_MODEL, bytes, perceptron })
+        Ok(Self::WeightsOnly { auditor: Box::new(auditor), name: WHOLE_MODEL, bytes, perceptron })
     }
 
     pub(super) fn usage(&self) -> Usage<'_> {
         match self {
-            Self::Bare { perceptron: Some(perceptron), .. } => {
+            Self::WeightsOnly { perceptron: Some(perceptron), .. } => {
                 perceptron.recipe.as_ref().map_or(Usage::Integers, Usage::Table)
             }
-            Self::Bare { perceptron: None, .. } | Self::Papered(..) => Usage::Language,
+            Self::WeightsOnly { perceptron: None, .. } | Self::WithMetadata(..) => Usage::Language,
         }
     }
 
     pub(super) fn evaluation(&self) -> Option<&Evaluation> {
         match self {
-            Self::Bare { perceptron, .. } => perceptron.as_ref()?.evaluation.as_ref(),
-            Self::Papered(..) => None,
+            Self::WeightsOnly { perceptron, .. } => perceptron.as_ref()?.evaluation.as_ref(),
+            Self::WithMetadata(..) => None,
         }
     }
 
-    pub(super) fn examiner(&mut self) -> &mut (dyn Examiner + 'a) {
+    pub(super) fn auditor(&mut self) -> &mut (dyn Auditor + 'a) {
         match self {
-            Self::Papered(examiner, _) => examiner.as_mut(),
-            Self::Bare { examiner, .. } => examiner.as_mut(),
+            Self::WithMetadata(auditor, _) => auditor.as_mut(),
+            Self::WeightsOnly { auditor, .. } => auditor.as_mut(),
         }
     }
 
-    /// Replaces an earlier result, but no other model.
-    pub(super) fn write(&mut self, folder: &ModelFolder) -> Result<()> {
+    /// Writes the model files. An earlier result is replaced, but an unrelated model is not.
+    pub(super) fn write(&mut self, directory: &ModelDirectory) -> Result<()> {
         match self {
-            Self::Papered(examiner, papers) => papers.write(examiner.trained_model(), &folder.0),
-            Self::Bare { name, bytes, .. }
-                if folder.has(name) && !folder.has(RECEIPT) && !folder.holds(name, bytes)? =>
+            Self::WithMetadata(auditor, metadata) => metadata.write(auditor.trained_model(), &directory.0),
+            Self::WeightsOnly { name, bytes, .. }
+                if directory.has(name) && !directory.has(RECEIPT) && !directory.has_contents(name, bytes)? =>
             {
-                Err(CliError::usage(format!("{} has another {name}: name another folder", folder.0.display())))
+                Err(CliError::usage(format!("{} already has a different {name}: choose another directory", directory.0.display())))
             }
-            Self::Bare { name, bytes, .. } => folder.write(name, bytes),
+            Self::WeightsOnly { name, bytes, .. } => directory.write(name, bytes),
         }
     }
 
-    /// Holds the folder's model against the last checkpoint, byte for byte; answers the names of its files.
-    pub(super) fn check_files(&mut self, folder: &ModelFolder) -> Result<Vec<String>> {
+    /// Compares the directory's model files byte for byte with the last checkpoint, and returns their names.
+    pub(super) fn check_files(&mut self, directory: &ModelDirectory) -> Result<Vec<String>> {
         let files = match self {
-            Self::Papered(examiner, papers) => papers.files(examiner.trained_model()),
-            Self::Bare { name, bytes, .. } => vec![((*name).to_owned(), bytes.clone())],
+            Self::WithMetadata(auditor, metadata) => metadata.files(auditor.trained_model()),
+            Self::WeightsOnly { name, bytes, .. } => vec![((*name).to_owned(), bytes.clone())],
         };
         for (name, bytes) in &files {
-            if !folder.holds(name, bytes)? {
-                return Err(unproven(format!("`{name}` is not what the order and the last checkpoint make")));
+            if !directory.has_contents(name, bytes)? {
+                return Err(unproven(format!("`{name}` does not match the job's spec and last checkpoint")));
             }
         }
         let names: Vec<String> = files.into_iter().map(|(name, _)| name).collect();
-        // Whoever opens the folder would load such a file in place of a proven one, or on top of it.
-        let mut loaded = paper_names().chain([WHOLE_MODEL, ADAPTER]);
-        let foreign = loaded.find(|name| folder.has(name) && !names.iter().any(|own| own == name));
-        foreign.map_or(Ok(names), |name| Err(unproven(format!("`{name}` is no part of this training"))))
+        // A program that opens the directory would load such an extra file instead of, or on top of, a verified one.
+        let mut loaded = metadata_file_names().chain([WHOLE_MODEL, ADAPTER]);
+        let foreign = loaded.find(|name| directory.has(name) && !names.iter().any(|own| own == name));
+        foreign.map_or(Ok(names), |name| Err(unproven(format!("`{name}` was not produced by this training job"))))
     }
 }
 
-fn papers_exhibit(language: &LanguageSpec) -> Option<Exhibit> {
-    language.papers.map(|sha256| Exhibit { name: "papers".to_owned(), sha256 })
+fn metadata_evidence(language: &LanguageSpec) -> Option<EvidenceFile> {
+    language.papers.map(|sha256| EvidenceFile { name: "papers".to_owned(), sha256 })
 }
 
-fn start_exhibit(file: &ModelFile) -> Exhibit {
-    Exhibit { name: format!("start-{}", hex::encode(&file.sha256[..8])), sha256: file.sha256 }
+fn initial_weights_evidence(file: &ModelFile) -> EvidenceFile {
+    EvidenceFile { name: format!("start-{}", hex::encode(&file.sha256[..8])), sha256: file.sha256 }
 }
 
-/// A file of the base model, or the adapter, held against its hash. One that a hub has is not copied into the proof, but may be put there.
-fn start_file(folder: &ModelFolder, hub: Option<&HubModel>, file: &ModelFile, access: HubAccess) -> Result<Vec<u8>> {
-    let exhibit = start_exhibit(file);
-    let path = folder.0.join(place(&exhibit));
+/// Reads a base model or adapter file and verifies its hash. A file that is available on the Hub is not copied into the proof, but is used if it is placed there.
+fn read_initial_weights(directory: &ModelDirectory, hub: Option<&HubModel>, file: &ModelFile, access: HubAccess) -> Result<Vec<u8>> {
+    let evidence_file = initial_weights_evidence(file);
+    let path = directory.0.join(evidence_path(&evidence_file));
     match (hub.filter(|_| !path.exists()), access) {
         (None, _) => {
-            let bytes = folder.read(&place(&exhibit), file.bytes)?;
-            if sha256(&[&bytes]) == file.sha256 { Ok(bytes) } else { Err(Flaw::Altered(exhibit.name).into()) }
+            let bytes = directory.read(&evidence_path(&evidence_file), file.bytes)?;
+            if sha256(&[&bytes]) == file.sha256 { Ok(bytes) } else { Err(ProofError::Altered(evidence_file.name).into()) }
         }
         (Some(model), HubAccess::Online) => {
-            let fetched = Hub::of_user().pinned(model, file, &mut |_| true);
+            let fetched = Hub::from_environment().pinned(model, file, &mut |_| true);
             fetched.map_err(|error| CliError::local(&format!("fetch the base model {}", model.name), error))
         }
-        (Some(model), HubAccess::CacheOnly) => Hub::of_user().cached(model, file).ok_or_else(|| {
+        (Some(model), HubAccess::CacheOnly) => Hub::from_environment().cached(model, file).ok_or_else(|| {
             let (HubModel { name, revision }, file, path) = (model, &file.name, path.display());
             let advice = format!("run `hf download {name} {file} --revision {revision}`, or copy that file to {path}");
             CliError::new(Code::Local, format!("the base model is not on this machine: {advice}"))

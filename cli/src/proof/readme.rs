@@ -1,31 +1,31 @@
-//! The `README.md` of a model's folder: how to use the model, and that the folder also holds the training data.
+//! Writes the `README.md` of a model directory, which explains how to use the model and warns that the directory also holds the training data.
 
-use super::folder::ModelFolder;
+use super::directory::ModelDirectory;
 use crate::error::Result;
-use matrixai_tables::{Recipe, Target};
+use matrixai_tables::{Recipe, PredictionTask};
 
 const README: &str = "README.md";
-/// The first line. A README that begins otherwise is the user's own, and is not replaced.
+/// The README's first line. A README that starts differently belongs to the user and is not replaced.
 const TITLE: &str = "# A model trained with MatrixAI\n";
-/// A README that this program wrote is never longer, even with the most columns and classes.
+/// An upper bound on the size of a generated README, even with the maximum number of columns and classes.
 const README_BYTES_MAX: u64 = 16 << 20;
 const PYTHON_PROGRAM: &str = include_str!("../../../deploy/examples/predict.py");
 
-/// The kind of model that a folder holds.
+/// The kind of model that a directory holds.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Usage<'a> {
     Table(&'a Recipe),
-    /// A perceptron that was trained on a file of integers without column names.
+    /// An MLP that was trained on a file of integers without column names.
     Integers,
     Language,
 }
 
-pub(super) fn write(folder: &ModelFolder, usage: Usage<'_>) -> Result<()> {
-    let is_ours = || folder.read(README, README_BYTES_MAX).is_ok_and(|bytes| bytes.starts_with(TITLE.as_bytes()));
-    if folder.has(README) && !is_ours() {
+pub(super) fn write(directory: &ModelDirectory, usage: Usage<'_>) -> Result<()> {
+    let is_generated = || directory.read(README, README_BYTES_MAX).is_ok_and(|bytes| bytes.starts_with(TITLE.as_bytes()));
+    if directory.has(README) && !is_generated() {
         return Ok(());
     }
-    folder.write(README, text(usage).as_bytes())
+    directory.write(README, text(usage).as_bytes())
 }
 
 fn text(usage: Usage<'_>) -> String {
@@ -42,7 +42,7 @@ fn text(usage: Usage<'_>) -> String {
             "the training examples as tokens, which anyone can decode",
         ),
     };
-    // The folder of `up` also holds the cluster's keys, so a perceptron's README names the one file that is needed.
+    // The directory of `matrixai up` also holds the cluster's keys, so an MLP's README names the one file that should be shared.
     let sharing = match usage {
         Usage::Table(_) | Usage::Integers => "pass on `model.safetensors` alone",
         Usage::Language => "leave out the `proof` folder",
@@ -66,11 +66,11 @@ training curves. This command checks the model against the evidence without a ne
 }
 
 fn table_usage(recipe: &Recipe) -> String {
-    // Names come from the table. They are escaped and stand in a code block, where Markdown does not interpret them.
+    // The names come from the user's table. They are escaped and placed in a code block, where Markdown does not interpret them.
     let list = |names: &[String]| names.iter().map(|name| format!("{name:?}")).collect::<Vec<_>>().join(", ");
     let (answer, option) = match recipe.task {
-        Target::Classification => (list(&recipe.classes), " `--probabilities` adds the probability of each class."),
-        Target::Regression => ("a number".to_owned(), ""),
+        PredictionTask::Classification => (list(&recipe.classes), " `--probabilities` adds the probability of each class."),
+        PredictionTask::Regression => ("a number".to_owned(), ""),
     };
     let (label, columns) = (&recipe.label, list(&recipe.columns()));
     format!(
@@ -102,15 +102,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_readme_of_ours_is_replaced() {
+    fn only_a_generated_readme_is_replaced() {
         let home = tempfile::tempdir().unwrap();
-        let (folder, path) = (ModelFolder(home.path().to_owned()), home.path().join(README));
-        write(&folder, Usage::Integers).unwrap();
-        write(&folder, Usage::Language).unwrap();
+        let (directory, path) = (ModelDirectory(home.path().to_owned()), home.path().join(README));
+        write(&directory, Usage::Integers).unwrap();
+        write(&directory, Usage::Language).unwrap();
         let written = std::fs::read_to_string(&path).unwrap();
         assert!(written.contains("matrixai generate") && written.contains("`proof/data` holds"), "{written}");
         std::fs::write(&path, "# My project\n").unwrap();
-        write(&folder, Usage::Language).unwrap();
+        write(&directory, Usage::Language).unwrap();
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "# My project\n");
     }
 }

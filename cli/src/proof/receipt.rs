@@ -1,6 +1,6 @@
-//! `receipt.json`: a job's receipt with its conditions, and whether a copy says what the proof bears out.
+//! Builds `receipt.json`, a job's receipt with the proof's conditions, and checks a given receipt against the proof.
 
-use super::folder::{ModelFolder, RECEIPT, RECORD_BYTES_MAX, unproven};
+use super::directory::{ModelDirectory, RECEIPT, RECORD_BYTES_MAX, unproven};
 use crate::{
     error::{CliError, Result},
     output,
@@ -14,8 +14,7 @@ use matrixai_proto::v1;
 use serde_json::{Value, json};
 use std::{collections::BTreeSet, fs::File, io::Read as _, path::Path};
 
-/// Fields that are no claims about the training: the cluster's state when the receipt was made, what `up` says of its own run, and the block,
-/// which `verify` checks.
+/// The receipt fields that make no claim about the training job: the cluster's state when the receipt was created, details of a `matrixai up` run, and the block, which `matrixai verify` checks.
 const UNCLAIMED: [&str; 8] = ["block", "digest", "drilling", "web", "cluster", "model_path", "story", "unmet"];
 const UNCLAIMED_OF_SHARES: [&str; 3] = ["speed_now", "micro_ut", "ut"];
 
@@ -40,43 +39,43 @@ pub(super) fn of(job: &v1::Job, conditions: &[Condition], evaluation: Option<&Ev
     receipt
 }
 
-pub(super) fn read(folder: &ModelFolder) -> Result<Value> {
-    parse(RECEIPT, &folder.read(RECEIPT, RECORD_BYTES_MAX)?)
+pub(super) fn read(directory: &ModelDirectory) -> Result<Value> {
+    parse(RECEIPT, &directory.read(RECEIPT, RECORD_BYTES_MAX)?)
 }
 
-/// A receipt that stands by itself.
-pub(crate) fn receipt_in(file: &Path) -> Result<Value> {
+/// Reads a receipt from a standalone file.
+pub(crate) fn read_receipt_file(file: &Path) -> Result<Value> {
     let mut text = Vec::new();
     let read = File::open(file).and_then(|opened| opened.take(RECORD_BYTES_MAX).read_to_end(&mut text));
     read.map_err(|error| CliError::usage(format!("{} cannot be read: {error}", file.display())))?;
     let name = file.display().to_string();
-    let text = crate::text::utf8(text).map_err(|_| unproven(format!("`{name}` is no text")))?;
+    let text = crate::text::utf8(text).map_err(|_| unproven(format!("`{name}` is not a text file")))?;
     parse(&name, text.as_bytes())
 }
 
 fn parse(name: &str, text: &[u8]) -> Result<Value> {
     let fields = serde_json::from_slice(text).map_err(|error| unproven(format!("`{name}` is malformed: {error}")))?;
     let receipt = Value::Object(fields);
-    // The parser keeps the last of two fields of one name, and a person reads the first.
+    // Duplicate fields are rejected because the parser keeps the last one, whereas a person would read the first.
     if count_fields(text) != count_fields(receipt.to_string().as_bytes()) {
         return Err(unproven(format!("`{name}` has a field twice")));
     }
     Ok(receipt)
 }
 
-/// Holds a receipt against the one that the proof gives; answers the names of its fields that are no claims.
+/// Compares a receipt with the one derived from the proof. Returns the names of the fields that were skipped because they make no claim.
 pub(super) fn check(mut found: Value, mut proven: Value) -> Result<BTreeSet<String>> {
-    // `up` puts the time of its whole run in place of the job's.
+    // `matrixai up` replaces the job's duration with the duration of its whole run.
     let seconds = found.get("web").map(|_| "seconds");
     let unclaimed = strip(&mut found, seconds);
     strip(&mut proven, seconds);
-    difference("", Some(&found), Some(&proven)).map_or(Ok(unclaimed), |why| Err(unproven(why)))
+    difference("", Some(&found), Some(&proven)).map_or(Ok(unclaimed), |reason| Err(unproven(reason)))
 }
 
-/// A receipt's conditions for people.
+/// Formats a receipt's conditions as a table.
 pub(super) fn conditions_text(receipt: &Value) -> String {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let figure = |value: &Value| value.as_f64().map_or_else(|| "undefined".to_owned(), figure);
+    let format_statistic = |value: &Value| value.as_f64().map_or_else(|| "undefined".to_owned(), format_statistic);
     let mut rows = Vec::new();
     for condition in list(&receipt["conditions"]) {
         let mut title = format!("{} {}", text(&condition["name"]), text(&condition["about"]));
@@ -85,12 +84,12 @@ pub(super) fn conditions_text(receipt: &Value) -> String {
             rows.push([&title, "", "", "", &verdict].map(str::to_owned).to_vec());
         }
         for one in statistics {
-            let threshold = format!("{} {}", text(&one["comparison"]), figure(&one["threshold"]));
+            let threshold = format!("{} {}", text(&one["comparison"]), format_statistic(&one["threshold"]));
             let verdict = if verdict == "failed" && one["holds"] == true { "holds" } else { &verdict };
             rows.push(vec![
                 std::mem::take(&mut title),
                 text(&one["name"]),
-                figure(&one["value"]),
+                format_statistic(&one["value"]),
                 threshold,
                 verdict.into(),
             ]);
@@ -99,13 +98,13 @@ pub(super) fn conditions_text(receipt: &Value) -> String {
     let mut table = output::table(&["condition", "statistic", "value", "threshold", "verdict"], &rows);
     if list(&receipt["conditions"]).iter().any(|condition| condition["verdict"] == "failed") {
         let replayed = output::count(list(&receipt["proof"]["replayed"]).len() as u64, "replayed segment");
-        table.push_str(&format!("A condition failed, but only a bit that differs rejects: none did in {replayed}.\n"));
+        table.push_str(&format!("A statistical condition failed, but only a replay mismatch rejects a proof, and there was none in {replayed}.\n"));
     }
     table
 }
 
-/// The same in a line. Conditions that cannot be judged say nothing against a training.
-pub(super) fn conditions_gist(receipt: &Value) -> String {
+/// Summarises a receipt's conditions in one line. Conditions that cannot be evaluated do not count against the job.
+pub(super) fn conditions_summary(receipt: &Value) -> String {
     let named = |verdicts: &[&str]| {
         let conditions = list(&receipt["conditions"]).iter();
         let of_these = conditions.filter(|condition| verdicts.iter().any(|verdict| condition["verdict"] == *verdict));
@@ -116,13 +115,13 @@ pub(super) fn conditions_gist(receipt: &Value) -> String {
         ("hold", named(&["holds"])),
         ("do not apply", named(&["too few", "not applicable"])),
     ];
-    let said =
+    let parts =
         groups.iter().filter(|(_, names)| !names.is_empty()).map(|(verdict, names)| format!("{verdict}: {names}"));
-    said.collect::<Vec<_>>().join("; ")
+    parts.collect::<Vec<_>>().join("; ")
 }
 
-/// A statistic in about four digits.
-pub(super) fn figure(value: f64) -> String {
+/// Formats a statistic with about four significant digits.
+pub(super) fn format_statistic(value: f64) -> String {
     let decimals = match value.abs() {
         0.0 => return "0".to_owned(),
         1e-3..1.0 => 4,
@@ -137,7 +136,7 @@ fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
-/// Colons outside of strings.
+/// Counts the fields of a JSON text by counting the colons outside strings.
 fn count_fields(json: &[u8]) -> usize {
     let (mut count, mut quoted, mut bytes) = (0, false, json.iter());
     while let Some(byte) = bytes.next() {
@@ -151,7 +150,7 @@ fn count_fields(json: &[u8]) -> usize {
     count
 }
 
-/// Takes out the fields that are no claims, and answers their names.
+/// Removes the fields that make no claim and returns their names.
 fn strip(receipt: &mut Value, also: Option<&str>) -> BTreeSet<String> {
     let take = |from: &mut Value, name: &str| from.as_object_mut().and_then(|fields| fields.remove(name)).is_some();
     let taken = UNCLAIMED.into_iter().chain(also).filter(|name| take(receipt, name));
@@ -163,7 +162,7 @@ fn strip(receipt: &mut Value, also: Option<&str>) -> BTreeSet<String> {
     names
 }
 
-/// The first place at which two values differ, in words.
+/// Describes the first difference between two JSON values, if there is one.
 fn difference(path: &str, found: Option<&Value>, proven: Option<&Value>) -> Option<String> {
     match (found, proven) {
         (Some(Value::Object(found)), Some(Value::Object(proven))) => {
@@ -171,8 +170,8 @@ fn difference(path: &str, found: Option<&Value>, proven: Option<&Value>) -> Opti
             names.find_map(|name| difference(&format!("{path}.{name:.40}"), found.get(name), proven.get(name)))
         }
         (Some(Value::Array(found)), Some(Value::Array(proven))) => (0..found.len().max(proven.len()))
-            .find_map(|at| difference(&format!("{path}[{at}]"), found.get(at), proven.get(at))),
-        (Some(found), Some(proven)) if found == proven || is_same_fraction(found, proven) => None,
+            .find_map(|index| difference(&format!("{path}[{index}]"), found.get(index), proven.get(index))),
+        (Some(found), Some(proven)) if found == proven || is_same_float(found, proven) => None,
         _ => {
             let [found, proven] = [found, proven].map(|value| value.map_or_else(|| "nothing".into(), Value::to_string));
             Some(format!("`{RECEIPT}` has {found:.80} at `{path}`, and the proof gives {proven:.80}"))
@@ -180,8 +179,8 @@ fn difference(path: &str, found: Option<&Value>, proven: Option<&Value>) -> Opti
     }
 }
 
-/// Parsers of JSON may miss a fraction's last bits, and some tools write 1.0 as 1.
-fn is_same_fraction(found: &Value, proven: &Value) -> bool {
+/// Whether two numbers are equal within a tolerance, since JSON parsers may lose the last bits of a float and some tools write 1.0 as 1.
+fn is_same_float(found: &Value, proven: &Value) -> bool {
     let both = found.as_f64().zip(proven.as_f64()).filter(|_| proven.is_f64());
     both.is_some_and(|(found, proven)| (found - proven).abs() <= proven.abs() * 1e-14)
 }
@@ -191,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_no_claim_may_differ() {
+    fn only_fields_without_a_claim_may_differ() {
         let proven = json!({ "seconds": 2.0, "digest": [], "shares": [{ "ut": 0.0, "tasks": 3 }] });
         let checked = |found| check(found, proven.clone()).map(Vec::from_iter).map_err(|error| error.message);
         let of_up = json!({ "seconds": 9.5, "web": [], "shares": [{ "ut": 1.5, "tasks": 3 }] });
@@ -204,7 +203,7 @@ mod tests {
             (json!({ "seconds": 2.0, "shares": [{ "tasks": 3 }], "prize": null }), "`.prize`"),
             (json!({ "seconds": 2.0 }), "`.shares`"),
         ] {
-            assert!(checked(found).is_err_and(|why| why.contains(place)), "{place}");
+            assert!(checked(found).is_err_and(|reason| reason.contains(place)), "{place}");
         }
     }
 

@@ -49,7 +49,7 @@ impl Evaluation {
             return Some(Self::Regression);
         };
         let inputs = (0..validation.len()).flat_map(|row| validation.row(row)).copied().collect();
-        let outputs = model::answers(spec, weights, inputs);
+        let outputs = model::predict(spec, weights, inputs);
         let best =
             |logits: &[f32]| (1..logits.len()).fold(0, |best, at| if logits[at] > logits[best] { at } else { best });
         let predicted: Vec<usize> = outputs.chunks_exact(spec.classes as usize).map(best).collect();

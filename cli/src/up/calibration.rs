@@ -1,6 +1,6 @@
 //! Sizes the first drilling units by timing each kernel on this computer, so that measuring takes about as long on slow cores as on fast ones.
 
-use matrixai_kernels::{Chosen, Compute as _, Unpaced};
+use matrixai_kernels::{KernelDispatcher, Compute as _, Unthrottled};
 use matrixai_protocol::drilling::{Kernel, Workload};
 use rustix::time::{ClockId, clock_gettime};
 use std::time::{Duration, Instant};
@@ -58,12 +58,12 @@ impl Unit {
 
 /// A unit of each of these kernels for workers with these CPU limits. It computes for some tenths of a second.
 pub(super) fn units<const N: usize>(kernels: [Kernel; N], limits: &[f64]) -> [Unit; N] {
-    let chosen = Chosen::new(1);
+    let chosen = KernelDispatcher::new(1);
     let budget = budget(limits, std::thread::available_parallelism().map_or(1, usize::from));
     kernels.map(|kernel| {
         sized(kernel, budget, |unit| {
             let (begun, cpu_before) = (Instant::now(), cpu_time());
-            drop(chosen.rows(&unit.workload(), &[0; 32], &mut Unpaced));
+            drop(chosen.rows(&unit.workload(), &[0; 32], &mut Unthrottled));
             // The coordinators start meanwhile and may take half of this core. What is lost beyond that is other load on the
             // computer, which will slow the workers too.
             cpu_time().saturating_sub(cpu_before).max(begun.elapsed() / 2)

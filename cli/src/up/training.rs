@@ -5,7 +5,7 @@ use crate::{
     client::Client,
     error::{CliError, Result},
     jobfile::{self, Job},
-    language::{Prepared, cluster, jobfile::LanguageFile},
+    language::{PreparedTraining, cluster, jobfile::LanguageFile},
     output,
     verbs::job,
 };
@@ -22,7 +22,7 @@ const ALIKE: [f64; 3] = [1.0; 3];
 #[derive(Debug)]
 pub(super) enum FirstTraining {
     Perceptron(Box<Job>),
-    Language(Box<LanguageFile>, Box<Prepared>),
+    Language(Box<LanguageFile>, Box<PreparedTraining>),
 }
 
 impl FirstTraining {

@@ -3,7 +3,7 @@
 use crate::{
     args::GenerateArgs,
     error::Result,
-    language::{sampling::Sampler, speaker::Speaker},
+    language::{sampling::Sampler, generator::Generator},
     output::{self, Format},
     stdin, text,
 };
@@ -24,7 +24,7 @@ pub(crate) fn run(args: &GenerateArgs, format: Format) -> Result<()> {
     let seed = args.seed.unwrap_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default().subsec_nanos().into());
     let mut sampler = Sampler::new(args.temperature, args.top_p, seed)?;
     let text = &prompt_text(args.prompt.as_deref())?;
-    let mut speaker = Speaker::open(&args.model, args.revision.as_deref(), args.threads)?;
+    let mut speaker = Generator::open(&args.model, args.revision.as_deref(), args.threads)?;
     let prompt = speaker.prompt(args.system.as_deref(), text, args.raw)?;
     let mut show = |text: &str| {
         if format == Format::Table {
@@ -35,19 +35,19 @@ pub(crate) fn run(args: &GenerateArgs, format: Format) -> Result<()> {
         show(text);
     }
     let began = Instant::now();
-    let speech = speaker.speak(&prompt, &mut sampler, args.max_tokens, &mut show);
+    let speech = speaker.generate(&prompt, &mut sampler, args.max_tokens, &mut show);
     show("\n");
     let speech = speech?;
     match format {
         Format::Json => output::json(&json!({
             "text": speech.text,
-            "finish": if speech.ended { "end" } else { "length" },
+            "finish": if speech.reached_eos { "end" } else { "length" },
             "prompt_ids": prompt.ids,
             "ids": speech.ids,
             "seed": seed,
             "tokens_per_s": speech.ids.len() as f64 / began.elapsed().as_secs_f64(),
         })),
-        Format::Table if speech.ended => {}
+        Format::Table if speech.reached_eos => {}
         Format::Table => output::hint(&format!("(cut off by --max-tokens {})", args.max_tokens)),
     }
     Ok(())

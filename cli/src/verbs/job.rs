@@ -126,9 +126,9 @@ pub(crate) async fn run(desk: &Desk, verb: JobVerb) -> Result<()> {
             let job = transfer::job(&client, &desk.id(Of::Job, &job).await?).await?;
             if let Some(path) = model {
                 if is_language(&job) {
-                    let folder = language::out_folder(Some(&path), &job.name)?;
+                    let folder = language::output_directory(Some(&path), &job.name)?;
                     let job = if is_open(&job) { watched(&client, &job.id).await? } else { job };
-                    return language::cluster::deliver(desk, &client, &job, &folder).await;
+                    return language::cluster::save_results(desk, &client, &job, &folder).await;
                 }
                 fetch_model(&client, &job, &path).await?;
                 if is_open(&job) {
@@ -289,7 +289,7 @@ async fn verify(desk: &Desk, job: &str, sample: u32) -> Result<()> {
     })
 }
 
-fn recompute(job: &v1::Job, data: &[u8]) -> Result<matrixai_training::verify::Training> {
+fn recompute(job: &v1::Job, data: &[u8]) -> Result<matrixai_training::verify::RecomputedTraining> {
     let short = |what: &str| CliError::refused(format!("the job has no {what} yet"));
     let spec = convert::spec(&job.spec.clone().unwrap_or_default())?;
     let data = matrixai_training::dataset::Dataset::parse(data, &spec)

@@ -10,7 +10,7 @@ use crate::{
     tablefile, text,
 };
 use matrixai_protocol::spec::TrainingSpec;
-use matrixai_tables::{DateOrder, PredictOptions, PredictionTable, Recipe, SettingStyle, Target, Warning, WarningKind};
+use matrixai_tables::{DateOrder, PredictOptions, PredictionTable, Recipe, SettingStyle, PredictionTask, Warning, WarningKind};
 use matrixai_training::{
     model,
     weights::{self, Weights},
@@ -28,7 +28,7 @@ const PROBABILITY_SCALE: f64 = 1e6;
 pub(crate) fn run(args: &PredictArgs, format: Format) -> Result<()> {
     let model = TableModel::open(&args.model)?;
     let recipe = &model.recipe;
-    if args.probabilities && recipe.task == Target::Regression {
+    if args.probabilities && recipe.task == PredictionTask::Regression {
         let why = format!("--probabilities needs a classifier, and this model predicts the number {:?}", recipe.label);
         return Err(CliError::usage(why));
     }
@@ -102,9 +102,9 @@ impl TableModel {
         let (mut answers, mut probabilities) = (Vec::new(), Vec::new());
         let rows = table.grid.rows();
         for first in (0..rows).step_by(BATCH_ROWS) {
-            let outputs = model::answers(&self.spec, &self.weights, table.inputs(first..rows.min(first + BATCH_ROWS)));
+            let outputs = model::predict(&self.spec, &self.weights, table.inputs(first..rows.min(first + BATCH_ROWS)));
             for row in outputs.chunks_exact(self.spec.classes as usize) {
-                answers.push(self.recipe.answer(row));
+                answers.push(self.recipe.prediction(row));
                 if with_probabilities {
                     let rounded = |exact: f64| (exact * PROBABILITY_SCALE).round() / PROBABILITY_SCALE;
                     probabilities.push(Recipe::probabilities(row).into_iter().map(rounded).collect());

@@ -5,7 +5,7 @@ use crate::{
     args::ProofVerb,
     error::{CliError, Result},
     output,
-    proof::{self, Depth, TrustAnchor, Verification},
+    proof::{self, ReplayDepth, TrustAnchor, Verification},
     result, transfer,
 };
 use std::path::Path;
@@ -16,9 +16,9 @@ pub(crate) async fn run(desk: &Desk, verb: ProofVerb) -> Result<()> {
         ProofVerb::Show { folder } => proof::show(existing(&folder)?, desk.format),
         ProofVerb::Verify { folder, quick, all, cluster_id, coordinators } => {
             let depth = match (quick, all) {
-                (true, _) => Depth::Nothing,
-                (_, true) => Depth::Everything,
-                _ => Depth::Challenged,
+                (true, _) => ReplayDepth::Nothing,
+                (_, true) => ReplayDepth::Everything,
+                _ => ReplayDepth::Challenged,
             };
             let (found, verdict) =
                 Verification::of(existing(&folder)?, &TrustAnchor { cluster_id, coordinators }, depth);

@@ -12,7 +12,7 @@ use matrixai_proto::v1;
 use serde_json::{Value, json};
 
 pub(crate) fn run(desk: &Desk, args: &VerifyArgs) -> Result<()> {
-    let file = proof::receipt_in(&args.file)?;
+    let file = proof::read_receipt_file(&args.file)?;
     let (cluster_id, mut value, text) = match file["contradiction"].as_str() {
         Some(proof) => {
             lie(proof).map_err(|why| CliError::refused(format!("no lie is proven: {why}")).named("unproven"))?

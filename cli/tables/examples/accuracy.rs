@@ -1,13 +1,11 @@
-//! Trains on a table as a cluster would, in this process: `accuracy TABLE LABEL SEED [key=value …]` prints the share of validation
-//! rows that the model answers rightly, and writes the data set beside the table, as `TABLE.safetensors`, for others to learn from.
-//! Keys are fields of the specification, and `hidden=64,32`.
+//! Trains on a table in-process, as a cluster would. `accuracy TABLE LABEL SEED [key=value …]` prints the validation accuracy and writes the dataset next to the table as `TABLE.safetensors`, so that other tools can train on it. The keys are fields of the training spec, and `hidden=64,32`.
 
 use matrixai_protocol::{
     sha256,
     spec::{Model, TrainingSpec},
 };
-use matrixai_tables::{LabelPlace, TableWishes, default_spec, learn};
-use matrixai_training::{Context, dataset::Dataset, pace::unpaced, verify::recompute};
+use matrixai_tables::{LabelColumn, TableOptions, default_spec, prepare};
+use matrixai_training::{Context, dataset::Dataset, throttle::unthrottled, verify::recompute};
 use std::{
     error::Error,
     io::{Write as _, stdout},
@@ -19,18 +17,18 @@ fn main() -> Result<(), Box<dyn Error>> {
         return Err("accuracy TABLE LABEL SEED [key=value …]".into());
     };
     let seed: u64 = seed.parse()?;
-    let wishes = TableWishes { seed, ..TableWishes::of(LabelPlace::Named(label.clone())) };
-    let lesson = learn(&std::fs::read(table)?, &wishes)?;
-    std::fs::write(format!("{table}.safetensors"), &lesson.bytes)?;
-    let mut spec = default_spec(&lesson, wishes.validate_every);
+    let options = TableOptions { seed, ..TableOptions::of(LabelColumn::Named(label.clone())) };
+    let prepared = prepare_table(&std::fs::read(table)?, &options)?;
+    std::fs::write(format!("{table}.safetensors"), &prepared.bytes)?;
+    let mut spec = default_spec(&prepared, options.validate_every);
     for setting in settings {
         let (key, value) = setting.split_once('=').ok_or("a setting is key=value")?;
         set(&mut spec, key, value)?;
     }
     spec.validate()?;
-    let data = Dataset::parse(&lesson.bytes, &spec)?;
+    let data = Dataset::parse(&prepared.bytes, &spec)?;
     let context = Context { spec, job: [7; 20], beacon: sha256(&[&seed.to_le_bytes()]) };
-    let done = recompute(&context, &data, &|_, _| [0; 32], &mut unpaced)?;
+    let done = recompute(&context, &data, &|_, _| [0; 32], &mut unthrottled)?;
     writeln!(stdout(), "{}", f64::from(done.correct_last) / data.validation.len() as f64)?;
     Ok(())
 }

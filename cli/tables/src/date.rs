@@ -1,14 +1,14 @@
-//! One cell as a day, in one of two orders of day and month.
+//! Parses a cell as a date, in day-first or month-first order.
 
 use crate::DateOrder;
 
-/// Longest text that can be a date with its time.
+/// The maximum length of a cell that can be a date with a time.
 const BYTES_MAX: usize = 40;
-const SECONDS_A_DAY: f64 = 86_400.0;
+const SECONDS_PER_DAY: f64 = 86_400.0;
 const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
 
-/// Days since 1970-01-01, with the time of the day as their fraction; none if the cell is no date in this order.
-pub(crate) fn read(cell: &str, order: DateOrder) -> Option<f64> {
+/// Parses a cell into days since 1970-01-01, with the time of day as the fraction. Returns `None` if the cell is not a date in this order.
+pub(crate) fn parse(cell: &str, order: DateOrder) -> Option<f64> {
     if cell.len() > BYTES_MAX || !cell.is_ascii() {
         return None;
     }
@@ -19,18 +19,18 @@ pub(crate) fn read(cell: &str, order: DateOrder) -> Option<f64> {
             None => (cell, ""),
         },
     };
-    Some(days(day, order)? as f64 + time_of_day(time)? / SECONDS_A_DAY)
+    Some(days(day, order)? as f64 + time_of_day(time)? / SECONDS_PER_DAY)
 }
 
-/// Month from 1 and weekday from 0 (Monday) of such a day.
+/// Returns the month (from 1) and weekday (from 0 for Monday) of a date given as days since 1970-01-01.
 pub(crate) fn month_and_weekday(days: f64) -> (f64, f64) {
     let days = days.floor() as i64;
-    (civil(days).1 as f64, (days + 3).rem_euclid(7) as f64)
+    (civil_from_days(days).1 as f64, (days + 3).rem_euclid(7) as f64)
 }
 
-/// Year, month and day of so many days since 1970-01-01.
-pub(crate) fn civil(days: i64) -> (i64, i64, i64) {
-    // The other way round than `since_1970`, by the same calendar of 400 years that begin in March.
+/// Converts days since 1970-01-01 into year, month and day.
+pub(crate) fn civil_from_days(days: i64) -> (i64, i64, i64) {
+    // This is the inverse of `days_from_civil`, with the same 400-year eras that start in March.
     let from_march = days + 719_468;
     let of_era = from_march.rem_euclid(146_097);
     let year = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
@@ -51,7 +51,7 @@ fn days(text: &str, order: DateOrder) -> Option<i64> {
     let named = |part: &str| {
         let part = part.to_ascii_lowercase();
         let month = MONTHS.iter().position(|month| part.starts_with(month))?;
-        // "march" and "mar", and not "marble".
+        // Accept "march" and "mar", but not "marble".
         let full = [
             "january",
             "february",
@@ -71,33 +71,33 @@ fn days(text: &str, order: DateOrder) -> Option<i64> {
     let number = |part: &str| part.parse::<u32>().ok().filter(|_| part.len() <= 4).map(i64::from);
     let year = |part: &str| match part.len() {
         4 => number(part),
-        // As spreadsheets take two digits.
+        // Two-digit years are interpreted as in spreadsheets.
         2 => number(part).map(|year| if year < 30 { 2000 + year } else { 1900 + year }),
         _ => None,
     };
     if let Some(month) = named(a) {
-        return since_1970(year(c).filter(|_| c.len() == 4)?, month, number(b)?);
+        return days_from_civil(year(c).filter(|_| c.len() == 4)?, month, number(b)?);
     }
     if let Some(month) = named(b) {
-        return since_1970(year(c)?, month, number(a)?);
+        return days_from_civil(year(c)?, month, number(a)?);
     }
-    // Between numbers one sign stands twice, so that 1.5-2 is none.
+    // Both separators of a numeric date must be the same, so that 1.5-2 is not a date.
     let signs: Vec<char> = text.chars().filter(|c| !c.is_ascii_digit()).collect();
     if !matches!(signs.as_slice(), [first, second] if first == second && "-/.".contains(*first)) {
         return None;
     }
     if a.len() == 4 {
-        return since_1970(number(a)?, number(b)?, number(c)?);
+        return days_from_civil(number(a)?, number(b)?, number(c)?);
     }
     let (day, month) = match order {
         DateOrder::DayFirst => (a, b),
         DateOrder::MonthFirst => (b, a),
     };
-    since_1970(year(c)?, number(month)?, number(day)?)
+    days_from_civil(year(c)?, number(month)?, number(day)?)
 }
 
-/// Howard Hinnant's `days_from_civil`: years begin in March, so that leap days come last.
-fn since_1970(year: i64, month: i64, day: i64) -> Option<i64> {
+/// Converts a date into days since 1970-01-01 with Howard Hinnant's algorithm. Years start in March, so that leap days come last.
+fn days_from_civil(year: i64, month: i64, day: i64) -> Option<i64> {
     let leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
     let longest = match month {
         2 => 28 + i64::from(leap),
@@ -115,7 +115,7 @@ fn since_1970(year: i64, month: i64, day: i64) -> Option<i64> {
     Some(era * 146_097 + of_era * 365 + of_era / 4 - of_era / 100 + of_year - 719_468)
 }
 
-/// Seconds of `13:45`, `13:45:10.5`, also with `Z` or an offset, which is left out: all rows of a table have the same.
+/// Parses a time such as `13:45` or `13:45:10.5` into seconds. A trailing `Z` or UTC offset is ignored, because all rows of a table share it.
 fn time_of_day(text: &str) -> Option<f64> {
     if text.is_empty() {
         return Some(0.0);
@@ -144,12 +144,12 @@ mod tests {
 
     #[test]
     fn days_are_read_in_every_form() {
-        let day = |cell| read(cell, DateOrder::DayFirst);
+        let day = |cell| parse(cell, DateOrder::DayFirst);
         for cell in ["2000-01-31", "2000/01/31", "Jan 31 2000", "31 January 2000", "31-Jan-00", "31.01.2000", "31/1/00"]
         {
             assert_eq!(day(cell), Some(10_987.0), "{cell}");
         }
-        assert_eq!(read("1/31/2000", DateOrder::MonthFirst), Some(10_987.0));
+        assert_eq!(parse("1/31/2000", DateOrder::MonthFirst), Some(10_987.0));
         assert_eq!(day("2000-01-31T12:00:00Z"), Some(10_987.5));
         assert_eq!(day("2000-01-31 06:00"), Some(10_987.25));
         assert_eq!(day("1970-01-01"), Some(0.0));
@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn months_and_weekdays_follow_the_calendar() {
         for (cell, month, weekday) in [("2000-02-29", 2.0, 1.0), ("1969-12-31", 12.0, 2.0), ("2026-12-24", 12.0, 3.0)] {
-            let days = read(cell, DateOrder::DayFirst).unwrap_or_default();
+            let days = parse(cell, DateOrder::DayFirst).unwrap_or_default();
             assert_eq!(month_and_weekday(days), (month, weekday), "{cell}");
         }
     }

@@ -1,8 +1,8 @@
-//! The training that a table gets where nobody asks for another one.
+//! The default training spec for a table.
 //!
-//! Chosen by `bench/tables.py`, which compares it with scikit-learn's `MLPClassifier`.
+//! The values were chosen with `bench/tables.py`, which compares them with scikit-learn's `MLPClassifier`.
 
-use crate::{TableLesson, Target};
+use crate::{PreparedTable, PredictionTask};
 use matrixai_protocol::{
     sha256,
     spec::{E6, Model, STEPS_PER_ROUND_MAX, TrainingSpec},
@@ -10,27 +10,27 @@ use matrixai_protocol::{
 
 const ROUNDS: u32 = 10;
 const BATCH: usize = 32;
-/// How often all virtual workers together see the rows, and the least number of steps that one takes in a round.
-const PASSES: usize = 60;
+/// The number of epochs over all virtual workers together. `STEPS_MIN` is the minimum number of steps per round.
+const EPOCHS: usize = 60;
 const STEPS_MIN: usize = 40;
-/// Each machine of three has one virtual worker of a small table, and several of a large one, so that a quick machine gets more.
+/// The row count from which a table counts as large. With three machines, each runs one virtual worker for a small table and several for a large one, so that faster machines can take more.
 const SMALL_ROWS: usize = 5_000;
 const VIRTUAL_WORKERS: [u32; 2] = [3, 12];
 
-/// A training for a table's data set, of which every `validate_every`-th row validates.
+/// Returns the default training spec for a table's dataset, in which every `validate_every`-th row is used for validation.
 #[must_use]
-pub fn default_spec(lesson: &TableLesson, validate_every: u32) -> TrainingSpec {
-    let outputs = match lesson.recipe.task {
-        Target::Classification => lesson.recipe.classes.len() as u32,
-        // An order has at least two: both learn the value, and their mean is the answer.
-        Target::Regression => 2,
+pub fn default_spec(prepared: &PreparedTable, validate_every: u32) -> TrainingSpec {
+    let outputs = match prepared.recipe.task {
+        PredictionTask::Classification => prepared.recipe.classes.len() as u32,
+        // A spec needs at least two outputs. For regression both learn the value, and the prediction is their mean.
+        PredictionTask::Regression => 2,
     };
-    let features = lesson.recipe.features.len() as u32;
-    let virtual_workers = VIRTUAL_WORKERS[usize::from(lesson.rows >= SMALL_ROWS)];
-    let steps = lesson.rows * PASSES / (BATCH * ROUNDS as usize * virtual_workers as usize);
+    let features = prepared.recipe.features.len() as u32;
+    let virtual_workers = VIRTUAL_WORKERS[usize::from(prepared.rows >= SMALL_ROWS)];
+    let steps = prepared.rows * EPOCHS / (BATCH * ROUNDS as usize * virtual_workers as usize);
     TrainingSpec {
-        dataset: sha256(&[&lesson.bytes]),
-        dataset_bytes: lesson.bytes.len() as u64,
+        dataset: sha256(&[&prepared.bytes]),
+        dataset_bytes: prepared.bytes.len() as u64,
         features,
         classes: outputs,
         feature_scale: 1,

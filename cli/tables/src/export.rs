@@ -1,7 +1,6 @@
-//! Cells of CSV output that are safe to open in a spreadsheet and to print on a terminal.
+//! Escapes CSV cells so that they are safe to open in a spreadsheet and to print on a terminal.
 //!
-//! Class names, column names and memos can come from strangers. A spreadsheet evaluates a cell that starts like a formula,
-//! and a terminal obeys control characters.
+//! Class names, column names and memos can come from untrusted sources. A spreadsheet evaluates a cell that starts like a formula (CSV injection), and a terminal obeys control characters.
 
 use crate::number::{self, Decimal};
 use std::borrow::Cow;
@@ -9,8 +8,7 @@ use std::borrow::Cow;
 /// The characters that start a formula, with the full-width forms that East Asian spreadsheets also accept.
 const FORMULA_STARTS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
 
-/// The cell with an apostrophe before a formula, a space for a tab, and U+FFFD for any other control character or
-/// bidirectional override. Signed numbers and line feeds are unchanged. The result is borrowed if nothing changed.
+/// Returns the cell with an apostrophe before a formula, a space in place of a tab, and U+FFFD in place of any other control character or bidirectional override. Signed numbers and line feeds are unchanged. The result is borrowed if nothing changed.
 #[must_use]
 pub fn safe_cell(cell: &str) -> Cow<'_, str> {
     // Where the list separator is a semicolon, a spreadsheet starts a new cell after each one.
@@ -31,7 +29,7 @@ fn is_formula(text: &str) -> bool {
     let text = text.trim_start_matches(|c: char| c.is_whitespace() || matches!(c, '"' | '\u{200b}' | '\u{feff}'));
     let is_number = || {
         text.parse::<f64>().is_ok()
-            || [Decimal::Point, Decimal::Comma].iter().any(|sign| number::read(text, *sign).is_some())
+            || [Decimal::Point, Decimal::Comma].iter().any(|sign| number::parse(text, *sign).is_some())
     };
     text.starts_with(FORMULA_STARTS) && text != "-" && !is_number()
 }

@@ -1,69 +1,69 @@
-//! Rows and columns: the cells of a table under their names, before anybody asks what they mean.
+//! Splits a table's text into named columns and rows of uninterpreted cells.
 
 mod layout;
-mod separate;
+mod separator;
 
-use crate::{LabelPlace, TableFault, TableText, fault::listed, safe_cell, text::folded};
+use crate::{LabelColumn, TableError, TableText, error::join_limited, safe_cell, text::fold_case};
 use layout::Layout;
 use std::{borrow::Cow, ops::RangeInclusive};
 
-/// Most columns of a table.
+/// The maximum number of columns in a table.
 pub const COLUMNS_MAX: usize = 10_000;
-/// Most cells of a table: as many as the largest data set has numbers.
+/// The maximum number of cells in a table, which equals the number of values in the largest dataset.
 pub const CELLS_MAX: usize = 1 << 26;
 
-/// What a header is known by.
+/// The information used to recognise the header row.
 #[derive(Clone, Copy, Debug)]
-enum Anchor<'a> {
-    Label(&'a LabelPlace),
-    /// Names that a model was trained on.
+enum HeaderHint<'a> {
+    Label(&'a LabelColumn),
+    /// The column names that a model was trained on.
     Names(&'a [String]),
 }
 
-/// A table's cells, as they were written but for spaces around them.
+/// A table's cells as written, with surrounding white space trimmed.
 #[derive(Clone, Debug, Default)]
 pub struct Grid {
     names: Vec<String>,
-    /// The label's column, of tables that were read for it.
+    /// The index of the label column, if the table was read with a label.
     pub(crate) label: usize,
     text: String,
-    /// Where each cell ends in `text`, row after row.
+    /// The end offset of each cell in `text`, in row-major order.
     ends: Vec<u32>,
     /// The line on which each row begins.
     lines: Vec<u32>,
-    /// What separated the cells.
+    /// The detected cell separator.
     pub(crate) separator: char,
-    /// What was passed over, for people.
+    /// Notes for the user about the parts of the file that were skipped.
     pub(crate) notes: Vec<String>,
 }
 
 impl Grid {
-    /// Reads a table of which the label's place is known.
+    /// Reads a table with the given label column.
     ///
     /// # Errors
-    /// It is too large, has no such label, or a row has another number of cells.
-    pub fn labelled(table: &TableText, label: &LabelPlace) -> Result<Self, TableFault> {
-        if let LabelPlace::Named(name) = label
-            && let Some(left) = table.left_out.iter().find(|left| folded(&left.column) == folded(name))
+    /// Fails if the table is too large, has no such column, or has a row with the wrong number of cells.
+    pub fn labelled(table: &TableText, label: &LabelColumn) -> Result<Self, TableError> {
+        if let LabelColumn::Named(name) = label
+            && let Some(left) = table.left_out.iter().find(|left| fold_case(&left.column) == fold_case(name))
         {
-            return Err(TableFault::at(0, &left.column, format!("{}: choose another label", left.why)));
+            return Err(TableError::at(0, &left.column, format!("{}: choose another label", left.why)));
         }
-        Self::open(table, Anchor::Label(label))
+        Self::open(table, HeaderHint::Label(label))
     }
 
-    /// Reads a table that has these columns among others. No row is dropped, not even one whose cells are all empty.
+    /// Reads a table that contains at least the named columns. No row is dropped, even if all its cells are empty.
     ///
     /// # Errors
-    /// It is too large, lacks one of them, or a row has another number of cells.
-    pub fn with_columns(table: &TableText, names: &[String]) -> Result<Self, TableFault> {
-        Self::open(table, Anchor::Names(names))
+    /// Fails if the table is too large, lacks one of the columns, or has a row with the wrong number of cells.
+    pub fn with_columns(table: &TableText, names: &[String]) -> Result<Self, TableError> {
+        Self::open(table, HeaderHint::Names(names))
     }
 
-    fn open(table: &TableText, anchor: Anchor<'_>) -> Result<Self, TableFault> {
-        // The first sheet that has what is looked for.
-        let mut refused = TableFault::whole("the workbook has no sheet");
+    fn open(table: &TableText, hint: HeaderHint<'_>) -> Result<Self, TableError> {
+        // Use the first sheet that has the required columns.
+        let mut first_error = TableError::general("the workbook has no sheet");
         for (number, sheet) in table.sheets.iter().enumerate() {
-            match Self::of_text(sheet, anchor, table.is_workbook) {
+            match Self::of_text(sheet, hint, table.is_workbook) {
                 Ok(mut grid) => {
                     if table.sheets.iter().filter(|sheet| !sheet.trim().is_empty()).count() > 1 {
                         let (number, all) = (number + 1, table.sheets.len());
@@ -71,29 +71,29 @@ impl Grid {
                     }
                     return Ok(grid);
                 }
-                Err(fault) if number == 0 => refused = fault,
+                Err(error) if number == 0 => first_error = error,
                 Err(_) => {}
             }
         }
-        Err(refused)
+        Err(first_error)
     }
 
-    fn of_text(text: &str, anchor: Anchor<'_>, is_workbook: bool) -> Result<Self, TableFault> {
+    fn of_text(text: &str, hint: HeaderHint<'_>, is_workbook: bool) -> Result<Self, TableError> {
         if text.trim().is_empty() {
-            return Err(TableFault::whole("the table is empty"));
+            return Err(TableError::general("the table is empty"));
         }
-        let (separator, layout) = separate::find(text, anchor)?;
-        let empty_rows = match anchor {
-            Anchor::Label(_) => EmptyRows::Dropped,
-            Anchor::Names(_) if is_workbook || layout.names.len() == 1 => EmptyRows::KeptWithBlankLines,
-            Anchor::Names(_) => EmptyRows::Kept,
+        let (separator, layout) = separator::find(text, hint)?;
+        let empty_rows = match hint {
+            HeaderHint::Label(_) => EmptyRows::Dropped,
+            HeaderHint::Names(_) if is_workbook || layout.names.len() == 1 => EmptyRows::KeptWithBlankLines,
+            HeaderHint::Names(_) => EmptyRows::Kept,
         };
-        let mut filling = Filling::new(layout, separator.sign(), empty_rows);
-        separate::read(text, separator, |lines, cells| filling.take(lines, cells))?;
-        filling.finish()
+        let mut builder = GridBuilder::new(layout, separator.character(), empty_rows);
+        separator::read(text, separator, |lines, cells| builder.add_record(lines, cells))?;
+        builder.finish()
     }
 
-    /// Column names, each another one; empty where the table gives none.
+    /// Returns the column names, which are distinct except that unnamed columns have an empty name.
     #[must_use]
     pub fn names(&self) -> &[String] {
         &self.names
@@ -109,40 +109,39 @@ impl Grid {
         self.names.len()
     }
 
-    /// A cell by its row and column, both from 0.
+    /// Returns the cell at a row and column, both counted from 0.
     #[must_use]
     pub fn cell(&self, row: usize, column: usize) -> &str {
-        let at = row * self.columns() + column;
-        let from = if at == 0 { 0 } else { self.ends[at - 1] as usize };
-        &self.text[from..self.ends[at] as usize]
+        let index = row * self.columns() + column;
+        let from = if index == 0 { 0 } else { self.ends[index - 1] as usize };
+        &self.text[from..self.ends[index] as usize]
     }
 
-    /// All cells of a column from the first row on.
+    /// Iterates over the cells of a column.
     pub(crate) fn column(&self, column: usize) -> impl Iterator<Item = &str> {
         (0..self.rows()).map(move |row| self.cell(row, column))
     }
 
-    /// The line of the file on which a row begins.
+    /// Returns the line of the file on which a row begins.
     pub(crate) fn line(&self, row: usize) -> u64 {
         u64::from(self.lines[row])
     }
 
-    /// The column of a name.
+    /// Returns the index of the column with this name, ignoring case.
     #[must_use]
     pub fn find(&self, name: &str) -> Option<usize> {
-        let name = folded(name);
-        self.names.iter().position(|other| folded(other) == name)
+        let name = fold_case(name);
+        self.names.iter().position(|other| fold_case(other) == name)
     }
 
-    /// The table as CSV with more columns at its end, and the number of cells that [`safe_cell`] changed.
-    /// `cells_of` gives the additional cells of a row.
+    /// Returns the table as CSV with additional columns at the end, and the number of cells that [`safe_cell`] changed. `cells_of` supplies the additional cells of a row.
     #[must_use]
     pub fn csv_with(&self, names: &[String], cells_of: impl Fn(usize) -> Vec<String>) -> (String, usize) {
         let (mut csv, mut escaped) = (csv::Writer::from_writer(Vec::new()), 0);
         let mut write = |cells: &mut dyn Iterator<Item = &str>| {
             let cells: Vec<Cow<'_, str>> = cells.map(safe_cell).collect();
             escaped += cells.iter().filter(|cell| matches!(cell, Cow::Owned(_))).count();
-            // Memory takes whatever is written.
+            // Writing to memory cannot fail.
             csv.write_record(cells.iter().map(|cell| cell.as_bytes())).unwrap_or_default();
         };
         write(&mut self.names.iter().chain(names).map(String::as_str));
@@ -153,7 +152,7 @@ impl Grid {
         (String::from_utf8(csv.into_inner().unwrap_or_default()).unwrap_or_default(), escaped)
     }
 
-    /// Leaves the last row out.
+    /// Removes the last row.
     pub(crate) fn drop_last(&mut self) {
         let cells = self.ends.len() - self.columns();
         self.ends.truncate(cells);
@@ -165,36 +164,36 @@ impl Grid {
 /// The treatment of rows whose cells are all empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum EmptyRows {
-    /// A training can learn nothing from them.
+    /// Empty rows are dropped, because they are useless for training.
     Dropped,
-    /// Each gets a prediction, so that the predictions line up with the rows. A blank line is no row, as in pandas.
+    /// Empty rows are kept, so that the predictions line up with the rows. A blank line is not a row, as in pandas.
     Kept,
-    /// The same where a blank line is the usual way to write such a row: in a workbook, or in a table of one column.
+    /// Blank lines also count as empty rows, which is how a workbook or a single-column table writes them.
     KeptWithBlankLines,
 }
 
-/// A table whose rows come one after the other.
-struct Filling {
+/// Builds a [`Grid`] row by row.
+struct GridBuilder {
     grid: Grid,
     layout: Layout,
     empty_rows: EmptyRows,
-    /// A row that is too short or too long, by its line and cells: only the last one of a table may be short.
-    odd: Option<(u32, usize)>,
+    /// The line and cell count of a row that is too short or too long. Only a table's last row may be short.
+    ragged_row: Option<(u32, usize)>,
     /// The last line of the previous row or of the header.
     previous_line: Option<u32>,
-    /// Blank lines between rows that were skipped.
+    /// The numbers of the blank lines that were skipped between rows.
     blank_lines: Vec<u32>,
 }
 
-impl Filling {
+impl GridBuilder {
     fn new(mut layout: Layout, separator: char, empty_rows: EmptyRows) -> Self {
         let names = std::mem::take(&mut layout.names);
         let grid = Grid { names, label: layout.label, separator, ..Grid::default() };
-        Self { grid, layout, empty_rows, odd: None, previous_line: None, blank_lines: Vec::new() }
+        Self { grid, layout, empty_rows, ragged_row: None, previous_line: None, blank_lines: Vec::new() }
     }
 
-    /// Takes the next record of the file, unless it stands above the first row.
-    fn take(&mut self, lines: RangeInclusive<u32>, cells: &[&str]) -> Result<(), TableFault> {
+    /// Adds the next record of the file, unless it precedes the first data row.
+    fn add_record(&mut self, lines: RangeInclusive<u32>, cells: &[&str]) -> Result<(), TableError> {
         let (line, columns) = (*lines.start(), self.grid.names.len());
         if line < self.layout.first_line {
             self.previous_line = Some(*lines.end());
@@ -205,8 +204,8 @@ impl Filling {
         if is_blank_line || (is_empty && self.empty_rows == EmptyRows::Dropped) {
             return Ok(());
         }
-        if let Some((line, cells)) = self.odd {
-            return Err(self.refuse(line, cells));
+        if let Some((line, cells)) = self.ragged_row {
+            return Err(self.ragged_row_error(line, cells));
         }
         let blank_lines = self.previous_line.replace(*lines.end()).map_or(line, |last| last.saturating_add(1))..line;
         match self.empty_rows {
@@ -214,10 +213,10 @@ impl Filling {
             EmptyRows::Kept => self.blank_lines.extend(blank_lines),
             EmptyRows::KeptWithBlankLines => blank_lines.into_iter().try_for_each(|line| self.push(line, &[]))?,
         }
-        // Spreadsheets write empty cells after the last one.
+        // Spreadsheets write trailing empty cells.
         let used = cells.iter().rposition(|cell| !cell.is_empty()).map_or(0, |last| last + 1);
         if !is_empty && (cells.len() < columns || used > columns) {
-            self.odd = Some((line, cells.len()));
+            self.ragged_row = Some((line, cells.len()));
             if self.empty_rows == EmptyRows::Dropped {
                 return Ok(());
             }
@@ -225,12 +224,12 @@ impl Filling {
         self.push(line, cells)
     }
 
-    /// Appends a row, and fills it up with empty cells.
-    fn push(&mut self, line: u32, cells: &[&str]) -> Result<(), TableFault> {
+    /// Appends a row, padding it with empty cells.
+    fn push(&mut self, line: u32, cells: &[&str]) -> Result<(), TableError> {
         let columns = self.grid.names.len();
         if self.grid.ends.len() + columns > CELLS_MAX {
-            let what = format!("the table has more than {CELLS_MAX} cells: take a part of its rows");
-            return Err(TableFault::whole(what));
+            let description = format!("the table has more than {CELLS_MAX} cells: use a subset of its rows");
+            return Err(TableError::general(description));
         }
         for column in 0..columns {
             self.grid.text.push_str(cells.get(column).unwrap_or(&""));
@@ -240,18 +239,18 @@ impl Filling {
         Ok(())
     }
 
-    fn refuse(&self, line: u32, cells: usize) -> TableFault {
+    fn ragged_row_error(&self, line: u32, cells: usize) -> TableError {
         let columns = self.grid.names.len();
-        let what =
-            format!("this row has {cells} cells, and the table {columns} columns (is a quotation mark missing?)");
-        TableFault::at(line.into(), "", what)
+        let description =
+            format!("this row has {cells} cells, but the table has {columns} columns (is a quotation mark missing?)");
+        TableError::at(line.into(), "", description)
     }
 
-    fn finish(mut self) -> Result<Grid, TableFault> {
+    fn finish(mut self) -> Result<Grid, TableError> {
         let columns = self.grid.names.len();
-        if let Some((line, cells)) = self.odd {
+        if let Some((line, cells)) = self.ragged_row {
             if cells > columns || self.grid.rows() == 0 {
-                return Err(self.refuse(line, cells));
+                return Err(self.ragged_row_error(line, cells));
             }
             self.grid.notes.push(match self.empty_rows {
                 EmptyRows::Dropped => {
@@ -264,14 +263,14 @@ impl Filling {
         }
         if self.layout.titles > 0 {
             let first = if self.layout.header_line == 0 { self.layout.first_line } else { self.layout.header_line };
-            self.grid.notes.push(format!("What stands above line {first} is taken for a title."));
+            self.grid.notes.push(format!("The text above line {first} is treated as a title."));
         }
         if !self.blank_lines.is_empty() {
-            let lines = listed(self.blank_lines.iter().map(u32::to_string), ", ");
+            let lines = join_limited(self.blank_lines.iter().map(u32::to_string), ", ");
             self.grid.notes.push(format!("Blank lines are not rows and get no prediction: line {lines}."));
         }
         if self.grid.rows() == 0 {
-            return Err(TableFault::whole("the table has a header and no rows"));
+            return Err(TableError::general("the table has a header and no rows"));
         }
         Ok(self.grid)
     }

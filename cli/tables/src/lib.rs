@@ -1,25 +1,23 @@
-//! Tables as people have them, read into one canonical data set that machines train on.
+//! Converts tables in common file formats into a canonical dataset for training.
 //!
-//! Bytes go in, a table and a data set come out: no file, clock, network or randomness of its own. Whatever form a table
-//! was saved in, the same values give the same bytes, so that the protocol and the coordinators never see the mess. What
-//! cannot be decided from the file is refused, with the line that decides it.
+//! The crate is pure: it takes bytes and returns a table and a dataset, and uses no files, clock, network or randomness of its own. The same values give the same bytes in every file format, so the protocol and the coordinators never deal with format differences. An ambiguous file is rejected with an error that names the setting that would resolve it.
 #![forbid(unsafe_code)]
 
 mod columnar;
 mod date;
-mod decide;
+mod options;
 mod decode;
 mod defaults;
 mod export;
-mod fault;
+mod error;
 mod grid;
 mod json_rows;
 mod label;
-mod learn;
+mod prepare;
 mod number;
 mod predict;
 mod recipe;
-mod set;
+mod dataset;
 mod setting;
 mod sheet;
 mod text;
@@ -27,16 +25,16 @@ mod total;
 mod values;
 mod workbook;
 
-pub use decide::{DateOrder, LabelPlace, TableWishes, Target};
+pub use options::{DateOrder, LabelColumn, TableOptions, PredictionTask};
 pub use decode::TableText;
 pub use defaults::default_spec;
 pub use export::safe_cell;
-pub use fault::{LeftOut, TableFault};
+pub use error::{ExcludedColumn, TableError};
 pub use grid::{CELLS_MAX, COLUMNS_MAX, Grid};
 pub use json_rows::{BINARY_KEY, JsonRows};
-pub use learn::{TableLesson, learn, learn_from};
+pub use prepare::{PreparedTable, prepare_table, prepare_decoded_table};
 pub use predict::{PredictOptions, PredictionTable, Warning, WarningKind};
 pub use recipe::{Feature, Measure, Recipe};
-pub use set::recipe_of;
+pub use dataset::recipe_of;
 pub use setting::{Setting, SettingStyle};
 pub use text::{TEXT_BYTES_MAX, plain as plain_text};

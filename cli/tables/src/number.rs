@@ -1,34 +1,34 @@
-//! One cell as a number, in one of two notations.
+//! Parses a cell as a number with a decimal point or a decimal comma.
 
-/// Which sign stands before the fraction; the other one may group thousands.
+/// The decimal separator. The other character may group thousands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decimal {
     Point,
     Comma,
 }
 
-/// What a cell says: its value, and what stands around it.
+/// A parsed number with its unit.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Number<'a> {
     pub(crate) value: f64,
-    /// A currency before the number or a unit after it; all numbers of a column have the same.
+    /// The currency symbol before the number or the unit after it. All numbers of a column must have the same one.
     pub(crate) unit: &'a str,
 }
 
-/// Whole numbers of more digits are ids: they would lose their ends as numbers.
+/// Integers with more digits than this are treated as identifiers, because they would lose precision as floats.
 const DIGITS_MAX: usize = 15;
-/// Longest number with its exponent and groups; nothing that is longer is looked at.
+/// The maximum length of a number, including its exponent and digit groups. Longer cells are not parsed.
 const BYTES_MAX: usize = 64;
 const UNIT_CHARS_MAX: usize = 8;
 const CURRENCIES: [char; 9] = ['$', '€', '£', '¥', '₹', '₽', '₩', '₺', '₿'];
 
-/// Reads a cell without outer spaces; none if it is no number in this notation.
-pub(crate) fn read(cell: &str, decimal: Decimal) -> Option<Number<'_>> {
+/// Parses a trimmed cell. Returns `None` if it is not a number in this notation.
+pub(crate) fn parse(cell: &str, decimal: Decimal) -> Option<Number<'_>> {
     if cell.is_empty() || cell.len() > BYTES_MAX || !cell.bytes().any(|byte| byte.is_ascii_digit()) {
         return None;
     }
     let (mut rest, mut negative) = (cell, false);
-    // As accountants write it.
+    // Accountants write negative numbers in parentheses.
     if let Some(inner) = rest.strip_prefix('(').and_then(|rest| rest.strip_suffix(')')) {
         (rest, negative) = (inner.trim(), true);
     }
@@ -53,11 +53,11 @@ pub(crate) fn read(cell: &str, decimal: Decimal) -> Option<Number<'_>> {
         return None;
     }
     let unit = if unit.is_empty() { after } else { unit };
-    // Zero has one sign, so that equal tables have equal bytes.
+    // Negative zero is normalised, so that equal tables produce equal bytes.
     Some(Number { value: if negative && value != 0.0 { -value } else { value }, unit })
 }
 
-/// Digits, groups, fraction and exponent from the start of a text, and what comes after them.
+/// Parses an unsigned number with digit groups, fraction and exponent from the start of `text`, and returns it with the remaining text.
 fn unsigned(text: &str, decimal: Decimal) -> Option<(f64, &str)> {
     let (point, grouping) = match decimal {
         Decimal::Point => ('.', ','),
@@ -117,8 +117,8 @@ mod tests {
 
     #[test]
     fn numbers_are_read_as_people_write_them() {
-        let point = |cell| read(cell, Decimal::Point).map(|number| number.value);
-        let comma = |cell| read(cell, Decimal::Comma).map(|number| number.value);
+        let point = |cell| parse(cell, Decimal::Point).map(|number| number.value);
+        let comma = |cell| parse(cell, Decimal::Comma).map(|number| number.value);
         for (cell, value) in [
             ("1.5", 1.5),
             ("1,234.5", 1234.5),
@@ -149,14 +149,14 @@ mod tests {
         for cell in
             ["", "007", "1234567890123456", "PAL0708", "1.2.3", "12,34", "1-2", "2000-01-02", "e5", ".", "-", "--1"]
         {
-            assert_eq!(read(cell, Decimal::Point), None, "{cell}");
+            assert_eq!(parse(cell, Decimal::Point), None, "{cell}");
         }
-        assert_eq!(read("1.5", Decimal::Comma), None);
+        assert_eq!(parse("1.5", Decimal::Comma), None);
     }
 
     #[test]
     fn units_are_told_apart() {
-        let unit = |cell| read(cell, Decimal::Point).map(|number| number.unit);
+        let unit = |cell| parse(cell, Decimal::Point).map(|number| number.unit);
         assert_eq!(["5 kg", "€ 5", "5%", "5"].map(unit), [Some("kg"), Some("€"), Some("%"), Some("")]);
     }
 }

@@ -1,10 +1,10 @@
-//! A table that a model is applied to: the model's inputs for each row, and a warning for each value that the model cannot use.
+//! Encodes a table for prediction: the model's inputs for each row, and a warning for each value that the model cannot use.
 
 use crate::{
-    DateOrder, Feature, Grid, Measure, Recipe, Setting, SettingStyle, TableFault, TableText,
-    fault::{listed, rows, shown},
+    DateOrder, Feature, Grid, Measure, Recipe, Setting, SettingStyle, TableError, TableText,
+    error::{join_limited, rows, quoted},
     recipe::EncodedTable,
-    values::{Reading, Texts, Values},
+    values::{CellParser, Texts, Values},
 };
 use serde::Serialize;
 use std::{collections::BTreeSet, ops::Range};
@@ -12,14 +12,14 @@ use std::{collections::BTreeSet, ops::Range};
 /// A number this many standard deviations from the training mean usually has another unit or is a typing error.
 const OUTLIER_DEVIATIONS: f64 = 10.0;
 
-/// How to read what the table itself leaves open.
+/// Options that resolve ambiguities when a table is read for prediction.
 #[derive(Clone, Debug, Default)]
 pub struct PredictOptions {
-    /// The decimal separator; detected if absent.
+    /// The decimal separator. It is detected if absent.
     pub decimal: Option<char>,
-    /// The order of day and month; that of the training table if absent.
+    /// The order of day and month. It defaults to that of the training table.
     pub dates: Option<DateOrder>,
-    /// More words that stand for a missing value.
+    /// Additional strings that denote a missing value.
     pub missing: Vec<String>,
 }
 
@@ -36,12 +36,12 @@ pub enum WarningKind {
     Escaped,
 }
 
-/// Something that makes predictions less reliable than they look.
+/// A problem in the input that makes predictions less reliable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Warning {
     pub kind: WarningKind,
     pub column: Option<String>,
-    /// The affected rows, counted from 1 without the header: row n has the n-th prediction.
+    /// The affected rows, counted from 1 without the header, so that row n has the n-th prediction.
     pub rows: Vec<usize>,
     /// The distinct cells of those rows, as they are written.
     pub values: Vec<String>,
@@ -50,14 +50,14 @@ pub struct Warning {
 }
 
 impl Warning {
-    /// A warning that concerns no single column.
+    /// Creates a warning that does not concern a single column.
     #[must_use]
     pub const fn general(kind: WarningKind, text: String) -> Self {
         Self { kind, column: None, rows: Vec::new(), values: Vec::new(), text }
     }
 }
 
-/// A table that was read for a model.
+/// A table that has been encoded for prediction with a model.
 #[derive(Debug)]
 pub struct PredictionTable<'a> {
     pub grid: Grid,
@@ -70,38 +70,38 @@ impl<'a> PredictionTable<'a> {
     ///
     /// # Errors
     /// A column of the model is absent, or has a cell that is not the number or date that the model needs.
-    pub fn read(recipe: &'a Recipe, table: &TableText, options: &PredictOptions) -> Result<Self, TableFault> {
+    pub fn read(recipe: &'a Recipe, table: &TableText, options: &PredictOptions) -> Result<Self, TableError> {
         let grid = Grid::with_columns(table, &recipe.columns())?;
         let missing = [recipe.missing.as_slice(), &options.missing].concat();
-        let reading = Reading::new(&grid, options.decimal, options.dates, &missing, &recipe.verbatim)?;
-        let encoded = EncodedTable::read(recipe, &grid, &reading).map_err(|mut fault| {
+        let parser = CellParser::new(&grid, options.decimal, options.dates, &missing, &recipe.verbatim)?;
+        let encoded = EncodedTable::read(recipe, &grid, &parser).map_err(|mut error| {
             // A trained model needs all of its columns.
-            fault.settled_by.retain(|setting| !matches!(setting, Setting::LeaveOut(_) | Setting::Verbatim(_)));
-            fault
+            error.remedies.retain(|setting| !matches!(setting, Setting::LeaveOut(_) | Setting::Verbatim(_)));
+            error
         })?;
         let mut warnings: Vec<Warning> =
             grid.notes.iter().map(|note| Warning::general(WarningKind::Layout, note.clone())).collect();
         for column in &encoded.columns {
-            let check = ColumnCheck { grid: &grid, column: column.place, features: column.features };
+            let check = ColumnCheck { grid: &grid, column: column.index, features: column.features };
             warnings.extend(check.missing(&column.values));
             warnings.extend(match &column.values {
                 Values::Texts(texts) => check.unknown(texts),
                 Values::Numbers(numbers) => check.outliers(numbers),
-                Values::Days(days, order) => check.ambiguous_dates(&reading, days, *order),
+                Values::Days(days, order) => check.ambiguous_dates(&parser, days, *order),
                 Values::Many | Values::Nothing => None,
             });
         }
         Ok(Self { grid, warnings, encoded })
     }
 
-    /// The model's inputs for a range of rows, in row-major order.
+    /// Returns the model's inputs for a range of rows, in row-major order.
     #[must_use]
     pub fn inputs(&self, rows: Range<usize>) -> Vec<f32> {
         self.encoded.inputs(rows)
     }
 }
 
-/// One column of the table with the inputs that are made from it.
+/// Checks one column of the table against the features that are derived from it.
 struct ColumnCheck<'a> {
     grid: &'a Grid,
     column: usize,
@@ -112,7 +112,7 @@ impl ColumnCheck<'_> {
     fn missing(&self, values: &Values) -> Option<Warning> {
         let is_missing = |row: usize| match values {
             Values::Numbers(values) | Values::Days(values, _) => values[row].is_nan(),
-            Values::Texts(texts) => texts.of[row].is_none(),
+            Values::Texts(texts) => texts.indices[row].is_none(),
             Values::Many | Values::Nothing => false,
         };
         let effect = match self.features[0].measure {
@@ -137,36 +137,36 @@ impl ColumnCheck<'_> {
             // The model uses only whether this column has a value.
             return None;
         }
-        let is_unknown = |row: usize| texts.of[row].is_some_and(|at| !known.contains(&texts.different[at as usize].0));
-        let what = match has_other {
+        let is_unknown = |row: usize| texts.indices[row].is_some_and(|at| !known.contains(&texts.distinct[at as usize].0));
+        let description = match has_other {
             true => "a text that the training did not have, or had too rarely to learn",
             false => "a text that the training did not have",
         };
-        let effect = format!("The model knows {}.", listed(known.iter().map(|text| shown(text)), ", "));
-        self.warning(WarningKind::UnknownValue, is_unknown, what, if known.is_empty() { "" } else { &effect })
+        let effect = format!("The model knows {}.", join_limited(known.iter().map(|text| quoted(text)), ", "));
+        self.warning(WarningKind::UnknownValue, is_unknown, description, if known.is_empty() { "" } else { &effect })
     }
 
     fn outliers(&self, numbers: &[f64]) -> Option<Warning> {
         let Feature { mean, deviation, .. } = self.features[0];
         let is_outlier = |row: usize| (numbers[row] - mean).abs() > OUTLIER_DEVIATIONS * deviation;
-        let what = format!("a number more than {OUTLIER_DEVIATIONS} standard deviations from the training mean");
-        self.warning(WarningKind::Outlier, is_outlier, &what, &format!("That mean is {}.", mean as f32))
+        let description = format!("a number more than {OUTLIER_DEVIATIONS} standard deviations from the training mean");
+        self.warning(WarningKind::Outlier, is_outlier, &description, &format!("That mean is {}.", mean as f32))
     }
 
-    /// The order in the model may be a default, since ISO dates in the training table fit both orders.
-    fn ambiguous_dates(&self, reading: &Reading, days: &[f64], order: DateOrder) -> Option<Warning> {
-        if reading.dates.is_some() {
+    /// Warns about dates that fit both orders. The model's order may be just a default, since ISO dates in the training table fit both.
+    fn ambiguous_dates(&self, parser: &CellParser, days: &[f64], order: DateOrder) -> Option<Warning> {
+        if parser.dates.is_some() {
             return None;
         }
-        let other = reading.days_in(self.grid, self.column, order.other())?;
+        let other = parser.days_in(self.grid, self.column, order.other())?;
         let differs = |row: usize| other[row].to_bits() != days[row].to_bits();
         let first = if order == DateOrder::DayFirst { "day" } else { "month" };
-        let option = Setting::Dates(order.other()).written(SettingStyle::Options);
+        let option = Setting::Dates(order.other()).render(SettingStyle::Options);
         let effect = format!("The {first} is read first; {option} changes that.");
         self.warning(WarningKind::AmbiguousDate, differs, "a date that can be read in two ways", &effect)
     }
 
-    fn warning(&self, kind: WarningKind, affects: impl Fn(usize) -> bool, what: &str, effect: &str) -> Option<Warning> {
+    fn warning(&self, kind: WarningKind, affects: impl Fn(usize) -> bool, description: &str, effect: &str) -> Option<Warning> {
         let affected: Vec<usize> = (0..self.grid.rows()).filter(|row| affects(*row)).collect();
         if affected.is_empty() {
             return None;
@@ -174,12 +174,12 @@ impl ColumnCheck<'_> {
         let values: BTreeSet<&str> = affected.iter().map(|row| self.grid.cell(*row, self.column)).collect();
         let examples = match Vec::from_iter(&values)[..] {
             [&""] => String::new(),
-            _ => format!(" ({})", listed(values.iter().map(|value| shown(value)), ", ")),
+            _ => format!(" ({})", join_limited(values.iter().map(|value| quoted(value)), ", ")),
         };
-        let lines = listed(affected.iter().map(|row| self.grid.line(*row).to_string()), ", ");
+        let lines = join_limited(affected.iter().map(|row| self.grid.line(*row).to_string()), ", ");
         let (verb, noun) = if affected.len() == 1 { ("has", "line") } else { ("have", "lines") };
         let (name, count) = (&self.features[0].column, rows(affected.len()));
-        let text = format!("{}: {count} {verb} {what}{examples}, on {noun} {lines}. {effect}", shown(name));
+        let text = format!("{}: {count} {verb} {description}{examples}, on {noun} {lines}. {effect}", quoted(name));
         Some(Warning {
             kind,
             column: Some(name.clone()),

@@ -1,38 +1,37 @@
-//! How a row becomes the numbers that a model takes: kept in the data set and in the model's file, so that whoever has the
-//! model can use it on other tables.
+//! The preprocessing recipe that turns a table row into a model's input features. It is stored in the dataset and in the model file, so that the model can be applied to other tables.
 
 use crate::{
-    DateOrder, Grid, Setting, TableFault, Target, date,
-    fault::shown,
-    text::folded,
-    values::{Reading, Values},
+    DateOrder, Grid, Setting, TableError, PredictionTask, date,
+    error::quoted,
+    text::fold_case,
+    values::{CellParser, Values},
 };
 use matrixai_protocol::spec::TrainingSpec;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a model takes and answers.
+/// The description of a model's inputs and outputs in terms of a table's columns.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Recipe {
-    pub task: Target,
-    /// Name of the column that is learnt.
+    pub task: PredictionTask,
+    /// The name of the column that the model predicts.
     pub label: String,
-    /// What each output of a classification stands for.
+    /// The class name for each output of a classifier.
     pub classes: Vec<String>,
-    /// By which a regression's answers, which are the mean of its two outputs, become values of the label.
+    /// The label's mean. Together with `label_deviation`, it converts a regression's standardised prediction, the mean of its two outputs, into a label value.
     pub label_mean: f64,
     pub label_deviation: f64,
-    /// Words that stood for missing values, besides the usual ones.
+    /// The additional strings that denoted missing values in the training table.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
     /// Columns whose texts are compared exactly as written.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub verbatim: Vec<String>,
-    /// What each input is.
+    /// The definition of each input feature.
     pub features: Vec<Feature>,
 }
 
-/// One input: what is taken from a column, less `mean`, over `deviation`.
+/// One input feature: a measure of a column, standardised by subtracting `mean` and dividing by `deviation`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Feature {
     pub column: String,
@@ -46,47 +45,47 @@ pub struct Feature {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Measure {
-    /// The number; `fill` where it is missing.
+    /// The cell's number, or `fill` if it is missing.
     Number { fill: f64 },
-    /// 1 where the cell is missing.
+    /// An indicator that is 1 if the cell is missing.
     Missing,
-    /// 1 where it is this text.
+    /// An indicator that is 1 if the cell equals `text`.
     Text { text: String },
-    /// 1 where it is a text, and none of these.
+    /// An indicator that is 1 if the cell is a text that is not in `than`.
     OtherText { than: Vec<String> },
-    /// Days since 1970-01-01; `fill` where the date is missing.
+    /// The date as days since 1970-01-01, or `fill` if it is missing.
     Days { fill: f64, month_first: bool },
-    /// 1 to 12.
+    /// The date's month, from 1 to 12.
     Month { fill: f64, month_first: bool },
-    /// Monday is 0.
+    /// The date's weekday, with Monday as 0.
     Weekday { fill: f64, month_first: bool },
 }
 
-/// A measure that is bound to the values of a column, so that the figure of a row takes constant time.
+/// A measure bound to a column's values, so that evaluating it for a row takes constant time.
 #[derive(Debug)]
 pub(crate) enum Lookup {
     Value {
         fill: f64,
-        figure: fn(f64) -> f64,
+        evaluate: fn(f64) -> f64,
     },
     Missing,
-    /// The place of the text among the column's distinct texts, if it occurs.
+    /// The index of the text among the column's distinct texts, if it occurs.
     Text(Option<u32>),
-    /// Whether each distinct text counts.
+    /// Whether each distinct text sets the indicator.
     Texts(Vec<bool>),
 }
 
 impl Lookup {
-    pub(crate) fn figure(&self, values: &Values, row: usize) -> f64 {
+    pub(crate) fn evaluate(&self, values: &Values, row: usize) -> f64 {
         let one = |holds: bool| f64::from(u8::from(holds));
         match (self, values) {
-            (Self::Value { fill, figure }, Values::Numbers(values) | Values::Days(values, _)) => {
+            (Self::Value { fill, evaluate: figure }, Values::Numbers(values) | Values::Days(values, _)) => {
                 if values[row].is_nan() { *fill } else { figure(values[row]) }
             }
             (Self::Missing, Values::Numbers(values) | Values::Days(values, _)) => one(values[row].is_nan()),
-            (Self::Missing, Values::Texts(texts)) => one(texts.of[row].is_none()),
-            (Self::Text(place), Values::Texts(texts)) => one(place.is_some() && texts.of[row] == *place),
-            (Self::Texts(counts), Values::Texts(texts)) => one(texts.of[row].is_some_and(|text| counts[text as usize])),
+            (Self::Missing, Values::Texts(texts)) => one(texts.indices[row].is_none()),
+            (Self::Text(index), Values::Texts(texts)) => one(index.is_some() && texts.indices[row] == *index),
+            (Self::Texts(counts), Values::Texts(texts)) => one(texts.indices[row].is_some_and(|text| counts[text as usize])),
             // Only a damaged recipe mixes measures of numbers and of texts in one column.
             _ => 0.0,
         }
@@ -95,8 +94,8 @@ impl Lookup {
 
 impl Measure {
     pub(crate) fn lookup(&self, values: &Values) -> Lookup {
-        let different = if let Values::Texts(texts) = values { texts.different.as_slice() } else { &[] };
-        let value = |fill: &f64, figure| Lookup::Value { fill: *fill, figure };
+        let different = if let Values::Texts(texts) = values { texts.distinct.as_slice() } else { &[] };
+        let value = |fill: &f64, figure| Lookup::Value { fill: *fill, evaluate: figure };
         match self {
             Self::Number { fill } | Self::Days { fill, .. } => value(fill, (|value| value) as fn(f64) -> f64),
             Self::Month { fill, .. } => value(fill, |day| date::month_and_weekday(day).0),
@@ -112,41 +111,40 @@ impl Measure {
         }
     }
 
-    /// Reads a column as what this is taken from.
-    fn read(&self, grid: &Grid, column: usize, reading: &Reading) -> Result<Values, TableFault> {
+    /// Parses a column as the type of value that this measure needs.
+    fn read(&self, grid: &Grid, column: usize, parser: &CellParser) -> Result<Values, TableError> {
         let month_first = match self {
-            Self::Number { .. } => return reading.numbers(grid, column).map(Values::Numbers),
+            Self::Number { .. } => return parser.numbers(grid, column).map(Values::Numbers),
             Self::Missing | Self::Text { .. } | Self::OtherText { .. } => {
-                return Ok(Values::Texts(reading.texts(grid, column, usize::MAX).unwrap_or_default()));
+                return Ok(Values::Texts(parser.texts(grid, column, usize::MAX).unwrap_or_default()));
             }
             Self::Days { month_first, .. } | Self::Month { month_first, .. } | Self::Weekday { month_first, .. } => {
                 month_first
             }
         };
-        let order = reading.dates.unwrap_or(if *month_first { DateOrder::MonthFirst } else { DateOrder::DayFirst });
-        // Unless the user names an order, a table that fits only the other one decides for itself, as in a training.
-        let orders = [Some(order), reading.dates.is_none().then_some(order.other())];
-        let days_in = |order| Some(Values::Days(reading.days_in(grid, column, order)?, order));
+        let order = parser.dates.unwrap_or(if *month_first { DateOrder::MonthFirst } else { DateOrder::DayFirst });
+        // Unless the user specified an order, a column that fits only the other order is read in that order, as during training.
+        let orders = [Some(order), parser.dates.is_none().then_some(order.other())];
+        let days_in = |order| Some(Values::Days(parser.days_in(grid, column, order)?, order));
         if let Some(days) = orders.into_iter().flatten().find_map(days_in) {
             return Ok(days);
         }
-        let is_wrong = |(_, cell): &(usize, &str)| !reading.is_missing(cell) && date::read(cell, order).is_none();
+        let is_wrong = |(_, cell): &(usize, &str)| !parser.is_missing(cell) && date::parse(cell, order).is_none();
         let (row, cell) = grid.column(column).enumerate().find(is_wrong).unwrap_or_default();
-        let fault =
-            |what: &str| TableFault::at(grid.line(row), &grid.names()[column], format!("{} {what}", shown(cell)));
-        Err(match date::read(cell, order.other()) {
-            Some(_) if reading.dates.is_some() => {
-                fault("has its day and month in the other order").or_add(Setting::Dates(order.other()))
+        let error =
+            |description: &str| TableError::at(grid.line(row), &grid.names()[column], format!("{} {description}", quoted(cell)));
+        Err(match date::parse(cell, order.other()) {
+            Some(_) if parser.dates.is_some() => {
+                error("has its day and month in the other order").with_remedy(Setting::Dates(order.other()))
             }
-            Some(_) => fault("has its day and month in the other order, which does not fit the whole column"),
-            None if reading.number(cell).is_some() => fault("is a number, not a date: write dates as 2026-01-31"),
-            None => fault("is not a date").or_add(Setting::Missing(cell.to_owned())),
+            Some(_) => error("has its day and month in the other order, which does not fit the whole column"),
+            None if parser.number(cell).is_some() => error("is a number, not a date: write dates as 2026-01-31"),
+            None => error("is not a date").with_remedy(Setting::Missing(cell.to_owned())),
         })
     }
 }
 
-/// The columns of a table that a recipe uses, read as the recipe says. Inputs are made from them on demand, because the
-/// inputs of all rows can be hundreds of times as large as the table.
+/// The parsed columns of a table that a recipe uses. Input features are computed on demand, because those of all rows can be hundreds of times as large as the table.
 #[derive(Debug)]
 pub(crate) struct EncodedTable<'a> {
     pub(crate) columns: Vec<EncodedColumn<'a>>,
@@ -154,40 +152,42 @@ pub(crate) struct EncodedTable<'a> {
 
 #[derive(Debug)]
 pub(crate) struct EncodedColumn<'a> {
-    /// The column's place in the table.
-    pub(crate) place: usize,
+    /// The column's index in the table.
+    pub(crate) index: usize,
     pub(crate) values: Values,
-    /// The inputs that are made from the column; never empty.
+    /// The features derived from the column. There is at least one.
     pub(crate) features: &'a [Feature],
     lookups: Vec<Lookup>,
 }
 
 impl<'a> EncodedTable<'a> {
+    /// Parses the columns that the recipe uses.
+    ///
     /// # Errors
-    /// A column is absent, or holds something else than in the table that was learnt from.
-    pub(crate) fn read(recipe: &'a Recipe, grid: &Grid, reading: &Reading) -> Result<Self, TableFault> {
-        let places: BTreeMap<String, usize> =
-            grid.names().iter().zip(0..).map(|(name, at)| (folded(name), at)).collect();
+    /// Fails if a column is absent or holds a different type of value than in the training table.
+    pub(crate) fn read(recipe: &'a Recipe, grid: &Grid, parser: &CellParser) -> Result<Self, TableError> {
+        let indices: BTreeMap<String, usize> =
+            grid.names().iter().zip(0..).map(|(name, at)| (fold_case(name), at)).collect();
         let column = |features: &'a [Feature]| {
-            // The first measure of a column says what it holds: a mark for missing values stands behind it.
+            // The first measure of a column determines its type, since the missing-value indicator comes after it.
             let Feature { column, measure, .. } = &features[0];
-            let place = *places.get(&folded(column)).ok_or_else(|| TableFault::at(0, column, "the table lacks it"))?;
-            let values = measure.read(grid, place, reading)?;
+            let index = *indices.get(&fold_case(column)).ok_or_else(|| TableError::at(0, column, "the table lacks it"))?;
+            let values = measure.read(grid, index, parser)?;
             let lookups = features.iter().map(|feature| feature.measure.lookup(&values)).collect();
-            Ok(EncodedColumn { place, values, features, lookups })
+            Ok(EncodedColumn { index, values, features, lookups })
         };
         let columns = recipe.features.chunk_by(|one, next| one.column == next.column).map(column);
-        Ok(Self { columns: columns.collect::<Result<_, TableFault>>()? })
+        Ok(Self { columns: columns.collect::<Result<_, TableError>>()? })
     }
 
-    /// The inputs of these rows, in row-major order.
+    /// Returns the input features of these rows, in row-major order.
     pub(crate) fn inputs(&self, rows: impl ExactSizeIterator<Item = usize>) -> Vec<f32> {
         let width: usize = self.columns.iter().map(|column| column.features.len()).sum();
         let mut inputs = Vec::with_capacity(rows.len() * width);
         for row in rows {
             for EncodedColumn { values, features, lookups, .. } in &self.columns {
-                let figures = lookups.iter().map(|lookup| lookup.figure(values, row));
-                inputs.extend(features.iter().zip(figures).map(|(feature, figure)| feature.standard(figure)));
+                let raw_values = lookups.iter().map(|lookup| lookup.evaluate(values, row));
+                inputs.extend(features.iter().zip(raw_values).map(|(feature, value)| feature.standardise(value)));
             }
         }
         inputs
@@ -195,7 +195,7 @@ impl<'a> EncodedTable<'a> {
 }
 
 impl Recipe {
-    /// Names of the columns that are needed, each once.
+    /// Returns the distinct names of the columns that the model needs.
     #[must_use]
     pub fn columns(&self) -> Vec<String> {
         let mut names: Vec<String> = self.features.iter().map(|feature| feature.column.clone()).collect();
@@ -203,14 +203,14 @@ impl Recipe {
         names
     }
 
-    /// Whether a model of this shape takes the inputs and has the outputs.
+    /// Whether the spec's numbers of inputs and outputs match this recipe.
     #[must_use]
     pub fn fits(&self, spec: &TrainingSpec) -> bool {
-        let outputs = if self.task == Target::Regression { 2 } else { self.classes.len() };
+        let outputs = if self.task == PredictionTask::Regression { 2 } else { self.classes.len() };
         self.features.len() == spec.features as usize && outputs == spec.classes as usize
     }
 
-    /// The probability of each class: the softmax of a model's outputs for a row.
+    /// Returns the probability of each class, which is the softmax of the model's outputs for a row.
     #[must_use]
     pub fn probabilities(outputs: &[f32]) -> Vec<f64> {
         let largest = f64::from(outputs.iter().copied().fold(f32::NEG_INFINITY, f32::max));
@@ -219,11 +219,11 @@ impl Recipe {
         weights().map(|weight| weight / sum).collect()
     }
 
-    /// What a model's outputs for a row say: the class with the largest, or the label's value.
+    /// Converts a model's outputs for a row into a prediction: the class with the largest logit, or the regression value.
     #[must_use]
-    pub fn answer(&self, outputs: &[f32]) -> String {
+    pub fn prediction(&self, outputs: &[f32]) -> String {
         match self.task {
-            Target::Classification => {
+            PredictionTask::Classification => {
                 let mut best = 0;
                 for (at, output) in outputs.iter().enumerate() {
                     if *output > outputs[best] {
@@ -232,9 +232,9 @@ impl Recipe {
                 }
                 self.classes.get(best).cloned().unwrap_or_default()
             }
-            Target::Regression => {
+            PredictionTask::Regression => {
                 let mean = outputs.iter().map(|output| f64::from(*output)).sum::<f64>() / outputs.len() as f64;
-                // As exact as the model is.
+                // The value is printed with `f32` precision, like the model's outputs.
                 ((mean * self.label_deviation + self.label_mean) as f32).to_string()
             }
         }
@@ -242,7 +242,7 @@ impl Recipe {
 }
 
 impl Feature {
-    pub(crate) fn standard(&self, figure: f64) -> f32 {
-        ((figure - self.mean) / self.deviation) as f32
+    pub(crate) fn standardise(&self, value: f64) -> f32 {
+        ((value - self.mean) / self.deviation) as f32
     }
 }

@@ -1,23 +1,23 @@
 //! The settings that errors and notes recommend, written as lines of a job file or as command-line options.
 
-use crate::{DateOrder, LabelPlace, Target};
+use crate::{DateOrder, LabelColumn, PredictionTask};
 
 /// One setting that changes how a table is read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Setting {
-    Label(LabelPlace),
-    Task(Target),
+    Label(LabelColumn),
+    Task(PredictionTask),
     Decimal(char),
     Dates(DateOrder),
-    /// A word that stands for a missing value.
+    /// A string that denotes a missing value.
     Missing(String),
-    /// This and the following variants hold the name of a column.
+    /// Excludes the named column. `Keep` and `Verbatim` also hold a column name.
     LeaveOut(String),
     Keep(String),
     Verbatim(String),
 }
 
-/// Where the user can make a setting. Advice must name a place that the user has.
+/// The syntax in which a setting is recommended. It must match how the user invoked the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SettingStyle {
     /// The `[data]` section of a job file.
@@ -27,14 +27,14 @@ pub enum SettingStyle {
 }
 
 impl Setting {
-    /// The setting as a TOML line or as an option with shell quoting.
+    /// Formats the setting as a TOML line or as a shell-quoted option.
     #[must_use]
-    pub fn written(&self, style: SettingStyle) -> String {
+    pub fn render(&self, style: SettingStyle) -> String {
         let (key, value) = match self {
-            Self::Label(LabelPlace::Named(name)) => ("label", name.clone()),
-            Self::Label(LabelPlace::Number(number)) => ("label", number.to_string()),
-            Self::Task(Target::Classification) => ("task", "classification".to_owned()),
-            Self::Task(Target::Regression) => ("task", "regression".to_owned()),
+            Self::Label(LabelColumn::Named(name)) => ("label", name.clone()),
+            Self::Label(LabelColumn::Number(number)) => ("label", number.to_string()),
+            Self::Task(PredictionTask::Classification) => ("task", "classification".to_owned()),
+            Self::Task(PredictionTask::Regression) => ("task", "regression".to_owned()),
             Self::Decimal(sign) => ("decimal", sign.to_string()),
             Self::Dates(DateOrder::DayFirst) => ("dates", "day first".to_owned()),
             Self::Dates(DateOrder::MonthFirst) => ("dates", "month first".to_owned()),
@@ -48,7 +48,7 @@ impl Setting {
         match (style, self) {
             (SettingStyle::Options, Self::Dates(_)) => option(key, &value.replace(' ', "-")),
             (SettingStyle::Options, _) => option(key, &value),
-            (SettingStyle::JobFile, Self::Label(LabelPlace::Number(_))) => format!("{key} = {value}"),
+            (SettingStyle::JobFile, Self::Label(LabelColumn::Number(_))) => format!("{key} = {value}"),
             (SettingStyle::JobFile, _) if self.is_list_entry() => format!("{key} = [{string}]"),
             (SettingStyle::JobFile, _) => format!("{key} = {string}"),
         }
@@ -61,7 +61,7 @@ impl Setting {
     }
 }
 
-/// The value comes from a table and may be pasted into a shell, so anything but a plain word is quoted.
+/// Formats a command-line option. The value comes from a table and may be pasted into a shell, so anything but a plain word is quoted.
 fn option(key: &str, value: &str) -> String {
     let is_plain = !value.is_empty() && value.chars().all(|c| c.is_alphanumeric() || "-_.,/".contains(c));
     let separator = if value.starts_with('-') { '=' } else { ' ' };
@@ -76,13 +76,13 @@ mod tests {
     #[test]
     fn settings_are_written_for_job_files_and_for_shells() {
         for (setting, line, option) in [
-            (Setting::Label(LabelPlace::Number(2)), "label = 2", "--label 2"),
+            (Setting::Label(LabelColumn::Number(2)), "label = 2", "--label 2"),
             (Setting::Dates(DateOrder::DayFirst), "dates = \"day first\"", "--dates day-first"),
             (Setting::Missing("-999".into()), "missing = [\"-999\"]", "--missing=-999"),
             (Setting::LeaveOut("it's $(x)".into()), "leave_out = [\"it's $(x)\"]", r"--leave-out 'it'\''s $(x)'"),
         ] {
             assert_eq!(
-                [SettingStyle::JobFile, SettingStyle::Options].map(|style| setting.written(style)),
+                [SettingStyle::JobFile, SettingStyle::Options].map(|style| setting.render(style)),
                 [line, option]
             );
         }

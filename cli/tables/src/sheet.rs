@@ -1,27 +1,27 @@
-//! Cells of a binary format, written as CSV of bounded size.
+//! Writes the cells of a binary table format as CSV of bounded size.
 
-use crate::{TableFault, text::TEXT_BYTES_MAX};
+use crate::{TableError, text::TEXT_BYTES_MAX};
 use std::iter::repeat_n;
 
-/// CSV in which each row stands on the line of its number.
+/// A CSV writer that puts each row on the line of its row number.
 #[derive(Debug, Default)]
 pub(crate) struct Sheet {
     text: String,
-    /// Where the last cell was written, both from 0.
+    /// The row of the last cell written. Rows and columns are counted from 0.
     row: usize,
     column: usize,
-    /// The last column that any row has had so far.
+    /// The highest column index of any row so far.
     column_last: usize,
 }
 
 impl Sheet {
-    /// Writes a cell behind all earlier ones. Empty cells need not be written.
-    pub(crate) fn put(&mut self, row: usize, column: usize, value: &str) -> Result<(), TableFault> {
+    /// Writes a cell, which must come after all earlier ones. Empty cells may be skipped.
+    pub(crate) fn put(&mut self, row: usize, column: usize, value: &str) -> Result<(), TableError> {
         if (row, column) < (self.row, self.column) {
-            return Err(TableFault::unreadable("its cells are out of order"));
+            return Err(TableError::unreadable("its cells are out of order"));
         }
         if (self.text.len() + value.len()) as u64 > TEXT_BYTES_MAX {
-            return Err(TableFault::too_large(format_args!("{} MiB of text", TEXT_BYTES_MAX >> 20)));
+            return Err(TableError::too_large(format_args!("{} MiB of text", TEXT_BYTES_MAX >> 20)));
         }
         if row > self.row {
             self.end_rows(row - self.row);
@@ -30,7 +30,7 @@ impl Sheet {
         (self.column, self.column_last) = (column, self.column_last.max(column));
         // Without quotation marks, a null in a table of one column would be an empty line.
         if value.contains([',', '"', '\n', '\r']) || (value.is_empty() && column == 0) {
-            // Line ends would make two lines of a row.
+            // Line breaks are replaced, because they would split a row over two lines.
             self.text.extend(["\"", &value.replace(['\n', '\r'], " ").replace('"', "\"\""), "\""]);
         } else {
             self.text.push_str(value);
@@ -43,7 +43,7 @@ impl Sheet {
         self.text
     }
 
-    /// A row whose last values are missing is filled up, or it would be refused as too short.
+    /// Ends the current row and advances by `rows` rows. A short row is padded, because the parser would otherwise reject it.
     fn end_rows(&mut self, rows: usize) {
         self.text.extend(repeat_n(',', self.column_last - self.column).chain(repeat_n('\n', rows)));
         (self.row, self.column) = (self.row + rows, 0);

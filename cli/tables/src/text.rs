@@ -1,33 +1,32 @@
-//! The text of a file: compression, byte order marks, encodings and line ends are gone after this.
+//! Decodes a file into plain text, removing compression, byte order marks and differences in encoding and line endings.
 
-use crate::TableFault;
+use crate::TableError;
 use encoding_rs::{UTF_16BE, UTF_16LE, WINDOWS_1252};
 use flate2::read::MultiGzDecoder;
 use std::{borrow::Cow, io::Read as _};
 use unicode_normalization::{UnicodeNormalization as _, is_nfkc};
 
-/// Longest text of a table, bytes, after decompression.
+/// The maximum size of a table's text in bytes, after decompression.
 pub const TEXT_BYTES_MAX: u64 = 256 << 20;
 
 const GZIP: &[u8] = &[0x1f, 0x8b];
 
-/// UTF-8 with line feeds alone. Bytes that are neither UTF-16 with its mark nor valid UTF-8 are Windows-1252, in which every
-/// byte means something.
+/// Decodes bytes into UTF-8 with LF line endings. Input that is neither UTF-16 with a byte order mark nor valid UTF-8 is read as Windows-1252, in which every byte is valid.
 ///
 /// # Errors
-/// It is too long, damaged, or no text.
-pub fn plain(bytes: &[u8]) -> Result<String, TableFault> {
+/// Fails if the input is too long, damaged or not text.
+pub fn plain(bytes: &[u8]) -> Result<String, TableError> {
     let mut unpacked = Vec::new();
     let bytes = if bytes.starts_with(GZIP) {
         let read = MultiGzDecoder::new(bytes).take(TEXT_BYTES_MAX + 1).read_to_end(&mut unpacked);
-        read.map_err(|error| TableFault::whole(format!("the gzip stream is damaged: {error}")))?;
+        read.map_err(|error| TableError::general(format!("the gzip stream is damaged: {error}")))?;
         unpacked.as_slice()
     } else {
         bytes
     };
     if bytes.len() as u64 > TEXT_BYTES_MAX {
-        let most = TEXT_BYTES_MAX >> 20;
-        return Err(TableFault::whole(format!("the table has more than {most} MiB of text: take a part of its rows")));
+        let limit = TEXT_BYTES_MAX >> 20;
+        return Err(TableError::general(format!("the table has more than {limit} MiB of text: use a subset of its rows")));
     }
     let text: Cow<'_, str> = match bytes {
         [0xff, 0xfe, rest @ ..] => UTF_16LE.decode_without_bom_handling(rest).0,
@@ -41,13 +40,13 @@ pub fn plain(bytes: &[u8]) -> Result<String, TableFault> {
         }
     };
     if text.contains('\0') {
-        return Err(TableFault::whole("this is no text: save the table as CSV"));
+        return Err(TableError::general("this is not a text file: save the table as CSV"));
     }
     Ok(if text.contains('\r') { text.replace("\r\n", "\n").replace('\r', "\n") } else { text.into_owned() })
 }
 
-/// A name or a text as it is kept: one spelling of each character (NFKC), single spaces, nothing that steers a terminal.
-pub(crate) fn tidy(text: &str) -> Cow<'_, str> {
+/// Normalises a name or text: it applies NFKC, collapses white space and removes control characters.
+pub(crate) fn normalise(text: &str) -> Cow<'_, str> {
     let text = text.trim();
     let plain = |c: char| !c.is_control() && (!c.is_whitespace() || c == ' ');
     if text.chars().all(plain) && !text.contains("  ") && is_nfkc(text) {
@@ -57,10 +56,10 @@ pub(crate) fn tidy(text: &str) -> Cow<'_, str> {
     composed.split_whitespace().collect::<Vec<_>>().join(" ").into()
 }
 
-/// The same without case: what names and texts are compared by.
-pub(crate) fn folded(text: &str) -> String {
-    // Of some letters only the lower case has a single spelling.
-    tidy(&tidy(text).to_lowercase()).into_owned()
+/// Normalises and lower-cases a name or text for comparison.
+pub(crate) fn fold_case(text: &str) -> String {
+    // The text is normalised again, because some letters have a composed form only in lower case.
+    normalise(&normalise(text).to_lowercase()).into_owned()
 }
 
 #[cfg(test)]
@@ -86,9 +85,9 @@ mod tests {
     }
 
     #[test]
-    fn names_are_compared_without_what_nobody_sees() {
-        assert_eq!(folded("  \u{fb01}sh \u{a0} \t Size"), "fish size");
-        assert_eq!(folded("Cafe\u{301}"), folded("CAFÉ"));
-        assert_eq!(tidy("Ａ\u{1b}[2J"), "A [2J");
+    fn names_are_compared_without_invisible_differences() {
+        assert_eq!(fold_case("  \u{fb01}sh \u{a0} \t Size"), "fish size");
+        assert_eq!(fold_case("Cafe\u{301}"), fold_case("CAFÉ"));
+        assert_eq!(normalise("Ａ\u{1b}[2J"), "A [2J");
     }
 }

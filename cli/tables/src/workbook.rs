@@ -1,48 +1,48 @@
-//! Workbooks (`.xlsx`, `.xls`, `.ods`), sheet by sheet as the CSV that they would be saved as, with points before fractions.
+//! Converts each sheet of a workbook (`.xlsx`, `.xls`, `.ods`) into the equivalent CSV, with decimal points.
 
-use crate::{COLUMNS_MAX, TableFault, sheet::Sheet};
+use crate::{COLUMNS_MAX, TableError, sheet::Sheet};
 use calamine::{Data, Ods, Reader, SheetType, Xls, Xlsx};
 use std::{fmt::Display, io::Cursor};
 
-/// Largest workbook, bytes: its text is several times as long.
+/// The maximum size of a workbook in bytes. Its text is several times as large.
 const BYTES_MAX: usize = 128 << 20;
-/// How `.xlsx` and `.ods` begin.
+/// The magic bytes of `.xlsx` and `.ods` files.
 const ZIP: &[u8] = b"PK\x03\x04";
-/// How `.xls` begins.
+/// The magic bytes of `.xls` files.
 const COMPOUND_FILE: &[u8] = b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1";
-/// Excel has no more rows.
+/// The maximum number of rows in an Excel sheet.
 const ROWS_MAX: usize = 1 << 20;
 
-pub(crate) fn is_one(bytes: &[u8]) -> bool {
+pub(crate) fn is_workbook(bytes: &[u8]) -> bool {
     bytes.starts_with(ZIP) || bytes.starts_with(COMPOUND_FILE)
 }
 
-/// The text of each sheet in their order. A row stands on the line of its number.
-pub(crate) fn sheets(bytes: &[u8]) -> Result<Vec<String>, TableFault> {
-    let most = BYTES_MAX >> 20;
+/// Returns the CSV text of each sheet, in order. Each row is on the line of its row number.
+pub(crate) fn sheets(bytes: &[u8]) -> Result<Vec<String>, TableError> {
+    let limit = BYTES_MAX >> 20;
     if bytes.len() > BYTES_MAX {
-        return Err(TableFault::whole(format!(
-            "a workbook of more than {most} MiB is not taken: save the sheet as CSV"
+        return Err(TableError::general(format!(
+            "a workbook may have at most {limit} MiB: save the sheet as CSV"
         )));
     }
     if bytes.starts_with(COMPOUND_FILE) {
-        return loaded::<Xls<_>>(bytes);
+        return read_whole_sheets::<Xls<_>>(bytes);
     }
     // OpenDocument prescribes the name of the archive's first file, which follows a header of 30 bytes.
     if bytes.get(30..).is_some_and(|name| name.starts_with(b"mimetype")) {
-        return loaded::<Ods<_>>(bytes);
+        return read_whole_sheets::<Ods<_>>(bytes);
     }
-    streamed(bytes)
+    read_streaming(bytes)
 }
 
-/// Cell by cell, since a sheet may have one far out and nothing between.
-fn streamed(bytes: &[u8]) -> Result<Vec<String>, TableFault> {
-    let mut book = Xlsx::new(Cursor::new(bytes)).map_err(TableFault::unreadable)?;
+/// Reads an `.xlsx` file cell by cell, since a sparse sheet may have a single cell very far from the rest.
+fn read_streaming(bytes: &[u8]) -> Result<Vec<String>, TableError> {
+    let mut book = Xlsx::new(Cursor::new(bytes)).map_err(TableError::unreadable)?;
     let mut texts = Vec::new();
     for name in worksheets(book.sheets_metadata()) {
-        let mut cells = book.worksheet_cells_reader(&name).map_err(TableFault::unreadable)?;
+        let mut cells = book.worksheet_cells_reader(&name).map_err(TableError::unreadable)?;
         let mut sheet = Sheet::default();
-        while let Some(cell) = cells.next_cell().map_err(TableFault::unreadable)? {
+        while let Some(cell) = cells.next_cell().map_err(TableError::unreadable)? {
             let (row, column) = cell.get_position();
             put(&mut sheet, row as usize, column as usize, &cell.get_value().clone().into())?;
         }
@@ -51,12 +51,12 @@ fn streamed(bytes: &[u8]) -> Result<Vec<String>, TableFault> {
     Ok(texts)
 }
 
-/// The formats of which calamine reads only whole sheets.
-fn loaded<'a, Book: Reader<Cursor<&'a [u8]>, Error: Display>>(bytes: &'a [u8]) -> Result<Vec<String>, TableFault> {
-    let mut book = Book::new(Cursor::new(bytes)).map_err(TableFault::unreadable)?;
+/// Reads a format for which calamine can only load whole sheets.
+fn read_whole_sheets<'a, Book: Reader<Cursor<&'a [u8]>, Error: Display>>(bytes: &'a [u8]) -> Result<Vec<String>, TableError> {
+    let mut book = Book::new(Cursor::new(bytes)).map_err(TableError::unreadable)?;
     let mut texts = Vec::new();
     for name in worksheets(book.sheets_metadata()) {
-        let cells = book.worksheet_range(&name).map_err(TableFault::unreadable)?;
+        let cells = book.worksheet_range(&name).map_err(TableError::unreadable)?;
         let (top, left) = cells.start().unwrap_or_default();
         let mut sheet = Sheet::default();
         for (row, column, value) in cells.used_cells() {
@@ -67,27 +67,27 @@ fn loaded<'a, Book: Reader<Cursor<&'a [u8]>, Error: Display>>(bytes: &'a [u8]) -
     Ok(texts)
 }
 
-/// Names of the sheets that have cells, as those of charts have not.
+/// Returns the names of the worksheets, skipping chart sheets.
 fn worksheets(all: &[calamine::Sheet]) -> Vec<String> {
     all.iter().filter(|sheet| sheet.typ == SheetType::WorkSheet).map(|sheet| sheet.name.clone()).collect()
 }
 
-fn put(sheet: &mut Sheet, row: usize, column: usize, value: &Data) -> Result<(), TableFault> {
-    let value = written(value);
+fn put(sheet: &mut Sheet, row: usize, column: usize, value: &Data) -> Result<(), TableError> {
+    let value = format_cell(value);
     if value.is_empty() {
         return Ok(());
     }
     if row >= ROWS_MAX || column >= COLUMNS_MAX {
-        return Err(TableFault::too_large(format_args!("{ROWS_MAX} rows or {COLUMNS_MAX} columns")));
+        return Err(TableError::too_large(format_args!("{ROWS_MAX} rows or {COLUMNS_MAX} columns")));
     }
     sheet.put(row, column, &value)
 }
 
-/// A cell as a CSV file has it; dates as ISO has them.
-pub(crate) fn written(value: &Data) -> String {
+/// Formats a cell for CSV, with dates in ISO 8601.
+pub(crate) fn format_cell(value: &Data) -> String {
     match value {
         Data::Int(value) => value.to_string(),
-        // Written out, these would have more digits than a number may have.
+        // Without an exponent, these values would be too long for the number parser.
         Data::Float(value) if value.is_normal() && !(1e-30..1e30).contains(&value.abs()) => format!("{value:e}"),
         Data::Float(value) => value.to_string(),
         Data::String(text) | Data::DateTimeIso(text) | Data::DurationIso(text) => text.clone(),

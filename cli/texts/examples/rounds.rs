@@ -1,19 +1,16 @@
-//! What rounds cost a language model: the story model's held-back loss after the same number of examples, shared out in several ways.
+//! Measures how DiLoCo rounds affect a language model: the story model's validation loss after the same number of examples, distributed in different ways.
 //!
-//! `cargo run --release -p matrixai-texts --example rounds -- STEPS CASE…` takes the examples of so many steps of four. A case is
-//! `MACHINES,BATCH,ROUNDS,OUTER_RATE,OUTER_MOMENTUM`, with the batch of one machine.
-//! With `,carried` behind it each machine keeps AdamW's moments and warms up only once, which no cluster can, since nobody else could
-//! replay its segment. All else is as `train` has it. Each case takes one thread; `SEED` in the environment gives other draws.
+//! `cargo run --release -p matrixai-texts --example rounds -- STEPS CASE…` trains on as many examples as `STEPS` steps with batch size 4. A case is `MACHINES,BATCH,ROUNDS,OUTER_RATE,OUTER_MOMENTUM`, where `BATCH` is per machine. With the suffix `,carried`, each machine keeps its AdamW moments across rounds and warms up only once. A cluster cannot do that, since nobody else could replay the segment. All other settings match `train`. Each case uses one thread, and the environment variable `SEED` changes the random seed.
 #![set_memory_limit(clippy::print_stdout, clippy::unwrap_used)]
 
-use matrixai_kernels::Unpaced;
+use matrixai_kernels::Unthrottled;
 use matrixai_language::{
     rounds::{
         checkpoint::{self, DeltaSum, LanguageCheckpoint},
-        course::Course,
+        run::TrainingRun,
         delta,
     },
-    tokens::TokenSet,
+    tokens::TokenDataset,
     transformer::Transformer,
 };
 use matrixai_protocol::{
@@ -23,7 +20,7 @@ use matrixai_protocol::{
 use matrixai_texts::{
     examples::Tokenized,
     records,
-    scratch::{self, SizeWishes},
+    scratch::{self, ModelSizeOptions},
     stories,
     tokenizer::ModelTokenizer,
 };
@@ -32,35 +29,35 @@ use std::{env, thread};
 
 const SEQUENCE: u32 = 64;
 const BATCH: u32 = 4;
-const HELD_BACK: u32 = 256;
+const VALIDATION_EXAMPLES: u32 = 256;
 
 fn main() {
     let args: Vec<String> = env::args().skip(1).collect();
     let steps: u32 = args.first().and_then(|steps| steps.parse().ok()).expect("STEPS CASE…");
     let seed: u64 = env::var("SEED").map_or(0, |seed| seed.parse().expect("SEED is a number"));
-    let records = records::of_prose(&stories::written(stories::EXAMPLE_BYTES));
+    let records = records::split_prose(&stories::generate(stories::EXAMPLE_BYTES));
     let (files, vocabulary) = scratch::tokenizer(&records, None).unwrap();
     let examples = Tokenized::of_records(&records, &mut ModelTokenizer::new(&files).unwrap(), SEQUENCE as usize);
-    let tokens = &examples.unwrap().to_set(HELD_BACK as usize, seed, [0; 32]).unwrap();
-    let size = SizeWishes { layers: Some(3), width: Some(128), heads: Some(4), inner: Some(344) };
+    let tokens = &examples.unwrap().to_dataset(VALIDATION_EXAMPLES as usize, seed, [0; 32]).unwrap();
+    let size = ModelSizeOptions { layers: Some(3), width: Some(128), heads: Some(4), inner: Some(344) };
     let decoder = &scratch::decoder(size, tokens.tokens(), vocabulary, SEQUENCE).unwrap();
     for cases in args[1..].chunks(thread::available_parallelism().map_or(1, usize::from)) {
         thread::scope(|scope| {
             for case in cases {
                 scope.spawn(move || {
-                    let (context, carried) = ordered(case, steps, decoder, tokens, seed);
-                    println!("{case}: {:.4}", held_back_loss(&Course::new(&context, tokens), carried));
+                    let (context, carried) = parse_case(case, steps, decoder, tokens, seed);
+                    println!("{case}: {:.4}", validation_loss(&TrainingRun::new(&context, tokens), carried));
                 });
             }
         });
     }
 }
 
-/// A case's training, and whether moments are carried in it.
-fn ordered(case: &str, steps: u32, decoder: &Decoder, tokens: &TokenSet, seed: u64) -> (Context, bool) {
-    let (figures, carried) = case.strip_suffix(",carried").map_or((case, false), |figures| (figures, true));
-    let figures: Vec<f64> = figures.split(',').map(|figure| figure.parse().expect("a number")).collect();
-    let [machines, batch, rounds, outer_rate, outer_momentum] = figures[..] else {
+/// Builds the training context for a case, and returns whether AdamW moments carry over between rounds.
+fn parse_case(case: &str, steps: u32, decoder: &Decoder, tokens: &TokenDataset, seed: u64) -> (Context, bool) {
+    let (fields, carried) = case.strip_suffix(",carried").map_or((case, false), |fields| (fields, true));
+    let fields: Vec<f64> = fields.split(',').map(|field| field.parse().expect("a number")).collect();
+    let [machines, batch, rounds, outer_rate, outer_momentum] = fields[..] else {
         panic!("{case} has not five numbers")
     };
     let (machines, batch, rounds) = (machines as u32, batch as u32, rounds as u32);
@@ -81,7 +78,7 @@ fn ordered(case: &str, steps: u32, decoder: &Decoder, tokens: &TokenSet, seed: u
         schedule,
         sequence: SEQUENCE,
         mean_tokens: tokens.mean_tokens(),
-        watched: HELD_BACK,
+        watched: VALIDATION_EXAMPLES,
         patience: 0,
         papers: None,
     };
@@ -96,26 +93,26 @@ fn ordered(case: &str, steps: u32, decoder: &Decoder, tokens: &TokenSet, seed: u
     (Context { spec, job: [0; 20], beacon: [0; 32] }, carried)
 }
 
-/// Of the last checkpoint, nats a token.
-fn held_back_loss(course: &Course<'_>, carried: bool) -> f64 {
-    let model = |_| Transformer::new(course.language, &[], None, &course.weights_seed(), 1).unwrap();
-    let mut models: Vec<Transformer> = (0..course.spec.virtual_workers).map(model).collect();
-    let mut made = LanguageCheckpoint::first(models[0].trained());
-    for round in 0..course.spec.rounds {
-        let (mut sum, start) = (DeltaSum::new(course), made.weights.as_slice());
+/// Trains a case and returns the validation loss of its last checkpoint, in nats per token.
+fn validation_loss(training_run: &TrainingRun<'_>, carried: bool) -> f64 {
+    let model = |_| Transformer::new(training_run.language, &[], None, &training_run.weights_seed(), 1).unwrap();
+    let mut models: Vec<Transformer> = (0..training_run.spec.virtual_workers).map(model).collect();
+    let mut latest = LanguageCheckpoint::first(models[0].trained());
+    for round in 0..training_run.spec.rounds {
+        let (mut sum, start) = (DeltaSum::new(training_run), latest.weights.as_slice());
         for (virtual_worker, model) in (0..).zip(&mut models) {
             if carried {
-                model.move_to(start);
+                model.set_parameters(start);
             } else {
                 model.restart(start);
             }
-            for (step, batch) in (0..).zip(course.batches(round, virtual_worker)) {
-                assert!(model.step(&batch, course.rate(round, step), &mut Unpaced).unwrap().finite, "it diverged");
+            for (step, batch) in (0..).zip(training_run.batches(round, virtual_worker)) {
+                assert!(model.step(&batch, training_run.rate(round, step), &mut Unthrottled).unwrap().finite, "it diverged");
             }
-            sum.add(course, &delta::between(course.language, start, model.trained())).unwrap();
+            sum.add(training_run, &delta::between(training_run.language, start, model.trained())).unwrap();
         }
-        made = made.next(course, &sum);
+        latest = latest.next(training_run, &sum);
     }
-    let (reading, _) = checkpoint::read(course, &mut models[0], made.weights.as_slice(), None, &mut Unpaced).unwrap();
+    let (reading, _) = checkpoint::evaluate(training_run, &mut models[0], latest.weights.as_slice(), None, &mut Unthrottled).unwrap();
     f64::from(reading.held_back_loss_e6.unwrap()) / 1e6
 }

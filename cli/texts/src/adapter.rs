@@ -1,17 +1,17 @@
-//! The `adapter_config.json` of `peft`, and the names by which it calls a block's linear layers.
+//! Reads and writes PEFT's `adapter_config.json`, and maps PEFT's module names to a block's linear layers.
 
 use crate::{
     entries::{Entries, unsupported},
-    fault::{Result, TextFault, quoted},
+    error::{Result, TextError, quoted},
 };
 use matrixai_protocol::language::{E12, Family, Lora, Projection};
 use serde_json::{Value, json};
 
 const ALL: &str = "all-linear";
-/// What `peft` takes where rank or alpha are not said.
+/// PEFT's default for both the LoRA rank and alpha.
 const PEFT_DEFAULT: u32 = 8;
-/// Entries that say nothing of the arithmetic, whatever their value. All others are off when false or empty.
-const HARMLESS: [&str; 8] = [
+/// Config entries that never affect the computation. Any other unknown entry is accepted only if it is false or empty.
+const IGNORED: [&str; 8] = [
     "auto_mapping",
     "fan_in_fan_out",
     "inference_mode",
@@ -24,30 +24,32 @@ const HARMLESS: [&str; 8] = [
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdapterConfig {
-    /// The base model: its name at a hub or its folder, and its revision.
+    /// The base model's Hub name or directory. `revision` is its Hub revision.
     pub base: Option<String>,
     pub revision: Option<String>,
     pub rank: u32,
     pub alpha_e12: u64,
-    /// As [`targets`] reads them.
+    /// The target module names, in the form that [`targets`] resolves.
     pub targets: Vec<String>,
-    /// Whether it asks for dropout, which no training here has.
+    /// Whether the config asks for dropout, which MatrixAI does not apply.
     pub dropout: bool,
 }
 
 impl AdapterConfig {
+    /// Parses an `adapter_config.json`.
+    ///
     /// # Errors
-    /// Names the entry that makes it another kind of adapter than plain LoRA on every block.
+    /// Names the entry that makes the adapter anything other than plain LoRA on every block.
     pub fn parse(json: &str) -> Result<Self> {
         let mut entries = Entries::parse(json)?;
-        entries.only("peft_type", &[json!("LORA")])?;
-        entries.only("task_type", &[json!("CAUSAL_LM")])?;
-        entries.only("bias", &[json!("none")])?;
-        // Other beginnings, such as PiSSA, change the base model's weights.
-        entries.only("init_lora_weights", &[json!(true), json!(false), json!("gaussian"), json!("orthogonal")])?;
-        ["use_dora", "use_rslora", "lora_bias"].iter().try_for_each(|name| entries.only(name, &[json!(false)]))?;
-        entries.only("modules_to_save", &[json!([])])?;
-        entries.only("layers_to_transform", &[json!([])])?;
+        entries.require_one_of("peft_type", &[json!("LORA")])?;
+        entries.require_one_of("task_type", &[json!("CAUSAL_LM")])?;
+        entries.require_one_of("bias", &[json!("none")])?;
+        // Other initialisation methods, such as PiSSA, change the base model's weights.
+        entries.require_one_of("init_lora_weights", &[json!(true), json!(false), json!("gaussian"), json!("orthogonal")])?;
+        ["use_dora", "use_rslora", "lora_bias"].iter().try_for_each(|name| entries.require_one_of(name, &[json!(false)]))?;
+        entries.require_one_of("modules_to_save", &[json!([])])?;
+        entries.require_one_of("layers_to_transform", &[json!([])])?;
         let modules = entries.take("target_modules").unwrap_or_default();
         let targets = match &modules {
             Value::Array(names) => names.iter().map(|name| name.as_str().map(str::to_owned)).collect(),
@@ -56,20 +58,20 @@ impl AdapterConfig {
         let config = Self {
             base: entries.text("base_model_name_or_path")?.filter(|base| !base.is_empty()),
             revision: entries.text("revision")?,
-            rank: entries.whole("r")?.unwrap_or(PEFT_DEFAULT),
+            rank: entries.integer("r")?.unwrap_or(PEFT_DEFAULT),
             alpha_e12: entries.e12("lora_alpha")?.unwrap_or(u64::from(PEFT_DEFAULT) * E12),
             targets: targets.ok_or_else(|| unsupported("target_modules", &modules))?,
             dropout: entries.any_positive(&["lora_dropout"])?,
         };
         entries
-            .finish(|name, value| HARMLESS.contains(&name) || [json!(false), json!({}), json!([])].contains(value))?;
+            .finish(|name, value| IGNORED.contains(&name) || [json!(false), json!({}), json!([])].contains(value))?;
         Ok(config)
     }
 }
 
-/// The `adapter_config.json` of adapters on a base model, with only such entries as old versions of `peft` know, too.
+/// Returns the `adapter_config.json` of a LoRA adapter, using only entries that old PEFT versions also know.
 #[must_use]
-pub fn written(lora: &Lora, family: Family, base: &str, revision: Option<&str>) -> String {
+pub fn config_json(lora: &Lora, family: Family, base: &str, revision: Option<&str>) -> String {
     let whole = lora.alpha_e12.is_multiple_of(E12);
     let config = json!({
         "peft_type": "LORA",
@@ -87,25 +89,25 @@ pub fn written(lora: &Lora, family: Family, base: &str, revision: Option<&str>) 
     format!("{config:#}\n")
 }
 
-/// The projections that these names mean, ascending. As in `peft`, a name is the end of a layer's path: GPT-2's `c_proj` means two.
+/// Resolves module names to projections, in ascending order. As in PEFT, a name matches the end of a layer's path, so GPT-2's `c_proj` matches two layers.
 ///
 /// # Errors
-/// A name that means none.
+/// Fails if a name matches no projection.
 pub fn targets(family: Family, wanted: &[String]) -> Result<Vec<Projection>> {
     let ends = |path: &str, end: &str| format!(".{path}").ends_with(&format!(".{end}"));
-    let means = |name: &str, projection: Projection| {
+    let matches_projection = |name: &str, projection: Projection| {
         let path = path(family, projection);
         name == ALL || ends(path, name) || ends(name, path)
     };
     let all = family.projections();
-    if let Some(name) = wanted.iter().find(|name| !all.iter().any(|projection| means(name, *projection))) {
+    if let Some(name) = wanted.iter().find(|name| !all.iter().any(|projection| matches_projection(name, *projection))) {
         let known = names(family, all).join(", ");
-        return Err(TextFault::new(format!("{:?} is no target in this model, which has {known}", quoted(name))));
+        return Err(TextError::new(format!("{:?} is not a LoRA target in this model, which has {known}", quoted(name))));
     }
-    Ok(all.iter().copied().filter(|projection| wanted.iter().any(|name| means(name, *projection))).collect())
+    Ok(all.iter().copied().filter(|projection| wanted.iter().any(|name| matches_projection(name, *projection))).collect())
 }
 
-/// The shortest names that mean just these projections.
+/// Returns the shortest module names that match exactly these projections.
 #[must_use]
 pub fn names(family: Family, projections: &[Projection]) -> Vec<&'static str> {
     let paths = projections.iter().map(|projection| path(family, *projection));

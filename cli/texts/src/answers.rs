@@ -3,21 +3,21 @@
 //! A template is a program, so both questions are answered by rendering variants of the chat and comparing the results.
 
 use crate::{
-    fault::{Result, TextFault},
+    error::{Result, TextError},
     json::Json,
     records::{ASSISTANT, Chat, ChatMessage, USER},
     template::ChatTemplate,
 };
 use std::ops::Range;
 
-/// A word that no template writes by itself. It has only digits, so that it survives escaping and changes of case.
+/// A marker that no template writes by itself. It has only digits, so that it survives escaping and changes of case.
 const PROBE: &str = "730194628507";
 
-/// A chat as the model is trained on it.
+/// A chat rendered as training text.
 #[derive(Debug)]
 pub(crate) struct RenderedChat {
     pub(crate) text: String,
-    /// The bytes of each answer that is learnt, from where the model would begin to write to its end token.
+    /// The byte range of each answer that contributes to the loss, from where the model would start generating to its EOS token.
     pub(crate) answers: Vec<Range<usize>>,
     /// Whether the template would have rewritten the last answer, for example by removing its reasoning.
     pub(crate) last_is_verbatim: bool,
@@ -26,25 +26,25 @@ pub(crate) struct RenderedChat {
 }
 
 impl RenderedChat {
-    /// The chat's last message must be an answer, and must not be its first.
+    /// Renders a chat. Its last message must be an answer, and must not be its first message.
     pub(crate) fn of(chat: &Chat, template: &ChatTemplate) -> Result<Self> {
         let (messages, last) = (&chat.messages, chat.messages.len() - 1);
         let mut text = template.render(messages, &chat.tools, false)?;
         check_complete(messages, &chat.tools, template, false)?;
-        let framed = Answer { chat, template, place: last }.locate(&text, 0)?;
+        let framed = Answer { chat, template, position: last }.locate(&text, 0)?;
         let last_is_verbatim = framed.is_none();
         let last_answer = match framed {
             Some(range) => range,
             None => {
                 let range;
-                (text, range) = Answer { chat, template, place: last }.verbatim()?;
+                (text, range) = Answer { chat, template, position: last }.verbatim()?;
                 range
             }
         };
         let (mut answers, mut has_rewritten_context) = (Vec::<Range<usize>>::new(), false);
-        for place in (1..last).filter(|place| messages[*place].is_target()) {
+        for position in (1..last).filter(|position| messages[*position].is_target()) {
             let from = answers.last().map_or(0, |before| before.end);
-            match (Answer { chat, template, place }).locate(&text[..last_answer.start], from)? {
+            match (Answer { chat, template, position }).locate(&text[..last_answer.start], from)? {
                 Some(range) => answers.push(range),
                 None => has_rewritten_context = true,
             }
@@ -54,51 +54,51 @@ impl RenderedChat {
     }
 }
 
-/// The text after which the model writes its answer to these messages.
+/// Renders the generation prompt after which the model answers these messages.
 pub(crate) fn prompt(messages: &[ChatMessage], template: &ChatTemplate) -> Result<String> {
     let text = template.render(messages, &[], true)?;
     check_complete(messages, &[], template, true).map(|()| text)
 }
 
-/// The text that the template writes after an answer.
+/// Returns the text that the template writes after an answer.
 pub(crate) fn answer_suffix(template: &ChatTemplate) -> Option<String> {
     let chat = Chat { messages: vec![ChatMessage::new(USER, "?"), ChatMessage::new(ASSISTANT, "")], tools: Vec::new() };
-    Answer { chat: &chat, template, place: 1 }.frame().ok().map(|(_, suffix)| suffix)
+    Answer { chat: &chat, template, position: 1 }.frame().ok().map(|(_, suffix)| suffix)
 }
 
 /// One answer of a chat.
 struct Answer<'a> {
     chat: &'a Chat,
     template: &'a ChatTemplate,
-    place: usize,
+    position: usize,
 }
 
 impl Answer<'_> {
-    /// The answer's bytes in `text`, not before `from`. There are none if the template has rewritten the answer.
+    /// Finds the answer's byte range in `text`, starting at `from`. Returns `None` if the template has rewritten the answer.
     fn locate(&self, text: &str, from: usize) -> Result<Option<Range<usize>>> {
         let Chat { messages, tools } = self.chat;
-        let content = messages[self.place].content.trim();
+        let content = messages[self.position].content.trim();
         let start = common_prefix(text, &self.prompt()?).max(from);
-        let end = match self.place + 1 == messages.len() {
+        let end = match self.position + 1 == messages.len() {
             true => text.len(),
-            false => common_prefix(text, &self.template.render(&messages[..=self.place], tools, false)?),
+            false => common_prefix(text, &self.template.render(&messages[..=self.position], tools, false)?),
         };
         if let Some(answer) =
             text.get(start..end).filter(|answer| !answer.trim().is_empty() && answer.contains(content))
         {
             return Ok(Some(start..start + answer.trim_end().len()));
         }
-        // Some templates frame the last turn differently from earlier ones, so the shorter renderings are no prefixes of the whole.
+        // Some templates frame the last turn differently from earlier ones, so the shorter renderings are not prefixes of the whole.
         let (before, suffix) = self.frame()?;
         let (from, answer) = (common_prefix(text, &before).max(from), format!("{content}{suffix}"));
         let found = text[from..].find(&answer).filter(|_| !suffix.is_empty());
         Ok(found.map(|offset| from + offset..from + offset + answer.len()))
     }
 
-    /// The prompt followed by the answer as it was written, and the answer's bytes.
+    /// Returns the prompt followed by the unmodified answer, and the answer's byte range.
     fn verbatim(&self) -> Result<(String, Range<usize>)> {
         let (prompt, (before, suffix)) = (self.prompt()?, self.frame()?);
-        let mut content = self.chat.messages[self.place].content.as_str();
+        let mut content = self.chat.messages[self.position].content.as_str();
         // The prompt of a reasoning model ends with `<think>`, which the answer in the data begins with, too.
         let opening = &prompt[common_prefix(&prompt, &before)..];
         if let Some(rest) = content.trim_start().strip_prefix(opening.trim()).filter(|_| !opening.trim().is_empty()) {
@@ -110,47 +110,47 @@ impl Answer<'_> {
     }
 
     fn prompt(&self) -> Result<String> {
-        self.template.render(&self.chat.messages[..self.place], &self.chat.tools, true)
+        self.template.render(&self.chat.messages[..self.position], &self.chat.tools, true)
     }
 
-    /// The text before and after the answer's content when the chat ends with this answer. Trailing white space is not learnt.
+    /// Returns the text before and after the answer's content when the chat ends with this answer. Trailing white space is not trained on.
     fn frame(&self) -> Result<(String, String)> {
-        let mut messages = self.chat.messages[..=self.place].to_vec();
-        PROBE.clone_into(&mut messages[self.place].content);
+        let mut messages = self.chat.messages[..=self.position].to_vec();
+        PROBE.clone_into(&mut messages[self.position].content);
         let text = self.template.render(&messages, &self.chat.tools, false)?;
-        let (before, after) = text.rsplit_once(PROBE).ok_or_else(|| left_out(self.place, &messages[self.place]))?;
+        let (before, after) = text.rsplit_once(PROBE).ok_or_else(|| omitted_message_error(self.position, &messages[self.position]))?;
         Ok((before.to_owned(), after.trim_end().to_owned()))
     }
 }
 
 /// Refuses a chat of which the template omits a message, a tool call or the tools. Searching the rendering for the real contents would
 /// be wrong in both directions, because templates escape text and because messages repeat each other.
-fn check_complete(messages: &[ChatMessage], tools: &[Json], template: &ChatTemplate, answer_next: bool) -> Result<()> {
-    let probe = |place: usize, part: usize| format!("{PROBE}{place:04}{part:04}");
+fn check_complete(messages: &[ChatMessage], tools: &[Json], template: &ChatTemplate, add_generation_prompt: bool) -> Result<()> {
+    let probe = |position: usize, part: usize| format!("{PROBE}{position:04}{part:04}");
     let mut marked = messages.to_vec();
-    for (place, message) in marked.iter_mut().enumerate() {
+    for (position, message) in marked.iter_mut().enumerate() {
         if !message.content.trim().is_empty() {
-            message.content.push_str(&probe(place, 0));
+            message.content.push_str(&probe(position, 0));
         }
         for (part, call) in (1..).zip(&mut message.tool_calls) {
-            append_to_function_name(call, &probe(place, part));
+            append_to_function_name(call, &probe(position, part));
         }
     }
-    let text = template.render(&marked, tools, answer_next)?;
-    for (place, message) in messages.iter().enumerate() {
-        if !message.content.trim().is_empty() && !text.contains(&probe(place, 0)) {
-            return Err(left_out(place, message));
+    let text = template.render(&marked, tools, add_generation_prompt)?;
+    for (position, message) in messages.iter().enumerate() {
+        if !message.content.trim().is_empty() && !text.contains(&probe(position, 0)) {
+            return Err(omitted_message_error(position, message));
         }
-        if !(1..=message.tool_calls.len()).all(|part| text.contains(&probe(place, part))) {
-            return Err(TextFault::new(format!(
+        if !(1..=message.tool_calls.len()).all(|part| text.contains(&probe(position, part))) {
+            return Err(TextError::new(format!(
                 "the model's chat template leaves out the tool calls of message {}: write them into `content`, or use a model \
                  whose template supports tools",
-                place + 1
+                position + 1
             )));
         }
     }
-    if !tools.is_empty() && template.render(&marked, &[], answer_next).is_ok_and(|without| without == text) {
-        return Err(TextFault::new(
+    if !tools.is_empty() && template.render(&marked, &[], add_generation_prompt).is_ok_and(|without| without == text) {
+        return Err(TextError::new(
             "the model's chat template leaves out `tools`: describe them in a system message, or use a model whose template \
              supports tools",
         ));
@@ -169,16 +169,16 @@ fn append_to_function_name(call: &mut Json, probe: &str) {
     }
 }
 
-fn left_out(place: usize, message: &ChatMessage) -> TextFault {
-    TextFault::new(format!(
+fn omitted_message_error(position: usize, message: &ChatMessage) -> TextError {
+    TextError::new(format!(
         "the model's chat template leaves out message {}, whose role is `{}`: move its text into another message, or use a \
          model whose template prints it",
-        place + 1,
+        position + 1,
         message.role
     ))
 }
 
-/// The length in bytes of the longest common prefix.
+/// Returns the length in bytes of the longest common prefix.
 fn common_prefix(one: &str, other: &str) -> usize {
     one.chars().zip(other.chars()).take_while(|(a, b)| a == b).map(|(same, _)| same.len_utf8()).sum()
 }

@@ -1,14 +1,14 @@
-//! A model's `config.json`, as versions 4 and 5 of `transformers` write it. Where an entry is absent, their default holds.
+//! Reads and writes a model's `config.json` in the formats of `transformers` 4 and 5. Absent entries take that library's defaults.
 
 use crate::{
     entries::{Entries, object, unsupported},
-    fault::{Result, TextFault, quoted},
+    error::{Result, TextError, quoted},
 };
 use matrixai_protocol::language::{Decoder, E12, Family, Projection};
 use serde_json::{Value, json};
 
-/// Entries about storage, first weights, other heads, or generation, by their names and by parts of them.
-const HARMLESS: &str = "architectures auto_map bad_words_ids begin_suppress_tokens chunk_size_feed_forward diversity_penalty do_sample \
+/// The ignored entries, which concern storage, initialisation, other model heads or generation. The next two constants list ignored prefixes and suffixes.
+const IGNORED: &str = "architectures auto_map bad_words_ids begin_suppress_tokens chunk_size_feed_forward diversity_penalty do_sample \
     dtype early_stopping encoder_no_repeat_ngram_size finetuning_task gradient_checkpointing id2label initializer_range is_decoder \
     is_llama_config label2id length_penalty max_length max_window_layers min_length model_name n_ctx n_special name_or_path \
     no_repeat_ngram_size num_beam_groups num_beams num_labels num_return_sequences output_attentions output_hidden_states output_past \
@@ -16,10 +16,10 @@ const HARMLESS: &str = "architectures auto_map bad_words_ids begin_suppress_toke
     repetition_penalty return_dict return_dict_in_generate suppress_tokens task_specific_params temperature tf_legacy_loss \
     tie_encoder_decoder tokenizer_class top_k top_p torch_dtype torchscript transformers.js_config typical_p use_bfloat16 use_cache \
     attn_implementation cache_implementation";
-const HARMLESS_STARTS: [&str; 3] = ["_", "summary_", "unsloth_"];
-const HARMLESS_ENDS: [&str; 3] = ["_token_id", "_token_ids", "_version"];
-/// Entries whose other value is another arithmetic.
-const OFF: [&str; 6] = [
+const IGNORED_PREFIXES: [&str; 3] = ["_", "summary_", "unsloth_"];
+const IGNORED_SUFFIXES: [&str; 3] = ["_token_id", "_token_ids", "_version"];
+/// Flags that must be false, because enabling them changes the computation.
+const MUST_BE_FALSE: [&str; 6] = [
     "add_cross_attention",
     "is_encoder_decoder",
     "rope_interleaved",
@@ -28,19 +28,21 @@ const OFF: [&str; 6] = [
     "use_sliding_window",
 ];
 const DROPOUTS: [&str; 4] = ["attention_dropout", "attn_pdrop", "embd_pdrop", "resid_pdrop"];
-pub(crate) const ROTARY_BASE: u64 = 10_000;
+pub(crate) const DEFAULT_ROPE_THETA: u64 = 10_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ModelConfig {
-    /// It has passed its validation.
+    /// The validated decoder architecture.
     pub decoder: Decoder,
-    /// Whether it asks for dropout, which no training here has.
+    /// Whether the config asks for dropout, which MatrixAI does not apply.
     pub dropout: bool,
 }
 
 impl ModelConfig {
+    /// Parses a `config.json`.
+    ///
     /// # Errors
-    /// Names the entry that is missing, out of range, or changes the arithmetic in a way that is not computed here.
+    /// Names the entry that is missing, is out of range, or changes the computation in an unsupported way.
     pub fn parse(json: &str) -> Result<Self> {
         let mut entries = Entries::parse(json)?;
         let decoder = match entries.text("model_type")?.unwrap_or_default().as_str() {
@@ -48,30 +50,30 @@ impl ModelConfig {
             "llama" => llama(&mut entries, false)?,
             "qwen2" => llama(&mut entries, true)?,
             other => {
-                return Err(TextFault::new(format!(
+                return Err(TextError::new(format!(
                     "`model_type` is {:?}; gpt2, llama and qwen2 are supported",
                     quoted(other)
                 )));
             }
         };
-        OFF.iter().try_for_each(|name| entries.only(name, &[json!(false)]))?;
-        entries.only("pruned_heads", &[json!({})])?;
-        entries.only("quantization_config", &[])?;
-        decoder.validate().map_err(TextFault::new)?;
-        entries.only("layer_types", &[json!(vec!["full_attention"; decoder.layers as usize])])?;
+        MUST_BE_FALSE.iter().try_for_each(|name| entries.require_one_of(name, &[json!(false)]))?;
+        entries.require_one_of("pruned_heads", &[json!({})])?;
+        entries.require_one_of("quantization_config", &[])?;
+        decoder.validate().map_err(TextError::new)?;
+        entries.require_one_of("layer_types", &[json!(vec!["full_attention"; decoder.layers as usize])])?;
         let dropout = entries.any_positive(&DROPOUTS)?;
         entries.finish(|name, _| {
-            HARMLESS.split(' ').any(|harmless| harmless == name)
-                || HARMLESS_STARTS.iter().any(|start| name.starts_with(start))
-                || HARMLESS_ENDS.iter().any(|end| name.ends_with(end))
+            IGNORED.split(' ').any(|harmless| harmless == name)
+                || IGNORED_PREFIXES.iter().any(|start| name.starts_with(start))
+                || IGNORED_SUFFIXES.iter().any(|end| name.ends_with(end))
         })?;
         Ok(Self { decoder, dropout })
     }
 }
 
-/// The `config.json` of a decoder whose examples begin and end with the token `mark`.
+/// Returns the `config.json` of a decoder that uses `eos_id` as both its BOS and EOS token.
 #[must_use]
-pub fn written(decoder: &Decoder, mark: Option<u32>) -> String {
+pub fn config_json(decoder: &Decoder, eos_id: Option<u32>) -> String {
     let epsilon = decoder.norm_epsilon_e12 as f64 / E12 as f64;
     let biased = |projection| decoder.biased.contains(&projection);
     let mut config = match decoder.family {
@@ -94,40 +96,40 @@ pub fn written(decoder: &Decoder, mark: Option<u32>) -> String {
     }
     config["vocab_size"] = json!(decoder.vocabulary);
     config["tie_word_embeddings"] = json!(decoder.tied);
-    config["bos_token_id"] = json!(mark);
-    config["eos_token_id"] = json!(mark);
+    config["bos_token_id"] = json!(eos_id);
+    config["eos_token_id"] = json!(eos_id);
     config["torch_dtype"] = json!("float32");
     format!("{config:#}\n")
 }
 
-/// A base model's `config.json` for its trained weights. They are f32, and `transformers` would round them to the type that it names.
+/// Rewrites a base model's `config.json` for its fine-tuned weights. These are f32, and `transformers` would otherwise round them to the original `dtype`.
 ///
 /// # Errors
-/// It is no JSON object.
-pub fn in_f32(json: &str) -> Result<String> {
+/// Fails if the text is not a JSON object.
+pub fn with_f32_dtype(json: &str) -> Result<String> {
     let mut config = object(json)?;
     for name in ["dtype", "torch_dtype"] {
         config.entry(name).and_modify(|dtype| *dtype = json!("float32"));
     }
-    // It names Python files that the result's folder does not have.
+    // `auto_map` names Python files that the output directory does not contain.
     config.remove("auto_map");
     Ok(format!("{:#}\n", Value::Object(config)))
 }
 
 fn gpt2(entries: &mut Entries) -> Result<Decoder> {
-    entries.only("activation_function", &[json!("gelu_new"), json!("gelu_pytorch_tanh"), json!("gelu_fast")])?;
-    entries.only("scale_attn_weights", &[json!(true)])?;
-    let (width, heads) = (entries.needed("n_embd")?, entries.needed("n_head")?);
+    entries.require_one_of("activation_function", &[json!("gelu_new"), json!("gelu_pytorch_tanh"), json!("gelu_fast")])?;
+    entries.require_one_of("scale_attn_weights", &[json!(true)])?;
+    let (width, heads) = (entries.required_integer("n_embd")?, entries.required_integer("n_head")?);
     Ok(Decoder {
         family: Family::Gpt2,
-        vocabulary: entries.needed("vocab_size")?,
-        positions: entries.whole("n_positions")?.unwrap_or(1024),
+        vocabulary: entries.required_integer("vocab_size")?,
+        positions: entries.integer("n_positions")?.unwrap_or(1024),
         width,
-        layers: entries.needed("n_layer")?,
+        layers: entries.required_integer("n_layer")?,
         heads,
         key_heads: heads,
         head_width: width / heads.max(1),
-        inner: entries.whole("n_inner")?.unwrap_or(width.saturating_mul(4)),
+        inner: entries.integer("n_inner")?.unwrap_or(width.saturating_mul(4)),
         norm_epsilon_e12: entries.e12("layer_norm_epsilon")?.unwrap_or(E12 / 100_000),
         rotary_base: 0,
         biased: Family::Gpt2.projections().to_vec(),
@@ -137,12 +139,12 @@ fn gpt2(entries: &mut Entries) -> Result<Decoder> {
 
 fn llama(entries: &mut Entries, qwen: bool) -> Result<Decoder> {
     use Projection::{Down, Gate, Key, Output, Query, Up};
-    entries.only("hidden_act", &[json!("silu"), json!("swish")])?;
+    entries.require_one_of("hidden_act", &[json!("silu"), json!("swish")])?;
     let mut biased = Vec::new();
     if qwen {
-        entries.only("attention_bias", &[json!(true)])?;
-        entries.only("mlp_bias", &[json!(false)])?;
-        // Without `use_sliding_window` it means nothing.
+        entries.require_one_of("attention_bias", &[json!(true)])?;
+        entries.require_one_of("mlp_bias", &[json!(false)])?;
+        // `sliding_window` has no effect unless `use_sliding_window` is set.
         entries.take("sliding_window");
         biased.extend([Query, Key, Projection::Value]);
     }
@@ -152,27 +154,27 @@ fn llama(entries: &mut Entries, qwen: bool) -> Result<Decoder> {
     if entries.flag("mlp_bias")? == Some(true) {
         biased.extend([Gate, Up, Down]);
     }
-    let (width, heads) = (entries.needed("hidden_size")?, entries.needed("num_attention_heads")?);
+    let (width, heads) = (entries.required_integer("hidden_size")?, entries.required_integer("num_attention_heads")?);
     Ok(Decoder {
         family: Family::Llama,
-        vocabulary: entries.needed("vocab_size")?,
-        positions: entries.whole("max_position_embeddings")?.unwrap_or(if qwen { 32_768 } else { 2048 }),
+        vocabulary: entries.required_integer("vocab_size")?,
+        positions: entries.integer("max_position_embeddings")?.unwrap_or(if qwen { 32_768 } else { 2048 }),
         width,
-        layers: entries.needed("num_hidden_layers")?,
+        layers: entries.required_integer("num_hidden_layers")?,
         heads,
-        key_heads: entries.whole("num_key_value_heads")?.unwrap_or(heads),
-        head_width: entries.whole("head_dim")?.unwrap_or(width / heads.max(1)),
-        inner: entries.needed("intermediate_size")?,
+        key_heads: entries.integer("num_key_value_heads")?.unwrap_or(heads),
+        head_width: entries.integer("head_dim")?.unwrap_or(width / heads.max(1)),
+        inner: entries.required_integer("intermediate_size")?,
         norm_epsilon_e12: entries.e12("rms_norm_eps")?.unwrap_or(E12 / 1_000_000),
-        rotary_base: rotary_base(entries)?,
+        rotary_base: rope_theta(entries)?,
         biased,
         tied: entries.flag("tie_word_embeddings")?.unwrap_or(false),
     })
 }
 
-/// Version 4 has `rope_theta` beside `rope_scaling`; version 5 has both in `rope_parameters`.
-fn rotary_base(entries: &mut Entries) -> Result<u64> {
-    entries.only("partial_rotary_factor", &[json!(1)])?;
+/// Reads the RoPE base frequency. `transformers` 4 has `rope_theta` next to `rope_scaling`, and version 5 has both in `rope_parameters`.
+fn rope_theta(entries: &mut Entries) -> Result<u64> {
+    entries.require_one_of("partial_rotary_factor", &[json!(1)])?;
     let mut theta = entries.take("rope_theta");
     for name in ["rope_scaling", "rope_parameters"] {
         let Some(group) = entries.take(name) else { continue };
@@ -185,7 +187,7 @@ fn rotary_base(entries: &mut Entries) -> Result<u64> {
             }
         }
     }
-    let Some(theta) = theta else { return Ok(ROTARY_BASE) };
+    let Some(theta) = theta else { return Ok(DEFAULT_ROPE_THETA) };
     theta
         .as_f64()
         .filter(|base| base.fract() == 0.0)

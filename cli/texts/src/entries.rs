@@ -1,6 +1,6 @@
-//! A JSON object of settings whose entries are taken one by one, so that what is left is what nobody knows. Null counts as absent.
+//! A JSON config object whose entries are consumed one by one, so that only unknown entries remain at the end. A null counts as absent.
 
-use crate::fault::{Result, TextFault, quoted};
+use crate::error::{Result, TextError, quoted};
 use matrixai_protocol::language::E12;
 use serde_json::{Map, Value};
 
@@ -16,15 +16,15 @@ impl Entries {
         self.0.remove(name).filter(|value| !value.is_null())
     }
 
-    pub(crate) fn whole(&mut self, name: &str) -> Result<Option<u32>> {
+    pub(crate) fn integer(&mut self, name: &str) -> Result<Option<u32>> {
         self.typed(name, "a whole number", |value| value.as_u64()?.try_into().ok())
     }
 
-    pub(crate) fn needed(&mut self, name: &str) -> Result<u32> {
-        self.whole(name)?.ok_or_else(|| TextFault::new(format!("`{name}` is missing")))
+    pub(crate) fn required_integer(&mut self, name: &str) -> Result<u32> {
+        self.integer(name)?.ok_or_else(|| TextError::new(format!("`{name}` is missing")))
     }
 
-    /// A number in units of 10⁻¹².
+    /// Consumes a numeric entry and returns it in units of 10⁻¹².
     pub(crate) fn e12(&mut self, name: &str) -> Result<Option<u64>> {
         self.typed(name, "a number from 0 to 65536", |value| {
             value
@@ -39,54 +39,54 @@ impl Entries {
     }
 
     pub(crate) fn text(&mut self, name: &str) -> Result<Option<String>> {
-        self.typed(name, "a text", |value| value.as_str().map(str::to_owned))
+        self.typed(name, "a string", |value| value.as_str().map(str::to_owned))
     }
 
-    /// Refuses the entry unless it is absent or one of `computed`.
-    pub(crate) fn only(&mut self, name: &str, computed: &[Value]) -> Result<()> {
+    /// Consumes an entry and fails unless it is absent or one of `supported`.
+    pub(crate) fn require_one_of(&mut self, name: &str, supported: &[Value]) -> Result<()> {
         match self.take(name) {
-            Some(value) if !computed.iter().any(|known| same(known, &value)) => Err(unsupported(name, &value)),
+            Some(value) if !supported.iter().any(|known| same(known, &value)) => Err(unsupported(name, &value)),
             _ => Ok(()),
         }
     }
 
-    /// Whether any of these entries is above zero.
+    /// Consumes these entries and returns whether any of them is positive.
     pub(crate) fn any_positive(&mut self, names: &[&str]) -> Result<bool> {
         names.iter().try_fold(false, |any, name| Ok(self.e12(name)?.is_some_and(|number| number > 0) || any))
     }
 
-    /// Refuses the first entry that is left and not harmless.
-    pub(crate) fn finish(self, is_harmless: fn(&str, &Value) -> bool) -> Result<()> {
-        let Some((name, value)) = self.0.iter().find(|(name, value)| !value.is_null() && !is_harmless(name, value))
+    /// Fails on the first remaining entry that cannot be ignored.
+    pub(crate) fn finish(self, is_ignorable: fn(&str, &Value) -> bool) -> Result<()> {
+        let Some((name, value)) = self.0.iter().find(|(name, value)| !value.is_null() && !is_ignorable(name, value))
         else {
             return Ok(());
         };
         let (name, value) = (quoted(name), quoted(&value.to_string()));
-        Err(TextFault::new(format!(
-            "`{name}` is {value}, which is not known and may change the arithmetic; if it does not, remove it"
+        Err(TextError::new(format!(
+            "`{name}` is {value}, which is not known and may change the computation; if it does not, remove it"
         )))
     }
 
     fn typed<T>(&mut self, name: &str, kind: &str, read: fn(&Value) -> Option<T>) -> Result<Option<T>> {
         let wrong =
-            |value: &Value| TextFault::new(format!("`{name}` is {}, and must be {kind}", quoted(&value.to_string())));
+            |value: &Value| TextError::new(format!("`{name}` is {}, and must be {kind}", quoted(&value.to_string())));
         self.take(name).map(|value| read(&value).ok_or_else(|| wrong(&value))).transpose()
     }
 }
 
 pub(crate) fn object(json: &str) -> Result<Map<String, Value>> {
     serde_json::from_str(json)
-        .map_err(|error| TextFault::new(format!("no JSON object: {}", quoted(&error.to_string()))))
+        .map_err(|error| TextError::new(format!("not a JSON object: {}", quoted(&error.to_string()))))
 }
 
-pub(crate) fn unsupported(name: &str, value: &Value) -> TextFault {
-    TextFault::new(format!(
-        "`{name}` is {}, which changes the arithmetic and is not supported",
+pub(crate) fn unsupported(name: &str, value: &Value) -> TextError {
+    TextError::new(format!(
+        "`{name}` is {}, which changes the computation and is not supported",
         quoted(&value.to_string())
     ))
 }
 
-/// Python writes 1 and 1.0 for the same setting.
+/// Compares two values, treating 1 and 1.0 as equal because Python writes both for the same setting.
 fn same(a: &Value, b: &Value) -> bool {
     a == b || (a.is_number() && a.as_f64() == b.as_f64())
 }

@@ -1,25 +1,25 @@
-//! From records to the data set: tokens, which of them count, what is cut, and which examples are held back. No two are ever joined.
+//! Turns text records into a dataset: it tokenizes them, builds the loss masks, truncates long examples and splits off the validation set. Examples are never packed together.
 
 use crate::{
     answers::RenderedChat,
-    fault::{ExamplePosition, Result, TextFault, quoted},
+    error::{ExamplePosition, Result, TextError, quoted},
     records::{Chat, Passage, TextRecord},
     report::Tally,
     template::ChatTemplate,
     tokenizer::ModelTokenizer,
 };
-use matrixai_language::tokens::{Example, TokenSet};
+use matrixai_language::tokens::{Example, TokenDataset};
 use matrixai_protocol::{Hash, philox::Draw, sha256};
 
-/// Examples in their file's order, with what had to be done to fit them into the sequence.
+/// The tokenized examples in file order, with statistics on how they were fitted to the sequence length.
 #[derive(Debug, Default)]
 pub struct Tokenized {
     examples: Vec<(Vec<u32>, Vec<bool>)>,
-    /// Examples that lost their end.
-    pub cut: usize,
-    /// Paragraphs that became several examples.
+    /// The number of examples that were truncated.
+    pub truncated: usize,
+    /// The number of paragraphs that were split into several examples.
     pub split: usize,
-    /// Records that are left out, since no token of them counts: their answer begins too late.
+    /// The records that were skipped because their answer starts beyond the sequence length, so that no token contributes to the loss.
     pub left_out: Tally,
     /// Chats whose last answer is trained as written, although the template would rewrite it.
     pub verbatim: Tally,
@@ -28,7 +28,7 @@ pub struct Tokenized {
 }
 
 impl Tokenized {
-    /// Each example has at most `sequence` (1 or more) input tokens.
+    /// Tokenizes records into examples of at most `sequence` (at least 1) input tokens.
     ///
     /// # Errors
     /// Names the line on which the template or the tokenizer fails.
@@ -36,50 +36,50 @@ impl Tokenized {
         let (mut all, mut template) = (Self::default(), None);
         for record in records {
             let tokens = match (&record.passage, &mut template) {
-                (Passage::Prose(text) | Passage::Text(text), _) => of_text(text, tokenizer),
-                (Passage::Chat(chat), Some(template)) => all.tokenize_chat(chat, record.place, template, tokenizer),
+                (Passage::Prose(text) | Passage::Text(text), _) => tokenize_text(text, tokenizer),
+                (Passage::Chat(chat), Some(template)) => all.tokenize_chat(chat, record.position, template, tokenizer),
                 (Passage::Chat(chat), unread) => {
-                    all.tokenize_chat(chat, record.place, unread.insert(tokenizer.template()?), tokenizer)
+                    all.tokenize_chat(chat, record.position, unread.insert(tokenizer.template()?), tokenizer)
                 }
             };
-            let (ids, mut counted) = tokens.map_err(|fault| fault.at(record.place))?;
+            let (ids, mut loss_mask) = tokens.map_err(|error| error.at(record.position))?;
             let inputs = ids.len().saturating_sub(1);
             if inputs > sequence && matches!(record.passage, Passage::Prose(_)) {
                 all.split += 1;
-                // Pieces of like length, so that none is a stump.
+                // The pieces have similar lengths, so that the last one is not very short.
                 all.push_pieces(&ids, inputs.div_ceil(inputs.div_ceil(sequence)));
                 continue;
             }
-            counted.truncate(sequence + 1);
-            match counted.iter().rposition(|counts| *counts) {
+            loss_mask.truncate(sequence + 1);
+            match loss_mask.iter().rposition(|counts| *counts) {
                 Some(last) => {
-                    all.cut += usize::from(inputs > sequence);
-                    all.examples.push((ids[..=last].to_vec(), counted[..=last].to_vec()));
+                    all.truncated += usize::from(inputs > sequence);
+                    all.examples.push((ids[..=last].to_vec(), loss_mask[..=last].to_vec()));
                 }
-                None => all.left_out.add(record.place),
+                None => all.left_out.add(record.position),
             }
         }
         Ok(all)
     }
 
-    /// One batch from a file of `batch` · `sequence` + 1 ids; without `sequence`, from as many as it has. Also says how many are left over.
+    /// Builds one batch from a text of `batch` · `sequence` + 1 token ids. Without `sequence`, as many ids as possible are used. Also returns the number of unused ids.
     ///
     /// # Errors
-    /// A line that is no id, or too few of them.
+    /// Fails if a word is not a token id or there are too few ids.
     pub fn of_ids(text: &str, batch: usize, sequence: Option<usize>) -> Result<(Self, usize)> {
         let mut ids: Vec<u32> = Vec::new();
         for (line, text) in (1..).zip(text.lines()) {
             for word in text.split_whitespace() {
                 ids.push(word.parse().map_err(|_| {
-                    TextFault::new(format!("{:?} is no token id", quoted(word))).at(ExamplePosition::Line(line))
+                    TextError::new(format!("{:?} is not a token id", quoted(word))).at(ExamplePosition::Line(line))
                 })?);
             }
         }
         let sequence = sequence.unwrap_or(ids.len().saturating_sub(1) / batch.max(1)).max(1);
         let (found, needed) = (ids.len(), batch * sequence + 1);
         if found < needed {
-            return Err(TextFault::new(format!(
-                "it has {found} ids, and a batch of {batch} × {sequence} tokens needs {needed}"
+            return Err(TextError::new(format!(
+                "the file has {found} ids, but a batch of {batch} × {sequence} tokens needs {needed}"
             )));
         }
         let mut all = Self::default();
@@ -92,7 +92,7 @@ impl Tokenized {
         self.examples.len()
     }
 
-    /// Input tokens of the longest example.
+    /// Returns the number of input tokens in the longest example.
     #[must_use]
     pub fn longest(&self) -> usize {
         self.examples.iter().map(|(ids, _)| ids.len() - 1).max().unwrap_or(0)
@@ -103,78 +103,78 @@ impl Tokenized {
         self.examples.iter().flat_map(|(ids, _)| ids).copied().max().unwrap_or(0)
     }
 
-    /// The data set, with `held_back` examples that the seed draws moved to its end. `source` is the hash of their file.
+    /// Builds the dataset, moving `validation_size` examples chosen by `seed` to its end as the validation set. `source` is the hash of the data file.
     ///
     /// # Errors
-    /// No example is left to train on.
-    pub fn to_set(&self, held_back: usize, seed: u64, source: Hash) -> Result<TokenSet> {
+    /// Fails if no example is left to train on.
+    pub fn to_dataset(&self, validation_size: usize, seed: u64, source: Hash) -> Result<TokenDataset> {
         let mut order: Vec<usize> = (0..self.count()).collect();
         Draw::new(&sha256(&[b"MatrixAI/held-back/v1", &seed.to_le_bytes()]), 0).shuffle(&mut order);
-        let (trained_on, rest) = order.split_at_mut(self.count().saturating_sub(held_back));
+        let (trained_on, rest) = order.split_at_mut(self.count().saturating_sub(validation_size));
         trained_on.sort_unstable();
         rest.sort_unstable();
-        let examples = order.iter().map(|place| &self.examples[*place]).map(|(ids, counted)| Example { ids, counted });
-        TokenSet::new(examples, held_back, source).map_err(TextFault::new)
+        let examples = order.iter().map(|position| &self.examples[*position]).map(|(ids, loss_mask)| Example { ids, loss_mask });
+        TokenDataset::new(examples, validation_size, source).map_err(TextError::new)
     }
 
     fn tokenize_chat(
         &mut self,
         chat: &Chat,
-        place: ExamplePosition,
+        position: ExamplePosition,
         template: &ChatTemplate,
         tokenizer: &mut ModelTokenizer,
     ) -> Result<(Vec<u32>, Vec<bool>)> {
         let rendered = RenderedChat::of(chat, template)?;
         if rendered.last_is_verbatim {
-            self.verbatim.add(place);
+            self.verbatim.add(position);
         }
         if rendered.has_rewritten_context {
-            self.rewritten.add(place);
+            self.rewritten.add(position);
         }
-        of_rendered(&rendered, tokenizer)
+        tokenize_rendered_chat(&rendered, tokenizer)
     }
 
-    /// Each piece begins with the last token of the one before, so that every token is predicted once.
+    /// Splits `ids` into examples. Each starts with the last token of the previous one, so that every token is predicted exactly once.
     fn push_pieces(&mut self, ids: &[u32], inputs: usize) {
         for start in (0..ids.len() - 1).step_by(inputs) {
-            self.examples.push(all_counted(ids[start..ids.len().min(start + inputs + 1)].to_vec()));
+            self.examples.push(with_full_loss_mask(ids[start..ids.len().min(start + inputs + 1)].to_vec()));
         }
     }
 }
 
-fn all_counted(ids: Vec<u32>) -> (Vec<u32>, Vec<bool>) {
-    let counted = (0..ids.len()).map(|place| place > 0).collect();
-    (ids, counted)
+fn with_full_loss_mask(ids: Vec<u32>) -> (Vec<u32>, Vec<bool>) {
+    let loss_mask = (0..ids.len()).map(|position| position > 0).collect();
+    (ids, loss_mask)
 }
 
-fn of_text(text: &str, tokenizer: &mut ModelTokenizer) -> Result<(Vec<u32>, Vec<bool>)> {
+fn tokenize_text(text: &str, tokenizer: &mut ModelTokenizer) -> Result<(Vec<u32>, Vec<bool>)> {
     if text.trim().is_empty() {
-        return Ok(all_counted(Vec::new()));
+        return Ok(with_full_loss_mask(Vec::new()));
     }
-    let mut ids = tokenizer.beginning(text)?;
-    if ids.last() != tokenizer.ends().first() {
-        ids.extend(tokenizer.ends().first());
+    let mut ids = tokenizer.encode_text(text)?;
+    if ids.last() != tokenizer.eos_ids().first() {
+        ids.extend(tokenizer.eos_ids().first());
     }
-    Ok(all_counted(ids))
+    Ok(with_full_loss_mask(ids))
 }
 
-/// The whole chat is tokenized at once, as `apply_chat_template` does it, and ends with its last answer.
-fn of_rendered(chat: &RenderedChat, tokenizer: &mut ModelTokenizer) -> Result<(Vec<u32>, Vec<bool>)> {
+/// Tokenizes a rendered chat up to the end of its last answer, and builds its loss mask. The whole chat is tokenized at once, as `apply_chat_template` does.
+fn tokenize_rendered_chat(chat: &RenderedChat, tokenizer: &mut ModelTokenizer) -> Result<(Vec<u32>, Vec<bool>)> {
     let RenderedChat { text, answers, .. } = chat;
-    let (mut ids, mut counted, mut bytes) = (Vec::new(), Vec::new(), 0..0);
-    for (id, end) in tokenizer.placed(text)? {
-        // The tokens of one character all end where it does.
+    let (mut ids, mut loss_mask, mut bytes) = (Vec::new(), Vec::new(), 0..0);
+    for (id, end) in tokenizer.encode_with_offsets(text)? {
+        // All tokens of a multi-token character have the same end offset.
         if end > bytes.end {
             bytes = bytes.end..end;
         }
         let Some(answer) = answers.iter().find(|answer| bytes.start < answer.end) else { break };
-        counted.push(!ids.is_empty() && bytes.end > answer.start);
+        loss_mask.push(!ids.is_empty() && bytes.end > answer.start);
         ids.push(id);
     }
-    // Without an end mark the model would never learn to stop.
-    if let Some(end) = tokenizer.ends().first().filter(|_| ids.last().is_some_and(|last| !tokenizer.is_mark(*last))) {
+    // Without an EOS token the model would never learn to stop.
+    if let Some(end) = tokenizer.eos_ids().first().filter(|_| ids.last().is_some_and(|last| !tokenizer.is_special(*last))) {
         ids.push(*end);
-        counted.push(true);
+        loss_mask.push(true);
     }
-    Ok((ids, counted))
+    Ok((ids, loss_mask))
 }

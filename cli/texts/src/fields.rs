@@ -12,32 +12,32 @@ pub(crate) struct Field<'a> {
     /// The name as it was written.
     pub(crate) name: &'a str,
     pub(crate) value: &'a Json,
-    /// The name as it is compared.
+    /// The normalised name, used for comparisons.
     pub(crate) key: String,
     used: Cell<bool>,
 }
 
-/// A name without case and separators, so that `System Prompt`, `system_prompt` and `systemPrompt` are equal.
-pub(crate) fn key_of(name: &str) -> String {
+/// Normalises a name by removing case and separators, so that `System Prompt`, `system_prompt` and `systemPrompt` are equal.
+pub(crate) fn normalise_key(name: &str) -> String {
     name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect()
 }
 
 impl<'a> Fields<'a> {
-    /// The value must be an object.
+    /// Returns the fields of `value`, or `None` if it is not an object.
     pub(crate) fn of(value: &'a Json) -> Option<Self> {
         let Json::Object(entries) = value else { return None };
         let field =
-            |(name, value): &'a (String, Json)| Field { name, value, key: key_of(name), used: Cell::new(false) };
+            |(name, value): &'a (String, Json)| Field { name, value, key: normalise_key(name), used: Cell::new(false) };
         Some(Self(entries.iter().map(field).collect()))
     }
 
-    /// The fields with these keys, in the order of the keys.
+    /// Iterates over the fields with these keys, in the order of the keys.
     pub(crate) fn all(&self, keys: &[&str]) -> impl Iterator<Item = &Field<'a>> {
         keys.iter().flat_map(|key| self.0.iter().filter(move |field| field.key == *key))
     }
 
-    /// The first of these fields that is not blank.
-    pub(crate) fn filled(&self, keys: &[&str]) -> Option<&Field<'a>> {
+    /// Returns the first non-blank field with one of these keys.
+    pub(crate) fn first_non_blank(&self, keys: &[&str]) -> Option<&Field<'a>> {
         self.all(keys).find(|field| !field.value.is_blank())
     }
 
@@ -55,7 +55,7 @@ impl<'a> Fields<'a> {
         names
     }
 
-    /// Adds the fields that have a value and were not used. `parent` names the object, unless it is the example itself.
+    /// Adds the non-blank, unused fields to `unread`. `parent` names the object, unless it is the example itself.
     pub(crate) fn report_unused(&self, parent: Option<&str>, unread: &mut Names) {
         for field in self.0.iter().filter(|field| !field.used.get() && !field.value.is_blank()) {
             let name = if field.name.is_empty() { "(no name)" } else { field.name };

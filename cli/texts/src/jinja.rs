@@ -8,11 +8,11 @@ use minijinja::{
 };
 use std::fmt::Write as _;
 
-/// The longest format of a date, in bytes.
+/// The maximum length of a `strftime` format, in bytes.
 const FORMAT_BYTES_MAX: usize = 256;
-/// The longest indentation or separator of `tojson`, in bytes.
+/// The maximum length of an indentation or separator in `tojson`, in bytes.
 const SPACING_BYTES_MAX: usize = 16;
-/// The bytes of text that cost one unit of fuel, as elsewhere in a template.
+/// The number of bytes of text that cost one unit of the template's execution budget (fuel).
 const BYTES_PER_FUEL: usize = 64;
 
 pub(crate) fn value_of(json: &Json) -> Value {
@@ -30,7 +30,7 @@ pub(crate) fn value_of(json: &Json) -> Value {
     }
 }
 
-/// Python's `strftime` of a time without a zone.
+/// Formats a time without a time zone like Python's `strftime`.
 pub(crate) fn strftime(now: NaiveDateTime, format: &str) -> Result<String, Error> {
     if format.len() > FORMAT_BYTES_MAX {
         return Err(invalid(format!("the format of strftime_now is longer than {FORMAT_BYTES_MAX} bytes")));
@@ -43,7 +43,7 @@ pub(crate) fn strftime(now: NaiveDateTime, format: &str) -> Result<String, Error
     Ok(text)
 }
 
-/// Python's `json.dumps`. Unlike Jinja's own filter, it keeps the order of keys and does not escape HTML.
+/// Serialises a value like Python's `json.dumps`. Unlike Jinja's own filter, it keeps the order of keys and does not escape HTML.
 pub(crate) fn tojson(
     state: &State<'_, '_>,
     value: &Value,
@@ -71,7 +71,7 @@ pub(crate) fn tojson(
     Ok(text)
 }
 
-/// Every value costs fuel, because a template can build a list that contains another one many times over.
+/// Converts a Jinja value to JSON. Every value costs fuel, because a template can build a list that contains another one many times over.
 fn json_of(state: &State<'_, '_>, value: &Value, depth: usize) -> Result<Json, Error> {
     state.consume_fuel(1 + (value.as_str().map_or(0, str::len) / BYTES_PER_FUEL) as u64)?;
     if depth > 2 * DEPTH_MAX {
@@ -101,7 +101,7 @@ fn json_of(state: &State<'_, '_>, value: &Value, depth: usize) -> Result<Json, E
     })
 }
 
-/// Rust and Python print the same digits, but Python's exponent has a sign and at least two digits.
+/// Formats a float like Python, which prints the same digits as Rust but gives the exponent a sign and at least two digits.
 fn python_float(number: f64) -> String {
     let text = format!("{number:?}").replace("inf", "Infinity");
     match text.split_once('e').and_then(|(digits, exponent)| Some((digits, exponent.parse::<i32>().ok()?))) {
@@ -110,6 +110,6 @@ fn python_float(number: f64) -> String {
     }
 }
 
-fn invalid(why: String) -> Error {
-    Error::new(ErrorKind::InvalidOperation, why)
+fn invalid(reason: String) -> Error {
+    Error::new(ErrorKind::InvalidOperation, reason)
 }

@@ -1,12 +1,12 @@
 //! JSON values that keep the order of keys and the digits of numbers. Both end up in the text that a model is trained on, and
 //! `serde_json::Value` sorts the keys and rounds long numbers.
 
-use crate::fault::{Result, TextFault};
+use crate::error::{Result, TextError};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use std::fmt::{self, Write as _};
 
-/// The deepest nesting of lists and objects.
+/// The maximum nesting depth of lists and objects.
 pub(crate) const DEPTH_MAX: usize = 32;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,14 +32,14 @@ pub(crate) struct Style {
 
 impl Json {
     pub(crate) fn parse(text: &str) -> Result<Self> {
-        Self::of_raw(serde_json::from_str(text).map_err(|error| syntax(&error))?, 0)
+        Self::of_raw(serde_json::from_str(text).map_err(|error| syntax_error(&error))?, 0)
     }
 
     pub(crate) fn of_raw(raw: &RawValue, depth: usize) -> Result<Self> {
         if depth > DEPTH_MAX {
-            return Err(TextFault::new(format!("lists and objects are nested more than {DEPTH_MAX} levels deep")));
+            return Err(TextError::new(format!("lists and objects are nested more than {DEPTH_MAX} levels deep")));
         }
-        let (text, wrong) = (raw.get(), |error| syntax(&error));
+        let (text, wrong) = (raw.get(), |error| syntax_error(&error));
         Ok(match text.as_bytes().first() {
             Some(b'{') => {
                 let Entries(entries) = serde_json::from_str(text).map_err(wrong)?;
@@ -119,8 +119,8 @@ impl Json {
             }
         };
         out.push(brackets[0]);
-        for (place, (key, value)) in members.iter().enumerate() {
-            out.push_str(if place == 0 { "" } else { comma });
+        for (position, (key, value)) in members.iter().enumerate() {
+            out.push_str(if position == 0 { "" } else { comma });
             new_line(depth + 1, out);
             if let Some(key) = key {
                 write_string(key, style, out);
@@ -148,9 +148,9 @@ fn write_string(text: &str, style: &Style, out: &mut String) {
     }
 }
 
-/// A syntax error without the parser's position, which counts from the start of the value and not of the file.
-pub(crate) fn syntax(error: &serde_json::Error) -> TextFault {
-    TextFault::new(format!("no JSON: {}", error.to_string().split(" at line ").next().unwrap_or_default()))
+/// Converts a JSON syntax error, dropping the parser's position because it counts from the start of the value rather than of the file.
+pub(crate) fn syntax_error(error: &serde_json::Error) -> TextError {
+    TextError::new(format!("invalid JSON: {}", error.to_string().split(" at line ").next().unwrap_or_default()))
 }
 
 /// The entries of an object in their order, including repeated keys.

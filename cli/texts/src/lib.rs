@@ -1,7 +1,6 @@
-//! Everything between people's texts and a language model's numbers: the settings in a model's folder, tokenizers, chat templates, and
-//! files of examples.
+//! Text processing for language models: model and adapter configs, tokenizers, chat templates and files of training examples.
 //!
-//! Text goes in, a decoder's shape and token ids come out: no file, clock or network. None of it is part of a proof.
+//! The crate turns text into a decoder's dimensions and token ids, and uses no files, clock or network. None of it is part of a proof.
 #![forbid(unsafe_code)]
 
 pub mod adapter;
@@ -10,9 +9,9 @@ pub mod config;
 pub mod datafile;
 mod entries;
 pub mod examples;
-mod fault;
+mod error;
 mod fields;
-mod forms;
+mod formats;
 mod jinja;
 mod json;
 mod messages;
@@ -25,5 +24,5 @@ mod template;
 mod tests;
 pub mod tokenizer;
 
-pub use fault::{ExamplePosition, TextFault};
+pub use error::{ExamplePosition, TextError};
 pub use template::{ChatTemplate, PLAIN_TEMPLATE};

@@ -1,6 +1,6 @@
-//! Training examples as texts and chats, each with its place in its file. [`crate::datafile`] reads them from JSON and tables.
+//! Training examples as texts and chats, each with its position in the data file. [`crate::datafile`] reads them from JSON and tables.
 
-use crate::{fault::ExamplePosition, json::Json};
+use crate::{error::ExamplePosition, json::Json};
 
 pub const SYSTEM: &str = "system";
 pub const USER: &str = "user";
@@ -9,12 +9,12 @@ pub const TOOL: &str = "tool";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChatMessage {
-    /// One of the four roles above.
+    /// The role: [`SYSTEM`], [`USER`], [`ASSISTANT`] or [`TOOL`].
     pub role: &'static str,
     pub content: String,
-    /// Whether the message has weight 0, which makes an answer context only.
+    /// Whether the message has loss weight 0, so that an answer serves only as context.
     pub(crate) masked: bool,
-    /// The calls of an answer, in the form that `transformers` documents for chat templates.
+    /// The tool calls of an answer, in the format that `transformers` documents for chat templates.
     pub(crate) tool_calls: Vec<Json>,
     /// The `name` and `tool_call_id` of a tool's result.
     pub(crate) tool_reference: Vec<(&'static str, String)>,
@@ -29,18 +29,18 @@ pub struct Chat {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Passage {
-    /// Running text: what is too long for one example makes several.
+    /// Plain text, which is split into several examples if it exceeds the sequence length.
     Prose(String),
-    /// One example, all of which counts.
+    /// A single example whose tokens all contribute to the loss.
     Text(String),
-    /// One example, whose answers count. Its last message is an answer.
+    /// A single example in which only the answers contribute to the loss. Its last message is an answer.
     Chat(Chat),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TextRecord {
-    /// Where it begins in its file.
-    pub place: ExamplePosition,
+    /// The position at which the record starts in its file.
+    pub position: ExamplePosition,
     pub passage: Passage,
 }
 
@@ -67,9 +67,9 @@ impl TextRecord {
     }
 }
 
-/// The paragraphs of a text, or its lines if none is empty.
+/// Splits a text into one record per paragraph, or one per line if it has no blank lines.
 #[must_use]
-pub fn of_prose(text: &str) -> Vec<TextRecord> {
+pub fn split_prose(text: &str) -> Vec<TextRecord> {
     let by_line = !text.trim().lines().any(|line| line.trim().is_empty());
     let (mut records, mut open) = (Vec::new(), false);
     for (line, text) in (1..).zip(text.lines()) {
@@ -78,7 +78,7 @@ pub fn of_prose(text: &str) -> Vec<TextRecord> {
             _ if blank => {}
             Some(TextRecord { passage: Passage::Prose(paragraph), .. }) if open => paragraph.extend(["\n", text]),
             _ => records
-                .push(TextRecord { place: ExamplePosition::Line(line), passage: Passage::Prose(text.to_owned()) }),
+                .push(TextRecord { position: ExamplePosition::Line(line), passage: Passage::Prose(text.to_owned()) }),
         }
         open = !blank && !by_line;
     }

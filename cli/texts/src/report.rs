@@ -1,10 +1,10 @@
-//! The parts of a data file that are not trained on as they were written. The summary of a training names all of them.
+//! Records the parts of a data file that are not trained on as written. The summary of a training job lists all of them.
 
-use crate::fault::{ExamplePosition, quoted};
+use crate::error::{ExamplePosition, quoted};
 use std::fmt;
 
-/// The most places and names that are listed. Further ones are only counted or indicated.
-const PLACES_MAX: usize = 5;
+/// The maximum number of positions listed per tally. Further positions are only counted, and names beyond `NAMES_MAX` are only indicated.
+const POSITIONS_MAX: usize = 5;
 const NAMES_MAX: usize = 64;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -13,9 +13,9 @@ pub struct DataReport {
     pub unread: Names,
     /// Fields whose lists or objects are trained on as JSON text.
     pub as_json: Names,
-    /// Examples with nothing to learn, by reason.
+    /// The examples that were skipped because they have nothing to train on, by reason.
     pub left_out: Vec<(&'static str, Tally)>,
-    /// Chats that lose the messages after their last answer.
+    /// The chats whose messages after the last answer were dropped.
     pub shortened: Tally,
     /// Chats in which a message has no content.
     pub with_empty_message: Tally,
@@ -28,7 +28,7 @@ pub struct Names {
     has_more: bool,
 }
 
-/// A number of examples, with the places of the first few.
+/// A count of examples, with the positions of the first few.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Tally {
     count: usize,
@@ -36,10 +36,10 @@ pub struct Tally {
 }
 
 impl DataReport {
-    pub(crate) fn leave_out(&mut self, reason: &'static str, place: ExamplePosition) {
+    pub(crate) fn leave_out(&mut self, reason: &'static str, position: ExamplePosition) {
         match self.left_out.iter_mut().find(|(known, _)| *known == reason) {
-            Some((_, tally)) => tally.add(place),
-            None => self.left_out.push((reason, Tally { count: 1, first: vec![place] })),
+            Some((_, tally)) => tally.add(position),
+            None => self.left_out.push((reason, Tally { count: 1, first: vec![position] })),
         }
     }
 }
@@ -70,10 +70,10 @@ impl fmt::Display for Names {
 }
 
 impl Tally {
-    pub(crate) fn add(&mut self, place: ExamplePosition) {
+    pub(crate) fn add(&mut self, position: ExamplePosition) {
         self.count += 1;
-        if self.first.len() < PLACES_MAX {
-            self.first.push(place);
+        if self.first.len() < POSITIONS_MAX {
+            self.first.push(position);
         }
     }
 
@@ -84,9 +84,9 @@ impl Tally {
 }
 
 impl fmt::Display for Tally {
-    /// Writes the places.
+    /// Writes the recorded positions.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let places: Vec<String> = self.first.iter().map(ExamplePosition::to_string).collect();
-        write!(f, "{}{}", places.join(", "), if self.count > self.first.len() { ", …" } else { "" })
+        let positions: Vec<String> = self.first.iter().map(ExamplePosition::to_string).collect();
+        write!(f, "{}{}", positions.join(", "), if self.count > self.first.len() { ", …" } else { "" })
     }
 }

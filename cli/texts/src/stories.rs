@@ -1,9 +1,8 @@
-//! A little program that writes stories from lists of words: a text that a small model learns in a minute. To tell one that holds
-//! together, the model has to carry the name, the helper, the thing and its use from sentence to sentence.
+//! Generates short stories from word lists, as an example dataset that a small model learns in a minute. To write a coherent story, the model has to carry the name, the helper, the object and its use from sentence to sentence.
 
 use matrixai_protocol::{philox::Draw, sha256};
 
-/// Size of the text that `example:stories` means.
+/// The size in bytes of the `example:stories` dataset.
 pub const EXAMPLE_BYTES: usize = 2_000_000;
 
 const HEROES: [(&str, [&str; 5], [&str; 5]); 2] = [
@@ -28,30 +27,30 @@ const COLOURS: [&str; 6] = ["red", "blue", "green", "yellow", "white", "golden"]
 const HELPERS: [&str; 6] = ["owl", "goose", "goat", "horse", "crow", "hedgehog"];
 const WEATHERS: [&str; 5] = ["sunny", "rainy", "windy", "snowy", "cold"];
 
-/// Stories, one a line, until there are `bytes` of them; always the same ones. Each has at most 63 words and marks.
+/// Generates at least `bytes` bytes of stories, one per line. The output is deterministic, and each story has at most 63 words and punctuation marks.
 #[must_use]
-pub fn written(bytes: usize) -> String {
-    let (mut text, mut draw) = (String::new(), Draw::new(&sha256(&[b"MatrixAI/stories/v1"]), 0));
+pub fn generate(bytes: usize) -> String {
+    let (mut text, mut rng) = (String::new(), Draw::new(&sha256(&[b"MatrixAI/stories/v1"]), 0));
     while text.len() < bytes {
-        text.push_str(&story(&mut draw));
+        text.push_str(&story(&mut rng));
     }
     text
 }
 
-fn story(draw: &mut Draw) -> String {
-    let (pronoun, names, animals) = one(draw, &HEROES);
-    let (thing, purpose) = one(draw, &THINGS);
+fn story(rng: &mut Draw) -> String {
+    let (pronoun, names, animals) = pick(rng, &HEROES);
+    let (thing, purpose) = pick(rng, &THINGS);
     let lists: [&[&str]; 7] = [&names, &animals, &TRAITS, &PLACES, &COLOURS, &HELPERS, &WEATHERS];
-    let [name, animal, manner, place, colour, helper, weather] = lists.map(|words| one(draw, words));
+    let [name, animal, manner, position, colour, helper, weather] = lists.map(|words| pick(rng, words));
     let then =
-        one(draw, &[format!("So {name} took the {colour} {thing} home."), format!("{name} thanked the {helper}.")]);
-    let end = one(draw, &[format!("Now {pronoun} could {purpose}."), format!("Together they could {purpose}.")]);
+        pick(rng, &[format!("So {name} took the {colour} {thing} home."), format!("{name} thanked the {helper}.")]);
+    let end = pick(rng, &[format!("Now {pronoun} could {purpose}."), format!("Together they could {purpose}.")]);
     format!(
-        "{name} was a {manner} {animal} who lived near the {place}. One {weather} day {name} found a {colour} {thing}. \
+        "{name} was a {manner} {animal} who lived near the {position}. One {weather} day {name} found a {colour} {thing}. \
          \"What is this?\" {pronoun} asked the {helper}. \"A {thing},\" said the {helper}. \"With it you can {purpose}.\" {then} {end}\n"
     )
 }
 
-fn one<T: Clone>(draw: &mut Draw, of: &[T]) -> T {
-    of[draw.below(of.len() as u64) as usize].clone()
+fn pick<T: Clone>(rng: &mut Draw, of: &[T]) -> T {
+    of[rng.below(of.len() as u64) as usize].clone()
 }

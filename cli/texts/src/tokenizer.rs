@@ -1,9 +1,9 @@
-//! A model's tokenizer with what the other files of its folder say about it: its marks and its chat template.
+//! A model's tokenizer, together with the special tokens and chat template from the other files of its directory.
 
 use crate::{
     answers,
     entries::object,
-    fault::{Result, TextFault, quoted},
+    error::{Result, TextError, quoted},
     records::ChatMessage,
     template::ChatTemplate,
 };
@@ -19,76 +19,78 @@ pub const TOKENIZER_CONFIG: &str = "tokenizer_config.json";
 pub const SPECIAL_TOKENS: &str = "special_tokens_map.json";
 pub const TEMPLATE: &str = "chat_template.jinja";
 
-/// Text that is tokenized at once, bytes: each takes some hundred bytes of memory meanwhile.
+/// The maximum number of bytes tokenized at once. Each byte temporarily takes a few hundred bytes of memory.
 const PIECE_BYTES_MAX: usize = 1 << 20;
-/// Words whose tokens are remembered, and the longest of them, bytes.
+/// The maximum number of words in the token cache. Words longer than `WORD_BYTES_MAX` are not cached.
 const WORDS_MAX: usize = 1 << 19;
 const WORD_BYTES_MAX: usize = 64;
 
-/// The small files of a model's folder by their names.
-pub type FolderTexts = BTreeMap<String, String>;
+/// The contents of a model directory's config and tokenizer files, by file name.
+pub type ModelTextFiles = BTreeMap<String, String>;
 
-/// A token, and the byte of the text at which it ends.
-pub(crate) type Placed = (u32, usize);
+/// A token id and the byte offset at which the token ends.
+pub(crate) type TokenWithOffset = (u32, usize);
 
 #[derive(Debug)]
 pub struct ModelTokenizer {
     tokenizer: Tokenizer,
-    /// What the tokenizer puts before a text that is no chat.
-    opening: Vec<u32>,
-    /// Such as `eos_token`, with their texts.
-    marks: Vec<(&'static str, String)>,
-    /// Tokens at which a text is over; examples end with the first.
-    ends: Vec<u32>,
+    /// The tokens, such as BOS, that the tokenizer puts before a plain text.
+    prefix_ids: Vec<u32>,
+    /// The special tokens by name, such as `eos_token`, with their texts.
+    special_tokens: Vec<(&'static str, String)>,
+    /// The EOS tokens at which generation stops. Training examples end with the first one.
+    eos_ids: Vec<u32>,
     template: Option<String>,
     /// The local time that the template sees.
     now: NaiveDateTime,
-    /// The tokens of words that have occurred; none if a word's tokens may depend on its neighbours.
-    words: Option<HashMap<String, Vec<Placed>>>,
+    /// A cache of the tokens of previously seen words. It is `None` if a word's tokens may depend on its neighbours.
+    word_cache: Option<HashMap<String, Vec<TokenWithOffset>>>,
 }
 
 impl ModelTokenizer {
+    /// Loads the tokenizer from a model's files.
+    ///
     /// # Errors
     /// Names the file that is missing or damaged.
-    pub fn new(files: &FolderTexts) -> Result<Self> {
+    pub fn new(files: &ModelTextFiles) -> Result<Self> {
         let json = files.get(TOKENIZER).ok_or_else(|| {
-            TextFault::new(
+            TextError::new(
                 "it has no tokenizer.json: `AutoTokenizer.from_pretrained(NAME).save_pretrained(FOLDER)` writes one",
             )
         })?;
         let mut tokenizer: Tokenizer = json.parse().map_err(failed)?;
         tokenizer.with_padding(None).with_truncation(None).map_err(failed)?;
         let framed = tokenizer.encode("a", true).map_err(failed)?;
-        let opening = framed.get_special_tokens_mask().iter().take_while(|special| **special == 1).count();
-        // It would also take spaces off the tokens' places.
+        let prefix_ids = framed.get_special_tokens_mask().iter().take_while(|special| **special == 1).count();
+        // The post-processor is removed because it would also trim spaces from the tokens' offsets.
         tokenizer.with_post_processor(None::<PostProcessorWrapper>);
 
         let parsed = |name: &str| match files.get(name) {
-            Some(json) => object(json).map_err(|fault| TextFault::new(format!("{name}: {fault}"))),
+            Some(json) => object(json).map_err(|error| TextError::new(format!("{name}: {error}"))),
             None => Ok(Map::new()),
         };
         let settings =
             [parsed(TOKENIZER_CONFIG)?, parsed(SPECIAL_TOKENS)?, parsed(GENERATION_CONFIG)?, parsed(CONFIG)?];
         let mark = |name: &'static str| {
-            let said = values(&settings, name).find_map(|mark| mark.get("content").unwrap_or(mark).as_str());
+            let configured = values(&settings, name).find_map(|mark| mark.get("content").unwrap_or(mark).as_str());
             let numbered = || ids(&settings, name).into_iter().find_map(|id| tokenizer.id_to_token(id));
-            Some((name, said.map(str::to_owned).or_else(numbered)?))
+            Some((name, configured.map(str::to_owned).or_else(numbered)?))
         };
         let end = mark("eos_token").and_then(|(_, mark)| tokenizer.token_to_id(&mark));
-        // Of several templates, the one that is called so.
+        // If there are several templates, use the one named "default".
         let template = values(&settings, "chat_template")
             .find_map(|template| if template["name"] == "default" { &template["template"] } else { template }.as_str());
         Ok(Self {
-            opening: framed.get_ids()[..opening].to_vec(),
-            marks: ["bos_token", "eos_token", "pad_token", "unk_token"].into_iter().filter_map(mark).collect(),
-            ends: end
+            prefix_ids: framed.get_ids()[..prefix_ids].to_vec(),
+            special_tokens: ["bos_token", "eos_token", "pad_token", "unk_token"].into_iter().filter_map(mark).collect(),
+            eos_ids: end
                 .into_iter()
                 .chain(ids(&settings, "eos_token"))
                 .filter(|id| tokenizer.id_to_token(*id).is_some())
                 .collect(),
             template: files.get(TEMPLATE).map(String::as_str).or(template).map(str::to_owned),
             now: NaiveDateTime::default(),
-            words: keeps_words_apart(&tokenizer).then(HashMap::new),
+            word_cache: tokenizes_words_independently(&tokenizer).then(HashMap::new),
             tokenizer,
         })
     }
@@ -100,7 +102,7 @@ impl ModelTokenizer {
         self
     }
 
-    /// The time that the template sees, if it asks for one.
+    /// Returns the time that the template sees, if the template uses it.
     #[must_use]
     pub fn template_time(&self) -> Option<NaiveDateTime> {
         self.template.as_ref().filter(|source| source.contains("strftime_now")).map(|_| self.now)
@@ -111,45 +113,44 @@ impl ModelTokenizer {
         self.template.is_some()
     }
 
-    /// The model's own chat template, or else the plain one.
+    /// Compiles the model's chat template, or the plain template if it has none.
     ///
     /// # Errors
-    /// It is no Jinja that is known here.
+    /// Fails if the template is not valid in the supported Jinja dialect.
     pub fn template(&self) -> Result<ChatTemplate> {
-        ChatTemplate::new(self.template.as_deref().unwrap_or(crate::template::PLAIN_TEMPLATE), &self.marks, self.now)
+        ChatTemplate::new(self.template.as_deref().unwrap_or(crate::template::PLAIN_TEMPLATE), &self.special_tokens, self.now)
     }
 
-    /// The tokens of a text that the model shall continue; those of an empty one begin a new example.
+    /// Tokenizes a plain text for the model to continue. An empty text gives the token that starts a new example.
     ///
     /// # Errors
-    /// The tokenizer fails on it.
-    pub fn beginning(&mut self, text: &str) -> Result<Vec<u32>> {
-        let mut ids: Vec<u32> = self.placed(text)?.into_iter().map(|(id, _)| id).collect();
-        if !ids.starts_with(&self.opening) {
-            ids.splice(..0, self.opening.iter().copied());
+    /// Fails if the tokenizer fails on the text.
+    pub fn encode_text(&mut self, text: &str) -> Result<Vec<u32>> {
+        let mut ids: Vec<u32> = self.encode_with_offsets(text)?.into_iter().map(|(id, _)| id).collect();
+        if !ids.starts_with(&self.prefix_ids) {
+            ids.splice(..0, self.prefix_ids.iter().copied());
         }
         if ids.is_empty() {
-            ids.extend(self.marks.first().and_then(|(_, mark)| self.tokenizer.token_to_id(mark)));
+            ids.extend(self.special_tokens.first().and_then(|(_, special)| self.tokenizer.token_to_id(special)));
         }
         Ok(ids)
     }
 
-    /// The tokens of a chat that the model shall answer. From then on the mark with which the template ends answers is an end, too.
+    /// Tokenizes a chat for the model to answer. This also adds the token with which the template ends answers to the EOS tokens.
     ///
     /// # Errors
-    /// The template or the tokenizer fails on it.
-    pub fn question(&mut self, chat: &[ChatMessage]) -> Result<Vec<u32>> {
+    /// Fails if the template or the tokenizer fails on the chat.
+    pub fn encode_chat(&mut self, chat: &[ChatMessage]) -> Result<Vec<u32>> {
         let template = self.template()?;
-        self.add_answer_end(&template);
+        self.add_answer_eos(&template);
         let text = answers::prompt(chat, &template)?;
-        Ok(self.placed(&text)?.into_iter().map(|(id, _)| id).collect())
+        Ok(self.encode_with_offsets(&text)?.into_iter().map(|(id, _)| id).collect())
     }
 
-    /// Makes the folder's `generation_config.json` list every token at which `generate` stops. Other programs stop only at the tokens
-    /// in that file, and a base model often omits the one with which its template ends answers.
-    pub fn save_ends(&mut self, files: &mut FolderTexts) {
+    /// Makes `generation_config.json` list every EOS token at which `generate` stops. Other programs stop only at the tokens in that file, and a base model often omits the one with which its template ends answers.
+    pub fn save_eos_ids(&mut self, files: &mut ModelTextFiles) {
         if let Some(Ok(template)) = self.has_template().then(|| self.template()) {
-            self.add_answer_end(&template);
+            self.add_answer_eos(&template);
         }
         let parsed = |name: &str| files.get(name).and_then(|json| object(json).ok());
         // Without the file, `transformers` takes these settings from `config.json`.
@@ -160,7 +161,7 @@ impl ModelTokenizer {
         });
         let mut listed = ids(std::slice::from_ref(&settings), "eos_token");
         let before = listed.len();
-        for end in &self.ends {
+        for end in &self.eos_ids {
             if !listed.contains(end) {
                 listed.push(*end);
             }
@@ -173,50 +174,50 @@ impl ModelTokenizer {
         }
     }
 
-    /// Adds the first special token that the template writes after an answer to the end tokens.
-    fn add_answer_end(&mut self, template: &ChatTemplate) {
-        let behind = answers::answer_suffix(template).and_then(|suffix| self.placed(&suffix).ok());
-        let mark = behind.into_iter().flatten().map(|(id, _)| id).find(|id| self.is_mark(*id));
-        self.ends.extend(mark);
+    /// Adds the first special token that the template writes after an answer to the EOS tokens.
+    fn add_answer_eos(&mut self, template: &ChatTemplate) {
+        let behind = answers::answer_suffix(template).and_then(|suffix| self.encode_with_offsets(&suffix).ok());
+        let special = behind.into_iter().flatten().map(|(id, _)| id).find(|id| self.is_special(*id));
+        self.eos_ids.extend(special);
     }
 
-    /// Tokens at which a text is over.
+    /// Returns the ids of the EOS tokens, at which generation stops.
     #[must_use]
-    pub fn ends(&self) -> &[u32] {
-        &self.ends
+    pub fn eos_ids(&self) -> &[u32] {
+        &self.eos_ids
     }
 
-    /// The text of tokens, without marks. A character of which only a part has come is U+FFFD.
+    /// Decodes tokens into text, skipping special tokens. An incomplete character becomes U+FFFD.
     ///
     /// # Errors
-    /// The tokenizer's decoder fails.
-    pub fn text(&self, ids: &[u32]) -> Result<String> {
+    /// Fails if the tokenizer's decoder fails.
+    pub fn decode(&self, ids: &[u32]) -> Result<String> {
         self.tokenizer.decode(ids, true).map_err(failed)
     }
 
-    pub(crate) fn is_mark(&self, id: u32) -> bool {
+    pub(crate) fn is_special(&self, id: u32) -> bool {
         let added = self.tokenizer.get_added_vocabulary().get_added_tokens_decoder();
-        self.ends.contains(&id) || added.get(&id).is_some_and(|token| token.special)
+        self.eos_ids.contains(&id) || added.get(&id).is_some_and(|token| token.special)
     }
 
-    /// The tokens of a text as it stands. Most words repeat, and looking them up is many times quicker than the tokenizer.
-    pub(crate) fn placed(&mut self, text: &str) -> Result<Vec<Placed>> {
+    /// Tokenizes a text without adding special tokens, and returns each token with its end offset. Most words repeat, and looking them up in the cache is many times faster than running the tokenizer.
+    pub(crate) fn encode_with_offsets(&mut self, text: &str) -> Result<Vec<TokenWithOffset>> {
         let (mut all, mut start) = (Vec::new(), 0);
-        for piece in pieces(text, if self.words.is_some() { 1 } else { PIECE_BYTES_MAX / 2 }) {
-            let mut append = |tokens: &[Placed]| {
+        for piece in pieces(text, if self.word_cache.is_some() { 1 } else { PIECE_BYTES_MAX / 2 }) {
+            let mut append = |tokens: &[TokenWithOffset]| {
                 for (id, end) in tokens {
                     all.push((*id, start + end));
                 }
             };
-            if let Some(tokens) = self.words.as_ref().and_then(|words| words.get(piece)) {
+            if let Some(tokens) = self.word_cache.as_ref().and_then(|words| words.get(piece)) {
                 append(tokens);
             } else {
                 let encoding = self.tokenizer.encode(piece, false).map_err(failed)?;
                 let ends = encoding.get_offsets().iter().map(|(_, end)| *end);
-                let tokens: Vec<Placed> = encoding.get_ids().iter().copied().zip(ends).collect();
+                let tokens: Vec<TokenWithOffset> = encoding.get_ids().iter().copied().zip(ends).collect();
                 append(&tokens);
                 if let Some(words) =
-                    self.words.as_mut().filter(|words| words.len() < WORDS_MAX && piece.len() <= WORD_BYTES_MAX)
+                    self.word_cache.as_mut().filter(|words| words.len() < WORDS_MAX && piece.len() <= WORD_BYTES_MAX)
                 {
                     words.insert(piece.to_owned(), tokens);
                 }
@@ -227,9 +228,8 @@ impl ModelTokenizer {
     }
 }
 
-/// Has `transformers` read `tokenizer.json` as it stands, as it is read here. For GPT-2's class its version 5 builds GPT-2's own steps
-/// instead, and so loses the one by which SmolLM2 splits digits off.
-pub fn pin_class(files: &mut FolderTexts) {
+/// Changes the tokenizer class so that `transformers` uses `tokenizer.json` unchanged, as this crate does. For the GPT-2 class, version 5 builds GPT-2's own pipeline instead, and so loses the step by which SmolLM2 splits off digits.
+pub fn pin_class(files: &mut ModelTextFiles) {
     let parsed = |name: &str| files.get(name).and_then(|json| json.parse::<Value>().ok()).unwrap_or_default();
     let mut config = parsed(TOKENIZER_CONFIG);
     let rebuilt = config["tokenizer_class"].as_str().is_some_and(|class| class.starts_with("GPT2Tokenizer"));
@@ -240,7 +240,7 @@ pub fn pin_class(files: &mut FolderTexts) {
     }
 }
 
-/// A text in pieces of at least `bytes_min`, cut before a space that follows a visible character: GPT-2's pattern always cuts there.
+/// Splits a text into pieces of at least `bytes_min` bytes, before a space that follows a visible character. GPT-2's pre-tokenizer always splits there.
 pub(crate) fn pieces(mut text: &str, bytes_min: usize) -> impl Iterator<Item = &str> {
     std::iter::from_fn(move || {
         let (bytes, mut end) = (text.as_bytes(), bytes_min.min(text.len()));
@@ -257,8 +257,8 @@ pub(crate) fn pieces(mut text: &str, bytes_min: usize) -> impl Iterator<Item = &
     })
 }
 
-/// Whether [`pieces`] have the same tokens by themselves as within their text.
-fn keeps_words_apart(tokenizer: &Tokenizer) -> bool {
+/// Whether each of the [`pieces`] of a text has the same tokens on its own as within the text.
+fn tokenizes_words_independently(tokenizer: &Tokenizer) -> bool {
     let steps = match tokenizer.get_pre_tokenizer() {
         Some(PreTokenizerWrapper::Sequence(steps)) => steps.as_ref(),
         step => step.map(std::slice::from_ref).unwrap_or_default(),
@@ -275,16 +275,16 @@ fn keeps_words_apart(tokenizer: &Tokenizer) -> bool {
         && added.all(|token| !token.rstrip && !token.content.contains(' '))
 }
 
-/// What the files say under a name, lists spread out.
+/// Iterates over the values that the config files have under `name`, flattening lists.
 fn values<'a>(settings: &'a [Map<String, Value>], name: &'a str) -> impl Iterator<Item = &'a Value> {
-    let said = settings.iter().filter_map(move |file| file.get(name));
-    said.flat_map(|value| value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice))
+    let configured = settings.iter().filter_map(move |file| file.get(name));
+    configured.flat_map(|value| value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice))
 }
 
-fn ids(settings: &[Map<String, Value>], mark: &str) -> Vec<u32> {
-    values(settings, &format!("{mark}_id")).filter_map(|id| id.as_u64()?.try_into().ok()).collect()
+fn ids(settings: &[Map<String, Value>], special: &str) -> Vec<u32> {
+    values(settings, &format!("{special}_id")).filter_map(|id| id.as_u64()?.try_into().ok()).collect()
 }
 
-pub(crate) fn failed(error: tokenizers::Error) -> TextFault {
-    TextFault::new(format!("{TOKENIZER}: {}", quoted(&error.to_string())))
+pub(crate) fn failed(error: tokenizers::Error) -> TextError {
+    TextError::new(format!("{TOKENIZER}: {}", quoted(&error.to_string())))
 }

@@ -1,8 +1,8 @@
-// A mock of NVIDIA's driver: the calls that cust makes for us, in front of two devices that are this processor. It runs the
-// kernels' own source, knows no other implementation of them, and says of every device that it is a mock.
+// A mock of NVIDIA's driver. It implements the calls that cust makes, for two simulated devices that run on the CPU. It
+// executes the kernels' own source, contains no other implementation of them, and names every device as a mock.
 //
-// It is stricter than a real one: streams do nothing until somebody waits for them, so that what was not waited for is not
-// there; memory begins as garbage, and whoever writes past its end is told; handles of one device are refused by the other.
+// The mock is stricter than a real driver. Streams do no work until they are synchronised, so a missing wait shows up. Memory
+// starts as garbage, writes past its end are reported, and each device rejects the other's handles.
 #include "driver.h"
 #include <cstdio>
 #include <cstdlib>
@@ -72,7 +72,7 @@ struct Memory {
 
 std::recursive_mutex all;
 std::map<char *, Memory> memories;
-// All there ever were.
+// Every stream that has ever been created.
 std::vector<Stream *> streams;
 thread_local Device *current;
 
@@ -89,7 +89,7 @@ bool within(uint64_t at, size_t bytes, Device *device) {
     return memory.device == device && (char *)at + bytes <= from + memory.bytes;
 }
 
-// Parameters that a kernel has in the PTX; -1: it has no such kernel.
+// Returns the number of parameters that a kernel has in the PTX, or -1 if there is no such kernel.
 long parameters(const std::string &ptx, const std::string &name) {
     size_t at = ptx.find(".entry " + name + "(");
     if (at == std::string::npos) return -1;
@@ -98,8 +98,8 @@ long parameters(const std::string &ptx, const std::string &name) {
     return count;
 }
 
-// What a test wants to go wrong: a file beside the library with the name of a kernel that does nothing, or, after "lost ", of one
-// that takes its device with it.
+// Reads the fault that a test injects. A file next to the library names a kernel that does nothing or, with the prefix "lost ", a
+// kernel whose launch breaks its device.
 std::string fault() {
     std::ifstream file(FOLDER "/fault");
     std::string text;
@@ -157,7 +157,7 @@ API cuModuleLoadDataEx(void **module, const char *ptx, unsigned, void *, void *)
     size_t target = text.find(".target sm_");
     if (target == std::string::npos) return INVALID_PTX;
     int wanted = atoi(&text[target + 11]);
-    // A real Ampere would take Turing's kernels too, but here has none of them: whoever loads them there chose badly.
+    // A real Ampere also runs Turing's kernels, but the mock does not, so that loading the wrong PTX is detected.
     if (wanted > current->major * 10 + current->minor || wanted / 10 != current->major) return NO_BINARY;
     return *module = new Module{current, std::move(text), {}}, OK;
 }
@@ -188,7 +188,7 @@ API cuStreamCreateWithPriority(void **stream, unsigned, int) {
 API cuStreamDestroy_v2(Stream *stream) {
     ALONE;
     stream->catch_up(stream->issued());
-    // Events may still name it; tests end soon.
+    // The stream is leaked because events may still refer to it. That is harmless in a short test.
     return OK;
 }
 API cuStreamSynchronize(Stream *stream) {

@@ -1,4 +1,4 @@
-// Between the mock driver and the kernels.
+// The interface between the mock driver and the kernels.
 #pragma once
 #include "shim.h"
 #include <vector>
@@ -6,6 +6,6 @@
 struct Kernel {
     const char *name;
     size_t parameters;
-    // A launch with these arguments, which are read at once.
+    // Prepares a launch with these arguments, which are copied immediately.
     std::function<std::function<void()>(void **arguments)> bind;
 };

@@ -1,4 +1,4 @@
-// The threads of a block as fibers.
+// Runs the threads of a CUDA block as fibers.
 #include "shim.h"
 #include <csetjmp>
 #include <cstdio>
@@ -27,14 +27,14 @@ struct Fiber {
     ucontext_t first;
     jmp_buf later;
     bool begun, done;
-    // Instructions of the whole warp so far.
+    // The number of warp-wide instructions that this thread has executed.
     unsigned exchanges;
     std::vector<std::vector<Copy>> copies;
 };
 
 struct Warp {
     Barrier barrier;
-    // Two, since a thread can be one instruction ahead of those that still read.
+    // The slots are double-buffered, since a thread can be one instruction ahead of those that are still reading.
     alignas(16) char slots[2][32 * 32];
 };
 
@@ -44,7 +44,7 @@ std::vector<uint4> memory;
 Barrier block_barrier;
 const std::function<void()> *running;
 unsigned current;
-// Passed barriers and ended threads: without any in a round nobody ever goes on.
+// Counts passed barriers and finished threads. A scheduling round without either means a deadlock.
 unsigned progress;
 jmp_buf scheduler;
 
@@ -141,7 +141,7 @@ void copies_commit() { all[current].copies.emplace_back(); }
 
 void copies_wait(unsigned pending) {
     auto &copies = all[current].copies;
-    // The last group is still open.
+    // The last copy group has not been committed yet.
     while (copies.size() > pending + 1) {
         for (const Copy &copy : copies.front()) memcpy(copy.to, copy.from, sizeof(uint4));
         copies.erase(copies.begin());

@@ -1,5 +1,5 @@
-// All kernels for one architecture, compiled for the processor, and a table of them by name. The driver has one of these for
-// Turing and one for Ampere; nothing but the table leaves this file, so that they cannot be mixed up.
+// All kernels of one architecture, compiled for the CPU, and a table of them by name. The driver links one copy for Turing and
+// one for Ampere. Only the table is exported, so that the copies cannot be mixed up.
 #include "driver.h"
 #include <tuple>
 
@@ -14,7 +14,7 @@ namespace {
 
 template <class... Types, size_t... N>
 std::function<void()> bound(void (*kernel)(Types...), void **arguments, std::index_sequence<N...>) {
-    // Values at the time of the launch, as the real driver takes them.
+    // The arguments are copied at launch time, as the real driver does.
     return [kernel, values = std::make_tuple(*(Types *)arguments[N]...)] { std::apply(kernel, values); };
 }
 

@@ -1,11 +1,11 @@
-// What the kernels need of CUDA when they are compiled for the processor: the mock driver's half of `instructions.cuh`.
+// The parts of CUDA that the kernels need when they are compiled for the CPU. This is the mock's counterpart of `instructions.cuh`.
 //
-// A block's threads are fibers of one system thread. They run in turn and change over only where they wait for each other: at
-// a barrier of the block, or in an instruction of a whole warp. Copies to shared memory that are under way are made to look it:
-// their place holds garbage until their own thread has waited for them.
+// A block's threads are fibers on one system thread. They run in turn and switch only where they wait for each other, at a block
+// barrier or in a warp-wide instruction. Asynchronous copies to shared memory are simulated faithfully: their destination holds
+// garbage until the issuing thread has waited for them.
 //
-// The tensor core's operands lie where the PTX manual says ("Matrix Fragments for mma.m8n8k16" and ".m16n8k32", .s8), written
-// down here again and not taken from the kernels.
+// The layout of the tensor core operands is written independently of the kernels, from the PTX manual ("Matrix Fragments for
+// mma.m8n8k16" and ".m16n8k32", .s8).
 #pragma once
 #include <cmath>
 #include <cstddef>
@@ -40,7 +40,7 @@ namespace fibers {
 void run(dim3 grid, dim3 block, size_t shared_bytes, const std::function<void()> &kernel);
 void *shared();
 void wait_for_block();
-// What all 32 threads of the warp hand in, once all have.
+// Exchanges a value among all 32 threads of the warp, and returns once all have contributed.
 const void *exchange(const void *mine, size_t bytes);
 void copy_begins(void *shared, const void *global);
 void copies_commit();
@@ -78,7 +78,7 @@ template <class To, class From> To bits_of(From value) {
 inline uint32_t __float_as_uint(float value) { return bits_of<uint32_t>(value); }
 inline float __uint_as_float(uint32_t value) { return bits_of<float>(value); }
 
-// The compiler is told not to contract.
+// The compiler flags disable floating-point contraction.
 inline float __fmul_rn(float a, float b) { return a * b; }
 inline float __fadd_rn(float a, float b) { return a + b; }
 inline float __fdiv_rn(float a, float b) { return a / b; }
@@ -98,8 +98,8 @@ inline int __dp4a(int a, int b, int sum) {
     return sum;
 }
 
-// Row-major A of 8 x 16, column-major B of 16 x 8: thread 4r + q has bytes 4q.. of row r, or of column r, and of C the
-// columns 2q and 2q + 1 of row r.
+// A is row-major 8 x 16 and B is column-major 16 x 8. Thread 4r + q holds bytes 4q.. of row r of A and of column r of B, and
+// columns 2q and 2q + 1 of row r of C.
 inline void mma_m8n8k16(int &c0, int &c1, uint32_t a, uint32_t b) {
     struct Operands {
         uint32_t a, b;
@@ -113,8 +113,8 @@ inline void mma_m8n8k16(int &c0, int &c1, uint32_t a, uint32_t b) {
 }
 
 #if __CUDA_ARCH__ >= 800
-// A of 16 x 32, B of 32 x 8: a0 and a1 are rows r and r + 8 of the first 16 bytes, a2 and a3 of the others; so are b0 and b1 of
-// a column; c0 and c1 are of row r, c2 and c3 of r + 8.
+// A is 16 x 32 and B is 32 x 8. a0 and a1 hold rows r and r + 8 of the first 16 bytes, and a2 and a3 those of the rest. b0 and b1
+// split a column in the same way. c0 and c1 belong to row r, and c2 and c3 to row r + 8.
 inline void mma_m16n8k32(int (&c)[4], uint4 a, uint32_t b0, uint32_t b1) {
     struct Operands {
         uint32_t a[4], b[2];

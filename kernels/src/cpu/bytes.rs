@@ -1,30 +1,25 @@
-//! Exact product of byte matrices, the core of `igemm` and `qmlp`: C[i][j] = sum over q of A[i][q] * B[j][q], both with
-//! their rows along q.
+//! The exact int8 matrix product at the core of `igemm` and `qmlp`: C[i][j] = sum over q of A[i][q] * B[j][q], with both operands contiguous along q.
 //!
-//! Bytes are widened to i16 once per use, so that the inner loop is the multiply-add of 16-bit pairs that every x86-64
-//! has (pmaddwd: two exact products summed into 32 bits; never the saturating pmaddubsw). The loop is written as a dot
-//! product with 16 partial sums, the form the compiler turns into it; tiles of several dot products, which would load
-//! less, it does not.
+//! Bytes are widened to i16 once per use, so that the inner loop is the 16-bit pairwise multiply-add that every x86-64 CPU has (pmaddwd, which sums two exact products into 32 bits, and never the saturating pmaddubsw). The loop is written as a dot product with 16 partial sums, because the compiler vectorises that form. It does not vectorise tiles of several dot products, which would need fewer loads.
 //!
-//! Roofline: a core with two loads a cycle starts one multiply-add of 8 pairs a cycle: 16 op, 48 Gop/s at 3 GHz, and
-//! twice that with 256-bit vectors. Rows of A come from L2 once for every 4 rows of B: 2 bytes for 8 op, 4 B a cycle.
+//! Roofline: a core with two loads per cycle starts one multiply-add of 8 pairs per cycle. That is 16 operations, or 48 Gop/s at 3 GHz, and twice that with 256-bit vectors. Rows of A come from L2 once for every 4 rows of B: 2 bytes for 8 operations, or 4 B per cycle.
 
 use std::ops::Range;
 
-use crate::pace::{Pacer, Stopped};
+use crate::throttle::{ThrottleTicker, Stopped};
 
-/// Partial sums of a dot product.
+/// The number of partial sums in a dot product.
 const LANES: usize = 16;
-/// Rows of B against which a row of A is multiplied while it is in L1.
+/// The number of rows of B that a row of A is multiplied with while it is in L1.
 const TILE: usize = 4;
-/// Longest piece of the inner product, a multiple of `LANES`: four widened rows of B are 16 KiB, and stay in L1.
+/// The block size along the inner dimension, a multiple of `LANES`. Four widened rows of B take 16 KiB and stay in L1.
 const DEPTH: usize = 2048;
-/// Rows of A that a caller should hand in at a time: 64 rows of `DEPTH` widened are 256 KiB, and stay in L2.
+/// The number of rows of A that a caller should pass at a time. 64 widened rows of `DEPTH` take 256 KiB and stay in L2.
 pub(super) const ROWS_A: usize = 64;
-/// Rows of B, columns of C, likewise: with `ROWS_A` the product is 256 KiB.
+/// The number of rows of B (columns of C) that a caller should pass at a time. With `ROWS_A` rows, the product takes 256 KiB.
 pub(super) const COLUMNS: usize = 1024;
 
-/// Room for widened rows and the product, kept between calls.
+/// Scratch buffers for the widened rows and the product, reused between calls.
 #[derive(Debug, Default)]
 pub(super) struct Scratch {
     a: Vec<i16>,
@@ -32,15 +27,15 @@ pub(super) struct Scratch {
     c: Vec<i32>,
 }
 
-/// The product of `a` and `b` (rows of `k`), a row of it per row of `a`, in the scratch room.
+/// Multiplies `a` and `b`, whose rows have length `k`, and returns the product in the scratch buffer with one row per row of `a`.
 ///
-/// Sums wrap, but none of the kernels' does: k * 128 * 128 < 2^31.
+/// Sums wrap on overflow, but no kernel overflows because k * 128 * 128 < 2^31.
 pub(super) fn multiply<'s>(
     a: &[i8],
     b: &[i8],
     k: usize,
     scratch: &'s mut Scratch,
-    pacer: &mut Pacer<'_>,
+    ticker: &mut ThrottleTicker<'_>,
 ) -> Result<&'s [i32], Stopped> {
     let (m, n) = (a.len() / k, b.len() / k);
     scratch.c.clear();
@@ -56,13 +51,13 @@ pub(super) fn multiply<'s>(
                     *value = value.wrapping_add(dot(a, b));
                 }
             }
-            pacer.work((2 * m * TILE * stride) as u64)?;
+            ticker.record_ops((2 * m * TILE * stride) as u64)?;
         }
     }
     Ok(&scratch.c)
 }
 
-/// The columns of every row as i16, with zeros up to `stride`.
+/// Widens the given columns of every row to i16, zero-padded to `stride`.
 fn widen(rows: &[i8], k: usize, columns: Range<usize>, stride: usize, out: &mut Vec<i16>) {
     out.clear();
     out.resize(rows.len() / k * stride, 0);
@@ -73,7 +68,7 @@ fn widen(rows: &[i8], k: usize, columns: Range<usize>, stride: usize, out: &mut 
     }
 }
 
-/// Dot product of rows whose length is a multiple of `LANES`.
+/// Returns the dot product of two rows whose length is a multiple of `LANES`.
 fn dot(a: &[i16], b: &[i16]) -> i32 {
     let mut sums = [0i32; LANES];
     for (a, b) in a.as_chunks::<LANES>().0.iter().zip(b.as_chunks::<LANES>().0) {
@@ -88,11 +83,11 @@ fn dot(a: &[i16], b: &[i16]) -> i32 {
 mod tests {
     #![set_memory_limit(clippy::unwrap_used)]
     use super::*;
-    use crate::pace::Unpaced;
+    use crate::throttle::Unthrottled;
 
     fn product(a: &[i8], b: &[i8], k: usize) -> Vec<i32> {
         let mut scratch = Scratch::default();
-        multiply(a, b, k, &mut scratch, &mut Pacer::new(&mut Unpaced)).unwrap().to_vec()
+        multiply(a, b, k, &mut scratch, &mut ThrottleTicker::new(&mut Unthrottled)).unwrap().to_vec()
     }
 
     #[test]

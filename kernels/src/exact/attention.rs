@@ -1,31 +1,30 @@
-//! Causal attention of one head over one sequence (§2.9).
+//! Causal attention for one head and one sequence (§2.9).
 //!
-//! The weights exist for one block of queries at a time, and are computed again on the way back: memory then grows with a sequence's
-//! length instead of its square, for one product more in seven.
+//! The attention weights are materialised for one block of queries at a time and recomputed in the backward pass. Memory then grows linearly rather than quadratically with the sequence length, at the cost of one extra matrix product in seven.
 
 use std::mem;
 use std::ops::Range;
 
-use super::crew::Hand;
+use super::thread_pool::ThreadContext;
 use super::floats::Floats;
 use super::lanes::LANES;
 use super::matrix::{Matrix, MatrixMut};
 use super::packed::{BLOCK, pieces};
-use super::product::{Product, Triangle};
-use crate::pace::Stopped;
+use super::product::{Product, CausalMask};
+use crate::throttle::Stopped;
 
-/// What a number's softmax weighs against one operation of a product.
+/// The cost of the softmax per attention weight, in matrix product operations.
 const OPS_PER_WEIGHT: usize = 64;
 
-/// A head's inputs, one row a position. The queries are those of the last positions.
+/// The inputs of one attention head, with one row per position. The queries belong to the last positions.
 #[derive(Debug, Clone, Copy)]
-pub struct Attended<'a> {
+pub struct AttentionHead<'a> {
     pub queries: Matrix<'a>,
     pub keys: Matrix<'a>,
     pub values: Matrix<'a>,
 }
 
-/// Their gradients. That of the queries is written; the others are added to, since the heads of a group share them.
+/// The gradients of an attention head's inputs. The query gradient is overwritten. The key and value gradients are accumulated, because the heads of a group share keys and values.
 #[derive(Debug)]
 pub struct HeadGradients<'a> {
     pub queries: MatrixMut<'a>,
@@ -33,73 +32,73 @@ pub struct HeadGradients<'a> {
     pub values: MatrixMut<'a>,
 }
 
-impl Attended<'_> {
-    /// Writes softmax(Q · Kᵀ / √d) · V.
+impl AttentionHead<'_> {
+    /// Writes softmax(Q · Kᵀ / √d) · V to `out`.
     ///
     /// # Errors
-    /// The pace said stop.
-    pub fn forward(&self, hand: &mut Hand<'_>, mut out: MatrixMut<'_>) -> Result<(), Stopped> {
-        let (mut room, width) = (mem::take(&mut hand.room.scores[0]), self.queries.columns());
+    /// Returns `Stopped` if the throttle cancels the computation.
+    pub fn forward(&self, thread: &mut ThreadContext<'_>, mut out: MatrixMut<'_>) -> Result<(), Stopped> {
+        let (mut scratch, width) = (mem::take(&mut thread.scratch.scores[0]), self.queries.columns());
         for rows in pieces(0..self.queries.rows(), BLOCK) {
             let Range { start, end } = self.positions(&rows);
-            let weights = self.weights(hand, rows.clone(), &mut room)?.part(0..rows.len(), 0..end);
-            let mixed = Product::of(weights, self.values.part(0..end, 0..width)).within(Triangle::Left(start));
-            hand.multiply(mixed, out.part(rows, 0..width))?;
+            let weights = self.weights(thread, rows.clone(), &mut scratch)?.part(0..rows.len(), 0..end);
+            let mixed = Product::of(weights, self.values.part(0..end, 0..width)).within(CausalMask::Left(start));
+            thread.multiply(mixed, out.part(rows, 0..width))?;
         }
-        hand.room.scores[0] = room;
+        thread.scratch.scores[0] = scratch;
         Ok(())
     }
 
-    /// `out` is what [`Attended::forward`] wrote, and `g` its gradient.
+    /// Runs the backward pass. `out` is the output of [`AttentionHead::forward`], and `g` is its gradient.
     ///
     /// # Errors
-    /// The pace said stop.
+    /// Returns `Stopped` if the throttle cancels the computation.
     pub fn backward(
         &self,
-        hand: &mut Hand<'_>,
+        thread: &mut ThreadContext<'_>,
         out: Matrix<'_>,
         g: Matrix<'_>,
         mut to: HeadGradients<'_>,
     ) -> Result<(), Stopped> {
-        let ([mut weights_room, mut slopes], width) = (mem::take(&mut hand.room.scores), self.queries.columns());
+        let ([mut weights_scratch, mut score_gradients], width) = (mem::take(&mut thread.scratch.scores), self.queries.columns());
         for rows in pieces(0..self.queries.rows(), BLOCK) {
             let Range { start, end } = self.positions(&rows);
             let [queries, out, g] = [self.queries, out, g].map(|matrix| matrix.part(rows.clone(), 0..width));
             let [keys, values] = [self.keys, self.values].map(|matrix| matrix.part(0..end, 0..width));
-            let weights = self.weights(hand, rows.clone(), &mut weights_room)?;
-            let pitch = pair_up(hand, g, values, &mut slopes)?;
-            for (i, row) in slopes.chunks_exact_mut(pitch).enumerate() {
-                let mean = hand.instructions.dot(g.row(i), out.row(i));
-                hand.instructions.softmax_back(row, start + i + 1, weights.row(i), mean, self.scale());
+            let weights = self.weights(thread, rows.clone(), &mut weights_scratch)?;
+            let pitch = causal_scores(thread, g, values, &mut score_gradients)?;
+            for (i, row) in score_gradients.chunks_exact_mut(pitch).enumerate() {
+                let mean = thread.instructions.dot(g.row(i), out.row(i));
+                thread.instructions.softmax_backward(row, start + i + 1, weights.row(i), mean, self.scale());
             }
-            let [weights, slopes] =
-                [weights, Matrix::new(&slopes, pitch)].map(|matrix| matrix.part(0..rows.len(), 0..end));
-            hand.multiply(Product::of(slopes, keys).within(Triangle::Left(start)), to.queries.part(rows, 0..width))?;
-            for (left, right, to) in [(slopes, queries, &mut to.keys), (weights, g, &mut to.values)] {
-                let product = Product::of(left.transposed(), right).added().within(Triangle::LeftTransposed(start));
-                hand.multiply(product, to.part(0..end, 0..width))?;
+            let [weights, score_gradients] =
+                [weights, Matrix::new(&score_gradients, pitch)].map(|matrix| matrix.part(0..rows.len(), 0..end));
+            thread.multiply(Product::of(score_gradients, keys).within(CausalMask::Left(start)), to.queries.part(rows, 0..width))?;
+            for (left, right, to) in [(score_gradients, queries, &mut to.keys), (weights, g, &mut to.values)] {
+                let product = Product::of(left.transposed(), right).accumulating().within(CausalMask::LeftTransposed(start));
+                thread.multiply(product, to.part(0..end, 0..width))?;
             }
         }
-        hand.room.scores = [weights_room, slopes];
+        thread.scratch.scores = [weights_scratch, score_gradients];
         Ok(())
     }
 
-    /// The weights that these queries give the keys, in rows that are filled up with +0.
+    /// Computes the attention weights of the queries in `rows`, with each row padded with +0.
     fn weights<'r>(
         &self,
-        hand: &mut Hand<'_>,
+        thread: &mut ThreadContext<'_>,
         rows: Range<usize>,
-        room: &'r mut Floats,
+        scratch: &'r mut Floats,
     ) -> Result<Matrix<'r>, Stopped> {
         let (positions, width, scale) = (self.positions(&rows), self.queries.columns(), self.scale());
-        let pitch = pair_up(hand, self.queries.part(rows, 0..width), self.keys.part(0..positions.end, 0..width), room)?;
-        for (row, position) in room.chunks_exact_mut(pitch).zip(positions) {
-            hand.instructions.softmax(row, position + 1, scale);
+        let pitch = causal_scores(thread, self.queries.part(rows, 0..width), self.keys.part(0..positions.end, 0..width), scratch)?;
+        for (row, position) in scratch.chunks_exact_mut(pitch).zip(positions) {
+            thread.instructions.softmax(row, position + 1, scale);
             if position % LANES == 0 {
-                hand.spend(LANES * OPS_PER_WEIGHT * position)?;
+                thread.record_ops(LANES * OPS_PER_WEIGHT * position)?;
             }
         }
-        Ok(Matrix::new(room, pitch))
+        Ok(Matrix::new(scratch, pitch))
     }
 
     fn positions(&self, rows: &Range<usize>) -> Range<usize> {
@@ -112,11 +111,11 @@ impl Attended<'_> {
     }
 }
 
-/// Multiplies every row of `last` with the rows of `all` up to its own position. Returns the length of the rows in `room`.
-fn pair_up(hand: &mut Hand<'_>, last: Matrix<'_>, all: Matrix<'_>, room: &mut Floats) -> Result<usize, Stopped> {
+/// Computes the dot product of every row of `last` with the rows of `all` up to its own position. Returns the row stride of the result in `scratch`.
+fn causal_scores(thread: &mut ThreadContext<'_>, last: Matrix<'_>, all: Matrix<'_>, scratch: &mut Floats) -> Result<usize, Stopped> {
     let pitch = all.rows().next_multiple_of(LANES);
-    let mut pairs = MatrixMut::new(room.fit(last.rows() * pitch), pitch);
-    let product = Product::of(last, all.transposed()).within(Triangle::Result(all.rows() - last.rows()));
-    hand.multiply(product, pairs.take_columns(all.rows()))?;
+    let mut pairs = MatrixMut::new(scratch.fit(last.rows() * pitch), pitch);
+    let product = Product::of(last, all.transposed()).within(CausalMask::Result(all.rows() - last.rows()));
+    thread.multiply(product, pairs.take_columns(all.rows()))?;
     Ok(pitch)
 }

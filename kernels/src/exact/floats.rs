@@ -1,4 +1,4 @@
-//! Buffers of numbers that begin at a line of the cache, so that no vector straddles two.
+//! Float buffers aligned to a cache line, so that no SIMD vector straddles two lines.
 
 use std::fmt;
 use std::ops::{Deref, DerefMut};
@@ -7,7 +7,7 @@ use crate::pages;
 
 const LINE_BYTES: usize = 64;
 
-/// A buffer that keeps its memory when it gets shorter.
+/// A cache-aligned float buffer that keeps its allocation when it shrinks.
 #[derive(Default)]
 pub struct Floats {
     memory: Vec<f32>,
@@ -16,7 +16,7 @@ pub struct Floats {
 }
 
 impl Floats {
-    /// Large ones take no memory until they are written.
+    /// Allocates a zeroed buffer. Large buffers take no physical memory until they are written.
     #[must_use]
     pub fn zeros(length: usize) -> Self {
         let memory: Vec<f32> = pages::zeros(length + LINE_BYTES / size_of::<f32>());
@@ -27,7 +27,7 @@ impl Floats {
     /// Sets the length. The contents are then arbitrary.
     pub fn fit(&mut self, length: usize) -> &mut [f32] {
         if self.start + length > self.memory.len() {
-            // With some to spare, since batches differ a little in length.
+            // Allocate some spare capacity, since batches differ a little in length.
             *self = Self::zeros(length + length / 8);
         }
         self.length = length;

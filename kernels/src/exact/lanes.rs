@@ -1,12 +1,11 @@
-//! Vectors of 16 numbers, the lanes of a row's sum (§2.9): all that differs between processors.
+//! SIMD vectors of 16 floats, which are the lanes of a row's sum (§2.9). This module holds everything that differs between CPUs.
 //!
-//! The vector types call their instructions unchecked. That is sound because only `vectorised!` names them, behind an [`Instructions`]
-//! that detection alone can make.
+//! The vector types call their intrinsics without checking for CPU support. That is sound because only `vectorised!` names these types, behind an [`InstructionSet`] that only feature detection can create.
 #![set_memory_limit(unsafe_code)]
 
 use std::ops::{Add, Div, Mul, Sub};
 
-/// The four operators of a type that wraps an array of registers, from the instructions for one register.
+/// Implements the four arithmetic operators for a type that wraps an array of SIMD registers, given the intrinsics for one register.
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
 macro_rules! operators {
     ($type:ident: $($trait:ident $method:ident $instruction:ident),*) => {$(
@@ -21,12 +20,12 @@ macro_rules! operators {
     )*};
 }
 
-/// Replaces every register of a vector by an expression of instructions that touch no memory.
+/// Replaces every register of a vector with the value of an expression of intrinsics that access no memory.
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
 macro_rules! registers {
     ($vector:ident, $i:ident => $value:expr) => {{
         for $i in 0..$vector.0.len() {
-            // SAFETY: the instructions were detected; see the top of this file.
+            // SAFETY: the CPU features were detected; see the top of this file.
             $vector.0[$i] = unsafe { $value };
         }
         $vector
@@ -41,9 +40,9 @@ pub(super) mod x86;
 
 pub(super) const LANES: usize = 16;
 
-/// A set of vector instructions that this processor has. The operators on rows are its methods.
+/// A SIMD instruction set that this CPU supports. The row-wise operators are its methods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Instructions(Detected);
+pub struct InstructionSet(Detected);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Detected {
@@ -56,8 +55,8 @@ pub(super) enum Detected {
     Portable,
 }
 
-impl Instructions {
-    /// All that this processor runs, the fastest first. The last is plain Rust, which fuses in software if it has to.
+impl InstructionSet {
+    /// Lists the instruction sets that this CPU supports, fastest first. The last is portable Rust, which emulates fused multiply-add if necessary.
     pub fn available() -> impl Iterator<Item = Self> {
         #[cfg(target_arch = "x86_64")]
         let avx2 = is_x86_feature_detected!("avx2") && is_x86_feature_detected!("fma");
@@ -78,9 +77,9 @@ impl Instructions {
         Self::available().next().unwrap_or(Self(Detected::Portable))
     }
 
-    /// Whether a fused multiply-add is one instruction. Without it a language model trains some thirty times slower.
+    /// Whether fused multiply-add is a hardware instruction. Without it, a language model trains about thirty times more slowly.
     #[must_use]
-    pub fn fuses(self) -> bool {
+    pub fn has_fma(self) -> bool {
         self.0 != Detected::Portable
     }
 
@@ -90,26 +89,26 @@ impl Instructions {
     }
 }
 
-/// Every operation is IEEE 754's, lane by lane.
+/// A SIMD vector of 16 floats. Every operation follows IEEE 754, lane by lane.
 pub(super) trait Lanes:
     Copy + Add<Output = Self> + Sub<Output = Self> + Mul<Output = Self> + Div<Output = Self>
 {
-    /// Vectors of sums that stay in registers beside the operands of a product.
+    /// The number of accumulator vectors that fit in registers alongside the operands of a matrix product.
     const SUMS: usize = 6;
 
     fn from_array(numbers: [f32; LANES]) -> Self;
     fn to_array(self) -> [f32; LANES];
     fn splat(number: f32) -> Self;
-    /// `self * factor + term`, rounded once.
+    /// Returns `self * factor + term`, rounded once.
     fn mul_add(self, factor: Self, term: Self) -> Self;
     fn sqrt(self) -> Self;
     fn abs(self) -> Self;
-    /// `if self < limit { then } else { otherwise }`.
+    /// Selects `if self < limit { then } else { otherwise }` in each lane.
     fn if_below(self, limit: Self, then: Self, otherwise: Self) -> Self;
-    /// Shifts the lowest bits to where the exponent is.
+    /// Shifts the lowest bits of each lane into the exponent field.
     fn shift_to_exponent(self) -> Self;
 
-    /// Fewer than 16 numbers, followed by +0.
+    /// Loads fewer than 16 floats and fills the remaining lanes with +0.
     #[inline(always)]
     fn load_few(from: &[f32]) -> Self {
         let mut numbers = [0.0; LANES];
@@ -117,13 +116,13 @@ pub(super) trait Lanes:
         Self::from_array(numbers)
     }
 
-    /// Writes the first lanes, fewer than 16.
+    /// Stores the first `to.len()` lanes, which are fewer than 16.
     #[inline(always)]
     fn store_few(self, to: &mut [f32]) {
         to.copy_from_slice(&self.to_array()[..to.len()]);
     }
 
-    /// Lane l gets lane l + `half`, for l below `half`, which is 8, 4, 2 or 1. The other lanes are arbitrary.
+    /// Moves lane l + `half` to lane l for all l below `half`, which is 8, 4, 2 or 1. The other lanes are arbitrary.
     #[inline(always)]
     fn upper(self, half: usize) -> Self {
         let mut numbers = self.to_array();
@@ -136,17 +135,16 @@ pub(super) trait Lanes:
         std::array::from_fn(|column| std::array::from_fn(|row| rows[row][column]))
     }
 
-    /// Asks for a line of memory without waiting for it. Any address will do.
+    /// Prefetches a cache line. The address need not be valid.
     #[inline(always)]
     fn prefetch(_address: *const f32) {}
 }
 
-/// Makes methods of [`Instructions`] from functions that are generic over the vector type. What they call must be `#[inline(always)]`,
-/// and no closure, to be compiled for the same instructions.
+/// Turns functions that are generic over the vector type into methods of [`InstructionSet`]. Everything that they call must be `#[inline(always)]` and not a closure, so that it is compiled for the same instruction set.
 macro_rules! vectorised {
     ($($(#[$meta:meta])* $vis:vis fn $name:ident<$V:ident>($($arg:ident: $type:ty),* $(,)?) $(-> $result:ty)? $body:block)*) => {
         #[allow(unsafe_code)]
-        impl $crate::exact::lanes::Instructions {$(
+        impl $crate::exact::lanes::InstructionSet {$(
             $(#[$meta])*
             $vis fn $name(self, $($arg: $type),*) $(-> $result)? {
                 use $crate::exact::lanes::{self, Detected};
@@ -168,10 +166,10 @@ macro_rules! vectorised {
                 }
                 match self.detected() {
                     #[cfg(target_arch = "x86_64")]
-                    // SAFETY: detected.
+                    // SAFETY: AVX-512 support was detected.
                     Detected::Avx512 => unsafe { avx512($($arg),*) },
                     #[cfg(target_arch = "x86_64")]
-                    // SAFETY: detected.
+                    // SAFETY: AVX2 support was detected.
                     Detected::Avx2 => unsafe { avx2($($arg),*) },
                     #[cfg(target_arch = "aarch64")]
                     Detected::Neon => generic::<lanes::neon::Neon>($($arg),*),
@@ -183,7 +181,7 @@ macro_rules! vectorised {
 }
 pub(super) use vectorised;
 
-/// At most 16 neighbouring places of a row.
+/// A range of at most 16 consecutive elements of a row.
 #[derive(Clone, Copy)]
 pub(super) struct Window {
     pub(super) start: usize,
@@ -191,7 +189,7 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// Lanes beyond the window are +0.
+    /// Loads the window's elements, with +0 in the lanes beyond the window.
     #[inline(always)]
     pub(super) fn load<V: Lanes>(self, row: &[f32]) -> V {
         let numbers = &row[self.start..][..self.length];
@@ -210,18 +208,18 @@ impl Window {
         }
     }
 
-    /// Sets the lanes beyond the window.
+    /// Sets the lanes beyond the window to `padding`.
     #[inline(always)]
     pub(super) fn padded<V: Lanes>(self, vector: V, padding: f32) -> V {
-        const PLACES: [f32; LANES] = [0., 1., 2., 3., 4., 5., 6., 7., 8., 9., 10., 11., 12., 13., 14., 15.];
+        const LANE_INDICES: [f32; LANES] = [0., 1., 2., 3., 4., 5., 6., 7., 8., 9., 10., 11., 12., 13., 14., 15.];
         if self.length == LANES {
             return vector;
         }
-        V::from_array(PLACES).if_below(V::splat(self.length as f32), vector, V::splat(padding))
+        V::from_array(LANE_INDICES).if_below(V::splat(self.length as f32), vector, V::splat(padding))
     }
 }
 
-/// Runs a block for every [`Window`] of a row. It is compiled twice, so that whole windows test no length.
+/// Runs a block for every [`Window`] of a row. The block is compiled twice, so that full windows need no length check.
 macro_rules! sweep {
     ($length:expr, $at:ident => $body:block) => {{
         use $crate::exact::lanes::{self, LANES};

@@ -1,25 +1,25 @@
-//! Views of rectangles within row-major numbers, so that neither a transposed operand nor a head's columns need a copy.
+//! Strided matrix views into row-major data, so that neither a transposed operand nor an attention head's columns need a copy.
 #![set_memory_limit(unsafe_code)]
 
 use std::marker::PhantomData;
 use std::ops::Range;
 
-/// A matrix to read. All methods panic on rows or columns that it does not have.
+/// A read-only matrix view. All methods panic on out-of-range rows or columns.
 #[derive(Debug, Clone, Copy)]
 pub struct Matrix<'a> {
-    /// From the first entry on.
+    /// The data, starting at the matrix's first element.
     pub(super) data: &'a [f32],
     rows: usize,
     columns: usize,
-    /// Numbers from a row to the next; from a column to the next if `turned`.
+    /// The number of elements between consecutive rows, or between consecutive columns if `is_transposed`.
     pub(super) stride: usize,
-    pub(super) turned: bool,
+    pub(super) is_transposed: bool,
 }
 
-/// A matrix to write. It splits into rectangles for different threads, which slices cannot express.
+/// A mutable matrix view. It can be split into rectangles for different threads, which slices cannot express.
 #[derive(Debug)]
 pub struct MatrixMut<'a> {
-    /// Invariant: for every row i, the `columns` numbers from `first + i * stride` on are borrowed by this view alone.
+    /// The first element. Invariant: for every row i, this view exclusively borrows the `columns` elements that start at `first + i * stride`.
     first: *mut f32,
     rows: usize,
     columns: usize,
@@ -27,15 +27,15 @@ pub struct MatrixMut<'a> {
     borrowed: PhantomData<&'a mut [f32]>,
 }
 
-// SAFETY: it stands for one `&mut [f32]` a row.
+// SAFETY: the view is equivalent to one `&mut [f32]` per row.
 unsafe impl Send for MatrixMut<'_> {}
 
 impl<'a> Matrix<'a> {
-    /// Whole rows of `columns` numbers.
+    /// Views `data` as whole rows of `columns` elements.
     #[must_use]
     pub fn new(data: &'a [f32], columns: usize) -> Self {
         assert!(data.len().is_multiple_of(columns), "a matrix has whole rows");
-        Self { data, rows: data.len() / columns, columns, stride: columns, turned: false }
+        Self { data, rows: data.len() / columns, columns, stride: columns, is_transposed: false }
     }
 
     #[inline]
@@ -53,7 +53,7 @@ impl<'a> Matrix<'a> {
     #[inline]
     #[must_use]
     pub const fn transposed(self) -> Self {
-        Self { rows: self.columns, columns: self.rows, turned: !self.turned, ..self }
+        Self { rows: self.columns, columns: self.rows, is_transposed: !self.is_transposed, ..self }
     }
 
     #[inline]
@@ -70,22 +70,22 @@ impl<'a> Matrix<'a> {
         self.data[self.offset(row, column)]
     }
 
-    /// A row of a matrix that is not transposed.
+    /// Returns a row. The matrix must not be transposed.
     #[inline]
     #[must_use]
     pub fn row(&self, row: usize) -> &'a [f32] {
-        assert!(!self.turned && row < self.rows, "the row lies in one piece");
+        assert!(!self.is_transposed && row < self.rows, "the row exists and is contiguous");
         &self.data[row * self.stride..][..self.columns]
     }
 
     #[inline]
     const fn offset(&self, row: usize, column: usize) -> usize {
-        if self.turned { column * self.stride + row } else { row * self.stride + column }
+        if self.is_transposed { column * self.stride + row } else { row * self.stride + column }
     }
 }
 
 impl<'a> MatrixMut<'a> {
-    /// Whole rows of `columns` numbers.
+    /// Views `data` as whole rows of `columns` elements.
     #[must_use]
     pub fn new(data: &'a mut [f32], columns: usize) -> Self {
         assert!(data.len().is_multiple_of(columns), "a matrix has whole rows");
@@ -112,7 +112,7 @@ impl<'a> MatrixMut<'a> {
         MatrixMut { first, rows: rows.len(), columns: columns.len(), ..*self }
     }
 
-    /// Splits off its first rows, or all if it has fewer.
+    /// Splits off the first `rows` rows, or all rows if there are fewer.
     pub fn take_rows(&mut self, rows: usize) -> Self {
         let taken = Self { rows: rows.min(self.rows), ..*self };
         self.first = self.first.wrapping_add(taken.rows * self.stride);
@@ -120,7 +120,7 @@ impl<'a> MatrixMut<'a> {
         taken
     }
 
-    /// Splits off its first columns, or all if it has fewer.
+    /// Splits off the first `columns` columns, or all columns if there are fewer.
     pub fn take_columns(&mut self, columns: usize) -> Self {
         let taken = Self { columns: columns.min(self.columns), ..*self };
         self.first = self.first.wrapping_add(taken.columns);
@@ -131,11 +131,11 @@ impl<'a> MatrixMut<'a> {
     #[inline]
     pub fn row(&mut self, row: usize) -> &mut [f32] {
         assert!(row < self.rows, "the matrix has this row");
-        // SAFETY: by the invariant of `first`; the slice borrows the view.
+        // SAFETY: the invariant of `first` covers this row, and the slice borrows the view.
         unsafe { std::slice::from_raw_parts_mut(self.first.wrapping_add(row * self.stride), self.columns) }
     }
 
-    /// The first entry, and the numbers from a row to the next.
+    /// Returns a pointer to the first element, and the row stride.
     #[inline]
     pub(super) const fn raw(&mut self) -> (*mut f32, usize) {
         (self.first, self.stride)

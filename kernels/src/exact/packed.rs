@@ -1,15 +1,15 @@
-//! The right factor of a product as the tiles read it: panels of 16 columns, each row after row.
+//! The packed layout of a matrix product's right operand: panels of 16 columns, each in row-major order.
 
 use std::ops::Range;
 
 use super::floats::Floats;
-use super::lanes::{Instructions, LANES, Lanes, sweep, vectorised};
+use super::lanes::{InstructionSet, LANES, Lanes, sweep, vectorised};
 use super::matrix::Matrix;
 
-/// Terms of a product that form one chain. The chains of a longer product are added in order.
+/// The number of terms of a dot product that share one accumulator. The block sums of a longer dot product are added in order.
 pub const BLOCK: usize = 256;
 
-/// A matrix that is packed once for many products: block after block of its rows, in each panel after panel.
+/// A matrix that is packed once for use in many products. It is stored as consecutive blocks of rows, each consisting of consecutive panels.
 #[derive(Debug)]
 pub struct Packed {
     numbers: Floats,
@@ -17,8 +17,8 @@ pub struct Packed {
     pub(super) columns: usize,
 }
 
-/// Neighbouring panels of one block, which are yet to be written.
-pub(super) struct Blank<'a> {
+/// Adjacent panels of one block that have not been written yet.
+pub(super) struct PackRegion<'a> {
     rows: Range<usize>,
     columns: Range<usize>,
     pub(super) numbers: &'a mut [f32],
@@ -29,14 +29,14 @@ impl Packed {
         Self { numbers: Floats::zeros(rows * columns.next_multiple_of(LANES)), rows, columns }
     }
 
-    /// An entry of the matrix that was packed.
+    /// Returns an element of the original matrix.
     #[inline]
     #[must_use]
     pub fn at(&self, row: usize, column: usize) -> f32 {
         self.panels(row, column).0[column % LANES]
     }
 
-    /// The numbers from a row of a column's panel on, and how many lie between the panels of that block.
+    /// Returns the data that starts at `row` of the panel containing `column`, and the stride between the panels of that block.
     #[inline]
     pub(super) fn panels(&self, row: usize, column: usize) -> (&[f32], usize) {
         let first = row / BLOCK * BLOCK;
@@ -45,28 +45,28 @@ impl Packed {
         (&self.numbers[block + column / LANES * step + (row - first) * LANES..], step)
     }
 
-    /// All of it, in squares for different threads.
-    pub(super) fn blanks(&mut self) -> Vec<Blank<'_>> {
-        let (mut rest, mut blanks) = (&mut self.numbers[..], Vec::new());
+    /// Splits the whole matrix into square regions that different threads can fill.
+    pub(super) fn regions(&mut self) -> Vec<PackRegion<'_>> {
+        let (mut rest, mut regions) = (&mut self.numbers[..], Vec::new());
         for rows in pieces(0..self.rows, BLOCK) {
             for columns in pieces(0..self.columns, BLOCK) {
                 let numbers;
                 (numbers, rest) = rest.split_at_mut(rows.len() * columns.len().next_multiple_of(LANES));
-                blanks.push(Blank { rows: rows.clone(), columns, numbers });
+                regions.push(PackRegion { rows: rows.clone(), columns, numbers });
             }
         }
-        blanks
+        regions
     }
 }
 
-impl Blank<'_> {
-    pub(super) fn fill(self, instructions: Instructions, whole: Matrix<'_>) {
+impl PackRegion<'_> {
+    pub(super) fn fill(self, instructions: InstructionSet, whole: Matrix<'_>) {
         let step = self.rows.len() * LANES;
         instructions.pack(whole.part(self.rows, self.columns), self.numbers, step);
     }
 
-    /// From the transpose of `other`, each of whose panels gives 16 rows.
-    pub(super) fn fill_transposed(self, instructions: Instructions, other: &Packed) {
+    /// Fills the region from the transpose of `other`, each of whose panels provides 16 rows.
+    pub(super) fn fill_transposed(self, instructions: InstructionSet, other: &Packed) {
         for rows in pieces(self.rows.clone(), LANES) {
             let (numbers, length) = other.panels(self.columns.start, rows.start);
             let from = Matrix::new(&numbers[..length], LANES).transposed().part(0..rows.len(), 0..self.columns.len());
@@ -79,7 +79,7 @@ impl Blank<'_> {
     }
 }
 
-/// Cuts a range into pieces of a length; the last may be shorter.
+/// Splits a range into pieces of `length`. The last piece may be shorter.
 #[inline]
 pub(super) fn pieces(mut range: Range<usize>, length: usize) -> impl Iterator<Item = Range<usize>> {
     std::iter::from_fn(move || {
@@ -90,15 +90,15 @@ pub(super) fn pieces(mut range: Range<usize>, length: usize) -> impl Iterator<It
 }
 
 vectorised! {
-    /// Writes a matrix as panels that begin `step` numbers apart. Lanes beyond its last column are arbitrary: their sums are never stored.
+    /// Packs a matrix into panels that start `step` elements apart. Lanes beyond its last column are arbitrary, because their sums are never stored.
     pub(super) fn pack<V>(from: Matrix<'_>, to: &mut [f32], step: usize) {
-        if from.turned {
+        if from.is_transposed {
             return pack_columns::<V>(from.transposed(), to, step);
         }
         let lines = to.as_chunks_mut().0;
         for k in 0..from.rows() {
             let row = from.row(k);
-            // Rows lie pages apart, where the processor does not look ahead by itself.
+            // Rows are pages apart, which defeats the hardware prefetcher.
             let later = row.as_ptr().wrapping_add(4 * from.stride);
             sweep!(row.len(), at => {
                 V::prefetch(later.wrapping_add(at.start));
@@ -108,7 +108,7 @@ vectorised! {
     }
 }
 
-/// The rows of `from` become columns.
+/// Packs the rows of `from` as columns.
 #[inline(always)]
 fn pack_columns<V: Lanes>(from: Matrix<'_>, to: &mut [f32], step: usize) {
     for panel in 0..from.rows().div_ceil(LANES) {
@@ -118,7 +118,7 @@ fn pack_columns<V: Lanes>(from: Matrix<'_>, to: &mut [f32], step: usize) {
     }
 }
 
-/// Eight lanes of a panel, from `LANE` on.
+/// Packs eight lanes of a panel, starting at `LANE`.
 #[inline(always)]
 #[allow(clippy::needless_range_loop)] // counted loops unroll into registers
 fn pack_eight<V: Lanes, const LANE: usize>(from: Matrix<'_>, first: usize, lines: &mut [[f32; LANES]]) {
@@ -126,7 +126,7 @@ fn pack_eight<V: Lanes, const LANE: usize>(from: Matrix<'_>, first: usize, lines
     for i in 0..8 {
         columns[i] = &from.row((first + LANE + i).min(from.rows() - 1))[..lines.len()];
     }
-    // A whole line of the cache from every column at a time.
+    // Process a whole cache line of every column at a time.
     for (line, lines) in lines.as_chunks_mut::<LANES>().0.iter_mut().enumerate() {
         for column in columns {
             V::prefetch(column.as_ptr().wrapping_add(later).wrapping_add(line * LANES));

@@ -1,43 +1,42 @@
-//! A matrix product on one thread: which chains make each sum, and in which order the caches see them.
+//! A single-threaded matrix product: the summation order of each output, and the cache blocking.
 //!
-//! Up to 256 rows by 192 columns of the right factor are packed into the second cache, and all rows of the left factor pass by them.
-//! Weights that change with every step are thus read once a product, and need no packed copy.
+//! Up to 256 rows by 192 columns of the right operand are packed into L2, and all rows of the left operand are multiplied with them. Weights that change in every step are thus read once per product and need no persistent packed copy.
 
 use std::ops::Range;
 
 use super::floats::Floats;
-use super::lanes::{Instructions, LANES, vectorised};
+use super::lanes::{InstructionSet, LANES, vectorised};
 use super::matrix::{Matrix, MatrixMut};
 use super::packed::{BLOCK, Packed, pieces};
 use super::tile::{Strip, TILE_ROWS};
-use crate::pace::Stopped;
+use crate::throttle::Stopped;
 
-/// Columns that are packed at a time: 192 KiB a block, within the smallest second caches.
+/// The number of columns packed at a time. A block takes 192 KiB, which fits in the smallest L2 caches.
 pub(super) const COLUMNS_MAX: usize = 192;
-/// Rows of a transposed left factor that are gathered at a time: three whole lines of the cache.
+/// The number of rows of a transposed left operand that are gathered at a time, which is three whole cache lines.
 const BAND_ROWS: usize = 8 * TILE_ROWS;
-/// What fetching a number of the right factor weighs against one operation.
+/// The cost of fetching one element of the right operand, in arithmetic operations.
 pub(super) const OPS_PER_FETCH: usize = 16;
 
-/// The right factor of a product.
+/// The right operand of a matrix product.
 #[derive(Debug, Clone, Copy)]
 pub enum Factor<'a> {
     Plain(Matrix<'a>),
     Packed(&'a Packed),
 }
 
-/// What causal attention lets a product leave out. The number is the position of the first query.
+/// The part of a product that causal attention can skip. The number is the position of the first query.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Triangle {
-    /// Nobody reads the results of later keys.
+pub(super) enum CausalMask {
+    /// The results for keys after the query's position are never read.
     Result(usize),
-    /// The left factor is queries × keys, and zero at later keys.
+    /// The left operand is queries × keys, and is zero for keys after the query's position.
     Left(usize),
-    /// The left factor is the transpose of that. Only for products that add.
+    /// The left operand is the transpose of that in `Left`. This is valid only for accumulating products.
     LeftTransposed(usize),
 }
 
-/// `out[i][j] = Σ left[i][k] · right[k][j]`: k in blocks, each a chain of fused steps from +0, which are added in order to +0 (§2.9).
+/// The matrix product `out[i][j] = Σ left[i][k] · right[k][j]`. The sum over k is split into blocks, each accumulated from +0 with fused multiply-add, and the block sums are added in order to +0 (§2.9).
 #[derive(Debug, Clone, Copy)]
 pub struct Product<'a> {
     pub(super) left: Matrix<'a>,
@@ -45,18 +44,18 @@ pub struct Product<'a> {
     pub(crate) adds: bool,
     pub(crate) fused: bool,
     ends: Option<&'a [usize]>,
-    triangle: Option<Triangle>,
+    triangle: Option<CausalMask>,
 }
 
-/// A device that computes products in the processor's place, with the same bits.
-pub trait Multiplier: Send + Sync {
-    /// Returns whether it did. If not, `out` is as it was.
+/// A device that computes matrix products in place of the CPU, with bit-identical results.
+pub trait MatmulDevice: Send + Sync {
+    /// Computes the product and returns true, or returns false and leaves `out` unchanged.
     fn multiply(&self, product: &Product<'_>, out: &mut MatrixMut<'_>) -> bool;
 }
 
-/// A thread's buffers, kept between products.
+/// A thread's scratch buffers for matrix products, reused between calls.
 #[derive(Debug, Default)]
-pub struct ProductRoom {
+pub struct ProductScratch {
     panels: Floats,
     band: Floats,
     blocks: Vec<Range<usize>>,
@@ -72,36 +71,38 @@ impl Factor<'_> {
 }
 
 impl<'a> Product<'a> {
+    /// Describes the product of two operands.
+    ///
     /// # Panics
-    /// The factors do not fit each other, or the sums have no term.
+    /// Panics if the inner dimensions differ or are zero.
     #[must_use]
     pub fn new(left: Matrix<'a>, right: Factor<'a>) -> Self {
         assert!(left.columns() == right.shape().0 && left.columns() > 0, "the factors of a product agree");
         Self { left, right, adds: false, fused: true, ends: None, triangle: None }
     }
 
-    /// Of two plain matrices.
+    /// Describes the product of two unpacked matrices.
     #[must_use]
     pub fn of(left: Matrix<'a>, right: Matrix<'a>) -> Self {
         Self::new(left, Factor::Plain(right))
     }
 
-    /// The blocks are added to what the result holds.
+    /// Makes the product accumulate into the output instead of overwriting it.
     #[must_use]
-    pub const fn added(self) -> Self {
+    pub const fn accumulating(self) -> Self {
         Self { adds: true, ..self }
     }
 
-    /// Every step of a chain rounds its product and then its sum, as a perceptron's does (§2.3).
+    /// Makes each step round the product and the sum separately, as MLP training does (§2.3).
     #[must_use]
     pub const fn unfused(self) -> Self {
         Self { fused: false, ..self }
     }
 
-    /// Blocks end at these k, instead of after every 256.
+    /// Makes the summation blocks end at these values of k, instead of after every 256 terms.
     ///
     /// # Panics
-    /// The ends do not ascend to the number of terms, or the right factor is packed.
+    /// Panics if `ends` does not ascend to the number of terms, or if the right operand is packed.
     #[must_use]
     pub fn in_blocks(self, ends: &'a [usize]) -> Self {
         assert!(ends.last() == Some(&self.left.columns()) && ends[0] > 0 && ends.is_sorted_by(|a, b| a < b));
@@ -109,33 +110,33 @@ impl<'a> Product<'a> {
         Self { ends: Some(ends), ..self }
     }
 
-    pub(super) const fn within(self, triangle: Triangle) -> Self {
+    pub(super) const fn within(self, triangle: CausalMask) -> Self {
         Self { triangle: Some(triangle), ..self }
     }
 
-    /// Computes it on the calling thread, and tells `spend` of every few million operations.
+    /// Computes the product on the calling thread, and calls `record_ops` every few million operations.
     ///
     /// # Errors
-    /// Those of `spend`.
+    /// Returns the errors of `record_ops`.
     ///
     /// # Panics
-    /// `out` has another shape.
+    /// Panics if `out` has the wrong shape.
     pub fn compute(
         &self,
-        instructions: Instructions,
+        instructions: InstructionSet,
         out: MatrixMut<'_>,
-        room: &mut ProductRoom,
-        spend: &mut dyn FnMut(usize) -> Result<(), Stopped>,
+        scratch: &mut ProductScratch,
+        record_ops: &mut dyn FnMut(usize) -> Result<(), Stopped>,
     ) -> Result<(), Stopped> {
         self.check(&out);
-        self.compute_part(instructions, (0, 0), out, room, spend)
+        self.compute_part(instructions, (0, 0), out, scratch, record_ops)
     }
 
     pub(crate) fn check(&self, out: &MatrixMut<'_>) {
         assert_eq!((out.rows(), out.columns()), (self.left.rows(), self.right.shape().1), "the shape of a result");
     }
 
-    /// For a device: copies of both factors with one row a term, and where the blocks end.
+    /// Returns the inputs for a device: copies of both operands with one row per term, and the ends of the summation blocks.
     pub(crate) fn by_terms(&self) -> ([Vec<f32>; 2], Vec<u32>) {
         let copy = |factor: Factor<'_>| {
             let (terms, columns) = factor.shape();
@@ -161,35 +162,35 @@ impl<'a> Product<'a> {
         }
     }
 
-    /// The part of the result that begins at row `top` and at column `first`, a multiple of 16.
+    /// Computes the part of the result that starts at row `top` and column `first`, which is a multiple of 16.
     pub(super) fn compute_part(
         &self,
-        instructions: Instructions,
+        instructions: InstructionSet,
         (top, first): (usize, usize),
         mut out: MatrixMut<'_>,
-        room: &mut ProductRoom,
-        spend: &mut dyn FnMut(usize) -> Result<(), Stopped>,
+        scratch: &mut ProductScratch,
+        record_ops: &mut dyn FnMut(usize) -> Result<(), Stopped>,
     ) -> Result<(), Stopped> {
-        self.list_blocks(&mut room.blocks);
+        self.list_blocks(&mut scratch.blocks);
         for columns in pieces(0..out.columns(), COLUMNS_MAX) {
             let column = first + columns.start;
-            for (terms, blocks) in runs(&room.blocks) {
+            for (terms, blocks) in runs(&scratch.blocks) {
                 let (panels, panel_step) = match self.right {
                     Factor::Packed(packed) => packed.panels(terms.start, column),
                     Factor::Plain(matrix) => {
-                        // A line more, since panels a power of two apart fight over the same places of the cache.
+                        // The stride has an extra cache line, since panels a power of two apart would conflict in the same cache sets.
                         let step = (terms.len() + 1) * LANES;
-                        let panels = room.panels.fit(columns.len().div_ceil(LANES) * step);
+                        let panels = scratch.panels.fit(columns.len().div_ceil(LANES) * step);
                         instructions.pack(matrix.part(terms.clone(), column..first + columns.end), panels, step);
                         (&*panels, step)
                     }
                 };
-                spend(OPS_PER_FETCH * terms.len() * columns.len())?;
+                record_ops(OPS_PER_FETCH * terms.len() * columns.len())?;
                 for band in pieces(0..out.rows(), BAND_ROWS) {
                     let mut left = self.left.part(top + band.start..top + band.end, terms.clone());
-                    if left.turned && left.stride > BAND_ROWS * 2 {
-                        instructions.gather(left.transposed(), room.band.fit(terms.len() * BAND_ROWS));
-                        left = Matrix::new(&room.band, BAND_ROWS).transposed();
+                    if left.is_transposed && left.stride > BAND_ROWS * 2 {
+                        instructions.gather(left.transposed(), scratch.band.fit(terms.len() * BAND_ROWS));
+                        left = Matrix::new(&scratch.band, BAND_ROWS).transposed();
                     }
                     for rows in pieces(band.clone(), TILE_ROWS) {
                         for block in blocks {
@@ -213,29 +214,29 @@ impl<'a> Product<'a> {
                             }
                         }
                     }
-                    spend(2 * band.len() * terms.len() * columns.len())?;
+                    record_ops(2 * band.len() * terms.len() * columns.len())?;
                 }
             }
         }
         Ok(())
     }
 
-    /// The terms of a block, and how many of `width` columns from `column` on, that these rows need.
+    /// Returns the terms of `block`, and the number of the `width` columns from `column`, that these rows need under the causal mask.
     fn needed(&self, rows: Range<usize>, block: &Range<usize>, column: usize, width: usize) -> (Range<usize>, usize) {
         match self.triangle {
             None => (block.clone(), width),
-            Some(Triangle::Result(first)) => {
+            Some(CausalMask::Result(first)) => {
                 (block.clone(), width.min((first + rows.end).saturating_sub(column).next_multiple_of(LANES)))
             }
-            Some(Triangle::Left(first)) => (block.start..block.end.min(first + rows.end), width),
-            Some(Triangle::LeftTransposed(first)) => {
+            Some(CausalMask::Left(first)) => (block.start..block.end.min(first + rows.end), width),
+            Some(CausalMask::LeftTransposed(first)) => {
                 (block.start.max(rows.start.saturating_sub(first))..block.end, width)
             }
         }
     }
 }
 
-/// Neighbouring short blocks are packed together, so that the result is fetched once for all of them. Yields their terms, and them.
+/// Groups adjacent short blocks so that they are packed together and the output is fetched once for all of them. Yields each group's range of terms and its blocks.
 fn runs(mut blocks: &[Range<usize>]) -> impl Iterator<Item = (Range<usize>, &[Range<usize>])> {
     std::iter::from_fn(move || {
         let start = blocks.first()?.start;
@@ -246,7 +247,7 @@ fn runs(mut blocks: &[Range<usize>]) -> impl Iterator<Item = (Range<usize>, &[Ra
 }
 
 vectorised! {
-    /// Copies short rows that lie far apart, and would evict each other, to rows of `BAND_ROWS` numbers.
+    /// Copies short rows that are far apart, and would evict each other from the cache, into contiguous rows of `BAND_ROWS` elements.
     fn gather<V>(from: Matrix<'_>, to: &mut [f32]) {
         for (k, to) in to.as_chunks_mut::<BAND_ROWS>().0.iter_mut().enumerate() {
             let row = from.row(k);

@@ -1,55 +1,55 @@
-//! The operators that work along one row: sums, norms, activations, softmax, rotary positions and AdamW (§2.9).
+//! The row-wise operators: sums, LayerNorm and RMSNorm, activation functions, softmax, RoPE and AdamW (§2.9).
 //!
-//! Each makes the operations of the definition in its order, 16 numbers at a time. All panic on a row that is too short.
+//! Each performs the operations of the definition in the same order, 16 elements at a time. All of them panic if a row is too short.
 
 use super::lanes::{LANES, Lanes, Window, sweep, vectorised};
 
-/// Numbers of a row that are summed in one set of lanes. The sums of a longer row's pieces are added in order.
+/// The number of elements of a row that are summed in one set of lanes. The partial sums of a longer row are added in order.
 pub const PIECE: usize = 4096;
 
-/// The constants of one step of AdamW. Pairs are for the first and the second moment.
+/// The constants of one AdamW step. Each pair holds the values for the first and the second moment.
 #[derive(Debug, Clone, Copy)]
 pub struct AdamStep {
     pub rate: f32,
     pub betas: [f32; 2],
-    /// 1 − β.
+    /// The values 1 − β.
     pub rests: [f32; 2],
-    /// 1 − βᵗ.
+    /// The bias corrections 1 − βᵗ.
     pub corrections: [f32; 2],
     pub epsilon: f32,
     pub decay: f32,
-    /// What clipping multiplies each gradient by.
+    /// The factor by which gradient clipping scales each gradient.
     pub clip_factor: f32,
 }
 
 vectorised! {
-    /// `to += x`.
+    /// Computes `to += x`.
     pub fn add<V>(to: &mut [f32], x: &[f32]) {
         sweep!(to.len(), at => { at.store(at.load::<V>(to) + at.load(x), to) });
     }
 
-    /// `row *= factor`.
+    /// Computes `row *= factor`.
     pub fn scale<V>(row: &mut [f32], factor: f32) {
         sweep!(row.len(), at => { at.store(at.load::<V>(row) * V::splat(factor), row) });
     }
 
-    /// `to = fma(factor, x, to)`.
+    /// Computes `to = fma(factor, x, to)`.
     pub fn add_scaled<V>(to: &mut [f32], factor: f32, x: &[f32]) {
         sweep!(to.len(), at => { at.store(V::splat(factor).mul_add(at.load(x), at.load(to)), to) });
     }
 
-    /// `to = fma(x, y, to)`.
+    /// Computes `to = fma(x, y, to)`.
     pub fn add_products<V>(to: &mut [f32], x: &[f32], y: &[f32]) {
         sweep!(to.len(), at => { at.store(at.load::<V>(x).mul_add(at.load(y), at.load(to)), to) });
     }
 
-    /// Σ x · y.
+    /// Returns the dot product Σ x · y.
     #[must_use]
     pub fn dot<V>(x: &[f32], y: &[f32]) -> f32 {
         dot::<V>(x, y)
     }
 
-    /// Writes x̂ = (x − μ) · r to `unit` and x̂ · weight to `y`, and returns r. μ is the mean if `centred`, else zero.
+    /// Applies LayerNorm if `centred`, and RMSNorm otherwise. Writes x̂ = (x − μ) · r to `unit` and x̂ · weight to `y`, and returns r. μ is the mean if `centred`, and zero otherwise.
     pub fn norm<V>(x: &[f32], weight: &[f32], centred: bool, epsilon: f32, unit: &mut [f32], y: &mut [f32]) -> f32 {
         let count = x.len() as f32;
         let mean = V::splat(if centred { sum::<V>(x) / count } else { 0.0 });
@@ -63,8 +63,8 @@ vectorised! {
         factor
     }
 
-    /// Turns the gradient of a norm's result into that of its input.
-    pub fn norm_back<V>(g: &mut [f32], weight: &[f32], centred: bool, unit: &[f32], factor: f32) {
+    /// The backward pass of [`Self::norm`], which turns the output gradient `g` into the input gradient in place.
+    pub fn norm_backward<V>(g: &mut [f32], weight: &[f32], centred: bool, unit: &[f32], factor: f32) {
         let count = g.len() as f32;
         sweep!(g.len(), at => { at.store(at.load::<V>(g) * at.load(weight), g) });
         let mean = V::splat(if centred { sum::<V>(g) / count } else { 0.0 });
@@ -72,17 +72,17 @@ vectorised! {
         sweep!(g.len(), at => { at.store((at.load::<V>(g) - mean - at.load::<V>(unit) * slope) * V::splat(factor), g) });
     }
 
-    /// GELU in its tanh form.
+    /// Applies GELU in its tanh approximation.
     pub fn gelu<V>(x: &[f32], y: &mut [f32]) {
         sweep!(x.len(), at => { at.store(gelu::<V>(at.load(x)).0, y) });
     }
 
-    /// Replaces GELU's input by its gradient; `g` is that of the result.
-    pub fn gelu_back<V>(x: &mut [f32], g: &[f32]) {
+    /// The backward pass of GELU, which replaces the input `x` with its gradient. `g` is the output gradient.
+    pub fn gelu_backward<V>(x: &mut [f32], g: &[f32]) {
         sweep!(x.len(), at => { at.store(at.load::<V>(g) * gelu::<V>(at.load(x)).1, x) });
     }
 
-    /// silu(gate) · up, where `x` is gate and then up.
+    /// Applies SwiGLU, silu(gate) · up, where `x` holds gate followed by up.
     pub fn swiglu<V>(x: &[f32], y: &mut [f32]) {
         let (gate, up) = x.split_at(y.len());
         sweep!(y.len(), at => {
@@ -91,8 +91,8 @@ vectorised! {
         });
     }
 
-    /// Replaces SwiGLU's input by its gradient; `g` is that of the result.
-    pub fn swiglu_back<V>(x: &mut [f32], g: &[f32]) {
+    /// The backward pass of SwiGLU, which replaces the input `x` with its gradient. `g` is the output gradient.
+    pub fn swiglu_backward<V>(x: &mut [f32], g: &[f32]) {
         let ((gate, up), one) = (x.split_at_mut(g.len()), V::splat(1.0));
         sweep!(g.len(), at => {
             let (a, b, g): (V, V, V) = (at.load(gate), at.load(up), at.load(g));
@@ -102,8 +102,8 @@ vectorised! {
         });
     }
 
-    /// Turns the pairs (i, i + d/2) of every head in a row. `angles` has d/2 cosines and then d/2 sines; `sign` is −1 on the way back.
-    pub fn rotate<V>(heads: &mut [f32], angles: &[f32], sign: f32) {
+    /// Applies RoPE, rotating the pairs (i, i + d/2) of every head in a row. `angles` holds d/2 cosines followed by d/2 sines, and `sign` is −1 in the backward pass.
+    pub fn rope<V>(heads: &mut [f32], angles: &[f32], sign: f32) {
         let (cosines, sines) = angles.split_at(angles.len() / 2);
         for head in heads.chunks_mut(angles.len()) {
             let (low, high) = head.split_at_mut(sines.len());
@@ -116,8 +116,7 @@ vectorised! {
         }
     }
 
-    /// Turns `scale` times the first `seen` numbers of a row into their softmax, and the others into +0. The row's length is a multiple
-    /// of 16. Returns the largest of the scaled numbers, and the sum of the exponentials.
+    /// Replaces the first `seen` elements of a row with the softmax of `scale` times them, and the rest with +0. The row's length must be a multiple of 16. Returns the largest scaled element and the sum of the exponentials.
     pub fn softmax<V>(row: &mut [f32], seen: usize, scale: f32) -> (f32, f32) {
         let (row, later) = row.split_at_mut(seen.next_multiple_of(LANES));
         let mut tops = V::splat(f32::NEG_INFINITY);
@@ -142,8 +141,8 @@ vectorised! {
         (top, total)
     }
 
-    /// Turns dP into dS = (P · (dP − `mean`)) · `scale`, in rows as [`Self::softmax`] has them.
-    pub(crate) fn softmax_back<V>(row: &mut [f32], seen: usize, p: &[f32], mean: f32, scale: f32) {
+    /// The backward pass of softmax, which turns dP into dS = (P · (dP − `mean`)) · `scale`. Rows have the same layout as in [`Self::softmax`].
+    pub(crate) fn softmax_backward<V>(row: &mut [f32], seen: usize, p: &[f32], mean: f32, scale: f32) {
         sweep!(seen, at => {
             let whole = Window { length: LANES, ..at };
             let slope = whole.load::<V>(p) * (whole.load::<V>(row) - V::splat(mean)) * V::splat(scale);
@@ -152,7 +151,7 @@ vectorised! {
         row[seen.next_multiple_of(LANES)..].fill(0.0);
     }
 
-    /// One step of AdamW, which leaves the gradients at +0 for the next. Returns whether all weights are still finite.
+    /// Applies one AdamW step and resets the gradients to +0. Returns whether all weights are still finite.
     pub fn adamw<V>(step: &AdamStep, weights: &mut [f32], gradients: &mut [f32], first: &mut [f32], second: &mut [f32]) -> bool {
         let AdamStep { rate, betas, rests, corrections, epsilon, decay, clip_factor } = *step;
         let zero = V::splat(0.0);
@@ -160,8 +159,8 @@ vectorised! {
         let mut probe = zero;
         sweep!(weights.len(), at => {
             let (w, g) = (at.load(weights), at.load::<V>(gradients) * V::splat(clip_factor));
-            let m = without_dust(V::splat(betas[0]).mul_add(at.load(first), V::splat(rests[0]) * g));
-            let v = without_dust(V::splat(betas[1]).mul_add(at.load(second), V::splat(rests[1]) * g * g));
+            let m = flush_tiny(V::splat(betas[0]).mul_add(at.load(first), V::splat(rests[0]) * g));
+            let v = flush_tiny(V::splat(betas[1]).mul_add(at.load(second), V::splat(rests[1]) * g * g));
             let u = (m / V::splat(corrections[0])) / ((v / V::splat(corrections[1])).sqrt() + V::splat(epsilon));
             let w = V::splat(-rate).mul_add(V::splat(decay).mul_add(w, u), w);
             probe = w.mul_add(zero, probe);
@@ -174,7 +173,7 @@ vectorised! {
     }
 }
 
-/// The +0 beyond a row's end can only turn a lane's −0 into +0, and a total that begins at +0 does that anyway.
+/// Returns the dot product. The +0 padding beyond a row's end can only turn a lane's −0 into +0, which a total that starts at +0 does anyway.
 #[inline(always)]
 fn dot<V: Lanes>(x: &[f32], y: &[f32]) -> f32 {
     let mut total = 0.0;
@@ -205,13 +204,13 @@ fn fold<V: Lanes>(mut lanes: V) -> f32 {
     lanes.to_array()[0]
 }
 
-/// Passes over a NaN in `x`.
+/// Returns the lane-wise maximum, ignoring a NaN in `x`.
 #[inline(always)]
 fn larger<V: Lanes>(top: V, x: V) -> V {
     top.if_below(x, x, top)
 }
 
-/// e^x for x ≤ 0; +0 below −40.
+/// Returns e^x for x ≤ 0, and +0 below −40.
 #[inline(always)]
 #[allow(clippy::excessive_precision)] // the constants as published
 fn exp<V: Lanes>(x: V) -> V {
@@ -236,9 +235,9 @@ fn sigmoid<V: Lanes>(x: V) -> V {
     x.if_below(zero, e, one) / (one + e)
 }
 
-/// Its value and its slope.
+/// Returns the value and the derivative of GELU.
 #[inline(always)]
-#[allow(clippy::excessive_precision)] // the constant as in the rules
+#[allow(clippy::excessive_precision)] // the constant as specified in the protocol
 fn gelu<V: Lanes>(x: V) -> (V, V) {
     let (one, steepness, square) = (V::splat(1.0), V::splat(1.595_769_1), x * x);
     let s = sigmoid(steepness * (x + V::splat(0.044_715) * (square * x)));
@@ -246,8 +245,8 @@ fn gelu<V: Lanes>(x: V) -> (V, V) {
     (x * s, s + x * s * (one - s) * inner)
 }
 
-/// Moments below 2⁻¹⁰⁰ become +0.
+/// Flushes optimiser moments below 2⁻¹⁰⁰ to +0.
 #[inline(always)]
-fn without_dust<V: Lanes>(x: V) -> V {
+fn flush_tiny<V: Lanes>(x: V) -> V {
     x.abs().if_below(V::splat(f32::from_bits((127 - 100) << 23)), V::splat(0.0), x)
 }

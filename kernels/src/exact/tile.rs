@@ -1,23 +1,22 @@
-//! The innermost loop of a product: the chains of up to six rows and some panels of 16 columns, in registers.
+//! The micro-kernel of the matrix product, which keeps the accumulators for up to six rows and several 16-column panels in registers.
 //!
-//! The rows of the left factor stay in the first cache and are read a number at a time, wherever they lie. The panels of the right
-//! factor stream past them from the second cache.
+//! The rows of the left operand stay in L1 and are read in place, one element at a time. The panels of the right operand are streamed from L2.
 #![set_memory_limit(unsafe_code)]
 
 use super::lanes::{LANES, Lanes, vectorised};
 use super::matrix::{Matrix, MatrixMut};
 
-/// Rows of a tile: with one panel they take 12 of AVX2's 16 registers and 24 of NEON's 32, with four 24 of AVX-512's 32.
+/// The number of rows in a tile. With one panel they take 12 of AVX2's 16 registers and 24 of NEON's 32, and with four panels 24 of AVX-512's 32.
 pub(super) const TILE_ROWS: usize = 6;
 
-/// One block of the inner sum, for one row of tiles.
+/// The operands of one block of the inner sum, for one row of tiles.
 pub(super) struct Strip<'a> {
     pub(super) left: Matrix<'a>,
-    /// Each has 16 numbers for every column of `left`.
+    /// The packed panels, each with 16 elements for every column of `left`.
     pub(super) panels: &'a [f32],
-    /// Numbers from a panel to the next.
+    /// The number of elements between consecutive panels.
     pub(super) panel_step: usize,
-    /// Whether the chains are added to the result as it is, or to +0.
+    /// Whether the sums are added to the existing output rather than to +0.
     pub(super) adds: bool,
 }
 
@@ -31,7 +30,7 @@ vectorised! {
     }
 }
 
-/// A strip whose bounds have been checked, from the next panel on.
+/// Raw pointers into a bounds-checked strip, positioned at the next panel.
 struct Cursor {
     left: [*const f32; TILE_ROWS],
     depth_step: usize,
@@ -48,15 +47,15 @@ struct Cursor {
 fn any_height<V: Lanes, const FUSED: bool>(strip: &Strip<'_>, out: &mut MatrixMut<'_>) {
     let Strip { left, panels, panel_step, adds } = *strip;
     let (rows, depth, columns) = (out.rows(), left.columns(), out.columns());
-    let (row_step, depth_step) = if left.turned { (1, left.stride) } else { (left.stride, 1) };
+    let (row_step, depth_step) = if left.is_transposed { (1, left.stride) } else { (left.stride, 1) };
     assert!((1..=TILE_ROWS).contains(&rows) && depth > 0 && columns > 0, "a strip is not empty");
     assert!((rows - 1) * row_step + (depth - 1) * depth_step < left.data.len(), "the left factor is whole");
     assert!((columns - 1) / LANES * panel_step + depth * LANES <= panels.len(), "the panels are whole");
-    // A compiler that knows the rows to be evenly spaced walks from one to the next: a chain of additions as long as a step itself.
-    let left = std::hint::black_box(std::array::from_fn(|row| ahead(left.data.as_ptr(), row, row_step).cast_const()));
+    // `black_box` hides that the rows are evenly spaced. The compiler would otherwise derive each address from the previous one, a dependency chain as long as a whole step.
+    let left = std::hint::black_box(std::array::from_fn(|row| offset_pointer(left.data.as_ptr(), row, row_step).cast_const()));
     let (panel, (out, out_step)) = (panels.as_ptr(), out.raw());
     let cursor = Cursor { left, depth_step, depth, panel, panel_step, out, out_step, columns, adds };
-    // SAFETY: the assertions cover all that is read of the factors, and `out` has these rows and columns.
+    // SAFETY: the assertions cover all reads of the operands, and `out` has these rows and columns.
     unsafe {
         match rows {
             1 => tiles::<V, FUSED, 1>(cursor),
@@ -69,44 +68,48 @@ fn any_height<V: Lanes, const FUSED: bool>(strip: &Strip<'_>, out: &mut MatrixMu
     }
 }
 
+/// Computes all tiles of a strip.
+///
 /// # Safety
-/// The cursor is valid for `ROWS` rows.
+/// The cursor must be valid for `ROWS` rows.
 #[inline(always)]
 unsafe fn tiles<V: Lanes, const FUSED: bool, const ROWS: usize>(mut at: Cursor) {
-    // SAFETY: every tile's panels are among the columns that are left.
+    // SAFETY: every tile's panels are within the remaining columns.
     unsafe {
         if const { FUSED && 4 * ROWS <= V::SUMS } {
             while at.columns >= 4 * LANES {
-                add_whole::<V, ROWS, 4>(chains::<V, FUSED, ROWS, 4>(&at), &mut at);
+                add_whole::<V, ROWS, 4>(tile_sums::<V, FUSED, ROWS, 4>(&at), &mut at);
             }
         }
         if const { 2 * ROWS <= V::SUMS } {
             while at.columns >= 2 * LANES {
-                add_whole::<V, ROWS, 2>(chains::<V, FUSED, ROWS, 2>(&at), &mut at);
+                add_whole::<V, ROWS, 2>(tile_sums::<V, FUSED, ROWS, 2>(&at), &mut at);
             }
         }
         while at.columns >= LANES {
-            add_whole::<V, ROWS, 1>(chains::<V, FUSED, ROWS, 1>(&at), &mut at);
+            add_whole::<V, ROWS, 1>(tile_sums::<V, FUSED, ROWS, 1>(&at), &mut at);
         }
         if at.columns > 0 {
-            for (row, [sum]) in chains::<V, FUSED, ROWS, 1>(&at).into_iter().enumerate() {
-                let out = std::slice::from_raw_parts_mut(ahead(at.out, row, at.out_step), at.columns);
+            for (row, [sum]) in tile_sums::<V, FUSED, ROWS, 1>(&at).into_iter().enumerate() {
+                let out = std::slice::from_raw_parts_mut(offset_pointer(at.out, row, at.out_step), at.columns);
                 ((if at.adds { V::load_few(out) } else { V::splat(0.0) }) + sum).store_few(out);
             }
         }
     }
 }
 
+/// Computes the sums of one tile.
+///
 /// # Safety
-/// The cursor is valid for `ROWS` rows and `PANELS` panels.
+/// The cursor must be valid for `ROWS` rows and `PANELS` panels.
 #[inline(always)]
 #[allow(clippy::needless_range_loop)] // counted loops unroll into registers
-unsafe fn chains<V: Lanes, const FUSED: bool, const ROWS: usize, const PANELS: usize>(
+unsafe fn tile_sums<V: Lanes, const FUSED: bool, const ROWS: usize, const PANELS: usize>(
     at: &Cursor,
 ) -> [[V; PANELS]; ROWS] {
     for row in 0..ROWS {
         for panel in 0..PANELS {
-            V::prefetch(ahead(at.out, row, at.out_step).wrapping_add(panel * LANES + LANES - 1));
+            V::prefetch(offset_pointer(at.out, row, at.out_step).wrapping_add(panel * LANES + LANES - 1));
         }
     }
     let mut sums = [[V::splat(0.0); PANELS]; ROWS];
@@ -114,11 +117,11 @@ unsafe fn chains<V: Lanes, const FUSED: bool, const ROWS: usize, const PANELS: u
     for _ in 0..at.depth {
         let mut b = [V::splat(0.0); PANELS];
         for panel in 0..PANELS {
-            // SAFETY: the caller's.
-            b[panel] = V::from_array(unsafe { ahead(right, panel, at.panel_step).cast::<[f32; LANES]>().read() });
+            // SAFETY: the caller guarantees that the cursor is valid for this panel.
+            b[panel] = V::from_array(unsafe { offset_pointer(right, panel, at.panel_step).cast::<[f32; LANES]>().read() });
         }
         for row in 0..ROWS {
-            // SAFETY: the caller's.
+            // SAFETY: the caller guarantees that the cursor is valid for this row.
             let a = V::splat(unsafe { at.left[row].wrapping_add(offset).read() });
             for panel in 0..PANELS {
                 let sum = sums[row][panel];
@@ -130,30 +133,30 @@ unsafe fn chains<V: Lanes, const FUSED: bool, const ROWS: usize, const PANELS: u
     sums
 }
 
-/// Adds a tile to the result, and moves on.
+/// Adds a tile to the output and advances the cursor.
 ///
 /// # Safety
-/// The cursor is valid for `ROWS` rows and all columns of `PANELS` panels.
+/// The cursor must be valid for `ROWS` rows and all columns of `PANELS` panels.
 #[inline(always)]
 #[allow(clippy::needless_range_loop)] // counted loops unroll into registers
 unsafe fn add_whole<V: Lanes, const ROWS: usize, const PANELS: usize>(sums: [[V; PANELS]; ROWS], at: &mut Cursor) {
     for row in 0..ROWS {
         for panel in 0..PANELS {
-            let out = ahead(at.out, row, at.out_step).cast::<[f32; LANES]>().wrapping_add(panel);
-            // SAFETY: the caller's.
+            let out = offset_pointer(at.out, row, at.out_step).cast::<[f32; LANES]>().wrapping_add(panel);
+            // SAFETY: the caller guarantees that the cursor is valid for this row and panel.
             unsafe {
                 let total = if at.adds { V::from_array(out.read()) } else { V::splat(0.0) };
                 out.write((total + sums[row][panel]).to_array());
             }
         }
     }
-    at.panel = ahead(at.panel, PANELS, at.panel_step);
-    at.out = ahead(at.out, PANELS, LANES);
+    at.panel = offset_pointer(at.panel, PANELS, at.panel_step);
+    at.out = offset_pointer(at.out, PANELS, LANES);
     at.columns -= PANELS * LANES;
 }
 
-/// An address, without the checks for overflow that every profile has: they would stay in the inner loop.
+/// Offsets a pointer with wrapping arithmetic. All build profiles enable overflow checks, which would otherwise remain in the inner loop.
 #[inline(always)]
-const fn ahead(from: *const f32, count: usize, step: usize) -> *mut f32 {
+const fn offset_pointer(from: *const f32, count: usize, step: usize) -> *mut f32 {
     from.wrapping_add(count.wrapping_mul(step)).cast_mut()
 }

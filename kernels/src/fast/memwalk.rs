@@ -1,69 +1,63 @@
-//! K3 `memwalk`: see the reference for what it is; groups of lanes are shared out among threads, and every round reads the
-//! table that all threads wrote in the one before.
+//! The fast implementation of K3 `memwalk`. See the reference for its definition. Groups of lanes are distributed among threads, and each round reads the table that all threads wrote in the previous round.
 //!
-//! A lane's next read is known when its step ends, 31 steps of others before it is needed: it is prefetched at once. A load
-//! would do the same, but the core keeps only some 350 instructions behind one that waits, a prefetch waits for nobody.
-//! For the same reason every instruction of a step counts: it runs as compiled for the path.
+//! A lane's next address is known when its step ends, 31 steps of other lanes before it is needed, so it is prefetched at once. A load would stall the core after about 350 further instructions, whereas a prefetch never stalls. For the same reason every instruction of a step counts, so the loop is compiled for the detected instruction set.
 //!
-//! Roofline: a read moves a line of 64 bytes on a CPU, a sector of 32 on a GPU, and 8 bytes are written: bandwidth / 40
-//! bytes is 8 G reads/s on a T4 (320 GB/s), 25 on an RTX 4090 (1008), 51 on an A100 (2039), 84 on an H100 (3350), of which
-//! a third to a half can be expected. A core is bound by latency: 10 to 20 lines in flight at 80 to 100 ns are 100 to 250
-//! M reads/s at best, walks of the address translation aside.
+//! Roofline: a read moves a 64-byte cache line on a CPU or a 32-byte sector on a GPU, and 8 bytes are written. Bandwidth / 40 bytes gives 8 G reads/s on a T4 (320 GB/s), 25 on an RTX 4090 (1008), 51 on an A100 (2039) and 84 on an H100 (3350), of which a third to a half can be expected. A CPU core is latency bound: 10 to 20 lines in flight at 80 to 100 ns give at best 100 to 250 M reads/s, ignoring TLB misses.
 
 use matrixai_protocol::philox::mix64;
 
 use super::isa::Isa;
-use super::team::Team;
-use crate::cpu::memwalk::{GROUP, first_table, lanes, place};
-use crate::pace::{OPS_PER_RANDOM_READ, Pacer, Stopped};
+use super::thread_group::ThreadGroup;
+use crate::cpu::memwalk::{GROUP, first_table, lanes, table_index};
+use crate::throttle::{OPS_PER_RANDOM_READ, ThrottleTicker, Stopped};
 use crate::pages;
 
-/// Steps between writes: a lane's words of them are a line of the cache. Divides every block.
+/// The number of steps between writes, in which a lane produces one cache line. It divides every block size.
 const STEPS: usize = 8;
-/// Lanes whose next line is fetched at every step, so that all are there when they are written.
+/// The number of lanes whose output line is prefetched at each step, so that all lines are cached when they are written.
 const LINES: usize = GROUP / STEPS;
 
 pub(super) fn rows<I: Isa>(
     isa: I,
     key: [u32; 2],
     (words, q, rounds): (usize, u32, u32),
-    team: &mut Team<'_>,
+    thread_group: &mut ThreadGroup<'_>,
 ) -> Result<Vec<u64>, Stopped> {
     if words.is_power_of_two() {
         let shift = 64 - words.ilog2();
-        all_rounds(isa, key, (words, q, rounds), move |w| (w >> shift) as usize, team)
+        all_rounds(isa, key, (words, q, rounds), move |w| (w >> shift) as usize, thread_group)
     } else {
-        all_rounds(isa, key, (words, q, rounds), move |w| place(w, words), team)
+        all_rounds(isa, key, (words, q, rounds), move |w| table_index(w, words), thread_group)
     }
 }
 
-/// All of it, where `at` is the place that a word leads to.
+/// Runs all rounds. `at` maps a word to the table index that is read next.
 fn all_rounds<I: Isa>(
     isa: I,
     key: [u32; 2],
     (words, q, rounds): (usize, u32, u32),
     at: impl Fn(u64) -> usize + Copy + Sync,
-    team: &mut Team<'_>,
+    thread_group: &mut ThreadGroup<'_>,
 ) -> Result<Vec<u64>, Stopped> {
     let block = words >> q;
     let (mut table, mut next) = (pages::zeros(words), pages::zeros(words));
-    team.each(
+    thread_group.each(
         table.chunks_mut(GROUP * block).enumerate(),
         || (),
-        |(), (group, out), pacer| first_table(key, out, block, group, pacer),
+        |(), (group, out), ticker| first_table(key, out, block, group, ticker),
     )?;
     for round in 1..=u64::from(rounds) {
-        team.each(
+        thread_group.each(
             next.chunks_mut(GROUP * block).enumerate(),
             || (),
-            |(), (group, out), pacer| isa.run(|| walk(isa, at, &table, (out, block), (group, round), pacer)),
+            |(), (group, out), ticker| isa.run(|| walk(isa, at, &table, (out, block), (group, round), ticker)),
         )?;
         std::mem::swap(&mut table, &mut next);
     }
     Ok(table.chunks_exact(block).map(|lane| lane[block - 1]).collect())
 }
 
-/// Walks one round of one group, reading `table` and writing the group's part of the next, `block` words a lane.
+/// Walks one round of one group, reading `table` and writing the group's part of the next table, `block` words per lane.
 #[inline]
 fn walk<I: Isa>(
     isa: I,
@@ -71,7 +65,7 @@ fn walk<I: Isa>(
     table: &[u64],
     (out, block): (&mut [u64], usize),
     (group, round): (usize, u64),
-    pacer: &mut Pacer<'_>,
+    ticker: &mut ThrottleTicker<'_>,
 ) -> Result<(), Stopped> {
     let count = out.len() / block;
     let lanes = &mut lanes(table, block, group, round)[..count];
@@ -80,15 +74,15 @@ fn walk<I: Isa>(
         for i in 0..STEPS {
             for (w, words) in lanes.iter_mut().zip(&mut buffer) {
                 *w = mix64(*w ^ table[at(*w)]);
-                isa.fetch(&table[at(*w)]);
+                isa.prefetch(&table[at(*w)]);
                 words[i] = *w;
             }
-            out.iter().skip(i * LINES * block + from).step_by(block).take(LINES).for_each(|line| isa.fetch(line));
+            out.iter().skip(i * LINES * block + from).step_by(block).take(LINES).for_each(|line| isa.prefetch(line));
         }
         for (words, out) in buffer.iter().zip(out.chunks_exact_mut(block)) {
             out[from..from + STEPS].copy_from_slice(words);
         }
-        pacer.work((count * STEPS) as u64 * OPS_PER_RANDOM_READ)?;
+        ticker.record_ops((count * STEPS) as u64 * OPS_PER_RANDOM_READ)?;
     }
     Ok(())
 }

@@ -1,45 +1,42 @@
-//! Packing and the blocked product that `igemm`, `fgemm` and `qmlp` share.
+//! The packing and the cache-blocked matrix product that `igemm`, `fgemm` and `qmlp` share.
 //!
-//! Blocks are those of GotoBLAS (Goto, van de Geijn 2008): a piece of one panel of B (`DEPTH` words of its columns, 8 or 16
-//! KiB) stays in L1 while the same piece of all rows of a block of A (`BLOCK_ROWS`, 72 KiB) goes past it from L2; their
-//! product, `GROUP_COLUMNS` wide, is 128 KiB. A block of A, its product and its digests are one thread's from beginning to
-//! end; packed B is everybody's.
+//! The blocking follows GotoBLAS (Goto and van de Geijn, 2008). A slice of one panel of B (`DEPTH` words of each column, 8 or 16 KiB) stays in L1 while the matching slice of a block of A (`BLOCK_ROWS` rows, 72 KiB) is streamed from L2. Their product, `GROUP_COLUMNS` wide, takes 128 KiB. One thread owns a block of A, its product and its digests, while packed B is shared by all threads.
 
 use std::marker::PhantomData;
 
 use super::isa::{Arithmetic, DEPTH, Isa, LINE, PITCH, Strip};
-use super::team::Team;
+use super::thread_group::ThreadGroup;
 use crate::fill::{Tensor, to_float};
-use crate::pace::{Pacer, Stopped};
+use crate::throttle::{ThrottleTicker, Stopped};
 
-/// Most rows of A at a time.
+/// The maximum number of rows in a block of A.
 const BLOCK_ROWS: usize = 128;
-/// Columns of the product at a time; a multiple of every panel's.
+/// The number of output columns computed at a time. It is a multiple of every panel width.
 const GROUP_COLUMNS: usize = 256;
-/// Words of packed B that several small products may have at a time, for every thread: 2 MiB.
+/// The budget per thread for the packed B of a batch of small products, in words (2 MiB).
 const BATCH_WORDS_PER_THREAD: usize = 1 << 19;
 
-/// What one unit of other work weighs against one operation of a product.
+/// The costs of other kinds of work, in matrix product operations.
 pub(super) const OPS_PER_FILLED_BYTE: u64 = 40;
 pub(super) const OPS_PER_DIGESTED_VALUE: u64 = 120;
 
-/// Rows of A, packed.
+/// A packed block of rows of A.
 #[derive(Debug, Default)]
 pub(super) struct Block {
     rows: usize,
-    /// The first piece of every row, then the second of every row, and so on.
+    /// The first `DEPTH` slice of every row, then the second slice of every row, and so on.
     words: Vec<[u32; PITCH]>,
-    /// What each row's sums start from.
+    /// The initial value of each row's sums.
     starts: Vec<u32>,
 }
 
-/// How the operands of products of one shape lie in memory.
+/// The packed memory layout of the operands for products of one shape.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Layout<I> {
     arithmetic: Arithmetic,
-    /// Bytes or floats of the inner product.
+    /// The inner dimension, in bytes or floats.
     k: usize,
-    /// Packed words of it.
+    /// The inner dimension, in packed words.
     words: usize,
     isa: PhantomData<I>,
 }
@@ -53,17 +50,17 @@ impl<I: Isa> Layout<I> {
         Self { arithmetic, k, words, isa: PhantomData }
     }
 
-    /// Words of a panel of B.
+    /// Returns the size of a panel of B in words.
     pub(super) fn b_panel(&self) -> usize {
         self.words * I::COLUMNS
     }
 
-    /// Words of B packed from that many columns.
+    /// Returns the size in words of packed B with `columns` columns.
     pub(super) fn b_words(&self, columns: usize) -> usize {
         columns.div_ceil(I::COLUMNS) * self.b_panel()
     }
 
-    /// Makes room for rows of A, and says how many there are.
+    /// Resizes `out` to hold `rows` elements of A, and returns the number of rows.
     fn resize(&self, rows: usize, out: &mut Block) -> usize {
         let count = rows / self.k;
         out.rows = count;
@@ -94,15 +91,15 @@ impl<I: Isa> Layout<I> {
         }
     }
 
-    /// The product of packed A with all columns of packed B, a group of columns at a time, each given to `done`.
+    /// Multiplies packed A with packed B, one group of columns at a time, and passes each group to `done`.
     pub(super) fn multiply(
         &self,
         isa: I,
         a: &Block,
         (b, columns): (&[u32], usize),
         c: &mut Vec<u32>,
-        pacer: &mut Pacer<'_>,
-        mut done: impl FnMut(Group<'_>, &mut Pacer<'_>) -> Result<(), Stopped>,
+        ticker: &mut ThrottleTicker<'_>,
+        mut done: impl FnMut(ColumnGroup<'_>, &mut ThrottleTicker<'_>) -> Result<(), Stopped>,
     ) -> Result<(), Stopped> {
         let panels = GROUP_COLUMNS / I::COLUMNS;
         for (group, column) in b.chunks(panels * self.b_panel()).zip((0..columns).step_by(GROUP_COLUMNS)) {
@@ -119,26 +116,25 @@ impl<I: Isa> Layout<I> {
                     let next = next.or(group.get((from + DEPTH) * I::COLUMNS..)).unwrap_or_default();
                     let next = &next[..next.len().min(b.len())];
                     isa.multiply(self.arithmetic, &Strip { a, b, next, stride, column }, c);
-                    pacer.work(2 * (a.len() * depth * I::COLUMNS * self.values_per_word()) as u64)?;
+                    ticker.record_ops(2 * (a.len() * depth * I::COLUMNS * self.values_per_word()) as u64)?;
                 }
             }
-            done(Group { column, columns: stride.min(columns - column), stride, values: c }, pacer)?;
+            done(ColumnGroup { column, columns: stride.min(columns - column), stride, values: c }, ticker)?;
         }
         Ok(())
     }
 
-    /// The digests of the rows of several products of one shape, `rows` by `columns`, from their packed B, the first of which
-    /// has number `first`: blocks of A are made by `make_a` (product, first row, rows, room, packed), multiplied and digested.
+    /// Computes the row digests of several products of shape `rows` by `columns`, given their packed B. The first product has the number `first`. Each block of A is generated by `make_a(product, first row, row count, scratch, packed output)`, then multiplied and digested.
     pub(super) fn digest_products<R>(
         &self,
         isa: I,
         (rows, columns): (usize, usize),
         (first, b): (u32, &[u32]),
         digests: &mut [u64],
-        team: &mut Team<'_>,
-        make_a: impl Fn(u32, usize, usize, &mut Vec<R>, &mut Block, &mut Pacer<'_>) -> Result<(), Stopped> + Sync,
+        thread_group: &mut ThreadGroup<'_>,
+        make_a: impl Fn(u32, usize, usize, &mut Vec<R>, &mut Block, &mut ThrottleTicker<'_>) -> Result<(), Stopped> + Sync,
     ) -> Result<(), Stopped> {
-        let height = block_rows(rows, team.threads());
+        let height = block_rows(rows, thread_group.threads());
         let products = digests.chunks_mut(rows).zip(b.chunks(self.b_words(columns))).zip(first..);
         let blocks = products.flat_map(|((digests, b), product)| {
             digests
@@ -146,11 +142,11 @@ impl<I: Isa> Layout<I> {
                 .zip((0..rows).step_by(height))
                 .map(move |(digests, at)| (product, at, b, digests))
         });
-        let room = || (Vec::new(), Block::default(), Vec::new());
-        team.each(blocks, room, |(unpacked, a, c), (product, at, b, digests), pacer| {
-            make_a(product, at, digests.len(), unpacked, a, pacer)?;
+        let scratch = || (Vec::new(), Block::default(), Vec::new());
+        thread_group.each(blocks, scratch, |(unpacked, a, c), (product, at, b, digests), ticker| {
+            make_a(product, at, digests.len(), unpacked, a, ticker)?;
             let row = u64::from(product) * rows as u64 + at as u64;
-            self.multiply(isa, a, (b, columns), c, pacer, |group, pacer| group.digest(isa, row, digests, pacer))
+            self.multiply(isa, a, (b, columns), c, ticker, |group, ticker| group.digest(isa, row, digests, ticker))
         })
     }
 
@@ -159,103 +155,101 @@ impl<I: Isa> Layout<I> {
     }
 }
 
-/// Rows of A that make one item: as many blocks as every thread gets the same number of, nearly.
+/// Returns the number of rows of A per task, chosen so that every thread gets nearly the same number of blocks.
 pub(super) fn block_rows(rows: usize, threads: usize) -> usize {
     let blocks = rows.div_ceil(BLOCK_ROWS).next_multiple_of(threads);
     rows.div_ceil(blocks).next_multiple_of(4)
 }
 
-/// That many words of a vector, which is made longer if it has to be. They begin where a line of the cache does, so that no
-/// load of a whole vector takes two.
-pub(super) fn aligned(room: &mut Vec<u32>, words: usize) -> &mut [u32] {
-    let most = LINE - 1;
-    if room.len() < words + most {
-        // New and zero, which costs nothing where the system hands out such pages.
-        *room = vec![0; words + most];
+/// Returns a cache-aligned slice of `words` words from `scratch`, growing it if necessary. The alignment ensures that no vector load spans two cache lines.
+pub(super) fn aligned(scratch: &mut Vec<u32>, words: usize) -> &mut [u32] {
+    let slack = LINE - 1;
+    if scratch.len() < words + slack {
+        // A new zeroed allocation is free if the system provides zero pages.
+        *scratch = vec![0; words + slack];
     }
-    let from = room.as_ptr().align_offset(LINE * size_of::<u32>()).min(most);
-    &mut room[from..from + words]
+    let from = scratch.as_ptr().align_offset(LINE * size_of::<u32>()).min(slack);
+    &mut scratch[from..from + words]
 }
 
-/// How many products are worked on between two meetings of the threads, given the words of packed B of one. Alone a thread
-/// meets nobody, and one product's stay in the nearest cache.
+/// Returns the number of products computed between two synchronisations of the threads, given the size of one packed B. A single thread needs no synchronisation and takes one product at a time, which stays in the cache.
 pub(super) fn products_at_once(b_words: usize, threads: usize) -> usize {
     if threads == 1 { 1 } else { (threads * BATCH_WORDS_PER_THREAD / b_words).max(1) }
 }
 
-/// Some columns of a product.
-pub(super) struct Group<'a> {
-    /// The first of them.
+/// A group of columns of a product.
+pub(super) struct ColumnGroup<'a> {
+    /// The index of the group's first column.
     pub(super) column: usize,
     columns: usize,
     stride: usize,
     values: &'a [u32],
 }
 
-impl Group<'_> {
-    /// The values of each row.
+impl ColumnGroup<'_> {
+    /// Iterates over the group's values, row by row.
     pub(super) fn rows(&self) -> impl Iterator<Item = &[u32]> {
         self.values.chunks_exact(self.stride).map(|row| &row[..self.columns])
     }
 
-    /// Adds the group's part to the digests of its rows, the first of which is number `row`.
-    fn digest<I: Isa>(&self, isa: I, row: u64, digests: &mut [u64], pacer: &mut Pacer<'_>) -> Result<(), Stopped> {
+    /// Adds the group's contribution to the digests of its rows, the first of which has the number `row`.
+    fn digest<I: Isa>(&self, isa: I, row: u64, digests: &mut [u64], ticker: &mut ThrottleTicker<'_>) -> Result<(), Stopped> {
         for ((digest, values), row) in digests.iter_mut().zip(self.rows()).zip(row..) {
             *digest = digest.wrapping_add(isa.row_digest(row, self.column as u64, values));
         }
-        pacer.work((digests.len() * self.columns) as u64 * OPS_PER_DIGESTED_VALUE)
+        ticker.record_ops((digests.len() * self.columns) as u64 * OPS_PER_DIGESTED_VALUE)
     }
 }
 
-/// Bytes of a tensor from element `first` on, counted as work.
+/// Generates a tensor's bytes from element `first` on, and reports the work to the throttle.
 pub(super) fn fill_bytes<I: Isa>(
     isa: I,
     tensor: &Tensor,
     first: u64,
     out: &mut [i8],
-    pacer: &mut Pacer<'_>,
+    ticker: &mut ThrottleTicker<'_>,
 ) -> Result<(), Stopped> {
     tensor.bytes_by(first, out, |number, blocks| isa.fill_bytes(tensor, number, blocks));
-    pacer.work(out.len() as u64 * OPS_PER_FILLED_BYTE)
+    ticker.record_ops(out.len() as u64 * OPS_PER_FILLED_BYTE)
 }
 
-/// Floats of a tensor, by their bits, from element `first` on.
+/// Generates the bit patterns of a tensor's floats from element `first` on.
 pub(super) fn fill_floats<I: Isa>(
     isa: I,
     tensor: &Tensor,
     first: u64,
     out: &mut [u32],
-    pacer: &mut Pacer<'_>,
+    ticker: &mut ThrottleTicker<'_>,
 ) -> Result<(), Stopped> {
     let bits = |word| to_float(word).to_bits();
     tensor.words_by(first, out, bits, |number, blocks| isa.fill_floats(tensor, number, blocks));
-    pacer.work(4 * out.len() as u64 * OPS_PER_FILLED_BYTE)
+    ticker.record_ops(4 * out.len() as u64 * OPS_PER_FILLED_BYTE)
 }
 
 #[cfg(test)]
 mod tests {
     #![set_memory_limit(clippy::unwrap_used)]
     use super::*;
-    use crate::fast::{Fast, Path};
-    use crate::pace::Unpaced;
+    use crate::fast::{SimdKernels, Path};
+    use crate::throttle::Unthrottled;
 
-    /// The whole product of rows of bytes, as every path that this processor has computes it.
+    /// Computes the int8 product with every SIMD implementation that this CPU supports.
     fn products(a: &[i8], b: &[i8], k: usize) -> Vec<(&'static str, Vec<i32>)> {
-        Fast::available(1).into_iter().map(|fast| on_path!(fast.path, isa => product(isa, a, b, k))).collect()
+        SimdKernels::available(1).into_iter().map(|fast| on_path!(fast.path, isa => product(isa, a, b, k))).collect()
     }
 
     fn product<I: Isa>(isa: I, a: &[i8], b: &[i8], k: usize) -> (&'static str, Vec<i32>) {
         let layout = Layout::<I>::new(Arithmetic::Bytes, k);
         let (rows, columns) = (a.len() / k, b.len() / k);
-        let (mut block, mut room, mut c) = (Block::default(), Vec::new(), vec![0; rows * columns]);
+        let (mut block, mut scratch, mut c) = (Block::default(), Vec::new(), vec![0; rows * columns]);
         layout.pack_a_bytes(isa, a, &mut block);
-        let packed = aligned(&mut room, layout.b_words(columns));
+        let packed = aligned(&mut scratch, layout.b_words(columns));
         for (rows, panel) in b.chunks(I::COLUMNS * k).zip(packed.chunks_exact_mut(layout.b_panel())) {
             isa.pack_b(rows, k, panel);
         }
-        let mut pace = Unpaced;
-        let mut pacer = Pacer::fast(&mut pace);
-        let done = layout.multiply(isa, &block, (packed, columns), &mut Vec::new(), &mut pacer, |group, _| {
+        let mut throttle = Unthrottled;
+        let mut ticker = ThrottleTicker::fast(&mut throttle);
+        let done = layout.multiply(isa, &block, (packed, columns), &mut Vec::new(), &mut ticker, |group, _| {
             for (row, values) in group.rows().enumerate() {
                 for (value, &sum) in c[row * columns + group.column..].iter_mut().zip(values) {
                     *value = sum as i32;
@@ -269,7 +263,7 @@ mod tests {
 
     #[test]
     fn the_extremes_fit_at_the_longest_inner_product() {
-        // Where an instruction wants one side unsigned, sums pass 2^31 on their way and come back.
+        // If an instruction needs one unsigned operand, intermediate sums exceed 2^31 and wrap back.
         let k = matrixai_protocol::drilling::IGEMM_K_MAX as usize;
         for (a, b) in [(-128, -128), (-128, 127), (127, -128), (127, 127)] {
             for (path, c) in products(&vec![a; 13 * k], &vec![b; 3 * k], k) {
@@ -281,7 +275,7 @@ mod tests {
     #[test]
     fn any_shape_is_the_plain_sum() {
         let value = |i: usize| (i.wrapping_mul(2_654_435_761) >> 7) as i8;
-        // Rows around every tile, columns around panels and groups, words around pieces, and bytes that fill no word.
+        // The shapes lie around the tile heights, the panel and group widths and the block depth, and include partial words.
         for (m, n, k) in
             [(1, 1, 1), (25, 33, 3), (12, 32, 64), (23, 17, 65), (47, 257, 511), (8, 31, 513), (5, 70, 1026)]
         {

@@ -1,4 +1,4 @@
-//! A GPU as the driver shows it, with all kernels loaded.
+//! A CUDA device and context, with all kernels loaded.
 #![set_memory_limit(unsafe_code)]
 
 use std::ffi::{CString, c_char, c_int};
@@ -13,15 +13,15 @@ use cust::error::CudaResult;
 
 use super::module::Modules;
 
-/// Which driver this process has opened, if any: there can be only one.
+/// The driver that this process has opened, if any. A process can open only one.
 static OPENED: Mutex<Option<Option<CString>>> = Mutex::new(None);
 
 unsafe extern "C" {
-    /// `driver/forward.c`.
+    /// Loads the driver library. It is defined in `driver/forward.c`.
     fn matrixai_cuda_open(path: *const c_char) -> c_int;
 }
 
-/// Opens the driver of this machine, or a library that takes its place. False: there is none, or another was opened before.
+/// Opens this machine's CUDA driver, or `library` in its place. Returns false if there is no driver or a different one is already open.
 pub(super) fn open_driver(library: Option<&Path>) -> bool {
     let Ok(library) = library.map(|path| CString::new(path.as_os_str().as_bytes())).transpose() else { return false };
     let mut opened = OPENED.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
@@ -31,7 +31,7 @@ pub(super) fn open_driver(library: Option<&Path>) -> bool {
         return false;
     }
     let path = opened.insert(library).as_ref().map_or(std::ptr::null(), |path| path.as_ptr());
-    // SAFETY: `path` is null or a C string that is never changed again, and the lock lets one caller in at a time.
+    // SAFETY: `path` is null or a C string that never changes again, and the lock admits one caller at a time.
     unsafe { matrixai_cuda_open(path) != 0 }
 }
 
@@ -40,18 +40,18 @@ pub(super) fn open_driver(library: Option<&Path>) -> bool {
 pub(super) struct Device {
     pub(super) name: String,
     pub(super) memory_bytes: u64,
-    /// Bandwidth; 0: unknown.
+    /// The memory bandwidth in bytes per second, or 0 if it is unknown.
     pub(super) memory_bytes_per_s: u64,
-    /// Compute capability, e.g. (8, 0).
+    /// The compute capability, such as (8, 0).
     pub(super) capability: (i32, i32),
     pub(super) multiprocessors: u32,
-    // Unloaded before the context goes.
+    // The modules are declared first, so that they are unloaded before the context is destroyed.
     pub(super) modules: Modules,
     context: Context,
 }
 
 impl Device {
-    /// All that can run the kernels. The opened driver must be asked for them, so none without one.
+    /// Returns all devices that can run the kernels. The list is empty if no driver is open.
     pub(super) fn all() -> Vec<Self> {
         if cust::init(CudaFlags::empty()).is_err() {
             return Vec::new();
@@ -66,12 +66,12 @@ impl Device {
         let capability =
             (attribute(DeviceAttribute::ComputeCapabilityMajor)?, attribute(DeviceAttribute::ComputeCapabilityMinor)?);
         let context = Context::new(device)?;
-        // Waiting must not cost the core that the others compute on. Drivers that cannot change it any more spin.
+        // Block instead of spinning, so that waiting does not occupy a CPU core. Drivers that cannot change this flag keep spinning.
         context.set_flags(ContextFlags::SCHED_BLOCKING_SYNC).ok();
         Ok(Self {
             name: device.name()?,
             memory_bytes: device.total_memory()? as u64,
-            // Two transfers a cycle; kHz and bits.
+            // The memory does two transfers per cycle. The clock rate is in kHz and the bus width in bits.
             memory_bytes_per_s: {
                 let known = |which| attribute(which).map_or(0, |value| value.max(0) as u64);
                 known(DeviceAttribute::MemoryClockRate) * 2000 * known(DeviceAttribute::GlobalMemoryBusWidth) / 8
@@ -83,8 +83,8 @@ impl Device {
         })
     }
 
-    /// Makes it the device of the calling thread, which everything after refers to.
-    pub(super) fn enter(&self) -> CudaResult<()> {
+    /// Makes this device's context current for the calling thread.
+    pub(super) fn make_current(&self) -> CudaResult<()> {
         CurrentContext::set_current(&self.context)
     }
 }

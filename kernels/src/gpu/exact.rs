@@ -1,7 +1,6 @@
-//! The arithmetic of language models on a GPU (`cuda/exact.cu`), to show that it has the processor's bits there.
+//! The language model operators on a GPU (`cuda/exact.cu`), which demonstrate that a GPU can match the CPU bit for bit.
 //!
-//! A crew can hand it every product of a step. The operators on rows are compared one by one. Absent: tensors that stay on the device.
-//! Every call copies its operands there and back, so no worker trains this way.
+//! A thread pool can offload every matrix product of a step to it, and the row-wise operators are compared one by one. Tensors do not stay on the device: every call copies its operands there and back, so no worker trains this way.
 #![set_memory_limit(unsafe_code)]
 
 use std::path::Path;
@@ -15,20 +14,20 @@ use cust::stream::{Stream, StreamFlags};
 use matrixai_protocol::philox::Draw;
 
 use super::device::{Device, open_driver};
-use crate::exact::{AdamStep, Instructions, MatrixMut, Multiplier, PIECE, Product};
+use crate::exact::{AdamStep, InstructionSet, MatrixMut, MatmulDevice, PIECE, Product};
 
-/// `SIDE`, `TERMS` and `LANES` of the kernels.
+/// The constants `SIDE`, `TERMS` and `LANES` of the CUDA kernels.
 const SIDE: u32 = 64;
 const TERMS: u32 = 16;
 const LANES: u32 = 16;
 const THREADS: u32 = LANES * LANES;
-/// Odd, so that a warp is half empty.
-const TRIAL_ROWS: usize = 3;
+/// The number of rows in the self-test. It is odd, so that one warp is half empty.
+const TEST_ROWS: usize = 3;
 
-/// What the processor makes of one row of each of a kernel's four arrays, given the constants.
-type OnProcessor = fn(Instructions, &[f32], [&mut [f32]; 4]);
+/// The CPU equivalent of a kernel. It takes the kernel's constants and one row of each of its four arrays.
+type CpuOperator = fn(InstructionSet, &[f32], [&mut [f32]; 4]);
 
-const OPERATORS: [(&str, &[f32], OnProcessor); 9] = [
+const OPERATORS: [(&str, &[f32], CpuOperator); 9] = [
     ("exact_norm", &[0.0, 1e-6], norm),
     ("exact_norm", &[1.0, 1e-5], norm),
     ("exact_norm_back", &[0.0], norm_back),
@@ -40,10 +39,10 @@ const OPERATORS: [(&str, &[f32], OnProcessor); 9] = [
     ("exact_adamw", &[0.01, 0.9, 0.999, 0.1, 0.001, 0.19, 0.002, 1e-8, 0.03, 0.7], adamw),
 ];
 
-/// A GPU with the kernels of language models.
+/// A GPU with the language model kernels loaded.
 #[derive(Debug)]
 pub struct ExactGpu {
-    // Unloaded before the device goes.
+    // The module is declared first, so that it is unloaded before the device is dropped.
     module: Module,
     device: Device,
     computed: AtomicU64,
@@ -60,54 +59,54 @@ struct Operands {
 }
 
 impl ExactGpu {
-    /// Those of this machine's driver, or of a library that takes its place.
+    /// Returns the GPUs of this machine's driver, or of `library` in its place.
     #[must_use]
     pub fn all(library: Option<&Path>) -> Vec<Self> {
         let load = |device: Device| {
-            let module = device.enter().and_then(|()| device.modules.load_exact()).ok()?;
+            let module = device.make_current().and_then(|()| device.modules.load_exact()).ok()?;
             Some(Self { module, device, computed: 0.into(), declined: 0.into() })
         };
         if open_driver(library) { Device::all().into_iter().filter_map(load).collect() } else { Vec::new() }
     }
 
-    /// How many products it has computed, and how many it has left to the processor.
+    /// Returns the number of products computed on this GPU and the number left to the CPU.
     #[must_use]
     pub fn products(&self) -> [u64; 2] {
         [&self.computed, &self.declined].map(|count| count.load(Ordering::Relaxed))
     }
 
-    /// The first kernel for rows that fails, or has other bits than the processor.
+    /// Returns the name of the first row-wise kernel that fails or differs from the CPU's result.
     #[must_use]
     pub fn wrong_operator(&self) -> Option<&'static str> {
-        let agrees = |(name, constants, on_processor): (&str, &[f32], OnProcessor), length: usize| {
-            let mut here = trial_numbers(TRIAL_ROWS * length);
-            let there = self.rows(name, constants, &here, length);
-            let mut rest = MatrixMut::new(&mut here, length);
-            let mut arrays = [TRIAL_ROWS; 4].map(|rows| rest.take_rows(rows));
-            for row in 0..TRIAL_ROWS {
-                on_processor(Instructions::fastest(), constants, arrays.each_mut().map(|array| array.row(row)));
+        let agrees = |(name, constants, on_cpu): (&str, &[f32], CpuOperator), length: usize| {
+            let mut host = test_values(TEST_ROWS * length);
+            let device_result = self.rows(name, constants, &host, length);
+            let mut rest = MatrixMut::new(&mut host, length);
+            let mut arrays = [TEST_ROWS; 4].map(|rows| rest.take_rows(rows));
+            for row in 0..TEST_ROWS {
+                on_cpu(InstructionSet::fastest(), constants, arrays.each_mut().map(|array| array.row(row)));
             }
-            there.is_ok_and(|there| there.iter().zip(here).all(|(a, b)| a.to_bits() == b.to_bits()))
+            device_result.is_ok_and(|device_result| device_result.iter().zip(host).all(|(a, b)| a.to_bits() == b.to_bits()))
         };
         let wrong = |operator: &_| ![1, 37, 2 * PIECE + 21].into_iter().all(|length| agrees(*operator, length));
         OPERATORS.into_iter().find(wrong).map(|(name, ..)| name)
     }
 
     fn rows(&self, kernel: &str, constants: &[f32], arrays: &[f32], length: usize) -> CudaResult<Vec<f32>> {
-        self.device.enter()?;
+        self.device.make_current()?;
         let (function, stream) = (self.module.get_function(kernel)?, Stream::new(StreamFlags::DEFAULT, None)?);
         let (numbers, rows) = (DeviceBuffer::from_slice(arrays)?, (arrays.len() / 4 / length) as u32);
         let mut operands =
             Operands { numbers: numbers.as_device_ptr(), rows, length: length as u32, constants: [0.0; 10] };
         operands.constants[..constants.len()].copy_from_slice(constants);
-        // SAFETY: the buffer has four arrays of these rows, and outlives the wait for the stream.
+        // SAFETY: the buffer holds four arrays of these rows, and it lives until the stream has been synchronised.
         unsafe { launch!(function<<<rows.div_ceil(THREADS / LANES), THREADS, 0, stream>>>(operands)) }?;
         fetch(&stream, &numbers)
     }
 
-    /// `totals` and the result have the product's shape.
+    /// Computes a matrix product on the GPU. `totals` holds the initial sums and has the same shape as the result.
     fn product(&self, product: &Product<'_>, totals: &[f32], rows: u32, columns: u32) -> CudaResult<Vec<f32>> {
-        self.device.enter()?;
+        self.device.make_current()?;
         let (function, stream) = (self.module.get_function("exact_product")?, Stream::new(StreamFlags::DEFAULT, None)?);
         let ([left, right], ends) = product.by_terms();
         let buffers =
@@ -116,13 +115,13 @@ impl ExactGpu {
             (buffers.each_ref().map(|one| one.as_device_ptr()), DeviceBuffer::from_slice(&ends)?);
         let (grid, shared) = ((columns.div_ceil(SIDE), rows.div_ceil(SIDE)), 2 * TERMS * SIDE * 4);
         let (blocks, list) = (ends.len() as u32, ends.as_device_ptr());
-        // SAFETY: the factors have a row for every term up to the last end, and all buffers outlive the wait for the stream.
+        // SAFETY: the operands have a row for every term up to the last block end, and all buffers live until the stream has been synchronised.
         unsafe { launch!(function<<<grid, THREADS, shared, stream>>>(left, right, out, rows, columns, list, blocks)) }?;
         fetch(&stream, &buffers[2])
     }
 }
 
-impl Multiplier for ExactGpu {
+impl MatmulDevice for ExactGpu {
     fn multiply(&self, product: &Product<'_>, out: &mut MatrixMut<'_>) -> bool {
         product.check(out);
         let (rows, columns) = (out.rows(), out.columns());
@@ -148,59 +147,59 @@ fn fetch(stream: &Stream, buffer: &DeviceBuffer<f32>) -> CudaResult<Vec<f32>> {
     Ok(numbers)
 }
 
-/// Four arrays with numbers from beyond the exponential's range down to subnormal ones. The last is not negative, as second moments are.
-fn trial_numbers(each: usize) -> Vec<f32> {
-    let mut draw = Draw::new(&[0; 32], 0);
-    let number = |place| {
-        let size = [50.0, 4.0, 1.0, 1.0, 1e-15, 1e-38][draw.below(6) as usize];
-        let number = draw.next_u32() as i32 as f32 / i32::MAX as f32 * size;
-        if place < 3 * each { number } else { number.abs() }
+/// Generates four test arrays with values from beyond the range of `exp` down to subnormals. The last array is non-negative, like second moments.
+fn test_values(each: usize) -> Vec<f32> {
+    let mut rng = Draw::new(&[0; 32], 0);
+    let number = |index| {
+        let size = [50.0, 4.0, 1.0, 1.0, 1e-15, 1e-38][rng.below(6) as usize];
+        let number = rng.next_u32() as i32 as f32 / i32::MAX as f32 * size;
+        if index < 3 * each { number } else { number.abs() }
     };
     (0..4 * each).map(number).collect()
 }
 
-fn norm(vectors: Instructions, constants: &[f32], [x, weight, unit, y]: [&mut [f32]; 4]) {
+fn norm(vectors: InstructionSet, constants: &[f32], [x, weight, unit, y]: [&mut [f32]; 4]) {
     vectors.norm(x, weight, constants[0] != 0.0, constants[1], unit, y);
 }
 
-fn norm_back(vectors: Instructions, constants: &[f32], [g, weight, unit, factor]: [&mut [f32]; 4]) {
-    vectors.norm_back(g, weight, constants[0] != 0.0, unit, factor[0]);
+fn norm_back(vectors: InstructionSet, constants: &[f32], [g, weight, unit, factor]: [&mut [f32]; 4]) {
+    vectors.norm_backward(g, weight, constants[0] != 0.0, unit, factor[0]);
 }
 
-fn gelu(vectors: Instructions, _: &[f32], [x, _, g, y]: [&mut [f32]; 4]) {
+fn gelu(vectors: InstructionSet, _: &[f32], [x, _, g, y]: [&mut [f32]; 4]) {
     vectors.gelu(x, y);
-    vectors.gelu_back(x, g);
+    vectors.gelu_backward(x, g);
 }
 
-fn swiglu(vectors: Instructions, _: &[f32], [gate, up, g, y]: [&mut [f32]; 4]) {
-    side_by_side(gate, up, g.len(), |both| {
+fn swiglu(vectors: InstructionSet, _: &[f32], [gate, up, g, y]: [&mut [f32]; 4]) {
+    with_concatenated(gate, up, g.len(), |both| {
         vectors.swiglu(both, y);
-        vectors.swiglu_back(both, g);
+        vectors.swiglu_backward(both, g);
     });
 }
 
-fn rotate(vectors: Instructions, constants: &[f32], [low, high, cosines, sines]: [&mut [f32]; 4]) {
-    side_by_side(low, high, sines.len(), |head| vectors.rotate(head, &[cosines, sines].concat(), constants[0]));
+fn rotate(vectors: InstructionSet, constants: &[f32], [low, high, cosines, sines]: [&mut [f32]; 4]) {
+    with_concatenated(low, high, sines.len(), |head| vectors.rope(head, &[cosines, sines].concat(), constants[0]));
 }
 
-fn softmax(vectors: Instructions, constants: &[f32], [scores, slopes, g, out]: [&mut [f32]; 4]) {
+fn softmax(vectors: InstructionSet, constants: &[f32], [scores, slopes, g, out]: [&mut [f32]; 4]) {
     let pitch = g.len().next_multiple_of(LANES as usize);
-    side_by_side(scores, slopes, pitch, |both| {
+    with_concatenated(scores, slopes, pitch, |both| {
         let (scores, slopes) = both.split_at_mut(pitch);
         vectors.softmax(scores, g.len(), constants[0]);
-        vectors.softmax_back(slopes, g.len(), scores, vectors.dot(g, out), constants[0]);
+        vectors.softmax_backward(slopes, g.len(), scores, vectors.dot(g, out), constants[0]);
     });
 }
 
-fn adamw(vectors: Instructions, constants: &[f32], [weights, gradients, first, second]: [&mut [f32]; 4]) {
+fn adamw(vectors: InstructionSet, constants: &[f32], [weights, gradients, first, second]: [&mut [f32]; 4]) {
     let [betas, rests, corrections] = [1, 3, 5].map(|i| [constants[i], constants[i + 1]]);
     let [rate, epsilon, decay, clip_factor] = [0, 7, 8, 9].map(|i| constants[i]);
     let step = AdamStep { rate, betas, rests, corrections, epsilon, decay, clip_factor };
     vectors.adamw(&step, weights, gradients, first, second);
 }
 
-/// Lets `work` change two rows as one, in which each takes `pitch` numbers.
-fn side_by_side(a: &mut [f32], b: &mut [f32], pitch: usize, work: impl FnOnce(&mut [f32])) {
+/// Concatenates two rows, each padded to `pitch` elements, runs `work` on the result and copies the changes back.
+fn with_concatenated(a: &mut [f32], b: &mut [f32], pitch: usize, work: impl FnOnce(&mut [f32])) {
     let padding = &vec![0.0; pitch - a.len()][..];
     let mut both = [&*a, padding, &*b, padding].concat();
     work(&mut both);

@@ -1,8 +1,6 @@
-//! Memory and launches: what the kernels are called with. Types and constants are those of `cuda/*.cuh`.
+//! Device memory and kernel launches. The types and constants mirror those in `cuda/*.cuh`.
 //!
-//! A launch is unsafe for what it lets a device do with the addresses that it is given. Here each gets them from the buffers
-//! that it was made for, with the sizes that those were allocated by, and every buffer outlives its stream's work: a `Queue`
-//! waits for it when it is dropped, and whoever owns both drops the queue first.
+//! A launch is unsafe because the device can access the addresses that it is given. Here each launch takes its addresses from buffers that were allocated for it, with matching sizes, and every buffer outlives its stream's work: a `Queue` synchronises when it is dropped, and the owner of both drops the queue first.
 #![set_memory_limit(unsafe_code)]
 
 use cust::context::CurrentContext;
@@ -13,20 +11,19 @@ use cust::launch;
 use cust::memory::{AsyncCopyDestination, DeviceBuffer, DeviceCopy, DevicePointer, LockedBuffer};
 use cust::stream::{Stream, StreamFlags, StreamWaitEventFlags};
 
-use super::Trouble;
+use super::GpuError;
 use super::module::{MMA, PANEL_BYTES, SIMT, Tile};
-use super::rhythm::Rhythm;
+use super::duty_cycle::DutyCycle;
 
 const THREADS: u32 = 256;
-/// Threads of a block of `memwalk`: few, so that few lanes still reach all multiprocessors.
-const WALKERS: u32 = 64;
-/// Most blocks in the y and z of a grid.
+/// The number of threads per `memwalk` block. It is small, so that even a few lanes spread over all multiprocessors.
+const MEMWALK_THREADS: u32 = 64;
+/// The maximum number of blocks in a grid's y and z dimensions.
 pub(super) const GRID_MAX: u32 = 65_535;
-/// Work between two looks at whether to stop, in operations of `fgemm`: 70 ms on a T4 that rounds twice, 4 on an H100, where
-/// what a look costs (some 20 us) still does not count. It also keeps launches short on a device that draws somebody's screen.
+/// The work between two checks of the stop flag, in `fgemm` operations. It takes 70 ms on a T4 without FMA and 4 ms on an H100, where the cost of a check (about 20 us) is still negligible. It also keeps launches short on a GPU that drives a display.
 pub(super) const OPS_AT_ONCE: u64 = 1 << 38;
 
-/// A key of Philox, aligned as the device wants it.
+/// A Philox key with the alignment that the device requires.
 #[derive(Debug, Clone, Copy, DeviceCopy)]
 #[repr(C, align(8))]
 pub(super) struct Key(pub(super) [u32; 2]);
@@ -42,14 +39,14 @@ pub(super) struct Shape {
 }
 
 impl Shape {
-    /// Of products with rows of `depth_bytes`.
+    /// Returns the shape of products whose inner dimension is `depth_bytes` bytes.
     pub(super) fn new(rows: u32, columns: u32, depth_bytes: u32) -> Self {
-        // Whole tiles of either kind.
+        // Pad to whole tiles, for both tensor cores and ordinary cores.
         let (padded_rows, padded_columns) = (rows.next_multiple_of(MMA.rows), columns.next_multiple_of(MMA.columns));
         Self { rows, columns, padded_rows, padded_columns, panels: depth_bytes.div_ceil(PANEL_BYTES) }
     }
 
-    /// 32-bit words of one left operand and one right one.
+    /// Returns the sizes of one left and one right operand in 32-bit words.
     pub(super) fn words(&self) -> [usize; 2] {
         [self.padded_rows, self.padded_columns]
             .map(|rows| rows as usize * self.panels as usize * PANEL_BYTES as usize / 4)
@@ -60,7 +57,7 @@ impl Shape {
     }
 }
 
-/// Where row digests go.
+/// The destination of a kernel's row digests.
 #[derive(Debug, Clone, Copy, DeviceCopy)]
 #[repr(C)]
 pub(super) struct Digests {
@@ -69,57 +66,57 @@ pub(super) struct Digests {
     pub(super) rows_apart: u64,
 }
 
-/// Elements of which tensors make an operand, one a product.
+/// Identifies the pseudo-random tensors that fill an operand, one per product.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Tensors {
     pub(super) key: Key,
     pub(super) stream: u32,
-    /// Number of the first.
+    /// The number of the first tensor.
     pub(super) tensor: u32,
     pub(super) count: u32,
-    /// Elements along the inner product.
+    /// The inner dimension in elements.
     pub(super) k: u32,
 }
 
-/// A stream that is never far behind: it is waited for whenever enough work is queued, and then one may also stop.
+/// A CUDA stream with bounded queued work. It synchronises whenever enough work is queued, which is also when it can be cancelled.
 #[derive(Debug)]
 pub(super) struct Queue<'a> {
     pub(super) stream: Stream,
-    rhythm: &'a Rhythm<'a>,
+    duty_cycle: &'a DutyCycle<'a>,
     queued: u64,
 }
 
 impl<'a> Queue<'a> {
-    pub(super) fn new(rhythm: &'a Rhythm<'a>) -> CudaResult<Self> {
-        Ok(Self { stream: Stream::new(StreamFlags::DEFAULT, None)?, rhythm, queued: 0 })
+    pub(super) fn new(duty_cycle: &'a DutyCycle<'a>) -> CudaResult<Self> {
+        Ok(Self { stream: Stream::new(StreamFlags::DEFAULT, None)?, duty_cycle, queued: 0 })
     }
 
-    /// Counts what was queued.
-    pub(super) fn add(&mut self, ops: u64) -> Result<(), Trouble> {
+    /// Records queued work, and synchronises once there is enough.
+    pub(super) fn add(&mut self, ops: u64) -> Result<(), GpuError> {
         self.queued = self.queued.saturating_add(ops);
         if self.queued < OPS_AT_ONCE { Ok(()) } else { self.wait() }
     }
 
-    /// Until all is done, and the device has rested.
-    pub(super) fn wait(&mut self) -> Result<(), Trouble> {
-        if self.rhythm.rests() {
-            // The other streams, too: they would work on.
+    /// Waits until all queued work is done and the duty cycle's idle time has passed.
+    pub(super) fn wait(&mut self) -> Result<(), GpuError> {
+        if self.duty_cycle.is_limited() {
+            // Wait for all streams, since the others would keep the GPU busy during the pause.
             CurrentContext::synchronize()?;
         } else {
             self.stream.synchronize()?;
         }
         self.queued = 0;
-        Ok(self.rhythm.beat()?)
+        Ok(self.duty_cycle.pause()?)
     }
 
-    /// What is queued here from now on begins after everything that the other has now.
+    /// Makes work that is queued here from now on wait for everything already queued on `other`.
     pub(super) fn after(&self, other: &Queue<'_>) -> CudaResult<()> {
         let event = Event::new(EventFlags::DISABLE_TIMING)?;
         event.record(&other.stream)?;
         self.stream.wait_event(event, StreamWaitEventFlags::DEFAULT)
     }
 
-    /// Rows `first..` of int8 tensors, as left or right operands of these products.
+    /// Generates the rows of int8 tensors from `first` on, as left or right operands of products of this shape.
     pub(super) fn fill_bytes(
         &self,
         function: &Function<'_>,
@@ -132,13 +129,13 @@ impl<'a> Queue<'a> {
         let (stream, out, left) = (&self.stream, out.as_device_ptr(), u32::from(left));
         let Tensors { key, stream: s, tensor, k, .. } = of;
         let (grid, panels) = (fill_grid(padded * 2, shape.panels, of.count), shape.panels);
-        // SAFETY: see above; the kernel writes `padded` rows of `panels` panels for each of `count` tensors.
+        // SAFETY: see the top of this file. The kernel writes `padded` rows of `panels` panels for each of `count` tensors.
         unsafe {
             launch!(function<<<grid, THREADS, 0, stream>>>(out, key, s, tensor, first, rows, padded, k, panels, left))
         }
     }
 
-    /// Rows `first..` of float tensors, as left operands.
+    /// Generates the rows of float tensors from `first` on, as left operands.
     pub(super) fn fill_float_rows(
         &self,
         function: &Function<'_>,
@@ -155,7 +152,7 @@ impl<'a> Queue<'a> {
         unsafe { launch!(function<<<grid, THREADS, 0, stream>>>(out, key, s, tensor, first, rows, padded, k, panels)) }
     }
 
-    /// All columns of float tensors, as right operands.
+    /// Generates all columns of float tensors, as right operands.
     pub(super) fn fill_float_columns(
         &self,
         function: &Function<'_>,
@@ -171,28 +168,28 @@ impl<'a> Queue<'a> {
         unsafe { launch!(function<<<grid, THREADS, 0, stream>>>(out, key, s, tensor, columns, padded, k, panels)) }
     }
 
-    /// Products of operands, in as many launches as keep each short. `last` is the kernel's own last argument or arguments.
+    /// Launches matrix products, split into enough launches to keep each one short. `result` selects the kernel's final arguments.
     pub(super) fn multiply(
         &mut self,
         (function, shared): &(Function<'_>, u32),
         tile: Tile,
         (left, right): (&DeviceBuffer<u32>, &DeviceBuffer<u32>),
         (shape, count, ops): (Shape, u32, u64),
-        result: Product,
-    ) -> Result<(), Trouble> {
+        result: Epilogue,
+    ) -> Result<(), GpuError> {
         let (left, right, shared) = (left.as_device_ptr(), right.as_device_ptr(), *shared);
         let tiles = shape.tiles(tile);
         let launches = ops.div_ceil(OPS_AT_ONCE).clamp(1, u64::from(tiles)) as u32;
         let each = tiles.div_ceil(launches);
         for first in (0..tiles).step_by(each as usize) {
             let (stream, grid) = (&self.stream, GridSize::xyz(each.min(tiles - first), 1, count));
-            // SAFETY: the operands have `shape`, `count` of them, and so has what `result` names.
+            // SAFETY: there are `count` pairs of operands of `shape`, and the buffer in `result` has the matching size.
             unsafe {
                 match result {
-                    Product::Digests(digests) => {
+                    Epilogue::Digests(digests) => {
                         launch!(function<<<grid, THREADS, shared, stream>>>(left, right, shape, first, digests))
                     }
-                    Product::Layer(out, shift) => {
+                    Epilogue::Layer(out, shift) => {
                         launch!(function<<<grid, THREADS, shared, stream>>>(left, right, shape, first, out, shift))
                     }
                 }?;
@@ -202,7 +199,7 @@ impl<'a> Queue<'a> {
         Ok(())
     }
 
-    /// Row digests of activations.
+    /// Computes the row digests of a layer's activations.
     pub(super) fn digest_layer(
         &self,
         function: &Function<'_>,
@@ -211,13 +208,13 @@ impl<'a> Queue<'a> {
         digests: Digests,
     ) -> CudaResult<()> {
         let (stream, layer) = (&self.stream, layer.as_device_ptr());
-        // A warp for each pair of rows.
+        // Each warp handles a pair of rows.
         let grid = (shape.padded_rows / 2).div_ceil(THREADS / 32);
-        // SAFETY: the layer is a left operand of `shape`; there is a digest for each of its rows.
+        // SAFETY: the layer is a left operand of `shape`, and there is a digest for each of its rows.
         unsafe { launch!(function<<<grid, THREADS, 0, stream>>>(layer, shape, digests)) }
     }
 
-    /// Words `from..to` of every lane's block of the first table.
+    /// Generates words `from..to` of every lane's block of the initial `memwalk` table.
     pub(super) fn walk_table(
         &self,
         function: &Function<'_>,
@@ -226,12 +223,12 @@ impl<'a> Queue<'a> {
         (lanes, block, from, to): (u32, u32, u32, u32),
     ) -> CudaResult<()> {
         let (stream, table, state) = (&self.stream, table.as_device_ptr(), state.as_device_ptr());
-        let grid = lanes.div_ceil(WALKERS);
-        // SAFETY: the table has `lanes` blocks, the state a word for each.
-        unsafe { launch!(function<<<grid, WALKERS, 0, stream>>>(table, state, key, lanes, block, from, to)) }
+        let grid = lanes.div_ceil(MEMWALK_THREADS);
+        // SAFETY: the table has `lanes` blocks, and the state has one word per lane.
+        unsafe { launch!(function<<<grid, MEMWALK_THREADS, 0, stream>>>(table, state, key, lanes, block, from, to)) }
     }
 
-    /// Steps `from..to` of every lane in a round.
+    /// Runs steps `from..to` of every lane in one `memwalk` round.
     pub(super) fn walk(
         &self,
         function: &Function<'_>,
@@ -240,14 +237,14 @@ impl<'a> Queue<'a> {
         (lanes, block, from, to): (u32, u32, u32, u32),
     ) -> CudaResult<()> {
         let (stream, before, after) = (&self.stream, before.as_device_ptr(), after.as_device_ptr());
-        let (state, grid) = (state.as_device_ptr(), lanes.div_ceil(WALKERS));
-        // SAFETY: as above; a word shifted by `shift` is an index of the table.
+        let (state, grid) = (state.as_device_ptr(), lanes.div_ceil(MEMWALK_THREADS));
+        // SAFETY: the sizes are as in `walk_table`, and a word shifted by `shift` is a valid table index.
         unsafe {
-            launch!(function<<<grid, WALKERS, 0, stream>>>(before, after, state, round, lanes, block, from, to, shift))
+            launch!(function<<<grid, MEMWALK_THREADS, 0, stream>>>(before, after, state, round, lanes, block, from, to, shift))
         }
     }
 
-    /// A loop in registers, by as many blocks as there are results for.
+    /// Launches the peak benchmark loop with one thread per word of `out`.
     pub(super) fn peak(&self, function: &Function<'_>, out: &DeviceBuffer<u32>, steps: u32) -> CudaResult<()> {
         let (stream, blocks, out) = (&self.stream, out.len() as u32 / THREADS, out.as_device_ptr());
         // SAFETY: every thread of these blocks writes one word.
@@ -255,45 +252,45 @@ impl<'a> Queue<'a> {
     }
 
     pub(super) fn clear(&self, digests: &mut DeviceBuffer<u64>) -> CudaResult<()> {
-        // SAFETY: nobody reads them before this stream has come by.
+        // SAFETY: nothing reads the digests before this stream has cleared them.
         unsafe { digests.set_zero_async(&self.stream) }
     }
 
-    /// Begins to copy to pinned memory, which is there after `wait`.
+    /// Starts an asynchronous copy to pinned host memory, which is complete after `wait`.
     pub(super) fn fetch(&self, from: &DeviceBuffer<u64>, to: &mut LockedBuffer<u64>) -> CudaResult<()> {
-        // SAFETY: the caller keeps `to` and does not look at it before it has waited.
+        // SAFETY: the caller keeps `to` alive and does not read it before it has waited.
         unsafe { from.async_copy_to(to, &self.stream) }
     }
 }
 
 impl Drop for Queue<'_> {
     fn drop(&mut self) {
-        // After an error there is nothing left to wait for.
+        // After a driver error there is nothing left to wait for.
         self.stream.synchronize().ok();
     }
 }
 
-/// What becomes of a product.
+/// The epilogue that a kernel applies to its product.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Product {
-    /// Digests of its rows.
+pub(super) enum Epilogue {
+    /// The product is reduced to row digests.
     Digests(Digests),
-    /// The next layer's input, by this shift.
+    /// The product is requantised with this shift and stored as the next layer's input.
     Layer(DevicePointer<u32>, u32),
 }
 
-/// Memory on the current device.
-pub(super) fn room<T: DeviceCopy>(length: usize) -> CudaResult<DeviceBuffer<T>> {
-    // SAFETY: only kernels that were preceded by others that fill it read it.
+/// Allocates uninitialised memory on the current device.
+pub(super) fn allocate<T: DeviceCopy>(length: usize) -> CudaResult<DeviceBuffer<T>> {
+    // SAFETY: the buffer is read only by kernels that run after others have filled it.
     unsafe { DeviceBuffer::uninitialized(length) }
 }
 
-/// Threads of a panel, panels, tensors.
+/// Returns the grid of a fill kernel, whose dimensions cover the threads of a panel, the panels and the tensors.
 fn fill_grid(threads: u32, panels: u32, count: u32) -> GridSize {
     GridSize::xyz(threads.div_ceil(THREADS), panels.min(GRID_MAX), count)
 }
 
-/// The tile of a kernel on tensor cores or ordinary ones.
+/// Returns the tile size of a kernel on tensor cores or on ordinary cores.
 pub(super) fn tile(tensor_cores: bool) -> Tile {
     if tensor_cores { MMA } else { SIMT }
 }

@@ -1,6 +1,4 @@
-//! A driver of two pretended GPUs, for machines without one: the kernels' own source, compiled for the processor by the
-//! machine's C++ compiler (`cuda/host/`). It shows that kernels and host agree and give the right bits; it says nothing
-//! about speed, and nothing about real hardware.
+//! A mock CUDA driver with two simulated GPUs, for machines that have none. It compiles the kernels' own source for the CPU with the machine's C++ compiler (`cuda/host/`). This shows that the kernels and the host code agree and give correct results, but says nothing about speed or real hardware.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -32,34 +30,33 @@ const FILES: [(&str, &str); 19] = files![
     "host/flags",
 ];
 
-/// Builds the mock driver in a folder, and returns its library. A file `fault` there makes kernels go wrong, for tests: see
-/// `cuda/host/driver.cpp`.
+/// Builds the mock driver in `directory` and returns the path of its library. For tests, a file named `fault` there injects kernel faults: see `cuda/host/driver.cpp`.
 ///
 /// # Errors
-/// When there is no C++ compiler, or the folder cannot be written.
-pub fn build_mock_driver(folder: &Path) -> io::Result<PathBuf> {
-    fs::create_dir_all(folder.join("host"))?;
+/// Fails if there is no C++ compiler or the directory cannot be written.
+pub fn build_mock_driver(directory: &Path) -> io::Result<PathBuf> {
+    fs::create_dir_all(directory.join("host"))?;
     for (name, text) in FILES {
-        fs::write(folder.join(name), text)?;
+        fs::write(directory.join(name), text)?;
     }
     let compiler = std::env::var_os("CXX").unwrap_or_else(|| "c++".into());
     let compile = |arguments: &[&str]| {
         let mut command = Command::new(&compiler);
-        command.current_dir(folder.join("host")).arg("@flags").args(arguments);
+        command.current_dir(directory.join("host")).arg("@flags").args(arguments);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()
     };
-    let here = format!("-DFOLDER=\"{}\"", folder.display());
+    let directory_define = format!("-DFOLDER=\"{}\"", directory.display());
     let parts = [
         compile(&["-D__CUDA_ARCH__=750", "-DTABLE=TURING", "-c", "kernels.cpp", "-o", "turing.o"])?,
         compile(&["-D__CUDA_ARCH__=860", "-DTABLE=AMPERE", "-c", "kernels.cpp", "-o", "ampere.o"])?,
         compile(&["-c", "fibers.cpp", "-o", "fibers.o"])?,
-        compile(&[&here, "-c", "driver.cpp", "-o", "driver.o"])?,
+        compile(&[&directory_define, "-c", "driver.cpp", "-o", "driver.o"])?,
     ];
     for part in parts {
         finish(part)?;
     }
     finish(compile(&["-shared", "turing.o", "ampere.o", "fibers.o", "driver.o", "-o", "libcuda_mock.so"])?)?;
-    Ok(folder.join("host/libcuda_mock.so"))
+    Ok(directory.join("host/libcuda_mock.so"))
 }
 
 fn finish(compiler: Child) -> io::Result<()> {
@@ -67,9 +64,9 @@ fn finish(compiler: Child) -> io::Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     Err(io::Error::other(format!(
-        "the C++ compiler refused the mock driver: {}",
-        said.lines().next().unwrap_or_default()
+        "the C++ compiler failed to build the mock driver: {}",
+        stderr.lines().next().unwrap_or_default()
     )))
 }

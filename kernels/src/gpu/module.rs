@@ -1,4 +1,4 @@
-//! The kernels' code: PTX, which the driver translates for the device that it finds (and remembers, in its own cache).
+//! The kernels' PTX code, which the driver compiles for the device at hand and keeps in its own cache.
 #![set_memory_limit(unsafe_code)]
 
 use cust::error::{CudaError, CudaResult};
@@ -6,7 +6,7 @@ use cust::function::Function;
 use cust::module::Module;
 use cust::sys::{CUfunction_attribute_enum, cuFuncSetAttribute, cudaError_enum};
 
-/// One file of `cuda/`, for Turing and for Ampere and later.
+/// The PTX of one file in `cuda/`, compiled for Turing and for Ampere or later.
 struct Source {
     turing: &'static str,
     ampere: &'static str,
@@ -29,12 +29,12 @@ const MEMWALK: Source = source!("memwalk");
 const EXACT: Source = source!("exact");
 const PEAK: Source = source!("peak");
 
-/// Depth of a panel, in bytes of a row.
+/// The depth of a panel, in bytes per row.
 pub(super) const PANEL_BYTES: u32 = 64;
-/// First compute capability that has what the code for Ampere uses, and the first at all.
+/// The lowest compute capability that runs the Ampere code. `TURING` is the lowest that is supported at all.
 const AMPERE: (i32, i32) = (8, 0);
 const TURING: (i32, i32) = (7, 5);
-/// Shared memory that a kernel may have without asking.
+/// The amount of shared memory that a kernel may use without opting in.
 const SHARED_BYTES_USUAL: u32 = 48 << 10;
 
 /// All kernels, loaded on one device.
@@ -45,13 +45,13 @@ pub(super) struct Modules {
     pub(super) fgemm: Module,
     pub(super) qmlp: Module,
     pub(super) memwalk: Module,
-    /// Panels of a product that are in shared memory at a time: `Panels::STAGES`.
+    /// The number of pipeline stages, which is how many panels are in shared memory at a time (`Panels::PROGRESS_LINES`).
     stages: u32,
     ampere: bool,
 }
 
 impl Modules {
-    /// Into the current context.
+    /// Loads all drilling kernels into the current context.
     pub(super) fn load(capability: (i32, i32)) -> CudaResult<Self> {
         if capability < TURING {
             return Err(CudaError::NoBinaryForGpu);
@@ -68,17 +68,17 @@ impl Modules {
         })
     }
 
-    /// The loops that show what the device can do: not needed for work.
+    /// Loads the peak benchmark loops, which drilling does not need.
     pub(super) fn load_peaks(&self) -> CudaResult<Module> {
         load(&PEAK, self.ampere)
     }
 
-    /// The operators of language models: not needed for drilling.
+    /// Loads the language model operators, which drilling does not need.
     pub(super) fn load_exact(&self) -> CudaResult<Module> {
         load(&EXACT, self.ampere)
     }
 
-    /// A kernel that multiplies tiles, and the shared memory that it needs.
+    /// Returns a tiled matrix product kernel and the amount of shared memory that it needs.
     pub(super) fn tiled<'m>(&self, module: &'m Module, name: &str, tile: Tile) -> CudaResult<(Function<'m>, u32)> {
         let function = module.get_function(name)?;
         let bytes = self.stages * (tile.rows + tile.columns) * PANEL_BYTES;
@@ -98,14 +98,14 @@ fn load(source: &Source, ampere: bool) -> CudaResult<Module> {
     Module::from_ptx(if ampere { source.ampere } else { source.turing }, &[])
 }
 
-/// What one block of threads computes of a product.
+/// The part of a product that one thread block computes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Tile {
     pub(super) rows: u32,
     pub(super) columns: u32,
 }
 
-/// `MMA_ROWS`, `MMA_COLUMNS`, and their like for ordinary cores.
+/// The tile sizes for tensor cores (`MMA_ROWS` and `MMA_COLUMNS` in the CUDA source) and for ordinary cores.
 pub(super) const MMA: Tile = Tile { rows: 128, columns: 256 };
 pub(super) const SIMT: Tile = Tile { rows: 128, columns: 128 };
 
@@ -117,17 +117,17 @@ mod tests {
 
     use sha2::{Digest as _, Sha256};
 
-    /// As `cuda/build.py` writes it: the kernel's source and then every header.
-    fn source_hash(folder: &Path, kernel: &str) -> String {
-        let mut headers: Vec<_> = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+    /// Hashes a kernel's source followed by every header, as `cuda/build.py` does.
+    fn source_hash(directory: &Path, kernel: &str) -> String {
+        let mut headers: Vec<_> = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
         headers.retain(|path| path.extension().is_some_and(|ending| ending == "cuh"));
         headers.sort();
-        let mut hasher = Sha256::new_with_prefix(fs::read(folder.join(format!("{kernel}.cu"))).unwrap());
+        let mut hasher = Sha256::new_with_prefix(fs::read(directory.join(format!("{kernel}.cu"))).unwrap());
         headers.iter().for_each(|path| hasher.update(fs::read(path).unwrap()));
         hasher.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// The assembler may fuse an `add` and a `mul` that name no rounding, and the mock would never show it.
+    /// The assembler may fuse an `add` and a `mul` that have no explicit rounding mode, which the mock driver would never reveal.
     #[test]
     fn language_models_name_every_rounding_and_approximate_nothing() {
         for code in [super::EXACT.turing, super::EXACT.ampere] {
@@ -144,7 +144,7 @@ mod tests {
 
     #[test]
     fn the_committed_code_is_of_the_present_source() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("cuda");
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("cuda");
         for (name, source) in [
             ("fill", &super::FILL),
             ("igemm", &super::IGEMM),
@@ -156,9 +156,9 @@ mod tests {
         ] {
             for (code, target) in [(source.turing, "sm_75"), (source.ampere, "sm_80")] {
                 let head: Vec<&str> = code.lines().take(3).collect();
-                let expected = format!("// source {}", source_hash(&folder, name));
+                let expected = format!("// source {}", source_hash(&directory, name));
                 assert_eq!(head[0], expected, "{name} has changed: run kernels/cuda/build.sh");
-                // Of CUDA 11.0, which every driver since 2020 reads.
+                // This is the PTX version of CUDA 11.0, which every driver since 2020 supports.
                 assert_eq!(head[1..], [".version 7.0", &format!(".target {target}")]);
             }
         }

@@ -1,4 +1,4 @@
-//! What a GPU reaches in registers alone, by the instructions of each kernel.
+//! Measures a GPU's peak throughput on registers only, with the instructions that each kernel uses.
 
 use std::sync::atomic::AtomicBool;
 
@@ -6,15 +6,15 @@ use cust::memory::DeviceBuffer;
 use cust::module::Module;
 use matrixai_protocol::drilling::Kernel;
 
-use super::launch::{Queue, room};
-use super::rhythm::Rhythm;
-use super::{Gpu, Path, Trouble};
+use super::launch::{Queue, allocate};
+use super::duty_cycle::DutyCycle;
+use super::{Gpu, GpuVariant, GpuError};
 
-/// Threads of a block, and blocks for each multiprocessor: as many as the kernels have there, several times over.
+/// The number of threads per block. `BLOCKS` is the number of blocks per multiprocessor, several times the kernels' occupancy.
 const THREADS: usize = 256;
 const BLOCKS: usize = 8;
 
-/// The loops of `cuda/peak.cu` on one GPU.
+/// The benchmark loops of `cuda/peak.cu`, loaded on one GPU.
 #[derive(Debug)]
 pub struct Peak<'a> {
     gpu: &'a Gpu,
@@ -23,32 +23,33 @@ pub struct Peak<'a> {
 }
 
 impl<'a> Peak<'a> {
+    /// Loads the benchmark loops on a GPU.
+    ///
     /// # Errors
-    /// What the driver said.
-    pub fn new(gpu: &'a Gpu) -> Result<Self, Trouble> {
-        gpu.device.enter()?;
-        let out = room(THREADS * BLOCKS * gpu.device.multiprocessors as usize)?;
+    /// Returns the CUDA driver's error.
+    pub fn new(gpu: &'a Gpu) -> Result<Self, GpuError> {
+        gpu.device.make_current()?;
+        let out = allocate(THREADS * BLOCKS * gpu.device.multiprocessors as usize)?;
         Ok(Self { gpu, out, module: gpu.device.modules.load_peaks()? })
     }
 
-    /// Runs the loop of a kernel's instructions so many steps, and returns its operations: 0 where nothing of the kind
-    /// bounds the kernel: a walk waits for memory.
+    /// Runs the benchmark loop for a kernel's instructions for `steps` steps, and returns the number of operations. Returns 0 for kernels that are not bound by arithmetic, such as `memwalk`.
     ///
     /// # Errors
-    /// What the driver said.
-    pub fn run(&self, kernel: Kernel, path: Path, fused: bool, steps: u32) -> Result<u64, Trouble> {
-        // Operations of a step: 16 instructions of 8192 for a warp; 64 of 8 or 2 for a thread.
+    /// Returns the CUDA driver's error.
+    pub fn run(&self, kernel: Kernel, path: GpuVariant, fused: bool, steps: u32) -> Result<u64, GpuError> {
+        // One step is 16 instructions of 8192 operations per warp, or 64 instructions of 8 or 2 operations per thread.
         let (name, ops) = match (kernel, path, fused) {
             (Kernel::Memwalk | Kernel::Program, ..) => return Ok(0),
-            (Kernel::Igemm | Kernel::Qmlp, Path::TensorCores, _) => ("peak_mma", 16 * 8192 / 32),
-            (Kernel::Igemm | Kernel::Qmlp, Path::Cores, _) => ("peak_dp4a", 64 * 8),
+            (Kernel::Igemm | Kernel::Qmlp, GpuVariant::TensorCores, _) => ("peak_mma", 16 * 8192 / 32),
+            (Kernel::Igemm | Kernel::Qmlp, GpuVariant::Cores, _) => ("peak_dp4a", 64 * 8),
             (Kernel::Fgemm, _, true) => ("peak_fused", 64 * 2),
             (Kernel::Fgemm, _, false) => ("peak_rounded", 64 * 2),
         };
-        self.gpu.device.enter()?;
+        self.gpu.device.make_current()?;
         let stop = AtomicBool::new(false);
-        let rhythm = Rhythm::new(&stop, 0.0);
-        let mut queue = Queue::new(&rhythm)?;
+        let duty_cycle = DutyCycle::new(&stop, 0.0);
+        let mut queue = Queue::new(&duty_cycle)?;
         queue.peak(&self.module.get_function(name)?, &self.out, steps)?;
         queue.wait()?;
         Ok(ops * u64::from(steps) * self.out.len() as u64)

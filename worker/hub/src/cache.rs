@@ -1,5 +1,4 @@
-//! The cache's layout, which is that of `huggingface_hub`: for each model `blobs/HASH`, links to those in `snapshots/COMMIT/`, and in
-//! `refs/` the commit that a branch or tag last pointed at.
+//! The cache layout of `huggingface_hub`. Each model has `blobs/HASH`, links to those blobs in `snapshots/COMMIT/`, and the last known commit of each branch or tag in `refs/`.
 
 use crate::remote::is_commit;
 use matrixai_protocol::Hash;
@@ -13,16 +12,16 @@ use std::{
 const MODEL_PREFIX: &str = "models--";
 const BLOBS: &str = "blobs";
 
-/// One model's folder. All names that it is given are plain.
+/// The cache directory of one model. All names passed to it must already be validated as plain names.
 #[derive(Debug, Clone)]
-pub(crate) struct Shelf(PathBuf);
+pub(crate) struct ModelCache(PathBuf);
 
-impl Shelf {
+impl ModelCache {
     pub(crate) fn new(cache: &Path, model: &str) -> Self {
         Self(cache.join(format!("{MODEL_PREFIX}{}", model.replace('/', "--"))))
     }
 
-    pub(crate) fn folder(&self) -> &Path {
+    pub(crate) fn directory(&self) -> &Path {
         &self.0
     }
 
@@ -34,8 +33,7 @@ impl Shelf {
         self.0.join("snapshots").join(snapshot).join(name)
     }
 
-    /// The SHA-256 that the cache records for a file: a large file is a link to `blobs/SHA256`. That blob may be another link, into the
-    /// store that `huggingface_hub` shares between models. The names there are Xet hashes, so only the first link tells the SHA-256.
+    /// Returns the SHA-256 that the cache records for a file, since a large file is a link to `blobs/SHA256`. That blob may be another link, into the store that `huggingface_hub` shares between models. The names there are Xet hashes, so only the first link gives the SHA-256.
     pub(crate) fn recorded_sha256(&self, snapshot: &str, name: &str) -> Option<Hash> {
         let target = fs::read_link(self.file(snapshot, name))
             .ok()
@@ -43,19 +41,19 @@ impl Shelf {
         hex::decode(target.file_name()?.as_encoded_bytes()).ok()?.try_into().ok()
     }
 
-    /// Whether a snapshot has a file of weights.
+    /// Whether a snapshot has a safetensors file.
     pub(crate) fn has_weights(&self, snapshot: &str) -> bool {
         let files = entries(&self.file(snapshot, "")).unwrap_or_default();
         files.iter().any(|path| path.extension().is_some_and(|end| end == "safetensors") && path.is_file())
     }
 
-    /// The snapshot that a revision last meant.
+    /// Returns the snapshot that a revision last resolved to.
     pub(crate) fn snapshot(&self, revision: &str) -> String {
-        let noted = fs::read_to_string(self.0.join("refs").join(revision)).unwrap_or_default();
-        if is_commit(noted.trim()) { noted.trim() } else { revision }.to_owned()
+        let recorded = fs::read_to_string(self.0.join("refs").join(revision)).unwrap_or_default();
+        if is_commit(recorded.trim()) { recorded.trim() } else { revision }.to_owned()
     }
 
-    pub(crate) fn note(&self, revision: &str, commit: &str) -> io::Result<()> {
+    pub(crate) fn record_ref(&self, revision: &str, commit: &str) -> io::Result<()> {
         if self.snapshot(revision) == commit {
             return Ok(());
         }
@@ -65,20 +63,20 @@ impl Shelf {
     pub(crate) fn link(&self, snapshot: &str, name: &str, blob: &str) -> io::Result<()> {
         let target = Path::new("../..").join(BLOBS).join(blob);
         replace(&self.file(snapshot, name), &|path| {
-            // Some file systems have no links.
+            // Some file systems do not support symbolic links.
             std::os::unix::fs::symlink(&target, path).or_else(|_| fs::copy(self.blob(blob), path).map(drop))
         })
     }
 }
 
-/// Removes blobs, the least lately used first, until the rest has at most `bytes_max`. Downloads that are under way stay.
+/// Evicts the least recently used blobs until the cache has at most `bytes_max` bytes. Downloads in progress are kept.
 pub(crate) fn trim(cache: &Path, bytes_max: u64) -> io::Result<()> {
-    let mut shelves = entries(cache)?;
-    shelves.retain(|shelf| shelf.file_name().is_some_and(|name| name.to_string_lossy().starts_with(MODEL_PREFIX)));
+    let mut model_directories = entries(cache)?;
+    model_directories.retain(|model_directory| model_directory.file_name().is_some_and(|name| name.to_string_lossy().starts_with(MODEL_PREFIX)));
     let mut blobs = Vec::new();
-    for shelf in &shelves {
-        for path in entries(&shelf.join(BLOBS))? {
-            if let Some(found) = unless_gone(fs::metadata(&path))?.filter(fs::Metadata::is_file) {
+    for model_directory in &model_directories {
+        for path in entries(&model_directory.join(BLOBS))? {
+            if let Some(found) = ignore_not_found(fs::metadata(&path))?.filter(fs::Metadata::is_file) {
                 blobs.push((found.modified()?, found.len(), path));
             }
         }
@@ -89,36 +87,36 @@ pub(crate) fn trim(cache: &Path, bytes_max: u64) -> io::Result<()> {
         if total <= bytes_max {
             break;
         }
-        let file = unless_gone(File::open(&path))?;
+        let file = ignore_not_found(File::open(&path))?;
         if file.as_ref().is_none_or(|file| file.try_lock().is_ok()) {
-            unless_gone(fs::remove_file(&path))?;
+            ignore_not_found(fs::remove_file(&path))?;
             total -= bytes;
         }
     }
-    for shelf in shelves {
-        // This fails for all but empty folders, which names of models that never came would pile up.
-        let _ = fs::remove_dir(shelf.join(BLOBS)).and_then(|()| fs::remove_dir(shelf));
+    for model_directory in model_directories {
+        // Remove empty directories, which failed downloads would otherwise accumulate. The call fails harmlessly for all others.
+        let _ = fs::remove_dir(model_directory.join(BLOBS)).and_then(|()| fs::remove_dir(model_directory));
     }
     Ok(())
 }
 
-fn entries(folder: &Path) -> io::Result<Vec<PathBuf>> {
-    unless_gone(fs::read_dir(folder))?.into_iter().flatten().map(|entry| Ok(entry?.path())).collect()
+fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    ignore_not_found(fs::read_dir(directory))?.into_iter().flatten().map(|entry| Ok(entry?.path())).collect()
 }
 
-/// Other processes rename and remove files meanwhile.
-fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+/// Maps `NotFound` to `None`, because other processes may rename and remove files concurrently.
+fn ignore_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         result => result.map(Some),
     }
 }
 
-/// Readers see the old file or the new one, never a part.
+/// Replaces a file atomically, so that readers see either the old or the new one.
 fn replace(path: &Path, make: &dyn Fn(&Path) -> io::Result<()>) -> io::Result<()> {
-    static MADE: AtomicU64 = AtomicU64::new(0);
+    static COUNTER: AtomicU64 = AtomicU64::new(0);
     path.parent().map_or(Ok(()), fs::create_dir_all)?;
-    let new = path.with_file_name(format!(".{}-{}", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed)));
-    unless_gone(fs::remove_file(&new))?;
+    let new = path.with_file_name(format!(".{}-{}", std::process::id(), COUNTER.fetch_add(1, Ordering::Relaxed)));
+    ignore_not_found(fs::remove_file(&new))?;
     make(&new).and_then(|()| fs::rename(&new, path))
 }

@@ -1,5 +1,4 @@
-//! One file from the hub into the cache. It grows under another name, locked by the one process that fetches it, and gets its own name
-//! only when its hash is right.
+//! Downloads one file from the Hub into the cache. The data goes to a partial file that the downloading process locks, and is renamed only once its hash is verified.
 
 use crate::{error::HubError, remote::Remote};
 use ring::digest;
@@ -12,13 +11,13 @@ use std::{
 };
 
 const BUFFER_BYTES: usize = 256 << 10;
-/// Connections that may break in one download, each after it has brought something.
-const BREAKS_MAX: u32 = 16;
-/// How often who waits for another process looks at its progress.
-const LOOK: Duration = Duration::from_millis(50);
+/// The maximum number of broken connections in one download. A connection is retried only if it made progress.
+const RECONNECTS_MAX: u32 = 16;
+/// The interval at which a process that waits for another one's download polls its progress.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Gets the bytes so far, and says whether the download shall go on.
-pub(crate) type GoOn<'a> = &'a mut dyn FnMut(u64) -> bool;
+/// A progress callback that receives the number of bytes downloaded and returns whether to continue.
+pub(crate) type ProgressCallback<'a> = &'a mut dyn FnMut(u64) -> bool;
 
 #[derive(Debug)]
 pub(crate) struct Download<'a> {
@@ -26,53 +25,53 @@ pub(crate) struct Download<'a> {
     pub(crate) url: String,
     pub(crate) blob: PathBuf,
     pub(crate) bytes: u64,
-    /// SHA-256 (32 bytes) or git's SHA-1 of a blob (20). With any other length only the size is checked.
+    /// The expected SHA-256 (32 bytes) or Git blob SHA-1 (20 bytes). With any other length, only the size is checked.
     pub(crate) hash: &'a [u8],
 }
 
 impl Download<'_> {
-    /// Afterwards the blob is there, and right.
-    pub(crate) fn run(&self, go_on: GoOn<'_>) -> Result<(), HubError> {
+    /// Ensures that the blob exists in the cache with the expected contents.
+    pub(crate) fn run(&self, should_continue: ProgressCallback<'_>) -> Result<(), HubError> {
         let path = self.blob.with_extension("part");
-        let part = lock(&path, go_on).map_err(|error| self.disk(error))?.ok_or(HubError::Stopped)?;
-        if File::open(&self.blob).and_then(|blob| self.is_right(&blob)).unwrap_or(false) {
-            return fs::remove_file(&path).map_err(|error| self.disk(error));
+        let part = lock(&path, should_continue).map_err(|error| self.disk_error(error))?.ok_or(HubError::Stopped)?;
+        if File::open(&self.blob).and_then(|blob| self.is_valid(&blob)).unwrap_or(false) {
+            return fs::remove_file(&path).map_err(|error| self.disk_error(error));
         }
         let resumed = self.length(&part)? > 0;
-        let mut filled = self.fill(&part, go_on);
-        if resumed && matches!(filled, Err(HubError::OtherBytes)) {
-            // What an earlier process left may be the wrong part, and the hub is not to be blamed for that.
-            part.set_len(0).map_err(|error| self.disk(error))?;
-            filled = self.fill(&part, go_on);
+        let mut filled = self.fill(&part, should_continue);
+        if resumed && matches!(filled, Err(HubError::HashMismatch)) {
+            // The partial file left by an earlier process may be corrupt, so retry from the start before blaming the Hub.
+            part.set_len(0).map_err(|error| self.disk_error(error))?;
+            filled = self.fill(&part, should_continue);
         }
         let settled = match &filled {
             Ok(()) => part.sync_all().and_then(|()| fs::rename(&path, &self.blob)),
-            Err(error) if error.is_absent() || self.length(&part)? == 0 => fs::remove_file(&path),
+            Err(error) if error.is_permanent() || self.length(&part)? == 0 => fs::remove_file(&path),
             Err(_) => Ok(()),
         };
-        filled.and(settled.map_err(|error| self.disk(error)))
+        filled.and(settled.map_err(|error| self.disk_error(error)))
     }
 
-    fn fill(&self, part: &File, go_on: GoOn<'_>) -> Result<(), HubError> {
-        let mut breaks = 0;
+    fn fill(&self, part: &File, should_continue: ProgressCallback<'_>) -> Result<(), HubError> {
+        let mut reconnects = 0;
         while let Some(before) = Some(self.length(part)?).filter(|length| *length < self.bytes) {
-            match self.append(part, before, go_on) {
-                Err(HubError::Unreachable(_)) if breaks < BREAKS_MAX && self.length(part)? > before => breaks += 1,
+            match self.append(part, before, should_continue) {
+                Err(HubError::Unreachable(_)) if reconnects < RECONNECTS_MAX && self.length(part)? > before => reconnects += 1,
                 appended => appended?,
             }
         }
-        if self.is_right(part).map_err(|error| self.disk(error))? { Ok(()) } else { Err(HubError::OtherBytes) }
+        if self.is_valid(part).map_err(|error| self.disk_error(error))? { Ok(()) } else { Err(HubError::HashMismatch) }
     }
 
-    /// One request, for all that is missing.
-    fn append(&self, mut part: &File, from: u64, go_on: GoOn<'_>) -> Result<(), HubError> {
-        let mut tail = self.remote.tail(&self.url, from, &mut || go_on(from))?;
+    /// Makes one request for all missing bytes and appends them to the partial file.
+    fn append(&self, mut part: &File, from: u64, should_continue: ProgressCallback<'_>) -> Result<(), HubError> {
+        let mut tail = self.remote.tail(&self.url, from, &mut || should_continue(from))?;
         if tail.end.is_some_and(|end| end != self.bytes) {
-            return Err(HubError::OtherBytes);
+            return Err(HubError::HashMismatch);
         }
-        part.set_len(tail.start).map_err(|error| self.disk(error))?;
+        part.set_len(tail.start).map_err(|error| self.disk_error(error))?;
         let (mut length, mut buffer) = (tail.start, vec![0; BUFFER_BYTES]);
-        while go_on(length) {
+        while should_continue(length) {
             let read = match tail.body.read(&mut buffer) {
                 Ok(0) if length == self.bytes => return Ok(()),
                 Ok(0) => return Err(HubError::Unreachable("the file ends early".to_owned())),
@@ -81,14 +80,14 @@ impl Download<'_> {
             };
             length += read as u64;
             if length > self.bytes {
-                return Err(HubError::OtherBytes);
+                return Err(HubError::HashMismatch);
             }
-            part.write_all(&buffer[..read]).map_err(|error| self.disk(error))?;
+            part.write_all(&buffer[..read]).map_err(|error| self.disk_error(error))?;
         }
         Err(HubError::Stopped)
     }
 
-    fn is_right(&self, mut file: &File) -> io::Result<bool> {
+    fn is_valid(&self, mut file: &File) -> io::Result<bool> {
         if file.metadata()?.len() != self.bytes {
             return Ok(false);
         }
@@ -109,29 +108,29 @@ impl Download<'_> {
     }
 
     fn length(&self, part: &File) -> Result<u64, HubError> {
-        part.metadata().map(|found| found.len()).map_err(|error| self.disk(error))
+        part.metadata().map(|found| found.len()).map_err(|error| self.disk_error(error))
     }
 
-    fn disk(&self, error: io::Error) -> HubError {
+    fn disk_error(&self, error: io::Error) -> HubError {
         HubError::disk(self.blob.parent().unwrap_or(&self.blob), error)
     }
 }
 
-/// The file at `path`, open for appending and locked; none if the caller gave up waiting.
-fn lock(path: &Path, go_on: GoOn<'_>) -> io::Result<Option<File>> {
+/// Opens the file at `path` for appending and locks it. Returns `None` if the caller stops waiting for the lock.
+fn lock(path: &Path, should_continue: ProgressCallback<'_>) -> io::Result<Option<File>> {
     let open = || {
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
         File::options().read(true).append(true).create(true).open(path)
     };
     loop {
-        // Trimming may take the empty folder away between the two steps.
+        // Cache eviction may remove the empty directory between creating it and opening the file.
         let file = open().or_else(|_| open())?;
         let opened = file.metadata()?;
         match file.try_lock() {
-            // The lock's last holder may have renamed or removed the file since it was opened.
+            // The previous lock holder may have renamed or removed the file since it was opened.
             Ok(()) if fs::metadata(path).is_ok_and(|named| named.ino() == opened.ino()) => return Ok(Some(file)),
             Err(TryLockError::Error(error)) => return Err(error),
-            _ if go_on(opened.len()) => std::thread::sleep(LOOK),
+            _ if should_continue(opened.len()) => std::thread::sleep(POLL_INTERVAL),
             _ => return Ok(None),
         }
     }

@@ -1,24 +1,24 @@
-//! The variables by which people set up Hugging Face's own tools, with the same meanings.
+//! Reads the environment variables that configure Hugging Face's own tools, with the same meanings.
 
 use std::{env, fs, path::PathBuf, time::Duration};
 
-/// How long a hub may stay silent, seconds: by default, and at most.
-const SILENCE_S: u64 = 30;
-const SILENCE_S_MAX: u64 = 3600;
+/// The default and maximum read timeouts, in seconds.
+const READ_TIMEOUT_S: u64 = 30;
+const READ_TIMEOUT_S_MAX: u64 = 3600;
 
-/// `HF_HUB_CACHE`, or `hub` in `HF_HOME`, which is `~/.cache/huggingface` by default.
+/// Returns the cache directory: `HF_HUB_CACHE`, or else `hub` in `HF_HOME`, which defaults to `~/.cache/huggingface`.
 #[must_use]
 pub fn user_cache() -> PathBuf {
     path("HF_HUB_CACHE").or_else(|| path("HUGGINGFACE_HUB_CACHE")).unwrap_or_else(|| home().join("hub"))
 }
 
-/// `HF_ENDPOINT`, or Hugging Face's hub.
+/// Returns `HF_ENDPOINT`, or the address of the Hugging Face Hub if it is not set.
 #[must_use]
 pub fn user_endpoint() -> String {
     text("HF_ENDPOINT").unwrap_or_else(|| "https://huggingface.co".to_owned())
 }
 
-/// `HF_TOKEN`, or the one that `hf auth login` has saved.
+/// Returns the access token from `HF_TOKEN`, or the one that `hf auth login` has saved.
 pub(crate) fn user_token() -> Option<String> {
     let token = text("HF_TOKEN")
         .or_else(|| fs::read_to_string(path("HF_TOKEN_PATH").unwrap_or_else(|| home().join("token"))).ok())?;
@@ -29,10 +29,10 @@ pub(crate) fn is_offline() -> bool {
     text("HF_HUB_OFFLINE").is_some_and(|value| ["1", "true", "yes", "on"].contains(&value.to_lowercase().as_str()))
 }
 
-/// A mirror that has to fetch a file first is silent for longer than the hub.
-pub(crate) fn silence() -> Duration {
+/// Returns the read timeout. It is configurable because a mirror that must first fetch a file takes longer to respond than the Hub.
+pub(crate) fn read_timeout() -> Duration {
     let seconds = text("HF_HUB_DOWNLOAD_TIMEOUT").and_then(|seconds| seconds.parse().ok());
-    Duration::from_secs(seconds.unwrap_or(SILENCE_S).clamp(1, SILENCE_S_MAX))
+    Duration::from_secs(seconds.unwrap_or(READ_TIMEOUT_S).clamp(1, READ_TIMEOUT_S_MAX))
 }
 
 fn home() -> PathBuf {

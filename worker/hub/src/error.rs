@@ -1,4 +1,4 @@
-//! Why a file did not come. No message holds a token or a URL, which may be signed or have a password.
+//! The errors of Hub downloads. No message contains an access token or a URL, which may be signed or include a password.
 
 use std::{
     io,
@@ -11,13 +11,13 @@ pub enum HubError {
     Name(String),
     #[error("the hub has no such model, revision or file")]
     Missing,
-    #[error("the hub has no such model, or gives it only for a token that may read it (HF_TOKEN)")]
+    #[error("the hub has no such model, or the model needs an access token (HF_TOKEN)")]
     Denied,
-    #[error("the hub's file has other bytes than its hash and size say")]
-    OtherBytes,
-    #[error("the hub is out of reach: {0}")]
+    #[error("the file from the hub does not match its expected hash and size")]
+    HashMismatch,
+    #[error("the hub is unreachable: {0}")]
     Unreachable(String),
-    #[error("the disk of {} is full: make room, and the download goes on where it ended", .0.display())]
+    #[error("the disk of {} is full: free some space, and the download will resume where it stopped", .0.display())]
     DiskFull(PathBuf),
     #[error("cannot use {}: {error}", path.display())]
     Disk { path: PathBuf, error: io::Error },
@@ -26,13 +26,13 @@ pub enum HubError {
 }
 
 impl HubError {
-    /// Whether the hub has answered that it has no such file, denies it, or has other bytes: asking again will not help.
+    /// Whether the error is permanent: the Hub has no such file, denies access to it, or serves different contents.
     #[must_use]
-    pub const fn is_absent(&self) -> bool {
-        matches!(self, Self::Missing | Self::Denied | Self::OtherBytes)
+    pub const fn is_permanent(&self) -> bool {
+        matches!(self, Self::Missing | Self::Denied | Self::HashMismatch)
     }
 
-    /// Whether this machine's disk is the cause.
+    /// Whether the error was caused by the local disk.
     #[must_use]
     pub const fn is_local(&self) -> bool {
         matches!(self, Self::DiskFull(_) | Self::Disk { .. })

@@ -1,7 +1,7 @@
-//! A hub with its cache, and files whose hash is known beforehand.
+//! A Hub client with its cache, and downloads of files whose hash is known in advance.
 
 use crate::{
-    cache::{self, Shelf},
+    cache::{self, ModelCache},
     download::Download,
     environment,
     error::HubError,
@@ -26,70 +26,69 @@ pub struct Hub {
 }
 
 impl Hub {
-    /// A hub that is never sent a token: strangers choose what a machine asks it for.
+    /// Creates a client that never sends an access token, because untrusted buyers choose which files a worker requests.
     #[must_use]
     pub fn new(endpoint: &str, cache: PathBuf) -> Self {
         Self { remote: Remote::new(endpoint.to_owned(), None, false), cache }
     }
 
-    /// The hub, cache and token that Hugging Face's own tools would use in this environment.
+    /// Creates a client with the endpoint, cache and token that Hugging Face's own tools would use in this environment.
     #[must_use]
-    pub fn of_user() -> Self {
+    pub fn from_environment() -> Self {
         let (token, offline) = (environment::user_token(), environment::is_offline());
         Self { remote: Remote::new(environment::user_endpoint(), token, offline), cache: environment::user_cache() }
     }
 
-    /// The same hub, which passes a sentence for the user to `notify` before it waits to repeat a request.
+    /// Sets a callback that receives a message for the user before each retry delay.
     #[must_use]
-    pub fn reporting_pauses(mut self, notify: fn(&str)) -> Self {
+    pub fn with_retry_notifier(mut self, notify: fn(&str)) -> Self {
         self.remote.on_pause = notify;
         self
     }
 
-    /// What a model's revision is now; while the hub is out of reach, what it was when it was cached.
+    /// Resolves a model's revision. If the Hub is unreachable, the last cached resolution is used.
     ///
     /// # Errors
-    /// Neither the hub nor the cache has its `config.json`.
+    /// Fails if neither the Hub nor the cache has the model's `config.json`.
     pub fn revision(&self, model: &HubModel) -> Result<HubRevision, HubError> {
-        HubRevision::open(self.remote.clone(), Shelf::new(&self.cache, &model.name), model)
+        HubRevision::open(self.remote.clone(), ModelCache::new(&self.cache, &model.name), model)
     }
 
-    /// The bytes of a file, cached or fetched, with their SHA-256 checked. No more than `file.bytes` are ever stored. `go_on` gets the
-    /// bytes so far; if it says no, what has come stays for the next call.
+    /// Returns the contents of a file from the cache or the Hub, after verifying its SHA-256. At most `file.bytes` bytes are ever stored. `should_continue` receives the number of bytes downloaded; if it returns false, the partial download is kept for the next call.
     ///
     /// # Errors
-    /// See [`HubError::is_absent`] for those that will not pass.
+    /// Fails if the file cannot be obtained. [`HubError::is_permanent`] tells whether a retry is pointless.
     pub fn pinned(
         &self,
         model: &HubModel,
         file: &ModelFile,
-        go_on: &mut dyn FnMut(u64) -> bool,
+        should_continue: &mut dyn FnMut(u64) -> bool,
     ) -> Result<Vec<u8>, HubError> {
         check_names(model, &file.name)?;
         if let Some(bytes) = self.cached(model, file) {
             return Ok(bytes);
         }
-        let blob = Shelf::new(&self.cache, &model.name).blob(&hex::encode(file.sha256));
+        let blob = ModelCache::new(&self.cache, &model.name).blob(&hex::encode(file.sha256));
         let url = self.remote.url(model, &file.name);
         let download = Download { remote: &self.remote, url, blob, bytes: file.bytes, hash: &file.sha256 };
-        download.run(go_on)?;
+        download.run(should_continue)?;
         read(&download.blob, file).map_err(|error| HubError::disk(&download.blob, error))
     }
 
-    /// The same without the network.
+    /// Returns the verified contents of a file if it is in the cache, without using the network.
     #[must_use]
     pub fn cached(&self, model: &HubModel, file: &ModelFile) -> Option<Vec<u8>> {
         check_names(model, &file.name).ok()?;
-        let shelf = Shelf::new(&self.cache, &model.name);
-        // A small file that was fetched by name lies under git's hash.
-        let places = [shelf.blob(&hex::encode(file.sha256)), shelf.file(&shelf.snapshot(&model.revision), &file.name)];
-        places.iter().find_map(|path| read(path, file).ok())
+        let model_cache = ModelCache::new(&self.cache, &model.name);
+        // A small file that was fetched by name is stored under its Git hash, so also try the snapshot's link.
+        let candidates = [model_cache.blob(&hex::encode(file.sha256)), model_cache.file(&model_cache.snapshot(&model.revision), &file.name)];
+        candidates.iter().find_map(|path| read(path, file).ok())
     }
 
-    /// Removes files, the least lately used first, until the cache has at most `bytes_max`. Downloads that are under way stay.
+    /// Evicts the least recently used files until the cache has at most `bytes_max` bytes. Downloads in progress are kept.
     ///
     /// # Errors
-    /// The cache cannot be listed, or a file not removed.
+    /// Fails if the cache cannot be listed or a file cannot be removed.
     pub fn trim(&self, bytes_max: u64) -> io::Result<()> {
         cache::trim(&self.cache, bytes_max)
     }
@@ -104,7 +103,7 @@ fn read(path: &Path, wanted: &ModelFile) -> io::Result<Vec<u8>> {
     if sha256(&[&bytes]) != wanted.sha256 {
         return Err(io::ErrorKind::InvalidData.into());
     }
-    // Trimming goes by this time, since many disks keep no time of access. A cache that is read-only serves all the same.
+    // Eviction uses the modification time, since many file systems keep no access time. The error is ignored, so that a read-only cache still works.
     let _ = file.set_modified(SystemTime::now());
     Ok(bytes)
 }

@@ -1,7 +1,6 @@
-//! Files of models from a hub that speaks as huggingface.co does, kept in a cache with Hugging Face's layout.
+//! Downloads model files from the Hugging Face Hub or a compatible server, into a cache with Hugging Face's layout.
 //!
-//! Machines ask for a file by its hash ([`Hub::pinned`]); people ask by name and revision ([`Hub::revision`]). Everything blocks, and any
-//! number of processes may share one cache.
+//! Workers request a file by its hash ([`Hub::pinned`]), and users request it by name and revision ([`Hub::revision`]). All calls block, and any number of processes may share one cache.
 #![forbid(unsafe_code)]
 
 mod cache;

@@ -1,5 +1,4 @@
-//! The hub's side of HTTP: what it says of a file, and the file's bytes. Redirects are followed here, since the hub describes a large
-//! file in the redirect itself, and since the token goes to the hub's own origin alone.
+//! The HTTP client for the Hub, which fetches file metadata and contents. It follows redirects itself, because the Hub describes a large file in the redirect response and because the token may be sent only to the Hub's own origin.
 
 use crate::{environment, error::HubError, retry};
 use matrixai_protocol::language::HubModel;
@@ -17,12 +16,12 @@ use ureq::{
 
 const REDIRECTS_MAX: usize = 8;
 const CONNECT: Duration = Duration::from_secs(10);
-/// How often a pause asks whether the caller still wants the file.
+/// The interval at which a retry delay checks whether the caller has cancelled.
 const PAUSE_SLICE: Duration = Duration::from_millis(100);
-/// The hash of a file that is stored elsewhere.
+/// The response header with the hash of a file that is stored on another server.
 const LINKED_TAG: &str = "x-linked-etag";
 
-/// Made with the first request, so that who needs no hub reads no certificates. It takes proxies from the environment.
+/// The HTTP agent, created on the first request so that certificates are loaded only when needed. It takes proxy settings from the environment.
 static AGENT: LazyLock<Agent> = LazyLock::new(|| {
     let system = rustls_native_certs::load_native_certs().certs;
     let roots: Vec<_> = system.iter().map(|root| Certificate::from_der(root).to_owned()).collect();
@@ -38,7 +37,7 @@ static AGENT: LazyLock<Agent> = LazyLock::new(|| {
         .max_redirects(0)
         .timeout_resolve(Some(CONNECT))
         .timeout_connect(Some(CONNECT))
-        .timeout_per_read(Some(environment::silence()))
+        .timeout_per_read(Some(environment::read_timeout()))
         .build()
         .into()
 });
@@ -47,30 +46,30 @@ static AGENT: LazyLock<Agent> = LazyLock::new(|| {
 pub(crate) struct Remote {
     pub(crate) endpoint: String,
     pub(crate) token: Option<String>,
-    /// No request is made.
+    /// Whether network requests are disabled.
     pub(crate) offline: bool,
-    /// The most repetitions of a request after a transient status, and the first pause between them.
+    /// The maximum number of retries after a transient status. `first_pause` is the delay before the first one.
     pub(crate) retries: u32,
     pub(crate) first_pause: Duration,
-    /// Receives a sentence for the user before each pause.
+    /// The callback that receives a message for the user before each retry delay.
     pub(crate) on_pause: fn(&str),
 }
 
-/// What the hub says of a file.
+/// The metadata that the Hub reports for a file.
 #[derive(Debug)]
-pub(crate) struct Description {
-    /// What the revision points at.
+pub(crate) struct FileMetadata {
+    /// The commit that the revision points at.
     pub(crate) commit: Option<String>,
-    /// A hash in hexadecimal, or whatever a mirror tells versions apart by.
+    /// The file's ETag: a hex-encoded hash, or whatever a mirror uses to distinguish versions.
     pub(crate) tag: String,
     pub(crate) bytes: u64,
 }
 
-/// The rest of a file.
-pub(crate) struct Tail {
-    /// Where it begins: at 0 if the server knows no ranges.
+/// The response to a range request for the rest of a file.
+pub(crate) struct RangeResponse {
+    /// The offset at which the body starts. It is 0 if the server does not support ranges.
     pub(crate) start: u64,
-    /// The whole file's size, if the server says it.
+    /// The size of the whole file, if the server reports it.
     pub(crate) end: Option<u64>,
     pub(crate) body: Box<dyn Read>,
 }
@@ -97,41 +96,41 @@ impl Remote {
         format!("{}/{}/resolve/{}/{file}", self.endpoint.trim_end_matches('/'), model.name, model.revision)
     }
 
-    pub(crate) fn describe(&self, model: &HubModel, file: &str) -> Result<Description, HubError> {
-        let answer = self.ask(&self.url(model, file), Request::Head, &mut || true)?;
-        let first = |names: &[&str]| names.iter().find_map(|name| header(&answer, name));
+    pub(crate) fn describe(&self, model: &HubModel, file: &str) -> Result<FileMetadata, HubError> {
+        let response = self.send(&self.url(model, file), Request::Head, &mut || true)?;
+        let first = |names: &[&str]| names.iter().find_map(|name| header(&response, name));
         let bytes = first(&["x-linked-size", "content-length"]).and_then(|bytes| bytes.parse().ok());
         let tag = first(&[LINKED_TAG, "etag", "last-modified"]).unwrap_or_default();
-        Ok(Description {
+        Ok(FileMetadata {
             commit: first(&["x-repo-commit"]).filter(|commit| is_commit(commit)).map(str::to_owned),
             tag: tag.trim_start_matches("W/").trim_matches('"').to_owned(),
-            bytes: bytes.ok_or_else(|| HubError::Unreachable("it does not say how large the file is".to_owned()))?,
+            bytes: bytes.ok_or_else(|| HubError::Unreachable("its response does not include the file size".to_owned()))?,
         })
     }
 
-    /// `go_on` is asked during pauses.
-    pub(crate) fn tail(&self, url: &str, from: u64, go_on: &mut dyn FnMut() -> bool) -> Result<Tail, HubError> {
-        let answer = self.ask(url, Request::From(from), go_on)?;
-        let (start, end) = if answer.status() == 206 {
-            (from, header(&answer, "content-range").and_then(|range| range.rsplit('/').next()))
+    /// Requests a file from byte `from` on. `should_continue` is polled during retry delays.
+    pub(crate) fn tail(&self, url: &str, from: u64, should_continue: &mut dyn FnMut() -> bool) -> Result<RangeResponse, HubError> {
+        let response = self.send(url, Request::From(from), should_continue)?;
+        let (start, end) = if response.status() == 206 {
+            (from, header(&response, "content-range").and_then(|range| range.rsplit('/').next()))
         } else {
-            (0, header(&answer, "content-length"))
+            (0, header(&response, "content-length"))
         };
         let end = end.and_then(|end| end.parse().ok());
-        Ok(Tail { start, end, body: Box::new(answer.into_body().into_reader()) })
+        Ok(RangeResponse { start, end, body: Box::new(response.into_body().into_reader()) })
     }
 
-    /// Every attempt starts at the hub again, because the signed address of a redirect may expire during a pause.
-    fn ask(&self, url: &str, request: Request, go_on: &mut dyn FnMut() -> bool) -> Result<Response<Body>, HubError> {
+    /// Sends a request, retrying after transient statuses. Every attempt starts at the Hub again, because the signed URL of a redirect may expire during a delay.
+    fn send(&self, url: &str, request: Request, should_continue: &mut dyn FnMut() -> bool) -> Result<Response<Body>, HubError> {
         let (mut retries, mut waited) = (0, Duration::ZERO);
         loop {
-            let answer = self.ask_once(url.to_owned(), request)?;
-            let status = answer.status();
+            let response = self.send_once(url.to_owned(), request)?;
+            let status = response.status();
             if !retry::is_transient(status.as_u16()) {
-                return Ok(answer);
+                return Ok(response);
             }
-            let pause = retry::pause(self.first_pause, retries, status.as_u16(), answer.headers(), SystemTime::now());
-            drop(answer);
+            let pause = retry::pause(self.first_pause, retries, status.as_u16(), response.headers(), SystemTime::now());
+            drop(response);
             let seconds = pause.as_secs();
             waited = waited.saturating_add(pause);
             if waited > retry::WAIT_MAX {
@@ -146,17 +145,17 @@ impl Remote {
                 self.retries
             ));
             let end = Instant::now() + pause;
-            while let Some(left) = end.checked_duration_since(Instant::now()) {
-                if !go_on() {
+            while let Some(remaining) = end.checked_duration_since(Instant::now()) {
+                if !should_continue() {
                     return Err(HubError::Stopped);
                 }
-                std::thread::sleep(left.min(PAUSE_SLICE));
+                std::thread::sleep(remaining.min(PAUSE_SLICE));
             }
         }
     }
 
-    /// Follows redirects. The response is a success, describes a linked file, or has a transient status.
-    fn ask_once(&self, mut url: String, request: Request) -> Result<Response<Body>, HubError> {
+    /// Sends a request and follows redirects. The returned response is a success, describes a linked file, or has a transient status.
+    fn send_once(&self, mut url: String, request: Request) -> Result<Response<Body>, HubError> {
         if self.offline {
             return Err(HubError::Unreachable("HF_HUB_OFFLINE is set".to_owned()));
         }
@@ -169,22 +168,22 @@ impl Remote {
             if let Some(token) = self.token.as_ref().filter(|_| origin(&url) == origin(&self.endpoint)) {
                 call = call.header("authorization", format!("Bearer {token}"));
             }
-            let answer = call.call().map_err(|error| match error {
-                ureq::Error::BadUri(_) => HubError::Unreachable("its address is no http or https URL".to_owned()),
+            let response = call.call().map_err(|error| match error {
+                ureq::Error::BadUri(_) => HubError::Unreachable("its address is not an http or https URL".to_owned()),
                 error => HubError::Unreachable(error.to_string()),
             })?;
             let described = matches!(request, Request::Head)
-                && [LINKED_TAG, "x-linked-size"].iter().all(|name| header(&answer, name).is_some());
-            match (answer.status().as_u16(), header(&answer, "location")) {
-                (200 | 206, _) => return Ok(answer),
-                (300..=399, _) if described => return Ok(answer),
+                && [LINKED_TAG, "x-linked-size"].iter().all(|name| header(&response, name).is_some());
+            match (response.status().as_u16(), header(&response, "location")) {
+                (200 | 206, _) => return Ok(response),
+                (300..=399, _) if described => return Ok(response),
                 (300..=399, Some(path)) if path.starts_with('/') => url = format!("{}{path}", origin(&url)),
                 (300..=399, Some(elsewhere)) => url = elsewhere.to_owned(),
-                (status, _) if retry::is_transient(status) => return Ok(answer),
+                (status, _) if retry::is_transient(status) => return Ok(response),
                 (401 | 403 | 451, _) => return Err(HubError::Denied),
                 (404 | 410, _) => return Err(HubError::Missing),
-                (416, _) => return Err(HubError::OtherBytes),
-                _ => return Err(HubError::Unreachable(format!("it answers {}", answer.status()))),
+                (416, _) => return Err(HubError::HashMismatch),
+                _ => return Err(HubError::Unreachable(format!("it answers {}", response.status()))),
             }
         }
         Err(HubError::Unreachable(format!("it redirects more than {REDIRECTS_MAX} times")))
@@ -192,7 +191,7 @@ impl Remote {
 }
 
 impl fmt::Debug for Remote {
-    /// Without the token, and without a password in the endpoint.
+    /// Formats the client without the token and without any password in the endpoint.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Remote").field("endpoint", &self.endpoint.rsplit('@').next()).finish_non_exhaustive()
     }
@@ -202,11 +201,11 @@ pub(crate) fn is_commit(revision: &str) -> bool {
     revision.len() == 40 && revision.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-fn header<'a>(answer: &'a Response<Body>, name: &str) -> Option<&'a str> {
-    answer.headers().get(name)?.to_str().ok()
+fn header<'a>(response: &'a Response<Body>, name: &str) -> Option<&'a str> {
+    response.headers().get(name)?.to_str().ok()
 }
 
-/// Scheme, host and port: all before the third slash.
+/// Returns a URL's scheme, host and port, which is everything before the third slash.
 fn origin(url: &str) -> &str {
     url.match_indices('/').nth(2).map_or(url, |(end, _)| &url[..end])
 }

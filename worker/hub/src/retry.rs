@@ -1,21 +1,21 @@
-//! Decides whether a request that the hub turned away is repeated, and after which pause.
+//! Decides whether a request that the Hub rejected is retried, and after what delay.
 
 use std::time::{Duration, SystemTime};
 use ureq::http::HeaderMap;
 
-/// The most repetitions of one request.
+/// The maximum number of retries of one request.
 pub(crate) const RETRIES_MAX: u32 = 5;
-/// The pause before the first repetition. It doubles each time, to at most eight times this value.
+/// The delay before the first retry. It doubles each time, up to eight times this value.
 pub(crate) const FIRST_PAUSE: Duration = Duration::from_secs(1);
-/// The longest time that one request waits in all. The hub counts requests in windows of five minutes, so this outlasts two of them.
+/// The maximum total delay for one request. The Hub's rate limit uses five-minute windows, so this outlasts two of them.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(660);
 
-/// Whether this status may be gone at the next attempt. 501 and 505 say that the server can never do what was asked.
+/// Whether a retry may succeed after this HTTP status. 501 and 505 mean that the server can never fulfil the request.
 pub(crate) const fn is_transient(status: u16) -> bool {
     matches!(status, 408 | 429 | 500 | 502..=504 | 506..=599)
 }
 
-/// The pause after a transient status, when the request has been repeated `retries` times so far.
+/// Returns the backoff delay after a transient status, when the request has been retried `retries` times so far.
 pub(crate) fn pause(first: Duration, retries: u32, status: u16, headers: &HeaderMap, now: SystemTime) -> Duration {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let retry_after = text("retry-after").and_then(|value| match value.trim().parse() {
@@ -27,8 +27,7 @@ pub(crate) fn pause(first: Duration, retries: u32, status: u16, headers: &Header
     (first * (1 << retries.min(3))).max(retry_after.max(reset).unwrap_or_default())
 }
 
-/// The time until every exhausted quota is renewed. The header lists quotas such as `"resolvers";r=0;t=55`, where `r` is the number of
-/// remaining requests and `t` the seconds until the reset.
+/// Returns the time until every exhausted quota is renewed. The header lists quotas such as `"resolvers";r=0;t=55`, where `r` is the number of remaining requests and `t` the seconds until the reset.
 fn until_reset(header: &str) -> Option<Duration> {
     let exhausted = |quota: &str| {
         let number = |name: &str| quota.split(';').find_map(|part| part.trim().strip_prefix(name)?.parse::<u64>().ok());

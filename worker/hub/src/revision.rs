@@ -1,7 +1,7 @@
-//! A model's files by their names, all of one commit.
+//! Access to a model's files by name, all from the same commit.
 
 use crate::{
-    cache::Shelf,
+    cache::ModelCache,
     download::Download,
     error::HubError,
     remote::{Remote, is_commit},
@@ -19,73 +19,72 @@ const CONFIG: &str = "config.json";
 #[derive(Debug, Clone)]
 pub struct HubRevision {
     remote: Remote,
-    shelf: Shelf,
+    model_cache: ModelCache,
     model: HubModel,
-    /// The commit, or the revision as it was asked for where the hub names none.
+    /// The commit hash, or the requested revision if the Hub reports no commit.
     snapshot: String,
-    /// The hub refused the model, and the cache has it from earlier.
+    /// Whether the Hub refused the model, so that only an earlier cached copy is available.
     withdrawn: bool,
 }
 
 impl HubRevision {
-    pub(crate) fn open(remote: Remote, shelf: Shelf, model: &HubModel) -> Result<Self, HubError> {
+    pub(crate) fn open(remote: Remote, model_cache: ModelCache, model: &HubModel) -> Result<Self, HubError> {
         check_names(model, CONFIG)?;
         let at = |revision: &str| HubModel { name: model.name.clone(), revision: revision.to_owned() };
-        // A cached model serves at once while the hub is overloaded.
-        let retries = if shelf.has_weights(&shelf.snapshot(&model.revision)) { 0 } else { remote.retries };
+        // If the model is cached, skip retries so that it is used immediately while the Hub is overloaded.
+        let retries = if model_cache.has_weights(&model_cache.snapshot(&model.revision)) { 0 } else { remote.retries };
         match (Remote { retries, ..remote.clone() }).describe(model, CONFIG) {
             Ok(description) => {
                 let snapshot = description.commit.unwrap_or_else(|| model.revision.clone());
-                shelf.note(&model.revision, &snapshot).map_err(|error| HubError::disk(shelf.folder(), error))?;
-                // Some mirrors name the commit, and serve only the branch.
+                model_cache.record_ref(&model.revision, &snapshot).map_err(|error| HubError::disk(model_cache.directory(), error))?;
+                // Some mirrors report the commit but serve files only under the branch name.
                 let served = snapshot == model.revision || remote.describe(&at(&snapshot), CONFIG).is_ok();
                 let model = if served { at(&snapshot) } else { model.clone() };
-                Ok(Self { remote, shelf, model, snapshot, withdrawn: false })
+                Ok(Self { remote, model_cache, model, snapshot, withdrawn: false })
             }
             Err(error) => {
-                let snapshot = shelf.snapshot(&model.revision);
-                if !shelf.file(&snapshot, CONFIG).is_file() {
+                let snapshot = model_cache.snapshot(&model.revision);
+                if !model_cache.file(&snapshot, CONFIG).is_file() {
                     return Err(error);
                 }
                 let remote = Remote { offline: true, ..remote };
-                Ok(Self { remote, shelf, model: at(&snapshot), snapshot, withdrawn: error.is_absent() })
+                Ok(Self { remote, model_cache, model: at(&snapshot), snapshot, withdrawn: error.is_permanent() })
             }
         }
     }
 
-    /// The model, with a commit for its revision where the hub serves that.
+    /// Returns the model, with its revision pinned to a commit if the Hub serves files under that commit.
     #[must_use]
     pub const fn model(&self) -> &HubModel {
         &self.model
     }
 
-    /// Whether only the cache answers.
+    /// Whether files come only from the cache.
     #[must_use]
     pub const fn is_offline(&self) -> bool {
         self.remote.offline
     }
 
-    /// Whether machines without a token get this file. While the hub is out of reach: whether there is no token that may have fetched it.
+    /// Whether workers can download this file without an access token. If the Hub is unreachable, the file counts as public unless a token may have been used to fetch it.
     #[must_use]
     pub fn is_public(&self, name: &str) -> bool {
-        let stranger = Remote { token: None, ..self.remote.clone() };
-        match check_names(&self.model, name).and_then(|()| stranger.describe(&self.model, name)) {
+        let anonymous = Remote { token: None, ..self.remote.clone() };
+        match check_names(&self.model, name).and_then(|()| anonymous.describe(&self.model, name)) {
             Ok(_) => true,
-            Err(error) => !error.is_absent() && !self.withdrawn && self.remote.token.is_none(),
+            Err(error) => !error.is_permanent() && !self.withdrawn && self.remote.token.is_none(),
         }
     }
 
-    /// The SHA-256 that a cached file should have, if the cache records one.
+    /// Returns the SHA-256 that a cached file should have, if the cache records one.
     #[must_use]
     pub fn recorded_sha256(&self, name: &str) -> Option<Hash> {
-        check_names(&self.model, name).ok().and_then(|()| self.shelf.recorded_sha256(&self.snapshot, name))
+        check_names(&self.model, name).ok().and_then(|()| self.model_cache.recorded_sha256(&self.snapshot, name))
     }
 
-    /// Where a file lies in the cache, fetched if need be; none if the model has no such file, or offline, if the cache has none.
-    /// `progress` gets the bytes so far and all bytes.
+    /// Returns a file's path in the cache, downloading it if necessary. Returns `None` if the model has no such file or, when offline, if the file is not cached. `progress` receives the downloaded and total bytes.
     ///
     /// # Errors
-    /// The file has more than `bytes_max`, did not come, or is not what the hub said.
+    /// Fails if the file exceeds `bytes_max`, cannot be downloaded, or does not match the Hub's metadata.
     pub fn file(
         &self,
         name: &str,
@@ -93,7 +92,7 @@ impl HubRevision {
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<Option<PathBuf>, HubError> {
         check_names(&self.model, name)?;
-        let path = self.shelf.file(&self.snapshot, name);
+        let path = self.model_cache.file(&self.snapshot, name);
         if self.is_offline() || (is_commit(&self.snapshot) && path.is_file()) {
             return Ok(path.is_file().then_some(path));
         }
@@ -109,17 +108,17 @@ impl HubRevision {
         let version = || sha256(&[url.as_bytes(), description.tag.as_bytes()])[..16].to_vec();
         let blob = hex::encode(hash.clone().unwrap_or_else(version));
         let hash = &hash.unwrap_or_default();
-        Download { remote: &self.remote, url, blob: self.shelf.blob(&blob), bytes, hash }.run(&mut |so_far| {
-            progress(so_far, bytes);
+        Download { remote: &self.remote, url, blob: self.model_cache.blob(&blob), bytes, hash }.run(&mut |downloaded| {
+            progress(downloaded, bytes);
             true
         })?;
-        self.shelf.link(&self.snapshot, name, &blob).map_err(|error| HubError::disk(&path, error))?;
+        self.model_cache.link(&self.snapshot, name, &blob).map_err(|error| HubError::disk(&path, error))?;
         Ok(Some(path))
     }
 }
 
-/// Refuses names that could lead elsewhere in a URL or in the cache.
+/// Rejects names that could escape their directory in a URL or in the cache.
 pub(crate) fn check_names(model: &HubModel, file: &str) -> Result<(), HubError> {
     model.validate().map_err(|error| HubError::Name(error.to_string()))?;
-    if is_plain(file) { Ok(()) } else { Err(HubError::Name(format!("{file:?} is no plain name of a file"))) }
+    if is_plain(file) { Ok(()) } else { Err(HubError::Name(format!("{file:?} is not a plain file name"))) }
 }

@@ -1,4 +1,4 @@
-//! Downloads from servers on loopback that behave as hubs, mirrors and bad lines do.
+//! Tests downloads against loopback servers that imitate the Hub, mirrors and unreliable connections.
 #![set_memory_limit(clippy::unwrap_used)]
 
 use crate::{Hub, HubError};
@@ -18,12 +18,12 @@ use tempfile::TempDir;
 
 const COMMIT: &str = "0123456789012345678901234567890123456789";
 const TEXT: &str = "hello world\n";
-/// `git hash-object` of that.
+/// The `git hash-object` of `TEXT`.
 const GIT_HASH: &str = "3b18e512dba79e4c8300dd08aeb37f8e728b8dad";
 
 struct Server {
     url: String,
-    /// Heads of requests, in lower case.
+    /// The request lines and headers received, in lower case.
     requests: Arc<Mutex<Vec<String>>>,
     cache: TempDir,
 }
@@ -59,7 +59,7 @@ impl Server {
         self.cache.path().join("models--some--model/blobs").join(hex::encode(file(text).sha256))
     }
 
-    fn asked(&self, about: &str) -> usize {
+    fn request_count(&self, about: &str) -> usize {
         self.requests.lock().unwrap().iter().filter(|request| request.contains(about)).count()
     }
 }
@@ -80,39 +80,39 @@ fn described(tag: &str) -> String {
     answer(200, &format!("etag: \"{tag}\"\r\nx-repo-commit: {COMMIT}\r\n"), TEXT)
 }
 
-/// Serves ranges, and hangs up after five bytes.
+/// Serves range requests, but closes the connection after five bytes.
 fn breaking(request: &str) -> String {
     let from = request.split("range: bytes=").nth(1).map_or(0, |rest| rest.split('-').next().unwrap().parse().unwrap());
     let whole = answer(206, &format!("content-range: bytes {from}-11/12\r\n"), &TEXT[from..]);
     whole[..whole.len() - TEXT[from..].len().saturating_sub(5)].to_owned()
 }
 
-fn plant(path: &Path, text: &str) {
+fn write_file(path: &Path, text: &str) {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(path, text).unwrap();
 }
 
 #[test]
-fn a_download_goes_on_where_it_was_stopped_or_broke() {
+fn a_download_resumes_after_a_stop_or_a_broken_connection() {
     let server = Server::new(breaking);
-    let stopped = server.hub().pinned(&model(), &file(TEXT), &mut |so_far| so_far < 5);
+    let stopped = server.hub().pinned(&model(), &file(TEXT), &mut |downloaded| downloaded < 5);
     assert!(matches!(stopped, Err(HubError::Stopped)) && server.hub().cached(&model(), &file(TEXT)).is_none());
     assert_eq!(server.pinned(TEXT).unwrap(), TEXT.as_bytes());
     assert_eq!(server.pinned(TEXT).unwrap(), TEXT.as_bytes());
-    assert_eq!(["get ", "bytes=5-", "bytes=10-"].map(|about| server.asked(about)), [3, 1, 1]);
+    assert_eq!(["get ", "bytes=5-", "bytes=10-"].map(|about| server.request_count(about)), [3, 1, 1]);
 }
 
 #[test]
-fn damage_in_the_cache_is_mended() {
+fn a_damaged_cache_is_repaired() {
     for server in [Server::new(breaking), Server::new(|_| answer(200, "", TEXT))] {
-        plant(&server.blob(TEXT), "HELLO WORLD\n");
-        plant(&server.blob(TEXT).with_extension("part"), "HEL");
+        write_file(&server.blob(TEXT), "HELLO WORLD\n");
+        write_file(&server.blob(TEXT).with_extension("part"), "HEL");
         assert_eq!(server.pinned(TEXT).unwrap(), TEXT.as_bytes());
     }
 }
 
 #[test]
-fn what_will_never_come_is_told_from_what_may() {
+fn permanent_errors_are_distinguished_from_transient_ones() {
     for (reply, absent) in [
         (answer(404, "", ""), true),
         (answer(401, "", ""), true),
@@ -125,7 +125,7 @@ fn what_will_never_come_is_told_from_what_may() {
     ] {
         let server = Server::new(move |_| reply.clone());
         let error = server.pinned(TEXT).unwrap_err();
-        assert_eq!(error.is_absent(), absent, "{error}");
+        assert_eq!(error.is_permanent(), absent, "{error}");
         server.hub().trim(u64::MAX).unwrap();
         assert_eq!(fs::read_dir(server.cache.path()).unwrap().count(), 0, "{error}");
     }
@@ -140,18 +140,18 @@ fn transient_statuses_are_retried_a_limited_number_of_times() {
         status => answer(status, "retry-after: 0\r\n", ""),
     });
     let path = server.hub().revision(&model()).unwrap().file("config.json", 12, &mut |_, _| ()).unwrap().unwrap();
-    assert_eq!((fs::read_to_string(path).unwrap().as_str(), server.asked("head "), server.asked("get ")), (TEXT, 6, 3));
+    assert_eq!((fs::read_to_string(path).unwrap().as_str(), server.request_count("head "), server.request_count("get ")), (TEXT, 6, 3));
 
-    for (status, headers, requests, why) in
+    for (status, headers, requests, reason) in
         [(503, "", 6, "keeps answering 503"), (501, "", 1, "501"), (429, "retry-after: 9000\r\n", 1, "in 9000 s")]
     {
         let server = Server::new(move |_| answer(status, headers, ""));
         let error = server.pinned(TEXT).unwrap_err().to_string();
-        assert!(error.contains(why) && server.asked("get ") == requests, "{error}");
+        assert!(error.contains(reason) && server.request_count("get ") == requests, "{error}");
     }
     let limited = Server::new(|_| answer(429, "ratelimit: \"resolvers\";r=0;t=200\r\n", ""));
     let stopped = limited.hub().pinned(&model(), &file(TEXT), &mut |_| false);
-    assert!(matches!(stopped, Err(HubError::Stopped)) && limited.asked("get ") == 1);
+    assert!(matches!(stopped, Err(HubError::Stopped)) && limited.request_count("get ") == 1);
 }
 
 #[test]
@@ -159,9 +159,9 @@ fn weights_in_the_shared_store_keep_their_sha256_and_serve_while_the_hub_is_over
     let server = Server::new(|_| answer(429, "retry-after: 200\r\n", ""));
     let (cache, xet_hash) = (server.cache.path(), "ab".repeat(32));
     let snapshot = cache.join("models--some--model/snapshots").join(COMMIT);
-    plant(&cache.join("models--some--model/refs/main"), COMMIT);
-    plant(&snapshot.join("config.json"), "{}");
-    plant(&cache.join("blobs/ab").join(&xet_hash), TEXT);
+    write_file(&cache.join("models--some--model/refs/main"), COMMIT);
+    write_file(&snapshot.join("config.json"), "{}");
+    write_file(&cache.join("blobs/ab").join(&xet_hash), TEXT);
     fs::create_dir(cache.join("models--some--model/blobs")).unwrap();
     let link = |target: String, path: PathBuf| std::os::unix::fs::symlink(target, path).unwrap();
     link(format!("../../blobs/ab/{xet_hash}"), server.blob(TEXT));
@@ -169,7 +169,7 @@ fn weights_in_the_shared_store_keep_their_sha256_and_serve_while_the_hub_is_over
     link(format!("../../../blobs/ab/{xet_hash}"), snapshot.join("direct.safetensors"));
 
     let revision = server.hub().revision(&model()).unwrap();
-    assert!(revision.is_offline() && server.asked("head ") == 1);
+    assert!(revision.is_offline() && server.request_count("head ") == 1);
     let recorded =
         ["model.safetensors", "direct.safetensors", "config.json"].map(|name| revision.recorded_sha256(name));
     assert_eq!(recorded, [Some(file(TEXT).sha256), None, None]);
@@ -177,16 +177,16 @@ fn weights_in_the_shared_store_keep_their_sha256_and_serve_while_the_hub_is_over
 }
 
 #[test]
-fn who_comes_second_waits_for_the_first() {
+fn a_concurrent_download_waits_for_the_first() {
     let (waits, waiting) = mpsc::channel();
-    // Until the server answers, only the one who did not get the lock is asked whether to go on.
+    // Until the server answers, only the thread that did not get the lock calls its progress callback.
     let server = Server::new(move |_| waiting.recv().map(|()| answer(200, "", TEXT)).unwrap());
     let fetch = || server.hub().pinned(&model(), &file(TEXT), &mut |_| waits.send(()).is_ok()).unwrap();
     thread::scope(|scope| {
         let other = scope.spawn(fetch);
         assert_eq!(fetch(), other.join().unwrap());
     });
-    assert_eq!(server.asked("get "), 1);
+    assert_eq!(server.request_count("get "), 1);
 }
 
 #[test]
@@ -204,7 +204,7 @@ fn the_token_stays_with_the_hub() {
     let revision = hub.revision(&model()).unwrap();
     revision.file("model.safetensors", 12, &mut |_, _| ()).unwrap().unwrap();
     assert!(server.blob(TEXT).is_file() && !revision.is_public("model.safetensors"));
-    assert_eq!((store.asked("/x"), store.asked("secret")), (1, 0));
+    assert_eq!((store.request_count("/x"), store.request_count("secret")), (1, 0));
     assert!(!format!("{hub:?} {revision:?}").contains("secret"));
 }
 
@@ -216,8 +216,8 @@ fn a_revision_is_pinned_and_serves_offline() {
         _ => described(GIT_HASH),
     });
     let mut hub = server.hub();
-    let get = |hub: &Hub, name, most| hub.revision(&model()).unwrap().file(name, most, &mut |_, _| ());
-    assert!(matches!(get(&hub, "forged", 12), Err(HubError::OtherBytes)));
+    let get = |hub: &Hub, name, bytes_max| hub.revision(&model()).unwrap().file(name, bytes_max, &mut |_, _| ());
+    assert!(matches!(get(&hub, "forged", 12), Err(HubError::HashMismatch)));
     assert!(get(&hub, "config.json", 11).is_err() && get(&hub, "../config.json", 12).is_err());
     for offline in [false, true] {
         hub.remote.offline = offline;
@@ -234,11 +234,11 @@ fn a_revision_is_pinned_and_serves_offline() {
 }
 
 #[test]
-fn trimming_spares_what_was_lately_used_or_is_under_way() {
+fn eviction_keeps_recently_used_files_and_running_downloads() {
     let server = Server::new(|_| answer(404, "", ""));
     let texts = ["busy", "used", "idle", "last"];
     for (second, text) in (1..).zip(texts) {
-        plant(&server.blob(text), text);
+        write_file(&server.blob(text), text);
         let time = std::time::UNIX_EPOCH + std::time::Duration::from_secs(second);
         fs::File::open(server.blob(text)).unwrap().set_modified(time).unwrap();
     }

@@ -1,14 +1,13 @@
-//! Times the products of a training step beside `fgemm`, and whole steps: `cargo run --release -p matrixai-language --example steps --
-//! [THREADS]`. Every figure is the best of the runs that fit in two seconds, and of three at least.
+//! Benchmarks the matrix products of a training step against `fgemm`, and then whole steps: `cargo run --release -p matrixai-language --example steps -- [THREADS]`. Each result is the best of all runs that fit in two seconds, and of at least three runs.
 #![set_memory_limit(clippy::unwrap_used, clippy::print_stdout)]
 
 use matrixai_kernels::{
-    Compute, Fast, Unpaced,
-    exact::{Crew, Floats, Instructions, Matrix, MatrixMut, Product},
+    Compute, SimdKernels, Unthrottled,
+    exact::{ThreadPool, Floats, InstructionSet, Matrix, MatrixMut, Product},
 };
 use matrixai_language::{
     tokens::Example,
-    transformer::{Past, Transformer},
+    transformer::{KvCache, Transformer},
 };
 use matrixai_protocol::{
     drilling::{Kernel, Workload},
@@ -20,9 +19,9 @@ const SEQUENCES: usize = 4;
 
 fn main() {
     let threads = std::env::args().nth(1).map_or(1, |threads| threads.parse().expect("a number of threads"));
-    let fast = *Fast::available(threads).first().expect("a processor with vector instructions");
+    let fast = *SimdKernels::available(threads).first().expect("a CPU with SIMD instructions");
     let unit = Workload::new(Kernel::Fgemm, [2048, 2048, 2048, 1, 1, 0, 0, 0]).unwrap();
-    let fgemm = unit.ops() as f64 / seconds(|| fast.run(&unit, &[7; 32], &mut Unpaced)) / 1e9;
+    let fgemm = unit.ops() as f64 / seconds(|| fast.run(&unit, &[7; 32], &mut Unthrottled)) / 1e9;
     println!("{}, threads: {threads}; fgemm, fused, 2048³: {fgemm:.1} Gflop/s", fast.name());
     for (decoder, length) in [(llama(3, 128, 4, 344, 256), 64), (llama(6, 384, 6, 1024, 512), 128)] {
         println!("{:.1} M parameters, {SEQUENCES} × {length} tokens", decoder.parameters() as f64 / 1e6);
@@ -50,24 +49,24 @@ fn llama(layers: u32, width: u32, heads: u32, inner: u32, vocabulary: u32) -> De
     }
 }
 
-/// Gflop/s over the three products of every linear layer, each layer with matrices of its own.
+/// Returns the Gflop/s over the forward and both backward products of every linear layer, each layer with its own matrices.
 fn products(decoder: &Decoder, length: usize, threads: usize) -> f64 {
     let (rows, ends) = (SEQUENCES * length, (1..=SEQUENCES).map(|i| i * length).collect::<Vec<_>>());
     let blocks = (0..decoder.layers).flat_map(|_| decoder.family.projections()).map(|&one| decoder.dims(one));
     let sizes = blocks.chain([(decoder.width, decoder.vocabulary)]).map(|(i, o)| (i as usize, o as usize));
     let mut layers: Vec<_> = sizes.map(|(i, o)| (i, o, [o * i, o * i, rows * i, rows * o].map(numbers))).collect();
-    let (mut crew, mut pace, mut dx) = (Crew::new(Instructions::fastest(), threads), Unpaced, Floats::default());
-    let mut shift = crew.shift(&mut pace);
+    let (mut thread_pool, mut throttle, mut dx) = (ThreadPool::new(InstructionSet::fastest(), threads), Unthrottled, Floats::default());
+    let mut scope = thread_pool.scope(&mut throttle);
     let time = seconds(|| {
         for (inputs, outputs, [w, _, x, y]) in &mut layers {
             let forward = Product::of(Matrix::new(x, *inputs), Matrix::new(w, *inputs).transposed());
-            shift.multiply(forward, MatrixMut::new(y, *outputs)).unwrap();
+            scope.multiply(forward, MatrixMut::new(y, *outputs)).unwrap();
         }
         for (inputs, outputs, [w, dw, x, y]) in layers.iter_mut().rev() {
             let g = Matrix::new(y, *outputs);
-            let gradient = Product::of(g.transposed(), Matrix::new(x, *inputs)).in_blocks(&ends).added();
-            shift.multiply(gradient, MatrixMut::new(dw, *inputs)).unwrap();
-            shift.multiply(Product::of(g, Matrix::new(w, *inputs)), MatrixMut::new(dx.fit(x.len()), *inputs)).unwrap();
+            let gradient = Product::of(g.transposed(), Matrix::new(x, *inputs)).in_blocks(&ends).accumulating();
+            scope.multiply(gradient, MatrixMut::new(dw, *inputs)).unwrap();
+            scope.multiply(Product::of(g, Matrix::new(w, *inputs)), MatrixMut::new(dx.fit(x.len()), *inputs)).unwrap();
         }
     });
     6.0 * decoder.multiplied() as f64 * rows as f64 / time / 1e9
@@ -76,7 +75,7 @@ fn products(decoder: &Decoder, length: usize, threads: usize) -> f64 {
 fn steps(decoder: Decoder, length: usize, threads: usize) {
     let ids: Vec<u32> = (0..(SEQUENCES * (length + 1)) as u32).map(|i| i * i / 7 % decoder.vocabulary).collect();
     let counted: Vec<bool> = (0..=length).map(|i| i > 0).collect();
-    let batch: Vec<_> = ids.chunks(length + 1).map(|ids| Example { ids, counted: &counted }).collect();
+    let batch: Vec<_> = ids.chunks(length + 1).map(|ids| Example { ids, loss_mask: &counted }).collect();
     let schedule = RateSchedule {
         peak_e12: 1,
         floor_e12: 0,
@@ -98,7 +97,7 @@ fn steps(decoder: Decoder, length: usize, threads: usize) {
         papers: None,
     };
     let mut model = Transformer::new(&spec, &[], None, &[7; 32], threads).unwrap();
-    let time = seconds(|| model.step(&batch, 1e-3, &mut Unpaced));
+    let time = seconds(|| model.step(&batch, 1e-3, &mut Unthrottled));
     let rate = spec.example_ops() as f64 * SEQUENCES as f64 / time / 1e9;
     println!(
         "  a whole step: {:.1} ms, {:.0} tokens/s, {rate:.1} Gflop/s",
@@ -106,8 +105,8 @@ fn steps(decoder: Decoder, length: usize, threads: usize) {
         (SEQUENCES * length) as f64 / time
     );
     let time = seconds(|| {
-        let mut past = Past::default();
-        ids[..length].chunks(1).for_each(|id| drop(model.logits(&mut past, id)));
+        let mut kv_cache = KvCache::default();
+        ids[..length].chunks(1).for_each(|id| drop(model.logits(&mut kv_cache, id)));
     });
     println!("  generating: {:.0} tokens/s", length as f64 / time);
 }

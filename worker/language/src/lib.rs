@@ -1,8 +1,6 @@
-//! Language models as pure computation (protocol.md §2.8): a transformer whose every bit is defined, the examples that it learns from, and
-//! the rounds in which strangers train it together.
+//! Language model training as pure computation (protocol.md §2.8): a bit-reproducible transformer, its tokenized dataset, and the DiLoCo rounds in which untrusted machines train it together.
 //!
-//! Absent by design: network, files, clocks, tokenizers, random numbers of our own. Threads and vector instructions are the kernels', and
-//! change no bit.
+//! By design, the crate has no networking, files, clocks, tokenizers or randomness of its own. Threads and SIMD come from the kernels crate and do not affect the results.
 #![forbid(unsafe_code)]
 
 pub mod rounds;

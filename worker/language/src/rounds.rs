@@ -1,12 +1,11 @@
-//! Training together (protocol.md §2.8). In each round every virtual worker computes a [`segment`] from the same [`checkpoint`], and all
-//! their [`delta`]s make the next one. Of each checkpoint an [`excerpt`] outlives the training. A training on one machine is one segment.
+//! Distributed training in DiLoCo rounds (protocol.md §2.8). In each round, every virtual worker runs the inner optimiser for a [`segment`] from the same [`checkpoint`], and the outer optimiser combines their [`delta`]s into the next checkpoint. Only an [`excerpt`] of each checkpoint is kept after the job. Training on a single machine is one segment.
 
 pub mod checkpoint;
-pub mod course;
+pub mod run;
 pub mod delta;
 pub mod excerpt;
 pub mod schedule;
 pub mod segment;
 #[cfg(test)]
 mod tests;
-pub mod tree;
+pub mod merkle;

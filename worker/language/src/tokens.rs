@@ -1,107 +1,107 @@
-//! The data set of a language model: token ids, and a mask of those that count for the loss. No tokenizer is part of a proof.
+//! The dataset of a language model: token ids and a loss mask. No tokenizer is part of a proof.
 //!
-//! It is a safetensors file with `ids` (u32) and `mask` (u8) of all examples end to end, `ends` (u32: where each example ends),
-//! `held_back` (one u32: so many of the last examples are not trained on) and `source` (32 u8: SHA-256 of the file that it was made of).
+//! The dataset is a safetensors file with the tensors `ids` (u32) and `mask` (u8) of all examples concatenated, `ends` (u32, the end offset of each example), `validation_len` (one u32, the number of final examples that form the validation set) and `source` (32 u8, the SHA-256 of the original data file).
 
 use matrixai_protocol::{Hash, language::LanguageSpec};
 use safetensors::{Dtype, SafeTensors, tensor::TensorView};
 
-/// One sequence of n + 1 ids. The first n are the input; where `counted[i]`, the prediction of `ids[i]` from those before it counts for
-/// the loss. `counted[0]` is false, and at least one other is true.
+/// One sequence of n + 1 token ids, of which the first n are the input. If `loss_mask[i]` is true, the prediction of `ids[i]` from the preceding tokens contributes to the loss. `loss_mask[0]` is false, and at least one other entry is true.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Example<'a> {
     pub ids: &'a [u32],
-    pub counted: &'a [bool],
+    pub loss_mask: &'a [bool],
 }
 
-/// Why bytes are no data set, or not that of a training.
+/// The reason why a file is not a valid token dataset, or does not match a job's spec.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum TokenFault {
-    #[error("the data set is no safetensors file: {0}")]
+pub enum TokenDatasetError {
+    #[error("the dataset is not a safetensors file: {0}")]
     File(String),
-    #[error("the data set's tensor `{0}` is missing, or does not fit the others")]
+    #[error("the dataset's tensor `{0}` is missing or inconsistent with the others")]
     Tensor(&'static str),
     #[error("example {example} {what}")]
     Example { example: usize, what: &'static str },
     #[error("no example is left to train on")]
     Empty,
-    #[error("examples have {found} tokens on average, and the order says {ordered}")]
+    #[error("examples have {found} tokens on average, but the job's spec says {ordered}")]
     Mean { found: u32, ordered: u32 },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TokenSet {
+pub struct TokenDataset {
     ids: Vec<u32>,
-    counted: Vec<bool>,
+    loss_mask: Vec<bool>,
     ends: Vec<u32>,
-    held_back: usize,
+    validation_len: usize,
     source: Hash,
 }
 
-impl TokenSet {
-    /// Of these examples, of which the last `held_back` are not trained on; `source` is the hash of the file that they come from.
+impl TokenDataset {
+    /// Builds a dataset whose last `validation` examples form the validation set. `source` is the hash of the original data file.
     ///
     /// # Errors
-    /// An example that is not as [`Example`] says, or none to train on.
+    /// Fails if an example violates the invariants of [`Example`] or no training example is left.
     pub fn new<'a>(
         examples: impl IntoIterator<Item = Example<'a>>,
-        held_back: usize,
+        validation: usize,
         source: Hash,
-    ) -> Result<Self, TokenFault> {
-        let mut set = Self { ids: Vec::new(), counted: Vec::new(), ends: Vec::new(), held_back, source };
+    ) -> Result<Self, TokenDatasetError> {
+        let mut set = Self { ids: Vec::new(), loss_mask: Vec::new(), ends: Vec::new(), validation_len: validation, source };
         for example in examples {
-            if example.ids.len() != example.counted.len() {
-                return Err(TokenFault::Tensor("mask"));
+            if example.ids.len() != example.loss_mask.len() {
+                return Err(TokenDatasetError::Tensor("mask"));
             }
             set.ids.extend(example.ids);
-            set.counted.extend(example.counted);
-            set.ends.push(u32::try_from(set.ids.len()).map_err(|_| TokenFault::Tensor("ends"))?);
+            set.loss_mask.extend(example.loss_mask);
+            set.ends.push(u32::try_from(set.ids.len()).map_err(|_| TokenDatasetError::Tensor("ends"))?);
         }
         set.checked()
     }
 
-    /// Reads the artifact of a training, and holds it against the order.
+    /// Parses a job's dataset artifact and checks it against the spec.
     ///
     /// # Errors
-    /// As [`TokenSet::new`] and [`TokenSet::fits`], or it is no such file.
-    pub fn parse(bytes: &[u8], spec: &LanguageSpec) -> Result<Self, TokenFault> {
+    /// Fails if the file is malformed, and in the same cases as [`TokenDataset::new`] and [`TokenDataset::check_against`].
+    pub fn parse(bytes: &[u8], spec: &LanguageSpec) -> Result<Self, TokenDatasetError> {
         // The header names five tensors. The library accepts 100 MB, and parsing that would take gigabytes.
         const HEADER_BYTES_MAX: u64 = 1 << 20;
         if bytes.first_chunk().is_some_and(|length| u64::from_le_bytes(*length) > HEADER_BYTES_MAX) {
-            return Err(TokenFault::File("its header is longer than 1 MiB".to_owned()));
+            return Err(TokenDatasetError::File("its header is longer than 1 MiB".to_owned()));
         }
-        let file = SafeTensors::deserialize(bytes).map_err(|error| TokenFault::File(error.to_string()))?;
+        let file = SafeTensors::deserialize(bytes).map_err(|error| TokenDatasetError::File(error.to_string()))?;
         let tensor = |name: &'static str, dtype: Dtype| {
             let found = file.tensor(name).ok().filter(|tensor| tensor.dtype() == dtype);
-            found.map(|tensor| tensor.data()).ok_or(TokenFault::Tensor(name))
+            found.map(|tensor| tensor.data()).ok_or(TokenDatasetError::Tensor(name))
         };
-        let words = |name: &'static str| -> Result<Vec<u32>, TokenFault> {
+        let words = |name: &'static str| -> Result<Vec<u32>, TokenDatasetError> {
             Ok(tensor(name, Dtype::U32)?.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect())
         };
-        let [held_back] = words("held_back")?[..] else { return Err(TokenFault::Tensor("held_back")) };
+        let [validation] = words("held_back")?[..] else { return Err(TokenDatasetError::Tensor("held_back")) };
         let set = Self {
             ids: words("ids")?,
-            counted: tensor("mask", Dtype::U8)?.iter().map(|&byte| byte != 0).collect(),
+            loss_mask: tensor("mask", Dtype::U8)?.iter().map(|&byte| byte != 0).collect(),
             ends: words("ends")?,
-            held_back: held_back as usize,
-            source: tensor("source", Dtype::U8)?.try_into().map_err(|_| TokenFault::Tensor("source"))?,
+            validation_len: validation as usize,
+            source: tensor("source", Dtype::U8)?.try_into().map_err(|_| TokenDatasetError::Tensor("source"))?,
         }
         .checked()?;
-        set.fits(spec)?;
+        set.check_against(spec)?;
         Ok(set)
     }
 
+    /// Checks the dataset against a job's spec.
+    ///
     /// # Errors
-    /// An id beyond the vocabulary, an example above the sequence's length, or another mean than the order's, by which machines are credited.
-    pub fn fits(&self, spec: &LanguageSpec) -> Result<(), TokenFault> {
-        self.refuse("is longer than the sequence", |example| example.ids.len() - 1 > spec.sequence as usize)?;
+    /// Fails if a token id is outside the vocabulary, an example exceeds the sequence length, or the mean length differs from the spec's, by which machines are credited.
+    pub fn check_against(&self, spec: &LanguageSpec) -> Result<(), TokenDatasetError> {
+        self.reject_if("is longer than the sequence length", |example| example.ids.len() - 1 > spec.sequence as usize)?;
         let vocabulary = spec.decoder.vocabulary;
-        self.refuse("has an id beyond the vocabulary", |example| example.ids.iter().any(|&id| id >= vocabulary))?;
+        self.reject_if("has a token id outside the vocabulary", |example| example.ids.iter().any(|&id| id >= vocabulary))?;
         let (found, ordered) = (self.mean_tokens(), spec.mean_tokens);
-        if found == ordered { Ok(()) } else { Err(TokenFault::Mean { found, ordered }) }
+        if found == ordered { Ok(()) } else { Err(TokenDatasetError::Mean { found, ordered }) }
     }
 
-    /// The artifact.
+    /// Serialises the dataset as a safetensors artifact.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let words = |words: &[u32]| {
@@ -110,8 +110,8 @@ impl TokenSet {
         let tensors = [
             ("ids", words(&self.ids)),
             ("ends", words(&self.ends)),
-            ("held_back", words(&[self.held_back as u32])),
-            ("mask", (Dtype::U8, self.counted.len(), self.counted.iter().copied().map(u8::from).collect())),
+            ("held_back", words(&[self.validation_len as u32])),
+            ("mask", (Dtype::U8, self.loss_mask.len(), self.loss_mask.iter().copied().map(u8::from).collect())),
             ("source", (Dtype::U8, self.source.len(), self.source.to_vec())),
         ];
         let views = tensors.iter().map(|(name, (dtype, length, bytes))| {
@@ -120,16 +120,16 @@ impl TokenSet {
         safetensors::serialize(views, None).expect("five tensors make a small header")
     }
 
-    /// Examples that are trained on: the first so many.
+    /// Returns the number of training examples, which come first.
     #[must_use]
-    pub fn trained_on(&self) -> usize {
-        self.ends.len() - self.held_back
+    pub fn training_len(&self) -> usize {
+        self.ends.len() - self.validation_len
     }
 
-    /// Examples behind those.
+    /// Returns the number of validation examples, which follow the training examples.
     #[must_use]
-    pub const fn held_back(&self) -> usize {
-        self.held_back
+    pub const fn validation_len(&self) -> usize {
+        self.validation_len
     }
 
     #[must_use]
@@ -137,44 +137,46 @@ impl TokenSet {
         &self.source
     }
 
-    /// Input tokens of all examples that are trained on.
+    /// Returns the total number of input tokens in the training examples.
     #[must_use]
     pub fn tokens(&self) -> u64 {
-        u64::from(self.ends[self.trained_on() - 1]) - self.trained_on() as u64
+        u64::from(self.ends[self.training_len() - 1]) - self.training_len() as u64
     }
 
-    /// The same of one, on average, rounded down.
+    /// Returns the mean number of input tokens per training example, rounded down.
     #[must_use]
     pub fn mean_tokens(&self) -> u32 {
-        (self.tokens() / self.trained_on() as u64) as u32
+        (self.tokens() / self.training_len() as u64) as u32
     }
 
+    /// Returns the example at `index`.
+    ///
     /// # Panics
-    /// There is no such example.
+    /// Panics if the index is out of range.
     #[must_use]
-    pub fn example(&self, place: usize) -> Example<'_> {
-        let start = place.checked_sub(1).map_or(0, |before| self.ends[before] as usize);
-        let end = self.ends[place] as usize;
-        Example { ids: &self.ids[start..end], counted: &self.counted[start..end] }
+    pub fn example(&self, index: usize) -> Example<'_> {
+        let start = index.checked_sub(1).map_or(0, |before| self.ends[before] as usize);
+        let end = self.ends[index] as usize;
+        Example { ids: &self.ids[start..end], loss_mask: &self.loss_mask[start..end] }
     }
 
-    fn checked(self) -> Result<Self, TokenFault> {
-        if self.held_back >= self.ends.len() {
-            return Err(TokenFault::Empty);
+    fn checked(self) -> Result<Self, TokenDatasetError> {
+        if self.validation_len >= self.ends.len() {
+            return Err(TokenDatasetError::Empty);
         }
         if !self.ends.is_sorted() || self.ends.last().map(|&end| end as usize) != Some(self.ids.len()) {
-            return Err(TokenFault::Tensor("ends"));
+            return Err(TokenDatasetError::Tensor("ends"));
         }
-        if self.counted.len() != self.ids.len() {
-            return Err(TokenFault::Tensor("mask"));
+        if self.loss_mask.len() != self.ids.len() {
+            return Err(TokenDatasetError::Tensor("mask"));
         }
-        self.refuse("has no token that counts", |example| !example.counted.contains(&true))?;
-        self.refuse("counts its first token, which nothing predicts", |example| example.counted[0])?;
+        self.reject_if("has no token that contributes to the loss", |example| !example.loss_mask.contains(&true))?;
+        self.reject_if("includes its first token in the loss, although nothing predicts it", |example| example.loss_mask[0])?;
         Ok(self)
     }
 
-    fn refuse(&self, what: &'static str, is_wrong: impl Fn(Example<'_>) -> bool) -> Result<(), TokenFault> {
-        let wrong = (0..self.ends.len()).find(|&place| is_wrong(self.example(place)));
-        wrong.map_or(Ok(()), |example| Err(TokenFault::Example { example, what }))
+    fn reject_if(&self, what: &'static str, is_wrong: impl Fn(Example<'_>) -> bool) -> Result<(), TokenDatasetError> {
+        let wrong = (0..self.ends.len()).find(|&index| is_wrong(self.example(index)));
+        wrong.map_or(Ok(()), |example| Err(TokenDatasetError::Example { example, what }))
     }
 }

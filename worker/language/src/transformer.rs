@@ -1,12 +1,12 @@
-//! A decoder of GPT-2's or Llama's family that trains and generates with the same bits on every machine (§2.9).
+//! A GPT-2 or Llama decoder that trains and generates with bit-identical results on every machine (§2.9).
 //!
-//! `definition` says in plain loops what those bits are, and is compiled for tests only. The other modules compute them with the kernels.
+//! `reference` defines those results in plain loops and is compiled only for tests. The other modules compute them with the SIMD kernels.
 
 mod attention;
 #[cfg(test)]
-mod definition;
+mod reference;
 mod files;
-mod group;
+mod micro_batch;
 mod layers;
 mod optimiser;
 mod pass;
@@ -15,16 +15,16 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-pub use files::ModelFault;
-pub use pass::Past;
-pub use plan::{FirstWeights, TensorPlace};
+pub use files::ModelLoadError;
+pub use pass::KvCache;
+pub use plan::{Initialiser, TensorInfo};
 
 use crate::tokens::Example;
 use attention::Attention;
 use layers::Layers;
 use matrixai_kernels::{
-    Pace, Stopped, Unpaced,
-    exact::{Crew, Floats, Instructions},
+    Throttle, Stopped, Unthrottled,
+    exact::{ThreadPool, Floats, InstructionSet},
 };
 use matrixai_protocol::{
     Hash,
@@ -33,80 +33,78 @@ use matrixai_protocol::{
 use optimiser::Optimiser;
 use pass::{Activations, Pass};
 use plan::Plan;
-use store::{Store, UNPACED};
+use store::{ParameterStore, UNTHROTTLED};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct StepOutcome {
-    /// Mean of a counted token before the step, nats.
+    /// The mean loss per token before the update, in nats.
     pub loss: f64,
-    /// Whether all weights are finite after it. If not, the training has diverged, and their bits are not defined.
+    /// Whether all weights are finite after the update. If not, training has diverged and the weights' bits are unspecified.
     pub finite: bool,
 }
 
-/// A model, its optimiser and its threads.
+/// A transformer model with its optimiser and thread pool.
 ///
-/// Methods that take ids panic on one beyond the vocabulary, and on more than GPT-2's learned positions: see [`crate::tokens::TokenSet::fits`].
+/// Methods that take token ids panic if an id is outside the vocabulary or a sequence exceeds GPT-2's learned positions: see [`crate::tokens::TokenDataset::check_against`].
 #[derive(Debug)]
 pub struct Transformer {
     plan: Plan,
-    store: Store,
+    store: ParameterStore,
     optimiser: Optimiser,
     attention: Attention,
     activations: Activations,
-    spare: [Floats; 2],
-    crew: Crew,
+    scratch: [Floats; 2],
+    thread_pool: ThreadPool,
 }
 
 impl Transformer {
-    /// `base` has the bytes of the spec's base files in order, `adapter` those of its adapter; the caller has checked their hashes. What
-    /// they do not give is drawn from `seed`. It uses at most `threads` threads, and no more than a pace allows.
+    /// Loads a model. `base` holds the contents of the spec's base model files in order, and `adapter` that of its adapter; the caller must have verified their hashes. Weights that the files do not provide are initialised from `seed`. The model uses at most `threads` threads, and no more than a throttle allows.
     ///
     /// # Errors
-    /// The decoder is not valid, or the files do not hold exactly its tensors, with finite numbers.
+    /// Fails if the spec is invalid, or the files do not hold exactly the model's tensors with finite values.
     pub fn new(
         spec: &LanguageSpec,
         base: &[&[u8]],
         adapter: Option<&[u8]>,
         seed: &Hash,
         threads: usize,
-    ) -> Result<Self, ModelFault> {
-        Self::with_crew(spec, base, adapter, seed, Crew::new(Instructions::fastest(), threads))
+    ) -> Result<Self, ModelLoadError> {
+        Self::with_thread_pool(spec, base, adapter, seed, ThreadPool::new(InstructionSet::fastest(), threads))
     }
 
-    /// The same with a crew of the caller's choice.
+    /// Works like [`Transformer::new`], but with the caller's thread pool.
     ///
     /// # Errors
-    /// As [`Transformer::new`].
-    pub fn with_crew(
+    /// Fails in the same cases as [`Transformer::new`].
+    pub fn with_thread_pool(
         spec: &LanguageSpec,
         base: &[&[u8]],
         adapter: Option<&[u8]>,
         seed: &Hash,
-        mut crew: Crew,
-    ) -> Result<Self, ModelFault> {
-        spec.validate().map_err(|error| ModelFault::Spec(error.to_string()))?;
+        mut thread_pool: ThreadPool,
+    ) -> Result<Self, ModelLoadError> {
+        spec.validate().map_err(|error| ModelLoadError::Spec(error.to_string()))?;
         if spec.base.as_ref().map_or(0, |base| base.files.len()) != base.len()
             || (spec.adapter().is_some() && adapter.is_none())
         {
-            return Err(ModelFault::Spec("its files are not those that its order names".into()));
+            return Err(ModelLoadError::Spec("the given files are not those that its spec names".into()));
         }
         let plan = Plan::new(&spec.decoder, spec.lora.as_ref());
-        let store = Store::new(&plan, base, adapter, seed, &mut crew.shift(&mut Unpaced))?;
+        let store = ParameterStore::new(&plan, base, adapter, seed, &mut thread_pool.scope(&mut Unthrottled))?;
         Ok(Self {
             optimiser: Optimiser::new(spec.optimiser, store.trained().len()),
             attention: Attention::new(&spec.decoder),
             activations: Activations::default(),
-            spare: Default::default(),
+            scratch: Default::default(),
             plan,
             store,
-            crew,
+            thread_pool,
         })
     }
 
-    /// The trained tensors, in the order of [`Transformer::trained`]. They are named and ordered as in the base model's files. From
-    /// scratch, and with LoRA, they have the names of `transformers` and of `peft`, in the order of their use.
+    /// Returns the layout of the trainable tensors within [`Transformer::trained`]. They are named and ordered as in the base model's files. Tensors trained from scratch and LoRA tensors have the names that `transformers` and PEFT use, in the order of their use.
     #[must_use]
-    pub fn layout(&self) -> &[TensorPlace] {
+    pub fn layout(&self) -> &[TensorInfo] {
         &self.store.layout
     }
 
@@ -115,89 +113,88 @@ impl Transformer {
         self.store.trained()
     }
 
-    /// AdamW's first and second.
+    /// Returns AdamW's first and second moments.
     #[must_use]
     pub fn moments(&self) -> [&[f32]; 2] {
         self.optimiser.moments.each_ref().map(|moment| &moment[..])
     }
 
-    /// Sets the trained numbers, and the moments and the count of steps to zero. Nothing is left of a stop or a divergence.
+    /// Sets the trainable parameters and resets the optimiser's moments and step count. This clears all effects of a cancelled or diverged step.
     ///
     /// # Panics
-    /// They are not as many as it trains.
+    /// Panics if `trained` has the wrong length.
     pub fn restart(&mut self, trained: &[f32]) {
-        self.move_to(trained);
+        self.set_parameters(trained);
         self.optimiser.restart();
     }
 
-    /// Sets the trained numbers and keeps the moments, which no round of a cluster does: `examples/rounds.rs` of the texts measures
-    /// what that would gain.
+    /// Sets the trainable parameters but keeps the optimiser's moments. A cluster never does this; `examples/rounds.rs` in `matrixai-texts` measures what it would gain.
     ///
     /// # Panics
-    /// They are not as many as it trains.
-    pub fn move_to(&mut self, trained: &[f32]) {
+    /// Panics if `trained` has the wrong length.
+    pub fn set_parameters(&mut self, trained: &[f32]) {
         self.store.trained_mut().copy_from_slice(trained);
     }
 
-    /// One step of AdamW on the mean loss of the batch's counted tokens.
+    /// Takes one AdamW step on the batch's mean loss per unmasked token.
     ///
     /// # Errors
-    /// The pace said stop. Some weights may have moved by then: [`Transformer::restart`] comes next.
-    pub fn step(&mut self, batch: &[Example<'_>], rate: f32, pace: &mut dyn Pace) -> Result<StepOutcome, Stopped> {
-        self.store.pack_for_training(&mut self.crew.shift(pace))?;
+    /// Returns `Stopped` if the throttle cancels the step. Some weights may have been updated by then, so call [`Transformer::restart`] next.
+    pub fn step(&mut self, batch: &[Example<'_>], rate: f32, throttle: &mut dyn Throttle) -> Result<StepOutcome, Stopped> {
+        self.store.pack_for_training(&mut self.thread_pool.scope(throttle))?;
         self.optimiser.begin();
-        let loss = self.pass(pace).loss(batch, true)?;
-        let finite = self.optimiser.finish(&mut self.store, rate, &mut self.crew.shift(pace))?;
+        let loss = self.pass(throttle).loss(batch, true)?;
+        let finite = self.optimiser.finish(&mut self.store, rate, &mut self.thread_pool.scope(throttle))?;
         Ok(StepOutcome { loss, finite })
     }
 
-    /// The mean loss of a counted token, nats; NaN if none counts. It changes nothing.
+    /// Returns the mean loss per unmasked token in nats, or NaN if all tokens are masked. The weights are not changed.
     ///
     /// # Errors
-    /// The pace said stop.
-    pub fn loss(&mut self, examples: &[Example<'_>], pace: &mut dyn Pace) -> Result<f64, Stopped> {
-        self.pass(pace).loss(examples, false)
+    /// Returns `Stopped` if the throttle cancels the computation.
+    pub fn loss(&mut self, examples: &[Example<'_>], throttle: &mut dyn Throttle) -> Result<f64, Stopped> {
+        self.pass(throttle).loss(examples, false)
     }
 
-    /// The trained tensors as f32, in the layout's order: a `model.safetensors`, or an `adapter_model.safetensors`.
+    /// Serialises the trainable tensors as f32 in layout order, as a `model.safetensors` or an `adapter_model.safetensors`.
     #[must_use]
     pub fn to_safetensors(&self) -> Vec<u8> {
         self.store.to_safetensors()
     }
 
-    /// The whole model as f32, with the adapters added to their layers.
+    /// Serialises the whole model as f32, with the LoRA adapters merged into their layers.
     #[must_use]
     pub fn to_merged_safetensors(&self) -> Vec<u8> {
-        let mut crew = Crew::new(Instructions::fastest(), 1);
-        self.store.to_merged_safetensors(&self.plan, &mut crew.shift(&mut Unpaced)).expect(UNPACED)
+        let mut thread_pool = ThreadPool::new(InstructionSet::fastest(), 1);
+        self.store.to_merged_safetensors(&self.plan, &mut thread_pool.scope(&mut Unthrottled)).expect(UNTHROTTLED)
     }
 
-    /// Appends ids to what `past` has seen, and returns the logits of the token after the last one.
+    /// Appends `ids` to the KV cache and returns the logits of the next token.
     ///
     /// # Panics
-    /// There is no id.
-    pub fn logits(&mut self, past: &mut Past, ids: &[u32]) -> Vec<f32> {
+    /// Panics if `ids` is empty.
+    pub fn logits(&mut self, kv_cache: &mut KvCache, ids: &[u32]) -> Vec<f32> {
         assert!(!ids.is_empty(), "logits follow a token");
-        self.store.pack_for_generating(&self.plan, &mut self.crew.shift(&mut Unpaced)).expect(UNPACED);
-        self.pass(&mut Unpaced).logits(past, ids).expect(UNPACED)
+        self.store.pack_for_generating(&self.plan, &mut self.thread_pool.scope(&mut Unthrottled)).expect(UNTHROTTLED);
+        self.pass(&mut Unthrottled).logits(kv_cache, ids).expect(UNTHROTTLED)
     }
 
-    fn pass<'a>(&'a mut self, pace: &'a mut dyn Pace) -> Pass<'a> {
-        let Self { plan, store, optimiser, attention, activations, spare, crew } = self;
-        let layers = Layers { shift: crew.shift(pace), store, gradients: &mut optimiser.gradients, spare };
-        Pass { plan, layers, attention, room: activations }
+    fn pass<'a>(&'a mut self, throttle: &'a mut dyn Throttle) -> Pass<'a> {
+        let Self { plan, store, optimiser, attention, activations, scratch, thread_pool } = self;
+        let layers = Layers { scope: thread_pool.scope(throttle), store, gradients: &mut optimiser.gradients, scratch };
+        Pass { plan, layers, attention, buffers: activations }
     }
 }
 
-/// The layout and the first weights of a valid decoder that is trained from scratch, as [`Transformer::new`] draws them.
+/// Returns the layout and initial weights of a valid decoder that is trained from scratch, exactly as [`Transformer::new`] initialises them.
 #[must_use]
-pub fn drawn(decoder: &Decoder, seed: &Hash) -> (Vec<TensorPlace>, Vec<f32>) {
+pub fn initial_weights(decoder: &Decoder, seed: &Hash) -> (Vec<TensorInfo>, Vec<f32>) {
     let (mut layout, mut numbers) = (Plan::new(decoder, None).tensors, vec![0.0; decoder.parameters() as usize]);
     let mut start = 0;
-    for (stream, place) in layout.iter_mut().enumerate() {
-        place.range = start..start + place.range.len();
-        place.first.draw(seed, stream, &mut numbers[place.range.clone()]);
-        start = place.range.end;
+    for (stream, tensor) in layout.iter_mut().enumerate() {
+        tensor.range = start..start + tensor.range.len();
+        tensor.initialiser.initialise(seed, stream, &mut numbers[tensor.range.clone()]);
+        start = tensor.range.end;
     }
     (layout, numbers)
 }

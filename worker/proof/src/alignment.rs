@@ -1,59 +1,58 @@
-//! Weight matching (Ainsworth et al., "Git Re-Basin", arXiv 2209.04836): the order of a model's hidden units in which it lies nearest to
-//! other weights. A thief can reorder a stolen model so, and V6 asks that a training ends nearer to its start than that would bring it.
+//! Weight matching (Ainsworth et al., "Git Re-Basin", arXiv 2209.04836), which finds the permutation of a model's hidden units that brings it closest to other weights. A thief can permute a stolen model in this way, so V6 requires that training ends closer to its start than such a permutation would achieve.
 
 use crate::trajectory::distance;
 use matrixai_protocol::spec::TrainingSpec;
 use std::ops::Range;
 
-/// Passes over all hidden layers; later ones gain next to nothing.
+/// The number of passes over all hidden layers. Further passes gain almost nothing.
 const PASSES: usize = 3;
 
-/// Where a perceptron's layer lies among its numbers.
-pub(crate) struct LayerPlace {
+/// The ranges of an MLP layer's weights and biases among the model's parameters.
+pub(crate) struct LayerRanges {
     pub(crate) inputs: usize,
     pub(crate) weights: Range<usize>,
     pub(crate) biases: Range<usize>,
 }
 
-pub(crate) fn layers(spec: &TrainingSpec) -> Vec<LayerPlace> {
+pub(crate) fn layers(spec: &TrainingSpec) -> Vec<LayerRanges> {
     let mut end = 0;
-    let place = |(inputs, outputs): (u32, u32)| {
+    let ranges_of = |(inputs, outputs): (u32, u32)| {
         let weights = end..end + inputs as usize * outputs as usize;
         end = weights.end + outputs as usize;
-        LayerPlace { inputs: inputs as usize, biases: weights.end..end, weights }
+        LayerRanges { inputs: inputs as usize, biases: weights.end..end, weights }
     };
-    spec.layer_dims().into_iter().map(place).collect()
+    spec.layer_dims().into_iter().map(ranges_of).collect()
 }
 
-/// The distance of a perceptron to `target` once its hidden units are matched.
-pub(crate) fn aligned_distance(layers: &[LayerPlace], model: &[f32], target: &[f32]) -> f64 {
+/// Returns the distance from an MLP to `target` after its hidden units have been matched.
+pub(crate) fn aligned_distance(layers: &[LayerRanges], model: &[f32], target: &[f32]) -> f64 {
     let mut model = model.to_vec();
     for pair in (0..PASSES).flat_map(|_| layers.windows(2)) {
         let (own, next) = (&pair[0], &pair[1]);
-        let places = |unit: usize| {
+        let indices = |unit: usize| {
             let incoming = own.weights.clone().skip(unit * own.inputs).take(own.inputs);
             let outgoing = next.weights.clone().skip(unit).step_by(next.inputs);
             incoming.chain([own.biases.start + unit]).chain(outgoing).collect()
         };
-        align(&mut model, target, &(0..next.inputs).map(places).collect::<Vec<_>>());
+        align(&mut model, target, &(0..next.inputs).map(indices).collect::<Vec<_>>());
     }
     distance(&model, target)
 }
 
-/// Reorders the units of one layer so that `model` lies nearest to `target`, both finite. Each unit is the places of its numbers.
+/// Permutes the units of one layer so that `model` is closest to `target`; both must be finite. Each unit is given as the indices of its parameters.
 pub fn align(model: &mut [f32], target: &[f32], units: &[Vec<usize>]) {
     let gathered = |numbers: &[f32]| -> Vec<Vec<f32>> {
-        units.iter().map(|unit| unit.iter().map(|&place| numbers[place]).collect()).collect()
+        units.iter().map(|unit| unit.iter().map(|&index| numbers[index]).collect()).collect()
     };
     let (own, wanted) = (gathered(model), gathered(target));
     let cost = |a: &[f32], b: &[f32]| -a.iter().zip(b).map(|(&a, &b)| f64::from(a) * f64::from(b)).sum::<f64>();
     let costs: Vec<Vec<f64>> = own.iter().map(|own| wanted.iter().map(|wanted| cost(own, wanted)).collect()).collect();
     for (unit, source) in units.iter().zip(cheapest_assignment(&costs)) {
-        unit.iter().zip(&own[source]).for_each(|(&place, &number)| model[place] = number);
+        unit.iter().zip(&own[source]).for_each(|(&index, &number)| model[index] = number);
     }
 }
 
-/// The row of each column of a square matrix: the Hungarian method by shortest augmenting paths, in n³ steps at most.
+/// Solves the assignment problem for a square cost matrix and returns the row assigned to each column. It uses the Hungarian method with shortest augmenting paths, in O(n³) steps.
 fn cheapest_assignment(costs: &[Vec<f64>]) -> Vec<usize> {
     let size = costs.len();
     let (mut holder, mut prices) = (vec![None::<usize>; size], vec![0.0; size]);
@@ -96,9 +95,9 @@ mod tests {
 
     #[test]
     fn no_assignment_is_cheaper() {
-        let mut draw = Draw::new(&[1; 32], 0);
+        let mut rng = Draw::new(&[1; 32], 0);
         for size in (1..8).cycle().take(140) {
-            let costs: Vec<Vec<f64>> = (0..size).map(|_| (0..size).map(|_| draw.below(20) as f64).collect()).collect();
+            let costs: Vec<Vec<f64>> = (0..size).map(|_| (0..size).map(|_| rng.below(20) as f64).collect()).collect();
             let found = cheapest_assignment(&costs).into_iter().enumerate().map(|(column, row)| costs[row][column]);
             assert_eq!(found.sum::<f64>(), cheapest_by_trying(&costs, 0), "{costs:?}");
         }

@@ -1,43 +1,42 @@
-//! The audit of a finished training: its [`Transcript`], which is what the ledger says, held against its files by an [`Examiner`] of its
-//! kind of model. Whatever is wrong with either is a [`Flaw`].
+//! Audits a finished training job. An [`Auditor`] for the kind of model checks the job's [`Transcript`], which is the ledger's record, against its evidence files. Any inconsistency is a [`ProofError`].
 
-mod examiner;
-mod flaw;
+mod auditor;
+mod error;
 mod language;
 mod perceptron;
 mod transcript;
 
-pub use examiner::{Examiner, replay};
-pub use flaw::Flaw;
-pub use language::LanguageExaminer;
-pub use perceptron::PerceptronExaminer;
-pub use transcript::{Evidence, Exhibit, Transcript};
+pub use auditor::{Auditor, replay};
+pub use error::ProofError;
+pub use language::LanguageAuditor;
+pub use perceptron::PerceptronAuditor;
+pub use transcript::{EvidenceReader, EvidenceFile, Transcript};
 
 use crate::Curves;
 use std::collections::BTreeSet;
 
-/// The weights and excerpts that an audit reads. Which these are depends on the data set, so `evidence` must have that.
+/// Lists the weight files and excerpts that an audit reads. The list depends on the dataset, which `evidence` must therefore provide.
 ///
 /// # Errors
-/// The data set is missing or wrong.
-pub fn exhibits(transcript: &Transcript, evidence: &Evidence<'_>) -> Result<Vec<Exhibit>, Flaw> {
+/// Fails if the dataset is missing or invalid.
+pub fn evidence_files(transcript: &Transcript, evidence: &EvidenceReader<'_>) -> Result<Vec<EvidenceFile>, ProofError> {
     let spec = &transcript.context.spec;
-    let starts = transcript.replays.iter().map(|&(segment, _)| transcript.place(segment).0);
-    // Replays of the first round start from the weights that the order gives.
+    let starts = transcript.replays.iter().map(|&(segment, _)| transcript.round_and_worker(segment).0);
+    // Replays of the first round start from the initial weights that the spec determines, so they need no file.
     let mut rounds: BTreeSet<u32> = starts.filter(|&round| round > 0).chain([spec.rounds]).collect();
     if spec.language().is_none() {
-        rounds.extend(PerceptronExaminer::new(transcript, evidence)?.rounds_read());
+        rounds.extend(PerceptronAuditor::new(transcript, evidence)?.rounds_read());
     }
     Ok(rounds.into_iter().map(|round| transcript.weights(round)).chain(transcript.excerpts()).collect())
 }
 
-/// What a picture of the training shows; it needs no base model.
+/// Computes the curves for a plot of the training job. No base model is needed.
 ///
 /// # Errors
-/// A file is missing or wrong.
-pub fn curves(transcript: &Transcript, evidence: &Evidence<'_>) -> Result<Curves, Flaw> {
+/// Fails if an evidence file is missing or invalid.
+pub fn curves(transcript: &Transcript, evidence: &EvidenceReader<'_>) -> Result<Curves, ProofError> {
     match transcript.context.spec.language() {
         Some(_) => language::curves(transcript, evidence),
-        None => Ok(PerceptronExaminer::new(transcript, evidence)?.conditions()?.1),
+        None => Ok(PerceptronAuditor::new(transcript, evidence)?.conditions()?.1),
     }
 }

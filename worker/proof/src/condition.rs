@@ -1,8 +1,8 @@
-//! A condition as a receipt shows it: statistics, their thresholds, and a verdict.
+//! A statistical condition of the proof as a receipt shows it: its statistics, their thresholds and a verdict.
 
 use matrixai_protocol::Hash;
 
-/// S0, and the six conditions V1 to V6.
+/// The condition S0 on the initial weights, and the six statistical conditions V1 to V6.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConditionKind {
     Start,
@@ -18,9 +18,9 @@ pub enum ConditionKind {
 pub enum ConditionVerdict {
     Holds,
     Failed,
-    /// There are too few checkpoints, weights or rows for the statistics to mean anything.
+    /// There are too few checkpoints, weights or rows for the statistics to be meaningful.
     TooFew,
-    /// The condition is about drawn weights, and the training began from a base model.
+    /// The condition concerns randomly initialised weights, but training started from a base model.
     NotApplicable,
 }
 
@@ -41,13 +41,13 @@ pub struct Statistic {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Condition {
     pub kind: ConditionKind,
-    /// Those that the training allows; all must meet their thresholds.
+    /// The statistics that could be computed for this job. All of them must meet their thresholds.
     pub statistics: Vec<Statistic>,
     pub verdict: ConditionVerdict,
 }
 
 impl ConditionKind {
-    /// The short name, and what the condition is about.
+    /// Returns the condition's short name and its description.
     #[must_use]
     pub const fn names(self) -> (&'static str, &'static str) {
         match self {
@@ -75,7 +75,7 @@ impl ConditionVerdict {
 }
 
 impl Threshold {
-    /// The sign of comparison, and the number.
+    /// Returns the comparison operator and the limit.
     #[must_use]
     pub const fn parts(self) -> (&'static str, f64) {
         match self {
@@ -89,7 +89,7 @@ impl Threshold {
         Statistic { name, value, threshold: self }
     }
 
-    /// The statistic of the worst of some values, which a NaN always is; none of no values.
+    /// Returns the statistic for the worst of the values, where NaN counts as worst, or `None` if there are no values.
     pub(crate) fn on_worst(self, name: &'static str, values: impl Iterator<Item = f64>) -> Option<Statistic> {
         let is_worse = |value: f64, than: f64| match self {
             Self::AtMost(_) | Self::Below(_) => value > than,
@@ -101,7 +101,7 @@ impl Threshold {
 }
 
 impl Statistic {
-    /// Whether the value meets the threshold; NaN meets none.
+    /// Whether the value meets the threshold. NaN never does.
     #[must_use]
     pub fn holds(&self) -> bool {
         match self.threshold {
@@ -118,8 +118,8 @@ impl Condition {
         self.verdict == ConditionVerdict::Failed
     }
 
-    /// The verdict of the statistics that could be taken; "too few" if none could.
-    pub(crate) fn judged(kind: ConditionKind, statistics: impl IntoIterator<Item = Option<Statistic>>) -> Self {
+    /// Builds a condition from the statistics that could be computed. The verdict is "too few" if there are none.
+    pub(crate) fn from_statistics(kind: ConditionKind, statistics: impl IntoIterator<Item = Option<Statistic>>) -> Self {
         let statistics: Vec<Statistic> = statistics.into_iter().flatten().collect();
         let verdict = match statistics.as_slice() {
             [] => ConditionVerdict::TooFew,
@@ -129,8 +129,8 @@ impl Condition {
         Self { kind, statistics, verdict }
     }
 
-    /// The same, shown but not judged unless its sample is large enough.
-    pub(crate) fn provided(self, enough: bool) -> Self {
+    /// Changes the verdict to "too few" unless the sample is large enough. The statistics are still reported.
+    pub(crate) fn require_sample(self, enough: bool) -> Self {
         if enough { self } else { Self { verdict: ConditionVerdict::TooFew, ..self } }
     }
 
@@ -138,9 +138,9 @@ impl Condition {
         Self { kind, statistics: Vec::new(), verdict: ConditionVerdict::NotApplicable }
     }
 
-    /// S0, from the hashes of the first weights as the order gives them and as the chain has them.
+    /// Evaluates S0 by comparing the hash of the initial weights that the spec determines with the one in the chain.
     pub(crate) fn start(ordered: &Hash, committed: &Hash) -> Self {
         let bits: u32 = ordered.iter().zip(committed).map(|(a, b)| (a ^ b).count_ones()).sum();
-        Self::judged(ConditionKind::Start, [Some(Threshold::AtMost(0.0).on("hash bits that differ", bits.into()))])
+        Self::from_statistics(ConditionKind::Start, [Some(Threshold::AtMost(0.0).on("hash bits that differ", bits.into()))])
     }
 }

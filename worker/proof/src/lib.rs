@@ -1,21 +1,18 @@
-//! The proof of training as pure computation (protocol.md §2.5): the six conditions on a chain of checkpoints, of a [`language`] model or
-//! a [`perceptron`], and the [`audit`] of a finished training from its files.
+//! The proof of training as pure computation (protocol.md §2.5): the six statistical conditions on the checkpoint chain of a [`language`] model or an MLP ([`perceptron`]), and the [`audit`] of a finished training job from its files.
 //!
-//! The conditions are a cheap filter, after Liu et al., "Provenance of Training without Training Data" (WWW 2023). They cannot see a
-//! training that is real but cheaper than ordered, and an honest one may fail them: only a bit that differs rejects.
+//! The conditions are a cheap filter, following Liu et al., "Provenance of Training without Training Data" (WWW 2023). They cannot detect training that is real but cheaper than requested, and an honest job may fail them, so only a bitwise mismatch in a replay rejects a proof.
 //!
-//! Absent by design: network, files, clocks, and functions of a C library. Statistics are f64, summed in order, with the pinned `libm`, so
-//! every machine comes to the same verdict.
+//! By design, the crate has no networking, files, clocks or C library functions. Statistics are computed in f64, summed in order, with the pinned `libm`, so every machine reaches the same verdict.
 #![forbid(unsafe_code)]
 
-// The tests share the campaign's files, which know this package by its name.
+// The tests share source files with the campaign example, which refer to this crate by name.
 #[cfg(test)]
 extern crate self as matrixai_proof;
 
 pub mod alignment;
 pub mod audit;
 mod condition;
-mod first_weights;
+mod initial_weights;
 pub mod language;
 pub mod perceptron;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Tests on real trainings; those of language models are a few of the campaign's.
+//! Tests on real training runs. The language model tests reuse a few cases of the campaign example.
 #![set_memory_limit(clippy::unwrap_used)]
 
 #[path = "../examples/campaign/chains.rs"]

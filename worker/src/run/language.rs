@@ -143,7 +143,7 @@ async fn reduced(trainer: &ModelHandle<'_>, task: &Reduce) -> Result<Reduced, Fa
     };
     let (weights, momentum) = trainer.store_checkpoint(&created).await?;
     let read = trainer.compute(move |course, model, pacer| {
-        checkpoint::read(course, model, created.weights.as_slice(), created.diverged_at, pacer).ok()
+        checkpoint::evaluate(course, model, created.weights.as_slice(), created.diverged_at, pacer).ok()
     });
     let (reading, excerpt) = read.await?;
     Ok(Reduced { weights, momentum, reading, excerpt })

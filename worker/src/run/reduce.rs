@@ -143,13 +143,13 @@ fn finish(
     data: &Dataset,
     weights: &Weights,
     momentum: &Weights,
-    pace: &mut dyn FnMut() -> Result<(), matrixai_training::pace::Stopped>,
+    pace: &mut dyn FnMut() -> Result<(), matrixai_training::throttle::Stopped>,
 ) -> Option<Reduction> {
-    let watch_correct = correct(&context.spec, weights, &data.watch, pace).ok()?;
+    let watch_correct = correct(&context.spec, weights, &data.monitor, pace).ok()?;
     Some(Reduction {
         weights: weights.to_bytes(),
         momentum: momentum.to_bytes(),
         watch_correct,
-        watch_total: u32::try_from(data.watch.len()).unwrap_or(u32::MAX),
+        watch_total: u32::try_from(data.monitor.len()).unwrap_or(u32::MAX),
     })
 }

@@ -8,7 +8,7 @@ use crate::throttle::Pacer;
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::training::seal;
 use matrixai_training::{
-    pace::Stopped,
+    throttle::Stopped,
     segment::{Segment, run_segment},
 };
 use std::sync::{

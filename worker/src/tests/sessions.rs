@@ -105,7 +105,7 @@ fn a_drill_is_committed_acknowledged_and_revealed() {
         )
         .unwrap();
         let kernels: &dyn matrixai_kernels::Compute = &matrixai_kernels::Reference;
-        assert_eq!(kernels.run(&workload, &[5; 32], &mut matrixai_kernels::Unpaced).unwrap(), digest);
+        assert_eq!(kernels.run(&workload, &[5; 32], &mut matrixai_kernels::Unthrottled).unwrap(), digest);
         worker.stop().await;
     });
 }

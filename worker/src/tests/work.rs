@@ -8,7 +8,7 @@ use matrixai_proto::v1::{
 };
 use matrixai_protocol::{Hash, sha256, training::seal};
 use matrixai_training::{
-    Context, dataset::Dataset, model::correct, pace::unpaced, reduce, segment::run_segment, weights::Weights,
+    Context, dataset::Dataset, model::correct, throttle::unthrottled, reduce, segment::run_segment, weights::Weights,
 };
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -87,8 +87,8 @@ fn a_training_round_gives_the_bits_of_the_recomputation() {
         let first =
             reduced(&mut link, "reduce/j/0", ReduceTask { context: Some(wire.clone()), ..Default::default() }).await;
         assert_eq!((hash(&first.weights), hash(&first.momentum)), (theta.hash(), momentum.hash()));
-        assert_eq!(first.watch_total as usize, data.watch.len());
-        assert_eq!(first.watch_correct, correct(&context.spec, &theta, &data.watch, &mut unpaced).unwrap());
+        assert_eq!(first.watch_total as usize, data.monitor.len());
+        assert_eq!(first.watch_correct, correct(&context.spec, &theta, &data.monitor, &mut unthrottled).unwrap());
         assert!(fake.store.has(&first.weights) && fake.store.has(&first.momentum));
 
         let train = TrainTask {
@@ -100,7 +100,7 @@ fn a_training_round_gives_the_bits_of_the_recomputation() {
         };
         let done = trained(&mut link, &fake.store, "train/j/0/3", train).await;
         let segments: Vec<_> =
-            (0..V).map(|v| run_segment(&context, &data, &theta, 0, v, &mut unpaced).unwrap()).collect();
+            (0..V).map(|v| run_segment(&context, &data, &theta, 0, v, &mut unthrottled).unwrap()).collect();
         for (task, segment) in done.iter().zip(&segments) {
             assert_eq!((hash(&task.delta), task.attempt), (segment.delta_hash, 3));
         }
@@ -150,7 +150,7 @@ fn a_training_round_gives_the_bits_of_the_recomputation() {
         let created = created.map(|(weights, momentum)| sha256(&[&weights.hash(), &momentum.hash()]).to_vec());
         assert_eq!(replayed.remade, created);
         assert_eq!(replayed.validation_total as usize, data.validation.len());
-        let right = |model: &Weights| correct(&context.spec, model, &data.validation, &mut unpaced).unwrap();
+        let right = |model: &Weights| correct(&context.spec, model, &data.validation, &mut unthrottled).unwrap();
         assert_eq!((replayed.first_correct, replayed.last_correct), (right(&theta), right(&theta1)));
 
         let open = OpenTask { job: wire.job.clone(), segment: 2, round: 0, virtual_worker: 2 };

@@ -1,9 +1,6 @@
-//! Trains the digits job from start to end in this process, for several seeds, and says what it cost: how the shipped
-//! defaults in `deploy/examples` were chosen, and how to judge others.
+//! Trains the digits job in-process for several seeds and reports its accuracy and cost. The defaults in `deploy/examples` were chosen with this program, which can also evaluate other settings.
 //!
-//! `cargo run --release -p matrixai-training --example digits -- [key=value …]`, with the spec's field names as keys,
-//! `hidden=96,48`, and `seeds=N` from `first=M`; `model=FILE` writes the last model as safetensors. CPU time is Linux'
-//! account of this thread; elsewhere it shows as 0.
+//! Run `cargo run --release -p matrixai-training --example digits -- [key=value …]`. The keys are the spec's field names, `hidden=96,48`, `seeds=N` (starting at `first=M`), and `model=FILE`, which writes the last model as safetensors. CPU time is that of this thread on Linux, and is shown as 0 elsewhere.
 
 use std::error::Error;
 use std::io::{Write, stdout};
@@ -15,7 +12,7 @@ use matrixai_protocol::spec::{Model, TrainingSpec};
 use matrixai_training::Context;
 use matrixai_training::dataset::Dataset;
 use matrixai_training::model::correct;
-use matrixai_training::pace::unpaced;
+use matrixai_training::throttle::unthrottled;
 use matrixai_training::reduce::{Reducer, initial};
 use matrixai_training::segment::run_segment;
 use matrixai_training::weights::{Weights, to_safetensors};
@@ -63,7 +60,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The main job of `matrixai up`.
+/// Returns the spec of the main job of `matrixai up`.
 fn defaults(data: &[u8]) -> TrainingSpec {
     TrainingSpec {
         dataset: sha256(&[data]),
@@ -113,14 +110,13 @@ fn set(spec: &mut TrainingSpec, key: &str, value: &str) -> Result<(), Box<dyn Er
 }
 
 struct Run {
-    /// On the validation rows, of checkpoints 0 to R.
+    /// The validation accuracy of checkpoints 0 to R.
     accuracy: Vec<f64>,
     weights: Weights,
     cost: Cost,
 }
 
-/// What the machine was charged. The kernel counts CPU time by ticks, too coarse for a single task, so those are wall
-/// time.
+/// The time that the run took. Individual tasks use wall time, because the kernel's CPU time accounting is too coarse for them.
 #[derive(Default)]
 struct Cost {
     tasks: Vec<Duration>,
@@ -151,13 +147,13 @@ fn train(ctx: &Context, data: &Dataset) -> Result<Run, Box<dyn Error>> {
     let spec = &ctx.spec;
     let (mut theta, mut momentum) = initial(ctx);
     let share = |right: u32| f64::from(right) / data.validation.len() as f64;
-    let mut accuracy = vec![share(correct(spec, &theta, &data.validation, &mut unpaced)?)];
+    let mut accuracy = vec![share(correct(spec, &theta, &data.validation, &mut unthrottled)?)];
     let mut cost = Cost::default();
     for round in 0..spec.rounds {
         let mut deltas = Vec::new();
         for v in 0..spec.virtual_workers {
             let (start, before) = (Instant::now(), cpu());
-            deltas.push(run_segment(ctx, data, &theta, round, v, &mut unpaced)?.delta);
+            deltas.push(run_segment(ctx, data, &theta, round, v, &mut unthrottled)?.delta);
             cost.tasks.push(start.elapsed());
             cost.tasks_cpu += cpu() - before;
         }
@@ -169,12 +165,12 @@ fn train(ctx: &Context, data: &Dataset) -> Result<Run, Box<dyn Error>> {
         (theta, momentum) = reducer.finish(&theta, &momentum)?;
         let _name = (theta.hash(), momentum.hash());
         cost.reduces.push(start.elapsed());
-        accuracy.push(share(correct(spec, &theta, &data.validation, &mut unpaced)?));
+        accuracy.push(share(correct(spec, &theta, &data.validation, &mut unthrottled)?));
     }
     Ok(Run { accuracy, weights: theta, cost })
 }
 
-/// CPU time of this thread.
+/// Returns the CPU time of this thread.
 fn cpu() -> Duration {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     let ns = text.split(' ').next().and_then(|ns| ns.parse().ok());

@@ -1,5 +1,4 @@
-//! First weights `gmm-he-v1`: a mixture of two normal distributions with He's variance (protocol.md §2.1), drawn from the
-//! job's sigma so that nobody can choose or reuse them.
+//! The weight initialisation `gmm-he-v1`: a mixture of two normal distributions with He's variance (protocol.md §2.1). It is seeded with the job's sigma, so that nobody can choose or reuse the weights.
 
 use matrixai_protocol::philox::Draw;
 
@@ -7,30 +6,28 @@ use crate::Context;
 use crate::math::detlog;
 use crate::weights::Weights;
 
-/// C_0: per layer w ~ ½N(+μ, s²) + ½N(-μ, s²) with s = √(2 / (5 · inputs)) and μ = 2s, so E w² = 2 / inputs; biases +0.
-/// One 32-bit word makes one weight, in declared order.
+/// Returns the initial weights C_0. In each layer, w ~ ½N(+μ, s²) + ½N(-μ, s²) with s = √(2 / (5 · inputs)) and μ = 2s, so that E w² = 2 / inputs. Biases are +0. Each weight uses one 32-bit random word, in canonical order.
 #[must_use]
 pub fn weights(ctx: &Context) -> Weights {
     let mut numbers = Vec::with_capacity(ctx.spec.parameters() as usize);
     for (layer, (inputs, outputs)) in ctx.spec.layer_dims().into_iter().enumerate() {
-        let mut draw = ctx.init_draw(layer);
+        let mut rng = ctx.init_rng(layer);
         let s = (2.0 / (5.0 * inputs as f32)).sqrt();
-        numbers.extend((0..inputs * outputs).map(|_| mixture(&mut draw, s)));
+        numbers.extend((0..inputs * outputs).map(|_| mixture(&mut rng, s)));
         numbers.extend((0..outputs).map(|_| 0.0));
     }
     Weights::new(numbers)
 }
 
-/// A weight of ½N(+2s, s²) + ½N(−2s, s²), whose mean square is 5s², from one word of the stream.
-pub fn mixture(draw: &mut Draw, s: f32) -> f32 {
-    let word = draw.next_u32();
-    // The lowest bit chooses the component, the other 31 the place in it.
+/// Samples a weight from ½N(+2s, s²) + ½N(−2s, s²), whose mean square is 5s², using one random word.
+pub fn mixture(rng: &mut Draw, s: f32) -> f32 {
+    let word = rng.next_u32();
+    // The lowest bit chooses the component, and the other 31 bits choose the quantile within it.
     let mu = if word & 1 == 0 { 2.0 * s } else { -(2.0 * s) };
     mu + s * normal(word >> 1)
 }
 
-/// Standard normal quantile at (2n + 1) / 2^32 for a 31-bit `n`: Wichura's PPND7 (Algorithm AS 241, 1988), seven
-/// digits. The two ends reach ±6.2, where √-ln p is 4.7, so the algorithm's far branch (above 5) is never needed.
+/// Returns the standard normal quantile at (2n + 1) / 2^32 for a 31-bit `n`, to seven digits, using Wichura's PPND7 (Algorithm AS 241, 1988). The extremes are ±6.2, where √-ln p is 4.7, so the algorithm's far-tail branch (above 5) is never needed.
 #[allow(clippy::excessive_precision)] // the constants as published
 fn normal(n: u32) -> f32 {
     const UNIT: f32 = 1.0 / 4_294_967_296.0;
@@ -38,27 +35,27 @@ fn normal(n: u32) -> f32 {
     let q = (odd - (1 << 31)) as f32 * UNIT;
     if q.abs() <= 0.425 {
         let r = 0.180_625 - q * q;
-        let mut above = 59.109_374_720_f32;
-        above = above * r + 159.291_132_02;
-        above = above * r + 50.434_271_938;
-        above = above * r + 3.387_132_717_9;
-        let mut below = 67.187_563_600_f32;
-        below = below * r + 78.757_757_664;
-        below = below * r + 17.895_169_469;
-        below = below * r + 1.0;
-        return q * above / below;
+        let mut numerator = 59.109_374_720_f32;
+        numerator = numerator * r + 159.291_132_02;
+        numerator = numerator * r + 50.434_271_938;
+        numerator = numerator * r + 3.387_132_717_9;
+        let mut denominator = 67.187_563_600_f32;
+        denominator = denominator * r + 78.757_757_664;
+        denominator = denominator * r + 17.895_169_469;
+        denominator = denominator * r + 1.0;
+        return q * numerator / denominator;
     }
-    // The distance to the nearer end, taken in integers: 1 - p in f32 would lose the tail.
+    // The distance to the nearer end is computed in integers, because 1 - p in f32 would lose the tail.
     let tail = odd.min((1 << 32) - odd) as f32 * UNIT;
     let r = (-detlog(tail)).sqrt() - 1.6;
-    let mut above = 0.170_238_211_03_f32;
-    above = above * r + 1.306_728_481_6;
-    above = above * r + 2.756_815_390_0;
-    above = above * r + 1.423_437_277_7;
-    let mut below = 0.120_211_329_75_f32;
-    below = below * r + 0.737_001_642_50;
-    below = below * r + 1.0;
-    let z = above / below;
+    let mut numerator = 0.170_238_211_03_f32;
+    numerator = numerator * r + 1.306_728_481_6;
+    numerator = numerator * r + 2.756_815_390_0;
+    numerator = numerator * r + 1.423_437_277_7;
+    let mut denominator = 0.120_211_329_75_f32;
+    denominator = denominator * r + 0.737_001_642_50;
+    denominator = denominator * r + 1.0;
+    let z = numerator / denominator;
     if q < 0.0 { -z } else { z }
 }
 
@@ -67,7 +64,7 @@ mod tests {
     use super::*;
     use matrixai_protocol::spec::{Model, TrainingSpec};
 
-    /// Φ by its power series near the middle and a continued fraction in the tails, f64.
+    /// Computes Φ in f64, with a power series near the centre and a continued fraction in the tails.
     fn phi(x: f64) -> f64 {
         let density = (-x * x / 2.0).exp() / (2.0 * std::f64::consts::PI).sqrt();
         if x.abs() < 3.0 {
@@ -84,7 +81,7 @@ mod tests {
 
     #[test]
     fn quantiles_are_the_normal_ones() {
-        // Dense in the middle, then both ends down to the last value.
+        // The samples are dense in the centre and cover both tails down to the last value.
         let middle = (0..1 << 14).map(|i: u32| i << 17 | 0x1_2345);
         let ends = (0..3000).flat_map(|i| [i * i, (1 << 31) - 1 - i * i]);
         for n in middle.chain(ends) {
@@ -123,14 +120,14 @@ mod tests {
         Context { spec, job: [byte; 20], beacon: [0; 32] }
     }
 
-    /// p-value of the Kolmogorov–Smirnov statistic `d` of `n` samples, by the asymptotic series.
+    /// Returns the p-value of the Kolmogorov–Smirnov statistic `d` for `n` samples, using the asymptotic series.
     fn kolmogorov(d: f64, n: f64) -> f64 {
         let x = (n.sqrt() + 0.12 + 0.11 / n.sqrt()) * d;
         let term = |k: i32| f64::from(k % 2 * 2 - 1) * (-2.0 * f64::from(k * k) * x * x).exp();
         (2.0 * (1..50).map(term).sum::<f64>()).clamp(0.0, 1.0)
     }
 
-    /// Condition V3 of protocol.md §2.5 for one layer: distribution and second moment.
+    /// Checks condition V3 of protocol.md §2.5 for one layer: its distribution and second moment.
     fn check_layer(weights: &[f32], inputs: f64) {
         let s = (2.0 / (5.0 * inputs)).sqrt();
         let mixture = |x: f64| 0.5 * phi((x - 2.0 * s) / s) + 0.5 * phi((x + 2.0 * s) / s);
@@ -161,13 +158,13 @@ mod tests {
                 assert!(numbers[biases].iter().all(|b| b.to_bits() == 0));
             }
         }
-        // A million samples leave no room for a mere likeness.
+        // A million samples would expose a distribution that is merely similar.
         let big = weights(&context(1000, vec![1000], 9));
         check_layer(&big.as_slice()[..1_000_000], 1000.0);
     }
 
     #[test]
-    fn first_weights_depend_on_job_beacon_and_seed() {
+    fn initial_weights_depend_on_job_beacon_and_seed() {
         let base = context(8, vec![8], 1);
         let mut others = vec![base.clone(); 3];
         others[0].job[0] ^= 1;

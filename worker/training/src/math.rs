@@ -1,9 +1,6 @@
-//! DT32-v1: the arithmetic in which a training's bits don't depend on the machine (protocol.md §2.3).
+//! DT32-v1, the arithmetic that makes training bit-identical on every machine (protocol.md §2.3).
 //!
-//! Everything is f32, rounded to nearest even after each single `+ - * /` or square root. Nothing is fused, nothing is
-//! flushed to zero, every reduction is one chain in ascending order, and no function comes from a C library. Rust
-//! contracts no `a * b + c` and reorders no float, so this plain code *is* the definition; the vectoriser may only
-//! put different outputs side by side.
+//! All values are f32, rounded to nearest even after each `+ - * /` or square root. Nothing is fused or flushed to zero, every reduction is a sequential sum in ascending order, and no function comes from a C library. Rust neither contracts `a * b + c` nor reorders float operations, so this plain code *is* the definition. The vectoriser may only compute different outputs in parallel.
 
 mod gemm;
 
@@ -11,12 +8,10 @@ use std::f32::consts::{FRAC_1_SQRT_2, LOG2_E};
 
 pub(crate) use gemm::{Matrix, Scratch, gemm};
 
-/// Adding and subtracting 1.5 · 2^23 rounds an f32 of magnitude below 2^22 to the nearest even integer.
-/// `round_ties_even` says the same, but is a call per element on processors without SSE 4.1.
+/// Adding and subtracting 1.5 · 2^23 rounds an f32 of magnitude below 2^22 to the nearest integer, with ties to even. `round_ties_even` does the same, but costs a call per element on CPUs without SSE 4.1.
 const ROUNDER: f32 = 12_582_912.0;
 
-/// e^x by the fixed polynomial of protocol.md §2.3, at most 0.97 ulp off. `x` is clamped to [-87, 88], where the result
-/// is a normal number; NaN stays NaN.
+/// Returns e^x using the fixed polynomial of protocol.md §2.3, with an error of at most 0.97 ulp. `x` is clamped to [-87, 88], where the result is a normal number. NaN is propagated.
 #[inline(always)]
 #[must_use]
 #[allow(clippy::excessive_precision)] // the constants as published
@@ -39,14 +34,13 @@ pub fn detexp(x: f32) -> f32 {
     y * power_of_two(k)
 }
 
-/// 2^k for an integral `k` in [-126, 127], made of exponent bits: exact, as is the product with it.
+/// Returns 2^k for an integral `k` in [-126, 127]. It is built from exponent bits, so it and multiplications by it are exact.
 #[inline(always)]
 fn power_of_two(k: f32) -> f32 {
     f32::from_bits((((k as i32) + 127) << 23) as u32)
 }
 
-/// Natural logarithm of a normal `x > 0`, about 1 ulp off. The initialisation needs it for the tails of the normal
-/// distribution; it is Cephes' `logf` spelled in single operations.
+/// Returns the natural logarithm of a normal `x > 0`, with an error of about 1 ulp. Weight initialisation needs it for the tails of the normal distribution. It is Cephes' `logf` written out in single operations.
 #[must_use]
 #[allow(clippy::excessive_precision)] // the constants as published
 pub fn detlog(x: f32) -> f32 {
@@ -76,8 +70,7 @@ pub fn detlog(x: f32) -> f32 {
     (m + y) + 0.693_359_375 * e
 }
 
-/// Makes a row of logits the softmax probabilities, in place: subtract the largest, [`detexp`], divide by the sum
-/// (one chain, ascending).
+/// Applies softmax to a row of logits in place: it subtracts the maximum, applies [`detexp`] and divides by the sequential sum.
 pub(crate) fn softmax(row: &mut [f32]) {
     let mut top = f32::NEG_INFINITY;
     for &z in row.iter() {
@@ -97,7 +90,7 @@ pub(crate) fn softmax(row: &mut [f32]) {
     }
 }
 
-/// Index of the largest entry, the first of equals; 0 for a row of NaN.
+/// Returns the index of the first largest element, or 0 for a row of NaNs.
 pub(crate) fn argmax(row: &[f32]) -> usize {
     let mut best = 0;
     for (i, &z) in row.iter().enumerate() {
@@ -108,7 +101,7 @@ pub(crate) fn argmax(row: &[f32]) -> usize {
     best
 }
 
-/// Adds each column of `rows` (row-major, `sums.len()` wide) to `sums`, rows ascending: a chain per column.
+/// Writes the sum of each column of `rows` (row-major, `sums.len()` wide) to `sums`, adding the rows in ascending order.
 pub(crate) fn column_sums(rows: &[f32], sums: &mut [f32]) {
     sums.fill(0.0);
     for row in rows.chunks_exact(sums.len()) {
@@ -118,7 +111,7 @@ pub(crate) fn column_sums(rows: &[f32], sums: &mut [f32]) {
     }
 }
 
-/// As [`column_sums`], of the squares.
+/// Works like [`column_sums`], but sums the squares.
 pub(crate) fn column_square_sums(rows: &[f32], sums: &mut [f32]) {
     sums.fill(0.0);
     for row in rows.chunks_exact(sums.len()) {
@@ -128,12 +121,12 @@ pub(crate) fn column_square_sums(rows: &[f32], sums: &mut [f32]) {
     }
 }
 
-/// A fraction in millionths as f32: one conversion and one division.
+/// Converts a value in millionths to f32, with one conversion and one division.
 pub(crate) fn millionths(value: u32) -> f32 {
     value as f32 / 1_000_000.0
 }
 
-/// `to` ([columns][rows]) becomes the transpose of `from` ([rows][columns]).
+/// Writes the transpose of `from` (`[rows][columns]`) to `to` (`[columns][rows]`).
 pub(crate) fn transpose(from: &[f32], columns: usize, to: &mut [f32]) {
     /// Blocks of 16 by 16 keep both sides within a few cache lines.
     const BLOCK: usize = 16;

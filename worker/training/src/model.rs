@@ -1,51 +1,48 @@
-//! The multi-layer perceptron: ReLU between layers, at the end softmax cross-entropy for classes or the squared error for
-//! values; forward, backward, accuracy.
+//! The MLP (multilayer perceptron) with its forward pass, backward pass and accuracy. It has ReLU between layers, and uses softmax cross-entropy for classification or squared error for regression.
 //!
-//! While it works, a layer's weights lie as `[in][out]`, so that the register tiles of the product run along outputs;
-//! in the declared order outside they lie as `[out][in]`. The order in which any one sum is taken doesn't depend on
-//! that: it is ascending in the summed index (inputs forward, outputs backward, rows for gradients).
+//! During computation a layer's weights are stored as `[in][out]`, so that the product's register tiles run along the outputs. The canonical external order is `[out][in]`. The layout does not affect the order of any sum, which always ascends in the summed index (inputs in the forward pass, outputs in the backward pass, and rows for gradients).
 
 use matrixai_protocol::spec::TrainingSpec;
 
 use crate::dataset::{Labels, Rows};
 use crate::math::{Matrix, Scratch, argmax, column_square_sums, column_sums, gemm, softmax, transpose};
-use crate::pace::{Meter, Pace, Stopped, unpaced};
+use crate::throttle::{Meter, ThrottleFn, Stopped, unthrottled};
 use crate::weights::Weights;
 
-/// Rows that an accuracy pass takes through the net at a time.
+/// The number of rows per forward pass during evaluation.
 const ACCURACY_ROWS: usize = 64;
 
-/// One layer's numbers, of weights, gradients or momenta alike.
+/// One layer's values, which may be weights, gradients or momenta.
 #[derive(Clone, Debug)]
 pub(crate) struct Layer {
     pub(crate) inputs: usize,
     pub(crate) outputs: usize,
-    /// `[in][out]`.
+    /// The weight matrix as `[in][out]`.
     pub(crate) weights: Vec<f32>,
     pub(crate) bias: Vec<f32>,
 }
 
-/// All layers in working form.
+/// All layers of an MLP in the internal layout.
 #[derive(Clone, Debug)]
 pub(crate) struct Net {
     pub(crate) layers: Vec<Layer>,
 }
 
-/// What a pass leaves behind for the pass back, and buffers that live as long.
+/// The activations saved for the backward pass, and reusable scratch buffers.
 #[derive(Debug, Default)]
 pub(crate) struct Workspace {
-    /// Outputs of each layer, `[row][out]`: after ReLU, and the last layer's logits (then probabilities).
+    /// The outputs of each layer as `[row][out]`: activations after ReLU, and for the last layer the logits (later the probabilities).
     outputs: Vec<Vec<f32>>,
-    /// Gradient by a layer's sums, `[row][out]`.
-    slopes: Vec<f32>,
-    /// Its transpose, and the transposed gradient by the layer's inputs.
-    slopes_turned: Vec<f32>,
-    inputs_turned: Vec<f32>,
+    /// The gradient with respect to a layer's pre-activations, as `[row][out]`.
+    output_gradients: Vec<f32>,
+    /// The transpose of `output_gradients`. The next field holds the transposed gradient with respect to the layer's inputs.
+    output_gradients_transposed: Vec<f32>,
+    input_gradients_transposed: Vec<f32>,
     scratch: Scratch,
 }
 
 impl Net {
-    /// All +0.
+    /// Returns a network whose values are all +0.
     pub(crate) fn zeros(spec: &TrainingSpec) -> Self {
         let layer = |(inputs, outputs)| {
             let (inputs, outputs) = (inputs as usize, outputs as usize);
@@ -54,7 +51,7 @@ impl Net {
         Self { layers: spec.layer_dims().into_iter().map(layer).collect() }
     }
 
-    /// Working form of weights of the spec's shape.
+    /// Converts weights of the spec's shape into the internal layout.
     pub(crate) fn from_weights(spec: &TrainingSpec, weights: &Weights) -> Self {
         assert_eq!(weights.len() as u64, spec.parameters(), "weights fit the spec");
         let mut net = Self::zeros(spec);
@@ -69,7 +66,7 @@ impl Net {
         net
     }
 
-    /// Declared order again.
+    /// Converts the values back into canonical order.
     pub(crate) fn to_weights(&self) -> Weights {
         let count = self.layers.iter().map(|layer| layer.weights.len() + layer.outputs).sum();
         let mut numbers = vec![0.0; count];
@@ -83,17 +80,17 @@ impl Net {
         Weights::new(numbers)
     }
 
-    /// Takes `rows` (row-major features) through the net; the logits are then in `space.logits()`.
-    pub(crate) fn forward(&self, rows: &[f32], space: &mut Workspace, meter: &mut Meter<'_>) -> Result<(), Stopped> {
-        space.outputs.resize_with(self.layers.len(), Vec::new);
+    /// Runs the forward pass on row-major features. The logits are then available from `workspace.logits()`.
+    pub(crate) fn forward(&self, rows: &[f32], workspace: &mut Workspace, meter: &mut Meter<'_>) -> Result<(), Stopped> {
+        workspace.outputs.resize_with(self.layers.len(), Vec::new);
         let last = self.layers.len() - 1;
         for (l, layer) in self.layers.iter().enumerate() {
-            let (before, after) = space.outputs.split_at_mut(l);
+            let (before, after) = workspace.outputs.split_at_mut(l);
             let inputs = before.last().map_or(rows, Vec::as_slice);
             let outputs = &mut after[0];
             outputs.resize(inputs.len() / layer.inputs * layer.outputs, 0.0);
             let x = Matrix::new(inputs, layer.inputs);
-            gemm(x, &layer.weights, layer.outputs, outputs, &mut space.scratch, meter)?;
+            gemm(x, &layer.weights, layer.outputs, outputs, &mut workspace.scratch, meter)?;
             add_bias(outputs, &layer.bias);
             if l < last {
                 relu(outputs);
@@ -102,41 +99,39 @@ impl Net {
         Ok(())
     }
 
-    /// After `forward` on the same `rows`: fills `gradients` with those of the mean loss for `labels`.
+    /// Runs the backward pass after `forward` on the same `rows`, and fills `gradients` with the gradients of the mean loss for `labels`.
     pub(crate) fn backward(
         &self,
         rows: &[f32],
         labels: &Labels,
-        space: &mut Workspace,
+        workspace: &mut Workspace,
         gradients: &mut Net,
         meter: &mut Meter<'_>,
     ) -> Result<(), Stopped> {
-        let Workspace { outputs, slopes, slopes_turned, inputs_turned, scratch } = space;
-        loss_slopes(outputs.last_mut().expect("a net has layers"), labels, slopes);
+        let Workspace { outputs, output_gradients, output_gradients_transposed, input_gradients_transposed, scratch } = workspace;
+        loss_gradients(outputs.last_mut().expect("a net has layers"), labels, output_gradients);
         for (l, layer) in self.layers.iter().enumerate().rev() {
             let inputs = if l == 0 { rows } else { &outputs[l - 1] };
             let gradient = &mut gradients.layers[l];
             let x = Matrix::new(inputs, layer.inputs).transposed();
-            gemm(x, slopes, layer.outputs, &mut gradient.weights, scratch, meter)?;
-            column_sums(slopes, &mut gradient.bias);
+            gemm(x, output_gradients, layer.outputs, &mut gradient.weights, scratch, meter)?;
+            column_sums(output_gradients, &mut gradient.bias);
             if l > 0 {
-                // Transposed as a whole, [in][row] = [in][out] · [out][row]: turning the slopes twice is cheaper than
-                // turning the weights at every step.
-                slopes_turned.resize(slopes.len(), 0.0);
-                transpose(slopes, layer.outputs, slopes_turned);
-                inputs_turned.resize(inputs.len(), 0.0);
+                // The product is computed transposed, [in][row] = [in][out] · [out][row], because transposing the gradients twice is cheaper than transposing the weights in every step.
+                output_gradients_transposed.resize(output_gradients.len(), 0.0);
+                transpose(output_gradients, layer.outputs, output_gradients_transposed);
+                input_gradients_transposed.resize(inputs.len(), 0.0);
                 let w = Matrix::new(&layer.weights, layer.outputs);
-                gemm(w, slopes_turned, labels.len(), inputs_turned, scratch, meter)?;
-                slopes.resize(inputs.len(), 0.0);
-                transpose(inputs_turned, labels.len(), slopes);
-                mask(slopes, inputs);
+                gemm(w, output_gradients_transposed, labels.len(), input_gradients_transposed, scratch, meter)?;
+                output_gradients.resize(inputs.len(), 0.0);
+                transpose(input_gradients_transposed, labels.len(), output_gradients);
+                relu_backward(output_gradients, inputs);
             }
         }
         Ok(())
     }
 
-    /// Σ of the squares of all numbers: a chain over inputs for each output, these sums chained over outputs, layers
-    /// ascending, a layer's biases after its weights.
+    /// Returns the sum of the squares of all values. Each output's weights are summed over the inputs, and those sums are added in order of layer and output, with a layer's biases after its weights.
     pub(crate) fn square_sum(&self, sums: &mut Vec<f32>) -> f32 {
         let mut total = 0.0;
         for layer in &self.layers {
@@ -152,7 +147,7 @@ impl Net {
         total
     }
 
-    /// Every number with its counterparts in two nets of the same shape.
+    /// Calls `f` on each tensor together with the corresponding tensors of two networks of the same shape.
     pub(crate) fn update_with(&mut self, a: &mut Net, b: &Net, mut f: impl FnMut(&mut [f32], &mut [f32], &[f32])) {
         for ((mine, a), b) in self.layers.iter_mut().zip(&mut a.layers).zip(&b.layers) {
             f(&mut mine.weights, &mut a.weights, &b.weights);
@@ -162,7 +157,7 @@ impl Net {
 }
 
 impl Workspace {
-    /// The last layer's outputs, `[row][class]`.
+    /// Returns the last layer's outputs as `[row][class]`.
     pub(crate) fn logits(&self) -> &[f32] {
         self.outputs.last().map_or(&[], Vec::as_slice)
     }
@@ -176,23 +171,22 @@ fn add_bias(outputs: &mut [f32], bias: &[f32]) {
     }
 }
 
-/// NaN passes, so that a diverged net cannot look healthy.
+/// Applies ReLU. NaN is propagated, so that a diverged network cannot look healthy.
 fn relu(outputs: &mut [f32]) {
     for z in outputs {
         *z = if *z < 0.0 { 0.0 } else { *z };
     }
 }
 
-/// No slope where the ReLU gave no output.
-fn mask(slopes: &mut [f32], activations: &[f32]) {
-    for (slope, &a) in slopes.iter_mut().zip(activations) {
-        *slope = if a > 0.0 { *slope } else { 0.0 };
+/// The backward pass of ReLU, which zeroes the gradient wherever the activation is not positive.
+fn relu_backward(output_gradients: &mut [f32], activations: &[f32]) {
+    for (gradient, &a) in output_gradients.iter_mut().zip(activations) {
+        *gradient = if a > 0.0 { *gradient } else { 0.0 };
     }
 }
 
-/// Gradient of the mean loss by the last layer's outputs: for classes that of the cross-entropy, (p - 1 at the label) / rows;
-/// for values that of half the squared error of each output, (z - value) / rows. Changes the outputs on the way.
-fn loss_slopes(logits: &mut [f32], labels: &Labels, slopes: &mut Vec<f32>) {
+/// Computes the gradient of the mean loss with respect to the last layer's outputs, overwriting `logits`. For cross-entropy it is (p - one-hot label) / rows, and for half the squared error of each output it is (z - value) / rows.
+fn loss_gradients(logits: &mut [f32], labels: &Labels, output_gradients: &mut Vec<f32>) {
     let outputs = logits.len() / labels.len();
     let rows = labels.len() as f32;
     match labels {
@@ -210,30 +204,29 @@ fn loss_slopes(logits: &mut [f32], labels: &Labels, slopes: &mut Vec<f32>) {
             }
         }
     }
-    slopes.clear();
-    slopes.extend(logits.iter().map(|&d| d / rows));
+    output_gradients.clear();
+    output_gradients.extend(logits.iter().map(|&d| d / rows));
 }
 
-/// How many of `rows` the model labels rightly. Of values no answer is right or wrong: there it is as large a part of the
-/// rows, rounded down, as the part of the labels' variance that the answers explain.
+/// Returns the number of `rows` that the model classifies correctly. For a regression, it returns the number of rows times the fraction of the labels' variance that is explained (R²), rounded down.
 ///
 /// # Errors
-/// The pace function refused.
+/// Returns `Stopped` if the throttle cancels the computation.
 ///
 /// # Panics
-/// The weights are not of the spec's length.
-pub fn correct(spec: &TrainingSpec, weights: &Weights, rows: &Rows, pace: &mut Pace<'_>) -> Result<u32, Stopped> {
+/// Panics if the weights do not have the spec's length.
+pub fn correct(spec: &TrainingSpec, weights: &Weights, rows: &Rows, throttle: &mut ThrottleFn<'_>) -> Result<u32, Stopped> {
     match rows.labels() {
         Labels::Classes(of) => {
-            let mut right = 0;
-            outputs(spec, weights, rows, pace, |row, logits| {
-                right += u32::from(argmax(logits) == usize::from(of[row]))
+            let mut hits = 0;
+            outputs(spec, weights, rows, throttle, |row, logits| {
+                hits += u32::from(argmax(logits) == usize::from(of[row]))
             })?;
-            Ok(right)
+            Ok(hits)
         }
         Labels::Values(values) => {
             let mut errors = Sum::default();
-            outputs(spec, weights, rows, pace, |row, heads| {
+            outputs(spec, weights, rows, throttle, |row, heads| {
                 let error = mean(heads) - values[row];
                 errors.add(error * error);
             })?;
@@ -242,34 +235,34 @@ pub fn correct(spec: &TrainingSpec, weights: &Weights, rows: &Rows, pace: &mut P
     }
 }
 
-/// The last layer's outputs for row-major features, row after row: logits of the classes, or both answers of a regression.
+/// Returns the last layer's outputs for row-major features, row by row: the class logits, or both outputs of a regression.
 ///
 /// # Panics
-/// The weights are not of the spec's length, or the features no whole rows.
+/// Panics if the weights do not have the spec's length or the features are not whole rows.
 #[must_use]
-pub fn answers(spec: &TrainingSpec, weights: &Weights, features: Vec<f32>) -> Vec<f32> {
+pub fn predict(spec: &TrainingSpec, weights: &Weights, features: Vec<f32>) -> Vec<f32> {
     let rows = Rows::new(features, Labels::default(), spec.features as usize);
     let mut all = Vec::with_capacity(rows.len() * spec.classes as usize);
-    let done = outputs(spec, weights, &rows, &mut unpaced, |_, outputs| all.extend_from_slice(outputs));
-    assert_eq!(done, Ok(()), "nobody stops it");
+    let done = outputs(spec, weights, &rows, &mut unthrottled, |_, outputs| all.extend_from_slice(outputs));
+    assert_eq!(done, Ok(()), "an unthrottled computation cannot be cancelled");
     all
 }
 
-/// Takes all rows through the net and hands over what each comes to.
+/// Runs the forward pass on all rows and calls `on_row` with each row's outputs.
 fn outputs(
     spec: &TrainingSpec,
     weights: &Weights,
     rows: &Rows,
-    pace: &mut Pace<'_>,
-    mut take: impl FnMut(usize, &[f32]),
+    throttle: &mut ThrottleFn<'_>,
+    mut on_row: impl FnMut(usize, &[f32]),
 ) -> Result<(), Stopped> {
     let net = Net::from_weights(spec, weights);
-    let mut meter = Meter::new(pace);
-    let mut space = Workspace::default();
+    let mut meter = Meter::new(throttle);
+    let mut workspace = Workspace::default();
     for from in (0..rows.len()).step_by(ACCURACY_ROWS) {
         let to = rows.len().min(from + ACCURACY_ROWS);
-        net.forward(rows.block(from, to), &mut space, &mut meter)?;
-        (from..to).zip(space.logits().chunks_exact(spec.classes as usize)).for_each(|(row, logits)| take(row, logits));
+        net.forward(rows.block(from, to), &mut workspace, &mut meter)?;
+        (from..to).zip(workspace.logits().chunks_exact(spec.classes as usize)).for_each(|(row, logits)| on_row(row, logits));
     }
     Ok(())
 }
@@ -282,8 +275,7 @@ fn mean(numbers: &[f32]) -> f32 {
     sum / numbers.len() as f32
 }
 
-/// A sum of many numbers in a fixed order: chains of [`ACCURACY_ROWS`], and one over what they come to, so that it does not
-/// stop growing where a single chain of f32 would.
+/// A two-level sum in a fixed order: blocks of [`ACCURACY_ROWS`] terms are summed first, then the block sums. Unlike a single f32 accumulator, it does not stop growing.
 #[derive(Debug, Default)]
 struct Sum {
     closed: f32,
@@ -305,14 +297,14 @@ impl Sum {
     }
 }
 
-/// Rows times 1 - errors / squared distances of the values from their mean, between none and all.
+/// Returns the number of rows times R² = 1 - errors / (sum of squared deviations from the mean), clamped to between zero and all rows.
 fn explained(errors: f32, values: &[f32]) -> u32 {
     let (mut sum, mut spread) = (Sum::default(), Sum::default());
     values.iter().for_each(|&value| sum.add(value));
-    let middle = sum.total() / values.len() as f32;
-    values.iter().for_each(|&value| spread.add((value - middle) * (value - middle)));
+    let average = sum.total() / values.len() as f32;
+    values.iter().for_each(|&value| spread.add((value - average) * (value - average)));
     let share = 1.0 - errors / spread.total();
-    // NaN, from a net that diverged or values without spread, is none.
+    // NaN, from a diverged network or constant labels, counts as zero.
     if share > 0.0 { (share * values.len() as f32) as u32 } else { 0 }
 }
 

@@ -1,7 +1,6 @@
-//! From all deltas of a round to the next checkpoint: the outer Nesterov step of protocol.md §5.2.
+//! Turns a round's deltas into the next checkpoint with DiLoCo's outer optimiser, Nesterov momentum (protocol.md §5.2).
 //!
-//! Every member does this for itself with all V deltas in order, and reports the hash; so it must be cheap, and its
-//! bits must not depend on who computed which delta.
+//! Every member computes this independently from all V deltas in order, and reports the resulting hash. It must therefore be cheap, and its result must not depend on which machine computed which delta.
 
 use matrixai_protocol::spec::TrainingSpec;
 use thiserror::Error;
@@ -10,7 +9,7 @@ use crate::math::millionths;
 use crate::weights::Weights;
 use crate::{Context, init};
 
-/// Deltas that make no checkpoint.
+/// The reason why a round's deltas do not yield a checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ReduceError {
     #[error("{found} deltas for {expected} virtual workers")]
@@ -23,13 +22,13 @@ pub enum ReduceError {
     Overflow,
 }
 
-/// Checkpoint 0: the first weights, and an outer momentum of zeros.
+/// Returns checkpoint 0: the initial weights and a zero outer momentum.
 #[must_use]
 pub fn initial(ctx: &Context) -> (Weights, Weights) {
     (init::weights(ctx), Weights::zeros(&ctx.spec))
 }
 
-/// Sums deltas one at a time, in order of their virtual workers, so that they need not all be in memory.
+/// Sums deltas one at a time, in the order of their virtual workers, so that they need not all be in memory.
 #[derive(Debug)]
 pub struct Reducer<'a> {
     spec: &'a TrainingSpec,
@@ -46,7 +45,7 @@ impl<'a> Reducer<'a> {
     /// Adds the delta of the next virtual worker.
     ///
     /// # Errors
-    /// One too many, of the wrong length, or not finite.
+    /// Fails if all deltas have already been added, or if this one has the wrong length or is not finite.
     pub fn add(&mut self, delta: &Weights) -> Result<(), ReduceError> {
         let v = self.added;
         if v == self.spec.virtual_workers {
@@ -66,14 +65,13 @@ impl<'a> Reducer<'a> {
         Ok(())
     }
 
-    /// The next checkpoint and outer momentum. All virtual workers take equally many steps of one batch size, so their
-    /// weights n_v are equal and the mean is the sum over V.
+    /// Returns the next checkpoint and outer momentum. All virtual workers take the same number of steps with the same batch size, so their weights n_v are equal and the mean is the sum divided by V.
     ///
     /// # Errors
-    /// Deltas are missing, or the result is not finite.
+    /// Fails if deltas are missing or the result is not finite.
     ///
     /// # Panics
-    /// `theta` or `momentum` is not of the spec's length.
+    /// Panics if `theta` or `momentum` does not have the spec's length.
     pub fn finish(self, theta: &Weights, momentum: &Weights) -> Result<(Weights, Weights), ReduceError> {
         let spec = self.spec;
         if self.added != spec.virtual_workers {
@@ -83,10 +81,10 @@ impl<'a> Reducer<'a> {
     }
 }
 
-/// Weights and outer momentum behind a Nesterov step along the mean of all deltas, whose sum this is; none if they are not finite.
+/// Takes a Nesterov step along the mean delta, given the `sum` of all deltas. Returns the new weights and outer momentum, or `None` if they are not finite.
 ///
 /// # Panics
-/// The three are not of one length.
+/// Panics if the three arrays differ in length.
 #[must_use]
 pub fn outer_step(spec: &TrainingSpec, theta: &Weights, momentum: &Weights, sum: &[f32]) -> Option<(Weights, Weights)> {
     assert!(theta.len() == sum.len() && momentum.len() == sum.len(), "states fit the spec");
@@ -103,13 +101,13 @@ pub fn outer_step(spec: &TrainingSpec, theta: &Weights, momentum: &Weights, sum:
     (theta.is_finite() && momentum.is_finite()).then_some((theta, momentum))
 }
 
-/// Checkpoint and outer momentum after a round, from those before it and all deltas in order of their virtual workers.
+/// Returns the checkpoint and outer momentum after a round, given those before it and all deltas in the order of their virtual workers.
 ///
 /// # Errors
-/// As [`Reducer::add`] and [`Reducer::finish`].
+/// Fails in the same cases as [`Reducer::add`] and [`Reducer::finish`].
 ///
 /// # Panics
-/// `theta` or `momentum` is not of the spec's length.
+/// Panics if `theta` or `momentum` does not have the spec's length.
 pub fn reduce(
     spec: &TrainingSpec,
     theta: &Weights,

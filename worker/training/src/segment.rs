@@ -1,8 +1,6 @@
-//! One virtual worker's round: the unit that is leased, paid and replayed.
+//! A segment is one virtual worker's round, and is the unit that is leased, paid and replayed.
 //!
-//! It starts from the round's checkpoint with its inner momentum at zero, takes its fixed steps over its own rows in an
-//! order drawn for this round, and yields the delta it wants the checkpoint moved by. On the way it records a trace,
-//! whose root is sealed by whoever computed it: a verifier that posts the same root has walked the same path.
+//! It starts from the round's checkpoint with the inner optimiser's momentum at zero, takes a fixed number of SGD steps over its own shard in an order shuffled for this round, and yields a delta. It also records a trace of state hashes, whose Merkle root the prover seals. A verifier that posts the same root has gone through the same states.
 
 use matrixai_protocol::Hash;
 use matrixai_protocol::spec::TrainingSpec;
@@ -12,51 +10,49 @@ use crate::Context;
 use crate::dataset::{Dataset, Labels};
 use crate::math::millionths;
 use crate::model::{Net, Workspace};
-use crate::pace::{Meter, Pace, Stopped};
+use crate::throttle::{Meter, ThrottleFn, Stopped};
 use crate::weights::Weights;
 
-/// Steps between two leaves of the trace. Hashing weights and momentum (8 bytes a parameter) at every step would cost
-/// as much as the step itself where a processor has no SHA instructions; a dispute redoes at most this many steps.
+/// The number of steps between two leaves of the trace. Hashing the weights and momentum (8 bytes per parameter) at every step would cost as much as the step itself on a CPU without SHA instructions. A dispute recomputes at most this many steps.
 pub const TRACE_STRIDE: u32 = 16;
 
-/// What the pace is told of work other than products, in operations a parameter that take about as long.
+/// The cost per parameter of an update and of hashing, in matrix product operations, as reported to the throttle.
 const OPS_OF_UPDATE: u64 = 20;
 const OPS_OF_HASHES: u64 = 200;
 
-/// What a segment yields.
+/// The result of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Segment {
-    /// theta - theta_v, encoded as [`Weights`]: the artifact to upload.
+    /// The delta theta - theta_v, encoded as [`Weights`]. This is the artifact to upload.
     pub delta: Vec<u8>,
-    /// Its SHA-256.
+    /// The SHA-256 of `delta`.
     pub delta_hash: Hash,
-    /// Root over the trace leaves: after step 0 (the start), every [`TRACE_STRIDE`] steps, and the last step.
+    /// The Merkle root of the trace, which has a leaf at the start, after every [`TRACE_STRIDE`] steps, and after the last step.
     pub trace_root: Hash,
-    /// The public marks of these leaves; a perceptron's have none.
+    /// The public marks of the trace's leaves. An MLP segment has none.
     pub marks: Vec<u64>,
 }
 
-/// Trains virtual worker `v` through round `round` (both from 0), starting at checkpoint `theta`. A run that diverges
-/// still yields its delta, the same on every machine; `reduce` names it.
+/// Trains virtual worker `v` for round `round` (both counted from 0), starting at checkpoint `theta`. A run that diverges still yields the same delta on every machine, and `reduce` then reports it.
 ///
 /// # Errors
-/// The pace function refused.
+/// Returns `Stopped` if the throttle cancels the computation.
 ///
 /// # Panics
-/// `theta` is not of the spec's length, or `v` not below the spec's virtual workers.
+/// Panics if `theta` does not have the spec's length or `v` is not one of the spec's virtual workers.
 pub fn run_segment(
     ctx: &Context,
     data: &Dataset,
     theta: &Weights,
     round: u32,
     v: u32,
-    pace: &mut Pace<'_>,
+    throttle: &mut ThrottleFn<'_>,
 ) -> Result<Segment, Stopped> {
     let spec = &ctx.spec;
-    let mut meter = Meter::new(pace);
+    let mut meter = Meter::new(throttle);
     let mut order = RowOrder::new(ctx, data, round, v);
     let mut sgd = Sgd::new(spec, theta);
-    let (mut features, mut labels) = (Vec::new(), data.train.labels().none());
+    let (mut features, mut labels) = (Vec::new(), data.train.labels().empty_like());
     let mut trace = vec![sgd.trace_leaf(0, &mut meter)?];
     for step in 1..=spec.steps_per_round {
         features.clear();
@@ -78,21 +74,20 @@ pub fn run_segment(
     Ok(Segment { delta, delta_hash, trace_root: merkle_root(&trace), marks: Vec::new() })
 }
 
-/// Training rows of a virtual worker: of the job's permutation, the entries at places i with i mod V = v; or all rows, where
-/// there are too few to be dealt out. Then the round's order alone differs between virtual workers.
+/// Returns a virtual worker's shard: the entries of the job's row permutation at indices i with i mod V = v. If there are too few rows to shard, it returns all rows, and virtual workers differ only in their row order.
 fn shard(ctx: &Context, data: &Dataset, v: u32) -> Vec<u32> {
     let mut permutation: Vec<u32> = (0..data.train.len() as u32).collect();
     if data.shared {
         return permutation;
     }
-    ctx.shard_draw().shuffle(&mut permutation);
+    ctx.shard_rng().shuffle(&mut permutation);
     permutation.into_iter().skip(v as usize).step_by(ctx.spec.virtual_workers as usize).collect()
 }
 
-/// Endless order of a shard's rows: shuffled anew whenever all have been taken; a batch may straddle two passes.
+/// An endless sequence of a shard's rows, reshuffled after each epoch. A batch may straddle two epochs.
 struct RowOrder {
     rows: Vec<u32>,
-    draw: matrixai_protocol::philox::Draw,
+    rng: matrixai_protocol::philox::Draw,
     taken: usize,
 }
 
@@ -101,12 +96,12 @@ impl RowOrder {
         assert!(v < ctx.spec.virtual_workers, "a virtual worker of the spec");
         let rows = shard(ctx, data, v);
         let taken = rows.len();
-        Self { rows, draw: ctx.order_draw(v, round), taken }
+        Self { rows, rng: ctx.order_rng(v, round), taken }
     }
 
     fn next(&mut self) -> usize {
         if self.taken == self.rows.len() {
-            self.draw.shuffle(&mut self.rows);
+            self.rng.shuffle(&mut self.rows);
             self.taken = 0;
         }
         self.taken += 1;
@@ -114,13 +109,12 @@ impl RowOrder {
     }
 }
 
-/// Stochastic gradient descent: clip the gradient's norm, add weight decay, m = μm + g, w = w - ηm, each a single DT32
-/// operation per element in this order.
+/// The inner optimiser, SGD with momentum. It clips the gradient's norm, adds weight decay, and computes m = μm + g and w = w - ηm, each as a single DT32 operation per element in this order.
 struct Sgd {
     net: Net,
     momentum: Net,
     gradients: Net,
-    space: Workspace,
+    workspace: Workspace,
     sums: Vec<f32>,
     parameters: u64,
     rate: f32,
@@ -135,7 +129,7 @@ impl Sgd {
             net: Net::from_weights(spec, theta),
             momentum: Net::zeros(spec),
             gradients: Net::zeros(spec),
-            space: Workspace::default(),
+            workspace: Workspace::default(),
             sums: Vec::new(),
             parameters: spec.parameters(),
             rate: millionths(spec.learning_rate_e6),
@@ -146,23 +140,22 @@ impl Sgd {
     }
 
     fn step(&mut self, features: &[f32], labels: &Labels, meter: &mut Meter<'_>) -> Result<(), Stopped> {
-        self.net.forward(features, &mut self.space, meter)?;
-        self.net.backward(features, labels, &mut self.space, &mut self.gradients, meter)?;
+        self.net.forward(features, &mut self.workspace, meter)?;
+        self.net.backward(features, labels, &mut self.workspace, &mut self.gradients, meter)?;
         let scale = self.clip_scale();
         let (rate, mu, decay) = (self.rate, self.mu, self.decay);
         self.net.update_with(&mut self.momentum, &self.gradients, |weights, momentum, gradients| {
             for ((w, m), &g) in weights.iter_mut().zip(momentum).zip(gradients) {
-                // A factor of 1 and a term of 0 change no value, so clipping and decay that are
-                // switched off need no branch.
+                // A factor of 1 and a term of 0 change no value, so disabled clipping and weight decay need no branch.
                 let g = g * scale + decay * *w;
                 *m = mu * *m + g;
                 *w -= rate * *m;
             }
         });
-        meter.spend(OPS_OF_UPDATE * self.parameters)
+        meter.record_ops(OPS_OF_UPDATE * self.parameters)
     }
 
-    /// What brings a longer gradient down to the clip norm; 1 otherwise, and where there is no clipping.
+    /// Returns the factor that scales the gradient down to the clipping norm, or 1 if it is within the norm or clipping is disabled.
     fn clip_scale(&mut self) -> f32 {
         if self.clip == 0.0 {
             return 1.0;
@@ -173,7 +166,7 @@ impl Sgd {
 
     fn trace_leaf(&self, step: u32, meter: &mut Meter<'_>) -> Result<Hash, Stopped> {
         let leaf = trace_leaf(u64::from(step), &self.net.to_weights().hash(), &self.momentum.to_weights().hash());
-        meter.spend(OPS_OF_HASHES * self.parameters)?;
+        meter.record_ops(OPS_OF_HASHES * self.parameters)?;
         Ok(leaf)
     }
 }

@@ -1,5 +1,4 @@
-//! A whole proof again: the chain of leaves from what the log says of each round, and the training itself from nothing
-//! but the order and the data. The command line audits with it, and tests hold the cluster's results against it.
+//! Recomputes a whole proof: the checkpoint chain from the log's record of each round, and the training itself from only the spec and the data. The CLI uses it for audits, and tests compare the cluster's results with it.
 
 use matrixai_protocol::Hash;
 use matrixai_protocol::spec::TrainingSpec;
@@ -9,13 +8,12 @@ use thiserror::Error;
 use crate::Context;
 use crate::dataset::Dataset;
 use crate::model::correct;
-use crate::pace::{Pace, Stopped};
+use crate::throttle::{ThrottleFn, Stopped};
 use crate::reduce::{ReduceError, Reducer, initial};
 use crate::segment::run_segment;
 use crate::weights::Weights;
 
-/// What one leaf binds. Checkpoint 0 has no deltas; later ones have one for each virtual worker, in order, with the key
-/// of the machine that computed it.
+/// The hashes that one leaf of the chain commits to. Checkpoint 0 has no deltas. Later ones have one per virtual worker, in order, with the key of the machine that computed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
     pub weights: Hash,
@@ -24,14 +22,14 @@ pub struct Checkpoint {
     pub machine_keys: Vec<[u8; 32]>,
 }
 
-/// Leaves of a proof, and the root that is committed.
+/// The leaves of a proof and their committed Merkle root.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chain {
     pub leaves: Vec<Hash>,
     pub root: Hash,
 }
 
-/// The chain over checkpoints 0 to R.
+/// Computes the chain over checkpoints 0 to R.
 #[must_use]
 pub fn chain(spec: &TrainingSpec, checkpoints: &[Checkpoint]) -> Chain {
     let mut leaves: Vec<Hash> = Vec::with_capacity(checkpoints.len());
@@ -44,7 +42,7 @@ pub fn chain(spec: &TrainingSpec, checkpoints: &[Checkpoint]) -> Chain {
     Chain { leaves, root }
 }
 
-/// Why a training could not be recomputed.
+/// The reason why a training job could not be recomputed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum RecomputeError {
     #[error(transparent)]
@@ -53,31 +51,30 @@ pub enum RecomputeError {
     Diverged { round: u32, error: ReduceError },
 }
 
-/// A recomputed training.
+/// The result of recomputing a training job.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Training {
+pub struct RecomputedTraining {
     pub checkpoints: Vec<Checkpoint>,
     pub chain: Chain,
     pub weights: Weights,
-    /// Right answers on the validation rows, with the first and the last weights.
+    /// The number of correct predictions on the validation rows with the initial weights. `correct_last` is the number with the final weights.
     pub correct_first: u32,
     pub correct_last: u32,
 }
 
-/// Trains from start to end. `key_of(round, v)` names the machine that the log says computed a segment: the keys are
-/// bound into the leaves, and have no influence on the weights.
+/// Recomputes a training job from start to end. `key_of(round, v)` returns the key of the machine that computed a segment according to the log. The keys are bound into the leaves but do not affect the weights.
 ///
 /// # Errors
-/// The pace function refused, or a round's deltas make no checkpoint.
+/// Fails if the throttle cancels the computation or a round diverges.
 pub fn recompute(
     ctx: &Context,
     data: &Dataset,
     key_of: &dyn Fn(u32, u32) -> [u8; 32],
-    pace: &mut Pace<'_>,
-) -> Result<Training, RecomputeError> {
+    throttle: &mut ThrottleFn<'_>,
+) -> Result<RecomputedTraining, RecomputeError> {
     let spec = &ctx.spec;
     let (mut theta, mut momentum) = initial(ctx);
-    let correct_first = correct(spec, &theta, &data.validation, pace)?;
+    let correct_first = correct(spec, &theta, &data.validation, throttle)?;
     let start = Checkpoint { weights: theta.hash(), momentum: momentum.hash(), deltas: vec![], machine_keys: vec![] };
     let mut checkpoints = vec![start];
     for round in 0..spec.rounds {
@@ -85,7 +82,7 @@ pub fn recompute(
         let mut reducer = Reducer::new(spec);
         let (mut deltas, mut machine_keys) = (Vec::new(), Vec::new());
         for v in 0..spec.virtual_workers {
-            let segment = run_segment(ctx, data, &theta, round, v, pace)?;
+            let segment = run_segment(ctx, data, &theta, round, v, throttle)?;
             let delta = Weights::from_bytes(spec, &segment.delta).expect("a segment's delta fits its spec");
             reducer.add(&delta).map_err(diverged)?;
             deltas.push(segment.delta_hash);
@@ -94,7 +91,7 @@ pub fn recompute(
         (theta, momentum) = reducer.finish(&theta, &momentum).map_err(diverged)?;
         checkpoints.push(Checkpoint { weights: theta.hash(), momentum: momentum.hash(), deltas, machine_keys });
     }
-    let correct_last = correct(spec, &theta, &data.validation, pace)?;
+    let correct_last = correct(spec, &theta, &data.validation, throttle)?;
     let chain = chain(spec, &checkpoints);
-    Ok(Training { checkpoints, chain, weights: theta, correct_first, correct_last })
+    Ok(RecomputedTraining { checkpoints, chain, weights: theta, correct_first, correct_last })
 }

@@ -1,7 +1,6 @@
-//! Numbers in declared order: weights, momenta and deltas all have one shape and one encoding.
+//! Parameter vectors in canonical order. Weights, momenta and deltas all share one shape and one encoding.
 //!
-//! Declared order is layer by layer, `weight` as `[out][in]` then `bias` as `[out]`. The encoding is f32 little-endian,
-//! nothing else; its SHA-256 names the artifact and enters the proof.
+//! The canonical order is layer by layer, `weight` as `[out][in]` followed by `bias` as `[out]`. The encoding is plain little-endian f32, and its SHA-256 names the artifact and enters the proof.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -14,18 +13,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use thiserror::Error;
 
-/// The one NaN that is ever encoded. Which NaN an operation yields differs between processors, so a training that
-/// diverged would otherwise hash differently on honest machines.
+/// The only NaN that is ever encoded. CPUs differ in which NaN an operation yields, so a diverged job would otherwise hash differently on honest machines.
 const CANONICAL_NAN: u32 = 0x7fc0_0000;
 
-/// Bytes of a number.
+/// The size of one value in bytes.
 const WIDTH: usize = 4;
 
-/// Weights of a model, or a momentum or delta of its shape.
+/// The weights of a model, or a momentum or delta of the same shape.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Weights(Vec<f32>);
 
-/// Bytes that are no weights of the spec's model.
+/// The error for encoded weights whose length does not match the spec's model.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{bytes} bytes, but the model's weights are {expected}")]
 pub struct WrongLength {
@@ -33,12 +31,12 @@ pub struct WrongLength {
     pub expected: u64,
 }
 
-/// A model file that could not be made.
+/// The error for a model that could not be encoded as safetensors.
 #[derive(Debug, Error)]
 #[error("encode model as safetensors: {0}")]
 pub struct ExportError(#[from] safetensors::SafeTensorError);
 
-/// A file that holds no model of ours.
+/// The reason why a file is not a valid MatrixAI MLP model.
 #[derive(Debug, Error)]
 pub enum ImportError {
     #[error("read the model as safetensors: {0}")]
@@ -47,18 +45,18 @@ pub enum ImportError {
     About,
     #[error("the model's shape: {0}")]
     Spec(#[from] matrixai_protocol::spec::SpecError),
-    #[error("`{0}` is not there, or of another shape")]
+    #[error("tensor `{0}` is missing or has the wrong shape")]
     Tensor(String),
 }
 
 impl Weights {
-    /// Takes numbers in declared order.
+    /// Wraps values that are in canonical order.
     #[must_use]
     pub fn new(numbers: Vec<f32>) -> Self {
         Self(numbers)
     }
 
-    /// All +0, as the outer momentum before the first round.
+    /// Returns all +0, like the outer momentum before the first round.
     #[must_use]
     pub fn zeros(spec: &TrainingSpec) -> Self {
         Self(vec![0.0; spec.parameters() as usize])
@@ -79,22 +77,22 @@ impl Weights {
         self.0.is_empty()
     }
 
-    /// Whether every number is finite.
+    /// Whether every value is finite.
     #[must_use]
     pub fn is_finite(&self) -> bool {
         self.0.iter().all(|x| x.is_finite())
     }
 
-    /// The encoding: f32 little-endian, every NaN the same.
+    /// Encodes the values as little-endian f32, with NaNs canonicalised.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         encode(self.0.iter())
     }
 
-    /// Reads an encoding for the spec's model. Numbers are not judged here: see `is_finite`.
+    /// Decodes weights for the spec's model. The values are not checked here: see `is_finite`.
     ///
     /// # Errors
-    /// The length is not the model's.
+    /// Fails if the length does not match the model.
     pub fn from_bytes(spec: &TrainingSpec, bytes: &[u8]) -> Result<Self, WrongLength> {
         let expected = spec.parameters() * WIDTH as u64;
         if bytes.len() as u64 != expected {
@@ -104,7 +102,7 @@ impl Weights {
         Ok(Self(words.iter().map(|word| f32::from_le_bytes(*word)).collect()))
     }
 
-    /// SHA-256 of the encoding.
+    /// Returns the SHA-256 of the encoding.
     #[must_use]
     pub fn hash(&self) -> Hash {
         sha256(&[&self.to_bytes()])
@@ -120,7 +118,7 @@ fn encode<'a>(numbers: impl ExactSizeIterator<Item = &'a f32>) -> Vec<u8> {
     bytes
 }
 
-/// A tensor of the model as the safetensors crate wants to see it.
+/// A view of one of the model's tensors for the safetensors crate.
 struct Tensor<'a> {
     shape: Vec<usize>,
     numbers: &'a [f32],
@@ -144,23 +142,22 @@ impl View for Tensor<'_> {
     }
 }
 
-/// What a model's file says under its one metadata key (the crate writes several in random order).
+/// The metadata of a model file. It is stored under a single key, because the safetensors crate writes several keys in random order.
 #[derive(Serialize, Deserialize)]
 struct About {
     #[serde(flatten)]
     spec: TrainingSpec,
-    /// How rows of a table become inputs.
+    /// The recipe that turns table rows into inputs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     table: Option<Value>,
 }
 
 const ABOUT_KEY: &str = "matrixai.spec";
 
-/// The model as a safetensors file: `layers.0.weight` `[out, in]`, `layers.0.bias` `[out]`, …, and the spec as JSON
-/// under the metadata key `matrixai.spec`. Of a model that was trained on a table, `table` in it says how rows become inputs.
+/// Encodes the model as a safetensors file with the tensors `layers.0.weight` `[out, in]`, `layers.0.bias` `[out]` and so on, and the spec as JSON under the metadata key `matrixai.spec`. For a model trained on a table, the JSON's `table` field holds the preprocessing recipe.
 ///
 /// # Errors
-/// The file could not be encoded; with weights of the spec's length that doesn't happen.
+/// Fails if the file cannot be encoded, which does not happen for weights of the spec's length.
 pub fn to_safetensors(spec: &TrainingSpec, weights: &Weights, table: Option<Value>) -> Result<Vec<u8>, ExportError> {
     let about = About { spec: spec.clone(), table };
     let json = serde_json::to_string(&about).map_err(safetensors::SafeTensorError::from)?;
@@ -188,10 +185,10 @@ pub(crate) fn check_header_length(file: &[u8]) -> Result<(), SafeTensorError> {
     }
 }
 
-/// Reads such a file: the spec, the weights, and what it says of a table.
+/// Reads a model file and returns its spec, its weights and its table recipe, if any.
 ///
 /// # Errors
-/// It is no safetensors file, or holds another model than it says.
+/// Fails if the file is not valid safetensors or its tensors do not match its metadata.
 pub fn from_safetensors(bytes: &[u8]) -> Result<(TrainingSpec, Weights, Option<Value>), ImportError> {
     check_header_length(bytes)?;
     let (_, header) = SafeTensors::read_metadata(bytes)?;

@@ -1,4 +1,4 @@
-//! Every fault of a data set is named with its line.
+//! Tests that every dataset error is reported with its line.
 #![set_memory_limit(clippy::unwrap_used)]
 
 mod support;
@@ -10,7 +10,7 @@ use flate2::write::GzEncoder;
 use matrixai_protocol::spec::TrainingSpec;
 use matrixai_training::dataset::{Dataset, Labels, TEXT_BYTES_MAX};
 
-/// Two features up to 16, two classes, every second row validates, two virtual workers.
+/// Returns a spec with two features of up to 16, two classes and two virtual workers, in which every second row is for validation.
 fn spec() -> TrainingSpec {
     TrainingSpec { features: 2, classes: 2, validate_every: 2, virtual_workers: 2, ..support::spec() }
 }
@@ -18,8 +18,8 @@ fn spec() -> TrainingSpec {
 const GOOD: &str = "0,16,0\n8,-16,1\n1,2,0\n4,4,1\n";
 
 fn check(bytes: &[u8], message: &str) {
-    let fault = Dataset::parse(bytes, &spec()).unwrap_err();
-    assert_eq!(fault.to_string(), message);
+    let error = Dataset::parse(bytes, &spec()).unwrap_err();
+    assert_eq!(error.to_string(), message);
 }
 
 fn gzip(bytes: &[u8]) -> Vec<u8> {
@@ -38,11 +38,11 @@ fn rows_are_scaled_and_split() {
 }
 
 #[test]
-fn one_training_row_in_ten_is_watched_and_still_trained_on() {
+fn one_training_row_in_ten_is_monitored_and_still_trained_on() {
     let (_, set) = support::small();
-    assert_eq!((set.train.len(), set.validation.len(), set.watch.len()), (96, 24, 9));
-    assert_eq!(set.watch.row(0), set.train.row(9));
-    let (Labels::Classes(watched), Labels::Classes(trained)) = (set.watch.labels(), set.train.labels()) else {
+    assert_eq!((set.train.len(), set.validation.len(), set.monitor.len()), (96, 24, 9));
+    assert_eq!(set.monitor.row(0), set.train.row(9));
+    let (Labels::Classes(watched), Labels::Classes(trained)) = (set.monitor.labels(), set.train.labels()) else {
         panic!("these are classes")
     };
     assert_eq!(watched[8], trained[89]);
@@ -61,18 +61,18 @@ fn encodings_of_one_table_are_one_data_set() {
 }
 
 #[test]
-fn faults_of_the_whole_are_named() {
+fn errors_of_the_whole_dataset_are_reported() {
     check(b"", "data set: it is empty");
     check(b"\n", "data set: it is empty");
     check(&gzip(b""), "data set: it is empty");
     check(b"1,1,0\n1,1,1\n", "data set: 1 training rows for 2 virtual workers");
     let barren = TrainingSpec { validate_every: 9, ..spec() };
-    let fault = Dataset::parse(GOOD.as_bytes(), &barren).unwrap_err();
-    assert_eq!(fault.to_string(), "data set: no validation row: 4 rows, of which every 9th validates");
+    let error = Dataset::parse(GOOD.as_bytes(), &barren).unwrap_err();
+    assert_eq!(error.to_string(), "data set: no validation row: 4 rows, of which every 9th validates");
 }
 
 #[test]
-fn faults_of_a_line_are_named_with_it() {
+fn errors_in_a_line_are_reported_with_its_number() {
     check(b"1,1,0\n1,0\n", "data set, line 2: 2 columns, expected 3 (features and a label)");
     check(b"1,1,0\n1,1,1,1\n", "data set, line 2: 4 columns, expected 3 (features and a label)");
     check(b"a,b,label\n1,1,0\n", "data set, line 1: column 1: \"a\" is not an integer");

@@ -1,4 +1,4 @@
-//! The shipped data set: it parses as the examples declare it, and a short training on it gets well above chance.
+//! Tests that the shipped digits dataset parses as the examples declare it, and that a short training run on it is well above chance.
 #![set_memory_limit(clippy::unwrap_used)]
 
 mod support;
@@ -7,7 +7,7 @@ use std::path::Path;
 
 use matrixai_protocol::spec::{Model, TrainingSpec};
 use matrixai_training::dataset::Dataset;
-use matrixai_training::pace::unpaced;
+use matrixai_training::throttle::unthrottled;
 use matrixai_training::verify::recompute;
 use support::{context, spec};
 
@@ -26,7 +26,7 @@ fn digits_are_learnt_in_two_short_rounds() {
         ..spec()
     };
     let data = Dataset::parse(&std::fs::read(path).unwrap(), &spec).unwrap();
-    assert_eq!((data.train.len(), data.validation.len(), data.watch.len()), (1438, 359, 143));
-    let run = recompute(&context(spec), &data, &|_, _| [0; 32], &mut unpaced).unwrap();
+    assert_eq!((data.train.len(), data.validation.len(), data.monitor.len()), (1438, 359, 143));
+    let run = recompute(&context(spec), &data, &|_, _| [0; 32], &mut unthrottled).unwrap();
     assert!(run.correct_last > 310, "{} of 359", run.correct_last);
 }

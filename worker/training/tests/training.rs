@@ -1,4 +1,4 @@
-//! The contract of a training: same bits from any split, in any order, on any replay; and nothing wrong goes unnoticed.
+//! Tests the contract of a training job: the result is bit-identical for any split over machines, in any order and on any replay, and every deviation is detected.
 #![set_memory_limit(clippy::unwrap_used)]
 
 mod support;
@@ -10,7 +10,7 @@ use matrixai_protocol::{Hash, sha256};
 use matrixai_training::Context;
 use matrixai_training::dataset::Dataset;
 use matrixai_training::model::correct;
-use matrixai_training::pace::{Stopped, unpaced};
+use matrixai_training::throttle::{Stopped, unthrottled};
 use matrixai_training::reduce::{ReduceError, initial, reduce};
 use matrixai_training::segment::{Segment, run_segment};
 use matrixai_training::verify::{Checkpoint, RecomputeError, chain, recompute};
@@ -18,11 +18,10 @@ use matrixai_training::weights::Weights;
 use support::{context, small, spec};
 
 fn segment(ctx: &Context, data: &Dataset, theta: &Weights, round: u32, v: u32) -> Segment {
-    run_segment(ctx, data, theta, round, v, &mut unpaced).unwrap()
+    run_segment(ctx, data, theta, round, v, &mut unthrottled).unwrap()
 }
 
-/// Trains as machines would: `holder(round, v)` names who computes what; each machine works through its own virtual
-/// workers downwards and reads its inputs from bytes; then the deltas are put in order.
+/// Trains as a cluster would. `holder(round, v)` names the machine that computes each segment. Each machine decodes its inputs from bytes and runs its virtual workers in descending order, and the deltas are then sorted.
 fn train_on_machines(ctx: &Context, data: &Dataset, holder: impl Fn(u32, u32) -> u8) -> (Weights, Vec<Hash>) {
     let spec = &ctx.spec;
     let (mut theta, mut momentum) = initial(ctx);
@@ -45,9 +44,9 @@ fn train_on_machines(ctx: &Context, data: &Dataset, holder: impl Fn(u32, u32) ->
 #[test]
 fn a_training_learns() {
     let (ctx, data) = small();
-    let run = recompute(&ctx, &data, &|_, _| [0; 32], &mut unpaced).unwrap();
+    let run = recompute(&ctx, &data, &|_, _| [0; 32], &mut unthrottled).unwrap();
     assert!(run.correct_last == 24 && run.correct_first < 20, "{} then {}", run.correct_first, run.correct_last);
-    assert_eq!(correct(&ctx.spec, &run.weights, &data.validation, &mut unpaced), Ok(run.correct_last));
+    assert_eq!(correct(&ctx.spec, &run.weights, &data.validation, &mut unthrottled), Ok(run.correct_last));
 }
 
 #[test]
@@ -58,7 +57,7 @@ fn two_splits_over_machines_give_the_same_bits() {
     let churning = train_on_machines(&ctx, &data, |round, v| (round * 7 + v * 3 % 4) as u8);
     assert_eq!(alone, two);
     assert_eq!(alone, churning);
-    assert_eq!(recompute(&ctx, &data, &|_, _| [0; 32], &mut unpaced).unwrap().weights, alone.0);
+    assert_eq!(recompute(&ctx, &data, &|_, _| [0; 32], &mut unthrottled).unwrap().weights, alone.0);
 }
 
 #[test]
@@ -68,22 +67,20 @@ fn a_replay_gives_the_same_bits() {
     let first = segment(&ctx, &data, &theta, 1, 2);
     assert_eq!(first, segment(&ctx, &data, &theta, 1, 2));
     assert_eq!(first.delta_hash, sha256(&[&first.delta]));
-    let mut asked = 0u32;
+    let mut polls = 0u32;
     let mut slow = || {
-        asked += 1;
+        polls += 1;
         std::thread::yield_now();
         Ok(())
     };
     assert_eq!(run_segment(&ctx, &data, &theta, 1, 2, &mut slow), Ok(first));
 }
 
-/// Pins the arithmetic: a change of a single rounding anywhere between the data and the delta shows here, on every
-/// processor and compiler that runs the tests. An independent implementation in numpy, written from the protocol
-/// document, yields the same four. A new figure is a new rules version.
+/// Pins the arithmetic with golden hashes. A change to any single rounding between the data and the delta shows up here, on every CPU and compiler that runs the tests. An independent NumPy implementation, written from the protocol document, yields the same four hashes. Changing one of them requires a new rules version.
 #[test]
-fn the_bits_are_these() {
+fn results_match_the_golden_hashes() {
     let (ctx, data) = small();
-    let run = recompute(&ctx, &data, &|_, _| [0; 32], &mut unpaced).unwrap();
+    let run = recompute(&ctx, &data, &|_, _| [0; 32], &mut unthrottled).unwrap();
     let trace = segment(&ctx, &data, &initial(&ctx).0, 0, 0).trace_root;
     let hex = |hash: Hash| hash.iter().map(|b| format!("{b:02x}")).collect::<String>();
     assert_eq!(hex(run.checkpoints[0].weights), "7a9293fa150c8509301dc8f0b132c5e831d7aed72396d6cb6071a8ea2c20b1cb");
@@ -129,13 +126,13 @@ fn a_stopped_segment_yields_nothing() {
     let (_, data) = small();
     let long = context(TrainingSpec { steps_per_round: 10_000, ..spec() });
     let (theta, _) = initial(&long);
-    let mut asked = 0;
-    let mut pace = || {
-        asked += 1;
-        if asked == 3 { Err(Stopped) } else { Ok(()) }
+    let mut polls = 0;
+    let mut throttle = || {
+        polls += 1;
+        if polls == 3 { Err(Stopped) } else { Ok(()) }
     };
-    assert_eq!(run_segment(&long, &data, &theta, 0, 0, &mut pace), Err(Stopped));
-    assert_eq!(asked, 3);
+    assert_eq!(run_segment(&long, &data, &theta, 0, 0, &mut throttle), Err(Stopped));
+    assert_eq!(polls, 3);
     let stopped = recompute(&long, &data, &|_, _| [0; 32], &mut || Err(Stopped));
     assert_eq!(stopped.map(|_| ()), Err(RecomputeError::Stopped(Stopped)));
 }
@@ -144,9 +141,9 @@ fn a_stopped_segment_yields_nothing() {
 fn a_single_segment_is_a_training() {
     let ctx = context(TrainingSpec { rounds: 1, virtual_workers: 1, outer_momentum_e6: 0, ..spec() });
     let data = Dataset::parse(support::csv(10).as_bytes(), &ctx.spec).unwrap();
-    let run = recompute(&ctx, &data, &|_, _| [3; 32], &mut unpaced).unwrap();
+    let run = recompute(&ctx, &data, &|_, _| [3; 32], &mut unthrottled).unwrap();
     assert_eq!((ctx.spec.segments(), run.chain.leaves.len()), (1, 2));
-    // Plain averaging of one: the checkpoint moves by the delta.
+    // With one virtual worker and no outer momentum, the checkpoint moves by exactly the delta.
     let theta = initial(&ctx).0;
     let delta = Weights::from_bytes(&ctx.spec, &segment(&ctx, &data, &theta, 0, 0).delta).unwrap();
     let moved = theta.as_slice().iter().zip(delta.as_slice()).map(|(w, d)| w - d).collect();
@@ -157,7 +154,7 @@ fn a_single_segment_is_a_training() {
 fn a_net_without_hidden_layers_trains() {
     let ctx = context(TrainingSpec { model: Model::Perceptron { hidden: vec![] }, clip_norm_e6: 0, ..spec() });
     let data = Dataset::parse(support::csv(120).as_bytes(), &ctx.spec).unwrap();
-    assert!(recompute(&ctx, &data, &|_, _| [0; 32], &mut unpaced).unwrap().correct_last >= 22);
+    assert!(recompute(&ctx, &data, &|_, _| [0; 32], &mut unthrottled).unwrap().correct_last >= 22);
 }
 
 #[test]
@@ -220,7 +217,7 @@ fn a_diverging_run_is_named_and_the_same_everywhere() {
 fn the_chain_binds_everything() {
     let (ctx, data) = small();
     let key_of = |round: u32, v: u32| [(round * 4 + v) as u8; 32];
-    let run = recompute(&ctx, &data, &key_of, &mut unpaced).unwrap();
+    let run = recompute(&ctx, &data, &key_of, &mut unthrottled).unwrap();
     assert_eq!(run.chain, chain(&ctx.spec, &run.checkpoints));
     assert_eq!(run.chain.leaves.len(), 4);
     let forged: [fn(&mut Vec<Checkpoint>); 7] = [
@@ -230,7 +227,7 @@ fn the_chain_binds_everything() {
         |c| c[2].deltas.swap(0, 1),
         |c| c[2].machine_keys.swap(0, 1),
         |c| c.swap(1, 2),
-        // A swapped optimiser state.
+        // This forgery swaps two optimiser states.
         |c| (c[1].momentum, c[2].momentum) = (c[2].momentum, c[1].momentum),
     ];
     for (i, forge) in forged.iter().enumerate() {
@@ -238,7 +235,7 @@ fn the_chain_binds_everything() {
         forge(&mut checkpoints);
         assert_ne!(chain(&ctx.spec, &checkpoints).root, run.chain.root, "forgery {i}");
     }
-    let other_keys = recompute(&ctx, &data, &|_, _| [1; 32], &mut unpaced).unwrap();
+    let other_keys = recompute(&ctx, &data, &|_, _| [1; 32], &mut unthrottled).unwrap();
     assert_eq!(other_keys.weights, run.weights, "keys don't touch the weights");
     assert_ne!(other_keys.chain.root, run.chain.root);
 }
@@ -250,7 +247,7 @@ fn tensors_in_another_order_hash_differently() {
     let (first, second) = numbers.split_at(20);
     let swapped = Weights::new([second, first].concat());
     assert_ne!(swapped.hash(), Weights::new(numbers.clone()).hash());
-    // A transposed weight has the same numbers and the same length.
+    // A transposed weight matrix has the same values and the same length.
     let mut transposed = numbers.clone();
     for row in 0..4 {
         for column in 0..4 {

@@ -1,4 +1,4 @@
-//! Encodings of weights: bytes, hash, and the model file.
+//! Tests the encodings of weights: bytes, hashes and the model file.
 #![set_memory_limit(clippy::unwrap_used)]
 
 mod support;
@@ -68,7 +68,7 @@ fn the_model_file_holds_every_tensor_and_the_spec() {
     }
     assert!(from_safetensors(&file[..file.len() - 1]).is_err() && from_safetensors(b"").is_err());
 
-    // This file is sound apart from the length of its header.
+    // This file is valid apart from the length of its header.
     let oversized = to_safetensors(&spec, &weights, Some("x".repeat(8 << 20).into())).unwrap();
     assert!(from_safetensors(&oversized).is_err());
 }

@@ -7,8 +7,8 @@ use crate::{
     output::{self, Format},
 };
 use matrixai_kernels::{
-    Compute as _, Reference, Unpaced,
-    gpu::{Gpu, Gpus, Path, Peak, Trouble, build_mock_driver},
+    Compute as _, Reference, Unthrottled,
+    gpu::{Gpu, Gpus, GpuVariant, Peak, GpuError, build_mock_driver},
 };
 use matrixai_protocol::drilling::{Kernel, Workload};
 use serde_json::{Value, json};
@@ -68,8 +68,8 @@ pub(super) fn digest(format: Format, workload: &Workload, seed: &[u8; SEED_BYTES
     let mock = matches!(device, Device::Mock);
     let gpus = if mock { mocked()? } else { Gpus::find() };
     let start = Instant::now();
-    let digest = gpus.run(workload, seed, &mut Unpaced).map_err(failed)?;
-    let path = gpus.path(workload.kernel()).map_or("", Path::name);
+    let digest = gpus.run(workload, seed, &mut Unthrottled).map_err(failed)?;
+    let path = gpus.path(workload.kernel()).map_or("", GpuVariant::name);
     let path = if mock { format!("mock {path}") } else { path.to_owned() };
     show_digest(format, (workload, seed), &path, &digest, start.elapsed());
     Ok(())
@@ -78,8 +78,8 @@ pub(super) fn digest(format: Format, workload: &Workload, seed: &[u8; SEED_BYTES
 /// What `drill bench` tells of every GPU and path; nothing where there is none.
 pub(super) fn bench(rounds: usize) -> Result<Vec<Value>> {
     let gpus = Gpus::find();
-    let both = |gpu| [Path::TensorCores, Path::Cores].map(|path| (gpu, path));
-    let device = |(gpu, path): (&Gpu, Path)| -> Result<Value> {
+    let both = |gpu| [GpuVariant::TensorCores, GpuVariant::Cores].map(|path| (gpu, path));
+    let device = |(gpu, path): (&Gpu, GpuVariant)| -> Result<Value> {
         let kernels = figures(gpu, path, rounds).map_err(failed)?;
         Ok(json!({ "name": format!("{}, {}", gpu.name(), path.name()), "threads": null, "kernels": kernels }))
     };
@@ -87,8 +87,8 @@ pub(super) fn bench(rounds: usize) -> Result<Vec<Value>> {
 }
 
 /// Whole units beside their peak, in turn.
-fn figures(gpu: &Gpu, path: Path, rounds: usize) -> std::result::Result<Vec<Value>, Trouble> {
-    let right = |kernel| gpu.trials().iter().any(|trial| trial.kernel == kernel && trial.path == path && trial.right);
+fn figures(gpu: &Gpu, path: GpuVariant, rounds: usize) -> std::result::Result<Vec<Value>, GpuError> {
+    let right = |kernel| gpu.self_tests().iter().any(|trial| trial.kernel == kernel && trial.path == path && trial.passed);
     let loops = Peak::new(gpu)?;
     let mut rows = Vec::new();
     for (kernel, name, params) in SPEED.into_iter().filter(|(kernel, ..)| right(*kernel)) {
@@ -113,7 +113,7 @@ fn figures(gpu: &Gpu, path: Path, rounds: usize) -> std::result::Result<Vec<Valu
 }
 
 /// Operations a second in registers alone.
-fn peak(loops: &Peak<'_>, kernel: Kernel, path: Path, fused: bool) -> std::result::Result<f64, Trouble> {
+fn peak(loops: &Peak<'_>, kernel: Kernel, path: GpuVariant, fused: bool) -> std::result::Result<f64, GpuError> {
     let mut steps = 1 << 10;
     loop {
         let start = Instant::now();
@@ -161,14 +161,14 @@ pub(super) fn selftest(format: Format, mock: bool, report: &std::path::Path) -> 
 fn examined(gpu: &Gpu, mock: bool) -> Result<Value> {
     let ((major, minor), multiprocessors) = gpu.architecture();
     let known = gpu
-        .trials()
+        .self_tests()
         .iter()
-        .map(|trial| json!({ "kernel": trial.kernel.as_str(), "path": trial.path.name(), "right": trial.right }));
+        .map(|trial| json!({ "kernel": trial.kernel.as_str(), "path": trial.path.name(), "right": trial.passed }));
     let mut agreement = Vec::new();
     for (kernel, small, tiny) in AGREEMENT {
         let unit = unit(kernel, if mock { tiny } else { small })?;
-        let expected = Reference.run(&unit, &SEED, &mut Unpaced).map_err(failed)?;
-        for &path in Path::of(kernel) {
+        let expected = Reference.run(&unit, &SEED, &mut Unthrottled).map_err(failed)?;
+        for &path in GpuVariant::of(kernel) {
             let found = gpu.run(path, &unit, &SEED, &AtomicBool::new(false));
             let said = found.as_ref().map_or_else(ToString::to_string, hex::encode);
             agreement.push(json!({
@@ -179,7 +179,7 @@ fn examined(gpu: &Gpu, mock: bool) -> Result<Value> {
     }
     let mut speeds = Vec::new();
     // A mock's would be a joke.
-    for path in [Path::TensorCores, Path::Cores].into_iter().filter(|_| !mock) {
+    for path in [GpuVariant::TensorCores, GpuVariant::Cores].into_iter().filter(|_| !mock) {
         let kernels = figures(gpu, path, ROUNDS).map_err(failed)?;
         speeds.push(json!({ "path": path.name(), "kernels": kernels }));
     }

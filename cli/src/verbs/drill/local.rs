@@ -6,7 +6,7 @@ use crate::{
     error::{CliError, Result},
     output::{self, Format},
 };
-use matrixai_kernels::{self as kernels, Chosen, Compute, Fast, Reference, Rehearsal, Unpaced};
+use matrixai_kernels::{self as kernels, KernelDispatcher, Compute, SimdKernels, Reference, Microbenchmark, Unthrottled};
 use matrixai_protocol::drilling::{Kernel, Workload};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
@@ -43,13 +43,13 @@ pub(super) fn digest(
         Device::Gpu | Device::Mock => return super::gpu::digest(format, &workload, &seed, device),
         Device::Reference => &Reference,
         Device::Cpu => {
-            chosen = Chosen::new(threads(wanted));
+            chosen = KernelDispatcher::new(threads(wanted));
             let none = || CliError::local("drill", format!("no path of this machine knows the answers of {kernel}"));
             chosen.of(workload.kernel()).ok_or_else(none)?
         }
     };
     let start = Instant::now();
-    let digest = compute.run(&workload, &seed, &mut Unpaced).map_err(|error| CliError::local("drill", error))?;
+    let digest = compute.run(&workload, &seed, &mut Unthrottled).map_err(|error| CliError::local("drill", error))?;
     show_digest(format, (&workload, &seed), compute.name(), &digest, start.elapsed());
     Ok(())
 }
@@ -71,22 +71,22 @@ pub(super) fn show_digest(
 
 /// Computes the known answers on every path of this processor.
 pub(super) fn selftest(format: Format) -> Result<()> {
-    let chosen = Chosen::new(threads(0));
+    let chosen = KernelDispatcher::new(threads(0));
     let trials: Vec<Value> = chosen
-        .trials()
+        .self_tests()
         .iter()
-        .map(|trial| json!({ "path": trial.path, "kernel": trial.kernel.as_str(), "right": trial.right }))
+        .map(|trial| json!({ "path": trial.path, "kernel": trial.kernel.as_str(), "right": trial.passed }))
         .collect();
     let value = json!({ "trials": trials });
     output::show(format, &value, || {
-        let row = |trial: &kernels::Trial| {
+        let row = |trial: &kernels::SelfTestResult| {
             vec![
                 trial.path.to_owned(),
                 trial.kernel.to_string(),
-                if trial.right { "right" } else { "WRONG" }.to_owned(),
+                if trial.passed { "right" } else { "WRONG" }.to_owned(),
             ]
         };
-        output::table(&["path", "kernel", "known answers"], &chosen.trials().iter().map(row).collect::<Vec<_>>())
+        output::table(&["path", "kernel", "known answers"], &chosen.self_tests().iter().map(row).collect::<Vec<_>>())
     });
     match chosen.disabled().as_slice() {
         [] => Ok(()),
@@ -104,9 +104,9 @@ pub(super) fn bench(format: Format, rounds: usize, wanted: usize) -> Result<()> 
     counts.dedup();
     let mut devices = Vec::new();
     for count in counts {
-        let trials = Chosen::new(count);
-        for fast in Fast::available(count) {
-            let right = |kernel| trials.trials().iter().any(|t| t.right && t.kernel == kernel && t.path == fast.name());
+        let trials = KernelDispatcher::new(count);
+        for fast in SimdKernels::available(count) {
+            let right = |kernel| trials.self_tests().iter().any(|t| t.passed && t.kernel == kernel && t.path == fast.name());
             let wanted = Kernel::BUILT_IN.into_iter().filter(|&kernel| right(kernel));
             let kernels: Vec<Value> =
                 wanted.flat_map(|kernel| kernel_rows(fast, kernel, rounds.max(1))).collect::<Result<_>>()?;
@@ -144,8 +144,8 @@ fn table_rows(device: &Value) -> Vec<Vec<String>> {
 }
 
 /// One row, or one for each rounding of `fgemm`. Sizes are those of class S, with fewer products.
-fn kernel_rows(fast: Fast, kernel: Kernel, rounds: usize) -> Vec<Result<Value>> {
-    let dense = |name: &str, mut parts: Rehearsal, params: [u32; 8]| -> Result<Value> {
+fn kernel_rows(fast: SimdKernels, kernel: Kernel, rounds: usize) -> Vec<Result<Value>> {
+    let dense = |name: &str, mut parts: Microbenchmark, params: [u32; 8]| -> Result<Value> {
         let unit = Workload::new(kernel, params).map_err(|error| CliError::local("drill", error))?;
         let (mut peaks, mut products, mut units) = (Vec::new(), Vec::new(), Vec::new());
         // In turn, so that whatever else the machine does falls on all three.
@@ -157,11 +157,11 @@ fn kernel_rows(fast: Fast, kernel: Kernel, rounds: usize) -> Vec<Result<Value>> 
         Ok(row(name, median(products), median(peaks), median(units)))
     };
     match kernel {
-        Kernel::Igemm => vec![dense("igemm", fast.rehearse_bytes(), [1024, 1024, 1024, 8, 0, 0, 0, 0])],
-        Kernel::Qmlp => vec![dense("qmlp", fast.rehearse_bytes(), [256, 1024, 16, 10, 0, 0, 0, 0])],
+        Kernel::Igemm => vec![dense("igemm", fast.int8_benchmark(), [1024, 1024, 1024, 8, 0, 0, 0, 0])],
+        Kernel::Qmlp => vec![dense("qmlp", fast.int8_benchmark(), [256, 1024, 16, 10, 0, 0, 0, 0])],
         Kernel::Fgemm => vec![
-            dense("fgemm fma=0", fast.rehearse_floats(false), [1024, 1024, 1024, 4, 0, 0, 0, 0]),
-            dense("fgemm fma=1", fast.rehearse_floats(true), [1024, 1024, 1024, 4, 1, 0, 0, 0]),
+            dense("fgemm fma=0", fast.float_benchmark(false), [1024, 1024, 1024, 4, 0, 0, 0, 0]),
+            dense("fgemm fma=1", fast.float_benchmark(true), [1024, 1024, 1024, 4, 1, 0, 0, 0]),
         ],
         Kernel::Memwalk => vec![walk(fast, rounds)],
         // `drill program` measures one.
@@ -170,13 +170,13 @@ fn kernel_rows(fast: Fast, kernel: Kernel, rounds: usize) -> Vec<Result<Value>> 
 }
 
 /// The walk against one written by hand. One round more costs the walk alone: its speed is that of the difference.
-fn walk(fast: Fast, rounds: usize) -> Result<Value> {
+fn walk(fast: SimdKernels, rounds: usize) -> Result<Value> {
     let unit = |r| {
-        let workload = Workload::new(Kernel::Memwalk, Fast::walk_params(r));
+        let workload = Workload::new(Kernel::Memwalk, SimdKernels::walk_params(r));
         workload.map_err(|error| CliError::local("drill", error))
     };
     let (short, long) = (unit(1)?, unit(3)?);
-    let [table, mut next] = Fast::walk_tables();
+    let [table, mut next] = SimdKernels::walk_tables();
     let (mut peaks, mut walks, mut units) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..rounds {
         peaks.push(rate(|| fast.plain_walk(&table, &mut next)));
@@ -195,8 +195,8 @@ pub(super) fn row(kernel: &str, ops_per_s: f64, peak: f64, unit: f64) -> Value {
 }
 
 /// Runs a unit; its operations. Without a pace nothing stops it.
-fn run(fast: Fast, unit: &Workload) -> u64 {
-    let digest = fast.run(unit, &[7; SEED_BYTES], &mut Unpaced);
+fn run(fast: SimdKernels, unit: &Workload) -> u64 {
+    let digest = fast.run(unit, &[7; SEED_BYTES], &mut Unthrottled);
     if std::hint::black_box(digest).is_ok() { unit.ops() } else { 0 }
 }
 

@@ -11,7 +11,7 @@ use crate::{
     output::{self, Format},
     transfer,
 };
-use matrixai_kernels::{Compute as _, Program, Unpaced};
+use matrixai_kernels::{Compute as _, Program, Unthrottled};
 use matrixai_proto::{envelope::random, v1};
 use matrixai_protocol::{
     Hash,
@@ -64,7 +64,7 @@ pub(super) fn show(format: Format, file: &Path) -> Result<()> {
     let measured = Measured::read(file, 1)?;
     let row = measured.unit(&[1])?;
     let start = Instant::now();
-    measured.program.run(&row, &[0; 32], &mut Unpaced).map_err(|error| CliError::local("drill", error))?;
+    measured.program.run(&row, &[0; 32], &mut Unthrottled).map_err(|error| CliError::local("drill", error))?;
     let took = start.elapsed();
     let (hash, micro_ut) = (hex::encode(measured.hash), row.credit_micro_ut());
     let value = json!({
@@ -97,7 +97,7 @@ pub(super) fn digest(format: Format, rows: &[u32], file: &Path, seed_hex: &str, 
     let measured = Measured::read(file, threads(wanted))?;
     let (unit, seed) = (measured.unit(rows)?, seed(seed_hex)?);
     let start = Instant::now();
-    let digest = measured.program.run(&unit, &seed, &mut Unpaced).map_err(|error| CliError::local("drill", error))?;
+    let digest = measured.program.run(&unit, &seed, &mut Unthrottled).map_err(|error| CliError::local("drill", error))?;
     show_digest(format, (&unit, &seed), measured.program.name(), &digest, start.elapsed());
     Ok(())
 }

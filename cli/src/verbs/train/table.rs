@@ -8,7 +8,7 @@ use crate::{
     args::{MarketWishes, TableArgs, TrainArgs, TrainWishes},
     error::{CliError, Result},
     jobfile,
-    language::{cluster, out_folder},
+    language::{cluster, output_directory},
     output, proof, question,
     verbs::{Desk, job},
 };
@@ -40,7 +40,7 @@ pub(super) async fn train(desk: &Desk, args: &TrainArgs, label: &str) -> Result<
     plan.verdict?;
     question::announce(&plan.text, args.market.yes)?;
     let id = job::submit(&client, &signer, &job).await?;
-    cluster::attend(desk, &client, &id, folder.as_deref()).await
+    cluster::follow_job(desk, &client, &id, folder.as_deref()).await
 }
 
 /// The folder for the result. A model that is already there was paid for, and is never replaced.
@@ -51,7 +51,7 @@ fn result_folder(out: Option<&Path>, name: &str) -> Result<PathBuf> {
         None if ["config.json", "adapter_config.json"].iter().any(|file| folder.join(file).exists()) => {
             "a language model, which a model of a table does not replace".to_owned()
         }
-        None => return out_folder(Some(&folder), name),
+        None => return output_directory(Some(&folder), name),
     };
     Err(CliError::usage(format!("{} holds {earlier}: move it away, or name another folder (--out)", folder.display())))
 }

@@ -1,4 +1,4 @@
-//! How the stored values of a Parquet column are written as text, by the column's logical type.
+//! Formats the stored values of a Parquet column as text, according to the column's logical type.
 
 use crate::date;
 use parquet::{
@@ -6,28 +6,28 @@ use parquet::{
     schema::types::ColumnDescriptor,
 };
 
-const SECONDS_A_DAY: i128 = 86_400;
+const SECONDS_PER_DAY: i128 = 86_400;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Notation {
-    /// Signed numbers, texts, `true` and `false`.
+    /// Signed numbers, strings, and Booleans as `true` and `false`.
     Plain,
-    /// `True` and `False`, as pandas writes them: classes keep the spelling of their file.
+    /// Booleans as `True` and `False`, as pandas writes them, so that class names keep their original spelling.
     Capitalised,
     Unsigned,
-    /// IEEE 754 binary16.
+    /// An IEEE 754 half-precision float.
     Half,
-    /// An integer with so many digits behind the point.
+    /// A scaled integer with this many decimal places.
     Decimal(usize),
-    /// Days since 1970.
+    /// A date stored as days since 1970-01-01.
     Date,
-    /// Time since midnight, and since 1970, with so many digits of a second.
+    /// A time since midnight, with this many fractional digits of a second. `Instant` is the same since 1970-01-01.
     Time(u32),
     Instant(u32),
 }
 
 impl Notation {
-    /// None for what has no text that could be learnt from: images, ids, geometries.
+    /// Returns a column's notation, or `None` for binary data without a useful text form, such as images, ids and geometries.
     pub(super) fn of(column: &ColumnDescriptor, by_pandas: bool) -> Option<Self> {
         use ConvertedType as Old;
         let digits = |unit: &TimeUnit| match unit {
@@ -35,7 +35,7 @@ impl Notation {
             TimeUnit::MICROS => 6,
             TimeUnit::NANOS => 9,
         };
-        // The reader derives the older annotation from the logical type wherever there is one that fits.
+        // The reader derives the legacy converted type from the logical type whenever one fits.
         Some(match (column.logical_type_ref(), column.converted_type(), column.physical_type()) {
             (Some(LogicalType::Timestamp(time)), ..) => Self::Instant(digits(&time.unit)),
             (Some(LogicalType::Time(time)), ..) => Self::Time(digits(&time.unit)),
@@ -54,12 +54,12 @@ impl Notation {
         })
     }
 
-    pub(super) fn truth(self, value: bool) -> String {
+    pub(super) fn boolean(self, value: bool) -> String {
         let words = if matches!(self, Self::Capitalised) { ["False", "True"] } else { ["false", "true"] };
         words[usize::from(value)].to_owned()
     }
 
-    /// A value that was stored as a signed integer of so many bits.
+    /// Formats a value that was stored as a signed integer of `bits` bits.
     pub(super) fn integer(self, value: i128, bits: u32) -> String {
         match self {
             Self::Unsigned => value.rem_euclid(1 << bits).to_string(),
@@ -80,14 +80,14 @@ impl Notation {
     }
 }
 
-/// Date and time in UTC, which is all that the format keeps of a time with a zone.
+/// Formats a timestamp in UTC, since Parquet does not keep the time zone.
 pub(super) fn instant(ticks: i128, digits: u32) -> String {
-    let a_day = SECONDS_A_DAY * 10i128.pow(digits);
-    format!("{}T{}", day(ticks.div_euclid(a_day)), time(ticks.rem_euclid(a_day), digits))
+    let ticks_per_day = SECONDS_PER_DAY * 10i128.pow(digits);
+    format!("{}T{}", day(ticks.div_euclid(ticks_per_day)), time(ticks.rem_euclid(ticks_per_day), digits))
 }
 
 fn day(days: i128) -> String {
-    let (year, month, day) = date::civil(days as i64);
+    let (year, month, day) = date::civil_from_days(days as i64);
     format!("{year:04}-{month:02}-{day:02}")
 }
 
@@ -97,10 +97,10 @@ fn time(ticks: i128, digits: u32) -> String {
     if fraction == 0 { whole } else { format!("{whole}.{fraction:0width$}", width = digits as usize) }
 }
 
-/// A big-endian two's complement of any length, divided by 10^scale.
+/// Formats a big-endian two's complement integer of any length, divided by 10^scale.
 fn decimal(bytes: &[u8], scale: usize) -> String {
     let negative = bytes.first().is_some_and(|first| *first >= 0x80);
-    // The magnitude, lowest digit first. That of a negative number is its inverted bits and one more.
+    // `digits` holds the magnitude, least significant digit first. A negative number is negated by inverting its bits and adding one.
     let mut digits = vec![0u8; scale + 1];
     for (at, byte) in bytes.iter().enumerate() {
         let mut carry = if negative { u32::from(!byte) + u32::from(at + 1 == bytes.len()) } else { u32::from(*byte) };
@@ -121,7 +121,7 @@ fn decimal(bytes: &[u8], scale: usize) -> String {
     text
 }
 
-/// The shortest digits that round to the same half-precision float.
+/// Formats a half-precision float with the shortest digits that round-trip.
 fn half(bits: u16) -> String {
     const INFINITE: u16 = 0x7c00;
     let value = |bits: u16| match (i32::from(bits >> 10), f64::from(bits & 0x3ff)) {

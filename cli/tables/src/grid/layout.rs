@@ -1,126 +1,126 @@
-//! Where a table begins: its header, what stands above it, the names of its columns, and which of them is the label.
+//! Detects a table's layout: its header row, any title above it, the column names and the label column.
 
-use super::Anchor;
+use super::HeaderHint;
 use crate::{
-    DateOrder, LabelPlace, Setting, TableFault, date,
-    fault::shown,
+    DateOrder, LabelColumn, Setting, TableError, date,
+    error::quoted,
     number::{self, Decimal},
-    text::{folded, tidy},
+    text::{fold_case, normalise},
 };
 use std::collections::BTreeMap;
 
-/// Names that a refusal lists.
+/// The maximum number of column names listed in an error.
 const LISTED_MAX: usize = 20;
-/// What columns are called in a file without names, with their numbers from 1.
+/// The prefix of generated column names in a file without a header. It is followed by the column number, counted from 1.
 const NUMBERED: &str = "column ";
-/// What means the last column, where none is called so.
+/// The label name that means the last column, unless a column has that name.
 const LAST: &str = "last";
 
 pub(super) type Row = (u32, Vec<String>);
 
-/// What the first rows say.
+/// The layout detected from a table's first rows.
 #[derive(Clone, Debug)]
 pub(super) struct Layout {
-    /// Names of all columns, each another one.
+    /// The distinct names of all columns.
     pub(super) names: Vec<String>,
-    /// The label's column; the last one where none was asked for.
+    /// The index of the label column. It defaults to the last named column.
     pub(super) label: usize,
-    /// Line of the header, and of the first row that has values.
+    /// The line of the header. `first_line` is the line of the first data row.
     pub(super) header_line: u32,
     pub(super) first_line: u32,
-    /// Rows above the header.
+    /// The number of title rows above the header.
     pub(super) titles: usize,
-    /// Part of the rows that have as many cells as there are columns: by this separators are compared.
+    /// A score based on the fraction of rows with the expected number of cells. Candidate separators are compared by this score.
     pub(super) fit: f64,
 }
 
-/// A refusal, and how well the rows fit together that it is about.
-type Misfit = (f64, TableFault);
+/// An error, with the score of the candidate layout that produced it.
+type LayoutError = (f64, TableError);
 
 impl Layout {
-    /// Finds the header in the first rows of a table that were separated in one way.
-    pub(super) fn find(rows: &[Row], anchor: Anchor<'_>) -> Result<Self, Misfit> {
-        match anchor {
-            Anchor::Names(names) => Self::with_names(rows, names),
-            Anchor::Label(LabelPlace::Number(number)) => {
+    /// Finds the header among a table's first rows, as split by one candidate separator.
+    pub(super) fn find(rows: &[Row], hint: HeaderHint<'_>) -> Result<Self, LayoutError> {
+        match hint {
+            HeaderHint::Names(names) => Self::with_names(rows, names),
+            HeaderHint::Label(LabelColumn::Number(number)) => {
                 let mut layout = Self::by_shape(rows)?;
                 if !(1..=layout.names.len()).contains(number) {
-                    let what = format!("there is no column {number}: the table has {}", layout.names.len());
-                    return Err((layout.fit, TableFault::whole(what)));
+                    let description = format!("there is no column {number}: the table has {}", layout.names.len());
+                    return Err((layout.fit, TableError::general(description)));
                 }
                 layout.label = number - 1;
                 Ok(layout)
             }
-            Anchor::Label(LabelPlace::Named(name)) => match Self::with_label(rows, name)? {
+            HeaderHint::Label(LabelColumn::Named(name)) => match Self::with_label(rows, name)? {
                 Some(layout) => Ok(layout),
-                None if folded(name) == LAST => Self::by_shape(rows),
-                None => Err(Self::by_shape(rows)?.without(name)),
+                None if fold_case(name) == LAST => Self::by_shape(rows),
+                None => Err(Self::by_shape(rows)?.unknown_label(name)),
             },
         }
     }
 
-    /// The header is the first row with the label among its cells.
-    fn with_label(rows: &[Row], name: &str) -> Result<Option<Self>, Misfit> {
-        let name = folded(name);
+    /// Takes the first row that contains the label's name as the header.
+    fn with_label(rows: &[Row], name: &str) -> Result<Option<Self>, LayoutError> {
+        let name = fold_case(name);
         if name.is_empty() {
-            // A column without a name is not meant by that.
+            // An empty label name does not refer to an unnamed column.
             return Ok(None);
         }
-        let places = |cells: &[String]| -> Vec<usize> {
+        let positions = |cells: &[String]| -> Vec<usize> {
             (0..cells.len())
-                .filter(|at| cells[*at].len() <= 4 * name.len() + 8 && folded(&cells[*at]) == name)
+                .filter(|index| cells[*index].len() <= 4 * name.len() + 8 && fold_case(&cells[*index]) == name)
                 .collect()
         };
-        let header = rows.iter().position(|(_, cells)| cells.len() > 1 && !places(cells).is_empty());
+        let header = rows.iter().position(|(_, cells)| cells.len() > 1 && !positions(cells).is_empty());
         let Some(header) = header else { return Ok(None) };
         let (line, cells) = &rows[header];
         let mut layout = Self::from(rows, Some(header), header + 1);
         let shift = layout.names.len().saturating_sub(cells.len());
-        match places(cells).as_slice() {
-            [place] => layout.label = place + usize::from(shift > 0),
-            places => {
-                let what = format!("{} columns are called {}", places.len(), shown(&name));
-                let fault = TableFault::at((*line).into(), "", what);
-                let fault = places
+        match positions(cells).as_slice() {
+            [position] => layout.label = position + usize::from(shift > 0),
+            positions => {
+                let description = format!("{} columns are called {}", positions.len(), quoted(&name));
+                let error = TableError::at((*line).into(), "", description);
+                let error = positions
                     .iter()
-                    .fold(fault, |fault, place| fault.or_add(Setting::Label(LabelPlace::Number(place + 1))));
-                return Err((layout.fit, fault));
+                    .fold(error, |error, position| error.with_remedy(Setting::Label(LabelColumn::Number(position + 1))));
+                return Err((layout.fit, error));
             }
         }
         Ok(Some(layout))
     }
 
-    /// The header is the first row that has all these names.
-    fn with_names(rows: &[Row], names: &[String]) -> Result<Self, Misfit> {
+    /// Takes the first row that contains all of `names` as the header.
+    fn with_names(rows: &[Row], names: &[String]) -> Result<Self, LayoutError> {
         if names.iter().all(|name| name.starts_with(NUMBERED)) {
             return Self::by_shape(rows);
         }
-        let wanted: Vec<String> = names.iter().map(|name| folded(name)).collect();
+        let wanted: Vec<String> = names.iter().map(|name| fold_case(name)).collect();
         let lacks = |cells: &[String]| -> Vec<usize> {
-            let there: std::collections::BTreeSet<String> = distinct(cells).iter().map(|name| folded(name)).collect();
-            (0..wanted.len()).filter(|at| !there.contains(&wanted[*at])).collect()
+            let present: std::collections::BTreeSet<String> = distinct(cells).iter().map(|name| fold_case(name)).collect();
+            (0..wanted.len()).filter(|index| !present.contains(&wanted[*index])).collect()
         };
         let mut nearest: Option<(usize, Vec<usize>)> = None;
-        for (at, (_, cells)) in rows.iter().enumerate().filter(|(_, (_, cells))| !cells.is_empty()) {
+        for (index, (_, cells)) in rows.iter().enumerate().filter(|(_, (_, cells))| !cells.is_empty()) {
             let missing = lacks(cells);
             if missing.is_empty() {
-                return Ok(Self::from(rows, Some(at), at + 1));
+                return Ok(Self::from(rows, Some(index), index + 1));
             }
             if nearest.as_ref().is_none_or(|(_, least)| missing.len() < least.len()) {
-                nearest = Some((at, missing));
+                nearest = Some((index, missing));
             }
         }
         let (_, missing) = nearest.ok_or_else(no_table)?;
-        let listed: Vec<String> = missing.iter().take(LISTED_MAX).map(|at| shown(&names[*at])).collect();
+        let listed: Vec<String> = missing.iter().take(LISTED_MAX).map(|index| quoted(&names[*index])).collect();
         let found = 1.0 - missing.len() as f64 / wanted.len().max(1) as f64;
-        Err((found, TableFault::whole(format!("the table lacks columns of the model: {}", listed.join(", ")))))
+        Err((found, TableError::general(format!("the table lacks columns of the model: {}", listed.join(", ")))))
     }
 
-    /// The header is the first row as long as most, if it looks like one.
-    fn by_shape(rows: &[Row]) -> Result<Self, Misfit> {
-        let usual = usual_length(rows).filter(|length| *length > 1).ok_or_else(no_table)?;
-        let fits = |at: usize| rows.get(at).is_some_and(|(_, cells)| cells.len() == usual);
-        let first = (0..rows.len()).find(|at| fits(*at) || (rows[*at].1.len() + 1 == usual && fits(at + 1)));
+    /// Takes the first row of the most common length as the header, if it looks like one.
+    fn by_shape(rows: &[Row]) -> Result<Self, LayoutError> {
+        let usual = most_common_length(rows).filter(|length| *length > 1).ok_or_else(no_table)?;
+        let fits = |index: usize| rows.get(index).is_some_and(|(_, cells)| cells.len() == usual);
+        let first = (0..rows.len()).find(|index| fits(*index) || (rows[*index].1.len() + 1 == usual && fits(index + 1)));
         let first = first.ok_or_else(no_table)?;
         let header = Some(first).filter(|first| is_header(&rows[*first].1, &rows[first + 1..]));
         Ok(Self::from(rows, header, header.map_or(first, |header| header + 1)))
@@ -129,18 +129,18 @@ impl Layout {
     fn from(rows: &[Row], header: Option<usize>, first: usize) -> Self {
         let data = rows.get(first..).unwrap_or_default();
         let head = header.map(|header| rows[header].1.as_slice());
-        let usual = usual_length(data).or(head.map(<[String]>::len)).unwrap_or_default();
+        let usual = most_common_length(data).or(head.map(<[String]>::len)).unwrap_or_default();
         let mut names = match head {
             Some(cells) => distinct(cells),
             None => (1..=usual).map(|number| format!("{NUMBERED}{number}")).collect(),
         };
-        // Names and rows may end with a separator, and not both.
+        // The header may end with a separator even if the rows do not, and vice versa.
         while names.len() > usual && names.last().is_some_and(String::is_empty) {
             names.pop();
         }
         let last_is_empty = |(_, cells): &Row| cells.len() < usual || cells.last().is_none_or(String::is_empty);
         if names.len() + 1 == usual && !data.iter().all(last_is_empty) {
-            // R gives no name to the first column, which counts or names the rows.
+            // R omits the header of the first column, which holds row numbers or row names.
             names.insert(0, String::new());
         }
         let named = names.iter().rposition(|name| !name.is_empty());
@@ -149,9 +149,9 @@ impl Layout {
         let is_numbered = || data.iter().zip(1..).all(|((_, cells), row)| cells[0].parse() == Ok(row));
         let is_torn_column = head.is_some_and(|head| head.len() == 1) && usual == 2 && !is_numbered();
         let together = if names.len() <= usual && !is_torn_column { 1.0 } else { 0.5 };
-        // As in 0,1;0,9 if a comma separated it.
+        // Count the cells that were split wrongly, such as "1;0" when 0,1;0,9 is split at commas.
         let cells = || data.iter().flat_map(|(_, cells)| cells);
-        let torn = cells().filter(|cell| has_numbers_apart(cell)).count() as f64 / cells().count().max(1) as f64;
+        let torn = cells().filter(|cell| has_separated_numbers(cell)).count() as f64 / cells().count().max(1) as f64;
         Self {
             label: named.unwrap_or_default(),
             header_line: header.map_or(0, |header| rows[header].0),
@@ -162,50 +162,50 @@ impl Layout {
         }
     }
 
-    /// The refusal of a table that has no column of that name, with the names that it has, the nearest first.
-    fn without(&self, name: &str) -> Misfit {
-        let label = |name: &str| Setting::Label(LabelPlace::Named(name.to_owned()));
-        let name = folded(name);
+    /// Builds the error for a missing label column. It lists the table's column names, most similar first.
+    fn unknown_label(&self, name: &str) -> LayoutError {
+        let label = |name: &str| Setting::Label(LabelColumn::Named(name.to_owned()));
+        let name = fold_case(name);
         let mut names: Vec<&String> = self.names.iter().filter(|name| !name.is_empty()).collect();
         if names.iter().all(|name| name.starts_with(NUMBERED)) {
-            let what = format!("the {} columns have no names, so none is called {}", names.len(), shown(&name));
-            let fault = TableFault::whole(what).or_add(label(LAST)).or_add(Setting::Label(LabelPlace::Number(1)));
-            return (self.fit, fault);
+            let description = format!("the {} columns have no names, so none is called {}", names.len(), quoted(&name));
+            let error = TableError::general(description).with_remedy(label(LAST)).with_remedy(Setting::Label(LabelColumn::Number(1)));
+            return (self.fit, error);
         }
         let more = match names.len().saturating_sub(LISTED_MAX) {
             0 => String::new(),
             more => format!(" and {more} more"),
         };
         if name.is_empty() {
-            let fault = TableFault::whole(format!("which of its {} columns is to be learnt?", names.len()));
-            let fault = names.iter().take(LISTED_MAX).fold(fault, |fault, name| fault.or_add(label(name)));
-            return (self.fit, fault);
+            let error = TableError::general(format!("which of its {} columns should the model predict?", names.len()));
+            let error = names.iter().take(LISTED_MAX).fold(error, |error, name| error.with_remedy(label(name)));
+            return (self.fit, error);
         }
-        names.sort_by_cached_key(|other| distance(&name, &folded(other)));
-        let listed: Vec<String> = names.iter().take(LISTED_MAX).map(|name| shown(name)).collect();
-        let what = format!("no column is called {}; there are {}{more}", shown(&name), listed.join(", "));
-        let fault = TableFault::whole(what);
-        (self.fit, names.first().map_or(fault.clone(), |nearest| fault.or_add(label(nearest))))
+        names.sort_by_cached_key(|other| distance(&name, &fold_case(other)));
+        let listed: Vec<String> = names.iter().take(LISTED_MAX).map(|name| quoted(name)).collect();
+        let description = format!("no column is called {}; there are {}{more}", quoted(&name), listed.join(", "));
+        let error = TableError::general(description);
+        (self.fit, names.first().map_or(error.clone(), |nearest| error.with_remedy(label(nearest))))
     }
 }
 
-fn no_table() -> Misfit {
+fn no_table() -> LayoutError {
     (
         0.0,
-        TableFault::whole(
-            "this is no table: its rows have no cells that a comma, a semicolon, a tab, a bar or blanks separate",
+        TableError::general(
+            "this is not a table: its rows have no cells separated by commas, semicolons, tabs, vertical bars or spaces",
         ),
     )
 }
 
-/// Whether a cell is several numbers with a separator between them.
-fn has_numbers_apart(cell: &str) -> bool {
-    let is_number = |part: &str| number::read(part.trim(), Decimal::Point).is_some();
+/// Whether a cell consists of several numbers with a separator between them.
+fn has_separated_numbers(cell: &str) -> bool {
+    let is_number = |part: &str| number::parse(part.trim(), Decimal::Point).is_some();
     [';', '\t', '|'].iter().any(|sign| cell.contains(*sign) && cell.split(*sign).all(is_number))
 }
 
-/// The length that most rows have; of equals the longest.
-fn usual_length(rows: &[Row]) -> Option<usize> {
+/// Returns the most common row length, preferring the longer one in a tie.
+fn most_common_length(rows: &[Row]) -> Option<usize> {
     let mut counts: BTreeMap<usize, usize> = BTreeMap::new();
     rows.iter().filter(|(_, cells)| cells.iter().any(|cell| !cell.is_empty())).for_each(|(_, cells)| {
         *counts.entry(cells.len()).or_default() += 1;
@@ -213,41 +213,41 @@ fn usual_length(rows: &[Row]) -> Option<usize> {
     counts.into_iter().max_by_key(|(length, count)| (*count, *length)).map(|(length, _)| length)
 }
 
-/// Whether a row names the columns of those below: it has words alone, and they differ from what is below.
+/// Whether a row looks like a header: it has no numbers or dates, and it differs from the rows below.
 fn is_header(cells: &[String], below: &[Row]) -> bool {
     let is_value = |cell: &str| {
-        let number = [Decimal::Point, Decimal::Comma].iter().any(|decimal| number::read(cell, *decimal).is_some());
-        number || [DateOrder::DayFirst, DateOrder::MonthFirst].iter().any(|order| date::read(cell, *order).is_some())
+        let number = [Decimal::Point, Decimal::Comma].iter().any(|decimal| number::parse(cell, *decimal).is_some());
+        number || [DateOrder::DayFirst, DateOrder::MonthFirst].iter().any(|order| date::parse(cell, *order).is_some())
     };
     if cells.iter().any(|cell| is_value(cell)) || below.is_empty() {
         return false;
     }
     let has_values = below.iter().take(10).any(|(_, cells)| cells.iter().any(|cell| is_value(cell)));
-    let repeated = |at: usize| below.iter().any(|(_, row)| row.get(at).is_some_and(|cell| *cell == cells[at]));
+    let repeated = |index: usize| below.iter().any(|(_, row)| row.get(index).is_some_and(|cell| *cell == cells[index]));
     has_values || !(0..cells.len()).any(repeated)
 }
 
-/// Names that differ from each other: the second "size" is called "size 2".
+/// Makes names distinct by numbering duplicates, so the second "size" becomes "size 2".
 fn distinct(names: &[String]) -> Vec<String> {
     let mut taken: BTreeMap<String, usize> = BTreeMap::new();
     let mut all = Vec::with_capacity(names.len());
     for name in names {
-        let name = tidy(name).into_owned();
+        let name = normalise(name).into_owned();
         let mut own = name.clone();
-        while !own.is_empty() && taken.contains_key(&folded(&own)) {
-            let number = taken.entry(folded(&name)).or_insert(1);
+        while !own.is_empty() && taken.contains_key(&fold_case(&own)) {
+            let number = taken.entry(fold_case(&name)).or_insert(1);
             *number += 1;
             own = format!("{name} {number}");
         }
         if !own.is_empty() {
-            taken.insert(folded(&own), 1);
+            taken.insert(fold_case(&own), 1);
         }
         all.push(own);
     }
     all
 }
 
-/// Characters to change, insert or remove until one name is the other (Levenshtein), of their first ones.
+/// Returns the Levenshtein distance between the first 40 characters of two names.
 fn distance(one: &str, other: &str) -> usize {
     const CHARS_MAX: usize = 40;
     let other: Vec<char> = other.chars().take(CHARS_MAX).collect();
@@ -269,7 +269,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_told_apart() {
+    fn duplicate_names_are_numbered() {
         let names = ["Size", "size", "", "size 2", "", "SIZE"].map(str::to_owned);
         assert_eq!(distinct(&names), ["Size", "size 2", "", "size 2 2", "", "SIZE 3"]);
     }

@@ -3,9 +3,9 @@
 
 mod categories;
 mod formats;
-mod forms;
+mod variants;
 mod manual;
-mod noise;
+mod fuzz;
 mod prediction;
 mod support;
 mod training;

@@ -1,4 +1,4 @@
-//! The manual shows the program that it names.
+//! Tests that the manual contains the current `predict.py`.
 
 #[test]
 fn the_manual_has_the_program_that_predicts() {

@@ -1,4 +1,4 @@
-//! Every row of a table that a model is applied to gets inputs, and every value that the model cannot use is reported.
+//! Tests that prediction encodes every row of a table and reports every value that the model cannot use.
 
 use matrixai_tables::{
     DateOrder, PredictOptions, PredictionTable, Recipe, SettingStyle, TableText,
@@ -6,7 +6,7 @@ use matrixai_tables::{
 };
 use serde_json::json;
 
-/// A recipe as released versions saved it, reduced to some of its columns.
+/// Returns a recipe in the format of earlier releases, reduced to the given columns.
 fn recipe(columns: &[&str]) -> Recipe {
     let features = [
         json!({ "column": "age", "kind": "number", "fill": 50.0, "mean": 40.0, "deviation": 10.0 }),
@@ -28,7 +28,7 @@ type Outcome = (Vec<f32>, Vec<(WarningKind, Vec<usize>)>);
 fn read_with(columns: &[&str], text: &str, options: &PredictOptions) -> Result<Outcome, String> {
     let recipe = recipe(columns);
     let table = PredictionTable::read(&recipe, &TableText::of(text.as_bytes()).unwrap(), options);
-    let table = table.map_err(|fault| fault.message(SettingStyle::Options))?;
+    let table = table.map_err(|error| error.message(SettingStyle::Options))?;
     Ok((table.inputs(0..table.grid.rows()), table.warnings.iter().map(|of| (of.kind, of.rows.clone())).collect()))
 }
 
@@ -64,7 +64,7 @@ fn a_table_of_one_column_has_blank_lines_as_rows_and_may_have_decimal_commas() {
 #[test]
 fn refusals_name_an_option_of_predict() {
     let text = "age,smoker\n40,no\nunknown,no\n";
-    let wanted = "line 3, column \"age\": \"unknown\" stands among numbers. Run it again with --missing unknown";
+    let wanted = "line 3, column \"age\": \"unknown\" is not a number, but the column is numeric. Run it again with --missing unknown";
     assert_eq!(read(&["age"], text).unwrap_err(), wanted);
     let options = PredictOptions { missing: vec!["unknown".to_owned()], ..PredictOptions::default() };
     assert_eq!(read_with(&["age"], text, &options).unwrap(), (vec![0., 1.], vec![(MissingValue, vec![2])]));

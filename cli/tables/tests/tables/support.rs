@@ -1,16 +1,16 @@
-//! Tables that others have published, and ways to write them.
+//! Test fixtures: published tables, and ways to write them.
 
 use flate2::read::GzDecoder;
 use std::io::Read as _;
 
-/// Cells under their names; the label is called `target`.
+/// A table of named columns, whose label column is called `target`.
 #[derive(Clone, Debug)]
 pub(crate) struct Table {
     pub(crate) names: Vec<String>,
     pub(crate) rows: Vec<Vec<String>>,
 }
 
-/// Iris, wine and breast cancer, as pandas writes them.
+/// Returns the iris, wine and breast cancer tables as pandas writes them.
 pub(crate) fn tables() -> [(&'static str, Table); 3] {
     let read = |bytes: &[u8]| {
         let mut text = String::new();
@@ -41,7 +41,7 @@ impl Table {
         }
     }
 
-    /// The label, which is last, elsewhere.
+    /// Moves the label from the last column to the column `to`.
     pub(crate) fn moved(&self, to: usize) -> Self {
         let mut table = self.clone();
         for row in std::iter::once(&mut table.names).chain(&mut table.rows) {
@@ -55,7 +55,7 @@ impl Table {
         self.map(|name| format!("\"{name}\""), |_, _, cell| format!("\"{cell}\""))
     }
 
-    /// For blanks as separators: quotation marks around what has some, and a word where nothing stands.
+    /// Prepares the table for white space separators, by quoting cells that contain spaces and writing `NA` for empty cells.
     pub(crate) fn fit_for_blanks(&self) -> Self {
         let cell = |cell: &str| match cell {
             "" => "NA".to_owned(),
@@ -65,7 +65,7 @@ impl Table {
         self.map(|name| format!("\"{name}\""), |_, _, text| cell(text))
     }
 
-    /// Classes by words instead of numbers.
+    /// Replaces the numeric classes with words.
     pub(crate) fn with_text_labels(&self) -> Self {
         let last = self.names.len() - 1;
         self.map(str::to_owned, |_, column, cell| {
@@ -73,7 +73,7 @@ impl Table {
         })
     }
 
-    /// Some values are missing.
+    /// Removes some values.
     pub(crate) fn with_gaps(&self) -> Self {
         let last = self.names.len() - 1;
         self.map(str::to_owned, |row, column, cell| {

@@ -1,22 +1,22 @@
-//! Machines take the data sets that are made here, and learn classes and values from them.
+//! Tests that the training code accepts the prepared datasets and learns classification and regression from them.
 
 use crate::support;
 use matrixai_protocol::spec::TrainingSpec;
-use matrixai_tables::{LabelPlace, TableWishes, default_spec, learn};
-use matrixai_training::{Context, dataset::Dataset, pace::unpaced, verify::recompute};
+use matrixai_tables::{LabelColumn, TableOptions, default_spec, prepare};
+use matrixai_training::{Context, dataset::Dataset, throttle::unthrottled, verify::recompute};
 
-/// Share of the validation rows that a training with the default settings comes to.
+/// Returns the validation accuracy of a training run with the default settings.
 fn accuracy(table: &str, label: &str) -> f64 {
-    let wishes = TableWishes::of(LabelPlace::Named(label.to_owned()));
-    let lesson = learn(table.as_bytes(), &wishes).unwrap();
-    let spec = default_spec(&lesson, wishes.validate_every);
+    let options = TableOptions::of(LabelColumn::Named(label.to_owned()));
+    let prepared = prepare_table(table.as_bytes(), &options).unwrap();
+    let spec = default_spec(&prepared, options.validate_every);
     assert_eq!(spec.validate(), Ok(()));
     let scaled = TrainingSpec { feature_scale: 2, ..spec.clone() };
-    assert!(Dataset::parse(&lesson.bytes, &scaled).is_err_and(|fault| fault.to_string().contains("scaled already")));
-    assert!(Dataset::parse(&lesson.bytes[..lesson.bytes.len() - 1], &spec).is_err());
-    let data = Dataset::parse(&lesson.bytes, &spec).unwrap();
+    assert!(Dataset::parse(&prepared.bytes, &scaled).is_err_and(|error| error.to_string().contains("already scaled")));
+    assert!(Dataset::parse(&prepared.bytes[..prepared.bytes.len() - 1], &spec).is_err());
+    let data = Dataset::parse(&prepared.bytes, &spec).unwrap();
     let context = Context { spec, job: [7; 20], beacon: [1; 32] };
-    let done = recompute(&context, &data, &|_, _| [0; 32], &mut unpaced).unwrap();
+    let done = recompute(&context, &data, &|_, _| [0; 32], &mut unthrottled).unwrap();
     f64::from(done.correct_last) / data.validation.len() as f64
 }
 

@@ -20,12 +20,12 @@ const OPENAI_TOOLS: &str = r#"{"tools":[{"type":"function","function":{"name":"a
     {"role":"assistant","content":null,"tool_calls":[{"id":"1","function":{"name":"add","arguments":"{\"b\":1,\"a\":2}"}}]},
     {"role":"tool","tool_call_id":"1","content":3},{"role":"assistant","content":"A"}]}"#;
 
-/// The rendered text, with what is learnt in « ».
+/// Returns the rendered text, with the parts that contribute to the loss in « ».
 fn marked(template: &str, json: &str) -> Result<String, String> {
     let Passage::Chat(chat) = DataFile::of_json(json).unwrap().records.remove(0).passage else { panic!("{json}") };
     let template = tokenizer(Some(template)).template().unwrap();
     let RenderedChat { mut text, answers, .. } =
-        RenderedChat::of(&chat, &template).map_err(|fault| fault.to_string())?;
+        RenderedChat::of(&chat, &template).map_err(|error| error.to_string())?;
     for answer in answers.iter().rev() {
         text.insert(answer.end, '»');
         text.insert(answer.start, '«');
@@ -74,14 +74,14 @@ fn tool_calls_are_learnt_in_either_form() {
 #[test]
 fn whatever_a_template_leaves_out_is_refused() {
     let no_system = FRAMED.replace("in messages", "in messages if m.role != 'system'");
-    for (template, json, why) in [
+    for (template, json, reason) in [
         // The question repeats the system message, so a search for its text would find it.
         (no_system.as_str(), r#"{"system":"Q","prompt":"Q","completion":"A"}"#, "message 1, whose role is `system`"),
         (FRAMED, OPENAI_TOOLS, "the tool calls of message 2"),
         (&WITH_TOOLS.replace("if tools", "if false"), OPENAI_TOOLS, "leaves out `tools`"),
     ] {
-        let fault = marked(template, json).unwrap_err();
-        assert!(fault.contains(why), "{fault}");
+        let error = marked(template, json).unwrap_err();
+        assert!(error.contains(reason), "{error}");
     }
 }
 
@@ -90,7 +90,7 @@ fn the_functions_of_transformers_give_the_results_of_python() {
     let now = NaiveDate::from_ymd_opt(2024, 7, 6).unwrap().and_hms_micro_opt(9, 5, 0, 42).unwrap();
     let render = |expression: &str| {
         let template = tokenizer(Some(&format!("{{{{ {expression} }}}}"))).at_time(now).template().unwrap();
-        template.render(&[], &[], false).map_err(|fault| fault.to_string())
+        template.render(&[], &[], false).map_err(|error| error.to_string())
     };
     for (expression, text) in [
         ("strftime_now('%d %B %Y, %-d %b %H:%M.%f%z %%f')", "06 July 2024, 6 Jul 09:05.000042 %f"),
@@ -103,24 +103,24 @@ fn the_functions_of_transformers_give_the_results_of_python() {
     ] {
         assert_eq!(render(expression).as_deref(), Ok(text));
     }
-    for (expression, why) in
+    for (expression, reason) in
         [("strftime_now('%Q')", "format"), ("nothing | tojson", "undefined"), ("1 | tojson(indent=999)", "indent")]
     {
-        assert!(render(expression).unwrap_err().contains(why), "{expression}");
+        assert!(render(expression).unwrap_err().contains(reason), "{expression}");
     }
 }
 
 #[test]
 fn the_saved_settings_list_the_token_that_ends_answers() {
-    let (mut files, size) = scratch::tokenizer(&crate::records::of_prose("a b c"), Some(260)).unwrap();
+    let (mut files, size) = scratch::tokenizer(&crate::records::split_prose("a b c"), Some(260)).unwrap();
     let mut json: Value = files[TOKENIZER].parse().unwrap();
     let mut mark = json["added_tokens"][0].clone();
     (mark["id"], mark["content"]) = (size.into(), "<|im_end|>".into());
     json["added_tokens"].as_array_mut().unwrap().push(mark);
     files.insert(TOKENIZER.to_owned(), json.to_string());
     files.insert(TEMPLATE.to_owned(), FRAMED.replace('$', "<|im_end|>"));
-    files.insert(CONFIG.to_owned(), json!({ "eos_token_id": scratch::MARK_ID, "n_head": 1 }).to_string());
-    let ends = [scratch::MARK_ID, size];
+    files.insert(CONFIG.to_owned(), json!({ "eos_token_id": scratch::EOS_ID, "n_head": 1 }).to_string());
+    let ends = [scratch::EOS_ID, size];
     for (before, after) in [
         (None, json!({ "eos_token_id": ends })),
         (
@@ -130,7 +130,7 @@ fn the_saved_settings_list_the_token_that_ends_answers() {
     ] {
         let mut files = files.clone();
         files.extend(before.map(|json| (GENERATION_CONFIG.to_owned(), json.to_string())));
-        ModelTokenizer::new(&files).unwrap().save_ends(&mut files);
+        ModelTokenizer::new(&files).unwrap().save_eos_ids(&mut files);
         assert_eq!(files[GENERATION_CONFIG].parse::<Value>().unwrap(), after);
     }
 }

@@ -1,5 +1,4 @@
-//! Stands in for the crate of this name, by which cust looks for a CUDA toolkit and without one does not build. None is needed: the
-//! package `matrixai-kernels` brings all functions of the driver that cust calls (`kernels/driver/forward.c`).
+//! A stub for the crate that cust uses to locate the CUDA toolkit, and that fails the build if there is none. No toolkit is needed, because `matrixai-kernels` provides all driver functions that cust calls (`kernels/driver/forward.c`).
 
-/// Names no folder to link from.
+/// Does nothing, since no CUDA library directory is needed.
 pub const fn include_cuda() {}

@@ -1,4 +1,4 @@
-//! Sixteen lanes as four registers of NEON.
+//! A 16-lane SIMD vector as four NEON registers.
 
 use std::arch::aarch64::*;
 use std::mem::transmute;
@@ -13,19 +13,19 @@ operators!(Neon: Add add vaddq_f32, Sub sub vsubq_f32, Mul mul vmulq_f32, Div di
 impl Lanes for Neon {
     #[inline(always)]
     fn from_array(numbers: [f32; LANES]) -> Self {
-        // SAFETY: both are 16 floats.
+        // SAFETY: both types consist of 16 floats.
         Self(unsafe { transmute::<[f32; LANES], [float32x4_t; 4]>(numbers) })
     }
 
     #[inline(always)]
     fn to_array(self) -> [f32; LANES] {
-        // SAFETY: both are 16 floats.
+        // SAFETY: both types consist of 16 floats.
         unsafe { transmute::<[float32x4_t; 4], [f32; LANES]>(self.0) }
     }
 
     #[inline(always)]
     fn splat(number: f32) -> Self {
-        // SAFETY: detected.
+        // SAFETY: NEON support was detected.
         Self([unsafe { vdupq_n_f32(number) }; 4])
     }
 

@@ -1,4 +1,4 @@
-//! Sixteen lanes in plain Rust, for any processor.
+//! A 16-lane vector in portable Rust, for any CPU.
 
 use std::array::from_fn;
 
@@ -37,7 +37,7 @@ impl Lanes for Portable {
         Self([number; LANES])
     }
 
-    // Sixteen calls: copies of them would only make the program larger.
+    // This makes sixteen function calls, so inlining it would only enlarge the binary.
     #[inline(never)]
     fn mul_add(self, factor: Self, term: Self) -> Self {
         Self(from_fn(|i| self.0[i].mul_add(factor.0[i], term.0[i])))

@@ -1,4 +1,4 @@
-//! Sixteen lanes as two registers of AVX2, or one of AVX-512.
+//! A 16-lane SIMD vector as two AVX2 registers or one AVX-512 register.
 
 use std::arch::x86_64::*;
 use std::mem::transmute;
@@ -13,19 +13,19 @@ operators!(Avx2: Add add _mm256_add_ps, Sub sub _mm256_sub_ps, Mul mul _mm256_mu
 impl Lanes for Avx2 {
     #[inline(always)]
     fn from_array(numbers: [f32; LANES]) -> Self {
-        // SAFETY: both are 16 floats.
+        // SAFETY: both types consist of 16 floats.
         Self(unsafe { transmute::<[f32; LANES], [__m256; 2]>(numbers) })
     }
 
     #[inline(always)]
     fn to_array(self) -> [f32; LANES] {
-        // SAFETY: both are 16 floats.
+        // SAFETY: both types consist of 16 floats.
         unsafe { transmute::<[__m256; 2], [f32; LANES]>(self.0) }
     }
 
     #[inline(always)]
     fn splat(number: f32) -> Self {
-        // SAFETY: detected.
+        // SAFETY: AVX2 support was detected.
         Self([unsafe { _mm256_set1_ps(number) }; 2])
     }
 
@@ -57,7 +57,7 @@ impl Lanes for Avx2 {
     #[inline(always)]
     fn load_few(from: &[f32]) -> Self {
         let first = from.as_ptr();
-        // SAFETY: detected; the mask leaves out what lies beyond the slice.
+        // SAFETY: AVX2 support was detected, and the mask excludes the lanes beyond the slice.
         unsafe {
             match from.len() {
                 0..8 => Self([_mm256_maskload_ps(first, mask(from.len())), _mm256_setzero_ps()]),
@@ -70,7 +70,7 @@ impl Lanes for Avx2 {
     #[inline(always)]
     fn store_few(self, to: &mut [f32]) {
         let first = to.as_mut_ptr();
-        // SAFETY: detected; the mask leaves out what lies beyond the slice.
+        // SAFETY: AVX2 support was detected, and the mask excludes the lanes beyond the slice.
         unsafe {
             if to.len() < 8 {
                 return _mm256_maskstore_ps(first, mask(to.len()), self.0[0]);
@@ -85,7 +85,7 @@ impl Lanes for Avx2 {
     #[inline(always)]
     fn upper(self, half: usize) -> Self {
         let [low, high] = self.0;
-        // SAFETY: detected.
+        // SAFETY: AVX2 support was detected.
         let moved = unsafe {
             match half {
                 8 => high,
@@ -99,7 +99,7 @@ impl Lanes for Avx2 {
 
     #[inline(always)]
     fn transpose(rows: [[f32; 4]; 8]) -> [[f32; 8]; 4] {
-        // SAFETY: detected; all four types are 32 floats.
+        // SAFETY: AVX2 support was detected, and all four types consist of 32 floats.
         unsafe {
             let rows = transmute::<[[f32; 4]; 8], [__m128; 8]>(rows);
             let (a, b) = (_mm256_set_m128(rows[4], rows[0]), _mm256_set_m128(rows[5], rows[1]));
@@ -117,15 +117,15 @@ impl Lanes for Avx2 {
 
     #[inline(always)]
     fn prefetch(address: *const f32) {
-        // SAFETY: a hint, which never faults.
+        // SAFETY: a prefetch is only a hint and never faults.
         unsafe { _mm_prefetch::<_MM_HINT_T0>(address.cast()) }
     }
 }
 
-/// Selects the first lanes of eight.
+/// Returns a mask that selects the first `lanes` of eight lanes.
 #[inline(always)]
 fn mask(lanes: usize) -> __m256i {
-    // SAFETY: detected.
+    // SAFETY: AVX2 support was detected.
     unsafe { _mm256_cmpgt_epi32(_mm256_set1_epi32(lanes as i32), _mm256_setr_epi32(0, 1, 2, 3, 4, 5, 6, 7)) }
 }
 
@@ -139,19 +139,19 @@ impl Lanes for Avx512 {
 
     #[inline(always)]
     fn from_array(numbers: [f32; LANES]) -> Self {
-        // SAFETY: both are 16 floats.
+        // SAFETY: both types consist of 16 floats.
         Self(unsafe { transmute::<[f32; LANES], [__m512; 1]>(numbers) })
     }
 
     #[inline(always)]
     fn to_array(self) -> [f32; LANES] {
-        // SAFETY: both are 16 floats.
+        // SAFETY: both types consist of 16 floats.
         unsafe { transmute::<[__m512; 1], [f32; LANES]>(self.0) }
     }
 
     #[inline(always)]
     fn splat(number: f32) -> Self {
-        // SAFETY: detected.
+        // SAFETY: AVX-512 support was detected.
         Self([unsafe { _mm512_set1_ps(number) }; 1])
     }
 
@@ -182,13 +182,13 @@ impl Lanes for Avx512 {
 
     #[inline(always)]
     fn load_few(from: &[f32]) -> Self {
-        // SAFETY: detected; the mask leaves out what lies beyond the slice.
+        // SAFETY: AVX-512 support was detected, and the mask excludes the lanes beyond the slice.
         Self([unsafe { _mm512_maskz_loadu_ps((1 << from.len()) - 1, from.as_ptr()) }])
     }
 
     #[inline(always)]
     fn store_few(self, to: &mut [f32]) {
-        // SAFETY: detected; the mask leaves out what lies beyond the slice.
+        // SAFETY: AVX-512 support was detected, and the mask excludes the lanes beyond the slice.
         unsafe { _mm512_mask_storeu_ps(to.as_mut_ptr(), (1 << to.len()) - 1, self.0[0]) }
     }
 

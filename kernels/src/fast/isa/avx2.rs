@@ -1,14 +1,10 @@
-//! AVX2 with FMA: every x86-64 server since 2013 and 2017.
+//! The kernels for AVX2 with FMA, which Intel servers have had since 2013 and AMD servers since 2017.
 //!
-//! Bytes are widened to i16 when they are packed and multiplied by `vpmaddwd`, two exact products summed into 32 bits.
-//! (`vpmaddubsw` would do four at once, but its pairs saturate at 2^15: 255 * 127 * 2 is more.)
+//! Bytes are widened to i16 during packing and multiplied with `vpmaddwd`, which sums two exact products into 32 bits. `vpmaddubsw` would do four at once, but it saturates at 2^15, which 255 * 127 * 2 exceeds.
 //!
-//! A tile is 6 rows by 2 vectors: 12 sums, 2 vectors of B, one broadcast of A and one product are the 16 registers. Each
-//! step takes 8 loads and 12 multiplications (with 12 additions where not fused): 6 cycles of the two multipliers, 4 of
-//! the two load ports.
+//! A tile is 6 rows by 2 vectors. Its 12 sums, 2 vectors of B, one broadcast of A and one product fill the 16 registers. Each step takes 8 loads and 12 multiplications (and 12 additions without FMA), which is 6 cycles on the two multipliers and 4 on the two load ports.
 //!
-//! Roofline of a core at f GHz: bytes 64f Gop/s (2 * 16 * 2), floats fused 32f Gflop/s, unfused the same on Zen, whose
-//! additions have ports of their own, half on Intel.
+//! Roofline of a core at f GHz: 64f Gop/s for bytes (2 * 16 * 2) and 32f Gflop/s for floats with FMA. Without FMA it is the same on Zen, which has separate ports for additions, and half on Intel.
 
 use std::arch::x86_64::*;
 
@@ -19,14 +15,14 @@ use super::{Arithmetic, BYTES, FUSED, Isa, LINE, PITCH, ROUNDED, Strip};
 use crate::cpu::activate;
 use crate::fill::{MULTIPLIER_A, MULTIPLIER_B, Tensor, to_bytes, to_float};
 
-/// Lanes of 32 bits in a vector.
+/// The number of 32-bit lanes in a vector.
 const LANES: usize = 8;
 const VECTORS: usize = 2;
 const COLUMNS: usize = LANES * VECTORS;
-/// Bytes in a vector.
+/// The number of bytes in a vector.
 const WIDTH: usize = 32;
 
-/// Proof that this processor has AVX2, FMA and BMI2.
+/// A token that proves that this CPU supports AVX2, FMA and BMI2.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::fast) struct Avx2(());
 
@@ -36,7 +32,7 @@ impl Avx2 {
     }
 }
 
-// SAFETY of every call below: `detect` is the only way to an `Avx2`, and found the features that they are compiled for.
+// SAFETY of every call below: only `detect` creates an `Avx2`, and it has found the CPU features that the functions are compiled for.
 #[allow(unsafe_code)]
 impl Isa for Avx2 {
     const NAME: &'static str = "avx2";
@@ -91,8 +87,8 @@ impl Isa for Avx2 {
     }
 
     #[inline]
-    fn fetch(self, word: &u64) {
-        // SAFETY: every x86-64 has this instruction.
+    fn prefetch(self, word: &u64) {
+        // SAFETY: every x86-64 CPU has this instruction.
         unsafe { _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(word).cast()) }
     }
 
@@ -112,7 +108,7 @@ impl Isa for Avx2 {
 #[target_feature(enable = "avx2")]
 #[allow(unsafe_code)]
 fn load(words: &[u32; LANES]) -> __m256i {
-    // SAFETY: 32 bytes are there to be read; the load need not be aligned.
+    // SAFETY: the reference covers 32 readable bytes, and the load needs no alignment.
     unsafe { _mm256_loadu_si256(words.as_ptr().cast()) }
 }
 
@@ -120,7 +116,7 @@ fn load(words: &[u32; LANES]) -> __m256i {
 #[target_feature(enable = "avx2")]
 #[allow(unsafe_code)]
 fn store(words: &mut [u32; LANES], value: __m256i) {
-    // SAFETY: 32 bytes are there to be written; the store need not be aligned.
+    // SAFETY: the reference covers 32 writable bytes, and the store needs no alignment.
     unsafe { _mm256_storeu_si256(words.as_mut_ptr().cast(), value) }
 }
 
@@ -129,7 +125,7 @@ fn run<R>(work: impl FnOnce() -> R) -> R {
     work()
 }
 
-/// What the arithmetic does with one word of A, 8 of B and their sums.
+/// Multiplies one broadcast word of A with 8 words of B and adds the products to `sum`.
 #[inline]
 #[target_feature(enable = "avx2,fma")]
 fn step<const ARITHMETIC: u8>(sum: __m256i, a: __m256i, b: __m256i) -> __m256i {
@@ -146,7 +142,7 @@ fn multiply<const ARITHMETIC: u8>(strip: &Strip<'_>, c: &mut [u32]) {
     let (mut a, mut c) = (strip.a, c);
     let b = strip.b.as_chunks::<COLUMNS>().0;
     let mut ahead = strip.next.chunks(b.len() * LINE);
-    // Smaller tiles for the last rows.
+    // The last rows use smaller tiles.
     loop {
         let next = ahead.next().unwrap_or_default();
         let rows = if let Some(a) = a.first_chunk() {
@@ -165,7 +161,7 @@ fn multiply<const ARITHMETIC: u8>(strip: &Strip<'_>, c: &mut [u32]) {
     }
 }
 
-/// Returns how many rows it did.
+/// Computes one tile and returns its number of rows.
 #[inline]
 #[target_feature(enable = "avx2,fma")]
 #[allow(unsafe_code)]
@@ -181,15 +177,14 @@ fn tile<const ROWS: usize, const ARITHMETIC: u8>(
         let words = c[row * strip.stride + strip.column..][..COLUMNS].as_chunks().0;
         *sums = [load(&words[0]), load(&words[1])];
     }
-    // One line a step, as long as there are any; then the same one again, which costs next to nothing.
-    // An empty slice points at no page, and some processors walk the page tables for every prefetch of that.
-    let (next, pace) = if next.is_empty() { (strip.b.as_ptr(), 0) } else { (next.as_ptr(), LINE) };
-    // Never more than a row of A has: that spares the loop its checks.
+    // Prefetch one cache line of the next panel per step. If there is none, prefetch the same valid line repeatedly, which is nearly free. An empty slice points at no page, and some CPUs walk the page tables for every prefetch of such an address.
+    let (next, prefetch_step) = if next.is_empty() { (strip.b.as_ptr(), 0) } else { (next.as_ptr(), LINE) };
+    // Limiting the loop to the row length of A lets the compiler drop the bounds checks.
     for (q, b) in b.iter().take(PITCH).enumerate() {
-        // SAFETY: a prefetch reads nothing that the program sees, from whatever address. (Newer compilers know.)
+        // SAFETY: a prefetch has no observable effect, whatever the address. Newer compilers treat it as safe.
         #[allow(unused_unsafe)]
         unsafe {
-            _mm_prefetch::<_MM_HINT_T1>(next.wrapping_add(q * pace).cast())
+            _mm_prefetch::<_MM_HINT_T1>(next.wrapping_add(q * prefetch_step).cast())
         };
         let b = b.as_chunks().0;
         let b: [__m256i; VECTORS] = [load(&b[0]), load(&b[1])];
@@ -208,7 +203,7 @@ fn tile<const ROWS: usize, const ARITHMETIC: u8>(
     ROWS
 }
 
-/// Plain code, that the compiler makes vectors of.
+/// Packs a row of A as widened pairs. The compiler auto-vectorises this portable code.
 #[target_feature(enable = "avx2")]
 pub(super) fn pack_a(bytes: &[i8], words: &mut [u32; PITCH]) {
     let word = |low: i8, high: i8| u32::from(i16::from(low) as u16) | u32::from(i16::from(high) as u16) << 16;
@@ -221,11 +216,11 @@ pub(super) fn pack_a(bytes: &[i8], words: &mut [u32; PITCH]) {
     }
 }
 
-/// 8 rows by 32 bytes at a time, turned and widened. AVX-512 without VNNI uses this too, with its wider panels.
+/// Packs a panel of B, transposing and widening 8 rows by 32 bytes at a time. AVX-512 without VNNI also uses this function, with its wider panels.
 #[target_feature(enable = "avx2")]
 #[allow(unsafe_code)]
 pub(super) fn pack_b<const PANEL_COLUMNS: usize>(rows: &[i8], k: usize, panel: &mut [u32]) {
-    // Bytes 0 and 1, or 2 and 3, of every lane to the upper halves of 16 bits, from where a shift widens them.
+    // These shuffles move bytes 0 and 1, or 2 and 3, of every lane into the upper halves of 16-bit values, which an arithmetic shift then widens.
     let first = _mm256_set1_epi32(0x01ff_00ff);
     let second = _mm256_set1_epi32(0x03ff_02ff);
     let lane = _mm256_setr_epi32(0, 0x0404_0404, 0x0808_0808, 0x0c0c_0c0c, 0, 0x0404_0404, 0x0808_0808, 0x0c0c_0c0c);
@@ -240,10 +235,10 @@ pub(super) fn pack_b<const PANEL_COLUMNS: usize>(rows: &[i8], k: usize, panel: &
                     Some(whole) => bytes = *whole,
                     None => bytes[..k - from].copy_from_slice(&row[from..]),
                 }
-                // SAFETY: 32 bytes are there to be read; the load need not be aligned.
+                // SAFETY: the array has 32 readable bytes, and the load needs no alignment.
                 *lane = unsafe { _mm256_loadu_si256(bytes.as_ptr().cast()) };
             }
-            let widened = turn(lanes)
+            let widened = transpose(lanes)
                 .map(|four| [first, second].map(|order| _mm256_srai_epi16::<8>(_mm256_shuffle_epi8(four, order))));
             for (words, pairs) in words.as_chunks_mut::<PANEL_COLUMNS>().0.iter_mut().zip(widened.as_flattened()) {
                 store(&mut words.as_chunks_mut().0[group], *pairs);
@@ -252,11 +247,11 @@ pub(super) fn pack_b<const PANEL_COLUMNS: usize>(rows: &[i8], k: usize, panel: &
     }
 }
 
-/// Word i of every vector, as vector i.
+/// Transposes an 8 x 8 matrix of words.
 #[inline]
 #[target_feature(enable = "avx2")]
-fn turn(rows: [__m256i; LANES]) -> [__m256i; LANES] {
-    // In halves of 128 bits: words 4h + j of rows 4g to 4g + 3 are half h of the vector fours[g][j].
+fn transpose(rows: [__m256i; LANES]) -> [__m256i; LANES] {
+    // Work in 128-bit halves: words 4h + j of rows 4g to 4g + 3 become half h of the vector fours[g][j].
     let fours: [[__m256i; 4]; 2] = std::array::from_fn(|g| {
         let [a, b, c, d] = [rows[4 * g], rows[4 * g + 1], rows[4 * g + 2], rows[4 * g + 3]];
         let (ab, cd) = (_mm256_unpacklo_epi32(a, b), _mm256_unpacklo_epi32(c, d));
@@ -268,15 +263,15 @@ fn turn(rows: [__m256i; LANES]) -> [__m256i; LANES] {
             _mm256_unpackhi_epi64(ab_high, cd_high),
         ]
     });
-    let mut turned = rows;
+    let mut transposed = rows;
     for j in 0..4 {
-        turned[j] = _mm256_permute2x128_si256::<0x20>(fours[0][j], fours[1][j]);
-        turned[4 + j] = _mm256_permute2x128_si256::<0x31>(fours[0][j], fours[1][j]);
+        transposed[j] = _mm256_permute2x128_si256::<0x20>(fours[0][j], fours[1][j]);
+        transposed[4 + j] = _mm256_permute2x128_si256::<0x31>(fours[0][j], fours[1][j]);
     }
-    turned
+    transposed
 }
 
-/// Plain code, that the compiler makes vectors of.
+/// Applies the `qmlp` activation. The compiler auto-vectorises this portable code.
 #[target_feature(enable = "avx2")]
 fn activate_all(sums: &[u32], shift: u32, out: &mut [i8]) {
     for (out, &sum) in out.iter_mut().zip(sums) {
@@ -284,17 +279,16 @@ fn activate_all(sums: &[u32], shift: u32, out: &mut [i8]) {
     }
 }
 
-/// Blocks that `philox` makes at once: two vectors of four counters.
+/// The number of blocks that `philox` generates at once, from two vectors of four counters.
 const BLOCKS: usize = 8;
 
-/// Ten rounds on blocks `number..number + 8`, in vectors of two blocks each. A lane of 64 bits holds a word in its
-/// lower half; what is in the upper half never matters, as the multiplication reads only the lower ones.
+/// Runs ten Philox rounds on blocks `number..number + 8` and returns vectors of two blocks each. Each 64-bit lane holds a word in its lower half. The upper half is irrelevant, because the multiplication reads only lower halves.
 #[inline]
 #[target_feature(enable = "avx2")]
 fn philox(tensor: &Tensor, number: u64) -> [__m256i; BLOCKS / 2] {
     let wide = |x: u32| _mm256_set1_epi64x(i64::from(x));
     let number = |lane: u64| number.wrapping_add(lane) as i64;
-    // In this order the halves below come out in the order of their blocks.
+    // With the counters in this order, the unpacking below yields the blocks in ascending order.
     let counters = [
         _mm256_setr_epi64x(number(0), number(2), number(1), number(3)),
         _mm256_setr_epi64x(number(4), number(6), number(5), number(7)),
@@ -330,7 +324,7 @@ fn fill_bytes(tensor: &Tensor, number: u64, out: &mut [[i8; 16]]) {
     let mut number = number;
     for blocks in whole {
         for (out, pair) in blocks.as_chunks_mut::<2>().0.iter_mut().zip(philox(tensor, number)) {
-            // SAFETY: 32 bytes are there to be written; the store need not be aligned.
+            // SAFETY: `out` covers 32 writable bytes, and the store needs no alignment.
             unsafe { _mm256_storeu_si256(out.as_mut_ptr().cast(), pair) }
         }
         number = number.wrapping_add(BLOCKS as u64);
@@ -349,7 +343,7 @@ fn fill_floats(tensor: &Tensor, number: u64, out: &mut [[u32; 4]]) {
         for (out, pair) in blocks.as_chunks_mut::<2>().0.iter_mut().zip(philox(tensor, number)) {
             let mantissas = _mm256_or_si256(_mm256_srli_epi32::<9>(pair), _mm256_set1_epi32(0x3f80_0000));
             let floats = _mm256_sub_ps(_mm256_castsi256_ps(mantissas), _mm256_set1_ps(1.5));
-            // SAFETY: 32 bytes are there to be written; the store need not be aligned.
+            // SAFETY: `out` covers 32 writable bytes, and the store needs no alignment.
             unsafe { _mm256_storeu_si256(out.as_mut_ptr().cast(), _mm256_castps_si256(floats)) }
         }
         number = number.wrapping_add(BLOCKS as u64);
@@ -359,21 +353,21 @@ fn fill_floats(tensor: &Tensor, number: u64, out: &mut [[u32; 4]]) {
     }
 }
 
-/// Low halves of products with a constant, from three products of 32 bits.
+/// Multiplies each 64-bit lane by a constant with wrapping, using three 32-bit multiplications.
 #[inline]
 #[target_feature(enable = "avx2")]
-fn times(z: __m256i, constant: u64) -> __m256i {
+fn mul_constant(z: __m256i, constant: u64) -> __m256i {
     let (low, high) = (_mm256_set1_epi64x(constant as i64), _mm256_set1_epi64x((constant >> 32) as i64));
     let cross = _mm256_add_epi64(_mm256_mul_epu32(_mm256_srli_epi64::<32>(z), low), _mm256_mul_epu32(z, high));
     _mm256_add_epi64(_mm256_mul_epu32(z, low), _mm256_slli_epi64::<32>(cross))
 }
 
-/// `mix64` of four lanes.
+/// Applies `mix64` to four lanes.
 #[inline]
 #[target_feature(enable = "avx2")]
 fn mix64(z: __m256i) -> __m256i {
-    let z = times(_mm256_xor_si256(z, _mm256_srli_epi64::<30>(z)), 0xbf58_476d_1ce4_e5b9);
-    let z = times(_mm256_xor_si256(z, _mm256_srli_epi64::<27>(z)), 0x94d0_49bb_1331_11eb);
+    let z = mul_constant(_mm256_xor_si256(z, _mm256_srli_epi64::<30>(z)), 0xbf58_476d_1ce4_e5b9);
+    let z = mul_constant(_mm256_xor_si256(z, _mm256_srli_epi64::<27>(z)), 0x94d0_49bb_1331_11eb);
     _mm256_xor_si256(z, _mm256_srli_epi64::<31>(z))
 }
 
@@ -406,36 +400,35 @@ fn row_digest(row: u64, column: u64, values: &[u32]) -> u64 {
     lanes.iter().fold(rest, |sum, &lane| sum.wrapping_add(lane as u64))
 }
 
-/// Sums of the register loops: with the factor and a product all 16 registers but one, enough to hide the 6 cycles of a
-/// multiplication and an addition. Every product is with a sum, so that none can be moved out of the loop.
-const CHAINS: usize = 13;
+/// The number of accumulators in the peak benchmark. With the factor and a product they use 15 of the 16 registers, enough to hide the 6-cycle latency of a multiplication and an addition. Every product involves an accumulator, so that none can be hoisted out of the loop.
+const ACCUMULATORS: usize = 13;
 
-/// Returns the operations on floats; on bytes they are twice as many.
+/// Runs the peak benchmark and returns the number of float operations. The count for bytes is twice that.
 #[target_feature(enable = "avx2,fma")]
 fn peak<const ARITHMETIC: u8>(steps: u64) -> u64 {
-    // As floats small enough that the sums neither overflow nor vanish.
+    // The factor is small enough that float sums neither overflow nor underflow.
     let factor = _mm256_castps_si256(_mm256_set1_ps(std::hint::black_box(1e-9)));
-    let mut sums = [_mm256_castps_si256(_mm256_set1_ps(1.0)); CHAINS];
+    let mut sums = [_mm256_castps_si256(_mm256_set1_ps(1.0)); ACCUMULATORS];
     for _ in 0..steps {
         for sum in &mut sums {
             *sum = step::<ARITHMETIC>(*sum, *sum, factor);
         }
     }
     std::hint::black_box(sums);
-    steps * (CHAINS * LANES * 2) as u64
+    steps * (ACCUMULATORS * LANES * 2) as u64
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// The layout that AVX-512 without VNNI multiplies, checked on processors that cannot run that product.
+    /// Checks the packed layout of AVX-512 without VNNI, also on CPUs that cannot run that product.
     #[test]
     #[allow(unsafe_code, clippy::print_stderr)]
     fn panels_of_32_columns_hold_widened_pairs() {
         const WIDE: usize = 32;
         if Avx2::detect().is_none() {
-            return eprintln!("SKIPPED: this processor has no AVX2");
+            return eprintln!("SKIPPED: this CPU has no AVX2");
         }
         for (columns, k) in [(1, 1), (32, 64), (17, 33), (31, 95), (25usize, 258usize)] {
             let rows: Vec<i8> = (0..columns * k).map(|at| (at.wrapping_mul(2_654_435_761) >> 7) as i8).collect();

@@ -1,16 +1,12 @@
-//! AVX-512: Intel's servers since 2017 (Skylake), with VNNI since 2019 (Cascade Lake), and AMD's since 2022 (Zen 4).
+//! The kernels for AVX-512, which Intel servers have had since 2017 (Skylake), with VNNI since 2019 (Cascade Lake), and AMD servers since 2022 (Zen 4).
 //!
-//! Only products of bytes need VNNI. Without it they are packed as for AVX2 and multiplied by `vpmaddwd`, at a quarter of the
-//! roofline below. Floats, fills, digests and the memory walk are the same code on both kinds of processor.
+//! Only int8 products need VNNI. Without it they are packed as for AVX2 and multiplied with `vpmaddwd`, at a quarter of the roofline below. Floats, input generation, digests and `memwalk` use the same code on both kinds of CPU.
 //!
-//! `vpdpbusd` adds four products of an unsigned and a signed byte to each of 16 sums, exactly, modulo 2^32. B is packed
-//! plus 128, which makes it unsigned, and the sums of a row start at -128 times the sum of A's row: (b + 128) * a - 128 * a.
+//! `vpdpbusd` adds four products of an unsigned and a signed byte to each of 16 sums, exactly modulo 2^32. B is packed with 128 added, which makes it unsigned, and the sums of a row start at -128 times the sum of A's row: (b + 128) * a - 128 * a.
 //!
-//! A tile is 12 rows by 2 vectors: 24 sums, 2 vectors of B and a broadcast of A of the 32 registers. A step takes 14 loads
-//! and 24 multiplications (with 24 additions where floats are not fused): 12 cycles of two multipliers, 7 of two load ports.
+//! A tile is 12 rows by 2 vectors. Its 24 sums, 2 vectors of B and one broadcast of A fit in the 32 registers. A step takes 14 loads and 24 multiplications (and 24 additions for floats without FMA), which is 12 cycles on two multipliers and 7 on two load ports.
 //!
-//! Roofline of a core with two 512-bit multipliers at f GHz: bytes 256f Gop/s (2 * 16 * 4 * 2), floats fused 64f Gflop/s,
-//! unfused 32f on Intel, whose additions need the same two ports. With one multiplier, or Zen 4's halves, it is half.
+//! Roofline of a core with two 512-bit multipliers at f GHz: 256f Gop/s for bytes (2 * 16 * 4 * 2) and 64f Gflop/s for floats with FMA. Without FMA it is 32f on Intel, where additions use the same two ports. With one multiplier, or Zen 4's 256-bit units, all values are halved.
 
 mod products;
 
@@ -24,14 +20,14 @@ use crate::cpu::activate;
 use crate::fill::{MULTIPLIER_A, MULTIPLIER_B, Tensor};
 use products::{bw, vnni};
 
-/// Lanes of 32 bits in a vector.
+/// The number of 32-bit lanes in a vector.
 const LANES: usize = 16;
 const VECTORS: usize = 2;
 const COLUMNS: usize = LANES * VECTORS;
-/// Bytes in a vector.
+/// The number of bytes in a vector.
 const WIDTH: usize = 64;
 
-/// Proof that this processor has AVX-512 (F, BW, DQ, VL), AVX2, FMA and BMI2, and VNNI if the parameter is true.
+/// A token that proves that this CPU supports AVX-512 (F, BW, DQ, VL), AVX2, FMA and BMI2, and also VNNI if the parameter is true.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::fast) struct Avx512<const VNNI: bool>(());
 
@@ -42,8 +38,7 @@ impl<const VNNI: bool> Avx512<VNNI> {
     }
 }
 
-// SAFETY of every call below: `detect` is the only way to an `Avx512`, and found the features that they are compiled for.
-// The functions that are compiled for VNNI (`pack_a` and the module `vnni`) are called only where `VNNI` is true.
+// SAFETY of every call below: only `detect` creates an `Avx512`, and it has found the CPU features that the functions are compiled for. The functions that are compiled for VNNI (`pack_a` and the module `vnni`) are called only if `VNNI` is true.
 #[allow(unsafe_code)]
 impl<const VNNI: bool> Isa for Avx512<VNNI> {
     const NAME: &'static str = if VNNI { "avx512" } else { "avx512bw" };
@@ -104,8 +99,8 @@ impl<const VNNI: bool> Isa for Avx512<VNNI> {
     }
 
     #[inline]
-    fn fetch(self, word: &u64) {
-        // SAFETY: every x86-64 has this instruction.
+    fn prefetch(self, word: &u64) {
+        // SAFETY: every x86-64 CPU has this instruction.
         unsafe { _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(word).cast()) }
     }
 
@@ -126,7 +121,7 @@ impl<const VNNI: bool> Isa for Avx512<VNNI> {
 #[target_feature(enable = "avx512f")]
 #[allow(unsafe_code)]
 fn load(words: &[u32; LANES]) -> __m512i {
-    // SAFETY: 64 bytes are there to be read; the load need not be aligned.
+    // SAFETY: the reference covers 64 readable bytes, and the load needs no alignment.
     unsafe { _mm512_loadu_si512(words.as_ptr().cast()) }
 }
 
@@ -134,7 +129,7 @@ fn load(words: &[u32; LANES]) -> __m512i {
 #[target_feature(enable = "avx512f")]
 #[allow(unsafe_code)]
 fn store(words: &mut [u32; LANES], value: __m512i) {
-    // SAFETY: 64 bytes are there to be written; the store need not be aligned.
+    // SAFETY: the reference covers 64 writable bytes, and the store needs no alignment.
     unsafe { _mm512_storeu_si512(words.as_mut_ptr().cast(), value) }
 }
 
@@ -148,41 +143,41 @@ fn run<R>(work: impl FnOnce() -> R) -> R {
 fn pack_a(bytes: &[i8], words: &mut [u32; PITCH]) -> u32 {
     let mut sum = _mm512_setzero_si512();
     for (bytes, words) in bytes.chunks(WIDTH).zip(words.as_chunks_mut().0) {
-        let there = u64::MAX >> (WIDTH - bytes.len());
-        // SAFETY: only the bytes that are there are read.
-        let values = unsafe { _mm512_maskz_loadu_epi8(there, bytes.as_ptr()) };
+        let mask = u64::MAX >> (WIDTH - bytes.len());
+        // SAFETY: the mask limits the load to the bytes of the slice.
+        let values = unsafe { _mm512_maskz_loadu_epi8(mask, bytes.as_ptr()) };
         store(words, values);
         sum = _mm512_dpbusd_epi32(sum, _mm512_set1_epi8(1), values);
     }
     _mm512_reduce_add_epi32(sum).wrapping_mul(-128) as u32
 }
 
-/// 16 rows by 16 words at a time, turned.
+/// Packs a panel of B, transposing 16 rows by 16 words at a time.
 #[target_feature(enable = "avx512f,avx512bw,avx512vl")]
 #[allow(unsafe_code)]
 fn pack_b(rows: &[i8], k: usize, panel: &mut [u32]) {
     let plus_128 = _mm512_set1_epi8(i8::MIN);
     for (block, words) in panel.chunks_mut(LANES * COLUMNS).enumerate() {
         let from = block * WIDTH;
-        let there = u64::MAX >> (WIDTH - WIDTH.min(k - from));
+        let mask = u64::MAX >> (WIDTH - WIDTH.min(k - from));
         for (rows, group) in rows.chunks(LANES * k).zip(0..) {
             let mut lanes = [_mm512_setzero_si512(); LANES];
             for (lane, row) in lanes.iter_mut().zip(rows.chunks_exact(k)) {
-                // SAFETY: only the bytes that are there are read.
-                *lane = unsafe { _mm512_maskz_loadu_epi8(there, row[from..].as_ptr()) };
+                // SAFETY: the mask limits the load to the bytes of the row.
+                *lane = unsafe { _mm512_maskz_loadu_epi8(mask, row[from..].as_ptr()) };
             }
-            for (words, turned) in words.as_chunks_mut::<COLUMNS>().0.iter_mut().zip(turn(lanes)) {
-                store(&mut words.as_chunks_mut().0[group], _mm512_xor_si512(turned, plus_128));
+            for (words, transposed) in words.as_chunks_mut::<COLUMNS>().0.iter_mut().zip(transpose(lanes)) {
+                store(&mut words.as_chunks_mut().0[group], _mm512_xor_si512(transposed, plus_128));
             }
         }
     }
 }
 
-/// Word i of every vector, as vector i.
+/// Transposes a 16 x 16 matrix of words.
 #[inline]
 #[target_feature(enable = "avx512f")]
-fn turn(rows: [__m512i; LANES]) -> [__m512i; LANES] {
-    // In quarters of 128 bits: words 4q + j of rows 4g to 4g + 3 are quarter q of the vector fours[g][j].
+fn transpose(rows: [__m512i; LANES]) -> [__m512i; LANES] {
+    // Work in 128-bit quarters: words 4q + j of rows 4g to 4g + 3 become quarter q of the vector fours[g][j].
     let fours: [[__m512i; 4]; 4] = std::array::from_fn(|g| {
         let [a, b, c, d] = [rows[4 * g], rows[4 * g + 1], rows[4 * g + 2], rows[4 * g + 3]];
         let (ab, cd) = (_mm512_unpacklo_epi32(a, b), _mm512_unpacklo_epi32(c, d));
@@ -194,20 +189,20 @@ fn turn(rows: [__m512i; LANES]) -> [__m512i; LANES] {
             _mm512_unpackhi_epi64(ab_high, cd_high),
         ]
     });
-    let mut turned = rows;
+    let mut transposed = rows;
     for j in 0..4 {
         let [a, b, c, d] = [fours[0][j], fours[1][j], fours[2][j], fours[3][j]];
         let (ab, cd) = (_mm512_shuffle_i32x4::<0x44>(a, b), _mm512_shuffle_i32x4::<0x44>(c, d));
         let (ab_high, cd_high) = (_mm512_shuffle_i32x4::<0xee>(a, b), _mm512_shuffle_i32x4::<0xee>(c, d));
-        turned[j] = _mm512_shuffle_i32x4::<0x88>(ab, cd);
-        turned[4 + j] = _mm512_shuffle_i32x4::<0xdd>(ab, cd);
-        turned[8 + j] = _mm512_shuffle_i32x4::<0x88>(ab_high, cd_high);
-        turned[12 + j] = _mm512_shuffle_i32x4::<0xdd>(ab_high, cd_high);
+        transposed[j] = _mm512_shuffle_i32x4::<0x88>(ab, cd);
+        transposed[4 + j] = _mm512_shuffle_i32x4::<0xdd>(ab, cd);
+        transposed[8 + j] = _mm512_shuffle_i32x4::<0x88>(ab_high, cd_high);
+        transposed[12 + j] = _mm512_shuffle_i32x4::<0xdd>(ab_high, cd_high);
     }
-    turned
+    transposed
 }
 
-/// Plain code, that the compiler makes vectors of.
+/// Applies the `qmlp` activation. The compiler auto-vectorises this portable code.
 #[target_feature(enable = "avx512f,avx512bw,avx512vl")]
 fn activate_all(sums: &[u32], shift: u32, out: &mut [i8]) {
     for (out, &sum) in out.iter_mut().zip(sums) {
@@ -215,11 +210,10 @@ fn activate_all(sums: &[u32], shift: u32, out: &mut [i8]) {
     }
 }
 
-/// Blocks that `philox` makes at once: four vectors of eight counters, enough to hide a multiplication's latency.
+/// The number of blocks that `philox` generates at once. Four vectors of eight counters are enough to hide the latency of a multiplication.
 const BLOCKS: usize = 32;
 
-/// Ten rounds on blocks `number..number + 32`, in vectors of four blocks each. A lane of 64 bits holds a word in its
-/// lower half; what is in the upper half never matters, as the multiplication reads only the lower ones.
+/// Runs ten Philox rounds on blocks `number..number + 32` and returns vectors of four blocks each. Each 64-bit lane holds a word in its lower half. The upper half is irrelevant, because the multiplication reads only lower halves.
 #[inline]
 #[target_feature(enable = "avx512f")]
 fn philox(tensor: &Tensor, number: u64) -> [__m512i; BLOCKS / 4] {
@@ -227,7 +221,7 @@ fn philox(tensor: &Tensor, number: u64) -> [__m512i; BLOCKS / 4] {
     let wide = |x: u32| _mm512_set1_epi64(i64::from(x));
     let (by_a, by_b) = (wide(MULTIPLIER_A), wide(MULTIPLIER_B));
     let (stream, index) = (wide(tensor.stream), wide(tensor.tensor));
-    // In this order the halves below come out in the order of their blocks.
+    // With the counters in this order, the unpacking below yields the blocks in ascending order.
     let order = _mm512_setr_epi64(0, 4, 1, 5, 2, 6, 3, 7);
     let mut state: [[__m512i; 4]; BLOCKS / 8] = std::array::from_fn(|vector| {
         let counter = _mm512_add_epi64(_mm512_set1_epi64(number.wrapping_add(8 * vector as u64) as i64), order);
@@ -256,9 +250,9 @@ fn philox(tensor: &Tensor, number: u64) -> [__m512i; BLOCKS / 4] {
     out
 }
 
-/// Lanes that so many blocks take.
+/// Returns the mask of the lanes that `blocks` Philox blocks occupy.
 #[inline]
-fn lanes_of(blocks: usize) -> __mmask16 {
+fn lane_mask(blocks: usize) -> __mmask16 {
     u16::MAX >> (LANES - 4 * blocks)
 }
 
@@ -267,8 +261,8 @@ fn lanes_of(blocks: usize) -> __mmask16 {
 fn fill_bytes(tensor: &Tensor, number: u64, out: &mut [[i8; 16]]) {
     for (blocks, number) in out.chunks_mut(BLOCKS).zip((number..).step_by(BLOCKS)) {
         for (out, four) in blocks.chunks_mut(4).zip(philox(tensor, number)) {
-            // SAFETY: only the blocks that are there are written; the store need not be aligned.
-            unsafe { _mm512_mask_storeu_epi32(out.as_mut_ptr().cast(), lanes_of(out.len()), four) }
+            // SAFETY: the mask limits the store to the blocks of `out`, and the store needs no alignment.
+            unsafe { _mm512_mask_storeu_epi32(out.as_mut_ptr().cast(), lane_mask(out.len()), four) }
         }
     }
 }
@@ -280,13 +274,13 @@ fn fill_floats(tensor: &Tensor, number: u64, out: &mut [[u32; 4]]) {
         for (out, four) in blocks.chunks_mut(4).zip(philox(tensor, number)) {
             let mantissas = _mm512_or_si512(_mm512_srli_epi32::<9>(four), _mm512_set1_epi32(0x3f80_0000));
             let floats = _mm512_sub_ps(_mm512_castsi512_ps(mantissas), _mm512_set1_ps(1.5));
-            // SAFETY: likewise.
-            unsafe { _mm512_mask_storeu_ps(out.as_mut_ptr().cast(), lanes_of(out.len()), floats) }
+            // SAFETY: the mask limits the store to the blocks of `out`, and the store needs no alignment.
+            unsafe { _mm512_mask_storeu_ps(out.as_mut_ptr().cast(), lane_mask(out.len()), floats) }
         }
     }
 }
 
-/// `mix64` of eight lanes.
+/// Applies `mix64` to eight lanes.
 #[inline]
 #[target_feature(enable = "avx512f,avx512dq")]
 fn mix64(z: __m512i) -> __m512i {
@@ -296,7 +290,7 @@ fn mix64(z: __m512i) -> __m512i {
     _mm512_xor_si512(z, _mm512_srli_epi64::<31>(z))
 }
 
-/// Even columns in one vector, odd ones in another: that way they need not change lanes.
+/// Computes a partial row digest. Even and odd columns use separate vectors, so that values need not move between lanes.
 #[target_feature(enable = "avx512f,avx512dq")]
 fn row_digest(row: u64, column: u64, values: &[u32]) -> u64 {
     const AND_XOR: i32 = 0x6a;

@@ -1,25 +1,22 @@
-//! NEON with dot products: Arm's server cores since 2019 (Neoverse N1: Graviton 2, Ampere Altra), Apple's since 2020.
+//! The kernels for NEON with the dot product extension, which Arm server cores have had since 2019 (Neoverse N1: Graviton 2, Ampere Altra) and Apple's since 2020.
 //!
-//! `sdot` adds four products of signed bytes to each of 4 sums, exactly. A tile is 6 rows by 4 vectors: 24 sums, 4 vectors
-//! of B and a broadcast of A of the 32 registers; a step takes 10 loads and 24 multiplications.
+//! `sdot` adds four exact products of signed bytes to each of 4 sums. A tile is 6 rows by 4 vectors, and its 24 sums, 4 vectors of B and one broadcast of A fit in the 32 registers. A step takes 10 loads and 24 multiplications.
 //!
-//! Roofline of a core with two 128-bit pipes at f GHz: bytes 64f Gop/s (2 * 4 * 4 * 2), floats fused 16f Gflop/s, unfused
-//! 8f; twice that with four pipes (Neoverse V1, Apple). Inputs and digests are the reference's plain code: at 1 to 2 ns a
-//! byte and an element they weigh a tenth of an `igemm` of 1024.
+//! Roofline of a core with two 128-bit pipes at f GHz: 64f Gop/s for bytes (2 * 4 * 4 * 2), and 16f Gflop/s for floats with FMA or 8f without. Cores with four pipes (Neoverse V1, Apple) do twice that. Input generation and digests use the reference code, at 1 to 2 ns per byte or element, which is a tenth of an `igemm` of size 1024.
 //!
-//! Run under qemu only so far, never on a real processor: `kernels/tests/aarch64.sh`.
+//! This code has so far run only under QEMU, never on real hardware: see `kernels/tests/aarch64.sh`.
 
 use std::arch::aarch64::*;
 use std::arch::asm;
 
 use super::{Arithmetic, BYTES, FUSED, Isa, PITCH, ROUNDED, Strip};
 
-/// Lanes of 32 bits in a vector.
+/// The number of 32-bit lanes in a vector.
 const LANES: usize = 4;
 const VECTORS: usize = 4;
 const COLUMNS: usize = LANES * VECTORS;
 
-/// Proof that this processor has NEON and its dot products.
+/// A token that proves that this CPU supports NEON and its dot product extension.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::fast) struct Neon(());
 
@@ -30,7 +27,7 @@ impl Neon {
     }
 }
 
-// SAFETY of every call below: `detect` is the only way to a `Neon`, and found the features that they are compiled for.
+// SAFETY of every call below: only `detect` creates a `Neon`, and it has found the CPU features that the functions are compiled for.
 #[allow(unsafe_code)]
 impl Isa for Neon {
     const NAME: &'static str = "neon";
@@ -64,8 +61,8 @@ impl Isa for Neon {
     }
 
     #[inline]
-    fn fetch(self, word: &u64) {
-        // SAFETY: a hint, that changes nothing. (The intrinsic is not stable yet.)
+    fn prefetch(self, word: &u64) {
+        // SAFETY: a prefetch is only a hint and changes nothing. Inline assembly is used because the intrinsic is not stable yet.
         unsafe { asm!("prfm pldl1keep, [{0}]", in(reg) word, options(readonly, nostack, preserves_flags)) }
     }
 
@@ -81,7 +78,7 @@ impl Isa for Neon {
     }
 }
 
-/// Up to four bytes, filled up with zeros.
+/// Packs up to four bytes into a word, padding with zeros.
 fn word_of(bytes: &[i8]) -> u32 {
     u32::from_le_bytes([0, 1, 2, 3].map(|at| bytes.get(at).map_or(0, |&byte| byte as u8)))
 }
@@ -90,7 +87,7 @@ fn word_of(bytes: &[i8]) -> u32 {
 #[target_feature(enable = "neon")]
 #[allow(unsafe_code)]
 fn load(words: &[u32; LANES]) -> uint32x4_t {
-    // SAFETY: 16 bytes are there to be read.
+    // SAFETY: the reference covers 16 readable bytes.
     unsafe { vld1q_u32(words.as_ptr()) }
 }
 
@@ -98,11 +95,11 @@ fn load(words: &[u32; LANES]) -> uint32x4_t {
 #[target_feature(enable = "neon")]
 #[allow(unsafe_code)]
 fn store(words: &mut [u32; LANES], value: uint32x4_t) {
-    // SAFETY: 16 bytes are there to be written.
+    // SAFETY: the reference covers 16 writable bytes.
     unsafe { vst1q_u32(words.as_mut_ptr(), value) }
 }
 
-/// What the arithmetic does with one word of A, 4 of B and their sums.
+/// Multiplies one broadcast word of A with 4 words of B and adds the products to `sum`.
 #[inline]
 #[target_feature(enable = "neon,dotprod")]
 #[allow(unsafe_code)]
@@ -111,7 +108,7 @@ fn step<const ARITHMETIC: u8>(sum: uint32x4_t, a: uint32x4_t, b: uint32x4_t) -> 
     match ARITHMETIC {
         BYTES => {
             let mut sum = sum;
-            // SAFETY: reads and writes these registers alone. (The intrinsic is not stable yet.)
+            // SAFETY: the instruction accesses only these registers. Inline assembly is used because the intrinsic is not stable yet.
             unsafe {
                 asm!("sdot {sum:v}.4s, {a:v}.16b, {b:v}.16b", sum = inout(vreg) sum, a = in(vreg) a, b = in(vreg) b,
                     options(pure, nomem, nostack, preserves_flags));
@@ -127,7 +124,7 @@ fn step<const ARITHMETIC: u8>(sum: uint32x4_t, a: uint32x4_t, b: uint32x4_t) -> 
 fn multiply<const ARITHMETIC: u8>(strip: &Strip<'_>, c: &mut [u32]) {
     let (mut a, mut c) = (strip.a, c);
     let b = strip.b.as_chunks::<COLUMNS>().0;
-    // Smaller tiles for the last rows.
+    // The last rows use smaller tiles.
     loop {
         let rows = if let Some(a) = a.first_chunk() {
             tile::<6, ARITHMETIC>(a, b, c, strip)
@@ -143,7 +140,7 @@ fn multiply<const ARITHMETIC: u8>(strip: &Strip<'_>, c: &mut [u32]) {
     }
 }
 
-/// Returns how many rows it did.
+/// Computes one tile and returns its number of rows.
 #[inline]
 #[target_feature(enable = "neon,dotprod")]
 fn tile<const ROWS: usize, const ARITHMETIC: u8>(
@@ -157,7 +154,7 @@ fn tile<const ROWS: usize, const ARITHMETIC: u8>(
         let words = c[row * strip.stride + strip.column..][..COLUMNS].as_chunks().0;
         *sums = [load(&words[0]), load(&words[1]), load(&words[2]), load(&words[3])];
     }
-    // Never more than a row of A has: that spares the loop its checks.
+    // Limiting the loop to the row length of A lets the compiler drop the bounds checks.
     for (q, b) in b.iter().take(PITCH).enumerate() {
         let b = b.as_chunks().0;
         let b: [uint32x4_t; VECTORS] = [load(&b[0]), load(&b[1]), load(&b[2]), load(&b[3])];
@@ -177,13 +174,13 @@ fn tile<const ROWS: usize, const ARITHMETIC: u8>(
     ROWS
 }
 
-/// Sums of the register loops. Every product is with a sum, so that none can be moved out of the loop.
+/// The number of accumulators in the peak benchmark. Every product involves an accumulator, so that none can be hoisted out of the loop.
 const CHAINS: usize = 24;
 
-/// Returns the operations on floats; on bytes they are four times as many.
+/// Runs the peak benchmark and returns the number of float operations. The count for bytes is four times that.
 #[target_feature(enable = "neon,dotprod")]
 fn peak<const ARITHMETIC: u8>(steps: u64) -> u64 {
-    // As floats small enough that the sums neither overflow nor vanish.
+    // The factor is small enough that float sums neither overflow nor underflow.
     let factor = vreinterpretq_u32_f32(vdupq_n_f32(std::hint::black_box(1e-9)));
     let mut sums = [vreinterpretq_u32_f32(vdupq_n_f32(1.0)); CHAINS];
     for _ in 0..steps {

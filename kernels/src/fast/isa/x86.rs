@@ -1,4 +1,4 @@
-//! The CPU features that each x86-64 path requires.
+//! The CPU features that each x86-64 SIMD implementation requires.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Feature {
@@ -12,7 +12,7 @@ enum Feature {
     Avx512Vnni,
 }
 
-/// A set of features that a path is compiled for. Each level includes the levels before it.
+/// A set of CPU features that an implementation is compiled for. Each level includes the levels before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Level {
     Avx2,
@@ -33,7 +33,7 @@ const REQUIRED: [(Feature, Level); 8] = [
 ];
 
 impl Level {
-    /// Whether this processor supports the level.
+    /// Whether this CPU supports the level.
     pub(super) fn is_detected(self) -> bool {
         self.is_supported_by(|feature| match feature {
             Feature::Avx2 => is_x86_feature_detected!("avx2"),
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn a_processor_gets_every_level_whose_features_it_has() {
+    fn a_cpu_gets_every_level_whose_features_it_has() {
         let skylake = [Avx2, Fma, Bmi2, Avx512F, Avx512Bw, Avx512Dq, Avx512Vl];
         let cascade_lake = [&skylake[..], &[Avx512Vnni]].concat();
         check(&cascade_lake, &[Level::Avx512Vnni, Level::Avx512, Level::Avx2]);

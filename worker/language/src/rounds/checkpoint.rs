@@ -1,16 +1,16 @@
-//! From all deltas of a round to the next checkpoint, and what is read off it. Every member does this for itself.
+//! DiLoCo's outer step, which turns a round's deltas into the next checkpoint, and the evaluation of a checkpoint. Every member computes both independently.
 
 use super::{
-    course::Course,
+    run::TrainingRun,
     delta::{self, BadDelta},
     excerpt::Excerpt,
 };
 use crate::{tokens::Example, transformer::Transformer};
-use matrixai_kernels::{Pace, Stopped};
+use matrixai_kernels::{Throttle, Stopped};
 use matrixai_protocol::{reading::CheckpointReading, sha256};
 use matrixai_training::{reduce::outer_step, weights::Weights};
 
-/// The trained numbers between two rounds, and the outer momentum.
+/// The trainable parameters between two rounds, and the outer optimiser's momentum.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LanguageCheckpoint {
     pub weights: Weights,
@@ -19,7 +19,7 @@ pub struct LanguageCheckpoint {
     pub diverged_at: Option<u32>,
 }
 
-/// The deltas of a round so far, in the order of their virtual workers.
+/// The running sum of a round's deltas, which are added in the order of their virtual workers.
 #[derive(Debug)]
 pub struct DeltaSum {
     sum: Vec<f32>,
@@ -28,58 +28,60 @@ pub struct DeltaSum {
 
 impl DeltaSum {
     #[must_use]
-    pub fn new(course: &Course<'_>) -> Self {
-        Self { sum: vec![0.0; course.language.trainable_parameters() as usize], diverged_at: None }
+    pub fn new(training_run: &TrainingRun<'_>) -> Self {
+        Self { sum: vec![0.0; training_run.language.trainable_parameters() as usize], diverged_at: None }
     }
 
+    /// Adds one virtual worker's delta.
+    ///
     /// # Errors
-    /// It is no delta of this training.
-    pub fn add(&mut self, course: &Course<'_>, delta: &[u8]) -> Result<(), BadDelta> {
-        let diverged_at = delta::add(course.language, delta, &mut self.sum)?;
+    /// Fails if the bytes are not a valid delta for this training job.
+    pub fn add(&mut self, training_run: &TrainingRun<'_>, delta: &[u8]) -> Result<(), BadDelta> {
+        let diverged_at = delta::add(training_run.language, delta, &mut self.sum)?;
         self.diverged_at = self.diverged_at.into_iter().chain(diverged_at).min();
         Ok(())
     }
 }
 
 impl LanguageCheckpoint {
-    /// Checkpoint 0, of the trained numbers of a model that has taken no step.
+    /// Creates checkpoint 0 from the trainable parameters of a model that has taken no step.
     #[must_use]
     pub fn first(weights: &[f32]) -> Self {
         let momentum = Weights::new(vec![0.0; weights.len()]);
         Self { weights: Weights::new(weights.to_vec()), momentum, diverged_at: None }
     }
 
-    /// The one behind a round with all its deltas. Where a segment or the outer step diverged the numbers stay.
+    /// Applies the outer optimiser to the sum of all deltas of a round. If a segment or the outer step diverged, the weights stay unchanged.
     #[must_use]
-    pub fn next(self, course: &Course<'_>, deltas: &DeltaSum) -> Self {
+    pub fn next(self, training_run: &TrainingRun<'_>, deltas: &DeltaSum) -> Self {
         if deltas.diverged_at.is_some() {
             return Self { diverged_at: deltas.diverged_at, ..self };
         }
-        match outer_step(course.spec, &self.weights, &self.momentum, &deltas.sum) {
+        match outer_step(training_run.spec, &self.weights, &self.momentum, &deltas.sum) {
             Some((weights, momentum)) => Self { weights, momentum, diverged_at: None },
-            None => Self { diverged_at: Some(course.spec.steps_per_round), ..self },
+            None => Self { diverged_at: Some(training_run.spec.steps_per_round), ..self },
         }
     }
 }
 
-/// What members report of a checkpoint's weights, and their excerpt.
+/// Evaluates a checkpoint. Returns the losses and excerpt hash that members report, and the excerpt itself.
 ///
 /// # Errors
-/// The pace said stop.
-pub fn read(
-    course: &Course<'_>,
+/// Returns `Stopped` if the throttle cancels the computation.
+pub fn evaluate(
+    training_run: &TrainingRun<'_>,
     model: &mut Transformer,
     weights: &[f32],
     diverged_at: Option<u32>,
-    pace: &mut dyn Pace,
+    throttle: &mut dyn Throttle,
 ) -> Result<(CheckpointReading, Vec<u8>), Stopped> {
-    let excerpt = Excerpt::bytes_of(course, weights, pace)?;
+    let excerpt = Excerpt::encode(training_run, weights, throttle)?;
     model.restart(weights);
     let mut millionths = |examples: &[Example<'_>]| {
-        model.loss(examples, pace).map(|loss| if loss.is_nan() { u32::MAX } else { (loss * 1e6).round() as u32 })
+        model.loss(examples, throttle).map(|loss| if loss.is_nan() { u32::MAX } else { (loss * 1e6).round() as u32 })
     };
-    let [trained_on, held_back] = course.watched();
-    let loss_e6 = millionths(&trained_on)?;
-    let held_back_loss_e6 = (!held_back.is_empty()).then(|| millionths(&held_back)).transpose()?;
+    let [training, validation] = training_run.eval_examples();
+    let loss_e6 = millionths(&training)?;
+    let held_back_loss_e6 = (!validation.is_empty()).then(|| millionths(&validation)).transpose()?;
     Ok((CheckpointReading { excerpt: sha256(&[&excerpt]), loss_e6, held_back_loss_e6, diverged_at }, excerpt))
 }

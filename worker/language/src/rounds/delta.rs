@@ -1,28 +1,28 @@
-//! What a segment sends to the others: by how much its weights lie below the checkpoint's.
+//! The delta (DiLoCo's pseudo-gradient) that a segment sends to the other members: the checkpoint's weights minus the segment's final weights.
 //!
-//! | first byte | behind it |
+//! | first byte | payload |
 //! |---|---|
-//! | 0 | the steps that were finished before it diverged, u32 |
-//! | 1 | adapters: every number as f32 |
-//! | 2 | all weights: for each 256 numbers a scale, largest size / 127 as f32, and each number over it as i8, to nearest even |
+//! | 0 | the number of steps completed before the segment diverged, as u32 |
+//! | 1 | LoRA: every value as f32 |
+//! | 2 | full training: per 256 values, an f32 scale (largest magnitude / 127) and each value / scale as i8, rounded to nearest even |
 //!
-//! What rounding loses is not carried into the next round: it would belong to one machine, and nobody else could replay that round.
+//! There is no error feedback. The quantisation error would be private state of one machine, so nobody else could replay its next round.
 
 use matrixai_protocol::language::LanguageSpec;
 
 const DIVERGED: u8 = 0;
-const WHOLE: u8 = 1;
-const ROUNDED: u8 = 2;
-/// Numbers that share a scale.
+const FULL_PRECISION: u8 = 1;
+const QUANTISED: u8 = 2;
+/// The number of values that share a quantisation scale.
 const GROUP: usize = 256;
-/// 1.5 · 2²³: added to a small number it leaves that, rounded to nearest even, in the lowest bits, and needs no call of a library.
+/// Adding 1.5 · 2²³ to a small number leaves that number, rounded to nearest even, in the lowest bits, without a library call.
 const ROUNDER: f32 = 12_582_912.0;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a delta does not have the form that its training gives it")]
+#[error("a delta does not have the format that its training job requires")]
 pub struct BadDelta;
 
-/// Bytes of the delta of a segment that did not diverge.
+/// Returns the size in bytes of the delta of a segment that did not diverge.
 #[must_use]
 pub fn bytes(spec: &LanguageSpec) -> u64 {
     let numbers = spec.trainable_parameters();
@@ -39,18 +39,18 @@ pub fn is_divergence(delta: &[u8]) -> bool {
     delta.first() == Some(&DIVERGED)
 }
 
-/// The delta from a checkpoint's weights to a segment's, both finite.
+/// Encodes the delta from a checkpoint's weights to a segment's final weights, which must both be finite.
 #[must_use]
 pub fn between(spec: &LanguageSpec, start: &[f32], end: &[f32]) -> Vec<u8> {
-    // Finite, so that no NaN arises, whose bits would depend on the processor.
+    // Clamping keeps the difference finite, which avoids NaNs, whose bits depend on the CPU.
     let difference = |(start, end): (&f32, &f32)| (start - end).clamp(f32::MIN, f32::MAX);
     let mut delta = Vec::with_capacity(bytes(spec) as usize);
     if spec.lora.is_some() {
-        delta.push(WHOLE);
+        delta.push(FULL_PRECISION);
         delta.extend(start.iter().zip(end).map(difference).flat_map(f32::to_le_bytes));
         return delta;
     }
-    delta.push(ROUNDED);
+    delta.push(QUANTISED);
     for (start, end) in start.chunks(GROUP).zip(end.chunks(GROUP)) {
         let group = start.iter().zip(end).map(difference);
         let largest = f32::from_bits(group.clone().map(|number| number.abs().to_bits()).max().unwrap_or(0));
@@ -61,20 +61,20 @@ pub fn between(spec: &LanguageSpec, start: &[f32], end: &[f32]) -> Vec<u8> {
     delta
 }
 
-/// Adds a delta to a sum; of a segment that diverged nothing, and answers its steps.
+/// Decodes a delta and adds it to `sum`. For a segment that diverged, it adds nothing and returns the number of completed steps.
 ///
 /// # Errors
-/// Another kind or length than the training's, or a number that is not finite; the sum is then of no use.
+/// Fails if the delta has the wrong kind or length for the job or contains a non-finite value. `sum` is then invalid.
 pub fn add(spec: &LanguageSpec, delta: &[u8], sum: &mut [f32]) -> Result<Option<u32>, BadDelta> {
     let fits = delta.len() as u64 == bytes(spec);
     match delta {
         &[DIVERGED, a, b, c, d] => return Ok(Some(u32::from_le_bytes([a, b, c, d]))),
-        [WHOLE, numbers @ ..] if fits && spec.lora.is_some() => {
+        [FULL_PRECISION, numbers @ ..] if fits && spec.lora.is_some() => {
             for (sum, number) in sum.iter_mut().zip(numbers.as_chunks().0) {
                 *sum += finite(number)?;
             }
         }
-        [ROUNDED, groups @ ..] if fits && spec.lora.is_none() => {
+        [QUANTISED, groups @ ..] if fits && spec.lora.is_none() => {
             for (sums, group) in sum.chunks_mut(GROUP).zip(groups.chunks(4 + GROUP)) {
                 let (scale, numbers) = group.split_first_chunk().ok_or(BadDelta)?;
                 let scale = finite(scale)?;

@@ -1,55 +1,56 @@
-//! What coordinators keep of every checkpoint: 64 runs of 1,024 numbers, which the six conditions read. The artifact is these numbers as
-//! little-endian f32, and behind them the hashes that lead from them to the root of all weights.
+//! The excerpt that coordinators keep of every checkpoint: 64 chunks of 1,024 parameters, on which the proof's six conditions are evaluated. The artifact holds these values as little-endian f32, followed by the Merkle proof that links them to the root of all weights.
 
 use super::{
-    course::Course,
-    tree::{self, RUN},
+    run::TrainingRun,
+    merkle::{self, LEAF_VALUES},
 };
-use matrixai_kernels::{Pace, Stopped};
+use matrixai_kernels::{Throttle, Stopped};
 use matrixai_protocol::Hash;
 
-/// Largest excerpt: 256 KiB of numbers, and at most 32 hashes for each run.
+/// The maximum size of an excerpt: 256 KiB of values, and at most 32 hashes per chunk.
 pub const EXCERPT_BYTES_MAX: u64 = (256 + 64) << 10;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Excerpt {
-    /// Those of [`Course::shown`], end to end.
+    /// The concatenated parameters of [`TrainingRun::excerpt_ranges`].
     pub numbers: Vec<f32>,
-    /// [`tree::root`] of the weights that they are part of.
+    /// The [`merkle::root`] of the weights that the excerpt was taken from.
     pub root: Hash,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("an excerpt does not have the length that its training gives it")]
+#[error("an excerpt does not have the length that its training job requires")]
 pub struct BadExcerpt;
 
 impl Excerpt {
-    /// The artifact of a checkpoint's weights.
+    /// Encodes the excerpt of a checkpoint's weights as an artifact.
     ///
     /// # Errors
-    /// The pace said stop.
-    pub fn bytes_of(course: &Course<'_>, weights: &[f32], pace: &mut dyn Pace) -> Result<Vec<u8>, Stopped> {
-        let shown = course.shown();
-        let places: Vec<usize> = shown.iter().map(|run| run.start / RUN).collect();
-        let mut others = Vec::new();
-        tree::beside(&tree::leaves(weights, pace)?, 0, &places, &mut others);
-        let numbers = shown.into_iter().flat_map(|run| &weights[run]).flat_map(|number| number.to_le_bytes());
-        Ok(numbers.chain(others.into_iter().flatten()).collect())
+    /// Returns `Stopped` if the throttle cancels the computation.
+    pub fn encode(training_run: &TrainingRun<'_>, weights: &[f32], throttle: &mut dyn Throttle) -> Result<Vec<u8>, Stopped> {
+        let ranges = training_run.excerpt_ranges();
+        let indices: Vec<usize> = ranges.iter().map(|run| run.start / LEAF_VALUES).collect();
+        let mut siblings = Vec::new();
+        merkle::multiproof(&merkle::leaves(weights, throttle)?, 0, &indices, &mut siblings);
+        let numbers = ranges.into_iter().flat_map(|run| &weights[run]).flat_map(|number| number.to_le_bytes());
+        Ok(numbers.chain(siblings.into_iter().flatten()).collect())
     }
 
+    /// Parses an excerpt and computes the Merkle root that it commits to.
+    ///
     /// # Errors
-    /// Too few bytes, or too many.
-    pub fn parse(course: &Course<'_>, bytes: &[u8]) -> Result<Self, BadExcerpt> {
-        let shown = course.shown();
-        let count: usize = shown.iter().map(ExactSizeIterator::len).sum();
+    /// Fails if the artifact is too short or too long.
+    pub fn parse(training_run: &TrainingRun<'_>, bytes: &[u8]) -> Result<Self, BadExcerpt> {
+        let ranges = training_run.excerpt_ranges();
+        let count: usize = ranges.iter().map(ExactSizeIterator::len).sum();
         let (numbers, hashes) = bytes.split_at_checked(4 * count).ok_or(BadExcerpt)?;
         let numbers: Vec<f32> = numbers.as_chunks().0.iter().copied().map(f32::from_le_bytes).collect();
         let leaves: Vec<(usize, Hash)> =
-            shown.iter().map(|run| run.start / RUN).zip(numbers.chunks(RUN).map(tree::leaf)).collect();
-        let (others, []) = hashes.as_chunks() else { return Err(BadExcerpt) };
-        let mut others = others.iter().copied();
-        let runs = (course.language.trainable_parameters() as usize).div_ceil(RUN);
-        let root = tree::root_of_shown(0, runs, &leaves, &mut others).ok_or(BadExcerpt)?;
-        if others.next().is_none() { Ok(Self { numbers, root }) } else { Err(BadExcerpt) }
+            ranges.iter().map(|run| run.start / LEAF_VALUES).zip(numbers.chunks(LEAF_VALUES).map(merkle::leaf)).collect();
+        let (siblings, []) = hashes.as_chunks() else { return Err(BadExcerpt) };
+        let mut siblings = siblings.iter().copied();
+        let runs = (training_run.language.trainable_parameters() as usize).div_ceil(LEAF_VALUES);
+        let root = merkle::root_from_multiproof(0, runs, &leaves, &mut siblings).ok_or(BadExcerpt)?;
+        if siblings.next().is_none() { Ok(Self { numbers, root }) } else { Err(BadExcerpt) }
     }
 }

@@ -1,22 +1,21 @@
-//! The learning rate of each step: f64 with the pinned `libm`, rounded once.
+//! The learning rate schedule, computed in f64 with the pinned `libm` and rounded to f32 once.
 
 use matrixai_protocol::language::{RateDecay, E12, RateSchedule};
 
-/// The rate of a virtual worker's step: `done` steps of the training lie before it, `done_in_round` of these in its round. It rises in a
-/// line, so that the first step moves, too; then it falls as the schedules of `transformers` do.
+/// Returns the learning rate of a virtual worker's step after `done` steps of the job, of which `done_in_round` are in the current round. The warm-up is linear and starts above zero, so that the first step also moves. The decay matches the schedules of `transformers`.
 #[must_use]
 pub fn rate(schedule: &RateSchedule, done: u64, done_in_round: u32) -> f32 {
     let [peak, floor] = [schedule.peak_e12, schedule.floor_e12].map(|e12| e12 as f64 / E12 as f64);
-    let falling = schedule.steps.saturating_sub(schedule.warmup_steps).max(1);
-    let part = (done.saturating_sub(schedule.warmup_steps.into()) as f64 / f64::from(falling)).min(1.0);
+    let decay_steps = schedule.steps.saturating_sub(schedule.warmup_steps).max(1);
+    let progress = (done.saturating_sub(schedule.warmup_steps.into()) as f64 / f64::from(decay_steps)).min(1.0);
     let level = match schedule.decline {
         RateDecay::Constant => peak,
-        RateDecay::Linear => floor + (peak - floor) * (1.0 - part),
-        RateDecay::Cosine => floor + (peak - floor) * (0.5 * (1.0 + libm::cos(std::f64::consts::PI * part))),
+        RateDecay::Linear => floor + (peak - floor) * (1.0 - progress),
+        RateDecay::Cosine => floor + (peak - floor) * (0.5 * (1.0 + libm::cos(std::f64::consts::PI * progress))),
     };
-    let risen = |done: u64, steps: u32| ((done + 1) as f64 / f64::from(steps.max(1))).min(1.0);
-    let rise = risen(done, schedule.warmup_steps).min(risen(done_in_round.into(), schedule.round_warmup_steps));
-    (level * rise) as f32
+    let warmup_factor = |done: u64, steps: u32| ((done + 1) as f64 / f64::from(steps.max(1))).min(1.0);
+    let warmup = warmup_factor(done, schedule.warmup_steps).min(warmup_factor(done_in_round.into(), schedule.round_warmup_steps));
+    (level * warmup) as f32
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! One virtual worker's round: what is leased, paid and replayed. It needs nothing but the round's checkpoint, since AdamW begins anew.
+//! A segment is one virtual worker's inner optimisation for one round, and is the unit that is leased, paid and replayed. It depends only on the round's checkpoint, since AdamW restarts in every round.
 
-use super::{course::Course, delta, tree};
+use super::{run::TrainingRun, delta, merkle};
 use crate::transformer::Transformer;
-use matrixai_kernels::{Pace, Stopped};
+use matrixai_kernels::{Throttle, Stopped};
 use matrixai_protocol::{
     Hash,
     reading::{mark, stride},
@@ -11,38 +11,37 @@ use matrixai_protocol::{
 };
 use matrixai_training::segment::Segment;
 
-/// Trains a virtual worker through a round, both from 0, from the checkpoint's weights `start`. Its trace has a leaf for each station, and
-/// one for a divergence.
+/// Trains a virtual worker for one round, both counted from 0, starting from the checkpoint's weights `start`. The segment's trace has one leaf per trace point, and one for a divergence.
 ///
 /// # Errors
-/// The pace said stop.
+/// Returns `Stopped` if the throttle cancels the computation.
 pub fn run(
-    course: &Course<'_>,
+    training_run: &TrainingRun<'_>,
     model: &mut Transformer,
     start: &[f32],
     (round, virtual_worker): (u32, u32),
-    pace: &mut dyn Pace,
+    throttle: &mut dyn Throttle,
 ) -> Result<Segment, Stopped> {
-    let steps = course.spec.steps_per_round;
+    let steps = training_run.spec.steps_per_round;
     let (mut trace, mut diverged_at) = (Vec::new(), None);
     model.restart(start);
-    for (done, batch) in (0..).zip(course.batches(round, virtual_worker)) {
-        if !model.step(&batch, course.rate(round, done), pace)?.finite {
+    for (done, batch) in (0..).zip(training_run.batches(round, virtual_worker)) {
+        if !model.step(&batch, training_run.rate(round, done), throttle)?.finite {
             trace.push(trace_leaf(done.into(), &[0; 32], &[0; 32]));
             diverged_at = Some(done);
             break;
         }
         if (done + 1).is_multiple_of(stride(steps)) || done + 1 == steps {
-            trace.push(station(model, done + 1, pace)?);
+            trace.push(state_leaf(model, done + 1, throttle)?);
         }
     }
-    let delta = diverged_at.map_or_else(|| delta::between(course.language, start, model.trained()), delta::diverged);
+    let delta = diverged_at.map_or_else(|| delta::between(training_run.language, start, model.trained()), delta::diverged);
     let marks = trace.iter().map(mark).collect();
     Ok(Segment { delta_hash: sha256(&[&delta]), delta, trace_root: merkle_root(&trace), marks })
 }
 
-fn station(model: &Transformer, steps: u32, pace: &mut dyn Pace) -> Result<Hash, Stopped> {
+fn state_leaf(model: &Transformer, steps: u32, throttle: &mut dyn Throttle) -> Result<Hash, Stopped> {
     let [first, second] = model.moments();
-    let moments = sha256(&[&tree::root(first, pace)?, &tree::root(second, pace)?]);
-    Ok(trace_leaf(steps.into(), &tree::root(model.trained(), pace)?, &moments))
+    let moments = sha256(&[&merkle::root(first, throttle)?, &merkle::root(second, throttle)?]);
+    Ok(trace_leaf(steps.into(), &merkle::root(model.trained(), throttle)?, &moments))
 }

@@ -1,18 +1,18 @@
-//! A small training through its rounds, and each thing that travels between them.
+//! Tests a small training job through all its rounds, and each artifact that is exchanged between them.
 #![set_memory_limit(clippy::unwrap_used)]
 
 use super::{
     checkpoint::{self, DeltaSum, LanguageCheckpoint},
-    course::Course,
+    run::TrainingRun,
     delta,
     excerpt::Excerpt,
-    segment, tree,
+    segment, merkle,
 };
 use crate::{
-    tokens::{Example, TokenFault, TokenSet},
+    tokens::{Example, TokenDatasetError, TokenDataset},
     transformer::Transformer,
 };
-use matrixai_kernels::{Pace, Stopped, Unpaced};
+use matrixai_kernels::{Throttle, Stopped, Unthrottled};
 use matrixai_protocol::{
     language::{AdamW, RateDecay, Decoder, E12, Family, LanguageSpec, RateSchedule},
     philox::Draw,
@@ -20,15 +20,15 @@ use matrixai_protocol::{
 };
 use matrixai_training::Context;
 
-/// 30 examples that count upwards from their own number, of 6 to 9 tokens; 6 are held back.
-fn tokens() -> TokenSet {
+/// Builds 30 examples of 6 to 9 tokens that count upwards from their own index. Six of them form the validation set.
+fn tokens() -> TokenDataset {
     let rows: Vec<(Vec<u32>, Vec<bool>)> =
         (0..30).map(|first| (0..6 + first % 4).map(|at| ((first + at) % 32, at > 0)).unzip()).collect();
-    TokenSet::new(rows.iter().map(|(ids, counted)| Example { ids, counted }), 6, [9; 32]).unwrap()
+    TokenDataset::new(rows.iter().map(|(ids, counted)| Example { ids, loss_mask: counted }), 6, [9; 32]).unwrap()
 }
 
-/// Three virtual workers, three rounds of ten steps, 82,496 parameters.
-fn context(tokens: &TokenSet) -> Context {
+/// Builds a job with three virtual workers, three rounds of ten steps and 82,496 parameters.
+fn context(tokens: &TokenDataset) -> Context {
     let decoder = Decoder {
         family: Family::Llama,
         vocabulary: 36,
@@ -70,60 +70,60 @@ fn context(tokens: &TokenSet) -> Context {
     Context { spec, job: [1; 20], beacon: [2; 32] }
 }
 
-fn model(course: &Course<'_>, threads: usize) -> Transformer {
-    Transformer::new(course.language, &[], None, &course.weights_seed(), threads).unwrap()
+fn model(training_run: &TrainingRun<'_>, threads: usize) -> Transformer {
+    Transformer::new(training_run.language, &[], None, &training_run.weights_seed(), threads).unwrap()
 }
 
-struct Withdrawn;
+struct Cancelled;
 
-impl Pace for Withdrawn {
+impl Throttle for Cancelled {
     fn tick(&mut self) -> Result<(), Stopped> {
         Err(Stopped)
     }
 }
 
 #[test]
-fn a_training_has_its_known_bits_unbroken_and_resumed() {
+fn training_matches_its_golden_digest_with_and_without_interruption() {
     let tokens = tokens();
     let context = context(&tokens);
-    let course = Course::new(&context, &tokens);
-    let mut unbroken = model(&course, 1);
-    let mut made = LanguageCheckpoint::first(unbroken.trained());
-    let (first, _) = checkpoint::read(&course, &mut unbroken, made.weights.as_slice(), None, &mut Unpaced).unwrap();
+    let training_run = TrainingRun::new(&context, &tokens);
+    let mut unbroken = model(&training_run, 1);
+    let mut latest = LanguageCheckpoint::first(unbroken.trained());
+    let (first, _) = checkpoint::evaluate(&training_run, &mut unbroken, latest.weights.as_slice(), None, &mut Unthrottled).unwrap();
     for round in 0..3 {
-        let (mut sum, start) = (DeltaSum::new(&course), made.weights.as_slice());
+        let (mut sum, start) = (DeltaSum::new(&training_run), latest.weights.as_slice());
         for at in [0, 1, 2].map(|virtual_worker| (round, virtual_worker)) {
-            let claimed = segment::run(&course, &mut unbroken, start, at, &mut Unpaced).unwrap();
-            let mut resumed = model(&course, 2);
-            assert_eq!(segment::run(&course, &mut resumed, start, at, &mut Withdrawn), Err(Stopped));
-            assert!(segment::run(&course, &mut resumed, start, at, &mut Unpaced).unwrap() == claimed, "{at:?}");
+            let claimed = segment::run(&training_run, &mut unbroken, start, at, &mut Unthrottled).unwrap();
+            let mut resumed = model(&training_run, 2);
+            assert_eq!(segment::run(&training_run, &mut resumed, start, at, &mut Cancelled), Err(Stopped));
+            assert!(segment::run(&training_run, &mut resumed, start, at, &mut Unthrottled).unwrap() == claimed, "{at:?}");
             assert_eq!(claimed.marks.len(), 3, "behind 4, 8 and 10 steps");
-            sum.add(&course, &claimed.delta).unwrap();
+            sum.add(&training_run, &claimed.delta).unwrap();
         }
-        made = made.next(&course, &sum);
+        latest = latest.next(&training_run, &sum);
     }
-    let (last, _) = checkpoint::read(&course, &mut unbroken, made.weights.as_slice(), None, &mut Unpaced).unwrap();
+    let (last, _) = checkpoint::evaluate(&training_run, &mut unbroken, latest.weights.as_slice(), None, &mut Unthrottled).unwrap();
     assert!(last.loss_e6 < first.loss_e6 / 2, "{first:?} {last:?}");
-    let bound: String = last.bound_to(&made.momentum.hash()).iter().map(|byte| format!("{byte:02x}")).collect();
+    let bound: String = last.bound_to(&latest.momentum.hash()).iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(bound, "0eeefb428ccd16493c10ffb15ef71cd6806c7676ce3222207fc3379e53489f89");
 }
 
 #[test]
-fn virtual_workers_share_each_pass() {
+fn virtual_workers_share_each_epoch() {
     let tokens = tokens();
     let context = context(&tokens);
-    let course = Course::new(&context, &tokens);
+    let training_run = TrainingRun::new(&context, &tokens);
     let pass = |round: u32| -> Vec<u32> {
-        (0..3).flat_map(|v| course.batches(round, v).take(2)).flatten().map(|example| example.ids[0]).collect()
+        (0..3).flat_map(|v| training_run.batches(round, v).take(2)).flatten().map(|example| example.ids[0]).collect()
     };
     assert_ne!(pass(0), pass(1));
     for mut seen in [pass(0), pass(1)] {
         seen.sort_unstable();
         assert_eq!(seen, (0..24).collect::<Vec<_>>());
     }
-    let [trained_on, held_back] = course.watched();
+    let [trained_on, validation] = training_run.eval_examples();
     assert!(
-        trained_on.iter().all(|example| example.ids[0] < 24) && held_back.iter().all(|example| example.ids[0] >= 24)
+        trained_on.iter().all(|example| example.ids[0] < 24) && validation.iter().all(|example| example.ids[0] >= 24)
     );
 }
 
@@ -131,56 +131,56 @@ fn virtual_workers_share_each_pass() {
 fn a_segment_that_diverges_leaves_the_checkpoint_as_it_was() {
     let tokens = tokens();
     let context = context(&tokens);
-    let course = Course::new(&context, &tokens);
-    let start = LanguageCheckpoint::first(&vec![f32::MAX; course.language.trainable_parameters() as usize]);
-    let ended = segment::run(&course, &mut model(&course, 1), start.weights.as_slice(), (0, 0), &mut Unpaced).unwrap();
-    let mut sum = DeltaSum::new(&course);
-    sum.add(&course, &delta::diverged(7)).unwrap();
-    sum.add(&course, &ended.delta).unwrap();
-    assert!(start.clone().next(&course, &sum) == LanguageCheckpoint { diverged_at: Some(0), ..start });
+    let training_run = TrainingRun::new(&context, &tokens);
+    let start = LanguageCheckpoint::first(&vec![f32::MAX; training_run.language.trainable_parameters() as usize]);
+    let ended = segment::run(&training_run, &mut model(&training_run, 1), start.weights.as_slice(), (0, 0), &mut Unthrottled).unwrap();
+    let mut sum = DeltaSum::new(&training_run);
+    sum.add(&training_run, &delta::diverged(7)).unwrap();
+    sum.add(&training_run, &ended.delta).unwrap();
+    assert!(start.clone().next(&training_run, &sum) == LanguageCheckpoint { diverged_at: Some(0), ..start });
 }
 
 #[test]
 fn deltas_are_rounded_to_half_a_step_and_excerpts_lead_to_the_root() {
     let tokens = tokens();
     let context = context(&tokens);
-    let course = Course::new(&context, &tokens);
-    let weights = model(&course, 1).trained().to_vec();
+    let training_run = TrainingRun::new(&context, &tokens);
+    let weights = model(&training_run, 1).trained().to_vec();
     let mut sum = vec![0.0; weights.len()];
-    let bytes = delta::between(course.language, &weights, &sum);
-    assert_eq!(delta::add(course.language, &bytes, &mut sum), Ok(None));
+    let bytes = delta::between(training_run.language, &weights, &sum);
+    assert_eq!(delta::add(training_run.language, &bytes, &mut sum), Ok(None));
     for (weights, sum) in weights.chunks(256).zip(sum.chunks(256)) {
         let step = weights.iter().fold(0.0f32, |most, weight| most.max(weight.abs())) / 127.0;
         assert!(weights.iter().zip(sum).all(|(weight, rounded)| (weight - rounded).abs() <= 0.501 * step));
     }
-    assert!(delta::add(course.language, &bytes[..bytes.len() - 1], &mut sum).is_err());
+    assert!(delta::add(training_run.language, &bytes[..bytes.len() - 1], &mut sum).is_err());
     let poisoned = [&bytes[..1], &f32::NAN.to_le_bytes(), &bytes[5..]].concat();
-    assert!(delta::add(course.language, &poisoned, &mut sum).is_err());
+    assert!(delta::add(training_run.language, &poisoned, &mut sum).is_err());
 
-    let mut bytes = Excerpt::bytes_of(&course, &weights, &mut Unpaced).unwrap();
-    let root = tree::root(&weights, &mut Unpaced).unwrap();
-    assert_eq!(Excerpt::parse(&course, &bytes).unwrap().root, root);
-    assert!(Excerpt::parse(&course, &bytes[..bytes.len() - 32]).is_err());
-    assert!(Excerpt::parse(&course, &[&bytes[..], &[0; 32]].concat()).is_err());
+    let mut bytes = Excerpt::encode(&training_run, &weights, &mut Unthrottled).unwrap();
+    let root = merkle::root(&weights, &mut Unthrottled).unwrap();
+    assert_eq!(Excerpt::parse(&training_run, &bytes).unwrap().root, root);
+    assert!(Excerpt::parse(&training_run, &bytes[..bytes.len() - 32]).is_err());
+    assert!(Excerpt::parse(&training_run, &[&bytes[..], &[0; 32]].concat()).is_err());
     bytes[5000] ^= 1;
-    assert_ne!(Excerpt::parse(&course, &bytes).unwrap().root, root);
+    assert_ne!(Excerpt::parse(&training_run, &bytes).unwrap().root, root);
 }
 
 #[test]
-fn data_sets_are_held_against_the_order_and_no_damage_panics() {
+fn datasets_are_checked_against_the_spec_and_corruption_never_panics() {
     let tokens = tokens();
     let (context, bytes) = (context(&tokens), tokens.to_bytes());
     let language = context.spec.language().unwrap();
-    assert_eq!(TokenSet::parse(&bytes, language).as_ref(), Ok(&tokens));
+    assert_eq!(TokenDataset::parse(&bytes, language).as_ref(), Ok(&tokens));
     let inflated = LanguageSpec { mean_tokens: 8, ..language.clone() };
-    assert_eq!(TokenSet::parse(&bytes, &inflated), Err(TokenFault::Mean { found: 6, ordered: 8 }));
-    let (mut draw, mut refused) = (Draw::new(&[3; 32], 0), 0);
+    assert_eq!(TokenDataset::parse(&bytes, &inflated), Err(TokenDatasetError::Mean { found: 6, ordered: 8 }));
+    let (mut rng, mut refused) = (Draw::new(&[3; 32], 0), 0);
     for _ in 0..5_000 {
         let mut damaged = bytes.clone();
-        damaged[draw.below(bytes.len() as u64) as usize] = draw.next_u32() as u8;
-        match TokenSet::parse(&damaged, language) {
+        damaged[rng.below(bytes.len() as u64) as usize] = rng.next_u32() as u8;
+        match TokenDataset::parse(&damaged, language) {
             Ok(read) => {
-                let mut examples = Course::new(&context, &read).batches(0, 0).flatten();
+                let mut examples = TrainingRun::new(&context, &read).batches(0, 0).flatten();
                 assert!(examples.all(|of| (2..=9).contains(&of.ids.len()) && of.ids.iter().all(|id| *id < 36)));
             }
             Err(_) => refused += 1,

@@ -1,152 +1,151 @@
-//! Linear layers, their adapters and norms, forward and back, over the rows of several sequences at once.
+//! The forward and backward passes of linear layers, LoRA adapters and norms, over the rows of several sequences at once.
 
 use super::{
     plan::{Linear, Norm, TensorId},
-    store::Store,
+    store::ParameterStore,
 };
 use matrixai_kernels::{
     Stopped,
-    exact::{BLOCK, Floats, Matrix, MatrixMut, Product, Shift},
+    exact::{BLOCK, Floats, Matrix, MatrixMut, Product, PoolScope},
 };
 
-/// What a number costs in operations of a product, for the pace: where it is only moved or added, and where a function is taken of it.
+/// The cost per element that is reported to the throttle, in matrix product operations. `LIGHT` applies to copies and additions, and `HEAVY` to non-linear functions.
 pub(super) const LIGHT: usize = 24;
 pub(super) const HEAVY: usize = 80;
-/// Columns that one thread sums over the rows.
+/// The number of columns that one thread sums over all rows.
 const STRIP_COLUMNS: usize = 384;
 
-/// What every layer works with.
+/// The resources that every layer uses: threads, parameters, gradients and scratch buffers.
 pub(super) struct Layers<'a> {
-    pub(super) shift: Shift<'a>,
-    pub(super) store: &'a Store,
-    /// Of all trained numbers.
+    pub(super) scope: PoolScope<'a>,
+    pub(super) store: &'a ParameterStore,
+    /// The gradients of all trainable parameters.
     pub(super) gradients: &'a mut [f32],
-    pub(super) spare: &'a mut [Floats; 2],
+    pub(super) scratch: &'a mut [Floats; 2],
 }
 
-/// A norm's result, and what its way back needs: the rows before weight and bias, and their factors.
+/// A norm's output, and the activations saved for its backward pass: the normalised rows before weight and bias, and their scale factors.
 #[derive(Debug, Default)]
-pub(super) struct Normed {
+pub(super) struct NormActivations {
     pub(super) y: Floats,
     unit: Floats,
     factors: Floats,
 }
 
 impl Layers<'_> {
-    /// Writes x · W + b and the adapter's share. `narrow` keeps (α / rank) · A · x for the way back.
+    /// Writes x · W + b plus the LoRA term to `y`. `low_rank` saves (α / rank) · A · x for the backward pass.
     pub(super) fn linear(
         &mut self,
         layer: &Linear,
         x: &[f32],
-        narrow: &mut Floats,
+        low_rank: &mut Floats,
         mut y: MatrixMut<'_>,
     ) -> Result<(), Stopped> {
         let (x, rows, outputs) = (Matrix::new(x, layer.inputs), y.rows(), layer.outputs);
-        self.shift.multiply(Product::new(x, self.store.forward(layer)), y.part(0..rows, 0..outputs))?;
-        if let Some(bias) = layer.bias.map(|id| self.store.numbers(id)) {
-            self.shift.rows([y.part(0..rows, 0..outputs)], LIGHT, &|vectors, _, [y]| vectors.add(y, bias))?;
+        self.scope.multiply(Product::new(x, self.store.forward(layer)), y.part(0..rows, 0..outputs))?;
+        if let Some(bias) = layer.bias.map(|id| self.store.values(id)) {
+            self.scope.rows([y.part(0..rows, 0..outputs)], LIGHT, &|simd, _, [y]| simd.add(y, bias))?;
         }
         let Some(adapter) = layer.adapter else { return Ok(()) };
-        let a = Matrix::new(self.store.numbers(adapter.a), layer.inputs);
-        let b = Matrix::new(self.store.numbers(adapter.b), adapter.rank);
-        self.shift.multiply(Product::of(x, a.transposed()), shaped(narrow, rows, adapter.rank))?;
-        let widened = Product::of(Matrix::new(narrow, adapter.rank), b.transposed());
-        self.shift.multiply(widened, shaped(&mut self.spare[0], rows, outputs))?;
-        self.shift.instructions().scale(narrow, adapter.scale);
-        let change = Matrix::new(&self.spare[0], outputs);
-        self.shift.rows([y], LIGHT, &|vectors, row, [y]| vectors.add_scaled(y, adapter.scale, change.row(row)))
+        let a = Matrix::new(self.store.values(adapter.a), layer.inputs);
+        let b = Matrix::new(self.store.values(adapter.b), adapter.rank);
+        self.scope.multiply(Product::of(x, a.transposed()), shaped(low_rank, rows, adapter.rank))?;
+        let widened = Product::of(Matrix::new(low_rank, adapter.rank), b.transposed());
+        self.scope.multiply(widened, shaped(&mut self.scratch[0], rows, outputs))?;
+        self.scope.instructions().scale(low_rank, adapter.scale);
+        let change = Matrix::new(&self.scratch[0], outputs);
+        self.scope.rows([y], LIGHT, &|simd, row, [y]| simd.add_scaled(y, adapter.scale, change.row(row)))
     }
 
-    /// Adds to the gradients of the layer's tensors, in blocks of rows that end at `ends`. Writes the gradient of x to `dx`, or adds it.
-    /// `g` is the gradient of y.
-    pub(super) fn linear_back(
+    /// Runs a linear layer's backward pass. It accumulates the parameter gradients in row blocks that end at `ends`, and writes or adds the gradient of x to `dx`. `g` is the gradient of y.
+    pub(super) fn linear_backward(
         &mut self,
         layer: &Linear,
-        (x, narrow): (&[f32], &[f32]),
+        (x, low_rank): (&[f32], &[f32]),
         g: Matrix<'_>,
         ends: &[usize],
         (dx, adds): (&mut [f32], bool),
     ) -> Result<(), Stopped> {
         let x = Matrix::new(x, layer.inputs);
-        let [mut apart, mut slopes] = std::mem::take(self.spare);
-        self.add_gradient(layer.weight, if layer.by_input { [x, g] } else { [g, x] }, ends)?;
+        let [mut separate, mut low_rank_gradient] = std::mem::take(self.scratch);
+        self.add_gradient(layer.weight, if layer.is_input_major { [x, g] } else { [g, x] }, ends)?;
         if let Some(bias) = layer.bias {
             self.add_column_sums(bias, g, None, ends)?;
         }
-        // A layer's blocks are summed before they join those of other layers, so only a single one may be added in place.
+        // A layer's blocks must be summed before they are added to those of other layers, so only a single block may be added in place.
         let in_place = !adds || (layer.outputs <= BLOCK && layer.adapter.is_none());
-        let own = if in_place { &mut *dx } else { apart.fit(dx.len()) };
+        let own = if in_place { &mut *dx } else { separate.fit(dx.len()) };
         let product = Product::new(g, self.store.backward(layer));
-        self.shift
-            .multiply(if adds && in_place { product.added() } else { product }, MatrixMut::new(own, layer.inputs))?;
+        self.scope
+            .multiply(if adds && in_place { product.accumulating() } else { product }, MatrixMut::new(own, layer.inputs))?;
         if let Some(adapter) = layer.adapter {
-            let a = Matrix::new(self.store.numbers(adapter.a), layer.inputs);
-            let b = Matrix::new(self.store.numbers(adapter.b), adapter.rank);
-            self.shift.multiply(Product::of(g, b), shaped(&mut slopes, g.rows(), adapter.rank))?;
-            self.shift.instructions().scale(&mut slopes, adapter.scale);
-            let slopes = Matrix::new(&slopes, adapter.rank);
-            self.add_gradient(adapter.b, [g, Matrix::new(narrow, adapter.rank)], ends)?;
-            self.add_gradient(adapter.a, [slopes, x], ends)?;
-            self.shift.multiply(Product::of(slopes, a).added(), MatrixMut::new(own, layer.inputs))?;
+            let a = Matrix::new(self.store.values(adapter.a), layer.inputs);
+            let b = Matrix::new(self.store.values(adapter.b), adapter.rank);
+            self.scope.multiply(Product::of(g, b), shaped(&mut low_rank_gradient, g.rows(), adapter.rank))?;
+            self.scope.instructions().scale(&mut low_rank_gradient, adapter.scale);
+            let low_rank_gradient = Matrix::new(&low_rank_gradient, adapter.rank);
+            self.add_gradient(adapter.b, [g, Matrix::new(low_rank, adapter.rank)], ends)?;
+            self.add_gradient(adapter.a, [low_rank_gradient, x], ends)?;
+            self.scope.multiply(Product::of(low_rank_gradient, a).accumulating(), MatrixMut::new(own, layer.inputs))?;
         }
         if !in_place {
-            self.add(dx, Matrix::new(&apart, layer.inputs))?;
+            self.add(dx, Matrix::new(&separate, layer.inputs))?;
         }
-        *self.spare = [apart, slopes];
+        *self.scratch = [separate, low_rank_gradient];
         Ok(())
     }
 
-    pub(super) fn norm(&mut self, norm: &Norm, x: &[f32], kept: &mut Normed) -> Result<(), Stopped> {
-        let (weight, bias) = (self.store.numbers(norm.weight), norm.bias.map(|id| self.store.numbers(id)));
+    pub(super) fn norm(&mut self, norm: &Norm, x: &[f32], saved: &mut NormActivations) -> Result<(), Stopped> {
+        let (weight, bias) = (self.store.values(norm.weight), norm.bias.map(|id| self.store.values(id)));
         let (x, width) = (Matrix::new(x, weight.len()), weight.len());
-        let results = [(&mut kept.y, width), (&mut kept.unit, width), (&mut kept.factors, 1)];
-        self.shift.rows(
-            results.map(|(room, width)| shaped(room, x.rows(), width)),
+        let results = [(&mut saved.y, width), (&mut saved.unit, width), (&mut saved.factors, 1)];
+        self.scope.rows(
+            results.map(|(buffer, width)| shaped(buffer, x.rows(), width)),
             2 * LIGHT,
-            &|vectors, row, [y, unit, factor]| {
-                factor[0] = vectors.norm(x.row(row), weight, bias.is_some(), norm.epsilon, unit, y);
+            &|simd, row, [y, unit, factor]| {
+                factor[0] = simd.norm(x.row(row), weight, bias.is_some(), norm.epsilon, unit, y);
                 if let Some(bias) = bias {
-                    vectors.add(y, bias);
+                    simd.add(y, bias);
                 }
             },
         )
     }
 
-    /// Adds to the gradients of the norm's tensors, and that of its input to `dx`. `g`, the gradient of its result, is used up.
-    pub(super) fn norm_back(
+    /// Runs a norm's backward pass. It accumulates the parameter gradients and adds the input gradient to `dx`. The output gradient `g` is overwritten.
+    pub(super) fn norm_backward(
         &mut self,
         norm: &Norm,
-        kept: &Normed,
+        saved: &NormActivations,
         g: &mut [f32],
         ends: &[usize],
         dx: &mut [f32],
     ) -> Result<(), Stopped> {
-        let weight = self.store.numbers(norm.weight);
-        let (unit, width) = (Matrix::new(&kept.unit, weight.len()), weight.len());
+        let weight = self.store.values(norm.weight);
+        let (unit, width) = (Matrix::new(&saved.unit, weight.len()), weight.len());
         self.add_column_sums(norm.weight, Matrix::new(g, width), Some(unit), ends)?;
         if let Some(bias) = norm.bias {
             self.add_column_sums(bias, Matrix::new(g, width), None, ends)?;
         }
-        self.shift.rows([MatrixMut::new(g, width), MatrixMut::new(dx, width)], 2 * LIGHT, &|vectors, row, [g, dx]| {
-            vectors.norm_back(g, weight, norm.bias.is_some(), unit.row(row), kept.factors[row]);
-            vectors.add(dx, g);
+        self.scope.rows([MatrixMut::new(g, width), MatrixMut::new(dx, width)], 2 * LIGHT, &|simd, row, [g, dx]| {
+            simd.norm_backward(g, weight, norm.bias.is_some(), unit.row(row), saved.factors[row]);
+            simd.add(dx, g);
         })
     }
 
     pub(super) fn add(&mut self, to: &mut [f32], x: Matrix<'_>) -> Result<(), Stopped> {
-        self.shift.rows([MatrixMut::new(to, x.columns())], LIGHT, &|vectors, row, [to]| vectors.add(to, x.row(row)))
+        self.scope.rows([MatrixMut::new(to, x.columns())], LIGHT, &|simd, row, [to]| simd.add(to, x.row(row)))
     }
 
-    /// Adds leftᵀ · right to a matrix's gradient, unless it is frozen.
+    /// Adds leftᵀ · right to a matrix's gradient, unless the matrix is frozen.
     fn add_gradient(&mut self, id: TensorId, [left, right]: [Matrix<'_>; 2], ends: &[usize]) -> Result<(), Stopped> {
         let Some(gradient) = self.store.gradient(id, self.gradients) else { return Ok(()) };
-        self.shift.multiply(
-            Product::of(left.transposed(), right).in_blocks(ends).added(),
+        self.scope.multiply(
+            Product::of(left.transposed(), right).in_blocks(ends).accumulating(),
             MatrixMut::new(gradient, right.columns()),
         )
     }
 
-    /// Adds the sums of g's columns, or those of g · `factors`, to a vector's gradient, unless it is frozen.
+    /// Adds the column sums of `g`, or of `g` · `factors`, to a vector's gradient, unless the vector is frozen.
     fn add_column_sums(
         &mut self,
         id: TensorId,
@@ -155,27 +154,27 @@ impl Layers<'_> {
         ends: &[usize],
     ) -> Result<(), Stopped> {
         let Some(gradient) = self.store.gradient(id, self.gradients) else { return Ok(()) };
-        self.shift.each(gradient.chunks_mut(STRIP_COLUMNS).enumerate(), |hand, (strip, totals)| {
+        self.scope.each(gradient.chunks_mut(STRIP_COLUMNS).enumerate(), |thread, (strip, totals)| {
             let first = strip * STRIP_COLUMNS;
             for (&start, &end) in [0].iter().chain(ends).zip(ends) {
                 let sums = &mut [0.0; STRIP_COLUMNS][..totals.len()];
                 for row in start..end {
                     match factors {
                         Some(factors) => {
-                            hand.instructions.add_products(sums, &g.row(row)[first..], &factors.row(row)[first..])
+                            thread.instructions.add_products(sums, &g.row(row)[first..], &factors.row(row)[first..])
                         }
-                        None => hand.instructions.add(sums, &g.row(row)[first..]),
+                        None => thread.instructions.add(sums, &g.row(row)[first..]),
                     }
                 }
-                hand.instructions.add(totals, sums);
-                hand.spend(LIGHT * (end - start) * totals.len())?;
+                thread.instructions.add(totals, sums);
+                thread.record_ops(LIGHT * (end - start) * totals.len())?;
             }
             Ok(())
         })
     }
 }
 
-/// A buffer as a matrix that is about to be written.
-pub(super) fn shaped(room: &mut Floats, rows: usize, columns: usize) -> MatrixMut<'_> {
-    MatrixMut::new(room.fit(rows * columns), columns)
+/// Resizes a buffer and views it as a matrix that is about to be written.
+pub(super) fn shaped(buffer: &mut Floats, rows: usize, columns: usize) -> MatrixMut<'_> {
+    MatrixMut::new(buffer.fit(rows * columns), columns)
 }

@@ -1,30 +1,30 @@
-//! AdamW and clipping over all trained numbers, on all threads.
+//! The multi-threaded AdamW optimiser with gradient clipping, which is DiLoCo's inner optimiser.
 
 use super::{
     layers::{HEAVY, LIGHT},
-    plan::{TensorPlace, fraction},
-    store::Store,
+    plan::{TensorInfo, fraction},
+    store::ParameterStore,
 };
 use matrixai_kernels::{
     Stopped,
-    exact::{AdamStep, Floats, MatrixMut, PIECE, Shift},
+    exact::{AdamStep, Floats, MatrixMut, PIECE, PoolScope},
 };
 use matrixai_protocol::language::AdamW;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Numbers that a thread takes at a time.
+/// The number of parameters that a thread updates at a time.
 const CHUNK: usize = 1 << 16;
 
-/// Its arrays take no memory before the first step writes them.
+/// The AdamW state. Its arrays take no physical memory until the first step writes them.
 #[derive(Debug)]
 pub(super) struct Optimiser {
     settings: AdamW,
-    /// β₁ and β₂ to the power of the steps made.
+    /// β₁ and β₂ raised to the number of steps taken.
     powers: [f64; 2],
     pub(super) moments: [Floats; 2],
-    /// All +0 between steps.
+    /// The accumulated gradients, which are all +0 between steps.
     pub(super) gradients: Floats,
-    /// Whether a step has begun and not ended, so that the gradients hold a part of it.
+    /// Whether a step has begun but not finished, so that the gradients hold partial sums.
     begun: bool,
 }
 
@@ -40,15 +40,15 @@ impl Optimiser {
         }
     }
 
-    /// Comes before a step adds up its gradients.
+    /// Starts a step, clearing any gradients left by an unfinished one.
     pub(super) fn begin(&mut self) {
         if std::mem::replace(&mut self.begun, true) {
             self.gradients.fill(0.0);
         }
     }
 
-    /// Moves the weights. Returns whether all are still finite.
-    pub(super) fn finish(&mut self, store: &mut Store, rate: f32, shift: &mut Shift<'_>) -> Result<bool, Stopped> {
+    /// Updates the weights and returns whether all of them are still finite.
+    pub(super) fn finish(&mut self, store: &mut ParameterStore, rate: f32, scope: &mut PoolScope<'_>) -> Result<bool, Stopped> {
         let betas = [self.settings.beta1_e12, self.settings.beta2_e12].map(fraction);
         self.powers = [self.powers[0] * betas[0], self.powers[1] * betas[1]];
         let step = AdamStep {
@@ -58,33 +58,33 @@ impl Optimiser {
             corrections: self.powers.map(|power| (1.0 - power) as f32),
             epsilon: fraction(self.settings.epsilon_e12) as f32,
             decay: fraction(self.settings.weight_decay_e12) as f32,
-            clip_factor: self.clip_factor(&store.layout, shift)?,
+            clip_factor: self.clip_factor(&store.layout, scope)?,
         };
         let ([first, second], finite) = (&mut self.moments, AtomicBool::new(true));
         let moments = first.chunks_mut(CHUNK).zip(second.chunks_mut(CHUNK));
         let chunks = store.trained_mut().chunks_mut(CHUNK).zip(self.gradients.chunks_mut(CHUNK)).zip(moments);
-        shift.each(chunks, |hand, ((weights, gradients), (first, second))| {
-            finite.fetch_and(hand.instructions.adamw(&step, weights, gradients, first, second), Ordering::Relaxed);
-            hand.spend(HEAVY * weights.len())
+        scope.each(chunks, |thread, ((weights, gradients), (first, second))| {
+            finite.fetch_and(thread.instructions.adamw(&step, weights, gradients, first, second), Ordering::Relaxed);
+            thread.record_ops(HEAVY * weights.len())
         })?;
         self.begun = false;
         Ok(finite.into_inner())
     }
 
-    /// Each tensor's squares are summed as one row, and the tensors' sums in order.
-    fn clip_factor(&self, layout: &[TensorPlace], shift: &mut Shift<'_>) -> Result<f32, Stopped> {
+    /// Returns the gradient clipping factor. Each tensor's squares are summed as one row, and the tensors' sums are added in order.
+    fn clip_factor(&self, layout: &[TensorInfo], scope: &mut PoolScope<'_>) -> Result<f32, Stopped> {
         if self.settings.clip_norm_e12 == 0 {
             return Ok(1.0);
         }
         let pieces: Vec<&[f32]> =
-            layout.iter().flat_map(|place| self.gradients[place.range.clone()].chunks(PIECE)).collect();
+            layout.iter().flat_map(|tensor| self.gradients[tensor.range.clone()].chunks(PIECE)).collect();
         let mut sums = vec![0.0; pieces.len()];
-        shift.rows([MatrixMut::new(&mut sums, 1)], LIGHT * PIECE, &|vectors, i, [sum]| {
-            sum[0] = vectors.dot(pieces[i], pieces[i])
+        scope.rows([MatrixMut::new(&mut sums, 1)], LIGHT * PIECE, &|simd, i, [sum]| {
+            sum[0] = simd.dot(pieces[i], pieces[i])
         })?;
         let (mut sums, mut square) = (sums.into_iter(), 0.0_f32);
-        for place in layout {
-            square += sums.by_ref().take(place.range.len().div_ceil(PIECE)).fold(0.0, |total, sum| total + sum);
+        for tensor in layout {
+            square += sums.by_ref().take(tensor.range.len().div_ceil(PIECE)).fold(0.0, |total, sum| total + sum);
         }
         let factor = fraction(self.settings.clip_norm_e12) as f32 / (square.sqrt() + 1e-6);
         Ok(if factor < 1.0 { factor } else { 1.0 })

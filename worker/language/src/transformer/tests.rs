@@ -1,4 +1,4 @@
-//! Tests of the definition, and of the fast path against it.
+//! Tests of the reference implementation, and of the SIMD implementation against it.
 #![set_memory_limit(clippy::unwrap_used)]
 
 mod gradients;

@@ -1,26 +1,25 @@
-//! Honest and forged trainings of language models under the checks of the product: what the statistics of the honest ones come to, and
-//! what catches the forged ones. Fails if more than one honest training fails a check, or a forgery is accepted.
+//! Runs honest and forged language model training jobs through the proof's checks, and reports the statistics of the honest ones and which check catches each forgery. It fails if more than one honest job fails a check or any forgery is accepted.
 //!
 //!     cargo run --release -p matrixai-proof --example campaign [HONEST [FORGED_OF_EACH_KIND]]
 #![set_memory_limit(clippy::print_stdout)]
 
 mod chains;
 mod forgeries;
-mod orders;
+mod jobs;
 
 use chains::{Findings, Work};
 use forgeries::FORGERIES;
-use orders::{METHODS, Trial};
+use jobs::{METHODS, Trial};
 use std::{collections::BTreeMap, num::ParseIntError, process::ExitCode};
 
 fn main() -> Result<ExitCode, ParseIntError> {
-    let count = |place, default| std::env::args().nth(place).map_or(Ok(default), |text| text.parse());
+    let count = |index, default| std::env::args().nth(index).map_or(Ok(default), |text| text.parse());
     let (trainings, attempts) = (count(1, 300)?, count(2, 20)?);
     let (failed, accepted) = (honest(trainings), forged(attempts));
     Ok(if failed <= 1 && accepted == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Answers how many failed a condition or a replay.
+/// Runs honest jobs and returns how many failed a condition or a replay.
 fn honest(trainings: u64) -> usize {
     let (mut failed, mut values) = (0, BTreeMap::<_, Vec<f64>>::new());
     for (seed, method) in (0..trainings).zip(METHODS.into_iter().cycle()) {
@@ -40,14 +39,14 @@ fn honest(trainings: u64) -> usize {
     println!("| statistic | trainings | least | median | most |\n|---|---|---|---|---|");
     for ((kind, name), mut values) in values {
         values.sort_by(f64::total_cmp);
-        let [least, median, most] = [0, values.len() / 2, values.len() - 1].map(|place| values[place]);
-        println!("| {} {name} | {} | {least:.4} | {median:.4} | {most:.4} |", kind.names().0, values.len());
+        let [min, median, max] = [0, values.len() / 2, values.len() - 1].map(|index| values[index]);
+        println!("| {} {name} | {} | {min:.4} | {median:.4} | {max:.4} |", kind.names().0, values.len());
     }
     println!("\n{failed} of {trainings} honest trainings failed a check\n");
     failed
 }
 
-/// Answers how many were accepted.
+/// Runs forged jobs and returns how many were accepted.
 fn forged(attempts: u64) -> usize {
     println!(
         "| forgery | S0 | V1 | V2 | V3 | V4 | V5 | V6 | replay | replay alone | accepted |\n{}|",

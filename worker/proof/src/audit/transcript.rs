@@ -1,6 +1,6 @@
-//! What the ledger says of a training, the files that this names, and the checks that need nothing but hashes.
+//! The ledger's record of a training job, the evidence files that it names, and the checks that need only hashes.
 
-use super::flaw::Flaw;
+use super::error::ProofError;
 use crate::condition::Condition;
 use matrixai_protocol::{
     Hash,
@@ -15,52 +15,56 @@ use matrixai_training::{
 };
 use std::fmt::Display;
 
-/// A file of a proof.
+/// An evidence file of a proof, identified by name and hash.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Exhibit {
+pub struct EvidenceFile {
     pub name: String,
     pub sha256: Hash,
 }
 
-/// Gives a file's bytes, unchecked, or says why it cannot.
-pub type Evidence<'a> = dyn Fn(&Exhibit) -> Result<Vec<u8>, String> + 'a;
+/// A function that returns an evidence file's unverified contents, or the reason why it cannot.
+pub type EvidenceReader<'a> = dyn Fn(&EvidenceFile) -> Result<Vec<u8>, String> + 'a;
 
-/// The claims about a finished training. Everything else in this module expects one that passed [`Transcript::validate`].
+/// The claims about a finished training job. The rest of this module assumes that [`Transcript::validate`] has passed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transcript {
     pub cluster_id: Hash,
     pub context: Context,
     pub checkpoints: Vec<Checkpoint>,
-    /// One for each checkpoint of a language model, none of a perceptron.
+    /// The evaluation of each checkpoint of a language model. It is empty for an MLP.
     pub readings: Vec<CheckpointReading>,
-    /// A perceptron's right answers with the first and the last weights, and its validation rows.
+    /// An MLP's number of correct predictions with the first and the last weights, and its number of validation rows.
     pub accuracy: [u32; 3],
     pub committed: Chain,
-    /// R after the commit.
+    /// The beacon value R that followed the commitment of the root.
     pub challenge_beacon: Hash,
-    /// The segments that were replayed, ascending, each with the root of its trace.
+    /// The replayed segments in ascending order, each with the Merkle root of its trace.
     pub replays: Vec<(u64, Hash)>,
 }
 
-impl Exhibit {
+impl EvidenceFile {
+    /// Reads the file and verifies its hash.
+    ///
     /// # Errors
-    /// The file is missing, or has another hash.
-    pub fn read(&self, evidence: &Evidence<'_>) -> Result<Vec<u8>, Flaw> {
-        let bytes = evidence(self).map_err(|why| self.unusable(why))?;
-        if sha256(&[&bytes]) == self.sha256 { Ok(bytes) } else { Err(Flaw::Altered(self.name.clone())) }
+    /// Fails if the file is missing or has a different hash.
+    pub fn read(&self, evidence: &EvidenceReader<'_>) -> Result<Vec<u8>, ProofError> {
+        let bytes = evidence(self).map_err(|reason| self.unusable(reason))?;
+        if sha256(&[&bytes]) == self.sha256 { Ok(bytes) } else { Err(ProofError::Altered(self.name.clone())) }
     }
 
-    pub(super) fn unusable(&self, why: impl Display) -> Flaw {
-        Flaw::Unusable { name: self.name.clone(), why: why.to_string() }
+    pub(super) fn unusable(&self, reason: impl Display) -> ProofError {
+        ProofError::Unusable { name: self.name.clone(), why: reason.to_string() }
     }
 }
 
 impl Transcript {
+    /// Checks the transcript's structure.
+    ///
     /// # Errors
-    /// The order is beyond a cluster's limits, or a list does not have the length that the order gives it.
-    pub fn validate(&self) -> Result<(), Flaw> {
+    /// Fails if the spec exceeds a cluster's limits or a list does not have the length that the spec requires.
+    pub fn validate(&self) -> Result<(), ProofError> {
         let spec = &self.context.spec;
-        spec.validate().map_err(|error| Flaw::Malformed(error.to_string()))?;
+        spec.validate().map_err(|error| ProofError::Malformed(error.to_string()))?;
         let count = spec.rounds as usize + 1;
         let is_whole = |(round, checkpoint): (usize, &Checkpoint)| {
             let deltas = if round == 0 { 0 } else { spec.virtual_workers as usize };
@@ -73,10 +77,10 @@ impl Transcript {
             ("replays", self.replays.iter().all(|&(segment, _)| segment < spec.segments())),
         ];
         let wrong = lists.into_iter().find(|(_, fits)| !fits);
-        wrong.map_or(Ok(()), |(list, _)| Err(Flaw::Malformed(format!("its {list} do not fit its order"))))
+        wrong.map_or(Ok(()), |(list, _)| Err(ProofError::Malformed(format!("its {list} do not match the job's spec"))))
     }
 
-    /// The leaves and the root that follow from checkpoints and readings (protocol.md §2.4).
+    /// Computes the chain's leaves and root from the checkpoints and their evaluations (protocol.md §2.4).
     #[must_use]
     pub fn chain(&self) -> Chain {
         let mut bound = self.checkpoints.clone();
@@ -86,20 +90,22 @@ impl Transcript {
         chain(&self.context.spec, &bound)
     }
 
+    /// Checks the computed chain against the committed one.
+    ///
     /// # Errors
-    /// Another chain was committed.
-    pub fn check_chain(&self) -> Result<(), Flaw> {
+    /// Fails if a leaf or the root differs.
+    pub fn check_chain(&self) -> Result<(), ProofError> {
         let own = self.chain();
         match own.leaves.iter().zip(&self.committed.leaves).position(|(own, committed)| own != committed) {
-            Some(leaf) => Err(Flaw::Leaf(leaf)),
-            None if own.root != self.committed.root => Err(Flaw::Root),
+            Some(leaf) => Err(ProofError::Leaf(leaf)),
+            None if own.root != self.committed.root => Err(ProofError::Root),
             None => Ok(()),
         }
     }
 
-    /// The segments that root and beacon draw, ascending. A failed condition adds to those of a language model.
+    /// Returns the segments that the root and the beacon select for replay, in ascending order. For a language model, a failed condition adds further segments.
     #[must_use]
-    pub fn drawn(&self, condition_failed: bool) -> Vec<u64> {
+    pub fn challenged_segments(&self, condition_failed: bool) -> Vec<u64> {
         let spec = &self.context.spec;
         let rho = challenge(&self.cluster_id, &self.context.job, &self.committed.root, &self.challenge_beacon);
         let mut drawn = challenged(&rho, spec.segments(), spec.spot_checks);
@@ -110,58 +116,60 @@ impl Transcript {
         drawn
     }
 
+    /// Checks that the right segments were replayed.
+    ///
     /// # Errors
-    /// Other segments were replayed than are drawn. A verifier that asked for the further ones without need has done the proof no harm.
-    pub fn check_challenge(&self, conditions: &[Condition]) -> Result<(), Flaw> {
+    /// Fails if the replayed segments differ from the selected ones. Replaying the further segments without need is harmless and is accepted.
+    pub fn check_challenge(&self, conditions: &[Condition]) -> Result<(), ProofError> {
         let found: Vec<u64> = self.replays.iter().map(|&(segment, _)| segment).collect();
-        let drawn = self.drawn(conditions.iter().any(Condition::failed));
-        if found == drawn || found == self.drawn(true) { Ok(()) } else { Err(Flaw::Challenge { found, drawn }) }
+        let drawn = self.challenged_segments(conditions.iter().any(Condition::failed));
+        if found == drawn || found == self.challenged_segments(true) { Ok(()) } else { Err(ProofError::Challenge { found, drawn }) }
     }
 
-    /// The round and the virtual worker of a segment, both from 0.
+    /// Returns the round and the virtual worker of a segment, both counted from 0.
     #[must_use]
-    pub fn place(&self, segment: u64) -> (u32, u32) {
+    pub fn round_and_worker(&self, segment: u64) -> (u32, u32) {
         let workers = u64::from(self.context.spec.virtual_workers);
         ((segment / workers) as u32, (segment % workers) as u32)
     }
 
     #[must_use]
-    pub fn data(&self) -> Exhibit {
-        Exhibit { name: "data".to_owned(), sha256: self.context.spec.dataset }
+    pub fn data(&self) -> EvidenceFile {
+        EvidenceFile { name: "data".to_owned(), sha256: self.context.spec.dataset }
     }
 
-    /// The checkpoint with so many rounds behind it.
+    /// Reads the weights of the checkpoint after `round` rounds.
     ///
     /// # Errors
-    /// Its file is missing or altered, or holds no finite weights of the order's model.
-    pub fn read_weights(&self, round: u32, evidence: &Evidence<'_>) -> Result<Weights, Flaw> {
-        let exhibit = self.weights(round);
-        let weights = Weights::from_bytes(&self.context.spec, &exhibit.read(evidence)?);
-        let weights = weights.map_err(|error| exhibit.unusable(error))?;
-        if weights.is_finite() { Ok(weights) } else { Err(exhibit.unusable("a weight is NaN or infinite")) }
+    /// Fails if the file is missing or altered, or does not hold finite weights for the spec's model.
+    pub fn read_weights(&self, round: u32, evidence: &EvidenceReader<'_>) -> Result<Weights, ProofError> {
+        let evidence_file = self.weights(round);
+        let weights = Weights::from_bytes(&self.context.spec, &evidence_file.read(evidence)?);
+        let weights = weights.map_err(|error| evidence_file.unusable(error))?;
+        if weights.is_finite() { Ok(weights) } else { Err(evidence_file.unusable("a weight is NaN or infinite")) }
     }
 
-    pub(super) fn weights(&self, round: u32) -> Exhibit {
-        Exhibit { name: format!("weights-{round:04}"), sha256: self.checkpoints[round as usize].weights }
+    pub(super) fn weights(&self, round: u32) -> EvidenceFile {
+        EvidenceFile { name: format!("weights-{round:04}"), sha256: self.checkpoints[round as usize].weights }
     }
 
-    pub(super) fn excerpts(&self) -> impl Iterator<Item = Exhibit> {
+    pub(super) fn excerpts(&self) -> impl Iterator<Item = EvidenceFile> {
         let readings = self.readings.iter().enumerate();
-        readings.map(|(round, reading)| Exhibit { name: format!("excerpt-{round:04}"), sha256: reading.excerpt })
+        readings.map(|(round, reading)| EvidenceFile { name: format!("excerpt-{round:04}"), sha256: reading.excerpt })
     }
 
-    /// Holds the hash of a delta that was computed here against the chain.
-    pub(super) fn check_delta(&self, (round, worker): (u32, u32), delta: &Hash) -> Result<(), Flaw> {
+    /// Compares the hash of a locally computed delta with the chain.
+    pub(super) fn check_delta(&self, (round, worker): (u32, u32), delta: &Hash) -> Result<(), ProofError> {
         if self.checkpoints[round as usize + 1].deltas[worker as usize] == *delta {
             return Ok(());
         }
-        Err(Flaw::Delta(u64::from(round) * u64::from(self.context.spec.virtual_workers) + u64::from(worker)))
+        Err(ProofError::Delta(u64::from(round) * u64::from(self.context.spec.virtual_workers) + u64::from(worker)))
     }
 
-    /// The same for a checkpoint.
-    pub(super) fn check_checkpoint(&self, round: u32, weights: &Weights, momentum: &Weights) -> Result<(), Flaw> {
+    /// Compares a locally computed checkpoint with the chain.
+    pub(super) fn check_checkpoint(&self, round: u32, weights: &Weights, momentum: &Weights) -> Result<(), ProofError> {
         let claimed = &self.checkpoints[round as usize];
         let equal = claimed.weights == weights.hash() && claimed.momentum == momentum.hash();
-        if equal { Ok(()) } else { Err(Flaw::Checkpoint(round)) }
+        if equal { Ok(()) } else { Err(ProofError::Checkpoint(round)) }
     }
 }

@@ -1,4 +1,4 @@
-//! Honest and forged trainings of language models.
+//! Tests honest and forged training runs of language models.
 
 use super::{
     chains::{Case, Work},
@@ -7,28 +7,28 @@ use super::{
 };
 use crate::{
     ConditionVerdict::{Holds, NotApplicable, TooFew},
-    audit::{self, Examiner as _, Exhibit, Flaw, LanguageExaminer, Transcript},
+    audit::{self, Auditor as _, EvidenceFile, ProofError, LanguageAuditor, Transcript},
 };
 use matrixai_protocol::language::{RateDecay, E12};
 
-/// Every check that computes, on a transcript of a training from scratch.
-fn audited(case: &Case, transcript: &Transcript) -> Result<(), Flaw> {
-    let evidence = |exhibit: &Exhibit| case.file(exhibit);
+/// Runs every computational check on the transcript of a from-scratch job.
+fn audited(case: &Case, transcript: &Transcript) -> Result<(), ProofError> {
+    let evidence = |evidence_file: &EvidenceFile| case.file(evidence_file);
     transcript.validate()?;
-    let mut examiner = LanguageExaminer::new(transcript, &evidence, &[], None, 1)?;
-    transcript.check_challenge(&examiner.conditions()?.0)?;
-    examiner.check_figures()?;
-    audit::replay(transcript, &mut examiner)?;
-    examiner.recompute()?;
+    let mut auditor = LanguageAuditor::new(transcript, &evidence, &[], None, 1)?;
+    transcript.check_challenge(&auditor.conditions()?.0)?;
+    auditor.check_metrics()?;
+    audit::replay(transcript, &mut auditor)?;
+    auditor.recompute()?;
     transcript.check_chain()
 }
 
 #[test]
 fn honest_trainings_hold() {
     for (seed, method) in (0..).zip(METHODS) {
-        let trial = Trial::drawn(method, seed);
+        let trial = Trial::sample(method, seed);
         let found = Work::trained(&trial).commit(&trial).examine(&trial);
-        assert!(found.is_spotless(), "{method:?}: {:?} {:?}", found.replay, found.conditions);
+        assert!(found.passes_all_checks(), "{method:?}: {:?} {:?}", found.replay, found.conditions);
         let drawn = if method == Method::Scratch { Holds } else { NotApplicable };
         let verdicts: Vec<_> = found.conditions.iter().map(|condition| condition.verdict).collect();
         assert_eq!(verdicts, [Holds, Holds, Holds, drawn, drawn, Holds, drawn]);
@@ -36,7 +36,7 @@ fn honest_trainings_hold() {
 }
 
 #[test]
-fn forgeries_are_caught_by_what_is_meant_for_them() {
+fn each_forgery_fails_the_expected_conditions() {
     for (name, expected) in [
         ("random chain", &["S0", "V2", "V5", "V6"][..]),
         ("linear interpolation to a stolen model", &["V6"]),
@@ -59,7 +59,7 @@ fn forgeries_are_caught_by_what_is_meant_for_them() {
 
 #[test]
 fn each_false_claim_is_named() {
-    let mut trial = Trial::drawn(Method::Scratch, 1);
+    let mut trial = Trial::sample(Method::Scratch, 1);
     (trial.context.spec.rounds, trial.context.spec.virtual_workers) = (2, 1);
     let case = Work::trained(&trial).commit(&trial);
     assert_eq!(case.examine(&trial).conditions[5].verdict, TooFew);
@@ -69,24 +69,24 @@ fn each_false_claim_is_named() {
         audited(&case, &transcript).err()
     };
     assert_eq!(with(|_| ()), None);
-    assert_eq!(with(|claims| claims.readings[2].loss_e6 -= 1), Some(Flaw::Figures(2)));
-    assert_eq!(with(|claims| claims.readings[1].held_back_loss_e6 = Some(1)), Some(Flaw::Figures(1)));
-    assert_eq!(with(|claims| claims.readings[1].excerpt = claims.readings[0].excerpt), Some(Flaw::Excerpt(1)));
-    assert_eq!(with(|claims| claims.checkpoints[2].deltas[0][0] ^= 1), Some(Flaw::Delta(1)));
-    assert_eq!(with(|claims| claims.checkpoints[1].momentum[0] ^= 1), Some(Flaw::Checkpoint(1)));
-    assert_eq!(with(|claims| claims.checkpoints[1].machine_keys[0][0] ^= 1), Some(Flaw::Leaf(1)));
-    assert_eq!(with(|claims| claims.replays[1].1[0] ^= 1), Some(Flaw::Trace(1)));
-    assert_eq!(with(|claims| claims.committed.root[0] ^= 1), Some(Flaw::Root));
-    assert!(matches!(with(|claims| claims.replays.truncate(1)), Some(Flaw::Challenge { .. })));
-    assert!(matches!(with(|claims| claims.replays[1].0 = 2), Some(Flaw::Malformed(_))));
-    assert!(matches!(with(|claims| claims.readings.clear()), Some(Flaw::Malformed(_))));
-    assert!(matches!(with(|claims| claims.checkpoints[1].deltas.clear()), Some(Flaw::Malformed(_))));
-    assert!(matches!(with(|claims| claims.readings[1].excerpt = claims.data().sha256), Some(Flaw::Unusable { .. })));
+    assert_eq!(with(|claims| claims.readings[2].loss_e6 -= 1), Some(ProofError::Metrics(2)));
+    assert_eq!(with(|claims| claims.readings[1].held_back_loss_e6 = Some(1)), Some(ProofError::Metrics(1)));
+    assert_eq!(with(|claims| claims.readings[1].excerpt = claims.readings[0].excerpt), Some(ProofError::Excerpt(1)));
+    assert_eq!(with(|claims| claims.checkpoints[2].deltas[0][0] ^= 1), Some(ProofError::Delta(1)));
+    assert_eq!(with(|claims| claims.checkpoints[1].momentum[0] ^= 1), Some(ProofError::Checkpoint(1)));
+    assert_eq!(with(|claims| claims.checkpoints[1].machine_keys[0][0] ^= 1), Some(ProofError::Leaf(1)));
+    assert_eq!(with(|claims| claims.replays[1].1[0] ^= 1), Some(ProofError::Trace(1)));
+    assert_eq!(with(|claims| claims.committed.root[0] ^= 1), Some(ProofError::Root));
+    assert!(matches!(with(|claims| claims.replays.truncate(1)), Some(ProofError::Challenge { .. })));
+    assert!(matches!(with(|claims| claims.replays[1].0 = 2), Some(ProofError::Malformed(_))));
+    assert!(matches!(with(|claims| claims.readings.clear()), Some(ProofError::Malformed(_))));
+    assert!(matches!(with(|claims| claims.checkpoints[1].deltas.clear()), Some(ProofError::Malformed(_))));
+    assert!(matches!(with(|claims| claims.readings[1].excerpt = claims.data().sha256), Some(ProofError::Unusable { .. })));
 }
 
 #[test]
 fn a_divergence_is_a_result_and_no_repeated_checkpoint() {
-    let mut trial = Trial::drawn(Method::Scratch, 1);
+    let mut trial = Trial::sample(Method::Scratch, 1);
     (trial.context.spec.rounds, trial.context.spec.steps_per_round) = (1, 40);
     let language = trial.language_mut();
     (language.schedule.peak_e12, language.schedule.decline) = (10 * E12, RateDecay::Constant);

@@ -1,9 +1,9 @@
-//! Honest and forged chains of perceptrons that read handwritten digits, and the statistics of first weights.
+//! Tests honest and forged chains of MLPs that classify handwritten digits, and the statistics of initial weights.
 
 use crate::{
     Condition,
     ConditionVerdict::{Holds, TooFew},
-    first_weights::{Corner, distribution, independence},
+    initial_weights::{Corner, distribution, independence},
     perceptron::{conditions, rounds_read},
     trajectory::{FreshDistance, distance},
 };
@@ -12,7 +12,7 @@ use matrixai_training::{
     Context,
     dataset::Dataset,
     init,
-    pace::unpaced,
+    throttle::unthrottled,
     reduce::{initial, reduce},
     segment::run_segment,
     weights::Weights,
@@ -53,7 +53,7 @@ fn trained(context: &Context) -> Vec<Weights> {
     let (data, mut chain) = (Dataset::parse(DIGITS, spec).unwrap(), vec![first]);
     for round in 0..spec.rounds {
         let start = &chain[round as usize];
-        let segments = [0, 1].map(|worker| run_segment(context, &data, start, round, worker, &mut unpaced).unwrap());
+        let segments = [0, 1].map(|worker| run_segment(context, &data, start, round, worker, &mut unthrottled).unwrap());
         let deltas = segments.map(|segment| Weights::from_bytes(spec, &segment.delta).unwrap());
         let next = reduce(spec, start, &momentum, &deltas).unwrap();
         chain.push(next.0);
@@ -74,7 +74,7 @@ fn assert_fail(conditions: &[Condition], names: &[&str]) {
     assert!(names.iter().all(|name| failed.contains(name)), "{failed:?}");
 }
 
-/// The first 128 × 64 weights of a model.
+/// Returns the first 128 × 64 initial weights of a model.
 fn matrix(seed: u64) -> Vec<f32> {
     init::weights(&order(&[128], 1, seed)).as_slice()[..128 * 64].to_vec()
 }
@@ -105,7 +105,7 @@ fn forged_chains_fail() {
 }
 
 #[test]
-fn what_is_too_small_is_not_judged() {
+fn small_samples_get_no_verdict() {
     let mut context = order(&[1], 2, 0);
     context.spec.validate_every = 100;
     let verdicts: Vec<_> = judged(&context, &trained(&context)).iter().map(|condition| condition.verdict).collect();
@@ -113,7 +113,7 @@ fn what_is_too_small_is_not_judged() {
 }
 
 #[test]
-fn of_large_trainings_few_checkpoints_are_read() {
+fn only_a_few_checkpoints_of_a_large_job_are_read() {
     let rows = Dataset::parse(DIGITS, &order(&[], 1, 0).spec).unwrap().validation;
     let read = |hidden: &[u32], rounds| rounds_read(&order(hidden, rounds, 0).spec, &rows);
     assert_eq!(read(&[32], 3), [0, 1, 2, 3]);
@@ -123,7 +123,7 @@ fn of_large_trainings_few_checkpoints_are_read() {
 }
 
 #[test]
-fn weights_that_were_not_drawn_are_noticed() {
+fn non_random_initial_weights_are_detected() {
     let with = |change: fn(&mut [f32])| {
         let mut matrix = matrix(0);
         change(&mut matrix);
@@ -142,7 +142,7 @@ fn weights_that_were_not_drawn_are_noticed() {
 #[test]
 fn fresh_starts_have_a_standard_normal_z() {
     let (last, mut fresh) = (matrix(0), FreshDistance::default());
-    fresh.add_drawn(&last, DEVIATION);
+    fresh.add_random(&last, DEVIATION);
     let values: Vec<f64> = (1..=400).map(|seed| fresh.z(distance(&matrix(seed), &last)).value).collect();
     let (mean, square) = (values.iter().sum::<f64>() / 400.0, values.iter().map(|z| z * z).sum::<f64>() / 400.0);
     assert!(mean.abs() < 0.15 && (square - 1.0).abs() < 0.2, "{mean} {square}");

@@ -7,7 +7,7 @@ use crate::{
     identity::{IdentityError, create_private_dir},
 };
 use matrixai_hub::{Hub, HubError};
-use matrixai_language::{tokens::TokenSet, transformer::Transformer};
+use matrixai_language::{tokens::TokenDataset, transformer::Transformer};
 use matrixai_proto::v1::{self, jobs_client::JobsClient};
 use matrixai_protocol::{
     Hash,
@@ -33,7 +33,7 @@ const JOB_BYTES_MAX: usize = 32 << 20;
 #[derive(Debug)]
 pub(super) struct LoadedModel {
     pub(super) context: Arc<Context>,
-    pub(super) tokens: TokenSet,
+    pub(super) tokens: TokenDataset,
     /// The weights of checkpoint 0.
     pub(super) initial_weights: Vec<f32>,
     pub(super) model: Mutex<Transformer>,

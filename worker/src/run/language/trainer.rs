@@ -9,8 +9,8 @@ use crate::{
     run::{Failure, Job},
 };
 use matrixai_language::{
-    rounds::{checkpoint::LanguageCheckpoint, course::Course, segment},
-    tokens::TokenSet,
+    rounds::{checkpoint::LanguageCheckpoint, run::TrainingRun, segment},
+    tokens::TokenDataset,
     transformer::Transformer,
 };
 use matrixai_proto::v1;
@@ -46,8 +46,8 @@ impl<'a> ModelHandle<'a> {
         Ok(Self { job, context: Arc::clone(context), loaded, cpu_us: AtomicU64::new(0) })
     }
 
-    pub(super) fn course(&self) -> Course<'_> {
-        Course::new(&self.context, &self.loaded.tokens)
+    pub(super) fn course(&self) -> TrainingRun<'_> {
+        TrainingRun::new(&self.context, &self.loaded.tokens)
     }
 
     pub(super) fn initial_checkpoint(&self) -> LanguageCheckpoint {
@@ -57,12 +57,12 @@ impl<'a> ModelHandle<'a> {
     /// Runs `work` with the model on all cores. `work` must return `None` only when its pacer signals a stop.
     pub(super) async fn compute<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Course<'_>, &mut Transformer, &mut Pacer<'_>) -> Option<T> + Send + 'static,
+        work: impl FnOnce(&TrainingRun<'_>, &mut Transformer, &mut Pacer<'_>) -> Option<T> + Send + 'static,
     ) -> Result<T, Failure> {
         let (context, loaded, cores) = (Arc::clone(&self.context), Arc::clone(&self.loaded), &self.job.env.compute);
         let working = cores.acquire_exclusive().await.run(&self.job.cancel, move |pacer| {
             let model = &mut *loaded.model.lock().unwrap_or_else(PoisonError::into_inner);
-            work(&Course::new(&context, &loaded.tokens), model, pacer)
+            work(&TrainingRun::new(&context, &loaded.tokens), model, pacer)
         });
         let (result, cpu_time) = working.await?;
         // Estimate the total CPU time, since the other threads run and pause along with the measured one.
@@ -116,8 +116,8 @@ async fn load(job: &Job, context: &Arc<Context>) -> Result<LoadedModel, Failure>
     };
     let context = Arc::clone(context);
     let build = move || {
-        let tokens = TokenSet::parse(&data, &language).map_err(Failure::bad_data)?;
-        let seed = Course::new(&context, &tokens).weights_seed();
+        let tokens = TokenDataset::parse(&data, &language).map_err(Failure::bad_data)?;
+        let seed = TrainingRun::new(&context, &tokens).weights_seed();
         let base: Vec<&[u8]> = base.iter().map(|file| &file[..]).collect();
         let model = Transformer::new(&language, &base, adapter.as_deref(), &seed, hardware::cores() as usize);
         let model = model.map_err(Failure::bad_data)?;
@@ -140,7 +140,7 @@ async fn base_files(job: &Job, language: &LanguageSpec) -> Result<Vec<Arc<[u8]>>
             // Log the error but do not report it, because it may name the owner's private hub and reports are public.
             Err(error) => {
                 tracing::warn!(%error, "failed to download a base model");
-                return Err(if error.is_absent() {
+                return Err(if error.is_permanent() {
                     Failure::bad_data("the hub has no base model of this name, revision and hash")
                 } else {
                     Failure::internal("the base model could not be fetched from the hub")

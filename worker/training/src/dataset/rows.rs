@@ -1,11 +1,11 @@
-//! Rows of numbers with what is learnt of them.
+//! Rows of features with their labels.
 
-/// What is learnt of some rows.
+/// The labels of a set of rows.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Labels {
-    /// Which class each is of.
+    /// The class of each row.
     Classes(Vec<u16>),
-    /// A number for each, standardised.
+    /// The standardised regression target of each row.
     Values(Vec<f32>),
 }
 
@@ -29,8 +29,8 @@ impl Labels {
         self.len() == 0
     }
 
-    /// None, of the same kind.
-    pub(crate) fn none(&self) -> Self {
+    /// Returns an empty list of the same kind.
+    pub(crate) fn empty_like(&self) -> Self {
         match self {
             Self::Classes(_) => Self::Classes(Vec::new()),
             Self::Values(_) => Self::Values(Vec::new()),
@@ -44,7 +44,7 @@ impl Labels {
         }
     }
 
-    /// Adds one of another list of the same kind.
+    /// Appends the label at `index` of another list of the same kind.
     pub(crate) fn push_from(&mut self, others: &Self, index: usize) {
         match (self, others) {
             (Self::Classes(of), Self::Classes(others)) => of.push(others[index]),
@@ -54,7 +54,7 @@ impl Labels {
     }
 }
 
-/// Rows of one purpose.
+/// A set of rows, such as the training or the validation set.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Rows {
     features: Vec<f32>,
@@ -63,7 +63,7 @@ pub struct Rows {
 }
 
 impl Rows {
-    /// Rows with row-major features of so many columns, and a label each; none have one if they are to be labelled.
+    /// Creates rows from row-major features with `width` columns and one label per row. The labels are empty if the rows are to be predicted.
     pub(crate) fn new(features: Vec<f32>, labels: Labels, width: usize) -> Self {
         assert!(features.len().is_multiple_of(width), "features of whole rows");
         Self { features, labels, width }
@@ -71,7 +71,7 @@ impl Rows {
 
     #[must_use]
     pub fn len(&self) -> usize {
-        // Of no rows there may be no width.
+        // An empty set may have a width of zero.
         self.features.len() / self.width.max(1)
     }
 
@@ -80,7 +80,7 @@ impl Rows {
         self.len() == 0
     }
 
-    /// Scaled features of a row: in [-1, 1], or standardised where a client made them of a table.
+    /// Returns a row's scaled features. They are in [-1, 1], or standardised if a client prepared them from a table.
     #[must_use]
     pub fn row(&self, index: usize) -> &[f32] {
         &self.features[index * self.width..(index + 1) * self.width]
@@ -91,7 +91,7 @@ impl Rows {
         &self.labels
     }
 
-    /// Features of rows `from..to`, row-major.
+    /// Returns the features of rows `from..to` in row-major order.
     pub(crate) fn block(&self, from: usize, to: usize) -> &[f32] {
         &self.features[from * self.width..to * self.width]
     }

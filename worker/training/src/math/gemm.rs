@@ -1,14 +1,13 @@
-//! The matrix product of DT32-v1: every output element is one chain `acc = acc + a * b` from +0, k ascending, unfused.
+//! The matrix product of DT32-v1, in which every output is the unfused sequential sum `acc = acc + a * b` from +0 in ascending k.
 //!
-//! The kernels compute it as a product of a single block. They add that block to +0, which changes no bit: an unfused chain from +0 is
-//! never −0.
+//! The kernels compute it as a product with a single summation block. They add that block to +0, which changes no bit, because an unfused sum that starts at +0 is never −0.
 
-use matrixai_kernels::exact::{Instructions, MatrixMut, Product};
-pub(crate) use matrixai_kernels::exact::{Matrix, ProductRoom as Scratch};
+use matrixai_kernels::exact::{InstructionSet, MatrixMut, Product};
+pub(crate) use matrixai_kernels::exact::{Matrix, ProductScratch as Scratch};
 
-use crate::pace::{Meter, Stopped};
+use crate::throttle::{Meter, Stopped};
 
-/// `c[m][n] = Σ_k a[m][k] * b[k][n]`, with `c` and `b` row-major and `n` columns each.
+/// Computes `c[m][n] = Σ_k a[m][k] * b[k][n]`, where `c` and `b` are row-major with `n` columns.
 pub(crate) fn gemm(
     a: Matrix<'_>,
     b: &[f32],
@@ -19,8 +18,8 @@ pub(crate) fn gemm(
 ) -> Result<(), Stopped> {
     let ends = [a.columns()];
     let product = Product::of(a, Matrix::new(b, n)).in_blocks(&ends).unfused();
-    let mut spend = |ops| meter.spend(ops as u64).map_err(|_| matrixai_kernels::Stopped);
-    product.compute(Instructions::fastest(), MatrixMut::new(c, n), scratch, &mut spend).map_err(|_| Stopped)
+    let mut spend = |ops| meter.record_ops(ops as u64).map_err(|_| matrixai_kernels::Stopped);
+    product.compute(InstructionSet::fastest(), MatrixMut::new(c, n), scratch, &mut spend).map_err(|_| Stopped)
 }
 
 #[cfg(test)]
@@ -45,8 +44,8 @@ mod tests {
         c
     }
 
-    /// The definition itself, one chain at a time.
-    fn chains(a: Matrix<'_>, b: &[f32], n: usize) -> Vec<u32> {
+    /// The naive reference, which computes one sequential sum at a time.
+    fn reference_product(a: Matrix<'_>, b: &[f32], n: usize) -> Vec<u32> {
         let mut c = Vec::new();
         for row in 0..a.rows() {
             for column in 0..n {
@@ -61,14 +60,14 @@ mod tests {
     }
 
     #[test]
-    fn tiles_equal_single_chains_in_every_shape() {
+    fn tiles_match_the_reference_in_every_shape() {
         for m in [1, 3, 4, 5, 16] {
             for n in [1, 7, 8, 10, 33] {
                 for k in [1, 2, 64, 129, 600] {
                     let (a, b) = (numbers(m * k, 1), numbers(k * n, 2));
                     let a = Matrix::new(&a, k);
                     let got: Vec<u32> = product(a, &b, n).iter().map(|x| x.to_bits()).collect();
-                    assert_eq!(got, chains(a, &b, n), "{m} x {k} x {n}");
+                    assert_eq!(got, reference_product(a, &b, n), "{m} x {k} x {n}");
                 }
             }
         }
@@ -80,7 +79,7 @@ mod tests {
         let (data, b) = (numbers(rows * columns, 3), numbers(rows * n, 4));
         let seen = Matrix::new(&data, columns).transposed();
         let got: Vec<u32> = product(seen, &b, n).iter().map(|x| x.to_bits()).collect();
-        assert_eq!(got, chains(seen, &b, n));
+        assert_eq!(got, reference_product(seen, &b, n));
     }
 
     #[test]

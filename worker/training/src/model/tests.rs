@@ -1,10 +1,10 @@
-//! The pass back against finite differences of an independent model in f64.
+//! Tests the backward pass against finite differences of an independent f64 model.
 #![set_memory_limit(clippy::unwrap_used)]
 
 use matrixai_protocol::philox::Draw;
 
 use super::*;
-use crate::pace::unpaced;
+use crate::throttle::unthrottled;
 use crate::{Context, init};
 use matrixai_protocol::spec::Model;
 
@@ -34,7 +34,7 @@ fn context() -> Context {
     Context { spec, job: [1; 20], beacon: [2; 32] }
 }
 
-/// Mean loss in f64, straight from the declared order.
+/// Computes the mean loss in f64, directly from the parameters in canonical order.
 fn loss(spec: &TrainingSpec, numbers: &[f64], rows: &[f32], labels: &Labels) -> f64 {
     let mut total = 0.0;
     for (at, row) in rows.chunks(spec.features as usize).enumerate() {
@@ -61,27 +61,27 @@ fn loss(spec: &TrainingSpec, numbers: &[f64], rows: &[f32], labels: &Labels) -> 
 
 #[test]
 fn gradients_agree_with_finite_differences() {
-    let mut draw = Draw::new(&[5; 32], 0);
-    check_gradients(&Labels::Classes((0..7).map(|_| draw.below(3) as u16).collect()));
-    check_gradients(&Labels::Values((0..7).map(|_| draw.below(1001) as f32 / 250.0 - 2.0).collect()));
+    let mut rng = Draw::new(&[5; 32], 0);
+    check_gradients(&Labels::Classes((0..7).map(|_| rng.below(3) as u16).collect()));
+    check_gradients(&Labels::Values((0..7).map(|_| rng.below(1001) as f32 / 250.0 - 2.0).collect()));
 }
 
 fn check_gradients(labels: &Labels) {
-    /// Central differences err by about STEP²; f64 rounding by 1e-16 / STEP.
+    /// The step of the central differences, whose truncation error is about STEP² and whose f64 rounding error is 1e-16 / STEP.
     const STEP: f64 = 1e-5;
     let ctx = context();
     let spec = &ctx.spec;
-    let mut draw = Draw::new(&[4; 32], 0);
-    // Biases of zero would leave theirs untested.
-    let theta: Vec<f32> = init::weights(&ctx).as_slice().iter().map(|w| w + draw.below(99) as f32 * 1e-3).collect();
-    let rows: Vec<f32> = (0..7 * 5).map(|_| draw.below(1001) as f32 / 500.0 - 1.0).collect();
+    let mut rng = Draw::new(&[4; 32], 0);
+    // Perturb the parameters, because zero biases would leave their gradients untested.
+    let theta: Vec<f32> = init::weights(&ctx).as_slice().iter().map(|w| w + rng.below(99) as f32 * 1e-3).collect();
+    let rows: Vec<f32> = (0..7 * 5).map(|_| rng.below(1001) as f32 / 500.0 - 1.0).collect();
 
     let net = Net::from_weights(spec, &Weights::new(theta.clone()));
     let mut gradients = Net::zeros(spec);
-    let (mut space, mut free) = (Workspace::default(), unpaced);
+    let (mut workspace, mut free) = (Workspace::default(), unthrottled);
     let mut meter = Meter::new(&mut free);
-    net.forward(&rows, &mut space, &mut meter).unwrap();
-    net.backward(&rows, labels, &mut space, &mut gradients, &mut meter).unwrap();
+    net.forward(&rows, &mut workspace, &mut meter).unwrap();
+    net.backward(&rows, labels, &mut workspace, &mut gradients, &mut meter).unwrap();
 
     let mut numbers: Vec<f64> = theta.iter().map(|&w| f64::from(w)).collect();
     let mut largest = 0.0f64;
@@ -103,24 +103,24 @@ fn check_gradients(labels: &Labels) {
 }
 
 #[test]
-fn working_form_and_declared_order_are_each_others_inverse() {
+fn internal_layout_and_canonical_order_round_trip() {
     let ctx = context();
     let weights = init::weights(&ctx);
     let net = Net::from_weights(&ctx.spec, &weights);
     assert_eq!(net.to_weights(), weights);
-    // weight[out = 2][in = 4] of the first layer.
+    // This is weight[out = 2][in = 4] of the first layer.
     assert_eq!(net.layers[0].weights[4 * 9 + 2].to_bits(), weights.as_slice()[2 * 5 + 4].to_bits());
 }
 
 #[test]
 fn values_are_scored_by_the_variance_that_is_explained() {
     let values = [-1.0, 1.0, -1.0, 1.0, -1.0, 1.0, -1.0, 1.0, -1.0, 1.0];
-    // Of a variance of 1 in 10 rows.
+    // The ten values have a variance of 1.
     for (errors, rows) in [(0.0, 10), (2.4, 7), (10.0, 0), (70.0, 0), (f32::NAN, 0)] {
         assert_eq!(explained(errors, &values), rows, "{errors}");
     }
     assert_eq!(explained(0.0, &[3.0; 5]), 0, "there was nothing to explain");
-    // A single chain would stop at 2^24.
+    // A single f32 accumulator would stop growing at 2^24.
     let mut sum = Sum::default();
     (0..20_000_000).for_each(|_| sum.add(1.0));
     assert_eq!(sum.total(), 2e7);

@@ -1,4 +1,4 @@
-//! A training small enough for tests: 3 classes told apart by noisy 8-feature patterns, 4 virtual workers.
+//! A training job small enough for tests, with 3 classes of noisy 8-feature patterns and 4 virtual workers.
 #![set_memory_limit(dead_code, clippy::unwrap_used)]
 
 use matrixai_protocol::spec::{Model, TrainingSpec};
@@ -6,15 +6,15 @@ use matrixai_protocol::{philox::Draw, sha256};
 use matrixai_training::Context;
 use matrixai_training::dataset::Dataset;
 
-/// CSV of `rows` rows.
+/// Generates a CSV with `rows` rows.
 pub(crate) fn csv(rows: usize) -> String {
-    let mut draw = Draw::new(&sha256(&[b"rows"]), 0);
+    let mut rng = Draw::new(&sha256(&[b"rows"]), 0);
     let mut text = String::new();
     for _ in 0..rows {
-        let label = draw.below(3);
+        let label = rng.below(3);
         for feature in 0..8 {
             let level = if feature % 3 == label { 11 } else { 3 };
-            text += &format!("{},", level + draw.below(5));
+            text += &format!("{},", level + rng.below(5));
         }
         text += &format!("{label}\n");
     }
@@ -50,7 +50,7 @@ pub(crate) fn context(spec: TrainingSpec) -> Context {
     Context { spec, job: [9; 20], beacon: sha256(&[b"beacon"]) }
 }
 
-/// The small spec as a context, and its data.
+/// Returns the context of the small spec, and its dataset.
 pub(crate) fn small() -> (Context, Dataset) {
     let ctx = context(spec());
     let data = Dataset::parse(csv(120).as_bytes(), &ctx.spec).unwrap();

@@ -8,14 +8,13 @@ use std::arch::x86_64::*;
 use super::super::{BYTES, FUSED, LINE, PITCH, Strip};
 use super::{COLUMNS, LANES, VECTORS, load, store};
 
-/// Sums of the register loops: more than two multipliers have in flight. Every product is with a sum, so that none can be
-/// moved out of the loop.
+/// The number of accumulators in the peak benchmark, which is more than two multipliers can have in flight. Every product involves an accumulator, so that none can be hoisted out of the loop.
 const CHAINS: usize = 24;
 
 /// Defines `multiply` and `peak` for these target features, around the `dot` of the calling module.
 macro_rules! products {
     ($features:literal) => {
-        /// One multiply-add of the arithmetic, with one word of A, 16 of B and their sums.
+        /// Multiplies one broadcast word of A with 16 words of B and adds the products to `sum`.
         #[inline]
         #[target_feature(enable = $features)]
         fn step<const ARITHMETIC: u8>(sum: __m512i, a: __m512i, b: __m512i) -> __m512i {
@@ -32,7 +31,7 @@ macro_rules! products {
             let (mut a, mut c) = (strip.a, c);
             let b = strip.b.as_chunks::<COLUMNS>().0;
             let mut ahead = strip.next.chunks(b.len() * LINE);
-            // Smaller tiles for the last rows.
+            // The last rows use smaller tiles.
             loop {
                 let next = ahead.next().unwrap_or_default();
                 let rows = if let Some(a) = a.first_chunk() {
@@ -51,7 +50,7 @@ macro_rules! products {
             }
         }
 
-        /// Returns how many rows it did.
+        /// Computes one tile and returns its number of rows.
         #[inline]
         #[target_feature(enable = $features)]
         #[allow(unsafe_code)]
@@ -67,15 +66,14 @@ macro_rules! products {
                 let words = c[row * strip.stride + strip.column..][..COLUMNS].as_chunks().0;
                 *sums = [load(&words[0]), load(&words[1])];
             }
-            // One line a step, as long as there are any; then the same one again, which costs next to nothing.
-            // An empty slice points at no page, and some processors walk the page tables for every prefetch of that.
-            let (next, pace) = if next.is_empty() { (strip.b.as_ptr(), 0) } else { (next.as_ptr(), LINE) };
-            // Never more than a row of A has: that spares the loop its checks.
+            // Prefetch one cache line of the next panel per step. If there is none, prefetch the same valid line repeatedly, which is nearly free. An empty slice points at no page, and some CPUs walk the page tables for every prefetch of such an address.
+            let (next, prefetch_step) = if next.is_empty() { (strip.b.as_ptr(), 0) } else { (next.as_ptr(), LINE) };
+            // Limiting the loop to the row length of A lets the compiler drop the bounds checks.
             for (q, b) in b.iter().take(PITCH).enumerate() {
-                // SAFETY: a prefetch reads nothing that the program sees, from whatever address. (Newer compilers know.)
+                // SAFETY: a prefetch has no observable effect, whatever the address. Newer compilers treat it as safe.
                 #[allow(unused_unsafe)]
                 unsafe {
-                    _mm_prefetch::<_MM_HINT_T1>(next.wrapping_add(q * pace).cast())
+                    _mm_prefetch::<_MM_HINT_T1>(next.wrapping_add(q * prefetch_step).cast())
                 };
                 let b = b.as_chunks().0;
                 let b: [__m512i; VECTORS] = [load(&b[0]), load(&b[1])];
@@ -94,10 +92,10 @@ macro_rules! products {
             ROWS
         }
 
-        /// Returns the operations on floats; on bytes they are `WORD_BYTES` times as many.
+        /// Runs the peak benchmark and returns the number of float operations. The count for bytes is `WORD_BYTES` times that.
         #[target_feature(enable = $features)]
         pub(in super::super) fn peak<const ARITHMETIC: u8>(steps: u64) -> u64 {
-            // As floats small enough that the sums neither overflow nor vanish.
+            // The factor is small enough that float sums neither overflow nor underflow.
             let factor = _mm512_castps_si512(_mm512_set1_ps(std::hint::black_box(1e-9)));
             let mut sums = [_mm512_castps_si512(_mm512_set1_ps(1.0)); CHAINS];
             for _ in 0..steps {
@@ -124,7 +122,7 @@ pub(super) mod vnni {
     products!("avx512f,avx512vnni");
 }
 
-/// Without VNNI. Products of floats use this copy on every processor.
+/// The copy that is compiled without VNNI. Float products use it on every CPU.
 pub(super) mod bw {
     use super::*;
 

@@ -1,19 +1,19 @@
-//! The definition itself: every gradient against differences in f64, and its functions against known answers.
+//! Tests the reference implementation: every gradient against finite differences in f64, and the scalar functions against known answers.
 
 use super::support::{digest, noise};
-use crate::transformer::definition::{attention::*, functions::*, layers::*, model::*, optimiser::*, sums::BLOCK};
+use crate::transformer::reference::{attention::*, functions::*, layers::*, model::*, optimiser::*, sums::BLOCK};
 use matrixai_protocol::language::Family;
 
-fn wide(x: &[f32]) -> Vec<f64> {
+fn to_f64(x: &[f32]) -> Vec<f64> {
     x.iter().map(|&x| f64::from(x)).collect()
 }
 
-/// `gradient` must be the slope of Σ g · f(x) at every entry of x, up to f32's rounding.
+/// Asserts that `gradient` is the derivative of Σ g · f(x) for every element of x, up to f32 rounding.
 fn compare(name: &str, x: &[f32], g: &[f32], gradient: &[f32], f: impl Fn(&[f64]) -> Vec<f64>) {
     const STEP: f64 = 1e-4;
     assert_eq!(x.len(), gradient.len(), "{name}");
-    let value = |x: &[f64]| -> f64 { f(x).iter().zip(wide(g)).map(|(y, g)| y * g).sum() };
-    let mut moved = wide(x);
+    let value = |x: &[f64]| -> f64 { f(x).iter().zip(to_f64(g)).map(|(y, g)| y * g).sum() };
+    let mut moved = to_f64(x);
     let slopes: Vec<f64> = (0..x.len())
         .map(|i| {
             let here = moved[i];
@@ -26,13 +26,13 @@ fn compare(name: &str, x: &[f32], g: &[f32], gradient: &[f32], f: impl Fn(&[f64]
         })
         .collect();
     let largest = slopes.iter().fold(0.0, |top: f64, x| top.max(x.abs()));
-    let error = slopes.iter().zip(wide(gradient)).fold(0.0, |top: f64, (a, b)| top.max((a - b).abs())) / largest;
+    let error = slopes.iter().zip(to_f64(gradient)).fold(0.0, |top: f64, (a, b)| top.max((a - b).abs())) / largest;
     assert!(error < 2e-6, "{name}: off by {error:e} of the largest slope");
 }
 
-// The same operators, plainly in f64.
+// The functions below are straightforward f64 versions of the operators.
 
-/// x·W + b with W by inputs.
+/// Computes x·W + b, with W stored as inputs × outputs.
 fn linear(x: &[f64], w: &[f64], b: &[f64]) -> Vec<f64> {
     let (outputs, inputs) = (b.len(), w.len() / b.len());
     let one = |x: &[f64], j: usize| b[j] + (0..inputs).map(|k| x[k] * w[k * outputs + j]).sum::<f64>();
@@ -61,14 +61,14 @@ fn swiglu(x: &[f64], hidden: usize) -> Vec<f64> {
 
 fn rotated(x: &[f64], shape: &Attention) -> Vec<f64> {
     let mut y = x.to_vec();
-    let width = (shape.heads + 2 * shape.groups) * shape.size;
+    let width = (shape.heads + 2 * shape.kv_heads) * shape.head_dim;
     for (position, row) in y.chunks_mut(width).enumerate() {
-        for pair in row[..(shape.heads + shape.groups) * shape.size].chunks_mut(shape.size) {
-            for i in 0..shape.size / 2 {
-                let power = -2.0 * i as f64 / shape.size as f64;
-                let (sin, cos) = (position as f64 * shape.rotary.unwrap().powf(power)).sin_cos();
-                let (a, b) = (pair[i], pair[i + shape.size / 2]);
-                (pair[i], pair[i + shape.size / 2]) = (a * cos - b * sin, a * sin + b * cos);
+        for pair in row[..(shape.heads + shape.kv_heads) * shape.head_dim].chunks_mut(shape.head_dim) {
+            for i in 0..shape.head_dim / 2 {
+                let power = -2.0 * i as f64 / shape.head_dim as f64;
+                let (sin, cos) = (position as f64 * shape.rope_theta.unwrap().powf(power)).sin_cos();
+                let (a, b) = (pair[i], pair[i + shape.head_dim / 2]);
+                (pair[i], pair[i + shape.head_dim / 2]) = (a * cos - b * sin, a * sin + b * cos);
             }
         }
     }
@@ -76,7 +76,7 @@ fn rotated(x: &[f64], shape: &Attention) -> Vec<f64> {
 }
 
 fn attention(x: &[f64], shape: &Attention) -> Vec<f64> {
-    let (heads, groups, size) = (shape.heads, shape.groups, shape.size);
+    let (heads, groups, size) = (shape.heads, shape.kv_heads, shape.head_dim);
     let rows: Vec<&[f64]> = x.chunks((heads + 2 * groups) * size).collect();
     let mut y = Vec::new();
     for t in 0..rows.len() {
@@ -109,16 +109,16 @@ fn linear_layers() {
     let x = noise(1, rows * inputs);
     let g = noise(2, rows * outputs);
     let weights = vec![noise(3, inputs * outputs), noise(4, outputs)];
-    let [w, b] = [wide(&weights[0]), wide(&weights[1])];
+    let [w, b] = [to_f64(&weights[0]), to_f64(&weights[1])];
     let turn = |w: &[f64]| -> Vec<f64> { (0..w.len()).map(|i| w[i % outputs * inputs + i / outputs]).collect() };
     for by_input in [true, false] {
-        let layer = Linear { weight: 0, bias: Some(1), outputs, by_input, adapter: None };
+        let layer = Linear { weight: 0, bias: Some(1), outputs, is_input_major: by_input, adapter: None };
         let order = |w: &[f64]| if by_input { w.to_vec() } else { turn(w) };
         let mut gradients = vec![vec![0.0; inputs * outputs], vec![0.0; outputs]];
         let dx = layer.backward(&weights, &mut gradients, &x, &g);
         compare("linear, input", &x, &g, &dx, |x| linear(x, &order(&w), &b));
-        compare("linear, weights", &weights[0], &g, &gradients[0], |w| linear(&wide(&x), &order(w), &b));
-        compare("linear, bias", &weights[1], &g, &gradients[1], |b| linear(&wide(&x), &order(&w), b));
+        compare("linear, weights", &weights[0], &g, &gradients[0], |w| linear(&to_f64(&x), &order(w), &b));
+        compare("linear, bias", &weights[1], &g, &gradients[1], |b| linear(&to_f64(&x), &order(&w), b));
     }
 }
 
@@ -128,19 +128,19 @@ fn adapters() {
     let (x, g) = (noise(1, rows * inputs), noise(2, rows * outputs));
     let weights = vec![noise(3, inputs * outputs), noise(4, rank * inputs), noise(5, outputs * rank)];
     let adapter = Some(Adapter { a: 1, b: 2, rank, scale: 1.5 });
-    let layer = Linear { weight: 0, bias: None, outputs, by_input: true, adapter };
-    let [w, a, b] = [0, 1, 2].map(|i| wide(&weights[i]));
+    let layer = Linear { weight: 0, bias: None, outputs, is_input_major: true, adapter };
+    let [w, a, b] = [0, 1, 2].map(|i| to_f64(&weights[i]));
     let merged = |x: &[f64], a: &[f64], b: &[f64]| {
         let change = |i: usize| (0..rank).map(|r| b[i % outputs * rank + r] * a[r * inputs + i / outputs]).sum::<f64>();
         linear(x, &(0..w.len()).map(|i| w[i] + 1.5 * change(i)).collect::<Vec<_>>(), &vec![0.0; outputs])
     };
-    let y = wide(&layer.forward(&weights, &x));
-    assert!(y.iter().zip(merged(&wide(&x), &a, &b)).all(|(got, want)| (got - want).abs() < 1e-5));
+    let y = to_f64(&layer.forward(&weights, &x));
+    assert!(y.iter().zip(merged(&to_f64(&x), &a, &b)).all(|(got, want)| (got - want).abs() < 1e-5));
     let mut gradients: Tensors = weights.iter().map(|w| vec![0.0; w.len()]).collect();
     let dx = layer.backward(&weights, &mut gradients, &x, &g);
     compare("adapter, input", &x, &g, &dx, |x| merged(x, &a, &b));
-    compare("adapter, A", &weights[1], &g, &gradients[1], |a| merged(&wide(&x), a, &b));
-    compare("adapter, B", &weights[2], &g, &gradients[2], |b| merged(&wide(&x), &a, b));
+    compare("adapter, A", &weights[1], &g, &gradients[1], |a| merged(&to_f64(&x), a, &b));
+    compare("adapter, B", &weights[2], &g, &gradients[2], |b| merged(&to_f64(&x), &a, b));
 }
 
 #[test]
@@ -148,15 +148,15 @@ fn norms() {
     let (width, rows) = (37, 4);
     let (x, g) = (noise(1, rows * width), noise(2, rows * width));
     let weights = vec![noise(3, width), noise(4, width)];
-    let [w, b] = [wide(&weights[0]), wide(&weights[1])];
+    let [w, b] = [to_f64(&weights[0]), to_f64(&weights[1])];
     for (name, centred) in [("layer norm", true), ("RMS norm", false)] {
         let layer = Norm { weight: 0, bias: Some(1), centred, epsilon: 1e-5 };
         let mut gradients = vec![vec![0.0; width]; 2];
-        let (_, kept) = layer.forward(&weights, &x);
-        let dx = layer.backward(&weights, &mut gradients, &kept, &g);
+        let (_, saved) = layer.forward(&weights, &x);
+        let dx = layer.backward(&weights, &mut gradients, &saved, &g);
         compare(&format!("{name}, input"), &x, &g, &dx, |x| norm(x, &w, &b, centred));
-        compare(&format!("{name}, weights"), &weights[0], &g, &gradients[0], |w| norm(&wide(&x), w, &b, centred));
-        compare(&format!("{name}, bias"), &weights[1], &g, &gradients[1], |b| norm(&wide(&x), &w, b, centred));
+        compare(&format!("{name}, weights"), &weights[0], &g, &gradients[0], |w| norm(&to_f64(&x), w, &b, centred));
+        compare(&format!("{name}, bias"), &weights[1], &g, &gradients[1], |b| norm(&to_f64(&x), &w, b, centred));
     }
 }
 
@@ -169,19 +169,19 @@ fn activations() {
 }
 
 #[test]
-fn attention_with_groups_and_rotary_positions() {
-    let shape = Attention { heads: 4, groups: 2, size: 6, rotary: Some(100.0) };
+fn grouped_query_attention_with_rope() {
+    let shape = Attention { heads: 4, kv_heads: 2, head_dim: 6, rope_theta: Some(100.0) };
     let qkv: Vec<f32> = noise(1, 7 * 8 * 6).iter().map(|x| x * 3.0).collect();
     let g = noise(2, 7 * 4 * 6);
     let (out, weights) = shape.forward(&qkv);
     compare("attention", &qkv, &g, &shape.backward(&qkv, &out, &weights, &g), |x| attention(x, &shape));
     let g = noise(3, qkv.len());
     let mut turned = g.clone();
-    shape.rotate(&mut turned, true);
+    shape.apply_rope(&mut turned, true);
     compare("rotary positions", &qkv, &g, &turned, |x| rotated(x, &shape));
 }
 
-/// A model without layers: tokens and positions, a norm, the tied head and the loss of the counted tokens.
+/// Checks a model without layers: token and position embeddings, a norm, the tied output layer and the masked loss.
 #[test]
 fn embeddings_head_and_loss() {
     let (width, vocabulary, length) = (8, 9, 5);
@@ -190,14 +190,14 @@ fn embeddings_head_and_loss() {
         layers: 0,
         width,
         heads: 1,
-        groups: 1,
+        kv_heads: 1,
         hidden: 0,
         vocabulary,
         positions: length,
         epsilon: 1e-5,
         rotary_base: 0.0,
         tied: true,
-        size: width,
+        head_dim: width,
         lora: (0, 0.0),
     };
     let names = ["wte.weight", "wpe.weight", "ln_f.weight", "ln_f.bias"].map(String::from);
@@ -220,7 +220,7 @@ fn embeddings_head_and_loss() {
         }
         vec![losses.iter().sum::<f64>() / losses.len() as f64]
     };
-    let wides: Vec<Vec<f64>> = weights.iter().map(|w| wide(w)).collect();
+    let wides: Vec<Vec<f64>> = weights.iter().map(|w| to_f64(w)).collect();
     assert!((mean - all([&wides[0], &wides[1], &wides[2], &wides[3]])[0]).abs() < 1e-6);
     compare("embedding, tied", &weights[0], &[1.0], &gradients[0], |w| all([w, &wides[1], &wides[2], &wides[3]]));
     compare("learned positions", &weights[1], &[1.0], &gradients[1], |w| all([&wides[0], w, &wides[2], &wides[3]]));
@@ -233,12 +233,11 @@ fn clipping_shortens_only_long_gradients() {
     assert!((clip_factor(&gradients, 1.0) - 0.1).abs() < 1e-6);
 }
 
-/// Attention computes all pairs of positions and gives later keys the weight +0. Summing only the pairs that exist, in
-/// blocks counted from the sequence's first position, gives the same bits.
+/// Attention computes all pairs of positions and gives masked keys the weight +0. Summing only the unmasked pairs, in blocks counted from the sequence's first position, gives the same bits.
 #[test]
-fn hidden_keys_change_no_bits() {
+fn masked_keys_change_no_bits() {
     let (length, size) = (600, 4);
-    let shape = Attention { heads: 1, groups: 1, size, rotary: None };
+    let shape = Attention { heads: 1, kv_heads: 1, head_dim: size, rope_theta: None };
     let qkv: Vec<f32> = noise(1, length * 3 * size).iter().map(|x| x * 9.0).collect();
     let g = noise(2, length * size);
     let (out, weights) = shape.forward(&qkv);
@@ -266,7 +265,7 @@ fn optimiser_follows_its_formula_and_reports_divergence() {
     let mut weights = vec![vec![1.0, -2.0, 3.0]];
     let mut optimiser = AdamW::new(settings, &weights);
     assert!(optimiser.step(&mut weights, &vec![vec![0.5, -0.25, 0.0]]));
-    // The first step has the length of the rate, whatever the gradient; the decay comes on top.
+    // The first step moves each weight by the learning rate regardless of the gradient's size, and weight decay is added to that.
     for (got, want) in weights[0].iter().zip([1.0 - 0.101, -2.0 + 0.102, 3.0 - 0.003]) {
         assert!((got - want).abs() < 1e-6, "{got}, not {want}");
     }
@@ -291,7 +290,7 @@ fn functions_are_accurate() {
     assert!(errors.iter().all(|error| *error < 2.5));
 }
 
-/// At the multiples of 1/64 from −2,600/64 on: digests that another implementation has to meet.
+/// Checks digests of the functions at multiples of 1/64 from −2,600/64 on, which any other implementation must reproduce.
 #[test]
 fn functions_meet_their_known_answers() {
     let digest =

@@ -1,14 +1,14 @@
-//! Single kernels against the definition, on shapes and numbers that small models do not reach.
+//! Tests individual kernels against the reference, on shapes and values that small models do not reach.
 
 use super::support::{digest, noise};
-use crate::transformer::definition::{functions, layers::Activation, sums};
+use crate::transformer::reference::{functions, layers::Activation, sums};
 use matrixai_kernels::{
-    Unpaced,
-    exact::{Crew, Factor, Instructions, Matrix, MatrixMut, Product},
+    Unthrottled,
+    exact::{ThreadPool, Factor, InstructionSet, Matrix, MatrixMut, Product},
 };
 
 #[test]
-fn products_have_the_defined_bits_however_their_factors_lie() {
+fn products_match_the_reference_for_all_operand_layouts() {
     let shapes =
         (1..=17).map(|rows| (rows, 9, 112 + rows)).chain([(1, 1, 1), (101, 259, 35), (8, 515, 277), (1031, 3, 5)]);
     for (rows, depth, columns) in shapes {
@@ -18,19 +18,19 @@ fn products_have_the_defined_bits_however_their_factors_lie() {
                 0 => (sums::Matrix::new(data, columns), Matrix::new(data, columns)),
                 _ => (sums::Matrix::new(data, rows).transposed(), Matrix::new(data, rows).transposed()),
             };
-            let (a, b, mut defined) =
+            let (a, b, mut expected) =
                 (both(&a, turns & 1, rows, depth), both(&b, turns & 2, depth, columns), start.clone());
-            sums::add_product(a.0, b.0, &mut defined);
-            for instructions in Instructions::available() {
-                let (mut crew, mut pace) = (Crew::new(instructions, 1 + turns), Unpaced);
-                let mut shift = crew.shift(&mut pace);
-                let turned = shift.pack(b.1.transposed()).unwrap();
-                for right in [Factor::Plain(b.1), Factor::Packed(&shift.transpose(&turned).unwrap())] {
+            sums::add_product(a.0, b.0, &mut expected);
+            for instructions in InstructionSet::available() {
+                let (mut thread_pool, mut throttle) = (ThreadPool::new(instructions, 1 + turns), Unthrottled);
+                let mut scope = thread_pool.scope(&mut throttle);
+                let turned = scope.pack(b.1.transposed()).unwrap();
+                for right in [Factor::Plain(b.1), Factor::Packed(&scope.transpose(&turned).unwrap())] {
                     let mut fast = start.clone();
-                    shift.multiply(Product::new(a.1, right).added(), MatrixMut::new(&mut fast, columns)).unwrap();
+                    scope.multiply(Product::new(a.1, right).accumulating(), MatrixMut::new(&mut fast, columns)).unwrap();
                     assert_eq!(
                         digest(&fast),
-                        digest(&defined),
+                        digest(&expected),
                         "{rows} × {depth} × {columns}, {turns}, {instructions:?}"
                     );
                 }
@@ -40,26 +40,26 @@ fn products_have_the_defined_bits_however_their_factors_lie() {
 }
 
 #[test]
-fn functions_have_the_defined_bits_over_their_whole_range() {
+fn functions_match_the_reference_over_their_whole_range() {
     let mut x: Vec<f32> = (-2600..=2600).map(|i| i as f32 / 64.0).collect();
     x.extend((0..1e18_f32.to_bits()).step_by(100_003).map(f32::from_bits).flat_map(|x| [x, -x]));
     let (count, g) = (x.len(), noise(1, x.len()));
-    for vectors in Instructions::available() {
+    for simd in InstructionSet::available() {
         let (mut y, mut slopes, mut pair) = (vec![0.0; count], x.clone(), [&x[..], &g].concat());
-        vectors.gelu(&x, &mut y);
+        simd.gelu(&x, &mut y);
         assert_eq!(digest(&y), digest(&Activation::Gelu.forward(&x, count)));
-        vectors.gelu_back(&mut slopes, &g);
+        simd.gelu_backward(&mut slopes, &g);
         assert_eq!(digest(&slopes), digest(&Activation::Gelu.backward(&x, &g, count)));
-        vectors.swiglu(&pair, &mut y);
+        simd.swiglu(&pair, &mut y);
         assert_eq!(digest(&y), digest(&Activation::SwiGlu.forward(&pair, count)));
-        let defined = Activation::SwiGlu.backward(&pair, &g, count);
-        vectors.swiglu_back(&mut pair, &g);
-        assert_eq!(digest(&pair), digest(&defined));
+        let expected = Activation::SwiGlu.backward(&pair, &g, count);
+        simd.swiglu_backward(&mut pair, &g);
+        assert_eq!(digest(&pair), digest(&expected));
         for &x in &x[2500..2600] {
-            // What lies beyond the seen numbers must not matter.
+            // The elements beyond the unmasked ones must not affect the result.
             let mut row = [f32::NAN; 32];
             (row[0], row[1]) = (x, 0.0);
-            assert_eq!(vectors.softmax(&mut row, 2, 1.0), (0.0, 1.0 + functions::exp(x)));
+            assert_eq!(simd.softmax(&mut row, 2, 1.0), (0.0, 1.0 + functions::exp(x)));
             assert_eq!(row[2..], [0.0; 30]);
         }
     }

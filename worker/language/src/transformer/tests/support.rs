@@ -1,15 +1,15 @@
-//! Small models of awkward sizes, batches and files for them.
+//! Test fixtures: small models with awkward dimensions, and batches and weight files for them.
 
 use crate::{
     tokens::Example,
-    transformer::{ModelFault, Transformer, drawn},
+    transformer::{ModelLoadError, Transformer, initial_weights},
 };
 use matrixai_protocol::{language::*, sha256};
 use safetensors::{Dtype, tensor::TensorView};
 
 pub(super) const SEED: [u8; 32] = [7; 32];
 
-/// Numbers between −1 and 1 that look random.
+/// Returns pseudo-random numbers between −1 and 1.
 pub(super) fn noise(seed: u32, count: usize) -> Vec<f32> {
     let mut state = seed.wrapping_mul(2_654_435_761) | 1;
     let mut next = || {
@@ -25,7 +25,7 @@ pub(super) fn bytes(numbers: &[f32]) -> Vec<u8> {
     numbers.iter().flat_map(|number| number.to_le_bytes()).collect()
 }
 
-/// SHA-256 of the numbers' bits.
+/// Returns the SHA-256 of the values' bits in hex.
 pub(super) fn digest(numbers: &[f32]) -> String {
     sha256(&[&bytes(numbers)]).iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -62,7 +62,7 @@ pub(super) fn gpt2() -> Decoder {
     }
 }
 
-/// With a base of so many files, and adapters of rank 3 on the targets.
+/// Builds a spec with `files` base model files and rank-3 LoRA adapters on `targets`.
 pub(super) fn spec(decoder: Decoder, files: usize, targets: &[Projection]) -> LanguageSpec {
     let file = ModelFile { name: "model.safetensors".into(), sha256: [0; 32], bytes: 1 };
     LanguageSpec {
@@ -91,7 +91,7 @@ pub(super) fn spec(decoder: Decoder, files: usize, targets: &[Projection]) -> La
     }
 }
 
-pub(super) fn open(spec: &LanguageSpec, base: &[&[u8]]) -> Result<Transformer, ModelFault> {
+pub(super) fn open(spec: &LanguageSpec, base: &[&[u8]]) -> Result<Transformer, ModelLoadError> {
     Transformer::new(spec, base, None, &SEED, 2)
 }
 
@@ -103,20 +103,20 @@ pub(super) struct Tensor {
     pub(super) bytes: Vec<u8>,
 }
 
-/// A base model in the order of its file. Its norms and biases are noise too: ones and zeros would hide mistakes.
+/// Returns a base model's tensors in file order. Norms and biases are random too, because ones and zeros would hide mistakes.
 pub(super) fn tensors(decoder: &Decoder) -> Vec<Tensor> {
-    let mut layout = drawn(decoder, &SEED).0;
+    let mut layout = initial_weights(decoder, &SEED).0;
     layout.sort_by(|a, b| a.name.cmp(&b.name));
-    let tensors = layout.into_iter().zip(1..).map(|(place, seed)| Tensor {
-        bytes: bytes(&noise(seed, place.range.len())),
-        name: place.name,
-        shape: place.shape,
+    let tensors = layout.into_iter().zip(1..).map(|(tensor, seed)| Tensor {
+        bytes: bytes(&noise(seed, tensor.range.len())),
+        name: tensor.name,
+        shape: tensor.shape,
         dtype: Dtype::F32,
     });
     tensors.collect()
 }
 
-/// Written by the format's own library.
+/// Serialises tensors with the safetensors library.
 pub(super) fn file(tensors: &[Tensor]) -> Vec<u8> {
     let views =
         tensors.iter().map(|one| (&one.name, TensorView::new(one.dtype, one.shape.clone(), &one.bytes).unwrap()));
@@ -126,7 +126,7 @@ pub(super) fn file(tensors: &[Tensor]) -> Vec<u8> {
 pub(super) struct Texts(Vec<(Vec<u32>, Vec<bool>)>);
 
 impl Texts {
-    /// Of so many inputs each. In every second text only the last tenth counts; in the others all but every 20th token.
+    /// Builds texts with the given input lengths. In every second text only the last tenth contributes to the loss, and in the others all but every 20th token.
     pub(super) fn new(decoder: &Decoder, lengths: &[usize]) -> Self {
         let texts = lengths.iter().zip(0..).map(|(&length, text)| {
             let ids = noise(text + 50, length + 1).into_iter().map(|x| (x.abs() * 1e6) as u32 % decoder.vocabulary);
@@ -139,6 +139,6 @@ impl Texts {
     }
 
     pub(super) fn batch(&self) -> Vec<Example<'_>> {
-        self.0.iter().map(|(ids, counted)| Example { ids, counted }).collect()
+        self.0.iter().map(|(ids, counted)| Example { ids, loss_mask: counted }).collect()
     }
 }

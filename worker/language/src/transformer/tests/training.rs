@@ -1,11 +1,11 @@
-//! Whole steps: the fast path has the definition's bits with every set of instructions and any number of threads.
+//! Tests that whole training steps match the reference bit for bit, with every instruction set and any number of threads.
 
 use super::support::*;
 use crate::{
     tokens::Example,
     transformer::{
-        Past, Transformer,
-        definition::{
+        KvCache, Transformer,
+        reference::{
             layers::{Tensors, cross_entropy},
             model::{Config, Model, Sequence},
             optimiser::{AdamW, Settings},
@@ -13,8 +13,8 @@ use crate::{
     },
 };
 use matrixai_kernels::{
-    Pace, Stopped, Unpaced,
-    exact::{Crew, Instructions},
+    Throttle, Stopped, Unthrottled,
+    exact::{ThreadPool, InstructionSet},
     gpu::{ExactGpu, build_mock_driver},
 };
 use matrixai_protocol::language::{Decoder, E12, Family, LanguageSpec, Projection::*};
@@ -35,8 +35,8 @@ fn config(decoder: &Decoder) -> Config {
         layers: decoder.layers as usize,
         width: decoder.width as usize,
         heads: decoder.heads as usize,
-        groups: decoder.key_heads as usize,
-        size: decoder.head_width as usize,
+        kv_heads: decoder.key_heads as usize,
+        head_dim: decoder.head_width as usize,
         hidden: decoder.inner as usize,
         vocabulary: decoder.vocabulary as usize,
         positions: decoder.positions as usize,
@@ -47,8 +47,8 @@ fn config(decoder: &Decoder) -> Config {
     }
 }
 
-/// Trains by the definition, from the weights that `start` has.
-fn defined(spec: &LanguageSpec, start: &Transformer, batch: &[Example<'_>]) -> Outcome {
+/// Trains with the reference implementation, starting from the weights of `start`.
+fn reference_outcome(spec: &LanguageSpec, start: &Transformer, batch: &[Example<'_>]) -> Outcome {
     let (mut names, mut trained): (Vec<_>, Tensors) =
         start.layout().iter().map(|place| (place.name.clone(), start.trained()[place.range.clone()].to_vec())).unzip();
     let mut frozen = Tensors::new();
@@ -56,7 +56,7 @@ fn defined(spec: &LanguageSpec, start: &Transformer, batch: &[Example<'_>]) -> O
         names.push(tensor.name);
         frozen.push(tensor.bytes.as_chunks().0.iter().copied().map(f32::from_le_bytes).collect());
     }
-    let sequence = |Example { ids, counted }: &Example<'_>| Sequence {
+    let sequence = |Example { ids, loss_mask: counted }: &Example<'_>| Sequence {
         inputs: ids[..ids.len() - 1].iter().map(|&id| id as usize).collect(),
         targets: (1..ids.len()).map(|i| counted[i].then_some(ids[i] as usize)).collect(),
     };
@@ -77,20 +77,20 @@ fn defined(spec: &LanguageSpec, start: &Transformer, batch: &[Example<'_>]) -> O
 fn train(model: &mut Transformer, batch: &[Example<'_>]) -> Outcome {
     let mut losses = Vec::new();
     for _ in 0..STEPS {
-        losses.push(model.loss(batch, &mut Unpaced).unwrap());
-        let step = model.step(batch, RATE, &mut Unpaced).unwrap();
+        losses.push(model.loss(batch, &mut Unthrottled).unwrap());
+        let step = model.step(batch, RATE, &mut Unthrottled).unwrap();
         assert!(step.finite && Some(&step.loss) == losses.last());
     }
     (losses, [model.trained(), model.moments()[0], model.moments()[1]].map(digest))
 }
 
-fn model(spec: &LanguageSpec, crew: Crew) -> Transformer {
+fn model(spec: &LanguageSpec, thread_pool: ThreadPool) -> Transformer {
     let base = spec.base.as_ref().map(|_| file(&tensors(&spec.decoder)));
-    Transformer::with_crew(spec, base.as_deref().as_slice(), None, &SEED, crew).unwrap()
+    Transformer::with_thread_pool(spec, base.as_deref().as_slice(), None, &SEED, thread_pool).unwrap()
 }
 
 fn usual(spec: &LanguageSpec) -> Transformer {
-    model(spec, Crew::new(Instructions::fastest(), 2))
+    model(spec, ThreadPool::new(InstructionSet::fastest(), 2))
 }
 
 fn clipped(mut spec: LanguageSpec) -> LanguageSpec {
@@ -98,18 +98,18 @@ fn clipped(mut spec: LanguageSpec) -> LanguageSpec {
     spec
 }
 
-/// `known` begins the digest of the weights. It may never change: stored proofs depend on these bits.
+/// Compares all implementations with the reference. `known` is a prefix of the weights' digest and must never change, because stored proofs depend on these bits.
 fn check(spec: &LanguageSpec, lengths: &[usize], known: &str) {
     let texts = Texts::new(&spec.decoder, lengths);
-    let defined = defined(spec, &usual(spec), &texts.batch());
-    for instructions in Instructions::available() {
-        for threads in if instructions.fuses() { 1..=3 } else { 2..=2 } {
-            let mut model = model(spec, Crew::new(instructions, threads));
+    let reference_outcome = reference_outcome(spec, &usual(spec), &texts.batch());
+    for instructions in InstructionSet::available() {
+        for threads in if instructions.has_fma() { 1..=3 } else { 2..=2 } {
+            let mut model = model(spec, ThreadPool::new(instructions, threads));
             assert_eq!(model.trained().len() as u64, spec.trainable_parameters());
-            assert_eq!(train(&mut model, &texts.batch()), defined, "{instructions:?} on {threads} threads");
+            assert_eq!(train(&mut model, &texts.batch()), reference_outcome, "{instructions:?} on {threads} threads");
         }
     }
-    assert_eq!(&defined.1[0][..32], known);
+    assert_eq!(&reference_outcome.1[0][..32], known);
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn gpt2_from_scratch() {
 }
 
 #[test]
-fn sequences_longer_than_a_block_and_batches_larger_than_a_group() {
+fn sequences_longer_than_a_block_and_batches_larger_than_a_micro_batch() {
     let decoder = Decoder { layers: 1, heads: 2, key_heads: 1, ..llama() };
     check(&spec(decoder, 1, &[]), &[550, 290, 70, 131, 40], "2659f382d00932c515a9b016ab10d921");
 }
@@ -160,11 +160,11 @@ fn adapters_on_parts_of_llama_with_clipping() {
     check(&clipped(spec(decoder, 1, &[Query, Value, Up, Down])), &[45, 12, 3], "3aaff4c2a3d0a017693947fac4daefbf");
 }
 
-/// On this machine's GPUs if `MATRIXAI_TEST_GPU` is set, else on those of the mock driver.
+/// Runs on this machine's GPUs if `MATRIXAI_TEST_GPU` is set, and on the mock driver otherwise.
 #[test]
 fn cuda_has_the_same_bits() {
-    let folder = tempfile::tempdir().unwrap();
-    let mock = match std::env::var_os("MATRIXAI_TEST_GPU").is_none().then(|| build_mock_driver(folder.path())) {
+    let directory = tempfile::tempdir().unwrap();
+    let mock = match std::env::var_os("MATRIXAI_TEST_GPU").is_none().then(|| build_mock_driver(directory.path())) {
         Some(Err(error)) if error.kind() == ErrorKind::NotFound => {
             return writeln!(io::stderr(), "SKIPPED: the mock GPU driver needs a C++ compiler").unwrap();
         }
@@ -175,27 +175,27 @@ fn cuda_has_the_same_bits() {
     let adapted = spec(Decoder { layers: 1, ..llama() }, 1, &[Query, Down]);
     for (spec, gpu) in [(full, gpus.first()), (adapted, gpus.last())] {
         let (gpu, texts) = (gpu.expect("a GPU"), Texts::new(&spec.decoder, &[50, 21]));
-        let mut model = model(&spec, Crew::new(Instructions::fastest(), 2).with_device(gpu.clone()));
-        assert_eq!(defined(&spec, &model, &texts.batch()), train(&mut model, &texts.batch()));
+        let mut model = model(&spec, ThreadPool::new(InstructionSet::fastest(), 2).with_device(gpu.clone()));
+        assert_eq!(reference_outcome(&spec, &model, &texts.batch()), train(&mut model, &texts.batch()));
         assert!(matches!(gpu.products(), [100..=u64::MAX, 0]), "{:?}", gpu.products());
         assert_eq!(gpu.wrong_operator(), None);
     }
     if mock.is_some() {
-        std::fs::write(folder.path().join("fault"), "exact_softmax").unwrap();
+        std::fs::write(directory.path().join("fault"), "exact_softmax").unwrap();
         assert_eq!(gpus[0].wrong_operator(), Some("exact_softmax"));
-        // The processor takes over from a device that is lost.
-        std::fs::write(folder.path().join("fault"), "lost exact_product").unwrap();
+        // The CPU takes over when the device is lost.
+        std::fs::write(directory.path().join("fault"), "lost exact_product").unwrap();
         let (spec, texts) = (spec(llama(), 0, &[]), Texts::new(&llama(), &[9]));
-        let mut model = model(&spec, Crew::new(Instructions::fastest(), 1).with_device(gpus[0].clone()));
-        assert_eq!(defined(&spec, &model, &texts.batch()), train(&mut model, &texts.batch()));
+        let mut model = model(&spec, ThreadPool::new(InstructionSet::fastest(), 1).with_device(gpus[0].clone()));
+        assert_eq!(reference_outcome(&spec, &model, &texts.batch()), train(&mut model, &texts.batch()));
         assert!(gpus[0].products()[1] > 0);
     }
 }
 
 #[test]
-fn nothing_is_left_of_a_stop_at_any_tick_or_of_a_divergence() {
+fn restart_clears_a_cancellation_at_any_tick_and_a_divergence() {
     struct Ticks(u32);
-    impl Pace for Ticks {
+    impl Throttle for Ticks {
         fn tick(&mut self) -> Result<(), Stopped> {
             self.0.checked_sub(1).map(|left| self.0 = left).ok_or(Stopped)
         }
@@ -211,26 +211,26 @@ fn nothing_is_left_of_a_stop_at_any_tick_or_of_a_divergence() {
         ticks += 1 + ticks / 4;
     }
     assert!(ticks >= 2);
-    assert!((0..3).any(|_| !model.step(&batch, f32::MAX, &mut Unpaced).unwrap().finite));
-    assert_eq!(model.step(&batch, RATE, &mut Unpaced).unwrap().loss.to_bits(), f64::NAN.to_bits());
+    assert!((0..3).any(|_| !model.step(&batch, f32::MAX, &mut Unthrottled).unwrap().finite));
+    assert_eq!(model.step(&batch, RATE, &mut Unthrottled).unwrap().loss.to_bits(), f64::NAN.to_bits());
     model.restart(&start);
     assert_eq!(train(&mut model, &batch), unbroken);
 }
 
 #[test]
-fn generating_has_the_logits_of_training_however_the_text_is_fed() {
+fn generation_with_a_kv_cache_matches_the_training_logits() {
     for spec in [spec(gpt2(), 1, &[]), spec(llama(), 1, &[Key, Down])] {
         let (mut model, texts) = (usual(&spec), Texts::new(&spec.decoder, &[530]));
         let (ids, counted) = (texts.batch()[0].ids, (0..=530).map(|i| i == 530).collect::<Vec<_>>());
-        // A step follows each, so weights that were packed for generating must not outlive it.
+        // A training step follows each pass, which must invalidate the weights that were packed for generation.
         for at_once in [530, 1, 77] {
-            let (mut past, mut logits) = (Past::default(), Vec::new());
+            let (mut kv_cache, mut logits) = (KvCache::default(), Vec::new());
             let mut fresh = usual(&spec);
             fresh.restart(model.trained());
-            ids[..530].chunks(at_once).for_each(|ids| logits = model.logits(&mut past, ids));
-            let loss = fresh.loss(&[Example { ids, counted: &counted }], &mut Unpaced).unwrap();
-            assert_eq!((f64::from(cross_entropy(&mut logits, ids[530] as usize, 1.0)), past.tokens()), (loss, 530));
-            model.step(&texts.batch(), RATE, &mut Unpaced).unwrap();
+            ids[..530].chunks(at_once).for_each(|ids| logits = model.logits(&mut kv_cache, ids));
+            let loss = fresh.loss(&[Example { ids, loss_mask: &counted }], &mut Unthrottled).unwrap();
+            assert_eq!((f64::from(cross_entropy(&mut logits, ids[530] as usize, 1.0)), kv_cache.tokens()), (loss, 530));
+            model.step(&texts.batch(), RATE, &mut Unthrottled).unwrap();
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Where weights come from and go to: draws, files as others write them, and files that are wrong.
+//! Tests weight initialisation, saving, and the loading of third-party and invalid files.
 
 use super::support::*;
-use crate::transformer::{FirstWeights, ModelFault, Past, Transformer, drawn};
+use crate::transformer::{Initialiser, ModelLoadError, KvCache, Transformer, initial_weights};
 use matrixai_protocol::{
     language::{Decoder, Projection},
     philox::Draw,
@@ -13,12 +13,12 @@ fn mean_square(numbers: &[f32]) -> f32 {
 }
 
 #[test]
-fn first_weights_have_the_declared_sizes() {
+fn initial_weights_have_the_declared_scale() {
     let decoder = Decoder { inner: 2000, ..gpt2() };
-    let (layout, numbers) = drawn(&decoder, &SEED);
+    let (layout, numbers) = initial_weights(&decoder, &SEED);
     let model = open(&spec(decoder.clone(), 0, &[]), &[]).unwrap();
-    assert!(model.layout() == layout && model.trained() == numbers && drawn(&decoder, &[8; 32]).1 != numbers);
-    let tensor = |end| &numbers[layout.iter().find(|place| place.name.ends_with(end)).unwrap().range.clone()];
+    assert!(model.layout() == layout && model.trained() == numbers && initial_weights(&decoder, &[8; 32]).1 != numbers);
+    let tensor = |end| &numbers[layout.iter().find(|index| index.name.ends_with(end)).unwrap().range.clone()];
     for (end, square) in [("c_fc.weight", 4e-4), ("mlp.c_proj.weight", 1e-4), ("ln_f.weight", 1.0), ("c_fc.bias", 0.0)]
     {
         assert!((mean_square(tensor(end)) - square).abs() <= 0.02 * square, "{end}");
@@ -43,12 +43,12 @@ fn shards_bare_names_buffers_and_a_tied_head_under_either_name_are_read() {
     for last in [vec![embedding.clone()], vec![head.clone()], vec![embedding, head]] {
         let model = open(&spec(gpt2(), 2, &[]), &[&file(&all), &file(&last)]).unwrap();
         assert!(bytes(model.trained()) == expected);
-        assert_eq!((&*model.layout()[0].name, model.layout()[0].first), ("h.0.attn.c_attn.bias", FirstWeights::Given));
+        assert_eq!((&*model.layout()[0].name, model.layout()[0].initialiser), ("h.0.attn.c_attn.bias", Initialiser::Loaded));
     }
 }
 
 #[test]
-fn halves_are_widened_exactly() {
+fn half_precision_is_converted_exactly() {
     let halves = [
         (Dtype::F16, [0x3c00_u16, 0x8000, 0x0001, 0xfbff], [1.0, -0.0, 1.0 / 16_777_216.0, -65504.0]),
         (Dtype::BF16, [0x3f80, 0x8000, 0x3e20, 0xc2f7], [1.0, -0.0, 0.15625, -123.5]),
@@ -63,7 +63,7 @@ fn halves_are_widened_exactly() {
         let spec = spec(llama(), 1, &[]);
         assert_eq!(bytes(&open(&spec, &[&file(&all)]).unwrap().trained()[..4]), bytes(&numbers));
         all[0].bytes[..2].fill(0xff);
-        assert_eq!(open(&spec, &[&file(&all)]).unwrap_err(), ModelFault::NotFinite(all[0].name.clone()));
+        assert_eq!(open(&spec, &[&file(&all)]).unwrap_err(), ModelLoadError::NotFinite(all[0].name.clone()));
     }
 }
 
@@ -80,13 +80,13 @@ fn saved_models_and_adapters_come_back_and_merging_keeps_the_logits() {
         let mut adapted = open(&spec, &[&base]).unwrap();
         assert!(adapted.to_merged_safetensors() == base, "a new adapter changes nothing");
         adapted.restart(&noise(1, spec.trainable_parameters() as usize).iter().map(|x| x / 8.0).collect::<Vec<_>>());
-        // The library writes it in another order, as peft does.
+        // The library writes the tensors in a different order, as PEFT does.
         let sorted =
             safetensors::serialize(SafeTensors::deserialize(&adapted.to_safetensors()).unwrap().tensors(), None)
                 .unwrap();
         assert!(Transformer::new(&spec, &[&base], Some(&sorted), &SEED, 1).unwrap().trained() == adapted.trained());
         let merged = open(&whole, &[&adapted.to_merged_safetensors()]).unwrap();
-        let [apart, merged] = [adapted, merged].map(|mut model| model.logits(&mut Past::default(), &[3, 1, 4]));
+        let [apart, merged] = [adapted, merged].map(|mut model| model.logits(&mut KvCache::default(), &[3, 1, 4]));
         assert!(apart.iter().zip(merged).all(|(a, b)| (a - b).abs() < 1e-5));
     }
 }
@@ -100,16 +100,16 @@ fn wrong_tensors_are_refused_by_name() {
     };
     let copy = |name: &str, of: usize| refusal(&|all| all.push(Tensor { name: name.into(), ..all[of].clone() }));
     let name = || "model.embed_tokens.weight".to_owned();
-    assert_eq!(refusal(&|all| drop(all.remove(0))), ModelFault::Missing(name()));
-    assert_eq!(refusal(&|all| all[0].dtype = Dtype::I32), ModelFault::Dtype { name: name(), dtype: "I32".into() });
+    assert_eq!(refusal(&|all| drop(all.remove(0))), ModelLoadError::Missing(name()));
+    assert_eq!(refusal(&|all| all[0].dtype = Dtype::I32), ModelLoadError::Dtype { name: name(), dtype: "I32".into() });
     assert_eq!(
         refusal(&|all| all[0].shape.reverse()),
-        ModelFault::Shape { name: name(), found: "[19, 37]".into(), wanted: vec![37, 19] }
+        ModelLoadError::Shape { name: name(), found: "[19, 37]".into(), wanted: vec![37, 19] }
     );
-    assert_eq!(copy("embed_tokens.weight", 0), ModelFault::Twice(name()));
-    assert_eq!(copy("q_norm\x1b", 0), ModelFault::Unknown("q_norm\u{fffd}".into()));
-    assert_eq!(copy("lm_head.weight", 1), ModelFault::Untied);
-    assert!(matches!(open(&spec(llama(), 1, &[]), &[]), Err(ModelFault::Spec(_))));
+    assert_eq!(copy("embed_tokens.weight", 0), ModelLoadError::Duplicate(name()));
+    assert_eq!(copy("q_norm\x1b", 0), ModelLoadError::Unknown("q_norm\u{fffd}".into()));
+    assert_eq!(copy("lm_head.weight", 1), ModelLoadError::Untied);
+    assert!(matches!(open(&spec(llama(), 1, &[]), &[]), Err(ModelLoadError::Spec(_))));
 }
 
 #[test]
@@ -119,20 +119,20 @@ fn a_header_that_claims_all_addresses_is_refused() {
         |i: u64| format!(r#""{i}":{{"dtype":"U8","shape":[{size}],"data_offsets":[{},{}]}}"#, i * size, (i + 1) * size);
     let header = format!("{{{}}}", (0..8).map(entry).collect::<Vec<_>>().join(","));
     let file = [&(header.len() as u64).to_le_bytes(), header.as_bytes()].concat();
-    assert!(matches!(open(&spec(llama(), 1, &[]), &[&file]), Err(ModelFault::File(_))));
+    assert!(matches!(open(&spec(llama(), 1, &[]), &[&file]), Err(ModelLoadError::File(_))));
 }
 
 #[test]
 fn damaged_files_never_panic() {
     let spec = spec(Decoder { layers: 1, ..llama() }, 1, &[]);
-    let (whole, mut draw, mut refused) = (file(&tensors(&spec.decoder)), Draw::new(&SEED, 0), 0);
+    let (whole, mut rng, mut refused) = (file(&tensors(&spec.decoder)), Draw::new(&SEED, 0), 0);
     let header = 8 + u64::from_le_bytes(*whole.first_chunk().unwrap());
     for round in 0..1500 {
-        let (mut file, place) = (whole.clone(), draw.below(header) as usize);
+        let (mut file, index) = (whole.clone(), rng.below(header) as usize);
         match round % 3 {
-            0 => file.truncate(2 * place),
-            1 => file[place] = draw.next_u32() as u8,
-            _ => file[place] = b'0' + draw.below(10) as u8,
+            0 => file.truncate(2 * index),
+            1 => file[index] = rng.next_u32() as u8,
+            _ => file[index] = b'0' + rng.below(10) as u8,
         }
         refused += u32::from(open(&spec, &[&file]).is_err());
     }

@@ -1,0 +1,95 @@
+//! Reads and writes the files of a model directory. The directory is untrusted, so every read has a size limit and a missing file fails verification.
+
+use crate::error::{CliError, Result};
+use matrixai_proof::audit::{EvidenceFile, ProofError};
+use matrixai_protocol::ARTIFACT_BYTES_MAX;
+use std::{
+    fmt::Display,
+    fs::{self, File},
+    io::{self, Read as _},
+    path::PathBuf,
+};
+
+pub(super) const RECEIPT: &str = "receipt.json";
+pub(super) const PICTURE: &str = "proof.svg";
+/// The subdirectory that holds the evidence files and the attestation.
+pub(super) const EVIDENCE: &str = "proof";
+/// The maximum size of a receipt or a ledger record. It is enough for 1,000 rounds of 256 deltas.
+pub(super) const RECORD_BYTES_MAX: u64 = 64 << 20;
+
+#[derive(Debug, Clone)]
+pub(super) struct ModelDirectory(pub(super) PathBuf);
+
+/// Builds the error for a directory whose proof is invalid.
+pub(super) fn unproven(reason: impl Display) -> CliError {
+    CliError::refused(format!("the proof does not hold: {reason}")).named("unproven")
+}
+
+impl From<ProofError> for CliError {
+    fn from(flaw: ProofError) -> Self {
+        unproven(flaw)
+    }
+}
+
+/// Returns the path of an evidence file relative to the model directory.
+pub(super) fn evidence_path(evidence_file: &EvidenceFile) -> String {
+    format!("{EVIDENCE}/{}", evidence_file.name)
+}
+
+impl ModelDirectory {
+    pub(super) fn read(&self, name: &str, bytes_max: u64) -> Result<Vec<u8>> {
+        self.bytes(name, bytes_max).map_err(|error| unproven(format!("`{name}` cannot be read: {error}")))
+    }
+
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.0.join(name).exists()
+    }
+
+    /// Whether the file `name` contains exactly `bytes`.
+    pub(super) fn has_contents(&self, name: &str, bytes: &[u8]) -> Result<bool> {
+        let is_longer = fs::metadata(self.0.join(name)).is_ok_and(|found| found.len() > bytes.len() as u64);
+        Ok(!is_longer && self.read(name, bytes.len() as u64)? == bytes)
+    }
+
+    /// Returns a function that reads evidence files from this directory for an audit.
+    pub(super) fn evidence(&self) -> impl Fn(&EvidenceFile) -> std::result::Result<Vec<u8>, String> {
+        |evidence_file| self.bytes(&evidence_path(evidence_file), ARTIFACT_BYTES_MAX).map_err(|error| error.to_string())
+    }
+
+    /// Writes a file atomically, without following a symbolic link of that name.
+    pub(super) fn write(&self, name: &str, bytes: &[u8]) -> Result<()> {
+        let (path, part) = (self.0.join(name), self.0.join(format!("{name}.part")));
+        let write = || {
+            fs::create_dir_all(self.0.join(EVIDENCE))?;
+            // If the removal fails, `create_new` reports the error.
+            let _ = fs::remove_file(&part);
+            io::Write::write_all(&mut File::create_new(&part)?, bytes)?;
+            fs::rename(&part, &path)
+        };
+        write().map_err(|error| CliError::local(&format!("write {}", path.display()), error))
+    }
+
+    /// Returns the sorted names of the directory's entries.
+    pub(super) fn names(&self) -> Result<Vec<String>> {
+        let entries =
+            fs::read_dir(&self.0).map_err(|error| CliError::local(&format!("list {}", self.0.display()), error))?;
+        let mut names: Vec<String> = entries.flatten().map(|one| one.file_name().to_string_lossy().into()).collect();
+        names.sort();
+        Ok(names)
+    }
+
+    fn bytes(&self, name: &str, bytes_max: u64) -> io::Result<Vec<u8>> {
+        let path = self.0.join(name);
+        let found = fs::metadata(&path)?;
+        // Reading a named pipe could block forever.
+        if !found.is_file() {
+            return Err(io::Error::other("it is not a regular file"));
+        }
+        if found.len() > bytes_max {
+            return Err(io::Error::other(format!("it has {} bytes, more than the {bytes_max} expected", found.len())));
+        }
+        let mut bytes = Vec::with_capacity(found.len() as usize);
+        File::open(path)?.take(found.len()).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+}

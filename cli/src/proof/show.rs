@@ -1,0 +1,50 @@
+//! Implements `proof show`, which prints a model directory's claims with a plot, without verifying them.
+
+use super::{
+    attestation::SignedRecord,
+    directory::{ModelDirectory, PICTURE},
+    plot::Plot,
+    receipt, transcript,
+};
+use crate::{
+    error::Result,
+    output::{self, Format, count},
+};
+use matrixai_proof::audit;
+use serde_json::json;
+use std::path::Path;
+
+pub(crate) fn show(path: &Path, format: Format) -> Result<()> {
+    let directory = ModelDirectory(path.to_owned());
+    let (mut value, signed) = (receipt::read(&directory)?, SignedRecord::read(&directory)?);
+    let job = signed.job()?;
+    let transcript = transcript::of(signed.cluster_id(), &job)?;
+    let (spec, curves) = (&transcript.context.spec, audit::curves(&transcript, &directory.evidence())?);
+    let plot = Plot::new(&curves, spec.language().is_some());
+    // A read-only directory is still shown, only without saving the plot.
+    let plot_path = directory.write(PICTURE, plot.svg().as_bytes()).map(|()| path.join(PICTURE).display().to_string());
+    let lines = [
+        format!("Job       {} {:?}", hex::encode(&job.id), job.name),
+        format!("Cluster   {}", hex::encode(transcript.cluster_id)),
+        format!("Root      {}", hex::encode(transcript.committed.root)),
+        format!(
+            "Training  {} parameters, {}; {} of {} replayed\n",
+            spec.parameters(),
+            count(spec.rounds.into(), "round"),
+            transcript.replays.len(),
+            count(spec.segments(), "segment")
+        ),
+        plot.text(),
+        receipt::conditions_text(&value),
+        format!("Picture   {}", plot_path.as_ref().unwrap_or_else(|error| &error.message)),
+        "These are the directory's unverified claims; `matrixai proof verify` checks them.".to_owned(),
+    ];
+    value["cluster_id"] = hex::encode(transcript.cluster_id).into();
+    value["picture"] = plot_path.ok().into();
+    value["curves"] = json!({
+        "rounds": curves.rounds, "loss": curves.loss, "held_back_loss": curves.validation_loss,
+        "steps": curves.steps, "distances": curves.distances,
+    });
+    output::show(format, &value, || lines.join("\n"));
+    Ok(())
+}

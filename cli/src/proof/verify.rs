@@ -1,0 +1,173 @@
+//! Implements `proof verify`, which checks a model directory's claims in order of increasing cost and stops at the first false one.
+
+use super::{
+    attestation::{SignedRecord, TrustAnchor},
+    directory::{EVIDENCE, ModelDirectory, RECEIPT, unproven},
+    model::{HubAccess, ProvenModel},
+    receipt, settlement, transcript,
+};
+use crate::{
+    error::Result,
+    output::{self, count},
+    result::evaluation,
+};
+use matrixai_proof::{
+    Condition, ConditionKind,
+    ConditionVerdict::{Failed, Holds, NotApplicable, TooFew},
+    audit::{self, Auditor, ProofError, Transcript},
+};
+use matrixai_proto::v1;
+use serde_json::{Value, json};
+use std::path::Path;
+
+/// How many segments the verification recomputes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReplayDepth {
+    Nothing,
+    Challenged,
+    Everything,
+}
+
+/// The findings of the checks that have run.
+#[derive(Debug, Default)]
+pub(crate) struct Verification {
+    cluster_id: Option<String>,
+    job: Option<String>,
+    /// The name and finding of each check that passed.
+    confirmed: Vec<(&'static str, String)>,
+    unchecked: Vec<(&'static str, String)>,
+    holds: bool,
+}
+
+impl Verification {
+    /// Verifies a directory. Returns the findings, and the error if the proof is invalid.
+    pub(crate) fn of(directory: &Path, anchor: &TrustAnchor, depth: ReplayDepth) -> (Self, Result<()>) {
+        let mut found = Self::default();
+        let verdict = found.run(&ModelDirectory(directory.to_owned()), anchor, depth);
+        (Self { holds: verdict.is_ok(), ..found }, verdict)
+    }
+
+    pub(crate) fn value(&self) -> Value {
+        let [confirmed, unchecked] =
+            [&self.confirmed, &self.unchecked].map(|all| Value::from_iter(all.iter().cloned()));
+        json!({
+            "holds": self.holds, "cluster_id": self.cluster_id, "job": self.job,
+            "confirmed": confirmed, "not_checked": unchecked,
+        })
+    }
+
+    pub(crate) fn text(&self) -> String {
+        let ids = [("Cluster", &self.cluster_id), ("Job", &self.job)];
+        let mut lines: Vec<String> =
+            ids.iter().filter_map(|(name, id)| Some(format!("{name:9}{}", id.as_ref()?))).collect();
+        for (title, checks) in [("\nConfirmed", &self.confirmed), ("\nNot checked", &self.unchecked)] {
+            lines.extend((!checks.is_empty()).then(|| title.to_owned()));
+            lines.extend(checks.iter().map(|(name, found)| format!("  {name:12}{found}")));
+        }
+        lines.extend(self.holds.then(|| "\nThe proof holds.".to_owned()));
+        lines.join("\n")
+    }
+
+    fn run(&mut self, directory: &ModelDirectory, anchor: &TrustAnchor, depth: ReplayDepth) -> Result<()> {
+        let claimed = receipt::read(directory)?;
+        let (job, transcript) = self.check_ledger(&SignedRecord::read(directory)?, anchor)?;
+        let evidence = directory.evidence();
+        for evidence_file in audit::evidence_files(&transcript, &evidence)? {
+            evidence_file.read(&evidence)?;
+        }
+        let mut model = ProvenModel::open(directory, &transcript, &evidence, HubAccess::CacheOnly)?;
+        self.confirm("data", "the dataset and the stored checkpoints match the ledger's hashes");
+        let names = model.check_files(directory)?;
+        self.confirm("model", format!("these files match the last checkpoint: {}", names.join(", ")));
+        let conditions = self.check_conditions(&transcript, model.auditor())?;
+        // Receipts from earlier releases have no evaluation.
+        let evaluation = model.evaluation().filter(|_| claimed.get(evaluation::FIELD).is_some());
+        let fields = receipt::check(claimed, receipt::of(&job, &conditions, evaluation))?;
+        self.confirm("receipt", "its values match the ledger's record and the conditions");
+        self.check_training(&transcript, model.auditor(), depth)?;
+        let others =
+            directory.names()?.into_iter().filter(|name| !names.contains(name) && name != RECEIPT && name != EVIDENCE);
+        let others: Vec<String> = others.map(|name| name.escape_debug().to_string()).collect();
+        for (kind, names) in [("fields", Vec::from_iter(fields)), ("files", others)] {
+            self.unchecked.extend((!names.is_empty()).then(|| (kind, names.join(", "))));
+        }
+        if anchor.cluster_id.is_none() && anchor.coordinators.is_empty() {
+            self.skip("cluster", "anybody can create a cluster: pass --cluster-id to require one you trust");
+        }
+        Ok(())
+    }
+
+    /// Runs the checks that need only the signed record.
+    fn check_ledger(&mut self, signed: &SignedRecord, anchor: &TrustAnchor) -> Result<(v1::Job, Transcript)> {
+        self.cluster_id = Some(hex::encode(signed.cluster_id()));
+        self.confirm("signatures", signed.check(anchor)?);
+        let job = signed.job()?;
+        if !settlement::is_accepted(&job) {
+            return Err(unproven("the cluster did not accept the training"));
+        }
+        let transcript = transcript::of(signed.cluster_id(), &job)?;
+        self.job = Some(hex::encode(&job.id));
+        transcript.check_chain()?;
+        self.confirm("chain", format!("{} leaves lead to the committed root", transcript.checkpoints.len()));
+        self.confirm("escrow", settlement::check_money(&job)?);
+        settlement::check_shares(&job, &transcript)?;
+        self.confirm("shares", "each machine's share matches the segments recorded under its key");
+        settlement::check_verifiers(&job, &transcript)?;
+        self.confirm("verifiers", "each has a different owner than the machine that it verified");
+        Ok((job, transcript))
+    }
+
+    fn check_conditions(&mut self, transcript: &Transcript, auditor: &dyn Auditor) -> Result<Vec<Condition>> {
+        let (conditions, _) = auditor.conditions()?;
+        if conditions.iter().any(|condition| condition.kind == ConditionKind::Start && condition.failed()) {
+            return Err(ProofError::Start.into());
+        }
+        let base = transcript.context.spec.language().and_then(|language| language.base.as_ref());
+        let origin =
+            base.map_or("match the initialisation seeded by the beacon", |_| "come from the base model whose hash the job specifies");
+        self.confirm("start", format!("the first weights {origin}"));
+        let verdicts = [Failed, Holds, TooFew, NotApplicable].into_iter().filter_map(|verdict| {
+            let matching = conditions.iter().filter(|condition| condition.verdict == verdict);
+            let names: Vec<&str> = matching.map(|condition| condition.kind.names().0).collect();
+            (!names.is_empty()).then(|| format!("{}: {}", verdict.as_str(), names.join(" ")))
+        });
+        self.confirm("conditions", verdicts.collect::<Vec<_>>().join("; "));
+        transcript.check_challenge(&conditions)?;
+        self.confirm("challenge", "the replayed segments are those sampled from the root and the beacon");
+        Ok(conditions)
+    }
+
+    /// Runs the checks that execute the model.
+    fn check_training(&mut self, transcript: &Transcript, auditor: &mut dyn Auditor, depth: ReplayDepth) -> Result<()> {
+        let spec = &transcript.context.spec;
+        auditor.check_metrics()?;
+        match spec.language() {
+            Some(_) => self.confirm("losses", "the first and last are recomputed; excerpts match the stored weights"),
+            None => self.confirm("accuracy", "the first and last are recomputed"),
+        }
+        let (challenged, all) = (count(transcript.replays.len() as u64, "segment"), count(spec.segments(), "segment"));
+        if depth == ReplayDepth::Nothing {
+            self.skip("replays", format!("--quick skipped {challenged}: they rest on the signatures"));
+        } else {
+            output::hint(&format!("Replaying {challenged} …"));
+            audit::replay(transcript, auditor)?;
+            self.confirm("replays", format!("{challenged} recomputed locally, with identical deltas and traces"));
+        }
+        if depth == ReplayDepth::Everything {
+            output::hint(&format!("Recomputing {all} …"));
+            auditor.recompute()?;
+            self.confirm("training", format!("{all} and every checkpoint recomputed locally, bit for bit"));
+        } else {
+            self.skip("training", "other segments, delta reductions and intermediate metrics: use --all");
+        }
+        Ok(())
+    }
+
+    fn confirm(&mut self, check: &'static str, found: impl Into<String>) {
+        self.confirmed.push((check, found.into()));
+    }
+
+    fn skip(&mut self, check: &'static str, reason: impl Into<String>) {
+        self.unchecked.push((check, reason.into()));
+    }
+}

@@ -1,0 +1,62 @@
+//! The error type for problems in a data file or a model's config, worded for the user who can fix them.
+
+use std::fmt;
+
+/// The maximum length of a quotation in a message, in characters.
+const QUOTED_MAX: usize = 120;
+
+/// A problem in a data file or config. The caller prefixes the message with the file's name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TextError(String);
+
+pub(crate) type Result<T> = std::result::Result<T, TextError>;
+
+impl TextError {
+    pub(crate) fn new(description: impl fmt::Display) -> Self {
+        Self(description.to_string())
+    }
+
+    /// Prefixes the error with its position in the file.
+    pub(crate) fn at(self, position: ExamplePosition) -> Self {
+        Self(format!("{position}: {self}"))
+    }
+}
+
+/// A position in a data file. All numbers count from 1.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ExamplePosition {
+    Line(usize),
+    /// A row of a Parquet file or a spreadsheet.
+    Row(usize),
+    /// An item of a JSON list. The line alone does not identify it, because a whole list may be on one line.
+    Item {
+        line: usize,
+        number: usize,
+    },
+}
+
+impl fmt::Display for ExamplePosition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Line(line) => write!(f, "line {line}"),
+            Self::Row(row) => write!(f, "row {row}"),
+            Self::Item { line, number } => write!(f, "line {line} (example {number})"),
+        }
+    }
+}
+
+impl fmt::Display for TextError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for TextError {}
+
+/// Truncates text from a file for use in a message, and replaces terminal control characters and bidirectional overrides.
+pub(crate) fn quoted(text: &str) -> String {
+    let start =
+        text.char_indices().nth(QUOTED_MAX).map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]));
+    start
+        .replace(|c: char| c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}'), "\u{fffd}")
+}

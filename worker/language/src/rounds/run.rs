@@ -1,0 +1,111 @@
+//! Everything about a training job that is fixed before its first step: the spec, the dataset, and the random choices derived from the beacon.
+
+use super::{schedule, merkle::LEAF_VALUES};
+use crate::tokens::{Example, TokenDataset};
+use matrixai_protocol::{
+    Hash,
+    language::LanguageSpec,
+    philox::Draw,
+    sha256,
+    spec::TrainingSpec,
+    training::{SIGMA_INIT, sigma},
+};
+use matrixai_training::Context;
+use std::ops::Range;
+
+/// The number of chunks of each checkpoint that are sampled for the proof's six statistical conditions.
+const EXCERPT_CHUNKS: usize = 64;
+
+/// The fixed inputs of a language model training job.
+#[derive(Debug, Clone, Copy)]
+pub struct TrainingRun<'a> {
+    pub spec: &'a TrainingSpec,
+    pub language: &'a LanguageSpec,
+    pub tokens: &'a TokenDataset,
+    /// The seed derived from the job's sigma and the buyer's seed, which nobody can choose.
+    seed: Hash,
+}
+
+impl<'a> TrainingRun<'a> {
+    /// Combines a job's context with its dataset.
+    ///
+    /// # Panics
+    /// Panics if the context belongs to an MLP job.
+    #[must_use]
+    pub fn new(context: &'a Context, tokens: &'a TokenDataset) -> Self {
+        let spec = &context.spec;
+        let sigma = sigma(&context.job, SIGMA_INIT, &context.beacon);
+        let seed = sha256(&[b"MatrixAI/PoT/language/v1", &sigma, &spec.seed.to_le_bytes()]);
+        Self { spec, language: spec.language().expect("a language model's context"), tokens, seed }
+    }
+
+    /// Returns the seed for the initial weights.
+    #[must_use]
+    pub fn weights_seed(&self) -> Hash {
+        self.seed_of(b"weights", 0)
+    }
+
+    /// Returns the learning rate for a step of a round, both counted from 0.
+    #[must_use]
+    pub fn rate(&self, round: u32, step: u32) -> f32 {
+        schedule::rate(&self.language.schedule, self.steps_before(round) + u64::from(step), step)
+    }
+
+    /// Iterates over the batches of a segment. The examples form a sequence of independently shuffled epochs, from which the virtual workers take their batches in turn at each step. Within a batch, the examples are in dataset order.
+    pub fn batches(self, round: u32, virtual_worker: u32) -> impl Iterator<Item = Vec<Example<'a>>> {
+        let (count, batch) = (self.tokens.training_len() as u64, u64::from(self.spec.batch));
+        let (mut epoch, mut order) = (None, Vec::new());
+        (self.steps_before(round)..self.steps_before(round + 1)).map(move |step| {
+            let first = (step * u64::from(self.spec.virtual_workers) + u64::from(virtual_worker)) * batch;
+            let mut indices: Vec<u32> = Vec::with_capacity(batch as usize);
+            for taken in first..first + batch {
+                if epoch != Some(taken / count) {
+                    (epoch, order) = (Some(taken / count), self.shuffled(taken / count));
+                }
+                indices.push(order[(taken % count) as usize]);
+            }
+            indices.sort_unstable();
+            indices.into_iter().map(|index| self.tokens.example(index as usize)).collect()
+        })
+    }
+
+    /// Returns the samples of the training set and of the validation set on which each checkpoint's losses are evaluated.
+    #[must_use]
+    pub fn eval_examples(&self) -> [Vec<Example<'a>>; 2] {
+        let drawn = |among: Range<usize>| {
+            let indices = self.sample_indices(b"watched", among.len(), self.language.watched as usize);
+            indices.into_iter().map(|index| self.tokens.example(among.start + index)).collect()
+        };
+        let training_len = self.tokens.training_len();
+        [drawn(0..training_len), drawn(training_len..training_len + self.tokens.validation_len())]
+    }
+
+    /// Returns the ranges of the trainable parameters that excerpts contain, in ascending order.
+    #[must_use]
+    pub fn excerpt_ranges(&self) -> Vec<Range<usize>> {
+        let numbers = self.language.trainable_parameters() as usize;
+        let runs = self.sample_indices(b"shown", numbers.div_ceil(LEAF_VALUES), EXCERPT_CHUNKS);
+        runs.into_iter().map(|run| run * LEAF_VALUES..numbers.min((run + 1) * LEAF_VALUES)).collect()
+    }
+
+    fn steps_before(&self, round: u32) -> u64 {
+        u64::from(round) * u64::from(self.spec.steps_per_round)
+    }
+
+    fn shuffled(&self, epoch: u64) -> Vec<u32> {
+        let mut order: Vec<u32> = (0..self.tokens.training_len() as u32).collect();
+        Draw::new(&self.seed_of(b"pass", epoch), 0).shuffle(&mut order);
+        order
+    }
+
+    /// Samples at most `count` distinct indices below `among`, in ascending order.
+    fn sample_indices(&self, purpose: &[u8], among: usize, count: usize) -> Vec<usize> {
+        let mut indices = Draw::new(&self.seed_of(purpose, 0), 0).draw_distinct(among as u64, count);
+        indices.sort_unstable();
+        indices.into_iter().map(|index| index as usize).collect()
+    }
+
+    fn seed_of(&self, purpose: &[u8], number: u64) -> Hash {
+        sha256(&[&self.seed, &number.to_le_bytes(), purpose])
+    }
+}

@@ -1,0 +1,58 @@
+//! Splits a batch into micro-batches of sequences that go through the model together, with one row per token. The split does not affect the result, since every sum over rows ends a block at the end of each sequence.
+
+use crate::tokens::Example;
+use matrixai_kernels::exact::BLOCK;
+use std::ops::Range;
+
+/// The maximum number of rows in a micro-batch, unless a single sequence has more. It is enough to amortise loading the weights, and bounds memory for any batch size.
+pub(super) const ROWS_MAX: usize = 512;
+
+#[derive(Debug, Default)]
+pub(super) struct MicroBatch {
+    pub(super) ids: Vec<u32>,
+    pub(super) positions: Vec<usize>,
+    /// The row range of each sequence.
+    pub(super) sequences: Vec<Range<usize>>,
+    /// The rows at which the blocks of sums over rows end.
+    pub(super) ends: Vec<usize>,
+    /// The rows that contribute to the loss, each with its target token id.
+    pub(super) targets: Vec<(usize, u32)>,
+}
+
+impl MicroBatch {
+    /// Splits a batch into micro-batches, in order.
+    pub(super) fn split(examples: &[Example<'_>]) -> impl Iterator<Item = Self> {
+        let mut examples = examples.iter().filter(|example| example.ids.len() > 1).peekable();
+        std::iter::from_fn(move || {
+            let mut micro_batch = Self::default();
+            while let Some(example) =
+                examples.next_if(|next| micro_batch.rows() == 0 || micro_batch.rows() + next.ids.len() - 1 <= ROWS_MAX)
+            {
+                let (top, length) = (micro_batch.rows(), example.ids.len() - 1);
+                micro_batch
+                    .targets
+                    .extend((0..length).filter(|i| example.loss_mask[i + 1]).map(|i| (top + i, example.ids[i + 1])));
+                micro_batch.push(&example.ids[..length], 0);
+            }
+            (micro_batch.rows() > 0).then_some(micro_batch)
+        })
+    }
+
+    /// Adds a sequence whose first token is at `position`.
+    pub(super) fn push(&mut self, ids: &[u32], position: usize) {
+        let rows = self.rows()..self.rows() + ids.len();
+        self.ids.extend(ids);
+        self.positions.extend(position..position + ids.len());
+        self.ends.extend(rows.clone().step_by(BLOCK).map(|start| rows.end.min(start + BLOCK)));
+        self.sequences.push(rows);
+    }
+
+    pub(super) const fn rows(&self) -> usize {
+        self.ids.len()
+    }
+
+    /// Returns the number of targets before `row`.
+    pub(super) fn targets_before(&self, row: usize) -> usize {
+        self.targets.partition_point(|target| target.0 < row)
+    }
+}

@@ -1,0 +1,287 @@
+//! The reference model, which maps tensors to layers and computes a batch's loss and gradients.
+
+use super::{
+    attention::Attention,
+    layers::{Activation, Adapter, Linear, Norm, NormActivations, Tensors, backward_all, cross_entropy, forward_all},
+    sums::add,
+};
+use matrixai_protocol::language::Family;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Config {
+    pub(crate) family: Family,
+    pub(crate) layers: usize,
+    pub(crate) width: usize,
+    pub(crate) heads: usize,
+    /// The number of key and value heads.
+    pub(crate) kv_heads: usize,
+    /// The dimension of each attention head.
+    pub(crate) head_dim: usize,
+    /// The hidden size of the feed-forward network.
+    pub(crate) hidden: usize,
+    pub(crate) vocabulary: usize,
+    /// The number of learned positions, which is also the maximum sequence length. It is unused with RoPE.
+    pub(crate) positions: usize,
+    pub(crate) epsilon: f64,
+    pub(crate) rotary_base: f64,
+    /// Whether the output layer shares the embedding's weights.
+    pub(crate) tied: bool,
+    /// The LoRA rank and α. Adapters, like biases, are detected by their tensor names.
+    pub(crate) lora: (usize, f64),
+}
+
+struct Layer {
+    norm_1: Norm,
+    qkv: Vec<Linear>,
+    attention_output: Linear,
+    norm_2: Norm,
+    up: Vec<Linear>,
+    down: Linear,
+}
+
+/// The activations that a layer saves for the backward pass.
+struct SavedActivations {
+    norm_1: NormActivations,
+    attention_input: Vec<f32>,
+    qkv: Vec<f32>,
+    attention: Vec<Vec<f32>>,
+    mixed: Vec<f32>,
+    norm_2: NormActivations,
+    mlp_input: Vec<f32>,
+    pre_activation: Vec<f32>,
+    active: Vec<f32>,
+}
+
+/// The assignment of the file's tensors to the model's layers.
+pub(crate) struct Model {
+    config: Config,
+    embedding: usize,
+    positions: Option<usize>,
+    layers: Vec<Layer>,
+    norm: Norm,
+    head: Linear,
+    attention: Attention,
+    activation: Activation,
+}
+
+/// A sequence of input tokens with the target for each. A `None` target is excluded from the loss.
+pub(crate) struct Sequence {
+    pub(crate) inputs: Vec<usize>,
+    pub(crate) targets: Vec<Option<usize>>,
+}
+
+/// Looks up a file's tensors by name, checks their sizes and records which ones the model uses.
+struct Finder<'a> {
+    config: &'a Config,
+    names: &'a [String],
+    weights: &'a Tensors,
+    used: Vec<bool>,
+}
+
+impl Finder<'_> {
+    fn position_of(&self, name: &str) -> Option<usize> {
+        let prefix = if self.config.family == Family::Gpt2 { "transformer." } else { "model." };
+        self.names
+            .iter()
+            .map(|n| n.trim_start_matches("base_model.model."))
+            .position(|n| n.strip_prefix(prefix).unwrap_or(n) == name)
+    }
+
+    fn find(&mut self, name: &str, size: usize) -> Result<usize, String> {
+        let found = self.position_of(name).ok_or(format!("tensor {name} is missing"))?;
+        self.used[found] = true;
+        match self.weights[found].len() {
+            real if real == size => Ok(found),
+            real => Err(format!("tensor {name} has {real} numbers where the model has {size}")),
+        }
+    }
+
+    fn bias(&mut self, name: &str, size: usize) -> Result<Option<usize>, String> {
+        let name = format!("{name}.bias");
+        self.position_of(&name).map(|_| self.find(&name, size)).transpose()
+    }
+
+    fn norm(&mut self, name: &str) -> Result<Norm, String> {
+        Ok(Norm {
+            weight: self.find(&format!("{name}.weight"), self.config.width)?,
+            bias: self.bias(name, self.config.width)?,
+            centred: self.config.family == Family::Gpt2,
+            epsilon: self.config.epsilon as f32,
+        })
+    }
+
+    fn linear(&mut self, name: &str, inputs: usize, outputs: usize) -> Result<Linear, String> {
+        Ok(Linear {
+            weight: self.find(&format!("{name}.weight"), inputs * outputs)?,
+            bias: self.bias(name, outputs)?,
+            outputs,
+            is_input_major: self.config.family == Family::Gpt2,
+            adapter: self
+                .position_of(&format!("{name}.lora_A.weight"))
+                .map(|_| self.adapter(name, inputs, outputs))
+                .transpose()?,
+        })
+    }
+
+    fn adapter(&mut self, name: &str, inputs: usize, outputs: usize) -> Result<Adapter, String> {
+        let (rank, alpha) = self.config.lora;
+        Ok(Adapter {
+            a: self.find(&format!("{name}.lora_A.weight"), rank * inputs)?,
+            b: self.find(&format!("{name}.lora_B.weight"), outputs * rank)?,
+            rank,
+            scale: (alpha / rank as f64) as f32,
+        })
+    }
+
+    fn gpt2_layer(&mut self, i: usize) -> Result<Layer, String> {
+        let (width, hidden) = (self.config.width, self.config.hidden);
+        Ok(Layer {
+            norm_1: self.norm(&format!("h.{i}.ln_1"))?,
+            qkv: vec![self.linear(&format!("h.{i}.attn.c_attn"), width, 3 * width)?],
+            attention_output: self.linear(&format!("h.{i}.attn.c_proj"), width, width)?,
+            norm_2: self.norm(&format!("h.{i}.ln_2"))?,
+            up: vec![self.linear(&format!("h.{i}.mlp.c_fc"), width, hidden)?],
+            down: self.linear(&format!("h.{i}.mlp.c_proj"), hidden, width)?,
+        })
+    }
+
+    fn llama_layer(&mut self, i: usize) -> Result<Layer, String> {
+        let (width, hidden) = (self.config.width, self.config.hidden);
+        let (queries, keys) = (self.config.head_dim * self.config.heads, self.config.head_dim * self.config.kv_heads);
+        Ok(Layer {
+            norm_1: self.norm(&format!("layers.{i}.input_layernorm"))?,
+            qkv: vec![
+                self.linear(&format!("layers.{i}.self_attn.q_proj"), width, queries)?,
+                self.linear(&format!("layers.{i}.self_attn.k_proj"), width, keys)?,
+                self.linear(&format!("layers.{i}.self_attn.v_proj"), width, keys)?,
+            ],
+            attention_output: self.linear(&format!("layers.{i}.self_attn.o_proj"), queries, width)?,
+            norm_2: self.norm(&format!("layers.{i}.post_attention_layernorm"))?,
+            up: vec![
+                self.linear(&format!("layers.{i}.mlp.gate_proj"), width, hidden)?,
+                self.linear(&format!("layers.{i}.mlp.up_proj"), width, hidden)?,
+            ],
+            down: self.linear(&format!("layers.{i}.mlp.down_proj"), hidden, width)?,
+        })
+    }
+}
+
+impl Model {
+    /// Builds the model from a file's tensor `names` and `weights`, all of which must belong to it.
+    pub(crate) fn new(config: Config, names: &[String], weights: &Tensors) -> Result<Model, String> {
+        let gpt2 = config.family == Family::Gpt2;
+        let mut finder = Finder { config: &config, names, weights, used: vec![false; names.len()] };
+        let size = config.vocabulary * config.width;
+        let embedding = finder.find(if gpt2 { "wte.weight" } else { "embed_tokens.weight" }, size)?;
+        let positions = if gpt2 { Some(finder.find("wpe.weight", config.positions * config.width)?) } else { None };
+        let layer = |i| if gpt2 { finder.gpt2_layer(i) } else { finder.llama_layer(i) };
+        let layers = (0..config.layers).map(layer).collect::<Result<_, _>>()?;
+        let norm = finder.norm(if gpt2 { "ln_f" } else { "norm" })?;
+        let head = if config.tied { embedding } else { finder.find("lm_head.weight", size)? };
+        if let Some(i) = finder.used.iter().position(|used| !used) {
+            return Err(format!("tensor {} does not belong to this model", names[i]));
+        }
+        Ok(Model {
+            embedding,
+            positions,
+            layers,
+            norm,
+            head: Linear { weight: head, bias: None, outputs: config.vocabulary, is_input_major: false, adapter: None },
+            attention: Attention {
+                heads: config.heads,
+                kv_heads: config.kv_heads,
+                head_dim: config.head_dim,
+                rope_theta: (!gpt2).then_some(config.rotary_base),
+            },
+            activation: if gpt2 { Activation::Gelu } else { Activation::SwiGlu },
+            config,
+        })
+    }
+
+    /// Returns the batch's mean loss and the gradients of all tensors.
+    pub(crate) fn gradients(&self, weights: &Tensors, batch: &[Sequence]) -> (f64, Tensors) {
+        let mut gradients: Tensors = weights.iter().map(|w| vec![0.0; w.len()]).collect();
+        let mut embedded = vec![0.0; weights[self.embedding].len()];
+        let counted = batch.iter().flat_map(|sequence| &sequence.targets).flatten().count();
+        let share = 1.0 / counted as f32;
+        let mut loss = 0.0;
+        for sequence in batch {
+            loss += self.add_sequence(weights, &mut gradients, &mut embedded, sequence, share);
+        }
+        // With a tied output layer, this sums its gradient and the embedding's. Otherwise the left side is zero.
+        add(&mut gradients[self.embedding], &embedded);
+        (loss / counted as f64, gradients)
+    }
+
+    /// Runs the forward and backward pass for one sequence. The embedding's gradient is kept separate from the output layer's until the end of the step.
+    fn add_sequence(
+        &self,
+        weights: &Tensors,
+        gradients: &mut Tensors,
+        embedded: &mut [f32],
+        sequence: &Sequence,
+        share: f32,
+    ) -> f64 {
+        let width = self.config.width;
+        let tokens = &sequence.inputs;
+        let mut x: Vec<f32> = Vec::with_capacity(tokens.len() * width);
+        for token in tokens {
+            x.extend_from_slice(&weights[self.embedding][token * width..][..width]);
+        }
+        if let Some(positions) = self.positions {
+            assert!(x.len() <= weights[positions].len(), "the sequence is longer than the model's positions");
+            add(&mut x, &weights[positions]);
+        }
+        let saved: Vec<SavedActivations> = self.layers.iter().map(|layer| self.layer_forward(layer, weights, &mut x)).collect();
+        let (head_input, norm) = self.norm.forward(weights, &x);
+        let mut logits = self.head.forward(weights, &head_input);
+
+        let mut loss = 0.0;
+        for (logits, target) in logits.chunks_exact_mut(self.config.vocabulary).zip(&sequence.targets) {
+            match target {
+                Some(target) => loss += f64::from(cross_entropy(logits, *target, share)),
+                None => logits.fill(0.0),
+            }
+        }
+
+        let g = self.head.backward(weights, gradients, &head_input, &logits);
+        let mut g = self.norm.backward(weights, gradients, &norm, &g);
+        for (layer, saved) in self.layers.iter().zip(&saved).rev() {
+            self.layer_backward(layer, weights, gradients, saved, &mut g);
+        }
+        for (token, g) in tokens.iter().zip(g.chunks_exact(width)) {
+            add(&mut embedded[token * width..][..width], g);
+        }
+        if let Some(positions) = self.positions {
+            add(&mut gradients[positions], &g);
+        }
+        loss
+    }
+
+    fn layer_forward(&self, layer: &Layer, weights: &Tensors, x: &mut [f32]) -> SavedActivations {
+        let rows = x.len() / self.config.width;
+        let (attention_input, norm_1) = layer.norm_1.forward(weights, x);
+        let mut qkv = forward_all(&layer.qkv, weights, &attention_input, rows);
+        self.attention.apply_rope(&mut qkv, false);
+        let (mixed, attention) = self.attention.forward(&qkv);
+        add(x, &layer.attention_output.forward(weights, &mixed));
+        let (mlp_input, norm_2) = layer.norm_2.forward(weights, x);
+        let pre_activation = forward_all(&layer.up, weights, &mlp_input, rows);
+        let active = self.activation.forward(&pre_activation, self.config.hidden);
+        add(x, &layer.down.forward(weights, &active));
+        SavedActivations { norm_1, attention_input, qkv, attention, mixed, norm_2, mlp_input, pre_activation, active }
+    }
+
+    /// Turns `g`, the gradient of the layer's output, into the gradient of its input.
+    fn layer_backward(&self, layer: &Layer, weights: &Tensors, gradients: &mut Tensors, saved: &SavedActivations, g: &mut [f32]) {
+        let d = layer.down.backward(weights, gradients, &saved.active, g);
+        let d = self.activation.backward(&saved.pre_activation, &d, self.config.hidden);
+        let d = backward_all(&layer.up, weights, gradients, &saved.mlp_input, &d);
+        add(g, &layer.norm_2.backward(weights, gradients, &saved.norm_2, &d));
+        let d = layer.attention_output.backward(weights, gradients, &saved.mixed, g);
+        let mut d = self.attention.backward(&saved.qkv, &saved.mixed, &saved.attention, &d);
+        self.attention.apply_rope(&mut d, true);
+        let d = backward_all(&layer.qkv, weights, gradients, &saved.attention_input, &d);
+        add(g, &layer.norm_1.backward(weights, gradients, &saved.norm_1, &d));
+    }
+}

@@ -1,0 +1,33 @@
+//! The audit checks that need to run the model.
+
+use super::{error::ProofError, transcript::Transcript};
+use crate::{condition::Condition, trajectory::Curves};
+use matrixai_training::segment::Segment;
+
+/// Runs checks with one training job's model and data. Every method also fails if an evidence file is missing or altered.
+pub trait Auditor {
+    /// Evaluates the conditions S0 and V1 to V6, and returns them with the curves that they are based on.
+    fn conditions(&self) -> Result<(Vec<Condition>, Curves), ProofError>;
+
+    /// Recomputes the first and last loss or accuracy, and checks the excerpts against the weights in the proof.
+    fn check_metrics(&mut self) -> Result<(), ProofError>;
+
+    /// Recomputes the segment at (round, virtual worker) from the chain's checkpoint. The first round starts from the initial weights that the spec determines.
+    fn segment(&mut self, coordinates: (u32, u32)) -> Result<Segment, ProofError>;
+
+    /// Recomputes the whole training job, and compares every delta, checkpoint and evaluation with the chain.
+    fn recompute(&mut self) -> Result<(), ProofError>;
+}
+
+/// Replays the challenged segments.
+///
+/// # Errors
+/// Reports the first segment whose delta or trace differs.
+pub fn replay(transcript: &Transcript, auditor: &mut dyn Auditor) -> Result<(), ProofError> {
+    transcript.replays.iter().try_for_each(|&(segment, trace_root)| {
+        let coordinates = transcript.round_and_worker(segment);
+        let replayed = auditor.segment(coordinates)?;
+        transcript.check_delta(coordinates, &replayed.delta_hash)?;
+        if replayed.trace_root == trace_root { Ok(()) } else { Err(ProofError::Trace(segment)) }
+    })
+}

@@ -1,0 +1,31 @@
+//! The reasons why a proof of training is invalid.
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ProofError {
+    #[error("the record of the training is malformed: {0}")]
+    Malformed(String),
+    #[error("the proof's file `{name}` cannot be used: {why}")]
+    Unusable { name: String, why: String },
+    #[error("the proof's file `{0}` does not have the hash that the ledger records")]
+    Altered(String),
+    #[error("the base model does not match the job's spec: {0}")]
+    BaseModel(String),
+    #[error("leaf {0} of the chain does not follow from its checkpoint")]
+    Leaf(usize),
+    #[error("the chain's root does not follow from its leaves")]
+    Root,
+    #[error("segments {found:?} were replayed, but the root, beacon and conditions select {drawn:?}")]
+    Challenge { found: Vec<u64>, drawn: Vec<u64> },
+    #[error("the initial weights are not those that the job's spec determines (S0)")]
+    Start,
+    #[error("the excerpt of checkpoint {0} is not part of its weights")]
+    Excerpt(u32),
+    #[error("checkpoint {0} does not have the loss or accuracy that is claimed")]
+    Metrics(u32),
+    #[error("a replay of segment {0} gives a different delta than the checkpoint chain records")]
+    Delta(u64),
+    #[error("a replay of segment {0} gives a different trace than the prover revealed")]
+    Trace(u64),
+    #[error("checkpoint {0} does not follow from its round's deltas")]
+    Checkpoint(u32),
+}
