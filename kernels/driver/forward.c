@@ -1,6 +1,6 @@
-/* What cust links instead of NVIDIA's driver library: every function that it refers to, passed on to the real one, which
- * is opened when the first of them is called. So the product needs no CUDA toolkit to be built and no driver to start,
- * and a machine without one has, as far as cust can see, a driver without devices.
+/* The library that cust links instead of NVIDIA's driver. It forwards every function that cust refers to to the real driver,
+ * which is loaded on the first call. The product therefore needs no CUDA toolkit to build and no driver to start, and on a
+ * machine without a driver, cust sees a driver without devices.
  *
  * All arguments of these functions are integers or pointers of at most 64 bits, none a struct. On the 64-bit ABIs that
  * NVIDIA has drivers for (System V on x86-64, AAPCS64) each of them takes one register or one stack slot of 8 bytes,

@@ -114,7 +114,7 @@ fn rows(bytes: &[u8]) -> Result<std::result::Result<DataFile, String>> {
 }
 
 fn records(path: &Path, bytes: Vec<u8>) -> std::result::Result<DataFile, String> {
-    let json = |text: &str| DataFile::of_json(text).map_err(|fault| fault.to_string());
+    let json = |text: &str| DataFile::of_json(text).map_err(|error| error.to_string());
     let start = &bytes[..bytes.len().min(HEADER_BYTES_MAX) & !1];
     let has_header = matrixai_tables::plain_text(start).is_ok_and(|start| datafile::is_table(&start));
     match without_gz_extension(path).extension().unwrap_or_default().to_string_lossy().to_lowercase().as_str() {
@@ -132,8 +132,8 @@ fn records(path: &Path, bytes: Vec<u8>) -> std::result::Result<DataFile, String>
     }
 }
 
-fn with_label_hint(fault: TextError) -> String {
-    format!("{fault}; to predict a column of a table, name it with --label")
+fn with_label_hint(error: TextError) -> String {
+    format!("{error}; to predict a column of a table, name it with --label")
 }
 
 fn decode_text(bytes: Vec<u8>) -> std::result::Result<String, String> {

@@ -132,6 +132,6 @@ impl Generator {
     }
 }
 
-fn usage_error(fault: TextError) -> CliError {
-    CliError::usage(fault.to_string())
+fn usage_error(error: TextError) -> CliError {
+    CliError::usage(error.to_string())
 }

@@ -131,7 +131,7 @@ pub(super) fn lora(options: &TrainWishes, family: Family, saved: Option<&Lora>) 
     lora.alpha_e12 = options.alpha.map_or(lora.alpha_e12, e12);
     if let Some(names) = &options.targets {
         lora.targets =
-            adapter::targets(family, names).map_err(|fault| CliError::usage(format!("--targets: {fault}")))?;
+            adapter::targets(family, names).map_err(|error| CliError::usage(format!("--targets: {error}")))?;
     }
     if saved.is_some_and(|saved| *saved != lora) {
         return Err(CliError::usage("--rank, --alpha or --targets differs from the saved adapter: omit these options"));

@@ -36,7 +36,7 @@ pub(super) fn load(spec: &LanguageSpec, files: &InitialWeightFiles, seed: &Hash,
     let adapter = files.adapter.as_ref().map(read).transpose()?;
     let threads = threads.map_or_else(|| std::thread::available_parallelism().map_or(1, usize::from), usize::from);
     Transformer::new(spec, &base.iter().map(Vec::as_slice).collect::<Vec<_>>(), adapter.as_deref(), seed, threads)
-        .map_err(|fault| CliError::usage(format!("the model's weights cannot be used: {fault}")))
+        .map_err(|error| CliError::usage(format!("the model's weights cannot be used: {error}")))
 }
 
 /// Loads a saved model and its adapter for generation or merging.

@@ -35,7 +35,7 @@ impl ModelMetadata {
             Some((Pretrained { base, decoder, .. }, lora)) => {
                 (ADAPTER_CONFIG, adapter::config_json(lora, decoder.family, &base.to_string(), base.revision()))
             }
-            None => (CONFIG, config::with_f32_dtype(&json).map_err(|fault| CliError::usage(format!("{CONFIG}: {fault}")))?),
+            None => (CONFIG, config::with_f32_dtype(&json).map_err(|error| CliError::usage(format!("{CONFIG}: {error}")))?),
         };
         texts.insert(name.to_owned(), json);
         Ok(Self(texts))

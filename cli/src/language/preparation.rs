@@ -122,7 +122,7 @@ pub(super) fn prepare_if(options: &TrainWishes, admit: &dyn Fn(&LanguageSpec) ->
 impl TokenizedCorpus {
     /// Tokenizes a corpus. The result has at least one example and no token id outside the vocabulary.
     fn of(corpus: &Corpus, model: Option<&Pretrained>, options: &TrainWishes, sequence: u32) -> Result<Self> {
-        let usage_error = |fault| corpus.usage_error(fault);
+        let usage_error = |error| corpus.usage_error(error);
         let mut texts = model.map(|model| model.texts.clone()).unwrap_or_default();
         let mut vocabulary = model.map(|model| model.decoder.vocabulary).or(options.vocabulary);
         let mut notes = Vec::new();

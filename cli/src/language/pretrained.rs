@@ -82,7 +82,7 @@ impl Pretrained {
     /// Builds the tokenizer. The date that its chat template sees is fixed now, so all examples of a training job use the same date.
     pub(super) fn tokenizer(&self) -> Result<ModelTokenizer> {
         let tokenizer =
-            ModelTokenizer::new(&self.texts).map_err(|fault| CliError::usage(format!("{}: {fault}", self.base)))?;
+            ModelTokenizer::new(&self.texts).map_err(|error| CliError::usage(format!("{}: {error}", self.base)))?;
         Ok(tokenizer.at_time(chrono::Local::now().naive_local()))
     }
 
@@ -105,7 +105,7 @@ fn saved_adapter(directory: &Path) -> Result<(ModelSource, AdapterConfig)> {
     let json = source
         .text(ADAPTER_CONFIG)?
         .ok_or_else(|| source.file_error(ADAPTER_CONFIG, "the file is missing, so this is not an adapter directory"))?;
-    let config = AdapterConfig::parse(&json).map_err(|fault| source.file_error(ADAPTER_CONFIG, fault))?;
+    let config = AdapterConfig::parse(&json).map_err(|error| source.file_error(ADAPTER_CONFIG, error))?;
     if !(1..=RANK_MAX).contains(&config.rank) {
         return Err(source.file_error(ADAPTER_CONFIG, format!("`r` is {}, and must be 1 to {RANK_MAX}", config.rank)));
     }

@@ -10,7 +10,7 @@ use crate::{
     result::evaluation::Evaluation,
 };
 use matrixai_hub::Hub;
-use matrixai_proof::audit::{EvidenceReader, Auditor, EvidenceFile, ProofError, LanguageAuditor, PerceptronAuditor, Transcript};
+use matrixai_proof::audit::{EvidenceReader, ProofAuditor, EvidenceFile, ProofError, LanguageAuditor, PerceptronAuditor, Transcript};
 use matrixai_protocol::{
     language::{HubModel, LanguageSpec, ModelFile},
     sha256,
@@ -32,7 +32,7 @@ pub(super) enum ProvenModel<'a> {
     /// A language model with its config and tokenizer files.
     WithMetadata(Box<LanguageAuditor<'a>>, ModelMetadata),
     /// A single weights file: an MLP, or a language model that was submitted without metadata.
-    WeightsOnly { auditor: Box<dyn Auditor + 'a>, name: &'static str, bytes: Vec<u8>, perceptron: Option<Perceptron> },
+    WeightsOnly { auditor: Box<dyn ProofAuditor + 'a>, name: &'static str, bytes: Vec<u8>, perceptron: Option<Perceptron> },
 }
 
 /// The facts about an MLP that are derived from its dataset.
@@ -94,7 +94,7 @@ impl<'a> ProvenModel<'a> {
         }
     }
 
-    pub(super) fn auditor(&mut self) -> &mut (dyn Auditor + 'a) {
+    pub(super) fn auditor(&mut self) -> &mut (dyn ProofAuditor + 'a) {
         match self {
             Self::WithMetadata(auditor, _) => auditor.as_mut(),
             Self::WeightsOnly { auditor, .. } => auditor.as_mut(),

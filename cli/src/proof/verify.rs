@@ -14,7 +14,7 @@ use crate::{
 use matrixai_proof::{
     Condition, ConditionKind,
     ConditionVerdict::{Failed, Holds, NotApplicable, TooFew},
-    audit::{self, Auditor, ProofError, Transcript},
+    audit::{self, ProofAuditor, ProofError, Transcript},
 };
 use matrixai_proto::v1;
 use serde_json::{Value, json};
@@ -117,7 +117,7 @@ impl Verification {
         Ok((job, transcript))
     }
 
-    fn check_conditions(&mut self, transcript: &Transcript, auditor: &dyn Auditor) -> Result<Vec<Condition>> {
+    fn check_conditions(&mut self, transcript: &Transcript, auditor: &dyn ProofAuditor) -> Result<Vec<Condition>> {
         let (conditions, _) = auditor.conditions()?;
         if conditions.iter().any(|condition| condition.kind == ConditionKind::Start && condition.failed()) {
             return Err(ProofError::Start.into());
@@ -138,7 +138,7 @@ impl Verification {
     }
 
     /// Runs the checks that execute the model.
-    fn check_training(&mut self, transcript: &Transcript, auditor: &mut dyn Auditor, depth: ReplayDepth) -> Result<()> {
+    fn check_training(&mut self, transcript: &Transcript, auditor: &mut dyn ProofAuditor, depth: ReplayDepth) -> Result<()> {
         let spec = &transcript.context.spec;
         auditor.check_metrics()?;
         match spec.language() {

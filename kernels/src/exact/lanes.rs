@@ -110,7 +110,7 @@ pub(super) trait Lanes:
 
     /// Loads fewer than 16 floats and fills the remaining lanes with +0.
     #[inline(always)]
-    fn load_few(from: &[f32]) -> Self {
+    fn load_partial(from: &[f32]) -> Self {
         let mut numbers = [0.0; LANES];
         numbers[..from.len()].copy_from_slice(from);
         Self::from_array(numbers)
@@ -118,7 +118,7 @@ pub(super) trait Lanes:
 
     /// Stores the first `to.len()` lanes, which are fewer than 16.
     #[inline(always)]
-    fn store_few(self, to: &mut [f32]) {
+    fn store_partial(self, to: &mut [f32]) {
         to.copy_from_slice(&self.to_array()[..to.len()]);
     }
 
@@ -195,7 +195,7 @@ impl Window {
         let numbers = &row[self.start..][..self.length];
         match numbers.first_chunk() {
             Some(all) => V::from_array(*all),
-            None => V::load_few(numbers),
+            None => V::load_partial(numbers),
         }
     }
 
@@ -204,7 +204,7 @@ impl Window {
         let numbers = &mut row[self.start..][..self.length];
         match numbers.first_chunk_mut() {
             Some(all) => *all = vector.to_array(),
-            None => vector.store_few(numbers),
+            None => vector.store_partial(numbers),
         }
     }
 

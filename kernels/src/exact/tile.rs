@@ -92,7 +92,7 @@ unsafe fn tiles<V: Lanes, const FUSED: bool, const ROWS: usize>(mut at: Cursor) 
         if at.columns > 0 {
             for (row, [sum]) in tile_sums::<V, FUSED, ROWS, 1>(&at).into_iter().enumerate() {
                 let out = std::slice::from_raw_parts_mut(offset_pointer(at.out, row, at.out_step), at.columns);
-                ((if at.adds { V::load_few(out) } else { V::splat(0.0) }) + sum).store_few(out);
+                ((if at.adds { V::load_partial(out) } else { V::splat(0.0) }) + sum).store_partial(out);
             }
         }
     }

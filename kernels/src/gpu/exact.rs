@@ -30,11 +30,11 @@ type CpuOperator = fn(InstructionSet, &[f32], [&mut [f32]; 4]);
 const OPERATORS: [(&str, &[f32], CpuOperator); 9] = [
     ("exact_norm", &[0.0, 1e-6], norm),
     ("exact_norm", &[1.0, 1e-5], norm),
-    ("exact_norm_back", &[0.0], norm_back),
-    ("exact_norm_back", &[1.0], norm_back),
+    ("exact_norm_back", &[0.0], norm_backward),
+    ("exact_norm_back", &[1.0], norm_backward),
     ("exact_gelu", &[], gelu),
     ("exact_swiglu", &[], swiglu),
-    ("exact_rotate", &[-1.0], rotate),
+    ("exact_rotate", &[-1.0], rope),
     ("exact_softmax", &[0.7], softmax),
     ("exact_adamw", &[0.01, 0.9, 0.999, 0.1, 0.001, 0.19, 0.002, 1e-8, 0.03, 0.7], adamw),
 ];
@@ -158,44 +158,44 @@ fn test_values(each: usize) -> Vec<f32> {
     (0..4 * each).map(number).collect()
 }
 
-fn norm(vectors: InstructionSet, constants: &[f32], [x, weight, unit, y]: [&mut [f32]; 4]) {
-    vectors.norm(x, weight, constants[0] != 0.0, constants[1], unit, y);
+fn norm(simd: InstructionSet, constants: &[f32], [x, weight, unit, y]: [&mut [f32]; 4]) {
+    simd.norm(x, weight, constants[0] != 0.0, constants[1], unit, y);
 }
 
-fn norm_back(vectors: InstructionSet, constants: &[f32], [g, weight, unit, factor]: [&mut [f32]; 4]) {
-    vectors.norm_backward(g, weight, constants[0] != 0.0, unit, factor[0]);
+fn norm_backward(simd: InstructionSet, constants: &[f32], [g, weight, unit, factor]: [&mut [f32]; 4]) {
+    simd.norm_backward(g, weight, constants[0] != 0.0, unit, factor[0]);
 }
 
-fn gelu(vectors: InstructionSet, _: &[f32], [x, _, g, y]: [&mut [f32]; 4]) {
-    vectors.gelu(x, y);
-    vectors.gelu_backward(x, g);
+fn gelu(simd: InstructionSet, _: &[f32], [x, _, g, y]: [&mut [f32]; 4]) {
+    simd.gelu(x, y);
+    simd.gelu_backward(x, g);
 }
 
-fn swiglu(vectors: InstructionSet, _: &[f32], [gate, up, g, y]: [&mut [f32]; 4]) {
+fn swiglu(simd: InstructionSet, _: &[f32], [gate, up, g, y]: [&mut [f32]; 4]) {
     with_concatenated(gate, up, g.len(), |both| {
-        vectors.swiglu(both, y);
-        vectors.swiglu_backward(both, g);
+        simd.swiglu(both, y);
+        simd.swiglu_backward(both, g);
     });
 }
 
-fn rotate(vectors: InstructionSet, constants: &[f32], [low, high, cosines, sines]: [&mut [f32]; 4]) {
-    with_concatenated(low, high, sines.len(), |head| vectors.rope(head, &[cosines, sines].concat(), constants[0]));
+fn rope(simd: InstructionSet, constants: &[f32], [low, high, cosines, sines]: [&mut [f32]; 4]) {
+    with_concatenated(low, high, sines.len(), |head| simd.rope(head, &[cosines, sines].concat(), constants[0]));
 }
 
-fn softmax(vectors: InstructionSet, constants: &[f32], [scores, slopes, g, out]: [&mut [f32]; 4]) {
+fn softmax(simd: InstructionSet, constants: &[f32], [scores, slopes, g, out]: [&mut [f32]; 4]) {
     let pitch = g.len().next_multiple_of(LANES as usize);
     with_concatenated(scores, slopes, pitch, |both| {
         let (scores, slopes) = both.split_at_mut(pitch);
-        vectors.softmax(scores, g.len(), constants[0]);
-        vectors.softmax_backward(slopes, g.len(), scores, vectors.dot(g, out), constants[0]);
+        simd.softmax(scores, g.len(), constants[0]);
+        simd.softmax_backward(slopes, g.len(), scores, simd.dot(g, out), constants[0]);
     });
 }
 
-fn adamw(vectors: InstructionSet, constants: &[f32], [weights, gradients, first, second]: [&mut [f32]; 4]) {
+fn adamw(simd: InstructionSet, constants: &[f32], [weights, gradients, first, second]: [&mut [f32]; 4]) {
     let [betas, rests, corrections] = [1, 3, 5].map(|i| [constants[i], constants[i + 1]]);
     let [rate, epsilon, decay, clip_factor] = [0, 7, 8, 9].map(|i| constants[i]);
     let step = AdamStep { rate, betas, rests, corrections, epsilon, decay, clip_factor };
-    vectors.adamw(&step, weights, gradients, first, second);
+    simd.adamw(&step, weights, gradients, first, second);
 }
 
 /// Concatenates two rows, each padded to `pitch` elements, runs `work` on the result and copies the changes back.

@@ -1,4 +1,4 @@
-//! Audits a finished training job. An [`Auditor`] for the kind of model checks the job's [`Transcript`], which is the ledger's record, against its evidence files. Any inconsistency is a [`ProofError`].
+//! Audits a finished training job. A [`ProofAuditor`] for the kind of model checks the job's [`Transcript`], which is the ledger's record, against its evidence files. Any inconsistency is a [`ProofError`].
 
 mod auditor;
 mod error;
@@ -6,7 +6,7 @@ mod language;
 mod perceptron;
 mod transcript;
 
-pub use auditor::{Auditor, replay};
+pub use auditor::{ProofAuditor, replay};
 pub use error::ProofError;
 pub use language::LanguageAuditor;
 pub use perceptron::PerceptronAuditor;

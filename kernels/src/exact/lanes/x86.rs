@@ -55,7 +55,7 @@ impl Lanes for Avx2 {
     }
 
     #[inline(always)]
-    fn load_few(from: &[f32]) -> Self {
+    fn load_partial(from: &[f32]) -> Self {
         let first = from.as_ptr();
         // SAFETY: AVX2 support was detected, and the mask excludes the lanes beyond the slice.
         unsafe {
@@ -68,7 +68,7 @@ impl Lanes for Avx2 {
     }
 
     #[inline(always)]
-    fn store_few(self, to: &mut [f32]) {
+    fn store_partial(self, to: &mut [f32]) {
         let first = to.as_mut_ptr();
         // SAFETY: AVX2 support was detected, and the mask excludes the lanes beyond the slice.
         unsafe {
@@ -181,13 +181,13 @@ impl Lanes for Avx512 {
     }
 
     #[inline(always)]
-    fn load_few(from: &[f32]) -> Self {
+    fn load_partial(from: &[f32]) -> Self {
         // SAFETY: AVX-512 support was detected, and the mask excludes the lanes beyond the slice.
         Self([unsafe { _mm512_maskz_loadu_ps((1 << from.len()) - 1, from.as_ptr()) }])
     }
 
     #[inline(always)]
-    fn store_few(self, to: &mut [f32]) {
+    fn store_partial(self, to: &mut [f32]) {
         // SAFETY: AVX-512 support was detected, and the mask excludes the lanes beyond the slice.
         unsafe { _mm512_mask_storeu_ps(to.as_mut_ptr(), (1 << to.len()) - 1, self.0[0]) }
     }

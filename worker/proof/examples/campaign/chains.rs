@@ -8,7 +8,7 @@ use matrixai_language::rounds::{
 };
 use matrixai_proof::{
     Condition,
-    audit::{self, Auditor as _, EvidenceFile, ProofError, LanguageAuditor, Transcript},
+    audit::{self, ProofAuditor as _, EvidenceFile, ProofError, LanguageAuditor, Transcript},
 };
 use matrixai_protocol::{Hash, sha256};
 use matrixai_training::verify::{Chain, Checkpoint};

@@ -5,7 +5,7 @@ use crate::{condition::Condition, trajectory::Curves};
 use matrixai_training::segment::Segment;
 
 /// Runs checks with one training job's model and data. Every method also fails if an evidence file is missing or altered.
-pub trait Auditor {
+pub trait ProofAuditor {
     /// Evaluates the conditions S0 and V1 to V6, and returns them with the curves that they are based on.
     fn conditions(&self) -> Result<(Vec<Condition>, Curves), ProofError>;
 
@@ -23,7 +23,7 @@ pub trait Auditor {
 ///
 /// # Errors
 /// Reports the first segment whose delta or trace differs.
-pub fn replay(transcript: &Transcript, auditor: &mut dyn Auditor) -> Result<(), ProofError> {
+pub fn replay(transcript: &Transcript, auditor: &mut dyn ProofAuditor) -> Result<(), ProofError> {
     transcript.replays.iter().try_for_each(|&(segment, trace_root)| {
         let coordinates = transcript.round_and_worker(segment);
         let replayed = auditor.segment(coordinates)?;

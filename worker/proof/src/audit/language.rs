@@ -1,7 +1,7 @@
 //! The auditor for language model training jobs.
 
 use super::{
-    auditor::Auditor,
+    auditor::ProofAuditor,
     error::ProofError,
     transcript::{EvidenceReader, Transcript},
 };
@@ -89,7 +89,7 @@ impl<'a> LanguageAuditor<'a> {
     }
 }
 
-impl Auditor for LanguageAuditor<'_> {
+impl ProofAuditor for LanguageAuditor<'_> {
     fn conditions(&self) -> Result<(Vec<Condition>, Curves), ProofError> {
         let checkpoints = excerpts(self.transcript, self.evidence, &self.training_run())?;
         let mut conditions = vec![Condition::start(&self.first.hash(), &self.transcript.checkpoints[0].weights)];

@@ -1,7 +1,7 @@
 //! The auditor for MLP training jobs.
 
 use super::{
-    auditor::Auditor,
+    auditor::ProofAuditor,
     error::ProofError,
     transcript::{EvidenceReader, Transcript},
 };
@@ -43,7 +43,7 @@ impl<'a> PerceptronAuditor<'a> {
     }
 }
 
-impl Auditor for PerceptronAuditor<'_> {
+impl ProofAuditor for PerceptronAuditor<'_> {
     fn conditions(&self) -> Result<(Vec<Condition>, Curves), ProofError> {
         let Transcript { context, checkpoints, .. } = self.transcript;
         let read = self.rounds_read().into_iter().map(|round| self.transcript.read_weights(round, self.evidence));

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     ConditionVerdict::{Holds, NotApplicable, TooFew},
-    audit::{self, Auditor as _, EvidenceFile, ProofError, LanguageAuditor, Transcript},
+    audit::{self, ProofAuditor as _, EvidenceFile, ProofError, LanguageAuditor, Transcript},
 };
 use matrixai_protocol::language::{RateDecay, E12};
 
