@@ -19,7 +19,7 @@ struct AgentActor {
     shell: Shell,
     clock: Arc<Clock>,
     /// The assignment keys to announce in the next session's hello message.
-    holding: watch::Sender<Vec<String>>,
+    held_keys: watch::Sender<Vec<String>>,
 }
 
 /// An actor message that carries an event to the agent.
@@ -36,14 +36,14 @@ struct Stop;
 #[derive(Debug)]
 pub(crate) struct Handle {
     pub(crate) mailbox: Mailbox,
-    pub(crate) holding: watch::Receiver<Vec<String>>,
+    pub(crate) held_keys: watch::Receiver<Vec<String>>,
     address: Addr<AgentActor>,
 }
 
 impl Handle {
     /// Starts the actor in the current actix system. `shell` builds the shell from the mailbox that it reports to.
     pub(crate) fn start(agent: Agent, clock: Arc<Clock>, shell: impl FnOnce(Mailbox) -> Shell) -> Self {
-        let (sender, holding) = watch::channel(agent.held_keys());
+        let (sender, held_keys) = watch::channel(agent.held_keys());
         let mut mailbox = None;
         let address = AgentActor::create(|context| {
             context.set_mailbox_capacity(MAILBOX_MAX);
@@ -60,9 +60,9 @@ impl Handle {
                 })
             });
             mailbox = Some(sender_mailbox.clone());
-            AgentActor { agent, shell: shell(sender_mailbox), clock, holding: sender }
+            AgentActor { agent, shell: shell(sender_mailbox), clock, held_keys: sender }
         });
-        Self { mailbox: mailbox.expect("`create` has called its closure"), holding, address }
+        Self { mailbox: mailbox.expect("`create` has called its closure"), held_keys, address }
     }
 
     /// Stops all running tasks and the actor.
@@ -108,9 +108,9 @@ impl AgentActor {
             return;
         }
         let held = self.agent.held_keys();
-        self.holding.send_if_modified(|holding| {
-            let changed = *holding != held;
-            *holding = held;
+        self.held_keys.send_if_modified(|held_keys| {
+            let changed = *held_keys != held;
+            *held_keys = held;
             changed
         });
     }

@@ -498,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shipped_settings_need_only_a_folder_and_an_address() {
+    fn the_default_settings_need_only_a_directory_and_an_address() {
         let config = Config::local(Path::new("/a"), &["127.0.0.1:1".to_owned()]).unwrap();
         assert_eq!((config.cpu_limit, config.artifacts.uploads_max), (0.0, 4));
     }

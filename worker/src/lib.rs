@@ -361,7 +361,7 @@ async fn run_worker(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>
             clock: Arc::clone(&clock),
             outlet: outlet.clone(),
             mailbox: handle.mailbox.clone(),
-            held_keys: handle.holding.clone(),
+            held_keys: handle.held_keys.clone(),
             enrolment: &mut enrolment,
             live_output: env.workspace.live_output(),
             containers: Arc::clone(&env.containers),
@@ -393,7 +393,7 @@ async fn run_worker(config: Config, ready: impl FnOnce(&Ready) -> io::Result<()>
             }
             let grace_period = GracePeriod::for_status(*status.borrow());
             if !grace_period.is_zero() {
-                let draining_report = declaration.for_status(WorkerStatus::Draining("it leaves"));
+                let draining_report = declaration.for_status(WorkerStatus::Draining("the worker is shutting down"));
                 handle.mailbox.send(agent::Event::Declared { report: draining_report }).await;
                 grace_period
                     .drain(&handle.mailbox, &env.leases, &drained, availability::wait_for_status(&mut status, WorkerStatus::is_immediate_pause))

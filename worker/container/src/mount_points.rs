@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn links_in_parent_folders_are_resolved_within_the_root() {
+    fn symlinks_in_parent_directories_are_resolved_within_the_rootfs() {
         assert_eq!(prepared(&[("lib", "usr/lib")], "/lib/libcuda.so").unwrap(), "/usr/lib/libcuda.so");
         assert_eq!(prepared(&[("var/run", "/run")], "/var/run/gpu/socket").unwrap(), "/run/gpu/socket");
         assert_eq!(prepared(&[("etc", "../outside")], "/etc/hosts").unwrap(), "/outside/hosts");
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn no_link_leads_into_the_folders_of_the_runtime() {
+    fn no_symlink_leads_into_a_runtime_directory() {
         for target in ["/dev", "dev/pts", "/proc/self/root", "x/../sys", "/.matrixai/home", "/dev/../tmp"] {
             assert!(prepared(&[("etc", target)], "/etc/hosts").unwrap_err().contains("reserved"), "{target}");
         }
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_root_in_which_a_layer_supplies_a_folder_of_the_runtime_is_refused() {
+    fn a_layer_that_supplies_a_runtime_directory_is_refused() {
         for link in [("dev", "OUTSIDE"), ("dev/console", "OUTSIDE/file"), ("proc", "/"), ("sys/fs", "/")] {
             assert!(prepared(&[link], "/etc/hosts").unwrap_err().contains("a layer of the image supplies"), "{link:?}");
         }

@@ -122,14 +122,14 @@ impl<'a> OutputCollector<'a> {
         let found = fs::symlink_metadata(&path)?;
         if !found.is_file() {
             let (kind, description) = if found.is_dir() {
-                (OutputFile::FOLDER, "it is an empty folder".to_owned())
+                (OutputFile::FOLDER, "it is an empty directory".to_owned())
             } else if !found.is_symlink() {
                 (OutputFile::SKIPPED, "it is a socket, a pipe or a device".to_owned())
             } else if let Some(target) = portable_target(&fs::canonicalize(self.dir.root())?, &file.path)? {
                 file.target = target;
                 (OutputFile::LINK, format!("it is a link to {}", file.target))
             } else {
-                (OutputFile::SKIPPED, "it is a link that leads out of the working folder".to_owned())
+                (OutputFile::SKIPPED, "it is a link that leads out of the working directory".to_owned())
             };
             (file.kind, file.problem) = (kind.to_owned(), description);
             return Ok(());
@@ -179,7 +179,7 @@ mod tests {
         let problems: Vec<&str> = outputs[1..].iter().map(|file| file.problem.as_str()).collect();
         assert_eq!(
             problems[..2],
-            ["the task created no file at this path", "it is a link that leads out of the working folder"]
+            ["the task created no file at this path", "it is a link that leads out of the working directory"]
         );
         assert!(outputs[1..].iter().all(OutputFile::is_missing));
         // Opening a FIFO without a writer does not block.

@@ -295,7 +295,7 @@ impl Workspace {
             (*idle, others) = std::mem::take(&mut *idle)
                 .into_iter()
                 .partition(|idle| idle.owner == array.owner && !idle.launcher.hides_too_much());
-            let fits = idle.iter().rposition(|idle| idle.launcher.is_of(prepared.container.as_ref(), gpus));
+            let fits = idle.iter().rposition(|idle| idle.launcher.matches(prepared.container.as_ref(), gpus));
             fits.map(|at| idle.remove(at))
         };
         drop(others);

@@ -117,7 +117,7 @@ fn a_checkpoint_is_restored_exactly() {
         fs::write(checkpoint_dir.join(path), bytes).unwrap();
     }
     fs::set_permissions(checkpoint_dir.join("run"), Permissions::from_mode(0o755)).unwrap();
-    let (links, _folder, listing, parts) = split(task.path());
+    let (links, _links_dir, listing, parts) = split(task.path());
     // The hard links keep the files even if the program replaces or removes them.
     fs::remove_dir_all(&checkpoint_dir).unwrap();
 
@@ -146,7 +146,7 @@ fn files_that_are_written_in_place_are_noticed() {
     let (task, _) = task();
     let weights = task.path().join("a/kept/weights");
     fs::write(&weights, noise(1 << 20)).unwrap();
-    let (files, _folder, _, parts) = split(task.path());
+    let (files, _links_dir, _, parts) = split(task.path());
     fs::write(&weights, vec![7; 1 << 20]).unwrap();
     assert_eq!(files.read(&parts[0], ORIGIN).unwrap_err().kind(), ErrorKind::UnexpectedEof);
     fs::write(&weights, "short").unwrap();
