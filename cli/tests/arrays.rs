@@ -400,7 +400,7 @@ fn tasks_get_their_resources_and_return_output_files() {
     let lacks = cluster.run(&["job", "list"])[0]["job"].as_str().unwrap().to_owned();
     let task = cluster.run(&["job", "tasks", &lacks])[0].clone();
     assert_eq!((&task["end"], &task["attempt"]), (&"incomplete".into(), &2.into()), "{task}");
-    assert_eq!(task["files"][0]["problem"], "it is a link that leads out of the working folder", "{task}");
+    assert_eq!(task["files"][0]["problem"], "it is a link that leads out of the working directory", "{task}");
 
     // The worker lets tasks use GPUs 0 and 3.
     let sees = |gpus: &str| {
