@@ -297,7 +297,7 @@ impl Run {
 
 #[cfg(test)]
 mod tests {
-    #![set_memory_limit(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]

@@ -168,7 +168,7 @@ fn owner(port: u16, to_port: u16, pids: &[u32]) -> Option<NodeIndex> {
 
 #[cfg(test)]
 mod tests {
-    #![set_memory_limit(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used)]
     use super::*;
     use std::time::Duration;
 

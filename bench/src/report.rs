@@ -1,5 +1,5 @@
 //! Benchmark output. Progress notes go to standard error, and the result is a JSON object on the last line of standard output.
-#![set_memory_limit(clippy::print_stdout, clippy::print_stderr)]
+#![allow(clippy::print_stdout, clippy::print_stderr)]
 
 use serde_json::Value;
 use std::process::ExitCode;

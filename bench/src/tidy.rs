@@ -1,5 +1,5 @@
 //! Tests that enforce the repository's own rules on dependencies, licences, source files and links in the documentation.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 mod circles;
 

@@ -1,4 +1,4 @@
-//! The command line: every verb a person types.
+//! The command-line definition. The doc comments in this module and its submodules are the `--help` texts.
 
 mod account;
 mod admin;
@@ -17,216 +17,223 @@ mod table;
 mod train;
 mod train_market;
 
-pub(crate) use account::{AccountVerb, StatementArgs};
-pub(crate) use admin::{AdminVerb, DeedArgs, LimitsArgs};
-pub(crate) use block::{AuditBlockArgs, AuditorArgs, BlockPolicyArgs, BlockVerb, VerifyArgs};
-pub(crate) use cluster::{ClusterVerb, EconomyArgs, InitArgs, SnapshotVerb};
-pub(crate) use drill::{Device, DrillVerb};
-pub(crate) use job::{AppendArgs, FetchArgs, ForegroundArgs, JobVerb, LogsArgs, OutputArgs, RunArgs};
-pub(crate) use machine::{MachineVerb, RevokeArgs};
-pub(crate) use market::{ListArgs, MarketVerb, OfferVerb, OrderArgs, OrderVerb};
-pub(crate) use power::{PowerPolicyArgs, PowerVerb};
+pub(crate) use account::{AccountCommand, StatementArgs};
+pub(crate) use admin::{AdminCommand, MoneyActionArgs, LimitsArgs};
+pub(crate) use block::{AuditBlockArgs, AuditorArgs, BlockPolicyArgs, BlockCommand, VerifyArgs};
+pub(crate) use cluster::{ClusterCommand, EconomyArgs, InitArgs, SnapshotCommand};
+pub(crate) use drill::{Device, DrillCommand};
+pub(crate) use job::{AppendArgs, FetchArgs, ForegroundArgs, JobCommand, LogsArgs, OutputArgs, RunArgs};
+pub(crate) use machine::{MachineCommand, RevokeArgs};
+pub(crate) use market::{ListArgs, MarketCommand, OfferCommand, OrderArgs, OrderCommand};
+pub(crate) use power::{PowerPolicyArgs, PowerCommand};
 pub(crate) use predict::PredictArgs;
-pub(crate) use proof::ProofVerb;
+pub(crate) use proof::ProofCommand;
 pub(crate) use shape::{read, wants_json};
 pub(crate) use share::ShareArgs;
 pub(crate) use table::TableArgs;
-pub(crate) use train::{EXAMPLE_DATA, GenerateArgs, Method, Schedule, TrainArgs, TrainWishes};
-pub(crate) use train_market::MarketWishes;
+pub(crate) use train::{EXAMPLE_DATA, GenerateArgs, Method, Schedule, TrainArgs, TrainOptions};
+pub(crate) use train_market::MarketOptions;
 
 use crate::{duration::days, output::Format};
 use clap::{Args, Parser, Subcommand};
 use std::path::PathBuf;
 
-/// Under what the options of every verb stand, behind its own.
-const EVERYWHERE: &str = "Options of every command";
+/// The help heading of the global options, which are listed after a subcommand's own options.
+const GLOBAL_HEADING: &str = "Options of every command";
 
 /// A decentralised computing market and job scheduler.
 #[derive(Debug, Parser)]
 #[command(name = "matrixai", version, about, max_term_width = 100)]
 pub(crate) struct Cli {
-    /// Coordinators to talk to, host:port separated by commas.
-    #[arg(long, global = true, help_heading = EVERYWHERE, env = "MATRIXAI_CLUSTER", value_delimiter = ',', default_value = "127.0.0.1:7600")]
+    /// Addresses of the coordinators to connect to, as comma-separated host:port pairs.
+    #[arg(long, global = true, help_heading = GLOBAL_HEADING, env = "MATRIXAI_CLUSTER", value_delimiter = ',', default_value = "127.0.0.1:7600")]
     pub(crate) cluster: Vec<String>,
-    /// Key file of the account that signs.
-    #[arg(long, global = true, help_heading = EVERYWHERE, env = "MATRIXAI_KEY", default_value = "account.key")]
+    /// Key file of the account that signs commands.
+    #[arg(long, global = true, help_heading = GLOBAL_HEADING, env = "MATRIXAI_KEY", default_value = "account.key")]
     pub(crate) key: PathBuf,
-    /// Whether the verb asks a cluster and none was named, and whether no key was.
+    /// Whether the subcommand needs a cluster but `--cluster` was not given, and whether `--key` was not given either. If so, a local cluster started by `up` may supply them.
     #[arg(skip)]
     pub(crate) unnamed: (bool, bool),
-    /// How new what is read has to be: linearizable (everything acknowledged so far), bounded:MS (everything acknowledged so
-    /// many milliseconds ago), or stale (whatever the coordinator that is asked has).
-    #[arg(long, global = true, help_heading = EVERYWHERE, default_value = "linearizable", hide_short_help = true)]
+    /// Read consistency: linearizable (sees every acknowledged write), bounded:MS (sees every write acknowledged at least MS milliseconds ago, e.g. bounded:500), or stale (whatever state the contacted coordinator has).
+    #[arg(long, global = true, help_heading = GLOBAL_HEADING, default_value = "linearizable", hide_short_help = true)]
     pub(crate) read: String,
-    /// The cluster's CA (PEM): connections are TLS. Without it they are plaintext, and stay on this machine.
-    #[arg(long, global = true, help_heading = EVERYWHERE, env = "MATRIXAI_TLS_CA", value_name = "FILE")]
+    /// CA certificate (PEM) of the cluster, which enables TLS. Without it, connections are plaintext and limited to this machine.
+    #[arg(long, global = true, help_heading = GLOBAL_HEADING, env = "MATRIXAI_TLS_CA", value_name = "FILE")]
     pub(crate) tls_ca: Option<PathBuf>,
-    /// Add to this file a coordinator's signature on what became of each command. `auditor` holds them against the log.
-    #[arg(long, global = true, help_heading = EVERYWHERE, env = "MATRIXAI_ACKNOWLEDGEMENTS", value_name = "FILE", hide_short_help = true)]
+    /// Append a coordinator's signed acknowledgement of each command's outcome to this file. `auditor` checks these acknowledgements against the log.
+    #[arg(long, global = true, help_heading = GLOBAL_HEADING, env = "MATRIXAI_ACKNOWLEDGEMENTS", value_name = "FILE", hide_short_help = true)]
     pub(crate) acknowledgements: Option<PathBuf>,
-    /// How results are printed; `json` prints one object on the last line.
-    #[arg(long, global = true, help_heading = EVERYWHERE, value_enum, default_value = "table")]
+    /// Output format; `json` prints one JSON object on the last line.
+    #[arg(long, global = true, help_heading = GLOBAL_HEADING, value_enum, default_value = "table")]
     pub(crate) output: Format,
-    /// Print all columns of tables whole, however narrow the terminal is.
-    #[arg(long, global = true, help_heading = EVERYWHERE)]
+    /// Print every table column in full, even if the terminal is too narrow.
+    #[arg(long, global = true, help_heading = GLOBAL_HEADING)]
     pub(crate) wide: bool,
     #[command(subcommand)]
-    pub(crate) verb: Verb,
+    pub(crate) verb: Subcommands,
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Verb {
-    /// Start a whole cluster on this machine and train a model on it.
+pub(crate) enum Subcommands {
+    /// Start a complete local cluster and train a demo model on it.
     Up(UpArgs),
-    /// Train a language model on your texts or chats, or learn a column of a table.
+    /// Train or fine-tune a language model, or train a model on a table.
     Train(Box<TrainArgs>),
-    /// Let a language model answer or continue a prompt, on this machine.
+    /// Generate text from a prompt with a language model, on this machine.
     Generate(GenerateArgs),
-    /// Run a program on whatever machine takes it, as if it ran here: it writes to this terminal, and gives its status.
+    /// Run a program on the cluster, stream its output and exit with its status.
     Run(Box<ForegroundArgs>),
-    /// Your jobs that run or wait.
+    /// List your running and waiting jobs.
     Ps {
-        /// Also those that are over.
+        /// Include finished jobs.
         #[arg(short, long)]
         all: bool,
     },
-    /// Where a job runs, and what it waits for.
+    /// Show where a job runs and what it is waiting for.
     Show {
-        /// The job: its id, the first digits of that, or its name.
+        /// Job id, a unique prefix of the id, or the job's name.
         job: String,
     },
-    /// What a job's tasks wrote, also while they run.
+    /// Print the output of a job's tasks, including running ones.
     Logs(LogsArgs),
-    /// End jobs.
+    /// Cancel jobs.
     Stop {
-        /// The jobs: their ids, the first digits of those, or their names.
+        /// Job ids, unique prefixes of the ids, or job names.
         #[arg(required = true, value_name = "JOB")]
         jobs: Vec<String>,
     },
-    /// Write the files that a job has kept (`run --keep`) to a folder.
+    /// Download a job's output files (`run --keep`) to a directory.
     Fetch(FetchArgs),
-    /// Share this computer: install a worker that starts with it, and needs no key of yours.
+    /// Share this computer: install a worker that starts automatically.
+    ///
+    /// The worker does not need your account's key.
     Share(ShareArgs),
     /// Run a coordinator.
     Coordinator(CoordinatorArgs),
-    /// Run a worker, change the limit of a running one, or pause it.
+    /// Run a worker, or pause, resume or limit a running one.
     Worker(WorkerArgs),
-    /// Found a cluster, see its health, change its members.
+    /// Bootstrap a cluster, check its health and change its members.
     #[command(subcommand)]
-    Cluster(ClusterVerb),
-    /// Change what the network's admins decide, and approve what others propose.
+    Cluster(ClusterCommand),
+    /// Propose and approve changes to network settings (administrators).
     #[command(subcommand)]
-    Admin(AdminVerb),
-    /// Make, show and use an account.
+    Admin(AdminCommand),
+    /// Create an account, show its balance and transfer money.
     #[command(subcommand)]
-    Account(AccountVerb),
-    /// Draw test money.
+    Account(AccountCommand),
+    /// Get free test money (test networks only).
     Faucet {
-        /// MAI to draw.
+        /// Amount to request, in MAI (the network's currency).
         #[arg(default_value = "100")]
         amount: String,
     },
-    /// See your machines, and let them rest.
+    /// List, enrol, drain and lend your machines.
     #[command(subcommand, visible_alias = "node")]
-    Machine(MachineVerb),
+    Machine(MachineCommand),
     /// Offer a machine for rent.
     #[command(subcommand)]
-    Offer(OfferVerb),
-    /// Order machines, and see what is ordered and rented.
+    Offer(OfferCommand),
+    /// Order machines for rent, and manage your orders and rentals.
     #[command(subcommand)]
-    Order(OrderVerb),
-    /// See machines, offers and trades.
+    Order(OrderCommand),
+    /// Browse available machines, offers and past trades.
     #[command(subcommand)]
-    Market(MarketVerb),
-    /// Who contributes how much computing power.
+    Market(MarketCommand),
+    /// Show the computing power that machines and accounts contribute.
     #[command(subcommand)]
-    Power(PowerVerb),
+    Power(PowerCommand),
     /// Submit and follow jobs.
     #[command(subcommand)]
-    Job(JobVerb),
-    /// Say with a trained model what the label of each row of a table is.
+    Job(JobCommand),
+    /// Predict a label for each row of a table with a trained model.
     Predict(PredictArgs),
-    /// Fetch the proof of a training, show it, and verify it offline.
+    /// Download, inspect and verify a proof of training.
     #[command(subcommand)]
-    Proof(ProofVerb),
-    /// Check that a block holds a training's receipt. Needs no cluster.
+    Proof(ProofCommand),
+    /// Verify a training job's receipt or an auditor's proof, offline.
+    ///
+    /// For a receipt, this checks that a signed block contains it. For a proof written by `auditor`, this checks the evidence that coordinators misbehaved. No cluster is needed.
     Verify(VerifyArgs),
-    /// Blocks, who wrote them, and what machines earn by them.
+    /// Inspect the log's blocks, their writers and block rewards.
     #[command(subcommand)]
-    Block(BlockVerb),
-    /// Store and fetch files by SHA-256.
+    Block(BlockCommand),
+    /// Upload and download files, addressed by their SHA-256.
     #[command(subcommand)]
-    Artifact(ArtifactVerb),
-    /// Publish drilling and see its verdicts.
+    Artifact(ArtifactCommand),
+    /// Publish drilling (verified benchmarking) and see its verdicts.
     #[command(subcommand)]
-    Drill(DrillVerb),
-    /// Rent, share and start jobs in your browser, with your own key file.
+    Drill(DrillCommand),
+    /// Open a local web interface to rent, share and run jobs with your key.
     Open {
-        /// Only print the address of the pages.
+        /// Print the address instead of opening a browser.
         #[arg(long)]
         no_browser: bool,
-        /// The port on 127.0.0.1; any free one if absent.
+        /// Port to listen on at 127.0.0.1; by default any free port.
         #[arg(long, default_value_t = 0, hide_default_value = true)]
         port: u16,
     },
     /// Watch machines, jobs and events in the terminal.
     Top {
-        /// Print one page and end.
+        /// Print one screen and exit.
         #[arg(long)]
         once: bool,
     },
-    /// Check the whole log on this machine, or export what an auditor needs.
+    /// Replay and check the whole log locally, or export it for an audit.
     Audit(AuditArgs),
-    /// Follow the log without a vote, and prove it if coordinators change, drop or double an entry.
+    /// Monitor the log and write proofs of coordinator misbehaviour.
+    ///
+    /// The auditor follows the replicated log without voting. It writes a proof if coordinators alter, drop or duplicate an entry; `verify` checks that proof.
     Auditor(AuditorArgs),
-    /// Make a certificate authority and certificates for coordinators.
+    /// Create a certificate authority and TLS certificates for coordinators.
     #[command(subcommand)]
-    Certs(CertsVerb),
-    /// Ask what became of a command that got no answer. It is done once at most, however often it is sent.
+    Certs(CertsCommand),
+    /// Resend a command that got no reply, and print its outcome.
+    ///
+    /// Resending is safe: a command is executed at most once, however often it is sent.
     Resend {
-        /// The signed envelope that was printed (hex).
+        /// The signed command (envelope) that the failed invocation printed, in hex.
         envelope: String,
     },
     /// Print a shell's completion script.
     Completion {
-        /// Which shell.
+        /// Shell to generate the script for.
         shell: clap_complete::Shell,
     },
-    /// What to do next here: what `matrixai` alone says on a terminal.
+    /// Suggest what to do next. Running `matrixai` without arguments on a terminal does the same.
     #[command(hide = true)]
     Next,
-    /// Write the pages for `man` into a folder, as packages do.
+    /// Write the man pages to a directory, for packaging.
     #[command(hide = true)]
     Manual {
-        /// The folder; it is made if there is none.
+        /// Destination directory, created if it does not exist.
         folder: PathBuf,
     },
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct UpArgs {
-    /// Cores of each worker, also parts of one; at least three [default: 1,0.5,0.25; for a language model 1,1,1].
+    /// CPU cores of each worker, comma-separated; fractions are allowed and at least three workers are needed [default: 1,0.5,0.25; for a language model 1,1,1].
     #[arg(long, value_delimiter = ',')]
     pub(crate) workers: Option<Vec<f64>>,
-    /// Keep the cluster in this folder; another `up` on it goes on with its ledger.
+    /// Store the cluster's data in this directory. Running `up` on it again continues with the same ledger.
     #[arg(long)]
     pub(crate) data: Option<PathBuf>,
-    /// Train on this table (CSV, Parquet, .xlsx, .xls or .ods) instead of the digits.
+    /// Train on this table (CSV, Parquet, .xlsx, .xls or .ods) instead of the bundled handwritten digits.
     #[arg(long)]
     pub(crate) csv: Option<PathBuf>,
-    /// The column of --csv that is learnt, by its name or its number; of integers without names it is the last.
+    /// Name or number of the --csv column to predict. For a headerless table of integers, the default is the last column.
     #[arg(long, value_name = "COLUMN", requires = "csv")]
     pub(crate) label: Option<String>,
-    /// Run this job file instead of the shipped one.
+    /// Run this job file instead of the bundled one.
     #[arg(long, conflicts_with = "csv")]
     pub(crate) job: Option<PathBuf>,
-    /// Seed of the training.
+    /// Random seed of the training job.
     #[arg(long)]
     pub(crate) seed: Option<u64>,
-    /// Rounds of the training, instead of the job file's.
+    /// Number of training rounds; overrides the job file.
     #[arg(long)]
     pub(crate) rounds: Option<u32>,
-    /// End after the receipt; status 0 only when all of it held.
+    /// Exit after printing the receipt, with status 0 only if every check passed.
     #[arg(long)]
     pub(crate) exit: bool,
 }
@@ -235,45 +242,43 @@ pub(crate) struct UpArgs {
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct CoordinatorArgs {
     #[command(subcommand)]
-    pub(crate) verb: Option<CoordinatorVerb>,
-    /// Configuration file (TOML); flags override it.
+    pub(crate) verb: Option<CoordinatorCommand>,
+    /// Configuration file (TOML). Command-line options override its settings.
     #[arg(long)]
     pub(crate) config: Option<PathBuf>,
-    /// Folder of this coordinator.
+    /// Data directory of this coordinator.
     #[arg(long)]
     pub(crate) data: Option<PathBuf>,
-    /// Address of the gRPC server, host:port; port 0 picks one and keeps it.
+    /// Listen address of the gRPC server, as host:port. Port 0 picks a free port and reuses it after restarts.
     #[arg(long)]
     pub(crate) grpc: Option<String>,
-    /// Address of the web server.
+    /// Listen address of the web server, as host:port.
     #[arg(long)]
     pub(crate) web: Option<String>,
-    /// Coordinators of the cluster to join, host:port separated by commas: fetches its genesis from one of them and
-    /// waits until the admins add this coordinator. Needed at the first start only.
+    /// Join an existing cluster through these coordinators (comma-separated host:port). The new coordinator fetches the genesis from one of them and waits until the administrators add it. Needed only at the first start.
     #[arg(long, value_delimiter = ',')]
     pub(crate) join: Vec<String>,
-    /// Coordinators that say at the start who the members are now, host:port separated by commas: for one that was away
-    /// while those that it knows were replaced, and listens to nobody.
+    /// Fetch the current member list from these coordinators at startup (comma-separated host:port). Use this when all members that this coordinator knows were replaced while it was offline, so that it rejects the current ones.
     #[arg(long, value_delimiter = ',')]
     pub(crate) introduce: Vec<String>,
-    /// This coordinator's certificate (PEM).
+    /// TLS certificate of this coordinator (PEM).
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     pub(crate) tls_cert: Option<PathBuf>,
-    /// Its private key (PEM).
+    /// Private key of the TLS certificate (PEM).
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     pub(crate) tls_key: Option<PathBuf>,
-    /// End when standard input closes.
+    /// Exit when standard input closes.
     #[arg(long, hide = true)]
     pub(crate) exit_with_parent: bool,
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum CoordinatorVerb {
-    /// Print every setting with its default, as a configuration file has it.
+pub(crate) enum CoordinatorCommand {
+    /// Print every setting with its default value, in configuration file format.
     Settings,
-    /// Print the node key of a folder, made now if there is none: what its certificate names.
+    /// Print the coordinator's node key, creating it if needed. `certs node` takes this key.
     Key {
-        /// The coordinator's folder.
+        /// Data directory of the coordinator.
         #[arg(long)]
         data: PathBuf,
     },
@@ -283,110 +288,112 @@ pub(crate) enum CoordinatorVerb {
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct WorkerArgs {
     #[command(subcommand)]
-    pub(crate) verb: Option<WorkerVerb>,
-    /// Coordinators to join, host:port separated by commas.
+    pub(crate) verb: Option<WorkerCommand>,
+    /// Addresses of the coordinators to connect to, as comma-separated host:port pairs.
     #[arg(long, value_delimiter = ',')]
     pub(crate) join: Vec<String>,
-    /// Configuration file (TOML); flags override it.
+    /// Configuration file (TOML). Command-line options override its settings.
     #[arg(long)]
     pub(crate) config: Option<PathBuf>,
-    /// Folder of this worker.
+    /// Data directory of this worker.
     #[arg(long)]
     pub(crate) data: Option<PathBuf>,
-    /// Key file of the owner's account; needed at the first start, to enrol the machine.
+    /// Key file of the owner's account. Needed only at the first start, to enrol the machine.
     #[arg(long)]
     pub(crate) owner: Option<PathBuf>,
-    /// Instead of that file, the account's id: the worker prints a link, and waits until its owner enrols it there or with `machine enrol`.
+    /// Id of the owner's account, as an alternative to --owner. The worker prints a link and waits until the owner confirms the enrolment there or with `machine enrol`.
     #[arg(long, value_name = "ID", conflicts_with = "owner")]
     pub(crate) owner_account: Option<String>,
-    /// 16 hex digits under which that account sees it waiting; made up if absent.
+    /// Invitation code (16 hex digits) that identifies the pending enrolment to the owner; random by default.
     #[arg(long, value_name = "HEX", conflicts_with = "owner")]
     pub(crate) invitation: Option<String>,
-    /// Leave the terminal's session, and keep the file short that the log goes to.
+    /// Detach from the terminal session and limit the size of the log file.
     #[arg(long, hide = true)]
     pub(crate) detached: bool,
-    /// Cores that drilling and trainings may use, also a part of one, such as 0.5; all if absent. Programs have --cores.
+    /// CPU cores that drilling (verified benchmarking) and training jobs may use, e.g. 0.5; all by default. For programs, see --cores.
     #[arg(long)]
     pub(crate) cpu_limit: Option<f64>,
-    /// Part of each GPU's time that drilling may use, above 0 and at most 1.
+    /// Fraction of each GPU's time that drilling may use, above 0 and at most 1, e.g. 0.5.
     #[arg(long)]
     pub(crate) gpu_limit: Option<f64>,
-    /// Cores that programs of arrays may use together; all if absent.
+    /// Total CPU cores that the tasks of array jobs may use; all by default.
     #[arg(long)]
     pub(crate) cores: Option<u32>,
-    /// GPUs that programs of arrays may use: all, none, or numbers such as 0,2.
+    /// GPUs that the tasks of array jobs may use: all, none, or device numbers such as 0,2.
     #[arg(long)]
     pub(crate) task_gpus: Option<String>,
-    /// What else programs of arrays may use, e.g. licence=2,radio=1; jobs ask for it by name.
+    /// Custom resources that tasks can request by name, e.g. licence=2,radio=1.
     #[arg(long, value_name = "NAME=AMOUNT")]
     pub(crate) resources: Option<String>,
-    /// Under which name or address others reach this machine, for gangs; the one that coordinators see if absent.
+    /// Host name or address at which other machines of a gang job reach this one; by default the address that the coordinators see.
     #[arg(long)]
     pub(crate) host: Option<String>,
-    /// Whose programs it runs: none, owner (the account that owns it) or renters (who rents it, or is lent it, too); none if absent.
+    /// Accounts that may run programs outside containers: none (the default), owner, or renters (the owner, renters and borrowers).
     #[arg(long, value_parser = ["none", "owner", "renters"])]
     pub(crate) programs: Option<String>,
-    /// Whose containers it runs: none, owner or renters; as --programs if absent.
+    /// Accounts that may run containers: none, owner or renters; by default the same as --programs.
     #[arg(long, value_parser = ["none", "owner", "renters"])]
     pub(crate) containers: Option<String>,
-    /// Whose containers may reach the internet; the owner's if absent.
+    /// Accounts whose containers may access the internet: none, owner (the default) or renters.
     #[arg(long, value_parser = ["none", "owner", "renters"])]
     pub(crate) internet: Option<String>,
-    /// Where the machine stands, e.g. europe, for orders that ask for it; told at the enrolment.
+    /// Region of the machine, e.g. europe, which orders can filter by. The region is recorded at enrolment.
     #[arg(long)]
     pub(crate) region: Option<String>,
-    /// Serve /metrics for Prometheus there, e.g. 127.0.0.1:7690.
+    /// Serve Prometheus metrics at /metrics on this address, e.g. 127.0.0.1:7690.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) metrics: Option<String>,
-    /// End when standard input closes.
+    /// Exit when standard input closes.
     #[arg(long, hide = true)]
     pub(crate) exit_with_parent: bool,
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum WorkerVerb {
-    /// Print every setting with its default, as a configuration file has it.
+pub(crate) enum WorkerCommand {
+    /// Print every setting with its default value, in configuration file format.
     Settings,
-    /// Change how many cores a running worker's drilling and trainings may use.
+    /// Change how many CPU cores a running worker may use for drilling and training jobs.
     Limit {
-        /// The worker's folder.
+        /// Data directory of the worker.
         #[arg(long)]
         data: PathBuf,
-        /// Cores, also a part of one, such as 0.5.
+        /// Number of CPU cores; fractions such as 0.5 are allowed.
         limit: f64,
     },
-    /// Be away until `resume`, also after a restart. What it runs has 30 s to end, while it computes only where nobody else wants to.
+    /// Take the worker offline until `resume`, even across restarts.
+    ///
+    /// Running tasks get 30 s to finish, during which they only use otherwise idle CPU time.
     Pause {
-        /// The worker's folder.
+        /// Data directory of the worker.
         #[arg(long)]
         data: PathBuf,
-        /// End it at once.
+        /// Stop running tasks immediately instead of after 30 s.
         #[arg(long)]
         now: bool,
     },
-    /// Finish what it has and take nothing new until `resume`, also after a restart.
+    /// Finish current work and accept no new work until `resume`, even across restarts.
     Drain {
-        /// The worker's folder.
+        /// Data directory of the worker.
         #[arg(long)]
         data: PathBuf,
     },
-    /// Work again after `pause` or `drain`.
+    /// Accept work again after `pause` or `drain`.
     Resume {
-        /// The worker's folder.
+        /// Data directory of the worker.
         #[arg(long)]
         data: PathBuf,
     },
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum ArtifactVerb {
-    /// Store a file; prints its SHA-256 once a quorum holds it on disk.
+pub(crate) enum ArtifactCommand {
+    /// Upload a file, and print its SHA-256 once a quorum of coordinators has stored it.
     Put { file: PathBuf },
-    /// Fetch an artifact, checked against its hash.
+    /// Download an artifact and verify it against its hash.
     Get {
-        /// Its hash, 64 hex digits.
+        /// SHA-256 of the artifact, as 64 hex digits.
         sha256: String,
-        /// Where to write it; standard output if absent.
+        /// Destination file; standard output by default.
         #[arg(long)]
         to: Option<PathBuf>,
     },
@@ -396,63 +403,63 @@ pub(crate) enum ArtifactVerb {
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct AuditArgs {
     #[command(subcommand)]
-    pub(crate) verb: Option<AuditVerb>,
+    pub(crate) verb: Option<AuditCommand>,
     #[command(flatten)]
     pub(crate) replay: ReplayArgs,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ReplayArgs {
-    /// Where the replay begins: `genesis`, or a snapshot file (`cluster snapshot save`), which the log then has to vouch for. With an
-    /// epoch (a number from 1 on) everything is replayed and checked from genesis too, and the report is of that epoch and
-    /// later ones; from a snapshot taken then it is as much faster as it is shorter.
+    /// Starting point of the replay: `genesis`, a snapshot file (from `cluster snapshot save`), or an epoch number (1 or higher). A snapshot is checked against the log and saves replaying the entries before it. With an epoch number, the whole log is still replayed from genesis, but the report covers only that epoch and later ones.
     #[arg(long)]
     pub(crate) from: Option<String>,
-    /// Audit the folder of a stopped coordinator: its segments, then the rest of its log.
+    /// Audit the data directory of a stopped coordinator: first its archive files, then the rest of its log.
     #[arg(long, requires = "from")]
     pub(crate) data: Option<PathBuf>,
-    /// Audit a folder of sealed segments alone.
+    /// Audit only a directory of sealed log archive files (segments).
     #[arg(long, requires_all = ["from", "genesis"], conflicts_with = "data")]
     pub(crate) segments: Option<PathBuf>,
-    /// The genesis that the log must belong to, instead of that of the source.
+    /// Genesis file that the log must belong to; by default the genesis of the audited source.
     #[arg(long, requires = "from")]
     pub(crate) genesis: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum CertsVerb {
-    /// Make a certificate authority: DIR/ca.pem, which everyone needs, and DIR/ca.key, which signs and stays here.
+pub(crate) enum CertsCommand {
+    /// Create a certificate authority (CA).
+    ///
+    /// This writes DIR/ca.pem, which every client and server needs, and the signing key DIR/ca.key, which must stay on this machine.
     Ca {
-        /// Where it is kept.
+        /// Directory in which to store the CA.
         #[arg(long, default_value = "certs")]
         dir: PathBuf,
-        /// Time for which it is valid.
+        /// Validity period of the CA certificate, e.g. 365d.
         #[arg(long = "valid", alias = "days", value_name = "TIME", default_value = "3650d", value_parser = days)]
         days: u32,
     },
-    /// Make a certificate for a coordinator, signed by the authority: DIR/node-….pem and DIR/node-….key.
+    /// Create a coordinator's certificate, signed by the CA: DIR/node-….pem and DIR/node-….key.
     Node {
-        /// Its node key (64 hex digits), from `matrixai coordinator key`.
+        /// Node key of the coordinator (64 hex digits), as printed by `matrixai coordinator key`.
         node_key: String,
-        /// Host names and addresses under which it is reached.
+        /// Host names and IP addresses of the coordinator, comma-separated.
         #[arg(long = "host", required = true, value_delimiter = ',')]
         hosts: Vec<String>,
-        /// Where the authority is, and the certificate goes.
+        /// Directory that contains the CA and receives the new certificate.
         #[arg(long, default_value = "certs")]
         dir: PathBuf,
-        /// Time for which it is valid.
+        /// Validity period of the certificate, e.g. 90d.
         #[arg(long = "valid", alias = "days", value_name = "TIME", default_value = "365d", value_parser = days)]
         days: u32,
     },
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum AuditVerb {
-    /// Replay the log to the end of a block, and say who of those that signed it was right.
+pub(crate) enum AuditCommand {
+    /// Replay the log up to the end of a block, and report which of its signers were correct.
     Block(AuditBlockArgs),
-    /// Write genesis, log, accounts, statements and jobs to a folder, for independent checks.
+    /// Export the genesis, log, accounts, statements and jobs for independent checks.
     Export {
-        /// The folder; made if there is none.
+        /// Destination directory, created if it does not exist.
         #[arg(long)]
         out: PathBuf,
     },

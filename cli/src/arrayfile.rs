@@ -1,4 +1,4 @@
-//! An array as a person writes it: a TOML file, or the flags of `job run`.
+//! The user-facing description of an array job, read from a TOML job file or built from the options of `job run`.
 
 mod bundling;
 mod environment;
@@ -8,16 +8,16 @@ mod indices;
 pub(crate) mod lines;
 mod needs;
 
-pub(crate) use bundling::{Entrypoint, Layers, Unsent};
-pub(crate) use indices::text_of;
-pub(crate) use needs::{Needs, Rent, is_budget};
+pub(crate) use bundling::{Entrypoint, Layers, PendingBundle};
+pub(crate) use indices::encode_indices;
+pub(crate) use needs::{Requirements, RentalSpec, is_budget};
 
 use crate::{
     convert,
     duration::{optional_short_time, short_time, some_time, time},
     error::{CliError, Result},
 };
-use lines::Room;
+use lines::LineLimit;
 use matrixai_proto::v1;
 use matrixai_protocol::{
     array::{DISK_GIB, GPU_E2, GPUS_MAX, Resources},
@@ -29,146 +29,155 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// One program for many indices.
+/// The job file of an array job, which runs one program once for each task index.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ArrayFile {
-    pub(crate) name: String,
-    /// How many tasks; as many as there are lines if `each_line` is given.
+/// The job's name, which is visible to everyone. Other jobs in the same file refer to the job by this name.
+pub(crate) name: String,
+    /// The number of tasks. The default is one per line of `each_line` or element of `from_json`, and otherwise 1.
     pub(crate) tasks: Option<u64>,
-    /// Only these indices, `3,7,100-199`.
+    /// The indices to run, instead of `tasks`, for example `"3,7,100-199"`, or `"0-99:4"` for every fourth.
     pub(crate) indices: Option<String>,
-    /// A text file with a line for each task, relative to this file.
+    /// A text file with one line per task, relative to the job file. A task receives its line as `{line}` and `MATRIXAI_LINE`.
     pub(crate) each_line: Option<PathBuf>,
-    /// A JSON array with an element for each task, instead.
+    /// A JSON file, relative to the job file, that holds an array with one element per task. It is an alternative to `each_line`.
     pub(crate) from_json: Option<PathBuf>,
-    /// The program and its arguments.
+    /// The program and its arguments, in which `{index}` and `{line}` are substituted for each task.
     #[serde(default)]
     pub(crate) command: Vec<String>,
-    /// A kernel of drilling and its parameters instead, `fgemm:512,512,512,34`.
+    /// A drilling (benchmark) kernel and its parameters to run instead of `command`, for example `"fgemm:512,512,512,34"`.
     pub(crate) drill: Option<String>,
-    #[serde(default)]
-    pub(crate) env: BTreeMap<String, String>,
-    /// Variables whose values are taken from the submitter's environment, and given only to machines that work for it.
+    /// Environment variables for the tasks, as a table of names and values.
+#[serde(default)]
+pub(crate) env: BTreeMap<String, String>,
+    /// Names of variables to pass as secrets. The values come from the submitter's environment and are sent only to machines that run the job.
     #[serde(default)]
     pub(crate) secrets: Vec<String>,
-    /// Everybody reads what it is given and makes, but for its secrets.
+    /// Whether everyone may read the job's inputs and outputs, except its secrets. Jobs are private by default.
     #[serde(default)]
     pub(crate) public: bool,
-    /// A container image: its name in a registry, or an archive or OCI folder relative to this file.
+    /// The container image: a name in a registry, or an archive or OCI directory relative to the job file.
     pub(crate) image: Option<String>,
-    pub(crate) layers: Option<Layers>,
-    /// Which of the image's platforms, `linux/arm64`.
+    /// How machines obtain the image's layers: `"pull"` from the registry, or `"copy"` with the job. By default only public Docker Hub images are pulled.
+pub(crate) layers: Option<Layers>,
+    /// The platform of the image: `"linux/amd64"` (the default) or `"linux/arm64"`.
     pub(crate) platform: Option<String>,
-    /// Instead of the image's working folder.
+    /// The working directory in the container, as an absolute path. It overrides the image's.
     pub(crate) workdir: Option<String>,
     /// Replaces the image's entrypoint and its default command.
     pub(crate) entrypoint: Option<Entrypoint>,
-    /// A single task gets this program's standard input, and needs a bundle for that. Only a foreground `run` sets this.
+    /// Whether a job with a single task receives this process's standard input, which requires a bundle. Only a foreground `run` sets this; it is not a job file key.
     #[serde(skip)]
     pub(crate) offers_stdin: bool,
-    /// Python packages that machines install: those of a requirements file, or of the project of `pyproject.toml`.
+    /// A requirements file whose Python packages each machine installs.
     pub(crate) requirements: Option<PathBuf>,
-    #[serde(default)]
-    pub(crate) uv: bool,
-    /// Its tasks reach the internet from their containers.
+    /// Whether machines install the Python packages of `pyproject.toml` and `uv.lock`, instead of `requirements`.
+#[serde(default)]
+pub(crate) uv: bool,
+    /// Whether the tasks run in containers with internet access.
     #[serde(default)]
     pub(crate) internet: bool,
-    /// The folder of this file does not go along with an image or packages.
+    /// Whether to skip uploading the job file's directory, which is otherwise sent with an image or Python packages.
     #[serde(default)]
     pub(crate) no_folder: bool,
-    /// Files and folders that each task finds in its folder, relative to this file; or what another job of this file has among its `outputs`.
+    /// Files and directories, relative to the job file, to place in each task's working directory. An entry that another job of the file lists in its `outputs` is taken from that job, which becomes a dependency.
     #[serde(default)]
     pub(crate) inputs: Vec<PathBuf>,
-    /// Files that are kept of each task's folder.
+    /// The files, directories or patterns to save from each task's working directory. `keep` is an alias.
     #[serde(default, alias = "keep")]
     pub(crate) outputs: Vec<String>,
-    /// A folder in each task's folder whose files the task finds again if it has to run again.
+    /// A checkpoint directory inside each task's working directory. Its files are restored if the task restarts.
     #[serde(default)]
     pub(crate) checkpoint: String,
-    /// Jobs that it follows, and whose tasks' files are in each task's folder: ids, or names of others in the same file.
+    /// Jobs that must complete first and whose output files are placed in each task's working directory, given as ids or as names of jobs in the same file.
     #[serde(default)]
     pub(crate) files_of: Vec<String>,
-    /// A job with as many tasks, named in the same way: each task follows the one of its index there, and finds that one's files.
+    /// A job with the same number of tasks, given as an id or a name in the same file. Each task starts after the task with the same index has succeeded, and receives its output files.
     pub(crate) each_of: Option<String>,
-    #[serde(default = "one")]
-    pub(crate) cores: u32,
-    /// GPUs that a task takes: a part of one, or whole ones.
+    /// The number of CPU cores per task. The default is 1.
+#[serde(default = "one")]
+pub(crate) cores: u32,
+    /// The number of GPUs per task: a whole number, or a fraction of one GPU such as 0.25. The default is 0.
     #[serde(default)]
     pub(crate) gpus: f64,
-    /// Memory of each, `24GB..`; a task takes one then, unless `gpus` says more.
+    /// The required memory of each GPU, such as `"24GB.."` or `"16GB..48GB"`. It implies one GPU per task unless `gpus` is set.
     pub(crate) gpu_memory: Option<String>,
-    /// What else a task takes, by its name.
+    /// Custom resources per task, by name, for example `{ licence = 1 }`.
     #[serde(default)]
     pub(crate) resources: Resources,
-    /// What it may take instead.
+    /// Alternative resource requests for a task, for example `or = [{ cores = 16, weight = 2 }]`.
     #[serde(default, rename = "or")]
-    pub(crate) others: Vec<Other>,
-    /// What it is worth in this form, beside others.
+    pub(crate) others: Vec<ResourceVariant>,
+    /// The score of the main resource request relative to the `or` alternatives. The default is 1.
     #[serde(default = "one")]
     pub(crate) weight: u32,
-    /// Tasks that one machine runs at once at most; 0: as many as it has room for.
+    /// The maximum number of tasks that run at once on one machine. The default, 0, means as many as fit.
     #[serde(default)]
     pub(crate) per_machine: u32,
-    /// Its tasks run all at once or not at all.
+    /// Whether all tasks start together or not at all (gang scheduling).
     #[serde(default)]
     pub(crate) gang: bool,
-    /// Each task keeps to cores of its own.
+    /// Whether each task is pinned to its own CPU cores.
     #[serde(default)]
     pub(crate) pin: bool,
-    /// What it likes of machines without work.
+    /// An expression that ranks idle machines, highest first, for example `"speed.fgemm"`.
     #[serde(default)]
     pub(crate) prefer: String,
-    /// It ends when it is not completed so long after its submission, seconds; written `2h`. 0: never.
+    /// The time after submission at which an incomplete job is stopped, in seconds or as text such as `"2h"`. By default there is no deadline.
     #[serde(default, deserialize_with = "some_time")]
     pub(crate) within: u64,
-    /// It ends when machines were lost so often while they ran the same tasks; 0: never.
+    /// The job fails after machines have been lost this many times while running the same tasks. The default is 16, and 0 means no limit.
     #[serde(default = "crashes")]
     pub(crate) crash_limit: u32,
-    /// What a machine must be.
+    /// A query that each machine must match, for example `where = "cores >= 8"`.
     #[serde(default, rename = "where")]
     pub(crate) query: String,
-    /// Machines that are rented as long as it is open.
-    pub(crate) rent: Option<Rent>,
-    #[serde(default)]
-    pub(crate) memory_mib: u64,
-    /// Free disk that a task needs, GiB.
+    /// Machines to rent until the job ends.
+    pub(crate) rent: Option<RentalSpec>,
+    /// The memory per task, in MiB. The default, 0, reserves none.
+#[serde(default)]
+pub(crate) memory_mib: u64,
+    /// The free disk space that each task needs, in GiB.
     #[serde(default)]
     pub(crate) disk_gib: u32,
-    /// Longest time that a task may run, seconds; also written `1h`. 0: any.
+    /// The maximum run time per task, in seconds or as text such as `"1h"`. The default, 0, means no limit.
     #[serde(default, deserialize_with = "short_time")]
     pub(crate) time_limit_s: u32,
-    #[serde(default)]
-    pub(crate) retries: u32,
-    #[serde(default, alias = "max_fails")]
+    /// The number of times that a failed task is retried. The default is 0.
+#[serde(default)]
+pub(crate) retries: u32,
+    /// The job stops once this many tasks have failed. The default, 0, means no limit. `max_fails` is an alias.
+#[serde(default, alias = "max_fails")]
     pub(crate) stop_after_fails: u64,
-    #[serde(default)]
-    pub(crate) priority: u32,
-    /// Jobs that must end before it begins: ids, or names of others in the same file.
+    /// The scheduling priority, from 0 (the default) to 1000. Jobs with a higher priority run first.
+#[serde(default)]
+pub(crate) priority: u32,
+    /// Jobs that must end before this one starts, given as ids or as names of jobs in the same file.
     #[serde(default)]
     pub(crate) after: Vec<String>,
-    /// How those must have ended: "completed", "failed" or "any".
+    /// The required final state of the `after` jobs: `"completed"` (the default), `"failed"` or `"any"`.
     #[serde(default)]
     pub(crate) after_ending: String,
-    /// It waits for `job release`.
+    /// Whether the job is submitted on hold, so that it starts only after `job release`.
     #[serde(default)]
     pub(crate) held: bool,
-    /// No task runs on two machines at once.
+    /// Whether speculative execution is disabled, so that no task runs on two machines at once.
     #[serde(default)]
     pub(crate) no_copies: bool,
-    /// How long an unreachable machine keeps its tasks, seconds; written `10min`. `None` leaves it to the cluster's default.
+    /// How long an unreachable machine keeps its tasks, in seconds or as text such as `"10min"`. If absent, the cluster's default applies.
     #[serde(default, deserialize_with = "optional_short_time")]
     pub(crate) away: Option<u32>,
-    /// When it is submitted again and again, as cron has it.
+    /// A cron schedule in UTC on which the job is submitted repeatedly, for example `"30 3 * * mon-fri"` or `"@daily"`.
     #[serde(default)]
     pub(crate) every: String,
-    /// It takes more tasks.
+    /// Whether the job accepts more tasks through `job append`.
     #[serde(default)]
     pub(crate) open: bool,
-    /// Tasks of jobs with a lower priority are stopped for it.
+    /// Whether the job may preempt tasks of the account's jobs that have a lower priority.
     #[serde(default)]
     pub(crate) urgent: bool,
-    /// Notice before its own are stopped for an urgent one, seconds; written `30s`.
+    /// The grace period between SIGTERM and the killing of a task, in seconds or as text such as `"2min"`. The default is 30 s.
     #[serde(default = "half_a_minute", deserialize_with = "time")]
     pub(crate) grace: u64,
 }
@@ -183,10 +192,10 @@ impl ArrayFile {
     }
 }
 
-/// What a task may take of its machine instead.
+/// An alternative resource request for a task: one entry of `or`, with the keys `cores`, `gpus`, `resources` and `weight`.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Other {
+pub(crate) struct ResourceVariant {
     #[serde(default = "one")]
     cores: u32,
     #[serde(default)]
@@ -197,29 +206,29 @@ pub(crate) struct Other {
     weight: u32,
 }
 
-/// `cores=16,weight=2`; every other name is a resource's.
-pub(crate) fn other(text: &str) -> std::result::Result<Other, String> {
-    let mut other = Other { cores: 1, gpus: 0.0, resources: Resources::new(), weight: 1 };
+/// Parses a value of `--or`, such as `cores=16,weight=2`. Names other than `cores`, `gpus` and `weight` are custom resources.
+pub(crate) fn parse_variant(text: &str) -> std::result::Result<ResourceVariant, String> {
+    let mut variant = ResourceVariant { cores: 1, gpus: 0.0, resources: Resources::new(), weight: 1 };
     let mut names = BTreeSet::new();
     for part in text.split(',').map(str::trim) {
-        let wrong = || format!("{part:?}: write NAME=AMOUNT, with commas between several, e.g. cores=16,weight=2");
-        let (name, amount) = part.split_once('=').filter(|(_, amount)| *amount != "0").ok_or_else(wrong)?;
+        let invalid = || format!("{part:?}: expected comma-separated NAME=AMOUNT pairs, e.g. cores=16,weight=2");
+        let (name, amount) = part.split_once('=').filter(|(_, amount)| *amount != "0").ok_or_else(invalid)?;
         if !names.insert(name) {
-            return Err(format!("{name} is there twice"));
+            return Err(format!("{name} is given twice"));
         }
         match name {
-            "gpus" => other.gpus = amount.parse().map_err(|_| wrong())?,
-            "cores" => other.cores = amount.parse().map_err(|_| wrong())?,
-            "weight" => other.weight = amount.parse().map_err(|_| wrong())?,
+            "gpus" => variant.gpus = amount.parse().map_err(|_| invalid())?,
+            "cores" => variant.cores = amount.parse().map_err(|_| invalid())?,
+            "weight" => variant.weight = amount.parse().map_err(|_| invalid())?,
             _ => {
-                other.resources.insert(name.to_owned(), amount.parse().map_err(|_| wrong())?);
+                variant.resources.insert(name.to_owned(), amount.parse().map_err(|_| invalid())?);
             }
         }
     }
-    Ok(other)
+    Ok(variant)
 }
 
-/// Several in one file.
+/// A job file with several `[[job]]` tables.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ArraysFile {
@@ -230,101 +239,101 @@ const fn one() -> u32 {
     1
 }
 
-/// As the price of machines that are rented for a job: what they cost when it is submitted.
-pub(crate) const MARKET: &str = "market";
+/// The price limit that stands for the market price at the time of submission.
+pub(crate) const MARKET_PRICE: &str = "market";
 
-/// Machines that may be lost with the same tasks of a job, where nothing else is said.
-pub(crate) const CRASHES: u32 = 16;
+/// The default for how often machines may be lost while running the same tasks before the job fails.
+pub(crate) const DEFAULT_CRASH_LIMIT: u32 = 16;
 
 const fn crashes() -> u32 {
-    CRASHES
+    DEFAULT_CRASH_LIMIT
 }
 
 const fn half_a_minute() -> u64 {
     30
 }
 
-/// An array with the files that it needs, ready to be submitted.
+/// An array job with the files that it needs, ready to be submitted.
 #[derive(Debug, Clone)]
-pub(crate) struct Array {
+pub(crate) struct PreparedArray {
     pub(crate) command: v1::SubmitArray,
-    /// To be stored first.
+    /// The artifacts to upload before submitting.
     pub(crate) artifacts: Vec<Vec<u8>>,
-    /// Its bundle, unless that is stored already or it has none.
-    pub(crate) unsent: Option<Unsent>,
-    needs: Needs,
+    /// The bundle to upload; `None` if it is already stored or the job has none.
+    pub(crate) unsent: Option<PendingBundle>,
+    needs: Requirements,
 }
 
-impl Array {
-    /// One whose query is whole, and whose bundle is stored.
-    pub(crate) fn again(command: v1::SubmitArray, artifacts: Vec<Vec<u8>>) -> Self {
-        Self { command, artifacts, unsent: None, needs: Needs::default() }
+impl PreparedArray {
+    /// Wraps a command for resubmission, whose query is already complete and whose bundle is already stored.
+    pub(crate) fn resubmitted(command: v1::SubmitArray, artifacts: Vec<Vec<u8>>) -> Self {
+        Self { command, artifacts, unsent: None, needs: Requirements::default() }
     }
 
-    /// Wants other machines.
-    pub(crate) fn ask(&mut self, query: &str) {
-        self.needs.ask(&mut self.command, query);
+    /// Replaces the job's machine query, adding the conditions that the job's resource requests imply.
+    pub(crate) fn set_query(&mut self, query: &str) {
+        self.needs.apply(&mut self.command, query);
     }
 
-    /// What is uploaded for it at most.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.artifacts.iter().map(|artifact| artifact.len() as u64).chain(self.unsent.iter().map(Unsent::bytes)).sum()
+    /// Returns an upper bound on the number of bytes to upload.
+    pub(crate) fn upload_bytes(&self) -> u64 {
+        self.artifacts.iter().map(|artifact| artifact.len() as u64).chain(self.unsent.iter().map(PendingBundle::bytes)).sum()
     }
 }
 
-/// Whose programs a machine runs that can be of use to whoever rents it.
+/// The value of a machine's `programs` or `containers` policy that lets renters run their work.
 pub(crate) const RENTERS: &str = "renters";
 
-/// Whether a job file is one of arrays: only those have a key that names a kind of work, or several jobs.
+/// Whether a job file describes array jobs. Only those have a `command`, `drill`, `image` or `job` key.
 pub(crate) fn is_array(text: &str) -> bool {
     const KEYS: [&str; 4] = ["command", "drill", "image", "job"];
     match toml::from_str::<toml::Table>(text) {
         Ok(table) => KEYS.iter().any(|key| table.contains_key(*key)),
-        // Whoever reads it says what is wrong with it.
+        // For invalid TOML, guess from the lines. The parser for that kind of file then reports the syntax error.
         Err(_) => text.lines().any(|line| KEYS.iter().any(|key| line.trim_start_matches([' ', '[']).starts_with(key))),
     }
 }
 
-/// Reads a file of one array or several, and the files that they name. Each comes behind those that it is to follow.
+/// Reads a job file with one or more array jobs, and the files that they name. Each job is returned after its dependencies.
 ///
 /// # Errors
-/// Unknown keys, figures out of range, missing files, jobs that wait for each other: each with its place.
-pub(crate) fn read(path: &Path, text: &str) -> Result<Vec<Array>> {
-    let wrong = |error: &dyn std::fmt::Display| CliError::usage(format!("{}: {error}", path.display()));
-    let several = toml::from_str::<toml::Table>(text).map_err(|error| wrong(&error))?.contains_key("job");
+/// Fails on unknown keys, values out of range, missing files and dependency cycles, naming the location of each.
+pub(crate) fn read(path: &Path, text: &str) -> Result<Vec<PreparedArray>> {
+    let invalid = |error: &dyn std::fmt::Display| CliError::usage(format!("{}: {error}", path.display()));
+    let several = toml::from_str::<toml::Table>(text).map_err(|error| invalid(&error))?.contains_key("job");
     let files = if several {
-        in_order(toml::from_str::<ArraysFile>(text).map_err(|error| wrong(&error))?.job).map_err(|why| wrong(&why))?
+        sort_by_dependencies(toml::from_str::<ArraysFile>(text).map_err(|error| invalid(&error))?.job).map_err(|reason| invalid(&reason))?
     } else {
-        vec![toml::from_str(text).map_err(|error| wrong(&error))?]
+        vec![toml::from_str(text).map_err(|error| invalid(&error))?]
     };
     if files.is_empty() {
-        return Err(wrong(&"there is no job in it"));
+        return Err(invalid(&"the file contains no job"));
     }
     let base = path.parent().unwrap_or(Path::new(""));
-    let places: BTreeMap<&str, u32> = files.iter().map(|file| file.name.as_str()).zip(0..).collect();
-    files.iter().map(|file| assemble(file, base, &places)).collect()
+    let positions_by_name: BTreeMap<&str, u32> = files.iter().map(|file| file.name.as_str()).zip(0..).collect();
+    files.iter().map(|file| assemble(file, base, &positions_by_name)).collect()
 }
 
-/// Puts jobs behind those that they wait for, otherwise in the order of the file. An input that another job makes is that job's.
-fn in_order(mut left: Vec<ArrayFile>) -> std::result::Result<Vec<ArrayFile>, String> {
+/// Sorts jobs topologically, otherwise keeping the file's order. An input that another job produces becomes a `files_of` dependency on that job.
+fn sort_by_dependencies(mut left: Vec<ArrayFile>) -> std::result::Result<Vec<ArrayFile>, String> {
     let names: BTreeSet<String> = left.iter().map(|file| file.name.clone()).collect();
     if names.len() < left.len() {
         return Err("two jobs have the same name".to_owned());
     }
-    let mut makers: BTreeMap<PathBuf, String> = BTreeMap::new();
+    let mut producers: BTreeMap<PathBuf, String> = BTreeMap::new();
     for file in &left {
         for output in &file.outputs {
-            if let Some(other) = makers.insert(output.into(), file.name.clone()) {
-                return Err(format!("{other} and {} both make {output}", file.name));
+            if let Some(previous) = producers.insert(output.into(), file.name.clone()) {
+                return Err(format!("{previous} and {} both produce {output}", file.name));
             }
         }
     }
     for file in &mut left {
         for input in std::mem::take(&mut file.inputs) {
-            match makers.get(&input).filter(|maker| **maker != file.name) {
-                // Its tasks have their own part of it.
-                Some(maker) if file.each_of.as_ref() == Some(maker) => {}
-                Some(maker) => file.files_of.push(maker.clone()),
+            match producers.get(&input).filter(|producer| **producer != file.name) {
+                // With `each_of`, each task already receives the matching task's outputs.
+                Some(producer) if file.each_of.as_ref() == Some(producer) => {}
+                Some(producer) => file.files_of.push(producer.clone()),
                 None => file.inputs.push(input),
             }
         }
@@ -334,67 +343,66 @@ fn in_order(mut left: Vec<ArrayFile>) -> std::result::Result<Vec<ArrayFile>, Str
     let mut ordered: Vec<ArrayFile> = Vec::with_capacity(left.len());
     while !left.is_empty() {
         let known: BTreeSet<&str> = ordered.iter().map(|file| file.name.as_str()).collect();
-        let is_there = |name: &String| !names.contains(name) || known.contains(name.as_str());
-        let free = |file: &ArrayFile| file.after.iter().chain(&file.files_of).chain(&file.each_of).all(is_there);
+        let is_resolved = |name: &String| !names.contains(name) || known.contains(name.as_str());
+        let free = |file: &ArrayFile| file.after.iter().chain(&file.files_of).chain(&file.each_of).all(is_resolved);
         let Some(next) = left.iter().position(free) else {
             let names: Vec<&str> = left.iter().map(|file| file.name.as_str()).collect();
-            return Err(format!("these jobs wait for each other: {}", names.join(", ")));
+            return Err(format!("these jobs wait for each other: {} (a dependency cycle)", names.join(", ")));
         };
         ordered.push(left.remove(next));
     }
     Ok(ordered)
 }
 
-/// Puts an array together and checks it, so that nothing bad is uploaded. Paths are relative to `base`; `places`: what stands
-/// before it in the same envelope.
-pub(crate) fn assemble(file: &ArrayFile, base: &Path, places: &BTreeMap<&str, u32>) -> Result<Array> {
-    let (after, after_commands) = jobs(&file.after, places)?;
-    let (files_of, files_of_commands) = jobs(&file.files_of, places)?;
-    let (each_of, each_of_commands) = jobs(file.each_of.as_slice(), places)?;
+/// Builds an array job and validates it before anything is uploaded. Paths are relative to `base`. `positions_by_name` gives the positions of the jobs submitted in the same envelope.
+pub(crate) fn assemble(file: &ArrayFile, base: &Path, positions_by_name: &BTreeMap<&str, u32>) -> Result<PreparedArray> {
+    let (after, after_commands) = resolve_jobs(&file.after, positions_by_name)?;
+    let (files_of, files_of_commands) = resolve_jobs(&file.files_of, positions_by_name)?;
+    let (each_of, each_of_commands) = resolve_jobs(file.each_of.as_slice(), positions_by_name)?;
     let mut artifacts = Vec::new();
     let mut lines = None;
     if let Some(text) = each_line(file, base)? {
-        let (count, text) = (lines::count(&text), lines::stored(text.into_bytes(), !file.public)?);
+        let (count, text) = (lines::count(&text), lines::to_artifact(text.into_bytes(), !file.public)?);
         lines = Some((sha256(&[&text]).to_vec(), count));
         artifacts.push(text);
     }
     let wanted = file.indices.as_deref().map(indices::read).transpose()?;
-    // As many lines as there are tasks, or as the last index needs.
+    // The input needs one line per task, or enough lines to reach the highest index.
     let needed = wanted.as_ref().map_or(file.tasks, |wanted| wanted.last().map(|last| last.saturating_add(1)));
     if let (Some(needed), Some((_, lines))) = (needed, &lines)
         && needed > *lines
     {
-        return Err(CliError::usage(format!("{needed} lines are wanted, and there are {lines}")));
+        return Err(CliError::usage(format!("the tasks need {needed} input lines, but there are only {lines}")));
     }
     let tasks = match (&wanted, file.tasks, &lines) {
-        (Some(_), Some(_), _) => return Err(CliError::usage("give a number of tasks, or their indices")),
+        (Some(_), Some(_), _) => return Err(CliError::usage("give either a number of tasks or their indices, not both")),
         (Some(wanted), ..) => wanted.len() as u64,
         (None, Some(tasks), _) => tasks,
         (None, None, Some((_, lines))) => *lines,
         (None, None, None) => 1,
     };
-    let wanted = wanted.map(|wanted| lines::stored(text_of(&wanted), !file.public)).transpose()?;
+    let wanted = wanted.map(|wanted| lines::to_artifact(encode_indices(&wanted), !file.public)).transpose()?;
     let indices = wanted.as_ref().map(|text| sha256(&[text]).to_vec()).unwrap_or_default();
     artifacts.extend(wanted);
     let mut program = v1::Program {
         argv: file.command.clone(),
-        drill: file.drill.as_deref().map(drilling).transpose()?,
+        drill: file.drill.as_deref().map(parse_drill_range).transpose()?,
         env: file.env.iter().map(|(name, value)| v1::Variable { name: name.clone(), value: value.clone() }).collect(),
         inputs: Vec::new(),
         lines: lines.map(|(hash, _)| hash).unwrap_or_default(),
         indices,
-        outputs: file.outputs.iter().map(|path| plain(path)).collect(),
+        outputs: file.outputs.iter().map(|path| normalise_output_path(path)).collect(),
         checkpoint: file.checkpoint.clone(),
-        // Each is named, so that a new field of the message leads here.
+        // Every field is listed, so that adding one to the message causes a compile error here.
         files_of: Vec::new(),
         more_lines: Vec::new(),
         each_of: None,
         kind: String::new(),
     };
     program.kind = program.work().map(|work| work.kind().to_owned()).unwrap_or_default();
-    let rent = file.rent.as_ref().map(Rent::order).transpose()?;
+    let rent = file.rent.as_ref().map(RentalSpec::order).transpose()?;
     let gpus = if file.gpus == 0.0 && file.gpu_memory.is_some() { 1.0 } else { file.gpus };
-    let (custody, unsent) = bundling::divide(file, base, tasks, &mut program, &mut artifacts)?;
+    let (custody, unsent) = bundling::split_off_bundle(file, base, tasks, &mut program, &mut artifacts)?;
     let command = v1::SubmitArray {
         name: file.name.clone(),
         tasks,
@@ -418,14 +426,14 @@ pub(crate) fn assemble(file: &ArrayFile, base: &Path, places: &BTreeMap<&str, u3
         held: file.held,
         no_copies: file.no_copies,
         away_s: file.away,
-        every: every::in_numbers(&file.every)?,
+        every: every::to_numeric(&file.every)?,
         open: file.open,
         urgent: file.urgent,
         grace_s: u32::try_from(file.grace).unwrap_or(u32::MAX),
         no_notice: file.grace == 0,
         resources: with_disk(&file.resources, file.disk_gib),
         weight: file.weight,
-        others: file.others.iter().map(|other| form(other, file.disk_gib)).collect::<Result<_>>()?,
+        others: file.others.iter().map(|variant| variant_to_wire(variant, file.disk_gib)).collect::<Result<_>>()?,
         per_machine: file.per_machine,
         within_s: u32::try_from(file.within).unwrap_or(u32::MAX),
         crashes_max: file.crash_limit,
@@ -434,13 +442,13 @@ pub(crate) fn assemble(file: &ArrayFile, base: &Path, places: &BTreeMap<&str, u3
         prefer: file.prefer.clone(),
         ..v1::SubmitArray::default()
     };
-    let mut array = Array { needs: Needs::of(file, &command)?, command, artifacts, unsent };
-    array.ask(&file.query);
+    let mut array = PreparedArray { needs: Requirements::of(file, &command)?, command, artifacts, unsent };
+    array.set_query(&file.query);
     Ok(array)
 }
 
-/// `./out/` is `out`, and `.` whatever is in the folder. A path from the root stays one, and is refused.
-fn plain(path: &str) -> String {
+/// Normalises an output path: `./out/` becomes `out`, and `.` becomes `*`. An absolute path is left unchanged, to be refused later.
+fn normalise_output_path(path: &str) -> String {
     let parts: Vec<&str> = path.split('/').filter(|part| !matches!(*part, "" | ".")).collect();
     match parts.is_empty() {
         _ if path.is_empty() || path.starts_with('/') => path.to_owned(),
@@ -449,14 +457,14 @@ fn plain(path: &str) -> String {
     }
 }
 
-/// Ids of jobs, and the positions of those that are in the same file.
-fn jobs(named: &[String], places: &BTreeMap<&str, u32>) -> Result<(Vec<Vec<u8>>, Vec<u32>)> {
+/// Splits job references into ids of existing jobs and positions of jobs in the same file.
+fn resolve_jobs(named: &[String], positions_by_name: &BTreeMap<&str, u32>) -> Result<(Vec<Vec<u8>>, Vec<u32>)> {
     let (mut ids, mut positions) = (Vec::new(), Vec::new());
     for job in named {
-        match places.get(job.as_str()) {
+        match positions_by_name.get(job.as_str()) {
             Some(place) => positions.push(*place),
             None => ids.push(convert::id(job).map_err(|error| {
-                let more = if places.is_empty() { "" } else { "; nor is there a job of that name in the file" };
+                let more = if positions_by_name.is_empty() { "" } else { "; the file has no job of that name either" };
                 CliError::usage(format!("{}{more}", error.message))
             })?),
         }
@@ -464,47 +472,47 @@ fn jobs(named: &[String], places: &BTreeMap<&str, u32>) -> Result<(Vec<Vec<u8>>,
     Ok((ids, positions))
 }
 
-/// What a task takes beside cores and GPUs, the disk among it.
+/// Returns a task's custom resources, with its disk requirement added as one of them.
 fn with_disk(resources: &Resources, disk_gib: u32) -> Vec<v1::Resource> {
-    let mut all = resources.clone();
+    let mut combined = resources.clone();
     if disk_gib > 0 {
-        all.insert(DISK_GIB.to_owned(), disk_gib);
+        combined.insert(DISK_GIB.to_owned(), disk_gib);
     }
-    v1::Resource::all(&all)
+    v1::Resource::all(&combined)
 }
 
-fn form(other: &Other, disk_gib: u32) -> Result<v1::Form> {
-    let (gpus_e2, resources) = (gpus_e2(other.gpus)?, with_disk(&other.resources, disk_gib));
-    Ok(v1::Form { cores: other.cores, gpus_e2, resources, weight: other.weight })
+fn variant_to_wire(variant: &ResourceVariant, disk_gib: u32) -> Result<v1::Form> {
+    let (gpus_e2, resources) = (gpus_e2(variant.gpus)?, with_disk(&variant.resources, disk_gib));
+    Ok(v1::Form { cores: variant.cores, gpus_e2, resources, weight: variant.weight })
 }
 
-/// `fgemm:512,512,512,34`
-fn drilling(text: &str) -> Result<v1::DrillRange> {
-    let wrong = || CliError::usage(format!("{text:?}: write a kernel and its parameters, e.g. fgemm:512,512,512,34"));
-    let (kernel, params) = text.split_once(':').ok_or_else(wrong)?;
-    let params = params.split(',').map(|one| one.trim().parse().map_err(|_| wrong())).collect::<Result<_>>()?;
+/// Parses a drilling kernel and its parameters, such as `fgemm:512,512,512,34`.
+fn parse_drill_range(text: &str) -> Result<v1::DrillRange> {
+    let invalid = || CliError::usage(format!("{text:?}: expected a kernel and its parameters, e.g. fgemm:512,512,512,34"));
+    let (kernel, params) = text.split_once(':').ok_or_else(invalid)?;
+    let params = params.split(',').map(|one| one.trim().parse().map_err(|_| invalid())).collect::<Result<_>>()?;
     Ok(v1::DrillRange { kernel: kernel.to_owned(), params })
 }
 
-/// Hundredths of GPUs.
+/// Converts a number of GPUs to hundredths of a GPU.
 fn gpus_e2(gpus: f64) -> Result<u32> {
     let parts = (gpus * f64::from(GPU_E2)).round();
     if !(0.0..=f64::from(GPUS_MAX * GPU_E2)).contains(&parts) || gpus > 0.0 && parts == 0.0 {
-        return Err(CliError::usage(format!("a task takes 0.01 to {GPUS_MAX} GPUs, not {gpus}")));
+        return Err(CliError::usage(format!("a task can request 0.01 to {GPUS_MAX} GPUs, not {gpus}")));
     }
     Ok(parts as u32)
 }
 
-/// The text whose lines tasks are given.
+/// Reads the per-task input lines from `each_line` or `from_json`; `None` if neither is set.
 fn each_line(file: &ArrayFile, base: &Path) -> Result<Option<String>> {
     let env = file.env.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-    let room = if file.runs_program() { Room::of(&file.command, env) } else { Room::ANY };
-    // The standard input lies in no folder.
+    let limit = if file.runs_program() { LineLimit::of(&file.command, env) } else { LineLimit::ANY };
+    // `-` means standard input, so it is not resolved against the base directory.
     let at = |path: &Path| if path == Path::new("-") { path.to_owned() } else { base.join(path) };
     let text = match (&file.each_line, &file.from_json) {
         (None, None) => return Ok(None),
-        (Some(path), None) => lines::of_text(&at(path), room)?,
-        (None, Some(path)) => lines::of_json(&at(path), room)?,
+        (Some(path), None) => lines::of_text(&at(path), limit)?,
+        (None, Some(path)) => lines::of_json(&at(path), limit)?,
         (Some(_), Some(_)) => return Err(CliError::usage("give each_line or from_json, not both")),
     };
     if text.is_empty() {

@@ -1,7 +1,6 @@
-//! A client of the public RPCs: finds a coordinator that answers, follows the leader, repeats safely.
+//! The client of the public RPCs, which finds a responsive coordinator, follows leader redirects and retries safely.
 //!
-//! A submission is signed once and repeated with the same command id until it is answered: the cluster decides it
-//! once, however often it arrives. Reads go to any coordinator that answers, beginning with the one that answered last.
+//! A submission is signed once and retried with the same command id until it is answered, so the cluster executes it at most once. Reads go to any coordinator that answers, starting with the one that answered last.
 
 pub(crate) mod acknowledgements;
 mod claims;
@@ -10,16 +9,16 @@ mod reads;
 
 use crate::{
     error::{CliError, Code, Result},
-    traced::Submitting,
+    trace_export::SubmissionSpan,
 };
-use claims::KnownTime;
+use claims::CachedLedgerTime;
 use matrixai_proto::{
     envelope::{self, Signer},
     v1::{self, command::Kind},
 };
 use matrixai_protocol::calendar;
 use matrixai_transport::{Callee, Certificates, Dialer, Files, distrusted, hung_up, was_reset, went_silent};
-use order::Order;
+use order::CoordinatorOrder;
 use prost::Message as _;
 use reads::Outage;
 use std::{
@@ -30,75 +29,75 @@ use std::{
 };
 use tonic::{Status, metadata::AsciiMetadataValue, transport::Channel};
 
-/// The name under which linked commands are refused that are not to blame.
+/// The refusal name of a linked command that was refused only because another command of its batch was.
 pub(crate) const LINKED_REFUSED: &str = "linked_refused";
-/// How long one verb tries before it gives up.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// How long a subcommand retries before it gives up.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Limit for the TCP and TLS handshakes. Added to the 8 s in which a silent connection is noticed, it stays below 15 s.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(100);
-/// Whoever waits is told what for after this long.
-const SILENT: Duration = Duration::from_secs(3);
-/// Life of an envelope; the cluster allows ten minutes.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The delay after which the user is told what the client is waiting for.
+const WAIT_NOTICE_AFTER: Duration = Duration::from_secs(3);
+/// The lifetime of an envelope. The cluster allows at most ten minutes.
 const EXPIRY_MS: u64 = 300_000;
-/// Name of the refusal of what came too late.
+/// The refusal name of an envelope that arrived after its expiry.
 pub(crate) const EXPIRED: &str = "expired";
-/// Longest envelope that is written out to be sent again.
+/// The size of the largest envelope that is printed for `matrixai resend`.
 const RESENT_BYTES_MAX: usize = 4_096;
 /// Metadata key under which a follower names the leader.
 const LEADER_KEY: &str = "matrixai-leader";
-/// Metadata key under which a read says how new its answer has to be.
+/// Metadata key under which a read states its consistency level.
 const CONSISTENCY_KEY: &str = "matrixai-consistency";
-/// Largest message: a job with a thousand rounds of 256 deltas.
+/// The maximum message size, which fits a job with a thousand rounds of 256 deltas.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
-/// A cluster as seen from outside.
+/// A connection to a cluster's coordinators.
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
     addresses: Vec<String>,
     channels: Vec<Channel>,
-    order: Arc<Order>,
+    order: Arc<CoordinatorOrder>,
     outage: Arc<Outage>,
     cluster_id: [u8; 32],
-    /// Whether any has answered yet: one that did will be back.
-    met: bool,
-    /// How new the answers of reads have to be.
+    /// Whether any coordinator has answered yet. If so, refused connections are assumed to be temporary.
+    has_connected: bool,
+    /// The consistency level of reads.
     consistency: AsciiMetadataValue,
     dialer: Dialer,
-    /// Whether the cluster knew private jobs when it connected.
-    keeps_private: bool,
-    /// Who reads what is private.
+    /// Whether the cluster supported private jobs when the client connected.
+    supports_private_jobs: bool,
+    /// The key that signs read claims for private data.
     reader: Option<Arc<Signer>>,
-    time: KnownTime,
-    /// The file that signed outcomes are added to.
+    time: CachedLedgerTime,
+    /// The file that signed acknowledgements are appended to.
     acknowledgements: Option<PathBuf>,
 }
 
 impl Client {
     /// Connects to the first of the addresses (host:port) that is part of a cluster.
     pub(crate) async fn connect(addresses: &[String], dialer: Dialer) -> Result<Self> {
-        let remembered = crate::cache::cache_folder().map(|folder| folder.join("coordinators"));
+        let remembered = crate::cache::cache_dir().map(|folder| folder.join("coordinators"));
         Self::unconnected(addresses, dialer, remembered)?.connected().await
     }
 
-    /// `remembered` is the file that says which coordinator answered last.
+    /// Creates a client without contacting the cluster. `remembered` is the file that records which coordinator answered last.
     fn unconnected(addresses: &[String], dialer: Dialer, remembered: Option<PathBuf>) -> Result<Self> {
-        let order = Arc::new(Order::new(addresses, remembered));
+        let order = Arc::new(CoordinatorOrder::new(addresses, remembered));
         let consistency = AsciiMetadataValue::from_static("linearizable");
         let addresses = addresses.to_vec();
         let (channels, cluster_id) = (Vec::new(), [0; 32]);
-        let (keeps_private, reader, time) = (false, None, KnownTime::default());
+        let (keeps_private, reader, time) = (false, None, CachedLedgerTime::default());
         let mut client = Self {
             addresses,
             channels,
             order,
             outage: Arc::default(),
             cluster_id,
-            met: false,
+            has_connected: false,
             consistency,
             dialer,
-            keeps_private,
+            supports_private_jobs: keeps_private,
             reader,
             time,
             acknowledgements: None,
@@ -111,7 +110,7 @@ impl Client {
 
     async fn connected(mut self) -> Result<Self> {
         let status = self.status().await?;
-        (self.met, self.keeps_private) = (true, status.keeps_private);
+        (self.has_connected, self.supports_private_jobs) = (true, status.keeps_private);
         self.time.set((!status.behind).then_some(status.now_ms));
         self.cluster_id = status.cluster_id.try_into().map_err(|_| {
             CliError::new(
@@ -126,16 +125,16 @@ impl Client {
         Ok(self)
     }
 
-    /// The same, with reads of another consistency; the coordinators know which there are.
-    pub(crate) fn reading(mut self, consistency: &str) -> Result<Self> {
+    /// Sets the consistency level of reads. The coordinators validate the value.
+    pub(crate) fn with_consistency(mut self, consistency: &str) -> Result<Self> {
         self.consistency = consistency
             .parse()
-            .map_err(|_| CliError::usage(format!("--read {consistency}: linearizable, bounded:MS or stale")))?;
+            .map_err(|_| CliError::usage(format!("--read {consistency}: expected linearizable, bounded:MS or stale")))?;
         Ok(self)
     }
 
-    /// A read as it is sent.
-    pub(crate) fn asking<T>(&self, message: T) -> tonic::Request<T> {
+    /// Wraps a message in a read request that carries the consistency level.
+    pub(crate) fn read_request<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         request.metadata_mut().insert(CONSISTENCY_KEY, self.consistency.clone());
         request
@@ -149,12 +148,12 @@ impl Client {
         &self.addresses
     }
 
-    /// The coordinators, each with its address: for what is asked of one after the other. The one that answered last comes first.
+    /// Iterates over the coordinators' addresses and channels, starting with the one that answered last.
     pub(crate) fn coordinators(&self) -> impl Iterator<Item = (&str, &Channel)> {
         self.order.positions().into_iter().map(|position| (self.addresses[position].as_str(), &self.channels[position]))
     }
 
-    /// Has the coordinator at this address asked last from now on.
+    /// Moves the coordinator at this address to the end of the order in which coordinators are tried.
     pub(crate) fn demote(&self, address: &str) {
         if let Some(position) = self.position(address) {
             self.order.failed(position);
@@ -173,14 +172,14 @@ impl Client {
         }
     }
 
-    /// Ledger time, of a coordinator that knows what was decided lately; after a while of any that answers.
+    /// Returns the ledger time. A coordinator that is up to date is preferred, but after `WAIT_NOTICE_AFTER` any answer is accepted.
     pub(crate) async fn ledger_ms(&self) -> Result<u64> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let status = self.read(|channel| async move {
             let reply = v1::cluster_client::ClusterClient::new(channel).get_status(v1::GetStatusRequest {}).await?;
-            if reply.get_ref().behind && begun.elapsed() < SILENT {
+            if reply.get_ref().behind && started.elapsed() < WAIT_NOTICE_AFTER {
                 return Err(Status::unavailable(
-                    "it does not know yet what was decided while it was away, or who leads",
+                    "the coordinator is still catching up with the log or does not know the leader",
                 ));
             }
             Ok(reply)
@@ -190,62 +189,62 @@ impl Client {
         Ok(status.now_ms)
     }
 
-    /// Signs commands and submits them; answers one outcome a command.
+    /// Signs and submits commands, and returns one outcome per command.
     pub(crate) async fn submit(&self, signer: &Signer, commands: Vec<Kind>) -> Result<Vec<v1::Outcome>> {
         self.submit_batch(signer, commands, false).await
     }
 
-    /// The same for commands of which all happen or none.
+    /// Submits commands atomically, so that either all or none take effect.
     pub(crate) async fn submit_linked(&self, signer: &Signer, commands: Vec<Kind>) -> Result<Vec<v1::Outcome>> {
         self.submit_batch(signer, commands, true).await
     }
 
     async fn submit_batch(&self, signer: &Signer, commands: Vec<Kind>, linked: bool) -> Result<Vec<v1::Outcome>> {
-        let submitting = Submitting::begin(&commands);
+        let submitting = SubmissionSpan::begin(&commands);
         let commands = commands.into_iter().map(|kind| v1::Command { kind: Some(kind) }).collect();
         let payload = v1::Batch { commands, linked }.encode_to_vec();
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             let envelope = self.seal(signer, envelope::COMMANDS, payload.clone()).await?;
             let outcomes = self.submit_envelope(envelope).await?.outcomes;
-            // The time came from a coordinator that still reads what it missed. It will never be done, so it may be signed anew.
+            // The envelope expired because its time came from a lagging coordinator. It can never execute, so signing it again is safe.
             let late = !outcomes.is_empty() && outcomes.iter().all(|outcome| outcome.name == EXPIRED);
-            if !late || begun.elapsed() > PATIENCE {
+            if !late || started.elapsed() > RETRY_TIMEOUT {
                 submitting.end(&outcomes);
                 return Ok(outcomes);
             }
-            self.forget_time();
-            tokio::time::sleep(PAUSE).await;
+            self.invalidate_time();
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
-    /// Submits one command; a refusal is an error. Answers the id of what it made (empty for none).
+    /// Submits one command and returns the id of the object that it created (empty if none). A refusal is returned as an error.
     pub(crate) async fn submit_one(&self, signer: &Signer, command: Kind) -> Result<Vec<u8>> {
         let outcomes = self.submit(signer, vec![command]).await?;
         let outcome =
-            outcomes.into_iter().next().ok_or_else(|| CliError::refused("the cluster answered no outcome"))?;
+            outcomes.into_iter().next().ok_or_else(|| CliError::refused("the cluster's reply contains no outcome"))?;
         if outcome.code == 0 { Ok(outcome.id) } else { Err(refusal(&outcome)) }
     }
 
     /// Submits a signed envelope, following the leader, until it is answered.
     ///
     /// # Errors
-    /// [`Code::Unknown`] when it may have been taken and nobody says what became of it.
+    /// Returns [`Code::Unknown`] if the envelope may have been accepted but no outcome was received.
     pub(crate) async fn submit_envelope(&self, envelope: v1::Envelope) -> Result<v1::SubmitReply> {
-        let begun = Instant::now();
-        let mut turns = self.order.positions().into_iter().cycle();
+        let started = Instant::now();
+        let mut rotation = self.order.positions().into_iter().cycle();
         let mut leader: Option<Channel> = None;
         let (mut last, mut sent) = (String::new(), false);
-        while begun.elapsed() < PATIENCE {
+        while started.elapsed() < RETRY_TIMEOUT {
             let target = match leader.take() {
                 Some(channel) => channel,
-                None => self.channels[turns.next().ok_or_else(|| unreachable("no address was given"))?].clone(),
+                None => self.channels[rotation.next().ok_or_else(|| unreachable_error("no address was given"))?].clone(),
             };
             let request = v1::SubmitRequest { envelope: Some(envelope.clone()) };
             let mut ledger = v1::ledger_client::LedgerClient::new(target);
             match tokio::time::timeout(CALL_TIMEOUT, ledger.submit(request)).await {
                 Ok(Ok(reply)) => {
-                    self.keep_acknowledgement(&envelope, reply.get_ref()).await;
+                    self.save_acknowledgement(&envelope, reply.get_ref()).await;
                     return Ok(reply.into_inner());
                 }
                 Ok(Err(status)) => {
@@ -253,38 +252,38 @@ impl Client {
                     if leader.is_some() {
                         continue;
                     }
-                    if !transient(&status) && status.code() != tonic::Code::FailedPrecondition {
-                        // What this one says is nothing about one that was sent before.
-                        return Err(if sent { unknown(&envelope, status.message()) } else { refused(&status) });
+                    if !is_transient(&status) && status.code() != tonic::Code::FailedPrecondition {
+                        // This rejection says nothing about the outcome of an earlier attempt.
+                        return Err(if sent { unknown_outcome_error(&envelope, status.message()) } else { refused(&status) });
                     }
-                    sent |= may_be_done(&status);
+                    sent |= may_have_executed(&status);
                     last = status.message().to_owned();
                 }
                 Err(_) => (last, sent) = (format!("no answer in {} s", CALL_TIMEOUT.as_secs()), true),
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
-        Err(if sent { unknown(&envelope, &last) } else { unreachable(&last) })
+        Err(if sent { unknown_outcome_error(&envelope, &last) } else { unreachable_error(&last) })
     }
 }
 
 /// A lazily connected channel to host:port.
 pub(crate) fn channel(dialer: &Dialer, address: &str) -> Result<Channel> {
-    let line = dialer.line(address, Callee::Host).map_err(|error| CliError::usage(error.to_string()))?;
-    Ok(line.tuned(|endpoint| endpoint.connect_timeout(CONNECT_TIMEOUT)).kept_alive().lazy())
+    let connection = dialer.line(address, Callee::Host).map_err(|error| CliError::usage(error.to_string()))?;
+    Ok(connection.tuned(|endpoint| endpoint.connect_timeout(CONNECT_TIMEOUT)).kept_alive().lazy())
 }
 
-/// How coordinators are called: with TLS when a CA is named, in plaintext on this machine when none is.
+/// Builds the dialer for coordinators: TLS if a CA is given, and otherwise plaintext to this machine only.
 pub(crate) fn dialer(ca: Option<&Path>) -> Result<Dialer> {
     let files = ca.map(|ca| Files { ca: ca.to_owned(), own: None });
     let certificates = files.map(Certificates::read).transpose();
     Ok(Dialer::new(certificates.map_err(|error| CliError::usage(format!("--tls-ca or MATRIXAI_TLS_CA: {error}")))?))
 }
 
-/// A refused outcome as an error.
+/// Converts a refused outcome into an error, with a hint for common refusals.
 pub(crate) fn refusal(outcome: &v1::Outcome) -> CliError {
     let hint = match outcome.name.as_str() {
-        "insufficient_funds" => ": `account show` says what there is, and on a test network `faucet` gives some",
+        "insufficient_funds" => ": `account show` prints your balance, and on a test network `faucet` adds to it",
         "unknown_signer" => ": `account new` opens an account for this key",
         _ => "",
     };
@@ -295,19 +294,19 @@ fn leader_of(status: &Status) -> Option<String> {
     status.metadata().get(LEADER_KEY).and_then(|value| value.to_str().ok()).map(str::to_owned)
 }
 
-fn transient(status: &Status) -> bool {
+fn is_transient(status: &Status) -> bool {
     use tonic::Code::{Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable, Unknown};
     matches!(status.code(), Unavailable | DeadlineExceeded | Aborted | ResourceExhausted | Cancelled | Unknown)
-        || stopped(status)
+        || was_interrupted(status)
 }
 
-/// Whether the call broke off: the coordinator that was asked went away under it or fell silent, or something between reset it.
-fn stopped(status: &Status) -> bool {
+/// Whether a call was interrupted because the coordinator closed the connection or stopped responding, or the connection was reset.
+fn was_interrupted(status: &Status) -> bool {
     std::error::Error::source(status).is_some_and(|error| hung_up(error) || was_reset(error) || went_silent(error))
 }
 
 /// Whether a call failed because of its connection. A status that a coordinator has sent has no underlying error.
-pub(crate) fn broke_off(status: &Status) -> bool {
+pub(crate) fn is_connection_error(status: &Status) -> bool {
     std::error::Error::source(status).is_some()
 }
 
@@ -315,25 +314,24 @@ pub(crate) fn refused(status: &Status) -> CliError {
     if std::error::Error::source(status).is_some_and(went_silent) {
         return CliError::new(Code::Unreachable, "the connection timed out");
     }
-    // What HTTP/2 makes of the first bytes of a TLS server.
-    if status.message().contains("h2 protocol error") && !stopped(status) {
-        let why = format!(
-            "what answers does not speak as expected ({}): if it is a coordinator with TLS, name its authority with --tls-ca",
+    // HTTP/2 reports this error when a plaintext client reaches a TLS server.
+    if status.message().contains("h2 protocol error") && !was_interrupted(status) {
+        let reason = format!(
+            "the server's reply is not valid gRPC ({}): if the coordinator uses TLS, give its CA certificate with --tls-ca",
             status.message()
         );
-        return CliError::new(Code::Unreachable, why);
+        return CliError::new(Code::Unreachable, reason);
     }
-    if let Some(why) = distrust(status) {
-        let why = format!(
-            "the server's certificate is not trusted ({why}): --tls-ca must name the authority of its cluster, and the address a host \
-             that the certificate is for"
+    if let Some(reason) = certificate_error(status) {
+        let reason = format!(
+            "the server's certificate is not trusted ({reason}): --tls-ca must be the cluster's CA certificate, and the address must be a host named in the server's certificate"
         );
-        return CliError::new(Code::Unreachable, why);
+        return CliError::new(Code::Unreachable, reason);
     }
     CliError::refused(format!("refused ({:?}): {}", status.code(), status.message())).named(status_name(status))
 }
 
-/// `not_found` for `NotFound`, as refusals are written.
+/// Returns the status code in the snake case of refusal names, such as `not_found` for `NotFound`.
 fn status_name(status: &Status) -> String {
     let mut name = String::new();
     for letter in format!("{:?}", status.code()).chars() {
@@ -346,7 +344,7 @@ fn status_name(status: &Status) -> String {
 }
 
 /// Whether a call failed because no program listens at its address.
-fn nobody_listens(status: &Status) -> bool {
+fn is_connection_refused(status: &Status) -> bool {
     let mut causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
     causes.any(|cause| {
         let refused = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
@@ -354,59 +352,57 @@ fn nobody_listens(status: &Status) -> bool {
     })
 }
 
-/// Every address refused, and none had answered before.
-fn absence(addresses: &[String]) -> CliError {
+/// Builds the error for when every address refuses connections and none has answered before.
+fn no_coordinator_error(addresses: &[String]) -> CliError {
     let at = addresses.join(", ");
-    let why = format!(
-        "no coordinator listens at {at}: `matrixai up` starts a cluster on this machine, `matrixai coordinator` one coordinator; where others \
-         run, name them with --cluster HOST:PORT,… (MATRIXAI_CLUSTER)"
+    let reason = format!(
+        "no coordinator listens at {at}: start a local cluster with `matrixai up` or a single coordinator with `matrixai coordinator`, or give the addresses of running ones with --cluster HOST:PORT,… (MATRIXAI_CLUSTER)"
     );
-    CliError::new(Code::Unreachable, why)
+    CliError::new(Code::Unreachable, reason)
 }
 
-/// What TLS has against a server's certificate, if that is why a call failed.
-fn distrust(status: &Status) -> Option<String> {
+/// Returns the TLS certificate verification error, if that caused the call to fail.
+fn certificate_error(status: &Status) -> Option<String> {
     std::error::Error::source(status).and_then(distrusted)
 }
 
-fn unreachable(last: &str) -> CliError {
+fn unreachable_error(last: &str) -> CliError {
     CliError::new(
         Code::Unreachable,
         format!(
             "no coordinator answered within {} s (last: {last}); name them with --cluster HOST:PORT,…",
-            PATIENCE.as_secs()
+            RETRY_TIMEOUT.as_secs()
         ),
     )
 }
 
-/// Whether a command may be done although this is what its call ended with: not if nobody was reached, nor if it was turned back.
-fn may_be_done(status: &Status) -> bool {
+/// Whether a command may have been executed although its call failed with this status. That is impossible if the connection failed or the coordinator rejected the request.
+fn may_have_executed(status: &Status) -> bool {
     use tonic::Code::{FailedPrecondition, ResourceExhausted};
     let mut cause = std::error::Error::source(status);
-    let unreached = std::iter::from_fn(|| {
+    let causes = std::iter::from_fn(|| {
         let this = cause?;
         cause = this.source();
         Some(this.to_string())
     });
-    let turned_back = matches!(status.code(), FailedPrecondition | ResourceExhausted);
-    !turned_back && !unreached.into_iter().any(|cause| cause.contains("connect error") || cause.contains("refused"))
+    let rejected = matches!(status.code(), FailedPrecondition | ResourceExhausted);
+    !rejected && !causes.into_iter().any(|cause| cause.contains("connect error") || cause.contains("refused"))
 }
 
-/// Nobody said what became of a command.
-fn unknown(envelope: &v1::Envelope, last: &str) -> CliError {
+/// Builds the error for a command whose outcome is unknown.
+fn unknown_outcome_error(envelope: &v1::Envelope, last: &str) -> CliError {
     let bytes = envelope.encode_to_vec();
     let until = calendar::format_utc(envelope.expires_ms);
-    let ask = if bytes.len() <= RESENT_BYTES_MAX {
-        format!("`matrixai resend {}` asks what became of it, and does it once at most", hex::encode(&bytes))
+    let remedy = if bytes.len() <= RESENT_BYTES_MAX {
+        format!("`matrixai resend {}` reports its outcome, and executes it at most once", hex::encode(&bytes))
     } else {
-        "`matrixai account statement` shows what was done".to_owned()
+        "`matrixai account statement` shows whether it took effect".to_owned()
     };
     CliError::new(
         Code::Unknown,
         format!(
-            "it is not known whether this was done: no outcome came within {} s (last: {last}). It may still be done until {until} UTC. Do not \
-             repeat it before you know: {ask}",
-            PATIENCE.as_secs()
+            "it is not known whether the command was executed: no outcome arrived within {} s (last error: {last}). It may still be executed until {until} UTC. Do not repeat it before checking: {remedy}",
+            RETRY_TIMEOUT.as_secs()
         ),
     )
 }
@@ -417,7 +413,7 @@ macro_rules! ask {
         let (client, request) = (&$client, $request);
         client
             .read(|channel| {
-                let request = client.asking(request.clone());
+                let request = client.read_request(request.clone());
                 async move {
                     matrixai_proto::v1::$service::$type::new(channel)
                         .max_decoding_message_size($crate::client::message_bytes_max())
@@ -445,7 +441,7 @@ mod tests {
 
     const NODE: [u8; 32] = [1; 32];
 
-    /// A server with a certificate of its authority for this host; answers where it listens, and its authority's file.
+    /// Starts a TLS server with a certificate for `host`, and returns its address and the path of its CA certificate.
     async fn server(folder: &Path, host: &str) -> (String, std::path::PathBuf) {
         let (authority, issued) = Authority::create(1).unwrap();
         let file = |end: &str| folder.join(format!("{host}.{end}"));
@@ -465,47 +461,47 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_done_is_not_called_unreachable() {
-        assert!(may_be_done(&Status::unavailable("no quorum decided in time")));
-        assert!(!may_be_done(&Status::failed_precondition("this coordinator does not lead")));
-        assert!(!may_be_done(&Status::resource_exhausted("too many commands wait")));
+    fn a_possibly_executed_command_has_an_unknown_outcome() {
+        assert!(may_have_executed(&Status::unavailable("no quorum decided in time")));
+        assert!(!may_have_executed(&Status::failed_precondition("this coordinator does not lead")));
+        assert!(!may_have_executed(&Status::resource_exhausted("too many commands wait")));
         let refused = std::io::Error::new(std::io::ErrorKind::ConnectionRefused, "tcp connect error");
-        assert!(!may_be_done(&Status::from_error(Box::new(refused))));
+        assert!(!may_have_executed(&Status::from_error(Box::new(refused))));
         let envelope = v1::Envelope { expires_ms: 1, ..v1::Envelope::default() };
-        let said = unknown(&envelope, "no answer");
-        assert!(said.code == Code::Unknown && said.message.contains(&hex::encode(envelope.encode_to_vec())));
+        let error = unknown_outcome_error(&envelope, "no answer");
+        assert!(error.code == Code::Unknown && error.message.contains(&hex::encode(envelope.encode_to_vec())));
     }
 
     #[test]
-    fn scripts_read_the_names_of_refusals() {
+    fn errors_carry_the_refusal_name() {
         assert_eq!(refused(&Status::not_found("no such job")).name, "not_found");
         assert_eq!(refused(&Status::internal("broken")).name, "internal");
         let outcome = v1::Outcome { code: 7, name: "not_your_machine".to_owned(), ..v1::Outcome::default() };
-        assert_eq!(refusal(&outcome).value()["code"], "not_your_machine");
+        assert_eq!(refusal(&outcome).to_json()["code"], "not_your_machine");
     }
 
     #[tokio::test]
-    async fn where_nobody_listens_that_is_said_at_once() {
-        // What has been free a moment ago refuses.
+    async fn a_refused_connection_is_reported_quickly() {
+        // A port that was just released refuses connections.
         let address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
-        let begun = Instant::now();
+        let started = Instant::now();
         let error = Client::connect(std::slice::from_ref(&address), dialer(None).unwrap()).await.unwrap_err();
         assert!(error.code == Code::Unreachable && error.message.contains(&address), "{}", error.message);
-        assert!(begun.elapsed() < PATIENCE / 5, "{:?}", begun.elapsed());
+        assert!(started.elapsed() < RETRY_TIMEOUT / 5, "{:?}", started.elapsed());
     }
 
     #[tokio::test]
-    async fn a_certificate_that_is_not_trusted_is_said_at_once() {
+    async fn an_untrusted_certificate_is_reported_quickly() {
         let folder = tempfile::tempdir().unwrap();
         let (address, ca) = server(folder.path(), "elsewhere").await;
         let (_, other) = server(folder.path(), "127.0.0.1").await;
-        for (ca, why) in [(ca, "elsewhere"), (other, "UnknownIssuer")] {
-            let begun = Instant::now();
+        for (ca, reason) in [(ca, "elsewhere"), (other, "UnknownIssuer")] {
+            let started = Instant::now();
             let dialer = dialer(Some(&ca)).unwrap();
             let error = Client::connect(std::slice::from_ref(&address), dialer).await.unwrap_err();
-            assert!(error.message.contains("--tls-ca") && error.message.contains(why), "{}", error.message);
+            assert!(error.message.contains("--tls-ca") && error.message.contains(reason), "{}", error.message);
             assert!(error.message.contains(&address), "{}", error.message);
-            assert!(begun.elapsed() < PATIENCE / 2, "{:?}", begun.elapsed());
+            assert!(started.elapsed() < RETRY_TIMEOUT / 2, "{:?}", started.elapsed());
         }
     }
 }

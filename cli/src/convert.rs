@@ -1,30 +1,30 @@
-//! Between wire messages and the types this program computes with.
+//! Conversions from wire messages and user input to the CLI's types.
 
 use crate::error::{CliError, Result};
 use matrixai_proto::{convert::BadMessage, v1};
 use matrixai_protocol::spec::TrainingSpec;
 
-/// The specification a job carries, as the training package reads it.
+/// Converts a job's training specification from its wire form.
 pub(crate) fn spec(wire: &v1::TrainingSpec) -> Result<TrainingSpec> {
     wire.clone()
         .try_into()
-        .map_err(|error: BadMessage| CliError::usage(format!("the training cannot be read: {error}")))
+        .map_err(|error: BadMessage| CliError::usage(format!("the training specification is invalid: {error}")))
 }
 
-/// An id of 20 bytes from its hex digits.
+/// Parses a 20-byte id from hex.
 pub(crate) fn id(text: &str) -> Result<Vec<u8>> {
     match hex::decode(text) {
         Ok(bytes) if bytes.len() == 20 => Ok(bytes),
         _ => Err(CliError::usage(format!(
-            "`{text}` is no id: an id has 40 hex digits (tables shorten some, `--output json` never)"
+            "`{text}` is not an id: an id has 40 hex digits (tables may shorten ids; `--output json` prints them in full)"
         ))),
     }
 }
 
-/// A hash of 32 bytes from its hex digits.
+/// Parses a 32-byte hash from hex.
 pub(crate) fn hash(text: &str) -> Result<Vec<u8>> {
     match hex::decode(text) {
         Ok(bytes) if bytes.len() == 32 => Ok(bytes),
-        _ => Err(CliError::usage(format!("`{text}` is no SHA-256: it has 64 hex digits"))),
+        _ => Err(CliError::usage(format!("`{text}` is not a SHA-256 hash: expected 64 hex digits"))),
     }
 }

@@ -1,8 +1,8 @@
-//! Times as people write them, on the command line and in files: `90` or `90s`, `30min`, `2h`, `3d`.
+//! Parsing and formatting of durations on the command line and in files: `90` or `90s`, `30min`, `2h`, `3d`.
 
 use serde::{Deserialize, Deserializer, de::Error as _};
 
-/// In seconds; a number alone is some.
+/// Parses a duration into seconds. A plain number means seconds.
 pub(crate) fn seconds(text: &str) -> Result<u64, String> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
@@ -11,67 +11,67 @@ pub(crate) fn seconds(text: &str) -> Result<u64, String> {
         "min" | "m" => 60,
         "h" => 3_600,
         "d" => 86_400,
-        _ => return Err("a time is a whole number with s, min, h or d, such as 2h".to_owned()),
+        _ => return Err("a duration is a whole number with the unit s, min, h or d, such as 2h".to_owned()),
     };
     let seconds = number.parse::<u64>().ok().and_then(|number| number.checked_mul(factor));
-    seconds.ok_or_else(|| "that is no number, or too long a time".to_owned())
+    seconds.ok_or_else(|| "the duration is not a number or is too long".to_owned())
 }
 
-/// The same, and not none.
+/// Parses a duration like [`seconds`], but rejects zero.
 pub(crate) fn some_seconds(text: &str) -> Result<u64, String> {
     match seconds(text)? {
-        0 => Err("that is no time at all".to_owned()),
+        0 => Err("the duration must be greater than zero".to_owned()),
         some => Ok(some),
     }
 }
 
-/// The same for what has room for 136 years.
+/// Parses a duration like [`seconds`] into a `u32`, which holds up to 136 years.
 pub(crate) fn short_seconds(text: &str) -> Result<u32, String> {
-    u32::try_from(seconds(text)?).map_err(|_| "that is too long a time".to_owned())
+    u32::try_from(seconds(text)?).map_err(|_| "the duration is too long".to_owned())
 }
 
-/// In seconds; a number alone is minutes, as options have it that were named after them.
+/// Parses a duration into seconds. A plain number means minutes, for the options that are named after that unit.
 pub(crate) fn minutes(text: &str) -> Result<u64, String> {
-    of_units(text, "min")
+    with_default_unit(text, "min")
 }
 
-/// In seconds; a number alone is hours, likewise.
+/// Parses a duration into seconds. A plain number means hours.
 pub(crate) fn hours(text: &str) -> Result<u64, String> {
-    of_units(text, "h")
+    with_default_unit(text, "h")
 }
 
-/// In whole days; a number alone is days.
+/// Parses a duration into days, rounded up. A plain number means days.
 pub(crate) fn days(text: &str) -> Result<u32, String> {
-    let days = of_units(text, "d")?.div_ceil(86_400);
-    u32::try_from(days).map_err(|_| "that is too long a time".to_owned())
+    let days = with_default_unit(text, "d")?.div_ceil(86_400);
+    u32::try_from(days).map_err(|_| "the duration is too long".to_owned())
 }
 
-/// In milliseconds, which `200ms` are, too; a number alone is some.
+/// Parses a duration such as `200ms` or `5s` into milliseconds. A plain number means milliseconds.
 pub(crate) fn milliseconds(text: &str) -> Result<u64, String> {
     match text.strip_suffix("ms").unwrap_or(text).parse() {
         Ok(milliseconds) => Ok(milliseconds),
-        Err(_) => seconds(text)?.checked_mul(1_000).ok_or_else(|| "that is too long a time".to_owned()),
+        Err(_) => seconds(text)?.checked_mul(1_000).ok_or_else(|| "the duration is too long".to_owned()),
     }
 }
 
-fn of_units(text: &str, unit: &str) -> Result<u64, String> {
+fn with_default_unit(text: &str, unit: &str) -> Result<u64, String> {
     if text.bytes().all(|byte| byte.is_ascii_digit()) { seconds(&format!("{text}{unit}")) } else { seconds(text) }
 }
 
 const UNITS: [(u64, &str); 4] = [(86_400, "d"), (3_600, "h"), (60, "min"), (1, "s")];
 
-/// Seconds as options take them, exactly: `90s`, `30min`, `2h`, `3d`.
-pub(crate) fn written(seconds: u64) -> String {
+/// Formats seconds exactly, in the syntax that options accept: `90s`, `30min`, `2h`, `3d`.
+pub(crate) fn format_exact(seconds: u64) -> String {
     let unit = UNITS.iter().find(|(unit, _)| seconds >= *unit && seconds.is_multiple_of(*unit));
     unit.map_or_else(|| "0s".to_owned(), |(unit, name)| format!("{}{name}", seconds / unit))
 }
 
-/// Seconds for people, in the two largest units that they have: `2h 5min`, `4min 31s`.
-pub(crate) fn about(seconds: u64) -> String {
+/// Formats seconds approximately, using the two largest units: `2h 5min`, `4min 31s`.
+pub(crate) fn format_approx(seconds: u64) -> String {
     let mut left = seconds;
     let mut parts = Vec::new();
     for (unit, name) in UNITS {
-        // What is left of days are hours, and no seconds.
+        // The second unit is always the next smaller one: days are followed by hours, never by seconds.
         if left >= unit || !parts.is_empty() {
             parts.push((left / unit, name));
             left %= unit;
@@ -82,38 +82,38 @@ pub(crate) fn about(seconds: u64) -> String {
     if shown.is_empty() { "0s".to_owned() } else { shown }
 }
 
-/// A time in a file: a number of seconds, or a text.
+/// A duration in a job file: a number of seconds, or text with a unit.
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum Written {
+enum RawDuration {
     Number(u64),
     Text(String),
 }
 
-fn in_file<'de, D: Deserializer<'de>, T>(from: D, read: fn(&str) -> Result<T, String>) -> Result<T, D::Error> {
-    let text = match Written::deserialize(from).map_err(|_| D::Error::custom("write a time such as 90 or \"2h\""))? {
-        Written::Number(number) => number.to_string(),
-        Written::Text(text) => text,
+fn deserialize_duration<'de, D: Deserializer<'de>, T>(from: D, read: fn(&str) -> Result<T, String>) -> Result<T, D::Error> {
+    let text = match RawDuration::deserialize(from).map_err(|_| D::Error::custom("expected a duration such as 90 or \"2h\""))? {
+        RawDuration::Number(number) => number.to_string(),
+        RawDuration::Text(text) => text,
     };
     read(&text).map_err(D::Error::custom)
 }
 
-/// [`seconds`] in a file.
+/// Deserialises a duration with [`seconds`].
 pub(crate) fn time<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
-    in_file(from, seconds)
+    deserialize_duration(from, seconds)
 }
 
-/// [`some_seconds`] in a file.
+/// Deserialises a duration with [`some_seconds`].
 pub(crate) fn some_time<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
-    in_file(from, some_seconds)
+    deserialize_duration(from, some_seconds)
 }
 
-/// [`short_seconds`] in a file.
+/// Deserialises a duration with [`short_seconds`].
 pub(crate) fn short_time<'de, D: Deserializer<'de>>(from: D) -> Result<u32, D::Error> {
-    in_file(from, short_seconds)
+    deserialize_duration(from, short_seconds)
 }
 
-/// [`short_time`] for a key that may be missing.
+/// Deserialises an optional duration with [`short_time`].
 pub(crate) fn optional_short_time<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u32>, D::Error> {
     short_time(from).map(Some)
 }
@@ -142,17 +142,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn formatted_durations_round_trip() {
         for (text, time) in [("0s", 0), ("90s", 90), ("30min", 1_800), ("2h", 7_200), ("3d", 259_200), ("3661s", 3_661)]
         {
-            assert_eq!((written(time).as_str(), seconds(text)), (text, Ok(time)));
+            assert_eq!((format_exact(time).as_str(), seconds(text)), (text, Ok(time)));
         }
-        let times = [0, 59, 60, 271, 3_600, 3_605, 7_530, 90_000, 86_400 * 40].map(about);
+        let times = [0, 59, 60, 271, 3_600, 3_605, 7_530, 90_000, 86_400 * 40].map(format_approx);
         assert_eq!(times, ["0s", "59s", "1min", "4min 31s", "1h", "1h", "2h 5min", "1d 1h", "40d"]);
     }
 
     #[test]
-    fn files_say_them_in_the_same_way() {
+    fn job_files_accept_the_same_syntax() {
         #[derive(Deserialize)]
         struct File {
             #[serde(deserialize_with = "short_time")]
@@ -160,7 +160,7 @@ mod tests {
         }
         let limit = |text: &str| toml::from_str::<File>(text).map(|file| file.limit).map_err(|error| error.to_string());
         assert_eq!((limit("limit = 90"), limit("limit = '1h'")), (Ok(90), Ok(3_600)));
-        assert!(limit("limit = '1w'").is_err_and(|why| why.contains("such as 2h")));
-        assert!(limit("limit = 1.5").is_err_and(|why| why.contains("2h")));
+        assert!(limit("limit = '1w'").is_err_and(|reason| reason.contains("such as 2h")));
+        assert!(limit("limit = 1.5").is_err_and(|reason| reason.contains("2h")));
     }
 }

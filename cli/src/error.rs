@@ -1,26 +1,25 @@
-//! What a verb can end with, and the exit code that scripts see for it.
+//! The CLI's error type and the exit codes that scripts see.
 
 use serde_json::{Value, json};
 use std::{borrow::Cow, fmt};
 
-/// Exit codes: 0 done, 1 refused or not as wanted, 2 wrong usage or input, 3 cluster out of reach, 4 trouble of this machine,
-/// 5 not known whether it was done.
+/// The exit code of a failure. Success exits with 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Code {
-    /// The cluster refused, or a result is not what was asked for.
+    /// The cluster refused the command, or the result is not the requested one.
     Refused = 1,
     /// The command line or an input file is wrong.
     Usage = 2,
     /// No coordinator could be reached in time.
     Unreachable = 3,
-    /// A file, a port or a child process of this machine.
+    /// A local file, port or child process caused the failure.
     Local = 4,
-    /// Nobody answered what became of a command that may be done.
+    /// The command may have been executed, but no outcome was received.
     Unknown = 5,
 }
 
 impl Code {
-    /// What scripts read where nothing more exact is known.
+    /// Returns the generic error name, used when there is no more specific one.
     const fn name(self) -> &'static str {
         match self {
             Self::Refused => "refused",
@@ -36,10 +35,10 @@ impl Code {
 #[derive(Debug)]
 pub(crate) struct CliError {
     pub(crate) code: Code,
-    /// How scripts tell it from others: the name of a refusal, such as `insufficient_funds`, or what the exit code means.
+    /// The machine-readable error name: a refusal name such as `insufficient_funds`, or the generic name of the exit code.
     pub(crate) name: Cow<'static, str>,
     pub(crate) message: String,
-    /// Whether the JSON value on the standard output has it already.
+    /// Whether the error is already included in the JSON printed to standard output.
     pub(crate) shown: bool,
 }
 
@@ -50,22 +49,22 @@ impl CliError {
         Self { code, name: code.name().into(), message: message.into(), shown: false }
     }
 
-    /// The same with a more exact name.
+    /// Sets a more specific error name.
     pub(crate) fn named(mut self, name: impl Into<Cow<'static, str>>) -> Self {
         self.name = name.into();
         self
     }
 
-    /// The same with the option in front that it is about, by the refusal's name.
-    pub(crate) fn about(mut self, options: &[(&str, String)]) -> Self {
+    /// Prefixes the message with the option that caused the refusal. `options` maps refusal names to options.
+    pub(crate) fn with_option_hint(mut self, options: &[(&str, String)]) -> Self {
         if let Some((_, option)) = options.iter().find(|(refusal, _)| self.message.contains(&format!("({refusal})"))) {
             self.message = format!("`{option}`: {}", self.message);
         }
         self
     }
 
-    /// What scripts get: `{"code": "not_your_machine", "text": "…"}`.
-    pub(crate) fn value(&self) -> Value {
+    /// Returns the error's JSON form, such as `{"code": "not_your_machine", "text": "…"}`.
+    pub(crate) fn to_json(&self) -> Value {
         json!({ "code": self.name, "text": self.message })
     }
 
@@ -77,8 +76,8 @@ impl CliError {
         Self::new(Code::Refused, message)
     }
 
-    pub(crate) fn local(doing: &str, error: impl fmt::Display) -> Self {
-        Self::new(Code::Local, format!("cannot {doing}: {error}"))
+    pub(crate) fn local(action: &str, error: impl fmt::Display) -> Self {
+        Self::new(Code::Local, format!("cannot {action}: {error}"))
     }
 }
 

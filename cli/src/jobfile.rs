@@ -1,13 +1,13 @@
-//! A training as a person writes it: a TOML file that names a table, and what of the rest should not be as it is by default.
+//! The job file for training on a table: a TOML file that names the data and overrides default settings.
 
-mod form;
+mod schema;
 mod summary;
 
 use crate::{
     error::{CliError, Result},
     money, tablefile, text,
 };
-use form::{DataPart, TrainingPart};
+use schema::{DataSection, TrainingSection};
 use matrixai_proto::v1;
 use matrixai_protocol::spec::{Model, TrainingSpec};
 use matrixai_tables::{Setting, SettingStyle, TableError, PreparedTable, default_spec, prepare_decoded_table};
@@ -16,60 +16,60 @@ use std::{
     path::Path,
 };
 
-pub(crate) use form::JobFile;
-pub(crate) use summary::{Outlook, Summary};
+pub(crate) use schema::JobFile;
+pub(crate) use summary::{TrainingEstimate, Summary};
 
 /// The example that `up` runs and that the documentation explains line by line.
 pub(crate) const DIGITS_TOML: &str = include_str!("../../deploy/examples/digits.toml");
 /// The digits data set (UCI Optical Recognition of Handwritten Digits, CC BY 4.0).
 pub(crate) const DIGITS_CSV_GZ: &[u8] = include_bytes!("../../deploy/examples/digits.csv.gz");
 
-/// Most that a table's training costs unless somebody names another limit, MAI.
-pub(crate) const USUAL_TOTAL: &str = "1";
+/// The default cost limit of training on a table, in MAI.
+pub(crate) const DEFAULT_TOTAL_LIMIT: &str = "1";
 
-/// Longest job file.
+/// The maximum size of a job file.
 const JOB_FILE_BYTES_MAX: u64 = 16 << 20;
 const MILLIONTHS: f64 = 1_000_000.0;
 
-/// What an order is by default: machines, and the least time for which they are rented.
-pub(crate) const MACHINES: u32 = 3;
-const DURATION_S: u64 = 600;
-/// So much longer than expected they may be needed.
-const PATIENCE: u64 = 5;
-/// What a usual machine computes, operations per second, and what each round costs besides.
+/// The default number of machines and, below, the minimum default rental time.
+pub(crate) const DEFAULT_MACHINES: u32 = 3;
+const MIN_DURATION_S: u64 = 600;
+/// The factor by which the default rental time exceeds the estimated training time.
+const DURATION_MARGIN: u64 = 5;
+/// The assumed speed of a typical machine, in operations per second, and, below, the fixed overhead per round.
 const OPS_PER_S: u64 = 2_000_000_000;
 const ROUND_S: u64 = 2;
 
 /// A job file with its data, ready to be checked and submitted.
 #[derive(Debug, Clone)]
-pub(crate) struct Job {
+pub(crate) struct TableJob {
     pub(crate) name: String,
     pub(crate) public: bool,
     pub(crate) data: Vec<u8>,
     pub(crate) spec: v1::TrainingSpec,
     pub(crate) order: v1::OrderTerms,
-    /// What a person should know before it starts; of files of integers nothing.
+    /// The summary to show before the job starts; `None` for a plain file of integers.
     pub(crate) summary: Option<String>,
-    /// The summary's part on the table, for a plan that knows the market.
+    /// The part of the summary that describes the table, for reuse in a plan with market data.
     pub(crate) table: Option<Summary>,
-    /// How long it should take on usual machines, seconds.
+    /// The estimated training time on typical machines, in seconds.
     pub(crate) expected_s: u64,
 }
 
-/// What a job file says.
+/// Reads the text of a job file.
 pub(crate) fn text(path: &Path) -> Result<String> {
     text::read(path, JOB_FILE_BYTES_MAX)
 }
 
-/// Reads a job file's text and the data file it names. What is undecided is asked for on a terminal.
+/// Parses a job file and reads the data file that it names. On a terminal, the user is prompted to resolve ambiguities.
 ///
 /// # Errors
-/// Unknown keys, figures out of range, a missing or bad data file: each with its place.
-pub(crate) fn read(path: &Path, text: &str) -> Result<Job> {
-    read_asking(path, text, Origin::JobFile, ask)
+/// Fails on unknown keys, values out of range, and a missing or invalid data file, naming the location of each.
+pub(crate) fn read(path: &Path, text: &str) -> Result<TableJob> {
+    read_with_prompt(path, text, Origin::JobFile, prompt)
 }
 
-/// Where a training's settings came from, which is where an error tells the user to change them.
+/// The source of a training job's settings, which is where an error tells the user to change them.
 #[derive(Debug, Clone, Copy)]
 enum Origin {
     JobFile,
@@ -87,7 +87,7 @@ impl Origin {
         }
     }
 
-    /// The message for a fault. `text` is the job file, or the one that the options stand for.
+    /// Returns the message for a table error. `text` is the job file, or the one equivalent to the options.
     fn message(self, fault: &TableError, text: &str) -> String {
         match (self, fault.remedies.first()) {
             (Self::Up, Some(Setting::Label(_))) => fault.message(SettingStyle::Options),
@@ -99,86 +99,86 @@ impl Origin {
     }
 }
 
-/// What a person chooses of the lines that settle a fault; none ends it.
-type Ask = fn(&TableError, SettingStyle) -> Result<Option<String>>;
+/// Asks the user to choose a job file line that resolves a table error. `None` aborts.
+type PromptFn = fn(&TableError, SettingStyle) -> Result<Option<String>>;
 
-fn read_asking(path: &Path, text: &str, origin: Origin, ask: Ask) -> Result<Job> {
+fn read_with_prompt(path: &Path, text: &str, origin: Origin, prompt: PromptFn) -> Result<TableJob> {
     let mut file = parse(text).map_err(|error| CliError::usage(format!("{}: {error}", path.display())))?;
     let data = path.parent().unwrap_or(Path::new("")).join(&file.data.file);
     if file.data.is_plain() {
         return assemble(&file, text::table(&data)?);
     }
     let table = tablefile::read(&data)?;
-    let mut decided = String::new();
+    let mut chosen_lines = String::new();
     loop {
-        let fault = match prepare_decoded_table(&table, &file.data.wishes(file.training.seed, origin.style())) {
-            Ok(lesson) => return of_table(&file, lesson, origin.style()),
+        let fault = match prepare_decoded_table(&table, &file.data.table_options(file.training.seed, origin.style())) {
+            Ok(dataset) => return from_dataset(&file, dataset, origin.style()),
             Err(fault) => fault,
         };
-        let Some(line) = ask(&fault, origin.style())? else {
+        let Some(line) = prompt(&fault, origin.style())? else {
             return Err(CliError::usage(format!("{}: {}", data.display(), origin.message(&fault, text))));
         };
-        decided.push_str(&line);
-        decided.push('\n');
-        file = parse(&with_lines(text, &decided)?)?;
+        chosen_lines.push_str(&line);
+        chosen_lines.push('\n');
+        file = parse(&with_lines(text, &chosen_lines)?)?;
     }
 }
 
-/// A training on a table without a job file. One of integers without names, the label last, has the digits' settings.
-pub(crate) fn of_csv(path: &Path, label: Option<&str>) -> Result<Job> {
-    of_csv_asking(path, label, ask)
+/// Builds a training job from a table without a job file. A headerless table of integers with the label last uses the settings of the digits example.
+pub(crate) fn from_csv(path: &Path, label: Option<&str>) -> Result<TableJob> {
+    from_csv_with_prompt(path, label, prompt)
 }
 
-fn of_csv_asking(path: &Path, label: Option<&str>, ask: Ask) -> Result<Job> {
+fn from_csv_with_prompt(path: &Path, label: Option<&str>, prompt: PromptFn) -> Result<TableJob> {
     if label.is_none()
         && let Ok(data) = text::table(path)
         && let Ok((features, classes, scale)) = guess_shape(&data)
     {
         let mut file = parse(DIGITS_TOML)?;
         (file.data.features, file.data.classes, file.data.scale) = (Some(features), Some(classes), Some(scale));
-        // The example is public, and this is somebody's own data.
+        // The digits example is public, but the user's own data must stay private.
         (file.name, file.public) = (None, false);
         file.data.file = path.to_owned();
         return assemble(&file, data);
     }
-    let order = toml::Table::from_iter([("total_limit".to_owned(), USUAL_TOTAL.into())]);
-    with_table(path, label, toml::Table::from_iter([("order".to_owned(), order.into())]), Origin::Up, ask)
+    let order = toml::Table::from_iter([("total_limit".to_owned(), DEFAULT_TOTAL_LIMIT.into())]);
+    with_table(path, label, toml::Table::from_iter([("order".to_owned(), order.into())]), Origin::Up, prompt)
 }
 
-/// The same with a label, and with the other settings of a job file.
-pub(crate) fn of_label(path: &Path, label: &str, settings: toml::Table) -> Result<Job> {
-    with_table(path, Some(label), settings, Origin::Train, ask)
+/// Builds a training job from a table, its label column and further job file settings.
+pub(crate) fn from_label(path: &Path, label: &str, settings: toml::Table) -> Result<TableJob> {
+    with_table(path, Some(label), settings, Origin::Train, prompt)
 }
 
-fn with_table(path: &Path, label: Option<&str>, mut settings: toml::Table, origin: Origin, ask: Ask) -> Result<Job> {
+fn with_table(path: &Path, label: Option<&str>, mut settings: toml::Table, origin: Origin, prompt: PromptFn) -> Result<TableJob> {
     let mut data = settings.get("data").and_then(toml::Value::as_table).cloned().unwrap_or_default();
     data.insert("file".to_owned(), path.to_string_lossy().as_ref().into());
     let column = |label: &str| label.parse::<u32>().map_or_else(|_| label.into(), toml::Value::from);
     data.extend(label.map(|label| ("label".to_owned(), column(label))));
     settings.insert("data".to_owned(), data.into());
-    read_asking(Path::new(""), &settings.to_string(), origin, ask)
+    read_with_prompt(Path::new(""), &settings.to_string(), origin, prompt)
 }
 
 pub(crate) fn parse(text: &str) -> Result<JobFile> {
     toml::from_str(text).map_err(|error| CliError::usage(error.to_string()))
 }
 
-/// A job file's text with more lines in its part on the data.
+/// Returns a job file's text with `lines` added to its `[data]` section.
 fn with_lines(text: &str, lines: &str) -> Result<String> {
-    let wrong = |error: toml::de::Error| CliError::usage(error.to_string());
-    let (mut file, more): (toml::Table, toml::Table) = (text.parse().map_err(wrong)?, lines.parse().map_err(wrong)?);
+    let invalid = |error: toml::de::Error| CliError::usage(error.to_string());
+    let (mut file, more): (toml::Table, toml::Table) = (text.parse().map_err(invalid)?, lines.parse().map_err(invalid)?);
     if let Some(data) = file.get_mut("data").and_then(toml::Value::as_table_mut) {
         data.extend(more);
     }
     Ok(file.to_string())
 }
 
-/// Lets a person choose among the lines that settle what is wrong; none where nobody sits before a terminal, or nothing was chosen.
-fn ask(fault: &TableError, style: SettingStyle) -> Result<Option<String>> {
+/// Prompts the user to choose a setting that resolves a table error. Returns `None` if there is no terminal or nothing was chosen.
+fn prompt(fault: &TableError, style: SettingStyle) -> Result<Option<String>> {
     let choices = &fault.remedies;
-    // Lists would have to be joined with those of the file, and that is quicker done there.
-    let asked = !choices.is_empty() && !choices.iter().any(Setting::is_list_entry);
-    if !asked || !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
+    // List entries are not offered, because they would have to be merged with the file's lists, which is easier to do in the file.
+    let can_prompt = !choices.is_empty() && !choices.iter().any(Setting::is_list_entry);
+    if !can_prompt || !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
         return Ok(None);
     }
     crate::output::note(&fault.message(style));
@@ -186,21 +186,21 @@ fn ask(fault: &TableError, style: SettingStyle) -> Result<Option<String>> {
         .iter()
         .zip(1..)
         .for_each(|(choice, number)| crate::output::note(&format!("  {number}  {}", choice.render(style))));
-    crate::output::note("Which one? (its number, or Enter to end)");
+    crate::output::note("Which one? (type its number, or press Enter to cancel)");
     let mut answer = String::new();
     std::io::stdin().lock().read_line(&mut answer).map_err(|error| CliError::local("read the answer", error))?;
     let number = answer.trim().parse::<usize>().ok().and_then(|number| number.checked_sub(1));
     Ok(number.and_then(|number| choices.get(number)).map(|choice| choice.render(SettingStyle::JobFile)))
 }
 
-/// Puts a job file and a data set of integers together and checks both, so that nothing bad is uploaded.
-pub(crate) fn assemble(file: &JobFile, data: Vec<u8>) -> Result<Job> {
+/// Combines a job file with a dataset of integers, and validates both before anything is uploaded.
+pub(crate) fn assemble(file: &JobFile, data: Vec<u8>) -> Result<TableJob> {
     let missing = |key: &str| {
         CliError::usage(format!(
             "[data] has no `{key}`, and a file of integers needs `features`, `classes` and `scale`"
         ))
     };
-    let DataPart { features, classes, scale, validate_every, .. } = file.data;
+    let DataSection { features, classes, scale, validate_every, .. } = file.data;
     let base = TrainingSpec {
         dataset: matrixai_protocol::sha256(&[&data]),
         dataset_bytes: data.len() as u64,
@@ -212,25 +212,25 @@ pub(crate) fn assemble(file: &JobFile, data: Vec<u8>) -> Result<Job> {
     };
     let spec = spec(file, base)?;
     check(&spec, &data)?;
-    let expected_s = expected_s(&spec, file.order.machines.unwrap_or(MACHINES))?;
+    let expected_s = expected_s(&spec, file.order.machines.unwrap_or(DEFAULT_MACHINES))?;
     let order = order(file, expected_s)?;
-    Ok(Job { name: name(file), public: file.public, data, spec, order, summary: None, table: None, expected_s })
+    Ok(TableJob { name: name(file), public: file.public, data, spec, order, summary: None, table: None, expected_s })
 }
 
-/// The same for a data set that was made of a table.
-fn of_table(file: &JobFile, lesson: PreparedTable, style: SettingStyle) -> Result<Job> {
-    let validate_every = file.data.wishes(0, style).validate_every;
-    let spec = spec(file, default_spec(&lesson, validate_every))?;
-    check(&spec, &lesson.bytes)?;
-    let expected_s = expected_s(&spec, file.order.machines.unwrap_or(MACHINES))?;
+/// Combines a job file with a dataset that was encoded from a table, and validates both.
+fn from_dataset(file: &JobFile, dataset: PreparedTable, style: SettingStyle) -> Result<TableJob> {
+    let validate_every = file.data.table_options(0, style).validate_every;
+    let spec = spec(file, default_spec(&dataset, validate_every))?;
+    check(&spec, &dataset.bytes)?;
+    let expected_s = expected_s(&spec, file.order.machines.unwrap_or(DEFAULT_MACHINES))?;
     let order = order(file, expected_s)?;
     let table = file.data.file.file_name().unwrap_or_default().to_string_lossy();
-    let table = summary::of(&printable(&table), &lesson, &spec, style);
-    let summary = table.text(&order, &Outlook { expected_s, ..Outlook::default() });
-    Ok(Job {
+    let table = summary::of(&printable(&table), &dataset, &spec, style);
+    let summary = table.text(&order, &TrainingEstimate { expected_s, ..TrainingEstimate::default() });
+    Ok(TableJob {
         name: name(file),
         public: file.public,
-        data: lesson.bytes,
+        data: dataset.bytes,
         spec,
         order,
         summary: Some(summary),
@@ -248,7 +248,7 @@ fn printable(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).collect()
 }
 
-/// Seconds that a training should take on usual machines.
+/// Estimates the training time on typical machines, in seconds.
 fn expected_s(spec: &v1::TrainingSpec, machines: u32) -> Result<u64> {
     let spec = crate::convert::spec(spec)?;
     let ops = u128::from(spec.task_ops()) * u128::from(spec.segments());
@@ -260,12 +260,12 @@ fn order(file: &JobFile, expected_s: u64) -> Result<v1::OrderTerms> {
     const DAY_S: u64 = 86_400;
     const HOUR_S: u128 = 3_600;
     let order = &file.order;
-    let machines = order.machines.unwrap_or(MACHINES);
-    let duration_s = order.duration_s.unwrap_or_else(|| (PATIENCE * expected_s).clamp(DURATION_S, DAY_S));
+    let machines = order.machines.unwrap_or(DEFAULT_MACHINES);
+    let duration_s = order.duration_s.unwrap_or_else(|| (DURATION_MARGIN * expected_s).clamp(MIN_DURATION_S, DAY_S));
     let total = money::parse_mai(&order.total_limit)?;
     let price = match &order.price_limit {
         Some(price) => money::parse_mai(price)?,
-        // What the total pays for all of that time, with a tenth left for the fee.
+        // The default price limit spreads the total over the whole rental, leaving a tenth for the fee.
         None => total / 10 * 9 * HOUR_S / (u128::from(machines.max(1)) * u128::from(duration_s.max(1))),
     };
     Ok(v1::OrderTerms {
@@ -278,7 +278,7 @@ fn order(file: &JobFile, expected_s: u64) -> Result<v1::OrderTerms> {
     })
 }
 
-/// What a training on integers is by default. Fields that always had a default keep it.
+/// Returns the default specification for a dataset of integers. These defaults must not change, because existing job files rely on them.
 fn plain_spec() -> TrainingSpec {
     TrainingSpec {
         dataset: [0; 32],
@@ -304,12 +304,12 @@ fn plain_spec() -> TrainingSpec {
     }
 }
 
-/// What the file says, and where it says nothing what it would be otherwise.
+/// Builds the specification from the job file, taking absent values from `base`.
 fn spec(file: &JobFile, base: TrainingSpec) -> Result<v1::TrainingSpec> {
-    let TrainingPart { batch, virtual_workers, rounds, steps_per_round, seed, spot_checks, .. } = file.training;
+    let TrainingSection { batch, virtual_workers, rounds, steps_per_round, seed, spot_checks, .. } = file.training;
     let training = &file.training;
     let fraction =
-        |name: &str, value: Option<f64>, otherwise: u32| value.map_or(Ok(otherwise), |value| millionths(name, value));
+        |name: &str, value: Option<f64>, default: u32| value.map_or(Ok(default), |value| millionths(name, value));
     Ok(v1::TrainingSpec {
         dataset: base.dataset.to_vec(),
         dataset_bytes: base.dataset_bytes,
@@ -335,7 +335,7 @@ fn spec(file: &JobFile, base: TrainingSpec) -> Result<v1::TrainingSpec> {
     })
 }
 
-/// A decimal fraction as whole millionths; more decimals than six are refused rather than rounded away.
+/// Converts a decimal fraction to whole millionths. More than six decimals are refused instead of being rounded.
 pub(crate) fn millionths(name: &str, value: f64) -> Result<u32> {
     let scaled = value * MILLIONTHS;
     let whole = scaled.round();
@@ -345,31 +345,31 @@ pub(crate) fn millionths(name: &str, value: f64) -> Result<u32> {
     Ok(whole as u32)
 }
 
-/// The checks that workers make on the specification and the data, made before anything leaves this machine.
+/// Runs the workers' checks on the specification and the data locally, before anything is uploaded.
 pub(crate) fn check(spec: &v1::TrainingSpec, data: &[u8]) -> Result<()> {
     if data.is_empty() {
         return Err(CliError::usage("the data set cannot be used: it is empty"));
     }
     let spec = crate::convert::spec(spec)?;
-    spec.validate().map_err(|error| CliError::usage(format!("the training cannot be run: {error}")))?;
+    spec.validate().map_err(|error| CliError::usage(format!("the training job cannot be run: {error}")))?;
     matrixai_training::dataset::Dataset::parse(data, &spec)
         .map_err(|error| CliError::usage(format!("the data set cannot be used: {error}")))?;
     Ok(())
 }
 
-/// Features, classes and scale of a CSV as its own rows say.
+/// Infers the number of features, the number of classes and the feature scale from a CSV of integers.
 pub(crate) fn guess_shape(data: &[u8]) -> Result<(u32, u32, u32)> {
     let text = decompressed(data)?;
-    let wrong = |line: usize| {
-        CliError::usage(format!("line {line} of the data is not integers separated by commas, label last"))
+    let invalid = |line: usize| {
+        CliError::usage(format!("line {line} of the data is not a list of comma-separated integers with the label last"))
     };
     let (mut features, mut classes, mut scale) = (0, 0, 1);
     for (number, row) in text.lines().enumerate() {
         let mut cells: Vec<u32> = Vec::new();
         for cell in row.split(',') {
-            cells.push(cell.trim().parse().map_err(|_| wrong(number + 1))?);
+            cells.push(cell.trim().parse().map_err(|_| invalid(number + 1))?);
         }
-        let label = cells.pop().ok_or_else(|| wrong(number + 1))?;
+        let label = cells.pop().ok_or_else(|| invalid(number + 1))?;
         features = cells.len() as u32;
         classes = classes.max(label.saturating_add(1));
         scale = cells.into_iter().fold(scale, u32::max);
@@ -386,7 +386,7 @@ fn decompressed(data: &[u8]) -> Result<String> {
     } else {
         data.take(BYTES_MAX).read_to_string(&mut text)
     };
-    read.map_err(|error| CliError::usage(format!("the data set is no text: {error}")))?;
+    read.map_err(|error| CliError::usage(format!("the data set is not valid text: {error}")))?;
     Ok(text)
 }
 
@@ -396,15 +396,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shipped_example_is_sound() {
+    fn the_bundled_example_is_valid() {
         let job = assemble(&parse(DIGITS_TOML).unwrap(), DIGITS_CSV_GZ.to_vec()).unwrap();
         assert_eq!(job.spec.virtual_workers, 28);
         assert_eq!(guess_shape(DIGITS_CSV_GZ).unwrap(), (64, 10, 16));
     }
 
-    /// Whoever wrote a file before tables were read gets the same training as then.
+    /// A job file written before general tables were supported must still produce the same training job.
     #[test]
-    fn files_of_integers_mean_what_they_always_did() {
+    fn integer_job_files_keep_their_meaning() {
         let short = "name = 'a'\n[data]\nfile = 'a.csv'\nfeatures = 1\nclasses = 2\nscale = 4\nvalidate_every = 2\n[model]\nhidden = [3]\n\
             [training]\nlearning_rate = 0.5\nbatch = 2\nvirtual_workers = 1\nrounds = 4\nsteps_per_round = 5\nouter_rate = 1.0\ntarget = 0.5\n\
             [order]\nmachines = 3\nprice_limit = '2'\ntotal_limit = '1'\nduration_s = 60\n";
@@ -434,12 +434,12 @@ mod tests {
         assert_eq!(order, (3, "2000000000", "1000000000", 60));
     }
 
-    /// Tests have nobody to ask, also where somebody runs them on a terminal.
-    fn nobody(_: &TableError, _: SettingStyle) -> Result<Option<String>> {
+    /// A prompt that never answers, so that tests do not block when they run on a terminal.
+    fn no_prompt(_: &TableError, _: SettingStyle) -> Result<Option<String>> {
         Ok(None)
     }
 
-    /// A table of 60 rows in which `size` decides the `kind`.
+    /// Writes a table of 60 rows in which `size` determines `kind`.
     fn table(folder: &Path) -> std::path::PathBuf {
         let row = |at: usize| {
             let size = at * 7 % 10;
@@ -455,11 +455,11 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         table(folder.path());
         let path = folder.path().join("job.toml");
-        let job = read_asking(
+        let job = read_with_prompt(
             &path,
             "[data]\nfile = 'shop.csv'\nlabel = 'kind'\n[order]\ntotal_limit = '1'\n",
             Origin::JobFile,
-            nobody,
+            no_prompt,
         )
         .unwrap();
         assert_eq!((job.name.as_str(), job.spec.features, job.spec.classes, job.spec.feature_scale), ("shop", 1, 2, 1));
@@ -470,13 +470,13 @@ mod tests {
             "\"id\" (it counts the rows)",
             "large (30), small (30)",
             "1 MAI at most",
-            "3, each of another owner",
+            "3, each with a different owner",
         ] {
             assert!(summary.contains(part), "{part} is not in\n{summary}");
         }
         assert!(summary.lines().count() < 20);
-        let wrong = "[data]\nfile = 'shop.csv'\nlabel = 'knd'\n[order]\ntotal_limit = '1'\n";
-        let error = read_asking(&path, wrong, Origin::JobFile, nobody).unwrap_err();
+        let invalid = "[data]\nfile = 'shop.csv'\nlabel = 'knd'\n[order]\ntotal_limit = '1'\n";
+        let error = read_with_prompt(&path, invalid, Origin::JobFile, no_prompt).unwrap_err();
         assert!(error.message.ends_with("Add to [data]: label = \"kind\""), "{}", error.message);
     }
 
@@ -484,12 +484,12 @@ mod tests {
     fn a_table_alone_is_enough_for_a_trial() {
         let folder = tempfile::tempdir().unwrap();
         let path = table(folder.path());
-        assert_eq!(of_csv_asking(&path, Some("kind"), nobody).unwrap().spec.classes, 2);
-        assert_eq!(of_csv_asking(&path, Some("3"), nobody).unwrap().spec.classes, 2);
-        let error = of_csv_asking(&path, None, nobody).unwrap_err().message;
+        assert_eq!(from_csv_with_prompt(&path, Some("kind"), no_prompt).unwrap().spec.classes, 2);
+        assert_eq!(from_csv_with_prompt(&path, Some("3"), no_prompt).unwrap().spec.classes, 2);
+        let error = from_csv_with_prompt(&path, None, no_prompt).unwrap_err().message;
         assert!(error.contains("which of its 3 columns should the model predict?") && error.contains("--label kind"), "{error}");
         std::fs::write(&path, "1,2,0\n3,4,1\n".repeat(40)).unwrap();
-        let job = of_csv_asking(&path, None, nobody).unwrap();
+        let job = from_csv_with_prompt(&path, None, no_prompt).unwrap();
         assert_eq!(
             (job.name.as_str(), job.spec.features, job.spec.virtual_workers),
             ("shop", 2, 28),
@@ -498,18 +498,18 @@ mod tests {
     }
 
     #[test]
-    fn advice_names_a_place_that_the_user_has() {
+    fn error_advice_matches_the_source_of_the_settings() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("ratios.csv");
         std::fs::write(&path, format!("ratio,y\n{}inf,x\n", "1.5,x\n2.5,y\n".repeat(20))).unwrap();
         let settings = |more: &str| format!("[order]\ntotal_limit = '1'\n{more}").parse().unwrap();
-        let train = |more: &str| with_table(&path, Some("y"), settings(more), Origin::Train, nobody);
+        let train = |more: &str| with_table(&path, Some("y"), settings(more), Origin::Train, no_prompt);
         let error = train("").unwrap_err().message;
         assert!(error.ends_with("Run it again with --missing inf  or  --leave-out ratio"), "{error}");
         assert!(train("[data]\nmissing = ['inf']").is_ok());
-        let error = of_csv_asking(&path, Some("y"), nobody).unwrap_err().message;
+        let error = from_csv_with_prompt(&path, Some("y"), no_prompt).unwrap_err().message;
         let file = with_lines(error.split_once("\n\n").unwrap().1, "missing = ['inf']").unwrap();
-        assert!(read_asking(Path::new(""), &file, Origin::JobFile, nobody).is_ok(), "{error}");
+        assert!(read_with_prompt(Path::new(""), &file, Origin::JobFile, no_prompt).is_ok(), "{error}");
     }
 
     #[test]
@@ -526,7 +526,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_data_is_named_before_anything_is_sent() {
+    fn invalid_data_is_reported_before_upload() {
         let file = parse(DIGITS_TOML).unwrap();
         for (data, word) in [("", "empty"), ("1,2,3\n", "1"), (&format!("{}12\n", "0,".repeat(64)), "12")] {
             let error = assemble(&file, data.as_bytes().to_vec()).unwrap_err();

@@ -1,4 +1,4 @@
-//! Key files: 64 hex digits of an ed25519 seed, readable by their owner alone; or the seed under a password.
+//! Key files, which hold an Ed25519 seed either as 64 hex digits readable only by the owner, or encrypted with a password.
 
 mod lock;
 mod password;
@@ -16,22 +16,21 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-/// Largest key file, bytes: the digits and some blank lines.
+/// The maximum size of a key file, in bytes, which leaves space for some blank lines.
 const KEY_FILE_BYTES_MAX: u64 = 1_024;
-/// The name of the error of a password that does not open its file.
+/// The error name for a password that does not decrypt its key file.
 pub(crate) const WRONG_PASSWORD: &str = "wrong_password";
 
-/// The seeds of the locked keys that were read, by their lines; none after a wrong password. A verb reads its key several times, and
-/// its user is asked once.
-static OPENED: Mutex<BTreeMap<String, Option<[u8; 32]>>> = Mutex::new(BTreeMap::new());
+/// A cache of decrypted seeds by encrypted line, with `None` after a wrong password. A subcommand reads its key several times, but the user should be prompted only once.
+static DECRYPTED_SEEDS: Mutex<BTreeMap<String, Option<[u8; 32]>>> = Mutex::new(BTreeMap::new());
 
 /// Reads a key file.
 ///
 /// # Errors
-/// When it is absent or no key; when it has no password and is readable by others, or has one that is not given.
+/// Fails if the file is missing or is not a key, if it is unencrypted and readable by others, or if it is encrypted and the correct password is not given.
 pub(crate) fn read(path: &Path) -> Result<Signer> {
     let (text, mode) = contents(path)?;
-    if text.starts_with(lock::FAMILY) {
+    if text.starts_with(lock::FORMAT_PREFIX) {
         return unlock(text, path);
     }
     if mode & 0o077 != 0 {
@@ -41,75 +40,75 @@ pub(crate) fn read(path: &Path) -> Result<Signer> {
     parse(&text, path)
 }
 
-/// Whether a file holds a key under a password.
+/// Whether a file holds a password-encrypted key.
 pub(crate) fn is_locked(path: &Path) -> bool {
-    contents(path).is_ok_and(|(text, _)| text.starts_with(lock::FAMILY))
+    contents(path).is_ok_and(|(text, _)| text.starts_with(lock::FORMAT_PREFIX))
 }
 
 fn unlock(line: String, path: &Path) -> Result<Signer> {
     let shown = path.display();
-    let locked = lock::Locked::parse(&line).map_err(|why| CliError::usage(format!("the key file {shown} {why}")))?;
-    let mut opened = OPENED.lock().unwrap_or_else(PoisonError::into_inner);
-    let seed = match opened.get(&line) {
+    let locked = lock::EncryptedKey::parse(&line).map_err(|reason| CliError::usage(format!("the key file {shown} {reason}")))?;
+    let mut cache = DECRYPTED_SEEDS.lock().unwrap_or_else(PoisonError::into_inner);
+    let seed = match cache.get(&line) {
         Some(seed) => *seed,
-        None => *opened.entry(line).or_insert(locked.open(&password::of(path)?)),
+        None => *cache.entry(line).or_insert(locked.decrypt(&password::of(path)?)),
     };
-    let wrong = || CliError::usage(format!("the password of {shown} is wrong, or the file is damaged"));
-    Signer::from_seed(seed.ok_or_else(|| wrong().named(WRONG_PASSWORD))?).map_err(|_| not_a_key(path))
+    let invalid = || CliError::usage(format!("the password of {shown} is wrong, or the file is damaged"));
+    Signer::from_seed(seed.ok_or_else(|| invalid().named(WRONG_PASSWORD))?).map_err(|_| not_a_key(path))
 }
 
-/// The key of a file's text, whether a password locks it or not.
+/// Parses the text of a key file, decrypting it with `password` if it is encrypted.
 ///
 /// # Errors
-/// When it is no key, or not this password's.
-pub(crate) fn opened(text: &str, password: &str) -> Result<Signer> {
+/// Fails if the text is not a key or the password is wrong.
+pub(crate) fn decrypt(text: &str, password: &str) -> Result<Signer> {
     let (text, name) = (text.trim_start_matches('\u{feff}'), Path::new("this"));
-    if !text.starts_with(lock::FAMILY) {
+    if !text.starts_with(lock::FORMAT_PREFIX) {
         return parse(text, name);
     }
-    let locked = lock::Locked::parse(text).map_err(|why| CliError::usage(format!("this file {why}")))?;
-    let seed = locked.open(password).ok_or_else(|| CliError::usage("this password does not open the file"))?;
+    let locked = lock::EncryptedKey::parse(text).map_err(|reason| CliError::usage(format!("this file {reason}")))?;
+    let seed = locked.decrypt(password).ok_or_else(|| CliError::usage("this password does not open the file"))?;
     Signer::from_seed(seed).map_err(|_| not_a_key(name))
 }
 
-/// The text of a key file, and its mode.
+/// Returns the text of a key file and its permission bits.
 fn contents(path: &Path) -> Result<(String, u32)> {
     let failed = |error| CliError::local(&format!("read the key file {}", path.display()), error);
-    // Before it is opened: a device or a pipe may have no end.
+    // Check the file type before opening it, because reading a device or a pipe may never end.
     let metadata = fs::metadata(path).map_err(failed)?;
     if !metadata.is_file() || metadata.len() > KEY_FILE_BYTES_MAX {
         return Err(not_a_key(path));
     }
     let text = fs::read_to_string(path).map_err(failed)?;
-    // Editors of Windows begin a file with a byte order mark.
+    // Windows editors may start a file with a byte order mark.
     Ok((text.trim_start_matches('\u{feff}').trim().to_owned(), metadata.permissions().mode()))
 }
 
-/// The key that 64 hex digits are; `path` says where they come from.
+/// Parses a key from 64 hex digits. `path` names their source in errors.
 ///
 /// # Errors
-/// When they are none.
+/// Fails if the text is not a valid seed.
 pub(crate) fn parse(text: &str, path: &Path) -> Result<Signer> {
-    let wrong = || not_a_key(path);
-    let bytes = hex::decode(text.trim()).map_err(|_| wrong())?;
-    Signer::from_seed(bytes.try_into().map_err(|_| wrong())?).map_err(|_| wrong())
+    let invalid = || not_a_key(path);
+    let bytes = hex::decode(text.trim()).map_err(|_| invalid())?;
+    Signer::from_seed(bytes.try_into().map_err(|_| invalid())?).map_err(|_| invalid())
 }
 
 fn not_a_key(path: &Path) -> CliError {
-    CliError::usage(format!("{} is no key file: it must hold 64 hex digits", path.display()))
+    CliError::usage(format!("{} is not a key file: it must hold 64 hex digits", path.display()))
 }
 
-/// Makes a new key file; never overwrites one.
+/// Generates a key and writes it to a new file. An existing file is never overwritten.
 ///
 /// # Errors
-/// When the file exists already or cannot be written.
+/// Fails if the file already exists or cannot be written.
 pub(crate) fn create(path: &Path) -> Result<Signer> {
-    let signer = Signer::generate().map_err(|error| CliError::local("make a key", error))?;
+    let signer = Signer::generate().map_err(|error| CliError::local("generate a key", error))?;
     write(path, &signer)?;
     Ok(signer)
 }
 
-/// Reads a key file, or makes it when it is absent.
+/// Reads a key file, or creates it if it does not exist.
 pub(crate) fn read_or_create(path: &Path) -> Result<Signer> {
     if path.exists() { read(path) } else { create(path) }
 }
@@ -119,26 +118,26 @@ pub(crate) fn write(path: &Path, signer: &Signer) -> Result<()> {
     write_line(path, &hex::encode(signer.seed()))
 }
 
-/// The same under a password, which is asked for.
+/// Prompts for a password and writes the encrypted key to a new file.
 pub(crate) fn write_locked(path: &Path, signer: &Signer) -> Result<()> {
-    // Before somebody types a password twice.
+    // Fail early, before the user types a password twice.
     if path.exists() {
-        return Err(CliError::usage(format!("{} is there already: name a new file", path.display())));
+        return Err(CliError::usage(format!("{} already exists: choose a new file name", path.display())));
     }
     write_line(path, &locked(signer, &password::for_new(path)?)?)
 }
 
 fn write_line(path: &Path, line: &str) -> Result<()> {
-    let doing = format!("write the key file {}", path.display());
+    let action = format!("write the key file {}", path.display());
     if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder).map_err(|error| CliError::local(&doing, error))?;
+        fs::create_dir_all(folder).map_err(|error| CliError::local(&action, error))?;
     }
     let mut file = fs::OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(0o600)
         .open(path)
-        .map_err(|error| CliError::local(&doing, error))?;
-    writeln!(file, "{line}").map_err(|error| CliError::local(&doing, error))?;
-    file.sync_all().map_err(|error| CliError::local(&doing, error))
+        .map_err(|error| CliError::local(&action, error))?;
+    writeln!(file, "{line}").map_err(|error| CliError::local(&action, error))?;
+    file.sync_all().map_err(|error| CliError::local(&action, error))
 }

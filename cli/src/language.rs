@@ -20,7 +20,7 @@ pub(crate) mod generator;
 mod summary;
 mod work;
 
-pub(crate) use crate::args::TrainWishes;
+pub(crate) use crate::args::TrainOptions;
 pub(crate) use metadata::{ModelMetadata, output_directory, metadata_file_names};
 pub(crate) use preparation::{PreparedTraining, prepare};
 pub(crate) use generator::generate_sample;

@@ -1,4 +1,4 @@
-//! The one binary: coordinators, workers, and every verb a person types.
+//! The `matrixai` binary: runs coordinators, workers and all client subcommands.
 
 mod args;
 mod arrayfile;
@@ -14,11 +14,11 @@ mod language;
 #[cfg(test)]
 mod manual;
 mod money;
-mod nearby;
+mod local_cluster;
 mod open;
 mod output;
 mod proof;
-mod question;
+mod confirm;
 mod result;
 mod serve;
 mod share;
@@ -26,35 +26,34 @@ mod sizes;
 mod stdin;
 mod tablefile;
 mod text;
-mod traced;
+mod trace_export;
 mod transfer;
 mod up;
-mod verbs;
+mod commands;
 
-use args::{Cli, Verb};
+use args::{Cli, Subcommands};
 use clap::CommandFactory as _;
 use error::{CliError, Code, Result};
 use output::Format;
 use serde_json::json;
 use std::{ffi::OsString, io::IsTerminal as _, process::ExitCode};
-use verbs::Desk;
+use commands::CliContext;
 
-/// Envelopes and replies are made on one thread and freed on another, thousands of times a second: with the system's allocator
-/// that was among the first things in a profile.
+/// The global allocator. Envelopes and replies are allocated on one thread and freed on another, thousands of times a second, which made the system allocator a top entry in profiles.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const _: () = assert!(!matrixai_coordinator::plants::POSSIBLE, "bugs for the simulator are never part of the product");
+const _: () = assert!(!matrixai_coordinator::plants::POSSIBLE, "the simulator's injected bugs must never be compiled into the product");
 
 fn main() -> ExitCode {
-    // Workers start this program again for each of their cores, and want it to be there at once.
+    // Workers re-execute this binary as a helper process for each core, so that case is handled first to keep its startup fast.
     if let Some(ended) = matrixai_worker::run_helper_process() {
         return ended.unwrap_or_else(|error| {
             output::note(&format!("matrixai: {error}"));
             ExitCode::FAILURE
         });
     }
-    if std::env::args_os().nth(1).is_some_and(|verb| verb == tablefile::VERB) {
+    if std::env::args_os().nth(1).is_some_and(|subcommand| subcommand == tablefile::SUBCOMMAND) {
         return tablefile::serve();
     }
     let mut args: Vec<OsString> = std::env::args_os().collect();
@@ -63,26 +62,26 @@ fn main() -> ExitCode {
     }
     let cli = match args::read(&args) {
         Ok(cli) => cli,
-        Err(error) => return misread(&error, args::wants_json(&args)),
+        Err(error) => return report_parse_error(&error, args::wants_json(&args)),
     };
     let format = cli.output;
     run(cli).unwrap_or_else(|error| {
         if format == Format::Json && !error.shown {
-            output::json(&json!({ "error": error.value() }));
+            output::json(&json!({ "error": error.to_json() }));
         }
         output::note(&format!("matrixai: {error}"));
         ExitCode::from(error.code as u8)
     })
 }
 
-/// Prints the help that was asked for, or what is wrong with the command line.
-fn misread(error: &clap::Error, json: bool) -> ExitCode {
+/// Prints the requested help text or the command-line parsing error, and returns the exit code.
+fn report_parse_error(error: &clap::Error, json: bool) -> ExitCode {
     if json && error.use_stderr() {
         let text = error.to_string();
         let text = text.strip_prefix("error: ").unwrap_or(&text).trim_end();
-        output::json(&json!({ "error": CliError::usage(text).value() }));
+        output::json(&json!({ "error": CliError::usage(text).to_json() }));
     }
-    // Nobody may read it any more.
+    // A failed write is ignored, because the reader may have closed the pipe.
     let _ = error.print();
     if error.use_stderr() { ExitCode::from(Code::Usage as u8) } else { ExitCode::SUCCESS }
 }
@@ -91,29 +90,29 @@ fn run(cli: Cli) -> Result<ExitCode> {
     if cli.wide {
         output::set_wide();
     }
-    let done = match cli.verb {
-        Verb::Coordinator(args) => serve::coordinator(&args, cli.tls_ca.as_ref(), cli.output),
-        Verb::Worker(args) => serve::worker(&args, cli.tls_ca.as_ref(), cli.output),
-        Verb::Share(args) => share::run(&args, cli.tls_ca.as_deref(), cli.output),
-        Verb::Certs(verb) => verbs::certs::run(&verb, cli.output),
-        Verb::Completion { shell } => {
+    let result = match cli.verb {
+        Subcommands::Coordinator(args) => serve::coordinator(&args, cli.tls_ca.as_ref(), cli.output),
+        Subcommands::Worker(args) => serve::worker(&args, cli.tls_ca.as_ref(), cli.output),
+        Subcommands::Share(args) => share::run(&args, cli.tls_ca.as_deref(), cli.output),
+        Subcommands::Certs(subcommand) => commands::certs::run(&subcommand, cli.output),
+        Subcommands::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "matrixai", &mut script);
             output::raw(&script);
             Ok(())
         }
-        Verb::Manual { folder } => verbs::manual::write(&folder),
-        verb => {
+        Subcommands::Manual { folder } => commands::manual::write(&folder),
+        subcommand => {
             let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
             let runtime = runtime.map_err(|error| CliError::local("start the runtime", error))?;
             let dialer = client::dialer(cli.tls_ca.as_deref())?;
             let (no_cluster, no_key) = cli.unnamed;
-            let (cluster, key) = match cli.cluster.first().filter(|_| no_cluster).and_then(|usual| nearby::find(usual))
+            let (cluster, key) = match cli.cluster.first().filter(|_| no_cluster).and_then(|usual| local_cluster::find(usual))
             {
                 Some(up) => (up.cluster, if no_key { up.key } else { cli.key }),
                 None => (cli.cluster, cli.key),
             };
-            let desk = Desk {
+            let context = CliContext {
                 cluster,
                 key,
                 format: cli.output,
@@ -121,60 +120,60 @@ fn run(cli: Cli) -> Result<ExitCode> {
                 dialer,
                 acknowledgements: cli.acknowledgements,
             };
-            if let Verb::Open { no_browser, port } = verb {
-                return open::run(runtime, desk, cli.tls_ca, (port, !no_browser)).map(|()| ExitCode::SUCCESS);
+            if let Subcommands::Open { no_browser, port } = subcommand {
+                return open::run(runtime, context, cli.tls_ca, (port, !no_browser)).map(|()| ExitCode::SUCCESS);
             }
-            return runtime.block_on(traced::exported(Box::pin(act(desk, verb))));
+            return runtime.block_on(trace_export::with_trace_export(Box::pin(dispatch(context, subcommand))));
         }
     };
-    done.map(|()| ExitCode::SUCCESS)
+    result.map(|()| ExitCode::SUCCESS)
 }
 
-async fn act(desk: Desk, verb: Verb) -> Result<ExitCode> {
-    let done = match verb {
-        // It ends as the program does.
-        Verb::Run(args) => return verbs::foreground::run(&desk, *args).await,
-        Verb::Next => verbs::next::run(&desk).await,
-        Verb::Ps { all } => verbs::listing::ps(&desk, all).await,
-        Verb::Show { job } => verbs::plan::explain(&desk, &job).await,
-        Verb::Logs(args) => verbs::outputs::logs(&desk, args).await,
-        Verb::Stop { jobs } => verbs::job::cancel(&desk, &jobs, "stopped").await,
-        Verb::Fetch(args) => verbs::fetch::run(&desk, &args).await,
-        Verb::Up(args) => up::run(args, desk.format).await,
-        Verb::Cluster(verb) => verbs::cluster::run(&desk, verb).await,
-        Verb::Admin(verb) => verbs::admin::run(&desk, verb).await,
-        Verb::Account(verb) => verbs::account::run(&desk, verb).await,
-        Verb::Faucet { amount } => verbs::account::faucet(&desk, &amount).await,
-        Verb::Machine(verb) => verbs::machine::run(&desk, verb).await,
-        Verb::Offer(verb) => verbs::market::offer(&desk, verb).await,
-        Verb::Order(verb) => verbs::order::run(&desk, verb).await,
-        Verb::Market(verb) => verbs::market::run(&desk, verb).await,
-        Verb::Power(verb) => verbs::power::run(&desk, verb).await,
-        Verb::Job(verb) => verbs::job::run(&desk, verb).await,
-        Verb::Train(args) => verbs::train::run(&desk, *args).await,
-        Verb::Generate(args) => verbs::generate::run(&args, desk.format),
-        Verb::Predict(args) => verbs::predict::run(&args, desk.format),
-        Verb::Proof(verb) => verbs::proof::run(&desk, verb).await,
-        Verb::Verify(args) => verbs::verify::run(&desk, &args),
-        Verb::Block(verb) => verbs::block::run(&desk, verb).await,
-        Verb::Artifact(verb) => verbs::artifact::run(&desk, verb).await,
-        Verb::Drill(verb) => verbs::drill::run(&desk, verb).await,
-        Verb::Top { once } => verbs::top::run(&desk, once).await,
-        Verb::Resend { envelope } => verbs::resend(&desk, &envelope).await,
-        Verb::Audit(args) => verbs::audit::run(&desk, args).await,
-        Verb::Auditor(args) => {
+async fn dispatch(context: CliContext, subcommand: Subcommands) -> Result<ExitCode> {
+    let result = match subcommand {
+        // `matrixai run` exits with the status of the remote program.
+        Subcommands::Run(args) => return commands::foreground::run(&context, *args).await,
+        Subcommands::Next => commands::next::run(&context).await,
+        Subcommands::Ps { all } => commands::listing::ps(&context, all).await,
+        Subcommands::Show { job } => commands::plan::explain(&context, &job).await,
+        Subcommands::Logs(args) => commands::outputs::logs(&context, args).await,
+        Subcommands::Stop { jobs } => commands::job::cancel(&context, &jobs, "stopped").await,
+        Subcommands::Fetch(args) => commands::fetch::run(&context, &args).await,
+        Subcommands::Up(args) => up::run(args, context.format).await,
+        Subcommands::Cluster(subcommand) => commands::cluster::run(&context, subcommand).await,
+        Subcommands::Admin(subcommand) => commands::admin::run(&context, subcommand).await,
+        Subcommands::Account(subcommand) => commands::account::run(&context, subcommand).await,
+        Subcommands::Faucet { amount } => commands::account::faucet(&context, &amount).await,
+        Subcommands::Machine(subcommand) => commands::machine::run(&context, subcommand).await,
+        Subcommands::Offer(subcommand) => commands::market::offer(&context, subcommand).await,
+        Subcommands::Order(subcommand) => commands::order::run(&context, subcommand).await,
+        Subcommands::Market(subcommand) => commands::market::run(&context, subcommand).await,
+        Subcommands::Power(subcommand) => commands::power::run(&context, subcommand).await,
+        Subcommands::Job(subcommand) => commands::job::run(&context, subcommand).await,
+        Subcommands::Train(args) => commands::train::run(&context, *args).await,
+        Subcommands::Generate(args) => commands::generate::run(&args, context.format),
+        Subcommands::Predict(args) => commands::predict::run(&args, context.format),
+        Subcommands::Proof(subcommand) => commands::proof::run(&context, subcommand).await,
+        Subcommands::Verify(args) => commands::verify::run(&context, &args),
+        Subcommands::Block(subcommand) => commands::block::run(&context, subcommand).await,
+        Subcommands::Artifact(subcommand) => commands::artifact::run(&context, subcommand).await,
+        Subcommands::Drill(subcommand) => commands::drill::run(&context, subcommand).await,
+        Subcommands::Top { once } => commands::top::run(&context, once).await,
+        Subcommands::Resend { envelope } => commands::resend(&context, &envelope).await,
+        Subcommands::Audit(args) => commands::audit::run(&context, args).await,
+        Subcommands::Auditor(args) => {
             if args.exit_with_parent {
-                serve::end_with_input();
+                serve::exit_when_stdin_closes();
             }
-            verbs::auditor::run(desk, args).await
+            commands::auditor::run(context, args).await
         }
-        Verb::Coordinator(_)
-        | Verb::Worker(_)
-        | Verb::Share(_)
-        | Verb::Open { .. }
-        | Verb::Certs(_)
-        | Verb::Completion { .. }
-        | Verb::Manual { .. } => Err(CliError::new(Code::Usage, "not a verb of a client")),
+        Subcommands::Coordinator(_)
+        | Subcommands::Worker(_)
+        | Subcommands::Share(_)
+        | Subcommands::Open { .. }
+        | Subcommands::Certs(_)
+        | Subcommands::Completion { .. }
+        | Subcommands::Manual { .. } => Err(CliError::new(Code::Usage, "this subcommand is not a client subcommand")),
     };
-    done.map(|()| ExitCode::SUCCESS)
+    result.map(|()| ExitCode::SUCCESS)
 }

@@ -1,26 +1,26 @@
-//! The manual's index of verbs (`docs/use/cli.md`) is made from the command line's own definition.
+//! Checks that the manual's index of subcommands (`docs/use/cli.md`) matches the command-line definition.
 
 use crate::args::Cli;
 use clap::{Command, CommandFactory as _};
 use std::{fs, path::Path};
 
-/// The page is generated from here on.
+/// The heading after which the page is generated.
 const HEADING: &str = "## Verbs\n\n";
 
-fn verbs(command: &Command) -> impl Iterator<Item = &Command> {
-    command.get_subcommands().filter(|verb| !verb.is_hide_set())
+fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {
+    command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set())
 }
 
-/// A line for each group of verbs, and one for those that stand alone.
+/// Renders one line per command group, and one line for the standalone subcommands.
 fn index() -> String {
-    let names = |verbs: Vec<&Command>| -> String {
-        verbs.iter().map(|verb| format!("`{}`", verb.get_name())).collect::<Vec<_>>().join(", ")
+    let names = |subcommands: Vec<&Command>| -> String {
+        subcommands.iter().map(|subcommand| format!("`{}`", subcommand.get_name())).collect::<Vec<_>>().join(", ")
     };
     let command = Cli::command();
-    let (groups, single): (Vec<_>, Vec<_>) = verbs(&command).partition(|verb| verb.has_subcommands());
+    let (groups, single): (Vec<_>, Vec<_>) = subcommands(&command).partition(|subcommand| subcommand.has_subcommands());
     let mut text = format!("- {}\n", names(single));
     for group in groups {
-        text.push_str(&format!("- **{}**: {}\n", group.get_name(), names(verbs(group).collect())));
+        text.push_str(&format!("- **{}**: {}\n", group.get_name(), names(subcommands(group).collect())));
     }
     text
 }

@@ -1,15 +1,14 @@
-//! `open`: the web pages on this computer, for its user alone, signed with his key file. No certificate has to be accepted, and no
-//! server trusted.
+//! The `open` subcommand: serves the web pages on localhost for the current user only, signing with the user's key file. The user needs neither to accept a certificate nor to trust a server.
 
 mod evaluation;
-mod gate;
+mod auth;
 mod gateway;
-mod steward;
+mod key_holder;
 
 use crate::{
     error::{CliError, Result},
     output,
-    verbs::Desk,
+    commands::CliContext,
 };
 use actix_web::{
     App, HttpServer,
@@ -17,8 +16,8 @@ use actix_web::{
     rt::System,
     web::Data,
 };
-use gate::Gate;
-use gateway::Remote;
+use auth::AccessGuard;
+use gateway::ClientGateway;
 use matrixai_pages::{Site, security_middleware};
 use serde_json::json;
 use std::{
@@ -27,30 +26,30 @@ use std::{
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
-use steward::{Scratch, Steward};
+use key_holder::{ScratchDir, LocalKeyHolder};
 use tokio::{
     runtime::Runtime,
     signal::unix::{SignalKind, signal},
 };
 
-/// Programs that show an address in the user's browser: of desktops, of WSL, of macOS.
+/// Programs that open a URL in the user's browser on Linux desktops, WSL and macOS.
 const OPENERS: [&str; 3] = ["xdg-open", "wslview", "open"];
 
-/// Serves until the user ends it. `ca`: the file of `--tls-ca`.
-pub(crate) fn run(runtime: Runtime, desk: Desk, ca: Option<PathBuf>, (port, browser): (u16, bool)) -> Result<()> {
-    let scratch = Scratch::new()?;
-    let steward = Steward::new(&desk, ca, scratch.0.clone())?;
-    let remote = Remote::new(runtime.block_on(desk.client())?, runtime.handle().clone());
+/// Serves the pages until the process is interrupted. `ca` is the `--tls-ca` file.
+pub(crate) fn run(runtime: Runtime, context: CliContext, ca: Option<PathBuf>, (port, browser): (u16, bool)) -> Result<()> {
+    let scratch = ScratchDir::new()?;
+    let key_holder = LocalKeyHolder::new(&context, ca, scratch.0.clone())?;
+    let remote = ClientGateway::new(runtime.block_on(context.client())?, runtime.handle().clone());
     let failed = |error| CliError::local(&format!("listen at 127.0.0.1:{port}"), error);
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(failed)?;
-    let gate = Data::new(Gate::new(listener.local_addr().map_err(failed)?.port())?);
-    let site = Data::new(Site::new(Box::new(remote), Some(Box::new(steward))));
+    let gate = Data::new(AccessGuard::new(listener.local_addr().map_err(failed)?.port())?);
+    let site = Data::new(Site::new(Box::new(remote), Some(Box::new(key_holder))));
     let served = System::new().block_on(async {
         let (pages, guard) = (site.clone(), gate.clone());
         let server = HttpServer::new(move || {
             App::new()
                 .wrap(NormalizePath::trim())
-                .wrap(from_fn(gate::admitted))
+                .wrap(from_fn(auth::require_token))
                 .wrap(from_fn(security_middleware))
                 .app_data(guard.clone())
                 .configure(|service| matrixai_pages::routes(service, pages.clone()))
@@ -59,11 +58,11 @@ pub(crate) fn run(runtime: Runtime, desk: Desk, ca: Option<PathBuf>, (port, brow
         let (mut interrupt, mut terminate, mut hangup) =
             (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
         let address = gate.address();
-        output::show(desk.format, &json!({ "address": address }), || {
-            format!("Your pages are at\n  {address}\nWhoever has this address can spend your money. Ctrl-C ends them; rents and jobs go on.")
+        output::show(context.format, &json!({ "address": address }), || {
+            format!("Your pages are at\n  {address}\nAnyone who has this address can spend your money. Ctrl-C stops the server; rentals and jobs continue.")
         });
         if browser {
-            show(&address, &scratch.0.join("open.html"))?;
+            open_browser(&address, &scratch.0.join("open.html"))?;
         }
         let handle = server.handle();
         let ended = async {
@@ -79,8 +78,8 @@ pub(crate) fn run(runtime: Runtime, desk: Desk, ca: Option<PathBuf>, (port, brow
     served.map_err(|error| CliError::local("serve the pages", error))
 }
 
-/// Opens a file that leads to the address: on a command line, other users of this computer would see its token.
-fn show(address: &str, file: &Path) -> io::Result<()> {
+/// Opens the browser on a file that redirects to the address, because other users could see its token on a command line.
+fn open_browser(address: &str, file: &Path) -> io::Result<()> {
     fs::write(
         file,
         format!(

@@ -1,5 +1,5 @@
-//! Everything this program prints: tables for people, one JSON value for scripts. Nothing else prints.
-#![set_memory_limit(clippy::print_stdout, clippy::print_stderr)]
+//! All output of the CLI: tables for people, or one JSON value for scripts. No other module prints.
+#![allow(clippy::print_stdout, clippy::print_stderr)]
 
 mod table;
 
@@ -12,7 +12,7 @@ use std::io::{IsTerminal as _, Write as _};
 /// How results are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
-    /// Tables and sentences.
+    /// Human-readable tables and text.
     Table,
     /// One JSON value on the last line.
     Json,
@@ -22,8 +22,8 @@ pub(crate) enum Format {
 pub(crate) fn json(value: &Value) {
     let mut text = String::new();
     for character in value.to_string().chars() {
-        // JSON itself escapes only the first 32. The others stand in strings alone, where this means the same.
-        if steers(character) {
+        // JSON escapes only the first 32 control characters. The others can occur only inside strings, where escaping them is equivalent.
+        if is_terminal_control(character) {
             text.push_str(&format!("\\u{:04x}", u32::from(character)));
         } else {
             text.push(character);
@@ -37,71 +37,71 @@ pub(crate) fn line(text: &str) {
     let _ = writeln!(std::io::stdout().lock(), "{text}");
 }
 
-/// Prints a note for people, apart from results. Some say what a server has said.
+/// Prints a message to standard error, sanitised because it may quote a server.
 pub(crate) fn note(text: &str) {
-    let _ = writeln!(std::io::stderr().lock(), "{}", harmless(&text.replace('\t', " ")));
+    let _ = writeln!(std::io::stderr().lock(), "{}", sanitise(&text.replace('\t', " ")));
 }
 
-/// Prints a question for people; the answer stands on the same line.
+/// Prints a prompt to standard error, without a newline.
 pub(crate) fn prompt(text: &str) {
     let mut error = std::io::stderr().lock();
-    let _ = write!(error, "{}", harmless(text)).and_then(|()| error.flush());
+    let _ = write!(error, "{}", sanitise(text)).and_then(|()| error.flush());
 }
 
-/// Prints a note for whoever sits before a terminal.
+/// Prints a message to standard error only if that is a terminal.
 pub(crate) fn hint(text: &str) {
     if std::io::stderr().is_terminal() {
         note(text);
     }
 }
 
-/// Prints text as it is (completion scripts, model files).
+/// Writes bytes to standard output unchanged, such as completion scripts and model files.
 pub(crate) fn raw(bytes: &[u8]) {
     let mut out = std::io::stdout().lock();
-    // Whoever follows a task sees half a line, too.
+    // Flush so that someone following a task also sees partial lines.
     let _ = out.write_all(bytes).and_then(|()| out.flush());
 }
 
-/// Prints a value as JSON, or what `table` makes of it.
+/// Prints `value` as JSON, or the text that `table` renders, depending on the format.
 pub(crate) fn show(format: Format, value: &Value, table: impl FnOnce() -> String) {
     match format {
         Format::Json => json(value),
-        Format::Table => line(&harmless(table().trim_end())),
+        Format::Table => line(&sanitise(table().trim_end())),
     }
 }
 
-/// What anybody may have named must not steer the terminal.
-pub(crate) fn harmless(text: &str) -> String {
-    text.replace(|c: char| steers(c) && c != '\n', "\u{fffd}")
+/// Replaces control characters other than newlines, so that untrusted text cannot control the terminal.
+pub(crate) fn sanitise(text: &str) -> String {
+    text.replace(|c: char| is_terminal_control(c) && c != '\n', "\u{fffd}")
 }
 
-/// The same for what must not pass for lines of ours either.
+/// Replaces all control characters including newlines, so that untrusted text cannot forge additional output lines.
 pub(crate) fn one_line(text: &str) -> String {
-    text.replace(steers, "\u{fffd}")
+    text.replace(is_terminal_control, "\u{fffd}")
 }
 
-/// Whether a character controls a terminal, or turns the direction of what follows it.
-fn steers(character: char) -> bool {
+/// Whether a character is a control character or a bidirectional text override.
+fn is_terminal_control(character: char) -> bool {
     character.is_control() || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// `1 machine`, `2 machines`.
+/// Formats a count with a pluralised noun: `1 machine`, `2 machines`.
 pub(crate) fn count(number: u64, one: &str) -> String {
     format!("{number} {one}{}", if number == 1 { "" } else { "s" })
 }
 
-/// The first characters of a long id: enough for people to tell apart.
-pub(crate) fn short(id: &[u8]) -> String {
+/// Returns the first ten hex digits of an id, which are enough to tell ids apart.
+pub(crate) fn short_id(id: &[u8]) -> String {
     let text = hex::encode(id);
     text.get(..10).unwrap_or(&text).to_owned()
 }
 
-/// An account: one of the system's by its name, anybody's by the first characters of its id.
-pub(crate) fn party(id: &[u8]) -> String {
-    system_name(id).map_or_else(|| short(id), str::to_owned)
+/// Returns the name of a system account, or the short id of any other account.
+pub(crate) fn account_label(id: &[u8]) -> String {
+    system_name(id).map_or_else(|| short_id(id), str::to_owned)
 }
 
-/// The name of a system account, which its id spells.
+/// Returns the name of a system account, whose id is that name padded with zeros.
 pub(crate) fn system_name(id: &[u8]) -> Option<&str> {
     let end = id.iter().position(|byte| *byte == 0)?;
     let (name, rest) = id.split_at_checked(end)?;
@@ -109,14 +109,14 @@ pub(crate) fn system_name(id: &[u8]) -> Option<&str> {
     std::str::from_utf8(name).ok().filter(|_| spelt)
 }
 
-/// Operations per second with a unit.
+/// Formats operations per second with an SI prefix.
 pub(crate) fn speed(ops_per_s: u64) -> String {
-    let figure = ops_per_s as f64;
+    let rate = ops_per_s as f64;
     match ops_per_s {
         0 => "–".to_owned(),
-        1..1_000_000 => format!("{:.1} kop/s", figure / 1e3),
-        1_000_000..1_000_000_000 => format!("{:.1} Mop/s", figure / 1e6),
-        _ => format!("{:.2} Gop/s", figure / 1e9),
+        1..1_000_000 => format!("{:.1} kop/s", rate / 1e3),
+        1_000_000..1_000_000_000 => format!("{:.1} Mop/s", rate / 1e6),
+        _ => format!("{:.2} Gop/s", rate / 1e9),
     }
 }
 
@@ -125,22 +125,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_text_steers_the_terminal() {
-        assert_eq!(harmless("a\x1b[2J\r\u{9b}b\nc"), "a\u{fffd}[2J\u{fffd}\u{fffd}b\nc");
-        assert_eq!(harmless("\u{202e}gpj.\u{2067}\u{5d0}"), "\u{fffd}gpj.\u{fffd}\u{5d0}");
+    fn control_characters_are_replaced() {
+        assert_eq!(sanitise("a\x1b[2J\r\u{9b}b\nc"), "a\u{fffd}[2J\u{fffd}\u{fffd}b\nc");
+        assert_eq!(sanitise("\u{202e}gpj.\u{2067}\u{5d0}"), "\u{fffd}gpj.\u{fffd}\u{5d0}");
         assert_eq!(one_line("a\nb"), "a\u{fffd}b");
     }
 
     #[test]
-    fn one_is_no_plural() {
+    fn counts_are_pluralised() {
         assert_eq!([0, 1, 2].map(|number| count(number, "machine")), ["0 machines", "1 machine", "2 machines"]);
     }
 
     #[test]
     fn system_accounts_have_names() {
         let id = |name: &[u8]| [name, &[0; 20]].concat()[..20].to_vec();
-        assert_eq!(party(&id(b"treasury")), "treasury");
-        assert_eq!([party(&id(&[0xab, 0xcd])), party(&[7; 20])], ["abcd000000", "0707070707"]);
-        assert_eq!([party(&[0; 20]), party(&[])], ["0000000000", ""]);
+        assert_eq!(account_label(&id(b"treasury")), "treasury");
+        assert_eq!([account_label(&id(&[0xab, 0xcd])), account_label(&[7; 20])], ["abcd000000", "0707070707"]);
+        assert_eq!([account_label(&[0; 20]), account_label(&[])], ["0000000000", ""]);
     }
 }

@@ -1,21 +1,19 @@
-//! A job's receipt as one JSON object and as a page for people; `job result` and `up` print the same.
+//! Renders a job's receipt as JSON and as text, for `job result` and `up`.
 
 pub(crate) mod evaluation;
 
 use crate::{
     money::wire_mai,
-    output::{self, short},
+    output::{self, short_id},
 };
 use matrixai_coordinator::views;
 use matrixai_proto::v1;
 use serde_json::Value;
 
-/// The receipt of a job as the cluster knows it.
+/// Returns the receipt of a job as JSON.
 pub(crate) fn receipt(job: &v1::Job) -> Value {
     let mut value = views::job(job);
-    // Three names mean something else here than on the web, and programs may rely on either: how many rounds are
-    // closed, not what each came to; an accuracy of nothing, not null, while nothing is counted; and the speed that
-    // decided a share, not the machine's newest, which `speed_now` has.
+    // Three keys differ from the web API, and programs may rely on either form. Here `rounds` is the number of completed rounds instead of a list, `accuracy` is zero instead of null before anything is counted, and `speed` is the speed that determined the share instead of the machine's latest (`speed_now`).
     value["rounds"] = job.rounds_done.into();
     value["accuracy"] = views::accuracy(&job.accuracy.unwrap_or_default());
     let shares = value["shares"].as_array_mut().into_iter().flatten();
@@ -23,14 +21,14 @@ pub(crate) fn receipt(job: &v1::Job) -> Value {
     value
 }
 
-/// The speed that decided a machine's share: the mean over the rounds it was split by.
+/// Returns the speed that determined a machine's share: the mean of its speeds over the rounds.
 fn split_speed(share: &v1::Share) -> u64 {
     let speeds: Vec<u64> = share.speed_per_round.iter().copied().filter(|speed| *speed > 0).collect();
     speeds.iter().sum::<u64>().checked_div(speeds.len() as u64).unwrap_or(share.speed_matched)
 }
 
-/// The receipt for people; on a terminal what fits one screen.
-pub(crate) fn page(job: &v1::Job) -> String {
+/// Renders the receipt as text, condensed to one screen on a terminal.
+pub(crate) fn receipt_text(job: &v1::Job) -> String {
     let rows: Vec<Vec<String>> = job.shares.iter().map(share_row).collect();
     let head = [
         "machine",
@@ -49,27 +47,26 @@ pub(crate) fn page(job: &v1::Job) -> String {
     if !job.reason.is_empty() {
         text.push_str(&format!(" ({})", job.reason));
     }
-    text.push_str("\n\nWho did which share (virtual workers are split by measured fgemm speed)\n");
+    text.push_str("\n\nShare of work per machine (virtual workers are split by measured fgemm speed)\n");
     let first = ["machine", "speed (fgemm)", "tasks", "share", "MAI/h", "paid MAI", "standing"];
     text.push_str(&output::table_by(&head, &rows, &first.map(|head| (head, head))));
-    text + &if output::is_fitted() { gist(job) } else { particulars(job) }
+    text + &if output::is_fitted() { brief_summary(job) } else { full_details(job) }
 }
 
-fn gist(job: &v1::Job) -> String {
+fn brief_summary(job: &v1::Job) -> String {
     let (escrow, proof) = (job.escrow.clone().unwrap_or_default(), job.proof.clone().unwrap_or_default());
     let [held, paid, fees, refunded] =
         [escrow.held, escrow.paid, escrow.fees, escrow.refunded].map(|units| wire_mai(&units));
     let equal = proof.replayed.iter().filter(|replay| replay.state == "equal").count();
     let replayed = output::count(proof.replayed.len() as u64, "segment");
     format!(
-        "\nCost      {paid} MAI and a fee of {fees}\n          {refunded} of {held} MAI that were set aside came back\n{}\
-         Proof     {}: other machines replayed {replayed}, {equal} with equal bits\n",
-        losses(job).unwrap_or_else(|| accuracy(job)),
+        "\nCost      {paid} MAI and a fee of {fees}\n          {refunded} of the {held} MAI reserved were refunded\n{}Proof     {}: other machines replayed {replayed}, {equal} bit-identical\n",
+        loss_line(job).unwrap_or_else(|| accuracy(job)),
         if proof.verdict.is_empty() { "–" } else { &proof.verdict },
     )
 }
 
-fn particulars(job: &v1::Job) -> String {
+fn full_details(job: &v1::Job) -> String {
     let (escrow, proof) = (job.escrow.clone().unwrap_or_default(), job.proof.clone().unwrap_or_default());
     let mut text = String::new();
     text.push_str(&format!(
@@ -79,7 +76,7 @@ fn particulars(job: &v1::Job) -> String {
         wire_mai(&escrow.fees),
         wire_mai(&escrow.refunded)
     ));
-    text.push_str(&losses(job).unwrap_or_else(|| accuracy(job)));
+    text.push_str(&loss_line(job).unwrap_or_else(|| accuracy(job)));
     text.push_str(&format!(
         "Proof     {} root {}\n",
         if proof.verdict.is_empty() { "–" } else { &proof.verdict },
@@ -91,8 +88,8 @@ fn particulars(job: &v1::Job) -> String {
             replay.segment,
             replay.round,
             replay.virtual_worker,
-            short(&replay.prover),
-            short(&replay.verifier),
+            short_id(&replay.prover),
+            short_id(&replay.verifier),
             replay.state
         ));
     }
@@ -119,22 +116,22 @@ fn accuracy(job: &v1::Job) -> String {
     )
 }
 
-/// The same line of a language model; empty before its first checkpoint.
-fn losses(job: &v1::Job) -> Option<String> {
+/// Returns the loss line that replaces the accuracy line for a language model. It is empty before the first checkpoint, and `None` for other jobs.
+fn loss_line(job: &v1::Job) -> Option<String> {
     job.spec.as_ref()?.language.as_ref()?;
     let readings = || job.rounds.iter().filter_map(|round| round.reading.as_ref());
     let Some((first, last)) = readings().next().zip(readings().next_back()) else { return Some(String::new()) };
     let both = |first: u32, last: u32| format!("{:.3} before, {:.3} after", views::loss(first), views::loss(last));
-    let held_back = first.held_back_loss_e6.zip(last.held_back_loss_e6);
-    let held_back = held_back.map(|(first, last)| format!("; held back {}", both(first, last))).unwrap_or_default();
+    let validation = first.held_back_loss_e6.zip(last.held_back_loss_e6);
+    let validation = validation.map(|(first, last)| format!("; validation {}", both(first, last))).unwrap_or_default();
     let rounds = output::count(job.rounds_done.into(), "round");
-    Some(format!("Loss      {} {rounds}{held_back}\n", both(first.loss_e6, last.loss_e6)))
+    Some(format!("Loss      {} {rounds}{validation}\n", both(first.loss_e6, last.loss_e6)))
 }
 
 fn share_row(share: &v1::Share) -> Vec<String> {
     vec![
-        short(&share.machine),
-        short(&share.account),
+        short_id(&share.machine),
+        short_id(&share.account),
         output::speed(split_speed(share)),
         format!("{:.6}", views::ut(&share.micro_ut)),
         share.tasks.to_string(),

@@ -1,10 +1,10 @@
-//! The two verbs that run for long: a coordinator and a worker.
+//! The two long-running subcommands: `coordinator` and `worker`.
 
-mod checking;
-mod telling;
+mod block_check;
+mod control;
 
 use crate::{
-    args::{CoordinatorArgs, CoordinatorVerb, WorkerArgs},
+    args::{CoordinatorArgs, CoordinatorCommand, WorkerArgs},
     error::{CliError, Code, Result},
     keys,
     output::{self, Format},
@@ -21,25 +21,24 @@ use std::{
     time::Duration,
 };
 
-/// How often it is tried whether there is room on a disk.
-const ROOM_EVERY: Duration = Duration::from_secs(2);
-/// What is said of a machine that would belong to nobody.
-const NOBODYS: &str = "--owner KEYFILE is missing: the machine belongs to no account yet, and its first start needs the key file of the one that \
-     is to have it and what it earns (`matrixai account new --key KEYFILE` makes one), or else its id (--owner-account ID)";
-/// The log of a detached worker begins anew once it has so many bytes, which is looked at so often.
+/// The interval between attempts to start while the disk is full.
+const DISK_FULL_RETRY: Duration = Duration::from_secs(2);
+/// The error message for a first start without an owner.
+const NO_OWNER: &str = "--owner KEYFILE is missing: the machine belongs to no account yet. At the first start, give the key file of the account that will own the machine and receive its earnings (`matrixai account new --key KEYFILE` creates one), or that account's id (--owner-account ID)";
+/// A detached worker's log is truncated once it exceeds this size, which is checked at the interval below.
 const LOG_BYTES_MAX: i64 = 16 << 20;
-const LOG_LOOK_EVERY: Duration = Duration::from_secs(60);
-/// The variable of a process that is to wait for so long before it begins.
-const WAITS: &str = "MATRIXAI_WAITS_FOR_ROOM";
+const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The environment variable that tells a re-executed process to wait for `DISK_FULL_RETRY` before starting.
+const DISK_FULL_ENV: &str = "MATRIXAI_WAITS_FOR_ROOM";
 
-/// Runs a coordinator until it is told to stop, or tells the node key of its folder.
+/// Runs a coordinator until it is stopped, or prints its settings or node key.
 pub(crate) fn coordinator(args: &CoordinatorArgs, ca: Option<&PathBuf>, format: Format) -> Result<()> {
     match &args.verb {
-        Some(CoordinatorVerb::Settings) => {
+        Some(CoordinatorCommand::Settings) => {
             output::raw(matrixai_coordinator::DEFAULTS.as_bytes());
             return Ok(());
         }
-        Some(CoordinatorVerb::Key { data }) => {
+        Some(CoordinatorCommand::Key { data }) => {
             let key = matrixai_coordinator::node_key(data);
             let key = hex::encode(key.map_err(|error| CliError::new(Code::Local, error.to_string()))?);
             output::show(format, &json!({ "node_key": key }), || key.clone());
@@ -61,47 +60,47 @@ pub(crate) fn coordinator(args: &CoordinatorArgs, ca: Option<&PathBuf>, format: 
         push(&mut flags, "introduce", Some(args.introduce.join(",")));
     }
     let config =
-        matrixai_coordinator::Config::load(args.config.as_deref(), &flags).map_err(|error| wrong_setting(&error))?;
+        matrixai_coordinator::Config::load(args.config.as_deref(), &flags).map_err(|error| config_error(&error))?;
     if let Err(error) = matrixai_coordinator::memory::keep() {
-        output::note(&format!("begin again as a process that keeps its memory: {error}; it goes on, slower"));
+        output::note(&format!("cannot restart with the allocator set to retain memory: {error}; continuing with lower performance"));
     }
     if args.exit_with_parent {
-        end_with_input();
+        exit_when_stdin_closes();
     }
-    wait_for_room();
-    ended(matrixai_coordinator::run(config))
+    delay_after_disk_full();
+    handle_exit(matrixai_coordinator::run(config))
 }
 
-/// A process that did not find room when it was started last waits before it looks again.
-fn wait_for_room() {
-    if std::env::var_os(WAITS).is_some() {
-        std::thread::sleep(ROOM_EVERY);
+/// Sleeps before startup if the previous attempt failed on a full disk.
+fn delay_after_disk_full() {
+    if std::env::var_os(DISK_FULL_ENV).is_some() {
+        std::thread::sleep(DISK_FULL_RETRY);
     }
 }
 
-/// How it ended. One that could not start on a full disk tries it again, as a new process, until there is room.
-fn ended<E: Error + 'static>(run: std::result::Result<(), E>) -> Result<()> {
+/// Converts a server's exit into the CLI's result. If the disk was full, the process re-executes itself until it can start.
+fn handle_exit<E: Error + 'static>(run: std::result::Result<(), E>) -> Result<()> {
     let Err(error) = run else { return Ok(()) };
     let failure = CliError::new(Code::Local, error.to_string());
-    if !is_for_room(&error) {
+    if !is_disk_full(&error) {
         return Err(failure);
     }
-    output::note(&format!("{failure}: it waits until there is room"));
-    // The new process waits, and not this one, which no longer ends when it is told to. This comes back only if that cannot be started.
-    let error = Command::new("/proc/self/exe").args(std::env::args_os().skip(1)).env(WAITS, "1").exec();
-    Err(CliError::local("start again", error))
+    output::note(&format!("{failure}: waiting until there is free disk space"));
+    // The new process does the waiting, because this one no longer reacts to termination signals. `exec` returns only on failure.
+    let error = Command::new("/proc/self/exe").args(std::env::args_os().skip(1)).env(DISK_FULL_ENV, "1").exec();
+    Err(CliError::local("restart", error))
 }
 
-/// Whether the disk was full.
-fn is_for_room(error: &(dyn Error + 'static)) -> bool {
+/// Whether an error or one of its sources is a full disk or an exceeded quota.
+fn is_disk_full(error: &(dyn Error + 'static)) -> bool {
     let full = |kind| matches!(kind, io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
-    error.downcast_ref::<io::Error>().is_some_and(|error| full(error.kind())) || error.source().is_some_and(is_for_room)
+    error.downcast_ref::<io::Error>().is_some_and(|error| full(error.kind())) || error.source().is_some_and(is_disk_full)
 }
 
-/// Runs a worker until it is told to stop, or tells a running one something.
+/// Runs a worker until it is stopped, or sends a control subcommand to a running one.
 pub(crate) fn worker(args: &WorkerArgs, ca: Option<&PathBuf>, format: Format) -> Result<()> {
-    if let Some(verb) = &args.verb {
-        return telling::run(verb, ca, format);
+    if let Some(subcommand) = &args.verb {
+        return control::run(subcommand, ca, format);
     }
     let mut flags = Vec::new();
     push_path(&mut flags, "data", args.data.as_ref());
@@ -124,28 +123,28 @@ pub(crate) fn worker(args: &WorkerArgs, ca: Option<&PathBuf>, format: Format) ->
         push(&mut flags, "join", Some(args.join.join(",")));
     }
     let config =
-        matrixai_worker::Config::load(args.config.as_deref(), &flags).map_err(|error| wrong_setting(&error))?;
+        matrixai_worker::Config::load(args.config.as_deref(), &flags).map_err(|error| config_error(&error))?;
     let known = StoredIdentity::read(&config.data).map_err(|error| CliError::new(Code::Local, error.to_string()))?;
     let is_invited = !config.owner_account.is_empty() || matrixai_worker::is_invited(&config.data);
     if config.owner_key.as_os_str().is_empty() && !known.enrolled && !is_invited {
-        return Err(CliError::usage(NOBODYS));
+        return Err(CliError::usage(NO_OWNER));
     }
     if !known.enrolled && keys::is_locked(&config.owner_key) {
         return Err(CliError::usage(
-            "--owner: a worker asks for no password: name the account with --owner-account ID",
+            "--owner: a worker cannot use a password-protected key; give the account with --owner-account ID instead",
         ));
     }
     if args.detached {
         detach();
     }
     if args.exit_with_parent {
-        end_with_input();
+        exit_when_stdin_closes();
     }
-    wait_for_room();
-    ended(matrixai_worker::run(matrixai_worker::Config { block_check: Some(checking::new), ..config }))
+    delay_after_disk_full();
+    handle_exit(matrixai_worker::run(matrixai_worker::Config { block_check: Some(block_check::new), ..config }))
 }
 
-/// The options that stand for settings, by the settings' names.
+/// The command-line option for each setting that has one, sorted by setting name.
 const OPTIONS: [(&str, &str); 19] = [
     ("cores", "--cores"),
     ("cpu_limit", "--cpu-limit"),
@@ -168,8 +167,8 @@ const OPTIONS: [(&str, &str); 19] = [
     ("tls.key", "--tls-key"),
 ];
 
-/// What is wrong with the settings, by the option with which it is put right.
-pub(crate) fn wrong_setting(error: &ConfigError) -> CliError {
+/// Converts a configuration error into one that names the command-line option to correct.
+pub(crate) fn config_error(error: &ConfigError) -> CliError {
     let ConfigError::Value { key, what } = error else { return CliError::usage(error.to_string()) };
     match OPTIONS.iter().find(|(setting, _)| setting == key) {
         Some((_, option)) if what.starts_with("is ") => CliError::usage(format!("{option} {what}")),
@@ -186,23 +185,22 @@ fn push_path(flags: &mut Vec<(&'static str, String)>, key: &'static str, path: O
     push(flags, key, path.map(|path| path.display().to_string()));
 }
 
-/// Lets this process outlive its terminal, and empties its log now and then, since nobody else does.
+/// Detaches this process from its terminal, and periodically truncates its log because nothing else rotates it.
 fn detach() {
-    // It fails for a process that leads a session already.
+    // `setsid` fails harmlessly if the process is already a session leader.
     rustix::process::setsid().ok();
     std::thread::spawn(|| {
         loop {
             if rustix::fs::fstat(io::stderr()).is_ok_and(|log| log.st_size > LOG_BYTES_MAX) {
                 rustix::fs::ftruncate(io::stderr(), 0).ok();
             }
-            std::thread::sleep(LOG_LOOK_EVERY);
+            std::thread::sleep(LOG_CHECK_INTERVAL);
         }
     });
 }
 
-/// Ends this process when its standard input closes: the parent holds the other end, so a child never outlives it.
-/// Ending at once is safe: whatever was acknowledged is on disk.
-pub(crate) fn end_with_input() {
+/// Exits when standard input closes. The parent holds the other end of the pipe, so the child never outlives it. Exiting immediately is safe, because everything acknowledged is already on disk.
+pub(crate) fn exit_when_stdin_closes() {
     std::thread::spawn(|| {
         let mut sink = [0; 64];
         while matches!(std::io::stdin().read(&mut sink), Ok(read) if read > 0) {}
@@ -216,10 +214,10 @@ mod tests {
 
     #[test]
     fn a_wrong_setting_is_named_by_its_option() {
-        let says = |key, what: &str| wrong_setting(&ConfigError::Value { key, what: what.to_owned() }).message;
-        assert_eq!(says("join", "is missing: HOST:PORT"), "--join HOST:PORT is missing: HOST:PORT");
-        assert_eq!(says("cpu_limit", "0 is too little"), "--cpu-limit: 0 is too little");
-        assert_eq!(says("log.level", "x"), "configuration key log.level: x");
+        let message = |key, what: &str| config_error(&ConfigError::Value { key, what: what.to_owned() }).message;
+        assert_eq!(message("join", "is missing: HOST:PORT"), "--join HOST:PORT is missing: HOST:PORT");
+        assert_eq!(message("cpu_limit", "0 is too little"), "--cpu-limit: 0 is too little");
+        assert_eq!(message("log.level", "x"), "configuration key log.level: x");
         assert!(OPTIONS.is_sorted());
     }
 }

@@ -1,8 +1,7 @@
-//! `share`: makes this computer a machine of an account by one command that holds no secret of that account. It asks the cluster before
-//! it changes anything, and changes only what differs, so that it may be run again at any time.
+//! The `share` subcommand: installs a worker for an account with a single command that contains no secret of that account. It queries the cluster before changing anything and changes only what differs, so it is safe to run repeatedly.
 
 mod exposure;
-mod places;
+mod paths;
 mod runner;
 mod settings;
 mod startup;
@@ -12,12 +11,12 @@ use crate::{
     client::{Client, ask, dialer},
     error::{CliError, Code, Result},
     output::{self, Format},
-    serve::wrong_setting,
+    serve::config_error,
 };
 use matrixai_proto::v1;
 use matrixai_transport::Dialer;
 use matrixai_worker::{Config, StoredIdentity, READY_FILE};
-use places::{Places, put, remove};
+use paths::{InstallPaths, write_if_changed, remove};
 use runner::Runner;
 use serde_json::{Value, json};
 use startup::Wsl;
@@ -29,83 +28,83 @@ use std::{
 
 /// How long a worker may take to test its kernels, its disk and an empty container.
 const READY_WAIT: Duration = Duration::from_secs(120);
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// `ca`: the file of `--tls-ca`.
+/// Installs, updates or removes the shared worker. `ca` is the `--tls-ca` file.
 pub(crate) fn run(args: &ShareArgs, ca: Option<&Path>, format: Format) -> Result<()> {
-    // Without the arguments that name a network, it is run again as it was run last.
-    let no_service = args.no_service || args.join.is_empty() && Places::was_without_service();
-    let places = Places::find(no_service, args.remove)?;
+    // Without `--join`, the command repeats the previous installation, including its `--no-service` choice.
+    let no_service = args.no_service || args.join.is_empty() && InstallPaths::was_without_service();
+    let paths = InstallPaths::find(no_service, args.remove)?;
     if args.remove {
-        return unshare(&places, format);
+        return unshare(&paths, format);
     }
-    let (args, ca) = settings::completed(&places, ShareArgs { no_service, ..args.clone() }, ca)?;
+    let (args, ca) = settings::fill_from_saved(&paths, ShareArgs { no_service, ..args.clone() }, ca)?;
     let (args, owner) = (&args, args.owner_account.as_deref());
-    let known = StoredIdentity::read(&places.data).map_err(local)?;
+    let known = StoredIdentity::read(&paths.data).map_err(local)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| CliError::local("start the runtime", error))?;
-    let (cluster, standing) = runtime.block_on(standing(&args.join, trusting(ca.as_deref())?, owner, &known))?;
-    if let Standing::Other(why) = &standing
-        && places.settings.exists()
+    let (cluster, enrolment) = runtime.block_on(enrolment(&args.join, dialer_for_ca(ca.as_deref())?, owner, &known))?;
+    if let Enrolment::Conflict(reason) = &enrolment
+        && paths.settings.exists()
     {
-        let why = format!("this computer {why}: `{} share --remove` ends that, then run this again", places.command());
-        return Err(CliError::refused(why).named("shared_already"));
+        let reason = format!("this computer {reason}: run `{} share --remove` first, then run this command again", paths.command());
+        return Err(CliError::refused(reason).named("shared_already"));
     }
-    let enrolled = matches!(standing, Standing::Enrolled { .. });
+    let enrolled = matches!(enrolment, Enrolment::Enrolled { .. });
     if !enrolled && owner.is_none() {
         return Err(CliError::usage(settings::NO_OWNER));
     }
-    let text = settings::text(&places, args, &cluster, enrolled, ca.is_some())?;
+    let text = settings::text(&paths, args, &cluster, enrolled, ca.is_some())?;
 
-    let _alone = places.take()?;
-    if let Standing::Other(_) = standing {
-        // A key is never deleted: the machine may still have a deposit.
-        let aside = places.data.with_extension(output::short(&known.machine.unwrap_or_default()));
-        fs::rename(&places.data, &aside).map_err(|error| CliError::local("put the earlier machine aside", error))?;
+    let _lock = paths.lock()?;
+    if let Enrolment::Conflict(_) = enrolment {
+        // The old data directory is renamed instead of deleted, because its machine key may still have a stake.
+        let backup = paths.data.with_extension(output::short_id(&known.machine.unwrap_or_default()));
+        fs::rename(&paths.data, &backup).map_err(|error| CliError::local("rename the previous machine's data directory", error))?;
     }
     let program = fs::read("/proc/self/exe").map_err(|error| CliError::local("read this program", error))?;
-    let mut changed = put(&places.program, &program, 0o755)?;
-    changed |= ca.map_or(Ok(false), |ca| put(&places.ca, ca.as_bytes(), 0o644))?;
-    changed |= text.map_or(Ok(false), |text| put(&places.settings, text.as_bytes(), 0o600))?;
-    places.link();
-    places.note_service(no_service)?;
-    let runner = Runner::of(&places, args.no_service);
-    changed |= runner.install(&places)?;
-    let ready = places.data.join(READY_FILE);
-    // What containers lacked may have been installed since. Only a start finds that out, and no job is cut off for it.
-    let lacks = read(&ready).is_some_and(|ready| ready["containers_missing"].is_string());
-    let tries_again = lacks && standing != (Standing::Enrolled { rented: true });
+    let mut changed = write_if_changed(&paths.program, &program, 0o755)?;
+    changed |= ca.map_or(Ok(false), |ca| write_if_changed(&paths.ca, ca.as_bytes(), 0o644))?;
+    changed |= text.map_or(Ok(false), |text| write_if_changed(&paths.settings, text.as_bytes(), 0o600))?;
+    paths.link();
+    paths.record_service_choice(no_service)?;
+    let runner = Runner::of(&paths, args.no_service);
+    changed |= runner.install(&paths)?;
+    let ready = paths.data.join(READY_FILE);
+    // Missing container tools may have been installed since. Only a restart detects that, but a rental is never interrupted for it.
+    let lacks_containers = read_ready_file(&ready).is_some_and(|ready| ready["containers_missing"].is_string());
+    let should_retry = lacks_containers && enrolment != (Enrolment::Enrolled { rented: true });
     let written = |file: &Path| fs::metadata(file).and_then(|found| found.modified()).ok();
-    // Its owner may have edited them.
-    changed |= written(&ready).is_some_and(|ready| written(&places.settings) > Some(ready));
-    if changed || tries_again || !runner.is_running(&places) {
-        runner.restart(&places, &ready)?;
+    // The owner may have edited the settings since the worker started.
+    changed |= written(&ready).is_some_and(|ready| written(&paths.settings) > Some(ready));
+    if changed || should_retry || !runner.is_running(&paths) {
+        runner.restart(&paths, &ready)?;
     }
-    report(args, &places, runner, wait_for(&places, runner, &ready)?, enrolled, format)
+    report(args, &paths, runner, wait_until_ready(&paths, runner, &ready)?, enrolled, format)
 }
 
-/// What the cluster knows of the machine in the data folder.
+/// The enrolment status of the machine in the data directory.
 #[derive(Debug, PartialEq, Eq)]
-enum Standing {
+enum Enrolment {
     New,
     Enrolled {
         rented: bool,
     },
-    /// It cannot become this account's; why, to follow "this computer".
-    Other(String),
+    /// The machine cannot be enrolled for this account. The reason is worded to follow "this computer".
+    Conflict(String),
 }
 
-/// The cluster's id, and what it knows of the machine; an error unless it knows the owner. An enrolled machine needs none named.
-async fn standing(join: &[String], dialer: Dialer, owner: Option<&str>, known: &StoredIdentity) -> Result<([u8; 32], Standing)> {
+/// Returns the cluster's id and the machine's enrolment status. Fails if `owner` is given but has no account; an enrolled machine needs no `owner`.
+async fn enrolment(join: &[String], dialer: Dialer, owner: Option<&str>, known: &StoredIdentity) -> Result<([u8; 32], Enrolment)> {
     let client = Client::connect(join, dialer).await?;
     let owner = owner.map(crate::convert::id).transpose()?;
     if let Some(owner) = &owner {
         ask!(client, accounts_client::AccountsClient.get_account, v1::GetAccountRequest { account: owner.clone() })?;
     }
     let cluster = client.cluster_id();
-    let Some(machine) = known.machine else { return Ok((cluster, Standing::New)) };
+    let Some(machine) = known.machine else { return Ok((cluster, Enrolment::New)) };
     if known.cluster != Some(cluster) {
-        return Ok((cluster, Standing::Other("is shared with another network".to_owned())));
+        return Ok((cluster, Enrolment::Conflict("is shared with another network".to_owned())));
     }
     let request = v1::ExplainMachineRequest { machine: machine.to_vec() };
     let row = match ask!(client, market_client::MarketClient.explain_machine, request.clone()) {
@@ -113,19 +112,19 @@ async fn standing(join: &[String], dialer: Dialer, owner: Option<&str>, known: &
         Err(error) if error.name == "not_found" => None,
         Err(error) => return Err(error),
     };
-    let standing = match row {
-        None => Standing::New,
-        Some(row) if row.status == "revoked" => Standing::Other("is a machine that was revoked".to_owned()),
+    let enrolment = match row {
+        None => Enrolment::New,
+        Some(row) if row.status == "revoked" => Enrolment::Conflict("is a machine that was revoked".to_owned()),
         Some(row) if owner.as_ref().is_none_or(|owner| *owner == row.owner) => {
-            Standing::Enrolled { rented: !row.agreement.is_empty() || row.status == "rented" }
+            Enrolment::Enrolled { rented: !row.agreement.is_empty() || row.status == "rented" }
         }
-        Some(row) => Standing::Other(format!("is shared by account {}", hex::encode(row.owner))),
+        Some(row) => Enrolment::Conflict(format!("is shared by account {}", hex::encode(row.owner))),
     };
-    Ok((cluster, standing))
+    Ok((cluster, enrolment))
 }
 
-/// Certificates are read from files, and nothing is installed yet.
-fn trusting(ca: Option<&str>) -> Result<Dialer> {
+/// Builds a dialer that trusts `ca`. A temporary file is needed, because certificates are read from files and nothing is installed yet.
+fn dialer_for_ca(ca: Option<&str>) -> Result<Dialer> {
     let Some(ca) = ca else { return dialer(None) };
     let file = std::env::temp_dir().join(format!("matrixai-{}.pem", hex::encode(crate::transfer::random()?)));
     fs::write(&file, ca).map_err(|error| CliError::local(&format!("write {}", file.display()), error))?;
@@ -134,80 +133,78 @@ fn trusting(ca: Option<&str>) -> Result<Dialer> {
     dialer
 }
 
-fn read(ready: &Path) -> Option<Value> {
+fn read_ready_file(ready: &Path) -> Option<Value> {
     serde_json::from_slice(&fs::read(ready).ok()?).ok()
 }
 
-/// What the worker says once it is set up.
-fn wait_for(places: &Places, runner: Runner, ready: &Path) -> Result<Value> {
-    let begun = Instant::now();
+/// Waits for the worker's ready file and returns its contents.
+fn wait_until_ready(paths: &InstallPaths, runner: Runner, ready: &Path) -> Result<Value> {
+    let started = Instant::now();
     loop {
-        if let Some(ready) = read(ready) {
+        if let Some(ready) = read_ready_file(ready) {
             return Ok(ready);
         }
-        let ended = !runner.is_running(places);
-        if ended || begun.elapsed() > READY_WAIT {
+        let ended = !runner.is_running(paths);
+        if ended || started.elapsed() > READY_WAIT {
             let what = if ended { "has ended" } else { "is not ready yet" };
-            return Err(CliError::new(Code::Local, format!("the worker {what}; its log: {}", runner.log(places))));
+            return Err(CliError::new(Code::Local, format!("the worker {what}; its log: {}", runner.log(paths))));
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 fn report(
     args: &ShareArgs,
-    places: &Places,
+    paths: &InstallPaths,
     runner: Runner,
     ready: Value,
     enrolled: bool,
     format: Format,
 ) -> Result<()> {
     let text = |name: &str| ready[name].as_str().filter(|_| !enrolled || !["link", "invitation"].contains(&name));
-    let (machine, command) = (text("machine").unwrap_or_default(), places.command());
+    let (machine, command) = (text("machine").unwrap_or_default(), paths.command());
     let mut lines = vec![match (text("link"), text("invitation")) {
         (Some(link), Some(invitation)) => format!(
-            "This computer is machine {machine}.\nSay that it is yours on the page that gave you this command, or at\n  {link}\n\
-             or where your key is: `matrixai machine enrol {invitation}`"
+            "This computer is machine {machine}.\nConfirm that it is yours on the page that gave you this command, or at\n  {link}\nor on the computer that has your key: `matrixai machine enrol {invitation}`"
         ),
         _ => format!("This computer is machine {machine}, and yours already."),
     }];
-    let config = Config::load(Some(&places.settings), &[]).map_err(|error| wrong_setting(&error))?;
+    let config = Config::load(Some(&paths.settings), &[]).map_err(|error| config_error(&error))?;
     let (wsl, as_root) = (Wsl::detect(), rustix::process::geteuid().is_root());
     let mut advice = exposure::sentences(&config, &ready, as_root);
-    advice.extend(startup::sentences(runner, args.no_service, places::has_systemd(), wsl.as_ref()));
+    advice.extend(startup::sentences(runner, args.no_service, paths::has_systemd(), wsl.as_ref()));
     lines.extend(advice.iter().map(|line| line.replace("`matrixai share`", &format!("`{command} share`"))));
-    let (data, log) = (places.data.display(), runner.log(places));
-    lines.push(format!("\n  settings  {}\n  log       {log}", places.settings.display()));
+    let (data, log) = (paths.data.display(), runner.log(paths));
+    lines.push(format!("\n  settings  {}\n  log       {log}", paths.settings.display()));
     lines.push(format!("  pause     {command} worker pause --data {data}\n  remove    {command} share --remove"));
     let value = json!({
         "machine": machine, "enrolled": text("link").is_none(), "invitation": text("invitation"), "link": text("link"),
-        "containers_missing": text("containers_missing"), "service": runner.name(), "program": places.program,
-        "settings": places.settings, "data": places.data, "log": log, "wsl_task": wsl.as_ref().map(Wsl::scheduled_task),
+        "containers_missing": text("containers_missing"), "service": runner.name(), "program": paths.program,
+        "settings": paths.settings, "data": paths.data, "log": log, "wsl_task": wsl.as_ref().map(Wsl::scheduled_task),
     });
     output::show(format, &value, || lines.join("\n"));
     Ok(())
 }
 
-/// `share --remove`
-fn unshare(places: &Places, format: Format) -> Result<()> {
-    if !places.settings.exists() && !places.program.exists() {
+/// Implements `share --remove`.
+fn unshare(paths: &InstallPaths, format: Format) -> Result<()> {
+    if !paths.settings.exists() && !paths.program.exists() {
         output::show(format, &json!({ "removed": false }), || "This computer is not shared.".to_owned());
         return Ok(());
     }
-    let _alone = places.take()?;
-    runner::uninstall(places)?;
-    let machine = StoredIdentity::read(&places.data).map_err(local)?.machine.map(hex::encode);
-    matrixai_worker::clear(&places.data).map_err(local)?;
-    places.remove()?;
-    output::show(format, &json!({ "removed": true, "machine": machine, "data": places.data }), || {
-        let kept = machine.as_ref().map(|machine| {
+    let _lock = paths.lock()?;
+    runner::uninstall(paths)?;
+    let machine = StoredIdentity::read(&paths.data).map_err(local)?.machine.map(hex::encode);
+    matrixai_worker::clear(&paths.data).map_err(local)?;
+    paths.remove()?;
+    output::show(format, &json!({ "removed": true, "machine": machine, "data": paths.data }), || {
+        let key_note = machine.as_ref().map(|machine| {
             format!(
-                "\nOnly its key stays, in {}: shared again, it is machine {machine} again.\n\
-                 If it is on offer, withdraw the offer, which returns its deposit.",
-                places.data.display()
+                "\nOnly its key stays, in {}: if you share it again, it is machine {machine} again.\nIf it is offered for rent, withdraw the offer to get its stake refunded.",
+                paths.data.display()
             )
         });
-        format!("This computer is not shared any more.{}", kept.unwrap_or_default())
+        format!("This computer is not shared any more.{}", key_note.unwrap_or_default())
     });
     Ok(())
 }

@@ -1,12 +1,12 @@
-//! Sizes as people write them on the command line and in files: `512MiB`, `2GiB`, `100GB`.
+//! Parsing of sizes on the command line and in files: `512MiB`, `2GiB`, `100GB`.
 
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
-/// In bytes; a number alone is some.
+/// Parses a size into bytes. A plain number means bytes.
 pub(crate) fn bytes(text: &str) -> Result<u64, String> {
     let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    let times = match unit.trim() {
+    let multiplier = match unit.trim() {
         "" => Some(1),
         "kB" | "KB" => Some(1_000),
         "MB" => Some(1_000_000),
@@ -17,17 +17,17 @@ pub(crate) fn bytes(text: &str) -> Result<u64, String> {
         "TiB" | "Ti" | "t" | "T" => Some(1 << 40),
         _ => None,
     };
-    times
-        .and_then(|times| digits.parse::<u64>().ok()?.checked_mul(times))
-        .ok_or_else(|| format!("{text:?} is no size: write a whole number with MiB, GiB, MB or GB, such as 2GiB"))
+    multiplier
+        .and_then(|multiplier| digits.parse::<u64>().ok()?.checked_mul(multiplier))
+        .ok_or_else(|| format!("{text:?} is not a size: expected a whole number with MiB, GiB, MB or GB, such as 2GiB"))
 }
 
-/// In MiB, rounded up; a number alone is some.
+/// Parses a size into MiB, rounded up. A plain number means MiB.
 pub(crate) fn mebibytes(text: &str) -> Result<u64, String> {
     in_units(text, MIB)
 }
 
-/// In GiB, rounded up; a number alone is some.
+/// Parses a size into GiB, rounded up. A plain number means GiB.
 pub(crate) fn gibibytes(text: &str) -> Result<u32, String> {
     u32::try_from(in_units(text, GIB)?).map_err(|_| format!("{text} is more than any machine has"))
 }

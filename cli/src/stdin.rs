@@ -1,4 +1,4 @@
-//! This program's standard input: whether anything is piped in, and its way to a task (`docs/decisions/0041-standard-input.md`).
+//! Detects piped standard input and forwards it to a task (`docs/decisions/0041-standard-input.md`).
 
 mod forwarding;
 mod spool;
@@ -23,9 +23,9 @@ pub(crate) fn is_piped() -> bool {
 }
 
 /// Tells the user that piped input is not read, if there is any.
-pub(crate) fn note_unread(why: &str) {
+pub(crate) fn note_unread(reason: &str) {
     if is_piped() {
-        output::note(&format!("the standard input is not read: {why}"));
+        output::note(&format!("the standard input is not read: {reason}"));
     }
 }
 
@@ -40,7 +40,7 @@ fn has_input(input: BorrowedFd<'_>) -> bool {
         FileType::CharacterDevice => {
             !input.is_terminal() && stat("/dev/null").is_ok_and(|null| null.st_rdev != found.st_rdev)
         }
-        // One that would not block and has no data is at its end.
+        // A pipe or socket that is ready but has no data has reached end of file.
         FileType::Fifo | FileType::Socket => !is_ready(input) || ioctl_fionread(input).is_ok_and(|bytes| bytes > 0),
         FileType::BlockDevice => true,
         FileType::Directory | FileType::Symlink | FileType::Unknown => false,
@@ -69,7 +69,7 @@ mod tests {
         assert!(has_input(File::open("/dev/zero").unwrap().as_fd()));
 
         let (mut writer, mut reader) = UnixStream::pair().unwrap();
-        assert!(has_input(reader.as_fd()), "open and silent");
+        assert!(has_input(reader.as_fd()), "open, without data yet");
         writer.write_all(b"x").unwrap();
         writer.shutdown(Shutdown::Write).unwrap();
         assert!(has_input(reader.as_fd()), "closed, with unread data");

@@ -1,5 +1,4 @@
-//! Files as people save them. Editors and spreadsheets put a byte order mark before a text, or save it as UTF-16; what leaves this
-//! machine is UTF-8 without one, or is refused with the line that is not.
+//! Reads user-supplied files with size limits. Text with a byte order mark or in UTF-16, as editors and spreadsheets save it, is converted to plain UTF-8; invalid text is refused with its line number.
 
 use crate::error::{CliError, Result};
 use matrixai_protocol::ARTIFACT_BYTES_MAX;
@@ -9,29 +8,29 @@ use std::{
     path::Path,
 };
 
-/// Longest file that people write, or have their tools write, bytes.
-pub(crate) const WRITTEN_BYTES_MAX: u64 = 64 << 20;
-/// What a file is called that is read from the standard input.
+/// The maximum size of a hand-written or tool-generated text file, in bytes.
+pub(crate) const TEXT_FILE_BYTES_MAX: u64 = 64 << 20;
+/// The path that stands for standard input.
 const STANDARD_INPUT: &str = "-";
-const MARK: char = '\u{feff}';
+const BOM: char = '\u{feff}';
 
-/// All of a file that is to be stored. One that is too large is refused before it is read.
+/// Reads a whole file for upload. A file that is too large is refused without being read.
 pub(crate) fn bytes(path: &Path) -> Result<Vec<u8>> {
     bytes_of(path, ARTIFACT_BYTES_MAX)
 }
 
-/// The same of a table for a training, which may be compressed; one that was saved as UTF-16 becomes UTF-8.
+/// Reads a possibly compressed training table for upload, converting UTF-16 to UTF-8.
 pub(crate) fn table(path: &Path) -> Result<Vec<u8>> {
     let bytes = bytes(path)?;
     if !bytes.starts_with(&[0xff, 0xfe]) && !bytes.starts_with(&[0xfe, 0xff]) {
         return Ok(bytes);
     }
-    utf8(bytes).map(String::into_bytes).map_err(|why| CliError::usage(format!("{}: {why}", path.display())))
+    utf8(bytes).map(String::into_bytes).map_err(|reason| CliError::usage(format!("{}: {reason}", path.display())))
 }
 
 /// The text of a file, or of the standard input for `-`.
 pub(crate) fn read(path: &Path, bytes_max: u64) -> Result<String> {
-    utf8(bytes_of(path, bytes_max)?).map_err(|why| CliError::usage(format!("{}: {why}", path.display())))
+    utf8(bytes_of(path, bytes_max)?).map_err(|reason| CliError::usage(format!("{}: {reason}", path.display())))
 }
 
 /// The bytes of a file, or of the standard input for `-`.
@@ -42,7 +41,7 @@ pub(crate) fn bytes_of(path: &Path, bytes_max: u64) -> Result<Vec<u8>> {
     let failed = |error| CliError::local(&format!("read {}", path.display()), error);
     let found = fs::metadata(path).map_err(failed)?;
     if found.is_dir() {
-        return Err(CliError::usage(format!("{} is a folder: name its files, or pack it (`tar`)", path.display())));
+        return Err(CliError::usage(format!("{} is a directory: name its files, or pack it into an archive (`tar`)", path.display())));
     }
     if found.len() > bytes_max {
         return Err(too_large(path, &found.len().to_string(), bytes_max));
@@ -50,40 +49,40 @@ pub(crate) fn bytes_of(path: &Path, bytes_max: u64) -> Result<Vec<u8>> {
     limited(path, File::open(path).map_err(failed)?, bytes_max)
 }
 
-/// A pipe does not say before how much comes.
+/// Reads at most `bytes_max` bytes, and fails if there are more. This also works for pipes, whose size is not known in advance.
 pub(crate) fn limited(path: &Path, from: impl io::Read, bytes_max: u64) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let read = from.take(bytes_max.saturating_add(1)).read_to_end(&mut bytes);
     read.map_err(|error| CliError::local(&format!("read {}", path.display()), error))?;
-    if bytes.len() as u64 > bytes_max { Err(too_large(path, "more", bytes_max)) } else { Ok(bytes) }
+    if bytes.len() as u64 > bytes_max { Err(too_large(path, "too many", bytes_max)) } else { Ok(bytes) }
 }
 
 fn too_large(path: &Path, bytes: &str, bytes_max: u64) -> CliError {
-    let most = bytes_max >> 20;
-    CliError::usage(format!("{} has {bytes} bytes, and may have {most} MiB at most: `split` it", path.display()))
+    let max_mib = bytes_max >> 20;
+    CliError::usage(format!("{} has {bytes} bytes, but the limit is {max_mib} MiB: divide it with `split`", path.display()))
 }
 
-/// A text without byte order marks, one before each file that somebody has put together among them.
+/// Decodes text and removes byte order marks, including those at line starts that remain from concatenating files.
 ///
 /// # Errors
-/// Names the line that cannot be read.
+/// Returns a message that names the line that cannot be decoded.
 pub(crate) fn utf8(mut bytes: Vec<u8>) -> std::result::Result<String, String> {
     let mut text = match bytes.as_slice() {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
         _ => {
-            if bytes.starts_with(MARK.to_string().as_bytes()) {
-                bytes.drain(..MARK.len_utf8());
+            if bytes.starts_with(BOM.to_string().as_bytes()) {
+                bytes.drain(..BOM.len_utf8());
             }
             String::from_utf8(bytes).map_err(|error| {
                 let (right, wrong) = error.as_bytes().split_at(error.utf8_error().valid_up_to());
                 let line = right.iter().filter(|byte| **byte == b'\n').count() + 1;
                 let byte = wrong.first().copied().unwrap_or_default();
-                format!("line {line} is not UTF-8 (it has a byte {byte:#04x}): save it as that, e.g. with `iconv -f LATIN1 -t UTF-8`")
+                format!("line {line} is not UTF-8 (it has a byte {byte:#04x}): convert the file, e.g. with `iconv -f LATIN1 -t UTF-8`")
             })?
         }
     };
-    let again = format!("\n{MARK}");
+    let again = format!("\n{BOM}");
     if text.contains(&again) {
         text = text.replace(&again, "\n");
     }
@@ -94,30 +93,30 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> std::result::Result<String, 
     let (pairs, rest) = bytes.as_chunks::<2>();
     let mut text = String::with_capacity(pairs.len());
     let decoded = char::decode_utf16(pairs.iter().map(|pair| unit(*pair)));
-    // Half a character at the end is one that is wrong, too.
+    // A trailing odd byte is also an invalid character.
     let half = (!rest.is_empty()).then_some(None);
     for character in decoded.map(std::result::Result::ok).chain(half) {
         match character {
             Some(character) => text.push(character),
             None => {
                 let line = text.matches('\n').count() + 1;
-                return Err(format!("line {line} is not UTF-16, as which the file begins"));
+                return Err(format!("line {line} is not valid UTF-16, although the file starts with a UTF-16 byte order mark"));
             }
         }
     }
     Ok(text)
 }
 
-/// Longest name of a job, bytes.
+/// The maximum length of a job's name, in bytes.
 const JOB_NAME_BYTES_MAX: usize = 64;
 
-/// The name of a job that was given none: that of its program or table, as far as there is room for it.
-pub(crate) fn job_name(of: &str, otherwise: &str) -> String {
+/// Derives a default job name from the name of its program or table, truncated to the maximum length.
+pub(crate) fn job_name(of: &str, fallback: &str) -> String {
     let mut name: String = of.chars().filter(|character| !character.is_control()).collect();
     while name.len() > JOB_NAME_BYTES_MAX {
         name.pop();
     }
-    if name.trim().is_empty() { otherwise.to_owned() } else { name }
+    if name.trim().is_empty() { fallback.to_owned() } else { name }
 }
 
 #[cfg(test)]
@@ -126,7 +125,7 @@ mod tests {
     use super::*;
 
     fn saved(text: &str, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
-        format!("{MARK}{text}").encode_utf16().flat_map(unit).collect()
+        format!("{BOM}{text}").encode_utf16().flat_map(unit).collect()
     }
 
     #[test]
@@ -134,18 +133,18 @@ mod tests {
         let text = "uno.txt\r\nz\u{fc}rich \u{1f600}\r\n";
         for bytes in [
             text.as_bytes().to_vec(),
-            format!("{MARK}{text}").into_bytes(),
+            format!("{BOM}{text}").into_bytes(),
             saved(text, u16::to_le_bytes),
             saved(text, u16::to_be_bytes),
         ] {
             assert_eq!(utf8(bytes).as_deref(), Ok(text));
         }
-        assert_eq!(utf8(format!("{MARK}a\n{MARK}b\n").into_bytes()).as_deref(), Ok("a\nb\n"));
+        assert_eq!(utf8(format!("{BOM}a\n{BOM}b\n").into_bytes()).as_deref(), Ok("a\nb\n"));
         assert_eq!(utf8(Vec::new()).as_deref(), Ok(""));
     }
 
     #[test]
-    fn what_is_no_text_is_named_by_its_line() {
+    fn invalid_text_is_reported_with_its_line() {
         let latin = utf8(b"a\nb\ncaf\xe9.txt\n".to_vec()).unwrap_err();
         assert!(latin.contains("line 3") && latin.contains("0xe9"), "{latin}");
         let mut half = saved("a\nb", u16::to_le_bytes);
@@ -158,7 +157,7 @@ mod tests {
     fn a_file_that_is_too_large_is_not_read() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("large");
-        // As long as all disks together, with nothing in it.
+        // A sparse file of 1 TiB.
         File::create(&path).unwrap().set_len(1 << 40).unwrap();
         let error = bytes(&path).unwrap_err().message;
         assert!(error.contains("1099511627776 bytes") && error.contains("1024 MiB"), "{error}");

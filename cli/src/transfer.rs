@@ -1,10 +1,10 @@
-//! Files to and from the cluster by SHA-256, in chunks, going on where a broken transfer stopped.
+//! Chunked, resumable uploads and downloads of artifacts, addressed by SHA-256.
 
 mod attempts;
 pub(crate) mod packing;
 mod progress;
 pub(crate) mod saving;
-mod sent;
+mod upload_cache;
 
 use crate::{
     client::{Client, ask, message_bytes_max},
@@ -23,60 +23,60 @@ use std::sync::Arc;
 use tonic::{Status, Streaming, transport::Channel};
 
 const CHUNK_BYTES: usize = 256 << 10;
-/// Fewer bytes are moved before anybody could read a bar.
+/// The minimum size for showing a progress bar. Smaller transfers end before one could be read.
 const BAR_BYTES_MIN: u64 = 32 << 20;
 
-/// What a cluster of an earlier version still does for whoever has nothing to hide.
+/// The suffix of the error for an older cluster, which can still run public jobs.
 pub(crate) const OR_PUBLIC: &str = ", or let everybody read this job with --public (`public = true` in a job file)";
 
-/// For whom something is stored.
+/// The audience that may read an uploaded artifact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Readers {
     Everybody,
-    /// Those who read it now, if the signer is one of them; otherwise everybody.
-    AsBefore,
-    /// Those of the jobs of a vault.
-    Of(Vault),
-    /// Only the machines that work for those.
+    /// The artifact's current readers, if the signer is one of them; otherwise everybody.
+    Unchanged,
+    /// The readers of the jobs that use this vault.
+    Vault(Vault),
+    /// Only the machines that run the jobs of this vault.
     MachinesOf(Vault),
 }
 
 impl Readers {
-    /// Of what a job is given.
+    /// Returns the readers of a job's inputs.
     pub(crate) fn of_job(custody: Option<&v1::Custody>) -> Result<Self> {
-        custody.filter(|custody| !custody.public).map_or(Ok(Self::Everybody), |custody| vault(custody).map(Self::Of))
+        custody.filter(|custody| !custody.public).map_or(Ok(Self::Everybody), |custody| vault(custody).map(Self::Vault))
     }
 
-    /// Of a training that is about to be submitted.
+    /// Returns the readers for a training job that is about to be submitted, with a new vault if it is private.
     pub(crate) async fn of_training(client: &Client, public: bool) -> Result<Self> {
         if public {
             return Ok(Self::Everybody);
         }
-        client.check_keeps_private(OR_PUBLIC).await?;
-        random().map(Self::Of)
+        client.require_private_jobs(OR_PUBLIC).await?;
+        random().map(Self::Vault)
     }
 
-    /// As the wire has it.
+    /// Returns the vault in its wire form, which is empty for none.
     pub(crate) fn vault(self) -> Vec<u8> {
         match self {
-            Self::Everybody | Self::AsBefore => Vec::new(),
-            Self::Of(vault) | Self::MachinesOf(vault) => vault.to_vec(),
+            Self::Everybody | Self::Unchanged => Vec::new(),
+            Self::Vault(vault) | Self::MachinesOf(vault) => vault.to_vec(),
         }
     }
 }
 
 pub(crate) fn vault(custody: &v1::Custody) -> Result<Vault> {
-    custody.vault.as_slice().try_into().map_err(|_| CliError::refused("the job's vault cannot be read"))
+    custody.vault.as_slice().try_into().map_err(|_| CliError::refused("the job's vault id is malformed"))
 }
 
-/// A vault, or salt.
+/// Returns 16 random bytes, for a vault id or a salt.
 pub(crate) fn random() -> Result<[u8; 16]> {
-    envelope::random().map_err(|error| CliError::local("draw random bytes", error))
+    envelope::random().map_err(|error| CliError::local("generate random bytes", error))
 }
 
-/// Who stores, where, and for whom.
+/// The client, signer and audience with which artifacts are uploaded.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Store<'a> {
+pub(crate) struct Uploader<'a> {
     pub(crate) client: &'a Client,
     pub(crate) signer: &'a Signer,
     pub(crate) readers: Readers,
@@ -87,12 +87,12 @@ enum PutError {
     Local(CliError),
 }
 
-impl Store<'_> {
-    /// Stores bytes on a quorum of coordinators; answers their SHA-256.
+impl Uploader<'_> {
+    /// Stores bytes on a quorum of coordinators and returns their SHA-256.
     pub(crate) async fn put(&self, bytes: &[u8]) -> Result<Hash> {
         if bytes.len() as u64 > ARTIFACT_BYTES_MAX {
-            let (bytes, most) = (bytes.len(), ARTIFACT_BYTES_MAX >> 20);
-            return Err(CliError::usage(format!("a file has {bytes} bytes, and at most {most} MiB are stored")));
+            let (bytes, max_mib) = (bytes.len(), ARTIFACT_BYTES_MAX >> 20);
+            return Err(CliError::usage(format!("a file has {bytes} bytes, but an artifact can have at most {max_mib} MiB")));
         }
         let hash = matrixai_protocol::sha256(&[bytes]);
         self.put_hashed(hash, Arc::new(bytes.to_vec()), &ProgressBar::hidden()).await?;
@@ -111,7 +111,7 @@ impl Store<'_> {
                     Err(PutError::Status(status)) => status,
                 };
             match status.code() {
-                tonic::Code::Unauthenticated if is_first => self.client.forget_time(),
+                tonic::Code::Unauthenticated if is_first => self.client.invalidate_time(),
                 tonic::Code::InvalidArgument | tonic::Code::PermissionDenied | tonic::Code::Unauthenticated => {
                     return Err(crate::client::refused(&status));
                 }
@@ -126,7 +126,7 @@ impl Store<'_> {
         }
     }
 
-    /// Gives an artifact these readers without its bytes; false unless the cluster has it, and the signer reads it.
+    /// Adds these readers to an existing artifact without uploading it. Returns false unless the cluster has the artifact and the signer may read it.
     async fn claim(&self, hash: Hash, size: u64) -> bool {
         let Some((_, channel)) = self.client.coordinators().next() else { return false };
         self.put_once(channel.clone(), true, hash, size, None).await.is_ok()
@@ -147,17 +147,17 @@ impl Store<'_> {
         let stat = stat.map_err(PutError::Status)?.into_inner();
         let offset = if stat.complete { 0 } else { stat.received.min(size) };
         let bytes = match upload {
-            // Who reads it has nothing to prove: the header adds its new readers. After a failure nothing is taken for granted.
+            // A signer who can already read the artifact sends only the header, which adds the new readers. After a failed attempt, this shortcut is not taken.
             _ if stat.complete && is_first => Arc::default(),
             Some((bytes, _)) => Arc::clone(bytes),
-            None => return Err(PutError::Status(Status::not_found("it is not stored"))),
+            None => return Err(PutError::Status(Status::not_found("the artifact is not stored"))),
         };
         let progress = upload.map_or_else(|| Progress::new(&ProgressBar::hidden()), |(_, progress)| progress.clone());
         progress.skipped_to(if bytes.is_empty() { size } else { offset });
         let (vault, secret) = (readers.vault(), matches!(readers, Readers::MachinesOf(_)));
         let payload = v1::PutClaim { sha256: hash.to_vec(), size, vault, secret, ..Default::default() }.encode_to_vec();
         let claim = Some(client.seal(signer, envelope::ARTIFACT_PUT, payload).await.map_err(PutError::Local)?);
-        let renews = readers == Readers::AsBefore;
+        let renews = readers == Readers::Unchanged;
         let header = v1::PutHeader { sha256: hash.to_vec(), size, offset, claim, renews, ..Default::default() };
         let chunks = (offset as usize..bytes.len()).step_by(CHUNK_BYTES).map(move |at| {
             let chunk = bytes.get(at..bytes.len().min(at + CHUNK_BYTES)).unwrap_or_default();
@@ -174,23 +174,23 @@ pub(crate) async fn get(client: &Client, hash: &[u8]) -> Result<Vec<u8>> {
     let mut download = Download::new(client, hash, 0);
     loop {
         let mut bytes = Vec::new();
-        while let Some(reply) = download.next().await? {
+        while let Some(reply) = download.next_chunk().await? {
             if download.offset > ARTIFACT_BYTES_MAX {
-                let why = format!("artifact {} is longer than any artifact may be", hex::encode(hash));
-                return Err(CliError::refused(why));
+                let reason = format!("artifact {} exceeds the maximum artifact size", hex::encode(hash));
+                return Err(CliError::refused(reason));
             }
             bytes.extend_from_slice(&reply.data);
         }
         if matrixai_protocol::sha256(&[&bytes]).as_slice() == hash {
             return Ok(bytes);
         }
-        let why = format!("{} sent other bytes than the hash names", download.attempts.coordinator()?.0);
+        let reason = format!("{} sent data that does not match the hash", download.attempts.coordinator()?.0);
         (download.stream, download.offset) = (None, 0);
-        download.attempts.failed(&Status::data_loss(why)).await?;
+        download.attempts.failed(&Status::data_loss(reason)).await?;
     }
 }
 
-/// An artifact on its way here, from whichever coordinator answers. Its reader checks the hash.
+/// A download of one artifact, with failover between coordinators. The caller verifies the hash.
 struct Download<'a> {
     client: &'a Client,
     hash: &'a [u8],
@@ -206,8 +206,8 @@ impl<'a> Download<'a> {
         Self { client, hash, offset, reached: offset, attempts: Attempts::new(client, "download"), stream: None }
     }
 
-    /// The next bytes, with the size of all; none behind the last.
-    async fn next(&mut self) -> Result<Option<v1::GetReply>> {
+    /// Returns the next chunk, which also carries the total size; `None` after the last.
+    async fn next_chunk(&mut self) -> Result<Option<v1::GetReply>> {
         loop {
             let status = match &mut self.stream {
                 Some(stream) => match stream.message().await {
@@ -239,7 +239,7 @@ impl<'a> Download<'a> {
                 tonic::Code::NotFound if self.attempts.is_last() => {
                     return Err(CliError::refused(format!("no coordinator holds artifact {}", hex::encode(self.hash))));
                 }
-                tonic::Code::Unauthenticated => self.client.forget_time(),
+                tonic::Code::Unauthenticated => self.client.invalidate_time(),
                 _ => {}
             }
             self.stream = None;
@@ -248,14 +248,14 @@ impl<'a> Download<'a> {
     }
 }
 
-/// Shows on a terminal how far a long transfer is, until it is dropped.
-pub(crate) fn bar(doing: &str, bytes: u64) -> ProgressBar {
+/// Creates a terminal progress bar for a long transfer. The bar is cleared when it is dropped.
+pub(crate) fn bar(label: &str, bytes: u64) -> ProgressBar {
     if bytes < BAR_BYTES_MIN {
         return ProgressBar::hidden();
     }
     let style = ProgressStyle::with_template("{msg} {wide_bar} {bytes}/{total_bytes}, {bytes_per_sec}, {eta}");
     let bar = ProgressBar::new(bytes).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
-    bar.with_message(doing.to_owned()).with_finish(ProgressFinish::AndClear)
+    bar.with_message(label.to_owned()).with_finish(ProgressFinish::AndClear)
 }
 
 /// Fetches a job.

@@ -1,13 +1,12 @@
-//! `matrixai up`: a whole cluster on this machine and a real training on it, only through the public RPCs.
+//! `matrixai up`: starts a complete local cluster and runs a real training job on it, using only the public RPCs.
 //!
-//! Three coordinators and some workers run as child processes of this one, each in a folder of its own; everything
-//! that follows — accounts, drilling, offers, the job — is what anyone could type by hand against any cluster.
+//! Three coordinators and several workers run as child processes, each in its own directory. Every later step (accounts, drilling, offers and the job) could be typed by hand against any cluster.
 
 mod calibration;
 mod children;
-mod founding;
+mod bootstrap;
 mod measuring;
-mod people;
+mod participants;
 mod progress;
 mod training;
 mod verdict;
@@ -18,12 +17,12 @@ use crate::{
     error::{CliError, Result},
     follow::follow_while_reachable,
     language,
-    nearby::{NearbyCluster, Signpost},
+    local_cluster::{LocalCluster, DiscoveryFile},
     output::{self, Format},
     proof, result,
-    verbs::{artifact, audit, block::receipt::add_block},
+    commands::{artifact, audit, block::receipt::add_block},
 };
-use children::{Children, Ready};
+use children::{Children, ReadyLine};
 use matrixai_proto::v1;
 use matrixai_transport::Dialer;
 use progress::Progress;
@@ -32,21 +31,21 @@ use std::{
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
-use training::FirstTraining;
+use training::DemoJob;
 
-/// Longest wait for the block that holds the receipt: several draws may be spoiled on a busy computer.
-const BLOCK_PATIENCE: Duration = Duration::from_secs(90);
+/// The maximum wait for the block that contains the receipt. On a busy computer, several writer elections may fail.
+const BLOCK_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(crate) async fn run(args: UpArgs, format: Format) -> Result<()> {
-    let begun = Instant::now();
-    let signpost = if args.exit { None } else { Signpost::take() };
-    let (job, workers) = FirstTraining::wanted(&args)?;
-    let home = Home::open(&args)?;
+    let started = Instant::now();
+    let discovery = if args.exit { None } else { DiscoveryFile::acquire() };
+    let (job, workers) = DemoJob::from_args(&args)?;
+    let home = ClusterDir::open(&args)?;
     let mut children = Children::default();
     let stop = tokio::signal::ctrl_c();
     tokio::pin!(stop);
     let outcome = tokio::select! {
-        outcome = main_job((&workers, !args.exit), &job, &home, &mut children, begun) => Some(outcome),
+        outcome = run_demo((&workers, !args.exit), &job, &home, &mut children, started) => Some(outcome),
         _ = &mut stop => None,
     };
     let outcome = match outcome {
@@ -56,21 +55,21 @@ pub(crate) async fn run(args: UpArgs, format: Format) -> Result<()> {
                 if let Err(error) = add_own_machine(&home, &mut children, &receipt.nearby).await {
                     output::note(&format!("`matrixai run` has no machine: {error}"));
                 }
-                output::note(&receipt.renting);
-                let signpost = signpost.and_then(|signpost| signpost.pointing_at(&receipt.nearby));
+                output::note(&receipt.rental_note);
+                let discovery = discovery.and_then(|discovery| discovery.publish(&receipt.nearby));
                 output::note("The cluster stays up; Ctrl-C ends it.");
-                if signpost.is_some() {
-                    output::note("In another terminal verbs find it and sign as its buyer: try `matrixai`.");
+                if discovery.is_some() {
+                    output::note("Commands in another terminal find this cluster automatically and sign as its buyer: try `matrixai`.");
                 }
                 tokio::select! {
-                    () = children.watch() => output::note("Nothing of the cluster is left."),
+                    () = children.watch() => output::note("All processes of the cluster have exited."),
                     _ = &mut stop => {}
                 }
             }
             receipt.unmet()
         }
         Some(Err(error)) => Err(error),
-        None => Err(CliError::refused("ended by Ctrl-C before the job was done")),
+        None => Err(CliError::refused("interrupted by Ctrl-C before the job finished")),
     };
     if !args.exit {
         output::hint("Stopping the cluster.");
@@ -80,35 +79,35 @@ pub(crate) async fn run(args: UpArgs, format: Format) -> Result<()> {
     outcome
 }
 
-async fn add_own_machine(home: &Home, children: &mut Children, nearby: &NearbyCluster) -> Result<()> {
+async fn add_own_machine(home: &ClusterDir, children: &mut Children, nearby: &LocalCluster) -> Result<()> {
     let client = Client::connect(&nearby.cluster, Dialer::default()).await?;
     measuring::online(&client, &[children.start_own_worker(&home.path, &client).await?]).await
 }
 
-/// The folder of this cluster.
+/// The directory that holds the local cluster's data.
 #[derive(Debug)]
-struct Home {
+struct ClusterDir {
     path: PathBuf,
-    kept: bool,
+    persistent: bool,
 }
 
-impl Home {
+impl ClusterDir {
     fn open(args: &UpArgs) -> Result<Self> {
         let path = match &args.data {
             Some(path) => path.clone(),
             None => std::env::temp_dir().join(format!("matrixai-up-{}", std::process::id())),
         };
         std::fs::create_dir_all(&path)
-            .map_err(|error| CliError::local(&format!("make the folder {}", path.display()), error))?;
+            .map_err(|error| CliError::local(&format!("create the directory {}", path.display()), error))?;
         let path = path
             .canonicalize()
-            .map_err(|error| CliError::local(&format!("find the folder {}", path.display()), error))?;
-        Ok(Self { path, kept: args.data.is_some() })
+            .map_err(|error| CliError::local(&format!("resolve the directory {}", path.display()), error))?;
+        Ok(Self { path, persistent: args.data.is_some() })
     }
 
-    /// Without `--data` only the model, the receipt and the export outlive the cluster (everything, after a failure).
+    /// Cleans up. Without `--data`, only the model, the receipt and the export are kept, unless the run failed.
     fn close(&self, failed: bool) {
-        if self.kept {
+        if self.persistent {
             return;
         }
         if failed {
@@ -126,90 +125,90 @@ impl Home {
     }
 }
 
-/// What a run ends with: the receipt and what of it did not hold.
+/// The result of a run: the receipt and the checks that failed.
 #[derive(Debug)]
-struct Receipt {
+struct RunOutcome {
     value: Value,
-    page: String,
+    text: String,
     unmet: Vec<String>,
-    nearby: NearbyCluster,
-    /// Whether the trainers' machines can be rented, for people.
-    renting: String,
+    nearby: LocalCluster,
+    /// A message that says whether the trainers' machines can be rented.
+    rental_note: String,
 }
 
-impl Receipt {
+impl RunOutcome {
     fn unmet(&self) -> Result<()> {
         if self.unmet.is_empty() {
             return Ok(());
         }
-        Err(CliError::refused(format!("the receipt does not hold: {}", self.unmet.join("; "))))
+        Err(CliError::refused(format!("the receipt failed these checks: {}", self.unmet.join("; "))))
     }
 }
 
-fn report(receipt: &Receipt, format: Format) {
+fn report(receipt: &RunOutcome, format: Format) {
     match format {
         Format::Json => {
-            output::note(&receipt.page);
+            output::note(&receipt.text);
             output::json(&receipt.value);
         }
-        Format::Table => output::line(&receipt.page),
+        Format::Table => output::line(&receipt.text),
     }
 }
 
-/// `rentable` says that the cluster stays up, so that its machines can be rented afterwards.
-async fn main_job(
+/// Starts the cluster, benchmarks the workers and runs the training job. `rentable` means that the cluster stays up, so that its machines can be rented afterwards.
+async fn run_demo(
     (workers, rentable): (&[f64], bool),
-    job: &FirstTraining,
-    home: &Home,
+    job: &DemoJob,
+    home: &ClusterDir,
     children: &mut Children,
     begun: Instant,
-) -> Result<Receipt> {
+) -> Result<RunOutcome> {
     let progress = Progress::start();
-    progress.say("starting three coordinators");
+    progress.step("starting three coordinators");
     let limits = workers.to_vec();
     let calibration = tokio::task::spawn_blocking(move || calibration::units(measuring::KERNELS, &limits));
-    let quorum = founding::start(&home.path, children).await?;
+    let quorum = bootstrap::start(&home.path, children).await?;
     let client = Client::connect(&quorum.grpc(), Dialer::default()).await?;
-    let people = people::prepare(&home.path, &client, workers.len()).await?;
-    let client = client.reading_as(&people.buyer);
+    let participants = participants::prepare(&home.path, &client, workers.len()).await?;
+    let client = client.with_reader(&participants.buyer);
     let units = calibration.await.map_err(|error| CliError::local("time the kernels", error))?;
-    measuring::hold_off_fixed_units(&client, &people, units[0]).await?;
-    progress.say(&format!("starting {} workers", workers.len()));
-    let started = children.start_workers(&home.path, (workers, rentable), &client, &people).await?;
+    measuring::hold_off_fixed_units(&client, &participants, units[0]).await?;
+    progress.step(&format!("starting {} workers", workers.len()));
+    let started = children.start_workers(&home.path, (workers, rentable), &client, &participants).await?;
     let machines: Vec<String> = started.iter().map(|worker| worker.machine.clone()).collect();
-    people.end_rentals(&client, &machines).await?;
-    progress.say("measuring the machines' speeds");
+    participants.end_rentals(&client, &machines).await?;
+    progress.step("measuring the machines' speeds");
     let measuring = Instant::now();
-    measuring::measure(&client, &people, &machines, &units, &progress).await?;
+    measuring::measure(&client, &participants, &machines, &units, &progress).await?;
     let measuring = measuring.elapsed();
-    progress.say(&format!("the machines were measured in {:.1} s", measuring.as_secs_f64()));
-    people.offer(&client, &machines, workers).await?;
-    people.fund(&client).await?;
-    measuring::keep_measuring(&client, &people, &machines).await?;
-    progress.say("storing the data on a quorum and submitting the job");
-    let id = job.submit(&client, &people.buyer).await?;
+    progress.step(&format!("the machines were measured in {:.1} s", measuring.as_secs_f64()));
+    participants.offer(&client, &machines, workers).await?;
+    participants.fund(&client).await?;
+    measuring::keep_measuring(&client, &participants, &machines).await?;
+    progress.step("storing the data on a quorum and submitting the job");
+    let id = job.submit(&client, &participants.buyer).await?;
     progress.job(&id);
     let closed = follow_while_reachable(&client, &id, |job| progress.show(job)).await?;
     let closed = verdict::with_digest(&client, closed).await?;
     progress.end();
-    let receipt = write_up(home, &client, (job, &closed), &quorum, (begun, measuring)).await?;
-    Ok(Receipt { renting: started.first().map(Ready::renting).unwrap_or_default(), ..receipt })
+    let receipt = build_outcome(home, &client, (job, &closed), &quorum, (begun, measuring)).await?;
+    Ok(RunOutcome { rental_note: started.first().map(ReadyLine::rental_note).unwrap_or_default(), ..receipt })
 }
 
-/// Fetches the model, writes receipt and exports, and judges the whole.
-async fn write_up(
-    home: &Home,
+/// Downloads the model, writes the receipt and the export, and checks the receipt's claims.
+async fn build_outcome(
+    home: &ClusterDir,
     client: &Client,
-    (training, job): (&FirstTraining, &v1::Job),
-    quorum: &founding::Quorum,
-    (begun, measuring): (Instant, Duration),
-) -> Result<Receipt> {
+    (training, job): (&DemoJob, &v1::Job),
+    quorum: &bootstrap::Quorum,
+    (started, measuring): (Instant, Duration),
+) -> Result<RunOutcome> {
     let mut value = result::receipt(job);
-    let mut page = result::page(job);
+    let mut page = result::receipt_text(job);
     let mut unmet = verdict::unmet(job);
     let (folder, model) = match training {
-        FirstTraining::Perceptron(_) => (home.path.clone(), home.path.join("model.safetensors")),
-        FirstTraining::Language(..) => (home.path.join("model"), home.path.join("model")),
+        DemoJob::Perceptron(_) => (home.path.clone(), home.path.join("model.safetensors")),
+        DemoJob::Language(..) => (home.path.join("model"), home.path.join("model")),
     };
     match proof::make(client, job, &folder).await {
         Ok(proven) => {
@@ -220,14 +219,14 @@ async fn write_up(
         }
         Err(error) => unmet.push(error.message),
     }
-    // A folder that an earlier version has founded has no blocks.
+    // A cluster bootstrapped by an earlier version has no blocks.
     if ask!(client, accounts_client::AccountsClient.get_economy, v1::GetEconomyRequest::default())?.block_bp > 0 {
-        match add_block(client, &job.id, &mut value, BLOCK_PATIENCE).await {
+        match add_block(client, &job.id, &mut value, BLOCK_TIMEOUT).await {
             Ok(line) => page.push_str(&line),
             Err(error) => unmet.push(error.message),
         }
     }
-    let seconds = begun.elapsed().as_secs_f64();
+    let seconds = started.elapsed().as_secs_f64();
     value["seconds"] = json!((seconds * 10.0).round() / 10.0);
     value["measuring_seconds"] = json!((measuring.as_secs_f64() * 10.0).round() / 10.0);
     value["web"] = json!(quorum.web());
@@ -235,16 +234,16 @@ async fn write_up(
     if !unmet.is_empty() {
         value["unmet"] = json!(unmet);
     }
-    // One coordinator's address is enough for people, and fits a line.
+    // On a terminal, one coordinator's address is enough and fits on a line.
     let shown = if output::is_fitted() { 1 } else { quorum.grpc().len() };
     page.push_str(&format!("Web       {}\n", quorum.web()[..shown].join("  ")));
     page.push_str(&format!("Cluster   export MATRIXAI_CLUSTER={}\n", quorum.grpc()[..shown].join(",")));
     page.push_str(&format!("Folder    {}\n", home.path.display()));
     page.push_str(&format!("Seconds   {seconds:.1} from start to receipt\n"));
-    if matches!(training, FirstTraining::Perceptron(job) if job.summary.is_some()) && unmet.is_empty() {
+    if matches!(training, DemoJob::Perceptron(job) if job.summary.is_some()) && unmet.is_empty() {
         page.push_str(&format!("Next      matrixai predict {} FILE.csv\n", model.display()));
     }
-    if let FirstTraining::Language(file, _) = training
+    if let DemoJob::Language(file, _) = training
         && unmet.is_empty()
     {
         let story = tokio::task::block_in_place(|| language::generate_sample(&model, &file.prompt))?;
@@ -253,8 +252,8 @@ async fn write_up(
     }
     export(client, &home.path).await?;
     artifact::write(&home.path.join("receipt.json"), value.to_string().as_bytes())?;
-    let nearby = NearbyCluster { cluster: quorum.grpc(), key: home.path.join("keys").join("buyer.key") };
-    Ok(Receipt { value, page, unmet, nearby, renting: String::new() })
+    let nearby = LocalCluster { cluster: quorum.grpc(), key: home.path.join("keys").join("buyer.key") };
+    Ok(RunOutcome { value, text: page, unmet, nearby, rental_note: String::new() })
 }
 
 async fn export(client: &Client, home: &Path) -> Result<()> {

@@ -1,5 +1,5 @@
 //! Array jobs on a running cluster. Programs run on the submitter's machines, every task's exit status and output are saved, and each task counts exactly once even if machines fail.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::harness::{Cluster, PROGRAM, Process, needs};
 use serde_json::Value;
@@ -65,7 +65,7 @@ fn programs_run_where_their_account_has_machines() {
     assert!(same["equal"] == true && drawn.iter().all(|task| task["machine"] != task["checked_by"]), "{same}");
     let chance = run(&cluster, &["--wait"], &["cat", "/proc/sys/kernel/random/uuid"]).unwrap();
     let (_, message) = cluster.attempt(&["job", "verify", chance["job"].as_str().unwrap(), "--key", KEY]).unwrap_err();
-    assert!(message.contains("1 of 1 tasks did not come out the same"), "{message}");
+    assert!(message.contains("1 of 1 tasks gave a different result"), "{message}");
 
     // A failed task can be retried on its own, and keeps its index.
     let (_, message) = cluster.attempt(&["job", "retry", &job, "--wait", "--key", KEY]).unwrap_err();

@@ -1,5 +1,5 @@
 //! An auditor watches a real cluster whose coordinators roll back entries that they had acknowledged.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::harness::{Cluster, Process};
 use serde_json::Value;
@@ -42,7 +42,7 @@ fn a_rollback_to_an_older_log_is_proven() {
         fs::remove_dir_all(data).and_then(|()| fs::rename(older, data)).unwrap();
     }
     cluster.coordinators.iter_mut().for_each(Process::restart);
-    assert!(auditor.wait_for_exit().contains("a lie is proven"));
+    assert!(auditor.wait_for_exit().contains("misbehaviour is proven"));
 
     cluster.until("the other log is as long", |cluster| index(cluster) >= paid_at);
     let (code, message) = cluster.attempt(&keeping(&["auditor", "--exit", "--out", "proofs"])).unwrap_err();

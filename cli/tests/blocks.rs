@@ -1,5 +1,5 @@
 //! Blocks on a real cluster: the administrator enables them, workers write them, an audit checks them, and a receipt is verified after the cluster has stopped.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::harness::{COORDINATOR, Cluster, Process, minor};
 use base64::{Engine as _, engine::general_purpose::STANDARD};

@@ -1,5 +1,5 @@
 //! Runs each subcommand as a user would, with every component in its own directory and all traffic over TLS, and checks the refusals.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::harness::{Cluster, namespaces::isolated};
 use std::{os::unix::fs::PermissionsExt as _, process::Command};
@@ -163,8 +163,8 @@ fn refusals(cluster: &Cluster) {
     let stranger = "00".repeat(20);
     let cases: [(&[&str], i32, &str); 11] = [
         (&["account", "transfer", &stranger, "1", "--key", "buyer.key"], 1, "unknown_account"),
-        (&["account", "transfer", &stranger, "0.0000000001", "--key", "buyer.key"], 2, "no amount"),
-        (&["account", "transfer", "zz", "1", "--key", "buyer.key"], 2, "no id"),
+        (&["account", "transfer", &stranger, "0.0000000001", "--key", "buyer.key"], 2, "not an amount"),
+        (&["account", "transfer", "zz", "1", "--key", "buyer.key"], 2, "not an id"),
         (&["account", "hold", &stranger, "1", "--key", "buyer.key"], 1, "unknown_account"),
         (&["account", "post", &stranger, "--key", "buyer.key"], 1, "unknown_hold"),
         (&["faucet", "100000", "--key", "buyer.key"], 1, "faucet"),

@@ -1,5 +1,5 @@
 //! Cheating machines on a running cluster, each with its own account and keys. Each cheat is identified, and honest machines lose only the credit for the spoiled work units.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::harness::{
     Cluster,

@@ -1,5 +1,5 @@
 //! Programs resume from their checkpoints after a machine is lost, after a failure, and in another job.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::{arrays::own_workers, harness::Cluster};
 use serde_json::Value;

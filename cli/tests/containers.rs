@@ -1,5 +1,5 @@
 //! Jobs with images and Python environments on a running cluster, with crun and a real registry.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::harness::{
     Cluster,
@@ -236,7 +236,7 @@ fn a_budget_rents_by_the_second_and_renter_data_is_removed() {
     buyer.env.push(("TOKEN", "the renter's token".to_owned()));
 
     let hungry = buyer.run("run --image box.tar --gpus 1 --budget 2 -- true", "");
-    assert!(hungry.status != 0 && hungry.stderr.contains("otherwise right has `gpus >= 1`"), "{hungry:?}");
+    assert!(hungry.status != 0 && hungry.stderr.contains("meets the other conditions has `gpus >= 1`"), "{hungry:?}");
     let ended = buyer.run(
         "run --image box.tar --secret TOKEN --budget 2 -- sh -c",
         "cat data.txt > $MATRIXAI_CACHE/kept; cat data.txt; echo $TOKEN",

@@ -1,5 +1,5 @@
 //! The everyday subcommands: `run` behaves like the remote program itself, and jobs can be addressed by name.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::{
     arrays::{KEY, own_workers},

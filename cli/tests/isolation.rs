@@ -1,5 +1,5 @@
 //! Tests the container sandbox: a task cannot harm its machine, and the worker survives each attempt. The GPUs are mocked by a CDI file that presents `/dev/zero` and `/dev/full` as two GPUs.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::harness::{
     Cluster, Process, images,

@@ -1,5 +1,5 @@
 //! Sends SIGKILL to the leader, to a worker and to all processes in the middle of a training round. Nothing acknowledged is lost, nobody is paid twice, and the model is bit-identical to that of an undisturbed run.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::{
     harness::{Cluster, Process},

@@ -1,5 +1,5 @@
 //! Language models on real workers are trained, replayed, paid and proven, even when all intermediate data is lost.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::{
     cheating::status,

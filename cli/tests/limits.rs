@@ -1,5 +1,5 @@
 //! A worker's CPU limit is changed silently during a run. Drilling detects the new speed, and the machine's later shares follow it.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 mod harness;
 

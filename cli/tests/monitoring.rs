@@ -1,5 +1,5 @@
 //! Tests the metrics and traces that a cluster exports. The dashboards are tested in `deploy/`.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::harness::{
     Cluster, PROGRAM, Process,

@@ -1,5 +1,5 @@
 //! A job's finished tasks stay finished, whatever happens to its other tasks and to the machines.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::{
     arrays::{KEY, own_workers, run, state},

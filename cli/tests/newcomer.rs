@@ -1,5 +1,5 @@
 //! The first steps of a user who runs `up`, or has three coordinators and their addresses, and has read nothing else.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::harness::{PROGRAM, Process, images, needs, person::Person};
 use serde_json::{Value, json};

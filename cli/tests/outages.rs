@@ -1,5 +1,5 @@
 //! Clients and workers recover when their connections go silent, as happens after an address change or when a host drops packets.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::{
     arrays::{own_workers, run, state},

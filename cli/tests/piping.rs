@@ -1,5 +1,5 @@
 //! `run` carries standard input, links and empty folders between the user and a task.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::harness::{
     Cluster, PROGRAM, Process,

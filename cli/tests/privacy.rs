@@ -1,5 +1,5 @@
 //! A private job on a running cluster. No subcommand, page or audit reveals its content to another account, and its secrets appear in no log.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::harness::{
     Cluster,

@@ -1,5 +1,5 @@
 //! A project's own program as drilling work units. The project proposes it with a reward, an administrator runs and approves it, and real workers compute reproducible results. A machine that fabricates its rows is caught by recomputing one of them.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::{
     cheating::{status, finished_replica},

@@ -1,5 +1,5 @@
 //! Checks that a model's directory verifies without its cluster, and that forged copies are refused with the reason. The training tests call this module.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use matrixai_proto::{
     envelope::{ATTESTATION, Signer},

@@ -1,5 +1,5 @@
 //! Rentals on a running cluster. Every way in which agreements and jobs can end happens once with real workers, and the buyer's and seller's statements must agree. (`by_hand.rs` covers completed jobs, and `cheating.rs` covers jobs that end because of cheating.)
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::harness::{
     Cluster,

@@ -1,5 +1,5 @@
 //! Sharing computers without their owner's key, password-protected keys, and job plans.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::harness::{Cluster, PROGRAM, Process, images, needs, person::Person};
 use serde_json::{Value, json};
@@ -95,7 +95,7 @@ fn one_command_shares_a_computer_which_is_measured_planned_for_and_rented() {
     let plan = buyer.json(&run("--plan --budget 2"), "");
     let (rent, summary) = (&plan["rent"], plan["summary"].as_str().unwrap());
     assert_eq!((&rent["machines"][0]["machine"], &plan["files"]), (&id.into(), &json!({ "count": 2, "bytes": 10 })));
-    for part in [&id[..10], "0.5 MAI an hour", "2 MAI are set aside", "image.tar (sha256:"] {
+    for part in [&id[..10], "0.5 MAI an hour", "2 MAI are reserved", "image.tar (sha256:"] {
         assert!(summary.contains(part) && !summary.contains("--"), "{summary}");
     }
     let poor = buyer.run(&run("--plan --budget 11"), "");
@@ -108,7 +108,7 @@ fn one_command_shares_a_computer_which_is_measured_planned_for_and_rented() {
     assert!(training["has_machines"] == false && training["summary"].as_str().unwrap().contains("Nobody could check"));
     assert_eq!(buyer.stdout_of(&run("--budget 2 --yes"), ""), "one\n");
 
-    assert!(me.stdout_of("share", "").contains("Renters get trainings and containers, and nothing of your files."));
+    assert!(me.stdout_of("share", "").contains("Renters can run training jobs and containers, and see nothing of your files."));
     assert_eq!(process(), before);
     let settings = Path::new(first["settings"].as_str().unwrap());
     let cautious = fs::read_to_string(settings).unwrap();

@@ -1,5 +1,5 @@
 //! A member is offline while the others compact their logs. It fetches the snapshot in chunks, is killed halfway, resumes the transfer, and ends with the same state.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::harness::{
     Cluster,

@@ -1,5 +1,5 @@
 //! Tables through the command line: Parquet files and workbooks, whole and damaged, and what `predict` writes.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::harness::{Cluster, PROGRAM};
 use matrixai_protocol::philox::Draw;

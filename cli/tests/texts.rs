@@ -1,5 +1,5 @@
 //! Tests `train --here` and `generate` from the command line, on models that are small enough to train in moments.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use serde_json::Value;
 use std::{

@@ -1,7 +1,7 @@
 //! Checks that the data of released versions opens intact. The clusters in `released/` were created by those versions and stopped with Ctrl-C in the middle of a job (`released/make.py`). Their keys and money have no value.
 //!
 //! Rolling upgrades under load need the old binary, and are tested by `chaos --upgrade-from` in bench/.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::{blocks::newest_written, harness::Cluster};
 use serde_json::Value;

@@ -2,7 +2,7 @@
 //!
 //! Throughout, there is at most one leader per term, no two nodes deliver different entries at one index, no delivered entry is lost, and reads are linearizable. When the faults stop, the cluster must recover and converge. A failure prints its seed, which reproduces it when it is the only one in `SEEDS`.
 
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 

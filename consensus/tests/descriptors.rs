@@ -1,6 +1,6 @@
 //! Tests file descriptor exhaustion. The log's next file uses the reserve, and once that is used up, writes fail until a descriptor is closed. This test has its own binary because it takes every descriptor of its process.
 
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 mod common;
 

@@ -1,6 +1,6 @@
 //! Tests that data is synced before the messages that depend on it are sent, that a log survives a power cut at any write and a torn tail, and that it refuses to open with a flipped bit or a missing file.
 
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use std::{
     fs,

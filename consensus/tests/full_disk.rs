@@ -1,6 +1,6 @@
 //! Tests a disk that fills up. Nothing acknowledged is lost, a restart still works, the same writes succeed once there is space, and compaction frees files.
 
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use std::{
     fs,

@@ -1,6 +1,6 @@
 //! Tests the errors of the node's API, and the state that each one leaves behind.
 
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::common::Cluster;
 use matrixai_consensus::{

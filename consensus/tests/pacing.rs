@@ -1,6 +1,6 @@
 //! Tests ordering and backpressure: acknowledgements wait for the disk, delivery waits for the caller, and start-up requires a consistent log.
 
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::common::{Cluster, append};
 use matrixai_consensus::{

@@ -1,6 +1,6 @@
 //! Applies the same random writes (groups, overwrites, compactions and restarts from a snapshot) to an on-disk log and an in-memory one. Several power cuts are simulated at every sync, and the surviving log must equal the state before or after the group, never a mixture.
 
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use std::{
     path::Path,

@@ -19,7 +19,7 @@
 //! | `members NODE CHANGES..` | adds a learner (`+l4`), promotes (`+v4`) or removes (`-4`) |
 //! | `transfer NODE TO`, `down NODE` | transfers leadership, or steps down |
 
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use std::{fmt::Write as _, fs, path::Path};
 

@@ -1,6 +1,6 @@
 //! Checks the log store contract against both the on-disk and the in-memory implementation.
 
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::common::append;
 use matrixai_consensus::{

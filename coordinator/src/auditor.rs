@@ -15,7 +15,7 @@
 //! enrols. The first difference ends the audit and is named.
 
 // A difference is made once, and ends the audit: what it weighs on the way out costs nothing.
-#![set_memory_limit(clippy::result_large_err)]
+#![allow(clippy::result_large_err)]
 
 pub mod blocks;
 pub mod books;

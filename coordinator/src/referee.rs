@@ -181,7 +181,7 @@ fn compare(case: &Case, lists: &[Rows], mut truth: impl FnMut(u64) -> Option<u64
 
 #[cfg(test)]
 mod tests {
-    #![set_memory_limit(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used)]
     use super::*;
     use matrixai_kernels::Reference;
     use matrixai_protocol::drilling::{Kernel, Workload};

@@ -89,7 +89,7 @@ impl<T> Verifier<T> {
 
 #[cfg(test)]
 mod tests {
-    #![set_memory_limit(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used)]
     use super::*;
     use matrixai_proto::envelope::{COMMANDS, Signer};
 

@@ -1,5 +1,5 @@
 //! Benchmarks the reference or a SIMD implementation on one core: `cargo run --release -p matrixai-kernels --example time -- avx2 fgemm 512 512 512 1 0`. With only an implementation name, or no argument (`reference`), it runs a table of sizes. With a WebAssembly drilling program (`deploy/examples/life.wat`), it runs 64 rows. Times are the process's CPU time where Linux reports it, and wall time otherwise. CPU time has a resolution of 10 ms, so each workload is repeated for a second.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use std::io::Write as _;
 use std::time::Instant;

@@ -123,7 +123,7 @@ impl Compute for KernelDispatcher {
 
 #[cfg(test)]
 mod tests {
-    #![set_memory_limit(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]

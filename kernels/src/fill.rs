@@ -1,7 +1,7 @@
 //! Generates kernel inputs with the Philox counter-based generator (§1.3). The 16-byte block b of tensor t in stream s is philox(b_lo, b_hi, s, t). Any range can be generated independently, so kernels generate rows on demand and a single row can be recomputed without the rest.
 
 // Only x86-64 has code that generates several blocks at once so far.
-#![cfg_attr(not(target_arch = "x86_64"), set_memory_limit(dead_code))]
+#![cfg_attr(not(target_arch = "x86_64"), allow(dead_code))]
 
 use matrixai_protocol::philox::Philox;
 

@@ -260,7 +260,7 @@ impl ResourceLimiter for MemoryLimiter {
 
 #[cfg(test)]
 mod tests {
-    #![set_memory_limit(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::Unthrottled;
     use matrixai_protocol::{drilling::digest, sha256};

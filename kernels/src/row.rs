@@ -93,7 +93,7 @@ fn multiply(a: &[i8], rows: Tensor, out: &mut [i32], ticker: &mut ThrottleTicker
 
 #[cfg(test)]
 mod tests {
-    #![set_memory_limit(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::{Compute as _, Reference, Unthrottled};
 

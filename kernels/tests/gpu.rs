@@ -1,5 +1,5 @@
 //! End-to-end tests of the GPU code on machines without a GPU. cust runs on the mock driver, which executes the kernels' own source on the CPU. The expected results come from the reference, which the mock does not use.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};

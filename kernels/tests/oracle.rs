@@ -1,5 +1,5 @@
 //! Tests the reference against a slow oracle, which implements the kernels directly from their definitions (§1.5), one element at a time. It also checks that nearly correct arithmetic is detected.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use matrixai_kernels::{Compute as _, SimdKernels, Throttle, Reference, Stopped, Unthrottled, selftest};
 use matrixai_protocol::drilling::{Kernel, Workload, digest, row_digest};

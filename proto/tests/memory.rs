@@ -1,6 +1,6 @@
 //! Untrusted messages are decoded within a memory cap, as measured by an allocator that counts.
 
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use matrixai_proto::{
     bounded::{self, BoundedError, Described},

@@ -1,5 +1,5 @@
 //! End-to-end tests of the whole worker against a scripted coordinator, from the hello message to the reports.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 mod artifacts;
 mod fake;

@@ -3,7 +3,7 @@
 //! Run `cargo run --release -p matrixai-bench --bin apply [-- --accounts 1000000 --rounds 9]`. Rounds of the three sizes are interleaved, so that background load affects all of them equally. Each result is the median over the rounds of the applying thread's CPU time, which excludes building the entries and includes dropping the results.
 //!
 //! Accounts are sampled uniformly, which is the worst case for caches, and without huge pages address translation takes as long as the memory access. Batches spend most of their time parsing, hashing and recording outcomes, and single envelopes also need an index insertion each. Keep the prefetch loops minimal, because extra work there made batches a third slower.
-#![set_memory_limit(clippy::print_stdout)]
+#![allow(clippy::print_stdout)]
 
 use matrixai_bench::{
     population::{LIFE_MS, Population, Posting},

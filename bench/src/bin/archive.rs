@@ -1,7 +1,7 @@
 //! Measures the size of the log archive and the speed of an audit. The benchmark writes signed transfers to archive files on disk and then audits them from the genesis.
 //!
 //! Run `cargo run --release -p matrixai-bench --bin archive -- [--commands N] [--batch B] [--entry E] [--accounts A]` for N transfers (200,000) between A accounts (1,000), with B commands per signed envelope (1) and E envelopes per log entry (64). An envelope with a single command has 256 bytes. The last line of output is a JSON object, in which sizes are bytes per million commands and `deflate` is the compression ratio of the first MiB of the first archive file.
-#![set_memory_limit(clippy::print_stdout, clippy::print_stderr)]
+#![allow(clippy::print_stdout, clippy::print_stderr)]
 
 use flate2::{Compression, write::DeflateEncoder};
 use matrixai_coordinator::{

@@ -3,7 +3,7 @@
 //! Run `cargo run --release -p matrixai-bench --bin drilling -- --units 20000 --machines 1000 --kind colluder=0.1 [--kind KIND=SHARE …] [--redundancy 3] [--seed 1]`, where KIND is liar, copier, griefer, sleeper, claimer, replayer, slow-walker or colluder. All other machines are honest. The last line of output is JSON. The exit status is 1 if undeserved credit is more than three standard deviations from what colluders get by chance, an honest machine is suspended, or a cheater is not identified.
 //!
 //! With 2 % of each kind except colluders, all cheaters are identified and none receives credit.
-#![set_memory_limit(clippy::print_stdout)]
+#![allow(clippy::print_stdout)]
 
 use clap::Parser;
 use matrixai_bench::drilling::{Kind, DrillingTrial};

@@ -5,7 +5,7 @@
 //! The naive matcher runs smaller versions of the same workloads and `--check` random commands, and the exit status is 1 if its trades differ. It also verifies the suggestions of `market explain` on `--explain` random order books. `explain_ms` is the CPU time of one explanation with 100,000 offers.
 //!
 //! To run random commands through the whole state machine, use `MATRIXAI_COMMANDS=1000000 cargo test --release -p matrixai-state --features measure --test state`.
-#![set_memory_limit(clippy::print_stdout)]
+#![allow(clippy::print_stdout)]
 
 use matrixai_bench::{
     market::{RecordedMarket, Command, WorkloadSpec, RecordedWorkload, EngineMarket, Mix, NaiveMarket, Trade, explain_books, explain_ms},

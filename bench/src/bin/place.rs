@@ -3,7 +3,7 @@
 //! Run `cargo run --release -p matrixai-bench --bin place [-- --machines 10000 --rounds 5]`. Machines report their leases through `State::apply`, a thousand reports per entry, and receive new ones. Each exhausted job is replaced, so the number of live tasks stays constant. A placement is one lease, regardless of its number of tasks. The result is the median CPU time of the applying thread, including reports and submissions, over interleaved rounds of the three sizes.
 //!
 //! Two thirds of the time is spent waiting for memory, in 110 to 160 row lookups per lease. Caching row positions saves up to a sixth, and further prefetching saved nothing.
-#![set_memory_limit(clippy::print_stdout)]
+#![allow(clippy::print_stdout)]
 
 use matrixai_bench::{
     population::{Population, command},

@@ -3,7 +3,7 @@
 //! With the feature `plants`, `--plant NAME` injects a known bug and `--plant list` lists those bugs. `--plant all` runs a process for each bug until the simulator detects it.
 //!
 //! The simulator does the product's own work three to five times over, and no part exceeds 16 % of its time. Full link-time optimisation, native instructions and profile-guided optimisation together save 17 %, and thin LTO saves nothing. The development profile runs 140 times as fast as real time.
-#![set_memory_limit(clippy::print_stdout, clippy::print_stderr)]
+#![allow(clippy::print_stdout, clippy::print_stderr)]
 
 #[cfg(test)]
 mod tests;

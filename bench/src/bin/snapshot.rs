@@ -3,7 +3,7 @@
 //! Run `cargo run --release -p matrixai-bench --bin snapshot [-- --accounts 1000000 --jobs 1000000 --arrays 10000 --machines 100000 --rounds 5]`. The state is built through the log. Each round applies the same number of entries twice, once without a snapshot and once while another thread encodes a snapshot and discards the chunks. Results are medians over the rounds. At the end, one snapshot is loaded and must have the same state root.
 //!
 //! The slowest entry copies 2,048 shared pages. Pages of 16 rows or smaller page groups slow down every later entry, and releasing memory (`MIMALLOC_PURGE_DELAY=10`) raises the slowest entry to 28 ms.
-#![set_memory_limit(clippy::print_stdout)]
+#![allow(clippy::print_stdout)]
 
 use matrixai_bench::{
     fixtures,

@@ -405,7 +405,7 @@ impl Inner {
 
 #[cfg(test)]
 mod tests {
-    #![set_memory_limit(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used)]
     use super::*;
     use matrixai_coordinator::files::Files;
 

@@ -1,136 +1,138 @@
-//! Verbs of accounts and money.
+//! Arguments of the `account` subcommands.
 
 use crate::duration::seconds;
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum AccountVerb {
-    /// Make a key file (--key) and open its account.
+pub(crate) enum AccountCommand {
+    /// Create a key file (--key) and open an account for it.
     New {
-        /// Public key (hex) that may recover the account; keep its file elsewhere.
+        /// Public key (hex) that can recover the account if its key is lost. Store that key's file in a separate place.
         #[arg(long)]
         recovery_key: Option<String>,
     },
-    /// Sign for the account with another key from now on; the present one (--key) is dead at once and for good.
+    /// Replace the account's signing key. The current key (--key) is revoked immediately and permanently.
     Rotate {
-        /// File of the next key; made if absent.
+        /// File of the new key, created if it does not exist.
         next: PathBuf,
-        /// Do not ask.
+        /// Skip the confirmation prompt.
         #[arg(long)]
         yes: bool,
     },
-    /// Sign for an account with another key, says its recovery key (--key).
+    /// Replace a lost signing key, using the account's recovery key (--key).
     Recover {
-        /// Account id.
+        /// Id of the account to recover.
         account: String,
-        /// File of the next key; made if absent.
+        /// File of the new signing key, created if it does not exist.
         next: PathBuf,
-        /// Public key (hex) of the next recovery key; the present one stays if absent.
+        /// Public key (hex) of a new recovery key; by default the recovery key is unchanged.
         #[arg(long)]
         recovery_key: Option<String>,
-        /// Do not ask.
+        /// Skip the confirmation prompt.
         #[arg(long)]
         yes: bool,
     },
-    /// Have another account, such as one whose key is kept offline, paid what the account's machines earn.
+    /// Send your machines' earnings to another account, such as one whose key is kept offline.
     Payout {
-        /// Account id; the account itself if absent.
+        /// Id of the account that receives the earnings; omit it to receive them yourself again.
         to: Option<String>,
     },
-    /// Print the public key of the key file, without a cluster; it is made if there is none.
+    /// Print the public key of the key file, creating the file if needed. Needs no cluster.
     Key,
-    /// Save the key (--key) under a password, as browsers do; --key reads such files, too. The password is asked for, or is
-    /// MATRIXAI_PASSWORD.
+    /// Write a password-encrypted backup of the key (--key).
+    ///
+    /// The format is the one that the web interface uses, and --key accepts it too. The password is read from MATRIXAI_PASSWORD or prompted for.
     Backup {
-        /// File to write; it must not be there yet.
+        /// Backup file to create; it must not exist.
         file: PathBuf,
     },
-    /// Balance and holds.
+    /// Show an account's balance and reserved funds (holds).
     Show {
-        /// Account id; the key file's own account if absent.
+        /// Account id; by default the account of --key.
         account: Option<String>,
     },
-    /// Move money to another account.
+    /// Transfer money to another account.
     Transfer {
-        /// Account id of the receiver.
+        /// Id of the receiving account.
         to: String,
-        /// MAI.
+        /// Amount to transfer, in MAI, e.g. 2.5.
         amount: String,
-        /// Shown in both statements.
+        /// Note that appears in the statements of both accounts.
         #[arg(long, default_value = "")]
         memo: String,
-        /// Open the receiving account if there is none yet.
+        /// Open the receiving account if it does not exist.
         #[arg(long)]
         open: bool,
     },
-    /// Unmake money of the account, for good.
+    /// Permanently destroy money from your account.
     Burn {
-        /// MAI.
+        /// Amount to destroy, in MAI.
         amount: String,
-        /// Do not ask.
+        /// Skip the confirmation prompt.
         #[arg(long)]
         yes: bool,
     },
-    /// Pay many accounts at once: all of them or none.
+    /// Pay many accounts atomically: either all payments succeed or none does.
     Pay {
-        /// A line for each: account id, MAI, and a memo if there is one, separated by commas. Empty lines and those that
-        /// begin with # are skipped.
+        /// File with one payment per line: account id, amount in MAI and an optional memo, separated by commas. Empty lines and lines that begin with # are skipped.
         file: PathBuf,
-        /// Open accounts that there are none of yet.
+        /// Open receiving accounts that do not exist.
         #[arg(long)]
         open: bool,
     },
-    /// Set money aside for another account: first phase of a transfer.
+    /// Reserve money for another account (a hold): the first phase of a two-phase transfer.
     Hold {
-        /// Account id of the receiver, who alone decides about it until it lapses.
+        /// Id of the receiving account. Only the receiver can post or void the hold before it expires.
         to: String,
-        /// MAI.
+        /// Amount to reserve, in MAI.
         amount: String,
-        /// Time until it lapses and the money goes back, e.g. 12h; at most 30d.
+        /// Time until the hold expires and is refunded, e.g. 12h; at most 30d.
         #[arg(long = "for", alias = "duration-s", value_name = "TIME", default_value = "1d", value_parser = seconds)]
         duration_s: u64,
-        /// Shown in both statements.
+        /// Note that appears in the statements of both accounts.
         #[arg(long, default_value = "")]
         memo: String,
     },
-    /// Take what another account holds for the signing account. The rest goes back at once.
+    /// Collect money that another account has reserved for you. Any remainder is refunded immediately.
     Post {
-        /// Hold id.
+        /// Id of the hold.
         hold: String,
-        /// MAI; all of it if absent.
+        /// Amount to collect, in MAI; by default the whole hold.
         amount: Option<String>,
     },
-    /// Let go what another account holds for the signing account.
+    /// Decline a hold that another account placed for you, which refunds it.
     Void {
-        /// Hold id.
+        /// Id of the hold.
         hold: String,
     },
-    /// Open holds of an account and for it.
+    /// List the open holds placed by or for an account.
     Holds {
-        /// Account id; the key file's own account if absent.
+        /// Account id; by default the account of --key.
         account: Option<String>,
     },
-    /// Every movement with its cause, newest first. Their numbers are those of the whole ledger, so they have gaps.
+    /// List an account's transactions and their causes, newest first.
+    ///
+    /// Transactions are numbered across the whole ledger, so one account's numbers have gaps.
     Statement(StatementArgs),
-    /// All accounts, and that the sum is what was minted.
+    /// List all accounts, and check that their balances add up to the money minted.
     List,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct StatementArgs {
-    /// Account id; the key file's own account if absent.
+    /// Account id; by default the account of --key.
     pub(crate) account: Option<String>,
-    /// Movements, from the newest on.
+    /// Number of most recent transactions to show.
     #[arg(long, default_value_t = 50)]
     pub(crate) limit: u32,
-    /// All of them.
+    /// Show all transactions.
     #[arg(long, conflicts_with = "limit")]
     pub(crate) all: bool,
-    /// As comma-separated values (RFC 4180).
+    /// Print the statement as CSV (RFC 4180).
     #[arg(long)]
     pub(crate) csv: bool,
-    /// Only what each cause sums to, of these movements.
+    /// Print only the total for each cause, summed over the selected transactions.
     #[arg(long)]
     pub(crate) totals: bool,
 }

@@ -1,119 +1,118 @@
-//! What `admin` takes.
+//! Arguments of the `admin` subcommands.
 
 use super::PowerPolicyArgs;
 use crate::sizes;
 use clap::{Args, Subcommand};
 
-/// Every verb that changes something makes a proposal. It is executed when as many admins as the cluster's threshold
-/// says have approved it, the proposer included; where that is one, at once.
+/// Every subcommand that changes a setting creates a proposal. The proposal is executed once the number of approving administrators, including the proposer, reaches the cluster's threshold. With a threshold of one, it is executed immediately.
 #[derive(Debug, Subcommand)]
-pub(crate) enum AdminVerb {
-    /// Who administers the cluster, its nodes, and the open proposals.
+pub(crate) enum AdminCommand {
+    /// List the administrators, the coordinator nodes and the open proposals.
     List,
     /// Approve a proposal.
     Approve {
-        /// The proposal: its id, or the first digits of that.
+        /// Proposal id, or a unique prefix of it.
         proposal: String,
-        /// Do not ask.
+        /// Skip the confirmation prompt.
         #[arg(long)]
         yes: bool,
     },
-    /// Take a proposal of the signing account back.
+    /// Withdraw one of your proposals.
     Withdraw { proposal: String },
-    /// The fee on jobs submitted from then on.
+    /// Set the network fee for jobs submitted after the change.
     Fee {
-        /// Hundredths of a per cent.
+        /// Fee in basis points (100 = 1%).
         basis_points: u32,
     },
-    /// What an account may do: admin, operator, auditor or user.
+    /// Set an account's role.
     Role {
-        /// The account: its id, or the first digits of that.
+        /// Account id, or a unique prefix of it.
         account: String,
-        /// One of those four.
+        /// New role: admin, operator, auditor or user.
         role: String,
     },
-    /// How many admins must approve.
+    /// Set how many administrators must approve a proposal.
     Threshold {
-        /// How many.
+        /// Number of approvals required.
         admins: u32,
     },
-    /// What accounts may use.
+    /// Set rate limits and quotas, for one account or as the network's default.
     Limits(LimitsArgs),
-    /// What every account must keep.
+    /// Set the minimum balance that every account must keep.
     Minimum {
-        /// MAI.
+        /// Minimum balance, in MAI.
         amount: String,
     },
-    /// How effective power is made of what machines earn; counts from each machine's next full hour on.
+    /// Set the formula for machines' effective power. It applies from each machine's next full hour.
     Power(PowerPolicyArgs),
-    /// What becomes of a drilling unit whose results differ.
+    /// Set who is credited when the results of a drilling work unit differ.
     Disagreement {
-        /// "all_lose": nobody is credited; "wrong_lose": those who were right are.
+        /// "all_lose" credits no machine; "wrong_lose" credits the machines whose result was correct.
         policy: String,
     },
-    /// What each machine that is offered deposits.
+    /// Set the stake (security deposit) required for each machine offered for rent.
     Stake {
-        /// MAI; 0 for none.
+        /// Stake in MAI; 0 requires none.
         amount: String,
     },
-    /// Begin or end blocks, or change their reward and length.
+    /// Enable or disable signed log blocks, or change their reward and length.
     Blocks {
-        /// Their share of the emission, in basis points, out of the treasury's; 0 ends them.
+        /// Share of newly emitted money that rewards block writers, in basis points, taken from the treasury's share; 0 disables blocks.
         block_bp: u32,
-        /// Epochs that one covers; 0: ten minutes' worth.
+        /// Number of epochs per block; 0 chooses ten minutes' worth.
         #[arg(long, default_value_t = 0)]
         block_epochs: u32,
     },
-    /// Switch to the next rules, once every voter's build applies them.
+    /// Upgrade to the next version of the protocol rules, once every voting coordinator supports it.
     Rules {
-        /// Their number.
+        /// Version number of the rules.
         version: u32,
     },
-    /// Make money for the issuer's account, which somebody paid for outside.
-    Issue(DeedArgs),
-    /// Burn money of the issuer's account, which was paid out outside.
-    Redeem(DeedArgs),
-    /// Pay an account out of a budget.
+    /// Create money in the issuer's account, for a payment received outside the network.
+    Issue(MoneyActionArgs),
+    /// Destroy money in the issuer's account, for a payout made outside the network.
+    Redeem(MoneyActionArgs),
+    /// Pay an account from one of the network's budgets.
     Grant {
-        /// "treasury", "subsidy" or "campaigns".
+        /// Budget to pay from: "treasury", "subsidy" or "campaigns".
         budget: String,
-        /// Account id of the receiver.
+        /// Id of the receiving account.
         to: String,
         #[command(flatten)]
-        deed: DeedArgs,
+        deed: MoneyActionArgs,
     },
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct DeedArgs {
-    /// MAI.
+pub(crate) struct MoneyActionArgs {
+    /// Amount, in MAI.
     pub(crate) amount: String,
-    /// What it answers to outside, 1 to 64 bytes. Nothing is ever done twice under one reference.
+    /// External reference, such as an invoice number, 1 to 64 bytes. Each reference can be used only once, which prevents duplicate payments.
     #[arg(long)]
     pub(crate) reference: String,
-    /// Do not ask.
+    /// Skip the confirmation prompt.
     #[arg(long)]
     pub(crate) yes: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct LimitsArgs {
-    /// Whose; the network's default if absent.
+    /// Account to set the limits for; omit it to set the network's default limits.
     #[arg(long)]
     pub(crate) account: Option<String>,
-    /// Take the account's own limits away.
+    /// Remove the account's own limits, so that the network's defaults apply.
     #[arg(long, conflicts_with_all = ["rate", "burst", "open_max", "storage_bytes"])]
     pub(crate) default: bool,
-    /// Commands a second of each key; 0 is no limit.
+    /// Maximum commands per second for each key; 0 means no limit.
     #[arg(long, default_value_t = 0)]
     pub(crate) rate: u32,
-    /// Commands that may come at once; needed with --rate.
+    /// Maximum burst of commands; required with --rate.
     #[arg(long, default_value_t = 0)]
     pub(crate) burst: u32,
-    /// Open offers and jobs; 0 is no limit.
+    /// Maximum number of open offers and jobs; 0 means no limit.
     #[arg(long, default_value_t = 0)]
     pub(crate) open_max: u32,
-    /// Artifacts that one coordinator takes, e.g. 10GiB; 0 is no limit.
+    /// Maximum total size of the artifacts that each coordinator accepts from the account, e.g. 10GiB; 0 means no limit.
     #[arg(long = "storage", alias = "storage-bytes", value_name = "SIZE", default_value = "0", value_parser = sizes::bytes)]
     pub(crate) storage_bytes: u64,
 }

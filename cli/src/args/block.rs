@@ -1,4 +1,4 @@
-//! What the verbs about blocks take.
+//! Arguments of `block`, `verify`, `audit block` and `auditor`.
 
 use super::proof::hex_32;
 use clap::{Args, Subcommand};
@@ -6,35 +6,37 @@ use matrixai_protocol::Hash;
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum BlockVerb {
-    /// The newest blocks, and who wrote them.
+pub(crate) enum BlockCommand {
+    /// List the newest blocks and the machines that wrote them.
     List {
-        /// At most 1,000.
+        /// Number of blocks to list, at most 1,000.
         #[arg(long, default_value_t = 20)]
         limit: u32,
     },
-    /// What a block says, and what became of its seats.
+    /// Show a block's contents and the status of each elected writer.
     Show {
-        /// Its number.
+        /// Block number.
         #[arg(value_parser = clap::value_parser!(u64).range(1..))]
         number: u64,
-        /// Write what writers and coordinators have signed of it to a file, for `audit block`.
+        /// Save the statements that writers and coordinators signed for this block to a file, for `audit block`.
         #[arg(long)]
         out: Option<PathBuf>,
     },
-    /// What machines weigh, may expect a day, and have earned by blocks.
+    /// List machines' weights, expected daily block rewards and block rewards so far.
+    ///
+    /// A machine's weight reflects its recent computation and determines its chance of being elected to write a block.
     Weights {
-        /// One machine: its id, or the first digits of that.
+        /// Show only this machine (its id, or a unique prefix of it).
         machine: Option<String>,
-        /// At most 1,000.
+        /// Number of machines to list, at most 1,000.
         #[arg(long, default_value_t = 20)]
         limit: u32,
     },
-    /// Write a closed training's receipt with the proof that a block holds it, for `verify`.
+    /// Save a finished training job's receipt with a proof that a block contains it, for `verify`.
     Receipt {
-        /// The job: its id, the first digits of that, or its name.
+        /// Job id, a unique prefix of the id, or the job's name.
         job: String,
-        /// The file.
+        /// File to write the receipt to.
         #[arg(long, default_value = "receipt.json")]
         out: PathBuf,
     },
@@ -42,51 +44,51 @@ pub(crate) enum BlockVerb {
 
 #[derive(Debug, Args)]
 pub(crate) struct VerifyArgs {
-    /// A receipt of `up` or of `block receipt`, or a proof of `auditor`.
+    /// File to verify: a receipt written by `up` or `block receipt`, or a proof written by `auditor`.
     pub(crate) file: PathBuf,
-    /// Refuse one of any other cluster. Anybody can found one, so without this compare the id that is shown.
+    /// Require the file to come from the cluster with this id (64 hex digits). Anyone can create a cluster, so without this option you should compare the printed id yourself.
     #[arg(long, value_name = "ID", value_parser = hex_32)]
     pub(crate) cluster_id: Option<Hash>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct AuditBlockArgs {
-    /// A file of `block show --out`.
+    /// Block file written by `block show --out`.
     pub(crate) file: PathBuf,
-    /// Take the log from a folder of `audit export` instead of the cluster.
+    /// Read the log from a directory written by `audit export` instead of from the cluster.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) export: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct AuditorArgs {
-    /// Coordinators, host:port separated by commas; those of --cluster if absent. One is enough to find the others.
+    /// Coordinators to follow, as comma-separated host:port pairs; by default those of --cluster. One address is enough to discover the others.
     #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
     pub(crate) join: Vec<String>,
-    /// Refuse to follow any other cluster.
+    /// Require the cluster to have this id (64 hex digits).
     #[arg(long, value_name = "ID", value_parser = hex_32)]
     pub(crate) cluster_id: Option<Hash>,
-    /// Begin with a file of `cluster snapshot save` instead of the genesis.
+    /// Start from a snapshot written by `cluster snapshot save` instead of from the genesis.
     #[arg(long, value_name = "SNAPSHOT")]
     pub(crate) from: Option<PathBuf>,
-    /// Where proofs are written.
+    /// Directory to write proofs of misbehaviour to.
     #[arg(long, value_name = "FOLDER", default_value = ".")]
     pub(crate) out: PathBuf,
-    /// End on having caught up.
+    /// Exit after catching up with the log.
     #[arg(long)]
     pub(crate) exit: bool,
-    /// End when standard input closes.
+    /// Exit when standard input closes.
     #[arg(long, hide = true)]
     pub(crate) exit_with_parent: bool,
 }
 
-/// Whether machines write blocks.
+/// Options that control whether machines write signed blocks of the log.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub(crate) struct BlockPolicyArgs {
-    /// Share of the emission for blocks, in basis points, out of the treasury's. With 0 there are no blocks.
+    /// Share of newly emitted money that rewards block writers, in basis points, taken from the treasury's share; 0 disables blocks.
     #[arg(long, default_value_t = 0)]
     pub(crate) block_bp: u32,
-    /// Epochs that a block covers; 0: ten minutes' worth.
+    /// Number of epochs per block; 0 chooses ten minutes' worth.
     #[arg(long, default_value_t = 0)]
     pub(crate) block_epochs: u32,
 }

@@ -1,4 +1,4 @@
-//! What `cluster` takes.
+//! Arguments of the `cluster` subcommands.
 
 use super::power::PowerPolicyArgs;
 use crate::duration::{milliseconds, seconds};
@@ -6,85 +6,87 @@ use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum ClusterVerb {
-    /// Found a cluster on running coordinators that are part of none: those of --cluster.
+pub(crate) enum ClusterCommand {
+    /// Bootstrap a new cluster from the running coordinators listed in --cluster.
+    ///
+    /// The coordinators must not belong to a cluster yet.
     Init(Box<InitArgs>),
-    /// Members, leader, log positions and attested state roots.
+    /// Show the members, the leader, log positions and attested state roots.
     Status,
-    /// Where all money came from and went, the budgets, and what the next epoch emits.
+    /// Show the money supply, the budgets and the next epoch's emission.
     Economy {
-        /// Look up what admins did under an external reference.
+        /// Look up the issue, redemption or grant that has this external reference.
         #[arg(long)]
         reference: Option<String>,
     },
-    /// Back up the state, look at a backup, begin again from one.
+    /// Back up the cluster's state, inspect a backup, or restore from one.
     #[command(subcommand)]
-    Snapshot(SnapshotVerb),
-    /// Have a coordinator join as a learner: it copies the log and has no vote.
+    Snapshot(SnapshotCommand),
+    /// Add a coordinator as a learner, which replicates the log but does not vote.
     Add {
-        /// As its ready line shows it: NODE_KEY@GRPC_ADDRESS@WEB_ADDRESS.
+        /// The coordinator, as printed in its startup ("ready") line: NODE_KEY@GRPC_ADDRESS@WEB_ADDRESS.
         node: String,
     },
-    /// Have a learner become a voter once it has caught up.
+    /// Promote a learner to a voter once it has caught up with the log.
     Promote {
-        /// Its number.
+        /// Node number of the learner, as shown by `cluster status`.
         node: u64,
     },
-    /// Have a coordinator leave for good; its number and key never come back.
+    /// Remove a coordinator permanently. Its node number and key cannot be reused.
     Remove {
-        /// Its number.
+        /// Node number of the coordinator, as shown by `cluster status`.
         node: u64,
     },
-    /// Tell everybody that a coordinator has moved.
+    /// Announce a coordinator's new addresses to the cluster.
     Move {
-        /// Its number.
+        /// Node number of the coordinator, as shown by `cluster status`.
         node: u64,
-        /// host:port of its gRPC server.
+        /// New address of the gRPC server, as host:port.
         grpc: String,
-        /// host:port of its web server.
+        /// New address of the web server, as host:port.
         web: String,
     },
-    /// Have the leader hand its office to another voter.
+    /// Transfer leadership to another voting coordinator.
     TransferLeader {
-        /// Its number.
+        /// Node number of the new leader, as shown by `cluster status`.
         node: u64,
     },
-    /// The event feed, live.
+    /// Stream the cluster's events as they happen.
     Watch {
-        /// First log index wanted; 0 starts now.
+        /// Log index to start from; 0 shows only new events.
         #[arg(long, default_value_t = 0)]
         from: u64,
     },
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum SnapshotVerb {
-    /// Have a coordinator write a snapshot of now, and keep it here. It holds everything acknowledged before.
+pub(crate) enum SnapshotCommand {
+    /// Download a snapshot of the current state, including every acknowledged command.
     Save {
-        /// File to write; it must not be there yet.
+        /// File to write; it must not exist, unless --force is given.
         file: PathBuf,
-        /// Replace the file.
+        /// Overwrite the file if it exists.
         #[arg(long)]
         force: bool,
     },
-    /// Check a snapshot's checksums and the root of its state, and say what is in it.
+    /// Verify a snapshot's checksums and state root, and summarise its contents.
     Inspect {
-        /// The snapshot.
+        /// Snapshot file to inspect.
         file: PathBuf,
     },
-    /// Make a data folder in which a member begins again from a snapshot, when a majority's disks are gone: whatever was
-    /// decided after the snapshot is lost. Do it for every member that is to come back, from the same file, each
-    /// with its own old node key; members with a later log must stay off.
+    /// Create a coordinator's data directory from a snapshot, after a majority of members lost their disks.
+    ///
+    /// Everything committed after the snapshot is lost. Restore every returning member from the same file, each with its own original node key. Members that still have a newer log must stay switched off.
     Restore {
-        /// The snapshot.
+        /// Snapshot file to restore from.
         file: PathBuf,
-        /// Folder to make; must be new or empty.
+        /// Data directory to create; it must be new or empty.
         #[arg(long)]
         data: PathBuf,
-        /// The member's node key: `node.key` of its lost data folder.
+        /// The member's original node key file: `node.key` from its lost data directory.
         #[arg(long)]
         node_key: PathBuf,
-        /// Say that no majority of the members lives, and that later entries are given up.
+        /// Confirm that no majority of members survives and that log entries after the snapshot are discarded.
         #[arg(long)]
         lose_later_entries: bool,
     },
@@ -92,41 +94,40 @@ pub(crate) enum SnapshotVerb {
 
 #[derive(Debug, Args)]
 pub(crate) struct InitArgs {
-    /// Instead of those of --cluster, a coordinator as its ready line shows it: NODE_KEY@GRPC_ADDRESS@WEB_ADDRESS. Once for each.
+    /// An initial member, as printed in its startup ("ready") line: NODE_KEY@GRPC_ADDRESS@WEB_ADDRESS. Repeat for each member; replaces the list in --cluster.
     #[arg(long = "node", value_name = "NODE")]
     pub(crate) nodes: Vec<String>,
-    /// Copies of the founding keys of coordinators on other machines (their ready lines name the files), or - for standard input
-    /// with one a line. Those of this machine are read where they are.
+    /// Copy of the bootstrap (founding) key of a coordinator on another machine; its startup line names the file. Use - to read one key per line from standard input. Keys of coordinators on this machine are found automatically.
     #[arg(long = "founding-key", value_name = "FILE")]
     pub(crate) founding_keys: Vec<PathBuf>,
-    /// Public key (hex) of an account that is an administrator from the start, once for each; that of --key if absent.
+    /// Public key (hex) of an initial administrator; may be repeated. By default the account of --key.
     #[arg(long = "admin", value_name = "PUBLIC_KEY")]
     pub(crate) admins: Vec<String>,
     /// Name of the network.
     #[arg(long, default_value = "matrixai")]
     pub(crate) network: String,
-    /// Flag it as a test network: money from a faucet, without value.
+    /// Create a test network, whose money has no value and comes from a faucet.
     #[arg(long)]
     pub(crate) test: bool,
-    /// Fee on what is paid, in basis points.
+    /// Network fee on payments, in basis points (100 = 1%).
     #[arg(long, default_value_t = 100)]
     pub(crate) fee_bp: u32,
-    /// Time between two beats of the beacon, e.g. 200ms or 1s.
+    /// Interval between rounds of the random beacon, e.g. 200ms or 1s.
     #[arg(long = "beat", alias = "beat-ms", value_name = "TIME", default_value = "1s", value_parser = milliseconds)]
     pub(crate) beat_ms: u64,
-    /// How many administrators must approve a change.
+    /// Number of administrators who must approve a change.
     #[arg(long, default_value_t = 1)]
     pub(crate) admin_threshold: u32,
-    /// MAI that every account must keep.
+    /// Minimum balance that every account must keep, in MAI.
     #[arg(long, default_value = "0")]
     pub(crate) minimum_balance: String,
-    /// MAI that each machine deposits which is offered: out of half of what it earns, as far as its owner has no money. Burned where it lies.
+    /// Stake (security deposit) for each machine offered for rent, in MAI. If the owner cannot pay it, half of the machine's earnings are withheld until it is paid. The stake is destroyed if the machine cheats.
     #[arg(long, default_value = "5")]
     pub(crate) stake: String,
-    /// What becomes of a drilling unit whose results differ: "all_lose" or "wrong_lose".
+    /// Machines to credit when the results of a drilling work unit differ: "all_lose" credits none, "wrong_lose" credits the correct ones.
     #[arg(long, default_value = "all_lose")]
     pub(crate) on_disagreement: String,
-    /// Do not measure machines that join by itself: an administrator publishes drilling (`drill publish`).
+    /// Do not benchmark new machines automatically. An administrator must then publish drilling with `drill publish`.
     #[arg(long)]
     pub(crate) no_measuring: bool,
     #[command(flatten)]
@@ -135,32 +136,31 @@ pub(crate) struct InitArgs {
     pub(crate) economy: EconomyArgs,
 }
 
-/// Where money comes from besides the faucet; nothing of it by default.
+/// Options for sources of money other than the faucet. All are disabled by default.
 #[derive(Debug, Default, Args)]
 pub(crate) struct EconomyArgs {
-    /// MAI that each of the first epochs emits; half as much after every so many. An epoch has eight beats.
+    /// New money emitted per epoch, in MAI, until the first halving (see --halving-epochs). An epoch is eight beacon rounds.
     #[arg(long, requires = "halving_epochs")]
     pub(crate) emission: Option<String>,
-    /// Epochs between two halvings of the emission.
+    /// Number of epochs after which the emission halves.
     #[arg(long, default_value_t = 0)]
     pub(crate) halving_epochs: u64,
     /// Share of the emission for the subsidy budget, in basis points.
     #[arg(long, default_value_t = 0)]
     pub(crate) subsidy_bp: u32,
-    /// Share of the emission for drilling campaigns, in basis points; the rest is the treasury's.
+    /// Share of the emission for drilling campaigns, in basis points. The remainder goes to the treasury.
     #[arg(long, default_value_t = 0)]
     pub(crate) campaign_bp: u32,
     /// Share of each fee that is burned, in basis points.
     #[arg(long, default_value_t = 0)]
     pub(crate) burn_bp: u32,
-    /// Public key (hex) of the account that admins issue money to and redeem it from.
+    /// Public key (hex) of the issuer's account, which `admin issue` credits and `admin redeem` debits.
     #[arg(long, requires = "issue_max")]
     pub(crate) issuer: Option<String>,
-    /// Most MAI that may be issued and not redeemed.
+    /// Maximum amount of issued money that has not been redeemed, in MAI.
     #[arg(long, requires = "issuer")]
     pub(crate) issue_max: Option<String>,
-    /// Time for which what a machine earns under an agreement is locked: a proof of it that is rejected meanwhile gives it
-    /// back to the buyer. 0 pays at the close, at once.
+    /// Dispute period for which a machine's rental earnings stay locked, e.g. 30min. If a proof of its work is rejected in that time, the buyer is refunded. With 0, earnings are paid as soon as the agreement closes.
     #[arg(long = "dispute", alias = "dispute-s", value_name = "TIME", default_value = "1h", value_parser = seconds)]
     pub(crate) dispute_s: u64,
     #[command(flatten)]

@@ -1,100 +1,102 @@
-//! What `drill` takes.
+//! Arguments of the `drill` subcommands.
 
 use crate::duration::milliseconds;
 use clap::Subcommand;
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum DrillVerb {
-    /// Campaigns, newest units and the beacon.
+pub(crate) enum DrillCommand {
+    /// Show drilling campaigns, the newest work units and the random beacon.
     Status {
         #[arg(long, default_value_t = 20)]
         units: u32,
     },
-    /// Why a unit went to these machines and was decided so.
+    /// Explain how a work unit's machines were chosen and how its verdict was reached.
     Explain { unit: String },
-    /// Publish drilling units: administrators at once, others by a proposal, if they pay for it.
+    /// Publish a campaign of drilling work units.
+    ///
+    /// An administrator's campaign starts immediately. Other accounts must fund theirs with --reward, and it becomes a proposal for the administrators to approve.
     Publish {
-        /// igemm, fgemm, memwalk, qmlp or program.
+        /// Benchmark kernel: igemm, fgemm, memwalk, qmlp or program.
         kernel: String,
-        /// The kernel's parameters, separated by commas; of a program its number of rows.
+        /// Comma-separated kernel parameters, e.g. 512,512,512,34 for fgemm. For `program`, the number of rows.
         #[arg(value_delimiter = ',')]
         params: Vec<u32>,
-        /// What `program` runs: WebAssembly, or its text, with a function `row`. See `drill program`.
+        /// WebAssembly module (binary or text) for the `program` kernel. It must export a function `row`; see `drill program`.
         #[arg(long, value_name = "FILE")]
         program: Option<PathBuf>,
-        /// Instead of parameters, memory that memwalk fills, e.g. 15GiB: it measures machines that claim up to a ninth more, and have so much free.
+        /// Amount of memory for memwalk to fill, e.g. 15GiB, instead of kernel parameters. This tests machines that claim up to one ninth more memory and have this much free.
         #[arg(long, value_name = "BYTES", conflicts_with = "params")]
         fills: Option<String>,
         #[arg(long, default_value_t = 1)]
         units: u32,
         #[arg(long, default_value_t = 3)]
         redundancy: u32,
-        /// Give units to fewer, at least two, where the machines drawn have been right often enough.
+        /// Assign a work unit to fewer machines (at least two) when the sampled machines have a good record of correct results.
         #[arg(long)]
         adaptive: bool,
-        /// Least time between two draws, e.g. 200ms or 5s.
+        /// Minimum time between the assignment of two work units, e.g. 200ms or 5s.
         #[arg(long = "interval", alias = "interval-ms", value_name = "TIME", default_value = "0", value_parser = milliseconds)]
         interval_ms: u64,
-        /// MAI that each machine is paid for a verified unit, out of your own account: all of it is set aside at once, and what is left
-        /// in the end comes back. Without it the network's budget pays.
+        /// Reward per machine for each verified work unit, in MAI, paid from your account. The full cost is reserved up front and the unspent part is refunded. By default the network's budget pays.
         #[arg(long, value_name = "AMOUNT")]
         reward: Option<String>,
     },
-    /// What the rows of a program cost, which drilling units could run: WebAssembly, or its text, with a function `row` of a key and the
-    /// row's number (both i64) that returns its digest (i64). Needs no cluster.
+    /// Measure the cost per row of a WebAssembly drilling program. Needs no cluster.
+    ///
+    /// The module (binary or text) must export a function `row` that takes a key and a row number (both i64) and returns the row's digest (i64).
     Program { file: PathBuf },
-    /// Compute a unit on this machine and print its digest; needs no cluster.
+    /// Compute a work unit on this machine and print its digest. Needs no cluster.
     Digest {
-        /// igemm, fgemm, memwalk, qmlp or program.
+        /// Benchmark kernel: igemm, fgemm, memwalk, qmlp or program.
         kernel: String,
-        /// The kernel's parameters, separated by commas; of a program its number of rows.
+        /// Comma-separated kernel parameters, e.g. 512,512,512,34 for fgemm. For `program`, the number of rows.
         #[arg(long, value_delimiter = ',')]
         params: Vec<u32>,
-        /// What `program` runs.
+        /// WebAssembly module (binary or text) for the `program` kernel.
         #[arg(long, value_name = "FILE")]
         program: Option<PathBuf>,
-        /// 64 hex digits.
+        /// Seed from which the work unit's input is generated, as 64 hex digits.
         #[arg(long)]
         seed: String,
         #[arg(long, value_enum, default_value_t = Device::Cpu)]
         device: Device,
-        /// 0: one for each core.
+        /// Number of threads; 0 uses one per CPU core.
         #[arg(long, default_value_t = 0)]
         threads: usize,
     },
-    /// Compute the known answers on every path of this machine; needs no cluster.
+    /// Run known-answer tests on every kernel implementation that this machine supports. Needs no cluster.
     Selftest {
-        /// Of its GPUs, with agreement at larger sizes and speeds, as a report for those who have no such GPU.
+        /// Test the GPUs: also compare results at larger sizes, measure speeds, and write a report to share with people who lack such a GPU.
         #[arg(long)]
         gpu: bool,
-        /// Try the mock driver instead of real GPUs; needs a C++ compiler.
+        /// Test the mock GPU driver instead of real GPUs; needs a C++ compiler.
         #[arg(long, requires = "gpu")]
         mock: bool,
-        /// Where to write the report.
+        /// File to write the GPU report to.
         #[arg(long, default_value = "matrixai-gpu.json")]
         report: PathBuf,
     },
-    /// Measure the kernels on this machine beside its peak, and each core by Whetstone; needs no cluster.
+    /// Benchmark the kernels against this machine's peak speed, and run Whetstone on each core. Needs no cluster.
     Bench {
-        /// Runs of which the median is taken.
+        /// Number of runs; the median is reported.
         #[arg(long, default_value_t = 5)]
         rounds: usize,
-        /// Threads of the second measurement, the first being on one; 0: one for each core.
+        /// Number of threads for the multi-threaded measurement, which follows a single-threaded one; 0 uses one per CPU core.
         #[arg(long, default_value_t = 0)]
         threads: usize,
     },
 }
 
-/// What computes a digest.
+/// The implementation that computes a digest.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 pub(crate) enum Device {
-    /// The definition of the answer, on one thread.
+    /// The single-threaded reference implementation, which defines the correct result.
     Reference,
-    /// The fastest path of this processor that knows its answers.
+    /// The fastest CPU implementation that passes its known-answer tests.
     Cpu,
-    /// The GPUs of this machine, together.
+    /// All GPUs of this machine together.
     Gpu,
-    /// Pretended GPUs: the GPUs' own code on this processor; needs a C++ compiler.
+    /// Mock GPUs, which run the GPU code on the CPU; needs a C++ compiler.
     Mock,
 }

@@ -1,7 +1,7 @@
-//! What `job` takes.
+//! Arguments of the `job` subcommands and of `run`, `logs` and `fetch`.
 
 use crate::{
-    arrayfile::{self, CRASHES, Layers, Other},
+    arrayfile::{self, DEFAULT_CRASH_LIMIT, Layers, ResourceVariant},
     duration::{seconds, short_seconds, some_seconds},
     sizes::mebibytes,
 };
@@ -10,116 +10,117 @@ use matrixai_protocol::array::Resources;
 use matrixai_worker::config::parse_resources;
 use std::path::PathBuf;
 
-/// Under what the options of `run` stand.
-const WHAT: &str = "What runs";
-const CONTAINER: &str = "Image and packages";
-const WHERE: &str = "Where";
-const MONEY: &str = "Money";
-const FILES: &str = "Files";
-const WHEN: &str = "When";
+/// The first of the help headings that group the options of `run`.
+const TASK_HEADING: &str = "What runs";
+const CONTAINER_HEADING: &str = "Image and packages";
+const PLACEMENT_HEADING: &str = "Where";
+const RENTAL_HEADING: &str = "Money";
+const FILES_HEADING: &str = "Files";
+const SCHEDULING_HEADING: &str = "When";
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum JobVerb {
-    /// Run a program on your machines and those that you rent, once or many times.
+pub(crate) enum JobCommand {
+    /// Submit a program to run once or many times on your own and rented machines.
     Run(Box<RunArgs>),
-    /// What came of each task of an array.
+    /// List the result of each task of an array job.
     Tasks {
         job: String,
-        /// Only those that failed.
+        /// List only failed tasks.
         #[arg(long)]
         failed: bool,
-        /// Those that machines have now, instead of those that are done.
+        /// List tasks that are currently assigned to machines instead of finished ones.
         #[arg(long, conflicts_with = "failed")]
         running: bool,
     },
-    /// Run again those tasks of an array that did not succeed, as a new job with the same indices, lines and files.
+    /// Rerun the unsuccessful tasks of an array job as a new job with the same indices and inputs.
     Retry {
         job: String,
-        /// Rent the best machine for the money, as `run --budget` does.
+        /// Rent the best-value machine and spend at most this many MAI, like `run --budget`.
         #[arg(long, value_name = "MAI")]
         budget: Option<String>,
-        /// Wait until it is closed; status 0 only when every task succeeded.
+        /// Wait until the job ends, and exit with status 0 only if every task succeeded.
         #[arg(long)]
         wait: bool,
     },
-    /// Add tasks to a job that was submitted with `run --open`; their indices go on from the last.
+    /// Add tasks to a job submitted with `run --open`. Their indices continue from the last task.
     Append(AppendArgs),
-    /// What an array's tasks wrote, in order, and the newest lines of those that run.
+    /// Print the output of an array job's tasks in index order, including the latest lines of running tasks.
     Output(OutputArgs),
-    /// Write the files that an array's tasks have made (`run --keep`) to a folder; with several tasks into one folder for each.
+    /// Download the output files (`run --keep`) of an array job, into one subdirectory per task if there are several.
     Fetch(FetchArgs),
-    /// Upload a job's data and submit it: a training, an array, or several that follow each other.
+    /// Upload the data of a job file and submit it: a training job, an array job or a pipeline of array jobs.
     Submit {
-        /// A job file (TOML). `matrixai train` takes a table or texts without one.
+        /// Job file (TOML). To train on a table or on texts without a job file, use `matrixai train`.
         file: PathBuf,
-        /// What each machine must be, e.g. 'cores >= 8 && speed.fgemm > 40e9', instead of what the file says.
+        /// Query that each machine must match, e.g. 'cores >= 8 && speed.fgemm > 40e9'; overrides the job file.
         #[arg(long = "where", value_name = "QUERY")]
         query: Option<String>,
-        /// Wait until it is closed and print its receipt.
+        /// Wait until the job ends and print its receipt.
         #[arg(long)]
         wait: bool,
-        /// Do not ask before machines are rented.
+        /// Rent machines without asking for confirmation.
         #[arg(long, short)]
         yes: bool,
     },
-    /// Let another account read what a private job of yours is given and makes, but for its secrets; also of its retries.
+    /// Let another account read the inputs and outputs of your private job and its retries, except secrets.
     Share {
         job: String,
         account: String,
-        /// Not any more.
+        /// Revoke the account's access instead.
         #[arg(long)]
         end: bool,
     },
-    /// Where a job is, and why.
+    /// Show a job's state and progress.
     #[command(visible_alias = "progress")]
     Status { job: String },
-    /// Where an array runs, how many are before it, and what it waits for.
+    /// Show where an array job runs, its position in the queue and what it is waiting for.
     Explain { job: String },
-    /// What submitting a file of arrays or a training on a table would do, without doing it.
+    /// Show what submitting a job file would do, without submitting it (array jobs and training on a table).
     Plan { file: PathBuf },
-    /// Follow a job until it is closed.
+    /// Follow a job's progress until it ends.
     Watch { job: String },
-    /// What happened to a job, from its beginning.
+    /// Print the history of a job's events since its submission.
     Logs { job: String },
-    /// Let machines begin no more of arrays; what they have they finish.
+    /// Hold array jobs: running tasks finish, but no new tasks start until `job release`.
     Hold {
         #[arg(required = true, value_name = "JOB")]
         jobs: Vec<String>,
     },
-    /// Let them go on.
+    /// Release held jobs, so that their tasks can start.
     Release {
         #[arg(required = true, value_name = "JOB")]
         jobs: Vec<String>,
     },
-    /// End jobs of the signing account.
+    /// Cancel your jobs.
     Cancel {
         #[arg(required = true, value_name = "JOB")]
         jobs: Vec<String>,
     },
-    /// The receipt; with --model also fetches the trained model.
+    /// Print a job's receipt and, with --model, download the trained model.
     Result {
         job: String,
-        /// Write the model here as safetensors; a language model is waited for, and is a folder.
+        /// Write the model to this path as safetensors. For a language model, the command waits for it and writes a directory.
         #[arg(long)]
         model: Option<PathBuf>,
     },
-    /// Train the whole job again on this machine, and compare every checkpoint and the proof's root; or have others run a few tasks of a
-    /// job of programs again, and compare what comes of them.
+    /// Check a job's results by recomputing them.
+    ///
+    /// A training job is retrained on this machine, and every checkpoint and the proof's Merkle root are compared. For an array job, other machines rerun a random sample of tasks and the outputs are compared.
     Verify {
         job: String,
-        /// Of programs: how many tasks are drawn.
+        /// Number of tasks to rerun, for an array job.
         #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1_000))]
         sample: u32,
     },
-    /// Jobs, newest first.
+    /// List jobs, newest first.
     List {
-        /// Only those of the signing account.
+        /// List only your own jobs.
         #[arg(long)]
         mine: bool,
-        /// Only those in this state.
+        /// List only jobs in this state.
         #[arg(long, value_parser = ["waiting", "held", "scheduled", "running", "completed", "seeding", "training", "challenging", "verifying", "settled", "failed", "cancelled", "expired", "rejected"])]
         state: Option<String>,
-        /// So many of the newest are looked at.
+        /// Number of most recent jobs to examine, at most 1,000.
         #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1_000))]
         limit: u32,
     },
@@ -129,198 +130,184 @@ pub(crate) enum JobVerb {
 #[command(group(ArgGroup::new("rents").multiple(true)), group(ArgGroup::new("limit")))]
 #[command(group(ArgGroup::new("program").multiple(true).args(["command", "image"])))]
 pub(crate) struct RunArgs {
-    /// Shown to everybody; the program's name if absent.
-    #[arg(long, help_heading = WHAT)]
+    /// Name of the job, visible to everyone; by default the program's name.
+    #[arg(long, help_heading = TASK_HEADING)]
     pub(crate) name: Option<String>,
-    /// How often it runs, with an index from 0 each: {index} in arguments, MATRIXAI_INDEX in the environment. ({{index}} leaves {index} to the
-    /// program.) Of more lines or elements (--each-line, --from-json) it takes the first.
-    #[arg(short = 'n', long, help_heading = WHAT)]
+    /// Number of tasks. Each task gets an index, counted from 0, as {index} in the arguments and as MATRIXAI_INDEX in the environment; write {{index}} for a literal {index}. With --each-line or --from-json, only this many of the first entries are used.
+    #[arg(short = 'n', long, help_heading = TASK_HEADING)]
     pub(crate) tasks: Option<u64>,
-    /// Runs for these indices only, e.g. 3,7,100-199, or 0-99:4 for every fourth.
-    #[arg(long, value_name = "LIST", conflicts_with = "tasks", help_heading = WHAT)]
+    /// Run tasks only for these indices, e.g. 3,7,100-199, or 0-99:4 for every fourth.
+    #[arg(long, value_name = "LIST", conflicts_with = "tasks", help_heading = TASK_HEADING)]
     pub(crate) indices: Option<String>,
-    /// Runs once for each line of this file, also an empty one, or of the standard input (-): {line} in arguments, MATRIXAI_LINE in the
-    /// environment, which is safer in a shell.
-    #[arg(long, value_name = "FILE", help_heading = WHAT)]
+    /// Run one task per line of this file, including empty lines; - reads standard input. A task gets its line as {line} in the arguments and as MATRIXAI_LINE in the environment, which is safer in shell commands.
+    #[arg(long, value_name = "FILE", help_heading = TASK_HEADING)]
     pub(crate) each_line: Option<PathBuf>,
-    /// Runs once for each element of the JSON array in this file, or of the standard input (-): {line} is a string as it is, anything else
-    /// as it is written.
-    #[arg(long, value_name = "FILE", conflicts_with = "each_line", help_heading = WHAT)]
+    /// Run one task per element of the JSON array in this file; - reads standard input. {line} is the element: a string without its quotes, or any other value as JSON text.
+    #[arg(long, value_name = "FILE", conflicts_with = "each_line", help_heading = TASK_HEADING)]
     pub(crate) from_json: Option<PathBuf>,
-    /// A variable of its environment; may be repeated.
-    #[arg(long, value_name = "NAME=VALUE", value_parser = variable, help_heading = WHAT)]
+    /// Set an environment variable for the tasks; may be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_env_var, help_heading = TASK_HEADING)]
     pub(crate) env: Vec<(String, String)>,
-    /// A variable whose value is taken from your environment, and given only to machines that run it; outputs have *** in its place. May be
-    /// repeated.
-    #[arg(long, value_name = "NAME", help_heading = WHAT)]
+    /// Pass this variable from your environment as a secret; may be repeated. Only the machines that run the job receive its value, which is replaced by *** in the output.
+    #[arg(long, value_name = "NAME", help_heading = TASK_HEADING)]
     pub(crate) secret: Vec<String>,
-    /// Let everybody read its command line, its files and what it writes. Otherwise only you do, and whom you name (`job share`).
-    #[arg(long, help_heading = WHAT)]
+    /// Let everyone read the job's command line, files and output. By default only you and the accounts named with `job share` can.
+    #[arg(long, help_heading = TASK_HEADING)]
     pub(crate) public: bool,
-    /// Run all its tasks at once or not at all; they find each other with MATRIXAI_HOSTS. If one fails or loses its machine, all begin anew.
-    #[arg(long, conflicts_with_all = ["open", "indices"], help_heading = WHAT)]
+    /// Start all tasks together or not at all (gang scheduling). Tasks find each other through MATRIXAI_HOSTS. If one task fails or loses its machine, all restart.
+    #[arg(long, conflicts_with_all = ["open", "indices"], help_heading = TASK_HEADING)]
     pub(crate) gang: bool,
-    /// End the job when machines were lost so often while they ran the same tasks; 0: never.
-    #[arg(long, value_name = "TIMES", default_value_t = CRASHES, help_heading = WHAT)]
+    /// Fail the job after machines have been lost this many times while running the same tasks; 0 means no limit.
+    #[arg(long, value_name = "TIMES", default_value_t = DEFAULT_CRASH_LIMIT, help_heading = TASK_HEADING)]
     pub(crate) crash_limit: u32,
-    /// How often a task that failed is tried again. `job output --failed` prints what it wrote before.
-    #[arg(long, default_value_t = 0, help_heading = WHAT)]
+    /// Number of times to retry a failed task. `job output --failed` prints the output of the failed attempt.
+    #[arg(long, default_value_t = 0, help_heading = TASK_HEADING)]
     pub(crate) retries: u32,
-    /// End the job when so many tasks have failed; 0: never.
-    #[arg(long, visible_alias = "max-fails", default_value_t = 0, help_heading = WHAT)]
+    /// Stop the job once this many tasks have failed; 0 means no limit.
+    #[arg(long, visible_alias = "max-fails", default_value_t = 0, help_heading = TASK_HEADING)]
     pub(crate) stop_after_fails: u64,
-    /// Take more tasks (`job append`) until the last ones are there.
-    #[arg(long, help_heading = WHAT)]
+    /// Keep the job open for more tasks (`job append`) until `job append --last`.
+    #[arg(long, help_heading = TASK_HEADING)]
     pub(crate) open: bool,
-    /// Compute a kernel of drilling for each index instead of a program, and print its seed and digest; e.g. fgemm:512,512,512,34.
-    #[arg(long, value_name = "KERNEL:PARAMS", conflicts_with = "command", help_heading = WHAT)]
+    /// Run a drilling (benchmark) kernel for each index instead of a program, and print its seed and digest, e.g. fgemm:512,512,512,34.
+    #[arg(long, value_name = "KERNEL:PARAMS", conflicts_with = "command", help_heading = TASK_HEADING)]
     pub(crate) drill: Option<String>,
-    /// Run it in a container image: a name such as python:3.12, an archive of `docker save`, or an OCI folder. With a command this folder goes
-    /// along, without what .gitignore lists.
-    #[arg(long, value_name = "IMAGE", conflicts_with = "drill", value_parser = clap::builder::NonEmptyStringValueParser::new(), help_heading = CONTAINER)]
+    /// Run the tasks in this container image: a name such as python:3.12, a `docker save` archive, or an OCI directory. If a command is given, the current directory is uploaded too, except for files listed in .gitignore.
+    #[arg(long, value_name = "IMAGE", conflicts_with = "drill", value_parser = clap::builder::NonEmptyStringValueParser::new(), help_heading = CONTAINER_HEADING)]
     pub(crate) image: Option<String>,
-    /// Whether machines pull the image's layers from its registry, or get a copy with the job; by default they pull public ones of Docker Hub.
-    #[arg(long, value_name = "HOW", requires = "image", help_heading = CONTAINER)]
+    /// Choose whether machines pull the image's layers from its registry or receive a copy with the job. By default, only public Docker Hub images are pulled.
+    #[arg(long, value_name = "HOW", requires = "image", help_heading = CONTAINER_HEADING)]
     pub(crate) layers: Option<Layers>,
-    /// Which of the image's platforms: linux/amd64 (the default) or linux/arm64.
-    #[arg(long, requires = "image", help_heading = CONTAINER)]
+    /// Platform of the image: linux/amd64 (the default) or linux/arm64.
+    #[arg(long, requires = "image", help_heading = CONTAINER_HEADING)]
     pub(crate) platform: Option<String>,
-    /// The working folder, instead of the image's.
-    #[arg(long, value_name = "PATH", requires = "image", help_heading = CONTAINER)]
+    /// Working directory in the container; overrides the image's.
+    #[arg(long, value_name = "PATH", requires = "image", help_heading = CONTAINER_HEADING)]
     pub(crate) workdir: Option<String>,
-    /// The program that gets the command as its arguments, instead of the image's entrypoint; '' for none. The image's default command is
-    /// then not used.
-    #[arg(long, value_name = "PROGRAM", requires = "image", help_heading = CONTAINER)]
+    /// Program that receives the command as its arguments, instead of the image's entrypoint; '' for none. The image's default command is then ignored.
+    #[arg(long, value_name = "PROGRAM", requires = "image", help_heading = CONTAINER_HEADING)]
     pub(crate) entrypoint: Option<String>,
-    /// Python packages that each machine installs once, with or without an image. This folder goes along.
-    #[arg(long, value_name = "FILE", help_heading = CONTAINER)]
+    /// Install the Python packages of this requirements file once per machine, with or without an image. The current directory is uploaded too.
+    #[arg(long, value_name = "FILE", help_heading = CONTAINER_HEADING)]
     pub(crate) requirements: Option<PathBuf>,
-    /// The same with those of pyproject.toml and uv.lock.
-    #[arg(long, conflicts_with = "requirements", help_heading = CONTAINER)]
+    /// Install the Python packages of pyproject.toml and uv.lock once per machine. The current directory is uploaded too.
+    #[arg(long, conflicts_with = "requirements", help_heading = CONTAINER_HEADING)]
     pub(crate) uv: bool,
-    /// Run it in a container that reaches the internet, on machines that allow that.
-    #[arg(long, help_heading = CONTAINER)]
+    /// Run the tasks in a container with internet access, on machines that allow it.
+    #[arg(long, help_heading = CONTAINER_HEADING)]
     pub(crate) internet: bool,
-    /// Do not take this folder along.
-    #[arg(long, help_heading = CONTAINER)]
+    /// Do not upload the current directory.
+    #[arg(long, help_heading = CONTAINER_HEADING)]
     pub(crate) no_folder: bool,
-    /// Cores that a task takes.
-    #[arg(long, visible_alias = "cpus", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..), help_heading = WHERE)]
+    /// CPU cores per task.
+    #[arg(long, visible_alias = "cpus", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..), help_heading = PLACEMENT_HEADING)]
     pub(crate) cores: u32,
-    /// GPUs that a task takes, e.g. 2, or 0.25 for a quarter of one. It sees no others (CUDA_VISIBLE_DEVICES).
-    #[arg(long, default_value_t = 0.0, help_heading = WHERE)]
+    /// GPUs per task, e.g. 2, or 0.25 for a quarter of one. A task sees only its own GPUs (CUDA_VISIBLE_DEVICES).
+    #[arg(long, default_value_t = 0.0, help_heading = PLACEMENT_HEADING)]
     pub(crate) gpus: f64,
-    /// Memory of each GPU: 24GB.. or 24GB for at least so much, or 16GB..48GB. Without --gpus a task takes one.
-    #[arg(long, value_name = "RANGE", help_heading = WHERE)]
+    /// Required memory of each GPU: a minimum such as 24GB or 24GB.., or a range such as 16GB..48GB. Implies one GPU per task unless --gpus is given.
+    #[arg(long, value_name = "RANGE", help_heading = PLACEMENT_HEADING)]
     pub(crate) gpu_memory: Option<String>,
-    /// What else a task takes, of machines that have it (`worker --resources`), e.g. licence=1.
-    #[arg(long, value_name = "NAME=AMOUNT", default_value = "", value_parser = parse_resources, help_heading = WHERE)]
+    /// Custom resources per task, which machines declare with `worker --resources`, e.g. licence=1.
+    #[arg(long, value_name = "NAME=AMOUNT", default_value = "", value_parser = parse_resources, help_heading = PLACEMENT_HEADING)]
     pub(crate) resources: Resources,
-    /// What a task may take instead, e.g. cores=16,weight=2; may be repeated. A machine runs those that are worth most together.
-    #[arg(long = "or", value_name = "NAME=AMOUNT,...", value_parser = arrayfile::other, help_heading = WHERE)]
-    pub(crate) others: Vec<Other>,
-    /// What a task is worth that takes the above, beside one in another form.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000), help_heading = WHERE)]
+    /// Alternative resource request for a task, e.g. cores=16,weight=2; may be repeated. Each machine runs the mix of alternatives with the highest total weight.
+    #[arg(long = "or", value_name = "NAME=AMOUNT,...", value_parser = arrayfile::parse_variant, help_heading = PLACEMENT_HEADING)]
+    pub(crate) others: Vec<ResourceVariant>,
+    /// Score of the main resource request relative to the --or alternatives, from 1 to 1000.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000), help_heading = PLACEMENT_HEADING)]
     pub(crate) weight: u32,
-    /// Run at most so many of its tasks at once on one machine; 0: as many as there is room for.
-    #[arg(long, value_name = "TASKS", default_value_t = 0, help_heading = WHERE)]
+    /// Maximum number of this job's tasks that run at once on one machine; 0 means as many as fit.
+    #[arg(long, value_name = "TASKS", default_value_t = 0, help_heading = PLACEMENT_HEADING)]
     pub(crate) per_machine: u32,
-    /// Keep each task to cores of its own, of one NUMA node if that has enough.
-    #[arg(long, help_heading = WHERE)]
+    /// Pin each task to its own CPU cores, within one NUMA node if possible.
+    #[arg(long, help_heading = PLACEMENT_HEADING)]
     pub(crate) pin: bool,
-    /// What it likes of machines without work, e.g. 'speed.fgemm'; the highest goes first.
-    #[arg(long, value_name = "EXPRESSION", allow_hyphen_values = true, help_heading = WHERE)]
+    /// Rank idle machines by this expression and use the highest first, e.g. 'speed.fgemm'.
+    #[arg(long, value_name = "EXPRESSION", allow_hyphen_values = true, help_heading = PLACEMENT_HEADING)]
     pub(crate) prefer: Option<String>,
-    /// What a machine must be, e.g. 'speed.fgemm > 40e9 && region == "europe"'.
-    #[arg(long = "where", value_name = "QUERY", help_heading = WHERE)]
+    /// Query that each machine must match, e.g. 'speed.fgemm > 40e9 && region == "europe"'.
+    #[arg(long = "where", value_name = "QUERY", help_heading = PLACEMENT_HEADING)]
     pub(crate) query: Option<String>,
-    /// Memory that a task needs, e.g. 512MiB or 2GiB; a number alone is MiB. Its machine has as much, and where the system can see to it, a task
-    /// gets no more.
-    #[arg(long, visible_alias = "memory", value_name = "SIZE", default_value = "0", value_parser = mebibytes, help_heading = WHERE)]
+    /// Memory per task, e.g. 512MiB or 2GiB; a plain number means MiB. The amount is reserved, and enforced as a limit where the machine supports that.
+    #[arg(long, visible_alias = "memory", value_name = "SIZE", default_value = "0", value_parser = mebibytes, help_heading = PLACEMENT_HEADING)]
     pub(crate) memory_mib: u64,
-    /// Free disk that a task needs, GiB; only in a container it can write no more.
-    #[arg(long, value_name = "GIB", default_value_t = 0, help_heading = WHERE)]
+    /// Free disk space per task, in GiB. It is enforced as a limit only in containers.
+    #[arg(long, value_name = "GIB", default_value_t = 0, help_heading = PLACEMENT_HEADING)]
     pub(crate) disk_gib: u32,
-    /// How long a machine that has become unreachable keeps its tasks, e.g. 30s or 1h, at most 1d [default: 5min]. With 0 they run elsewhere at once.
-    #[arg(long, value_name = "TIME", value_parser = short_seconds, help_heading = WHERE)]
+    /// How long an unreachable machine keeps its tasks before they are rescheduled, e.g. 30s or 1h, at most 1d [default: 5min]. With 0 they are rescheduled immediately.
+    #[arg(long, value_name = "TIME", value_parser = short_seconds, help_heading = PLACEMENT_HEADING)]
     pub(crate) away: Option<u32>,
-    /// Never run a task on two machines at once, also where the last ones are late. A task runs again only after its machine has been unreachable for --away.
-    #[arg(long, help_heading = WHERE)]
+    /// Disable speculative execution, so that slow final tasks are never duplicated on a second machine. A task is rerun only after its machine has been unreachable for the --away time.
+    #[arg(long, help_heading = PLACEMENT_HEADING)]
     pub(crate) no_copies: bool,
-    /// Rent the best machine for the money, by the second, until the job ends or so many MAI are spent, fees included.
-    #[arg(long, value_name = "MAI", groups = ["rents", "limit"], help_heading = MONEY)]
+    /// Rent the best-value machine, billed by the second, until the job ends or this many MAI are spent, including fees.
+    #[arg(long, value_name = "MAI", groups = ["rents", "limit"], help_heading = RENTAL_HEADING)]
     pub(crate) budget: Option<String>,
-    /// Rent so many machines for it, and let them go when it is closed: with --budget, or with --price and --total.
-    #[arg(long, value_name = "MACHINES", group = "rents", requires = "limit", help_heading = MONEY)]
+    /// Rent this many machines until the job ends. Requires either --budget, or --price and --total.
+    #[arg(long, value_name = "MACHINES", group = "rents", requires = "limit", help_heading = RENTAL_HEADING)]
     pub(crate) rent: Option<u32>,
-    /// Highest price of such a machine, MAI per hour; "market": what as many as are wanted cost now.
-    #[arg(long, requires = "rents", help_heading = MONEY)]
+    /// Maximum price per rented machine, in MAI per hour, or "market" for the current price at which enough machines are available.
+    #[arg(long, requires = "rents", help_heading = RENTAL_HEADING)]
     pub(crate) price: Option<String>,
-    /// Highest cost of all of them, fees included, MAI.
-    #[arg(long, group = "limit", requires_all = ["rent", "price"], help_heading = MONEY)]
+    /// Maximum total cost of the rented machines, in MAI, including fees.
+    #[arg(long, group = "limit", requires_all = ["rent", "price"], help_heading = RENTAL_HEADING)]
     pub(crate) total: Option<String>,
-    /// Longest time for which each is rented, e.g. 90s, 30min or 2h [default: 1h, or what the budget lasts].
-    #[arg(long = "for", value_name = "TIME", value_parser = seconds, help_heading = MONEY)]
+    /// Maximum rental time per machine, e.g. 90s, 30min or 2h [default: 1h, or as long as the budget lasts].
+    #[arg(long = "for", value_name = "TIME", value_parser = seconds, help_heading = RENTAL_HEADING)]
     pub(crate) for_s: Option<u64>,
-    /// Do not ask before machines are rented.
-    #[arg(long, short, help_heading = MONEY)]
+    /// Rent machines without asking for confirmation.
+    #[arg(long, short, help_heading = RENTAL_HEADING)]
     pub(crate) yes: bool,
-    /// A file or a folder that each task finds in its folder; may be repeated. All tasks of a machine share it, so outside containers it is
-    /// read-only: a program that changes it copies it first (`cp data.db own.db`).
-    #[arg(long, value_name = "PATH", help_heading = FILES)]
+    /// Upload a file or directory and place it in each task's working directory; may be repeated. Tasks on one machine share the same copy, so it is read-only outside containers; to modify it, copy it first (`cp data.db own.db`).
+    #[arg(long, value_name = "PATH", help_heading = FILES_HEADING)]
     pub(crate) input: Vec<PathBuf>,
-    /// Do not read the standard input. Otherwise `run` forwards piped input to a single task in the foreground, which would consume the input
-    /// of a surrounding `while read` loop.
-    #[arg(long, help_heading = FILES)]
+    /// Do not read standard input. Otherwise `run` forwards piped input to a single foreground task, which would consume the input of a surrounding `while read` loop.
+    #[arg(long, help_heading = FILES_HEADING)]
     pub(crate) no_stdin: bool,
-    /// What is kept of each task's folder: a file, e.g. 'out/{index}.png', a folder with all that is in it, or a pattern such as '**/*.png'; may
-    /// be repeated. A task that leaves nothing there has failed.
-    #[arg(long, value_name = "PATH", help_heading = FILES)]
+    /// Save an output from each task's working directory: a file such as 'out/{index}.png', a whole directory, or a pattern such as '**/*.png'; may be repeated. A task fails if nothing matches.
+    #[arg(long, value_name = "PATH", help_heading = FILES_HEADING)]
     pub(crate) keep: Vec<String>,
-    /// A folder in each task's folder whose files are stored while it runs. If the task has to run again, on whatever machine, they are there again:
-    /// in $MATRIXAI_CHECKPOINT.
-    #[arg(long, value_name = "FOLDER", requires = "program", help_heading = FILES)]
+    /// Checkpoint directory inside each task's working directory, whose files are uploaded while the task runs. If the task restarts, on any machine, the files are restored to $MATRIXAI_CHECKPOINT.
+    #[arg(long, value_name = "FOLDER", requires = "program", help_heading = FILES_HEADING)]
     pub(crate) checkpoint: Option<String>,
-    /// A job that must be completed before it begins, and whose tasks' files are in each task's folder; may be repeated.
-    #[arg(long, value_name = "JOB", help_heading = FILES)]
+    /// Start after this job has completed, and place the output files of all its tasks in each task's working directory; may be repeated.
+    #[arg(long, value_name = "JOB", help_heading = FILES_HEADING)]
     pub(crate) files_of: Vec<String>,
-    /// A job with as many tasks: each begins once the one of its index there has succeeded, and finds that one's files.
-    #[arg(long, value_name = "JOB", help_heading = FILES)]
+    /// Pair tasks with those of this job, which must have the same number of tasks. Each task starts once the task with the same index has succeeded, and receives its output files.
+    #[arg(long, value_name = "JOB", help_heading = FILES_HEADING)]
     pub(crate) each_of: Option<String>,
-    /// Longest time that a task may run, e.g. 90 (seconds), 30min or 2h; 0: no limit. Then it is told to end, and has --grace for that.
-    #[arg(long, visible_alias = "time-limit", value_name = "TIME", default_value = "0", value_parser = short_seconds, help_heading = WHEN)]
+    /// Maximum run time per task, e.g. 90 (seconds), 30min or 2h; 0 means no limit. The task then receives SIGTERM and has the --grace period to exit.
+    #[arg(long, visible_alias = "time-limit", value_name = "TIME", default_value = "0", value_parser = short_seconds, help_heading = SCHEDULING_HEADING)]
     pub(crate) time_limit_s: u32,
-    /// End the job if it is not completed so long after its submission, e.g. 90s, 30min or 2h.
-    #[arg(long, value_name = "TIME", value_parser = some_seconds, help_heading = WHEN)]
+    /// Stop the job if it has not completed within this time after submission, e.g. 90s, 30min or 2h.
+    #[arg(long, value_name = "TIME", value_parser = some_seconds, help_heading = SCHEDULING_HEADING)]
     pub(crate) within: Option<u64>,
-    /// Jobs of higher priority go first, at most 1000.
-    #[arg(long, default_value_t = 0, help_heading = WHEN)]
+    /// Scheduling priority, from 0 to 1000. Jobs with a higher priority run first.
+    #[arg(long, default_value_t = 0, help_heading = SCHEDULING_HEADING)]
     pub(crate) priority: u32,
-    /// A job that must be completed before it begins; may be repeated.
-    #[arg(long, value_name = "JOB", help_heading = WHEN)]
+    /// Start only after this job has completed; may be repeated.
+    #[arg(long, value_name = "JOB", help_heading = SCHEDULING_HEADING)]
     pub(crate) after: Vec<String>,
-    /// How the jobs of --after must have ended for it to begin; files are found (--files-of) only of completed ones.
-    #[arg(long, value_parser = ["completed", "failed", "any"], default_value = "completed", requires = "after", help_heading = WHEN)]
+    /// Required final state of the --after jobs. Output files (--files-of) are available only from completed jobs.
+    #[arg(long, value_parser = ["completed", "failed", "any"], default_value = "completed", requires = "after", help_heading = SCHEDULING_HEADING)]
     pub(crate) after_ending: String,
-    /// Wait for `job release`.
-    #[arg(long, help_heading = WHEN)]
+    /// Submit the job on hold; it starts after `job release`.
+    #[arg(long, help_heading = SCHEDULING_HEADING)]
     pub(crate) held: bool,
-    /// Submit it again and again, not now: minute, hour, day, month and weekday in UTC as for cron, e.g. '30 3 * * mon-fri', or @daily.
-    /// `job cancel` ends that.
-    #[arg(long, value_name = "CRON", conflicts_with_all = ["wait", "open"], value_parser = clap::builder::NonEmptyStringValueParser::new(), help_heading = WHEN)]
+    /// Submit the job on a recurring schedule instead of now. The schedule is a cron expression in UTC (minute, hour, day, month, weekday), e.g. '30 3 * * mon-fri' or @daily. `job cancel` ends the schedule.
+    #[arg(long, value_name = "CRON", conflicts_with_all = ["wait", "open"], value_parser = clap::builder::NonEmptyStringValueParser::new(), help_heading = SCHEDULING_HEADING)]
     pub(crate) every: Option<String>,
-    /// Where no machine is free, stop tasks of your jobs with a lower --priority; they run again later.
-    #[arg(long, help_heading = WHEN)]
+    /// If no machine is free, preempt tasks of your jobs with a lower --priority. Preempted tasks run again later.
+    #[arg(long, help_heading = SCHEDULING_HEADING)]
     pub(crate) urgent: bool,
-    /// Notice that its tasks get (SIGTERM) before they are ended, e.g. 30s or 10min: at their time limit, when the job is cancelled or runs into
-    /// --within, when others need the machine or it stops. More than 5min only for urgent jobs. What they have written by then is kept.
-    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = seconds, help_heading = WHEN)]
+    /// Grace period between SIGTERM and the killing of a task, e.g. 30s or 10min. It applies at the time limit, on cancellation, at the --within deadline, on preemption and when the machine shuts down. More than 5min is granted only on preemption by an urgent job. Output written until then is saved.
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = seconds, help_heading = SCHEDULING_HEADING)]
     pub(crate) grace: u64,
-    /// Wait until it is closed; status 0 only when every task succeeded.
-    #[arg(long, help_heading = WHEN)]
+    /// Wait until the job ends, and exit with status 0 only if every task succeeded.
+    #[arg(long, help_heading = SCHEDULING_HEADING)]
     pub(crate) wait: bool,
-    /// The program and its arguments; in an image they follow its entrypoint. None: the image's own, or else tasks write their lines, or do
-    /// nothing, which measures the scheduler.
+    /// Program to run and its arguments; in an image, they are passed to the entrypoint. If omitted, the image's default command runs. Without an image either, each task prints its input line or does nothing, which is useful for benchmarking the scheduler.
     #[arg(last = true)]
     pub(crate) command: Vec<String>,
 }
@@ -329,22 +316,22 @@ pub(crate) struct RunArgs {
 pub(crate) struct ForegroundArgs {
     #[command(flatten)]
     pub(crate) run: RunArgs,
-    /// Print the job's id and end at once; the job goes on.
-    #[arg(short, long, help_heading = WHEN, conflicts_with = "wait")]
+    /// Print the job id and exit immediately, leaving the job running.
+    #[arg(short, long, help_heading = SCHEDULING_HEADING, conflicts_with = "wait")]
     pub(crate) detach: bool,
-    /// Only say where it would run, what that costs and what goes along.
-    #[arg(long, help_heading = MONEY)]
+    /// Dry run: show where the job would run, what it would cost and which files would be uploaded.
+    #[arg(long, help_heading = RENTAL_HEADING)]
     pub(crate) plan: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct LogsArgs {
-    /// The job: its id, the first digits of that, or its name.
+    /// Job id, a unique prefix of the id, or the job's name.
     pub(crate) job: String,
-    /// Only this task.
+    /// Show only the task with this index.
     #[arg(long)]
     pub(crate) task: Option<u64>,
-    /// Go on as tasks write, one after the other, until the last has ended.
+    /// Stream new output, one task after another, until the last task has ended.
     #[arg(short, long)]
     pub(crate) follow: bool,
 }
@@ -352,13 +339,13 @@ pub(crate) struct LogsArgs {
 #[derive(Debug, Args)]
 pub(crate) struct AppendArgs {
     pub(crate) job: String,
-    /// How many; as many as there are lines if --each-line is given.
+    /// Number of tasks to add; with --each-line, one per line by default.
     #[arg(long)]
     pub(crate) tasks: Option<u32>,
-    /// A line for each of them; - reads the standard input.
+    /// Add one task per line of this file; - reads standard input.
     #[arg(long, value_name = "FILE")]
     pub(crate) each_line: Option<PathBuf>,
-    /// No more come: the job is completed once all its tasks are.
+    /// Close the job to further tasks, so that it completes once all its tasks have finished.
     #[arg(long)]
     pub(crate) last: bool,
 }
@@ -366,16 +353,16 @@ pub(crate) struct AppendArgs {
 #[derive(Debug, Args)]
 pub(crate) struct OutputArgs {
     pub(crate) job: String,
-    /// Only this one.
+    /// Show only the task with this index.
     #[arg(long)]
     pub(crate) task: Option<u64>,
-    /// The standard error instead of the standard output.
+    /// Print standard error instead of standard output.
     #[arg(long)]
     pub(crate) stderr: bool,
-    /// Of tasks that were tried again what the last attempt wrote that failed, or the end of it.
+    /// For retried tasks, print the output of the last failed attempt (only its end, if it is long).
     #[arg(long, conflicts_with = "follow")]
     pub(crate) failed: bool,
-    /// Go on as tasks write, one after the other, until the last has ended. What one writes faster than it can be followed comes at its end.
+    /// Stream new output, one task after another, until the last task has ended. Output that is written too fast to stream appears when its task ends.
     #[arg(short, long)]
     pub(crate) follow: bool,
 }
@@ -383,15 +370,15 @@ pub(crate) struct OutputArgs {
 #[derive(Debug, Args)]
 pub(crate) struct FetchArgs {
     pub(crate) job: String,
-    /// The folder; the present one if absent. Files that are there already are replaced.
+    /// Destination directory; by default the current directory. Existing files are overwritten.
     #[arg(short = 'o', long, value_name = "FOLDER")]
     pub(crate) to: Option<PathBuf>,
-    /// Only those of this task.
+    /// Download only the files of the task with this index.
     #[arg(long)]
     pub(crate) task: Option<u64>,
 }
 
-fn variable(text: &str) -> Result<(String, String), String> {
+fn parse_env_var(text: &str) -> Result<(String, String), String> {
     let parts = text.split_once('=').filter(|(name, _)| !name.is_empty());
-    parts.map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or_else(|| "write NAME=VALUE".to_owned())
+    parts.map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or_else(|| "expected NAME=VALUE".to_owned())
 }

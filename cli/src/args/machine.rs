@@ -1,65 +1,68 @@
-//! What `machine` takes.
+//! Arguments of the `machine` subcommands.
 
 use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum MachineVerb {
-    /// The signing account's machines.
+pub(crate) enum MachineCommand {
+    /// List your machines.
     List,
-    /// Say that a machine is yours whose worker waits for that (`share`, `worker --owner-account`).
+    /// Confirm that a machine is yours, after starting its worker with `share` or `worker --owner-account`.
     Enrol {
-        /// The 16 hex digits that its worker has printed.
+        /// Invitation code that the worker printed (16 hex digits).
         #[arg(value_parser = super::share::invitation)]
         invitation: String,
-        /// Which of several that wait: its id, or the first digits of that.
+        /// Machine id or a unique prefix of it, if several machines are waiting with this invitation.
         #[arg(long)]
         machine: Option<String>,
-        /// Do not ask.
+        /// Skip the confirmation prompt.
         #[arg(long, short)]
         yes: bool,
     },
-    /// What a machine does, and why it gets nothing.
+    /// Show what a machine is doing, or why it receives no work.
     Explain { machine: String },
-    /// Let a machine finish what it has, a rent included, and get nothing new until `resume`.
+    /// Let a machine finish its current work and rental, and assign it nothing new until `resume`.
     Drain { machine: String },
-    /// Let it get work again.
+    /// Let a drained machine receive work again.
     Resume { machine: String },
-    /// Lend another account your machines without a price. Their workers must run others' programs (`worker --programs renters`).
+    /// Lend your machines to another account free of charge.
+    ///
+    /// The workers must allow other accounts' programs (`worker --programs renters`).
     Lend {
-        /// Account id; your own, to say your own part.
+        /// Id of the borrowing account, or your own id to set your own share.
         account: String,
-        /// Its part beside the others' who use them: whoever has used least for its weight goes first.
+        /// Fair-share weight of the account, from 1 to 1000. The account with the lowest usage relative to its weight is scheduled first.
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]
         weight: u32,
-        /// Cores that it may have at once, each machine counting with all of its own; 0 for all.
+        /// Maximum CPU cores that the account may use at once, where each machine in use counts with all its cores; 0 means no limit.
         #[arg(long, default_value_t = 0)]
         cores: u32,
-        /// Core hours that it may have used lately when it begins something new, of which half count after a day; 0 for any number.
+        /// Start no new work for the account while its recent usage exceeds this many core-hours. Usage decays with a half-life of one day; 0 means no limit.
         #[arg(long, default_value_t = 0)]
         hours: u32,
-        /// Lend it nothing any more; what runs is finished.
+        /// Stop lending to the account. Running tasks finish.
         #[arg(long, conflicts_with_all = ["weight", "cores", "hours"])]
         end: bool,
     },
-    /// Have your jobs run on machines that another account lends you, too. Their owner can see your programs and files.
+    /// Let your jobs also run on machines that another account lends you. Their owner can see your programs and files.
     Borrow {
-        /// Account id.
+        /// Id of the lending account.
         account: String,
-        /// Use them no more; what runs is finished.
+        /// Stop using the account's machines. Running tasks finish.
         #[arg(long)]
         end: bool,
     },
-    /// Whom you lend machines, whose you use, and how much.
+    /// List the accounts that you lend machines to or borrow from, with their usage.
     Loans,
-    /// End a machine for good: its key can do nothing from now on, and its measurements and its reliability are lost. Its offers and rents
-    /// end, and a worker with a new data folder makes the computer another machine.
+    /// Revoke a machine permanently.
+    ///
+    /// Its key becomes invalid, its benchmark results and reliability record are lost, and its offers and rentals end. To enrol the computer again as a new machine, start a worker with a new data directory.
     Revoke(RevokeArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RevokeArgs {
     pub(crate) machine: String,
-    /// Do not ask.
+    /// Skip the confirmation prompt.
     #[arg(long)]
     pub(crate) yes: bool,
 }

@@ -1,4 +1,4 @@
-//! Verbs of the market.
+//! Arguments of the `offer`, `market` and `order` subcommands.
 
 use super::machine::RevokeArgs;
 use crate::{
@@ -8,116 +8,119 @@ use crate::{
 use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum OfferVerb {
-    /// Offer a machine of the signing account.
+pub(crate) enum OfferCommand {
+    /// Offer one of your machines for rent.
     #[command(group(clap::ArgGroup::new("notice").args(["grace", "grace_min"])))]
     Make {
-        /// Machine id.
+        /// Id of the machine to offer.
         machine: String,
-        /// MAI per hour.
+        /// Asking price, in MAI per hour, e.g. 0.5.
         #[arg(long, allow_hyphen_values = true)]
         price: String,
-        /// Shortest rent that an order may ask for, e.g. 10min.
+        /// Shortest rental that an order may request, e.g. 10min.
         #[arg(long = "min", alias = "min-s", value_name = "TIME", default_value = "1s", value_parser = seconds)]
         min_s: u64,
-        /// Longest rent, e.g. 12h or 7d.
+        /// Longest rental that an order may request, e.g. 12h or 7d.
         #[arg(long = "max", alias = "max-s", value_name = "TIME", default_value = "1d", value_parser = seconds)]
         max_s: u64,
-        /// Time until the offer lapses, e.g. 12h or 7d.
+        /// Time until the offer expires, e.g. 12h or 7d.
         #[arg(long, value_name = "TIME", default_value = "1d", value_parser = seconds)]
         valid: u64,
-        /// The same, a number alone being hours.
+        /// Same as --valid, but a plain number means hours.
         #[arg(long, hide = true, value_parser = hours, conflicts_with = "valid")]
         hours: Option<u64>,
-        /// Disk that goes with it, e.g. 100GiB; all that the machine has if none.
+        /// Disk space included in the rental, e.g. 100GiB; by default all that the machine has.
         #[arg(long, value_name = "SIZE", value_parser = gibibytes)]
         disk: Option<u32>,
-        /// Interruptible: the machine may be taken back for an order that pays at least so much, MAI per hour.
+        /// Make the offer interruptible: a rental may be preempted by an order that pays at least this price, in MAI per hour.
         #[arg(long, requires = "notice")]
         reserve: Option<String>,
-        /// Notice that the buyer has then, paid for: 1min to 12h.
+        /// Paid grace period that the buyer gets before preemption, from 1min to 12h.
         #[arg(long, value_name = "TIME", value_parser = seconds, requires = "reserve")]
         grace: Option<u64>,
-        /// The same, a number alone being minutes.
+        /// Same as --grace, but a plain number means minutes.
         #[arg(long, hide = true, value_parser = minutes, requires = "reserve")]
         grace_min: Option<u64>,
-        /// What a buyer must be, e.g. 'age > 24h && reliability > 0.9' (docs/use/queries.md).
+        /// Query that a buyer must match, e.g. 'age > 24h && reliability > 0.9' (see docs/use/queries.md).
         #[arg(long, value_name = "QUERY", default_value = "")]
         buyers: String,
-        /// Who ends a rent early pays the hour that has begun, instead of the seconds that it lasted (at least 60).
+        /// Bill a buyer who ends a rental early for the full started hour, instead of by the second (at least 60 s).
         #[arg(long)]
         by_hour: bool,
-        /// Do not ask before offering a machine on which renters can run no programs.
+        /// Skip the confirmation prompt for a machine on which renters cannot run programs.
         #[arg(long, short)]
         yes: bool,
     },
-    /// Give an offer a new price or more time; it goes to the end of those at its price.
+    /// Change an offer's price or expiry. The offer moves behind other offers at the same price.
     #[command(group(clap::ArgGroup::new("new").required(true).multiple(true).args(["price", "valid", "hours", "reserve"])))]
     Amend {
         offer: String,
-        /// MAI per hour; as before if none.
+        /// New price, in MAI per hour; unchanged by default.
         #[arg(long)]
         price: Option<String>,
-        /// Time from now until the offer lapses, e.g. 12h or 7d; as before if none.
+        /// New time from now until the offer expires, e.g. 12h or 7d; unchanged by default.
         #[arg(long, value_name = "TIME", value_parser = seconds)]
         valid: Option<u64>,
-        /// The same, a number alone being hours.
+        /// Same as --valid, but a plain number means hours.
         #[arg(long, hide = true, value_parser = hours, conflicts_with = "valid")]
         hours: Option<u64>,
-        /// Of an interruptible offer: what an order pays at least for which the machine is taken back; as before if none.
+        /// For an interruptible offer, the new minimum price at which an order preempts a rental, in MAI per hour; unchanged by default.
         #[arg(long)]
         reserve: Option<String>,
     },
     /// Withdraw an offer.
     Withdraw {
-        /// Its id, or that of a machine with one offer.
+        /// Id of the offer, or of a machine that has exactly one offer.
         offer: String,
     },
-    /// What machines like one cost: what is asked and what was agreed on, for its speed.
+    /// Suggest a price for a machine from the asking and agreed prices of machines of similar speed.
     Suggest {
-        /// Machine id.
+        /// Id of the machine to price.
         machine: String,
     },
-    /// How an offer fares: which waiting orders it loses to what, which ones went to others for less, the price that would win one, what
-    /// like machines earn.
+    /// Explain how an offer compares with its competition.
+    ///
+    /// The report shows which waiting orders the offer misses and why, which orders went to cheaper offers, the price that would win an order, and what similar machines earn.
     Explain { offer: String },
-    /// Offers that can be taken now, cheapest first.
+    /// List the offers that are available now, cheapest first.
     List {
-        /// What the signing account offers, rented machines included.
+        /// List your own offers, including those of rented machines.
         #[arg(long)]
         mine: bool,
-        /// Also those that were withdrawn or have lapsed, newest first.
+        /// Include withdrawn and expired offers, newest first.
         #[arg(long)]
         all: bool,
     },
-    /// Another name of `machine revoke`: it ends the machine, not an offer. See `offer withdraw`.
+    /// Alias of `machine revoke`, which revokes the machine itself. To end only an offer, use `offer withdraw`.
     #[command(hide = true)]
     Revoke(RevokeArgs),
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum MarketVerb {
-    /// Say how much a machine has of something that nobody can measure from outside (auditors).
+pub(crate) enum MarketCommand {
+    /// Attest a machine property that cannot be measured remotely (auditors only).
     Attest {
         machine: String,
-        /// cores, ram, disk, disk.speed, network or gpu_ram.
+        /// Property to attest: cores, ram, disk, disk.speed, network or gpu_ram.
         quality: String,
-        /// Cores, bytes or bytes a second, e.g. 16GiB or 125MB; 0 takes back what was said.
+        /// Attested value, in cores, bytes or bytes per second, e.g. 16GiB or 125MB; 0 withdraws the attestation.
         value: String,
     },
-    /// Machines that are offered and free, best first (unmeasured ones can be rented once they have drilled); with a key also those that are offered to some buyers only, if he is one.
+    /// List the machines available for rent, best first.
+    ///
+    /// A machine that has not been benchmarked yet can be rented once it has completed drilling. With a key, the list includes restricted offers whose conditions your account meets.
     List(ListArgs),
-    /// Offers that can be taken now and waiting orders, best first.
+    /// Show the order book: available offers and waiting orders, best first.
     Book {
-        /// Rows of each side.
+        /// Number of offers and of orders to show.
         #[arg(long, default_value_t = 20)]
         limit: usize,
     },
-    /// Why an order or job waits for machines, and the cheapest single change with which it would get them now.
+    /// Explain why an order or job is waiting for machines, and suggest the cheapest change that would fill it now.
     Explain { order: String },
-    /// What was agreed on, newest first.
+    /// List past rental agreements, newest first.
     History {
-        /// Agreements, at most 1,000.
+        /// Number of agreements to list, at most 1,000.
         #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1_000))]
         limit: u32,
     },
@@ -125,81 +128,82 @@ pub(crate) enum MarketVerb {
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
-    /// What the machine and its offer must be, e.g. 'cores >= 8 && region == "europe"'.
+    /// Query that the machine and its offer must match, e.g. 'cores >= 8 && region == "europe"'.
     #[arg(long = "where", value_name = "QUERY", default_value = "")]
     pub(crate) query: String,
-    /// Graphics processors that it must have.
+    /// Minimum number of GPUs.
     #[arg(long, default_value_t = 0)]
     pub(crate) gpus: u32,
-    /// Part of the name of its processor or of a graphics processor.
+    /// Text that the CPU or GPU model name must contain, e.g. 4090.
     #[arg(long, default_value = "")]
     pub(crate) model: String,
-    /// Where its owner says that it stands.
+    /// Region that the machine's owner has declared, e.g. europe.
     #[arg(long)]
     pub(crate) region: Option<String>,
-    /// What comes first: the lowest price of the speed is the default.
+    /// Sort order; auto lists the lowest price per unit of speed first.
     #[arg(long, default_value = "auto", value_parser = ["auto", "price", "price-per-speed", "speed", "power", "reliability"])]
     pub(crate) sort: String,
-    /// Page, from 1.
+    /// Page number, starting at 1.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) page: u32,
-    /// Machines of a page.
+    /// Number of machines per page, at most 100.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=100))]
     pub(crate) per_page: u32,
-    /// Every machine of the cluster instead, offered or not, in order of id.
+    /// List every machine of the cluster, whether offered or not, sorted by id.
     #[arg(long, conflicts_with_all = ["query", "gpus", "model", "region", "sort", "page", "per_page"])]
     pub(crate) all: bool,
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum OrderVerb {
-    /// Order machines; the total limit is held at once.
+pub(crate) enum OrderCommand {
+    /// Place an order to rent machines. The amount of --total is reserved immediately.
     Place(OrderArgs),
-    /// Change a waiting order; it goes to the end of those with its limit.
+    /// Change a waiting order. The order moves behind other orders with the same price limit.
     #[command(group(clap::ArgGroup::new("new").required(true).multiple(true).args(["machines", "price", "total", "waits", "minutes"])))]
     Amend {
         order: String,
-        /// Machines that it still wants.
+        /// New number of machines still wanted.
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
         machines: Option<u32>,
-        /// Highest price of a machine, MAI per hour.
+        /// New maximum price per machine, in MAI per hour.
         #[arg(long)]
         price: Option<String>,
-        /// What its further agreements may cost, MAI.
+        /// New maximum total cost of the order's future rentals, in MAI.
         #[arg(long)]
         total: Option<String>,
-        /// Time from now for which it waits, e.g. 30min or 2h.
+        /// New time from now until the order expires, e.g. 30min or 2h.
         #[arg(long, value_name = "TIME", value_parser = seconds)]
         waits: Option<u64>,
-        /// The same, a number alone being minutes.
+        /// Same as --waits, but a plain number means minutes.
         #[arg(long, hide = true, value_parser = minutes, conflicts_with = "waits")]
         minutes: Option<u64>,
     },
-    /// Take a waiting order back; what it has led to goes on.
+    /// Cancel a waiting order. Rentals that it has already started continue.
     Cancel { order: String },
-    /// End an agreement, as its buyer or its seller: what was earned is paid once the time for disputes is over (`cluster economy`), the rest goes back now. The buyer also pays for what
-    /// is left of the first minute, or under an offer by the hour of the hour that has begun; a seller who ends one is less reliable for it.
+    /// End a rental agreement early, as its buyer or seller.
+    ///
+    /// The seller is paid after the dispute period (see `cluster economy`), and the unspent escrow is refunded immediately. A buyer who ends the rental pays for at least the first minute, or for the started hour if the offer bills by the hour. A seller who ends it lowers the machine's reliability score.
     End {
         agreement: String,
-        /// Do not ask.
+        /// Skip the confirmation prompt.
         #[arg(long)]
         yes: bool,
     },
-    /// Rent a machine for longer, at the agreement's own price.
+    /// Extend a rental at its agreed price.
     Renew {
         agreement: String,
-        /// For how much longer, e.g. 90s, 30min or 2h.
+        /// Additional rental time, e.g. 90s, 30min or 2h.
         #[arg(long = "for", value_name = "TIME", value_parser = seconds)]
         for_s: u64,
     },
-    /// Why an order or job waits for machines, and the cheapest single change with which it would get them now.
+    /// Explain why an order or job is waiting for machines, and suggest the cheapest change that would fill it now.
     Explain { order: String },
-    /// Waiting orders and running agreements of the signing account.
+    /// List your waiting orders and active rental agreements.
     List {
-        /// Of everybody.
+        /// List the orders and agreements of all accounts.
         #[arg(long)]
         everybody: bool,
-        /// Closed agreements too.
+        /// Include closed agreements.
         #[arg(long)]
         all: bool,
     },
@@ -207,50 +211,49 @@ pub(crate) enum OrderVerb {
 
 #[derive(Debug, Args)]
 pub(crate) struct OrderArgs {
-    /// Machines wanted.
+    /// Number of machines to rent.
     #[arg(long, default_value_t = 1)]
     pub(crate) machines: u32,
-    /// Take at least so many at once, and the others as they come; otherwise all or none.
+    /// Start as soon as this many machines are available, and add the others as they appear. With 0, the order is filled completely or not at all.
     #[arg(long, default_value_t = 0)]
     pub(crate) least: u32,
-    /// Highest price of a machine, MAI per hour, or "market": what as many as are wanted cost now. What is offered already costs what it asks; an order that waits pays this to whoever comes later.
+    /// Maximum price per machine, in MAI per hour, or "market" for the current price at which enough machines are available. An existing offer is taken at its asking price; an offer that arrives while the order waits is paid this maximum.
     #[arg(long, allow_hyphen_values = true)]
     pub(crate) price: String,
-    /// Highest cost of everything, fees included, MAI.
+    /// Maximum total cost, in MAI, including fees.
     #[arg(long, allow_hyphen_values = true)]
     pub(crate) total: String,
-    /// How long each machine is rented, e.g. 90s, 30min or 2h.
+    /// Rental time per machine, e.g. 90s, 30min or 2h.
     #[arg(long = "for", value_name = "TIME", default_value = "1h", value_parser = seconds)]
     pub(crate) for_s: u64,
-    /// Time for which it waits, e.g. 30min or 2h.
+    /// Time for which the order waits for machines before it expires, e.g. 30min or 2h.
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = seconds)]
     pub(crate) waits: u64,
-    /// The same, a number alone being minutes.
+    /// Same as --waits, but a plain number means minutes.
     #[arg(long, hide = true, value_parser = minutes, conflicts_with = "waits")]
     pub(crate) minutes: Option<u64>,
-    /// Take what is there now and end.
+    /// Match only against the offers available now, and do not wait for more.
     #[arg(long)]
     pub(crate) now: bool,
-    /// This offer or nothing, now.
+    /// Rent exactly the offer with this id, immediately or not at all.
     #[arg(long)]
     pub(crate) offer: Option<String>,
-    /// Time after a match within which a machine must begin, e.g. 2min; otherwise it is given back, for nothing.
+    /// Time within which a matched machine must start, e.g. 2min. Otherwise the rental is cancelled free of charge.
     #[arg(long = "start", alias = "start-s", value_name = "TIME", default_value = "2min", value_parser = seconds)]
     pub(crate) start_s: u64,
-    /// Time for which a machine may stay away; then what is left of its time is ordered again, of another owner.
+    /// Time for which a rented machine may be offline, e.g. 5min. After that, its remaining time is ordered again from another owner.
     #[arg(long = "away", alias = "away-s", value_name = "TIME", default_value = "5min", value_parser = seconds)]
     pub(crate) away_s: u64,
-    /// Take machines that may be taken back, too (`offer make --reserve`); otherwise only those on demand.
+    /// Also accept interruptible offers (`offer make --reserve`), whose rentals can be preempted. By default only on-demand offers match.
     #[arg(long)]
     pub(crate) interruptible: bool,
-    /// The query that each machine must match, e.g. 'cores >= 8' (docs/use/queries.md). It must also run the containers or the plain programs of renters,
-    /// unless the query itself mentions `containers` or `programs`.
+    /// Query that each machine must match, e.g. 'cores >= 8' (see docs/use/queries.md). Machines must also allow renters' containers or programs, unless the query itself mentions `containers` or `programs`.
     #[arg(long = "where", value_name = "QUERY", default_value = "")]
     pub(crate) query: String,
-    /// Take any machine, also one that would run no program of yours.
+    /// Also accept machines that allow neither programs nor containers of renters.
     #[arg(long)]
     pub(crate) any_programs: bool,
-    /// Take those that are worth most to you instead of the cheapest, e.g. 'speed.fgemm / price'. --total must cover all at --price.
+    /// Choose the machines with the highest value of this expression instead of the cheapest, e.g. 'speed.fgemm / price'. --total must cover all machines at --price.
     #[arg(long, value_name = "NUMBER", default_value = "")]
     pub(crate) prefer: String,
 }

@@ -1,41 +1,41 @@
-//! Verbs of computing power.
+//! Arguments of the `power` subcommands.
 
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum PowerVerb {
-    /// Machines by what their work has earned lately, the most first.
+pub(crate) enum PowerCommand {
+    /// Rank machines by effective power: the credit that their verified work has earned recently.
     List {
-        /// Accounts with all their machines instead.
+        /// Rank accounts, each with the sum of its machines, instead.
         #[arg(long)]
         accounts: bool,
-        /// At most 1,000.
+        /// Number of rows to list, at most 1,000.
         #[arg(long, default_value_t = 20)]
         limit: u32,
     },
-    /// What a machine or an account contributes, and how that went day by day.
+    /// Show the computing power that a machine or an account contributes, with its daily history.
     Show {
-        /// Id of a machine or an account; the key file's own account if absent.
+        /// Machine or account id; by default the account of --key.
         id: Option<String>,
     },
-    /// Compute the effective value hour by hour from what was earned, on this machine; needs no cluster.
+    /// Compute hourly effective power from a file of earned credit. Needs no cluster.
     Replay {
-        /// Lines `hour ut`, hours ascending; hours that are left out earned nothing.
+        /// File of `hour ut` lines in ascending order of hour, where ut is the unit of computing credit. Omitted hours earned nothing.
         file: PathBuf,
     },
 }
 
-/// How effective power is made of what machines earn by drilling (D) and by training (T).
+/// The formula that combines drilling credit (D) and training credit (T) into effective power.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct PowerPolicyArgs {
-    /// additive (0.4 D + 0.6 T) or literal-product (0.4 D + 0.6 T·D).
+    /// Formula for effective power from drilling credit D and training credit T: additive (0.4 D + 0.6 T) or literal-product (0.4 D + 0.6 T·D).
     #[arg(long = "power", default_value = "additive")]
     pub(crate) combination: String,
-    /// Training counts up to so many times the drilling …
+    /// Cap a machine's training credit at this multiple of its drilling credit, plus --training-free-ut.
     #[arg(long, default_value_t = 10)]
     pub(crate) training_times: u32,
-    /// … and so much more, ut a day.
+    /// Training credit that counts in addition to the --training-times cap, in ut (units of computing credit) per day.
     #[arg(long, default_value_t = 2_000)]
     pub(crate) training_free_ut: u32,
 }

@@ -1,43 +1,43 @@
-//! What the `proof` verbs take.
+//! Arguments of the `proof` subcommands.
 
 use clap::Subcommand;
 use matrixai_protocol::Hash;
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum ProofVerb {
-    /// Fetch a settled training's model, receipt and proof into a folder.
+pub(crate) enum ProofCommand {
+    /// Download a settled training job's model, receipt and proof of training into a directory.
     Make {
-        /// The model's folder; it is made if it is not there.
+        /// Model directory, created if it does not exist.
         folder: PathBuf,
-        /// The job: its id, the first digits of that, or its name. That of the folder's receipt if absent.
+        /// Job id, a unique prefix of the id, or the job's name; by default the job of the receipt in the directory.
         #[arg(long)]
         job: Option<String>,
     },
-    /// Show a folder's conditions, and draw loss, step size and distance. Needs no cluster.
+    /// Show a proof's conditions, and plot loss, step size and weight distance. Needs no cluster.
     Show {
-        /// The model's folder.
+        /// Model directory that contains the proof.
         folder: PathBuf,
     },
-    /// Check every claim of a folder's receipt, and replay the challenged segments. Needs no cluster.
+    /// Check every claim of a model's receipt, and replay the challenged training segments. Needs no cluster.
     Verify {
-        /// The model's folder.
+        /// Model directory that contains the proof.
         folder: PathBuf,
-        /// Skip the replays.
+        /// Skip replaying the challenged segments.
         #[arg(long, conflicts_with = "all")]
         quick: bool,
-        /// Recompute the whole training, too.
+        /// Also recompute the whole training job.
         #[arg(long)]
         all: bool,
-        /// Refuse a proof of any other cluster.
+        /// Require the proof to come from the cluster with this id (64 hex digits).
         #[arg(long, value_name = "ID", value_parser = hex_32)]
         cluster_id: Option<Hash>,
-        /// Demand a majority of these node keys instead of the genesis's, where coordinators have changed since.
+        /// Require signatures from a majority of these node keys (comma-separated) instead of the genesis members. Use this if the coordinators have changed since the genesis.
         #[arg(long = "coordinator", value_name = "KEY", value_delimiter = ',', value_parser = hex_32)]
         coordinators: Vec<Hash>,
     },
 }
 
 pub(super) fn hex_32(text: &str) -> Result<Hash, &'static str> {
-    hex::FromHex::from_hex(text).map_err(|_| "it must have 64 hex digits")
+    hex::FromHex::from_hex(text).map_err(|_| "expected 64 hex digits")
 }

@@ -1,4 +1,4 @@
-//! The command line as people meet it: everyday words beside ours, help that fits the terminal, and tips only where somebody has mistyped.
+//! Usability adjustments to the parser: familiar aliases, help that fits the terminal, and suggestions only for likely typos.
 
 use super::Cli;
 use clap::{
@@ -8,10 +8,10 @@ use clap::{
 };
 use std::{ffi::OsString, io::IsTerminal as _};
 
-/// Width of help that no terminal shows, columns.
+/// The width of help text when the output is not a terminal, in columns.
 const WIDTH: usize = 80;
-/// What verbs are called elsewhere. A word stands for the first of them that a subject has, unless that has a verb of that name.
-const WORDS: [(&str, &[&str]); 8] = [
+/// Aliases for subcommands, familiar from other tools. Within a command group, an alias refers to the first listed subcommand that exists, unless the group has a real subcommand of that name.
+const ALIASES: [(&str, &[&str]); 8] = [
     ("list", &["ls"]),
     ("ps", &["ls"]),
     ("status", &["show"]),
@@ -21,8 +21,8 @@ const WORDS: [(&str, &[&str]); 8] = [
     ("stop", &["cancel", "kill", "rm", "delete"]),
     ("withdraw", &["rm", "delete"]),
 ];
-/// Verbs that ask no cluster, and those of its options that mean something to them.
-const ALONE: [(&str, &[&str]); 26] = [
+/// The subcommands that do not contact a cluster, each with the global options that still apply to it.
+const OFFLINE_COMMANDS: [(&str, &[&str]); 26] = [
     ("up", &["output"]),
     ("generate", &["output"]),
     ("coordinator", &["tls_ca", "output"]),
@@ -50,51 +50,51 @@ const ALONE: [(&str, &[&str]); 26] = [
     ("cluster snapshot inspect", &["output"]),
     ("cluster snapshot restore", &["output"]),
 ];
-/// What stands for itself in many verbs.
-const PLACES: [(&str, &str); 13] = [
-    ("job", "The job: its id, the first digits of that, or its name"),
-    ("jobs", "The jobs: their ids, the first digits of those, or their names"),
-    ("file", "The file"),
-    ("machine", "The machine: its id, or the first digits of that"),
-    ("account", "The account: its id, or the first digits of that"),
-    ("proposal", "The proposal: its id, or the first digits of that"),
-    ("offer", "The offer: its id, or the first digits of that"),
-    ("order", "The order: its id, or the first digits of that"),
-    ("agreement", "The agreement: its id, or the first digits of that"),
-    ("unit", "The unit: its id, or the first digits of that"),
-    ("units", "How many units"),
-    ("redundancy", "How many machines compute each unit"),
-    ("device", "What computes it"),
+/// Default help texts for arguments that many subcommands share, by argument name.
+const DEFAULT_ARG_HELP: [(&str, &str); 13] = [
+    ("job", "Job id, a unique prefix of the id, or the job's name"),
+    ("jobs", "Job ids, unique prefixes of the ids, or job names"),
+    ("file", "Path of the input file"),
+    ("machine", "Machine id, or a unique prefix of it"),
+    ("account", "Account id, or a unique prefix of it"),
+    ("proposal", "Proposal id, or a unique prefix of it"),
+    ("offer", "Offer id, or a unique prefix of it"),
+    ("order", "Order id, or a unique prefix of it"),
+    ("agreement", "Agreement id, or a unique prefix of it"),
+    ("unit", "Work unit id, or a unique prefix of it"),
+    ("units", "Number of work units"),
+    ("redundancy", "Number of machines that compute each work unit"),
+    ("device", "Implementation that computes the digest"),
 ];
 
-/// What somebody has typed.
+/// Parses the command line.
 ///
 /// # Errors
-/// Also when help or the version was asked for.
+/// Fails if the arguments are invalid, and also if help or the version was requested.
 pub(crate) fn read(args: &[OsString]) -> Result<Cli, Error> {
-    let helps = args.iter().any(|arg| arg == "help" || arg == "-h" || arg == "--help");
-    let mut command = command(helps);
+    let wants_help = args.iter().any(|arg| arg == "help" || arg == "-h" || arg == "--help");
+    let mut command = command(wants_help);
     let read = command.try_get_matches_from_mut(args).and_then(|mut matches| {
-        let unnamed = unnamed(&matches);
-        Ok(Cli { unnamed, ..Cli::from_arg_matches_mut(&mut matches)? })
+        let unnamed_options = defaulted_options(&matches);
+        Ok(Cli { unnamed: unnamed_options, ..Cli::from_arg_matches_mut(&mut matches)? })
     });
-    read.map_err(|error| with_fair_tips(error.format(&mut command)))
+    read.map_err(|error| filter_suggestions(error.format(&mut command)))
 }
 
-/// See [`Cli::unnamed`]. Who founds a cluster does not mean one that runs.
-fn unnamed(matches: &ArgMatches) -> (bool, bool) {
-    let (mut path, mut verb, mut asks) = (Vec::new(), matches, true);
-    while let Some((name, below)) = verb.subcommand() {
+/// Computes [`Cli::unnamed`]. `cluster init` never defaults to a running local cluster, because it bootstraps a new one.
+fn defaulted_options(matches: &ArgMatches) -> (bool, bool) {
+    let (mut path, mut subcommand, mut needs_cluster) = (Vec::new(), matches, true);
+    while let Some((name, below)) = subcommand.subcommand() {
         path.push(name);
-        verb = below;
-        asks &= path != ["cluster", "init"] && !ALONE.iter().any(|(alone, _)| *alone == path.join(" "));
+        subcommand = below;
+        needs_cluster &= path != ["cluster", "init"] && !OFFLINE_COMMANDS.iter().any(|(alone, _)| *alone == path.join(" "));
     }
-    let is_usual = |option: &str| verb.value_source(option).is_none_or(|source| source == ValueSource::DefaultValue);
-    let is_here = path == ["train"] && verb.get_flag("here");
-    (asks && !is_here && is_usual("cluster"), asks && is_usual("key"))
+    let is_default = |option: &str| subcommand.value_source(option).is_none_or(|source| source == ValueSource::DefaultValue);
+    let is_here = path == ["train"] && subcommand.get_flag("here");
+    (needs_cluster && !is_here && is_default("cluster"), needs_cluster && is_default("key"))
 }
 
-/// Whether scripts read what is printed, as far as that is known of a line that is wrong.
+/// Whether the arguments contain `--output json`. This works on the raw arguments, for command lines that fail to parse.
 pub(crate) fn wants_json(args: &[OsString]) -> bool {
     let mut own =
         args.iter().take_while(|arg| *arg != "--").skip_while(|arg| *arg != "--output" && *arg != "--output=json");
@@ -104,46 +104,46 @@ pub(crate) fn wants_json(args: &[OsString]) -> bool {
     }
 }
 
-/// The whole command line; where it `helps`, with usages that fit.
-fn command(helps: bool) -> Command {
+/// Builds the complete command definition. If help was requested, the usage lines are wrapped to fit the terminal.
+fn command(wants_help: bool) -> Command {
     let command = Cli::command();
-    let everywhere: Vec<Arg> = command.get_arguments().filter(|arg| arg.is_global_set()).cloned().collect();
-    let command = shaped(command, "", &everywhere, helps);
-    let shown = [std::io::stdout().is_terminal(), std::io::stderr().is_terminal(), std::io::stdin().is_terminal()];
-    // Of a terminal the width is known.
-    if shown.contains(&true) || std::env::var_os("COLUMNS").is_some() { command } else { command.term_width(WIDTH) }
+    let global_args: Vec<Arg> = command.get_arguments().filter(|arg| arg.is_global_set()).cloned().collect();
+    let command = customise(command, "", &global_args, wants_help);
+    let is_terminal = [std::io::stdout().is_terminal(), std::io::stderr().is_terminal(), std::io::stdin().is_terminal()];
+    // On a terminal, clap detects the width itself.
+    if is_terminal.contains(&true) || std::env::var_os("COLUMNS").is_some() { command } else { command.term_width(WIDTH) }
 }
 
-/// A verb at its path, and all below it.
-fn shaped(command: Command, path: &str, everywhere: &[Arg], helps: bool) -> Command {
-    let mut command = command.mut_args(described);
-    if let Some((_, meant)) = ALONE.iter().find(|(alone, _)| *alone == path) {
-        let hidden = everywhere.iter().filter(|arg| !meant.contains(&arg.get_id().as_str()));
+/// Adds aliases and default help texts to the subcommand at `path` and to all its descendants, and hides irrelevant global options.
+fn customise(command: Command, path: &str, global_args: &[Arg], wants_help: bool) -> Command {
+    let mut command = command.mut_args(with_default_help);
+    if let Some((_, relevant)) = OFFLINE_COMMANDS.iter().find(|(alone, _)| *alone == path) {
+        let hidden = global_args.iter().filter(|arg| !relevant.contains(&arg.get_id().as_str()));
         command = command.args(hidden.map(|arg| arg.clone().hide_short_help(true)));
     }
-    for (verb, words) in WORDS {
-        // Others may go by that word already.
-        if !command.get_subcommands().any(|known| known.get_name() == verb) {
+    for (subcommand, words) in ALIASES {
+        // The name may already be an alias of another subcommand, so only real names count.
+        if !command.get_subcommands().any(|known| known.get_name() == subcommand) {
             continue;
         }
         let free: Vec<&str> = words.iter().copied().filter(|word| command.find_subcommand(word).is_none()).collect();
-        command = command.mut_subcommand(verb, |verb| verb.aliases(free));
+        command = command.mut_subcommand(subcommand, |subcommand| subcommand.aliases(free));
     }
-    command.mut_subcommands(|verb| {
-        let path = format!("{path} {}", verb.get_name());
-        let verb = shaped(verb, path.trim_start(), everywhere, helps);
-        if helps { with_short_usage(verb, path.trim_start(), everywhere) } else { verb }
+    command.mut_subcommands(|subcommand| {
+        let path = format!("{path} {}", subcommand.get_name());
+        let subcommand = customise(subcommand, path.trim_start(), global_args, wants_help);
+        if wants_help { with_short_usage(subcommand, path.trim_start(), global_args) } else { subcommand }
     })
 }
 
-/// Breaks the usage of a verb that needs many options, which clap leaves on one line.
-fn with_short_usage(verb: Command, path: &str, everywhere: &[Arg]) -> Command {
+/// Wraps the usage line of a subcommand with many required options, which clap would leave on one line.
+fn with_short_usage(subcommand: Command, path: &str, global_args: &[Arg]) -> Command {
     const HEAD: &str = "Usage: ";
-    let lacks = |arg: &&Arg| !verb.get_arguments().any(|own| own.get_id() == arg.get_id());
-    let whole = verb.clone().args(everywhere.iter().filter(lacks));
+    let lacks = |arg: &&Arg| !subcommand.get_arguments().any(|own| own.get_id() == arg.get_id());
+    let whole = subcommand.clone().args(global_args.iter().filter(lacks));
     let usage = whole.bin_name(format!("matrixai {path}")).render_usage().to_string();
     if usage.lines().all(|line| line.len() <= WIDTH) {
-        return verb;
+        return subcommand;
     }
     let (mut text, mut column) = (String::new(), HEAD.len());
     for word in usage.trim_start_matches(HEAD).split(' ') {
@@ -156,20 +156,20 @@ fn with_short_usage(verb: Command, path: &str, everywhere: &[Arg]) -> Command {
         text.push(' ');
         column += word.len() + 1;
     }
-    verb.override_usage(text.trim_end().to_owned())
+    subcommand.override_usage(text.trim_end().to_owned())
 }
 
-/// Every argument has a line of help.
-fn described(arg: Arg) -> Arg {
-    let known = PLACES.iter().find(|(id, _)| *id == arg.get_id().as_str());
+/// Gives an argument without help text its default from `DEFAULT_ARG_HELP`.
+fn with_default_help(arg: Arg) -> Arg {
+    let known = DEFAULT_ARG_HELP.iter().find(|(id, _)| *id == arg.get_id().as_str());
     match known.filter(|_| arg.get_help().is_none()) {
         Some((_, help)) => arg.help(*help),
         None => arg,
     }
 }
 
-/// Keeps of the words that are alike only those that somebody may have meant: `status` for `stauts`, but not `release` for `delete`.
-fn with_fair_tips(mut error: Error) -> Error {
+/// Keeps only those of clap's suggestions that are plausible typos: `status` for `stauts`, but not `release` for `delete`.
+fn filter_suggestions(mut error: Error) -> Error {
     for (wrong, tip) in [
         (ContextKind::InvalidSubcommand, ContextKind::SuggestedSubcommand),
         (ContextKind::InvalidArg, ContextKind::SuggestedArg),
@@ -188,70 +188,70 @@ fn with_fair_tips(mut error: Error) -> Error {
             _ => {}
         }
     }
-    // A program and its arguments stand behind --.
+    // A stray positional argument is probably a program, which must follow `--`.
     let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
     if let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidArg).cloned()
         && !typed.starts_with('-')
         && usage.contains("[-- <COMMAND>...]")
     {
-        let tip = format!("write the program behind --, as in `-- {typed}`");
+        let tip = format!("put the program after --, as in `-- {typed}`");
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     error
 }
 
-/// Whether a word may be another one that was mistyped: hands rarely miss the first letter, and rarely more than two.
+/// Whether `typed` is plausibly a typo of `word`. Typos rarely affect the first letter or more than two letters.
 fn is_typo(typed: &str, word: &str) -> bool {
     let [typed, word] = [typed, word].map(|text| text.trim_start_matches('-'));
-    let most = if word.len() > 4 { 2 } else { 1 };
-    typed.chars().next() == word.chars().next() && strsim::damerau_levenshtein(typed, word) <= most
+    let max_distance = if word.len() > 4 { 2 } else { 1 };
+    typed.chars().next() == word.chars().next() && strsim::damerau_levenshtein(typed, word) <= max_distance
 }
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::args::{JobVerb, Verb};
+    use crate::args::{JobCommand, Subcommands};
 
     fn typed(line: &str) -> Result<Cli, String> {
         let args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
         read(&args).map_err(|error| error.to_string())
     }
 
-    /// Every verb with what stands before it.
-    fn each(command: &Command, path: &str, seen: &mut impl FnMut(&str, &Command)) {
+    /// Calls `seen` for every subcommand, with its full path.
+    fn visit_commands(command: &Command, path: &str, seen: &mut impl FnMut(&str, &Command)) {
         seen(path, command);
-        for verb in command.get_subcommands() {
-            each(verb, &format!("{path} {}", verb.get_name()), seen);
+        for subcommand in command.get_subcommands() {
+            visit_commands(subcommand, &format!("{path} {}", subcommand.get_name()), seen);
         }
     }
 
     #[test]
-    fn everyday_words_are_understood() {
+    fn familiar_aliases_are_accepted() {
         let job = |line: &str| match typed(&format!("matrixai job {line}")).unwrap().verb {
-            Verb::Job(verb) => verb,
+            Subcommands::Job(subcommand) => subcommand,
             other => panic!("{other:?}"),
         };
-        assert!(matches!(job("ls"), JobVerb::List { .. }));
+        assert!(matches!(job("ls"), JobCommand::List { .. }));
         assert!(
-            matches!(job("show x"), JobVerb::Status { .. }) && matches!(job("describe x"), JobVerb::Explain { .. })
+            matches!(job("show x"), JobCommand::Status { .. }) && matches!(job("describe x"), JobCommand::Explain { .. })
         );
         for word in ["rm", "kill", "stop", "delete"] {
-            assert!(matches!(job(&format!("{word} x")), JobVerb::Cancel { .. }), "{word}");
+            assert!(matches!(job(&format!("{word} x")), JobCommand::Cancel { .. }), "{word}");
         }
-        let JobVerb::Run(run) = job("run --cpus 2 --memory 2g -- true") else { panic!("no run") };
+        let JobCommand::Run(run) = job("run --cpus 2 --memory 2g -- true") else { panic!("no run") };
         assert_eq!((run.cores, run.memory_mib), (2, 2_048));
-        assert!(matches!(typed("matrixai ls").unwrap().verb, Verb::Ps { .. }));
-        assert!(matches!(typed("matrixai kill x").unwrap().verb, Verb::Stop { .. }));
+        assert!(matches!(typed("matrixai ls").unwrap().verb, Subcommands::Ps { .. }));
+        assert!(matches!(typed("matrixai kill x").unwrap().verb, Subcommands::Stop { .. }));
     }
 
     #[test]
-    fn tips_are_given_to_who_has_mistyped() {
+    fn suggestions_are_given_only_for_likely_typos() {
         assert!(typed("matrixai job stauts x").unwrap_err().contains("'status'"));
         assert!(typed("matrixai job run --retrys 2").unwrap_err().contains("--retries"));
         let wrong = typed("matrixai job relieve x").unwrap_err();
         assert!(wrong.contains("relieve") && !wrong.contains("similar"), "{wrong}");
-        assert!(typed("matrixai run echo hi").unwrap_err().contains("behind --, as in `-- echo`"));
+        assert!(typed("matrixai run echo hi").unwrap_err().contains("after --, as in `-- echo`"));
         assert!(!is_typo("delete", "release") && !is_typo("--cpus", "--gpus"));
     }
 
@@ -259,13 +259,13 @@ mod tests {
     fn help_is_complete_and_fits() {
         let mut whole = command(true).term_width(WIDTH);
         whole.build();
-        let mut mute = Vec::new();
-        each(&whole, "", &mut |path, command| {
+        let mut undocumented = Vec::new();
+        visit_commands(&whole, "", &mut |path, command| {
             if path.contains(" help") {
                 return;
             }
             let without = command.get_arguments().filter(|arg| !arg.is_hide_set() && arg.get_help().is_none());
-            mute.extend(without.map(|arg| format!("{path} {}", arg.get_id())));
+            undocumented.extend(without.map(|arg| format!("{path} {}", arg.get_id())));
             let help = command.clone().render_long_help().to_string();
             let longest = help.lines().max_by_key(|line| line.chars().count()).unwrap();
             assert!(longest.chars().count() <= WIDTH, "{path}: {longest}");
@@ -273,11 +273,11 @@ mod tests {
                 assert!(before.contains("Usage") && !last.contains("\n\n\n") && last.contains("--cluster"), "{path}");
             }
         });
-        assert!(mute.is_empty(), "these have no help: {mute:?}");
+        assert!(undocumented.is_empty(), "these have no help: {undocumented:?}");
     }
 
     #[test]
-    fn what_means_nothing_is_hidden_in_short_help() {
+    fn irrelevant_global_options_are_hidden_in_short_help() {
         let short = |path: &str| typed(&format!("matrixai {path} -h")).unwrap_err();
         assert!(!short("worker pause").contains("--key") && !short("coordinator").contains("--cluster"));
         assert!(short("coordinator").contains("--tls-ca") && short("job list").contains("--key"));
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn scripts_are_known_by_their_format() {
+    fn json_output_is_detected_in_raw_arguments() {
         let json = |line: &str| wants_json(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
         assert!(json("matrixai job --output json") && json("matrixai --output=json job"));
         assert!(!json("matrixai job --output table") && !json("matrixai run -- x --output json") && !json("matrixai"));

@@ -1,4 +1,4 @@
-//! What a language model's training asks of the market: options of `train`, and the part `[order]` of its job file.
+//! The rental options for training a language model: options of `train`, and the `[order]` section of its job file.
 
 use crate::duration;
 use clap::Args;
@@ -8,55 +8,55 @@ use serde::{Deserialize, Deserializer};
 #[command(next_help_heading = "On a cluster")]
 #[group(id = "market", multiple = true, conflicts_with = "here")]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct MarketWishes {
-    /// Machines that train together; by default up to three of like speed.
+pub(crate) struct MarketOptions {
+    /// Number of machines that train together; by default up to three of similar speed.
     #[arg(long, value_name = "N")]
     pub(crate) machines: Option<u32>,
-    /// Most that it may cost, fees included.
+    /// Maximum total cost, in MAI, including fees.
     #[arg(long = "total", visible_alias = "budget", value_name = "MAI")]
     pub(crate) total_limit: Option<String>,
-    /// Most that a machine may cost an hour.
+    /// Maximum price per machine, in MAI per hour.
     #[arg(long = "price", value_name = "MAI")]
     pub(crate) price_limit: Option<String>,
-    /// Longest rent, such as 2h; then it ends with the rounds that are complete.
+    /// Maximum rental time, e.g. 2h. When it runs out, the job ends with the rounds completed so far.
     #[arg(long = "for", value_name = "TIME", value_parser = duration::some_seconds)]
     #[serde(deserialize_with = "some_time")]
     pub(crate) duration_s: Option<u64>,
-    /// What each machine must be, as a query.
+    /// Query that each machine must match, e.g. 'cores >= 8'.
     #[arg(long = "where", value_name = "QUERY")]
     #[serde(rename = "where")]
     pub(crate) query: Option<String>,
-    /// How often the machines join their weights; by default as their speed and links allow.
+    /// Number of rounds, after each of which the machines synchronise their weights (DiLoCo); by default chosen from their speed and bandwidth.
     #[arg(long, value_name = "N")]
     pub(crate) rounds: Option<u32>,
-    /// What the machines' links are taken to carry, Mbit/s [default: 50].
+    /// Assumed network bandwidth of the machines, in Mbit/s [default: 50].
     ///
-    /// By default the expected time assumes 1000 for machines in the coordinators' own network.
+    /// By default, the time estimate assumes 1000 for machines on the coordinators' own network.
     #[arg(long, value_name = "MBIT")]
     pub(crate) link: Option<u32>,
-    /// Rate of the step that joins their weights; 1 without momentum is their mean.
+    /// Learning rate of the outer optimiser, which merges the machines' weights after each round. A rate of 1 without momentum averages them.
     #[arg(long, value_name = "RATE")]
     pub(crate) outer_rate: Option<f64>,
-    /// Momentum of that step.
+    /// Momentum of the outer optimiser, e.g. 0.9.
     #[arg(long, value_name = "SHARE")]
     pub(crate) outer_momentum: Option<f64>,
-    /// The job's name, which everybody sees; by default the name of the data file.
+    /// Name of the job, visible to everyone; by default the name of the data file.
     #[arg(long, value_name = "NAME")]
     #[serde(skip)]
     pub(crate) name: Option<String>,
-    /// Let everybody read its data and its models. Otherwise only you do, and whom you name (`job share`).
+    /// Let everyone read the job's data and models. By default only you and the accounts named with `job share` can.
     #[arg(long)]
     #[serde(skip)]
     pub(crate) public: bool,
-    /// Only say what it would do and cost.
+    /// Dry run: show the plan and its cost without submitting the job.
     #[arg(long)]
     #[serde(skip)]
     pub(crate) plan: bool,
-    /// Return once it is submitted; `job result JOB --model FOLDER` fetches the model.
+    /// Exit once the job is submitted. `job result JOB --model FOLDER` downloads the model later.
     #[arg(long)]
     #[serde(skip)]
     pub(crate) detach: bool,
-    /// Do not ask before money is set aside.
+    /// Reserve the money without asking for confirmation.
     #[arg(long, short)]
     #[serde(skip)]
     pub(crate) yes: bool,

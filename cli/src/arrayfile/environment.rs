@@ -1,9 +1,9 @@
-//! Python packages that machines install for a job: the files that say which, and the hash by which a machine knows them again.
+//! A job's Python environment: the files that list its packages, and the hash under which a machine caches it.
 
 use crate::{
     error::{CliError, Result},
     text,
-    transfer::packing::{Packed, Source},
+    transfer::packing::{UploadEntry, Source},
 };
 use matrixai_proto::v1;
 use matrixai_protocol::{Sha256, array::is_contained_path};
@@ -13,80 +13,80 @@ use std::{
     sync::Arc,
 };
 
-/// Requirements files that name each other.
+/// The maximum number of requirements files reachable through includes.
 const FILES_MAX: usize = 64;
-/// What uv reads of a project; the first must be there.
+/// The project files that uv reads. The first is required.
 const UV_FILES: [&str; 3] = ["pyproject.toml", "uv.lock", ".python-version"];
 const INCLUDES: [&str; 4] = ["--requirement", "--constraint", "-r", "-c"];
 
-/// An environment, and what it needs in the tasks' folder.
-pub(super) type Wanted = (v1::PythonEnvironment, Vec<Packed>);
+/// A Python environment and the files that it needs in the tasks' working directory.
+pub(super) type EnvironmentFiles = (v1::PythonEnvironment, Vec<UploadEntry>);
 
-/// `--requirements FILE`. One outside the folder lies at its top for the tasks.
-pub(super) fn of_requirements(file: &Path, base: &Path) -> Result<Wanted> {
-    let (root, first) = match inside(file) {
-        Some(place) => (base.to_owned(), Some(place)),
+/// Builds the environment for `--requirements FILE`. A file outside the project is placed at the top of the tasks' working directory.
+pub(super) fn of_requirements(file: &Path, base: &Path) -> Result<EnvironmentFiles> {
+    let (root, first) = match normalise_relative(file) {
+        Some(relative_path) => (base.to_owned(), Some(relative_path)),
         None => {
-            let name = file.file_name().and_then(|name| inside(Path::new(name)));
+            let name = file.file_name().and_then(|name| normalise_relative(Path::new(name)));
             (base.join(file.parent().unwrap_or(Path::new(""))), name)
         }
     };
-    let first = first.ok_or_else(|| CliError::usage(format!("{file:?} is no requirements file")))?;
-    let (mut files, mut left) = (BTreeMap::new(), vec![first.clone()]);
-    while let Some(place) = left.pop() {
-        if files.contains_key(&place) {
+    let first = first.ok_or_else(|| CliError::usage(format!("{file:?} is not a valid path for a requirements file")))?;
+    let (mut files, mut pending) = (BTreeMap::new(), vec![first.clone()]);
+    while let Some(relative_path) = pending.pop() {
+        if files.contains_key(&relative_path) {
             continue;
         }
         if files.len() >= FILES_MAX {
-            return Err(CliError::usage(format!("{first} leads to more than {FILES_MAX} requirements files")));
+            return Err(CliError::usage(format!("{first} includes more than {FILES_MAX} requirements files")));
         }
-        let bytes = text::bytes_of(&root.join(&place), text::WRITTEN_BYTES_MAX)?;
-        let text = text::utf8(bytes.clone()).map_err(|why| CliError::usage(format!("{place}: {why}")))?;
-        for named in text.replace("\\\n", "").lines().filter_map(included) {
-            let outside = || CliError::usage(format!("{place} names {named}, which is outside the job's folder"));
-            left.push(inside(&Path::new(&place).with_file_name(named)).ok_or_else(outside)?);
+        let bytes = text::bytes_of(&root.join(&relative_path), text::TEXT_FILE_BYTES_MAX)?;
+        let text = text::utf8(bytes.clone()).map_err(|reason| CliError::usage(format!("{relative_path}: {reason}")))?;
+        for named in text.replace("\\\n", "").lines().filter_map(included_file) {
+            let outside = || CliError::usage(format!("{relative_path} includes {named}, which is outside the job's directory"));
+            pending.push(normalise_relative(&Path::new(&relative_path).with_file_name(named)).ok_or_else(outside)?);
         }
-        files.insert(place, bytes);
+        files.insert(relative_path, bytes);
     }
-    Ok(wanted(first, files))
+    Ok(hash_environment(first, files))
 }
 
-/// `--uv`
-pub(super) fn of_project(base: &Path) -> Result<Wanted> {
+/// Builds the environment for `--uv`.
+pub(super) fn of_project(base: &Path) -> Result<EnvironmentFiles> {
     if !base.join(UV_FILES[0]).exists() {
-        return Err(CliError::usage("--uv installs what pyproject.toml names, and there is none in this folder"));
+        return Err(CliError::usage("--uv needs a pyproject.toml, and this directory has none"));
     }
-    let there = UV_FILES.into_iter().filter(|name| base.join(name).exists());
-    let read = there.map(|name| Ok((name.to_owned(), text::bytes_of(&base.join(name), text::WRITTEN_BYTES_MAX)?)));
-    Ok(wanted(String::new(), read.collect::<Result<_>>()?))
+    let existing = UV_FILES.into_iter().filter(|name| base.join(name).exists());
+    let read = existing.map(|name| Ok((name.to_owned(), text::bytes_of(&base.join(name), text::TEXT_FILE_BYTES_MAX)?)));
+    Ok(hash_environment(String::new(), read.collect::<Result<_>>()?))
 }
 
-fn wanted(requirements: String, files: BTreeMap<String, Vec<u8>>) -> Wanted {
+fn hash_environment(requirements: String, files: BTreeMap<String, Vec<u8>>) -> EnvironmentFiles {
     let mut hasher = Sha256::with_prefix(format!("{requirements}\0").as_bytes());
     let mut packed = Vec::new();
     for (path, bytes) in files {
         hasher.update(format!("{path}\0{}\0", bytes.len()).as_bytes());
         hasher.update(&bytes);
-        packed.push(Packed {
+        packed.push(UploadEntry {
             path,
             bytes: bytes.len() as u64,
-            source: Source::Read(Arc::new(bytes)),
+            source: Source::Buffered(Arc::new(bytes)),
             executable: false,
         });
     }
     (v1::PythonEnvironment { requirements, wanted: hasher.finish().to_vec() }, packed)
 }
 
-/// The file that a line of a requirements file names. What is on the web the machine fetches.
-fn included(line: &str) -> Option<&str> {
+/// Returns the local file that a line of a requirements file includes. URLs are left for the machine to fetch.
+fn included_file(line: &str) -> Option<&str> {
     let line = line.split(" #").next()?.trim();
     let rest = INCLUDES.iter().find_map(|option| line.strip_prefix(option))?;
     let name = rest.trim_start_matches('=').trim().trim_matches(['"', '\'']);
     (!name.is_empty() && !name.contains("://")).then_some(name)
 }
 
-/// A relative path without `.` and `..`; none for one that leaves its folder.
-fn inside(path: &Path) -> Option<String> {
+/// Resolves `.` and `..` in a relative path; `None` if the path escapes its base directory.
+fn normalise_relative(path: &Path) -> Option<String> {
     let mut plain = PathBuf::new();
     for part in path.components() {
         match part {
@@ -106,7 +106,7 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn what_a_requirements_file_names_counts_and_goes_along() {
+    fn included_requirements_files_are_hashed_and_uploaded() {
         let folder = tempfile::tempdir().unwrap();
         let write = |path: &str, text: &str| fs::write(folder.path().join(path), text).unwrap();
         fs::create_dir(folder.path().join("needs")).unwrap();

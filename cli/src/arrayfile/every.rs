@@ -1,4 +1,4 @@
-//! When a job is submitted again, with the names that `crontab` knows. Coordinators read numbers.
+//! Translates the names that `crontab` accepts in a schedule into the numeric form that coordinators parse.
 
 use crate::error::{CliError, Result};
 
@@ -11,13 +11,13 @@ const NICKNAMES: [(&str, &str); 7] = [
     ("@yearly", "0 0 1 1 *"),
     ("@annually", "0 0 1 1 *"),
 ];
-/// From 1 on.
+/// Month names, numbered from 1.
 const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
-/// From 0 on.
+/// Weekday names, numbered from 0.
 const DAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
 
-/// The five fields with numbers alone. What is no name stays, for the coordinator to say what is wrong with it.
-pub(super) fn in_numbers(every: &str) -> Result<String> {
+/// Returns the five cron fields with names replaced by numbers. Unknown words are left for the coordinator to reject.
+pub(super) fn to_numeric(every: &str) -> Result<String> {
     if every.trim().is_empty() {
         return Ok(every.to_owned());
     }
@@ -27,24 +27,24 @@ pub(super) fn in_numbers(every: &str) -> Result<String> {
         return known.map(|(_, fields)| (*fields).to_owned()).ok_or_else(|| {
             let names = NICKNAMES.map(|(name, _)| name).join(", ");
             CliError::usage(format!(
-                "{every} is no time to submit a job again: write one of {names}, or five fields as for cron"
+                "{every} is not a valid schedule: use one of {names}, or five cron fields"
             ))
         });
     }
     let fields = every.split_ascii_whitespace().enumerate().map(|(at, field)| match at {
-        3 => numbered(field, |name| MONTHS.iter().position(|month| *month == name).map(|month| month + 1)),
+        3 => replace_names(field, |name| MONTHS.iter().position(|month| *month == name).map(|month| month + 1)),
         4 => {
-            // A week that ends on Sunday ends on day 7.
+            // At the end of a range, Sunday is day 7.
             let field = field.replace("-sun", "-7");
-            numbered(&field, |name| DAYS.iter().position(|day| *day == name))
+            replace_names(&field, |name| DAYS.iter().position(|day| *day == name))
         }
         _ => field.to_owned(),
     });
     Ok(fields.collect::<Vec<_>>().join(" "))
 }
 
-/// A field with the numbers of its names.
-fn numbered(field: &str, number: impl Fn(&str) -> Option<usize>) -> String {
+/// Replaces the names in one cron field by their numbers.
+fn replace_names(field: &str, number: impl Fn(&str) -> Option<usize>) -> String {
     let part = |part: &str| {
         let (range, step) = part.split_at(part.find('/').unwrap_or(part.len()));
         let ends = range.split('-').map(|end| number(end).map_or_else(|| end.to_owned(), |number| number.to_string()));
@@ -72,13 +72,13 @@ mod tests {
             ("", ""),
             (" ", " "),
         ] {
-            assert_eq!(in_numbers(every).unwrap(), numbers, "{every}");
+            assert_eq!(to_numeric(every).unwrap(), numbers, "{every}");
         }
         for (nickname, fields) in NICKNAMES {
             assert!(Cron::parse(fields).is_ok(), "{nickname}");
         }
-        assert!(in_numbers("@reboot").unwrap_err().message.contains("@weekly"));
-        // A coordinator names what it cannot read.
-        assert_eq!(in_numbers("* * * * noday").unwrap(), "* * * * noday");
+        assert!(to_numeric("@reboot").unwrap_err().message.contains("@weekly"));
+        // Unknown names pass through, and the coordinator reports them.
+        assert_eq!(to_numeric("* * * * noday").unwrap(), "* * * * noday");
     }
 }

@@ -1,6 +1,6 @@
-//! What a job asks of machines beside its own query, and the order for those that are rented for it.
+//! The machine requirements that a job's options imply, and the order for the machines rented for the job.
 
-use super::{ArrayFile, MARKET, RENTERS};
+use super::{ArrayFile, MARKET_PRICE, RENTERS};
 use crate::{
     duration::some_time,
     error::{CliError, Result},
@@ -11,42 +11,44 @@ use matrixai_proto::v1;
 use matrixai_protocol::array::GPU_E2;
 use serde::{Deserialize, Deserializer};
 
-/// For how long machines are rented where neither a time nor a budget says it, seconds.
-const RENT_S: u64 = 3_600;
-/// What a budget buys: the most speed for the money, of machines that cost nothing once the job has ended.
-const BEST_BUY: &str = "speed.fgemm / price";
+/// The rental time if neither a time nor a budget is given, in seconds.
+const DEFAULT_RENTAL_S: u64 = 3_600;
+/// The ranking used with a budget: the most speed per price. Only machines billed by the second qualify, because they cost nothing once the job has ended.
+const BEST_VALUE: &str = "speed.fgemm / price";
 const BY_SECOND: &str = "billing == \"second\"";
 
-/// An order for machines.
+/// The `rent` table of a job file: machines to rent for the job. It needs either `price` and `total`, or `budget`.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Rent {
-    #[serde(default = "super::one")]
+pub(crate) struct RentalSpec {
+    /// The number of machines to rent. The default is 1.
+#[serde(default = "super::one")]
     pub(crate) machines: u32,
-    /// Highest price of one, MAI an hour (`market`: what they cost now), and highest cost of all.
+    /// The maximum price per machine, in MAI per hour, or `"market"` for the current price.
     pub(crate) price: Option<String>,
-    pub(crate) total: Option<String>,
-    /// Instead of the total: the best machines for the money, as long as so many MAI last.
+    /// The maximum total cost, in MAI, including fees.
+pub(crate) total: Option<String>,
+    /// A budget in MAI, instead of `total`: the best-value machines are rented for as long as it lasts.
     pub(crate) budget: Option<String>,
-    /// Longest time for which each is rented, seconds; written `2h`.
+    /// The maximum rental time per machine, in seconds or as text such as `"2h"`. The default is one hour, or as long as the budget lasts.
     #[serde(rename = "for", default, deserialize_with = "given_time")]
     pub(crate) for_s: Option<u64>,
 }
 
-impl Rent {
-    /// Its order, without a query. That of a budget gets its price and its time from the market, within what is said here.
+impl RentalSpec {
+    /// Builds the order, without a query. With a budget, the final price and duration are derived from the market later, within the limits given here.
     pub(super) fn order(&self) -> Result<v1::PlaceOrder> {
         let money = |text: &str| parse_mai(text).map(|money| money.to_string());
         let (price, total, for_s, prefer) = match (self.price.as_deref(), &self.total, &self.budget) {
-            (Some(price), Some(total), None) => (price, total, RENT_S, ""),
-            (price, None, Some(budget)) => (price.unwrap_or(MARKET), budget, u64::MAX, BEST_BUY),
-            _ => return Err(CliError::usage("a rent needs --price and --total, or a --budget")),
+            (Some(price), Some(total), None) => (price, total, DEFAULT_RENTAL_S, ""),
+            (price, None, Some(budget)) => (price.unwrap_or(MARKET_PRICE), budget, u64::MAX, BEST_VALUE),
+            _ => return Err(CliError::usage("renting needs --price and --total, or a --budget")),
         };
         Ok(v1::PlaceOrder {
             machines: self.machines,
-            // Tasks need not wait for all of them.
+            // Tasks can start on the first machine without waiting for the others.
             least: 1,
-            price_limit: if price == MARKET { MARKET.to_owned() } else { money(price)? },
+            price_limit: if price == MARKET_PRICE { MARKET_PRICE.to_owned() } else { money(price)? },
             total_limit: money(total)?,
             duration_s: self.for_s.unwrap_or(for_s),
             prefer: prefer.to_owned(),
@@ -55,47 +57,47 @@ impl Rent {
     }
 }
 
-/// Whether the order of a job stands for a budget.
+/// Whether a job's order was created from a budget.
 pub(crate) fn is_budget(order: &v1::PlaceOrder) -> bool {
-    order.prefer == BEST_BUY
+    order.prefer == BEST_VALUE
 }
 
 /// Conditions that are added to a job's query.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Needs {
-    of_all: Vec<String>,
-    /// The scheduler sees to these by itself, but the market would rent machines that it then passes over.
-    of_rented: Vec<String>,
+pub(crate) struct Requirements {
+    for_all: Vec<String>,
+    /// Conditions for rented machines only. The scheduler checks these itself, but without them the market would rent machines that the job cannot use.
+    for_rented: Vec<String>,
 }
 
-impl Needs {
+impl Requirements {
     pub(super) fn of(file: &ArrayFile, command: &v1::SubmitArray) -> Result<Self> {
-        let of_all = file.gpu_memory.as_deref().map(gpu_memory).transpose()?.unwrap_or_default();
-        Ok(Self::with(of_all, command))
+        let for_all = file.gpu_memory.as_deref().map(gpu_memory).transpose()?.unwrap_or_default();
+        Ok(Self::with(for_all, command))
     }
 
-    /// Gives a job that is made of an earlier one an order for the best machine for so many MAI.
+    /// Gives a resubmitted job an order for the best-value machine within `budget` MAI.
     ///
     /// # Errors
-    /// When that is no amount.
+    /// Fails if `budget` is not a valid amount.
     pub(crate) fn rent_for(command: &mut v1::SubmitArray, budget: String) -> Result<()> {
-        command.rent = Some(Rent { machines: 1, price: None, total: None, budget: Some(budget), for_s: None }.order()?);
-        // Its query has what all of its machines need.
+        command.rent = Some(RentalSpec { machines: 1, price: None, total: None, budget: Some(budget), for_s: None }.order()?);
+        // The earlier job's query already contains the conditions for all machines.
         let query = command.query.clone();
-        Self::with(Vec::new(), command).ask(command, &query);
+        Self::with(Vec::new(), command).apply(command, &query);
         Ok(())
     }
 
-    fn with(of_all: Vec<String>, command: &v1::SubmitArray) -> Self {
+    fn with(for_all: Vec<String>, command: &v1::SubmitArray) -> Self {
         let custody = command.custody.clone().unwrap_or_default();
         let runs = if custody.container { "containers" } else { "programs" };
         let budget = command.rent.as_ref().is_some_and(is_budget);
-        let mut of_rented = vec![format!("{runs} == \"{RENTERS}\"")];
-        of_rented.extend(budget.then(|| BY_SECOND.to_owned()));
-        // Coordinators of earlier versions know few of these.
+        let mut for_rented = vec![format!("{runs} == \"{RENTERS}\"")];
+        for_rented.extend(budget.then(|| BY_SECOND.to_owned()));
+        // Older coordinators do not know most of these attributes, so they are added only for jobs that need a newer one anyway.
         if command.custody.is_some() || budget {
-            let gpus = command.others.iter().fold(command.gpus_e2, |least, form| least.min(form.gpus_e2));
-            let cores = command.others.iter().fold(command.cores, |least, form| least.min(form.cores));
+            let gpus = command.others.iter().fold(command.gpus_e2, |min, form| min.min(form.gpus_e2));
+            let cores = command.others.iter().fold(command.cores, |min, form| min.min(form.cores));
             let needs = [
                 (command.custody.is_some(), "privacy == \"yes\"".to_owned()),
                 (custody.internet, format!("internet == \"{RENTERS}\"")),
@@ -104,18 +106,18 @@ impl Needs {
                 (cores > 1, format!("cores >= {cores}")),
                 (command.memory_bytes > 0, format!("ram >= {}MiB", command.memory_bytes >> 20)),
             ];
-            of_rented.extend(needs.into_iter().filter_map(|(needed, condition)| needed.then_some(condition)));
+            for_rented.extend(needs.into_iter().filter_map(|(needed, condition)| needed.then_some(condition)));
         }
-        Self { of_all, of_rented }
+        Self { for_all, for_rented }
     }
 
-    /// Gives a job and its order a query with these conditions.
-    pub(super) fn ask(&self, command: &mut v1::SubmitArray, query: &str) {
-        command.query = with(query, &self.of_all);
+    /// Sets the queries of the job and of its order to `query` plus these conditions.
+    pub(super) fn apply(&self, command: &mut v1::SubmitArray, query: &str) {
+        command.query = with(query, &self.for_all);
         if let Some(order) = &mut command.rent {
             // A rental waits for its machine as long as the job does. In an order, 0 means the default.
             order.away_s = command.away_s.map_or(0, |away_s| away_s.max(1).into());
-            order.query = with(query, &[self.of_all.as_slice(), &self.of_rented].concat());
+            order.query = with(query, &[self.for_all.as_slice(), &self.for_rented].concat());
         }
     }
 }
@@ -128,24 +130,24 @@ fn with(query: &str, conditions: &[String]) -> String {
     }
 }
 
-/// `24GB..`, `16GB..48GB`, `..16GB`; one size alone is the least.
+/// Converts a GPU memory range (`24GB..`, `16GB..48GB` or `..16GB`) into query conditions. A single size is a minimum.
 ///
-/// The market knows a card by the size that it is sold with, which boxes call GB and mean GiB.
+/// The market lists a GPU by its advertised size, which vendors label GB although it is GiB.
 fn gpu_memory(range: &str) -> Result<Vec<String>> {
-    let wrong = || CliError::usage(format!("--gpu-memory {range}: write 24GB.. for at least so much, or 16GB..48GB"));
-    let (least, most) = range.split_once("..").unwrap_or((range, ""));
+    let invalid = || CliError::usage(format!("--gpu-memory {range}: expected a minimum such as 24GB.. or a range such as 16GB..48GB"));
+    let (min, max) = range.split_once("..").unwrap_or((range, ""));
     let gibibytes = |size: &str| {
         let number = size.strip_suffix("GB").unwrap_or(size).trim();
         let size = if number.bytes().all(|byte| byte.is_ascii_digit()) { &format!("{number}GiB") } else { size };
-        sizes::bytes(size).map(|bytes| bytes.div_ceil(1 << 30)).map_err(|_| wrong())
+        sizes::bytes(size).map(|bytes| bytes.div_ceil(1 << 30)).map_err(|_| invalid())
     };
-    let least = (!least.is_empty()).then(|| gibibytes(least)).transpose()?;
-    let most = (!most.is_empty()).then(|| gibibytes(most)).transpose()?;
-    if least.or(most).is_none() || least.zip(most).is_some_and(|(least, most)| least > most) {
-        return Err(wrong());
+    let min = (!min.is_empty()).then(|| gibibytes(min)).transpose()?;
+    let max = (!max.is_empty()).then(|| gibibytes(max)).transpose()?;
+    if min.or(max).is_none() || min.zip(max).is_some_and(|(min, max)| min > max) {
+        return Err(invalid());
     }
-    let (least, most) = (least.map(|gib| format!("gpu_ram >= {gib}")), most.map(|gib| format!("gpu_ram <= {gib}")));
-    Ok(least.into_iter().chain(most).collect())
+    let (min, max) = (min.map(|gib| format!("gpu_ram >= {gib}")), max.map(|gib| format!("gpu_ram <= {gib}")));
+    Ok(min.into_iter().chain(max).collect())
 }
 
 fn given_time<'de, D: Deserializer<'de>>(from: D) -> std::result::Result<Option<u64>, D::Error> {

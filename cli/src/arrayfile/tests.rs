@@ -1,5 +1,5 @@
-//! Files of arrays as people write them: what is read, and what is refused.
-#![set_memory_limit(clippy::unwrap_used)]
+//! Tests of parsing and validating array job files.
+#![allow(clippy::unwrap_used)]
 use super::*;
 use std::fs;
 
@@ -13,7 +13,7 @@ fn files_and_lines_are_read_beside_the_array() {
     assert!(is_array(text) && !is_array("name = 'n'"));
     let array = read(&folder.path().join("a.toml"), text).unwrap().remove(0);
     assert_eq!((array.command.tasks, array.command.cores, array.artifacts.len()), (3, 1, 2));
-    assert!(array.command.custody.is_none() && array.unsent.is_none(), "earlier clusters take it");
+    assert!(array.command.custody.is_none() && array.unsent.is_none(), "older clusters accept the job");
     let program = array.command.program.unwrap();
     assert_eq!((program.inputs[0].path.as_str(), program.inputs[0].executable), ("run.sh", false));
     assert_eq!(program.lines, sha256(&[b"ada\ngrace\nbarbara"]));
@@ -34,20 +34,20 @@ fn tasks_may_be_some_indices_or_elements() {
     assert_eq!((array.command.tasks, array.artifacts.len()), (3, 2));
     assert_eq!(array.artifacts, [&b"ada lovelace\n{\"x\":1}\n7\n"[..], b"0\n1\n2\n"]);
     assert_eq!(array.command.program.unwrap().indices, sha256(&[b"0\n1\n2\n"]));
-    for (wrong, why) in [
-        ("from_json = 'a.json'\nindices = '3'", "4 lines are wanted"),
+    for (wrong, reason) in [
+        ("from_json = 'a.json'\nindices = '3'", "need 4 input lines"),
         ("indices = '3-2'", "3-2"),
         ("indices = 'x'", "100-199"),
         ("indices = '1'\ntasks = 1", "or their indices"),
         ("from_json = 'a.toml'", "a.toml"),
     ] {
         let error = assembled(wrong).unwrap_err();
-        assert!(error.message.contains(why), "{}", error.message);
+        assert!(error.message.contains(reason), "{}", error.message);
     }
 }
 
 #[test]
-fn what_another_job_makes_is_fetched_from_it() {
+fn an_input_that_another_job_produces_becomes_a_dependency() {
     let job = |name: &str, rest: &str| format!("[[job]]\nname = '{name}'\ncommand = ['true']\n{rest}\n");
     let text = job("second", "inputs = ['model.bin']\ngpus = 0.5") + &job("first", "outputs = ['model.bin']");
     let jobs = read(Path::new("a.toml"), &text).unwrap();
@@ -56,7 +56,7 @@ fn what_another_job_makes_is_fetched_from_it() {
     assert_eq!((&second.files_of_commands, second.after_commands.len(), second.gpus_e2), (&vec![0], 0, 50));
     assert!(second.program.as_ref().unwrap().inputs.is_empty() && jobs[1].artifacts.is_empty());
     let both = read(Path::new("a.toml"), &(text + &job("third", "outputs = ['model.bin']"))).unwrap_err();
-    assert!(both.message.contains("first and third both make model.bin"), "{}", both.message);
+    assert!(both.message.contains("first and third both produce model.bin"), "{}", both.message);
     assert!(read(Path::new("a.toml"), &job("a", "gpus = 17.0")).is_err());
     let rents = "rent = { machines = 2, price = '0.5', total = '3', for = '2h' }\nwhere = 'cores > 3'";
     let order = read(Path::new("a.toml"), &job("a", rents)).unwrap().remove(0).command.rent.unwrap();
@@ -65,17 +65,17 @@ fn what_another_job_makes_is_fetched_from_it() {
 }
 
 #[test]
-fn a_task_may_take_something_else_instead() {
+fn resource_variants_are_parsed() {
     let text = "name = 'n'\ncommand = ['true']\ngpus = 1\ncores = 4\nweight = 5\nor = [{ cores = 16 }]\nwithin = '2h'";
     let command = read(Path::new("a.toml"), text).unwrap().remove(0).command;
     assert_eq!((command.weight, command.others.len(), command.within_s, command.crashes_max), (5, 1, 7_200, 16));
-    let said = form(&other("cores=16, gpus=0.5,licence=2").unwrap(), 0).unwrap();
-    assert_eq!((said.cores, said.gpus_e2, said.weight, said.resources[0].amount), (16, 50, 1, 2));
-    assert!(other("cores").is_err() && other("cores=x").is_err());
+    let variant = variant_to_wire(&parse_variant("cores=16, gpus=0.5,licence=2").unwrap(), 0).unwrap();
+    assert_eq!((variant.cores, variant.gpus_e2, variant.weight, variant.resources[0].amount), (16, 50, 1, 2));
+    assert!(parse_variant("cores").is_err() && parse_variant("cores=x").is_err());
 }
 
 #[test]
-fn jobs_of_a_file_stand_behind_those_that_they_follow() {
+fn jobs_are_sorted_after_their_dependencies() {
     let job = |name: &str, after: &str| format!("[[job]]\nname = '{name}'\ncommand = ['true']\nafter = [{after}]\n");
     let id = "ab".repeat(20);
     let text = job("c", "'a', 'b'") + &job("a", &format!("'{id}'")) + &job("b", "'a'");
@@ -91,13 +91,13 @@ fn jobs_of_a_file_stand_behind_those_that_they_follow() {
 }
 
 #[test]
-fn what_is_kept_may_be_written_as_in_a_shell() {
-    let plain = ["./a.txt", "out/", "a//b", ".", "/etc/passwd", "../a"].map(plain);
+fn output_paths_are_normalised() {
+    let plain = ["./a.txt", "out/", "a//b", ".", "/etc/passwd", "../a"].map(normalise_output_path);
     assert_eq!(plain, ["a.txt", "out", "a/b", "*", "/etc/passwd", "../a"]);
 }
 
 #[test]
-fn the_ledger_gets_nothing_that_a_private_job_is_given() {
+fn private_inputs_stay_off_the_ledger() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("hidden.txt"), "ada\ngrace").unwrap();
     let text = "name = 'n'\ncommand = ['hidden']\nenv = { A = 'hidden' }\ninputs = ['hidden.txt']\noutputs = ['hidden']\n\
@@ -111,7 +111,7 @@ fn the_ledger_gets_nothing_that_a_private_job_is_given() {
     let (program, unsent) = (array.command.program.unwrap(), array.unsent.unwrap());
     assert_eq!([program.kind, program.checkpoint, unsent.bundle.checkpoint], ["bundle", "checkpoint", "hidden"]);
     assert!(unsent.files.len() == 1 && unsent.bundle.container.is_none() && !unsent.secrets.is_empty());
-    for (from, to, why) in [
+    for (from, to, reason) in [
         ("'PATH'", "'A=word'", "not NAME=VALUE"),
         ("'PATH'", "'hf_word'", "no value"),
         ("outputs = ['hidden']", "outputs = ['../a']", "../a"),
@@ -120,19 +120,19 @@ fn the_ledger_gets_nothing_that_a_private_job_is_given() {
         ("name = 'n'", "name = 'n'\nworkdir = '/a'", "--image"),
     ] {
         let error = assembled(&text.replace(from, to)).unwrap_err().message;
-        assert!(error.contains(why) && !error.contains("word"), "{error}");
+        assert!(error.contains(reason) && !error.contains("word"), "{error}");
     }
 }
 
 #[test]
-fn a_rent_asks_for_what_its_job_needs() {
+fn a_rental_query_includes_the_jobs_requirements() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("needs.txt"), "torch\n").unwrap();
     fs::write(folder.path().join("train.py"), "").unwrap();
     let text =
         "name = 'n'\ncommand = ['python']\nrequirements = 'needs.txt'\ngpu_memory = '24GB..'\nrent = { budget = '2' }";
     let mut array = read(&folder.path().join("a.toml"), text).unwrap().remove(0);
-    array.ask("cores > 3");
+    array.set_query("cores > 3");
     assert_eq!((array.command.query.as_str(), array.command.gpus_e2), ("(cores > 3) && gpu_ram >= 24", 100));
     assert_eq!(
         array.command.rent.unwrap().query.replace('"', "'"),

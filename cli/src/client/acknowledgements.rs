@@ -1,4 +1,4 @@
-//! The file of `--acknowledgements`: a line of JSON for each envelope, with a coordinator's signature on what became of it.
+//! The `--acknowledgements` file: one JSON line per envelope, with a coordinator's signature on its outcome.
 
 use super::{CALL_TIMEOUT, Client, message_bytes_max};
 use crate::output;
@@ -10,20 +10,20 @@ use serde::{Deserialize, Serialize};
 use std::{fs::OpenOptions, io::Write as _, path::PathBuf};
 use tonic::transport::Channel;
 
-/// One line.
+/// One line of the acknowledgements file.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AcknowledgementLine {
-    /// In hex.
+    /// The cluster id, in hex.
     pub(crate) cluster_id: String,
-    /// For people: the entry, and the envelope's command id in hex.
+    /// The log index and, below, the envelope's command id in hex. Both are only informational.
     index: u64,
     command_id: String,
-    /// The message, in base64.
+    /// The encoded `Acknowledgement` message, in base64.
     pub(crate) acknowledgement: String,
 }
 
-/// Asks one coordinator.
-pub(crate) async fn ask_one(channel: &Channel, request: v1::AcknowledgeRequest) -> Result<v1::Acknowledgement, String> {
+/// Requests a signed acknowledgement from one coordinator.
+pub(crate) async fn request_acknowledgement(channel: &Channel, request: v1::AcknowledgeRequest) -> Result<v1::Acknowledgement, String> {
     let mut witness = WitnessClient::new(channel.clone()).max_decoding_message_size(message_bytes_max());
     let answer =
         tokio::time::timeout(CALL_TIMEOUT, witness.acknowledge(request)).await.map_err(|late| late.to_string())?;
@@ -31,38 +31,38 @@ pub(crate) async fn ask_one(channel: &Channel, request: v1::AcknowledgeRequest) 
 }
 
 impl Client {
-    /// The same, adding to this file.
-    pub(crate) fn keeping_acknowledgements(self, acknowledgements: Option<PathBuf>) -> Self {
+    /// Sets the file that acknowledgements are appended to.
+    pub(crate) fn with_acknowledgements(self, acknowledgements: Option<PathBuf>) -> Self {
         Self { acknowledgements, ..self }
     }
 
-    /// A failure is only told: the commands are decided, and an error would have people send them again.
-    pub(super) async fn keep_acknowledgement(&self, envelope: &v1::Envelope, reply: &v1::SubmitReply) {
-        // What is refused before the log has no entry.
+    /// Appends the acknowledgement of an envelope to the file. A failure is only a warning, because the commands are already committed and an error would prompt users to repeat them.
+    pub(super) async fn save_acknowledgement(&self, envelope: &v1::Envelope, reply: &v1::SubmitReply) {
+        // An envelope that was refused before reaching the log has no entry to acknowledge.
         let Some(path) = self.acknowledgements.as_ref().filter(|_| reply.index > 0) else { return };
-        let kept = self.acknowledgement(envelope, reply).await.and_then(|said| {
+        let saved = self.acknowledgement(envelope, reply).await.and_then(|signed| {
             let line = AcknowledgementLine {
                 cluster_id: hex::encode(self.cluster_id),
                 index: reply.index,
                 command_id: hex::encode(&envelope.command_id),
-                acknowledgement: STANDARD.encode(said.encode_to_vec()),
+                acknowledgement: STANDARD.encode(signed.encode_to_vec()),
             };
-            // One write, so that lines of several programs do not mix.
+            // A single write keeps the lines of concurrent processes from interleaving.
             let line = format!("{}\n", serde_json::json!(line));
             let file = OpenOptions::new().create(true).append(true).open(path);
             file.and_then(|mut file| file.write_all(line.as_bytes()).and_then(|()| file.sync_data()))
                 .map_err(|error| error.to_string())
         });
-        if let Err(why) = kept {
+        if let Err(reason) = saved {
             output::note(&format!(
-                "no acknowledgement of entry {} was added to {}: {why}",
+                "no acknowledgement of entry {} was added to {}: {reason}",
                 reply.index,
                 path.display()
             ));
         }
     }
 
-    /// The keys that strangers can tell to be coordinators'.
+    /// Returns the keys that a third party can verify as coordinators' keys, from the genesis and the handovers.
     async fn provable_keys(&self) -> Vec<[u8; 32]> {
         let genesis =
             self.read_once(async |channel| ClusterClient::new(channel).get_genesis(v1::GetGenesisRequest {}).await);
@@ -74,7 +74,7 @@ impl Client {
         coordinators(&genesis, &handovers).ok().filter(|_| ours).unwrap_or_default().concat()
     }
 
-    /// One that says what the reply does, by a coordinator's key if that can be had.
+    /// Fetches an acknowledgement that matches the reply, preferring one signed by a provable coordinator key.
     async fn acknowledgement(
         &self,
         envelope: &v1::Envelope,
@@ -84,25 +84,25 @@ impl Client {
         let command = |outcome: &v1::Outcome| v1::DecidedCommand { code: outcome.code, id: outcome.id.clone() };
         let hash = matrixai_protocol::sha256(&[&envelope.encode_to_vec()]).to_vec();
         let commands = reply.outcomes.iter().map(command).collect();
-        let told = v1::Decision { key: key.clone(), command_id: command_id.clone(), envelope: hash, index, commands };
-        let (request, mut why) = (v1::AcknowledgeRequest { index, key, command_id }, String::new());
+        let expected = v1::Decision { key: key.clone(), command_id: command_id.clone(), envelope: hash, index, commands };
+        let (request, mut reason) = (v1::AcknowledgeRequest { index, key, command_id }, String::new());
         let (keys, mut unproven) = (self.provable_keys().await, None);
         for (address, channel) in self.coordinators() {
-            let said = ask_one(channel, request.clone()).await.and_then(|said| {
-                let same = check_acknowledgement(&self.cluster_id, &said)?.index == index
-                    && said.decision.as_ref() == Some(&told);
-                if same { Ok(said) } else { Err("it has signed another outcome than the leader answered".to_owned()) }
+            let signed = request_acknowledgement(channel, request.clone()).await.and_then(|signed| {
+                let same = check_acknowledgement(&self.cluster_id, &signed)?.index == index
+                    && signed.decision.as_ref() == Some(&expected);
+                if same { Ok(signed) } else { Err("the coordinator signed a different outcome than the leader returned".to_owned()) }
             });
-            match said {
-                Ok(said) if keys.iter().any(|key| said.statement.as_ref().is_some_and(|of| of.key == key)) => {
-                    return Ok(said);
+            match signed {
+                Ok(signed) if keys.iter().any(|key| signed.statement.as_ref().is_some_and(|of| of.key == key)) => {
+                    return Ok(signed);
                 }
-                Ok(said) => unproven = Some(said),
-                Err(this) => why = format!("{address}: {this}"),
+                Ok(signed) => unproven = Some(signed),
+                Err(this) => reason = format!("{address}: {this}"),
             }
         }
         unproven
-            .ok_or(why)
-            .inspect(|_| output::note("the acknowledgement is by a key that neither the genesis nor a handover names"))
+            .ok_or(reason)
+            .inspect(|_| output::note("the acknowledgement is signed by a key that is not listed in the genesis or in any handover"))
     }
 }

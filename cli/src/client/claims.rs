@@ -1,4 +1,4 @@
-//! What a client signs with, and by which time: reads of private things carry a claim, which must cost no call of its own.
+//! Signing of envelopes and read claims. The ledger time is cached, so that a claim for a private read needs no extra RPC.
 
 use super::{Client, EXPIRY_MS};
 use crate::error::{CliError, Result};
@@ -13,72 +13,70 @@ use std::{
 };
 use tonic::Status;
 
-/// How long a reading of the ledger's time is used. It runs twice as fast as ours at most, which leaves an envelope four minutes.
-const TIME_KEPT: Duration = Duration::from_secs(30);
+/// How long the ledger time is cached. Ledger time runs at most twice as fast as local time, so an envelope still has four minutes to live.
+const TIME_CACHE_TTL: Duration = Duration::from_secs(30);
 
-/// The ledger's time as it was last read, and when that was.
+/// The last ledger time that was read, and the local instant of that read.
 #[derive(Debug, Clone, Default)]
-pub(super) struct KnownTime(Arc<Mutex<Option<(u64, Instant)>>>);
+pub(super) struct CachedLedgerTime(Arc<Mutex<Option<(u64, Instant)>>>);
 
-impl KnownTime {
+impl CachedLedgerTime {
     pub(super) fn set(&self, now_ms: Option<u64>) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = now_ms.map(|now_ms| (now_ms, Instant::now()));
     }
 
     fn get(&self) -> Option<u64> {
         let known = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        known.filter(|(_, read)| read.elapsed() < TIME_KEPT).map(|(now_ms, _)| now_ms)
+        known.filter(|(_, read)| read.elapsed() < TIME_CACHE_TTL).map(|(now_ms, _)| now_ms)
     }
 }
 
 impl Client {
-    /// The same, reading what is private as the account of this key.
-    pub(crate) fn reading_as(mut self, signer: &Signer) -> Self {
+    /// Sets the key whose account is used to read private data.
+    pub(crate) fn with_reader(mut self, signer: &Signer) -> Self {
         self.reader = Signer::from_seed(*signer.seed()).ok().map(Arc::new);
         self
     }
 
-    /// A signed envelope that expires a few minutes after the cluster's own time.
+    /// Signs an envelope that expires a few minutes after the current ledger time.
     pub(crate) async fn seal(&self, signer: &Signer, method: &str, payload: Vec<u8>) -> Result<v1::Envelope> {
         let now_ms = match self.time.get() {
             Some(now_ms) => now_ms,
             None => self.ledger_ms().await?,
         };
-        let id = envelope::random().map_err(|error| CliError::local("draw a command id", error))?;
+        let id = envelope::random().map_err(|error| CliError::local("generate a command id", error))?;
         Ok(signer.seal(self.cluster_id, method, id, now_ms.saturating_add(EXPIRY_MS), payload))
     }
 
-    /// Has the ledger's time read anew: an envelope was found to have expired.
-    pub(crate) fn forget_time(&self) {
+    /// Discards the cached ledger time, after an envelope turned out to have expired.
+    pub(crate) fn invalidate_time(&self) {
         self.time.set(None);
     }
 
-    /// Says who reads an artifact or a job's tasks; none without a key.
+    /// Signs a claim that identifies the reader of an artifact or of a job's tasks; `None` if the client has no key.
     pub(crate) async fn read_claim(&self, subject: &[u8]) -> Result<Option<v1::Envelope>> {
         let Some(signer) = &self.reader else { return Ok(None) };
         let payload = v1::ReadClaim { subject: subject.to_vec(), job: Vec::new() }.encode_to_vec();
         self.seal(signer, envelope::READ, payload).await.map(Some)
     }
 
-    /// What is said to somebody who may not read something.
+    /// Builds the error for a read that the cluster denied.
     pub(crate) fn denial(&self, status: &Status) -> CliError {
-        let keyless = if self.reader.is_none() { "; no key was read, and --key names yours" } else { "" };
+        let keyless = if self.reader.is_none() { "; no key was read, so give yours with --key" } else { "" };
         CliError::refused(format!("{}{keyless}", status.message())).named("permission_denied")
     }
 
-    /// Checks that what is stored in a vault stays private. An earlier coordinator skips fields that it does not know, and would
-    /// publish it.
+    /// Checks that the cluster keeps the contents of a vault private. An older coordinator ignores unknown fields and would publish them.
     ///
     /// # Errors
-    /// Named `cluster_too_old`, with what else would do in the words of `otherwise`.
-    pub(crate) async fn check_keeps_private(&self, otherwise: &str) -> Result<()> {
-        if self.keeps_private || self.status().await?.keeps_private {
+    /// Returns an error named `cluster_too_old`, whose message ends with `alternative`.
+    pub(crate) async fn require_private_jobs(&self, alternative: &str) -> Result<()> {
+        if self.supports_private_jobs || self.status().await?.keeps_private {
             return Ok(());
         }
-        let why = format!(
-            "this cluster is of an earlier version, without private jobs, containers and secrets, so nothing was sent: upgrade all its \
-             coordinators{otherwise}"
+        let reason = format!(
+            "nothing was sent, because this cluster runs an earlier version without private jobs, containers and secrets: upgrade all its coordinators{alternative}"
         );
-        Err(CliError::refused(why).named("cluster_too_old"))
+        Err(CliError::refused(reason).named("cluster_too_old"))
     }
 }

@@ -1,7 +1,6 @@
-//! The order in which a client asks its coordinators: the one that answered last comes first.
+//! The order in which a client tries its coordinators: the one that answered last comes first.
 //!
-//! The first place is also recorded in the user's cache folder, so that the next command does not begin with a coordinator that is
-//! down. That record is only a hint, and every failure to read or write it is ignored.
+//! That coordinator is also recorded in the user's cache directory, so that the next command does not start with one that is down. The record is only a hint, and failures to read or write it are ignored.
 
 use std::{
     fs::{self, DirBuilder},
@@ -10,20 +9,20 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-/// Address lists for which a coordinator is remembered. The oldest record gives way.
+/// The maximum number of address lists for which a coordinator is remembered. The oldest record is evicted first.
 const RECORDS_MAX: usize = 32;
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Positions in a list of addresses, the most promising first.
+/// An ordering of a list of coordinator addresses, with the one most likely to answer first.
 #[derive(Debug)]
-pub(super) struct Order {
+pub(super) struct CoordinatorOrder {
     addresses: Vec<String>,
     positions: Mutex<Vec<usize>>,
     /// Each line holds a list of addresses, a space, and the address of that list that answered last.
     file: Option<PathBuf>,
 }
 
-impl Order {
+impl CoordinatorOrder {
     pub(super) fn new(addresses: &[String], file: Option<PathBuf>) -> Self {
         let positions = Mutex::new((0..addresses.len()).collect());
         let order = Self { addresses: addresses.to_vec(), positions, file: file.filter(|_| addresses.len() > 1) };
@@ -95,7 +94,7 @@ mod tests {
     fn the_next_command_begins_with_the_coordinator_that_answered_last() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("cache").join("coordinators");
-        let order = |addresses: [&str; 3]| Order::new(&addresses.map(str::to_owned), Some(file.clone()));
+        let order = |addresses: [&str; 3]| CoordinatorOrder::new(&addresses.map(str::to_owned), Some(file.clone()));
         let first = order(["a:1", "b:1", "c:1"]);
         first.answered(0);
         assert!(!file.exists(), "nothing is written while the first coordinator answers");

@@ -1,7 +1,7 @@
-//! Reads that any coordinator can answer: which one is asked, when the next one is tried, and how long an outage is endured.
+//! Reads that any coordinator can answer: failover, hedged requests and the handling of outages.
 
 use super::{
-    CALL_TIMEOUT, Client, PATIENCE, PAUSE, SILENT, absence, distrust, nobody_listens, refused, transient, unreachable,
+    CALL_TIMEOUT, Client, RETRY_TIMEOUT, RETRY_PAUSE, WAIT_NOTICE_AFTER, no_coordinator_error, certificate_error, is_connection_refused, refused, is_transient, unreachable_error,
 };
 use crate::{
     error::{CliError, Code, Result},
@@ -19,8 +19,8 @@ use std::{
 use tokio::time::{sleep, timeout};
 use tonic::{Response, Status, transport::Channel};
 
-/// How long addresses that all refuse are tried before any coordinator has answered: one may be starting just now.
-const PATIENCE_WITH_NOBODY: Duration = Duration::from_millis(700);
+/// How long to retry when all addresses refuse connections and none has answered yet, in case a coordinator is just starting.
+const STARTUP_GRACE: Duration = Duration::from_millis(700);
 /// A small read that has no answer after this long is also sent to the next coordinator.
 const HEDGE_AFTER: Duration = Duration::from_millis(500);
 /// Pause between two rounds once an outage has been announced.
@@ -29,32 +29,32 @@ const OUTAGE_PAUSE: Duration = Duration::from_secs(1);
 /// The state of an outage, shared by the concurrent reads of one command.
 #[derive(Debug, Default)]
 pub(super) struct Outage {
-    /// The job that the command follows. Such a command never gives up.
+    /// The job that the command follows. A command that follows a job retries indefinitely.
     job: OnceLock<String>,
     announced: AtomicBool,
 }
 
-/// Every coordinator failed in a way that may pass: its position, and the failure.
+/// The transient failures of one round, each with the position of its coordinator.
 type Failures = Vec<(usize, Status)>;
 
 impl Client {
-    /// From now on reads outlast any outage, because the command follows a job that goes on without it.
+    /// Makes reads retry through any outage, because the command follows a job that keeps running meanwhile.
     pub(crate) fn follow_through_outages(&self, job: &[u8]) {
-        self.outage.job.get_or_init(|| output::short(job));
+        self.outage.job.get_or_init(|| output::short_id(job));
     }
 
-    /// The status of the coordinator that answers first, which is asked first from then on.
+    /// Returns the status of the first coordinator that answers, which is tried first from then on.
     pub(crate) async fn status(&self) -> Result<v1::GetStatusReply> {
         let call = |channel| async move {
             v1::cluster_client::ClusterClient::new(channel).get_status(v1::GetStatusRequest {}).await
         };
-        self.read_patiently(call, HEDGE_AFTER).await
+        self.read_with_retries(call, HEDGE_AFTER).await
     }
 
-    /// Calls a small read on each coordinator at most once; none if it is refused, or nobody answers.
+    /// Tries a small read at most once on each coordinator. Returns `None` if it is refused or no coordinator answers.
     ///
     /// # Errors
-    /// Only when it is private: asking later would not help.
+    /// Fails only if permission is denied, which retrying would not change.
     pub(crate) async fn read_once<T, Fut>(&self, call: impl Fn(Channel) -> Fut) -> Result<Option<T>>
     where
         Fut: Future<Output = std::result::Result<Response<T>, Status>>,
@@ -73,14 +73,14 @@ impl Client {
         Fut: Future<Output = std::result::Result<Response<T>, Status>>,
     {
         // An answer may be large, and several copies of it would only compete for a slow link.
-        self.read_patiently(call, Duration::MAX).await
+        self.read_with_retries(call, Duration::MAX).await
     }
 
-    async fn read_patiently<T, Fut>(&self, call: impl Fn(Channel) -> Fut, hedge_after: Duration) -> Result<T>
+    async fn read_with_retries<T, Fut>(&self, call: impl Fn(Channel) -> Fut, hedge_after: Duration) -> Result<T>
     where
         Fut: Future<Output = std::result::Result<Response<T>, Status>>,
     {
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut announced = false;
         loop {
             let failures = match self.round(&call, hedge_after).await {
@@ -92,32 +92,32 @@ impl Client {
                 }
                 Err(failures) => failures,
             };
-            let last = self.check_worth_retrying(&failures, begun.elapsed())?;
-            if begun.elapsed() > SILENT && !announced {
+            let last = self.check_worth_retrying(&failures, started.elapsed())?;
+            if started.elapsed() > WAIT_NOTICE_AFTER && !announced {
                 announced = true;
                 self.announce(&last);
             }
-            sleep(if announced { OUTAGE_PAUSE } else { PAUSE }).await;
+            sleep(if announced { OUTAGE_PAUSE } else { RETRY_PAUSE }).await;
         }
     }
 
     /// Describes the last failure of a round, or returns the error with which the read ends.
     fn check_worth_retrying(&self, failures: &Failures, waited: Duration) -> Result<String> {
-        let Some((position, status)) = failures.last() else { return Err(unreachable("no address was given")) };
+        let Some((position, status)) = failures.last() else { return Err(unreachable_error("no address was given")) };
         let last = format!("{}: {}", self.addresses[*position], refused(status).message);
         let all = |test: fn(&Status) -> bool| failures.iter().all(|(_, status)| test(status));
-        // A follower's certificates were trusted before, so something like a captive portal is in the way.
+        // A command that follows a job has connected before, so even a certificate error is probably temporary, as with a captive portal.
         if self.outage.job.get().is_some() {
             return Ok(last);
         }
-        // Waiting makes no certificate another one.
-        if all(|status| distrust(status).is_some()) {
+        // Retrying cannot fix an untrusted certificate.
+        if all(|status| certificate_error(status).is_some()) {
             return Err(CliError::new(Code::Unreachable, last));
         }
-        if !self.met && all(nobody_listens) && waited > PATIENCE_WITH_NOBODY {
-            return Err(absence(&self.addresses));
+        if !self.has_connected && all(is_connection_refused) && waited > STARTUP_GRACE {
+            return Err(no_coordinator_error(&self.addresses));
         }
-        if waited > PATIENCE { Err(unreachable(&last)) } else { Ok(last) }
+        if waited > RETRY_TIMEOUT { Err(unreachable_error(&last)) } else { Ok(last) }
     }
 
     fn announce(&self, last: &str) {
@@ -126,10 +126,9 @@ impl Client {
         }
         output::note(&match self.outage.job.get() {
             Some(job) => format!(
-                "No coordinator answers ({last}). The job goes on without this command, which keeps trying. \
-                 If you stop it, `matrixai job watch {job}` follows the job again."
+                "No coordinator answers ({last}). The job is not affected, and this command keeps retrying. If you stop it, `matrixai job watch {job}` follows the job again."
             ),
-            None => format!("no coordinator answers yet ({last}); it is tried for {} s", PATIENCE.as_secs()),
+            None => format!("no coordinator answers yet ({last}); retrying for {} s", RETRY_TIMEOUT.as_secs()),
         });
     }
 
@@ -155,7 +154,7 @@ impl Client {
             let Some((position, reply)) = finished else { return Err(failures) };
             let late = |_| Err(Status::deadline_exceeded(format!("no answer in {} s", CALL_TIMEOUT.as_secs())));
             match reply.unwrap_or_else(late) {
-                Err(status) if transient(&status) => failures.push((position, status)),
+                Err(status) if is_transient(&status) => failures.push((position, status)),
                 answer => {
                     self.order.answered(position);
                     for overtaken in unanswered.into_iter().take_while(|earlier| *earlier != position) {
@@ -182,7 +181,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_silent_coordinator_is_overtaken_and_asked_last_from_then_on() {
+    async fn an_unresponsive_coordinator_is_hedged_and_then_tried_last() {
         let (client, calls) = (client(), Cell::new(0));
         let call = |_| {
             let number = calls.replace(calls.get() + 1);
@@ -202,9 +201,9 @@ mod tests {
     #[tokio::test]
     async fn only_a_command_that_follows_a_job_outlasts_a_long_outage() {
         let (client, failures) = (client(), vec![(0, Status::unavailable("no route"))]);
-        assert!(client.check_worth_retrying(&failures, PATIENCE / 2).is_ok());
-        assert_eq!(client.check_worth_retrying(&failures, PATIENCE * 2).unwrap_err().code, Code::Unreachable);
+        assert!(client.check_worth_retrying(&failures, RETRY_TIMEOUT / 2).is_ok());
+        assert_eq!(client.check_worth_retrying(&failures, RETRY_TIMEOUT * 2).unwrap_err().code, Code::Unreachable);
         client.clone().follow_through_outages(&[7; 20]);
-        assert!(client.check_worth_retrying(&failures, PATIENCE * 1_000).is_ok());
+        assert!(client.check_worth_retrying(&failures, RETRY_TIMEOUT * 1_000).is_ok());
     }
 }

@@ -1,13 +1,13 @@
-//! What a person should know of a training before it starts, on one screen.
+//! The one-screen summary that is shown before training on a table starts.
 
 use crate::{
-    duration::about,
+    duration::format_approx,
     money::{mai, wire_mai},
 };
 use matrixai_proto::v1;
 use matrixai_tables::{ExcludedColumn, Setting, SettingStyle, PreparedTable, PredictionTask};
 
-/// Columns and classes that are named.
+/// The maximum number of columns or classes that are listed by name.
 const NAMED_MAX: usize = 8;
 const NOTES_MAX: usize = 12;
 
@@ -19,26 +19,26 @@ pub(crate) struct Summary {
     pub(crate) notes: Vec<String>,
 }
 
-/// The estimate for a training. Machines and cost are known only with a market.
+/// The time and cost estimate of a training job. Machines and cost are known only when market data is available.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Outlook {
-    /// A line for each machine.
+pub(crate) struct TrainingEstimate {
+    /// One line of description per machine.
     pub(crate) machines: Vec<String>,
     pub(crate) expected_s: u64,
-    /// Minor units.
+    /// The expected cost, in minor units.
     pub(crate) expected_cost: Option<u128>,
 }
 
 impl Summary {
-    /// The table and the model, followed by machines, time and cost.
-    pub(crate) fn text(&self, order: &v1::OrderTerms, outlook: &Outlook) -> String {
+    /// Renders the table and the model, followed by machines, time and cost.
+    pub(crate) fn text(&self, order: &v1::OrderTerms, estimate: &TrainingEstimate) -> String {
         let mut lines = self.lines.clone();
-        let mut line = |head: &str, text: &str| lines.push(headed(head, text));
-        line("machines", &format!("{}, each of another owner", order.machines));
-        outlook.machines.iter().for_each(|machine| line("", machine));
-        let [expected, longest] = [outlook.expected_s, order.duration_s].map(about);
-        line("time", &format!("about {expected} once they are found, {longest} at most"));
-        if let Some(cost) = outlook.expected_cost {
+        let mut line = |head: &str, text: &str| lines.push(labelled_line(head, text));
+        line("machines", &format!("{}, each with a different owner", order.machines));
+        estimate.machines.iter().for_each(|machine| line("", machine));
+        let [expected, longest] = [estimate.expected_s, order.duration_s].map(format_approx);
+        line("time", &format!("about {expected} once machines are found, {longest} at most"));
+        if let Some(cost) = estimate.expected_cost {
             line("cost", &format!("about {} MAI; the rest of the limit is refunded", mai(cost)));
         }
         let [total, price] = [&order.total_limit, &order.price_limit].map(|units| wire_mai(units));
@@ -47,31 +47,31 @@ impl Summary {
     }
 }
 
-fn headed(head: &str, text: &str) -> String {
+fn labelled_line(head: &str, text: &str) -> String {
     format!("  {head:<12}{text}")
 }
 
-/// Rows, columns by kind, what was left out and why, the label, and the model.
-pub(super) fn of(file: &str, lesson: &PreparedTable, spec: &v1::TrainingSpec, style: SettingStyle) -> Summary {
-    let mut lines = vec![format!("{file}: {} rows", lesson.rows)];
-    let mut line = |head: &str, text: String| lines.push(headed(head, &text));
-    let kinds = [(lesson.numbers, "of numbers"), (lesson.categories, "of categories"), (lesson.dates, "of dates")];
+/// Summarises the rows, the columns by type, the omitted columns with their reasons, the label and the model.
+pub(super) fn of(file: &str, dataset: &PreparedTable, spec: &v1::TrainingSpec, style: SettingStyle) -> Summary {
+    let mut lines = vec![format!("{file}: {} rows", dataset.rows)];
+    let mut line = |head: &str, text: String| lines.push(labelled_line(head, &text));
+    let kinds = [(dataset.numbers, "of numbers"), (dataset.categories, "of categories"), (dataset.dates, "of dates")];
     let kinds: Vec<String> =
         kinds.iter().filter(|(count, _)| *count > 0).map(|(count, kind)| format!("{count} {kind}")).collect();
     line("columns", kinds.join(", "));
-    if !lesson.left_out.is_empty() {
-        line("left out", left_out(&lesson.left_out));
+    if !dataset.left_out.is_empty() {
+        line("left out", left_out(&dataset.left_out));
     }
-    line("label", label(lesson, style));
-    lesson.notes.iter().take(NOTES_MAX).for_each(|note| line("note", note.clone()));
-    if lesson.notes.len() > NOTES_MAX {
-        line("note", format!("{} more notes are in the plan's JSON output.", lesson.notes.len() - NOTES_MAX));
+    line("label", label(dataset, style));
+    dataset.notes.iter().take(NOTES_MAX).for_each(|note| line("note", note.clone()));
+    if dataset.notes.len() > NOTES_MAX {
+        line("note", format!("{} more notes are in the plan's JSON output.", dataset.notes.len() - NOTES_MAX));
     }
     let hidden: Vec<String> = spec.hidden.iter().map(u32::to_string).collect();
     let hidden =
         if hidden.is_empty() { "no hidden layer".to_owned() } else { format!("hidden {}", hidden.join(" and ")) };
-    line("model", format!("{} inputs, {hidden}; every {}th row validates it", spec.features, spec.validate_every));
-    Summary { lines, notes: lesson.notes.clone() }
+    line("model", format!("{} inputs, {hidden}; every {}th row is used for validation", spec.features, spec.validate_every));
+    Summary { lines, notes: dataset.notes.clone() }
 }
 
 fn left_out(all: &[ExcludedColumn]) -> String {
@@ -83,23 +83,23 @@ fn left_out(all: &[ExcludedColumn]) -> String {
     format!("{}{more}", named.collect::<Vec<_>>().join(", "))
 }
 
-fn label(lesson: &PreparedTable, style: SettingStyle) -> String {
-    let name = &lesson.recipe.label;
-    match (lesson.recipe.task, lesson.range) {
-        (PredictionTask::Regression, Some((least, most))) => {
+fn label(dataset: &PreparedTable, style: SettingStyle) -> String {
+    let name = &dataset.recipe.label;
+    match (dataset.recipe.task, dataset.range) {
+        (PredictionTask::Regression, Some((min, max))) => {
             format!(
-                "{name:?}, a number from {} to {} ({} takes its values as classes)",
-                least as f32,
-                most as f32,
+                "{name:?}, a number from {} to {} ({} treats its values as classes)",
+                min as f32,
+                max as f32,
                 Setting::Task(PredictionTask::Classification).render(style)
             )
         }
         _ => {
-            let classes = lesson.recipe.classes.iter().zip(&lesson.counts);
+            let classes = dataset.recipe.classes.iter().zip(&dataset.counts);
             let named: Vec<String> = classes.take(NAMED_MAX).map(|(class, rows)| format!("{class} ({rows})")).collect();
-            let more = lesson.counts.len().saturating_sub(NAMED_MAX);
+            let more = dataset.counts.len().saturating_sub(NAMED_MAX);
             let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-            format!("{name:?}, {} classes by their rows: {}{more}", lesson.counts.len(), named.join(", "))
+            format!("{name:?}, {} classes with their row counts: {}{more}", dataset.counts.len(), named.join(", "))
         }
     }
 }

@@ -1,7 +1,6 @@
-//! A key under a password, as one line that browsers write and read, too: `matrixai-key-1 ITERATIONS SALT NONCE CIPHERTEXT`.
+//! The password-encrypted key format, shared with the web pages: one line, `matrixai-key-1 ITERATIONS SALT NONCE CIPHERTEXT`.
 //!
-//! The password, as UTF-8 in NFC, becomes a key by PBKDF2-HMAC-SHA256 (RFC 8018); that encrypts the seed by AES-256-GCM without
-//! additional data. The last three are in hex, and the tag follows the encrypted seed.
+//! The encryption key is derived from the password (UTF-8, NFC) with PBKDF2-HMAC-SHA256 (RFC 8018), and encrypts the seed with AES-256-GCM without additional data. The last three fields are hex, and the authentication tag follows the encrypted seed.
 
 use crate::error::{CliError, Result};
 use matrixai_proto::envelope::{Signer, random};
@@ -12,48 +11,48 @@ use ring::{
 use std::num::NonZeroU32;
 use unicode_normalization::UnicodeNormalization as _;
 
-/// What such lines of any version begin with.
-pub(super) const FAMILY: &str = "matrixai-key-";
-const FORM: &str = "matrixai-key-1";
+/// The prefix shared by all versions of the format.
+pub(super) const FORMAT_PREFIX: &str = "matrixai-key-";
+const FORMAT_V1: &str = "matrixai-key-1";
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();
-/// More would let a file keep its reader busy for minutes.
+/// The maximum iteration count. A higher one would let a crafted file occupy its reader for minutes.
 const ITERATIONS_MAX: u32 = 10_000_000;
 
 #[derive(Debug)]
-pub(super) struct Locked {
+pub(super) struct EncryptedKey {
     iterations: NonZeroU32,
     salt: [u8; 16],
     nonce: [u8; 12],
     sealed: [u8; 48],
 }
 
-/// The line of a key under a password, without a line end.
+/// Encrypts a key with a password and returns the line, without a line terminator.
 ///
 /// # Errors
-/// When the password is empty, or the system has no random bytes.
+/// Fails if the password is empty or the system cannot supply random bytes.
 pub(crate) fn locked(signer: &Signer, password: &str) -> Result<String> {
     if password.is_empty() {
-        return Err(CliError::usage("an empty password protects nothing"));
+        return Err(CliError::usage("the password must not be empty"));
     }
-    let failed = |error| CliError::local("lock the key", error);
+    let failed = |error| CliError::local("encrypt the key", error);
     let (salt, nonce) = (random().map_err(failed)?, random().map_err(failed)?);
     let mut sealed = signer.seed().to_vec();
     key(password, ITERATIONS, &salt)
         .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut sealed)
         .expect("a seed is not too long for AES-GCM");
-    Ok(format!("{FORM} {ITERATIONS} {} {} {}", hex::encode(salt), hex::encode(nonce), hex::encode(sealed)))
+    Ok(format!("{FORMAT_V1} {ITERATIONS} {} {} {}", hex::encode(salt), hex::encode(nonce), hex::encode(sealed)))
 }
 
-impl Locked {
+impl EncryptedKey {
     /// # Errors
-    /// What is wrong with it, to follow the file's name.
+    /// Returns a description of the problem, worded to follow the file's name.
     pub(super) fn parse(line: &str) -> std::result::Result<Self, String> {
         let words: Vec<&str> = line.split_ascii_whitespace().collect();
-        if words.first() != Some(&FORM) {
-            return Err(format!("is of a form that this version does not know: it reads {FORM}"));
+        if words.first() != Some(&FORMAT_V1) {
+            return Err(format!("has a format that this version does not support: only {FORMAT_V1} can be read"));
         }
         let [_, iterations, salt, nonce, sealed] = words[..] else {
-            return Err(format!("is damaged: it must be one line, {FORM} ITERATIONS SALT NONCE CIPHERTEXT"));
+            return Err(format!("is damaged: it must be one line, {FORMAT_V1} ITERATIONS SALT NONCE CIPHERTEXT"));
         };
         let iterations = iterations.parse().ok().filter(|count: &NonZeroU32| count.get() <= ITERATIONS_MAX);
         Ok(Self {
@@ -65,8 +64,8 @@ impl Locked {
         })
     }
 
-    /// The seed; none if the password is another, or the line was changed.
-    pub(super) fn open(&self, password: &str) -> Option<[u8; 32]> {
+    /// Decrypts the seed; `None` if the password is wrong or the line was modified.
+    pub(super) fn decrypt(&self, password: &str) -> Option<[u8; 32]> {
         let (mut sealed, nonce) = (self.sealed, Nonce::assume_unique_for_key(self.nonce));
         let seed = key(password, self.iterations, &self.salt).open_in_place(nonce, Aad::empty(), &mut sealed).ok()?;
         seed.try_into().ok()
@@ -97,36 +96,36 @@ fn bytes<const BYTES: usize>(what: &str, text: &str) -> std::result::Result<[u8;
 mod tests {
     use super::*;
 
-    /// Made by the WebCrypto of Node.js, of the seed 0, 1, … 31 and the password "grün 🔑" with one code point for the ü.
+    /// A test vector made with Node.js WebCrypto from the seed 0, 1, … 31 and the password "grün 🔑" (with a precomposed ü).
     const KNOWN: &str = "matrixai-key-1 600000 7ebfdc2f67c591d51fae6f215016b5ce 40ade5fc098271ba5d7e7370 \
         9c2b367f0b7ba506c22fd890205dd1aabdb729da53870b9c0daa2ab033932514bd04faefbb6f0e6ef9f9d87f706eab47";
 
     #[test]
-    fn what_a_browser_has_locked_opens_however_its_letters_are_composed() {
-        let known = Locked::parse(KNOWN).unwrap();
-        assert_eq!(known.open("gru\u{308}n \u{1f511}"), Some(std::array::from_fn(|at| at as u8)));
-        assert_eq!(known.open("grun \u{1f511}"), None);
+    fn a_key_encrypted_by_a_browser_decrypts_under_any_unicode_normalisation() {
+        let known = EncryptedKey::parse(KNOWN).unwrap();
+        assert_eq!(known.decrypt("gru\u{308}n \u{1f511}"), Some(std::array::from_fn(|at| at as u8)));
+        assert_eq!(known.decrypt("grun \u{1f511}"), None);
     }
 
     #[test]
-    fn no_two_lines_of_a_key_are_alike() {
+    fn each_encryption_uses_a_fresh_salt_and_nonce() {
         let signer = Signer::from_seed([7; 32]).unwrap();
-        let [one, other] = [(); 2].map(|()| Locked::parse(&locked(&signer, "word").unwrap()).unwrap());
+        let [one, other] = [(); 2].map(|()| EncryptedKey::parse(&locked(&signer, "word").unwrap()).unwrap());
         assert!(one.salt != other.salt && one.nonce != other.nonce);
-        assert_eq!(one.open("word"), Some([7; 32]));
+        assert_eq!(one.decrypt("word"), Some([7; 32]));
         assert!(locked(&signer, "").is_err());
     }
 
     #[test]
-    fn damage_is_named_before_anything_is_computed() {
-        for (line, why) in [
+    fn malformed_lines_are_rejected_before_key_derivation() {
+        for (line, reason) in [
             (KNOWN.replace(" 600000 ", " 10000001 "), "iterations"),
             (KNOWN.replace(" 600000 ", " 0 "), "iterations"),
             (KNOWN.replace("key-1", "key-2"), "this version"),
             (KNOWN[..KNOWN.len() - 2].to_owned(), "ciphertext"),
             (format!("{KNOWN} 00"), "one line"),
         ] {
-            assert!(Locked::parse(&line).unwrap_err().contains(why), "{line}");
+            assert!(EncryptedKey::parse(&line).unwrap_err().contains(reason), "{line}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Passwords: from the environment for scripts, from the terminal for people, never from a command line, which others can see.
+//! Reads passwords from the environment or the terminal, never from the command line, which other users can see.
 
 use crate::{
     error::{CliError, Result},
@@ -13,27 +13,27 @@ use std::{
 };
 
 const VARIABLE: &str = "MATRIXAI_PASSWORD";
-/// The longest line that a terminal takes.
+/// The maximum length of a line that a terminal accepts.
 const TYPED_BYTES_MAX: u64 = 4_096;
 
-/// The password that a file has.
+/// Gets the password of an existing key file.
 pub(super) fn of(file: &Path) -> Result<String> {
-    given()?.map_or_else(|| typed(file, &format!("Password of {}: ", file.display())), Ok)
+    from_env()?.map_or_else(|| prompt_password(file, &format!("Password of {}: ", file.display())), Ok)
 }
 
-/// The password that a file is to have. A slip of the hand would lock the key for good, so it is typed twice.
+/// Gets the password for a new key file. It must be typed twice, because a typo would make the key unrecoverable.
 pub(super) fn for_new(file: &Path) -> Result<String> {
-    if let Some(password) = given()? {
+    if let Some(password) = from_env()? {
         return Ok(password);
     }
-    let password = typed(file, &format!("New password for {}: ", file.display()))?;
-    if typed(file, "The same again: ")? != password {
+    let password = prompt_password(file, &format!("New password for {}: ", file.display()))?;
+    if prompt_password(file, "Repeat the password: ")? != password {
         return Err(CliError::usage("the two passwords differ: nothing was written"));
     }
     Ok(password)
 }
 
-fn given() -> Result<Option<String>> {
+fn from_env() -> Result<Option<String>> {
     match env::var(VARIABLE) {
         Ok(password) => Ok(Some(password).filter(|password| !password.is_empty())),
         Err(VarError::NotPresent) => Ok(None),
@@ -41,16 +41,16 @@ fn given() -> Result<Option<String>> {
     }
 }
 
-/// Asks the terminal itself: the standard input may be a verb's data.
-fn typed(file: &Path, question: &str) -> Result<String> {
+/// Prompts on `/dev/tty`, because standard input may carry a subcommand's data.
+fn prompt_password(file: &Path, question: &str) -> Result<String> {
     let Some(terminal) = File::open("/dev/tty").ok().filter(|_| io::stderr().is_terminal()) else {
-        let why = format!("{} needs a password, and there is no terminal to ask: set {VARIABLE}", file.display());
-        return Err(CliError::usage(why).named("no_password"));
+        let reason = format!("{} needs a password, and there is no terminal to ask: set {VARIABLE}", file.display());
+        return Err(CliError::usage(reason).named("no_password"));
     };
-    unseen(&terminal, question).map_err(|error| CliError::local("read the password", error))
+    read_without_echo(&terminal, question).map_err(|error| CliError::local("read the password", error))
 }
 
-fn unseen(terminal: &File, question: &str) -> io::Result<String> {
+fn read_without_echo(terminal: &File, question: &str) -> io::Result<String> {
     let before = tcgetattr(terminal)?;
     let mut quiet = before.clone();
     quiet.local_modes.remove(LocalModes::ECHO);

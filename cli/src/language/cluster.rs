@@ -8,11 +8,11 @@ use super::{
     work::{self, TrainingCost},
 };
 use crate::{
-    args::{MarketWishes, TrainArgs},
+    args::{MarketOptions, TrainArgs},
     client::{Client, ask},
     error::{CliError, Result},
-    money, output, proof, question, result, transfer,
-    verbs::{Desk, market::shown::split_speed, own_account, progress},
+    money, output, proof, confirm, result, transfer,
+    commands::{CliContext, market::display::split_speed, own_account, progress},
 };
 use matrixai_coordinator::views;
 use matrixai_language::rounds::delta;
@@ -35,7 +35,7 @@ const NEARBY_ROUND_TRIP_US: u64 = 2_000;
 static LOCAL_GAIN: LazyLock<Option<f64>> = LazyLock::new(work::measure_gain);
 
 /// Runs `matrixai train` without `--here`.
-pub(crate) async fn train(context: &Desk, args: TrainArgs) -> Result<()> {
+pub(crate) async fn train(context: &CliContext, args: TrainArgs) -> Result<()> {
     // Connect first, so that a connection error appears before a download that may take minutes.
     let (client, signer) = (context.client().await?, context.signer()?);
     let mut prepared = tokio::task::block_in_place(|| prepare(&args.wishes))?;
@@ -45,10 +45,10 @@ pub(crate) async fn train(context: &Desk, args: TrainArgs) -> Result<()> {
 
 /// Prints the plan and its cost, asks for confirmation, runs the training job and writes the output directory.
 pub(crate) async fn run(
-    context: &Desk,
+    context: &CliContext,
     (client, signer): (&Client, &Signer),
     prepared: &PreparedTraining,
-    options: &MarketWishes,
+    options: &MarketOptions,
     out: Option<&Path>,
 ) -> Result<()> {
     let rental = plan(client, signer, prepared, options).await?;
@@ -64,13 +64,13 @@ pub(crate) async fn run(
     }
     let directory = (!options.detach).then(|| output_directory(out, &prepared.name)).transpose()?;
     directory.iter().try_for_each(|directory| prepared.metadata.check(directory))?;
-    question::announce(&summary, options.yes)?;
+    confirm::announce(&summary, options.yes)?;
     follow_job(context, client, &submit(client, signer, prepared, &rental, options.public).await?, directory.as_deref()).await
 }
 
 /// Follows a submitted training job and writes its output directory. Without a directory, it only prints the job id.
-pub(crate) async fn follow_job(context: &Desk, client: &Client, id: &[u8], directory: Option<&Path>) -> Result<()> {
-    let (full_id, short) = (hex::encode(id), output::short(id));
+pub(crate) async fn follow_job(context: &CliContext, client: &Client, id: &[u8], directory: Option<&Path>) -> Result<()> {
+    let (full_id, short) = (hex::encode(id), output::short_id(id));
     let Some(directory) = directory else {
         output::show(context.format, &json!({ "job": full_id }), || format!("submitted job {full_id}"));
         return Ok(());
@@ -79,14 +79,14 @@ pub(crate) async fn follow_job(context: &Desk, client: &Client, id: &[u8], direc
         "Job {short} keeps running if you close this terminal.\n  matrixai stop {short}\n  matrixai proof make {} --job {short}   # once it is done",
         directory.display()
     ));
-    save_results(context, client, &progress::watched(client, id).await?, directory).await
+    save_results(context, client, &progress::watch_progress(client, id).await?, directory).await
 }
 
 /// Writes the model and proof of a finished training job, and prints the receipt.
-pub(crate) async fn save_results(context: &Desk, client: &Client, job: &v1::Job, directory: &Path) -> Result<()> {
+pub(crate) async fn save_results(context: &CliContext, client: &Client, job: &v1::Job, directory: &Path) -> Result<()> {
     if job.state != "settled" {
-        let refusal = CliError::refused(format!("there is no model, since {}", progress::closed(job)));
-        return context.conclude(result::receipt(job), Err(refusal.named(job.state.clone())), || result::page(job));
+        let refusal = CliError::refused(format!("there is no model, since {}", progress::describe_end(job)));
+        return context.print_result(result::receipt(job), Err(refusal.named(job.state.clone())), || result::receipt_text(job));
     }
     let mut proven = proof::make(client, job, directory).await?;
     proven.value["model_path"] = json!(directory);
@@ -98,8 +98,8 @@ pub(crate) async fn save_results(context: &Desk, client: &Client, job: &v1::Job,
         true => format!("generate {directory:?} \"PROMPT\""),
         false => format!("predict {:?} FILE.csv", directory.join("model.safetensors")),
     };
-    context.conclude(proven.value, diverged.map_or(Ok(()), Err), || {
-        let (page, conditions) = (result::page(job), proven.conditions.trim_end());
+    context.print_result(proven.value, diverged.map_or(Ok(()), Err), || {
+        let (page, conditions) = (result::receipt_text(job), proven.conditions.trim_end());
         format!("{page}{conditions}\nModel     {}\nNext      matrixai {next}", directory.display())
     })
 }
@@ -109,7 +109,7 @@ pub(crate) async fn plan(
     client: &Client,
     buyer: &Signer,
     prepared: &PreparedTraining,
-    options: &MarketWishes,
+    options: &MarketOptions,
 ) -> Result<RentalPlan> {
     let language = prepared.spec.language().expect("a language model is prepared");
     let account = own_account(client, buyer).await?;
@@ -132,7 +132,7 @@ pub(crate) async fn plan(
         ))
         .named("no_machines")
     })?;
-    let options = MarketWishes { query: Some(requirements), ..options.clone() };
+    let options = MarketOptions { query: Some(requirements), ..options.clone() };
     let policy = ask!(client, cluster_client::ClusterClient.get_policy, v1::GetPolicyRequest {})?;
     let single_machine = match prepared.uses_default_steps {
         true => with_shared_batch(&prepared.spec, selection.machines),
@@ -151,7 +151,7 @@ pub(crate) async fn submit(
     public: bool,
 ) -> Result<Vec<u8>> {
     let readers = transfer::Readers::of_training(client, public).await?;
-    let store = transfer::Store { client, signer: buyer, readers };
+    let store = transfer::Uploader { client, signer: buyer, readers };
     store.put(&prepared.tokens.to_bytes()).await?;
     for path in &prepared.files {
         let bytes = std::fs::read(path).map_err(|error| CliError::local(&format!("read {}", path.display()), error))?;

@@ -1,7 +1,7 @@
 //! Reads the training data, choosing the format from the file's extension.
 
 use crate::{
-    args::{EXAMPLE_DATA, TrainWishes},
+    args::{EXAMPLE_DATA, TrainOptions},
     error::{CliError, Result},
     tablefile, text,
 };
@@ -40,7 +40,7 @@ pub(super) struct Corpus {
 }
 
 impl Corpus {
-    pub(super) fn read(options: &TrainWishes) -> Result<Self> {
+    pub(super) fn read(options: &TrainOptions) -> Result<Self> {
         let path = path(options)?;
         let title = path.display().to_string();
         match title.strip_prefix(EXAMPLE_DATA).filter(|_| options.tokens.is_none()) {
@@ -87,12 +87,12 @@ impl Corpus {
 }
 
 /// Returns the job's default name, which is the data file's name without extensions.
-pub(super) fn name(options: &TrainWishes) -> Result<String> {
+pub(super) fn name(options: &TrainOptions) -> Result<String> {
     let stem = without_gz_extension(path(options)?).file_stem().unwrap_or_default().to_string_lossy();
     Ok(text::job_name(stem.trim_start_matches(EXAMPLE_DATA).trim_start_matches(STANDARD_INPUT), "text"))
 }
 
-fn path(options: &TrainWishes) -> Result<&Path> {
+fn path(options: &TrainOptions) -> Result<&Path> {
     let missing =
         || CliError::usage(format!("no training data was given: pass --data FILE, or try --data {EXAMPLE_DATA}{STORIES}"));
     options.tokens.as_deref().or(options.data.as_deref()).ok_or_else(missing)

@@ -1,7 +1,7 @@
 //! Validates the hyperparameters that the user specified, reporting errors under their option names, and supplies defaults for the rest.
 
 use crate::{
-    args::{Method, Schedule, TrainWishes},
+    args::{Method, Schedule, TrainOptions},
     error::{CliError, Result},
 };
 use matrixai_protocol::{
@@ -22,7 +22,7 @@ const VALIDATION_EXAMPLES_MAX: usize = 256;
 const RATE_BY_WIDTH: f64 = 0.384;
 
 /// Rejects options that are invalid regardless of the model and data files.
-pub(super) fn check(options: &TrainWishes) -> Result<()> {
+pub(super) fn check(options: &TrainOptions) -> Result<()> {
     if options.steps == Some(0) {
         return Err(CliError::usage("--steps must be 1 or more; 0 is allowed only with `train --adapter FOLDER --merge`"));
     }
@@ -84,17 +84,17 @@ pub(super) fn check_range(option: &str, value: f64, min: f64, max: f64) -> Resul
     }
 }
 
-pub(super) fn has_base(options: &TrainWishes) -> bool {
+pub(super) fn has_base(options: &TrainOptions) -> bool {
     options.model.is_some() || options.adapter.is_some()
 }
 
 /// Returns the number of examples per optimiser step, including gradient accumulation.
-pub(super) fn batch(options: &TrainWishes) -> u32 {
+pub(super) fn batch(options: &TrainOptions) -> u32 {
     options.batch.unwrap_or(DEFAULT_BATCH) * options.accumulate.unwrap_or(1)
 }
 
 /// Returns the maximum sequence length in tokens, for a base model or for training from scratch.
-pub(super) fn sequence(options: &TrainWishes, base: Option<&Decoder>) -> Result<u32> {
+pub(super) fn sequence(options: &TrainOptions, base: Option<&Decoder>) -> Result<u32> {
     match (options.sequence, base.map(|decoder| decoder.positions)) {
         (Some(sequence), Some(max)) if sequence > max => {
             Err(CliError::usage(format!("--sequence is {sequence}, but the model's context length is {max} tokens")))
@@ -104,7 +104,7 @@ pub(super) fn sequence(options: &TrainWishes, base: Option<&Decoder>) -> Result<
 }
 
 /// Returns the size of the validation set for a dataset of `examples` examples (at least 1).
-pub(super) fn validation_size(options: &TrainWishes, examples: usize) -> Result<usize> {
+pub(super) fn validation_size(options: &TrainOptions, examples: usize) -> Result<usize> {
     let validation_size = match options.held_back {
         _ if options.tokens.is_some() => 0,
         Some(fraction) => ((examples as f64 * fraction).round() as usize).max(usize::from(fraction > 0.0)).min(examples - 1),
@@ -117,7 +117,7 @@ pub(super) fn validation_size(options: &TrainWishes, examples: usize) -> Result<
 }
 
 /// Returns the LoRA configuration for a base model of this family, or `None` for full fine-tuning. `saved` is the configuration of an existing adapter.
-pub(super) fn lora(options: &TrainWishes, family: Family, saved: Option<&Lora>) -> Result<Option<Lora>> {
+pub(super) fn lora(options: &TrainOptions, family: Family, saved: Option<&Lora>) -> Result<Option<Lora>> {
     match (options.method, saved) {
         (Some(Method::Full), None) => return Ok(None),
         (Some(Method::Full), Some(_)) => {
@@ -139,7 +139,7 @@ pub(super) fn lora(options: &TrainWishes, family: Family, saved: Option<&Lora>) 
     Ok(Some(lora))
 }
 
-pub(super) fn optimiser(options: &TrainWishes) -> AdamW {
+pub(super) fn optimiser(options: &TrainOptions) -> AdamW {
     let mut adam = AdamW::default();
     if let Some(&[first, second]) = options.betas.as_deref() {
         (adam.beta1_e12, adam.beta2_e12) = (e12(first), e12(second));
@@ -150,7 +150,7 @@ pub(super) fn optimiser(options: &TrainWishes) -> AdamW {
 }
 
 /// Returns the number of steps and the learning rate schedule for `examples` training examples.
-pub(super) fn schedule(options: &TrainWishes, decoder: &Decoder, examples: usize) -> Result<RateSchedule> {
+pub(super) fn schedule(options: &TrainOptions, decoder: &Decoder, examples: usize) -> Result<RateSchedule> {
     // A small dataset is repeated until there are enough steps, but the number of epochs is limited to avoid overfitting.
     let (rate, steps_enough, epochs_max) = match options.method {
         _ if !has_base(options) => (RATE_BY_WIDTH / f64::from(decoder.width.max(64)), 2000.0, 10.0),

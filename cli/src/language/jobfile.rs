@@ -1,10 +1,10 @@
 //! The job file for training a language model, which holds the options of `train` under `[language]` and `[order]`.
 
-use super::{PreparedTraining, TrainWishes, cluster, prepare};
+use super::{PreparedTraining, TrainOptions, cluster, prepare};
 use crate::{
-    args::MarketWishes,
+    args::MarketOptions,
     error::{CliError, Result},
-    verbs::Desk,
+    commands::CliContext,
 };
 use serde::Deserialize;
 use std::path::Path;
@@ -19,9 +19,9 @@ pub(crate) struct LanguageFile {
     /// The prompt that `matrixai up` passes to the trained model.
     #[serde(default)]
     pub(crate) prompt: String,
-    pub(crate) language: TrainWishes,
+    pub(crate) language: TrainOptions,
     #[serde(default)]
-    pub(crate) order: MarketWishes,
+    pub(crate) order: MarketOptions,
 }
 
 impl LanguageFile {
@@ -43,7 +43,7 @@ impl LanguageFile {
     }
 
     /// Runs `job submit` or `job plan` for this file.
-    pub(crate) async fn run(&self, context: &Desk) -> Result<()> {
+    pub(crate) async fn run(&self, context: &CliContext) -> Result<()> {
         let (client, signer) = (context.client().await?, context.signer()?);
         cluster::run(context, (&client, &signer), &self.prepare()?, &self.order, None).await
     }

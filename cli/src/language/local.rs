@@ -171,14 +171,14 @@ impl TrainingProgress {
     fn progress(&self, total_steps: u32) -> String {
         let left = match (self.time / self.weights_step * (total_steps - self.weights_step)).as_secs() {
             0 => String::new(),
-            seconds => format!(", {} left", duration::about(seconds)),
+            seconds => format!(", {} left", duration::format_approx(seconds)),
         };
         format!("step {}/{total_steps}: loss {}, {:.0} tokens/s{left}", self.weights_step, self.loss(total_steps), self.tokens_per_s())
     }
 
     fn lines(&self, total_steps: u32) -> Vec<String> {
         let (taken, time) =
-            (output::count(self.losses.len() as u64, "step"), duration::about(self.time.as_secs().max(1)));
+            (output::count(self.losses.len() as u64, "step"), duration::format_approx(self.time.as_secs().max(1)));
         let mut lines = vec![line("Trained", &format!("{taken} in {time}, {:.0} tokens/s", self.tokens_per_s()))];
         if self.weights_step < total_steps && !self.interrupted {
             lines.push(line(

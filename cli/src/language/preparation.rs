@@ -8,7 +8,7 @@ use super::{
     summary,
 };
 use crate::{
-    args::TrainWishes,
+    args::TrainOptions,
     error::{CliError, Result},
 };
 use matrixai_language::tokens::TokenDataset;
@@ -52,12 +52,12 @@ struct TokenizedCorpus {
 }
 
 /// Reads the data, downloads the model and tokenizes the examples. This call blocks until all of that is done.
-pub(crate) fn prepare(options: &TrainWishes) -> Result<PreparedTraining> {
+pub(crate) fn prepare(options: &TrainOptions) -> Result<PreparedTraining> {
     prepare_if(options, &|_| Ok(()))
 }
 
 /// Works like [`prepare`], but first lets `admit` reject the spec before any weights are downloaded.
-pub(super) fn prepare_if(options: &TrainWishes, admit: &dyn Fn(&LanguageSpec) -> Result<()>) -> Result<PreparedTraining> {
+pub(super) fn prepare_if(options: &TrainOptions, admit: &dyn Fn(&LanguageSpec) -> Result<()>) -> Result<PreparedTraining> {
     hyperparameters::check(options)?;
     let corpus = Corpus::read(options)?;
     let open = || Pretrained::open(options.model.as_deref(), options.revision.as_deref(), options.adapter.as_deref());
@@ -121,7 +121,7 @@ pub(super) fn prepare_if(options: &TrainWishes, admit: &dyn Fn(&LanguageSpec) ->
 
 impl TokenizedCorpus {
     /// Tokenizes a corpus. The result has at least one example and no token id outside the vocabulary.
-    fn of(corpus: &Corpus, model: Option<&Pretrained>, options: &TrainWishes, sequence: u32) -> Result<Self> {
+    fn of(corpus: &Corpus, model: Option<&Pretrained>, options: &TrainOptions, sequence: u32) -> Result<Self> {
         let usage_error = |error| corpus.usage_error(error);
         let mut texts = model.map(|model| model.texts.clone()).unwrap_or_default();
         let mut vocabulary = model.map(|model| model.decoder.vocabulary).or(options.vocabulary);

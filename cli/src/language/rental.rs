@@ -6,7 +6,7 @@ use super::{
     work::TrainingCost,
 };
 use crate::{
-    args::MarketWishes,
+    args::MarketOptions,
     duration,
     error::{CliError, Result},
     jobfile::millionths,
@@ -61,7 +61,7 @@ impl RentalPlan {
         single_machine: &TrainingSpec,
         work: &TrainingCost,
         selection: MachineSelection,
-        options: &MarketWishes,
+        options: &MarketOptions,
         fee_bp: u32,
     ) -> Result<Self> {
         let language = single_machine.language().expect("a language model's training");
@@ -88,7 +88,7 @@ impl RentalPlan {
         if let Some(total) = options.total_limit.as_deref().map(parse_mai).transpose()? {
             let needed = hold(duration_s.min(expected_s));
             if total < needed {
-                let (total, needed, time) = (mai(total), rounded_up(needed), duration::about(expected_s));
+                let (total, needed, time) = (mai(total), rounded_up(needed), duration::format_approx(expected_s));
                 let text = format!("{total} MAI is not enough to rent the machines for {time}: allow {needed}, or use fewer steps");
                 return Err(CliError::refused(text).named("total_too_low"));
             }
@@ -111,7 +111,7 @@ impl RentalPlan {
     /// Returns the summary that the user sees before funds are reserved.
     pub(crate) fn summary_lines(&self, public: bool) -> Vec<String> {
         let Self { spec, selection, .. } = self;
-        let (time, rent) = (duration::about(self.expected_s), duration::about(self.order.duration_s));
+        let (time, rent) = (duration::format_approx(self.expected_s), duration::format_approx(self.order.duration_s));
         let (cost, reserved) = (roughly(self.expected_cost), rounded_up(self.reserved));
         let (rounds, steps) = (count(spec.rounds.into(), "round"), count(spec.steps_per_round.into(), "step"));
         vec![
@@ -196,7 +196,7 @@ fn split_into_rounds(
     language: &LanguageSpec,
     machines: u32,
     shortest: u32,
-    options: &MarketWishes,
+    options: &MarketOptions,
 ) -> Result<TrainingSpec> {
     let steps = language.schedule.steps.div_ceil(machines);
     let rounds = options.rounds.unwrap_or_else(|| {

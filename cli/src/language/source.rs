@@ -79,7 +79,7 @@ impl ModelSource {
     }
 
     pub(super) fn text(&self, name: &str) -> Result<Option<String>> {
-        self.path(name, text::WRITTEN_BYTES_MAX)?.map(|path| text::read(&path, text::WRITTEN_BYTES_MAX)).transpose()
+        self.path(name, text::TEXT_FILE_BYTES_MAX)?.map(|path| text::read(&path, text::TEXT_FILE_BYTES_MAX)).transpose()
     }
 
     /// Returns the model's weight files: a single file, or the shards listed in the index, sorted by name.

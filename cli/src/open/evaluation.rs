@@ -11,7 +11,7 @@ use matrixai_training::{
     weights::Weights,
 };
 
-/// None where the data set or a checkpoint does not fit the specification.
+/// Evaluates each checkpoint; `None` if the dataset or a checkpoint does not match the specification.
 pub(super) fn of(
     spec: &v1::TrainingSpec,
     dataset: &[u8],
@@ -29,7 +29,7 @@ pub(super) fn of(
     checkpoints.iter().map(evaluate).collect()
 }
 
-/// Training rows up to which all of them are evaluated.
+/// The size of the largest training set that is evaluated in full, in rows.
 const TRAINING_ROWS_MAX: usize = 10_000;
 
 fn fit(spec: &TrainingSpec, weights: &Weights, rows: &Rows) -> Option<FitMetrics> {

@@ -1,4 +1,4 @@
-//! How the pages of `open` reach the cluster: as every verb does.
+//! Connects the pages of `open` to the cluster through the same client that subcommands use.
 
 use crate::{client::Client, error::Code};
 use matrixai_pages::{Gateway, ServiceChannel};
@@ -6,21 +6,21 @@ use matrixai_proto::v1;
 use tokio::runtime::Handle;
 use tonic::Status;
 
-/// A client, and the runtime that carries its connections.
+/// A cluster client and the runtime that drives its connections.
 #[derive(Debug)]
-pub(super) struct Remote {
+pub(super) struct ClientGateway {
     client: Client,
     runtime: Handle,
 }
 
-impl Remote {
+impl ClientGateway {
     pub(super) const fn new(client: Client, runtime: Handle) -> Self {
         Self { client, runtime }
     }
 }
 
 #[tonic::async_trait]
-impl Gateway for Remote {
+impl Gateway for ClientGateway {
     fn channels(&self) -> Vec<ServiceChannel> {
         self.client.coordinators().map(|(_, channel)| ServiceChannel::new(channel.clone())).collect()
     }
@@ -28,7 +28,7 @@ impl Gateway for Remote {
     async fn submit(&self, envelope: v1::Envelope) -> Result<v1::SubmitReply, Status> {
         let client = self.client.clone();
         let submitted = self.runtime.spawn(async move { client.submit_envelope(envelope).await });
-        submitted.await.map_err(|_| Status::unavailable("the program is ending"))?.map_err(|error| match error.code {
+        submitted.await.map_err(|_| Status::unavailable("`matrixai open` is shutting down"))?.map_err(|error| match error.code {
             Code::Unknown | Code::Unreachable => Status::unavailable("no majority of the coordinators has answered"),
             Code::Refused | Code::Usage | Code::Local => Status::invalid_argument(error.message),
         })

@@ -40,7 +40,7 @@ pub(crate) fn job_of(directory: &Path) -> Option<Vec<u8>> {
 pub(crate) async fn make(client: &Client, job: &v1::Job, directory: &Path) -> Result<ProvenReceipt> {
     if !settlement::is_accepted(job) {
         let state = if job.array.is_some() { "not a training job" } else { &job.state };
-        let reason = format!("only a settled training job has a proof, and job {} is {state}", output::short(&job.id));
+        let reason = format!("only a settled training job has a proof, and job {} is {state}", output::short_id(&job.id));
         return Err(CliError::refused(reason).named("no_proof"));
     }
     let (directory, signed) = (ModelDirectory(directory.to_owned()), SignedRecord::collect(client, &job.id).await?);

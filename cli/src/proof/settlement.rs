@@ -1,7 +1,7 @@
 //! Checks that the ledger's record is consistent with itself and with the checkpoint chain: the payments, the machines' shares and the verifier assignments.
 
 use super::directory::unproven;
-use crate::{error::Result, money::wire_mai, output::short};
+use crate::{error::Result, money::wire_mai, output::short_id};
 use matrixai_proof::audit::Transcript;
 use matrixai_proto::v1;
 use matrixai_protocol::spec::E6;
@@ -30,7 +30,7 @@ pub(super) fn check_shares(job: &v1::Job, transcript: &Transcript) -> Result<()>
         let keys = transcript.checkpoints.iter().flat_map(|checkpoint| &checkpoint.machine_keys);
         let tasks = keys.filter(|key| key[..] == share.machine_key).count() as u64;
         if share.tasks != tasks || u64::from(share.share_e6) != tasks * u64::from(E6) / segments {
-            let machine = short(&share.machine);
+            let machine = short_id(&share.machine);
             return Err(unproven(format!("the share of machine {machine} does not match its {tasks} segments in the checkpoint chain")));
         }
     }

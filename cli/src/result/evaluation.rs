@@ -1,6 +1,6 @@
-//! Context for a perceptron's accuracy: the accuracy of a trivial baseline, and the classes that the model never predicts.
+//! Context for an MLP's accuracy: the accuracy of a trivial baseline, and the classes that the model never predicts.
 //!
-//! The ledger records only the number of correct validation rows. These figures are computed from the data set and the model.
+//! The ledger records only the number of correct validation rows, so these statistics are computed from the dataset and the model.
 
 use crate::{client::Client, convert, transfer};
 use matrixai_coordinator::views::fraction;
@@ -18,7 +18,7 @@ use std::{cmp::Reverse, time::Duration};
 pub(crate) const FIELD: &str = "evaluation";
 /// A receipt is printed without an evaluation if the data set and the model take longer to download.
 const DOWNLOAD_WAIT: Duration = Duration::from_secs(10);
-/// Classes that a warning names.
+/// The maximum number of classes that a warning lists.
 const NAMED_MAX: usize = 8;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub(crate) enum Evaluation {
     },
 }
 
-/// Numbers of validation rows.
+/// The number of validation rows that belong to a class, are predicted as it, and are both.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClassCounts {
     name: String,
@@ -58,8 +58,7 @@ impl Evaluation {
         Some(Self::of_classes((0..spec.classes as usize).map(name).collect(), trained, truth, &predicted))
     }
 
-    /// Downloads what the evaluation of a settled perceptron needs. Returns `None` for other jobs, and for a reader who may
-    /// not see the data: the rest of the receipt is public.
+    /// Downloads the dataset and model of a settled MLP job and evaluates the model. Returns `None` for other jobs, and for a reader who may not see the data, since the rest of the receipt is public.
     pub(crate) async fn fetch(client: &Client, job: &v1::Job) -> Option<Self> {
         let spec = job.spec.as_ref().filter(|spec| spec.language.is_none() && job.state == "settled")?;
         let download =
@@ -97,7 +96,7 @@ impl Evaluation {
         })
     }
 
-    /// Lines for the receipt's page, each with its line feed.
+    /// Renders the evaluation as newline-terminated lines for the receipt.
     pub(crate) fn text(&self) -> String {
         let Self::Classification { classes, largest } = self else {
             return "Baseline  0.0 % by always predicting the mean (a regression's accuracy is R²)\n".to_owned();

@@ -1,4 +1,4 @@
-//! The summary that `share` prints of who may run programs on the computer. It follows the settings and what the worker has really advertised.
+//! The summary that `share` prints of who may run programs on the computer, based on the settings and on what the worker actually advertised.
 
 use crate::output;
 use matrixai_worker::{Config, config::Programs};
@@ -8,10 +8,10 @@ use serde_json::Value;
 pub(super) fn sentences(config: &Config, ready: &Value, as_root: bool) -> Vec<String> {
     let missing = ready["containers_missing"].as_str();
     let allowed = config.containers.whose.unwrap_or(config.programs) == Programs::Renters;
-    let containers = ready["containers"].as_str().map_or(allowed && missing.is_none(), |whose| whose == "renters");
+    let containers = ready["containers"].as_str().map_or(allowed && missing.is_none(), |policy| policy == "renters");
     let internet =
-        ready["internet"].as_str().map_or(config.containers.internet == Programs::Renters, |whose| whose == "renters");
-    let isolated = if containers { "trainings and containers" } else { "trainings but no containers" };
+        ready["internet"].as_str().map_or(config.containers.internet == Programs::Renters, |policy| policy == "renters");
+    let isolated = if containers { "training jobs and containers" } else { "training jobs but no containers" };
     let rights = if as_root {
         "as the user `nobody`, so they can read every file that all users can read"
     } else {
@@ -19,14 +19,12 @@ pub(super) fn sentences(config: &Config, ready: &Value, as_root: bool) -> Vec<St
     };
     let mut lines = vec![match config.programs {
         Programs::Renters => format!(
-            "Renters get {isolated}. Because the settings say `programs = \"renters\"`, their programs also run directly on this \
-             system {rights}. They also reach your local network."
+            "Renters can run {isolated}. Because the settings say `programs = \"renters\"`, their programs also run directly on this system {rights}. They can also reach your local network."
         ),
         Programs::Owner => format!(
-            "Renters get {isolated}, and nothing of your files. Because the settings say `programs = \"owner\"`, programs that your \
-             account submits run directly on this system {rights}."
+            "Renters can run {isolated}, and see nothing of your files. Because the settings say `programs = \"owner\"`, programs that your account submits run directly on this system {rights}."
         ),
-        Programs::None => format!("Renters get {isolated}, and nothing of your files."),
+        Programs::None => format!("Renters can run {isolated}, and see nothing of your files."),
     }];
     if containers && internet {
         let mut line = "Renters' containers can reach the internet from your address".to_owned();
@@ -38,8 +36,8 @@ pub(super) fn sentences(config: &Config, ready: &Value, as_root: bool) -> Vec<St
     if containers && !config.containers.env.is_empty() {
         lines.push("Every renter can read the variables in the setting `containers.env`.".to_owned());
     }
-    if let Some(why) = missing {
-        lines.push(output::one_line(why));
+    if let Some(reason) = missing {
+        lines.push(output::one_line(reason));
         lines.push("After you have fixed that, run `matrixai share` again.".to_owned());
     }
     lines
@@ -53,7 +51,7 @@ mod tests {
 
     const PRIVATE: &str = "nothing of your files";
 
-    fn said(settings: &[(&str, &str)], ready: &Value, as_root: bool) -> String {
+    fn summary(settings: &[(&str, &str)], ready: &Value, as_root: bool) -> String {
         let base = [("data", "data"), ("join", "127.0.0.1:1"), ("containers.whose", "renters")];
         let settings: Vec<_> = base.iter().chain(settings).map(|(key, value)| (*key, (*value).to_owned())).collect();
         sentences(&Config::load(None, &settings).unwrap(), ready, as_root).join("\n")
@@ -62,27 +60,27 @@ mod tests {
     #[test]
     fn privacy_is_promised_only_where_the_settings_give_it() {
         let ready = json!({ "containers": "renters", "internet": "owner" });
-        assert_eq!(said(&[], &ready, false), "Renters get trainings and containers, and nothing of your files.");
+        assert_eq!(summary(&[], &ready, false), "Renters can run training jobs and containers, and see nothing of your files.");
         for (as_root, rights) in [(false, "read and change your files"), (true, "`nobody`")] {
-            let open = said(&[("programs", "renters")], &ready, as_root);
+            let open = summary(&[("programs", "renters")], &ready, as_root);
             assert!(!open.contains(PRIVATE) && open.contains(rights), "{open}");
-            let own = said(&[("programs", "owner")], &ready, as_root);
+            let own = summary(&[("programs", "owner")], &ready, as_root);
             assert!(own.contains(PRIVATE) && own.contains(rights), "{own}");
         }
         let settings = [("containers.open_networks", "10.1.2.3/32"), ("containers.env", "A=b")];
-        let online = said(&settings, &json!({ "containers": "renters", "internet": "renters" }), false);
+        let online = summary(&settings, &json!({ "containers": "renters", "internet": "renters" }), false);
         assert!(["internet", "open_networks", "containers.env"].iter().all(|part| online.contains(part)), "{online}");
     }
 
     #[test]
     fn the_workers_own_reason_is_printed() {
-        for (whose, gets) in [("none", "but no containers"), ("renters", "and containers")] {
-            let text = said(&[], &json!({ "containers": whose, "containers_missing": "Something is absent." }), false);
+        for (policy, gets) in [("none", "but no containers"), ("renters", "and containers")] {
+            let text = summary(&[], &json!({ "containers": policy, "containers_missing": "Something is absent." }), false);
             assert!(
                 text.contains(gets) && text.contains("\nSomething is absent.\n") && !text.contains("crun"),
                 "{text}"
             );
         }
-        assert!(said(&[("containers.whose", "owner")], &json!({}), false).contains("but no containers"));
+        assert!(summary(&[("containers.whose", "owner")], &json!({}), false).contains("but no containers"));
     }
 }

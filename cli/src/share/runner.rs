@@ -1,6 +1,6 @@
-//! What keeps a shared computer's worker running: systemd for the system or for a user, or nothing.
+//! Supervision of a shared computer's worker: a systemd system service, a systemd user service, or a detached process.
 
-use super::places::{NAME, Places, has_systemd, put, remove};
+use super::paths::{NAME, InstallPaths, has_systemd, write_if_changed, remove};
 use crate::{
     error::{CliError, Code, Result},
     output,
@@ -15,25 +15,25 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The system's service is the package's with other paths, so that both are hardened alike.
+/// The package's unit file. The system service reuses it with different paths, so that both are hardened alike.
 const PACKAGED: &str = include_str!("../../../deploy/package/matrixai-worker.service");
-/// What a user's service takes of it. The rest needs root, or namespaces in which `newuidmap` does not work.
-const OF_USERS: [&str; 7] =
+/// The unit keys that a user service takes from the package's. The others need root, or namespaces in which `newuidmap` does not work.
+const USER_SERVICE_KEYS: [&str; 7] =
     ["Restart", "RestartSec", "KillMode", "TimeoutStopSec", "Delegate", "OOMPolicy", "TasksMax"];
-/// In the folder `state`: the log and the number of a detached worker, and the note that `share` has made the user linger.
+/// Files in the `state` directory: the log and PID of a detached worker, and a marker that `share` enabled lingering for the user.
 const LOG: &str = "worker.log";
 const PID: &str = "worker.pid";
 const LINGERS: &str = "lingers";
-/// As long as a service is given to end, and as long as a user's systemd may take to start.
+/// The stop timeout, equal to the service's, and, below, the time that a user's systemd instance may take to start.
 const STOP_WAIT: Duration = Duration::from_secs(360);
 const MANAGER_WAIT: Duration = Duration::from_secs(15);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
-const STOPPING: &str = "The worker is stopped; tasks that run get up to five minutes to end.";
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const STOPPING: &str = "Stopping the worker; running tasks get up to five minutes to end.";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Runner {
     System,
-    /// `lingers`: also while the user is not logged in.
+    /// A user service. With `lingers`, it also runs while the user is logged out.
     User {
         lingers: bool,
     },
@@ -41,29 +41,29 @@ pub(super) enum Runner {
 }
 
 impl Runner {
-    /// The best that can be had here. A user is made to linger if he may, which also starts his systemd.
-    pub(super) fn of(places: &Places, no_service: bool) -> Self {
-        if places.system {
+    /// Chooses the best available kind of supervision. Lingering is enabled for the user if permitted, which also starts the user's systemd instance.
+    pub(super) fn of(paths: &InstallPaths, no_service: bool) -> Self {
+        if paths.system {
             return Self::System;
         }
         if no_service || !has_systemd() {
             return Self::Detached;
         }
-        let lingered = loginctl(&["show-user", "--value", "--property=Linger"]).is_ok_and(|said| said.trim() == "yes");
+        let lingered = loginctl(&["show-user", "--value", "--property=Linger"]).is_ok_and(|linger| linger.trim() == "yes");
         let lingers = lingered || loginctl(&["enable-linger"]).is_ok();
         if lingers && !lingered {
-            // Without the note the user only goes on lingering.
-            fs::write(places.state.join(LINGERS), "").ok();
+            // If the marker cannot be written, lingering merely stays enabled after removal.
+            fs::write(paths.state.join(LINGERS), "").ok();
         }
-        let answers = || systemctl(places, &["show-environment"]).is_ok();
-        if within(if lingers { MANAGER_WAIT } else { Duration::ZERO }, answers) {
+        let answers = || systemctl(paths, &["show-environment"]).is_ok();
+        if wait_until(if lingers { MANAGER_WAIT } else { Duration::ZERO }, answers) {
             Self::User { lingers }
         } else {
             Self::Detached
         }
     }
 
-    /// For scripts.
+    /// Returns the name used in JSON output.
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::System => "system",
@@ -72,95 +72,95 @@ impl Runner {
         }
     }
 
-    /// A command or a file.
-    pub(super) fn log(self, places: &Places) -> String {
+    /// Returns the command or the file path that shows the worker's log.
+    pub(super) fn log(self, paths: &InstallPaths) -> String {
         match self {
             Self::System => format!("sudo journalctl -u {NAME}"),
             Self::User { .. } => format!("journalctl --user-unit {NAME}"),
-            Self::Detached => places.state.join(LOG).display().to_string(),
+            Self::Detached => paths.state.join(LOG).display().to_string(),
         }
     }
 
-    /// Has it start with the computer; answers whether that was otherwise.
-    pub(super) fn install(self, places: &Places) -> Result<bool> {
+    /// Enables the service at boot, and returns whether its unit file changed.
+    pub(super) fn install(self, paths: &InstallPaths) -> Result<bool> {
         if self == Self::Detached {
             return Ok(false);
         }
-        let changed = put(&places.unit, unit(places.system, &places.program, &places.settings)?.as_bytes(), 0o644)?;
-        // By its path: a user's systemd may look in other folders than his shell names. This also has it read the file again.
-        systemctl(places, &["enable", &places.unit.to_string_lossy()])?;
+        let changed = write_if_changed(&paths.unit, unit(paths.system, &paths.program, &paths.settings)?.as_bytes(), 0o644)?;
+        // Enable by path, because the user's systemd may search other directories than the shell's environment names. This also reloads the unit file.
+        systemctl(paths, &["enable", &paths.unit.to_string_lossy()])?;
         Ok(changed)
     }
 
-    pub(super) fn is_running(self, places: &Places) -> bool {
+    pub(super) fn is_running(self, paths: &InstallPaths) -> bool {
         match self {
-            Self::Detached => detached(places).is_some(),
-            Self::System | Self::User { .. } => systemctl(places, &["is-active", NAME]).is_ok(),
+            Self::Detached => detached_pid(paths).is_some(),
+            Self::System | Self::User { .. } => systemctl(paths, &["is-active", NAME]).is_ok(),
         }
     }
 
-    /// `ready`: a file that only the new worker is to have written.
-    pub(super) fn restart(self, places: &Places, ready: &Path) -> Result<()> {
-        stop(places)?;
+    /// Restarts the worker. The `ready` file is removed first, so that only the new worker can have written it.
+    pub(super) fn restart(self, paths: &InstallPaths, ready: &Path) -> Result<()> {
+        stop(paths)?;
         remove(ready)?;
-        if self == Self::Detached { detach(places) } else { systemctl(places, &["restart", NAME]).map(drop) }
+        if self == Self::Detached { detach(paths) } else { systemctl(paths, &["restart", NAME]).map(drop) }
     }
 }
 
-/// Stops the worker however it was started, and undoes what starts it.
-pub(super) fn uninstall(places: &Places) -> Result<()> {
-    stop(places)?;
-    if places.unit.exists() {
-        // Without a systemd that answers there is nothing to tell, and a link to a unit that is gone starts nothing.
-        systemctl(places, &["disable", NAME]).ok();
-        remove(&places.unit)?;
-        systemctl(places, &["daemon-reload"]).ok();
+/// Stops the worker however it was started, and removes its service.
+pub(super) fn uninstall(paths: &InstallPaths) -> Result<()> {
+    stop(paths)?;
+    if paths.unit.exists() {
+        // Failures are ignored: systemd may not be running, and a dangling link to a removed unit starts nothing.
+        systemctl(paths, &["disable", NAME]).ok();
+        remove(&paths.unit)?;
+        systemctl(paths, &["daemon-reload"]).ok();
     }
-    if places.state.join(LINGERS).exists() {
+    if paths.state.join(LINGERS).exists() {
         loginctl(&["disable-linger"]).ok();
     }
-    [LOG, PID, LINGERS].into_iter().try_for_each(|file| remove(&places.state.join(file)))
+    [LOG, PID, LINGERS].into_iter().try_for_each(|file| remove(&paths.state.join(file)))
 }
 
-fn stop(places: &Places) -> Result<()> {
-    if places.unit.exists() && has_systemd() {
-        if systemctl(places, &["is-active", NAME]).is_ok() {
+fn stop(paths: &InstallPaths) -> Result<()> {
+    if paths.unit.exists() && has_systemd() {
+        if systemctl(paths, &["is-active", NAME]).is_ok() {
             output::hint(STOPPING);
         }
-        // Also one that waits to be started again. Whether it has ended shows when its folder is locked next.
-        systemctl(places, &["stop", NAME]).ok();
+        // This also stops a service that is waiting to be restarted. Whether it exited shows when its data directory is next locked.
+        systemctl(paths, &["stop", NAME]).ok();
     }
-    let Some(worker) = detached(places) else { return Ok(()) };
+    let Some(worker) = detached_pid(paths) else { return Ok(()) };
     output::hint(STOPPING);
-    // It may have ended just now.
+    // The process may have just exited.
     kill_process(worker, Signal::TERM).ok();
-    let is_gone = || detached(places).is_none() && !matrixai_worker::is_running(&places.data).unwrap_or(false);
-    if within(STOP_WAIT, is_gone) {
+    let is_gone = || detached_pid(paths).is_none() && !matrixai_worker::is_running(&paths.data).unwrap_or(false);
+    if wait_until(STOP_WAIT, is_gone) {
         return Ok(());
     }
-    Err(CliError::new(Code::Local, format!("the worker, process {}, does not end", worker.as_raw_nonzero())))
+    Err(CliError::new(Code::Local, format!("the worker (process {}) did not exit in time", worker.as_raw_nonzero())))
 }
 
-/// The process of a worker that is no service. Numbers are used again, so it must be one that reads our settings.
-fn detached(places: &Places) -> Option<Pid> {
-    let number: u32 = fs::read_to_string(places.state.join(PID)).ok()?.trim().parse().ok()?;
+/// Returns the PID of a detached worker. PIDs are reused, so the process must also have our settings file on its command line.
+fn detached_pid(paths: &InstallPaths) -> Option<Pid> {
+    let number: u32 = fs::read_to_string(paths.state.join(PID)).ok()?.trim().parse().ok()?;
     let line = fs::read(format!("/proc/{number}/cmdline")).ok()?;
     let has = |wanted: &[u8]| line.split(|byte| *byte == 0).any(|word| word == wanted);
-    Pid::from_raw(number.try_into().ok()?).filter(|_| has(b"--detached") && has(places.settings.as_os_str().as_bytes()))
+    Pid::from_raw(number.try_into().ok()?).filter(|_| has(b"--detached") && has(paths.settings.as_os_str().as_bytes()))
 }
 
-fn detach(places: &Places) -> Result<()> {
+fn detach(paths: &InstallPaths) -> Result<()> {
     let failed = |error| CliError::local("start the worker", error);
-    let log = OpenOptions::new().create(true).append(true).mode(0o600).open(places.state.join(LOG)).map_err(failed)?;
-    let mut command = Command::new(&places.program);
-    command.args(["worker", "--detached", "--config"]).arg(&places.settings).current_dir("/");
-    // What is meant for verbs would override its settings, or be a password that it has no use for.
-    let is_of_verbs = |name: &[u8]| name.strip_prefix(b"MATRIXAI_").is_some_and(|rest| !rest.starts_with(b"_"));
-    for (name, _) in env::vars_os().filter(|(name, _)| is_of_verbs(name.as_bytes())) {
+    let log = OpenOptions::new().create(true).append(true).mode(0o600).open(paths.state.join(LOG)).map_err(failed)?;
+    let mut command = Command::new(&paths.program);
+    command.args(["worker", "--detached", "--config"]).arg(&paths.settings).current_dir("/");
+    // Variables meant for the CLI would override the worker's settings or expose a password that it does not need.
+    let is_cli_variable = |name: &[u8]| name.strip_prefix(b"MATRIXAI_").is_some_and(|rest| !rest.starts_with(b"_"));
+    for (name, _) in env::vars_os().filter(|(name, _)| is_cli_variable(name.as_bytes())) {
         command.env_remove(name);
     }
     let worker = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().map_err(failed)?;
-    put(&places.state.join(PID), worker.id().to_string().as_bytes(), 0o644).map(drop)
+    write_if_changed(&paths.state.join(PID), worker.id().to_string().as_bytes(), 0o644).map(drop)
 }
 
 fn unit(system: bool, program: &Path, settings: &Path) -> Result<String> {
@@ -171,7 +171,7 @@ fn unit(system: bool, program: &Path, settings: &Path) -> Result<String> {
     }
     let is_taken = |line: &&str| {
         let key = line.split_once('=').map_or("", |(key, _)| key);
-        OF_USERS.contains(&key) || system && !["", "ExecStart", "StateDirectory"].contains(&key)
+        USER_SERVICE_KEYS.contains(&key) || system && !["", "ExecStart", "StateDirectory"].contains(&key)
     };
     let lines = PACKAGED.lines().skip_while(|line| *line != "[Service]").take_while(|line| *line != "[Install]");
     let service: String =
@@ -188,38 +188,38 @@ fn unit(system: bool, program: &Path, settings: &Path) -> Result<String> {
     ))
 }
 
-fn systemctl(places: &Places, words: &[&str]) -> Result<String> {
+fn systemctl(paths: &InstallPaths, args: &[&str]) -> Result<String> {
     let mut command = Command::new("systemctl");
-    if !places.system {
-        // `su` sets none, or leaves another user's.
+    if !paths.system {
+        // `su` leaves `XDG_RUNTIME_DIR` unset or pointing at another user's directory.
         command.arg("--user").env("XDG_RUNTIME_DIR", format!("/run/user/{}", geteuid().as_raw()));
     }
-    said(command.args(words))
+    stdout_of(command.args(args))
 }
 
-/// About this user.
-fn loginctl(words: &[&str]) -> Result<String> {
-    said(Command::new("loginctl").args(words).arg(geteuid().as_raw().to_string()))
+/// Runs `loginctl` for the current user.
+fn loginctl(args: &[&str]) -> Result<String> {
+    stdout_of(Command::new("loginctl").args(args).arg(geteuid().as_raw().to_string()))
 }
 
-/// What a program of systemd writes, if it succeeds.
-fn said(command: &mut Command) -> Result<String> {
-    let words = [command.get_program()].into_iter().chain(command.get_args()).map(|word| word.to_string_lossy());
-    let doing = format!("run `{}`", words.collect::<Vec<_>>().join(" "));
-    let ended = command.arg("--no-ask-password").output().map_err(|error| CliError::local(&doing, error))?;
+/// Runs a systemd tool and returns its standard output if it succeeds.
+fn stdout_of(command: &mut Command) -> Result<String> {
+    let args = [command.get_program()].into_iter().chain(command.get_args()).map(|word| word.to_string_lossy());
+    let action = format!("run `{}`", args.collect::<Vec<_>>().join(" "));
+    let ended = command.arg("--no-ask-password").output().map_err(|error| CliError::local(&action, error))?;
     if !ended.status.success() {
-        return Err(CliError::local(&doing, String::from_utf8_lossy(&ended.stderr).trim()));
+        return Err(CliError::local(&action, String::from_utf8_lossy(&ended.stderr).trim()));
     }
     Ok(String::from_utf8_lossy(&ended.stdout).into_owned())
 }
 
-fn within(patience: Duration, holds: impl Fn() -> bool) -> bool {
-    let begun = Instant::now();
-    while !holds() {
-        if begun.elapsed() >= patience {
+fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> bool {
+    let started = Instant::now();
+    while !condition() {
+        if started.elapsed() >= timeout {
             return false;
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
     true
 }
@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_systems_service_is_hardened_and_neither_has_the_packages_paths() {
+    fn only_the_system_service_is_hardened_and_neither_uses_packaged_paths() {
         let text =
             |system, home: &str| unit(system, &Path::new(home).join("matrixai"), &Path::new(home).join("w.toml"));
         for system in [true, false] {

@@ -1,18 +1,17 @@
 //! The advice that `share` prints on when the worker runs, and how to have it start with the computer.
 
-use super::{places::NAME, runner::Runner};
+use super::{paths::NAME, runner::Runner};
 use std::{env, fs, path::Path};
 
-const NO_SERVICE: &str = "It is no service: it runs in the background until the computer is shut down, and `matrixai share` starts it again.";
-const NO_MANAGER: &str = "To make it one, run `sudo loginctl enable-linger $USER`, and then `matrixai share`.";
+const NO_SERVICE: &str = "The worker is not a service: it runs in the background until the computer is shut down, and `matrixai share` starts it again.";
+const NO_MANAGER: &str = "To install it as a service, run `sudo loginctl enable-linger $USER`, and then `matrixai share`.";
 const NO_SYSTEMD: &str = "This system has no systemd. To start the worker at boot, have your init system or cron (`@reboot`) run `matrixai share`.";
-const WSL_WITHOUT_SYSTEMD: &str = "To make it one, write the lines `[boot]` and `systemd=true` to /etc/wsl.conf, run `wsl --shutdown` in \
-                                   Windows, and then `matrixai share`.";
+const WSL_WITHOUT_SYSTEMD: &str = "To install it as a service, write the lines `[boot]` and `systemd=true` to /etc/wsl.conf, run `wsl --shutdown` in Windows, and then `matrixai share`.";
 
 /// A distribution in the Windows Subsystem for Linux.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Wsl {
-    /// Its name, unless `sudo` has removed the variable that holds it.
+    /// The distribution's name, unless `sudo` has removed the variable that holds it.
     distribution: Option<String>,
 }
 
@@ -24,7 +23,7 @@ impl Wsl {
         Self::of(env::var("WSL_DISTRO_NAME").ok(), &kernel.concat(), in_container)
     }
 
-    /// Containers of Docker Desktop have WSL's kernel too, but Docker keeps them running.
+    /// Detects WSL. Docker Desktop containers also use WSL's kernel but do not count, because Docker keeps them running.
     fn of(distribution: Option<String>, kernel: &str, in_container: bool) -> Option<Self> {
         let distribution = distribution.filter(|name| !name.is_empty());
         let is_wsl = distribution.is_some() || !in_container && kernel.to_ascii_lowercase().contains("microsoft");
@@ -47,14 +46,14 @@ impl Wsl {
     }
 }
 
-/// `no_service` says that the owner has asked for none.
+/// Returns advice on when the worker runs. `no_service` is whether the owner passed `--no-service`.
 pub(super) fn sentences(runner: Runner, no_service: bool, has_systemd: bool, wsl: Option<&Wsl>) -> Vec<String> {
     let host = if wsl.is_some() { "this WSL distribution" } else { "the computer" };
     let mut lines = vec![match runner {
-        Runner::System | Runner::User { lingers: true } => format!("It is a service, and starts with {host}."),
+        Runner::System | Runner::User { lingers: true } => format!("The worker is a service, and starts with {host}."),
         Runner::User { lingers: false } => {
             format!(
-                "It is a service while you are logged in; `sudo loginctl enable-linger $USER` starts it with {host}."
+                "The worker is a service that runs while you are logged in; `sudo loginctl enable-linger $USER` starts it with {host}."
             )
         }
         Runner::Detached => NO_SERVICE.to_owned(),
@@ -87,7 +86,7 @@ mod tests {
     const KERNEL: &str = "6.6.87.2-microsoft-standard-WSL2";
 
     #[test]
-    fn wsl_is_told_by_its_variable_or_its_kernel() {
+    fn wsl_is_detected_by_its_variable_or_its_kernel() {
         let name = |name: &str| Some(name.to_owned());
         assert_eq!(Wsl::of(name("Ubuntu-24.04"), "6.1.0", false), Some(Wsl { distribution: name("Ubuntu-24.04") }));
         assert_eq!(Wsl::of(None, KERNEL, false), Some(Wsl { distribution: None }));

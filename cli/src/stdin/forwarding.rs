@@ -11,11 +11,11 @@ use std::{cell::Cell, time::Duration};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
-/// Largest chunk that coordinators take, bytes.
+/// The largest chunk that coordinators accept, in bytes.
 const CHUNK_BYTES: u64 = 512 << 10;
-/// How often a client without new input calls: to show that it is there, and to learn of a rerun.
-const CALL_EVERY: Duration = Duration::from_secs(1);
-/// Longest wait for a reply, and the slowest upload that is waited for beyond that, bytes a second.
+/// How often a client without new input calls, to show that it is alive and to learn of a rerun.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// The base timeout of a call and, below, the slowest upload speed (bytes per second) for which it is extended.
 const CALL_WAIT: Duration = Duration::from_secs(8);
 const SPEED_MIN: u64 = 32 << 10;
 const PAUSE: Duration = Duration::from_millis(200);
@@ -45,8 +45,8 @@ impl<'a> Forwarder<'a> {
         let (mut progress, mut wanted, mut too_old) = (self.spool.progress.clone(), None::<u64>, 0);
         loop {
             let Progress { bytes: available, ended, failure } = progress.borrow_and_update().clone();
-            if let Some(why) = failure {
-                return failed(why);
+            if let Some(reason) = failure {
+                return failed(reason);
             }
             let mut request = WriteStdinRequest { available, ended, ..WriteStdinRequest::default() };
             if let Some(offset) = wanted.take().filter(|offset| *offset < available) {
@@ -64,7 +64,7 @@ impl<'a> Forwarder<'a> {
                 Err(status) => {
                     too_old += usize::from(status.code() == Code::Unimplemented);
                     if too_old >= self.client.addresses().len() {
-                        output::note("the standard input is not read: the coordinators are of an earlier version");
+                        output::note("the standard input is not read: the coordinators run an earlier version that cannot forward it");
                         return std::future::pending().await;
                     }
                     sleep(PAUSE).await;
@@ -75,7 +75,7 @@ impl<'a> Forwarder<'a> {
                 on_chunk();
             }
             if wanted.is_none() && !waits_for_worker {
-                drop(timeout(CALL_EVERY, progress.changed()).await);
+                drop(timeout(HEARTBEAT_INTERVAL, progress.changed()).await);
             }
         }
     }
@@ -88,11 +88,11 @@ impl<'a> Forwarder<'a> {
         if !ended || self.sent.get() < available {
             let sent = self.sent.get();
             output::note(&format!(
-                "Its standard input is cut off after {sent} bytes: only a running `run` forwards it."
+                "The task's standard input is cut off after {sent} bytes, because it is forwarded only while `run` is running."
             ));
         }
         let request = WriteStdinRequest { available, ended, abandoned: true, ..WriteStdinRequest::default() };
-        // If this is lost, the worker notices the absence by itself.
+        // If this message is lost, the worker detects the client's absence by itself.
         drop(timeout(LEAVE_WAIT, self.call(request)).await);
     }
 
@@ -111,7 +111,7 @@ impl<'a> Forwarder<'a> {
         let reply = reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("the coordinator did not answer")));
         self.address.set(if reply.is_ok() { Some(*address) } else { coordinators.get(1).map(|(next, _)| *next) });
         if reply.as_ref().is_err_and(|status| status.code() == Code::Unauthenticated) {
-            self.client.forget_time();
+            self.client.invalidate_time();
         }
         Ok(reply?.into_inner().wanted)
     }

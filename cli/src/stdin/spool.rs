@@ -21,9 +21,9 @@ use std::{
 };
 use tokio::{sync::watch, time::timeout};
 
-/// Largest input that is stored in the job's bundle, and how far the thread reads beyond what the task has been sent, bytes.
+/// The size of the largest input that is stored in the job's bundle, which is also how far the thread reads ahead of the task, in bytes.
 const BUNDLED_BYTES_MAX: u64 = 4 << 20;
-/// Largest input of a task, bytes.
+/// The maximum size of a task's input, in bytes.
 const INPUT_BYTES_MAX: u64 = 256 << 30;
 const READ_BYTES: usize = 256 << 10;
 /// How long the submission waits for the end of an input that has begun to arrive. A small regular file always ends in time.
@@ -35,7 +35,7 @@ const FILE_END_WAIT: Duration = Duration::from_secs(10);
 pub(super) struct Progress {
     pub(super) bytes: u64,
     pub(super) ended: bool,
-    /// Why no more can be read or stored.
+    /// The error that stopped reading or storing the input.
     pub(super) failure: Option<String>,
 }
 
@@ -80,12 +80,12 @@ impl Spool {
         let wait = if self.progress.borrow().bytes > 0 { self.end_wait.max(PIPE_END_WAIT) } else { self.end_wait };
         let decided = |now: &Progress| now.ended || now.failure.is_some() || now.bytes > BUNDLED_BYTES_MAX;
         if !wait.is_zero() {
-            // Whatever has arrived by then decides.
+            // After the wait, the decision is based on whatever has arrived.
             drop(timeout(wait, self.progress.wait_for(decided)).await);
         }
         let Progress { bytes, ended, failure } = self.progress.borrow().clone();
         match failure {
-            Some(why) => Err(failed(why)),
+            Some(reason) => Err(failed(reason)),
             None if ended && bytes == 0 => Ok(None),
             None if ended && bytes <= BUNDLED_BYTES_MAX => {
                 Ok(Some(StandardInput { data: self.read(0, bytes)?, streamed: false }))
@@ -104,8 +104,8 @@ impl Spool {
     }
 }
 
-pub(super) fn failed(why: impl std::fmt::Display) -> CliError {
-    CliError::local("forward the standard input", why)
+pub(super) fn failed(reason: impl std::fmt::Display) -> CliError {
+    CliError::local("forward the standard input", reason)
 }
 
 fn fill(
@@ -132,14 +132,14 @@ fn fill(
             Err(error) => return Err(error),
         };
         if bytes + count as u64 > INPUT_BYTES_MAX {
-            return Err(io::Error::other(format!("it has more than {} GiB", INPUT_BYTES_MAX >> 30)));
+            return Err(io::Error::other(format!("the input is larger than {} GiB", INPUT_BYTES_MAX >> 30)));
         }
         let stored = match copy.get() {
             Some(file) => Ok(file),
             None => temporary_file().map(|file| copy.get_or_init(|| file)),
         };
         stored.and_then(|file| file.write_all_at(&buffer[..count], bytes)).map_err(|error| {
-            io::Error::other(format!("its temporary copy cannot be written ({error}); TMPDIR selects the folder"))
+            io::Error::other(format!("its temporary copy cannot be written ({error}); TMPDIR selects the directory"))
         })?;
         bytes += count as u64;
         report.send_modify(|progress| progress.bytes = bytes);
@@ -148,7 +148,7 @@ fn fill(
     Ok(())
 }
 
-/// A file that only this process can reach. `/var/tmp` is preferred to `/tmp`, which is often in memory.
+/// Creates an unlinked file that only this process can access. `/var/tmp` is preferred to `/tmp`, which is often in memory.
 fn temporary_file() -> io::Result<File> {
     let name = format!(
         ".matrixai-stdin-{}",
@@ -185,7 +185,7 @@ mod tests {
         assert!(spool.for_bundle().await.unwrap().unwrap().streamed);
         let Spool { mut progress, sent, .. } = spool;
         sent.send(1 << 20).unwrap();
-        // Without anybody to ask for more, the thread ends where it would otherwise wait.
+        // Dropping the sender makes the thread exit at the point where it would otherwise block.
         drop(sent);
         while progress.changed().await.is_ok() {}
         assert_eq!(progress.borrow().bytes, (1 << 20) + BUNDLED_BYTES_MAX + READ_BYTES as u64);

@@ -1,13 +1,13 @@
-//! Which coordinator a transfer turns to after a failure, and when it gives up.
+//! The retry policy of a transfer: which coordinator it tries after a failure, and when it gives up.
 
 use crate::{
-    client::{Client, broke_off},
+    client::{Client, is_connection_error},
     error::{CliError, Code, Result},
 };
 use std::time::Duration;
 use tonic::{Status, transport::Channel};
 
-/// Failures in a row, without any bytes moving in between, that end a transfer.
+/// The number of consecutive failures without progress that ends a transfer.
 const FAILURES_MAX: usize = 10;
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -28,7 +28,7 @@ impl<'a> Attempts<'a> {
         Self { client, what, coordinators: client.coordinators().collect(), turn: 0, failures: 0 }
     }
 
-    /// The address and the channel of the coordinator whose turn it is.
+    /// Returns the address and channel of the coordinator to try now.
     pub(super) fn coordinator(&self) -> Result<(&'a str, Channel)> {
         let found = self.coordinators.get(self.turn % self.coordinators.len().max(1));
         let (address, channel) = found.ok_or_else(|| CliError::usage("no coordinator address was given"))?;
@@ -40,7 +40,7 @@ impl<'a> Attempts<'a> {
         self.turn + 1 >= self.coordinators.len()
     }
 
-    /// Bytes have moved, so a long transfer survives any number of interruptions.
+    /// Resets the failure count after progress, so that a long transfer survives any number of interruptions.
     pub(super) fn progressed(&mut self) {
         self.failures = 0;
     }
@@ -49,11 +49,11 @@ impl<'a> Attempts<'a> {
     pub(super) async fn failed(&mut self, status: &Status) -> Result<()> {
         self.failures += 1;
         if self.failures >= FAILURES_MAX {
-            let why = format!("the {} broke off {FAILURES_MAX} times (last: {})", self.what, status.message());
-            return Err(CliError::new(Code::Unreachable, why));
+            let reason = format!("the {} was interrupted {FAILURES_MAX} times (last error: {})", self.what, status.message());
+            return Err(CliError::new(Code::Unreachable, reason));
         }
         tokio::time::sleep(PAUSE).await;
-        if broke_off(status) && self.turn.is_multiple_of(self.coordinators.len()) {
+        if is_connection_error(status) && self.turn.is_multiple_of(self.coordinators.len()) {
             // Either this coordinator or the whole network is gone. Asking for the status waits out the outage and finds one that answers.
             self.client.demote(self.coordinator()?.0);
             self.client.status().await?;

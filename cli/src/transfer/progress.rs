@@ -18,7 +18,7 @@ impl Progress {
         Self { bar: bar.clone(), reached: Arc::default() }
     }
 
-    /// The cluster already has the bytes up to this offset. They leave the bar's total, since counting them would inflate its rate.
+    /// Records that the cluster already has the bytes up to this offset. They are removed from the bar's total, since counting them would inflate its rate.
     pub(super) fn skipped_to(&self, offset: u64) {
         self.bar.dec_length(self.advance(offset));
     }

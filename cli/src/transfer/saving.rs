@@ -1,4 +1,4 @@
-//! A kept file of any size on its way to the disk. It gets its name when it is whole and right; until then a second try goes on with it.
+//! Downloads an output file of any size to disk. The file gets its final name once it is complete and verified; until then, a later attempt resumes the partial file.
 
 use super::Download;
 use crate::{
@@ -19,27 +19,27 @@ use std::{
 
 const READ_BYTES: usize = 1 << 20;
 
-/// Writes a file, in place of one that is there.
+/// Downloads a file to `path`, replacing an existing one.
 pub(crate) async fn save(client: &Client, file: &OutputFile, path: &Path, bar: &ProgressBar) -> Result<()> {
     let local = |error| CliError::local(&format!("write {}", path.display()), error);
     if file.bytes > SAVED_BYTES_MAX {
-        return Err(CliError::refused(format!("a machine says that {} has more bytes than are kept", file.path)));
+        return Err(CliError::refused(format!("a machine reports a size for {} that exceeds the limit for output files", file.path)));
     }
     let inline = file.data.len() as u64 == file.bytes;
     let before = fs::symlink_metadata(path).ok().filter(fs::Metadata::is_file);
-    let is_same = || hashed(&mut File::open(path).ok()?).ok().map(|(hasher, _)| hasher.finish()[..] == file.sha256);
+    let is_same = || hash_file(&mut File::open(path).ok()?).ok().map(|(hasher, _)| hasher.finish()[..] == file.sha256);
     if !inline && before.as_ref().is_some_and(|found| found.len() == file.bytes) && is_same() == Some(true) {
         // Bytes that need no transfer leave the total, since counting them would inflate the rate.
         bar.dec_length(file.bytes);
     } else {
         let folder = path.parent().unwrap_or(Path::new(""));
         fs::create_dir_all(folder).map_err(local)?;
-        let partial = folder.join(format!(".matrixai-{}.part", output::short(&file.sha256)));
+        let partial = folder.join(format!(".matrixai-{}.part", output::short_id(&file.sha256)));
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(inline).custom_flags(OFlags::NOFOLLOW.bits() as i32);
         let mut written = options.open(&partial).map_err(local)?;
         if let Some(before) = before {
-            // What only its owner could read stays so.
+            // Preserve the permissions of the replaced file, so that a private file stays private.
             written
                 .set_permissions(Permissions::from_mode(before.permissions().mode() & 0o777 | 0o600))
                 .map_err(local)?;
@@ -47,17 +47,17 @@ pub(crate) async fn save(client: &Client, file: &OutputFile, path: &Path, bar: &
         if inline {
             written.write_all(&file.data).map_err(local)?;
             bar.inc(file.bytes);
-        } else if !complete(client, file, (&mut written, path), bar).await? {
+        } else if !resume_download(client, file, (&mut written, path), bar).await? {
             fs::remove_file(&partial).map_err(local)?;
-            let why = format!("what came of {} is not what its hash names, and was thrown away: try again", file.path);
-            return Err(CliError::refused(why));
+            let reason = format!("the download of {} does not match its hash and was discarded: try again", file.path);
+            return Err(CliError::refused(reason));
         }
         fs::rename(&partial, path).map_err(local)?;
     }
-    // Whoever may read an executable file may run it, and nobody gains the right to read.
+    // An executable file becomes executable for those who can read it, and no read permission is added.
     let mode = fs::metadata(path).map_err(local)?.permissions().mode() & 0o777;
     let wanted = if file.executable { mode | (mode & 0o444) >> 2 } else { mode & !0o111 };
-    // Some file systems have one mode for all files, which only matters for a file that is to be run.
+    // Some file systems have a fixed mode for all files, so a failure matters only for an executable.
     if wanted != mode
         && let Err(error) = fs::set_permissions(path, Permissions::from_mode(wanted))
         && file.executable
@@ -67,29 +67,29 @@ pub(crate) async fn save(client: &Client, file: &OutputFile, path: &Path, bar: &
     Ok(())
 }
 
-/// Adds what is missing of a file; answers whether the whole is right.
-async fn complete(
+/// Downloads the missing remainder of a file, and returns whether the whole file matches its hash.
+async fn resume_download(
     client: &Client,
     file: &OutputFile,
     (written, path): (&mut File, &Path),
     bar: &ProgressBar,
 ) -> Result<bool> {
     let local = |error| CliError::local(&format!("write {}", path.display()), error);
-    let (mut hasher, mut bytes) = hashed(written).map_err(local)?;
+    let (mut hasher, mut bytes) = hash_file(written).map_err(local)?;
     bar.dec_length(bytes);
     let mut skipped = bytes;
     let parts = if file.parts.is_empty() { std::slice::from_ref(&file.sha256) } else { &file.parts };
     for part in parts {
         if skipped > 0 {
-            // The first message says how large a part is.
-            let size = Download::new(client, part, 0).next().await?.map_or(0, |reply| reply.size);
+            // The first message of a download carries the part's size.
+            let size = Download::new(client, part, 0).next_chunk().await?.map_or(0, |reply| reply.size);
             if skipped >= size {
                 skipped -= size;
                 continue;
             }
         }
         let mut download = Download::new(client, part, std::mem::take(&mut skipped));
-        while let Some(reply) = download.next().await? {
+        while let Some(reply) = download.next_chunk().await? {
             bytes += reply.data.len() as u64;
             if bytes > file.bytes {
                 return Ok(false);
@@ -102,8 +102,8 @@ async fn complete(
     Ok(bytes == file.bytes && hasher.finish()[..] == file.sha256)
 }
 
-/// Reads a file to its end; answers how long it is, too.
-fn hashed(file: &mut File) -> io::Result<(Sha256, u64)> {
+/// Hashes a file to its end, and returns the hasher and the length.
+fn hash_file(file: &mut File) -> io::Result<(Sha256, u64)> {
     let (mut hasher, mut bytes, mut buffer) = (Sha256::new(), 0, vec![0; READ_BYTES]);
     loop {
         let read = file.read(&mut buffer)?;

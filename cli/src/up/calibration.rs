@@ -5,26 +5,25 @@ use matrixai_protocol::drilling::{Kernel, Workload};
 use rustix::time::{ClockId, clock_gettime};
 use std::time::{Duration, Instant};
 
-/// The fastest worker should take this long for a unit, since shorter units mostly measure messages. The second figure holds where
-/// the slowest worker would otherwise take longer than `SLOWEST`. The ledger ignores units that take less than 20 ms.
+/// The target duration of a work unit on the fastest worker, since shorter units mostly measure messaging. `FASTEST_MIN` applies instead if the slowest worker would take longer than `SLOWEST`. The ledger ignores units that take less than 20 ms.
 const FASTEST: Duration = Duration::from_millis(80);
 const FASTEST_MIN: Duration = Duration::from_millis(25);
 const SLOWEST: Duration = Duration::from_millis(600);
-/// CPU time from which one timing of a kernel is trusted.
+/// The minimum CPU time for a timing of a kernel to be trusted.
 const TIMED: Duration = Duration::from_millis(15);
-/// The credit from which the ledger takes a sample from a unit however quick it was, in micro-ut.
+/// The credit above which the ledger accepts a work unit as a speed sample however fast it ran, in micro-ut.
 const ALWAYS_TIMED_MICRO_UT: u128 = 700;
-/// Far more than any core does in `FASTEST`, and within what a workload may have.
+/// The maximum size of a work unit: far more than any core computes in `FASTEST`, and within the limits of a workload.
 const REPEATS_MAX: u32 = 1_024;
 
-/// A unit of a kernel. Its size is the number of its products, layers or rounds.
+/// The kernel and size of a drilling work unit. The size is its number of products, layers or rounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Unit {
+pub(super) struct UnitSize {
     pub(super) kernel: Kernel,
     repeats: u32,
 }
 
-impl Unit {
+impl UnitSize {
     pub(super) fn params(self) -> [u32; 8] {
         match self.kernel {
             Kernel::Fgemm | Kernel::Igemm => [512, 512, 512, self.repeats, 0, 0, 0, 0],
@@ -35,7 +34,7 @@ impl Unit {
         }
     }
 
-    /// A unit for machines with these measured speeds, in operations a second.
+    /// Sizes an `fgemm` work unit for machines with these measured speeds, in operations per second.
     pub(super) fn fgemm_for(speeds: &[u64]) -> Self {
         let one = Self { kernel: Kernel::Fgemm, repeats: 1 };
         let (fastest, slowest) = (speeds.iter().max().unwrap_or(&0), speeds.iter().min().unwrap_or(&0));
@@ -56,12 +55,12 @@ impl Unit {
     }
 }
 
-/// A unit of each of these kernels for workers with these CPU limits. It computes for some tenths of a second.
-pub(super) fn units<const N: usize>(kernels: [Kernel; N], limits: &[f64]) -> [Unit; N] {
+/// Sizes one work unit per kernel for workers with these CPU limits. This computes for a few tenths of a second.
+pub(super) fn units<const N: usize>(kernels: [Kernel; N], limits: &[f64]) -> [UnitSize; N] {
     let chosen = KernelDispatcher::new(1);
     let budget = budget(limits, std::thread::available_parallelism().map_or(1, usize::from));
     kernels.map(|kernel| {
-        sized(kernel, budget, |unit| {
+        size_for_budget(kernel, budget, |unit| {
             let (begun, cpu_before) = (Instant::now(), cpu_time());
             drop(chosen.rows(&unit.workload(), &[0; 32], &mut Unthrottled));
             // The coordinators start meanwhile and may take half of this core. What is lost beyond that is other load on the
@@ -71,7 +70,7 @@ pub(super) fn units<const N: usize>(kernels: [Kernel; N], limits: &[f64]) -> [Un
     })
 }
 
-/// The CPU time of one unit. Workers whose limits add up to more than the computer's cores each get less than their limit.
+/// Returns the CPU time to spend per work unit. Workers whose limits add up to more than the computer's cores each get less than their limit.
 fn budget(limits: &[f64], cores: usize) -> Duration {
     let share = (cores as f64 / limits.iter().sum::<f64>()).min(1.0);
     let fastest = limits.iter().copied().fold(0.0, f64::max) * share;
@@ -79,21 +78,21 @@ fn budget(limits: &[f64], cores: usize) -> Duration {
     Duration::from_secs_f64(work(fastest, slowest))
 }
 
-/// The work of one unit for workers that do so much of it in a second.
+/// Returns the amount of work per unit, given the work per second of the fastest and the slowest worker.
 fn work(fastest: f64, slowest: f64) -> f64 {
     (FASTEST.as_secs_f64() * fastest).min(SLOWEST.as_secs_f64() * slowest).max(FASTEST_MIN.as_secs_f64() * fastest)
 }
 
-/// The unit that takes about `budget`, where `time` runs one and returns its CPU time.
-fn sized(kernel: Kernel, budget: Duration, mut time: impl FnMut(Unit) -> Duration) -> Unit {
-    let mut unit = Unit { kernel, repeats: 1 };
+/// Returns the work unit that takes about `budget`. `time` runs a unit and returns its CPU time.
+fn size_for_budget(kernel: Kernel, budget: Duration, mut time: impl FnMut(UnitSize) -> Duration) -> UnitSize {
+    let mut unit = UnitSize { kernel, repeats: 1 };
     let mut took = time(unit);
     while took < TIMED && unit.repeats < REPEATS_MAX {
         unit = unit.doubled();
         took = time(unit);
     }
     let repeats = (f64::from(unit.repeats) * budget.div_duration_f64(took)).round() as u32;
-    Unit { kernel, repeats: repeats.clamp(1, REPEATS_MAX) }
+    UnitSize { kernel, repeats: repeats.clamp(1, REPEATS_MAX) }
 }
 
 /// The CPU time of this thread.
@@ -108,7 +107,7 @@ mod tests {
     #[test]
     fn a_unit_takes_the_same_time_on_slow_and_fast_cores() {
         let repeats = |each_us: u64| {
-            sized(Kernel::Fgemm, FASTEST, |unit| Duration::from_micros(each_us * u64::from(unit.repeats))).repeats
+            size_for_budget(Kernel::Fgemm, FASTEST, |unit| Duration::from_micros(each_us * u64::from(unit.repeats))).repeats
         };
         assert_eq!([500, 4_000, 20_000, 300_000, 0].map(repeats), [160, 20, 4, 1, REPEATS_MAX]);
     }
@@ -125,7 +124,7 @@ mod tests {
 
     #[test]
     fn later_units_follow_the_measured_speeds() {
-        let unit = |giga: [u64; 3]| Unit::fgemm_for(&giga.map(|speed| speed * 1_000_000_000));
+        let unit = |giga: [u64; 3]| UnitSize::fgemm_for(&giga.map(|speed| speed * 1_000_000_000));
         assert_eq!([[80, 40, 20], [16, 8, 4], [80, 80, 4], [0; 3]].map(|speeds| unit(speeds).repeats), [24, 5, 9, 1]);
         assert!(unit([16, 8, 4]).may_be_too_quick() && !unit([80, 40, 20]).may_be_too_quick());
     }
@@ -134,7 +133,7 @@ mod tests {
     fn the_smallest_and_the_largest_units_are_valid() {
         for kernel in Kernel::BUILT_IN {
             for repeats in [1, REPEATS_MAX] {
-                let unit = Unit { kernel, repeats }.doubled();
+                let unit = UnitSize { kernel, repeats }.doubled();
                 assert!(Workload::new(kernel, unit.params()).is_ok(), "{unit:?}");
             }
         }

@@ -1,9 +1,8 @@
-//! The child processes: started from this same binary, each in its own folder, ended with this one.
+//! The child processes of `up`, which run this same binary in their own directories and exit with the parent.
 //!
-//! A child's standard input is a pipe that this process holds open. When this process ends, however it ends, the
-//! pipe closes and the child ends too, so nothing is left running.
+//! A child's standard input is a pipe that this process holds open. However this process ends, the pipe closes and the child exits, so nothing is left running.
 
-use super::people::{self, People};
+use super::participants::{self, Participants};
 use crate::{
     client::Client,
     error::{CliError, Result},
@@ -20,10 +19,10 @@ use tokio::{
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 const OWN_WORKER: &str = "worker-own";
-/// Cores on which it drills, which are taken from the trainers. Programs are not held to that.
+/// The CPU limit for drilling on the buyer's own worker, kept low because it competes with the trainers. Programs are not subject to it.
 const OWN_CPU_LIMIT: &str = "0.25";
 
-/// Share of their idle time in which workers earn their weight: all of them are on one computer, which has other things to do.
+/// The fraction of idle time that workers spend computing for block weight. It is low because they share one computer that has other work.
 const OWN_SHARE: &str = "0.1";
 
 /// Any user of this computer can rent a trainer's machine with money from the faucet. So the trainers run no programs on the host, by a
@@ -32,9 +31,9 @@ const TRAINER_FLAGS: [&str; 2] = ["--programs", "none"];
 const RENTABLE: [(&str, &str); 2] =
     [("MATRIXAI__CONTAINERS__WHOSE", "renters"), ("MATRIXAI__CONTAINERS__INTERNET", "none")];
 
-/// What a child prints when it serves.
+/// The JSON line that a child prints once it is serving.
 #[derive(Debug, Clone, Default, Deserialize)]
-pub(super) struct Ready {
+pub(super) struct ReadyLine {
     #[serde(default)]
     pub(super) node_key: String,
     #[serde(default)]
@@ -51,10 +50,10 @@ pub(super) struct Ready {
     containers_missing: Option<String>,
 }
 
-impl Ready {
-    /// Says whether a trainer's machine can be rented, with the worker's own words for what is missing.
-    pub(super) fn renting(&self) -> String {
-        let missing = self.containers_missing.as_deref().map(|why| format!(" {}", output::one_line(why)));
+impl ReadyLine {
+    /// Returns a message that says whether a trainer's machine can be rented, quoting the worker on any missing container support.
+    pub(super) fn rental_note(&self) -> String {
+        let missing = self.containers_missing.as_deref().map(|reason| format!(" {}", output::one_line(reason)));
         let missing = missing.unwrap_or_default();
         if self.containers == "renters" {
             format!("The trainers' machines can be rented for containers.{missing}")
@@ -66,13 +65,13 @@ impl Ready {
     }
 }
 
-/// Every child of this run, oldest first.
+/// All child processes of this run, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Children {
     running: Vec<Running>,
 }
 
-/// A child with its input apart: tokio closes the input of a child that is waited for, and that would end it.
+/// A child process. Its standard input is held separately, because tokio closes it while waiting for the child, which would make the child exit.
 #[derive(Debug)]
 struct Running {
     name: String,
@@ -81,25 +80,25 @@ struct Running {
 }
 
 impl Children {
-    /// Starts one child in `folder`. The future that it returns waits until the child serves, so several can start at once.
+    /// Starts one child in the directory `folder`. The returned future resolves once the child is ready, so several children can start concurrently.
     pub(super) fn start(
         &mut self,
         name: &str,
         folder: &Path,
         args: &[String],
         variables: &[(&str, &str)],
-    ) -> Result<impl Future<Output = Result<Ready>> + use<>> {
-        let doing = format!("start {name}");
-        fs::create_dir_all(folder).map_err(|error| CliError::local(&doing, error))?;
-        let program = std::env::current_exe().map_err(|error| CliError::local(&doing, error))?;
+    ) -> Result<impl Future<Output = Result<ReadyLine>> + use<>> {
+        let action = format!("start {name}");
+        fs::create_dir_all(folder).map_err(|error| CliError::local(&action, error))?;
+        let program = std::env::current_exe().map_err(|error| CliError::local(&action, error))?;
         let log_path = folder.join("log.txt");
         let log = fs::OpenOptions::new()
             .create(true)
             .append(true)
             .open(&log_path)
-            .map_err(|error| CliError::local(&doing, error))?;
+            .map_err(|error| CliError::local(&action, error))?;
         // Workers share the user's base models instead of fetching one copy each.
-        let is_worker = args.first().is_some_and(|verb| verb == "worker");
+        let is_worker = args.first().is_some_and(|subcommand| subcommand == "worker");
         let cache = std::path::absolute(matrixai_hub::user_cache()).ok().filter(|_| is_worker);
         let models = cache.map(|cache| ("MATRIXAI__MODELS__FOLDER", cache));
         let mut child = Command::new(program)
@@ -118,38 +117,38 @@ impl Children {
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
-            .map_err(|error| CliError::local(&doing, error))?;
-        let stdout = child.stdout.take().ok_or_else(|| CliError::local(&doing, "it has no output"))?;
+            .map_err(|error| CliError::local(&action, error))?;
+        let stdout = child.stdout.take().ok_or_else(|| CliError::local(&action, "its standard output is not available"))?;
         let input = child.stdin.take();
         self.running.push(Running { name: name.to_owned(), child, input });
         Ok(async move {
             let mut lines = BufReader::new(stdout).lines();
-            let failed = |why: &str| CliError::local(&doing, format!("{why}; its log is {}", log_path.display()));
+            let failed = |reason: &str| CliError::local(&action, format!("{reason}; its log is {}", log_path.display()));
             match timeout(READY_TIMEOUT, lines.next_line()).await {
                 Ok(Ok(Some(line))) => {
                     // Keep the pipe empty so that a child never blocks on it.
                     tokio::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
                     serde_json::from_str(&line)
-                        .map_err(|error| failed(&format!("its ready line is not understood ({error})")))
+                        .map_err(|error| failed(&format!("its ready line cannot be parsed ({error})")))
                 }
-                Ok(_) => Err(failed("it ended before it served")),
-                Err(_) => Err(failed(&format!("it did not serve within {} s", READY_TIMEOUT.as_secs()))),
+                Ok(_) => Err(failed("it exited before it was ready")),
+                Err(_) => Err(failed(&format!("it was not ready within {} s", READY_TIMEOUT.as_secs()))),
             }
         })
     }
 
-    /// Starts the workers, each with its owner's key in its own folder. If `rentable`, they run renters' containers.
+    /// Starts the workers, each with its owner's key in its own directory. If `rentable`, they run renters' containers.
     pub(super) async fn start_workers(
         &mut self,
         home: &Path,
         (limits, rentable): (&[f64], bool),
         client: &Client,
-        people: &People,
-    ) -> Result<Vec<Ready>> {
+        participants: &Participants,
+    ) -> Result<Vec<ReadyLine>> {
         let mut starting = Vec::new();
         for (number, limit) in limits.iter().enumerate() {
             let (name, limit) = (format!("worker-{}", number + 1), limit.to_string());
-            people.give_owner_key(number, &home.join(&name))?;
+            participants.give_owner_key(number, &home.join(&name))?;
             let args = worker_args(client, &[TRAINER_FLAGS, ["--cpu-limit", &limit]].concat());
             starting.push(self.start(&name, &home.join(&name), &args, if rentable { &RENTABLE } else { &[] })?);
         }
@@ -161,23 +160,23 @@ impl Children {
         Ok(workers)
     }
 
-    /// Makes this computer a machine of the buyer, so that `run` works without a container; answers its id.
+    /// Starts a worker owned by the buyer, so that `run` works without a container, and returns its machine id.
     pub(super) async fn start_own_worker(&mut self, home: &Path, client: &Client) -> Result<String> {
         let args = worker_args(client, &["--programs", "owner", "--cpu-limit", OWN_CPU_LIMIT]);
-        people::give_key(&keys::read(&home.join("keys").join("buyer.key"))?, &home.join(OWN_WORKER))?;
+        participants::give_key(&keys::read(&home.join("keys").join("buyer.key"))?, &home.join(OWN_WORKER))?;
         Ok(self.start(OWN_WORKER, &home.join(OWN_WORKER), &args, &[])?.await?.machine)
     }
 
-    /// Says which children end, while others go on, until none is left.
+    /// Reports each child that exits, and returns when none is left.
     pub(super) async fn watch(&mut self) {
         let ends = self.running.iter_mut().map(|running| async move {
             let _ = running.child.wait().await;
-            output::note(&format!("{} ended on its own: its log is in its folder", running.name));
+            output::note(&format!("{} exited unexpectedly; see the log in its directory", running.name));
         });
         futures::future::join_all(ends).await;
     }
 
-    /// Ends every child: closing its input asks it to, and what does not follow is killed.
+    /// Stops all children by closing their standard input, and kills those that do not exit in time.
     pub(super) async fn end(&mut self) {
         for running in self.running.iter_mut().rev() {
             drop(running.input.take());
@@ -191,7 +190,7 @@ impl Children {
     }
 }
 
-/// For a folder that has its owner's key.
+/// Returns the arguments of a worker whose working directory contains its owner's key.
 fn worker_args(client: &Client, flags: &[&str]) -> Vec<String> {
     let join = client.addresses().join(",");
     let args = ["worker", "--join", &join, "--data", "data", "--owner", "owner.key"];
@@ -204,12 +203,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_containers_lack_is_passed_on() {
-        let said = |whose: &str| {
-            let line = serde_json::json!({ "containers": whose, "containers_missing": "Install a part." });
-            serde_json::from_value::<Ready>(line).unwrap().renting()
+    fn the_reason_for_missing_containers_is_shown() {
+        let message = |policy: &str| {
+            let line = serde_json::json!({ "containers": policy, "containers_missing": "Install a part." });
+            serde_json::from_value::<ReadyLine>(line).unwrap().rental_note()
         };
-        assert!(said("none").contains("cannot be rented. Install a part."));
-        assert!(said("renters").ends_with("can be rented for containers. Install a part."));
+        assert!(message("none").contains("cannot be rented. Install a part."));
+        assert!(message("renters").ends_with("can be rented for containers. Install a part."));
     }
 }

@@ -1,6 +1,6 @@
-//! Progress bars on standard error: silent where it is no terminal but for one line a step.
+//! Progress bars on standard error. If that is not a terminal, one line is logged per step instead.
 
-use crate::{output, verbs::market};
+use crate::{output, commands::market};
 use indicatif::{ProgressBar, ProgressStyle};
 use matrixai_proto::v1;
 use matrixai_protocol::drilling::Kernel;
@@ -10,18 +10,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Most lines that a log gets.
+/// The minimum interval between two logged progress lines.
 const LOG_INTERVAL: Duration = Duration::from_secs(2);
-/// Most speeds that fit a line.
+/// The maximum number of speeds that fit on one line.
 const SPEEDS_SHOWN: usize = 3;
 
-/// What a person sees while they wait.
+/// The progress display of `up`.
 #[derive(Debug)]
 pub(super) struct Progress {
     bar: ProgressBar,
     plain: bool,
-    /// When a log last got a figure, and which.
-    said: Mutex<(Instant, String)>,
+    /// The time and text of the last logged progress line.
+    last_logged: Mutex<(Instant, String)>,
 }
 
 impl Progress {
@@ -29,18 +29,18 @@ impl Progress {
         let plain = !std::io::stderr().is_terminal();
         let bar = if plain { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
         bar.enable_steady_tick(Duration::from_millis(120));
-        Self { bar, plain, said: Mutex::new((Instant::now(), String::new())) }
+        Self { bar, plain, last_logged: Mutex::new((Instant::now(), String::new())) }
     }
 
-    pub(super) fn say(&self, text: &str) {
+    pub(super) fn step(&self, text: &str) {
         self.bar.set_message(text.to_owned());
         if self.plain {
             output::note(text);
         }
     }
 
-    /// Says a figure that changes often; a log gets it now and then, and never the same one twice in a row.
-    fn figure(&self, text: String) {
+    /// Shows a frequently changing status. Without a terminal it is logged at most every `LOG_INTERVAL`, and never twice in a row.
+    fn update(&self, text: String) {
         if self.plain && self.due(&text) {
             output::note(&text);
         }
@@ -48,21 +48,21 @@ impl Progress {
     }
 
     fn due(&self, text: &str) -> bool {
-        let Ok(mut said) = self.said.lock() else { return false };
-        let due = said.0.elapsed() >= LOG_INTERVAL && said.1 != text;
+        let Ok(mut last) = self.last_logged.lock() else { return false };
+        let due = last.0.elapsed() >= LOG_INTERVAL && last.1 != text;
         if due {
-            *said = (Instant::now(), text.to_owned());
+            *last = (Instant::now(), text.to_owned());
         }
         due
     }
 
-    /// `samples` are those that have been taken, and all that are wanted.
+    /// Shows the progress of benchmarking. `samples` is the number taken and the total needed.
     pub(super) fn measuring(&self, kernel: Kernel, samples: (u32, u32), machines: &[v1::Machine]) {
-        self.figure(measured(kernel, samples, machines));
+        self.update(measured(kernel, samples, machines));
     }
 
     pub(super) fn job(&self, id: &[u8]) {
-        self.say(&format!("job {} is submitted", hex::encode(id)));
+        self.step(&format!("job {} is submitted", hex::encode(id)));
         if let Ok(style) = ProgressStyle::with_template("{spinner} {bar:32} {msg}") {
             self.bar.set_style(style);
         }
@@ -72,7 +72,7 @@ impl Progress {
         let spec = job.spec.clone().unwrap_or_default();
         self.bar.set_length(u64::from(spec.rounds) * u64::from(spec.virtual_workers));
         self.bar.set_position(u64::from(job.rounds_done) * u64::from(spec.virtual_workers) + u64::from(job.tasks_done));
-        self.figure(crate::verbs::progress::progress(job));
+        self.update(crate::commands::progress::progress(job));
     }
 
     pub(super) fn end(&self) {
@@ -81,7 +81,7 @@ impl Progress {
 }
 
 fn measured(kernel: Kernel, (taken, all): (u32, u32), machines: &[v1::Machine]) -> String {
-    let mut speeds: Vec<u64> = machines.iter().filter_map(market::shown::split_speed).map(|of| of.ops_per_s).collect();
+    let mut speeds: Vec<u64> = machines.iter().filter_map(market::display::split_speed).map(|of| of.ops_per_s).collect();
     speeds.sort_unstable_by(|left, right| right.cmp(left));
     let shown = match speeds[..] {
         [] => String::new(),

@@ -1,38 +1,38 @@
-//! What `up` trains: the digits, a table, or what a job file names.
+//! Selects what `up` trains on: the digits example, a table, or a job file.
 
 use crate::{
     args::UpArgs,
     client::Client,
     error::{CliError, Result},
-    jobfile::{self, Job},
+    jobfile::{self, TableJob},
     language::{PreparedTraining, cluster, jobfile::LanguageFile},
     output,
-    verbs::job,
+    commands::job,
 };
 use matrixai_proto::envelope::Signer;
 
-/// Machines that a proof needs: one computes, another replays, and a unit of drilling goes to three.
+/// The minimum number of workers: one computes, another replays for the proof, and a drilling work unit needs three.
 const WORKERS_MIN: usize = 3;
-/// More would only share the same few cores of one machine.
+/// The maximum number of workers. More would only share the same few cores.
 const WORKERS_MAX: usize = 32;
-/// Cores of the workers: a perceptron shows how work is split by speed, and a language model wants machines of like speed.
-const UNLIKE: [f64; 3] = [1.0, 0.5, 0.25];
-const ALIKE: [f64; 3] = [1.0; 3];
+/// The default cores per worker. An MLP demonstrates splitting work by speed, whereas a language model needs machines of similar speed.
+const UNEQUAL_CORES: [f64; 3] = [1.0, 0.5, 0.25];
+const EQUAL_CORES: [f64; 3] = [1.0; 3];
 
 #[derive(Debug)]
-pub(super) enum FirstTraining {
-    Perceptron(Box<Job>),
+pub(super) enum DemoJob {
+    Perceptron(Box<TableJob>),
     Language(Box<LanguageFile>, Box<PreparedTraining>),
 }
 
-impl FirstTraining {
-    /// The training, and the cores of each worker.
-    pub(super) fn wanted(args: &UpArgs) -> Result<(Self, Vec<f64>)> {
+impl DemoJob {
+    /// Returns the training job that the arguments select, and the cores of each worker.
+    pub(super) fn from_args(args: &UpArgs) -> Result<(Self, Vec<f64>)> {
         let file = args.job.as_ref().map(|path| jobfile::text(path).map(|text| (path, text))).transpose()?;
         if let Some((path, text)) = &file
             && let Some(mut file) = LanguageFile::read(path, text)?
         {
-            let workers = workers(args, ALIKE)?;
+            let workers = workers(args, EQUAL_CORES)?;
             file.order.machines = file.order.machines.or(Some(workers.len() as u32));
             file.order.rounds = args.rounds.or(file.order.rounds);
             file.language.seed = args.seed.or(file.language.seed);
@@ -40,10 +40,10 @@ impl FirstTraining {
             output::note(&prepared.summary.join("\n"));
             return Ok((Self::Language(Box::new(file), Box::new(prepared)), workers));
         }
-        let workers = workers(args, UNLIKE)?;
+        let workers = workers(args, UNEQUAL_CORES)?;
         let mut job = match (&file, &args.csv) {
             (Some((path, text)), _) => jobfile::read(path, text)?,
-            (None, Some(path)) => jobfile::of_csv(path, args.label.as_deref())?,
+            (None, Some(path)) => jobfile::from_csv(path, args.label.as_deref())?,
             (None, None) => jobfile::assemble(&jobfile::parse(jobfile::DIGITS_TOML)?, jobfile::DIGITS_CSV_GZ.to_vec())?,
         };
         job.order.machines = workers.len() as u32;
@@ -56,7 +56,7 @@ impl FirstTraining {
         Ok((Self::Perceptron(Box::new(job)), workers))
     }
 
-    /// Answers the job's id.
+    /// Submits the job and returns its id.
     pub(super) async fn submit(&self, client: &Client, buyer: &Signer) -> Result<Vec<u8>> {
         match self {
             Self::Perceptron(perceptron) => job::submit(client, buyer, perceptron).await,
@@ -68,8 +68,8 @@ impl FirstTraining {
     }
 }
 
-fn workers(args: &UpArgs, usual: [f64; 3]) -> Result<Vec<f64>> {
-    let workers = args.workers.clone().unwrap_or_else(|| usual.to_vec());
+fn workers(args: &UpArgs, default: [f64; 3]) -> Result<Vec<f64>> {
+    let workers = args.workers.clone().unwrap_or_else(|| default.to_vec());
     let count = workers.len();
     if !(WORKERS_MIN..=WORKERS_MAX).contains(&count) {
         return Err(CliError::usage(format!(
@@ -77,7 +77,7 @@ fn workers(args: &UpArgs, usual: [f64; 3]) -> Result<Vec<f64>> {
         )));
     }
     if let Some(limit) = workers.iter().find(|limit| !(**limit > 0.0 && **limit <= 1.0)) {
-        return Err(CliError::usage(format!("--workers: a limit of {limit} is not above 0 and at most 1 core")));
+        return Err(CliError::usage(format!("--workers: a limit of {limit} is out of range; each must be above 0 and at most 1 core")));
     }
     Ok(workers)
 }

@@ -1,69 +1,69 @@
-//! Whether everything that a receipt promises holds.
+//! Checks that every claim of the demo's receipt holds.
 
 use crate::{client::Client, error::Result, follow::is_open, money::units, transfer};
 use matrixai_proto::v1;
 use std::time::{Duration, Instant};
 
-/// Shares may differ from speed and CPU time by this part (the smallest share is a handful of virtual workers).
+/// The relative amount by which a machine's share may differ from its speed and CPU time. It is generous, because the smallest share is only a few virtual workers.
 const TOLERANCE: f64 = 0.25;
-/// Virtual workers for each machine from which on a split is held against speeds.
+/// The minimum number of virtual workers per machine for the split to be checked against speeds.
 const SPLIT_MIN: usize = 4;
-const DIGEST_PATIENCE: Duration = Duration::from_secs(20);
+const DIGEST_TIMEOUT: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Waits until the coordinators have attested their state roots at one index, and answers the job with them.
+/// Waits until the coordinators have attested their state roots at a common index, and returns the job with those roots.
 pub(super) async fn with_digest(client: &Client, mut job: v1::Job) -> Result<v1::Job> {
     let begun = Instant::now();
-    while job.digest.is_empty() && begun.elapsed() < DIGEST_PATIENCE {
+    while job.digest.is_empty() && begun.elapsed() < DIGEST_TIMEOUT {
         tokio::time::sleep(PAUSE).await;
         job = transfer::job(client, &job.id).await?;
     }
     Ok(job)
 }
 
-/// What of the receipt does not hold, one sentence each.
+/// Returns one message for each check that the receipt fails.
 pub(super) fn unmet(job: &v1::Job) -> Vec<String> {
     let mut unmet = Vec::new();
-    let mut must = |holds: bool, what: String| {
+    let mut require = |holds: bool, what: String| {
         if !holds {
             unmet.push(what);
         }
     };
-    must(!is_open(job) && job.state == "settled", format!("the job is {} ({})", job.state, job.reason));
+    require(!is_open(job) && job.state == "settled", format!("the job is {} ({})", job.state, job.reason));
     let proof = job.proof.clone().unwrap_or_default();
-    must(proof.verdict == "accepted", format!("the proof is not accepted but “{}”", proof.verdict));
+    require(proof.verdict == "accepted", format!("the proof's verdict is “{}” instead of accepted", proof.verdict));
     let accuracy = job.accuracy.unwrap_or_default();
     let target = job.spec.as_ref().map_or(0, |spec| spec.target_e6);
     let reached = u64::from(accuracy.last_correct) * 1_000_000 >= u64::from(target) * u64::from(accuracy.total);
     let losses: Vec<u32> = job.rounds.iter().filter_map(|round| Some(round.reading.as_ref()?.loss_e6)).collect();
     let is_language = !losses.is_empty();
-    must(!is_language || losses.last() < losses.first(), "the loss has not fallen".to_owned());
-    must(
+    require(!is_language || losses.last() < losses.first(), "the loss has not fallen".to_owned());
+    require(
         is_language || accuracy.total > 0 && reached,
-        format!("{} of {} validation rows are right, short of the target", accuracy.last_correct, accuracy.total),
+        format!("{} of {} validation rows are correct, which is below the target", accuracy.last_correct, accuracy.total),
     );
     let escrow = job.escrow.clone().unwrap_or_default();
     let spent = units(&escrow.paid) + units(&escrow.fees) + units(&escrow.refunded);
-    must(
+    require(
         units(&escrow.held) == spent && spent > 0,
-        format!("held {} is not paid + fees + refunded {spent} (minor units)", escrow.held),
+        format!("the escrow {} does not equal paid + fees + refunded = {spent} (minor units)", escrow.held),
     );
     let wanted = job.order.as_ref().map_or(0, |order| order.machines as usize);
-    must(job.shares.len() == wanted, format!("{} shares instead of {wanted}", job.shares.len()));
-    // So few virtual workers as a small table has cannot be split by speed, and the slowest machine may get none.
-    let is_fine = job.spec.as_ref().is_none_or(|spec| spec.virtual_workers as usize >= SPLIT_MIN * wanted);
+    require(job.shares.len() == wanted, format!("{} shares instead of {wanted}", job.shares.len()));
+    // A small table has too few virtual workers to split by speed, and the slowest machine may get none.
+    let is_fine_grained = job.spec.as_ref().is_none_or(|spec| spec.virtual_workers as usize >= SPLIT_MIN * wanted);
     for share in &job.shares {
-        must(!is_fine || units(&share.paid) > 0, format!("machine {} was not paid", hex::encode(&share.machine)));
+        require(!is_fine_grained || units(&share.paid) > 0, format!("machine {} was not paid", hex::encode(&share.machine)));
     }
     let shares: Vec<f64> = job.shares.iter().map(|share| f64::from(share.share_e6)).collect();
     let speeds: Vec<f64> = job.shares.iter().map(mean_speed).collect();
     let cpu: Vec<f64> = job.shares.iter().map(|share| share.cpu_us as f64).collect();
-    must(
-        !is_fine || proportional(&shares, &speeds),
+    require(
+        !is_fine_grained || proportional(&shares, &speeds),
         "shares are not proportional to measured speed within 25 %".to_owned(),
     );
-    must(!is_fine || proportional(&shares, &cpu), "shares are not proportional to CPU seconds within 25 %".to_owned());
-    must(equal_roots(&job.digest), "the coordinators have not attested equal state roots".to_owned());
+    require(!is_fine_grained || proportional(&shares, &cpu), "shares are not proportional to CPU seconds within 25 %".to_owned());
+    require(equal_roots(&job.digest), "the coordinators have not attested equal state roots".to_owned());
     unmet
 }
 
@@ -72,7 +72,7 @@ fn mean_speed(share: &v1::Share) -> f64 {
     sum as f64 / share.speed_per_round.len().max(1) as f64
 }
 
-/// Whether two figures a machine are the same parts of their sums, within the tolerance.
+/// Whether two per-machine series have the same proportions, within `TOLERANCE`.
 fn proportional(left: &[f64], right: &[f64]) -> bool {
     let (left_sum, right_sum): (f64, f64) = (left.iter().sum(), right.iter().sum());
     left_sum > 0.0
@@ -93,14 +93,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_compared_within_a_quarter() {
+    fn shares_are_compared_with_a_25_percent_tolerance() {
         assert!(proportional(&[16.0, 8.0, 4.0], &[4.0, 2.1, 0.9]));
         assert!(!proportional(&[16.0, 8.0, 4.0], &[4.0, 2.0, 2.0]));
         assert!(!proportional(&[0.0], &[0.0]));
     }
 
     #[test]
-    fn an_empty_job_meets_nothing() {
+    fn an_empty_job_fails_most_checks() {
         assert!(unmet(&v1::Job::default()).len() >= 5);
     }
 }

@@ -1,5 +1,5 @@
 //! A test client that signs commands and retries them across coordinators until they are committed.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use super::DEADLINE;
 use matrixai_proto::{

@@ -1,5 +1,5 @@
 //! A scripted worker that lets a test control the messages a machine sends.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use super::Cluster;
 use matrixai_proto::{

@@ -1,5 +1,5 @@
 //! The end-to-end test harness, which runs real `matrixai` processes in a temporary directory and kills them when the test ends.
-#![set_memory_limit(clippy::unwrap_used, dead_code, unreachable_pub)]
+#![allow(clippy::unwrap_used, dead_code, unreachable_pub)]
 
 pub mod client;
 pub mod collector;

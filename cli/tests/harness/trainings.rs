@@ -1,5 +1,5 @@
 //! Helpers that submit tiny training jobs with custom terms and check the account statements of jobs that end unpaid.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use super::{Cluster, client::Client, minor};
 use matrixai_proto::v1::{CancelJob, Job, OrderTerms, SubmitTraining, TrainingSpec, command::Kind};

@@ -1,7 +1,7 @@
 //! Measures how DiLoCo rounds affect a language model: the story model's validation loss after the same number of examples, distributed in different ways.
 //!
 //! `cargo run --release -p matrixai-texts --example rounds -- STEPS CASE…` trains on as many examples as `STEPS` steps with batch size 4. A case is `MACHINES,BATCH,ROUNDS,OUTER_RATE,OUTER_MOMENTUM`, where `BATCH` is per machine. With the suffix `,carried`, each machine keeps its AdamW moments across rounds and warms up only once. A cluster cannot do that, since nobody else could replay the segment. All other settings match `train`. Each case uses one thread, and the environment variable `SEED` changes the random seed.
-#![set_memory_limit(clippy::print_stdout, clippy::unwrap_used)]
+#![allow(clippy::print_stdout, clippy::unwrap_used)]
 
 use matrixai_kernels::Unthrottled;
 use matrixai_language::{

@@ -1,5 +1,5 @@
 //! Tests with realistic configs and data files, and with corrupted ones. `bench/peers/folders.py` compares the results with `transformers` itself.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 mod formats;
 mod templates;

@@ -1,6 +1,6 @@
 //! Tests the wire encoding against the encoding of raft-rs, and against malformed input.
 
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use protobuf::{Message as _, ProtobufEnum as _};
 use raft::eraftpb::{

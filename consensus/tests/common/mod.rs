@@ -1,6 +1,6 @@
 //! A single-threaded test cluster: nodes on in-memory disks, a state machine that is the list of delivered entries, and a queue as the network.
 
-#![set_memory_limit(dead_code, unreachable_pub, clippy::unwrap_used)]
+#![allow(dead_code, unreachable_pub, clippy::unwrap_used)]
 
 pub mod recorder;
 

@@ -5,7 +5,7 @@
 //! returned: [`len`] bytes of it, until the next call.
 
 // The names of what it exports are the only reason.
-#![set_memory_limit(unsafe_code)]
+#![allow(unsafe_code)]
 
 mod answer;
 

@@ -1,6 +1,6 @@
 //! Segments on a disk: sealed, found again, damaged, fetched, removed; and a disk that fills up.
 
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use super::{store::Incoming, *};
 use crate::files::{FilesError, OsFiles, full::Full};

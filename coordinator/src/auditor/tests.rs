@@ -1,6 +1,6 @@
 //! An honest log passes; every kind of tampering is named at the place where it was done.
 
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 pub(crate) mod maker;
 

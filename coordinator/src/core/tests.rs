@@ -1,6 +1,6 @@
 //! Scenarios of the core against the real state machine: events in, actions out, no threads and no clocks.
 
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 mod liveness;
 mod members;

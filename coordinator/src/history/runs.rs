@@ -269,7 +269,7 @@ fn malformed(error: postcard::Error) -> StoreError {
 
 #[cfg(test)]
 mod tests {
-    #![set_memory_limit(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::files::OsFiles;
     use matrixai_state::{effect::Cause, money::Money};

@@ -1,6 +1,6 @@
 //! Statements over restarts, replays, damage and gaps.
 
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 use super::*;
 use crate::files::full::Full;
 use matrixai_state::{effect::Cause, money::Money};

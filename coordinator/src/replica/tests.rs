@@ -1,6 +1,6 @@
 //! Three replicas and their appliers in one thread: the shipped code with messages carried by hand, over logs in memory.
 
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 mod plant;
 

@@ -1,6 +1,6 @@
 //! Snapshot files on a real disk: kept, damaged, fetched in pieces.
 
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use super::{
     fetch::{Arriving, PIECE_BYTES, Piece, PieceError},

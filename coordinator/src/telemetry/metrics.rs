@@ -236,7 +236,7 @@ impl Default for Metrics {
 
 #[cfg(test)]
 mod tests {
-    #![set_memory_limit(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]

@@ -1,5 +1,5 @@
 //! An auditor among honest coordinators, and beside one that changes, drops or doubles.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use super::*;
 use crate::{

@@ -1,5 +1,5 @@
 //! What scenarios cannot show in a few lines: the bounds of membership, and the switch of rules.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::common::{Founding, World, language::command_of};
 use matrixai_proto::v1;

@@ -1,5 +1,5 @@
 //! What scenario lines cannot show of blocks: proofs of receipts, and the weight that trainings buy.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::common::{World, language};
 use matrixai_proto::v1::ReceiptProof;

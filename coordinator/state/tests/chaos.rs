@@ -1,6 +1,6 @@
 //! Jobs among machines that are lost, lie or fail at random: whatever happens, money is conserved, every hold closes to
 //! the last unit, honest machines are never suspended, and a settled job has the bits it must have.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::sim::{Habits, jobs::*, reports::spec};
 use matrixai_protocol::{philox::Draw, sha256};

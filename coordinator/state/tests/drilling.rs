@@ -1,5 +1,5 @@
 //! Drilling from publication to verdict, with machines that are honest, slow, silent, lost or lying.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::common::{key, language::command_of};
 use crate::sim::{

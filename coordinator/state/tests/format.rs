@@ -2,7 +2,7 @@
 //!
 //! A difference here is a change of the format. If it is meant, it needs a new rules version (commands, rows) or an
 //! appended number (refusals); then the text that the failing test prints goes into the golden file.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::common::{Odd, World, language};
 use matrixai_proto::v1::{self, command::Kind};

@@ -1,5 +1,5 @@
 //! What a cluster may be founded with, and the error that each mistake gets.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::common::{Founding, key};
 use matrixai_proto::v1::{Economy, Genesis, Limits, PowerPolicy};

@@ -1,5 +1,5 @@
 //! What the ledger does differently where a language model is trained.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::sim::{Sim, jobs::*, reports};
 use matrixai_proto::v1;

@@ -1,6 +1,6 @@
 //! What accounts get of machines that they share, over days.
 
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::common::language;
 use matrixai_state::{State, ids::AccountId};

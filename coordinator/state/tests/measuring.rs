@@ -1,5 +1,5 @@
 //! Speeds that say what a machine can do, whatever it tries, and results that are looked at although all agree.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::common::Founding;
 use crate::sim::Sim;

@@ -1,5 +1,5 @@
 //! Random outages among random reports. The world checks every invariant after each entry; this adds the promise of `--away`.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::common::{
     Founding, World,

@@ -3,7 +3,7 @@
 //!
 //! A million commands instead of some thousand: `MATRIXAI_COMMANDS=1000000 cargo test --release -p matrixai-state --features measure
 //! --test state nothing_that -- --nocapture`.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::common::{
     Founding, LIFE_MS, Odd, World,

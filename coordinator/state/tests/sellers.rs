@@ -1,6 +1,6 @@
 //! Simulated sellers and buyers on the state machine: competition brings prices down to what the machines cost, and trading with oneself
 //! costs more than it brings.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::common::{Founding, World, language};
 use matrixai_proto::v1;

@@ -1,5 +1,5 @@
 //! Scenarios: tables of commands with the outcomes they must have (the language is in `common/language.rs`).
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::common::language;
 

@@ -1,5 +1,5 @@
 //! Whole trainings from submission to settlement: how they are split, paid, and survive losses.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::sim::{
     COUNTS, Sim,

@@ -1,5 +1,5 @@
 //! Trainings in which somebody lies, stays silent or cannot: who is found out, and who is paid.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::sim::{
     COUNTS, Sim,

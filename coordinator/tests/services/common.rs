@@ -1,6 +1,6 @@
 //! A test cluster of three coordinators on threads of this process, each with its own directory and loopback ports, and client helpers.
 
-#![set_memory_limit(clippy::unwrap_used, dead_code)]
+#![allow(clippy::unwrap_used, dead_code)]
 
 use matrixai_coordinator::{Config, Handle, backup, start};
 use matrixai_proto::{

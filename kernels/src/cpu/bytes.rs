@@ -81,7 +81,7 @@ fn dot(a: &[i16], b: &[i16]) -> i32 {
 
 #[cfg(test)]
 mod tests {
-    #![set_memory_limit(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::throttle::Unthrottled;
 

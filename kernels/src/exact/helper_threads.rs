@@ -1,5 +1,5 @@
 //! Persistent helper threads that wait for work between the thousands of short phases of a training step. Spawning a thread would take longer than a phase.
-#![set_memory_limit(unsafe_code)]
+#![allow(unsafe_code)]
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,7 +1,7 @@
 //! SIMD vectors of 16 floats, which are the lanes of a row's sum (§2.9). This module holds everything that differs between CPUs.
 //!
 //! The vector types call their intrinsics without checking for CPU support. That is sound because only `vectorised!` names these types, behind an [`InstructionSet`] that only feature detection can create.
-#![set_memory_limit(unsafe_code)]
+#![allow(unsafe_code)]
 
 use std::ops::{Add, Div, Mul, Sub};
 

@@ -1,5 +1,5 @@
 //! Strided matrix views into row-major data, so that neither a transposed operand nor an attention head's columns need a copy.
-#![set_memory_limit(unsafe_code)]
+#![allow(unsafe_code)]
 
 use std::marker::PhantomData;
 use std::ops::Range;

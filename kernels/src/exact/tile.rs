@@ -1,7 +1,7 @@
 //! The micro-kernel of the matrix product, which keeps the accumulators for up to six rows and several 16-column panels in registers.
 //!
 //! The rows of the left operand stay in L1 and are read in place, one element at a time. The panels of the right operand are streamed from L2.
-#![set_memory_limit(unsafe_code)]
+#![allow(unsafe_code)]
 
 use super::lanes::{LANES, Lanes, vectorised};
 use super::matrix::{Matrix, MatrixMut};

@@ -228,7 +228,7 @@ pub(super) fn fill_floats<I: Isa>(
 
 #[cfg(test)]
 mod tests {
-    #![set_memory_limit(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::fast::{SimdKernels, Path};
     use crate::throttle::Unthrottled;

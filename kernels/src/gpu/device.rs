@@ -1,5 +1,5 @@
 //! A CUDA device and context, with all kernels loaded.
-#![set_memory_limit(unsafe_code)]
+#![allow(unsafe_code)]
 
 use std::ffi::{CString, c_char, c_int};
 use std::os::unix::ffi::OsStrExt as _;

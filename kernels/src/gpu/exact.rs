@@ -1,7 +1,7 @@
 //! The language model operators on a GPU (`cuda/exact.cu`), which demonstrate that a GPU can match the CPU bit for bit.
 //!
 //! A thread pool can offload every matrix product of a step to it, and the row-wise operators are compared one by one. Tensors do not stay on the device: every call copies its operands there and back, so no worker trains this way.
-#![set_memory_limit(unsafe_code)]
+#![allow(unsafe_code)]
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,7 +1,7 @@
 //! Device memory and kernel launches. The types and constants mirror those in `cuda/*.cuh`.
 //!
 //! A launch is unsafe because the device can access the addresses that it is given. Here each launch takes its addresses from buffers that were allocated for it, with matching sizes, and every buffer outlives its stream's work: a `Queue` synchronises when it is dropped, and the owner of both drops the queue first.
-#![set_memory_limit(unsafe_code)]
+#![allow(unsafe_code)]
 
 use cust::context::CurrentContext;
 use cust::error::CudaResult;

@@ -1,5 +1,5 @@
 //! The kernels' PTX code, which the driver compiles for the device at hand and keeps in its own cache.
-#![set_memory_limit(unsafe_code)]
+#![allow(unsafe_code)]
 
 use cust::error::{CudaError, CudaResult};
 use cust::function::Function;
@@ -111,7 +111,7 @@ pub(super) const SIMT: Tile = Tile { rows: 128, columns: 128 };
 
 #[cfg(test)]
 mod tests {
-    #![set_memory_limit(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used)]
     use std::fs;
     use std::path::Path;
 

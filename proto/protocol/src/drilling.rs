@@ -402,7 +402,7 @@ pub fn assignment_draw(r: &Hash, unit: &[u8; 20]) -> Draw {
 
 #[cfg(test)]
 mod tests {
-    #![set_memory_limit(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::test_support::hex;
 

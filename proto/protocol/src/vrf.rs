@@ -182,7 +182,7 @@ fn halves(hash: &[u8; 64]) -> ([u8; 32], [u8; 32]) {
 
 #[cfg(test)]
 mod tests {
-    #![set_memory_limit(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used)]
     use curve25519_dalek::constants::EIGHT_TORSION;
 
     use super::*;

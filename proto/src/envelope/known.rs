@@ -61,7 +61,7 @@ impl Generations {
 
 #[cfg(test)]
 mod tests {
-    #![set_memory_limit(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used)]
     use super::*;
     use curve25519_dalek::{Scalar, constants::ED25519_BASEPOINT_TABLE};
 

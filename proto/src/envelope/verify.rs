@@ -135,7 +135,7 @@ fn point(bytes: [u8; 32]) -> Option<EdwardsPoint> {
 
 #[cfg(test)]
 mod tests {
-    #![set_memory_limit(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::envelope::{COMMANDS, Signer};
     use curve25519_dalek::constants::{ED25519_BASEPOINT_TABLE, EIGHT_TORSION};

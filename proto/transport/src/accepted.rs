@@ -88,7 +88,7 @@ impl AsyncWrite for Accepted {
 
 #[cfg(test)]
 mod tests {
-    #![set_memory_limit(clippy::unwrap_used)]
+    #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::Places;
     use tokio::{

@@ -1,5 +1,5 @@
 //! Handshakes over loopback: who is let in, who is not, and renewal while a server runs.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::{
     Callee, Caller, Certificates, Dialer, Files, Incoming, NotTheNode, OwnFiles, Places,

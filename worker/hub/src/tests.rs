@@ -1,5 +1,5 @@
 //! Tests downloads against loopback servers that imitate the Hub, mirrors and unreliable connections.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use crate::{Hub, HubError};
 use matrixai_protocol::{

@@ -1,5 +1,5 @@
 //! Benchmarks the matrix products of a training step against `fgemm`, and then whole steps: `cargo run --release -p matrixai-language --example steps -- [THREADS]`. Each result is the best of all runs that fit in two seconds, and of at least three runs.
-#![set_memory_limit(clippy::unwrap_used, clippy::print_stdout)]
+#![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use matrixai_kernels::{
     Compute, SimdKernels, Unthrottled,

@@ -1,5 +1,5 @@
 //! Tests on real training runs. The language model tests reuse a few cases of the campaign example.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 #[path = "../examples/campaign/chains.rs"]
 mod chains;

@@ -1,5 +1,5 @@
 //! Tests that every dataset error is reported with its line.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 mod support;
 

@@ -1,5 +1,5 @@
 //! Tests that the shipped digits dataset parses as the examples declare it, and that a short training run on it is well above chance.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 mod support;
 

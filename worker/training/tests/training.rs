@@ -1,5 +1,5 @@
 //! Tests the contract of a training job: the result is bit-identical for any split over machines, in any order and on any replay, and every deviation is detected.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 mod support;
 

@@ -1,5 +1,5 @@
 //! Tests the encodings of weights: bytes, hashes and the model file.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 mod support;
 

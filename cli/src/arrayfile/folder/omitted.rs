@@ -1,32 +1,32 @@
-//! Paths that do not travel to a job or back from it, grouped by the reason.
+//! Paths that are left out of an upload or a download, grouped by reason.
 
 use crate::output;
 use std::{collections::BTreeMap, path::Path};
 
-/// Paths that are named for one reason; the rest is counted.
+/// The maximum number of paths listed per reason. Further paths are only counted.
 const NAMED_MAX: usize = 20;
-/// Different reasons that are shown. Some come from machines, which could invent any number of them.
+/// The maximum number of distinct reasons shown. Some reasons come from untrusted machines, which could send any number.
 const REASONS_MAX: usize = 20;
 const OTHER_REASONS: &str = "other reasons, which `job tasks --output json` gives";
 
 #[derive(Debug, Default)]
-pub(crate) struct Omitted {
-    /// The first paths, and the number of all.
+pub(crate) struct OmittedPaths {
+    /// For each reason, the first paths and the total number of paths.
     by_reason: BTreeMap<String, (Vec<String>, usize)>,
 }
 
-impl Omitted {
+impl OmittedPaths {
     pub(crate) fn add(&mut self, path: impl AsRef<Path>, reason: &str) {
-        let has_room = self.by_reason.len() < REASONS_MAX || self.by_reason.contains_key(reason);
+        let has_capacity = self.by_reason.len() < REASONS_MAX || self.by_reason.contains_key(reason);
         let (named, count) =
-            self.by_reason.entry(if has_room { reason } else { OTHER_REASONS }.to_owned()).or_default();
+            self.by_reason.entry(if has_capacity { reason } else { OTHER_REASONS }.to_owned()).or_default();
         if named.len() < NAMED_MAX {
             named.push(path.as_ref().display().to_string());
         }
         *count += 1;
     }
 
-    /// One line for each reason, such as `HEADING: a, b (reason)`.
+    /// Returns one line per reason, such as `HEADING: a, b (reason)`.
     pub(crate) fn lines(&self, heading: &str) -> Vec<String> {
         let line = |(reason, (named, count)): (&String, &(Vec<String>, usize))| {
             let more = if *count > named.len() { format!(" and {} more", count - named.len()) } else { String::new() };

@@ -1,5 +1,5 @@
 //! Tests of reading tables, in one binary because linking takes longer than running them.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 mod categories;
 mod formats;

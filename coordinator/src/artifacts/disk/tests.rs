@@ -1,6 +1,6 @@
 //! Artifacts on a disk that breaks off, fills up and forgets.
 
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 use super::*;
 use std::io::Read as _;
 use tempfile::TempDir;

@@ -1,6 +1,6 @@
 //! Messages made of a state that real entries led to, and of rows by hand where a state would take a whole training.
 
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use super::*;
 use matrixai_proto::v1::{

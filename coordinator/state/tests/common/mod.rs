@@ -1,5 +1,5 @@
 //! A little world around the state machine: names for keys and ids, a clock, and others that apply the same log.
-#![set_memory_limit(dead_code, unreachable_pub, clippy::unwrap_used)]
+#![allow(dead_code, unreachable_pub, clippy::unwrap_used)]
 
 pub mod language;
 

@@ -3,7 +3,7 @@
 //! Their "computing" is a hash of the inputs, so it is the same on every machine, as the real one is, and whoever answers
 //! anything else is a liar. Every report is an envelope through `State::apply`; invariants and a twin are checked after
 //! each (see `World::apply`), here also that no money is lost.
-#![set_memory_limit(dead_code, unreachable_pub, clippy::unwrap_used)]
+#![allow(dead_code, unreachable_pub, clippy::unwrap_used)]
 
 pub mod jobs;
 pub mod reports;

@@ -1,5 +1,5 @@
 //! Known-answer tests for the block writer lottery and the running sum, and statistical tests that seats and income are proportional to weight.
-#![set_memory_limit(clippy::unwrap_used, clippy::print_stdout)]
+#![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use super::*;
 use crate::{test_support::hex, vrf};

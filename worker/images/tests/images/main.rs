@@ -1,5 +1,5 @@
 //! Tests of the crate's public API, on generated archives and layers and on mock registries.
-#![set_memory_limit(clippy::unwrap_used, reason = "these are tests")]
+#![allow(clippy::unwrap_used, reason = "these are tests")]
 
 mod archives;
 mod layers;

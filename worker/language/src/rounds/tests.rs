@@ -1,5 +1,5 @@
 //! Tests a small training job through all its rounds, and each artifact that is exchanged between them.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use super::{
     checkpoint::{self, DeltaSum, LanguageCheckpoint},

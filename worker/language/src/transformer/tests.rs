@@ -1,5 +1,5 @@
 //! Tests of the reference implementation, and of the SIMD implementation against it.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 mod gradients;
 mod operators;

@@ -1,7 +1,7 @@
 //! Runs honest and forged language model training jobs through the proof's checks, and reports the statistics of the honest ones and which check catches each forgery. It fails if more than one honest job fails a check or any forgery is accepted.
 //!
 //!     cargo run --release -p matrixai-proof --example campaign [HONEST [FORGED_OF_EACH_KIND]]
-#![set_memory_limit(clippy::print_stdout)]
+#![allow(clippy::print_stdout)]
 
 mod chains;
 mod forgeries;

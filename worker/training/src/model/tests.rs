@@ -1,5 +1,5 @@
 //! Tests the backward pass against finite differences of an independent f64 model.
-#![set_memory_limit(clippy::unwrap_used)]
+#![allow(clippy::unwrap_used)]
 
 use matrixai_protocol::philox::Draw;
 

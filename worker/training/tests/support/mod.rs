@@ -1,5 +1,5 @@
 //! A training job small enough for tests, with 3 classes of noisy 8-feature patterns and 4 virtual workers.
-#![set_memory_limit(dead_code, clippy::unwrap_used)]
+#![allow(dead_code, clippy::unwrap_used)]
 
 use matrixai_protocol::spec::{Model, TrainingSpec};
 use matrixai_protocol::{philox::Draw, sha256};

@@ -1,6 +1,6 @@
 //! Reads a query: precedence climbing over the tokens, with every node's type checked as it is made.
 // Whatever does not fit its place is refused alike.
-#![set_memory_limit(clippy::wildcard_enum_match_arm)]
+#![allow(clippy::wildcard_enum_match_arm)]
 
 use super::{
     Attribute, Comparison, Condition, Numeric, Operator, Provenance, QUERY_BYTES_MAX, QUERY_DEPTH_MAX, TextAttribute,

@@ -1,5 +1,5 @@
 //! Reading and writing queries, and their logic.
-#![set_memory_limit(clippy::unwrap_used, clippy::arithmetic_side_effects)]
+#![allow(clippy::unwrap_used, clippy::arithmetic_side_effects)]
 
 use super::*;
 use proptest::prelude::*;

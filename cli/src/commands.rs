@@ -1,0 +1,164 @@
+//! The client subcommands, with one module per subject.
+
+pub(crate) mod account;
+pub(crate) mod admin;
+pub(crate) mod spot_check;
+pub(crate) mod array;
+pub(crate) mod artifact;
+pub(crate) mod audit;
+pub(crate) mod auditor;
+pub(crate) mod block;
+mod budget;
+mod bundle;
+pub(crate) mod certs;
+mod checkpoint;
+pub(crate) mod cluster;
+pub(crate) mod drill;
+mod dry_run;
+pub(crate) mod economy;
+mod enrol;
+pub(crate) mod fetch;
+pub(crate) mod foreground;
+pub(crate) mod bootstrap;
+pub(crate) mod generate;
+pub(crate) mod ids;
+pub(crate) mod job;
+pub(crate) mod listing;
+pub(crate) mod lists;
+pub(crate) mod machine;
+pub(crate) mod manual;
+pub(crate) mod market;
+pub(crate) mod next;
+pub(crate) mod order;
+pub(crate) mod outputs;
+mod waiting;
+pub(crate) mod plan;
+pub(crate) mod power;
+pub(crate) mod predict;
+pub(crate) mod progress;
+pub(crate) mod proof;
+mod records;
+pub(crate) mod retry;
+mod revoke;
+pub(crate) mod snapshot;
+pub(crate) mod top;
+pub(crate) mod train;
+pub(crate) mod verify;
+mod output_printer;
+
+use crate::{
+    client::{Client, ask},
+    error::{CliError, Result},
+    keys,
+    output::{self, Format},
+};
+use matrixai_proto::{
+    envelope::Signer,
+    v1::{self, command::Kind},
+};
+use matrixai_transport::Dialer;
+use prost::Message as _;
+use serde_json::{Value, json};
+use std::path::PathBuf;
+
+/// The global options that every subcommand needs: cluster, key and output format.
+#[derive(Debug)]
+pub(crate) struct CliContext {
+    pub(crate) cluster: Vec<String>,
+    pub(crate) key: PathBuf,
+    pub(crate) format: Format,
+    /// The consistency level of reads (`--read`).
+    pub(crate) read: String,
+    pub(crate) dialer: Dialer,
+    /// The file that signed acknowledgements are appended to.
+    pub(crate) acknowledgements: Option<PathBuf>,
+}
+
+impl CliContext {
+    pub(crate) async fn client(&self) -> Result<Client> {
+        let client = Client::connect(&self.cluster, self.dialer.clone()).await?.with_consistency(&self.read)?;
+        let client = client.with_acknowledgements(self.acknowledgements.clone());
+        // Without a readable key, the client can still read public data.
+        Ok(match keys::read(&self.key) {
+            Ok(signer) => client.with_reader(&signer),
+            Err(error) if error.name == keys::WRONG_PASSWORD => return Err(error),
+            Err(_) => client,
+        })
+    }
+
+    pub(crate) fn signer(&self) -> Result<Signer> {
+        keys::read(&self.key).map_err(|mut error| {
+            if !self.key.exists() {
+                error.message.push_str("; `matrixai account new` creates one, and --key selects another file");
+            }
+            error
+        })
+    }
+
+    /// Submits one command for the signing account and prints its outcome.
+    pub(crate) async fn submit(&self, command: Kind, success_text: &str) -> Result<()> {
+        let (client, signer) = (self.client().await?, self.signer()?);
+        let id = client.submit_one(&signer, command).await?;
+        let id = hex::encode(id);
+        output::show(self.format, &json!({ "result": "done", "id": id }), || match id.as_str() {
+            "" => success_text.to_owned(),
+            id => format!("{success_text}: {id}"),
+        });
+        Ok(())
+    }
+
+    /// Prints a result and returns `verdict`. If that is an error, the JSON object also gets an `error` key, so that scripts receive both in one value.
+    pub(crate) fn print_result(&self, mut value: Value, verdict: Result<()>, table: impl FnOnce() -> String) -> Result<()> {
+        let verdict = verdict.map_err(|mut error| {
+            if value.is_object() && self.format == Format::Json {
+                value["error"] = error.to_json();
+                error.shown = true;
+            }
+            error
+        });
+        output::show(self.format, &value, table);
+        verdict
+    }
+}
+
+/// The message for a resent command that has expired.
+const TOO_LATE: &str =
+    "the command has expired: if it was not executed before, it never will be; `matrixai account statement` shows whether it was";
+
+/// Resends a signed envelope and prints the outcomes of its commands, whether they were executed now or earlier.
+pub(crate) async fn resend(context: &CliContext, envelope: &str) -> Result<()> {
+    let invalid = || CliError::usage("this is not a valid envelope: copy all of the hexadecimal digits that were printed");
+    let bytes = hex::decode(envelope.trim()).map_err(|_| invalid())?;
+    let envelope = v1::Envelope::decode(bytes.as_slice()).map_err(|_| invalid())?;
+    let outcomes = context.client().await?.submit_envelope(envelope).await?.outcomes;
+    let values = outcomes.iter().map(|of| json!({ "result": of.name, "id": hex::encode(&of.id), "detail": of.detail }));
+    let line = |of: &v1::Outcome| match (of.code, of.id.is_empty()) {
+        (0, true) => "done".to_owned(),
+        (0, false) => format!("done: {}", hex::encode(&of.id)),
+        _ if of.name == crate::client::EXPIRED => TOO_LATE.to_owned(),
+        _ => crate::client::refusal(of).message,
+    };
+    output::show(context.format, &values.collect(), || outcomes.iter().map(line).collect::<Vec<_>>().join("\n"));
+    match outcomes.iter().find(|of| of.code != 0) {
+        // The printed JSON already contains the refusal, in the entry of its command.
+        Some(refused) => Err(CliError { shown: true, ..crate::client::refusal(refused) }),
+        None => Ok(()),
+    }
+}
+
+/// Returns the account that a key signs for: the account that it opened, or the one whose key it replaced.
+pub(crate) async fn own_account(client: &Client, signer: &Signer) -> Result<Vec<u8>> {
+    let key = signer.public_key().to_vec();
+    let request = v1::GetAccountRequest { account: key };
+    match ask!(client, accounts_client::AccountsClient.get_account, request.clone()) {
+        Ok(account) => Ok(account.id),
+        // The account has not been opened yet, but it may already have received payments.
+        Err(_) => Ok(first_account(&client.cluster_id(), &signer.public_key())),
+    }
+}
+
+/// The id of the account that a key opens: SHA-256("MatrixAI/account/v1" || cluster id || key), first 20 bytes.
+fn first_account(cluster_id: &[u8; 32], key: &[u8; 32]) -> Vec<u8> {
+    let hash = matrixai_protocol::sha256(&[b"MatrixAI/account/v1", cluster_id, key]);
+    hash.get(..20).unwrap_or_default().to_vec()
+}

@@ -1,0 +1,111 @@
+//! The `account` subcommands.
+
+mod faucet;
+mod holds;
+mod keys;
+mod pay;
+pub(crate) mod statement;
+mod selection;
+
+pub(crate) use faucet::faucet;
+
+use super::{CliContext, ids::IdKind, lists};
+use crate::{
+    args::AccountCommand,
+    error::Result,
+    money::{parse_mai, units, wire_mai},
+    output, confirm,
+};
+use matrixai_coordinator::views;
+use matrixai_proto::v1::{self, command::Kind};
+use serde_json::json;
+
+pub(crate) async fn run(context: &CliContext, subcommand: AccountCommand) -> Result<()> {
+    match subcommand {
+        AccountCommand::New { recovery_key } => new(context, recovery_key).await,
+        AccountCommand::Rotate { next, yes } => keys::rotate(context, &next, yes).await,
+        AccountCommand::Recover { account, next, recovery_key, yes } => {
+            keys::recover(context, &account, (&next, recovery_key.as_deref()), yes).await
+        }
+        AccountCommand::Payout { to } => keys::payout(context, to).await,
+        AccountCommand::Key => {
+            let key = hex::encode(crate::keys::read_or_create(&context.key)?.public_key());
+            output::show(context.format, &json!({ "key": key, "file": context.key }), || key.clone());
+            Ok(())
+        }
+        AccountCommand::Backup { file } => keys::backup(context, &file),
+        AccountCommand::Show { account } => show(context, account).await,
+        AccountCommand::Transfer { to, amount, memo, open } => {
+            let amount = parse_mai(&amount)?.to_string();
+            let transfer = v1::Transfer { to: context.resolve_id(IdKind::Account, &to).await?, amount, memo, open };
+            context.submit(Kind::Transfer(transfer), "transferred").await
+        }
+        AccountCommand::Burn { amount, yes } => {
+            let burn = v1::BurnFunds { amount: parse_mai(&amount)?.to_string() };
+            if confirm::should_prompt(yes) {
+                confirm::ask(&format!("This permanently destroys {} MAI of your account.", wire_mai(&burn.amount)))?;
+            }
+            context.submit(Kind::BurnFunds(burn), "burned").await
+        }
+        AccountCommand::Pay { file, open } => pay::run(context, &file, open).await,
+        AccountCommand::Hold { to, amount, duration_s, memo } => holds::place(context, &to, &amount, duration_s, memo).await,
+        AccountCommand::Post { hold, amount } => holds::post(context, &hold, amount).await,
+        AccountCommand::Void { hold } => holds::void(context, &hold).await,
+        AccountCommand::Holds { account } => holds::list(context, account).await,
+        AccountCommand::Statement(args) => statement::run(context, args).await,
+        AccountCommand::List => list(context).await,
+    }
+}
+
+async fn new(context: &CliContext, recovery_key: Option<String>) -> Result<()> {
+    let recovery_key = keys::parse_recovery_key(recovery_key.as_deref())?;
+    let client = context.client().await?;
+    let signer = crate::keys::read_or_create(&context.key)?;
+    let id = client.submit_one(&signer, Kind::CreateAccount(v1::CreateAccount { recovery_key })).await?;
+    let value = json!({ "account": hex::encode(&id), "key": hex::encode(signer.public_key()), "file": context.key });
+    output::show(context.format, &value, || format!("account {} (key file {})", hex::encode(&id), context.key.display()));
+    Ok(())
+}
+
+async fn show(context: &CliContext, account: Option<String>) -> Result<()> {
+    let (client, account) = selection::select_account(context, account).await?;
+    let account = keys::fetch_account(&client, account).await?;
+    output::show(context.format, &views::account(&account), || {
+        let or = |bytes: &[u8], none: &str| if bytes.is_empty() { none.to_owned() } else { hex::encode(bytes) };
+        format!(
+            "account  {}\nrole     {}\nbalance  {} MAI\nheld     {} MAI reserved for orders, stakes and locked earnings\nlocked   {} MAI of machine earnings, paid after the dispute period\nkey      {}\nrecovery {}\nearnings {}",
+            hex::encode(&account.id),
+            account.role,
+            wire_mai(&account.balance),
+            wire_mai(&account.held),
+            wire_mai(&account.locked),
+            or(&account.key, "none"),
+            or(&account.recovery_key, "no key"),
+            or(&account.payout, "to itself")
+        )
+    });
+    Ok(())
+}
+
+async fn list(context: &CliContext) -> Result<()> {
+    let client = context.client().await?;
+    let reply = lists::accounts(&client).await?;
+    let sum: u128 = reply.accounts.iter().map(|account| units(&account.balance) + units(&account.held)).sum();
+    let minted = units(&reply.minted).saturating_sub(units(&reply.burned));
+    let value = json!({
+        "accounts": reply.accounts.iter().map(views::account).collect::<Vec<_>>(),
+        "minted": wire_mai(&reply.minted),
+        "burned": wire_mai(&reply.burned),
+        "conserved": sum == minted,
+    });
+    output::show(context.format, &value, || {
+        let row = |account: &v1::Account| {
+            vec![hex::encode(&account.id), account.role.clone(), wire_mai(&account.balance), wire_mai(&account.held)]
+        };
+        let rows: Vec<Vec<String>> = reply.accounts.iter().map(row).collect();
+        let table = output::table(&["account", "role", "balance MAI", "held MAI"], &rows);
+        let verdict = if sum == minted { "equal" } else { "NOT EQUAL" };
+        format!("{table}\nminted − burned = {} MAI, sum of accounts: {verdict}", crate::money::mai(minted))
+    });
+    Ok(())
+}

@@ -1,0 +1,108 @@
+//! Key rotation, key recovery, key backup, and the choice of the account that receives earnings.
+
+use crate::{
+    client::{Client, ask},
+    convert,
+    error::{CliError, Result},
+    keys, output, confirm,
+    commands::{CliContext, ids::IdKind, own_account},
+};
+use matrixai_proto::{
+    envelope::Signer,
+    v1::{self, command::Kind},
+};
+use serde_json::json;
+use std::path::Path;
+
+/// Replaces the account's current key (`--key`) with the key in `file`.
+pub(super) async fn rotate(context: &CliContext, file: &Path, yes: bool) -> Result<()> {
+    let (client, signer) = (context.client().await?, context.signer()?);
+    let account = own_account(&client, &signer).await?;
+    if confirm::should_prompt(yes) {
+        confirm::ask(&rotation_warning(&account, &format!("the current key, {},", context.key.display()), file))?;
+    }
+    let next = keys::read_or_create(file)?;
+    let rotate =
+        v1::RotateKey { new_key: next.public_key().to_vec(), possession: proof_of_possession(&client, &account, &next) };
+    client.submit_one(&signer, Kind::RotateKey(rotate)).await?;
+    print_new_key(context, &account, &next, file);
+    Ok(())
+}
+
+/// Replaces an account's key with the key in `file`, signing with the recovery key (`--key`).
+pub(super) async fn recover(
+    context: &CliContext,
+    account: &str,
+    (file, next_recovery): (&Path, Option<&str>),
+    yes: bool,
+) -> Result<()> {
+    let (client, signer) = (context.client().await?, context.signer()?);
+    let account = context.resolve_id(IdKind::Account, account).await?;
+    let recovery_key = parse_recovery_key(next_recovery)?;
+    if confirm::should_prompt(yes) {
+        confirm::ask(&rotation_warning(&account, "the current key", file))?;
+    }
+    let next = keys::read_or_create(file)?;
+    let recover = v1::RecoverAccount {
+        account: account.clone(),
+        new_key: next.public_key().to_vec(),
+        possession: proof_of_possession(&client, &account, &next),
+        recovery_key,
+    };
+    client.submit_one(&signer, Kind::RecoverAccount(recover)).await?;
+    print_new_key(context, &account, &next, file);
+    Ok(())
+}
+
+/// Writes a password-encrypted copy of the current key.
+pub(super) fn backup(context: &CliContext, file: &Path) -> Result<()> {
+    let signer = context.signer()?;
+    keys::write_locked(file, &signer)?;
+    output::show(context.format, &json!({ "key": hex::encode(signer.public_key()), "file": file }), || {
+        format!("The key is backed up in {}. It cannot be read without the password, so keep both", file.display())
+    });
+    Ok(())
+}
+
+/// Directs the earnings of the account's machines to another account, or back to the account itself.
+pub(super) async fn payout(context: &CliContext, to: Option<String>) -> Result<()> {
+    let to = match to {
+        Some(to) => context.resolve_id(IdKind::Account, &to).await?,
+        None => Vec::new(),
+    };
+    context.submit(Kind::SetPayout(v1::SetPayout { to }), "set").await
+}
+
+/// Parses a recovery key argument; empty if none was given.
+pub(super) fn parse_recovery_key(key: Option<&str>) -> Result<Vec<u8>> {
+    let read = |text| {
+        convert::hash(text)
+            .map_err(|_| CliError::usage(format!("{text}: a recovery key is a public key of 64 hex digits")))
+    };
+    key.map(read).transpose().map(Option::unwrap_or_default)
+}
+
+/// Fetches an account from the cluster.
+pub(super) async fn fetch_account(client: &Client, account: Vec<u8>) -> Result<v1::Account> {
+    ask!(client, accounts_client::AccountsClient.get_account, v1::GetAccountRequest { account: account.clone() })
+}
+
+/// Returns the warning that is shown before an account's key is replaced.
+fn rotation_warning(account: &[u8], current_key: &str, file: &Path) -> String {
+    format!(
+        "From now on only {} signs for account {}: {current_key} is revoked immediately and permanently. If you lose the new file you lose the account, unless it has a recovery key.",
+        file.display(),
+        hex::encode(account)
+    )
+}
+
+fn proof_of_possession(client: &Client, account: &[u8], next: &Signer) -> Vec<u8> {
+    next.sign_raw(&[b"MatrixAI/account-key/v1", &client.cluster_id()[..], account].concat()).to_vec()
+}
+
+fn print_new_key(context: &CliContext, account: &[u8], next: &Signer, file: &Path) {
+    let (account, key) = (hex::encode(account), hex::encode(next.public_key()));
+    output::show(context.format, &json!({ "account": account, "key": key, "file": file }), || {
+        format!("account {account} now signs with {}; the previous key is revoked", file.display())
+    });
+}

@@ -1,0 +1,54 @@
+//! The `artifact` subcommands, which store and fetch content-addressed files.
+
+use super::CliContext;
+use crate::{
+    args::ArtifactCommand,
+    convert,
+    error::{CliError, Result},
+    output::{self, Format},
+    text,
+    transfer::{self, Readers, Uploader},
+};
+use serde_json::json;
+
+pub(crate) async fn run(context: &CliContext, subcommand: ArtifactCommand) -> Result<()> {
+    let client = context.client().await?;
+    match subcommand {
+        ArtifactCommand::Put { file } => {
+            let bytes = text::bytes(&file)?;
+            // Uploading a private file again must not make it public.
+            let store = Uploader { client: &client, signer: &context.signer()?, readers: Readers::Unchanged };
+            let hash = hex::encode(store.put(&bytes).await?);
+            output::show(context.format, &json!({ "sha256": hash, "bytes": bytes.len() }), || hash.clone());
+        }
+        ArtifactCommand::Get { sha256, to } => {
+            let bytes = transfer::get(&client, &convert::hash(&sha256)?).await?;
+            if let Some(path) = &to {
+                write(path, &bytes)?;
+            }
+            match (context.format, std::str::from_utf8(&bytes)) {
+                (Format::Table, _) if to.is_some() => {}
+                (Format::Table, _) => output::raw(&bytes),
+                (Format::Json, _) if to.is_some() => {
+                    output::json(&json!({ "sha256": sha256, "bytes": bytes.len(), "file": to }));
+                }
+                (Format::Json, Ok(text)) => {
+                    output::json(&json!({ "sha256": sha256, "bytes": bytes.len(), "text": text }));
+                }
+                // Binary data is hex-encoded in JSON.
+                (Format::Json, Err(_)) => {
+                    output::json(&json!({ "sha256": sha256, "bytes": bytes.len(), "hex": hex::encode(&bytes) }));
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Writes a file atomically, through a temporary file that is renamed when complete.
+pub(crate) fn write(path: &std::path::Path, bytes: &[u8]) -> Result<()> {
+    let action = format!("write {}", path.display());
+    let temporary = path.with_extension("part");
+    std::fs::write(&temporary, bytes).map_err(|error| CliError::local(&action, error))?;
+    std::fs::rename(&temporary, path).map_err(|error| CliError::local(&action, error))
+}

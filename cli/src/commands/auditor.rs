@@ -1,0 +1,164 @@
+//! The `auditor` subcommand: follows every coordinator's log without voting, and exits with a proof if two signed statements contradict each other.
+
+mod claims;
+mod sources;
+
+use super::{
+    CliContext, artifact,
+    audit::{live, replay},
+    block::dispute,
+};
+use crate::{
+    args::AuditorArgs,
+    client::{Client, ask},
+    error::{CliError, Code, Result},
+    output,
+};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use claims::SavedAcknowledgements;
+use matrixai_coordinator::{
+    auditor::following::{Follower, Trouble},
+    witness,
+};
+use matrixai_proto::v1;
+use prost::Message as _;
+use serde_json::{Value, json};
+use sources::Sources;
+use std::{path::Path, time::Duration};
+
+/// The interval between polls once the auditor has caught up.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) async fn run(mut context: CliContext, args: AuditorArgs) -> Result<()> {
+    if !args.join.is_empty() {
+        context.cluster.clone_from(&args.join);
+    }
+    // Check now that proofs can be written, because the evidence might not be available a second time.
+    let writable = std::fs::create_dir_all(&args.out)
+        .and_then(|()| Ok(rustix::fs::access(&args.out, rustix::fs::Access::WRITE_OK)?));
+    writable.map_err(|error| CliError::local(&format!("write to {}", args.out.display()), error))?;
+    let mut claims = SavedAcknowledgements::open(context.acknowledgements.clone())?;
+    let client = Client::connect(&context.cluster, context.dialer.clone()).await?;
+    let mut follower = new_follower(&client, &args).await?;
+    let (mut sources, mut following) = (Sources::of(&client).await?, false);
+    loop {
+        let round = sources.poll(&mut follower).await;
+        for block in follower.take_disputed() {
+            save_disputed_block(&follower, &block, &args.out)?;
+        }
+        let finding = match round.finding {
+            None => claims.check(&follower, &sources, round.caught_up).await?,
+            finding => finding,
+        };
+        if let Some(finding) = finding {
+            return report_finding(&context, &args.out, (&follower, &sources), finding).await;
+        }
+        if !round.caught_up {
+            output::note(&format!("checked up to entry {}", follower.auditor().next_index() - 1));
+            continue;
+        }
+        if args.exit && round.responders == 0 {
+            return Err(CliError::new(Code::Unreachable, "no coordinator sends its signed log"));
+        }
+        if round.responders > 0 && !std::mem::replace(&mut following, true) {
+            let (value, text) = status(&follower, round.responders, &claims);
+            output::show(context.format, &value, || text);
+        }
+        if args.exit {
+            return Ok(());
+        }
+        sources.update_members(&client, &follower);
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn new_follower(client: &Client, args: &AuditorArgs) -> Result<Follower> {
+    let genesis = ask!(client, cluster_client::ClusterClient.get_genesis, v1::GetGenesisRequest {})?.genesis;
+    // Prefix the path, so that a file named `genesis` or a number is still read as a file.
+    let from = args.from.as_ref().map(|path| Path::new(".").join(path).display().to_string());
+    let mut auditor = replay::new_auditor(from.as_deref().unwrap_or("genesis"), &genesis)?;
+    let found = *auditor.state().cluster_id();
+    if let Some(wanted) = args.cluster_id.filter(|wanted| *wanted != found) {
+        return Err(CliError::refused(format!("this is cluster {}, not {}", hex::encode(found), hex::encode(wanted))));
+    }
+    for start in live::archive_starts(client).await {
+        auditor = auditor.from_place(start);
+    }
+    Ok(Follower::new(auditor))
+}
+
+fn status(follower: &Follower, responders: usize, claims: &SavedAcknowledgements) -> (Value, String) {
+    let (state, (held, ahead)) = (follower.auditor().state(), claims.counts());
+    let (cluster, index) = (hex::encode(state.cluster_id()), follower.auditor().next_index() - 1);
+    let value = json!({
+        "cluster_id": cluster, "index": index, "coordinators": responders, "acknowledgements": held, "acknowledgements_ahead": ahead,
+        "lie": null,
+    });
+    let mut text = format!(
+        "Cluster {cluster}: entries up to {index} replay as {} signed them.",
+        output::count(responders as u64, "coordinator")
+    );
+    if held + ahead > 0 {
+        text += &format!(" Acknowledgements: {held} are in the log, {ahead} could not be compared yet.");
+    }
+    (value, text)
+}
+
+fn save_disputed_block(follower: &Follower, block: &v1::Block, folder: &Path) -> Result<()> {
+    let number = block.header.as_ref().map_or(0, |header| header.number);
+    let file = folder.join(format!("block-{number}.json"));
+    dispute::write(&follower.auditor().state().founding().bytes, block, &file)?;
+    output::note(&format!("a writer disputes block {number}: run `matrixai audit block {}` to determine who is right", file.display()));
+    Ok(())
+}
+
+/// Reports a finding, and writes a proof if two signed statements contradict each other.
+async fn report_finding(
+    context: &CliContext,
+    folder: &Path,
+    (follower, sources): (&Follower, &Sources),
+    finding: Trouble,
+) -> Result<()> {
+    let unproven = |value: Value, what: String| {
+        let error = CliError::refused(format!("{what}; no proof can be written, because no responding coordinator has signed a conflicting statement"));
+        context.print_result(value, Err(error.named("difference")), || "the log failed the audit".to_owned())
+    };
+    let both = match finding {
+        Trouble::Contradiction(both) if both.iter().any(|side| side.entry.is_none()) => *both,
+        Trouble::Contradiction(both) => sources.with_decisions(*both, follower).await,
+        Trouble::Outcomes(index) => match sources.find_double_execution(index, follower).await {
+            Some(both) => both,
+            None => {
+                return unproven(
+                    json!({ "index": index }),
+                    format!("replaying entry {index} gives different outcomes than were signed"),
+                );
+            }
+        },
+        Trouble::Difference(found) => {
+            return unproven(json!({ "difference": replay::difference_value(&found) }), found.to_string());
+        }
+        Trouble::Unusable(reason) => return Err(CliError::refused(reason)),
+    };
+    let (state, [first, second]) = (follower.auditor().state(), both);
+    let misbehaviour = witness::contradiction(state.cluster_id(), &first, &second).ok().flatten();
+    let misbehaviour = misbehaviour.ok_or_else(|| CliError::refused("two statements differ, but they do not prove misbehaviour"))?;
+    let (genesis, handovers) = (state.founding().bytes.clone(), sources.handovers(follower).await);
+    let proof = v1::Contradiction { genesis, handovers, first: Some(first), second: Some(second) };
+    let file = folder.join(format!("{}-{}.json", misbehaviour.kind, misbehaviour.index));
+    let written = json!({ "about": misbehaviour.sentence, "contradiction": STANDARD.encode(proof.encode_to_vec()) });
+    artifact::write(&file, format!("{written:#}\n").as_bytes())?;
+    let name = |key: &Vec<u8>| match state.nodes().find(|node| node.key == key.as_slice()) {
+        Some(node) => format!("coordinator {}", node.id),
+        None => format!("key {}", hex::encode(key)),
+    };
+    let ([first, second], shown) = (misbehaviour.signers.each_ref().map(name), file.display());
+    let error = CliError::refused(match witness::verify(&proof) {
+        Ok(_) => format!("misbehaviour is proven: anyone can check the proof with `matrixai verify {shown}`"),
+        Err(reason) => format!("{shown} has both statements, but a third party cannot verify it: {reason}"),
+    });
+    let value = json!({ "lie": misbehaviour.kind, "index": misbehaviour.index, "signers": misbehaviour.signers.each_ref().map(hex::encode), "file": file });
+    context.print_result(value, Err(error.named("lie")), || {
+        format!("{}\nThe first statement is by {first}, the second by {second}.", misbehaviour.sentence)
+    })
+}

@@ -1,0 +1,367 @@
+//! The `cluster` subcommands: bootstrap, status, membership changes and the event feed.
+
+use super::{CliContext, admin, bootstrap};
+use crate::{
+    args::{ClusterCommand, InitArgs},
+    client::{channel, refused},
+    duration,
+    error::{CliError, Result},
+    output::{self, short_id},
+};
+use matrixai_coordinator::clock::APART_MS_MAX;
+use matrixai_proto::{
+    envelope,
+    v1::{self, admin_action::Kind as Action},
+};
+use matrixai_transport::Dialer;
+use prost::Message as _;
+use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+
+/// The number of beacon rounds per epoch in a new cluster. State roots are compared once per epoch.
+const EPOCH_BEATS: u32 = 8;
+const MACHINE_TIMEOUT_MS: u64 = 3_000;
+/// The timeout of a leadership transfer.
+const TRANSFER_WAIT: Duration = Duration::from_secs(10);
+/// How long `cluster init` waits for the first leader.
+const ELECTION_WAIT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A coordinator that has not been heard from for this long is shown as down.
+const DOWN_AFTER_MS: u64 = 3_000;
+const FAUCET_DAILY: u128 = 100_000_000_000;
+const FAUCET_TOTAL: u128 = 1_000_000_000_000_000;
+
+pub(crate) async fn run(context: &CliContext, subcommand: ClusterCommand) -> Result<()> {
+    match subcommand {
+        ClusterCommand::Init(mut args) => {
+            if args.nodes.is_empty() {
+                args.nodes = bootstrap::discover(&context.cluster, &context.dialer).await?;
+            }
+            if args.admins.is_empty() {
+                args.admins = vec![hex::encode(crate::keys::read_or_create(&context.key)?.public_key())];
+                output::note(&format!("administrator: the account of the key file {}", context.key.display()));
+            }
+            let id = hex::encode(init(&args, &context.dialer).await?);
+            let elected = wait_for_leader(&args, &context.dialer).await;
+            output::show(context.format, &json!({ "cluster_id": id, "leader": elected }), || match elected {
+                Some(leader) => format!("cluster {id} is bootstrapped; node {leader} leads"),
+                None => format!("cluster {id} is bootstrapped, but has no leader yet: see `matrixai cluster status`"),
+            });
+            Ok(())
+        }
+        ClusterCommand::Status => status(context).await,
+        ClusterCommand::Economy { reference } => super::economy::show(context, reference).await,
+        ClusterCommand::Snapshot(subcommand) => super::snapshot::run(context, subcommand).await,
+        ClusterCommand::Add { node } => {
+            let v1::GenesisNode { key, grpc, web, .. } = parse_node(0, &node)?;
+            admin::propose(context, Action::AddNode(v1::AddNode { key, grpc, web })).await
+        }
+        ClusterCommand::Promote { node } => admin::propose(context, Action::PromoteNode(v1::PromoteNode { node })).await,
+        ClusterCommand::Remove { node } => admin::propose(context, Action::RemoveNode(v1::RemoveNode { node })).await,
+        ClusterCommand::Move { node, grpc, web } => {
+            admin::propose(context, Action::SetNodeAddress(v1::SetNodeAddress { node, grpc, web })).await
+        }
+        ClusterCommand::TransferLeader { node } => transfer_leader(context, node).await,
+        ClusterCommand::Watch { from } => watch(context, from).await,
+    }
+}
+
+/// Bootstraps a cluster by sending the same genesis to every initial member.
+pub(crate) async fn init(args: &InitArgs, dialer: &Dialer) -> Result<Vec<u8>> {
+    let genesis = genesis(args)?;
+    let keys = bootstrap::read_keys(&args.founding_keys)?;
+    bootstrap::bootstrap(&genesis.nodes, &genesis.encode_to_vec(), &keys, dialer).await
+}
+
+/// Waits for a newly bootstrapped cluster to elect a leader; `None` on timeout.
+async fn wait_for_leader(args: &InitArgs, dialer: &Dialer) -> Option<u64> {
+    let first = parse_node(1, args.nodes.first()?).ok()?;
+    let mut node = v1::cluster_client::ClusterClient::new(channel(dialer, &first.grpc).ok()?);
+    let started = Instant::now();
+    while started.elapsed() < ELECTION_WAIT {
+        if let Ok(status) = node.get_status(v1::GetStatusRequest {}).await {
+            let leader = status.into_inner().leader;
+            if leader != 0 {
+                return Some(leader);
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    None
+}
+
+fn genesis(args: &InitArgs) -> Result<v1::Genesis> {
+    let mut nodes = Vec::new();
+    for (number, text) in args.nodes.iter().enumerate() {
+        nodes.push(parse_node(number as u64 + 1, text)?);
+    }
+    let mut admin_keys = Vec::new();
+    for text in &args.admins {
+        admin_keys.push(
+            crate::convert::hash(text)
+                .map_err(|_| CliError::usage(format!("--admin {text}: a public key has 64 hex digits")))?,
+        );
+    }
+    let r0: [u8; 32] = envelope::random().map_err(|error| CliError::local("generate the initial beacon value", error))?;
+    let created = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+    // Only a test network has a faucet.
+    let (faucet_daily, faucet_total) = if args.test { (FAUCET_DAILY, FAUCET_TOTAL) } else { (0, 0) };
+    Ok(v1::Genesis {
+        format: 1,
+        network: args.network.clone(),
+        test_network: args.test,
+        nodes,
+        admin_keys,
+        faucet_daily: faucet_daily.to_string(),
+        faucet_total: faucet_total.to_string(),
+        fee_bp: args.fee_bp,
+        beat_ms: args.beat_ms,
+        r0: r0.to_vec(),
+        machine_timeout_ms: MACHINE_TIMEOUT_MS,
+        epoch_beats: EPOCH_BEATS,
+        created_ms: created.map_or(0, |elapsed| elapsed.as_millis() as u64),
+        admin_threshold: args.admin_threshold,
+        limits: None,
+        minimum_balance: crate::money::parse_mai(&args.minimum_balance)?.to_string(),
+        economy: super::economy::of_genesis(&args.economy)?,
+        power: Some(super::power::policy(&args.power)),
+        on_disagreement: args.on_disagreement.clone(),
+        measures: !args.no_measuring,
+        stake: crate::money::parse_mai(&args.stake)?.to_string(),
+    })
+}
+
+/// Parses `NODE_KEY@GRPC@WEB`, as printed in a coordinator's ready line.
+pub(crate) fn parse_node(id: u64, text: &str) -> Result<v1::GenesisNode> {
+    let mut parts = text.split('@');
+    let invalid = || {
+        CliError::usage(format!(
+            "{text}: expected NODE_KEY@GRPC@WEB, each address as HOST:PORT, as printed in the coordinator's ready line"
+        ))
+    };
+    let key = parts.next().ok_or_else(invalid)?;
+    let key = crate::convert::hash(key)
+        .map_err(|_| CliError::usage(format!("{text}: {key:?} is not a node key, which has 64 hex digits")))?;
+    let grpc = parts.next().filter(|address| address.contains(':')).ok_or_else(invalid)?.to_owned();
+    let web = parts.next().filter(|address| address.contains(':')).ok_or_else(invalid)?.to_owned();
+    Ok(v1::GenesisNode { id, key, grpc, web })
+}
+
+/// Asks the leader to transfer leadership to node `to`, and waits until that node leads.
+async fn transfer_leader(context: &CliContext, to: u64) -> Result<()> {
+    let (client, signer) = (context.client().await?, context.signer()?);
+    let started = Instant::now();
+    loop {
+        let status = client.status().await?;
+        if status.leader == to {
+            output::show(context.format, &json!({ "leader": to }), || format!("node {to} leads"));
+            return Ok(());
+        }
+        if started.elapsed() > TRANSFER_WAIT {
+            return Err(CliError::refused(format!(
+                "node {} still leads: check that node {to} is a voter and has caught up with the log",
+                status.leader
+            )));
+        }
+        if status.leader != 0 {
+            let payload = v1::TransferClaim { to }.encode_to_vec();
+            let claim = Some(client.seal(&signer, envelope::TRANSFER_LEADER, payload).await?);
+            let mut leader = v1::cluster_client::ClusterClient::new(channel(&context.dialer, &status.leader_grpc)?);
+            match leader.transfer_leader(v1::TransferLeaderRequest { claim }).await {
+                Ok(_) => {}
+                // The node has just lost leadership, so try again.
+                Err(status) if matches!(status.code(), tonic::Code::Unavailable | tonic::Code::Aborted) => {}
+                Err(status) => return Err(refused(&status)),
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn status(context: &CliContext) -> Result<()> {
+    let status = context.client().await?.status().await?;
+    let nodes: Vec<_> = status.nodes.iter().map(|node| {
+        json!({ "node": node.id, "grpc": node.grpc, "web": node.web, "heard_ms": node.heard_ms, "leader": node.id == status.leader,
+            "standing": node.standing, "rules_version": node.rules_version, "matched": node.matched, "lag": node.lag,
+            "answers": is_responsive(&status, node) })
+    }).collect();
+    let roots: Vec<_> = status.roots.iter().map(|root| {
+        json!({ "node": root.node, "epoch": root.epoch, "index": root.index, "root": hex::encode(&root.root) })
+    }).collect();
+    let value = json!({
+        "cluster_id": hex::encode(&status.cluster_id), "node": status.node, "role": status.role, "leader": status.leader,
+        "term": status.term, "committed": status.committed, "applied": status.applied, "now_ms": status.now_ms, "behind": status.behind,
+        "clock_ms": status.clock_ms,
+        "version": status.version, "rules_version": status.rules_version, "rules_supported": status.rules_supported,
+        "nodes": nodes, "roots": roots, "log_first": status.log_first,
+        "snapshot": status.snapshot, "notice": status.notice,
+        "full_folders": status.full_folders.iter()
+            .map(|full| json!({ "path": full.path, "needed_bytes": full.needed_bytes })).collect::<Vec<_>>(),
+        "disk_full": status.disk_full.as_ref().map(|full| json!({ "path": full.path, "needed_bytes": full.needed_bytes })),
+    });
+    output::show(context.format, &value, || {
+        let rows: Vec<Vec<String>> = status
+            .nodes
+            .iter()
+            .map(|node| {
+                let heard = match node.heard_ms {
+                    _ if node.id == status.node => "itself".to_owned(),
+                    u64::MAX => "down, never heard".to_owned(),
+                    ms if ms >= DOWN_AFTER_MS => format!("down for {}", duration::format_approx(ms / 1_000)),
+                    ms => format!("{ms} ms ago"),
+                };
+                let role = if node.id == status.leader { "leader" } else { node.standing.as_str() };
+                // Only the leader knows the other members' replication lag.
+                let lag = if status.leader == status.node { node.lag.to_string() } else { String::new() };
+                vec![node.id.to_string(), role.to_owned(), node.grpc.clone(), node.web.clone(), heard, lag]
+            })
+            .collect();
+        let mut text = format!(
+            "{}\ncluster {}\nterm {}, committed {}, applied {}, log from {}, snapshot of {} (asked node {})\n\n",
+            health(&status),
+            hex::encode(&status.cluster_id),
+            status.term,
+            status.committed,
+            status.applied,
+            status.log_first,
+            status.snapshot,
+            status.node
+        );
+        if !status.notice.is_empty() {
+            text.push_str(&format!("NOTE: {}\n\n", status.notice));
+        }
+        match &status.disk_full {
+            None => {}
+            Some(full) if full.needed_bytes == 0 => text.push_str(&format!(
+                "NO FILE DESCRIPTOR IS LEFT for {}; this coordinator cannot lead or acknowledge until some files or connections are closed\n\n",
+                full.path
+            )),
+            Some(full) => text.push_str(&format!(
+                "THE DISK IS FULL: {} needs {} bytes; this coordinator cannot lead or acknowledge until disk space is freed\n\n",
+                full.path, full.needed_bytes
+            )),
+        }
+        if let Some(warning) = clock_skew_warning(&status) {
+            text.push_str(&warning);
+        }
+        for full in &status.full_folders {
+            text.push_str(&format!("NOT ENOUGH DISK SPACE: {} waits for {} bytes\n", full.path, full.needed_bytes));
+        }
+        text.push_str(&output::table(&["node", "role", "gRPC", "web", "heard", "lag"], &rows));
+        for root in &status.roots {
+            text.push_str(&format!(
+                "root of node {} at entry {}: {}\n",
+                root.node,
+                root.index,
+                hex::encode(&root.root)
+            ));
+        }
+        text
+    });
+    Ok(())
+}
+
+/// Whether the queried coordinator has heard from a member recently.
+fn is_responsive(status: &v1::GetStatusReply, node: &v1::NodeStatus) -> bool {
+    node.id == status.node || node.heard_ms < DOWN_AFTER_MS
+}
+
+/// Summarises how many voters are responsive and how many more may fail before the quorum is lost.
+fn health(status: &v1::GetStatusReply) -> String {
+    // Learners do not vote, so they do not count towards the quorum.
+    let voters: Vec<_> =
+        status.nodes.iter().filter(|node| matches!(node.standing.as_str(), "voter" | "leaving")).collect();
+    let responsive = voters.iter().filter(|node| is_responsive(status, node)).count();
+    let needed = voters.len() / 2 + 1;
+    let tolerance = match responsive.checked_sub(needed) {
+        None => format!("nothing can be decided before {needed} do"),
+        Some(0) => "not one more may fail".to_owned(),
+        Some(1) => "one more may fail".to_owned(),
+        Some(spare) => format!("{spare} more may fail"),
+    };
+    let verb_form = if responsive == 1 { "answers" } else { "answer" };
+    format!("{responsive} of {} {verb_form}; {tolerance}", output::count(voters.len() as u64, "coordinator"))
+}
+
+/// Returns a warning if the ledger time and the queried coordinator's clock are far apart.
+fn clock_skew_warning(status: &v1::GetStatusReply) -> Option<String> {
+    let (ledger_ms, clock_ms) = (status.now_ms, status.clock_ms);
+    if status.behind || clock_ms == 0 || ledger_ms.abs_diff(clock_ms) <= APART_MS_MAX {
+        return None;
+    }
+    let minutes = ledger_ms.abs_diff(clock_ms) / 60_000;
+    let (side, rate) = if ledger_ms > clock_ms { ("ahead of", "half") } else { ("behind", "twice") };
+    Some(format!(
+        "THE CLOCKS ARE APART: the ledger's time is {minutes} min {side} the clock of node {}. If most coordinators' clocks agree with this one, ledger time converges on them by running at {rate} their rate, and so do rentals. If only this clock differs, correct it\n\n",
+        status.node
+    ))
+}
+
+async fn watch(context: &CliContext, from: u64) -> Result<()> {
+    let client = context.client().await?;
+    let mut next = from;
+    loop {
+        let request = v1::WatchEventsRequest { from_index: next };
+        let mut stream = crate::client::ask!(client, cluster_client::ClusterClient.watch_events, request)?;
+        while let Ok(Some(event)) = stream.message().await {
+            next = event.index.saturating_add(1);
+            output::show(context.format, &event_value(&event), || event_text(&event));
+        }
+    }
+}
+
+pub(super) fn event_value(event: &v1::Event) -> Value {
+    json!({
+        "index": event.index, "now_ms": event.now_ms, "kind": event.kind,
+        "subject": hex::encode(&event.subject), "text": event.text,
+    })
+}
+
+pub(super) fn event_text(event: &v1::Event) -> String {
+    format!("{:>8}  {:<18} {}  {}", event.index, event.kind, short_id(&event.subject), event.text)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+    use clap::Parser as _;
+
+    #[derive(Debug, clap::Parser)]
+    struct InitOnly {
+        #[command(flatten)]
+        init: InitArgs,
+    }
+
+    #[test]
+    fn the_health_of_a_cluster_is_how_many_more_may_fail() {
+        let of = |heard_ms: &[u64]| {
+            let node = |(id, heard_ms): (u64, &u64)| v1::NodeStatus {
+                id,
+                heard_ms: *heard_ms,
+                standing: "voter".to_owned(),
+                ..v1::NodeStatus::default()
+            };
+            health(&v1::GetStatusReply {
+                node: 1,
+                nodes: (1..).zip(heard_ms).map(node).collect(),
+                ..v1::GetStatusReply::default()
+            })
+        };
+        assert_eq!(of(&[0, 10, 20]), "3 of 3 coordinators answer; one more may fail");
+        assert_eq!(of(&[0, 45_048, 20]), "2 of 3 coordinators answer; not one more may fail");
+        assert_eq!(of(&[0, 45_048, u64::MAX]), "1 of 3 coordinators answers; nothing can be decided before 2 do");
+        assert_eq!(of(&[0]), "1 of 1 coordinator answers; not one more may fail");
+        assert_eq!(of(&[0, 1, 1, 1, 1]), "5 of 5 coordinators answer; 2 more may fail");
+    }
+
+    #[test]
+    fn a_network_whose_money_is_worth_something_has_no_faucet() {
+        let node = format!("{}@a:1@a:2", "ab".repeat(32));
+        let key = "cd".repeat(32);
+        let wanted: [&str; 7] = ["init", "--node", &node, "--admin", &key, "--network", "n"];
+        let of = |more: &[&str]| genesis(&InitOnly::parse_from(wanted.iter().chain(more)).init).unwrap();
+        assert_eq!((of(&[]).faucet_daily.as_str(), of(&[]).faucet_total.as_str()), ("0", "0"));
+        assert!(of(&["--test"]).faucet_total.parse::<u128>().unwrap() > 0);
+    }
+}

@@ -1,0 +1,144 @@
+//! The economy's genesis settings, and `cluster economy`, which shows the sources and uses of all money.
+
+use super::{CliContext, block};
+use crate::{
+    args::EconomyArgs,
+    client::ask,
+    convert, duration,
+    error::{CliError, Result},
+    money::{parse_mai, wire_mai},
+    output,
+};
+use matrixai_proto::v1;
+use serde_json::{Value, json};
+
+/// The number of machines whose block rewards are shown. `block weights` lists the others.
+const TOP_MACHINES: u32 = 5;
+
+/// Builds the economy section of the genesis; `None` if all options have their empty defaults.
+pub(super) fn of_genesis(args: &EconomyArgs) -> Result<Option<v1::Economy>> {
+    let amount = |text: &Option<String>| match text {
+        Some(text) => parse_mai(text).map(|units| units.to_string()),
+        None => Ok(String::new()),
+    };
+    let issuer = args.issuer.as_deref().map(|text| {
+        convert::hash(text).map_err(|_| CliError::usage(format!("--issuer {text}: a public key has 64 hex digits")))
+    });
+    let economy = v1::Economy {
+        emission: amount(&args.emission)?,
+        halving_epochs: args.halving_epochs,
+        subsidy_bp: args.subsidy_bp,
+        campaign_bp: args.campaign_bp,
+        burn_bp: args.burn_bp,
+        issuer: issuer.transpose()?.unwrap_or_default(),
+        issue_max: amount(&args.issue_max)?,
+        dispute_s: args.dispute_s,
+        block_bp: args.blocks.block_bp,
+        block_epochs: args.blocks.block_epochs,
+    };
+    Ok((economy != v1::Economy::default()).then_some(economy))
+}
+
+pub(super) async fn show(context: &CliContext, reference: Option<String>) -> Result<()> {
+    let client = context.client().await?;
+    let request = v1::GetEconomyRequest { reference: reference.clone().unwrap_or_default() };
+    let economy = ask!(client, accounts_client::AccountsClient.get_economy, request.clone())?;
+    if let (Some(reference), None) = (&reference, &economy.external) {
+        return Err(CliError::refused(format!("no issue, redemption or grant has the reference {reference}")));
+    }
+    let mut value = value(&economy);
+    if economy.block_bp == 0 || reference.is_some() {
+        output::show(context.format, &value, || text(&economy));
+        return Ok(());
+    }
+    let request = v1::ListWeightsRequest { machine: Vec::new(), limit: TOP_MACHINES };
+    let weights = ask!(client, blocks_client::BlocksClient.list_weights, request)?;
+    value["heaviest"] = block::weights_value(&weights);
+    output::show(context.format, &value, || format!("{}\n\n{}", text(&economy), block::weights_text(&weights)));
+    Ok(())
+}
+
+fn value(economy: &v1::GetEconomyReply) -> Value {
+    json!({
+        "minted": wire_mai(&economy.minted), "burned": wire_mai(&economy.burned),
+        "from_faucet": wire_mai(&economy.from_faucet), "emitted": wire_mai(&economy.emitted),
+        "issued": wire_mai(&economy.issued), "redeemed": wire_mai(&economy.redeemed),
+        "issue_max": wire_mai(&economy.issue_max), "issuer": hex::encode(&economy.issuer),
+        "treasury": wire_mai(&economy.treasury), "subsidy": wire_mai(&economy.subsidy),
+        "campaigns": wire_mai(&economy.campaigns),
+        "next_epoch": economy.next_epoch, "next_emission": wire_mai(&economy.next_emission),
+        "halving_epochs": economy.halving_epochs, "subsidy_bp": economy.subsidy_bp, "campaign_bp": economy.campaign_bp,
+        "burn_bp": economy.burn_bp, "dispute_s": economy.dispute_s,
+        "subsidy_left": wire_mai(&economy.subsidy_left), "drilled_micro_ut": economy.drilled_micro_ut,
+        "block_bp": economy.block_bp, "block_ms": economy.block_ms,
+        "daily_block_rewards": wire_mai(&economy.daily_block_rewards), "owed_for_blocks": wire_mai(&economy.owed_for_blocks),
+        "external": economy.external.as_ref().map(|external| json!({
+            "kind": external.kind, "amount": wire_mai(&external.amount), "account": hex::encode(&external.account),
+            "proposal": hex::encode(&external.proposal), "index": external.index, "at_ms": external.at_ms,
+        })),
+    })
+}
+
+fn text(economy: &v1::GetEconomyReply) -> String {
+    let row = |name: &str, amount: &str, note: String| vec![name.to_owned(), wire_mai(amount), note];
+    let issuer = if economy.issuer.is_empty() {
+        "no issuer is configured".to_owned()
+    } else {
+        format!("to {}, at most {} outstanding", hex::encode(&economy.issuer), wire_mai(&economy.issue_max))
+    };
+    let rows = [
+        row("minted", &economy.minted, String::new()),
+        row("  faucet", &economy.from_faucet, String::new()),
+        row(
+            "  emitted",
+            &economy.emitted,
+            match economy.halving_epochs {
+                0 => "nothing is emitted".to_owned(),
+                epochs => format!(
+                    "epoch {} emits {}; half as much every {epochs} epochs",
+                    economy.next_epoch,
+                    wire_mai(&economy.next_emission)
+                ),
+            },
+        ),
+        row("  issued", &economy.issued, issuer),
+        row("burned", &economy.burned, format!("{} basis points of every fee", economy.burn_bp)),
+        row("  redeemed", &economy.redeemed, String::new()),
+        row("treasury", &economy.treasury, String::new()),
+        row(
+            "  blocks",
+            &economy.owed_for_blocks,
+            match economy.block_bp {
+                0 => "none are made".to_owned(),
+                share => format!(
+                    "{share} basis points of the emission, {} a day; one every {}",
+                    wire_mai(&economy.daily_block_rewards),
+                    duration::format_exact(economy.block_ms.div_ceil(1_000))
+                ),
+            },
+        ),
+        row(
+            "subsidy",
+            &economy.subsidy,
+            format!(
+                "{} basis points of the emission; {} MAI left for this epoch",
+                economy.subsidy_bp,
+                wire_mai(&economy.subsidy_left)
+            ),
+        ),
+        row("campaigns", &economy.campaigns, format!("{} basis points of the emission", economy.campaign_bp)),
+    ];
+    let table = output::table(&["", "MAI", ""], &rows);
+    let table = format!("{table}\nearnings under agreements are locked for {}", duration::format_exact(economy.dispute_s));
+    match &economy.external {
+        None => table,
+        Some(external) => format!(
+            "{} of {} MAI, account {}, by proposal {}, entry {}",
+            external.kind,
+            wire_mai(&external.amount),
+            hex::encode(&external.account),
+            hex::encode(&external.proposal),
+            external.index
+        ),
+    }
+}

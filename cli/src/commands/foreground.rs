@@ -1,0 +1,230 @@
+//! The `run` subcommand: runs a program on a remote machine as if it ran locally, forwarding its output and exit status.
+
+use super::{
+    CliContext, array, bundle, dry_run, fetch, outputs,
+    waiting::{self, WaitReasons, with_wait_reasons, interruptible},
+    progress::describe_end,
+    records,
+};
+use crate::{
+    args::ForegroundArgs,
+    arrayfile::PreparedArray,
+    client::Client,
+    error::{CliError, Result},
+    follow::follow,
+    output::{self, Format, short_id},
+    stdin::{self, Forwarder, Spool},
+};
+use matrixai_proto::v1;
+use std::process::ExitCode;
+use tokio::sync::watch;
+
+/// The exit statuses that `timeout` and shells use for programs that ended without one of their own.
+const TIMED_OUT: u8 = 124;
+const NOT_STARTED: u8 = 127;
+const SIGNALLED: u8 = 128;
+/// The exit status for a job that did not complete although no task failed, for example because it was cancelled.
+const FAILED: u8 = 1;
+
+/// Implements `run … -- PROGRAM ARGUMENTS`.
+pub(crate) async fn run(context: &CliContext, args: ForegroundArgs) -> Result<ExitCode> {
+    let ForegroundArgs { detach, plan, run } = args;
+    if plan {
+        return dry_run::run(context, array::from_options(context, run, false).await?).await.map(|()| ExitCode::SUCCESS);
+    }
+    if run.every.is_some() && !detach {
+        return Err(CliError::usage("--every submits the job repeatedly and never ends: add --detach"));
+    }
+    let (yes, no_stdin) = (run.yes, run.no_stdin);
+    let offers_stdin = !no_stdin && !detach && stdin::is_piped();
+    // Forwarding input needs a bundle. On a cluster without bundle support, a public job runs without its input instead of failing.
+    let too_old = offers_stdin && run.public && context.client().await?.require_private_jobs("").await.is_err();
+    let mut arrays = [array::from_options(context, run, offers_stdin && !too_old).await?];
+    // An option such as `--each-line -` may have consumed the input by now.
+    let takes_stdin = arrays[0].unsent.as_ref().is_some_and(|pending| pending.takes_stdin) && stdin::is_piped();
+    let mut spool = takes_stdin.then(Spool::of_stdin).transpose()?;
+    let (mut downloads_outputs, mut needs_setup) = (false, false);
+    if let Some(pending) = &mut arrays[0].unsent
+        && let Some(container) = &mut pending.bundle.container
+    {
+        container.keeps_all = pending.has_folder && pending.bundle.outputs.is_empty();
+        needs_setup = container.image.is_some() || container.environment.is_some();
+        downloads_outputs = fetch::has_outputs(&pending.bundle);
+    }
+    let (client, signer) = (context.client().await?, context.signer()?);
+    let mut is_streamed = false;
+    if let Some((spool, pending)) = spool.as_mut().zip(arrays[0].unsent.as_mut()) {
+        pending.bundle.stdin = spool.for_bundle().await?;
+        is_streamed = pending.bundle.stdin.as_ref().is_some_and(|input| input.streamed);
+    }
+    let ids = array::confirm_and_submit(context, &client, &signer, &mut arrays, yes).await?;
+    let id = ids.first().ok_or_else(|| CliError::refused("the cluster's reply contains no job id"))?;
+    if !no_stdin && !takes_stdin {
+        stdin::note_unread(stdin_unread_reason(&arrays[0].command, detach, too_old));
+    }
+    let rent = arrays[0].command.rent.as_ref();
+    if detach {
+        output::show(context.format, &array::submitted(&arrays, &ids), || hex::encode(id));
+        waiting::print_obstacle(&client, id, rent).await;
+        return Ok(ExitCode::SUCCESS);
+    }
+    output::hint(&format!("job {}; Ctrl-C leaves it running", short_id(id)));
+    if needs_setup {
+        output::hint("A machine that lacks the image or the packages gets them first, which can take minutes.");
+    }
+    let activity = watch::Sender::new(());
+    let written = async {
+        match context.format {
+            Format::Table => outputs::foreground(&client, id, &activity).await,
+            // In JSON mode the output is not streamed, but included in the final value.
+            Format::Json => follow(&client, id, |_| ()).await.map(drop),
+        }
+    };
+    let forwarder = spool.as_ref().filter(|_| is_streamed).map(|spool| Forwarder::new(&client, &signer, id, spool));
+    let with_stdin = async {
+        let Some(forwarder) = &forwarder else { return written.await };
+        let error = tokio::select! {
+            done = written => return done,
+            error = forwarder.serve(|| activity.send_replace(())) => error,
+        };
+        // Cancel the job, because the task must not continue with truncated input.
+        waiting::stop(context, &client, &ids).await.ok();
+        Err(error)
+    };
+    let on_detach = async {
+        if let Some(forwarder) = &forwarder {
+            forwarder.leave().await;
+        }
+    };
+    interruptible(context, &client, &ids, with_wait_reasons(context, &client, (id, rent), WaitReasons::All, with_stdin), on_detach).await?;
+    // The job's last report may arrive before the job is closed.
+    let job = follow(&client, id, |_| ()).await?;
+    if rent.is_some() {
+        array::print_rental_cost(&client, &signer, id).await?;
+    }
+    let fetched = if downloads_outputs { Some(fetch::download_outputs(context, &client, &job).await?) } else { None };
+    warn_about_old_worker(&client, id, &arrays[0]).await?;
+    let failed = first_failed(&client, &job).await?;
+    let status = status_of(&job, failed.as_ref());
+    if context.format == Format::Json {
+        let mut value = array::all_values(&[bundle::with_bundle_fields(&client, job.clone()).await]);
+        if let Some(fetched) = fetched {
+            value["fetched"] = fetched;
+        }
+        value["status"] = status.into();
+        value["results"] = records::results(&client, id).await?;
+        output::json(&value);
+    }
+    if let Some(reason) = describe_failure(&job, failed.as_ref()) {
+        output::note(&format!("matrixai: {reason}"));
+    }
+    Ok(ExitCode::from(status))
+}
+
+/// Returns the reason why a job does not receive the piped input.
+const fn stdin_unread_reason(job: &v1::SubmitArray, detach: bool, too_old: bool) -> &'static str {
+    if detach {
+        "--detach does not forward it. Send a file with --input"
+    } else if job.tasks != 1 || job.open {
+        "only a job with a single task gets it. Send a file with --input, or make a task of each line with --each-line -"
+    } else if too_old {
+        "the coordinators run an earlier version that cannot forward it"
+    } else {
+        "this job runs no program"
+    }
+}
+
+/// Warns about parts of a job's bundle that an older worker has ignored.
+async fn warn_about_old_worker(client: &Client, job: &[u8], array: &PreparedArray) -> Result<()> {
+    let Some(pending) = &array.unsent else { return Ok(()) };
+    let (has_input, has_entries) = (pending.bundle.stdin.is_some(), pending.files.iter().any(|file| !file.is_file()));
+    if !has_input && !has_entries {
+        return Ok(());
+    }
+    let tasks = records::records(client, job, 0, |_| true).await?.map(|(tasks, _)| tasks).unwrap_or_default();
+    let Some(task) = tasks.iter().find(|task| task.bundle_revision == 0) else { return Ok(()) };
+    let reason = format!("the worker of machine {} runs an earlier version", short_id(&task.machine));
+    if has_input {
+        output::note(&format!("the standard input is not read: {reason}"));
+    }
+    if has_entries {
+        output::note(&format!("links and empty folders did not arrive: {reason}"));
+    }
+    Ok(())
+}
+
+/// Returns the first unsuccessful task of a closed job.
+async fn first_failed(client: &Client, job: &v1::Job) -> Result<Option<v1::TaskRecord>> {
+    let mut from = 0;
+    while let Some((records, next)) = records::records(client, &job.id, from, |report| report.failed > 0).await? {
+        if let Some(failed) = records.into_iter().find(|task| !records::succeeded(task)) {
+            return Ok(Some(failed));
+        }
+        from = next;
+    }
+    Ok(None)
+}
+
+/// Returns the exit status that the program would have had locally: that of the first failed task.
+fn status_of(job: &v1::Job, failed: Option<&v1::TaskRecord>) -> u8 {
+    let Some(task) = failed else { return if job.state == "completed" { 0 } else { FAILED } };
+    let code = u8::try_from(task.code).unwrap_or(FAILED);
+    match task.end.as_str() {
+        "exited" => code,
+        "signalled" => SIGNALLED.saturating_add(code),
+        "timed_out" => TIMED_OUT,
+        "not_started" => NOT_STARTED,
+        // The task did not produce a required output file.
+        _ => FAILED,
+    }
+}
+
+/// Describes a failure that the program's own output and exit status do not already explain.
+fn describe_failure(job: &v1::Job, failed: Option<&v1::TaskRecord>) -> Option<String> {
+    let tasks = job.array.as_ref().map_or(0, |array| array.tasks);
+    let Some(task) = failed else { return (job.state != "completed").then(|| describe_end(job)) };
+    let how = match task.end.as_str() {
+        "exited" if tasks == 1 => return None,
+        "exited" => format!("ended with status {}", task.code),
+        "signalled" => format!("was ended by signal {}", task.code),
+        "timed_out" => "exceeded its time limit".to_owned(),
+        "not_started" => "could not be started".to_owned(),
+        _ => {
+            let missing = task.outputs.iter().find(|file| file.is_missing());
+            let cut_off = || {
+                if task.stdin_bytes > 0 { "got only a part of its standard input".to_owned() } else { task.end.clone() }
+            };
+            missing.map_or_else(cut_off, |file| format!("did not produce {}: {}", file.path, file.problem))
+        }
+    };
+    if tasks == 1 {
+        return Some(format!("the program {how}"));
+    }
+    let (count, id) = (job.array.as_ref().map_or(0, |array| array.failed), short_id(&job.id));
+    let index = records::display_index(task);
+    Some(format!("{count} of {tasks} tasks failed; task {index} {how}. `matrixai job tasks --failed {id}` lists them"))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_exit_status_is_the_programs() {
+        let job = |state: &str, tasks| v1::Job {
+            state: state.to_owned(),
+            array: Some(v1::Array { tasks, failed: 1, ..v1::Array::default() }),
+            ..v1::Job::default()
+        };
+        let task = |end: &str, code| v1::TaskRecord { end: end.to_owned(), code, ..v1::TaskRecord::default() };
+        let status = |end, code| status_of(&job("failed", 1), Some(&task(end, code)));
+        assert_eq!([status("exited", 7), status("signalled", 9), status("timed_out", 15)], [7, 137, 124]);
+        assert_eq!([status("not_started", 0), status("incomplete", 0)], [127, 1]);
+        assert_eq!([status_of(&job("completed", 1), None), status_of(&job("cancelled", 1), None)], [0, 1]);
+
+        assert_eq!(describe_failure(&job("failed", 1), Some(&task("exited", 7))), None, "the exit status is enough");
+        let message = describe_failure(&job("failed", 9), Some(&task("exited", 7))).unwrap();
+        assert!(message.starts_with("1 of 9 tasks failed; task 0 ended with status 7"), "{message}");
+    }
+}

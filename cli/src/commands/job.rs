@@ -1,0 +1,309 @@
+//! The `job` subcommands: submitting, following, cancelling and verifying jobs, and printing receipts.
+
+use super::{
+    CliContext, spot_check, array, artifact, bundle, cluster, fetch,
+    ids::IdKind,
+    listing, outputs, plan,
+    progress::{describe_end, progress, watch_progress},
+    retry,
+};
+use crate::{
+    args::JobCommand,
+    arrayfile,
+    client::{Client, ask, refusal},
+    convert,
+    error::{CliError, Result},
+    follow::is_open,
+    jobfile::{self, TableJob},
+    language::{self, jobfile::LanguageFile},
+    output,
+    result::{
+        self,
+        evaluation::{self, Evaluation},
+    },
+    transfer::{self, Readers, Uploader},
+};
+use matrixai_coordinator::views;
+use matrixai_proto::{
+    envelope::Signer,
+    v1::{self, command::Kind},
+};
+use serde_json::{Value, json};
+use std::path::Path;
+
+const TABLE_EXTENSIONS: [&str; 6] = ["csv", "tsv", "parquet", "xlsx", "xls", "ods"];
+
+pub(crate) async fn run(context: &CliContext, subcommand: JobCommand) -> Result<()> {
+    match subcommand {
+        JobCommand::Run(args) => array::run(context, *args).await,
+        JobCommand::Tasks { job, failed, running } => array::tasks(context, &job, failed, running).await,
+        JobCommand::Retry { job, budget, wait } => retry::run(context, &job, budget, wait).await,
+        JobCommand::Append(args) => array::append(context, &args).await,
+        JobCommand::Output(args) => outputs::run(context, &args).await,
+        JobCommand::Fetch(args) => fetch::run(context, &args).await,
+        JobCommand::Share { job, account, end } => {
+            let (job, account) = (context.resolve_id(IdKind::Job, &job).await?, context.resolve_id(IdKind::Account, &account).await?);
+            let success_text =
+                format!("account {} {}", output::short_id(&account), if end { "can no longer read the job" } else { "can read the job" });
+            context.submit(Kind::ShareJob(v1::ShareJob { job, account, ends: end }), &success_text).await
+        }
+        JobCommand::Submit { file, query, wait, yes } => {
+            if file
+                .extension()
+                .is_some_and(|ending| TABLE_EXTENSIONS.iter().any(|table| ending.eq_ignore_ascii_case(table)))
+            {
+                let table = file.display();
+                return Err(CliError::usage(format!(
+                    "{table} is a table, not a job file: `matrixai train --data {table} --label COLUMN`"
+                )));
+            }
+            let text = jobfile::text(&file)?;
+            if arrayfile::is_array(&text) {
+                let mut arrays = arrayfile::read(&file, &text)?;
+                if let Some(query) = query {
+                    arrays.iter_mut().for_each(|array| array.set_query(&query));
+                }
+                return array::submit(context, arrays, wait, yes).await;
+            }
+            if let Some(mut file) = LanguageFile::read(&file, &text)? {
+                file.order.query = query.or(file.order.query);
+                file.order.detach = !wait;
+                // A job file that sets a cost limit counts as confirmation.
+                file.order.yes = yes || file.order.total_limit.is_some();
+                return file.run(context).await;
+            }
+            let mut job = jobfile::read(&file, &text)?;
+            if let Some(query) = query {
+                job.order.query = query;
+            }
+            job.summary.iter().for_each(|summary| output::note(summary));
+            let (client, signer) = (context.client().await?, context.signer()?);
+            let id = submit(&client, &signer, &job).await?;
+            if !wait {
+                output::show(context.format, &json!({ "job": hex::encode(&id) }), || {
+                    format!("submitted job {}", hex::encode(&id))
+                });
+                return Ok(());
+            }
+            let job = watch_progress(&client, &id).await?;
+            print_receipt(context, &client, &job).await
+        }
+        JobCommand::Status { job } => {
+            let client = context.client().await?;
+            let job = transfer::job(&client, &context.resolve_id(IdKind::Job, &job).await?).await?;
+            if job.array.is_some() {
+                let job = bundle::with_bundle_fields(&client, job).await;
+                output::show(context.format, &views::array(&job), || array::progress(&job));
+                return Ok(());
+            }
+            output::show(context.format, &result::receipt(&job), || progress(&job));
+            Ok(())
+        }
+        JobCommand::Watch { job } => {
+            let client = context.client().await?;
+            let job = watch_progress(&client, &context.resolve_id(IdKind::Job, &job).await?).await?;
+            print_receipt(context, &client, &job).await
+        }
+        JobCommand::Explain { job } => plan::explain(context, &job).await,
+        JobCommand::Plan { file } => {
+            let text = jobfile::text(&file)?;
+            match LanguageFile::read(&file, &text)? {
+                Some(mut file) => {
+                    file.order.plan = true;
+                    file.run(context).await
+                }
+                None => plan::plan(context, &file, &text).await,
+            }
+        }
+        JobCommand::Hold { jobs } => apply_to_jobs(context, &jobs, "held", |job| Kind::HoldJob(v1::HoldJob { job, held: true })).await,
+        JobCommand::Release { jobs } => {
+            apply_to_jobs(context, &jobs, "released", |job| Kind::HoldJob(v1::HoldJob { job, held: false })).await
+        }
+        JobCommand::Logs { job } => logs(context, &job).await,
+        JobCommand::Cancel { jobs } => cancel(context, &jobs, "cancelled").await,
+        JobCommand::Result { job, model } => {
+            let client = context.client().await?;
+            let job = transfer::job(&client, &context.resolve_id(IdKind::Job, &job).await?).await?;
+            if let Some(path) = model {
+                if is_language(&job) {
+                    let folder = language::output_directory(Some(&path), &job.name)?;
+                    let job = if is_open(&job) { watch_progress(&client, &job.id).await? } else { job };
+                    return language::cluster::save_results(context, &client, &job, &folder).await;
+                }
+                fetch_model(&client, &job, &path).await?;
+                if is_open(&job) {
+                    output::note(&format!("The model is that of round {}: the job still runs.", job.rounds_done));
+                }
+            }
+            if is_open(&job) && job.array.is_none() {
+                output::show(context.format, &result::receipt(&job), || {
+                    format!("{}\nThe job has no result yet: `job watch` waits for it.", progress(&job))
+                });
+                return Ok(());
+            }
+            print_receipt(context, &client, &bundle::with_bundle_fields(&client, job).await).await
+        }
+        JobCommand::Verify { job, sample } => verify(context, &job, sample).await,
+        JobCommand::List { mine, state, limit } => listing::list(context, mine, state.as_deref(), limit).await,
+    }
+}
+
+/// Implements `job cancel` and `stop`.
+pub(crate) async fn cancel(context: &CliContext, jobs: &[String], success_text: &str) -> Result<()> {
+    apply_to_jobs(context, jobs, success_text, |job| Kind::CancelJob(v1::CancelJob { job })).await
+}
+
+/// Submits the same command for one or more jobs. A refusal for one job does not affect the others.
+async fn apply_to_jobs(context: &CliContext, jobs: &[String], success_text: &str, command: impl Fn(Vec<u8>) -> Kind) -> Result<()> {
+    let mut ids = Vec::with_capacity(jobs.len());
+    for job in jobs {
+        ids.push(context.resolve_id(IdKind::OpenJob, job).await?);
+    }
+    if let [id] = ids.as_slice() {
+        return context.submit(command(id.clone()), success_text).await;
+    }
+    let (client, signer) = (context.client().await?, context.signer()?);
+    let outcomes = client.submit(&signer, ids.iter().cloned().map(command).collect()).await?;
+    let all = || ids.iter().map(hex::encode).zip(&outcomes);
+    let values: Vec<Value> =
+        all().map(|(id, of)| json!({ "job": id, "result": of.name, "detail": of.detail })).collect();
+    let refused = outcomes.iter().find(|of| of.code != 0).map(refusal);
+    let result = if refused.is_some() { "refused" } else { "done" };
+    context.print_result(json!({ "result": result, "jobs": values }), refused.map_or(Ok(()), Err), || {
+        let line = |(id, of): (String, &v1::Outcome)| match of.code {
+            0 => format!("{success_text}: {id}"),
+            _ => format!("{id}: {}", refusal(of).message),
+        };
+        all().map(line).collect::<Vec<_>>().join("\n")
+    })
+}
+
+/// Uploads a training job's data, submits the job and returns its id.
+pub(crate) async fn submit(client: &Client, signer: &Signer, job: &TableJob) -> Result<Vec<u8>> {
+    let readers = Readers::of_training(client, job.public).await?;
+    Uploader { client, signer, readers }.put(&job.data).await?;
+    let command = v1::SubmitTraining {
+        name: job.name.clone(),
+        spec: Some(job.spec.clone()),
+        order: Some(job.order.clone()),
+        vault: readers.vault(),
+    };
+    client.submit_one(signer, Kind::SubmitTraining(command)).await
+}
+
+fn is_language(job: &v1::Job) -> bool {
+    job.spec.as_ref().is_some_and(|spec| spec.language.is_some())
+}
+
+/// Prints a job's receipt. Fails with exit status 1 if the job closed without settling.
+async fn print_receipt(context: &CliContext, client: &Client, job: &v1::Job) -> Result<()> {
+    if job.array.is_some() {
+        return array::show(context, job);
+    }
+    let is_ok = is_open(job) || job.state == "settled";
+    let verdict = if is_ok { Ok(()) } else { Err(CliError::refused(describe_end(job)).named(job.state.clone())) };
+    let (mut value, mut page) = (result::receipt(job), result::receipt_text(job));
+    if let Some(evaluation) = Evaluation::fetch(client, job).await {
+        value[evaluation::FIELD] = evaluation.value();
+        page.push_str(&evaluation.text());
+    }
+    context.print_result(value, verdict, || page)
+}
+
+/// Fetches the newest model of a job and writes it as safetensors.
+pub(crate) async fn fetch_model(client: &Client, job: &v1::Job, path: &Path) -> Result<()> {
+    if job.model.is_empty() {
+        return Err(CliError::refused(format!("job {} has no model yet", hex::encode(&job.id))));
+    }
+    let bytes = transfer::get(client, &job.model).await?;
+    let spec = convert::spec(&job.spec.clone().unwrap_or_default())?;
+    let weights = matrixai_training::weights::Weights::from_bytes(&spec, &bytes)
+        .map_err(|error| CliError::refused(format!("the model artifact cannot be read: {error}")))?;
+    // A dataset encoded from a table contains the recipe that turns rows into inputs. Only such datasets have a feature scale of 1.
+    let table = match spec.feature_scale {
+        1 => matrixai_tables::recipe_of(&transfer::get(client, &spec.dataset).await?),
+        _ => None,
+    };
+    let table = table.and_then(|recipe| serde_json::to_value(recipe).ok());
+    let file = matrixai_training::weights::to_safetensors(&spec, &weights, table)
+        .map_err(|error| CliError::refused(format!("the model does not fit its specification: {error}")))?;
+    artifact::write(path, &file)
+}
+
+async fn logs(context: &CliContext, job: &str) -> Result<()> {
+    let client = context.client().await?;
+    let job = transfer::job(&client, &context.resolve_id(IdKind::Job, job).await?).await?;
+    let newest = client.status().await?.applied;
+    let request = v1::WatchEventsRequest { from_index: 1 };
+    let mut stream = ask!(client, cluster_client::ClusterClient.watch_events, request)?;
+    let idle_timeout = std::time::Duration::from_millis(500);
+    let mut events = Vec::new();
+    while let Ok(Ok(Some(event))) = tokio::time::timeout(idle_timeout, stream.message()).await {
+        let is_past_end = event.index > newest;
+        events.extend(Some(event).filter(|event| event.subject == job.id));
+        if is_past_end {
+            break;
+        }
+    }
+    output::show(context.format, &events.iter().map(cluster::event_value).collect(), || {
+        events.iter().map(cluster::event_text).collect::<Vec<_>>().join("\n")
+    });
+    Ok(())
+}
+
+/// Retrains the job locally from its data and the logged beacon value, and compares the result with what the machines reported.
+async fn verify(context: &CliContext, job: &str, sample: u32) -> Result<()> {
+    let client = context.client().await?;
+    let job = transfer::job(&client, &context.resolve_id(IdKind::Job, job).await?).await?;
+    if job.array.is_some() {
+        return spot_check::verify(context, &job, sample).await;
+    }
+    if is_language(&job) {
+        let make = format!("matrixai proof make FOLDER --job {}", output::short_id(&job.id));
+        return Err(CliError::usage(format!(
+            "check a language model with `{make}`, then `matrixai proof verify FOLDER`"
+        )));
+    }
+    let data = transfer::get(&client, &job.spec.clone().unwrap_or_default().dataset).await?;
+    let own = tokio::task::spawn_blocking({
+        let job = job.clone();
+        move || recompute(&job, &data)
+    });
+    let own = own.await.map_err(|error| CliError::local("recompute the training job", error))??;
+    let claimed = job.proof.clone().unwrap_or_default().root;
+    let first_difference =
+        own.checkpoints.iter().zip(&job.rounds).position(|(own, claimed)| own.weights.as_slice() != claimed.weights);
+    let equal = own.chain.root.as_slice() == claimed
+        && first_difference.is_none()
+        && own.weights.hash().as_slice() == job.model;
+    let value = json!({
+        "equal": equal, "root": hex::encode(own.chain.root), "claimed_root": hex::encode(&claimed),
+        "model": hex::encode(own.weights.hash()), "claimed_model": hex::encode(&job.model),
+        "first_different_round": first_difference, "correct_first": own.correct_first, "correct_last": own.correct_last,
+    });
+    let wrong = || CliError::refused("the recomputation does not match the proof of training").named("differs");
+    context.print_result(value, if equal { Ok(()) } else { Err(wrong()) }, || match (equal, first_difference) {
+        (true, _) => format!("every checkpoint is bit-identical; root {}", hex::encode(own.chain.root)),
+        (false, Some(round)) => format!("the model after round {round} differs"),
+        (false, None) => "the checkpoints agree, the root differs: deltas or machine keys were changed".to_owned(),
+    })
+}
+
+fn recompute(job: &v1::Job, data: &[u8]) -> Result<matrixai_training::verify::RecomputedTraining> {
+    let missing = |what: &str| CliError::refused(format!("the job has no {what} yet"));
+    let spec = convert::spec(&job.spec.clone().unwrap_or_default())?;
+    let data = matrixai_training::dataset::Dataset::parse(data, &spec)
+        .map_err(|error| CliError::refused(error.to_string()))?;
+    let context = matrixai_training::Context {
+        spec,
+        job: job.id.as_slice().try_into().map_err(|_| missing("id"))?,
+        beacon: job.beacon.as_slice().try_into().map_err(|_| missing("beacon"))?,
+    };
+    let keys = |round: u32, v: u32| {
+        let row = job.rounds.iter().find(|row| row.round == round.saturating_add(1));
+        let key = row.and_then(|row| row.machine_keys.get(v as usize));
+        key.and_then(|key| key.as_slice().try_into().ok()).unwrap_or([0; 32])
+    };
+    matrixai_training::verify::recompute(&context, &data, &keys, &mut || Ok(()))
+        .map_err(|error| CliError::refused(error.to_string()))
+}

@@ -1,0 +1,98 @@
+//! The `machine` subcommands, with which an owner manages machines remotely.
+
+use super::{CliContext, enrol, ids::IdKind, lists, market::list, own_account, revoke};
+use crate::{args::MachineCommand, client::ask, error::Result, output};
+use matrixai_proto::v1::{self, command::Kind};
+use serde_json::json;
+
+pub(crate) async fn run(context: &CliContext, subcommand: MachineCommand) -> Result<()> {
+    match subcommand {
+        MachineCommand::List => list_own(context).await,
+        MachineCommand::Enrol { invitation, machine, yes } => enrol::run(context, &invitation, machine.as_deref(), yes).await,
+        MachineCommand::Explain { machine } => explain(context, &machine).await,
+        MachineCommand::Drain { machine } => {
+            set_drained(context, &machine, true, "the machine finishes its current work, and gets nothing new until `machine resume`").await
+        }
+        MachineCommand::Resume { machine } => set_drained(context, &machine, false, "the machine gets work again").await,
+        MachineCommand::Lend { account, weight, cores, hours, end } => {
+            let weight = if end { 0 } else { weight };
+            let (to, own_id) =
+                (context.resolve_id(IdKind::Account, &account).await?, own_account(&context.client().await?, &context.signer()?).await?);
+            let success_text = match (end, to == own_id) {
+                (true, _) => "ended: running tasks will finish".to_owned(),
+                (false, true) => "your own share is set".to_owned(),
+                (false, false) => {
+                    format!(
+                        "the loan starts once the borrower runs `matrixai machine borrow {}`; machines run other accounts' programs only if their workers were started with `--programs renters`",
+                        hex::encode(own_id)
+                    )
+                }
+            };
+            let lend = v1::LendMachines { to, weight, cores_max: cores, hours_max: hours };
+            context.submit(Kind::LendMachines(lend), &success_text).await
+        }
+        MachineCommand::Borrow { account, end } => {
+            let borrow = v1::BorrowMachines { of: context.resolve_id(IdKind::Account, &account).await?, ends: end };
+            context.submit(
+                Kind::BorrowMachines(borrow),
+                if end { "ended: running tasks will finish" } else { "your jobs now also run on that account's machines" },
+            )
+            .await
+        }
+        MachineCommand::Loans => loans(context).await,
+        MachineCommand::Revoke(args) => revoke::run(context, args).await,
+    }
+}
+
+async fn list_own(context: &CliContext) -> Result<()> {
+    let client = context.client().await?;
+    let request = v1::ListMachinesRequest { owner: own_account(&client, &context.signer()?).await?, ..Default::default() };
+    let machines = ask!(client, market_client::MarketClient.list_machines, request.clone())?.machines;
+    list::show(context, &machines, &lists::offers(&client, false).await?);
+    if machines.is_empty() {
+        output::hint("This account has no machine. `matrixai market list` shows those of others.");
+    }
+    Ok(())
+}
+
+async fn explain(context: &CliContext, machine: &str) -> Result<()> {
+    let client = context.client().await?;
+    let request = v1::ExplainMachineRequest { machine: context.resolve_id(IdKind::Machine, machine).await? };
+    let reply = ask!(client, market_client::MarketClient.explain_machine, request.clone())?;
+    let row = reply.machine.unwrap_or_default();
+    let mut value = list::machine_value(&row, None);
+    value["explained"] = reply.sentences.clone().into();
+    output::show(context.format, &value, || format!("{machine} is {}.\n{}", row.status, reply.sentences.join("\n")));
+    Ok(())
+}
+
+async fn loans(context: &CliContext) -> Result<()> {
+    let client = context.client().await?;
+    let request = v1::ListLoansRequest { account: own_account(&client, &context.signer()?).await? };
+    let reply = ask!(client, accounts_client::AccountsClient.list_loans, request.clone())?;
+    let value = |loan: &v1::Loan| {
+        json!({
+            "owner": hex::encode(&loan.owner), "user": hex::encode(&loan.user), "weight": loan.weight, "cores_max": loan.cores_max,
+            "accepted": loan.accepted, "cores": loan.cores, "used_core_s": loan.used_core_s,
+            "hours_max": loan.hours_max,
+        })
+    };
+    let all = |loans: &[v1::Loan]| loans.iter().map(value).collect::<Vec<_>>();
+    output::show(context.format, &json!({ "lent": all(&reply.lent), "borrowed": all(&reply.borrowed) }), || {
+        let row = |loan: &v1::Loan| {
+            let max_cores = if loan.cores_max == 0 { "all".to_owned() } else { loan.cores_max.to_string() };
+            let state = if loan.accepted { "in use" } else { "not accepted" };
+            let (owner, user) = (hex::encode(&loan.owner), hex::encode(&loan.user));
+            let hours = if loan.hours_max == 0 { String::new() } else { format!(" of {}", loan.hours_max) };
+            let used = format!("{:.1}{hours}", loan.used_core_s as f64 / 3_600.0);
+            vec![owner, user, loan.weight.to_string(), loan.cores.to_string(), max_cores, used, state.to_owned()]
+        };
+        let rows: Vec<Vec<String>> = reply.lent.iter().chain(&reply.borrowed).map(row).collect();
+        output::table(&["owner", "user", "weight", "cores", "at most", "recent core hours", ""], &rows)
+    });
+    Ok(())
+}
+
+async fn set_drained(context: &CliContext, machine: &str, drained: bool, success_text: &str) -> Result<()> {
+    context.submit(Kind::RestMachine(v1::RestMachine { machine: context.resolve_id(IdKind::Machine, machine).await?, rests: drained }), success_text).await
+}

@@ -1,0 +1,130 @@
+//! Prints task output, either raw or as one JSON value.
+
+use crate::{
+    client::Client,
+    error::{CliError, Result},
+    output::{self, Format},
+    transfer,
+};
+use matrixai_proto::v1;
+use serde_json::{Value, json};
+use std::io::Write as _;
+
+/// Which of a task's output streams is read, and where it is printed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum OutputStream {
+    Stdout,
+    /// The task's standard error alone, printed to standard output as the command's result.
+    StderrOnly,
+    /// The task's standard error, printed to standard error alongside its standard output.
+    Stderr,
+}
+
+impl OutputStream {
+    pub(super) const fn is_error(self) -> bool {
+        !matches!(self, Self::Stdout)
+    }
+
+    const fn name(self) -> &'static str {
+        if self.is_error() { "stderr" } else { "stdout" }
+    }
+
+    /// Prints a program's output unchanged.
+    pub(super) fn print(self, bytes_written: &[u8]) {
+        if self != Self::Stderr {
+            return output::raw(bytes_written);
+        }
+        let mut error = std::io::stderr().lock();
+        // A failed write is ignored, because the reader may have closed the pipe.
+        let _ = error.write_all(bytes_written).and_then(|()| error.flush());
+    }
+}
+
+/// Prints the output of one task after another. The JSON array is streamed element by element, because that of a million tasks may not fit in memory.
+#[derive(Debug)]
+pub(super) struct OutputPrinter {
+    format: Format,
+    elements: u64,
+}
+
+impl OutputPrinter {
+    pub(super) const fn new(format: Format) -> Self {
+        Self { format, elements: 0 }
+    }
+
+    /// Prints the output of the task with this index.
+    pub(super) fn add(&mut self, task: u64, bytes_written: &[(OutputStream, Vec<u8>)]) {
+        match self.format {
+            Format::Table => bytes_written.iter().for_each(|(stream, bytes)| stream.print(bytes)),
+            Format::Json => self.write_element(&task_json(task, bytes_written)),
+        }
+    }
+
+    fn write_element(&mut self, element: &Value) {
+        let before = if self.elements == 0 { '[' } else { ',' };
+        output::raw(format!("{before}{element}").as_bytes());
+        self.elements += 1;
+    }
+
+    /// Finishes the output. If an error occurred after elements were printed, it becomes the array's last element so that the JSON stays valid.
+    pub(super) fn end(mut self, result: Result<()>) -> Result<()> {
+        if self.format == Format::Table {
+            return result;
+        }
+        match result {
+            Err(error) if self.elements == 0 => return Err(error),
+            Err(mut error) => {
+                self.write_element(&json!({ "error": error.to_json() }));
+                output::raw(b"]\n");
+                error.shown = true;
+                return Err(error);
+            }
+            Ok(()) => output::raw(if self.elements == 0 { b"[]\n" } else { b"]\n" }),
+        }
+        Ok(())
+    }
+}
+
+fn task_json(task: u64, bytes_written: &[(OutputStream, Vec<u8>)]) -> Value {
+    let mut value = json!({ "task": task });
+    for (stream, bytes) in bytes_written {
+        value[stream.name()] = String::from_utf8_lossy(bytes).into();
+    }
+    value
+}
+
+/// Refuses an index that no task of an array has.
+pub(super) async fn must_exist(client: &Client, array: &v1::Array, task: u64) -> Result<()> {
+    let indices = array.program.as_ref().map(|program| program.indices.as_slice()).filter(|hash| !hash.is_empty());
+    let (exists, which) = match indices {
+        None => (task < array.tasks, "numbered from 0"),
+        Some(hash) => (contains_index(&transfer::get(client, hash).await?, task), "with explicitly listed indices"),
+    };
+    if exists {
+        return Ok(());
+    }
+    let (tasks, yet) = (array.tasks, if array.open { " yet" } else { "" });
+    Err(CliError::usage(format!("there is no task {task}{yet}: the job has {tasks}, {which}")))
+}
+
+fn contains_index(indices: &[u8], task: u64) -> bool {
+    let task = task.to_string();
+    indices.split(|byte| *byte == b'\n').any(|index| index == task.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scripts_get_both_streams_by_their_names() {
+        let both = [(OutputStream::Stdout, b"caf\xe9\n".to_vec()), (OutputStream::Stderr, Vec::new())];
+        assert_eq!(task_json(3, &both), json!({ "task": 3, "stdout": "caf\u{fffd}\n", "stderr": "" }));
+        assert_eq!(task_json(7, &[(OutputStream::StderrOnly, b"no".to_vec())]), json!({ "task": 7, "stderr": "no" }));
+    }
+
+    #[test]
+    fn an_index_must_match_a_whole_line() {
+        assert_eq!([1, 10, 0, 7].map(|task| contains_index(b"10\n7\n", task)), [false, true, false, true]);
+    }
+}

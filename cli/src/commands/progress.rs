@@ -1,0 +1,89 @@
+//! One-line job progress. A terminal updates the line in place; otherwise a new line is printed for each change.
+
+use super::array;
+use crate::{client::Client, error::Result, follow::follow, output};
+use indicatif::{ProgressBar, ProgressStyle};
+use matrixai_coordinator::views;
+use matrixai_proto::v1;
+use std::io::IsTerminal as _;
+
+/// The maximum number of machines that a terminal lists while a training job runs.
+const MACHINES_SHOWN: usize = 12;
+
+/// Follows a job until it is closed, showing its progress.
+pub(crate) async fn watch_progress(client: &Client, id: &[u8]) -> Result<v1::Job> {
+    if !std::io::stderr().is_terminal() {
+        let mut last_line = String::new();
+        let print_change = |job: &v1::Job| {
+            let before = std::mem::replace(&mut last_line, progress(job));
+            if last_line != before {
+                output::note(&last_line);
+            }
+        };
+        return Ok(super::bundle::with_bundle_fields(client, follow(client, id, print_change).await?).await);
+    }
+    let line =
+        ProgressStyle::with_template("{wide_msg}\n{prefix}").unwrap_or_else(|_| ProgressStyle::default_spinner());
+    let bar = ProgressBar::no_length().with_style(line);
+    let job = follow(client, id, |job| {
+        bar.set_prefix(machines(job));
+        bar.set_message(progress(job));
+    })
+    .await;
+    bar.finish_and_clear();
+    let job = job.inspect(|job| output::note(&progress(job)))?;
+    Ok(super::bundle::with_bundle_fields(client, job).await)
+}
+
+/// Returns one line per machine of a training job, shown below its progress.
+fn machines(job: &v1::Job) -> String {
+    let replays = job.proof.as_ref().map_or(&[][..], |proof| &proof.replayed);
+    let line = |share: &v1::Share| {
+        let assigned: u64 = share.tasks_per_round.iter().copied().map(u64::from).sum();
+        let activity = match share.standing.as_str() {
+            "active" if replays.iter().any(|of| of.verifier == share.machine && of.state == "waiting") => "replays",
+            "active" if assigned > share.tasks => "trains",
+            "active" => "waits",
+            standing => standing,
+        };
+        let (machine, done) = (output::short_id(&share.machine), output::count(share.tasks, "segment"));
+        format!("  machine {machine}  {:>12}  {done} done, {activity}", output::speed(share.speed))
+    };
+    job.shares.iter().take(MACHINES_SHOWN).map(line).collect::<Vec<_>>().join("\n")
+}
+
+/// Summarises a job's progress in one line.
+pub(crate) fn progress(job: &v1::Job) -> String {
+    if job.array.is_some() {
+        return array::progress(job);
+    }
+    let spec = job.spec.clone().unwrap_or_default();
+    let watch = job.rounds.last().map_or_else(String::new, |round| {
+        if let Some(reading) = &round.reading {
+            let validation =
+                reading.held_back_loss_e6.map(|loss_e6| format!(" (validation {:.3})", views::loss(loss_e6)));
+            return format!(", loss {:.3}{}", views::loss(reading.loss_e6), validation.unwrap_or_default());
+        }
+        format!(
+            ", accuracy {:.1} % on {} training rows",
+            100.0 * f64::from(round.watch_correct) / f64::from(round.watch_total.max(1)),
+            round.watch_total
+        )
+    });
+    let reason = if job.reason.is_empty() { String::new() } else { format!(": {}", job.reason) };
+    format!(
+        "{} {}{reason}; round {}/{}, task {}/{}{watch}",
+        output::short_id(&job.id),
+        job.state,
+        job.rounds_done,
+        spec.rounds,
+        job.tasks_done,
+        spec.virtual_workers
+    )
+}
+
+/// Describes a job's final state, with the reason if it is known.
+pub(crate) fn describe_end(job: &v1::Job) -> String {
+    let reason = if job.reason.is_empty() { String::new() } else { format!(": {}", job.reason) };
+    format!("the job is {}{reason}", job.state)
+}

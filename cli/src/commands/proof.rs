@@ -1,0 +1,51 @@
+//! The `proof` subcommands, which download, show and verify proofs of training.
+
+use super::{CliContext, ids::IdKind};
+use crate::{
+    args::ProofCommand,
+    error::{CliError, Result},
+    output,
+    proof::{self, ReplayDepth, TrustAnchor, Verification},
+    result, transfer,
+};
+use std::path::Path;
+
+pub(crate) async fn run(context: &CliContext, subcommand: ProofCommand) -> Result<()> {
+    match subcommand {
+        ProofCommand::Make { folder, job } => make(context, &folder, job.as_deref()).await,
+        ProofCommand::Show { folder } => proof::show(existing(&folder)?, context.format),
+        ProofCommand::Verify { folder, quick, all, cluster_id, coordinators } => {
+            let depth = match (quick, all) {
+                (true, _) => ReplayDepth::Nothing,
+                (_, true) => ReplayDepth::Everything,
+                _ => ReplayDepth::Challenged,
+            };
+            let (found, verdict) =
+                Verification::of(existing(&folder)?, &TrustAnchor { cluster_id, coordinators }, depth);
+            context.print_result(found.value(), verdict, || found.text())
+        }
+    }
+}
+
+async fn make(context: &CliContext, folder: &Path, job: Option<&str>) -> Result<()> {
+    let (existing_job, name) = (proof::job_of(folder), folder.display());
+    let id = match (job, &existing_job) {
+        (Some(job), _) => context.resolve_id(IdKind::Job, job).await?,
+        (None, Some(existing_job)) => existing_job.clone(),
+        (None, None) => return Err(CliError::usage(format!("{name} has no receipt that names a job: give --job"))),
+    };
+    if let Some(other) = existing_job.filter(|existing_job| *existing_job != id) {
+        let other = output::short_id(&other);
+        return Err(CliError::usage(format!("{name} holds the model of job {other}: choose another directory")));
+    }
+    let client = context.client().await?;
+    let job = transfer::job(&client, &id).await?;
+    let proven = proof::make(&client, &job, folder).await?;
+    output::show(context.format, &proven.value, || format!("{}{}Folder    {name}", result::receipt_text(&job), proven.conditions));
+    Ok(())
+}
+
+/// Checks that the directory exists, so that a mistyped name is reported as a usage error instead of a forgery.
+fn existing(folder: &Path) -> Result<&Path> {
+    if folder.is_dir() { Ok(folder) } else { Err(CliError::usage(format!("{} is not a directory", folder.display()))) }
+}

@@ -1,0 +1,187 @@
+//! `cluster snapshot`: saves, inspects and restores backups of the state.
+
+use super::CliContext;
+use crate::{
+    args::SnapshotCommand,
+    client::ask,
+    error::{CliError, Result},
+    keys,
+    money::wire_mai,
+    output,
+};
+use matrixai_coordinator::backup::{self, Inspection};
+use matrixai_proto::{envelope, v1};
+use serde_json::json;
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+use tokio::{fs::File, io::AsyncWriteExt as _, task::spawn_blocking};
+
+pub(super) async fn run(context: &CliContext, subcommand: SnapshotCommand) -> Result<()> {
+    match subcommand {
+        SnapshotCommand::Save { file, force } => save(context, &file, force).await,
+        SnapshotCommand::Inspect { file } => {
+            show(context, &inspect_file(&file).await?, "holds");
+            Ok(())
+        }
+        SnapshotCommand::Restore { file, data, node_key, lose_later_entries } => {
+            if !lose_later_entries {
+                return Err(CliError::usage(
+                    "restoring discards every log entry after the snapshot, and must not be done while a majority of the members survives: restart them, or add new nodes. If no majority survives, confirm with --lose-later-entries",
+                ));
+            }
+            restore(context, file, data, &node_key).await
+        }
+    }
+}
+
+/// Downloads a snapshot to a temporary file, syncs and verifies it, then renames it, so that any backup that exists is usable.
+async fn save(context: &CliContext, file: &Path, force: bool) -> Result<()> {
+    let write_error = |error| CliError::local(&format!("write {}", file.display()), error);
+    // Check the destination before the coordinator spends time on a snapshot.
+    let backup = Backup::begin(file, force)?;
+    let client = context.client().await?;
+    let mut pieces = ask!(client, cluster_client::ClusterClient.save_snapshot, v1::SaveSnapshotRequest {})?;
+    let mut out = File::create(&backup.temporary).await.map_err(write_error)?;
+    let broken = |status: tonic::Status| crate::client::refused(&status);
+    while let Some(piece) = pieces.message().await.map_err(broken)? {
+        out.write_all(&piece.data).await.map_err(write_error)?;
+    }
+    out.sync_all().await.map_err(write_error)?;
+    let inspection = inspect_file(&backup.temporary).await?;
+    backup.publish()?;
+    show(context, &inspection, "saved:");
+    Ok(())
+}
+
+/// A backup being written to a temporary file, which is removed if the backup is dropped before it is published.
+#[derive(Debug)]
+struct Backup {
+    temporary: PathBuf,
+    destination: PathBuf,
+    force: bool,
+}
+
+impl Backup {
+    /// Creates an empty, uniquely named temporary file beside the destination.
+    fn begin(destination: &Path, force: bool) -> Result<Self> {
+        check_destination(destination, force)?;
+        let name = destination.file_name().ok_or_else(|| CliError::usage(format!("{} names no file", destination.display())))?;
+        let suffix = envelope::random::<8>().map_err(|error| CliError::local("generate a random file name", error))?;
+        let unfinished = destination.with_file_name(format!(".{}.{}.unfinished", name.to_string_lossy(), hex::encode(suffix)));
+        std::fs::File::create_new(&unfinished)
+            .map_err(|error| CliError::local(&format!("write {}", unfinished.display()), error))?;
+        Ok(Self { temporary: unfinished, destination: destination.to_owned(), force })
+    }
+
+    /// Durably renames the temporary file to the destination.
+    fn publish(self) -> Result<()> {
+        check_destination(&self.destination, self.force)?;
+        let write_error = |error| CliError::local(&format!("write {}", self.destination.display()), error);
+        std::fs::rename(&self.temporary, &self.destination).map_err(write_error)?;
+        let folder = self.destination.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        std::fs::File::open(folder).and_then(|folder| folder.sync_all()).map_err(write_error)
+    }
+}
+
+impl Drop for Backup {
+    fn drop(&mut self) {
+        // After `publish` the temporary file no longer exists, so the error is ignored.
+        let _ = std::fs::remove_file(&self.temporary);
+    }
+}
+
+/// Allows only a regular file to be replaced, and only with `force`. A rename would replace a device or a symlink too.
+fn check_destination(destination: &Path, force: bool) -> Result<()> {
+    match std::fs::symlink_metadata(destination) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(CliError::local(&format!("inspect {}", destination.display()), error)),
+        Ok(existing) if !existing.is_file() => {
+            Err(CliError::usage(format!("{} exists and is not a regular file: choose a new name", destination.display())))
+        }
+        Ok(_) if !force => {
+            Err(CliError::usage(format!("{} exists already: choose a new file name, or add --force", destination.display())))
+        }
+        Ok(_) => Ok(()),
+    }
+}
+
+async fn inspect_file(file: &Path) -> Result<Inspection> {
+    let file = file.to_owned();
+    let result = spawn_blocking(move || backup::inspect(&file)).await;
+    let result = result.map_err(|error| CliError::local("read the snapshot", error))?;
+    result.map_err(|error| CliError::local("use the snapshot", error))
+}
+
+async fn restore(context: &CliContext, file: PathBuf, data: PathBuf, node_key: &Path) -> Result<()> {
+    let key = keys::read(node_key)?;
+    let folder = data.display().to_string();
+    let restored = spawn_blocking(move || backup::restore(&file, &data, &key)).await;
+    let restored = restored.map_err(|error| CliError::local("restore", error))?;
+    let node = restored.map_err(|error| CliError::local("restore", error))?;
+    output::show(context.format, &json!({ "node": node, "data": folder }), || {
+        format!(
+            "node {node} is restored in {folder}; start it with its previous addresses, once every returning member has been restored from the same snapshot"
+        )
+    });
+    Ok(())
+}
+
+fn show(context: &CliContext, of: &Inspection, what: &str) {
+    let value = json!({
+        "cluster_id": hex::encode(of.cluster_id), "index": of.index, "term": of.term, "voters": of.voters,
+        "now_ms": of.now_ms, "root": hex::encode(of.root), "accounts": of.accounts, "jobs": of.jobs,
+        "machines": of.machines, "minted": of.minted, "burned": of.burned, "bytes": of.bytes,
+    });
+    output::show(context.format, &value, || {
+        format!(
+            "{what} cluster {} after log entry {} (term {}, voters {:?})\nroot {}\n{}, {}, {}; {} MAI minted, {} burned; \
+             {} bytes",
+            hex::encode(of.cluster_id),
+            of.index,
+            of.term,
+            of.voters,
+            hex::encode(of.root),
+            output::count(of.accounts as u64, "account"),
+            output::count(of.jobs as u64, "training job"),
+            output::count(of.machines as u64, "machine"),
+            wire_mai(&of.minted),
+            wire_mai(&of.burned),
+            of.bytes
+        )
+    });
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_replaces_only_a_file_and_only_when_told_to() {
+        let temp = tempfile::tempdir().unwrap();
+        let names = || std::fs::read_dir(temp.path()).unwrap().count();
+        let (x, y) = (temp.path().join("a.x"), temp.path().join("a.y"));
+        let (one, two) = (Backup::begin(&x, false).unwrap(), Backup::begin(&y, false).unwrap());
+        assert_ne!(one.temporary, two.temporary);
+        one.publish().unwrap();
+        drop(two);
+        assert!(x.exists() && names() == 1, "one that was not finished leaves nothing");
+        assert!(Backup::begin(&x, false).unwrap_err().message.contains("--force"));
+        std::fs::write(&x, "old").unwrap();
+        Backup::begin(&x, true).unwrap().publish().unwrap();
+        assert_eq!(std::fs::read(&x).unwrap(), b"");
+        // Another process creates the destination meanwhile.
+        let late = Backup::begin(&y, false).unwrap();
+        std::fs::write(&y, "theirs").unwrap();
+        assert!(late.publish().is_err());
+        assert_eq!(std::fs::read(&y).unwrap(), b"theirs");
+        let link = temp.path().join("link");
+        std::os::unix::fs::symlink(&x, &link).unwrap();
+        for destination in [temp.path(), &link, Path::new("/dev/full")] {
+            assert!(Backup::begin(destination, true).unwrap_err().message.contains("not a regular file"), "{destination:?}");
+        }
+        assert_eq!(names(), 3);
+    }
+}

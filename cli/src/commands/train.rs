@@ -1,0 +1,27 @@
+//! `train`: trains a language model locally or on a cluster, or with `--label` a model on a table.
+
+mod estimate;
+mod market;
+mod plan;
+mod table;
+
+pub(super) use plan::show_plan;
+
+use super::CliContext;
+use crate::{
+    args::TrainArgs,
+    error::Result,
+    language::{cluster, local, merge},
+};
+
+pub(crate) async fn run(context: &CliContext, args: TrainArgs) -> Result<()> {
+    if let Some(label) = &args.label {
+        return table::train(context, &args, label).await;
+    }
+    let only_merges = merge::is_requested(&args);
+    if !args.here && !only_merges {
+        return cluster::train(context, args).await;
+    }
+    let outcome = tokio::task::block_in_place(|| if only_merges { merge::run(&args) } else { local::train(&args) })?;
+    context.print_result(outcome.value, outcome.verdict, || outcome.page)
+}

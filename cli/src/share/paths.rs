@@ -1,0 +1,177 @@
+//! The paths that `share` installs to. They are distinct from those of packages and tarballs, so such installations are left untouched.
+
+use crate::error::{CliError, Result};
+use std::{
+    env,
+    fs::{self, DirBuilder, File, OpenOptions, Permissions},
+    io::{ErrorKind, Write as _},
+    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _, symlink},
+    path::{Path, PathBuf},
+};
+
+/// The name of the installation directories and of the systemd service.
+pub(super) const NAME: &str = "matrixai-share";
+/// The path of the binary in the Debian package.
+const PACKAGED: &str = "/usr/bin/matrixai";
+/// The marker file, in the `state` directory, that records `--no-service`.
+const NO_SERVICE: &str = "no-service";
+
+#[derive(Debug)]
+pub(super) struct InstallPaths {
+    /// Whether this is a system-wide installation instead of a per-user one.
+    pub(super) system: bool,
+    pub(super) program: PathBuf,
+    /// The symlink to the binary in a standard `PATH` directory. It is not created if the name is taken.
+    link: PathBuf,
+    pub(super) settings: PathBuf,
+    pub(super) ca: PathBuf,
+    pub(super) data: PathBuf,
+    pub(super) unit: PathBuf,
+    /// The directory for the log and PID of a worker that is not a service, and for markers of what to undo on removal.
+    pub(super) state: PathBuf,
+}
+
+/// Whether systemd runs this system (sd_booted(3)).
+pub(super) fn has_systemd() -> bool {
+    Path::new("/run/systemd/system").is_dir()
+}
+
+impl InstallPaths {
+    /// Chooses system paths for root under systemd, and user paths otherwise. Fails if that would put two workers on one computer.
+    pub(super) fn find(no_service: bool, removes: bool) -> Result<Self> {
+        if no_service || !has_systemd() {
+            return Self::of_user();
+        }
+        let (system, user) = (Self::of_system(), Self::of_user());
+        if !rustix::process::geteuid().is_root() {
+            let is_own = user.as_ref().is_ok_and(|user| user.settings.exists());
+            if system.unit.exists() && !is_own {
+                return Err(CliError::usage("this computer was shared by root: run the same command with sudo"));
+            }
+            return user;
+        }
+        match user {
+            // Root shared the computer earlier, when systemd was not available.
+            Ok(user) if user.settings.exists() && removes => Ok(user),
+            Ok(user) if user.settings.exists() => Err(CliError::usage(format!(
+                "this computer is shared without a service: run `{} share --remove` first, then run this command again",
+                user.command()
+            ))),
+            _ => Ok(system),
+        }
+    }
+
+    /// Whether this user has last shared the computer with `--no-service`.
+    pub(super) fn was_without_service() -> bool {
+        Self::of_user().is_ok_and(|user| user.state.join(NO_SERVICE).exists())
+    }
+
+    pub(super) fn record_service_choice(&self, no_service: bool) -> Result<()> {
+        let marker = self.state.join(NO_SERVICE);
+        if no_service { write_if_changed(&marker, b"", 0o644).map(drop) } else { remove(&marker) }
+    }
+
+    fn of_system() -> Self {
+        let own = |folder: &str| Path::new(folder).join(NAME);
+        Self {
+            system: true,
+            program: own("/usr/local/lib").join("matrixai"),
+            link: "/usr/local/bin/matrixai".into(),
+            settings: own("/etc").join("worker.toml"),
+            ca: own("/etc").join("ca.pem"),
+            data: own("/var/lib").join("worker"),
+            unit: own("/etc/systemd/system").with_extension("service"),
+            state: own("/var/lib"),
+        }
+    }
+
+    /// Returns the user's paths according to the XDG Base Directory Specification, which ignores relative paths.
+    fn of_user() -> Result<Self> {
+        let named = |variable: &str| env::var(variable).ok().map(PathBuf::from).filter(|path| path.is_absolute());
+        let home = named("HOME").ok_or_else(|| CliError::usage("HOME must be set to an absolute path, to have a directory to install in"))?;
+        let folder = |variable: &str, default: &str| named(variable).unwrap_or_else(|| home.join(default));
+        let (config, data) = (folder("XDG_CONFIG_HOME", ".config"), folder("XDG_DATA_HOME", ".local/share").join(NAME));
+        Ok(Self {
+            system: false,
+            program: data.join("matrixai"),
+            link: home.join(".local/bin/matrixai"),
+            settings: config.join(NAME).join("worker.toml"),
+            ca: config.join(NAME).join("ca.pem"),
+            data: data.join("worker"),
+            unit: config.join("systemd/user").join(NAME).with_extension("service"),
+            state: folder("XDG_STATE_HOME", ".local/state").join(NAME),
+        })
+    }
+
+    /// Takes an exclusive lock that blocks other `share` processes until the returned file is dropped.
+    pub(super) fn lock(&self) -> Result<File> {
+        let failed = |error| CliError::local(&format!("use the directory {}", self.state.display()), error);
+        let folder = create_dirs(&self.state).and_then(|()| File::open(&self.state)).map_err(failed)?;
+        folder.lock().map_err(failed)?;
+        Ok(folder)
+    }
+
+    /// Creates the `PATH` symlink. A failure is ignored, because the binary works without it.
+    pub(super) fn link(&self) {
+        if !Path::new(PACKAGED).exists() {
+            self.link.parent().map_or(Ok(()), create_dirs).and_then(|()| symlink(&self.program, &self.link)).ok();
+        }
+    }
+
+    /// Returns the command that the user types to run the installed binary.
+    pub(super) fn command(&self) -> String {
+        let is_in_path = env::split_paths(&env::var_os("PATH").unwrap_or_default())
+            .any(|folder| Some(folder.as_path()) == self.link.parent());
+        let program = if is_in_path && self.is_linked() { Path::new("matrixai") } else { &self.program };
+        format!("{}{}", if self.system { "sudo " } else { "" }, program.display())
+    }
+
+    fn is_linked(&self) -> bool {
+        fs::read_link(&self.link).is_ok_and(|target| target == self.program)
+    }
+
+    /// Removes the binary, its settings, and any directories that become empty.
+    pub(super) fn remove(&self) -> Result<()> {
+        if self.is_linked() {
+            remove(&self.link)?;
+        }
+        self.record_service_choice(false)?;
+        [&self.ca, &self.settings, &self.program].into_iter().try_for_each(|file| remove(file))?;
+        for folder in [self.settings.parent(), self.program.parent(), Some(&self.state)].into_iter().flatten() {
+            fs::remove_dir(folder).ok();
+        }
+        Ok(())
+    }
+}
+
+/// Atomically replaces a file's contents, which also works for a running executable. Returns whether the contents changed.
+pub(super) fn write_if_changed(file: &Path, bytes: &[u8], mode: u32) -> Result<bool> {
+    if fs::read(file).is_ok_and(|current| current == bytes) {
+        return Ok(false);
+    }
+    let new = file.with_extension("new");
+    let write = || {
+        file.parent().map_or(Ok(()), create_dirs)?;
+        let mut written = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&new)?;
+        // Override the umask, because containers run this binary under other user ids.
+        written.set_permissions(Permissions::from_mode(mode))?;
+        written.write_all(bytes)?;
+        written.sync_all()?;
+        fs::rename(&new, file)
+    };
+    write().map(|()| true).map_err(|error| CliError::local(&format!("write {}", file.display()), error))
+}
+
+/// Removes a file if it exists.
+pub(super) fn remove(file: &Path) -> Result<()> {
+    match fs::remove_file(file) {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            Err(CliError::local(&format!("remove {}", file.display()), error))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn create_dirs(folder: &Path) -> std::io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o755).create(folder)
+}

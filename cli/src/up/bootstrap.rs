@@ -1,0 +1,101 @@
+//! Starts the three coordinators of `up` and bootstraps their cluster, or reuses it on a later run.
+
+use super::children::{Children, ReadyLine};
+use crate::{
+    args::{BlockPolicyArgs, EconomyArgs, InitArgs, PowerPolicyArgs},
+    client::{channel, refused},
+    error::Result,
+    keys,
+    commands::{self, cluster},
+};
+use matrixai_proto::v1::{self, cluster_client::ClusterClient};
+use matrixai_transport::Dialer;
+use std::path::Path;
+
+const COORDINATORS: usize = 3;
+const FEE_BP: u32 = 100;
+/// The beacon interval. Each random selection waits two beacon rounds and a receipt waits about ten for its block, so a short interval speeds up the first run.
+const BEAT_MS: u64 = 250;
+/// The emission per two-second epoch, in MAI. It halves every week, and all of it rewards blocks.
+const EMISSION: &str = "0.0005";
+const HALVING_EPOCHS: u64 = 302_400;
+const BLOCK_BP: u32 = 10_000;
+/// The stake of each machine, in MAI.
+const STAKE: &str = "0.001";
+
+/// The running coordinators.
+#[derive(Debug)]
+pub(super) struct Quorum {
+    members: Vec<ReadyLine>,
+}
+
+impl Quorum {
+    pub(super) fn grpc(&self) -> Vec<String> {
+        self.members.iter().map(|member| member.grpc.clone()).collect()
+    }
+
+    pub(super) fn web(&self) -> Vec<String> {
+        self.members.iter().map(|member| format!("http://{}/", member.web)).collect()
+    }
+}
+
+/// Starts the coordinators, and bootstraps their cluster unless they already belong to one.
+pub(super) async fn start(home: &Path, children: &mut Children) -> Result<Quorum> {
+    let mut starting = Vec::new();
+    for number in 1..=COORDINATORS {
+        let name = format!("coordinator-{number}");
+        let args =
+            ["coordinator", "--data", "data", "--grpc", "127.0.0.1:0", "--web", "127.0.0.1:0"].map(str::to_owned);
+        starting.push(children.start(&name, &home.join(&name), &args, &[])?);
+    }
+    let members = futures::future::try_join_all(starting).await?;
+    let admin = keys::read_or_create(&home.join("keys").join("operator.key"))?;
+    match members.iter().find(|member| member.cluster_id.is_some()) {
+        None => {
+            let args = InitArgs {
+                nodes: members
+                    .iter()
+                    .map(|member| format!("{}@{}@{}", member.node_key, member.grpc, member.web))
+                    .collect(),
+                founding_keys: Vec::new(),
+                admins: vec![hex::encode(admin.public_key())],
+                network: "matrixai-up".to_owned(),
+                test: true,
+                fee_bp: FEE_BP,
+                beat_ms: BEAT_MS,
+                admin_threshold: 1,
+                minimum_balance: "0".to_owned(),
+                stake: STAKE.to_owned(),
+                power: PowerPolicyArgs::default(),
+                on_disagreement: "all_lose".to_owned(),
+                no_measuring: false,
+                economy: EconomyArgs {
+                    emission: Some(EMISSION.to_owned()),
+                    halving_epochs: HALVING_EPOCHS,
+                    blocks: BlockPolicyArgs { block_bp: BLOCK_BP, block_epochs: 1 },
+                    ..EconomyArgs::default()
+                },
+            };
+            cluster::init(&args, &Dialer::default()).await?;
+        }
+        Some(bootstrapped) => finish_bootstrap(bootstrapped, &members).await?,
+    }
+    Ok(Quorum { members })
+}
+
+/// Completes a bootstrap that was interrupted between two `Init` calls, by sending the same genesis to the remaining coordinators.
+async fn finish_bootstrap(bootstrapped: &ReadyLine, members: &[ReadyLine]) -> Result<()> {
+    let remaining: Vec<&ReadyLine> = members.iter().filter(|member| member.cluster_id.is_none()).collect();
+    if remaining.is_empty() {
+        return Ok(());
+    }
+    let reply =
+        ClusterClient::new(channel(&Dialer::default(), &bootstrapped.grpc)?).get_genesis(v1::GetGenesisRequest {}).await;
+    let genesis = reply.map_err(|status| refused(&status))?.into_inner().genesis;
+    let remaining = remaining.into_iter().map(|member| {
+        let named = format!("{}@{}@{}", member.node_key, member.grpc, member.web);
+        cluster::parse_node(0, &named)
+    });
+    let remaining = remaining.collect::<Result<Vec<_>>>()?;
+    commands::bootstrap::bootstrap(&remaining, &genesis, &[], &Dialer::default()).await.map(|_| ())
+}
