@@ -1,4 +1,4 @@
-//! Compiles the protocol files with protox, so that no protoc is needed.
+//! Compiles the `.proto` files with protox, so that building does not need protoc.
 
 use prost::Message as _;
 use protox::prost_reflect::{DescriptorPool, Kind};
@@ -32,7 +32,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     fs::write(out.join("schemas.rs"), schemas(&DescriptorPool::from_file_descriptor_set(descriptors.clone())?)?)?;
     let grpc = env::var_os("CARGO_FEATURE_GRPC").is_some();
-    // The largest command by far: all others would be as large and be moved about as such.
+    // This command is by far the largest. Unboxed, it would set the size of every `Command`.
     let submit = ".matrixai.v1.Command.kind.submit_array";
     let code = tonic_prost_build::configure().build_client(grpc).build_server(grpc).boxed(submit);
     let code = code.boxed(".matrixai.v1.TrainingSpec.language");
@@ -42,7 +42,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The table that `src/bounded.rs` walks: for each message its size, and the fields that are lists or messages.
+/// Generates the schema table that `src/bounded.rs` uses: each message's in-memory size, and its repeated and message-typed fields.
 fn schemas(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
     let messages: Vec<_> = pool.all_messages().collect();
     let (mut table, mut impls) = (String::new(), String::new());

@@ -344,7 +344,7 @@ impl Run {
                     self.outcome.undeserved += if fabricated { earned } else { 0.0 };
                 } else if silent || fabricated {
                     culprits.insert(replica.machine);
-                    if unit.told(replica).contains("is at fault") {
+                    if unit.describe_outcome(replica).contains("is at fault") {
                         named.insert(replica.machine);
                     }
                 } else if machine.kind == Kind::Honest && unit.state == UnitState::Rejected {

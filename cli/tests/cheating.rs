@@ -173,11 +173,11 @@ fn cheats_are_identified_and_honest_machines_stay() {
     let lied = finished_replica(&cluster, &liar, "wrong");
     // Where another's row was wrong, too, that one was computed again.
     let says = |what: &str| lied["told"].as_str().unwrap().contains(what);
-    assert!(says("Its result was wrong") && says("its own fault"), "{lied}");
+    assert!(says("The machine's result was wrong") && says("is at fault"), "{lied}");
     // One wrong row, which the coordinators recompute, exposes the cheat.
     cluster.drill(SMALL, 6, "the griefer is suspended", |cluster| status(cluster, &griefer) == "suspended");
     let grieved = finished_replica(&cluster, &griefer, "wrong");
-    assert!(grieved["told"].as_str().unwrap().contains("(row 3 was computed again)"), "{grieved}");
+    assert!(grieved["told"].as_str().unwrap().contains("(row 3 was recomputed)"), "{grieved}");
     cluster.drill(SMALL, 6, "the copier has been waited for", |cluster| was_waited_for(cluster, &copier));
     // No later work unit waits for this machine.
     copying.abort();
@@ -189,7 +189,7 @@ fn cheats_are_identified_and_honest_machines_stay() {
         if !blamed.is_null() {
             // Others were wrong, or a spot check found all of them right.
             let says = |what: &str| blamed["told"].as_str().unwrap().contains(what);
-            assert!(says("not its fault") || says("found them right"), "{blamed}");
+            assert!(says("is not at fault") || says("a spot check confirmed them"), "{blamed}");
         }
     }
     nothing_else_pays(&cluster, &runtime);
@@ -197,7 +197,7 @@ fn cheats_are_identified_and_honest_machines_stay() {
 
 /// Whether other machines waited in vain for a machine to reveal its committed result.
 fn was_waited_for(cluster: &Cluster, machine: &str) -> bool {
-    let finished_replica = |part: &Value| part["told"].as_str().unwrap().contains("did not reveal it in time: its own fault");
+    let finished_replica = |part: &Value| part["told"].as_str().unwrap().contains("did not reveal it in time. It is at fault");
     parts(cluster, machine).iter().any(finished_replica)
 }
 

@@ -133,7 +133,7 @@ fn a_projects_program_is_drilled_for_its_money() {
     cluster.run(&publish);
     cluster.until("the forger is suspended", |cluster| status(cluster, &forger) == "suspended");
     let forged = finished_replica(&cluster, &forger, "wrong");
-    assert!(forged["told"].as_str().unwrap().contains("(row 0 was computed again)"), "{forged}");
+    assert!(forged["told"].as_str().unwrap().contains("(row 0 was recomputed)"), "{forged}");
     for honest in &cluster.workers[..2] {
         assert_ne!(status(&cluster, &honest.text("machine")), "suspended");
     }

@@ -1,5 +1,5 @@
 //! What this coordinator finds out about units whose results differ, or that too few machines computed (protocol.md §1.1 step
-//! 5): away from the replica's threads, one unit at a time. The state says what is to be found out ([`Case`]) and what comes of
+//! 5): away from the replica's threads, one unit at a time. The state says what is to be found out ([`InquiryCase`]) and what comes of
 //! it; here it is only computed.
 //!
 //! Lists of rows are artifacts. One that no coordinator has after some tries, or that does not hash to its machine's digest, is
@@ -11,7 +11,7 @@ use matrixai_protocol::{
     Hash,
     drilling::{PROGRAM_BYTES_MAX, digest},
 };
-use matrixai_state::drilling::{Case, Method};
+use matrixai_state::drilling::{InquiryCase, Method};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, OnceLock},
@@ -49,7 +49,7 @@ impl Referee {
     }
 
     /// Who was wrong; none when it cannot be said now.
-    pub(crate) async fn find(&self, case: Case) -> Option<Found> {
+    pub(crate) async fn find(&self, case: InquiryCase) -> Option<Found> {
         let _turn = self.turn.acquire().await.ok()?;
         let mut lists = Vec::new();
         for (_, rows) in &case.parties {
@@ -122,14 +122,14 @@ impl Referee {
     }
 }
 
-fn whole(case: &Case, compute: &dyn Compute) -> Option<Found> {
+fn whole(case: &InquiryCase, compute: &dyn Compute) -> Option<Found> {
     let truth = compute.run(&case.workload, &case.seed, &mut Unthrottled).ok()?;
     let places = (0u32..).zip(&case.parties);
     Some(Found { wrong: places.filter(|(_, (digest, _))| *digest != truth).map(|(at, _)| at).collect(), row: None })
 }
 
 /// Computes the row that was drawn: whoever has another one, or cannot say how it came to its result, is wrong.
-fn sample(case: &Case, lists: &[Rows], drawn: u64, truth: impl Fn(u64) -> Option<u64>) -> Option<Found> {
+fn sample(case: &InquiryCase, lists: &[Rows], drawn: u64, truth: impl Fn(u64) -> Option<u64>) -> Option<Found> {
     let (truth, header) = (truth(drawn)?, case.workload.header(&case.seed));
     let right = |rows: &Vec<u64>, claimed: &Hash| {
         digest(&header, rows) == *claimed && usize::try_from(drawn).ok().and_then(|at| rows.get(at)) == Some(&truth)
@@ -143,7 +143,7 @@ fn sample(case: &Case, lists: &[Rows], drawn: u64, truth: impl Fn(u64) -> Option
 }
 
 /// Compares lists until those that are left are equal, each time computing the first row in which two of them differ.
-fn compare(case: &Case, lists: &[Rows], mut truth: impl FnMut(u64) -> Option<u64>) -> Option<Found> {
+fn compare(case: &InquiryCase, lists: &[Rows], mut truth: impl FnMut(u64) -> Option<u64>) -> Option<Found> {
     let header = case.workload.header(&case.seed);
     let mut left: BTreeMap<Hash, &Vec<u64>> = BTreeMap::new();
     let mut wrong = BTreeSet::new();
@@ -198,8 +198,8 @@ mod tests {
         (digest(&workload().header(&SEED), rows), Some([1; 32]))
     }
 
-    fn case(method: Method, parties: Vec<(Hash, Option<Hash>)>) -> Case {
-        Case {
+    fn case(method: Method, parties: Vec<(Hash, Option<Hash>)>) -> InquiryCase {
+        InquiryCase {
             unit: UnitId([7; 20]),
             workload: workload(),
             seed: SEED,

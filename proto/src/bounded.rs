@@ -16,7 +16,7 @@ const OVERHEAD_BYTES_FREE: usize = 64 << 10;
 /// Memory that a message may take in addition to its strings and bytes, however long it is. A bundle with the largest allowed number
 /// of files needs about half of that.
 const OVERHEAD_BYTES_MAX: usize = 96 << 20;
-/// Deepest nesting of messages.
+/// The maximum nesting depth of messages.
 const DEPTH_MAX: u32 = 32;
 /// A vector reserves room for four elements at first, and doubles from then on.
 const FIRST_CAPACITY: usize = 4;
@@ -24,7 +24,7 @@ const GROWTH: usize = 2;
 
 /// A generated message whose schema is known.
 pub trait Described: Message + Default {
-    /// Its position in the generated table of schemas.
+    /// The message's index in the generated schema table.
     const SCHEMA: usize;
 }
 
@@ -43,14 +43,14 @@ enum Field {
 
 #[derive(Debug)]
 struct Schema {
-    /// Size of the decoded struct.
+    /// The size of the decoded struct, in bytes.
     bytes: usize,
     fields: &'static [(u32, Field)],
 }
 
 include!(concat!(env!("OUT_DIR"), "/schemas.rs"));
 
-/// Why untrusted bytes were not decoded.
+/// The reason why untrusted bytes were not decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BoundedError {
     /// The bytes are not a message of the expected type.
@@ -74,12 +74,12 @@ pub fn decode<M: Described>(bytes: &[u8]) -> Result<M, BoundedError> {
     M::decode(bytes).map_err(|_| BoundedError::Malformed)
 }
 
-/// The limit that [`decode`] applies to a message.
+/// Returns the memory limit that [`decode`] applies to an encoded message.
 pub(crate) fn limit_for(bytes: &[u8]) -> usize {
     proportional_limit(bytes).min(OVERHEAD_BYTES_MAX)
 }
 
-/// The part of that limit that follows from the length of the encoding.
+/// Returns the part of the memory limit that is proportional to the encoded length.
 pub(crate) fn proportional_limit(bytes: &[u8]) -> usize {
     bytes.len().saturating_mul(OVERHEAD_PER_BYTE_MAX).saturating_add(OVERHEAD_BYTES_FREE)
 }

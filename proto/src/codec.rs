@@ -1,17 +1,16 @@
-//! Messages on gRPC streams with small buffers: a hundred thousand workers are a hundred thousand streams, on which hardly anything
-//! happens, and most messages are short.
+//! A gRPC codec with small buffers. A hundred thousand workers mean a hundred thousand mostly idle streams, and most messages are short.
 
 use prost::Message;
 use std::marker::PhantomData;
 use tonic::codec::{self, BufferSettings};
 use tonic_prost::ProstCodec;
 
-/// What a buffer has room for before anything longer comes, bytes: 8 KiB would be usual.
+/// The initial buffer size in bytes, instead of tonic's default of 8 KiB.
 const BUFFER_BYTES: usize = 512;
-/// Messages are sent together up to so many bytes, as usual.
-const TOGETHER_BYTES: usize = 32 << 10;
+/// The number of bytes up to which messages are coalesced before they are sent, which is tonic's default.
+const YIELD_THRESHOLD_BYTES: usize = 32 << 10;
 
-/// Sends `T` and receives `U`.
+/// A protobuf codec that encodes `T` and decodes `U`.
 #[derive(Debug, Clone)]
 pub struct Codec<T, U>(PhantomData<(T, U)>);
 
@@ -32,10 +31,10 @@ where
     type Decoder = <ProstCodec<T, U> as codec::Codec>::Decoder;
 
     fn encoder(&mut self) -> Self::Encoder {
-        ProstCodec::<T, U>::raw_encoder(BufferSettings::new(BUFFER_BYTES, TOGETHER_BYTES))
+        ProstCodec::<T, U>::raw_encoder(BufferSettings::new(BUFFER_BYTES, YIELD_THRESHOLD_BYTES))
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        ProstCodec::<T, U>::raw_decoder(BufferSettings::new(BUFFER_BYTES, TOGETHER_BYTES))
+        ProstCodec::<T, U>::raw_decoder(BufferSettings::new(BUFFER_BYTES, YIELD_THRESHOLD_BYTES))
     }
 }

@@ -1,7 +1,6 @@
-//! The one way from messages to what they mean, and back, for whatever several parts of the system read: what jobs run, and what is trained.
+//! Conversions between protobuf messages and the domain types that several crates share: job programs and training specifications.
 //!
-//! A field of a message that is not in its place here is lost. So both ways go through every field of the type: a new one does not compile
-//! until both know it.
+//! A field that is missing from a conversion would be lost silently. Both directions therefore name every field of the type, so that a new field does not compile until both handle it.
 
 mod array;
 mod blocks;
@@ -13,48 +12,48 @@ pub use blocks::writers;
 
 use matrixai_protocol::{array::ArrayError, drilling::WorkloadError};
 
-/// Why a message does not say what it should.
+/// The reason why a message cannot be converted to its domain type.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadMessage {
-    /// An id or a hash of another length.
+    /// An id or hash has the wrong length.
     #[error("{name} has {has} bytes, must have {wanted}")]
     Length {
-        /// The field.
+        /// The name of the field.
         name: &'static str,
-        /// Its length, bytes.
+        /// The actual length, in bytes.
         has: usize,
-        /// The right one.
+        /// The required length, in bytes.
         wanted: usize,
     },
-    /// A resource stands twice in one list.
+    /// A resource appears twice in one list.
     #[error("a resource is named twice")]
     Twice,
-    /// A field has none of the words that it may have.
-    #[error("{0} is missing, or none of the names that language.proto lists")]
+    /// A field does not contain one of its allowed values.
+    #[error("{0} is missing or is not one of the values listed in language.proto")]
     Unknown(&'static str),
-    /// A training is of a perceptron and of a language model.
-    #[error("a language model has no `hidden`")]
+    /// A training job specifies both an MLP and a language model.
+    #[error("`hidden` applies only to MLPs and must be empty for a language model")]
     TwoModels,
-    /// The fields of a program do not come to the one kind of work that it names.
-    #[error("its tasks do several kinds of work, or one that this version does not know")]
+    /// A program's fields do not match the kind of work that it declares.
+    #[error("the program describes several kinds of work, or one that this version does not support")]
     Work,
-    /// No such kernel, or not with these parameters.
+    /// The kernel is unknown, or its parameters are invalid.
     #[error(transparent)]
     Workload(#[from] WorkloadError),
-    /// It contradicts itself.
+    /// The array job's specification is inconsistent.
     #[error(transparent)]
     Array(#[from] ArrayError),
 }
 
-/// An id or a hash.
+/// Converts an id or hash field to a fixed-size array.
 ///
 /// # Errors
-/// [`BadMessage::Length`] names the field.
+/// Returns [`BadMessage::Length`] with the field's name if the length is wrong.
 pub fn bytes<const N: usize>(name: &'static str, bytes: &[u8]) -> Result<[u8; N], BadMessage> {
     bytes.try_into().map_err(|_| BadMessage::Length { name, has: bytes.len(), wanted: N })
 }
 
-/// An id or a hash that may be absent.
+/// Converts an optional id or hash field, where empty means absent.
 ///
 /// # Errors
 /// See [`bytes`].

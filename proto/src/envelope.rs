@@ -1,4 +1,4 @@
-//! The signing envelope: which bytes are signed, and how a signature is made and checked.
+//! Signed envelopes: which bytes are signed, and how signatures are created and verified.
 
 use crate::v1::Envelope;
 
@@ -10,7 +10,7 @@ pub const SESSION: &str = "session";
 pub const ARTIFACT_PUT: &str = "artifact.put";
 /// Method of an envelope that carries a [`crate::v1::ReadClaim`].
 pub const READ: &str = "read";
-/// The claim of a job's owner to write its standard input.
+/// Method of an envelope with which a job's owner writes the job's standard input.
 pub const STDIN_WRITE: &str = "stdin.write";
 /// Method of an envelope that carries a [`crate::v1::PeerClaim`].
 pub const PEER: &str = "peer";
@@ -21,16 +21,16 @@ pub const FOUND: &str = "found";
 /// Method of an envelope in which a coordinator vouches for a closed [`crate::v1::Job`].
 pub const ATTESTATION: &str = "attestation";
 
-/// Longest life of an envelope ahead of ledger time.
+/// The maximum time by which an envelope's expiry may be ahead of ledger time, in ms.
 pub const EXPIRY_AHEAD_MS_MAX: u64 = 600_000;
-/// Longest payload of an envelope: room for as many commands as an envelope may carry.
+/// The maximum size of an envelope's payload in bytes, which fits the maximum number of commands.
 pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
-/// Longest command: none over 64 KiB enters the log.
+/// The maximum size of one command in the log, in bytes.
 pub const COMMAND_BYTES_MAX: usize = 64 << 10;
 
 const DOMAIN: &[u8] = b"MatrixAI/envelope/v1\0";
 
-/// The bytes that an envelope's signature covers (see `Envelope` in ledger.proto).
+/// Returns the bytes that an envelope's signature covers (see `Envelope` in ledger.proto).
 pub fn signed_bytes(envelope: &Envelope) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(DOMAIN.len() + 128 + envelope.payload.len());
     bytes.extend_from_slice(DOMAIN);
@@ -45,12 +45,12 @@ pub fn signed_bytes(envelope: &Envelope) -> Vec<u8> {
 }
 
 #[cfg(feature = "signing")]
-mod known;
+mod key_cache;
 #[cfg(feature = "signing")]
 mod verify;
 
 #[cfg(feature = "signing")]
-pub use known::KnownKeys;
+pub use key_cache::KnownKeys;
 #[cfg(feature = "signing")]
 pub use signing::{SignatureError, Signer};
 #[cfg(feature = "signing")]
@@ -65,21 +65,21 @@ mod signing {
         signature::{Ed25519KeyPair, KeyPair},
     };
 
-    /// Why an envelope's signature was refused.
+    /// The reason why an envelope's signature could not be verified or created.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
     pub enum SignatureError {
-        /// A field has the wrong length; signing over it would be ambiguous.
+        /// A field has the wrong length, which would make the signed bytes ambiguous.
         #[error("{0} of an envelope must be {1} bytes long")]
         Length(&'static str, usize),
-        /// The signature is not the key's over these bytes.
-        #[error("the envelope's signature is not its key's over its contents")]
+        /// The signature does not match the key and the signed bytes.
+        #[error("the envelope's signature does not match its key and contents")]
         Wrong,
         /// The private key's seed is unusable.
         #[error("an ed25519 seed must be 32 bytes long")]
         Seed,
     }
 
-    /// An ed25519 key that signs envelopes.
+    /// An Ed25519 private key that signs envelopes.
     pub struct Signer {
         seed: [u8; 32],
         pair: Ed25519KeyPair,
@@ -92,43 +92,43 @@ mod signing {
     }
 
     impl Signer {
-        /// The key of a 32-byte seed (RFC 8032's private key).
+        /// Creates a signer from a 32-byte seed (the private key of RFC 8032).
         ///
         /// # Errors
-        /// [`SignatureError::Seed`] when ring refuses the seed.
+        /// Returns [`SignatureError::Seed`] if `ring` rejects the seed.
         pub fn from_seed(seed: [u8; 32]) -> Result<Self, SignatureError> {
             let pair = Ed25519KeyPair::from_seed_unchecked(&seed).map_err(|_| SignatureError::Seed)?;
             Ok(Self { seed, pair })
         }
 
-        /// A new key from the operating system's random source.
+        /// Generates a new key from the operating system's random source.
         ///
         /// # Errors
-        /// [`SignatureError::Seed`] when the system has no random bytes.
+        /// Returns [`SignatureError::Seed`] if the random source fails.
         pub fn generate() -> Result<Self, SignatureError> {
             Self::from_seed(random()?)
         }
 
-        /// The private seed, for writing to a key file.
+        /// Returns the private seed, for writing to a key file.
         pub fn seed(&self) -> &[u8; 32] {
             &self.seed
         }
 
-        /// The public key.
+        /// Returns the public key.
         pub fn public_key(&self) -> [u8; 32] {
             let mut key = [0; 32];
             key.copy_from_slice(self.pair.public_key().as_ref());
             key
         }
 
-        /// Signs bytes that carry their own domain tag (proof of possession at enrolment).
+        /// Signs bytes that already include their own domain separation tag, such as the proof of possession at enrolment.
         pub fn sign_raw(&self, bytes: &[u8]) -> [u8; 64] {
             let mut signature = [0; 64];
             signature.copy_from_slice(self.pair.sign(bytes).as_ref());
             signature
         }
 
-        /// A signed envelope with a given command id.
+        /// Creates and signs an envelope with the given command id.
         pub fn seal(
             &self,
             cluster_id: [u8; 32],
@@ -151,10 +151,10 @@ mod signing {
         }
     }
 
-    /// Random bytes from the operating system (command ids, salts, seeds).
+    /// Returns random bytes from the operating system, for command ids, salts and seeds.
     ///
     /// # Errors
-    /// [`SignatureError::Seed`] when the system has none.
+    /// Returns [`SignatureError::Seed`] if the random source fails.
     pub fn random<const N: usize>() -> Result<[u8; N], SignatureError> {
         let mut bytes = [0; N];
         SystemRandom::new().fill(&mut bytes).map_err(|_| SignatureError::Seed)?;

@@ -1,7 +1,6 @@
-//! The wire: generated messages and services, and the signed envelope that every change travels in.
+//! The wire protocol: generated protobuf messages and gRPC services, and the signed envelope that carries every change.
 //!
-//! Without features this package is messages only, so that the pure state machine can decode its commands
-//! without pulling in a network stack. `grpc` adds the tonic clients and servers, `signing` the envelope's ed25519.
+//! Without features this crate contains only messages, so that the pure state machine can decode commands without depending on a network stack. The `grpc` feature adds the tonic clients and servers, and `signing` adds Ed25519 signatures for envelopes.
 
 /// Messages and services of `matrixai.v1`.
 #[allow(missing_debug_implementations, unreachable_pub, clippy::all)]
@@ -17,21 +16,21 @@ pub mod envelope;
 pub mod records;
 
 impl v1::OutputFile {
-    /// The `kind` of an empty folder.
+    /// The `kind` of an empty directory.
     pub const FOLDER: &str = "folder";
     /// The `kind` of a symbolic link.
     pub const LINK: &str = "link";
-    /// The `kind` of something that is only named, with the reason in `problem`.
+    /// The `kind` of an entry that is listed but not transferred, with the reason in `problem`.
     pub const SKIPPED: &str = "skipped";
 
-    /// Whether this is a file that was to be kept and could not be.
+    /// Whether this is an output file that could not be saved.
     pub fn is_missing(&self) -> bool {
         self.kind.is_empty() && !self.problem.is_empty()
     }
 }
 
 impl v1::Pack {
-    /// How many files, empty folders and links it has.
+    /// Returns the total number of files, empty directories and links in the pack.
     pub const fn entries(&self) -> usize {
         self.files.len() + self.folders.len() + self.links.len()
     }
@@ -41,7 +40,7 @@ impl v1::Bundle {
     /// The newest `TaskRecord::bundle_revision`.
     pub const REVISION: u32 = 1;
 
-    /// The hashes of all artifacts that it names.
+    /// Returns the hashes of all artifacts that the bundle refers to.
     pub fn artifacts(&self) -> impl Iterator<Item = &[u8]> {
         let image = self.container.iter().flat_map(|container| &container.image);
         let layers = image.flat_map(|image| &image.layers).flat_map(|layer| &layer.parts);
@@ -51,32 +50,31 @@ impl v1::Bundle {
 }
 
 impl v1::Resource {
-    /// What a machine has, or a task takes, by name.
+    /// Converts (name, amount) pairs of custom resources to messages.
     pub fn all<'a>(resources: impl IntoIterator<Item = (&'a String, &'a u32)>) -> Vec<Self> {
         resources.into_iter().map(|(name, amount)| Self { name: name.clone(), amount: *amount }).collect()
     }
 }
 
-/// Descriptors of every file, for gRPC reflection.
+/// The encoded descriptors of all `.proto` files, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
-/// Decodes a message and refuses anything that its canonical encoding would not hold: unknown fields, fields out of
-/// order, explicit defaults.
+/// Decodes a message and refuses any non-canonical encoding: unknown fields, fields out of order, or explicit defaults.
 ///
 /// # Errors
-/// When the bytes are no such message or not its canonical encoding.
+/// Fails if the bytes are not a message of this type or not its canonical encoding.
 pub fn decode_strict<M: prost::Message + Default>(bytes: &[u8]) -> Result<M, StrictError> {
     let message = M::decode(bytes).map_err(|error| StrictError::Malformed(error.to_string()))?;
     if message.encode_to_vec() == bytes { Ok(message) } else { Err(StrictError::NotCanonical) }
 }
 
-/// Why bytes were refused by [`decode_strict`].
+/// The reason why [`decode_strict`] refused its input.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StrictError {
-    /// Not a message of this type.
-    #[error("the payload is not a message of its type: {0}")]
+    /// The bytes are not a message of the expected type.
+    #[error("the payload is not a valid message of the expected type: {0}")]
     Malformed(String),
-    /// Unknown fields, or not the canonical encoding.
+    /// The message has unknown fields or is not canonically encoded.
     #[error("the payload has unknown fields or is not in canonical form (fields ascending, defaults omitted)")]
     NotCanonical,
 }
@@ -86,12 +84,12 @@ mod tests {
     use super::v1::{ArrayReport, TaskRecord, TaskRecords};
 
     #[test]
-    fn records_are_told_apart_by_job_and_task() {
+    fn records_are_selected_by_job_and_task() {
         let record = |job: &[u8], index| TaskRecord { job: job.to_vec(), index, ..TaskRecord::default() };
         let tasks = vec![record(b"", 4), record(b"", 5), record(b"a", 5), record(b"b", 5), record(b"a", 7)];
         let report = ArrayReport { first: 5, tasks: 2, ..ArrayReport::default() };
         let found: Vec<TaskRecord> = TaskRecords { tasks }.of(b"a", &report).collect();
-        // What names no job is of the only one that the artifact belongs to.
+        // A record without a job id belongs to the only job that uses the artifact.
         assert_eq!(found, [record(b"", 5), record(b"a", 5)]);
     }
 }

@@ -1,6 +1,6 @@
-//! The one reader of task records. The machine that ran the tasks writes them, and it may belong to a stranger.
+//! The only parser of task records. The machine that ran the tasks writes the records, so they are untrusted.
 //!
-//! Records are decoded one at a time within the limits of [`crate::bounded`], and only the wanted ones are kept.
+//! Records are decoded one at a time within the limits of [`crate::bounded`], and only the requested ones are retained.
 
 use crate::{
     bounded::{self, BoundedError},
@@ -9,17 +9,17 @@ use crate::{
 use prost::Message as _;
 use std::collections::BTreeSet;
 
-/// Records of one artifact that are looked at. A worker stores fewer than that together.
+/// The maximum number of records read from one artifact. A worker never stores that many together.
 const RECORDS_MAX: usize = 1 << 19;
 /// Memory that the lists inside the kept records of one artifact may take together, apart from strings and bytes.
 const OVERHEAD_BYTES_MAX: usize = 128 << 20;
 /// The bytes that each kept record is charged against the artifact's allowance. This refuses masses of records of fewer than eight encoded bytes,
 /// which is less than any real one has.
 const RECORD_CHARGE_BYTES: usize = 256;
-/// Number of the field `TaskRecords.tasks`.
+/// The protobuf field number of `TaskRecords.tasks`.
 const TASKS_FIELD: u32 = 1;
 
-/// Why an artifact of task records was refused.
+/// The reason why an artifact of task records was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecordsError {
     /// One record is malformed or too large.
@@ -52,7 +52,7 @@ pub fn select(
     wanted: impl Fn(&TaskRecord) -> bool,
 ) -> Result<Vec<TaskRecord>, RecordsError> {
     let (mut found, mut indices, mut read) = (Vec::new(), BTreeSet::new(), 0);
-    // The records share one allowance. Otherwise many small ones could each use up the part that is free.
+    // The records share one allowance. Otherwise each of many small records could use up the fixed part of the limit.
     let (shared_limit, mut shared, mut kept) = (bounded::proportional_limit(bytes), 0usize, 0);
     while !bytes.is_empty() && found.len() < count_max {
         read += 1;
@@ -81,7 +81,7 @@ pub fn select(
     Ok(found)
 }
 
-/// A record that names no job is from an artifact that only one job uses.
+/// Whether a record belongs to this report of a job. A record without a job id comes from an artifact that only one job uses.
 fn belongs(task: &TaskRecord, job: &[u8], report: &ArrayReport) -> bool {
     let tasks = report.first..report.first.saturating_add(report.tasks);
     (task.job.is_empty() || task.job == job) && tasks.contains(&task.index)

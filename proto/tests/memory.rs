@@ -14,13 +14,13 @@ use std::{
     cell::Cell,
 };
 
-/// The most memory that a refused message may have taken, bytes.
+/// The maximum memory that decoding a refused message may use, in bytes.
 const REFUSED_BYTES_MAX: usize = 1 << 20;
-/// Empty elements in a crafted list: 2 MiB that would decode to between 24 and 500 MiB.
+/// The number of empty elements in a crafted list, whose 2 MiB would decode to between 24 and 500 MiB.
 const ELEMENTS: usize = 1 << 20;
 
 thread_local! {
-    /// The bytes that this thread holds, and their maximum.
+    /// The bytes currently allocated by this thread, and their peak.
     static HELD: Cell<(isize, isize)> = const { Cell::new((0, 0)) };
 }
 
@@ -56,13 +56,13 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
-/// The result of some work, and the most memory that it held.
+/// Runs `work` and returns its result with its peak memory use.
 fn measured<T>(work: impl FnOnce() -> T) -> (T, usize) {
     HELD.set((0, 0));
     (work(), HELD.get().1.cast_unsigned())
 }
 
-/// A length-delimited field.
+/// Encodes a length-delimited protobuf field.
 fn field(number: u32, value: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     encoding::encode_key(number, encoding::WireType::LengthDelimited, &mut bytes);
@@ -70,7 +70,7 @@ fn field(number: u32, value: &[u8]) -> Vec<u8> {
     [bytes.as_slice(), value].concat()
 }
 
-/// A list of empty elements at the end of a path of field numbers.
+/// Encodes a list of empty elements, nested under a path of field numbers.
 fn flood(path: &[u32]) -> Vec<u8> {
     let (list, outer) = path.split_last().unwrap();
     outer.iter().rev().fold(field(*list, &[]).repeat(ELEMENTS), |inner, number| field(*number, &inner))

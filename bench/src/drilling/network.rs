@@ -138,7 +138,7 @@ impl Network {
 
     /// Returns the coordinator's findings on the units whose machines disagree.
     pub(crate) fn findings(&self) -> Vec<(Sender, Vec<Kind>)> {
-        let cases = self.state.cases(NODE).map(|case| {
+        let cases = self.state.pending_inquiries(NODE).map(|case| {
             let (unit, wrong) = (case.unit.0.to_vec(), drills::wrong_parties(&case));
             let finding = v1::ReportFinding { unit, shown: case.shown, wrong, row: 0 };
             (Sender::Node, vec![Kind::ReportFinding(finding)])

@@ -9,7 +9,7 @@ use matrixai_protocol::{Hash, beacon, blocks::own_workload, power::DECAY_FLOOR, 
 use matrixai_state::{
     Applied, State, Task,
     blocks::{BlockFindings, BlockRow, BlockStage, scribe::Scribe},
-    drilling::Case,
+    drilling::InquiryCase,
     ids::{Key, MachineId, NodeId},
     owed::BlockTask,
     rules,
@@ -185,8 +185,8 @@ impl Network {
     }
 
     /// Makes the voters report the parties that `wrong` selects in each open inquiry.
-    pub(super) fn report_findings(&mut self, mut wrong: impl FnMut(&Case) -> Vec<u32>) {
-        for case in self.state.cases(NodeId(1)).collect::<Vec<_>>() {
+    pub(super) fn report_findings(&mut self, mut wrong: impl FnMut(&InquiryCase) -> Vec<u32>) {
+        for case in self.state.pending_inquiries(NodeId(1)).collect::<Vec<_>>() {
             let finding =
                 v1::ReportFinding { unit: case.unit.0.to_vec(), shown: case.shown, wrong: wrong(&case), row: 0 };
             (0..2).for_each(|voter| self.submit(self.voters[voter].0.public_key(), Kind::ReportFinding(finding.clone())));

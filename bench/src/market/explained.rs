@@ -17,7 +17,7 @@ use matrixai_state::{
     market::{
         OrderRow, Standing,
         engine::{Ask, Bid},
-        explain::Change,
+        explain::OrderChange,
         query::{Attributes, Number, NumberAttribute, Provenance, Query, TextAttribute},
     },
     measure,
@@ -190,11 +190,11 @@ impl Book {
                 if matches != Some(cost.units()) {
                     return Err(format!("{change:?} for {cost} is named, naively it costs {matches:?}: {named:?}"));
                 }
-                let better = |(other, least): &&(Change, u128)| match (change, other) {
+                let better = |(other, least): &&(OrderChange, u128)| match (change, other) {
                     // Reducing the number of machines is a last resort, and the suggestion should keep as many as possible.
-                    (Change::Machines(named), Change::Machines(other)) => other > named,
-                    (Change::Machines(_), _) => true,
-                    (_, Change::Machines(_)) => false,
+                    (OrderChange::Machines(named), OrderChange::Machines(other)) => other > named,
+                    (OrderChange::Machines(_), _) => true,
+                    (_, OrderChange::Machines(_)) => false,
                     _ => *least < cost.units(),
                 };
                 if let Some((other, least)) = others.iter().find(better) {
@@ -209,11 +209,11 @@ impl Book {
     }
 
     /// Returns each generous single change that would make the order match, with its cost.
-    fn alternatives(&mut self, order: &PlacedOrder) -> Vec<(Change, u128)> {
+    fn alternatives(&mut self, order: &PlacedOrder) -> Vec<(OrderChange, u128)> {
         let much = Money::minor(LARGE_AMOUNT).expect("it is little");
-        let mut all = vec![Change::PriceLimit(much), Change::TotalLimit(much)];
+        let mut all = vec![OrderChange::PriceLimit(much), OrderChange::TotalLimit(much)];
         // A job's order accepts only on-demand machines, so these changes do not apply to it.
-        let alone = [Change::Interruptible, Change::StartDeadline(u64::MAX)];
+        let alone = [OrderChange::Interruptible, OrderChange::StartDeadline(u64::MAX)];
         all.extend(alone.into_iter().filter(|_| !order.bid.distinct_owners));
         // Change the duration only as far as an offer requires. A shorter rental is always cheaper, so suggesting one for its own sake would be useless.
         let now = order.bid.duration_s;
@@ -221,35 +221,35 @@ impl Book {
             .durations
             .iter()
             .filter_map(|(min, max)| if *max < now { Some(*max) } else { Some(*min).filter(|min| *min > now) });
-        all.extend(bounds.map(Change::Duration));
+        all.extend(bounds.map(OrderChange::Duration));
         let clauses = if order.query.accepts_all() { &[] } else { order.query.condition().clauses() };
         for left_out in 0..clauses.len() {
             let rest =
                 clauses.iter().enumerate().filter(|(at, _)| *at != left_out).map(|(_, clause)| clause.to_string());
             let rest: Vec<String> = rest.collect();
-            all.push(Change::Query(Query::parse(&rest.join(" && ")).expect("it was a query")));
+            all.push(OrderChange::Query(Query::parse(&rest.join(" && ")).expect("it was a query")));
         }
-        all.extend((1..order.bid.least).map(Change::Machines));
+        all.extend((1..order.bid.min_fill).map(OrderChange::Machines));
         all.retain(|change| match change {
-            Change::Duration(_) => self.wins_by_duration(order, change),
+            OrderChange::Duration(_) => self.wins_by_duration(order, change),
             _ => true,
         });
         all.into_iter().filter_map(|change| Some((change.clone(), self.cost(&changed(order, &change))?))).collect()
     }
 
     /// Returns whether the changed duration makes a machine available that is unavailable now.
-    fn wins_by_duration(&mut self, order: &PlacedOrder, change: &Change) -> bool {
+    fn wins_by_duration(&mut self, order: &PlacedOrder, change: &OrderChange) -> bool {
         let now = order.bid.duration_s;
         let order = changed(order, change);
         let asks = self.naive.would_get(&order.bid, &order.query);
-        asks.iter().take(order.bid.least as usize).any(|ask| !(ask.duration_min_s..=ask.duration_max_s).contains(&now))
+        asks.iter().take(order.bid.min_fill as usize).any(|ask| !(ask.duration_min_s..=ask.duration_max_s).contains(&now))
     }
 
     /// Returns the cost of the order's minimum number of machines if it were placed now, or `None` if it would not match.
     fn cost(&mut self, order: &PlacedOrder) -> Option<u128> {
         let prices: Vec<u128> =
             self.naive.would_get(&order.bid, &order.query).into_iter().map(|ask| ask.price.units()).collect();
-        let needed = prices.get(..order.bid.least as usize)?;
+        let needed = prices.get(..order.bid.min_fill as usize)?;
         let rent = |price: &u128| (price * u128::from(order.bid.duration_s)).div_ceil(HOUR_S);
         let with_fee = |rent: u128| rent + (rent * FEE_BP).div_ceil(10_000);
         // A job pays one fee on the total, whereas each agreement of a standalone order holds its own fee.
@@ -371,7 +371,7 @@ fn order(all: &mut Population, rng: &mut Rng) -> Option<PlacedOrder> {
         limit,
         sequence: u64::MAX,
         wanted: machines,
-        least,
+        min_fill: least,
         distinct_owners: job,
         duration_s,
         memory_bytes,
@@ -382,16 +382,16 @@ fn order(all: &mut Population, rng: &mut Rng) -> Option<PlacedOrder> {
     Some(PlacedOrder { id, bid, money: total.units(), query, traded: all.state.trades_made() > trades })
 }
 
-fn changed(order: &PlacedOrder, change: &Change) -> PlacedOrder {
+fn changed(order: &PlacedOrder, change: &OrderChange) -> PlacedOrder {
     let mut order = order.clone();
     match change {
-        Change::PriceLimit(limit) => order.bid.limit = *limit,
-        Change::TotalLimit(limit) => order.money = limit.units(),
-        Change::Duration(duration_s) => order.bid.duration_s = *duration_s,
-        Change::Query(query) => order.query = query.clone(),
-        Change::Interruptible => order.bid.interruptible = true,
-        Change::StartDeadline(start_s) => order.bid.start_s = *start_s,
-        Change::Machines(machines) => (order.bid.wanted, order.bid.least) = (*machines, *machines),
+        OrderChange::PriceLimit(limit) => order.bid.limit = *limit,
+        OrderChange::TotalLimit(limit) => order.money = limit.units(),
+        OrderChange::Duration(duration_s) => order.bid.duration_s = *duration_s,
+        OrderChange::Query(query) => order.query = query.clone(),
+        OrderChange::Interruptible => order.bid.interruptible = true,
+        OrderChange::StartDeadline(start_s) => order.bid.start_s = *start_s,
+        OrderChange::Machines(machines) => (order.bid.wanted, order.bid.min_fill) = (*machines, *machines),
     }
     order
 }

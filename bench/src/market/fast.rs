@@ -45,7 +45,7 @@ impl EngineMarket {
 
     /// Returns the highest price limit among the orders that an offer could fill.
     pub fn highest_bid(&self, offer: u32) -> Option<Money> {
-        self.engine.dearest(get(&self.offers, offer)?).map(|bid| bid.limit)
+        self.engine.highest_bid(get(&self.offers, offer)?).map(|bid| bid.limit)
     }
 
     /// Applies a command and appends the resulting trades to `trades`.

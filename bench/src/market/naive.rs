@@ -97,7 +97,7 @@ impl NaiveMarket {
             let bid = &mut order.bid;
             let found = matching_offers(&self.offers, bid, &self.queries[order.query], order.prefer.as_ref());
             let got: u32 = found.iter().map(|(_, quantity)| quantity).sum();
-            let least = if bid.distinct_owners { bid.wanted } else { bid.least };
+            let least = if bid.distinct_owners { bid.wanted } else { bid.min_fill };
             if found.is_empty() || got < least {
                 continue;
             }
@@ -111,7 +111,7 @@ impl NaiveMarket {
                     sibling.ask.open = false;
                 }
             }
-            (bid.wanted, bid.least) = (bid.wanted - got, 1);
+            (bid.wanted, bid.min_fill) = (bid.wanted - got, 1);
         }
         self.orders.retain(|order| order.bid.wanted > 0);
     }

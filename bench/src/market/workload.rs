@@ -182,7 +182,7 @@ impl Recorder {
             limit: self.limit(query),
             sequence: 0,
             wanted,
-            least: if self.spec.mix == Mix::Anything { self.rng.between(1, wanted.into()) as u32 } else { 1 },
+            min_fill: if self.spec.mix == Mix::Anything { self.rng.between(1, wanted.into()) as u32 } else { 1 },
             distinct_owners: gang,
             duration_s: if self.spec.mix == Mix::Anything { self.rng.between(1, 4) * 1_000 } else { 3_600 },
             memory_bytes: 0,

@@ -2,7 +2,7 @@
 
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{Hash, sha256};
-use matrixai_state::drilling::Case;
+use matrixai_state::drilling::InquiryCase;
 
 /// Returns the correct result digest for a work unit's seed.
 pub(crate) fn digest(seed: &Hash) -> Hash {
@@ -15,7 +15,7 @@ pub(crate) fn reveal(unit: &[u8; 20], digest: &Hash, salt: &Hash) -> Kind {
 }
 
 /// Returns the parties of an inquiry whose digest is wrong. If the inquiry is decided by rows, only parties that have shown their rows can be found wrong.
-pub(crate) fn wrong_parties(case: &Case) -> Vec<u32> {
+pub(crate) fn wrong_parties(case: &InquiryCase) -> Vec<u32> {
     let truth = digest(&case.seed);
     let evident = |rows: &Option<Hash>| !case.method.by_rows() || rows.is_some();
     let parties = (0u32..).zip(&case.parties);

@@ -4,7 +4,7 @@ use crate::referee::Found;
 use matrixai_proto::v1::ReportFinding;
 use matrixai_state::{
     State,
-    drilling::Case,
+    drilling::InquiryCase,
     ids::{NodeId, UnitId},
     nodes::Standing,
 };
@@ -19,7 +19,7 @@ const LOOK_MS_MAX: u64 = 60_000;
 #[derive(Debug)]
 pub(super) enum Step {
     /// Find out about this unit.
-    Look(Box<Case>),
+    Look(Box<InquiryCase>),
     /// Report this.
     Report(ReportFinding),
 }
@@ -56,8 +56,8 @@ impl Inquiries {
     /// The next steps; at most one unit is looked into at a time.
     pub(super) fn next(&mut self, state: &State, now: u64) -> Vec<Step> {
         let votes = state.node(self.me).is_some_and(|row| row.standing == Standing::Voter);
-        let cases: BTreeMap<UnitId, Case> =
-            if votes { state.cases(self.me).map(|case| (case.unit, case)).collect() } else { BTreeMap::new() };
+        let cases: BTreeMap<UnitId, InquiryCase> =
+            if votes { state.pending_inquiries(self.me).map(|case| (case.unit, case)).collect() } else { BTreeMap::new() };
         self.known.retain(|unit, known| cases.get(unit).is_some_and(|case| case.shown == known.shown));
         self.looking = self.looking.filter(|(_, since)| now.saturating_sub(*since) < LOOK_MS_MAX);
         let mut steps = Vec::new();

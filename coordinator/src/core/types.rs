@@ -14,7 +14,7 @@ use matrixai_proto::{
 use matrixai_state::{
     Applied, Assignment, Outcome, State,
     blocks::BlockFindings,
-    drilling::Case,
+    drilling::InquiryCase,
     ids::{Hash, Key, MachineId, UnitId},
 };
 use std::sync::Arc;
@@ -158,7 +158,7 @@ pub enum Errand {
     /// Keep links to these coordinators, and no others: they are whom messages go to.
     Links(Vec<Address>),
     /// Find out who was wrong about a unit, away from the replica's thread, and answer with [`Event::Found`].
-    Inquire(Box<Case>),
+    Inquire(Box<InquiryCase>),
 }
 
 /// Another coordinator and where it is.

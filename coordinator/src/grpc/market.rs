@@ -12,7 +12,7 @@ use matrixai_state::{
     State,
     ids::{AccountId, MachineId, OfferId, OrderId},
     market::{
-        listing::{PAGE_MAX, Ranking, Search},
+        listing::{PAGE_MAX, Ranking, MarketSearch},
         query::Query,
     },
 };
@@ -143,7 +143,7 @@ pub(super) async fn aside<T: Send + 'static>(
     done.map_err(|error| Status::internal(format!("the search did not end: {error}")))
 }
 
-fn search(request: &SearchOffersRequest) -> Result<Search, Status> {
+fn search(request: &SearchOffersRequest) -> Result<MarketSearch, Status> {
     let query = Query::parse(&request.query).map_err(|error| Status::invalid_argument(format!("query: {error}")))?;
     let ranking = match request.sort.as_str() {
         "" => Ranking::default(),
@@ -154,10 +154,10 @@ fn search(request: &SearchOffersRequest) -> Result<Search, Status> {
     };
     let gpus = usize::try_from(request.gpus).unwrap_or(usize::MAX);
     let buyer = convert::optional_id("buyer", &request.buyer)?.map(AccountId);
-    Ok(Search { query, gpus, model: request.model.clone(), region: request.region.clone(), ranking, buyer })
+    Ok(MarketSearch { query, gpus, model: request.model.clone(), region: request.region.clone(), ranking, buyer })
 }
 
-fn page(state: &State, search: &Search, (page, per_page): (u32, u32)) -> SearchOffersReply {
+fn page(state: &State, search: &MarketSearch, (page, per_page): (u32, u32)) -> SearchOffersReply {
     let found = state.search(search);
     let rows = convert::limit(per_page, PAGE_DEFAULT).min(PAGE_MAX);
     let skipped = usize::try_from(page.saturating_sub(1)).unwrap_or(usize::MAX).saturating_mul(rows);

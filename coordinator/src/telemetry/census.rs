@@ -143,7 +143,7 @@ fn money(state: &State, sheet: &mut Replicated) {
 fn market(state: &State, sheet: &mut Replicated) {
     let mut prices: BTreeMap<&str, Vec<Money>> = CLASSES.map(|class| (class, Vec::new())).into();
     // Cheapest first.
-    for offer in state.offers_to_take() {
+    for offer in state.available_offers() {
         let class = state.power(offer.machine).and_then(class).unwrap_or(UNMEASURED);
         prices.entry(class).or_default().push(offer.price_per_hour);
     }

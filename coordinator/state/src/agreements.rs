@@ -1,21 +1,16 @@
-//! Agreements: machines rented by orders that stand by themselves. (A job's machines belong to the job.)
+//! Agreements: machines rented by standalone orders. (Machines rented for a training job belong to the job instead.)
 //!
 //! ```text
-//! matched ─ its machine says that it has begun → running ─ its time is over, or something ends it before → closed
+//! matched ─ the machine reports its start → running ─ the term expires or ends early → closed
 //! ```
-//! The machine is the buyer's until the agreement's end (`agreements/lasting.rs`), or until one side ends it, or the machine
-//! stays away (`agreements/ending.rs`). Its hold was a part of its order's and covers the whole rent and the fee on it. The
-//! time that counts is that for which the machine was there; it is noted when the machine comes or goes, and earned, locked and
-//! paid (`agreements/pay.rs`). What is not earned at the close goes back or orders another machine. Another order
-//! may take the machine back if it was offered like that (`agreements/notice.rs`). Each agreement has one timer, at the next time
-//! that matters to it.
+//! The buyer has the machine until the agreement expires (`agreements/lifecycle.rs`), one side ends it, or the machine stays offline for too long (`agreements/ending.rs`). The agreement's hold is taken from its order's hold and covers the whole rent plus the fee. Only online time is billed. Online time is recorded whenever the machine connects or disconnects, and the pay for it is first earned, then locked, then paid out (`agreements/pay.rs`). Funds that are unearned at the close are refunded or used to order a replacement machine. Another order may preempt the agreement if the offer was interruptible (`agreements/preemption.rs`). Each agreement has one timer, set to its next deadline.
 
 pub(crate) mod ending;
-pub(crate) mod lasting;
-mod notice;
+pub(crate) mod lifecycle;
+mod preemption;
 mod pay;
 pub(crate) mod periods;
-pub(crate) mod seconds;
+pub(crate) mod per_second;
 pub(crate) mod tables;
 
 pub(crate) use crate::rows::agreements::MS_PER_S;
@@ -23,22 +18,22 @@ pub use crate::rows::agreements::{AgreementRow, Next};
 
 use crate::{expiry::Timer, ids::AgreementId, invariants::ensure, state::State};
 
-/// Time for which a machine may stay away unless its order says otherwise, seconds: a restart takes less.
+/// The default time for which a rented machine may stay offline, in seconds. A restart takes less.
 pub const AWAY_DEFAULT_S: u64 = 300;
 
 impl State {
-    /// An agreement by its id.
+    /// Returns the agreement with the given id.
     pub fn agreement(&self, id: AgreementId) -> Option<&AgreementRow> {
         self.agreements.rows.get(&id)
     }
 
-    /// All agreements in the order in which they were made, closed ones included.
+    /// Returns all agreements in creation order, including closed ones.
     pub fn agreements(&self) -> impl DoubleEndedIterator<Item = &AgreementRow> {
         self.agreements.rows.iter().map(|(_, row)| row)
     }
 }
 
-/// Changes a row and moves its timer with it.
+/// Updates an agreement's row and reschedules its timer if the deadline changed.
 fn change(state: &mut State, id: AgreementId, change: impl FnOnce(&mut AgreementRow)) {
     let Some(row) = state.agreements.rows.get_mut(&id) else { return };
     let before = row.due_ms();
@@ -54,36 +49,36 @@ fn change(state: &mut State, id: AgreementId, change: impl FnOnce(&mut Agreement
     }
 }
 
-/// Takes the last `unpaid_ms` off the time that a machine has earned.
+/// Deducts the last `unpaid_ms` from the billable time of an agreement.
 pub(crate) fn waive(state: &mut State, now_ms: u64, agreement: AgreementId, unpaid_ms: u64) {
     change(state, agreement, |row| {
-        // As after a silence: the next period unlocks what was locked for that time.
+        // As after a lost connection, the next pay period unlocks the funds that were locked for this time.
         row.online_ms = row.earned_ms(now_ms).saturating_sub(unpaid_ms);
         row.online_since_ms = row.online_since_ms.map(|_| now_ms);
     });
 }
 
-/// Every running agreement has its machine, and every rented machine its agreement; each will end.
+/// Checks that open agreements and rented machines refer to each other, and that every agreement has a timer that will end it.
 pub(crate) fn check(state: &State) -> Result<(), String> {
     for row in state.agreements().filter(|row| row.closed.is_none()) {
         let machine = state.machine(row.machine).ok_or("an agreement has no machine")?;
         let begun = row.started_ms.is_some();
-        let there = (row.online_since_ms.is_some(), row.away_since_ms.is_some());
+        let presence = (row.online_since_ms.is_some(), row.away_since_ms.is_some());
         let present = machine.agreement.and_then(|id| state.agreement(id));
         let waits = present.and_then(|row| row.next).is_some_and(|next| next.agreement == row.id) && !begun;
-        let has = waits || machine.agreement == Some(row.id);
-        let has = has && there == (begun && machine.serves(), begun && !machine.serves());
-        ensure(has, || format!("agreement {} and its machine part ways", row.id))?;
-        let dated = row.due_ms().is_some_and(|due_ms| state.timers.is_set(due_ms, Timer::Agreement(row.id)));
-        ensure(dated && row.asked.is_some(), || format!("agreement {} never ends", row.id))?;
+        let consistent = waits || machine.agreement == Some(row.id);
+        let consistent = consistent && presence == (begun && machine.serves(), begun && !machine.serves());
+        ensure(consistent, || format!("agreement {} and its machine are inconsistent", row.id))?;
+        let has_timer = row.due_ms().is_some_and(|due_ms| state.timers.is_set(due_ms, Timer::Agreement(row.id)));
+        ensure(has_timer && row.asked.is_some(), || format!("agreement {} has no timer or order that would end it", row.id))?;
     }
     for row in state.agreements().filter(|row| row.closed.is_some()) {
         let paid = row.due_ms().map(|due_ms| state.timers.is_set(due_ms, Timer::Agreement(row.id)));
-        ensure(paid == Some(true) || row.locked.is_zero(), || format!("agreement {} is never paid", row.id))?;
+        ensure(paid == Some(true) || row.locked.is_zero(), || format!("agreement {} has locked funds but no payout timer", row.id))?;
     }
     state.machines().filter(|row| row.agreement.is_some()).try_for_each(|machine| {
         let runs = machine.agreement.and_then(|id| state.agreement(id)).is_some_and(|row| row.closed.is_none());
-        let apart = machine.job.is_none();
-        ensure(runs && apart, || format!("machine {} is rented by nobody, or twice", machine.id))
+        let without_job = machine.job.is_none();
+        ensure(runs && without_job, || format!("machine {} has no open agreement, or is rented twice", machine.id))
     })
 }

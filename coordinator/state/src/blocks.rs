@@ -27,7 +27,7 @@ pub(crate) use check::check;
 use crate::{
     command::blocks::BlockCommand,
     context::Context,
-    drilling::own,
+    drilling::solo,
     ids::{MachineId, NodeId},
     outcome::{Outcome, Refusal},
     state::State,
@@ -41,7 +41,7 @@ pub(crate) fn decide(
     command: BlockCommand,
 ) -> Result<Outcome, Refusal> {
     match command {
-        BlockCommand::CommitOwnUnit { number, size, digest } => own::commit(state, ctx, machine?, number, size, digest),
+        BlockCommand::CommitOwnUnit { number, size, digest } => solo::commit(state, ctx, machine?, number, size, digest),
         BlockCommand::EnterTicket { block, machine: of, proof } => {
             if node.is_err() && machine? != of {
                 return Err(Refusal::NotYourMachine);

@@ -1,24 +1,20 @@
-//! Proof of drilling (protocol.md §1.1): units are drawn for machines by the beacon, computed redundantly, committed to,
-//! revealed, and decided by unanimity.
+//! Proof of drilling (verified benchmarking, protocol.md §1.1). The beacon assigns work units to machines, which compute them redundantly, commit to their results and then reveal them. A unit is accepted only if all results agree.
 //!
-//! A unit is *open* until every member of its quorum has committed, then *revealing* until all have revealed. A member
-//! that does not deliver is replaced before the first reveal and left out after it: it never spoils the others. Nothing
-//! here shows a digest before the verdict.
+//! A unit is *open* until every member of its quorum has committed, and then *revealing* until all have revealed. A member that does not deliver is replaced before the first reveal and excluded after it, so it never invalidates the others' work. No digest is exposed before the verdict.
 //!
-//! Where digests differ nobody is credited, it is found out who was wrong (`inquiry.rs`), and others are given the unit
-//! (`again.rs`). Where there are too few machines the coordinators confirm what they reveal (`unconfirmed.rs`).
+//! If digests differ, nobody is credited, the coordinators determine who was wrong (`inquiry.rs`), and the unit is reassigned (`reassign.rs`). If there are too few machines for a quorum, the coordinators verify the results themselves (`unconfirmed.rs`).
 
-mod again;
+mod reassign;
 mod credibility;
 pub(crate) mod decide;
-pub(crate) mod draw;
+pub(crate) mod sampling;
 pub(crate) mod inquiry;
-pub(crate) mod own;
+pub(crate) mod solo;
 pub(crate) mod purse;
-pub(crate) mod sets;
-mod standing;
+pub(crate) mod batches;
+mod default_campaign;
 pub(crate) mod tables;
-mod told;
+mod outcome;
 pub(crate) mod unconfirmed;
 pub(crate) mod unit_leases;
 
@@ -29,7 +25,7 @@ pub use crate::rows::{
     },
     inquiries::{Inquiry, Judgement, Method, Party, REFEREE_MICRO_UT_MAX},
 };
-pub use inquiry::{Case, INQUIRY_MS_MAX};
+pub use inquiry::{InquiryCase, INQUIRY_MS_MAX};
 
 use crate::{
     admin::rights::{self, Right},
@@ -45,17 +41,17 @@ use crate::{
 use matrixai_protocol::drilling::{Kernel, Workload, commitment};
 use std::collections::BTreeSet;
 
-/// Units of a campaign.
+/// The maximum number of work units in a campaign.
 pub const UNITS_MAX: u32 = 10_000;
 
-/// Machines of a quorum.
+/// The maximum number of machines in a work unit's quorum.
 pub const REDUNDANCY_MAX: u32 = 7;
-/// Longest interval between two draws, ms.
+/// The maximum interval between two work units of a campaign, in ms.
 pub const INTERVAL_MS_MAX: u64 = 86_400_000;
-/// Campaigns that still have units to draw.
+/// The maximum number of campaigns that still have work units to assign.
 pub const CAMPAIGNS_OPEN_MAX: u64 = 64;
 
-/// An admin publishes a campaign alone, where that suffices.
+/// Publishes a campaign for a single administrator, if the approval threshold allows that.
 pub(crate) fn publish_campaign(
     state: &mut State,
     ctx: &mut Context,
@@ -72,7 +68,7 @@ pub(crate) fn publish_campaign(
     publish(state, ctx, &cmd).map(Outcome::made).into()
 }
 
-/// Whether a campaign could be published now; answers its workload.
+/// Checks that a campaign could be published now, and returns its workload.
 pub(crate) fn check_campaign(state: &State, cmd: &PublishCampaign) -> Result<Workload, Refusal> {
     let workload = Workload::new(cmd.kernel, cmd.params).map_err(|error| Refusal::BadParams(Detail::new(error)))?;
     let program_fits = match cmd.program {
@@ -80,7 +76,7 @@ pub(crate) fn check_campaign(state: &State, cmd: &PublishCampaign) -> Result<Wor
         None => workload.kernel() != Kernel::Program,
     };
     if !program_fits {
-        return Err(Refusal::BadParams(Detail::new("they do not begin with the hash of the program")));
+        return Err(Refusal::BadParams(Detail::new("the parameters do not begin with the hash of the program")));
     }
     if !(1..=UNITS_MAX).contains(&cmd.units) {
         return Err(Refusal::BadUnits);
@@ -98,7 +94,7 @@ pub(crate) fn check_campaign(state: &State, cmd: &PublishCampaign) -> Result<Wor
     Ok(workload)
 }
 
-/// Publishes a campaign; nothing has changed when it is refused.
+/// Publishes a campaign. A refusal leaves the state unchanged.
 pub(crate) fn publish(state: &mut State, ctx: &mut Context, cmd: &PublishCampaign) -> Result<CampaignId, Refusal> {
     let workload = check_campaign(state, cmd)?;
     let id = CampaignId(ctx.new_id("campaign"));
@@ -122,7 +118,7 @@ pub(crate) fn publish(state: &mut State, ctx: &mut Context, cmd: &PublishCampaig
     Ok(id)
 }
 
-/// A machine's commitment: ends its lease, and with it the time that is measured.
+/// Records a machine's commitment to its result, which ends its lease and stops the timing of the unit.
 pub(crate) fn commit_unit(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &CommitUnit) -> Outcome {
     let Some(unit) = state.drilling.units.get_mut(&cmd.unit) else { return Refusal::UnknownUnit.into() };
     let decided = unit.state.decided();
@@ -131,7 +127,7 @@ pub(crate) fn commit_unit(state: &mut State, ctx: &mut Context, machine: Machine
         return Refusal::StaleAttempt.into();
     }
     match replica.state {
-        // Nothing is left to commit to: its lease ended with the verdict.
+        // The lease ended with the verdict, so there is nothing left to commit to.
         ReplicaState::Waiting | ReplicaState::Leased if decided => return Refusal::UnitClosed.into(),
         ReplicaState::Leased => {}
         ReplicaState::Waiting => return Refusal::NotGranted.into(),
@@ -146,14 +142,14 @@ pub(crate) fn commit_unit(state: &mut State, ctx: &mut Context, machine: Machine
     replica.committed_ms = ctx.now_ms;
     let granted_ms = replica.granted_ms;
     let (due_ms, timer) = unit.lease_timer(granted_ms, machine, cmd.attempt);
-    sets::committed(state, ctx, machine, (cmd.unit, cmd.attempt));
+    batches::committed(state, ctx, machine, (cmd.unit, cmd.attempt));
     state.timers.cancel(due_ms, timer);
     leases::end(state, ctx, machine, Lease::Drill { unit: cmd.unit, attempt: cmd.attempt });
     decide::after_commit(state, ctx, cmd.unit);
     Outcome::DONE
 }
 
-/// A machine's digest and salt: must open its commitment.
+/// Records a machine's digest and salt, which must match its commitment.
 pub(crate) fn reveal_unit(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &RevealUnit) -> Outcome {
     let Some(key) = state.machines.get(&machine).map(|row| row.key) else { return Refusal::UnknownMachine.into() };
     let Some(unit) = state.drilling.units.get_mut(&cmd.unit) else { return Refusal::UnknownUnit.into() };
@@ -183,27 +179,27 @@ pub(crate) fn reveal_unit(state: &mut State, ctx: &mut Context, machine: Machine
 }
 
 impl State {
-    /// The artifact of the program that a unit runs, if it runs one.
+    /// Returns the artifact hash of the program that a work unit runs, if it runs one.
     pub(crate) fn program_of(&self, unit: &UnitRow) -> Option<Hash> {
         self.drilling.campaigns.get(&unit.campaign).and_then(|campaign| campaign.program)
     }
 
-    /// Units, newest first.
+    /// Returns the work units, newest first.
     pub fn newest_units(&self) -> impl Iterator<Item = &UnitRow> {
         self.drilling.unit_order.iter().rev().filter_map(|((_, id), ())| self.drilling.units.get(id))
     }
 }
 
-/// Invariants of drilling.
+/// Checks the invariants of drilling.
 pub(crate) fn check(state: &State) -> Result<(), String> {
     if state.drilling.unit_order.len() != state.drilling.units.len() {
         return Err("two units have had the same id".to_owned());
     }
     let accepted = |id: &UnitId| state.drilling.units.get(id).is_none_or(|unit| unit.state == UnitState::Accepted);
-    if state.drilling.checkable.len() > again::CHECKABLE_MAX
+    if state.drilling.checkable.len() > reassign::CHECKABLE_MAX
         || !state.drilling.checkable.iter().all(|((_, id), ())| accepted(id))
     {
-        return Err("a unit can be checked that was not accepted, or too many can".to_owned());
+        return Err("the spot check list is too long or contains a unit that was not accepted".to_owned());
     }
     for unit in state.units() {
         let owners: BTreeSet<AccountId> = unit.active().map(|replica| replica.owner).collect();
@@ -218,12 +214,12 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
     for (machine, queue) in state.queues.rows().iter() {
         let drills = |row: &MachineRow| matches!(row.slot.map(|slot| slot.lease), Some(Lease::Drill { .. }));
         if !queue.along.is_empty() && !state.machines.get(machine).is_some_and(drills) {
-            return Err(format!("machine {machine} computes a set without its slot"));
+            return Err(format!("machine {machine} computes a batch of units without a drilling lease"));
         }
     }
     let newcomers = state.machines.online().iter().filter(|(machine, ())| unconfirmed::is_newcomer(state, **machine));
     if !newcomers.eq(state.drilling.newcomers.iter()) {
-        return Err("the list of newcomers is not what it should be".to_owned());
+        return Err("the index of new machines is inconsistent".to_owned());
     }
     for campaign in state.campaigns() {
         let decided = campaign.accepted.saturating_add(campaign.rejected).saturating_add(campaign.void);

@@ -62,11 +62,11 @@ fn grant(state: &mut State, ctx: &mut Context, machine: MachineId) {
     while is_free(state, machine) {
         let Some(lease) = next(state, ctx, machine) else {
             machines::presence::has_nothing(state, ctx.now_ms, machine);
-            drilling::own::look_at(state, ctx, machine);
+            drilling::solo::on_slot_changed(state, ctx, machine);
             return arrays::crews::put_idle(state, machine);
         };
         let deadline_ms = match lease {
-            Lease::Drill { unit, attempt } => drilling::unit_leases::granted(state, ctx, unit, machine, attempt),
+            Lease::Drill { unit, attempt } => drilling::unit_leases::start_lease(state, ctx, unit, machine, attempt),
             Lease::Train { job, attempt } => jobs::rounds::granted(state, ctx, job, machine, attempt),
             Lease::Replay { job, segment, attempt } => {
                 verdicts::replay_leases::granted(state, ctx, job, segment, attempt)
@@ -78,13 +78,13 @@ fn grant(state: &mut State, ctx: &mut Context, machine: MachineId) {
             ctx.owed(machine);
             arrays::crews::put_busy(state, machine);
             if let Lease::Drill { unit, .. } = lease {
-                drilling::sets::take_along(state, ctx, machine, unit);
+                drilling::batches::form_batch(state, ctx, machine, unit);
             } else if let Some(queue) = state.queues.get_mut(&machine) {
                 queue.run = None;
             }
         }
     }
-    drilling::own::look_at(state, ctx, machine);
+    drilling::solo::on_slot_changed(state, ctx, machine);
     let nothing_else =
         state.queues.get(&machine).is_none_or(|queue| queue.drills.is_empty() && queue.leases.is_empty());
     arrays::ahead::put_ahead(state, ctx, machine, nothing_else);

@@ -1,12 +1,9 @@
-//! The market: machines for rent, orders that wait for them, and the agreements between the two.
+//! The market: offers of machines for rent, orders for machines, and the agreements between them.
 //!
-//! The book (`market/book.rs`) keeps offers and waiting orders. Matching (`market/matching.rs`) gives an order the machines
-//! that it wants, of those that its query (`market/query.rs`) accepts; the engine (`market/engine.rs`), which follows the
-//! rows (`market/live.rs`), finds them. A job's machines belong to it until `release_machines`; those of an order that
-//! stands by itself (`market/orders.rs`) are rented one by one (`agreements.rs`).
+//! The order book (`market/book.rs`) stores offers and waiting orders. Matching (`market/matching.rs`) gives an order machines that its query (`market/query.rs`) accepts. The matching engine (`market/engine.rs`) finds them, and `market/index_sync.rs` keeps the engine in sync with the rows. A job's machines belong to the job until `release_machines`. The machines of a standalone order (`market/orders.rs`) are rented under one agreement each (`agreements.rs`).
 
 pub(crate) mod attributes;
-mod back;
+mod preemptible;
 pub(crate) mod book;
 pub(crate) mod book_index;
 pub(crate) mod buyer;
@@ -16,7 +13,7 @@ pub mod engine;
 pub mod explain;
 pub mod gpus;
 pub mod listing;
-pub(crate) mod live;
+pub(crate) mod index_sync;
 pub(crate) mod matching;
 #[cfg(feature = "measure")]
 mod naive;

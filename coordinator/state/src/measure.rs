@@ -58,7 +58,7 @@ pub fn machine_of(state: &mut State, owner: AccountId, number: u64, inventory: I
     let speed = SpeedRow { samples: vec![1_000_000_000; SPEED_SAMPLES], verified: SPEED_SAMPLES as u32 };
     state.power.put(id, PowerRow { speeds: [(Kernel::Fgemm, speed)].into(), ..PowerRow::default() });
     state.machines.add(row);
-    drilling::unconfirmed::look_at(state, id);
+    drilling::unconfirmed::update_newcomer(state, id);
     state.accounts.give_key(key, KeyOwner::Machine(id));
     id
 }

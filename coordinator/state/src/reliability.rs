@@ -1,7 +1,6 @@
-//! Who kept to what was agreed: a machine, its owner as a seller, and whoever rented it as a buyer.
+//! Reliability records of machines, of their owners as sellers, and of buyers.
 //!
-//! Counted when an agreement or a job closes, and only what has somebody's fault: what was completed, and what failed by that
-//! side. A loss that nobody can be blamed for counts for nobody, and whoever has nothing counted yet has no reliability.
+//! A record is updated when an agreement or job closes, and counts only completions and failures that were that party's fault. A failure that is nobody's fault is not counted. A party without any record has no reliability value.
 
 pub(crate) mod tables;
 
@@ -15,18 +14,17 @@ use crate::{
 };
 use std::collections::BTreeSet;
 
-/// An agreement that was rented for less shows nothing when it is completed: with a price of next to nothing anybody could rent his own
-/// machine a second at a time, ms.
+/// The minimum duration in ms for a completed agreement to count. Otherwise owners could inflate their reliability by renting their own machines for a second at a time, at almost no cost.
 pub const COUNTED_MS_MIN: u64 = 600_000;
 
 impl State {
-    /// How an account kept to what it agreed on.
+    /// Returns an account's reliability as a buyer and as a seller.
     pub fn conduct(&self, account: AccountId) -> Conduct {
         self.conducts.rows.get(&account).copied().unwrap_or_default()
     }
 }
 
-/// An agreement is closed, and its machine not yet free: then its offers are told. `rented_ms`: for how long the machine was there.
+/// Updates reliability for a closed agreement in which the machine was online for `rented_ms`. Call this before releasing the machine, because the release refreshes its offers.
 pub(crate) fn agreement_closed(
     state: &mut State,
     machine: MachineId,
@@ -35,29 +33,28 @@ pub(crate) fn agreement_closed(
     (reason, rented_ms): (CloseReason, u64),
 ) {
     if reason == CloseReason::Completed && rented_ms >= COUNTED_MS_MIN {
-        sold(state, machine, seller, true);
-        bought(state, buyer, true);
+        record_seller(state, machine, seller, true);
+        record_buyer(state, buyer, true);
     }
     match reason.fault() {
-        Fault::Provider => sold(state, machine, seller, false),
-        Fault::Buyer => bought(state, buyer, false),
+        Fault::Provider => record_seller(state, machine, seller, false),
+        Fault::Buyer => record_buyer(state, buyer, false),
         Fault::Nobody => {}
     }
 }
 
-/// A machine was rented and did, or did not, what was agreed on.
-fn sold(state: &mut State, machine: MachineId, seller: AccountId, kept: bool) {
-    state.machines.count_kept(&machine, kept);
-    update(state, seller, |conduct| conduct.seller.count(kept));
+/// Records a completed or failed rental for a machine and its owner.
+fn record_seller(state: &mut State, machine: MachineId, seller: AccountId, completed: bool) {
+    state.machines.count_kept(&machine, completed);
+    update(state, seller, |conduct| conduct.seller.count(completed));
 }
 
-/// Somebody rented machines and left them their time, or did not.
-fn bought(state: &mut State, buyer: AccountId, kept: bool) {
-    update(state, buyer, |conduct| conduct.buyer.count(kept));
+/// Records whether a buyer saw a rental through or abandoned it.
+fn record_buyer(state: &mut State, buyer: AccountId, completed: bool) {
+    update(state, buyer, |conduct| conduct.buyer.count(completed));
 }
 
-/// A job is closed, and its machines are still its own. Who was proven wrong, failed too often, or took his machine away,
-/// failed; whoever was active in a job that was settled completed it.
+/// Updates reliability for a closed job, before its machines are released. A machine that was proven wrong, failed too often or was withdrawn counts as failed. An active member of a settled job counts as completed.
 pub(crate) fn job_closed(state: &mut State, job: JobId) {
     let Some(row) = state.jobs.get(&job) else { return };
     let (owner, settled) = (row.owner, row.state == JobState::Settled);
@@ -70,12 +67,12 @@ pub(crate) fn job_closed(state: &mut State, job: JobId) {
         }
     }
     let guilty = row.outsiders.iter().filter(|outsider| outsider.guilty);
-    // One outsider has a row for each price that it was leased at.
+    // An outside verifier has one row for each price at which it was leased, so duplicates are removed.
     let guilty: BTreeSet<_> = guilty.map(|outsider| (outsider.machine, outsider.owner)).collect();
     counted.extend(guilty.into_iter().map(|(machine, owner)| (machine, owner, false)));
     let buyer = match row.state {
         JobState::Settled => Some(true),
-        // What its machines had done by then went unpaid.
+        // Cancelling counts against the buyer, because the work that the machines had done goes unpaid.
         JobState::Cancelled if !row.members.is_empty() => Some(false),
         JobState::Cancelled
         | JobState::Expired
@@ -87,11 +84,11 @@ pub(crate) fn job_closed(state: &mut State, job: JobId) {
         | JobState::Challenging
         | JobState::Verifying => None,
     };
-    for (machine, owner, kept) in counted {
-        sold(state, machine, owner, kept);
+    for (machine, owner, completed) in counted {
+        record_seller(state, machine, owner, completed);
     }
-    if let Some(kept) = buyer {
-        bought(state, owner, kept);
+    if let Some(completed) = buyer {
+        record_buyer(state, owner, completed);
     }
 }
 

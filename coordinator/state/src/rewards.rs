@@ -1,13 +1,12 @@
-//! What the network pays by itself out of the budgets that emission fills (docs/decisions/0009), bounded for each epoch.
+//! Automatic rewards from the budgets that emission funds (docs/decisions/0009), limited per epoch.
 //!
-//! | budget | pays | how much in an epoch |
+//! | budget | recipients | amount per epoch |
 //! |---|---|---|
-//! | campaigns | machines for the drilling units that they had verified in it, by credit | an eighth of the budget at its close |
-//! | campaigns | machines for units of a campaign that somebody pays for (`drilling/purse.rs`) | what he put in for it |
-//! | subsidy | sellers half of the fee on what they are paid | an eighth of the budget at its beginning |
+//! | campaigns | machines, in proportion to their verified drilling credit in the epoch | an eighth of the budget at the epoch's close |
+//! | campaigns | machines that compute units of a sponsored campaign (`drilling/purse.rs`) | the sponsor's deposit |
+//! | subsidy | sellers, who get half of the fee on their pay | an eighth of the budget at the epoch's start |
 //!
-//! So a budget that gets the same each epoch comes to pay all of it, and one that gets nothing more halves in five or six. Half of a
-//! fee is less than the fee: whoever rents from himself to have the subsidy loses the other half each time.
+//! A budget with a constant inflow therefore converges to paying out that inflow, and a budget without inflow halves in five or six epochs. Because the subsidy is only half the fee, renting one's own machine to collect it always loses money.
 
 pub(crate) mod tables;
 
@@ -30,29 +29,29 @@ use crate::{
     state::State,
 };
 
-/// An epoch pays one part in so many of a budget.
-const PARTS: u64 = 8;
-/// Share of a fee that goes back to whoever earned what it is on, basis points.
+/// An epoch pays out at most a budget's balance divided by this number.
+const PAYOUT_DIVISOR: u64 = 8;
+/// The share of a fee that is paid back to the seller as a subsidy, in basis points.
 const SUBSIDY_BP: u32 = 5_000;
-/// Machines that are paid for drilling in one entry.
+/// The maximum number of machines that are paid for drilling in one log entry.
 const PAID_PER_ENTRY_MAX: usize = 256;
 
 impl State {
-    /// What the open epoch has come to.
+    /// Returns the open epoch's drilling credit and remaining subsidy.
     pub fn rewards(&self) -> &Rewards {
         &self.rewards.budgets
     }
 }
 
-/// What of the campaigns' budget is spoken for: purses, and what closed epochs still owe.
+/// Returns the reserved part of the campaigns budget: sponsors' purses and the unpaid rewards of closed epochs.
 pub(crate) fn promised(state: &State) -> Money {
     let owing = state.rewards.epochs.iter().map(|(_, owing)| owing.left);
     owing.fold(purse::pledged(state), |sum, left| sum.checked_add(left).unwrap_or(Money::MAX))
 }
 
-/// A machine's unit was verified.
-pub(crate) fn drilled(state: &mut State, machine: MachineId, micro_ut: u128) {
-    // Where no emission is for campaigns there will never be anything to share.
+/// Adds the credit of a verified work unit to a machine's total for the open epoch.
+pub(crate) fn record_credit(state: &mut State, machine: MachineId, micro_ut: u128) {
+    // If no emission goes to campaigns, there will never be a reward to share, so nothing is recorded.
     let all = state.rewards.budgets.drilled_micro_ut;
     let credit = u64::try_from(micro_ut).unwrap_or(u64::MAX).min(u64::MAX.saturating_sub(all));
     if state.genesis.economy.campaign_bp == 0 || credit == 0 {
@@ -68,18 +67,18 @@ pub(crate) fn drilled(state: &mut State, machine: MachineId, micro_ut: u128) {
     }
 }
 
-/// An epoch is closed, and its emission is in the budgets.
+/// Sets the reward amounts for an epoch that has just closed, after its emission has reached the budgets.
 pub(crate) fn epoch_closed(state: &mut State, ctx: &mut Context, epoch: u64) {
     purse::close(state, ctx);
-    state.rewards.budgets.subsidy_left = ledger::balance(state, AccountId::SUBSIDY).part(1, PARTS);
+    state.rewards.budgets.subsidy_left = ledger::balance(state, AccountId::SUBSIDY).part(1, PAYOUT_DIVISOR);
     let micro_ut = std::mem::take(&mut state.rewards.budgets.drilled_micro_ut);
     if micro_ut > 0 {
-        let left = ledger::balance(state, AccountId::CAMPAIGNS).saturating_sub(promised(state)).part(1, PARTS);
+        let left = ledger::balance(state, AccountId::CAMPAIGNS).saturating_sub(promised(state)).part(1, PAYOUT_DIVISOR);
         state.rewards.epochs.insert(epoch, Owing { left, micro_ut });
     }
 }
 
-/// Pays for the drilling of closed epochs: a bounded number of machines in each entry, until all are paid.
+/// Pays the drilling rewards of closed epochs, to a bounded number of machines per log entry.
 pub(crate) fn pay(state: &mut State, ctx: &mut Context) {
     for _ in 0..PAID_PER_ENTRY_MAX {
         let Some(((epoch, machine), credit)) = state.rewards.drilled.first().map(|(key, credit)| (*key, *credit))
@@ -87,7 +86,7 @@ pub(crate) fn pay(state: &mut State, ctx: &mut Context) {
             return;
         };
         let Some(owing) = state.rewards.epochs.get_mut(&epoch) else { return };
-        // Each gets its part of what is left, so the parts sum to the whole, and the last one's is the rest.
+        // Each machine gets its share of what remains, so the shares sum to the total and the last machine gets the rounding remainder.
         let amount = owing.left.part(credit, owing.micro_ut);
         owing.left = owing.left.saturating_sub(amount);
         owing.micro_ut = owing.micro_ut.saturating_sub(credit);
@@ -95,7 +94,7 @@ pub(crate) fn pay(state: &mut State, ctx: &mut Context) {
             state.rewards.epochs.remove(&epoch);
         }
         state.rewards.drilled.remove(&(epoch, machine));
-        // A machine that was proven wrong meanwhile is paid nothing.
+        // A machine that has been proven wrong in the meantime is paid nothing.
         if let Some(owner) = state.machines.get(&machine).filter(|row| !row.proven_wrong()).map(|row| row.owner) {
             let reference = Reference::Machine(machine);
             pay_machine(state, ctx, Payment { from: Budget::Campaigns, owner, machine, amount, reference });
@@ -103,21 +102,21 @@ pub(crate) fn pay(state: &mut State, ctx: &mut Context) {
     }
 }
 
-/// A machine is paid for a unit out of its campaign's purse, which is in the budget.
-pub(crate) fn for_unit(state: &mut State, ctx: &mut Context, machine: MachineId, amount: Money, campaign: CampaignId) {
+/// Pays a machine for a work unit from its campaign's purse, which is part of the campaigns budget.
+pub(crate) fn pay_for_unit(state: &mut State, ctx: &mut Context, machine: MachineId, amount: Money, campaign: CampaignId) {
     let Some(owner) = state.machines.get(&machine).map(|row| row.owner) else { return };
     let reference = Reference::Campaign(campaign);
     pay_machine(state, ctx, Payment { from: Budget::Campaigns, owner, machine, amount, reference });
 }
 
-/// A machine is paid what the treasury owes it for blocks.
-pub(crate) fn for_block(state: &mut State, ctx: &mut Context, machine: MachineId, amount: Money) {
+/// Pays a machine its block rewards from the treasury.
+pub(crate) fn pay_for_block(state: &mut State, ctx: &mut Context, machine: MachineId, amount: Money) {
     let Some(owner) = state.machines.get(&machine).map(|row| row.owner).filter(|_| !amount.is_zero()) else { return };
     let reference = Reference::Machine(machine);
     pay_machine(state, ctx, Payment { from: Budget::Treasury, owner, machine, amount, reference });
 }
 
-/// A machine's owner was paid so much, on which this fee was charged: a part of it comes back to him.
+/// Pays a machine's owner the subsidy on `fee`, which was charged on a payment for that machine.
 pub(crate) fn subsidise(
     state: &mut State,
     ctx: &mut Context,
@@ -143,7 +142,7 @@ struct Payment {
     reference: Reference,
 }
 
-/// Pays whomever an owner's earnings go to, but for what the machine's deposit lacks; never more than the budget has.
+/// Pays the owner's payout account, withholding a share if the machine's deposit is incomplete. Returns the amount paid, which is capped at the budget's balance.
 fn pay_machine(state: &mut State, ctx: &mut Context, payment: Payment) -> Money {
     let Payment { from, owner, machine, amount, reference } = payment;
     let cause = match from {
@@ -152,27 +151,27 @@ fn pay_machine(state: &mut State, ctx: &mut Context, payment: Payment) -> Money 
     };
     let amount = amount.at_most(ledger::balance(state, from.account()));
     let payee = keys::payee(state, owner);
-    let deposit = stakes::share(state, machine, amount);
+    let deposit = stakes::withheld_share(state, machine, amount);
     let own = if payee == owner { amount } else { deposit };
     supply::pay_out(state, ctx, from, owner, own, cause, reference);
-    stakes::keep(state, ctx, owner, machine, deposit);
+    stakes::add_to_deposit(state, ctx, owner, machine, deposit);
     supply::pay_out(state, ctx, from, payee, amount.saturating_sub(own), cause, reference);
     amount
 }
 
-/// Credit by machine sums to that of the epochs, and the budget has what was promised.
+/// Checks that the machines' credit sums to each epoch's total, and that the budget covers its reservations.
 pub(crate) fn check(state: &State) -> Result<(), String> {
-    let (promised, has) = (promised(state), ledger::balance(state, AccountId::CAMPAIGNS));
-    ensure(promised <= has, || format!("{promised} of the campaigns' budget are promised, and it has {has}"))?;
+    let (promised, balance) = (promised(state), ledger::balance(state, AccountId::CAMPAIGNS));
+    ensure(promised <= balance, || format!("{promised} of the campaigns budget is reserved, but its balance is {balance}"))?;
     let open = state.closed_epochs().saturating_add(1);
-    let of = |epoch: u64| {
+    let epoch_credit = |epoch: u64| {
         let range = (epoch, MachineId([0; 20]))..=(epoch, MachineId([0xff; 20]));
         state.rewards.drilled.range(range).fold(0u64, |sum, (_, credit)| sum.saturating_add(*credit))
     };
-    let closed = state.rewards.epochs.iter().all(|(epoch, owing)| *epoch < open && of(*epoch) == owing.micro_ut);
+    let closed = state.rewards.epochs.iter().all(|(epoch, owing)| *epoch < open && epoch_credit(*epoch) == owing.micro_ut);
     let known =
         state.rewards.drilled.iter().all(|((epoch, _), _)| *epoch == open || state.rewards.epochs.contains(epoch));
-    ensure(closed && known && of(open) == state.rewards.budgets.drilled_micro_ut, || {
-        "credit for drilling is not what will be paid for".to_owned()
+    ensure(closed && known && epoch_credit(open) == state.rewards.budgets.drilled_micro_ut, || {
+        "the machines' drilling credit does not match the epoch totals".to_owned()
     })
 }

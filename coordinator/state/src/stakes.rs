@@ -1,12 +1,10 @@
-//! Deposits of machines that are offered: what attributed fraud costs besides the pay that is still locked.
+//! Security deposits (stakes) of offered machines. Proven fraud costs a machine its deposit in addition to its locked pay.
 //!
 //! ```text
-//! offered → locked as far as its owner has money, the rest out of what the machine earns → full
-//!    ─ neither offered nor rented any more → the window for disputes → back to its owner
+//! offered → locked from the owner's balance, the rest from earnings → full
+//!    ─ no longer offered or rented → dispute window → returned to the owner
 //! ```
-//! How much it is, the admins say; nothing unless they do. Joining stays free: a machine whose owner has nothing is offered
-//! all the same, and half of each payment for it is kept back until its deposit is full. It is the machine's, whatever number of
-//! offers it has, because no two of them are ever taken at once.
+//! The administrators set the amount, which is zero by default. Joining remains free: a machine whose owner has no money can still be offered, and half of each payment for it is withheld until its deposit is full. A machine has one deposit however many offers it has, because only one of them can be rented at a time.
 
 pub(crate) mod slash;
 pub(crate) mod tables;
@@ -22,36 +20,36 @@ use crate::{
     invariants::ensure,
     ledger::stakes as ledger,
     limits,
-    market::live,
+    market::index_sync,
     money::Money,
     state::State,
 };
 
-/// Share of a payment that is kept back until the deposit is full, basis points.
-const KEPT_BP: u32 = 5_000;
+/// The share of a payment that is withheld until the deposit is full, in basis points.
+const WITHHELD_BP: u32 = 5_000;
 
 impl State {
-    /// The deposit of a machine, if it has one.
+    /// Returns a machine's deposit, if it has one.
     pub fn stake(&self, machine: MachineId) -> Option<&StakeRow> {
         self.stakes.rows.get(&machine)
     }
 
-    /// All deposits, in order of machine.
+    /// Returns all deposits in order of machine id.
     pub(crate) fn stakes(&self) -> impl Iterator<Item = &StakeRow> {
         self.stakes.rows.iter().map(|(_, row)| row)
     }
 }
 
-/// A machine is offered: its deposit stays, and what it lacks is locked as far as its owner can spend it.
+/// Handles a new offer of a machine: cancels any pending return of its deposit, and tops the deposit up as far as the owner can afford.
 pub(crate) fn offered(state: &mut State, ctx: &mut Context, owner: AccountId, machine: MachineId) {
     if let Some(due_ms) = state.stakes.rows.get_mut(&machine).and_then(|row| row.returns_ms.take()) {
         state.timers.cancel(due_ms, Timer::Stake(machine));
     }
     let amount = missing(state, machine).at_most(limits::spendable(state, owner));
-    keep(state, ctx, owner, machine, amount);
+    add_to_deposit(state, ctx, owner, machine, amount);
 }
 
-/// A machine is offered less, or free again. Its deposit goes back a window after it is neither offered nor rented.
+/// Handles the end of an offer or rental. Once the machine is neither offered nor rented, its deposit is scheduled for return after the dispute window.
 pub(crate) fn withdrawn(state: &mut State, ctx: &Context, machine: MachineId) {
     if state.stakes.rows.is_empty() || in_market(state, machine) {
         return;
@@ -62,7 +60,7 @@ pub(crate) fn withdrawn(state: &mut State, ctx: &Context, machine: MachineId) {
     state.timers.set(due_ms, Timer::Stake(machine));
 }
 
-/// The window is over.
+/// Returns a deposit to its owner when the dispute window has passed.
 pub(crate) fn on_due(state: &mut State, ctx: &mut Context, machine: MachineId) {
     let due = |row: &StakeRow| row.returns_ms.is_some_and(|due_ms| due_ms <= ctx.now_ms);
     if !state.stakes.rows.get(&machine).is_some_and(due) {
@@ -73,17 +71,17 @@ pub(crate) fn on_due(state: &mut State, ctx: &mut Context, machine: MachineId) {
     }
 }
 
-/// What of a payment for a machine is its owner's to deposit, whoever is paid the rest.
-pub(crate) fn share(state: &State, machine: MachineId, payment: Money) -> Money {
-    // Most networks ask for nothing, and then nothing is looked up.
+/// Returns the part of a payment for a machine that is withheld for its deposit, regardless of who receives the rest.
+pub(crate) fn withheld_share(state: &State, machine: MachineId, payment: Money) -> Money {
+    // Most networks require no deposit, so that case skips the lookups.
     if state.administration.policy().stake.is_zero() || !in_market(state, machine) {
         return Money::ZERO;
     }
-    payment.fee_paid(KEPT_BP).unwrap_or(Money::ZERO).at_most(missing(state, machine))
+    payment.fee_paid(WITHHELD_BP).unwrap_or(Money::ZERO).at_most(missing(state, machine))
 }
 
-/// Locks money that its owner has.
-pub(crate) fn keep(state: &mut State, ctx: &mut Context, owner: AccountId, machine: MachineId, amount: Money) {
+/// Moves `amount` from the owner's balance into the machine's deposit.
+pub(crate) fn add_to_deposit(state: &mut State, ctx: &mut Context, owner: AccountId, machine: MachineId, amount: Money) {
     if amount.is_zero() {
         return;
     }
@@ -103,16 +101,16 @@ fn missing(state: &State, machine: MachineId) -> Money {
 
 fn in_market(state: &State, machine: MachineId) -> bool {
     let rented = state.machines.get(&machine).is_some_and(|row| !row.is_free());
-    rented || live::is_offered(state, machine)
+    rented || index_sync::is_offered(state, machine)
 }
 
-/// A deposit is something, and goes back as soon as its machine is out of the market, not before.
+/// Checks that every deposit is non-zero, and is scheduled for return exactly when its machine has left the market.
 pub(crate) fn check(state: &State) -> Result<(), String> {
     state.stakes.rows.iter().try_for_each(|(machine, row)| {
-        let dated = match row.returns_ms {
+        let consistent = match row.returns_ms {
             Some(due_ms) => !in_market(state, *machine) && state.timers.is_set(due_ms, Timer::Stake(*machine)),
             None => in_market(state, *machine),
         };
-        ensure(dated && !row.locked.is_zero(), || format!("the deposit of machine {machine} is stuck: {row:?}"))
+        ensure(consistent && !row.locked.is_zero(), || format!("the deposit of machine {machine} is stuck: {row:?}"))
     })
 }

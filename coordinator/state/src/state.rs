@@ -23,7 +23,7 @@ use crate::{
     ledger::tables::Ledger,
     limits::tables::Usage,
     machines::tables::Machines,
-    market::{book_index::Live, tables::Market},
+    market::{book_index::LazyBookIndex, tables::Market},
     nodes::tables::Nodes,
     part::{Figure, Part},
     power::tables::Power,
@@ -107,7 +107,7 @@ macro_rules! state {
             pub(crate) genesis: Arc<Genesis>,
             pub(crate) cluster_id: Hash,
             /// Follows from the rows; a copy has none and makes its own if it needs it.
-            pub(crate) live: Live,
+            pub(crate) live: LazyBookIndex,
             /// Whether it matches naively: see `market/naive.rs`.
             #[cfg(feature = "measure")]
             pub(crate) by_definition: bool,
@@ -135,7 +135,7 @@ macro_rules! state {
                 let hash_key = HashKey::of(&cluster_id);
                 Self {
                     cluster_id,
-                    live: Live::default(),
+                    live: LazyBookIndex::default(),
                     #[cfg(feature = "measure")]
                     by_definition: false,
                     $($room: <$room_type>::empty(hash_key),)*

@@ -1,4 +1,4 @@
-//! What scenario lines cannot show of blocks: proofs of receipts, and the weight that trainings buy.
+//! Block tests that scenario files cannot express: receipt proofs, and the weight earned by training jobs.
 #![allow(clippy::unwrap_used)]
 
 use crate::common::{World, language};
@@ -12,7 +12,7 @@ use matrixai_state::{
 };
 use prost::Message as _;
 
-const BEGINNING: &str = "
+const SETUP: &str = "
     alice: create_account ; enrol machine=rig1 => done ; done
     carol: create_account ; faucet amount=100MAI => done ; done
     n1: online machine=rig1 => done
@@ -25,25 +25,25 @@ fn voters(world: &World) -> Vec<u64> {
     world.state.voters().map(|node| node.id.0).collect()
 }
 
-fn all_say(world: &mut World, nodes: &[u64], what: &str) {
-    nodes.iter().for_each(|node| language::go_on(world, &format!("n{node}: {what} => done")));
+fn submit_from_nodes(world: &mut World, nodes: &[u64], command: &str) {
+    nodes.iter().for_each(|node| language::run_lines(world, &format!("n{node}: {command} => done")));
 }
 
-/// Beats until a block takes tickets, and has it written.
+/// Advances the beacon until a block accepts tickets, and then has that block written and attested.
 fn write_block(world: &mut World) {
     while world.state.open_block().is_none_or(|row| row.stage != BlockStage::Tickets) {
         world.beat();
     }
-    language::go_on(world, "rig1: ticket => done\nbeats 3");
+    language::run_lines(world, "rig1: ticket => done\nbeats 3");
     let present: Vec<u64> = world.state.present(world.state.open_block().unwrap()).map(|node| node.0).collect();
-    all_say(world, &present, "draw");
-    language::go_on(world, "rig1: write => done");
-    all_say(world, &voters(world), "vouch");
+    submit_from_nodes(world, &present, "draw");
+    language::run_lines(world, "rig1: write => done");
+    submit_from_nodes(world, &voters(world), "vouch");
 }
 
-/// Five coordinators, of whom one is replaced seven times, in two steps each; then three trainings close in one block.
+/// Returns a world with five coordinators after seven replacements of two steps each, in which three training jobs then close in one block.
 fn after_handovers() -> World {
-    let mut world = language::world_of(&format!("genesis nodes=5 block_bp=1 block_epochs=2\n{BEGINNING}"));
+    let mut world = language::world_of(&format!("genesis nodes=5 block_bp=1 block_epochs=2\n{SETUP}"));
     for old in 1..=7 {
         let new = old + 5;
         let joins = format!(
@@ -51,14 +51,14 @@ fn after_handovers() -> World {
         );
         for change in [joins, format!("admin: propose do=remove node={old} => done")] {
             let before = voters(&world);
-            language::go_on(&mut world, &change);
-            all_say(&mut world, &before[1..=before.len() / 2 + 1], "hand_over");
+            language::run_lines(&mut world, &change);
+            submit_from_nodes(&mut world, &before[1..=before.len() / 2 + 1], "hand_over");
         }
     }
     for job in ["a", "b", "c"] {
-        language::go_on(&mut world, &format!("carol: submit => done as {job}"));
+        language::run_lines(&mut world, &format!("carol: submit => done as {job}"));
         assert_eq!(world.state.prove_receipt(world.job(job)), Err(NoProof::Never));
-        language::go_on(&mut world, &format!("carol: cancel job={job} => done"));
+        language::run_lines(&mut world, &format!("carol: cancel job={job} => done"));
         assert_eq!(world.state.prove_receipt(world.job(job)), Err(NoProof::NotYet));
     }
     write_block(&mut world);
@@ -67,7 +67,7 @@ fn after_handovers() -> World {
 
 #[test]
 #[allow(clippy::print_stdout, clippy::disallowed_methods, clippy::disallowed_types)]
-fn a_receipt_is_proven_from_the_genesis_through_ten_handovers_and_nothing_else_is() {
+fn receipt_proof_spans_ten_handovers_and_rejects_tampering() {
     let world = after_handovers();
     let job = world.job("b");
     let (proof, receipt) = (world.state.prove_receipt(job).unwrap(), world.state.training_receipt(job).unwrap());
@@ -76,7 +76,7 @@ fn a_receipt_is_proven_from_the_genesis_through_ten_handovers_and_nothing_else_i
     let (took, bytes) = (begun.elapsed(), proof.encode_to_vec());
     println!("{} bytes with {} handovers, checked in {took:?}", bytes.len(), proven.handovers);
     assert_eq!((&proven.cluster_id, proven.writer), (world.state.cluster_id(), world.machine("rig1")));
-    // Of the handovers that there are, those are left out that the block's signatures do not need.
+    // The proof omits handovers that are not needed to verify the block's signatures.
     assert_eq!((proven.handovers, proven.signers), (10, (3, 5)));
     assert!(bytes.len().div_ceil(3) * 4 <= 8_000, "{} bytes, and a third more in base64", bytes.len());
 
@@ -104,12 +104,12 @@ fn a_receipt_is_proven_from_the_genesis_through_ten_handovers_and_nothing_else_i
     world.finish();
 }
 
-/// The weight that two machines have of one training, where the fee is so many basis points.
+/// Returns the weight that two machines earn from one training job with a fee of `fee_bp` basis points.
 fn weight_by_training(fee_bp: u32) -> u64 {
     let mut world = language::world_of(&format!(
-        "genesis fee_bp={fee_bp} emission=1 halving=100000 block_bp=10000 block_epochs=2\n{BEGINNING}"
+        "genesis fee_bp={fee_bp} emission=1 halving=100000 block_bp=10000 block_epochs=2\n{SETUP}"
     ));
-    language::go_on(
+    language::run_lines(
         &mut world,
         "bob: create_account ; enrol machine=m1 => done ; done
          dave: create_account ; enrol machine=m2 => done ; done
@@ -135,9 +135,9 @@ fn weight_by_training(fee_bp: u32) -> u64 {
 }
 
 #[test]
-fn trainings_count_only_as_far_as_their_fees_pay_for_it() {
+fn weight_from_training_is_capped_by_fees() {
     assert_eq!(weight_by_training(0), 0);
-    // Its two tasks would weigh 193 if they counted whole.
+    // The job's two tasks would give a weight of 193 if they counted in full.
     let bought = weight_by_training(10_000);
     assert!((1..100).contains(&bought), "{bought}");
 }

@@ -1,21 +1,20 @@
-//! Jobs among machines that are lost, lie or fail at random: whatever happens, money is conserved, every hold closes to
-//! the last unit, honest machines are never suspended, and a settled job has the bits it must have.
+//! Chaos tests: training jobs on machines that disconnect, lie or fail at random. In every run, money is conserved, every hold balances exactly, honest machines are never suspended, and a settled job produces the expected model bit for bit.
 #![allow(clippy::unwrap_used)]
 
-use crate::sim::{Habits, jobs::*, reports::spec};
+use crate::sim::{Behaviour, jobs::*, reports::spec};
 use matrixai_protocol::{philox::Draw, sha256};
 use matrixai_state::jobs::{JobState, Standing};
 use std::collections::BTreeSet;
 
-/// Coarse, because a hundred simulated minutes pass here.
+/// The simulation step in ms, which is coarse because these tests simulate a hundred minutes.
 const STEP_MS: u64 = 200;
 
-/// One habit in ten is bad; the machine that has it is no longer honest.
-fn habits(draw: &mut Draw) -> (Habits, bool) {
+/// Samples a machine's behaviour, with each fault having a probability of one in ten. Also returns whether the machine is honest.
+fn random_behaviour(draw: &mut Draw) -> (Behaviour, bool) {
     let mut bad = || draw.below(10) == 0;
-    let lies = Habits { lie_delta: bad(), lie_trace: bad(), lie_reduce: bad(), lie_replay: bad(), ..Habits::default() };
+    let lies = Behaviour { lie_delta: bad(), lie_trace: bad(), lie_reduce: bad(), lie_replay: bad(), ..Behaviour::default() };
     let honest = !(lies.lie_delta || lies.lie_trace || lies.lie_reduce || lies.lie_replay);
-    let faults = Habits {
+    let faults = Behaviour {
         forge_opening: bad(),
         mute_open: bad(),
         mute_reduce: bad(),
@@ -31,14 +30,14 @@ fn run(seed: u64) -> JobState {
     let mut sim = market(&[256_000_000, 128_000_000, 64_000_000, 64_000_000, 32_000_000], 5);
     let mut honest = BTreeSet::new();
     for worker in &mut sim.workers {
-        let (habits, is_honest) = habits(&mut draw);
-        worker.habits = habits;
+        let (random_behaviour, is_honest) = random_behaviour(&mut draw);
+        worker.behaviour = random_behaviour;
         if is_honest {
             honest.insert(worker.id);
         }
     }
     sim.step_ms = STEP_MS;
-    // Drilling goes on meanwhile, and liars may sit on any majority: only then can the honest be outvoted.
+    // Drilling continues during the job. Honest machines can be outvoted only if liars form a majority.
     sim.campaign(1_000, 3, 3_000);
     let job = sim.submit(3 + draw.below(3) as u32, spec(12, 3, 4), 200);
     while !sim.job(job).state.closed() {
@@ -70,13 +69,13 @@ fn run(seed: u64) -> JobState {
 }
 
 #[test]
-fn whatever_happens_the_books_close() {
+fn money_balances_under_chaos_with_a_settled_job() {
     let ends: Vec<JobState> = (0..8).map(run).collect();
     assert!(ends.contains(&JobState::Settled), "{ends:?}");
 }
 
 #[test]
-fn whatever_else_happens_the_books_close() {
+fn money_balances_under_chaos_with_a_rejected_job() {
     let ends: Vec<JobState> = (8..14).map(run).collect();
     assert!(ends.contains(&JobState::Rejected), "{ends:?}");
 }

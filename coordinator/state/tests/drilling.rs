@@ -1,10 +1,10 @@
-//! Drilling from publication to verdict, with machines that are honest, slow, silent, lost or lying.
+//! Drilling from publication to verdict, with honest, slow, unresponsive, disconnected and lying machines.
 #![allow(clippy::unwrap_used)]
 
 use crate::common::{key, language::command_of};
 use crate::sim::{
     Sim,
-    jobs::name,
+    jobs::outcome_name,
     reports::{commit, digest, reveal},
 };
 use matrixai_proto::v1::{self, command::Kind};
@@ -24,12 +24,12 @@ fn unit(sim: &Sim, id: UnitId) -> &UnitRow {
     sim.world.state.unit(id).unwrap()
 }
 
-/// A campaign of one unit for three machines.
+/// Returns a campaign of one unit for three machines.
 fn one_unit(kernel: &str, params: Vec<u32>) -> v1::PublishCampaign {
     v1::PublishCampaign { kernel: kernel.into(), params, units: 1, redundancy: 3, ..v1::PublishCampaign::default() }
 }
 
-/// Runs until a campaign's first unit is drawn and returns it.
+/// Runs the simulation until a campaign's first unit is assigned, and returns that unit.
 fn drawn(sim: &mut Sim, campaign: CampaignId) -> UnitId {
     sim.until("a unit is drawn", |sim| !units(sim, campaign).is_empty());
     units(sim, campaign)[0].id
@@ -41,7 +41,7 @@ fn decided(sim: &mut Sim, unit: UnitId) -> UnitState {
 }
 
 #[test]
-fn honest_machines_are_credited_alike_and_measured_apart() {
+fn honest_machines_get_equal_credit_and_individual_speeds() {
     let mut sim = Sim::new(&[64_000_000, 32_000_000, 16_000_000]);
     let campaign = sim.campaign(6, 3, 0);
     sim.until("five units are accepted", |sim| sim.world.state.campaign(campaign).unwrap().accepted == 5);
@@ -73,7 +73,7 @@ fn a_quorum_has_distinct_owners_and_is_drawn_by_the_second_beat_after() {
         let owners: BTreeSet<_> = unit.replicas.iter().map(|replica| replica.owner).collect();
         assert_eq!((unit.replicas.len(), owners.len()), (2, 2));
     }
-    // Three owners are wanted and two are there: the coordinators compute it too.
+    // The campaign needs three owners and only two exist, so the coordinators recompute the unit.
     let few = sim.campaign(1, 3, 0);
     let id = drawn(&mut sim, few);
     assert!(unit(&sim, id).unconfirmed && unit(&sim, id).replicas.len() == 2);
@@ -92,7 +92,7 @@ fn draws_keep_their_interval() {
 #[test]
 fn one_liar_costs_everyone_the_credit_and_shows_no_digest_before() {
     let mut sim = Sim::new(&[64_000_000, 32_000_000, 16_000_000]);
-    sim.habits("m2").lie_drill = true;
+    sim.behaviour("m2").lie_drill = true;
     let campaign = sim.campaign(1, 3, 0);
     let id = drawn(&mut sim, campaign);
     sim.until("one has revealed", |sim| {
@@ -113,21 +113,21 @@ fn one_liar_costs_everyone_the_credit_and_shows_no_digest_before() {
     assert_eq!(sim.count("machine.suspended"), 1);
     let row = unit(&sim, id);
     for replica in &row.replicas {
-        let told = row.told(replica);
+        let told = row.describe_outcome(replica);
         let own = replica.machine == sim.world.machine("m2");
-        assert_eq!(told.contains("Its result was wrong: its own fault"), own, "{told}");
-        assert_eq!(told.contains("not its fault"), !own, "{told}");
+        assert_eq!(told.contains("result was wrong. It is at fault"), own, "{told}");
+        assert_eq!(told.contains("not at fault"), !own, "{told}");
     }
     sim.world.finish();
 }
 
 #[test]
-fn a_disputed_unit_is_given_to_others_with_other_inputs() {
+fn disputed_unit_is_reassigned_with_new_inputs() {
     let mut sim = Sim::new(&[64_000_000; 6]);
     let campaign = sim.campaign(1, 3, 0);
     let id = drawn(&mut sim, campaign);
     let liar = sim.name_of(unit(&sim, id).replicas[1].machine);
-    sim.habits(&liar).lie_drill = true;
+    sim.behaviour(&liar).lie_drill = true;
     assert_eq!(decided(&mut sim, id), UnitState::Rejected);
     sim.until("others are drawn", |sim| units(sim, campaign).len() == 2);
     let again = units(&sim, campaign).into_iter().find(|unit| unit.id != id).unwrap();
@@ -141,13 +141,13 @@ fn a_disputed_unit_is_given_to_others_with_other_inputs() {
 }
 
 #[test]
-fn the_right_are_credited_where_the_admins_want_it() {
+fn wrong_lose_policy_credits_correct_machines() {
     let mut sim = Sim::new(&[64_000_000; 3]);
     let policy = v1::SetDisagreement { policy: "wrong_lose".into() };
     let action = v1::AdminAction { kind: Some(v1::admin_action::Kind::SetDisagreement(policy)) };
     let expires_ms = sim.world.now_ms + 60_000;
-    assert_eq!(name(sim.say("admin", Kind::Propose(v1::Propose { action: Some(action), expires_ms }))), "done");
-    sim.habits("m2").lie_drill = true;
+    assert_eq!(outcome_name(sim.send("admin", Kind::Propose(v1::Propose { action: Some(action), expires_ms }))), "done");
+    sim.behaviour("m2").lie_drill = true;
     let campaign = sim.campaign(1, 3, 0);
     let id = drawn(&mut sim, campaign);
     sim.until("the liar is suspended", |sim| sim.world.state.machine(sim.world.machine("m2")).unwrap().suspended);
@@ -157,15 +157,15 @@ fn the_right_are_credited_where_the_admins_want_it() {
         let id = sim.world.machine(machine);
         assert_eq!(sim.world.state.power(id).unwrap().drilling_micro_ut, expect, "{machine}");
         let replica = row.replicas.iter().find(|replica| replica.machine == id).unwrap();
-        assert_eq!(row.earned_micro_ut(replica), expect, "{}", row.told(replica));
+        assert_eq!(row.earned_micro_ut(replica), expect, "{}", row.describe_outcome(replica));
     }
 }
 
 #[test]
-fn who_is_silent_gets_nothing_new_until_the_rows_are_shown() {
+fn unresponsive_machine_gets_no_work_until_it_uploads_rows() {
     let mut sim = Sim::new(&[64_000_000; 2]);
-    sim.habits("m1").lie_drill = true;
-    sim.habits("m2").mute_rows = true;
+    sim.behaviour("m1").lie_drill = true;
+    sim.behaviour("m2").mute_rows = true;
     let campaign = sim.campaign(1, 2, 0);
     let id = drawn(&mut sim, campaign);
     assert_eq!(decided(&mut sim, id), UnitState::Rejected);
@@ -173,7 +173,7 @@ fn who_is_silent_gets_nothing_new_until_the_rows_are_shown() {
     let silent = |sim: &Sim, name: &str| sim.world.state.machine(sim.world.machine(name)).unwrap().is_silent();
     sim.until("one is silent", |sim| silent(sim, "m2"));
     assert!(!suspended(&sim, "m1"), "nobody knows yet that it lied");
-    sim.habits("m2").mute_rows = false;
+    sim.behaviour("m2").mute_rows = false;
     sim.until("the liar is suspended", |sim| suspended(sim, "m1"));
     assert!(!suspended(&sim, "m2"), "it was right, and is back");
     assert_eq!(sim.count("machine.restored"), 1);
@@ -181,11 +181,11 @@ fn who_is_silent_gets_nothing_new_until_the_rows_are_shown() {
 }
 
 #[test]
-fn a_small_walk_is_walked_again() {
+fn small_memwalk_is_recomputed() {
     let mut sim = Sim::new(&[64_000_000; 3]);
-    sim.habits("m3").lie_drill = true;
+    sim.behaviour("m3").lie_drill = true;
     let walk = one_unit("memwalk", vec![12, 5, 2, 0, 0, 0, 0, 0]);
-    let Outcome::Done { id: Some(campaign) } = sim.say("admin", Kind::PublishCampaign(walk)) else { panic!("made") };
+    let Outcome::Done { id: Some(campaign) } = sim.send("admin", Kind::PublishCampaign(walk)) else { panic!("made") };
     drawn(&mut sim, CampaignId(campaign));
     sim.until("the liar is suspended", |sim| sim.world.state.machine(sim.world.machine("m3")).unwrap().suspended);
     assert_eq!(sim.count("machine.suspended"), 1);
@@ -194,15 +194,15 @@ fn a_small_walk_is_walked_again() {
 #[test]
 fn a_program_of_a_project_is_drilled_like_any_kernel() {
     let mut sim = Sim::new(&[64_000_000; 3]);
-    sim.habits("m3").lie_drill = true;
+    sim.behaviour("m3").lie_drill = true;
     let program = [7; 32];
     let workload = drilling::Workload::of_program(&program, 64, 500, 1).unwrap();
     let units = v1::PublishCampaign { program: program.to_vec(), ..one_unit("program", workload.params().to_vec()) };
     for other in [vec![8; 32], Vec::new()] {
         let publish = Kind::PublishCampaign(v1::PublishCampaign { program: other, ..units.clone() });
-        assert_eq!(name(sim.say("admin", publish)), "bad_params", "it is not the program among the parameters");
+        assert_eq!(outcome_name(sim.send("admin", publish)), "bad_params", "it is not the program among the parameters");
     }
-    let Outcome::Done { id: Some(campaign) } = sim.say("admin", Kind::PublishCampaign(units)) else { panic!("made") };
+    let Outcome::Done { id: Some(campaign) } = sim.send("admin", Kind::PublishCampaign(units)) else { panic!("made") };
     let id = drawn(&mut sim, CampaignId(campaign));
     let told = |task: &Task| matches!(task, Task::Drill { program: Some(told), .. } if *told == program);
     let owed = sim.world.state.owed(unit(&sim, id).replicas[0].machine);
@@ -214,14 +214,14 @@ fn a_program_of_a_project_is_drilled_like_any_kernel() {
 }
 
 #[test]
-fn a_large_walk_is_decided_by_a_fresh_quorum() {
+fn large_memwalk_is_decided_by_a_fresh_quorum() {
     let mut sim = Sim::new(&[600_000_000; 6]);
-    // 2^28 reads: more than coordinators compute.
+    // The unit has 2^28 reads, which is more than the coordinators recompute.
     let walk = one_unit("memwalk", vec![25, 10, 8, 0, 0, 0, 0, 0]);
-    let Outcome::Done { id: Some(campaign) } = sim.say("admin", Kind::PublishCampaign(walk)) else { panic!("made") };
+    let Outcome::Done { id: Some(campaign) } = sim.send("admin", Kind::PublishCampaign(walk)) else { panic!("made") };
     let id = drawn(&mut sim, CampaignId(campaign));
     let liar = sim.name_of(unit(&sim, id).replicas[0].machine);
-    sim.habits(&liar).lie_drill = true;
+    sim.behaviour(&liar).lie_drill = true;
     assert_eq!(decided(&mut sim, id), UnitState::Rejected);
     sim.until("the liar is suspended", |sim| sim.world.state.machine(sim.world.machine(&liar)).unwrap().suspended);
     let again = units(&sim, CampaignId(campaign)).into_iter().find(|unit| unit.id != id).unwrap();
@@ -237,7 +237,7 @@ fn a_machine_alone_has_its_first_speed_within_two_minutes() {
     let speed = |sim: &Sim| sim.world.state.power(sim.world.machine("m1")).is_some_and(|row| !row.speeds.is_empty());
     sim.until("it has a speed", speed);
     assert!(sim.world.now_ms - begun_ms < 120_000);
-    // It stops once the speed can be relied on: coordinators are no workers.
+    // Unconfirmed units stop once the speed is reliable, because they are expensive for the coordinators.
     sim.until("the speed is measured", |sim| sim.fgemm("m1").is_some());
     sim.run_for(20_000);
     let row = sim.world.state.campaign(campaign).unwrap();
@@ -248,7 +248,7 @@ fn a_machine_alone_has_its_first_speed_within_two_minutes() {
 #[test]
 fn a_liar_alone_is_found_by_the_coordinators() {
     let mut sim = Sim::new(&[64_000_000]);
-    sim.habits("m1").lie_drill = true;
+    sim.behaviour("m1").lie_drill = true;
     let campaign = sim.campaign(1, 2, 0);
     let id = drawn(&mut sim, campaign);
     assert_eq!(decided(&mut sim, id), UnitState::Rejected);
@@ -256,10 +256,10 @@ fn a_liar_alone_is_found_by_the_coordinators() {
 }
 
 #[test]
-fn nobody_is_in_a_quorum_with_whom_he_pays() {
+fn quorum_excludes_machines_with_a_common_payee() {
     let mut sim = Sim::new(&[64_000_000; 3]);
     let to = sim.world.account("t1").0.to_vec();
-    assert_eq!(sim.say("t2", Kind::SetPayout(v1::SetPayout { to })), Outcome::DONE);
+    assert_eq!(sim.send("t2", Kind::SetPayout(v1::SetPayout { to })), Outcome::DONE);
     let campaign = sim.campaign(6, 2, 0);
     sim.until("all are accepted", |sim| sim.world.state.campaign(campaign).unwrap().accepted == 6);
     let third = sim.world.machine("m3");
@@ -287,7 +287,7 @@ fn one_slot_one_lease() {
     assert_eq!(sim.world.state.campaign(campaign).unwrap().accepted, 5);
 }
 
-/// What a machine's slot holds now.
+/// Returns the work units that a machine is computing now.
 fn leased(sim: &Sim, machine: &str) -> Vec<(UnitId, u32)> {
     let owed = sim.world.state.owed(sim.world.machine(machine));
     let drill = |assignment: &matrixai_state::Assignment| match assignment.task {
@@ -298,7 +298,7 @@ fn leased(sim: &Sim, machine: &str) -> Vec<(UnitId, u32)> {
 }
 
 #[test]
-fn a_machine_of_known_speed_is_granted_sets_and_shares_their_time_out() {
+fn measured_machine_gets_batches_with_evenly_split_time() {
     let mut sim = Sim::new(&[128_000_000, 128_000_000]);
     let campaign = sim.campaign(12, 2, 0);
     sim.until("both are drawn for all", |sim| units(sim, campaign).len() == 12);
@@ -310,7 +310,7 @@ fn a_machine_of_known_speed_is_granted_sets_and_shares_their_time_out() {
     for _ in 0..2 {
         sim.world.now_ms += 1_000;
         let beat = sim.world.beat_of(&[1, 2, 3]);
-        assert_eq!(sim.say("n1", beat), Outcome::DONE);
+        assert_eq!(sim.send("n1", beat), Outcome::DONE);
     }
     assert_eq!(units(&sim, campaign).len(), 12);
     let set = leased(&sim, "m1");
@@ -320,13 +320,13 @@ fn a_machine_of_known_speed_is_granted_sets_and_shares_their_time_out() {
         let elapsed = |sim: &Sim| unit(sim, *id).replicas.iter().map(|replica| replica.elapsed_us).max().unwrap();
         let right = digest(&sim.world.state, *id);
         assert_eq!(leased(&sim, "m1").len(), 8 - at, "what is left of a set keeps the slot");
-        assert_eq!(name(sim.say("m1", commit("m1", *id, *attempt, &right))), "done");
+        assert_eq!(outcome_name(sim.send("m1", commit("m1", *id, *attempt, &right))), "done");
         assert_eq!(elapsed(&sim) > 0, at == 7, "it is known with the last");
     }
     for (id, _) in &set {
         let machine = sim.world.machine("m1");
         let replica = unit(&sim, *id).replicas.iter().find(|replica| replica.machine == machine).unwrap().clone();
-        // Less a round trip of 2 ms.
+        // The batch's duration excludes a round trip of 2 ms.
         assert_eq!(replica.elapsed_us, (400_000 - 2_000) / 8);
     }
     assert_eq!(leased(&sim, "m1").len(), 4, "then the slot is free for the others");
@@ -334,46 +334,46 @@ fn a_machine_of_known_speed_is_granted_sets_and_shares_their_time_out() {
 }
 
 #[test]
-fn a_machine_that_became_slower_shows_it_with_every_unit_of_a_set() {
+fn slowdown_is_sampled_from_every_unit_of_a_batch() {
     let mut sim = Sim::new(&[128_000_000, 128_000_000]);
     sim.measure();
     let campaign = sim.campaign(8, 2, 0);
     for _ in 0..2 {
         sim.world.now_ms += 1_000;
         let beat = sim.world.beat_of(&[1, 2, 3]);
-        assert_eq!(sim.say("n1", beat), Outcome::DONE);
+        assert_eq!(sim.send("n1", beat), Outcome::DONE);
     }
     let set = leased(&sim, "m1");
     assert_eq!((set.len(), leased(&sim, "m2").len(), units(&sim, campaign).len()), (8, 8, 8));
     let machine = sim.world.machine("m1");
     let verified = |sim: &Sim| sim.world.state.power(machine).unwrap().speeds[&drilling::Kernel::Fgemm].verified;
     let (before, fast) = (verified(&sim), sim.fgemm("m1").unwrap());
-    // An order waits for what it will be then: the engine that matches must hear of it.
+    // This order matches only after the speed drops, so the matching engine must be notified of the new speed.
     for (who, what) in
         [("t1", "offer machine=m1 price=1MAI"), ("buyer", "order price=1MAI duration=1 where=speed.fgemm<75000000")]
     {
         let command = command_of(&sim.world, who, what, what);
-        assert_eq!(name(sim.say(who, command)), "done");
+        assert_eq!(outcome_name(sim.send(who, command)), "done");
     }
     assert_eq!(sim.world.state.orders().count(), 1);
     for (id, attempt) in leased(&sim, "m2") {
         let right = digest(&sim.world.state, id);
-        assert_eq!(name(sim.say("m2", commit("m2", id, attempt, &right))), "done");
+        assert_eq!(outcome_name(sim.send("m2", commit("m2", id, attempt, &right))), "done");
     }
-    // It holds a commitment back for a while only: then the first half of its units is decided, and the other half is still computed.
+    // A worker delays its commitments only briefly, so the first half of the batch is decided while the second is still being computed.
     for half in [&set[..4], &set[4..]] {
         sim.world.now_ms += 2_000;
         for (id, attempt) in half {
             let right = digest(&sim.world.state, *id);
-            assert_eq!(name(sim.say("m1", commit("m1", *id, *attempt, &right))), "done");
+            assert_eq!(outcome_name(sim.send("m1", commit("m1", *id, *attempt, &right))), "done");
         }
         let known = if half[0] == set[0] { 0 } else { 4 };
         assert_eq!(verified(&sim) - before, known, "it is known with the last");
-        // Before anything else of the machine is decided.
+        // The order matches before any further unit of the machine is decided.
         assert_eq!(sim.world.state.orders().count(), usize::from(known == 0), "it has what it waited for");
         for (id, machine) in half.iter().flat_map(|(id, _)| [(*id, "m1"), (*id, "m2")]) {
             let right = digest(&sim.world.state, id);
-            assert_eq!(name(sim.say(machine, reveal(machine, id, &right))), "done");
+            assert_eq!(outcome_name(sim.send(machine, reveal(machine, id, &right))), "done");
         }
     }
     assert_eq!(verified(&sim) - before, 8);
@@ -381,8 +381,8 @@ fn a_machine_that_became_slower_shows_it_with_every_unit_of_a_set() {
     sim.world.finish();
 }
 
-/// Two machines, one unit, driven by hand: returns the unit with both leases granted.
-fn by_hand() -> (Sim, UnitId) {
+/// Returns a simulation with two machines for manual control, and one unit that both have leased.
+fn manual_setup() -> (Sim, UnitId) {
     let mut sim = Sim::new(&[1, 1]);
     let campaign = sim.campaign(1, 2, 0);
     let unit = drawn(&mut sim, campaign);
@@ -390,8 +390,8 @@ fn by_hand() -> (Sim, UnitId) {
 }
 
 #[test]
-fn reports_are_idempotent_and_everything_else_has_a_name() {
-    let (mut sim, id) = by_hand();
+fn reports_are_idempotent_and_invalid_ones_are_refused() {
+    let (mut sim, id) = manual_setup();
     let right = digest(&sim.world.state, id);
     let attempt = |sim: &Sim, machine: &str| {
         let machine = sim.world.machine(machine);
@@ -400,30 +400,30 @@ fn reports_are_idempotent_and_everything_else_has_a_name() {
     let (one, two) = (attempt(&sim, "m1"), attempt(&sim, "m2"));
     sim.join(1);
     let nothing = UnitId([1; 20]);
-    assert_eq!(name(sim.say("m1", commit("m1", nothing, 1, &right))), "unknown_unit");
-    assert_eq!(name(sim.say("m3", commit("m3", id, 1, &right))), "not_a_member");
-    assert_eq!(name(sim.say("m1", commit("m1", id, one + 7, &right))), "stale_attempt");
-    assert_eq!(name(sim.say("m1", reveal("m1", id, &right))), "too_early");
-    assert_eq!(name(sim.say("m1", commit("m1", id, one, &right))), "done");
-    assert_eq!(name(sim.say("m1", commit("m1", id, one, &right))), "done");
-    assert_eq!(name(sim.say("m1", commit("m1", id, one, &[9; 32]))), "already_committed");
-    assert_eq!(name(sim.say("m1", reveal("m1", id, &right))), "too_early");
-    // A copied commitment is accepted, and cannot be opened: the machine's key is inside.
-    assert_eq!(name(sim.say("m2", commit("m1", id, two, &right))), "done");
+    assert_eq!(outcome_name(sim.send("m1", commit("m1", nothing, 1, &right))), "unknown_unit");
+    assert_eq!(outcome_name(sim.send("m3", commit("m3", id, 1, &right))), "not_a_member");
+    assert_eq!(outcome_name(sim.send("m1", commit("m1", id, one + 7, &right))), "stale_attempt");
+    assert_eq!(outcome_name(sim.send("m1", reveal("m1", id, &right))), "too_early");
+    assert_eq!(outcome_name(sim.send("m1", commit("m1", id, one, &right))), "done");
+    assert_eq!(outcome_name(sim.send("m1", commit("m1", id, one, &right))), "done");
+    assert_eq!(outcome_name(sim.send("m1", commit("m1", id, one, &[9; 32]))), "already_committed");
+    assert_eq!(outcome_name(sim.send("m1", reveal("m1", id, &right))), "too_early");
+    // A copied commitment is accepted but cannot be revealed, because it includes the other machine's key.
+    assert_eq!(outcome_name(sim.send("m2", commit("m1", id, two, &right))), "done");
     assert_eq!(unit(&sim, id).state, UnitState::Revealing);
-    assert_eq!(name(sim.say("m1", reveal("m1", id, &[9; 32]))), "wrong_reveal");
-    assert_eq!(name(sim.say("m1", reveal("m1", id, &right))), "done");
-    assert_eq!(name(sim.say("m1", reveal("m1", id, &right))), "done");
-    assert_eq!(name(sim.say("m1", reveal("m1", id, &[9; 32]))), "already_revealed");
-    assert_eq!(name(sim.say("m2", reveal("m1", id, &right))), "wrong_reveal");
-    assert_eq!(name(sim.say("m2", reveal("m2", id, &right))), "wrong_reveal");
+    assert_eq!(outcome_name(sim.send("m1", reveal("m1", id, &[9; 32]))), "wrong_reveal");
+    assert_eq!(outcome_name(sim.send("m1", reveal("m1", id, &right))), "done");
+    assert_eq!(outcome_name(sim.send("m1", reveal("m1", id, &right))), "done");
+    assert_eq!(outcome_name(sim.send("m1", reveal("m1", id, &[9; 32]))), "already_revealed");
+    assert_eq!(outcome_name(sim.send("m2", reveal("m1", id, &right))), "wrong_reveal");
+    assert_eq!(outcome_name(sim.send("m2", reveal("m2", id, &right))), "wrong_reveal");
     assert!(!unit(&sim, id).state.decided());
-    // One revealed alone after the time is over: nobody to agree with.
+    // After the deadline only one member has revealed, so there is no result to compare with.
     sim.world.now_ms += 20_000;
     sim.world.tick();
     assert_eq!(unit(&sim, id).state, UnitState::Void);
-    assert_eq!(name(sim.say("m2", reveal("m2", id, &right))), "unit_closed");
-    assert_eq!(name(sim.say("m1", reveal("m1", id, &right))), "done");
+    assert_eq!(outcome_name(sim.send("m2", reveal("m2", id, &right))), "unit_closed");
+    assert_eq!(outcome_name(sim.send("m1", reveal("m1", id, &right))), "done");
     assert!(sim.world.state.owed(sim.world.machine("m2")).is_empty());
 }
 
@@ -438,7 +438,7 @@ fn a_waiting_drill_cannot_be_reported() {
         .find(|unit| unit.replicas.iter().any(|r| r.machine == machine && r.state == ReplicaState::Waiting))
         .unwrap();
     let attempt = waiting.replicas.iter().find(|replica| replica.machine == machine).unwrap().attempt;
-    assert_eq!(name(sim.say("m1", commit("m1", waiting.id, attempt, &[1; 32]))), "not_granted");
+    assert_eq!(outcome_name(sim.send("m1", commit("m1", waiting.id, attempt, &[1; 32]))), "not_granted");
 }
 
 #[test]
@@ -479,7 +479,7 @@ fn without_a_replacement_two_are_enough_and_one_is_not() {
 }
 
 #[test]
-fn a_machine_that_is_back_takes_its_place_again() {
+fn reconnected_machine_rejoins_its_quorum() {
     let mut sim = Sim::new(&[6_400_000, 6_400_000, 6_400_000]);
     let campaign = sim.campaign(1, 3, 0);
     let id = drawn(&mut sim, campaign);
@@ -492,7 +492,7 @@ fn a_machine_that_is_back_takes_its_place_again() {
         unit(&sim, id).replicas.iter().filter(|r| r.machine == machine).map(|r| r.attempt).collect();
     assert_eq!(attempts.len(), 2);
     let stale = commit("m1", id, attempts[0], &digest(&sim.world.state, id));
-    assert_eq!(name(sim.say("m1", stale)), "stale_attempt");
+    assert_eq!(outcome_name(sim.send("m1", stale)), "stale_attempt");
 }
 
 #[test]
@@ -507,9 +507,9 @@ fn a_late_machine_forfeits() {
 }
 
 #[test]
-fn whoever_does_not_reveal_is_left_out() {
+fn member_that_does_not_reveal_is_excluded() {
     let mut sim = Sim::new(&[64_000_000, 64_000_000, 64_000_000]);
-    sim.habits("m3").mute_reveal = true;
+    sim.behaviour("m3").mute_reveal = true;
     let campaign = sim.campaign(1, 3, 0);
     let id = drawn(&mut sim, campaign);
     assert_eq!(decided(&mut sim, id), UnitState::Accepted);
@@ -524,7 +524,7 @@ fn whoever_does_not_reveal_is_left_out() {
 fn a_revoked_machine_is_drawn_no_more() {
     let mut sim = Sim::new(&[64_000_000, 64_000_000, 64_000_000]);
     let revoke = Kind::RevokeMachine(v1::RevokeMachine { machine: sim.world.machine("m2").0.to_vec() });
-    assert_eq!(sim.say("t2", revoke), Outcome::DONE);
+    assert_eq!(sim.send("t2", revoke), Outcome::DONE);
     sim.workers.remove(1);
     let campaign = sim.campaign(3, 2, 0);
     sim.until("all are accepted", |sim| sim.world.state.campaign(campaign).unwrap().accepted == 3);
@@ -546,22 +546,22 @@ fn campaigns_are_checked() {
             ..v1::PublishCampaign::default()
         })
     };
-    assert_eq!(name(sim.say("buyer", campaign("fgemm", 64, 1, 2, 0))), "not_admin");
-    assert_eq!(name(sim.say("admin", campaign("sgemm", 64, 1, 2, 0))), "unknown_kernel");
-    assert_eq!(name(sim.say("admin", campaign("fgemm", 0, 1, 2, 0))), "bad_params");
-    assert_eq!(name(sim.say("admin", campaign("fgemm", 64, 0, 2, 0))), "bad_units");
-    assert_eq!(name(sim.say("admin", campaign("fgemm", 64, 10_001, 2, 0))), "bad_units");
-    assert_eq!(name(sim.say("admin", campaign("fgemm", 64, 1, 1, 0))), "bad_redundancy");
-    assert_eq!(name(sim.say("admin", campaign("fgemm", 64, 1, 8, 0))), "bad_redundancy");
-    assert_eq!(name(sim.say("admin", campaign("fgemm", 64, 1, 2, 86_400_001))), "bad_interval");
+    assert_eq!(outcome_name(sim.send("buyer", campaign("fgemm", 64, 1, 2, 0))), "not_admin");
+    assert_eq!(outcome_name(sim.send("admin", campaign("sgemm", 64, 1, 2, 0))), "unknown_kernel");
+    assert_eq!(outcome_name(sim.send("admin", campaign("fgemm", 0, 1, 2, 0))), "bad_params");
+    assert_eq!(outcome_name(sim.send("admin", campaign("fgemm", 64, 0, 2, 0))), "bad_units");
+    assert_eq!(outcome_name(sim.send("admin", campaign("fgemm", 64, 10_001, 2, 0))), "bad_units");
+    assert_eq!(outcome_name(sim.send("admin", campaign("fgemm", 64, 1, 1, 0))), "bad_redundancy");
+    assert_eq!(outcome_name(sim.send("admin", campaign("fgemm", 64, 1, 8, 0))), "bad_redundancy");
+    assert_eq!(outcome_name(sim.send("admin", campaign("fgemm", 64, 1, 2, 86_400_001))), "bad_interval");
     for _ in 0..64 {
-        assert_eq!(name(sim.say("admin", campaign("fgemm", 64, 1, 2, 0))), "done");
+        assert_eq!(outcome_name(sim.send("admin", campaign("fgemm", 64, 1, 2, 0))), "done");
     }
-    assert_eq!(name(sim.say("admin", campaign("fgemm", 64, 1, 2, 0))), "too_many_campaigns");
+    assert_eq!(outcome_name(sim.send("admin", campaign("fgemm", 64, 1, 2, 0))), "too_many_campaigns");
 }
 
 #[test]
-fn a_beat_must_prove_itself() {
+fn beacon_round_needs_valid_shares() {
     let mut sim = Sim::new(&[]);
     let beat = |sim: &Sim, nodes: &[u64]| match sim.world.beat_of(nodes) {
         Kind::Beat(beat) => beat,
@@ -569,22 +569,22 @@ fn a_beat_must_prove_itself() {
     };
     let good = beat(&sim, &[1, 3]);
     let late = v1::Beat { number: good.number + 1, ..good.clone() };
-    assert_eq!(name(sim.say("n1", Kind::Beat(late))), "wrong_beat");
+    assert_eq!(outcome_name(sim.send("n1", Kind::Beat(late))), "wrong_beat");
     let short = beat(&sim, &[2]);
-    assert_eq!(name(sim.say("n1", Kind::Beat(short))), "too_few_shares");
+    assert_eq!(outcome_name(sim.send("n1", Kind::Beat(short))), "too_few_shares");
     let unordered = beat(&sim, &[3, 1]);
-    assert_eq!(name(sim.say("n1", Kind::Beat(unordered))), "bad_share");
+    assert_eq!(outcome_name(sim.send("n1", Kind::Beat(unordered))), "bad_share");
     let twice = beat(&sim, &[1, 1]);
-    assert_eq!(name(sim.say("n1", Kind::Beat(twice))), "bad_share");
+    assert_eq!(outcome_name(sim.send("n1", Kind::Beat(twice))), "bad_share");
     let stranger = beat(&sim, &[1, 4]);
-    assert_eq!(name(sim.say("n1", Kind::Beat(stranger))), "bad_share");
+    assert_eq!(outcome_name(sim.send("n1", Kind::Beat(stranger))), "bad_share");
     let mut swapped = beat(&sim, &[1, 2]);
     swapped.shares[1].proof = good.shares[1].proof.clone();
-    assert_eq!(name(sim.say("n1", Kind::Beat(swapped))), "bad_share");
-    assert_eq!(name(sim.say("buyer", Kind::Beat(good.clone()))), "forbidden");
+    assert_eq!(outcome_name(sim.send("n1", Kind::Beat(swapped))), "bad_share");
+    assert_eq!(outcome_name(sim.send("buyer", Kind::Beat(good.clone()))), "forbidden");
     let (number, r) = sim.world.state.beacon();
-    assert_eq!(name(sim.say("n1", Kind::Beat(good.clone()))), "done");
-    // R follows from the shares alone: an auditor computes it again.
+    assert_eq!(outcome_name(sim.send("n1", Kind::Beat(good.clone()))), "done");
+    // R depends only on the shares, so an auditor can recompute it.
     let alpha = beacon::alpha(sim.world.state.cluster_id(), number + 1, &r);
     let betas: Vec<[u8; 64]> = [(1u64, "n1"), (3, "n3")]
         .iter()
@@ -592,6 +592,6 @@ fn a_beat_must_prove_itself() {
         .map(|((_, node), share)| vrf::verify(&key(node), &alpha, &share.proof).unwrap())
         .collect();
     assert_eq!(sim.world.state.beacon(), (number + 1, beacon::next(&r, &betas)));
-    assert_eq!(name(sim.say("n1", Kind::Beat(good))), "wrong_beat");
+    assert_eq!(outcome_name(sim.send("n1", Kind::Beat(good))), "wrong_beat");
     assert_ne!(sim.world.state.beacon().1, sha256(&[b"r0"]));
 }

@@ -1,10 +1,9 @@
-//! Golden bytes: what is in logs and snapshots out there must be read the same for ever.
+//! Golden-file tests: existing logs and snapshots must always decode in the same way.
 //!
-//! A difference here is a change of the format. If it is meant, it needs a new rules version (commands, rows) or an
-//! appended number (refusals); then the text that the failing test prints goes into the golden file.
+//! A failure here means that the format has changed. An intended change needs a new rules version (for commands and rows) or an appended number (for refusals). Then copy the text that the failing test prints into the golden file.
 #![allow(clippy::unwrap_used)]
 
-use crate::common::{Odd, World, language};
+use crate::common::{EnvelopeOptions, World, language};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_state::{Refusal, State, decode, ids, outcome::Outcome};
 use prost::Message;
@@ -14,7 +13,7 @@ fn check(name: &str, golden: &str, now: &str) {
     assert!(golden == now, "tests/golden/{name}.txt differs; it is now:\n{now}");
 }
 
-/// One of each command, in order of number.
+/// One example of each command, in order of field number.
 const COMMANDS: &[&str] = &[
     "create_account recovery=other",
     "faucet amount=5MAI",
@@ -80,7 +79,7 @@ const COMMANDS: &[&str] = &[
     "hand_over",
 ];
 
-/// One of each action, in order of number.
+/// One example of each administrative action, in order of field number.
 const ACTIONS: &[&str] = &[
     "add_node key=n4 port=4",
     "promote node=4",
@@ -104,7 +103,7 @@ const ACTIONS: &[&str] = &[
 
 #[test]
 fn actions_keep_their_bytes() {
-    let world = World::new(&crate::common::Founding::default());
+    let world = World::new(&crate::common::TestGenesis::default());
     let mut now = String::new();
     let mut last = 0;
     for text in ACTIONS {
@@ -114,7 +113,7 @@ fn actions_keep_their_bytes() {
         };
         let bytes = propose.action.clone().unwrap().encode_to_vec();
         decode::command(v1::Command { kind: Some(Kind::Propose(propose)) }).unwrap();
-        // A field's number is its key without the last three bits; keys have seven bits a byte.
+        // A protobuf field number is the field's key without its low three bits, and the key is a varint with seven bits per byte.
         let key = bytes.iter().take_while(|byte| **byte >= 0x80).count();
         let number = (0..=key).map(|at| u32::from(bytes[at] & 0x7f) << (7 * at)).sum::<u32>() >> 3;
         assert!(number > last, "{text}");
@@ -126,7 +125,7 @@ fn actions_keep_their_bytes() {
 
 #[test]
 fn commands_keep_their_bytes_and_numbers() {
-    let world = World::new(&crate::common::Founding::default());
+    let world = World::new(&crate::common::TestGenesis::default());
     let mut now = String::new();
     for text in COMMANDS {
         let kind = language::command_of(&world, "m1", text, "format");
@@ -147,7 +146,7 @@ fn refusals_keep_their_numbers() {
     check("refusals", include_str!("golden/refusals.txt"), &now);
 }
 
-/// The hash of every part after a log that fills them all.
+/// Checks the hash of every part of the state after a log that populates them all.
 #[test]
 fn rows_keep_their_bytes() {
     let log = language::log_of("jobs", include_str!("scenarios/jobs.txt"));
@@ -177,16 +176,16 @@ fn ids_keep_their_formulas() {
     check("ids", include_str!("golden/ids.txt"), &now);
 }
 
-/// Unknown fields anywhere in an envelope make it malformed: canonical bytes are the only bytes.
+/// An unknown field anywhere in an envelope makes it malformed, because only the canonical encoding is accepted.
 #[test]
 fn unknown_fields_are_malformed() {
-    let mut world = World::new(&crate::common::Founding::default());
+    let mut world = World::new(&crate::common::TestGenesis::default());
     let kind = || Kind::CreateAccount(v1::CreateAccount::default());
-    let envelope = world.envelope("alice", vec![kind()], &Odd::default());
-    // Field 99, varint 1: in the envelope itself ...
+    let envelope = world.envelope("alice", vec![kind()], &EnvelopeOptions::default());
+    // Append field 99 with varint value 1 to the envelope itself.
     let mut outside = envelope.clone();
     outside.extend([0x98, 0x06, 0x01]);
-    // ... and in the batch that it carries.
+    // Append the same field to the batch inside the envelope.
     let mut inside = v1::Envelope::decode(envelope.as_slice()).unwrap();
     inside.payload.extend([0x98, 0x06, 0x01]);
     for bytes in [outside, inside.encode_to_vec()] {

@@ -1,20 +1,20 @@
-//! What a cluster may be founded with, and the error that each mistake gets.
+//! Validation of the genesis, and the error message for each mistake.
 #![allow(clippy::unwrap_used)]
 
-use crate::common::{Founding, key};
+use crate::common::{TestGenesis, key};
 use matrixai_proto::v1::{Economy, Genesis, Limits, PowerPolicy};
 use matrixai_state::State;
 use prost::Message;
 
 fn error_of(change: impl FnOnce(&mut Genesis)) -> String {
-    let mut genesis = Founding::default().wire();
+    let mut genesis = TestGenesis::default().wire();
     change(&mut genesis);
     State::genesis(&genesis.encode_to_vec()).expect_err("a bad genesis").to_string()
 }
 
 #[test]
 fn an_ordinary_genesis_is_read() {
-    let state = State::genesis(&Founding::default().wire().encode_to_vec()).unwrap();
+    let state = State::genesis(&TestGenesis::default().wire().encode_to_vec()).unwrap();
     assert_eq!(state.founding().nodes.len(), 3);
     assert_eq!(state.majority(), 2);
     assert_eq!((state.policy().admin_threshold, state.rules_version()), (1, matrixai_state::rules::NEWEST));
@@ -73,8 +73,8 @@ fn each_mistake_is_named() {
 
 #[test]
 fn unknown_fields_are_refused() {
-    let mut bytes = Founding::default().wire().encode_to_vec();
-    // Field 99, varint 1.
+    let mut bytes = TestGenesis::default().wire().encode_to_vec();
+    // These bytes encode field 99 with varint value 1.
     bytes.extend([0x98, 0x06, 0x01]);
     assert!(State::genesis(&bytes).is_err());
 }

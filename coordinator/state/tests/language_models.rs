@@ -1,4 +1,4 @@
-//! What the ledger does differently where a language model is trained.
+//! The ledger's behaviour that is specific to training language models.
 #![allow(clippy::unwrap_used)]
 
 use crate::sim::{Sim, jobs::*, reports};
@@ -15,7 +15,7 @@ use matrixai_state::{
     money::Money,
 };
 
-const ALIKE: [u64; 3] = [256_000_000; 3];
+const EQUAL_SPEEDS: [u64; 3] = [256_000_000; 3];
 
 fn spec(virtual_workers: u32, rounds: u32, patience: u32) -> v1::TrainingSpec {
     let decoder = Decoder {
@@ -58,12 +58,12 @@ fn spec(virtual_workers: u32, rounds: u32, patience: u32) -> v1::TrainingSpec {
     (&TrainingSpec { virtual_workers, rounds, steps_per_round: 40, spot_checks, ..alone }).into()
 }
 
-fn said(sim: &Sim, kind: &str, words: &str) -> bool {
+fn has_event(sim: &Sim, kind: &str, words: &str) -> bool {
     sim.events.iter().any(|(of, _, text)| *of == kind && text.contains(words))
 }
 
-/// What members are to store without waiting for another: with a quorum, and in passing.
-fn shown(sim: &Sim) -> [Vec<Hash>; 2] {
+/// Returns the artifacts that members must upload without waiting for another member: those stored on a quorum, and those only in transit.
+fn requested_uploads(sim: &Sim) -> [Vec<Hash>; 2] {
     let mut all = [Vec::new(), Vec::new()];
     for assignment in sim.workers.iter().flat_map(|worker| sim.world.state.owed(worker.id)) {
         if let Task::Show { kept, passing, standby: false, .. } = assignment.task {
@@ -81,15 +81,15 @@ fn settled(sim: &mut Sim, job: JobId) {
 }
 
 #[test]
-fn each_machine_has_one_virtual_worker_and_shows_only_what_others_need() {
-    let mut sim = market(&ALIKE, 3);
+fn each_machine_has_one_virtual_worker_and_uploads_only_needed_artifacts() {
+    let mut sim = market(&EQUAL_SPEEDS, 3);
     let job = start(&mut sim, 3, spec(3, 4, 0), JobState::Training);
     assert_eq!(&**sim.job(job).order.query.text(), "fma == \"yes\"");
-    computing(&mut sim, job, 2);
+    run_until_computing(&mut sim, job, 2);
     let newest = sim.world.state.rounds_of(job).nth(2).unwrap().made.clone();
-    assert_eq!(shown(&sim), [vec![], vec![newest.weights, newest.momentum]]);
+    assert_eq!(requested_uploads(&sim), [vec![], vec![newest.weights, newest.momentum]]);
     sim.until("it is verified", |sim| sim.job(job).state == JobState::Verifying);
-    let ([kept, passing], models) = (shown(&sim), models(&sim, job));
+    let ([kept, passing], models) = (requested_uploads(&sim), models(&sim, job));
     assert!(kept.contains(&models[3]) && kept.contains(&models[4]) && !kept.contains(&models[0]) && passing.is_empty());
     settled(&mut sim, job);
     check_replays(&sim, job);
@@ -100,11 +100,11 @@ fn each_machine_has_one_virtual_worker_and_shows_only_what_others_need() {
 
 #[test]
 fn a_lie_is_named_with_the_steps_in_which_it_begins() {
-    let mut sim = market(&ALIKE, 3);
-    sim.habits("m2").lie_delta = true;
+    let mut sim = market(&EQUAL_SPEEDS, 3);
+    sim.behaviour("m2").lie_delta = true;
     let job = start(&mut sim, 3, spec(3, 1, 0), JobState::Verifying);
     assert_eq!(sim.until_closed(job), JobState::Rejected);
-    assert!(said(&sim, "job.parted", "in steps 11 to 15"), "{:?}", sim.events);
+    assert!(has_event(&sim, "job.parted", "in steps 11 to 15"), "{:?}", sim.events);
     assert_eq!(sim.standing(job, "m2"), Standing::Guilty);
     check_refunded(&sim, job, CloseReason::ProofRejected);
 }
@@ -113,11 +113,11 @@ fn a_lie_is_named_with_the_steps_in_which_it_begins() {
 fn who_withholds_a_false_delta_is_convicted_and_the_others_finish() {
     let mut sim = market(&[256_000_000; 5], 5);
     for name in ["m1", "m3", "m4"] {
-        sim.habits(name).computes_deltas = true;
+        sim.behaviour(name).computes_deltas = true;
     }
     let job = start(&mut sim, 5, spec(5, 3, 0), JobState::Training);
-    computing(&mut sim, job, 1);
-    sim.habits("m2").lie_delta = true;
+    run_until_computing(&mut sim, job, 1);
+    sim.behaviour("m2").lie_delta = true;
     settled(&mut sim, job);
     assert_eq!(sim.count("job.false_delta"), 1);
     let standings = ["m1", "m2", "m5"].map(|name| sim.standing(job, name));
@@ -134,19 +134,19 @@ fn who_withholds_a_false_delta_is_convicted_and_the_others_finish() {
 }
 
 #[test]
-fn one_members_word_convicts_nobody() {
-    // The accused answers, or is so late that the accuser is the majority.
+fn single_accusation_convicts_nobody() {
+    // The accused machine either answers, or is so late that the accuser alone is the majority.
     for is_late in [false, true] {
-        let mut sim = market(&ALIKE, 3);
+        let mut sim = market(&EQUAL_SPEEDS, 3);
         sim.step_ms = 200;
         let job = start(&mut sim, 2, spec(2, 2, 0), JobState::Training);
-        computing(&mut sim, job, 0);
+        run_until_computing(&mut sim, job, 0);
         let [accuser, accused] = [0, 1].map(|at| sim.name_of(sim.job(job).members[at].machine));
-        sim.habits(&accuser).slanders = Some(1);
-        sim.habits(&accused).mute_reduce = is_late;
+        sim.behaviour(&accuser).slanders = Some(1);
+        sim.behaviour(&accused).mute_reduce = is_late;
         sim.until("a round is being reduced", |sim| sim.job(job).round == 1);
-        let of_another_delta = sim.say(&accuser, reports::accusation(job, 1, &[9; 32]));
-        assert_eq!(name(of_another_delta), "stale_attempt");
+        let of_another_delta = sim.send(&accuser, reports::accusation(job, 1, &[9; 32]));
+        assert_eq!(outcome_name(of_another_delta), "stale_attempt");
         assert_eq!(sim.until_closed(job), JobState::Failed);
         assert!(sim.world.state.machines().all(|row| !row.suspended));
     }
@@ -154,30 +154,30 @@ fn one_members_word_convicts_nobody() {
 
 #[test]
 fn a_failed_condition_costs_eight_more_replays_and_nobodys_pay() {
-    let mut sim = market(&ALIKE, 3);
-    sim.workers.iter_mut().for_each(|worker| worker.habits.condition_fails = true);
+    let mut sim = market(&EQUAL_SPEEDS, 3);
+    sim.workers.iter_mut().for_each(|worker| worker.behaviour.condition_fails = true);
     let job = start(&mut sim, 3, spec(3, 4, 0), JobState::Verifying);
     settled(&mut sim, job);
     assert_eq!(sim.world.state.replays_of(job).count(), 3 + 8);
 }
 
 #[test]
-fn it_ends_when_the_held_back_loss_stops_falling_or_it_diverges() {
-    let mut sim = market(&ALIKE, 3);
+fn job_stops_early_on_validation_plateau_or_divergence() {
+    let mut sim = market(&EQUAL_SPEEDS, 3);
     let job = start(&mut sim, 3, spec(3, 9, 2), JobState::Training);
     settled(&mut sim, job);
-    assert_eq!(sim.job(job).spec.rounds, 4, "the lowest is behind round 2");
-    sim.workers.iter_mut().for_each(|worker| worker.habits.diverges = true);
+    assert_eq!(sim.job(job).spec.rounds, 4, "the lowest loss is after round 2");
+    sim.workers.iter_mut().for_each(|worker| worker.behaviour.diverges = true);
     let job = start(&mut sim, 3, spec(3, 9, 0), JobState::Training);
     settled(&mut sim, job);
-    assert!(sim.job(job).spec.rounds == 2 && said(&sim, "job.cut", "diverged at step 47"));
+    assert!(sim.job(job).spec.rounds == 2 && has_event(&sim, "job.cut", "diverged at step 47"));
 }
 
 #[test]
-fn a_wrong_loss_is_a_lie_and_a_missing_base_model_is_none() {
+fn wrong_loss_is_fraud_but_missing_base_model_is_not() {
     let mut sim = market(&[256_000_000; 5], 5);
-    sim.habits("m1").lie_count = true;
-    sim.habits("m2").bad_data = true;
+    sim.behaviour("m1").lie_count = true;
+    sim.behaviour("m2").bad_data = true;
     let job = start(&mut sim, 5, spec(5, 1, 0), JobState::Training);
     settled(&mut sim, job);
     assert_eq!([sim.standing(job, "m1"), sim.standing(job, "m2")], [Standing::Guilty, Standing::Left]);
@@ -185,12 +185,12 @@ fn a_wrong_loss_is_a_lie_and_a_missing_base_model_is_none() {
 }
 
 #[test]
-fn a_loss_that_one_machine_read_alone_is_read_again() {
+fn loss_reported_by_one_machine_is_recomputed() {
     for (lies, end) in [(false, JobState::Settled), (true, JobState::Rejected)] {
-        let mut sim = market(&ALIKE, 3);
+        let mut sim = market(&EQUAL_SPEEDS, 3);
         let job = start(&mut sim, 1, spec(1, 2, 0), JobState::Seeding);
         let member = sim.name_of(sim.job(job).members[0].machine);
-        sim.habits(&member).lie_count = lies;
+        sim.behaviour(&member).lie_count = lies;
         assert_eq!(sim.until_closed(job), end);
     }
 }

@@ -1,37 +1,37 @@
-//! What accounts get of machines that they share, over days.
+//! Fair-share scheduling of lent machines over a long run.
 
 #![allow(clippy::unwrap_used)]
 
 use crate::common::language;
 use matrixai_state::{State, ids::AccountId};
 
-/// Machines of two cores each, and how often they report.
+/// The number of machines, each with two cores, and the number of times that they report.
 const MACHINES: usize = 6;
 const ROUNDS: usize = 300;
 
 #[test]
-fn whoever_shares_machines_gets_as_much_of_them_as_its_weight_says() {
+fn borrowers_get_machine_time_in_proportion_to_weight() {
     let mut text = String::new();
-    let mut say = |line: &str| text.extend([line, "\n"]);
+    let mut add_line = |line: &str| text.extend([line, "\n"]);
     for account in ["lab", "ann", "ben"] {
-        say(&format!("{account}: create_account => done"));
+        add_line(&format!("{account}: create_account => done"));
     }
     for machine in 1..=MACHINES {
-        say(&format!("lab: enrol machine=l{machine} => done"));
-        say(&format!("n1: online machine=l{machine} => done"));
-        say(&format!("l{machine}: capacity cores=2 => done"));
+        add_line(&format!("lab: enrol machine=l{machine} => done"));
+        add_line(&format!("n1: online machine=l{machine} => done"));
+        add_line(&format!("l{machine}: capacity cores=2 => done"));
     }
-    // She comes a while before him, and takes everything.
-    say("lab: lend to=ann weight=1 ; lend to=ben weight=3 => done ; done");
-    say("ann: borrow of=lab => done");
-    say("ben: borrow of=lab => done");
-    say("ann: array tasks=1000000 => done as a");
+    // Ann submits a while before Ben, and initially takes all machines.
+    add_line("lab: lend to=ann weight=1 ; lend to=ben weight=3 => done ; done");
+    add_line("ann: borrow of=lab => done");
+    add_line("ben: borrow of=lab => done");
+    add_line("ann: array tasks=1000000 => done as a");
     for round in 0..ROUNDS {
         if round == ROUNDS / 10 {
-            say("ben: array tasks=1000000 => done as b");
+            add_line("ben: array tasks=1000000 => done as b");
         }
-        say("at +20s");
-        (1..=MACHINES).for_each(|machine| say(&format!("answer l{machine}")));
+        add_line("at +20s");
+        (1..=MACHINES).for_each(|machine| add_line(&format!("answer l{machine}")));
     }
     let log = language::log_of("lending", &text);
     let mut state = State::genesis(&log.founding).unwrap();

@@ -1,7 +1,7 @@
-//! Speeds that say what a machine can do, whatever it tries, and results that are looked at although all agree.
+//! Tests that measured speeds resist manipulation, and that unanimous results are spot-checked.
 #![allow(clippy::unwrap_used)]
 
-use crate::common::Founding;
+use crate::common::TestGenesis;
 use crate::sim::Sim;
 use matrixai_proto::v1::{PublishCampaign, command::Kind};
 use matrixai_protocol::drilling::{Kernel, Workload};
@@ -9,7 +9,7 @@ use matrixai_state::{drilling::ReplicaState, ids::CampaignId, outcome::Outcome};
 
 const SPEED: u64 = 64_000_000;
 
-/// Units of a campaign that a machine has committed to.
+/// Returns the number of a campaign's units to which a machine has committed.
 fn committed(sim: &Sim, campaign: CampaignId, machine: &str) -> usize {
     let machine = sim.world.machine(machine);
     let units = sim.world.state.units().filter(|unit| unit.campaign == campaign);
@@ -17,10 +17,9 @@ fn committed(sim: &Sim, campaign: CampaignId, machine: &str) -> usize {
     units.flat_map(|unit| &unit.replicas).filter(|replica| replica.machine == machine && done(replica.state)).count()
 }
 
-/// The inputs of units that wait are known. Whoever computes all of them while it says to be busy with the first, and then delivers one after the
-/// other, was no faster.
+/// The inputs of queued units are known in advance. A machine that computes them all while claiming to be busy with the first, and then delivers them in quick succession, must not appear faster.
 #[test]
-fn what_is_computed_early_makes_no_machine_fast() {
+fn precomputing_units_does_not_inflate_speed() {
     let mut sim = Sim::new(&[SPEED, SPEED]);
     let campaign = sim.campaign(8, 2, 0);
     sim.worker("m1").ops_per_s = SPEED / 8;
@@ -35,17 +34,17 @@ fn what_is_computed_early_makes_no_machine_fast() {
 }
 
 #[test]
-fn who_joins_is_measured_without_a_campaign() {
-    // Its units are those of real machines.
+fn new_machines_are_measured_without_a_campaign() {
+    // The built-in campaign's units are sized for real machines.
     let speed = 1_000 * SPEED;
-    // The last are a rack of a hundred cores among them, which has such a unit done before anybody could tell how long it took.
+    // The last case includes a hundred-core machine, which finishes such a unit too quickly to be timed.
     for speeds in [&[speed][..], &[speed, speed / 4, speed / 2, speed], &[100 * speed, speed, speed]] {
-        let mut sim = Sim::founded(&Founding { measures: true, ..Founding::default() }, speeds);
+        let mut sim = Sim::with_genesis(&TestGenesis { measures: true, ..TestGenesis::default() }, speeds);
         let begun_ms = sim.world.now_ms;
         sim.until("all are measured", |sim| sim.workers.iter().all(|worker| sim.fgemm(&worker.name).is_some()));
         assert!(sim.world.now_ms - begun_ms < 120_000, "within two minutes");
         assert!(sim.fgemm("m1").unwrap() >= speeds[0].min(5 * speed) * 4 / 5, "{:?}", sim.fgemm("m1"));
-        // Nobody is left to be measured: no more is drawn.
+        // Once every machine is measured, no more units are issued.
         let drawn = |sim: &Sim| sim.world.state.campaign(CampaignId::STANDING).unwrap().units;
         let before = drawn(&sim);
         let later_ms = sim.world.now_ms + 60_000;
@@ -54,13 +53,12 @@ fn who_joins_is_measured_without_a_campaign() {
     }
 }
 
-/// Units that are drawn again because somebody lied, and units for machines that join later: none has the id of another, by which those
-/// who have computed that one would be found wrong.
+/// Reassigned units and units for machines that join later must never share an id. Otherwise machines that computed one unit would be found wrong on the other.
 #[test]
-fn the_networks_own_units_stay_apart() {
+fn built_in_campaign_has_unique_unit_ids() {
     let speed = 1_000 * SPEED;
-    let mut sim = Sim::founded(&Founding { measures: true, ..Founding::default() }, &[speed; 7]);
-    sim.habits("m1").lie_drill = true;
+    let mut sim = Sim::with_genesis(&TestGenesis { measures: true, ..TestGenesis::default() }, &[speed; 7]);
+    sim.behaviour("m1").lie_drill = true;
     let standing = |sim: &Sim| sim.world.state.campaign(CampaignId::STANDING).cloned();
     sim.until("some are drawn again", |sim| standing(sim).is_some_and(|row| row.again > 0));
     let measured = |sim: &Sim| sim.workers.iter().skip(1).all(|worker| sim.fgemm(&worker.name).is_some());
@@ -76,7 +74,7 @@ fn the_networks_own_units_stay_apart() {
     assert_eq!(made as u32, row.drawn + row.again);
 }
 
-/// What a core does in a moment and a machine in 50 ms shows that it waited.
+/// If a unit that takes a core a moment takes a machine 50 ms, that time was spent waiting and is not a speed sample.
 #[test]
 fn small_units_say_nothing_of_speed() {
     let mut sim = Sim::new(&[SPEED / 8, SPEED / 8]);
@@ -87,17 +85,17 @@ fn small_units_say_nothing_of_speed() {
         redundancy: 2,
         ..PublishCampaign::default()
     };
-    let Outcome::Done { id: Some(id) } = sim.say("admin", Kind::PublishCampaign(publish)) else { panic!("made") };
+    let Outcome::Done { id: Some(id) } = sim.send("admin", Kind::PublishCampaign(publish)) else { panic!("made") };
     sim.until("all are accepted", |sim| sim.world.state.campaign(CampaignId(id)).unwrap().accepted == 8);
     assert_eq!(sim.world.state.power(sim.world.machine("m1")).unwrap().speeds.len(), 0);
 }
 
-/// All results of a unit are equal, and nobody has computed it: a row of some is computed, and whoever agreed on them is out.
+/// Machines collude on results that none of them computed. A spot check recomputes a row, and all of them are suspended.
 #[test]
-fn machines_that_agree_on_what_nobody_computed_are_found() {
+fn spot_checks_catch_colluding_machines() {
     let mut sim = Sim::new(&[SPEED; 2]);
     for machine in ["m1", "m2"] {
-        sim.habits(machine).agree_drill = true;
+        sim.behaviour(machine).agree_drill = true;
     }
     let campaign = sim.campaign(400, 2, 0);
     let suspended = |sim: &Sim, name: &str| sim.world.state.machine(sim.world.machine(name)).unwrap().suspended;
@@ -117,7 +115,7 @@ fn programs_of_projects_are_paid_for_and_say_nothing_of_speed() {
         redundancy: 2,
         ..PublishCampaign::default()
     };
-    let Outcome::Done { id: Some(id) } = sim.say("admin", Kind::PublishCampaign(publish)) else { panic!("made") };
+    let Outcome::Done { id: Some(id) } = sim.send("admin", Kind::PublishCampaign(publish)) else { panic!("made") };
     sim.until("it is accepted", |sim| sim.world.state.campaign(CampaignId(id)).unwrap().accepted == 1);
     let power = sim.world.state.power(sim.world.machine("m1")).unwrap();
     assert_eq!((power.drilling_micro_ut, power.speeds.len()), (148, 0));

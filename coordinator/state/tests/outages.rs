@@ -1,8 +1,8 @@
-//! Random outages among random reports. The world checks every invariant after each entry; this adds the promise of `--away`.
+//! Random outages mixed with random reports. The harness checks every invariant after each entry, and this test adds the guarantee of `--away`: an outage alone ends no lease.
 #![allow(clippy::unwrap_used)]
 
 use crate::common::{
-    Founding, World,
+    TestGenesis, World,
     language::{self, command_of},
 };
 use matrixai_state::{Outcome, ids::JobId};
@@ -42,9 +42,9 @@ const STEPS: &[(&str, &str)] = &[
     ("alice", "cancel job=J"),
 ];
 
-fn furnished() -> World {
-    let mut world = World::new(&Founding::default());
-    language::go_on(&mut world, "alice: create_account => done");
+fn populated_world() -> World {
+    let mut world = World::new(&TestGenesis::default());
+    language::run_lines(&mut world, "alice: create_account => done");
     for (machine, job) in MACHINES.iter().zip(JOBS) {
         let lines = [
             format!("alice: enrol machine={machine} => done"),
@@ -52,12 +52,12 @@ fn furnished() -> World {
             format!("{machine}: capacity cores=2 => done"),
             format!("alice: array tasks=7 away=30 grace=5 => done as {job}"),
         ];
-        language::go_on(&mut world, &lines.join("\n"));
+        language::run_lines(&mut world, &lines.join("\n"));
     }
     world
 }
 
-/// The leases of a machine that an outage must not end: their jobs wait for it, and have not told it to stop.
+/// Returns the leases of a machine that an outage must not end, because their jobs tolerate outages and have not asked them to stop.
 fn protected(world: &World, machine: &str) -> Vec<(JobId, u32)> {
     let state = &world.state;
     let patient = state.newest_job_ids().filter(|job| state.array(*job).is_some() && state.away_s(*job) > 0);
@@ -73,13 +73,13 @@ fn an_outage_alone_ends_no_lease() {
     let suspended = std::cell::Cell::new(0);
     let mut runner = TestRunner::new_with_rng(config, TestRng::deterministic_rng(RngAlgorithm::ChaCha));
     let played = runner.run(&vec(step, 1..120), |steps| {
-        let mut world = furnished();
+        let mut world = populated_world();
         for ((signer, text), machine, job, wait_ms) in steps {
             world.now_ms += wait_ms;
             world.tick();
             let (signer, text) = (signer.replace('M', machine), text.replace('M', machine).replace('J', job));
             let before = protected(&world, machine);
-            let outcome = world.one(&signer, command_of(&world, &signer, &text, "outages"));
+            let outcome = world.submit_one(&signer, command_of(&world, &signer, &text, "outages"));
             if text.starts_with("lost") || text.starts_with("online") {
                 let after = protected(&world, machine);
                 prop_assert!(before.iter().all(|lease| after.contains(lease)), "{text} ended a lease");

@@ -1,12 +1,10 @@
-//! Whatever is asked for, in whatever order: money is conserved, replicas stay equal, a refusal changes nothing, a
-//! snapshot and a replay end in the same state. (`World::apply` checks the first two after every entry.)
+//! Property tests on random command sequences: money is conserved, replicas stay equal, a refusal changes nothing, and a snapshot and a replay end in the same state. `World::apply` checks the first two after every entry.
 //!
-//! A million commands instead of some thousand: `MATRIXAI_COMMANDS=1000000 cargo test --release -p matrixai-state --features measure
-//! --test state nothing_that -- --nocapture`.
+//! To run a million commands instead of a few thousand, use `MATRIXAI_COMMANDS=1000000 cargo test --release -p matrixai-state --features measure --test state nothing_that -- --nocapture`.
 #![allow(clippy::unwrap_used)]
 
 use crate::common::{
-    Founding, LIFE_MS, Odd, World,
+    TestGenesis, LIFE_MS, EnvelopeOptions, World,
     language::{self, command_of},
     restored, snapshot_of,
 };
@@ -20,14 +18,14 @@ use proptest::{collection::vec, prelude::*, sample::select, test_runner::TestRun
 use prost::Message;
 use std::cell::Cell;
 
-/// Who signs. Mostly those whom it makes sense for.
+/// The possible signers, weighted towards those for whom most commands are valid.
 const SIGNERS: &[&str] = &[
     "alice", "alice", "bob", "bob", "carol", "admin", "m1", "m2", "m3", "n1", "n2", "stranger", "alice2", "alice3",
     "bob2", "spare",
 ];
 
-/// Commands with holes: `A` an account, `M` a machine, `X` something made before, `N` a small number, `P` money.
-const SHAPES: &[&str] = &[
+/// Command templates. `A` stands for an account, `M` a machine, `X` a previously created id, `N` a small number and `P` an amount of money.
+const TEMPLATES: &[&str] = &[
     "create_account",
     "faucet amount=P",
     "burn amount=P",
@@ -148,42 +146,42 @@ const SHAPES: &[&str] = &[
     "hand_over",
 ];
 
-/// What happens next.
+/// One random event in a test run.
 #[derive(Debug, Clone)]
-enum Happening {
-    Said(Step),
-    /// A machine does what it is owed.
-    Answered(&'static str),
-    /// Beats pass.
+enum TestEvent {
+    Submit(Step),
+    /// A machine completes its assignments.
+    Answer(&'static str),
+    /// Several beacon rounds pass.
     Beats(u8),
-    /// Everybody does his part for the open block, for as long as a whole one takes.
-    BlockGoesOn,
+    /// All participants take their steps for the open block, for the duration of a whole block.
+    AdvanceBlock,
 }
 
-fn happening() -> impl Strategy<Value = Happening> {
+fn event() -> impl Strategy<Value = TestEvent> {
     prop_oneof![
-        4 => step().prop_map(Happening::Said),
-        3 => select(&["m1", "m2", "m3", "rig1"][..]).prop_map(Happening::Answered),
-        1 => Just(Happening::BlockGoesOn),
-        1 => (1u8..4).prop_map(Happening::Beats),
+        4 => step().prop_map(TestEvent::Submit),
+        3 => select(&["m1", "m2", "m3", "rig1"][..]).prop_map(TestEvent::Answer),
+        1 => Just(TestEvent::AdvanceBlock),
+        1 => (1u8..4).prop_map(TestEvent::Beats),
     ]
 }
 
 #[derive(Debug, Clone)]
 struct Step {
     signer: &'static str,
-    /// Shape and what fills its holes.
+    /// Each command's template, and the seed that fills its placeholders.
     commands: Vec<(&'static str, u64)>,
-    /// Time that passes before it.
+    /// The time that passes before the step, in ms.
     wait_ms: u64,
-    /// Sends the same envelope twice in one entry.
+    /// Whether the same envelope is sent twice in one entry.
     twice: bool,
-    /// All of its commands or none.
+    /// Whether the envelope is atomic.
     linked: bool,
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let commands = vec((select(SHAPES), any::<u64>()), 1..4);
+    let commands = vec((select(TEMPLATES), any::<u64>()), 1..4);
     let wait_ms = prop_oneof![12 => 0u64..2_000, 2 => 0u64..100_000, 1 => Just(90_000_000u64)];
     let odd = (any::<bool>(), any::<bool>());
     (select(SIGNERS), commands, wait_ms, odd).prop_map(|(signer, commands, wait_ms, (twice, linked))| Step {
@@ -195,15 +193,15 @@ fn step() -> impl Strategy<Value = Step> {
     })
 }
 
-/// Fills a shape's holes from a number.
-fn fill(world: &World, shape: &str, mut seed: u64) -> String {
+/// Fills a template's placeholders from a seed.
+fn fill(world: &World, template: &str, mut seed: u64) -> String {
     let mut pick = |choices: u64| {
         let chosen = seed % choices;
         seed = (seed / choices) ^ (seed << 7);
         chosen
     };
     let made: Vec<&String> = world.names.keys().collect();
-    shape
+    template
         .split(' ')
         .map(|word| match word.split_once('=') {
             Some((name, "A")) => format!("{name}={}", ["alice", "bob", "carol", "admin", "treasury"][pick(5) as usize]),
@@ -224,32 +222,31 @@ fn fill(world: &World, shape: &str, mut seed: u64) -> String {
         .join(" ")
 }
 
-/// Parts that a refused envelope may change: the index and the memory of the refusal.
-fn lasting(world: &World) -> Vec<(&'static str, Hash)> {
-    let fleeting = ["head", "windows", "rates", "rate_expiry"];
-    world.state.part_hashes().into_iter().filter(|(name, _)| !fleeting.contains(name)).collect()
+/// Returns the hashes of the state's parts that a refused envelope must not change. The log position, the deduplication windows and the rate limiters are excluded.
+fn durable_hashes(world: &World) -> Vec<(&'static str, Hash)> {
+    let transient = ["head", "windows", "rates", "rate_expiry"];
+    world.state.part_hashes().into_iter().filter(|(name, _)| !transient.contains(name)).collect()
 }
 
-/// Takes a step; checks what must hold of it.
-fn take(world: &mut World, step: &Step) {
+/// Applies a step and checks its properties.
+fn apply_step(world: &mut World, step: &Step) {
     world.now_ms += step.wait_ms;
     world.tick();
-    let before = lasting(world);
+    let before = durable_hashes(world);
     let movements = world.state.minted();
     let kinds: Vec<Kind> = step
         .commands
         .iter()
-        .map(|(shape, seed)| command_of(world, step.signer, &fill(world, shape, *seed), "property"))
+        .map(|(template, seed)| command_of(world, step.signer, &fill(world, template, *seed), "property"))
         .collect();
-    let envelope = world.envelope(step.signer, kinds, &Odd { linked: step.linked, ..Odd::default() });
+    let envelope = world.envelope(step.signer, kinds, &EnvelopeOptions { linked: step.linked, ..EnvelopeOptions::default() });
     let envelopes = if step.twice { vec![envelope.clone(), envelope] } else { vec![envelope] };
     let applied = world.apply(envelopes).clone();
     let outcomes = &applied.results[0].outcomes;
     if step.twice && world.state.knows_key(&applied.results[0].key) {
         assert_eq!(applied.results[0], applied.results[1], "the same envelope again has the same result");
     } else if step.twice {
-        // A recovery key without an account is not remembered: it hears what has become of what it said. What it did last still holds,
-        // and nothing is done that was refused.
+        // A recovery key without an account has no deduplication window, so its envelope is evaluated again. Its last successful command still succeeds, and no refused command does.
         let (again, done) = (&applied.results[1].outcomes, |one: &Outcome| matches!(one, Outcome::Done { .. }));
         let last = outcomes.iter().rposition(done);
         assert_eq!(last, again.iter().rposition(done), "said again: {step:?} {outcomes:?} {again:?}");
@@ -258,7 +255,7 @@ fn take(world: &mut World, step: &Step) {
     let refused = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Refused(_))).count();
     assert!(!step.linked || refused == 0 || refused == outcomes.len(), "all or nothing: {step:?} {outcomes:?}");
     if refused == outcomes.len() {
-        assert_eq!(before, lasting(world), "a refusal changed something: {step:?}");
+        assert_eq!(before, durable_hashes(world), "a refusal changed something: {step:?}");
         assert_eq!(movements, world.state.minted());
         assert!(applied.movements.is_empty() && applied.events.is_empty(), "a refusal left something: {step:?}");
     }
@@ -272,8 +269,8 @@ fn take(world: &mut World, step: &Step) {
     assert!(sequences.windows(2).all(|pair| pair[0] + 1 == pair[1]), "movements are numbered without gaps");
 }
 
-/// Accounts, machines and offers that most commands need to get anywhere.
-fn furnished() -> World {
+/// Returns a world with the accounts, machines and offers that most commands need in order to succeed.
+fn populated_world() -> World {
     let economy = v1::Economy {
         emission: "1000003".into(),
         halving_epochs: 2,
@@ -286,7 +283,7 @@ fn furnished() -> World {
         block_bp: 3_334,
         block_epochs: 1,
     };
-    let mut world = World::new(&Founding { economy: Some(economy), ..Founding::default() });
+    let mut world = World::new(&TestGenesis { economy: Some(economy), ..TestGenesis::default() });
     for (who, machine) in [("alice", "m1"), ("bob", "m2"), ("carol", "m3")] {
         let say = |world: &World, text: &str| command_of(world, who, text, "furnished");
         let kinds = vec![
@@ -298,52 +295,52 @@ fn furnished() -> World {
         let result = world.submit(who, kinds);
         assert!(result.outcomes.iter().all(|outcome| matches!(outcome, Outcome::Done { .. })));
         let online = command_of(&world, "n1", &format!("online machine={machine}"), "furnished");
-        world.one("n1", online);
+        world.submit_one("n1", online);
     }
     let rig = "erin: create_account ; enrol machine=rig1 => done ; done\nn1: online machine=rig1 => done";
-    language::go_on(
+    language::run_lines(
         &mut world,
         &format!("{rig}\nrig1: own => done\nbeats 2\nanswer_rows rig1\nerin: rest machine=rig1 => done"),
     );
     language::measure(&mut world, &["m1", "m2", "m3"], "furnished");
-    // A job is under way from the start, and another waits.
+    // One job is running from the start, and another is waiting.
     for name in ["x0", "x1"] {
         let submit = command_of(&world, "alice", "submit machines=2 total=10MAI rounds=2", "furnished");
-        let Outcome::Done { id: Some(id) } = world.one("alice", submit) else { panic!("a job can be submitted") };
+        let Outcome::Done { id: Some(id) } = world.submit_one("alice", submit) else { panic!("a job can be submitted") };
         world.names.insert(name.into(), id);
     }
     world
 }
 
-/// Does what happens; returns how many commands were said.
-fn play(happenings: &[Happening]) -> usize {
-    let mut world = furnished();
-    let said = |world: &mut World, happening: &Happening| match happening {
-        Happening::Said(step) => {
-            take(world, step);
+/// Runs a sequence of events and returns the number of commands submitted.
+fn play(events: &[TestEvent]) -> usize {
+    let mut world = populated_world();
+    let run_event = |world: &mut World, event: &TestEvent| match event {
+        TestEvent::Submit(step) => {
+            apply_step(world, step);
             step.commands.len()
         }
-        Happening::Answered(machine) => {
+        TestEvent::Answer(machine) => {
             world.now_ms += 200;
             language::answer(world, machine).len()
         }
-        Happening::BlockGoesOn => {
+        TestEvent::AdvanceBlock => {
             for _ in 0..5 {
                 world.beat();
                 for who in ["rig1: ticket", "n1: draw", "n2: draw", "n3: draw", "rig1: write", "n1: vouch", "n2: vouch"]
                 {
                     let (signer, text) = who.split_once(": ").unwrap();
-                    world.one(signer, command_of(world, signer, text, "a block goes on"));
+                    world.submit_one(signer, command_of(world, signer, text, "a block goes on"));
                 }
             }
             40
         }
-        Happening::Beats(count) => {
+        TestEvent::Beats(count) => {
             (0..*count).for_each(|_| world.beat());
             (*count).into()
         }
     };
-    let count = happenings.iter().map(|happening| said(&mut world, happening)).sum();
+    let count = events.iter().map(|event| run_event(&mut world, event)).sum();
     world.finish();
     count
 }
@@ -353,14 +350,14 @@ fn play(happenings: &[Happening]) -> usize {
 fn nothing_that_is_asked_for_breaks_the_state() {
     const CASES: u32 = 48;
     let wanted: usize = std::env::var("MATRIXAI_COMMANDS").map_or(0, |text| text.parse().unwrap());
-    assert!(wanted == 0 || cfg!(feature = "measure"), "without --features measure nothing matches by definition");
+    assert!(wanted == 0 || cfg!(feature = "measure"), "the comparison with the naive matcher needs --features measure");
     let longest = if wanted == 0 { 60 } else { 600 };
     let said = Cell::new(0);
     let run = || {
-        // A runner that has run its cases runs no more.
+        // A proptest runner cannot be reused after it has run its cases, so each run creates a new one.
         let config = ProptestConfig { cases: CASES, failure_persistence: None, ..ProptestConfig::default() };
-        let played = TestRunner::new(config).run(&vec(happening(), 1..longest), |happenings| {
-            said.set(said.get() + play(&happenings));
+        let played = TestRunner::new(config).run(&vec(event(), 1..longest), |events| {
+            said.set(said.get() + play(&events));
             Ok(())
         });
         played.unwrap_or_else(|broken| panic!("{broken}"));
@@ -375,14 +372,14 @@ fn nothing_that_is_asked_for_breaks_the_state() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
-    /// Bytes of any kind, as an entry and as an envelope, are skipped alike everywhere.
+    /// Arbitrary bytes, whether as an entry or as an envelope, are skipped identically on every replica.
     #[test]
     fn garbage_is_skipped(bytes in vec(any::<u8>(), 0..300), flips in vec((any::<prop::sample::Index>(), 1u8..), 0..3)) {
-        let mut world = furnished();
+        let mut world = populated_world();
         world.apply(vec![bytes.clone()]);
         prop_assert_eq!(world.last.results.len(), 1);
         let kind = command_of(&world, "alice", "transfer to=bob amount=1MAI", "garbage");
-        let mut envelope = world.envelope("alice", vec![kind], &Odd::default());
+        let mut envelope = world.envelope("alice", vec![kind], &EnvelopeOptions::default());
         for (at, mask) in flips {
             let at = at.index(envelope.len());
             envelope[at] ^= mask;
@@ -398,7 +395,7 @@ proptest! {
 
 #[test]
 fn a_full_window_refuses() {
-    let mut world = furnished();
+    let mut world = populated_world();
     let limit = matrixai_state::windows::WINDOW_ENVELOPES_MAX as usize;
     let used = 1;
     let zero = command_of(&world, "alice", "faucet amount=0", "window");
@@ -406,78 +403,78 @@ fn a_full_window_refuses() {
     let mut sent = used;
     while sent < limit {
         let envelopes: Vec<_> =
-            (0..8_000.min(limit - sent)).map(|_| world.envelope("alice", vec![kind()], &Odd::default())).collect();
+            (0..8_000.min(limit - sent)).map(|_| world.envelope("alice", vec![kind()], &EnvelopeOptions::default())).collect();
         sent += envelopes.len();
         world.apply(envelopes);
     }
     let code = |outcome: Outcome| outcome.to_parts().1;
-    assert_eq!(code(world.one("alice", kind())), "window_full");
-    assert_eq!(code(world.one("bob", kind())), "zero_amount", "a window is one key's");
-    // Forgetting is bounded an entry, and keeps up.
+    assert_eq!(code(world.submit_one("alice", kind())), "window_full");
+    assert_eq!(code(world.submit_one("bob", kind())), "zero_amount", "a window is one key's");
+    // Each entry expires a bounded number of remembered envelopes, which is enough to keep up.
     world.now_ms += LIFE_MS + 1_000;
     (0..10).for_each(|_| world.tick());
-    assert_eq!(code(world.one("alice", kind())), "zero_amount");
+    assert_eq!(code(world.submit_one("alice", kind())), "zero_amount");
 }
 
 #[test]
-fn an_entry_takes_only_so_many_linked_envelopes() {
-    let mut world = furnished();
+fn linked_envelopes_per_entry_are_limited() {
+    let mut world = populated_world();
     let limit = matrixai_state::LINKED_PER_ENTRY_MAX as usize;
-    let odd = Odd { linked: true, ..Odd::default() };
+    let odd = EnvelopeOptions { linked: true, ..EnvelopeOptions::default() };
     let pay = command_of(&world, "alice", "transfer to=bob amount=1", "linked");
     let envelopes: Vec<_> = (0..=limit).map(|_| world.envelope("alice", vec![pay.clone(); 2], &odd)).collect();
     let last = envelopes[limit].clone();
-    let plain = world.envelope("alice", vec![pay.clone()], &Odd::default());
+    let plain = world.envelope("alice", vec![pay.clone()], &EnvelopeOptions::default());
     let name = |result: &matrixai_state::EnvelopeResult| result.outcomes[0].to_parts().1;
     let results = world.apply(envelopes.into_iter().chain([plain]).collect()).results.clone();
     assert!(results[..limit].iter().all(|result| name(result) == "done"));
     assert_eq!((name(&results[limit]), name(&results[limit + 1])), ("too_many_linked", "done"));
-    // It is not remembered: the same envelope goes into a later entry.
+    // That refusal is not remembered, so the same envelope succeeds in a later entry.
     assert_eq!(name(&world.apply(vec![last]).results[0]), "done");
 }
 
 #[test]
-fn an_account_has_only_so_many_machines() {
-    let mut world = furnished();
+fn machines_per_account_are_limited() {
+    let mut world = populated_world();
     let limit = matrixai_state::machines::MACHINES_PER_ACCOUNT_MAX as usize;
     let enrol = |world: &World, number: usize| command_of(world, "bob", &format!("enrol machine=many{number}"), "many");
-    // Bob has one already; 300 fit an envelope.
+    // Bob already has one machine, and 300 enrolments fit in one envelope.
     let numbers: Vec<usize> = (1..limit).collect();
     let envelopes: Vec<_> = numbers
         .chunks(300)
         .map(|numbers| {
             let kinds = numbers.iter().map(|number| enrol(&world, *number)).collect();
-            world.envelope("bob", kinds, &Odd::default())
+            world.envelope("bob", kinds, &EnvelopeOptions::default())
         })
         .collect();
     world.apply(envelopes);
     let done = |outcome: &Outcome| matches!(outcome, Outcome::Done { .. });
     assert!(world.last.results.iter().all(|result| result.outcomes.iter().all(done)));
     let one_more = enrol(&world, limit);
-    assert_eq!(world.one("bob", one_more.clone()).to_parts().1, "too_many_machines");
-    assert!(done(&world.one("alice", one_more)));
+    assert_eq!(world.submit_one("bob", one_more.clone()).to_parts().1, "too_many_machines");
+    assert!(done(&world.submit_one("alice", one_more)));
 }
 
 #[test]
-fn an_account_changes_its_key_only_so_often() {
-    let mut world = furnished();
+fn key_rotations_are_limited() {
+    let mut world = populated_world();
     let mut signer = "alice".to_owned();
     for number in 0..matrixai_state::accounts::keys::KEY_CHANGES_MAX {
         let next = format!("next{number}");
         let kind = command_of(&world, &signer, &format!("rotate new={next}"), "keys");
-        assert_eq!(world.one(&signer, kind), Outcome::DONE);
+        assert_eq!(world.submit_one(&signer, kind), Outcome::DONE);
         signer = next;
     }
     let kind = command_of(&world, &signer, "rotate new=last", "keys");
-    assert_eq!(world.one(&signer, kind).to_parts().1, "too_many_keys");
-    // Whoever used them up cannot keep the recovery key out.
+    assert_eq!(world.submit_one(&signer, kind).to_parts().1, "too_many_keys");
+    // An attacker who uses up the key rotations cannot lock out the recovery key.
     let kind = command_of(&world, "spare", "recover of=alice new=last", "keys");
-    assert_eq!(world.one("spare", kind), Outcome::DONE);
+    assert_eq!(world.submit_one("spare", kind), Outcome::DONE);
 }
 
 #[test]
 fn time_never_goes_back() {
-    let mut world = furnished();
+    let mut world = populated_world();
     world.now_ms += 5_000;
     world.tick();
     let now = world.state.now_ms();
@@ -488,7 +485,7 @@ fn time_never_goes_back() {
 
 #[test]
 fn empty_and_unknown_entries_move_the_index_only() {
-    let mut world = furnished();
+    let mut world = populated_world();
     let before: Vec<_> = world.state.part_hashes().into_iter().filter(|(name, _)| *name != "head").collect();
     let index = world.state.index();
     let unknown_rules =
@@ -504,7 +501,7 @@ fn empty_and_unknown_entries_move_the_index_only() {
 
 #[test]
 fn a_damaged_snapshot_is_refused() {
-    let world = furnished();
+    let world = populated_world();
     let bytes = snapshot_of(&world.state);
     assert!(restored(&bytes[1..]).is_err());
     assert!(restored(&bytes[..bytes.len() - 1]).is_err());
@@ -512,19 +509,19 @@ fn a_damaged_snapshot_is_refused() {
     for at in (0..bytes.len()).step_by(97) {
         let mut damaged = bytes.clone();
         damaged[at] ^= 0x10;
-        // A flipped bit either is noticed or was redundant in the encoding.
+        // A flipped bit is either detected or redundant in the encoding.
         let same = restored(&damaged).map_or(true, |state| state.root() == world.state.root());
         assert!(same, "byte {at}");
     }
 }
 
 #[test]
-fn a_snapshot_says_what_it_is_and_comes_in_bounded_chunks() {
-    let mut world = furnished();
-    // Long memos are not part of the state, but remembered refusals are: enough of them for several chunks.
+fn snapshot_has_a_header_and_bounded_chunks() {
+    let mut world = populated_world();
+    // Remembered refusals are part of the state (long memos are not), so many refusals produce several chunks.
     let refused = command_of(&world, "alice", "faucet amount=0", "chunks");
     for _ in 0..4 {
-        let envelopes = (0..8_000).map(|_| world.envelope("alice", vec![refused.clone()], &Odd::default())).collect();
+        let envelopes = (0..8_000).map(|_| world.envelope("alice", vec![refused.clone()], &EnvelopeOptions::default())).collect();
         world.apply(envelopes);
     }
     let chunks: Vec<Vec<u8>> = Chunks::new(world.state.clone(), b"members".to_vec()).collect();
@@ -533,19 +530,19 @@ fn a_snapshot_says_what_it_is_and_comes_in_bounded_chunks() {
     loader.push(&chunks[0]).unwrap();
     let header = loader.header().expect("the first chunk is the header");
     assert_eq!((header.index, header.root), (world.state.index(), world.state.root()));
-    assert_eq!((header.genesis.as_slice(), header.attached.as_slice()), (world.founding.as_slice(), &b"members"[..]));
+    assert_eq!((header.genesis.as_slice(), header.attached.as_slice()), (world.genesis.as_slice(), &b"members"[..]));
     chunks[1..].iter().for_each(|chunk| loader.push(chunk).unwrap());
     assert_eq!(loader.finish().unwrap().part_hashes(), world.state.part_hashes());
-    // Without one of them it is refused.
+    // A snapshot with a missing chunk is refused.
     let mut loader = Loader::new();
     [0, 2].into_iter().take_while(|at| loader.push(&chunks[*at]).is_ok()).for_each(drop);
     assert!(loader.finish().is_err());
 }
 
-/// A view does not move while the state goes on, and goes on like it when it is applied to itself.
+/// A clone of the state is unaffected by later entries, and produces the same results when those entries are applied to it.
 #[test]
-fn a_view_can_go_on() {
-    let mut world = furnished();
+fn cloned_state_is_independent_and_can_apply_entries() {
+    let mut world = populated_world();
     let mut view = world.state.clone();
     let (root, index) = (view.root(), view.index());
     let kind = command_of(&world, "alice", "transfer to=bob amount=1MAI", "view");
@@ -556,15 +553,15 @@ fn a_view_can_go_on() {
     assert_eq!(view.apply(index, &entry), world.last);
     assert_eq!(view.part_hashes(), world.state.part_hashes());
     view.check_invariants().unwrap();
-    // What it remembers it remembers still.
+    // The clone also keeps the deduplication window.
     let again = view.apply(index + 1, &entry);
     assert_eq!((again.results[0].index, &again.results[0].outcomes), (index, &first.outcomes));
 }
 
 #[test]
-fn a_stranger_leaves_nothing() {
-    let mut world = furnished();
-    let before = lasting(&world);
+fn unknown_signer_leaves_no_trace_in_the_state() {
+    let mut world = populated_world();
+    let before = durable_hashes(&world);
     let windows = |world: &World| world.state.part_hashes().into_iter().find(|(name, _)| *name == "windows");
     let remembered = windows(&world);
     let transfer = command_of(&world, "stranger", "transfer to=bob amount=1", "stranger");
@@ -572,5 +569,5 @@ fn a_stranger_leaves_nothing() {
     let result = world.submit("stranger", vec![Kind::CreateAccount(create), transfer]);
     let names: Vec<&str> = result.outcomes.iter().map(|outcome| outcome.to_parts().1).collect();
     assert_eq!(names, ["bad_key", "unknown_signer"]);
-    assert_eq!((before, remembered), (lasting(&world), windows(&world)));
+    assert_eq!((before, remembered), (durable_hashes(&world), windows(&world)));
 }

@@ -1,4 +1,4 @@
-//! The list of refusals that people read is the one that replicas apply.
+//! Checks that the documented list of refusals matches the one in the code.
 
 use matrixai_state::Refusal;
 

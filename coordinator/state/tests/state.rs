@@ -1,4 +1,4 @@
-//! Tests of the state machine, of one binary: what they share is large, and compiled once.
+//! The state machine's integration tests. They form one binary so that the large shared harness is compiled once.
 
 mod administration;
 mod blocks;

@@ -1,9 +1,9 @@
-//! Scenarios: tables of commands with the outcomes they must have (the language is in `common/language.rs`).
+//! Runs the scenario files, which list commands with their expected outcomes (see `common/language.rs` for the syntax).
 #![allow(clippy::unwrap_used)]
 
 use crate::common::language;
 
-/// A test per file, and one list of them all.
+/// Generates one test per scenario file, and a list of all scenarios.
 macro_rules! scenarios {
     ($($name:ident),* $(,)?) => {
         $(#[test]
@@ -92,22 +92,22 @@ scenarios![
     withheld,
 ];
 
-/// Refusals that no scenario can show in a few lines, and the test that does.
+/// Refusals that a short scenario cannot trigger, each with the test that covers it.
 const SHOWN_ELSEWHERE: &[&str] = &[
-    // properties.rs: a_full_window_refuses, an_account_has_only_so_many_machines
+    // properties.rs: a_full_window_refuses, machines_per_account_are_limited
     "window_full",
-    // properties.rs: an_account_changes_its_key_only_so_often
+    // properties.rs: key_rotations_are_limited
     "too_many_keys",
-    // properties.rs: an_entry_takes_only_so_many_linked_envelopes
+    // properties.rs: linked_envelopes_per_entry_are_limited
     "too_many_linked",
     "too_many_machines",
-    // administration.rs: a_cluster_has_only_so_many_nodes
+    // administration.rs: node_count_is_limited
     "too_many_nodes",
-    // Nobody any more: rules 2 gave it.
+    // Only rules version 2 produced this refusal.
     "not_ready",
 ];
 
-/// What a stranger is told to write is a scenario.
+/// The example in the scenarios' README must be a valid scenario.
 #[test]
 fn the_example_in_the_documentation_runs() {
     let text = include_str!("scenarios/README.md");
@@ -126,7 +126,7 @@ fn no_scenario_is_left_out() {
 
 #[test]
 fn every_refusal_is_shown_by_a_scenario() {
-    // Each scenario is a test of its own, which fails unless the outcomes behind "=>" are the real ones.
+    // Each scenario has its own test, which fails unless the outcomes after "=>" are the actual ones.
     let lines = ALL.iter().flat_map(|(_, text)| text.lines()).filter_map(|line| line.split('#').next());
     let outcomes = lines.filter_map(|line| line.split_once(" => ")).flat_map(|(_, outcomes)| outcomes.split(';'));
     let met: std::collections::BTreeSet<_> = outcomes

@@ -1,4 +1,4 @@
-//! Whole trainings from submission to settlement: how they are split, paid, and survive losses.
+//! End-to-end training jobs from submission to settlement: how they are split and paid, and how they survive lost machines.
 #![allow(clippy::unwrap_used)]
 
 use crate::sim::{
@@ -17,8 +17,8 @@ use matrixai_state::{
 };
 
 #[test]
-fn three_unlike_machines_train_prove_and_are_paid() {
-    let mut sim = market(&UNLIKE, 3);
+fn three_machines_of_different_speeds_train_prove_and_are_paid() {
+    let mut sim = market(&MIXED_SPEEDS, 3);
     let job = start(&mut sim, 3, spec(28, 4, 1), JobState::Training);
     assert_eq!(sim.until_closed(job), JobState::Settled);
     assert!(sim.refused.is_empty(), "{:?}", sim.refused);
@@ -29,7 +29,7 @@ fn three_unlike_machines_train_prove_and_are_paid() {
     let accuracy = row.accuracy.unwrap();
     assert_eq!((accuracy.first_correct, accuracy.last_correct, accuracy.total), COUNTS);
 
-    // Tasks follow speed within a task or two a round; everyone is paid; prices differ.
+    // Each machine's share of tasks is proportional to its speed, within a task or two per round. Every machine is paid at its own price.
     let total: u64 = row.members.iter().map(|member| member.speed_matched).sum();
     for member in &row.members {
         let fair = 28 * 4 * member.speed_matched / total;
@@ -40,8 +40,8 @@ fn three_unlike_machines_train_prove_and_are_paid() {
         let power = sim.world.state.power(member.machine).unwrap();
         assert_eq!(power.training_micro_ut, u128::from(member.tasks) * row.spec.credit_micro_ut());
     }
-    for figure in sim.world.state.rounds_of(job).take(4) {
-        assert_eq!(figure.shares.iter().map(|share| share.tasks).sum::<u32>(), 28);
+    for round_row in sim.world.state.rounds_of(job).take(4) {
+        assert_eq!(round_row.shares.iter().map(|share| share.tasks).sum::<u32>(), 28);
     }
     check_escrow(&sim, job);
     check_chain(&sim, job);
@@ -76,8 +76,8 @@ fn four_machines_and_an_outside_verifier() {
 }
 
 #[test]
-fn a_machine_lost_in_mid_round_costs_no_bits() {
-    let mut sim = market(&UNLIKE, 3);
+fn machine_lost_mid_round_does_not_change_the_model() {
+    let mut sim = market(&MIXED_SPEEDS, 3);
     let job = start(&mut sim, 3, spec(28, 4, 1), JobState::Training);
     mid_round(&mut sim, job, 1);
     let lost = sim.world.machine("m1");
@@ -103,7 +103,7 @@ fn a_machine_lost_in_mid_round_costs_no_bits() {
 
 #[test]
 fn reports_under_an_old_attempt_are_stale_and_repeated_ones_done() {
-    let mut sim = market(&UNLIKE, 3);
+    let mut sim = market(&MIXED_SPEEDS, 3);
     let job = start(&mut sim, 3, spec(28, 2, 1), JobState::Training);
     mid_round(&mut sim, job, 0);
     let (round, attempt, left) = train_lease(&sim, "m1").unwrap();
@@ -114,42 +114,42 @@ fn reports_under_an_old_attempt_are_stale_and_repeated_ones_done() {
         task_done("m1", job, (round, v, attempt), delta, trace)
     };
     let first = left[0];
-    assert_eq!(name(sim.say("m1", done(first, attempt + 50))), "stale_attempt");
-    assert_eq!(name(sim.say("m1", done(first, attempt))), "done");
+    assert_eq!(outcome_name(sim.send("m1", done(first, attempt + 50))), "stale_attempt");
+    assert_eq!(outcome_name(sim.send("m1", done(first, attempt))), "done");
     let before = sim.world.state.root();
-    assert_eq!(name(sim.say("m1", done(first, attempt))), "done");
+    assert_eq!(outcome_name(sim.send("m1", done(first, attempt))), "done");
     let tasks = sim.job(job).tasks_done;
     assert_eq!(tasks as usize, sim.world.state.tasks_of(job, round).count(), "counted once");
     assert_ne!(before, [0; 32]);
     let other = task_done("m1", job, (round, first, attempt), [9; 32], [9; 32]);
-    assert_eq!(name(sim.say("m1", other)), "already_done");
+    assert_eq!(outcome_name(sim.send("m1", other)), "already_done");
     let theirs = train_lease(&sim, "m2").unwrap().2[0];
-    assert_eq!(name(sim.say("m1", done(theirs, attempt))), "bad_virtual_worker");
-    assert_eq!(name(sim.say("m1", task_done("m1", job, (1, first, attempt), [1; 32], [1; 32]))), "wrong_round");
-    assert_eq!(name(sim.say("m1", task_done("m1", JobId([3; 20]), (0, 0, 1), [1; 32], [1; 32]))), "unknown_job");
-    assert_eq!(name(sim.say("m1", replayed(job, 0, 1, [1; 32], [1; 32], COUNTS))), "unknown_segment");
+    assert_eq!(outcome_name(sim.send("m1", done(theirs, attempt))), "bad_virtual_worker");
+    assert_eq!(outcome_name(sim.send("m1", task_done("m1", job, (1, first, attempt), [1; 32], [1; 32]))), "wrong_round");
+    assert_eq!(outcome_name(sim.send("m1", task_done("m1", JobId([3; 20]), (0, 0, 1), [1; 32], [1; 32]))), "unknown_job");
+    assert_eq!(outcome_name(sim.send("m1", replayed(job, 0, 1, [1; 32], [1; 32], COUNTS))), "unknown_segment");
 
-    // Lost and back: its old lease is fenced off.
+    // After the machine is lost and reconnects, its old lease is fenced off.
     sim.kill("m1");
     sim.until("it is lost", |sim| sim.standing(job, "m1") == Standing::Lost);
     assert!(sim.job(job).state == JobState::Training && sim.job(job).round == 0);
     let id = sim.world.machine("m1");
     let online = v1::MachineOnline { machine: id.0.to_vec(), round_trip_us: 1 };
-    sim.say("n1", Kind::MachineOnline(online));
-    assert_eq!(name(sim.say("m1", done(left[1], attempt))), "stale_attempt");
-    assert_eq!(name(sim.say("m1", done(first, attempt))), "done", "what it did before stands");
-    assert_eq!(name(sim.say("m1", failure(job, attempt, "internal"))), "stale_attempt");
+    sim.send("n1", Kind::MachineOnline(online));
+    assert_eq!(outcome_name(sim.send("m1", done(left[1], attempt))), "stale_attempt");
+    assert_eq!(outcome_name(sim.send("m1", done(first, attempt))), "done", "what it did before stands");
+    assert_eq!(outcome_name(sim.send("m1", failure(job, attempt, "internal"))), "stale_attempt");
     sim.worker("m1").up = true;
     assert_eq!(sim.until_closed(job), JobState::Settled);
-    assert_eq!(name(sim.say("m1", done(left[2], attempt + 99))), "stale_attempt");
-    assert_eq!(name(sim.say("m1", failure(job, attempt, "internal"))), "job_closed");
+    assert_eq!(outcome_name(sim.send("m1", done(left[2], attempt + 99))), "stale_attempt");
+    assert_eq!(outcome_name(sim.send("m1", failure(job, attempt, "internal"))), "job_closed");
     check_escrow(&sim, job);
 }
 
 #[test]
 fn a_member_that_does_not_reduce_is_left_out_of_the_round() {
-    let mut sim = market(&UNLIKE, 3);
-    sim.habits("m3").mute_reduce = true;
+    let mut sim = market(&MIXED_SPEEDS, 3);
+    sim.behaviour("m3").mute_reduce = true;
     let job = start(&mut sim, 3, spec(6, 1, 1), JobState::Training);
     sim.until("the first model is there", |sim| sim.job(job).stage == Stage::Computing);
     assert_eq!(sim.job(job).members.iter().map(|member| member.failures).sum::<u32>(), 1);
@@ -158,37 +158,37 @@ fn a_member_that_does_not_reduce_is_left_out_of_the_round() {
 }
 
 #[test]
-fn reductions_have_names_for_everything() {
-    let mut sim = market(&UNLIKE, 3);
+fn invalid_reduction_reports_are_refused() {
+    let mut sim = market(&MIXED_SPEEDS, 3);
     let job = start(&mut sim, 3, spec(6, 2, 1), JobState::Seeding);
     let first = reports::reduced(&None, &[]);
     let made = |round, weights| round_reduced(job, round, weights, first.1);
-    assert_eq!(name(sim.say("m1", made(0, first.0))), "wrong_state");
-    sim.workers.iter_mut().for_each(|worker| worker.habits.mute_reduce = true);
+    assert_eq!(outcome_name(sim.send("m1", made(0, first.0))), "wrong_state");
+    sim.workers.iter_mut().for_each(|worker| worker.behaviour.mute_reduce = true);
     sim.until("it is seeded", |sim| sim.job(job).state == JobState::Training);
-    assert_eq!(name(sim.say("m1", made(1, first.0))), "wrong_round");
-    assert_eq!(name(sim.say("m1", made(0, first.0))), "done");
-    assert_eq!(name(sim.say("m1", made(0, first.0))), "done");
-    assert_eq!(name(sim.say("m1", made(0, [9; 32]))), "already_done");
-    assert_eq!(name(sim.say("m1", failure(job, 0, "bad_data"))), "already_done");
+    assert_eq!(outcome_name(sim.send("m1", made(1, first.0))), "wrong_round");
+    assert_eq!(outcome_name(sim.send("m1", made(0, first.0))), "done");
+    assert_eq!(outcome_name(sim.send("m1", made(0, first.0))), "done");
+    assert_eq!(outcome_name(sim.send("m1", made(0, [9; 32]))), "already_done");
+    assert_eq!(outcome_name(sim.send("m1", failure(job, 0, "bad_data"))), "already_done");
     let mut wrong = made(0, first.0);
     if let Kind::RoundReduced(reduced) = &mut wrong {
         reduced.watch_correct = reduced.watch_total + 1;
     }
-    assert_eq!(name(sim.say("m2", wrong)), "bad_figures");
-    sim.workers.iter_mut().for_each(|worker| worker.habits.mute_reduce = false);
-    computing(&mut sim, job, 0);
-    assert_eq!(name(sim.say("m1", made(0, first.0))), "done", "it is what was agreed on");
-    assert_eq!(name(sim.say("m1", made(0, [9; 32]))), "wrong_round");
+    assert_eq!(outcome_name(sim.send("m2", wrong)), "bad_figures");
+    sim.workers.iter_mut().for_each(|worker| worker.behaviour.mute_reduce = false);
+    run_until_computing(&mut sim, job, 0);
+    assert_eq!(outcome_name(sim.send("m1", made(0, first.0))), "done", "it is what was agreed on");
+    assert_eq!(outcome_name(sim.send("m1", made(0, [9; 32]))), "wrong_round");
     sim.join(64_000);
-    assert_eq!(name(sim.say("m4", made(0, first.0))), "not_a_member");
+    assert_eq!(outcome_name(sim.send("m4", made(0, first.0))), "not_a_member");
     assert_eq!(sim.until_closed(job), JobState::Settled);
 }
 
 #[test]
-fn failing_machines_lose_their_tasks_and_at_last_their_place() {
-    let mut sim = market(&UNLIKE, 3);
-    sim.habits("m1").fail_train = true;
+fn failing_machines_lose_their_tasks_and_then_their_membership() {
+    let mut sim = market(&MIXED_SPEEDS, 3);
+    sim.behaviour("m1").fail_train = true;
     let job = start(&mut sim, 3, spec(12, 5, 1), JobState::Training);
     assert_eq!(sim.until_closed(job), JobState::Settled);
     assert_eq!(sim.standing(job, "m1"), Standing::Left);
@@ -197,7 +197,7 @@ fn failing_machines_lose_their_tasks_and_at_last_their_place() {
     check_escrow(&sim, job);
 
     let mut sim = market(&[64_000_000, 64_000_000], 2);
-    sim.workers.iter_mut().for_each(|worker| worker.habits.fail_train = true);
+    sim.workers.iter_mut().for_each(|worker| worker.behaviour.fail_train = true);
     let job = sim.submit(2, spec(4, 2, 1), 3_600);
     assert_eq!(sim.until_closed(job), JobState::Failed);
     check_refunded(&sim, job, CloseReason::ProviderLost);
@@ -205,8 +205,8 @@ fn failing_machines_lose_their_tasks_and_at_last_their_place() {
 
 #[test]
 fn a_silent_machine_loses_its_lease_after_the_deadline() {
-    let mut sim = market(&UNLIKE, 3);
-    sim.habits("m1").mute_train = true;
+    let mut sim = market(&MIXED_SPEEDS, 3);
+    sim.behaviour("m1").mute_train = true;
     let job = start(&mut sim, 3, spec(12, 1, 1), JobState::Training);
     assert_eq!(sim.until_closed(job), JobState::Settled);
     let silent = sim.world.machine("m1");
@@ -220,7 +220,7 @@ fn a_silent_machine_loses_its_lease_after_the_deadline() {
 
 #[test]
 fn all_machines_die_and_come_back() {
-    let mut sim = market(&UNLIKE, 3);
+    let mut sim = market(&MIXED_SPEEDS, 3);
     let job = start(&mut sim, 3, spec(12, 3, 1), JobState::Training);
     mid_round(&mut sim, job, 1);
     ["m1", "m2", "m3"].iter().for_each(|machine| sim.kill(machine));
@@ -238,7 +238,7 @@ fn all_machines_die_and_come_back() {
 
 #[test]
 fn a_job_that_never_matches_expires() {
-    let mut sim = market(&UNLIKE, 2);
+    let mut sim = market(&MIXED_SPEEDS, 2);
     let job = sim.submit(3, spec(12, 1, 1), 3_600);
     assert!(sim.job(job).reason.contains("3 machines"));
     assert_eq!(sim.until_closed(job), JobState::Expired);
@@ -246,10 +246,10 @@ fn a_job_that_never_matches_expires() {
     check_refunded(&sim, job, CloseReason::Expired);
 }
 
-/// Whoever rents for too short a time has a shorter training, with the same bits, and pays for it.
+/// A job whose rental expires early is truncated to its completed rounds, which give the same models and are paid for.
 #[test]
 fn a_job_whose_rent_ends_is_settled_with_its_complete_rounds() {
-    let mut sim = market(&UNLIKE, 3);
+    let mut sim = market(&MIXED_SPEEDS, 3);
     let job = sim.submit(3, spec(28, 100, 1), 20);
     assert_eq!(sim.until_closed(job), JobState::Settled);
     let rounds = sim.job(job).spec.rounds;
@@ -260,7 +260,7 @@ fn a_job_whose_rent_ends_is_settled_with_its_complete_rounds() {
 
 #[test]
 fn a_job_whose_rent_ends_before_its_first_round_expires() {
-    let mut sim = market(&UNLIKE, 3);
+    let mut sim = market(&MIXED_SPEEDS, 3);
     let job = sim.submit(3, spec(28, 100, 1), 1);
     assert_eq!(sim.until_closed(job), JobState::Expired);
     let row = sim.job(job);
@@ -273,37 +273,37 @@ fn a_job_whose_rent_ends_before_its_first_round_expires() {
 #[test]
 fn owners_cancel_until_the_commit() {
     let cancel = |job: JobId| Kind::CancelJob(v1::CancelJob { job: job.0.to_vec() });
-    let mut sim = market(&UNLIKE, 3);
+    let mut sim = market(&MIXED_SPEEDS, 3);
     let job = start(&mut sim, 3, spec(28, 4, 1), JobState::Training);
     mid_round(&mut sim, job, 0);
-    assert_eq!(name(sim.say("t1", cancel(job))), "not_your_job");
-    assert_eq!(name(sim.say("buyer", cancel(JobId([1; 20])))), "unknown_job");
-    assert_eq!(name(sim.say("buyer", cancel(job))), "done");
-    assert_eq!(name(sim.say("buyer", cancel(job))), "done");
+    assert_eq!(outcome_name(sim.send("t1", cancel(job))), "not_your_job");
+    assert_eq!(outcome_name(sim.send("buyer", cancel(JobId([1; 20])))), "unknown_job");
+    assert_eq!(outcome_name(sim.send("buyer", cancel(job))), "done");
+    assert_eq!(outcome_name(sim.send("buyer", cancel(job))), "done");
     assert_eq!(sim.job(job).state, JobState::Cancelled);
     check_refunded(&sim, job, CloseReason::Buyer);
     assert!(sim.workers.iter().all(|worker| sim.world.state.machine(worker.id).unwrap().slot.is_none()));
 
-    // Waiting ones too; then the machines serve the next one.
+    // A waiting job can be cancelled too, and the machines then serve the next job.
     sim.join(64_000);
     let waiting = sim.submit(4, spec(4, 1, 1), 60);
-    assert_eq!(name(sim.say("buyer", cancel(waiting))), "done");
+    assert_eq!(outcome_name(sim.send("buyer", cancel(waiting))), "done");
     let job = start(&mut sim, 3, spec(6, 1, 1), JobState::Challenging);
-    assert_eq!(name(sim.say("buyer", cancel(job))), "wrong_state");
+    assert_eq!(outcome_name(sim.send("buyer", cancel(job))), "wrong_state");
     assert_eq!(sim.until_closed(job), JobState::Settled);
-    assert_eq!(name(sim.say("buyer", cancel(job))), "job_closed");
+    assert_eq!(outcome_name(sim.send("buyer", cancel(job))), "job_closed");
     check_escrow(&sim, job);
 }
 
-/// One round before the end is not for nothing.
+/// A job that is cancelled one round before its end still pays for the completed rounds.
 #[test]
 fn a_cancelled_training_is_settled_with_its_complete_rounds() {
     let cancel = |job: JobId| Kind::CancelJob(v1::CancelJob { job: job.0.to_vec() });
-    let mut sim = market(&UNLIKE, 3);
+    let mut sim = market(&MIXED_SPEEDS, 3);
     let job = start(&mut sim, 3, spec(28, 3, 1), JobState::Training);
     mid_round(&mut sim, job, 2);
-    assert_eq!(name(sim.say("buyer", cancel(job))), "done");
-    assert_eq!(name(sim.say("buyer", cancel(job))), "wrong_state");
+    assert_eq!(outcome_name(sim.send("buyer", cancel(job))), "done");
+    assert_eq!(outcome_name(sim.send("buyer", cancel(job))), "wrong_state");
     assert_eq!(sim.until_closed(job), JobState::Settled);
     assert_eq!((sim.job(job).spec.rounds, sim.job(job).rounds_done()), (2, 2));
     assert_eq!(models(&sim, job), expected_models(28, 2));
@@ -311,16 +311,16 @@ fn a_cancelled_training_is_settled_with_its_complete_rounds() {
 }
 
 #[test]
-fn drills_go_on_at_round_boundaries_and_move_the_split() {
-    let mut sim = market(&UNLIKE, 3);
+fn drilling_between_rounds_rebalances_the_split() {
+    let mut sim = market(&MIXED_SPEEDS, 3);
     let drills = sim.campaign(1_000, 3, 1_000);
     let job = start(&mut sim, 3, spec(28, 12, 1), JobState::Training);
-    computing(&mut sim, job, 2);
+    run_until_computing(&mut sim, job, 2);
     let fast = sim.world.machine("m1");
     let at = sim.job(job).members.iter().position(|member| member.machine == fast).unwrap();
     let share = |sim: &Sim, round: usize| sim.world.state.rounds_of(job).nth(round).unwrap().shares[at];
     let before = share(&sim, 0);
-    // Unannounced, the fast machine becomes a quarter as fast.
+    // The fast machine slows to a quarter of its speed without reporting it.
     sim.worker("m1").ops_per_s /= 4;
     assert_eq!(sim.until_closed(job), JobState::Settled);
     let after = share(&sim, 11);
@@ -332,7 +332,7 @@ fn drills_go_on_at_round_boundaries_and_move_the_split() {
 
 #[test]
 fn submissions_are_checked() {
-    let mut sim = market(&UNLIKE, 3);
+    let mut sim = market(&MIXED_SPEEDS, 3);
     let submit = |name: &str, spec: Option<v1::TrainingSpec>, total_mai: u128| {
         let order = v1::OrderTerms {
             machines: 3,
@@ -344,22 +344,22 @@ fn submissions_are_checked() {
         };
         Kind::SubmitTraining(v1::SubmitTraining { name: name.into(), spec, order: Some(order), vault: Vec::new() })
     };
-    assert_eq!(name(sim.say("buyer", submit("", Some(spec(4, 1, 1)), 1))), "bad_name");
-    assert_eq!(name(sim.say("buyer", submit(&"x".repeat(65), Some(spec(4, 1, 1)), 1))), "bad_name");
-    assert_eq!(name(sim.say("buyer", submit("x", Some(spec(0, 1, 1)), 1))), "bad_spec");
+    assert_eq!(outcome_name(sim.send("buyer", submit("", Some(spec(4, 1, 1)), 1))), "bad_name");
+    assert_eq!(outcome_name(sim.send("buyer", submit(&"x".repeat(65), Some(spec(4, 1, 1)), 1))), "bad_name");
+    assert_eq!(outcome_name(sim.send("buyer", submit("x", Some(spec(0, 1, 1)), 1))), "bad_spec");
     let huge = v1::TrainingSpec { dataset_bytes: 256 << 20, features: 4_096, hidden: vec![4_096; 4], ..spec(4, 1, 1) };
-    assert_eq!(name(sim.say("buyer", submit("x", Some(huge), 1))), "no_capable_machine");
-    assert_eq!(name(sim.say("buyer", submit("x", Some(spec(4, 1, 1)), 101))), "insufficient_funds");
+    assert_eq!(outcome_name(sim.send("buyer", submit("x", Some(huge), 1))), "no_capable_machine");
+    assert_eq!(outcome_name(sim.send("buyer", submit("x", Some(spec(4, 1, 1)), 101))), "insufficient_funds");
     assert_eq!(sim.world.state.jobs().count(), 0);
     assert_eq!(sim.balance("buyer").units(), 100 * MAI);
 }
 
 #[test]
 fn no_drill_is_timed_while_its_machine_owes_a_reduction() {
-    let mut sim = market(&UNLIKE, 3);
+    let mut sim = market(&MIXED_SPEEDS, 3);
     let job = start(&mut sim, 3, spec(12, 2, 1), JobState::Training);
-    computing(&mut sim, job, 0);
-    sim.workers.iter_mut().for_each(|worker| worker.habits.mute_reduce = true);
+    run_until_computing(&mut sim, job, 0);
+    sim.workers.iter_mut().for_each(|worker| worker.behaviour.mute_reduce = true);
     sim.until("the round is computed", |sim| sim.job(job).stage == Stage::Reducing);
     let campaign = sim.campaign(1, 3, 0);
     sim.run_for(4_000);
@@ -372,7 +372,7 @@ fn no_drill_is_timed_while_its_machine_owes_a_reduction() {
         let owed = sim.world.state.owed(worker.id);
         matches!(owed.as_slice(), [assignment] if matches!(assignment.task, Task::Reduce { .. }))
     }));
-    sim.workers.iter_mut().for_each(|worker| worker.habits.mute_reduce = false);
+    sim.workers.iter_mut().for_each(|worker| worker.behaviour.mute_reduce = false);
     sim.until("the unit is accepted", |sim| sim.world.state.campaign(campaign).unwrap().accepted == 1);
     assert_eq!(sim.until_closed(job), JobState::Settled);
 }

@@ -1,4 +1,4 @@
-//! Arrays: their figures, which three messages have field by field, and what their tasks do.
+//! Conversions for array jobs: their parameters, which three messages repeat field by field, and their programs.
 
 use super::{BadMessage, bytes, optional};
 use crate::v1;
@@ -7,14 +7,14 @@ use matrixai_protocol::{
     drilling::Workload,
 };
 
-/// Gives a message the figures of arrays.
+/// Implements conversions to and from `ArraySpec` for a message that has its fields.
 macro_rules! has_figures {
     ($message:ident) => {
         impl v1::$message {
-            /// The array's figures as they stand here.
+            /// Returns the array job's parameters from this message.
             ///
             /// # Errors
-            /// [`BadMessage::Twice`].
+            /// Returns [`BadMessage::Twice`] if a resource is listed twice.
             pub fn figures(&self) -> Result<ArraySpec, BadMessage> {
                 let resources = resources(&self.resources)?;
                 Ok(ArraySpec {
@@ -35,7 +35,7 @@ macro_rules! has_figures {
                 })
             }
 
-            /// A message that says these figures, and nothing else.
+            /// Returns a message with these parameters, and defaults in all other fields.
             pub fn with_figures(spec: &ArraySpec) -> Self {
                 let ArraySpec { tasks, form, others, per_machine, memory_bytes, time_limit_s, retries, .. } = spec;
                 let ArraySpec { stop_after_fails, priority, grace_s, within_s, crashes_max, gang, pinned, .. } = spec;
@@ -69,10 +69,10 @@ has_figures!(SubmitArray);
 has_figures!(Array);
 has_figures!(ArrayTask);
 
-/// Amounts by name.
+/// Converts a list of custom resources to a map from name to amount.
 ///
 /// # Errors
-/// [`BadMessage::Twice`].
+/// Returns [`BadMessage::Twice`] if a resource is listed twice.
 pub fn resources(all: &[v1::Resource]) -> Result<Resources, BadMessage> {
     let resources: Resources = all.iter().map(|one| (one.name.clone(), one.amount)).collect();
     if resources.len() == all.len() { Ok(resources) } else { Err(BadMessage::Twice) }
@@ -94,7 +94,7 @@ impl From<&ResourceVariant> for v1::Form {
     }
 }
 
-/// The folder of checkpoints is not part of it: see `v1::Program::checkpoint`.
+/// The checkpoint directory is not part of `Program`; see `v1::Program::checkpoint`.
 impl TryFrom<v1::Program> for Program {
     type Error = BadMessage;
 
@@ -136,14 +136,14 @@ impl TryFrom<v1::Program> for Program {
 }
 
 impl v1::Program {
-    /// What its tasks do; none where it cannot be read.
+    /// Returns the kind of work that the tasks do, or `None` if the program is invalid.
     #[must_use]
     pub fn work(&self) -> Option<Work> {
         Program::try_from(self.clone()).ok().map(|program| program.work)
     }
 }
 
-/// What the fields of a program say that tasks do.
+/// Derives the kind of work from a program's fields.
 fn work(argv: Vec<String>, drill: Option<v1::DrillRange>, kind: &str) -> Result<Work, BadMessage> {
     match drill {
         None if argv.is_empty() && kind == Work::Bundle.kind() => Ok(Work::Bundle),
@@ -227,7 +227,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_and_programs_come_back_whole() {
+    fn specs_and_programs_round_trip() {
         let form = |cores| ResourceVariant { cores, gpus_e2: 50, resources: [("radio".to_owned(), 2)].into(), weight: 3 };
         let spec = ArraySpec {
             tasks: 1,
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn what_contradicts_itself_is_refused() {
+    fn inconsistent_messages_are_refused() {
         let kernel = v1::DrillRange { kernel: "igemm".to_owned(), params: vec![64, 64, 64, 1] };
         let both = v1::Program { argv: vec!["echo".to_owned()], drill: Some(kernel), ..v1::Program::default() };
         assert_eq!(Program::try_from(both), Err(ArrayError::Both.into()));

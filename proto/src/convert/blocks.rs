@@ -1,13 +1,13 @@
-//! A block's header as a message, and back.
+//! Conversions between a block header and its protobuf message.
 
 use super::{BadMessage, bytes};
 use crate::v1;
 use matrixai_protocol::{blocks::BlockHeader, lottery::SEATS};
 
-/// The keys of a block's writers, one for each seat.
+/// Converts the keys of a block's writers, one for each seat.
 ///
 /// # Errors
-/// [`BadMessage::Length`] for another number of keys, or a key of another length.
+/// Returns [`BadMessage::Length`] if the number of keys or the length of a key is wrong.
 pub fn writers(keys: &[Vec<u8>]) -> Result<[[u8; 32]; SEATS], BadMessage> {
     let read = keys.iter().map(|key| bytes("a writer's key", key)).collect::<Result<Vec<[u8; 32]>, _>>()?;
     let has = read.as_flattened().len();

@@ -1,4 +1,4 @@
-//! What is fixed of a language model's training, and what is read off its checkpoints.
+//! Conversions for a language model's training specification and its checkpoint measurements.
 
 use super::{BadMessage, bytes, optional};
 use crate::v1;
@@ -36,7 +36,7 @@ const fn projection_name(projection: Projection) -> &'static str {
     }
 }
 
-/// The one of `all` that has this name.
+/// Returns the variant in `all` that has this name.
 fn named<T: Copy>(field: &'static str, all: &[T], name_of: fn(T) -> &'static str, name: &str) -> Result<T, BadMessage> {
     all.iter().copied().find(|one| name_of(*one) == name).ok_or(BadMessage::Unknown(field))
 }

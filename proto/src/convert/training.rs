@@ -1,4 +1,4 @@
-//! What is trained, and how.
+//! Conversions for the specification of a training job.
 
 use super::{BadMessage, bytes};
 use crate::v1;

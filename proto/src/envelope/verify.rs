@@ -1,14 +1,8 @@
-//! Whether an ed25519 signature holds: one rule, with two ways to compute it that cannot differ.
+//! Ed25519 signature verification, singly and in batches. Both methods implement one rule and always agree.
 //!
-//! **The rule.** For a key A, a message M and a signature (R, S): A and R are canonical encodings of points, A is not of small
-//! order, S is below the group's order L, and 8·S·B = 8·R + 8·k·A with k = SHA-512(R ‖ A ‖ M) mod L (RFC 8032 §5.1.7 in its
-//! cofactored form; Chalkias, Garillot and Nikolaenko, "Taming the many EdDSAs", 2020, say why it matters that all use one).
+//! **The rule.** For a key A, a message M and a signature (R, S): A and R are canonical encodings of points, A is not of small order, S is below the group order L, and 8·S·B = 8·R + 8·k·A with k = SHA-512(R ‖ A ‖ M) mod L. This is the cofactored form of RFC 8032 §5.1.7. Chalkias, Garillot and Nikolaenko ("Taming the many EdDSAs", 2020) explain why all verifiers must use the same rule.
 //!
-//! **Many at once.** With z_i random, 128 bits, and unknown to whoever signed, 8·(Σ z_i·S_i)·B = Σ 8·z_i·R_i + Σ 8·z_i·k_i·A_i.
-//! Multiplied by 8 every term lies in the subgroup of prime order L. If every signature meets the rule, the sum does; if one
-//! does not, its term is not the identity there, and the sum is the identity for at most one z_i in 2^128. That is why the rule
-//! is the cofactored one: without the 8, parts of small order could cancel in the sum and not alone, and what holds would depend
-//! on a signature's company. When the sum does not hold, each is looked at alone.
+//! **Batch verification.** With random 128-bit z_i that the signers cannot know, the batch equation is 8·(Σ z_i·S_i)·B = Σ 8·z_i·R_i + Σ 8·z_i·k_i·A_i. After multiplication by 8, every term lies in the subgroup of prime order L. If every signature meets the rule, so does the sum. If one does not, its term is not the identity in that subgroup, and the sum is the identity for at most one z_i in 2^128. This is why the rule is cofactored: without the 8, small-order components could cancel in the sum but not alone, and a signature's validity would depend on the rest of its batch. When the batch equation fails, each signature is verified individually.
 
 use super::{KnownKeys, SignatureError, signed_bytes};
 use crate::v1::Envelope;
@@ -24,40 +18,39 @@ use ring::{
 };
 use std::iter::once;
 
-/// Checks an envelope's lengths and signature.
+/// Verifies an envelope's field lengths and signature.
 ///
 /// # Errors
-/// [`SignatureError::Length`] names the field; [`SignatureError::Wrong`] is every other mismatch.
+/// Returns [`SignatureError::Length`] with the name of a field that has the wrong length, and [`SignatureError::Wrong`] for any other mismatch.
 pub fn verify(envelope: &Envelope) -> Result<(), SignatureError> {
     if Equation::of(envelope, None)?.holds() { Ok(()) } else { Err(SignatureError::Wrong) }
 }
 
-/// Checks many envelopes, each as [`verify`] would, for less work than one after the other. The points of keys that were
-/// seen before come from `known`, and those of signatures that hold go there.
+/// Verifies many envelopes as a batch, with the same results as [`verify`] at a lower cost. Decompressed keys are read from `known`, and keys with valid signatures are added to it.
 pub fn verify_all(envelopes: &[&Envelope], known: &KnownKeys) -> Vec<Result<(), SignatureError>> {
     let points = known.points(envelopes.iter().map(|envelope| envelope.key.as_slice()));
-    let of = |(envelope, point): (&&Envelope, &Option<EdwardsPoint>)| Equation::of(envelope, *point);
+    let of = |(envelope, decompress_canonical): (&&Envelope, &Option<EdwardsPoint>)| Equation::of(envelope, *decompress_canonical);
     let equations: Vec<Result<Equation, SignatureError>> = envelopes.iter().zip(&points).map(of).collect();
     let good: Vec<&Equation> = equations.iter().flatten().collect();
-    let all_hold = good.len() > 1 && hold_together(&good);
+    let all_hold = good.len() > 1 && batch_holds(&good);
     let decide = |equation: &Result<Equation, SignatureError>| match equation {
         Ok(equation) if all_hold || equation.holds() => Ok(()),
         Ok(_) => Err(SignatureError::Wrong),
         Err(error) => Err(*error),
     };
     let results: Vec<Result<(), SignatureError>> = equations.iter().map(decide).collect();
-    let new = points.iter().zip(&equations).zip(&results).filter_map(|((point, equation), result)| match equation {
-        Ok(equation) if point.is_none() && result.is_ok() => Some((equation.key, -equation.minus_a)),
+    let new = points.iter().zip(&equations).zip(&results).filter_map(|((decompress_canonical, equation), result)| match equation {
+        Ok(equation) if decompress_canonical.is_none() && result.is_ok() => Some((equation.key, -equation.minus_a)),
         Ok(_) | Err(_) => None,
     });
     known.remember(new);
     results
 }
 
-/// What is left to compute of a signature whose form is right.
+/// The verification equation of a well-formed signature.
 struct Equation {
     key: [u8; 32],
-    /// The key, negated.
+    /// The negated public key.
     minus_a: EdwardsPoint,
     r: EdwardsPoint,
     s: Scalar,
@@ -65,7 +58,7 @@ struct Equation {
 }
 
 impl Equation {
-    /// Of this envelope, whose key's point may be known to be this one.
+    /// Builds the equation for an envelope. `known` is the key's cached curve point, if there is one.
     fn of(envelope: &Envelope, known: Option<EdwardsPoint>) -> Result<Self, SignatureError> {
         field::<32>("cluster_id", &envelope.cluster_id)?;
         field::<16>("command_id", &envelope.command_id)?;
@@ -75,7 +68,7 @@ impl Equation {
         r.copy_from_slice(&signature[..32]);
         s.copy_from_slice(&signature[32..]);
 
-        let a = known.or_else(|| point(key).filter(|a| !a.is_small_order())).ok_or(SignatureError::Wrong)?;
+        let a = known.or_else(|| decompress_canonical(key).filter(|a| !a.is_small_order())).ok_or(SignatureError::Wrong)?;
         let s = Option::from(Scalar::from_canonical_bytes(s)).ok_or(SignatureError::Wrong)?;
         let mut hash = digest::Context::new(&digest::SHA512);
         hash.update(&r);
@@ -83,7 +76,7 @@ impl Equation {
         hash.update(&signed_bytes(envelope));
         let mut wide = [0; 64];
         wide.copy_from_slice(hash.finish().as_ref());
-        let r = point(r).ok_or(SignatureError::Wrong)?;
+        let r = decompress_canonical(r).ok_or(SignatureError::Wrong)?;
         Ok(Self { key, minus_a: -a, r, s, k: Scalar::from_bytes_mod_order_wide(&wide) })
     }
 
@@ -93,8 +86,8 @@ impl Equation {
     }
 }
 
-/// Whether the random sum of these equations holds. Without random bytes it is said not to, and each is looked at alone.
-fn hold_together(equations: &[&Equation]) -> bool {
+/// Whether the random linear combination of these equations holds. Returns `false` if the random source fails, so that each is then verified individually.
+fn batch_holds(equations: &[&Equation]) -> bool {
     let mut random = vec![0; 16 * equations.len()];
     if SystemRandom::new().fill(&mut random).is_err() {
         return false;
@@ -103,7 +96,7 @@ fn hold_together(equations: &[&Equation]) -> bool {
     let z: Vec<Scalar> = chunks.iter().map(|bytes| Scalar::from(u128::from_le_bytes(*bytes))).collect();
     let of_base: Scalar = z.iter().zip(equations).map(|(z, one)| z * one.s).sum();
     let of_keys = z.iter().zip(equations).map(|(z, one)| z * one.k);
-    // The points are negated, not these scalars: half as long as −z mod L, they need half the additions.
+    // The points are negated instead of these scalars, which are half as long as −z mod L and so need half the additions.
     let of_rs = z.iter().copied();
     let points = once(ED25519_BASEPOINT_POINT)
         .chain(equations.iter().map(|one| one.minus_a))
@@ -116,8 +109,8 @@ fn field<const N: usize>(name: &'static str, bytes: &[u8]) -> Result<[u8; N], Si
     bytes.try_into().map_err(|_| SignatureError::Length(name, N))
 }
 
-/// The point of a canonical encoding: y below p = 2^255 − 19, and no sign on x = 0 (which is y = 1 and y = −1).
-fn point(bytes: [u8; 32]) -> Option<EdwardsPoint> {
+/// Decompresses a point if its encoding is canonical: y is below p = 2^255 − 19, and the sign bit is clear when x = 0 (that is, y = 1 or y = −1).
+fn decompress_canonical(bytes: [u8; 32]) -> Option<EdwardsPoint> {
     let sign = bytes[31] >> 7;
     let mut y = bytes;
     y[31] &= 0x7f;
@@ -146,7 +139,7 @@ mod tests {
         signer.seal([9; 32], COMMANDS, [number; 16], 77, vec![number; usize::from(number)])
     }
 
-    /// A signature with small-order parts in key and R, as only the key's owner can make it: S = r + k·a.
+    /// Returns a signature whose key and R have small-order components. Only the key's owner can create one: S = r + k·a.
     fn with_torsion(a_torsion: usize, r_torsion: usize) -> Envelope {
         let (a, r) = (Scalar::from(12_345_u64), Scalar::from(67_890_u64));
         let point = |scalar: &Scalar, torsion: usize| scalar * ED25519_BASEPOINT_TABLE + EIGHT_TORSION[torsion];
@@ -160,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn honest_signatures_hold_alone_and_together_and_by_rings_rule() {
+    fn valid_signatures_verify_singly_in_batches_and_with_ring() {
         let all: Vec<Envelope> = (1..=70).map(sealed).collect();
         for one in &all {
             verify(one).unwrap();
@@ -184,8 +177,8 @@ mod tests {
     }
 
     #[test]
-    fn company_changes_nothing_for_points_with_small_order_parts() {
-        // Kept from one to the next: a known key decides nothing either.
+    fn batch_and_single_verification_agree_on_small_order_components() {
+        // The cache is shared across iterations, to show that a cached key does not affect results either.
         let known = KnownKeys::default();
         for a_torsion in 0..8 {
             for r_torsion in 0..8 {
@@ -204,7 +197,7 @@ mod tests {
     #[test]
     fn keys_of_small_order_and_encodings_that_are_not_canonical_are_refused() {
         for torsion in EIGHT_TORSION {
-            // R = A, S = 0 would satisfy the equation for every message.
+            // With a small-order key, R = A and S = 0 would satisfy the equation for every message.
             let mut envelope = sealed(3);
             envelope.key = torsion.compress().0.to_vec();
             envelope.signature = [torsion.compress().0, [0; 32]].concat();
@@ -215,17 +208,17 @@ mod tests {
             (bytes[0], bytes[31]) = (low, 0x7f);
             bytes
         };
-        assert!(point(p(0xec)).is_some(), "y = −1");
-        assert!((0xed..=0xff).all(|low| point(p(low)).is_none()), "y from p on");
+        assert!(decompress_canonical(p(0xec)).is_some(), "y = −1");
+        assert!((0xed..=0xff).all(|low| decompress_canonical(p(low)).is_none()), "y from p on");
         let mut signed_one = [0; 32];
         (signed_one[0], signed_one[31]) = (1, 0x80);
-        assert!(point(signed_one).is_none(), "x = 0 has no sign");
+        assert!(decompress_canonical(signed_one).is_none(), "x = 0 has no sign");
     }
 
     #[test]
-    fn a_scalar_from_the_order_on_is_refused() {
+    fn non_canonical_scalar_is_refused() {
         let mut envelope = sealed(3);
-        // S + L: the same scalar, written otherwise.
+        // Adding the group order L to S gives a non-canonical encoding of the same scalar.
         let order: [u8; 32] = [
             0xed, 0xd3, 0xf5, 0x5c, 0x1a, 0x63, 0x12, 0x58, 0xd6, 0x9c, 0xf7, 0xa2, 0xde, 0xf9, 0xde, 0x14, 0, 0, 0, 0,
             0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x10,

@@ -12,7 +12,7 @@ use crate::{
 };
 use actix::Context;
 use matrixai_proto::v1::{Envelope, SubmitReply};
-use matrixai_state::drilling::Case;
+use matrixai_state::drilling::InquiryCase;
 use tonic::{Status, metadata::MetadataValue};
 
 /// Time between two looks for sessions whose carrier is gone.
@@ -153,7 +153,7 @@ impl ReplicaActor {
     }
 
     /// Finds out about a unit off this thread.
-    fn inquire(&self, case: Case, ctx: &Context<Self>) {
+    fn inquire(&self, case: InquiryCase, ctx: &Context<Self>) {
         let (referee, done) = (self.referee.clone(), self.done(ctx));
         self.runtime.spawn(async move {
             let (unit, shown) = (case.unit, case.shown);

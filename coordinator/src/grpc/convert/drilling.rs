@@ -68,7 +68,7 @@ fn replica(unit: &UnitRow, row: &Replica) -> v1::Replica {
         committed_ms: row.committed_ms,
         commitment: row.commitment.map(Vec::from).unwrap_or_default(),
         digest_hash: unit.digest_hash(row).map(Vec::from).unwrap_or_default(),
-        told: unit.told(row),
+        told: unit.describe_outcome(row),
         judgement: judgement.map_or("", Judgement::as_str).to_owned(),
     }
 }

@@ -71,8 +71,8 @@ pub(crate) fn machine(state: &State, row: &MachineRow) -> v1::Machine {
         enrolled_ms: row.enrolled_ms,
         reliability: Some(reliability(row.reliability)),
         owner_reliability: Some(reliability(state.conduct(row.owner).seller)),
-        power_micro_ut: to_micro(power.counted(Some(row))),
-        cps: ops_per_s(power.counted(Some(row))),
+        power_micro_ut: to_micro(power.effective_power(Some(row))),
+        cps: ops_per_s(power.effective_power(Some(row))),
         class: class(&power).unwrap_or_default().to_owned(),
         qualities: Quality::ALL
             .into_iter()

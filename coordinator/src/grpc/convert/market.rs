@@ -12,9 +12,9 @@ use matrixai_state::{
     machines::MachineRow,
     market::{
         OfferRow, OfferStatus, OrderRow, TradeRow,
-        explain::{Change, Explanation, Failing},
-        listing::{Listed, PAGE_MAX, Suggestion, quantile},
-        outlook::{Lost, Outlook, Taken},
+        explain::{OrderChange, Explanation, ConditionFailures},
+        listing::{ListedMachine, PAGE_MAX, PriceSuggestion, quantile},
+        outlook::{MissedOrder, OfferOutlook, UndercutTrade},
     },
     money::Money,
 };
@@ -24,7 +24,7 @@ use std::cmp::Reverse;
 pub(crate) fn offers(state: &State, owner: Option<[u8; 20]>, all: bool) -> Vec<v1::Offer> {
     let wanted = |row: &&OfferRow| owner.is_none_or(|owner| row.owner == AccountId(owner));
     if !all {
-        return state.offers_to_take().filter(wanted).take(WHOLE_LIST_MAX).map(|row| offer(state, row)).collect();
+        return state.available_offers().filter(wanted).take(WHOLE_LIST_MAX).map(|row| offer(state, row)).collect();
     }
     let mut rows: Vec<&OfferRow> = state.offers().filter(wanted).collect();
     rows.sort_unstable_by_key(|row| Reverse(row.sequence));
@@ -103,7 +103,7 @@ pub(crate) fn orders(state: &State, account: Option<[u8; 20]>, all: bool) -> v1:
 }
 
 /// A machine that can be rented, with its offer.
-pub(crate) fn listing(state: &State, listed: &Listed<'_>) -> v1::Listing {
+pub(crate) fn listing(state: &State, listed: &ListedMachine<'_>) -> v1::Listing {
     v1::Listing {
         offer: Some(offer(state, listed.offer)),
         machine: Some(machine(state, listed.machine)),
@@ -112,7 +112,7 @@ pub(crate) fn listing(state: &State, listed: &Listed<'_>) -> v1::Listing {
 }
 
 /// What machines like one cost.
-pub(crate) fn suggestion(found: &Suggestion) -> v1::SuggestPriceReply {
+pub(crate) fn suggestion(found: &PriceSuggestion) -> v1::SuggestPriceReply {
     v1::SuggestPriceReply {
         speed: found.speed,
         price_per_hour: found.price().map(|price| price.to_string()).unwrap_or_default(),
@@ -134,9 +134,9 @@ fn quantiles(prices: &[Money]) -> v1::PriceQuantiles {
 }
 
 /// How an offer fares.
-pub(crate) fn outlook(found: Outlook) -> v1::ExplainOfferReply {
+pub(crate) fn outlook(found: OfferOutlook) -> v1::ExplainOfferReply {
     let (price, order) = found.winning.unzip();
-    let lost = found.lost.into_iter().map(|Lost { order, price_limit, conditions }| v1::LostOrder {
+    let lost = found.lost.into_iter().map(|MissedOrder { order, price_limit, conditions }| v1::LostOrder {
         order: order.0.to_vec(),
         price_limit: price_limit.to_string(),
         conditions,
@@ -152,7 +152,7 @@ pub(crate) fn outlook(found: Outlook) -> v1::ExplainOfferReply {
     }
 }
 
-fn taken(of: Taken) -> v1::TakenOrder {
+fn taken(of: UndercutTrade) -> v1::TakenOrder {
     v1::TakenOrder {
         order: of.order.0.to_vec(),
         price_per_hour: of.price_per_hour.to_string(),
@@ -160,7 +160,7 @@ fn taken(of: Taken) -> v1::TakenOrder {
     }
 }
 
-fn failed(one: Failing) -> v1::FailedCondition {
+fn failed(one: ConditionFailures) -> v1::FailedCondition {
     v1::FailedCondition { condition: one.condition, offers: one.offers, undefined: one.undefined, alone: one.alone }
 }
 
@@ -220,13 +220,13 @@ pub(crate) fn explanation(found: Explanation) -> v1::ExplainOrderReply {
     let (change, cost) = found.change.unzip();
     let (change, to) = match change {
         None => ("", String::new()),
-        Some(Change::PriceLimit(limit)) => ("price_limit", limit.to_string()),
-        Some(Change::TotalLimit(limit)) => ("total_limit", limit.to_string()),
-        Some(Change::Duration(duration_s)) => ("duration", duration_s.to_string()),
-        Some(Change::Interruptible) => ("interruptible", "true".to_owned()),
-        Some(Change::StartDeadline(start_s)) => ("start_deadline", start_s.to_string()),
-        Some(Change::Query(query)) => ("where", query.to_string()),
-        Some(Change::Machines(machines)) => ("machines", machines.to_string()),
+        Some(OrderChange::PriceLimit(limit)) => ("price_limit", limit.to_string()),
+        Some(OrderChange::TotalLimit(limit)) => ("total_limit", limit.to_string()),
+        Some(OrderChange::Duration(duration_s)) => ("duration", duration_s.to_string()),
+        Some(OrderChange::Interruptible) => ("interruptible", "true".to_owned()),
+        Some(OrderChange::StartDeadline(start_s)) => ("start_deadline", start_s.to_string()),
+        Some(OrderChange::Query(query)) => ("where", query.to_string()),
+        Some(OrderChange::Machines(machines)) => ("machines", machines.to_string()),
     };
     v1::ExplainOrderReply {
         offers: found.offers,

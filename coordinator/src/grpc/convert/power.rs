@@ -5,7 +5,7 @@ use matrixai_protocol::power::{PowerPolicy, ops_per_s, to_micro};
 use matrixai_state::{
     State,
     ids::{AccountId, MachineId},
-    power::{Day, Standing},
+    power::{Day, PowerSummary},
 };
 
 /// Machines of an account in one answer.
@@ -47,7 +47,7 @@ pub(crate) fn power(state: &State, id: [u8; 20]) -> Option<v1::GetPowerReply> {
     let (own, listed, contribution) = match owner(state, machine) {
         Some(owner) => {
             let found = machines(state).find(|of| of.id == id);
-            let unranked = || contribution(id, Some(owner), 0, &state.standing(machine));
+            let unranked = || contribution(id, Some(owner), 0, &state.power_summary(machine));
             (vec![machine], Vec::new(), found.unwrap_or_else(unranked))
         }
         None => {
@@ -68,7 +68,7 @@ pub(crate) fn power(state: &State, id: [u8; 20]) -> Option<v1::GetPowerReply> {
     })
 }
 
-fn contribution(id: [u8; 20], owner: Option<AccountId>, rank: u32, of: &Standing) -> v1::Contribution {
+fn contribution(id: [u8; 20], owner: Option<AccountId>, rank: u32, of: &PowerSummary) -> v1::Contribution {
     v1::Contribution {
         id: id.to_vec(),
         owner: owner.map(|owner| owner.0.to_vec()).unwrap_or_default(),

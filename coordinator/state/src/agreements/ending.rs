@@ -1,15 +1,15 @@
-//! How an agreement ends, and who gets what of its hold. What is earned is locked first (`agreements/pay.rs`).
+//! Closing an agreement and dividing its hold. Earned pay is locked first (`agreements/pay.rs`).
 //!
-//! | reason | earned | the rest |
+//! | reason | the seller earns | the remainder |
 //! |---|---|---|
-//! | completed, seller, interrupted | the time for which the machine was there | goes back |
-//! | buyer | that, and what is left of the hour that has begun; by the second, of the first minute | goes back |
-//! | provider_lost, revoked | the time up to the last that was heard of the machine | orders another machine, of another owner |
-//! | machines_failed | the time before the task that it could not start; nothing if that is under a minute | orders another machine, of another owner |
-//! | never_started | nothing | goes back |
-//! | proof_rejected | nothing but what is paid already | goes back, what is locked too |
+//! | completed, seller, interrupted | the machine's online time | is refunded |
+//! | buyer | the online time plus the rest of the started hour (with per-second billing, of the first minute) | is refunded |
+//! | provider_lost, revoked | the time until the machine was last heard from | orders a replacement from another owner |
+//! | machines_failed | the time before the task that failed to start; nothing if that is under a minute | orders a replacement from another owner |
+//! | never_started | nothing | is refunded |
+//! | proof_rejected | only what has already been paid | is refunded, including locked pay |
 
-use super::{AgreementRow, MS_PER_S, change, notice, pay, seconds};
+use super::{AgreementRow, MS_PER_S, change, preemption, pay, per_second};
 use crate::{
     arrays::returns,
     closing::CloseReason,
@@ -30,14 +30,14 @@ use crate::{
     state::State,
 };
 
-/// A buyer pays for every hour that has begun, ms.
+/// The billing increment in ms: a buyer who leaves early pays for every started hour.
 const HOUR_MS: u64 = 3_600_000;
 
-/// One side ends an agreement: what was earned is paid, the rest goes back.
+/// Ends an agreement at the request of its buyer or seller. Earned pay goes to the seller and the remainder is refunded.
 pub(crate) fn end(state: &mut State, ctx: &mut Context, account: AccountId, cmd: &EndAgreement) -> Outcome {
     let Some(row) = state.agreements.rows.get(&cmd.agreement) else { return Refusal::UnknownAgreement.into() };
     let reason = match account {
-        // He has notice, and leaves as soon as his work is safe.
+        // A buyer who is being preempted may leave as soon as the work is saved, which counts as an interruption.
         account if account == row.buyer && row.next.is_some() => CloseReason::Interrupted,
         account if account == row.buyer => CloseReason::Buyer,
         account if account == row.seller => CloseReason::Seller,
@@ -50,7 +50,7 @@ pub(crate) fn end(state: &mut State, ctx: &mut Context, account: AccountId, cmd:
     Outcome::DONE
 }
 
-/// Something is due: its time is over, its machine has not begun or has stayed away for too long, or pay is.
+/// Handles an agreement's timer: the term has expired, the machine has not started or has been offline for too long, or a payment is due.
 pub(crate) fn on_due(state: &mut State, ctx: &mut Context, agreement: AgreementId) {
     let Some(row) = state.agreements.rows.get(&agreement) else { return };
     if row.due_ms().is_none_or(|due_ms| due_ms > ctx.now_ms) {
@@ -64,7 +64,7 @@ pub(crate) fn on_due(state: &mut State, ctx: &mut Context, agreement: AgreementI
     }
     let reason = match (row.started_ms, row.away_since_ms) {
         (None, _) => CloseReason::NeverStarted,
-        // Also at its end: it did not last until then.
+        // A machine that is offline when the term expires also counts as lost, because it did not last until the end.
         (Some(_), Some(_)) => CloseReason::ProviderLost,
         (Some(_), None) if row.is_cut_short() => CloseReason::Interrupted,
         (Some(_), None) => CloseReason::Completed,
@@ -72,7 +72,7 @@ pub(crate) fn on_due(state: &mut State, ctx: &mut Context, agreement: AgreementI
     close(state, ctx, agreement, reason);
 }
 
-/// A machine was revoked, or proven wrong.
+/// Closes the agreement of a machine that was revoked or proven to have returned a wrong result.
 pub(crate) fn machine_gone(state: &mut State, ctx: &mut Context, machine: MachineId) {
     let Some(row) = state.machines.get(&machine) else { return };
     let (wrong, owner) = (row.proven_wrong(), row.owner);
@@ -81,7 +81,7 @@ pub(crate) fn machine_gone(state: &mut State, ctx: &mut Context, machine: Machin
         close(state, ctx, agreement, reason);
     }
     if wrong {
-        pay::rejected(state, ctx, owner, machine);
+        pay::on_proof_rejected(state, ctx, owner, machine);
     }
 }
 
@@ -90,20 +90,20 @@ pub(crate) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId
         return;
     }
     if reason == CloseReason::ProofRejected {
-        pay::give_back(state, ctx, agreement);
+        pay::refund_locked(state, ctx, agreement);
     }
     let Some(row) = state.agreements.rows.get(&agreement) else { return };
     let online_ms = row.earned_ms(ctx.now_ms);
-    let leaves_freely = reason == CloseReason::Buyer && state.is_by_second(row.offer);
-    let paid_ms = if leaves_freely { seconds::paid_ms(row, ctx.now_ms) } else { paid_ms(row, reason, ctx.now_ms) };
+    let billed_by_second = reason == CloseReason::Buyer && state.is_by_second(row.offer);
+    let paid_ms = if billed_by_second { per_second::paid_ms(row, ctx.now_ms) } else { paid_ms(row, reason, ctx.now_ms) };
     let earned = row.rent(paid_ms).max(row.paid);
     let spent = earned.checked_add(row.fee_on(earned)).and_then(|spent| spent.checked_add(row.returned));
-    let rest = row.held.saturating_sub(spent.unwrap_or(row.held));
+    let remainder = row.held.saturating_sub(spent.unwrap_or(row.held));
     let AgreementRow { offer, buyer, seller, machine, duration_s, next: successor, .. } = *row;
     let left_s = duration_s.saturating_sub(online_ms.div_ceil(MS_PER_S));
     let next = match reason {
         CloseReason::ProviderLost | CloseReason::Revoked | CloseReason::MachinesFailed => {
-            row.asked.as_deref().and_then(|asked| next_order(asked, agreement, (machine, seller), left_s, rest))
+            row.asked.as_deref().and_then(|asked| replacement_order(asked, agreement, (machine, seller), left_s, remainder))
         }
         CloseReason::Completed
         | CloseReason::Buyer
@@ -116,51 +116,50 @@ pub(crate) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId
         | CloseReason::Interrupted
         | CloseReason::Prerequisite => None,
     };
-    // Rented by the second, or until a job is closed, it has lasted as long as was meant.
+    // With per-second billing, or when the array job has finished, an early end by the buyer counts as normal completion.
     let array = row.asked.as_deref().and_then(|asked| state.arrays.get(&asked.array?));
-    let meant = leaves_freely || reason == CloseReason::Buyer && array.is_some_and(|row| row.state.closed());
-    let judged = if meant { CloseReason::Completed } else { reason };
-    // A machine that admits a failed start gives up its pay. If that also cost reliability, buyers could lower it for free with jobs that
-    // the machine lacks something for, and workers would do better to keep silent.
-    let judged = if reason == CloseReason::MachinesFailed { CloseReason::Undecided } else { judged };
+    let ended_as_planned = billed_by_second || reason == CloseReason::Buyer && array.is_some_and(|row| row.state.closed());
+    let rated_reason = if ended_as_planned { CloseReason::Completed } else { reason };
+    // A machine that reports a failed start forfeits its pay but not its reliability. Otherwise buyers could lower its reliability for free with jobs that it cannot run, and workers would be better off not reporting failures.
+    let rated_reason = if reason == CloseReason::MachinesFailed { CloseReason::Undecided } else { rated_reason };
     let (again, closed_ms) = (next.as_ref().map(|order| order.id), ctx.now_ms);
     change(state, agreement, |row| {
         (row.online_ms, row.online_since_ms, row.away_since_ms, row.asked) = (online_ms, None, None, None);
         (row.again, row.closed, row.closed_ms, row.next) = (again, Some(reason), closed_ms, None);
     });
     pay::close(state, ctx, agreement, earned);
-    let back = if next.is_some() { Money::ZERO } else { rest };
-    orders::refund(state, ctx, Parties { agreement, buyer, seller }, back);
-    reliability::agreement_closed(state, machine, seller, buyer, (judged, online_ms));
-    let had_it = state.machines.get(&machine).is_some_and(|row| row.agreement == Some(agreement));
-    if had_it {
+    let refunded = if next.is_some() { Money::ZERO } else { remainder };
+    orders::refund(state, ctx, Parties { agreement, buyer, seller }, refunded);
+    reliability::agreement_closed(state, machine, seller, buyer, (rated_reason, online_ms));
+    let held_machine = state.machines.get(&machine).is_some_and(|row| row.agreement == Some(agreement));
+    if held_machine {
         state.machines.set_agreement(&machine, successor.map(|next| next.agreement));
     }
     if reason == CloseReason::NeverStarted {
-        // Whoever does not begin would only keep the next buyer waiting too.
-        book::take_off(state, ctx, offer);
+        // The offer is withdrawn, because a machine that does not start would keep the next buyer waiting too.
+        book::force_withdraw(state, ctx, offer);
     }
     ctx.owed(machine);
-    if had_it {
-        effective::returned(state, machine);
+    if held_machine {
+        effective::rental_ended(state, machine);
     }
-    ctx.event("agreement.closed", agreement, format!("Machine {machine} is returned: {}.", reason.as_str()));
+    ctx.event("agreement.closed", agreement, format!("The rental of machine {machine} has ended: {}.", reason.as_str()));
     match successor {
-        _ if !had_it => notice::withdraw(state, ctx, machine),
+        _ if !held_machine => preemption::cancel(state, ctx, machine),
         Some(next) => hand_over(state, ctx, next.agreement, reason),
-        None => release::free_again(state, ctx, machine),
+        None => release::on_machine_freed(state, ctx, machine),
     }
     if let Some(order) = next {
-        market::orders::place_again(state, ctx, order);
+        market::orders::place_replacement(state, ctx, order);
     }
 }
 
-/// Time that is paid at a close, ms.
+/// Returns the billable time of an agreement that closes now for `reason`, in ms.
 fn paid_ms(row: &AgreementRow, reason: CloseReason, now_ms: u64) -> u64 {
     match reason {
         CloseReason::Buyer => row.earned_ms(end_of_hour(row, now_ms)),
         CloseReason::NeverStarted | CloseReason::ProofRejected => 0,
-        CloseReason::MachinesFailed if row.earned_ms(now_ms) < seconds::LEAST_MS => 0,
+        CloseReason::MachinesFailed if row.earned_ms(now_ms) < per_second::BILLED_MS_MIN => 0,
         CloseReason::Completed
         | CloseReason::Seller
         | CloseReason::ProviderLost
@@ -174,16 +173,15 @@ fn paid_ms(row: &AgreementRow, reason: CloseReason, now_ms: u64) -> u64 {
     }
 }
 
-/// Ledger time at which the hour that has begun ends, ms, counted from the start. A machine that is away earns nothing up to
-/// then, and the agreement's end comes first.
+/// Returns the ledger time in ms at which the current billing hour ends, counted from the agreement's start. An offline machine earns nothing for the rest of that hour, and billing never extends past the agreement's end.
 fn end_of_hour(row: &AgreementRow, now_ms: u64) -> u64 {
     let started_ms = row.started_ms.unwrap_or(now_ms);
     let hours = now_ms.saturating_sub(started_ms).div_ceil(HOUR_MS).max(1);
     started_ms.saturating_add(hours.saturating_mul(HOUR_MS))
 }
 
-/// Whether a query is true of nothing but this machine, or this owner's.
-fn meant(query: &Query, machine: MachineId, owner: AccountId) -> bool {
+/// Whether `query` can match only this machine, or only machines of this owner.
+fn targets_only(query: &Query, machine: MachineId, owner: AccountId) -> bool {
     let (machine, owner) = (machine.to_string(), owner.to_string());
     query.condition().clauses().iter().any(|clause| {
         let Condition::In { values: Values::Texts(attribute, all), equal: true } = clause else { return false };
@@ -192,27 +190,26 @@ fn meant(query: &Query, machine: MachineId, owner: AccountId) -> bool {
     })
 }
 
-/// The order for the time that is left, with the money that is: whoever asked for any machine gets one of another owner.
-/// None if nothing is left, one offer, this machine or this owner alone was meant, or the query has no room for the owner.
-fn next_order(
+/// Builds a replacement order for the remaining time and money, excluding the owner of the lost machine. Returns `None` if no time or money remains, if the original order targeted one offer, this machine or this owner, or if the query would become too long.
+fn replacement_order(
     asked: &OrderRow,
     agreement: AgreementId,
     (machine, lost): (MachineId, AccountId),
     left_s: u64,
     money: Money,
 ) -> Option<OrderRow> {
-    if left_s == 0 || money.is_zero() || asked.select.is_some() || meant(&asked.query, machine, lost) {
+    if left_s == 0 || money.is_zero() || asked.select.is_some() || targets_only(&asked.query, machine, lost) {
         return None;
     }
     let other = format!("owner != \"{lost}\"");
     let text = if asked.query.accepts_all() { other } else { format!("({}) && {other}", asked.query) };
     let query = Query::parse(&text).ok()?;
     let id = order_id_again(agreement);
-    // What is left of the money is enough for a machine at the old price, not for the best.
+    // The preference is dropped: the remaining money covers a machine at the old price, not necessarily the preferred one.
     Some(OrderRow { id, wanted: 1, least: 1, money, duration_s: left_s, query, prefer: None, ..asked.clone() })
 }
 
-/// The machine is the next agreement's, and is owed the word that it is to begin; unless nobody can have it any more.
+/// Hands the machine to the preempting agreement and schedules its start message. If the machine can no longer be rented, that agreement is closed too.
 pub(super) fn hand_over(state: &mut State, ctx: &mut Context, next: AgreementId, reason: CloseReason) {
     if matches!(reason, CloseReason::Revoked | CloseReason::ProofRejected) {
         return close(state, ctx, next, reason);

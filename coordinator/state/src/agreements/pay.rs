@@ -1,14 +1,10 @@
-//! Pay of agreements: earned by the second, locked until the window for disputes is over, then paid.
+//! Payment of agreements: pay is earned by the second, locked until the dispute window has passed, and then paid out.
 //!
-//! What was earned is a formula of the row and the time; it moves once a period, which is the window or a minute. At a period's
-//! end what was locked at the one before is paid, with the fee on it, and what was earned since is locked: it leaves the buyer's
-//! hold for the seller's. So all of it is locked for a whole window, and at most for two. After the close everything is paid
-//! when the window is over. Where genesis sets no window, everything is paid at the close.
+//! The amount earned is a function of the row and the time. Funds move once per period, which is the dispute window or a minute, whichever is longer. At the end of a period, the amount locked at the end of the previous period is paid out with its fee, and the amount earned since then is locked, moving from the buyer's hold to the seller's. All pay is therefore locked for at least one window and at most two. After the close, everything is paid out when the window ends. If genesis sets no window, everything is paid at the close.
 //!
-//! Payments are rounded so that they sum to the rent of the whole time, which is rounded down once: each is rounded up as far
-//! as more has been earned by then, so the remainder goes to the earliest.
+//! Payments are rounded so that they sum to the rent for the whole time, which is rounded down once. Each payment is rounded up as far as the amount earned by then allows, so the remainder goes to the earliest payments.
 //!
-//! A machine whose proof is rejected is paid nothing that is locked, under whichever agreement: it goes back to the buyers.
+//! When a machine's proof is rejected, its locked pay under all agreements is refunded to the buyers.
 
 use super::{AgreementRow, change, periods};
 use crate::{
@@ -23,36 +19,36 @@ use crate::{
 };
 
 impl AgreementRow {
-    /// What the seller has earned by then that is not paid yet: locked on its account, or about to be.
+    /// Returns the amount that the seller has earned by `now_ms` but not yet received. That amount is locked on the seller's account, or is about to be.
     pub fn locked_at(&self, now_ms: u64) -> Money {
         self.earned(now_ms).saturating_sub(self.paid)
     }
 
-    /// The fee on so much pay, as far as there is money for it.
+    /// Returns the network fee on `pay`, capped at what remains of the hold.
     pub(super) fn fee_on(&self, pay: Money) -> Money {
         let left = self.held.saturating_sub(pay);
         pay.fee_paid(self.fee_bp).unwrap_or(left).at_most(left)
     }
 
-    /// What is paid and locked.
-    pub(crate) fn moved(&self) -> Money {
+    /// Returns the sum of the paid and the locked amounts.
+    pub(crate) fn paid_and_locked(&self) -> Money {
         self.paid.checked_add(self.locked).unwrap_or(Money::MAX)
     }
 
-    /// The fee on it that was not charged yet.
+    /// Returns the part of the fee on paid and locked amounts that has not been charged yet.
     fn fee_due(&self) -> Money {
-        self.fee_on(self.moved()).saturating_sub(self.fees)
+        self.fee_on(self.paid_and_locked()).saturating_sub(self.fees)
     }
 
-    /// What of it is on its buyer's hold.
+    /// Returns the amount of this agreement that is still in the buyer's hold.
     pub(crate) fn on_hold(&self) -> Money {
         if self.closed.is_some() {
             return self.fee_due();
         }
-        self.held.saturating_sub(self.moved()).saturating_sub(self.returned).saturating_sub(self.fees)
+        self.held.saturating_sub(self.paid_and_locked()).saturating_sub(self.returned).saturating_sub(self.fees)
     }
 
-    /// Whether there is something to pay, now or later.
+    /// Whether the agreement still has pay to release, now or later.
     pub(crate) fn earns(&self) -> bool {
         if self.closed.is_some() { !self.locked.is_zero() } else { self.started_ms.is_some() }
     }
@@ -62,12 +58,12 @@ impl AgreementRow {
     }
 }
 
-/// A machine has begun: it earns.
+/// Registers a started agreement as a source of earnings for its machine.
 pub(super) fn begin(state: &mut State, seller: AccountId, machine: MachineId, agreement: AgreementId) {
     state.earnings.begin(seller, machine, Earning::Agreement(agreement));
 }
 
-/// A period is over, and the agreement goes on.
+/// Ends a pay period of a running agreement: releases the previously locked pay and locks the new earnings.
 pub(super) fn on_period(state: &mut State, ctx: &mut Context, agreement: AgreementId) {
     let Some(row) = state.agreements.rows.get(&agreement) else { return };
     let next_ms = periods::next_ms(state, ctx.now_ms);
@@ -80,7 +76,7 @@ pub(super) fn on_period(state: &mut State, ctx: &mut Context, agreement: Agreeme
     change(state, agreement, |row| (row.locked_ms, row.pay_ms) = (earned_ms, next_ms));
 }
 
-/// An agreement has just been closed, and so much was earned in all: the rest of it is locked, or paid at once.
+/// Settles an agreement that has just closed with total earnings `earned`. The unpaid part is locked, or paid at once if there is no dispute window.
 pub(super) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId, earned: Money) {
     lock(state, ctx, agreement, earned);
     match periods::window_ms(state) {
@@ -90,28 +86,27 @@ pub(super) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId
         }
         None => pay_all(state, ctx, agreement),
     }
-    forget(state, agreement);
+    remove_if_settled(state, agreement);
 }
 
-/// The window after the close is over: what is locked is paid.
+/// Pays out the locked amount when the dispute window of a closed agreement ends.
 pub(super) fn on_window(state: &mut State, ctx: &mut Context, agreement: AgreementId) {
     change(state, agreement, |row| row.pay_ms = None);
     pay_all(state, ctx, agreement);
-    forget(state, agreement);
+    remove_if_settled(state, agreement);
 }
 
-/// A proof of a machine was rejected: what it earned before and is locked goes back. The agreement that it is rented under
-/// is closed by itself.
-pub(super) fn rejected(state: &mut State, ctx: &mut Context, seller: AccountId, machine: MachineId) {
+/// Refunds the locked pay of a machine's closed agreements after one of its proofs was rejected. Its open agreement is closed separately.
+pub(super) fn on_proof_rejected(state: &mut State, ctx: &mut Context, seller: AccountId, machine: MachineId) {
     for agreement in earning::agreements_of(state, seller, machine) {
         if state.agreements.rows.get(&agreement).is_some_and(|row| row.closed.is_some()) {
-            give_back(state, ctx, agreement);
+            refund_locked(state, ctx, agreement);
         }
     }
 }
 
-/// Returns what is locked, and the fee on it, to the buyer.
-pub(super) fn give_back(state: &mut State, ctx: &mut Context, agreement: AgreementId) {
+/// Refunds an agreement's locked pay, and the fee on it, to the buyer.
+pub(super) fn refund_locked(state: &mut State, ctx: &mut Context, agreement: AgreementId) {
     let Some(row) = state.agreements.rows.get(&agreement) else { return };
     let (parties, locked, closed) = (row.parties(), row.locked, row.closed.is_some());
     let fee = if closed { row.fee_due() } else { Money::ZERO };
@@ -121,18 +116,17 @@ pub(super) fn give_back(state: &mut State, ctx: &mut Context, agreement: Agreeme
     });
     if !locked.is_zero() {
         orders::give_back(state, ctx, parties, locked);
-        ctx.event("agreement.returned", agreement, format!("{} MAI that were earned go back.", InMai(locked)));
+        ctx.event("agreement.returned", agreement, format!("{} MAI of locked pay is refunded to the buyer.", InMai(locked)));
     }
     orders::refund(state, ctx, parties, fee);
-    forget(state, agreement);
+    remove_if_settled(state, agreement);
 }
 
-/// Locks what was earned, `earned` in all, on the seller's account; or less than before, because the machine turned out to
-/// have been away when it was last locked.
+/// Sets the amount locked on the seller's account so that paid and locked funds total `earned`. The amount can shrink if the machine turns out to have been offline when pay was last locked.
 fn lock(state: &mut State, ctx: &mut Context, agreement: AgreementId, earned: Money) {
     let Some(row) = state.agreements.rows.get(&agreement) else { return };
     let (parties, before, locked) = (row.parties(), row.locked, earned.saturating_sub(row.paid));
-    // Where nothing is ever locked, the hold pays by itself.
+    // Without a dispute window nothing is locked, and payments come directly from the buyer's hold.
     if periods::window_ms(state).is_some() {
         orders::lock(state, ctx, parties, before, locked);
     }
@@ -144,7 +138,7 @@ fn pay_all(state: &mut State, ctx: &mut Context, agreement: AgreementId) {
     release(state, ctx, agreement, locked);
 }
 
-/// Pays so much of what is locked, and charges the fee on it.
+/// Pays out `amount` of the locked pay and charges the fee on it.
 fn release(state: &mut State, ctx: &mut Context, agreement: AgreementId, amount: Money) {
     let Some(row) = state.agreements.rows.get(&agreement) else { return };
     let (parties, machine) = (row.parties(), row.machine);
@@ -156,15 +150,15 @@ fn release(state: &mut State, ctx: &mut Context, agreement: AgreementId, amount:
         row.paid = paid;
         row.fees = row.fees.checked_add(fee).unwrap_or(Money::MAX);
     });
-    let deposit = stakes::share(state, machine, amount);
+    let deposit = stakes::withheld_share(state, machine, amount);
     orders::pay(state, ctx, parties, from, amount, deposit);
-    stakes::keep(state, ctx, parties.seller, machine, deposit);
+    stakes::add_to_deposit(state, ctx, parties.seller, machine, deposit);
     orders::charge(state, ctx, parties, fee);
     rewards::subsidise(state, ctx, parties.seller, machine, fee, Reference::Agreement(agreement));
 }
 
-/// Takes an agreement that earns nothing any more off the list.
-fn forget(state: &mut State, agreement: AgreementId) {
+/// Removes an agreement from the earnings index once it has nothing left to pay.
+fn remove_if_settled(state: &mut State, agreement: AgreementId) {
     let Some(row) = state.agreements.rows.get(&agreement).filter(|row| !row.earns()) else { return };
     let (seller, machine) = (row.seller, row.machine);
     state.earnings.end(seller, machine, Earning::Agreement(agreement));

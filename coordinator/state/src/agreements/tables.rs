@@ -3,7 +3,7 @@
 use crate::{ids::AgreementId, keyed::Keyed, part::room, rows::agreements::AgreementRow};
 
 room! {
-    /// Who rents, or rented, which machine.
+    /// All agreements, open and closed.
     Agreements {
         pub(super) rows: Keyed<AgreementRow> = "agreements",
     }
@@ -14,7 +14,7 @@ impl Agreements {
         self.rows.get(agreement)
     }
 
-    /// Any row, to be put as a test needs it.
+    /// Returns the table for direct modification by tests.
     #[cfg(test)]
     pub(crate) fn rows_mut(&mut self) -> &mut Keyed<AgreementRow> {
         &mut self.rows

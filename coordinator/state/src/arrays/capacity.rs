@@ -6,7 +6,7 @@ use crate::{
     context::Context,
     ids::{JobId, MachineId},
     machines::rest::rest_by_worker,
-    market::live::machine_changed,
+    market::index_sync::machine_changed,
     outcome::{Detail, Outcome, Refusal},
     rows::arrays::{CapacityRow, Spare},
     state::State,

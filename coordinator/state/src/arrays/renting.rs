@@ -19,7 +19,7 @@ pub(super) fn rent(
     job: JobId,
     order: PlaceOrder,
 ) -> Result<(), Refusal> {
-    orders::put(state, ctx, owner, order, job.into(), Some(job))
+    orders::place_with_id(state, ctx, owner, order, job.into(), Some(job))
 }
 
 /// An array is closed: nothing more is rented for it, and its machines are returned when its last tasks there have ended.

@@ -5,7 +5,7 @@ use crate::{
     blocks,
     command::Beat,
     context::Context,
-    drilling::{draw, own},
+    drilling::{sampling, solo},
     effect::Effect,
     ids::{JobId, NodeId},
     jobs::beats,
@@ -33,8 +33,8 @@ pub(crate) fn beat(state: &mut State, ctx: &mut Context, _leader: NodeId, cmd: &
     for job in take_due(state) {
         beats::on_beat(state, ctx, job);
     }
-    draw::on_beat(state, ctx);
-    own::on_beat(state, ctx, unchosen);
+    sampling::on_beacon_round(state, ctx);
+    solo::on_beacon_round(state, ctx, unchosen);
     Outcome::DONE
 }
 

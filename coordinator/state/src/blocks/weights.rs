@@ -134,7 +134,7 @@ fn change(state: &mut State, ctx: &mut Context, machine: MachineId, how: impl Fn
         chain.weight = chain.weight.saturating_sub(before.into()).saturating_add(after.into());
     }
     let due = take(state, machine, Money::minor(due).expect("no more is shared out than was emitted"));
-    rewards::for_block(state, ctx, machine, due);
+    rewards::pay_for_block(state, ctx, machine, due);
 }
 
 /// Has a row looked at in the next hour, as long as it has something to lose or to get back. Ids spread the timers over the hour.
@@ -171,7 +171,7 @@ pub(super) fn pay_seat(state: &mut State, ctx: &mut Context, machine: MachineId,
     let Some(row) = state.blocks.weights.get_mut(&machine) else { return };
     row.seats = row.seats.saturating_add(1);
     if !row.deposit.is_zero() || amount.is_zero() {
-        return rewards::for_block(state, ctx, machine, amount);
+        return rewards::pay_for_block(state, ctx, machine, amount);
     }
     row.deposit = amount;
     supply::pay_out(state, ctx, Budget::Treasury, owner, amount, Cause::Reward, Reference::Machine(machine));

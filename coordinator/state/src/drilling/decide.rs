@@ -1,7 +1,7 @@
-//! Verdicts on units: when a quorum is complete, who is left out, and who is credited.
+//! Verdicts on work units: when a quorum is complete, which members are excluded, and which are credited.
 
 use super::{
-    DECIDERS_MIN, DRILL_MS_MAX, REPLICAS_MAX, REVEAL_MS_MAX, ReplicaState, SHORT_MS_MAX, UnitState, again,
+    DECIDERS_MIN, DRILL_MS_MAX, REPLICAS_MAX, REVEAL_MS_MAX, ReplicaState, SHORT_MS_MAX, UnitState, reassign,
     inquiry::{self, Judgement, Method, Party},
 };
 use crate::{
@@ -15,16 +15,16 @@ use crate::{
     state::State,
 };
 
-/// Bytes of memory that the slowest machines fill and walk through in a millisecond.
+/// The number of bytes of memory that the slowest machines fill and traverse per millisecond.
 const FILLED_PER_MS: u64 = 1 << 16;
 
 impl UnitRow {
-    /// Digests that a verdict takes.
-    const fn deciders(&self) -> usize {
+    /// Returns the number of digests that a verdict requires.
+    const fn digests_required(&self) -> usize {
         if self.unconfirmed { 1 } else { DECIDERS_MIN }
     }
 
-    /// The timer of a member's lease that was granted then. Filling a large memory takes its time.
+    /// Returns the deadline and timer of a member's lease that was assigned at `granted_ms`. Memory benchmarks get extra time to fill their buffer.
     pub(super) fn lease_timer(&self, granted_ms: u64, machine: MachineId, attempt: u32) -> (u64, Timer) {
         let bytes = Some(self.workload.memory_bytes()).filter(|_| self.workload.measures_memory());
         let filling_ms = bytes.unwrap_or(0).div_ceil(FILLED_PER_MS);
@@ -33,8 +33,8 @@ impl UnitRow {
     }
 }
 
-/// Whether an open unit has fewer members than it wants.
-pub(super) fn wants_members(state: &State, unit: UnitId) -> bool {
+/// Whether an open unit has fewer members than its quorum.
+pub(super) fn lacks_members(state: &State, unit: UnitId) -> bool {
     state
         .drilling
         .units
@@ -42,18 +42,17 @@ pub(super) fn wants_members(state: &State, unit: UnitId) -> bool {
         .is_some_and(|row| row.state == UnitState::Open && row.active().count() < row.quorum as usize)
 }
 
-/// A unit could not be filled up: it waits for the next beat, or when it has waited enough goes on with those it has,
-/// or ends when they are too few.
-pub(super) fn shorten(state: &mut State, ctx: &mut Context, unit: UnitId) {
+/// Handles a unit whose quorum could not be filled. The unit waits for the next beacon round. After `SHORT_MS_MAX` it continues with its current members, or is voided if they are too few.
+pub(super) fn on_quorum_short(state: &mut State, ctx: &mut Context, unit: UnitId) {
     let next = state.beats.newest().number.saturating_add(1);
     let Some(row) = state.drilling.units.get_mut(&unit) else { return };
     let since_ms = row.short_since_ms.unwrap_or(ctx.now_ms);
     row.short_since_ms = Some(since_ms);
-    let patient = ctx.now_ms < since_ms.saturating_add(SHORT_MS_MAX) && row.replicas.len() < REPLICAS_MAX;
+    let can_wait = ctx.now_ms < since_ms.saturating_add(SHORT_MS_MAX) && row.replicas.len() < REPLICAS_MAX;
     let left = row.active().count();
-    if patient {
+    if can_wait {
         state.drilling.short_units.insert((next, unit), ());
-    } else if left >= row.deciders() {
+    } else if left >= row.digests_required() {
         row.quorum = u32::try_from(left).unwrap_or(u32::MAX);
         after_commit(state, ctx, unit);
     } else {
@@ -61,7 +60,7 @@ pub(super) fn shorten(state: &mut State, ctx: &mut Context, unit: UnitId) {
     }
 }
 
-/// Asks for the reveals once every member has committed.
+/// Requests the reveals once every member has committed.
 pub(super) fn after_commit(state: &mut State, ctx: &mut Context, unit: UnitId) {
     let Some(row) = state.drilling.units.get_mut(&unit).filter(|row| row.state == UnitState::Open) else { return };
     let committed = row.active().filter(|replica| replica.state == ReplicaState::Committed).count();
@@ -79,7 +78,7 @@ pub(super) fn after_commit(state: &mut State, ctx: &mut Context, unit: UnitId) {
     }
 }
 
-/// Decides once every member has revealed.
+/// Decides the unit once every member has revealed.
 pub(super) fn after_reveal(state: &mut State, ctx: &mut Context, unit: UnitId) {
     let complete = |row: &UnitRow| row.active().all(|replica| replica.state == ReplicaState::Revealed);
     if state.drilling.units.get(&unit).is_some_and(complete) {
@@ -87,7 +86,7 @@ pub(super) fn after_reveal(state: &mut State, ctx: &mut Context, unit: UnitId) {
     }
 }
 
-/// Reveals have taken long enough: whoever has not revealed is left out.
+/// Handles the reveal deadline: members that have not revealed are excluded, and the unit is decided.
 pub(crate) fn on_reveal_due(state: &mut State, ctx: &mut Context, unit: UnitId) {
     let Some(row) = state.drilling.units.get_mut(&unit).filter(|row| row.state == UnitState::Revealing) else { return };
     let mut silent = Vec::new();
@@ -102,15 +101,15 @@ pub(crate) fn on_reveal_due(state: &mut State, ctx: &mut Context, unit: UnitId) 
     decide(state, ctx, unit);
 }
 
-/// The literal rule: all digests bit-identical, or nobody is credited.
+/// Decides a unit by the protocol's rule: all digests must be bit-identical, or nobody is credited.
 fn decide(state: &mut State, ctx: &mut Context, unit: UnitId) {
-    let checked = state.drilling.units.get(&unit).and_then(|row| checked_by(state, row));
+    let checked = state.drilling.units.get(&unit).and_then(|row| spot_check_target(state, row));
     let checked = checked.and_then(|old| old.replicas.iter().find_map(|replica| replica.digest));
     let Some(row) = state.drilling.units.get_mut(&unit) else { return };
     let digests: Vec<Hash> = row.replicas.iter().filter_map(|replica| replica.digest).collect();
     let equal = digests.windows(2).all(|pair| matches!(pair, [left, right] if left == right));
     let equal = equal && checked.is_none_or(|checked| digests.first() == Some(&checked));
-    let verdict = match (digests.len() >= row.deciders(), equal) {
+    let verdict = match (digests.len() >= row.digests_required(), equal) {
         (false, _) => UnitState::Void,
         (true, _) if row.unconfirmed => {
             row.state = UnitState::Checking;
@@ -123,22 +122,21 @@ fn decide(state: &mut State, ctx: &mut Context, unit: UnitId) {
     close(state, ctx, unit, verdict);
 }
 
-/// The accepted unit that one checks, if it does.
-fn checked_by<'a>(state: &'a State, row: &UnitRow) -> Option<&'a UnitRow> {
+/// Returns the accepted unit that `row` spot-checks, if `row` is a spot check.
+fn spot_check_target<'a>(state: &'a State, row: &UnitRow) -> Option<&'a UnitRow> {
     match row.source {
         Source::Canary(old) => state.drilling.units.get(&old),
         Source::Campaign | Source::Again(_) | Source::Arbiter(_) | Source::Own(_) => None,
     }
 }
 
-/// Those who revealed, in order of their attempts.
+/// Returns the members that revealed a digest, in order of their attempts.
 pub(super) fn parties(row: &UnitRow) -> Vec<Party> {
     let party = |(machine, digest)| Party { machine, digest, rows: None, judgement: Judgement::Open };
     row.replicas.iter().filter_map(|replica| Some((replica.machine, replica.digest?))).map(party).collect()
 }
 
-/// Ends a unit: counts it, credits its members, and withdraws whatever they still had to do for it. Where results differ
-/// nothing counts against anybody before it is known who was wrong.
+/// Closes a unit: updates its campaign's counters, credits its members and cancels their remaining work on it. If results differ, nobody is penalised until the inquiry determines who was wrong.
 pub(super) fn close(state: &mut State, ctx: &mut Context, unit: UnitId, verdict: UnitState) {
     let Some(row) = state.drilling.units.get_mut(&unit) else { return };
     row.state = verdict;
@@ -154,8 +152,8 @@ pub(super) fn close(state: &mut State, ctx: &mut Context, unit: UnitId, verdict:
         *count = count.saturating_add(1);
     }
     for replica in row.active().filter(|_| verdict == UnitState::Accepted) {
-        power::accepted(state, ctx, replica.machine, &row.workload, replica.elapsed_us);
-        rewards::drilled(state, replica.machine, row.workload.credit_micro_ut());
+        power::record_accepted(state, ctx, replica.machine, &row.workload, replica.elapsed_us);
+        rewards::record_credit(state, replica.machine, row.workload.credit_micro_ut());
     }
     for replica in &row.replicas {
         let (due_ms, timer) = row.lease_timer(replica.granted_ms, replica.machine, replica.attempt);
@@ -166,14 +164,14 @@ pub(super) fn close(state: &mut State, ctx: &mut Context, unit: UnitId, verdict:
     }
     announce(ctx, &row);
     if verdict == UnitState::Accepted {
-        accepted(state, ctx, &row);
-        again::accepted(state, ctx, unit);
+        pay_members(state, ctx, &row);
+        reassign::on_accepted(state, ctx, unit);
     }
     if verdict == UnitState::Rejected {
-        again::ask(state, unit);
+        reassign::request(state, unit);
         if row.inquiry.is_none() {
-            // Where a spot check comes to something else, it may be the accepted result that nobody had computed.
-            let before = checked_by(state, &row).map(parties).unwrap_or_default();
+            // If a spot check gives a different result, the originally accepted result may be the false one, so its members join the inquiry.
+            let before = spot_check_target(state, &row).map(parties).unwrap_or_default();
             let all = parties(&row).into_iter().chain(before).collect();
             inquiry::open(state, ctx, unit, Method::of(&row.workload), all);
         }
@@ -185,25 +183,25 @@ fn announce(ctx: &mut Context, row: &UnitRow) {
         UnitState::Accepted => ("unit.accepted", "accepted: all digests are equal"),
         UnitState::Rejected => ("unit.rejected", "rejected: the digests differ"),
         UnitState::Void | UnitState::Open | UnitState::Revealing | UnitState::Checking => {
-            ("unit.void", "void: too few machines delivered, or nobody confirmed it")
+            ("unit.void", "void: too few machines delivered, or the result was not confirmed")
         }
     };
     ctx.event(kind, row.id, format!("The {} unit {} is {verdict}.", row.workload.kernel(), row.id));
 }
 
-/// A unit was accepted: its members are paid. Spot checks are the network's affair and cost a project nothing.
-pub(super) fn accepted(state: &mut State, ctx: &mut Context, unit: &UnitRow) {
+/// Pays the members of an accepted unit from the campaign's budget. Spot checks serve the network and cost the sponsor nothing.
+pub(super) fn pay_members(state: &mut State, ctx: &mut Context, unit: &UnitRow) {
     if matches!(unit.source, Source::Canary(_)) {
         return;
     }
     for replica in unit.active() {
-        // As with the network's own rewards, a machine that is suspended by now is paid nothing.
+        // As with the network's own rewards, a machine that has been suspended in the meantime is paid nothing.
         if state.machines.get(&replica.machine).is_none_or(|row| row.suspended) {
             continue;
         }
         let Some(purse) = state.drilling.purses.get_mut(&unit.campaign) else { return };
         let amount = purse.each.at_most(purse.left);
         purse.left = purse.left.saturating_sub(amount);
-        rewards::for_unit(state, ctx, replica.machine, amount, unit.campaign);
+        rewards::pay_for_unit(state, ctx, replica.machine, amount, unit.campaign);
     }
 }

@@ -1,19 +1,10 @@
-//! What the coordinators find out about a unit (protocol.md §1.1 step 5): who was wrong where digests differ, and whether a
-//! unit is right that too few machines computed.
+//! Inquiries: the coordinators recompute part or all of a work unit (protocol.md §1.1 step 5), either to determine who was wrong when digests differ, or to verify a unit that too few machines computed.
 //!
-//! Every member of a disputed unit shows the row digests behind its own: an artifact, whose hash is in the log. Each
-//! coordinator finds the first rows in which the lists differ, computes those alone, away from the thread that applies, and
-//! reports who was wrong; what a majority of them finds decides. Whoever was wrong is suspended. Nobody else loses anything but
-//! the credit of this unit.
+//! Every member of a disputed unit uploads the row digests behind its result as an artifact, whose hash goes into the log. Each coordinator finds the first rows in which the lists differ, recomputes only those rows off the apply thread, and reports who was wrong. The majority's finding decides. A machine that was wrong is suspended; the others lose only the credit for this unit.
 //!
-//! Of units that were accepted some are looked at, too: machines that agree on a result that nobody computed are found by that alone. Their
-//! members show their rows, which their digests fix, and one that is drawn now is computed: so nobody can have an answer from others, and it costs
-//! a thousandth of the unit.
+//! Some accepted units are spot-checked too, because only that catches machines that collude on a result that none of them computed. The members upload their row digests, which their revealed digests already bind, and a freshly sampled row is recomputed. No member can have obtained the answer from another, and the check costs a thousandth of the unit.
 //!
-//! Whoever shows nothing in time gets nothing new until it does, and keeps what it has: a machine may be slow or away for honest reasons,
-//! and silence must not pay.
-//! Rows of a `memwalk` cannot be computed alone: a small one is walked again whole, and a large one given to a fresh quorum
-//! with the same seed, which decides.
+//! A machine that does not upload its rows in time gets no new work until it does, but loses nothing it has: it may be slow or offline for honest reasons, yet not answering must not pay. Rows of a `memwalk` cannot be computed separately, so a small one is recomputed completely, and a large one is decided by a fresh quorum with the same seed.
 
 pub(crate) use crate::rows::inquiries::Finding;
 pub(crate) use crate::rows::inquiries::{Inquiry, Judgement, Method, Party};
@@ -37,37 +28,37 @@ use crate::{
 use matrixai_protocol::drilling::Workload;
 use std::collections::BTreeSet;
 
-/// Within this a member shows its rows, and the coordinators find whether an unconfirmed unit is right, ms.
+/// The time in ms within which a member must upload its row digests, and within which the coordinators must verify an unconfirmed unit.
 pub const INQUIRY_MS_MAX: u64 = 60_000;
 
-/// What coordinators compute whole where nobody else could decide: half a minute of the reference core, and memory, bytes.
+/// Limits on a unit that the coordinators recompute completely when no other machines can arbitrate: half a minute of the reference core, and the memory in bytes.
 const TAKEN_OVER_MICRO_UT_MAX: u128 = 300_000;
 const TAKEN_OVER_BYTES_MAX: u64 = 1 << 30;
 
-/// What a coordinator is to find out.
+/// An inquiry for which a coordinator has to compute a finding.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Case {
-    /// About which unit.
+pub struct InquiryCase {
+    /// The work unit under inquiry.
     pub unit: UnitId,
-    /// What was computed.
+    /// The workload that was computed.
     pub workload: Workload,
-    /// From which inputs.
+    /// The seed from which the inputs are generated.
     pub seed: Hash,
-    /// The artifact that a program is.
+    /// The artifact hash of the program, if the unit runs one.
     pub program: Option<Hash>,
-    /// How.
+    /// The verification method.
     pub method: Method,
-    /// See [`Inquiry::shown`].
+    /// The number of parties that have uploaded their row digests; see [`Inquiry::shown`].
     pub shown: u32,
-    /// Digest and rows of each party.
+    /// Each party's result digest and the artifact hash of its row digests.
     pub parties: Vec<(Hash, Option<Hash>)>,
-    /// A machine had the unit alone, so nobody else waits for the finding.
+    /// Whether one machine computed the unit alone, so that no other machine waits for the finding.
     pub own: bool,
 }
 
 impl State {
-    /// What this coordinator is to find out and has not reported.
-    pub fn cases(&self, node: NodeId) -> impl Iterator<Item = Case> + '_ {
+    /// Returns the inquiries on which coordinator `node` has not yet reported a finding.
+    pub fn pending_inquiries(&self, node: NodeId) -> impl Iterator<Item = InquiryCase> + '_ {
         let case = move |id: &UnitId| {
             let unit = self.drilling.units.get(id)?;
             let inquiry = unit.inquiry.as_ref()?;
@@ -75,7 +66,7 @@ impl State {
             let parties = inquiry.parties.iter().map(|party| (party.digest, party.rows)).collect();
             let (method, shown) = (inquiry.method, inquiry.shown());
             let (workload, seed, program) = (unit.workload, unit.seed, self.program_of(unit));
-            let case = Case {
+            let case = InquiryCase {
                 unit: *id,
                 workload,
                 seed,
@@ -91,7 +82,7 @@ impl State {
     }
 }
 
-/// Begins to find out about results of a unit.
+/// Opens an inquiry into the results of a unit.
 pub(super) fn open(state: &mut State, ctx: &mut Context, unit: UnitId, method: Method, parties: Vec<Party>) {
     let due_ms = ctx.now_ms.saturating_add(INQUIRY_MS_MAX);
     let machines: Vec<MachineId> = parties.iter().map(|party| party.machine).collect();
@@ -104,10 +95,10 @@ pub(super) fn open(state: &mut State, ctx: &mut Context, unit: UnitId, method: M
             ctx.owed(machine);
         }
     }
-    wake(state, ctx, unit);
+    update_pending(state, ctx, unit);
 }
 
-/// Too few others are there to decide about a unit: the coordinators compute it, if that is to be had in half a minute.
+/// Makes the coordinators recompute a disputed unit because too few machines can arbitrate, provided that it takes at most half a minute.
 pub(super) fn take_over(state: &mut State, ctx: &mut Context, unit: UnitId) {
     let small = |row: &&mut UnitRow| {
         row.workload.credit_micro_ut() <= TAKEN_OVER_MICRO_UT_MAX && row.workload.memory_bytes() <= TAKEN_OVER_BYTES_MAX
@@ -115,12 +106,12 @@ pub(super) fn take_over(state: &mut State, ctx: &mut Context, unit: UnitId) {
     let Some(row) = state.drilling.units.get_mut(&unit).filter(small) else { return };
     if let Some(inquiry) = row.inquiry.as_mut().filter(|inquiry| inquiry.method == Method::Quorum) {
         inquiry.method = Method::Whole;
-        wake(state, ctx, unit);
+        update_pending(state, ctx, unit);
     }
 }
 
-/// Has coordinators look at a unit as long as there is something to find.
-fn wake(state: &mut State, ctx: &mut Context, unit: UnitId) {
+/// Lists the unit for the coordinators while its inquiry has something to decide, and unlists it otherwise.
+fn update_pending(state: &mut State, ctx: &mut Context, unit: UnitId) {
     let inquiry = state.drilling.units.get(&unit).and_then(|row| row.inquiry.as_ref());
     if inquiry.is_some_and(|inquiry| inquiry.is_ready(ctx.now_ms)) {
         state.drilling.inquiries.insert(unit, ());
@@ -130,7 +121,7 @@ fn wake(state: &mut State, ctx: &mut Context, unit: UnitId) {
     }
 }
 
-/// A member shows the rows behind its digest.
+/// Records the row digests that a member has uploaded in support of its result.
 pub(crate) fn show_rows(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &ShowRows) -> Outcome {
     let Some(unit) = state.drilling.units.get_mut(&cmd.unit) else { return Refusal::UnknownUnit.into() };
     let Some(inquiry) = unit.inquiry.as_mut().filter(|inquiry| inquiry.method.by_rows()) else {
@@ -144,16 +135,16 @@ pub(crate) fn show_rows(state: &mut State, ctx: &mut Context, machine: MachineId
         Some(_) => return Refusal::AlreadyRevealed.into(),
         None => party.rows = Some(cmd.rows),
     }
-    // They were found before this was known.
+    // Earlier findings are discarded, because they were computed without these rows.
     inquiry.findings.clear();
     leases::queue_mut(state, machine).rows.retain(|unit| *unit != cmd.unit);
     ctx.owed(machine);
-    wake(state, ctx, cmd.unit);
+    update_pending(state, ctx, cmd.unit);
     presence::restore(state, ctx, machine);
     Outcome::DONE
 }
 
-/// A coordinator reports who was wrong.
+/// Records a coordinator's finding on which parties were wrong, and settles the inquiry once a majority agrees.
 pub(crate) fn report(state: &mut State, ctx: &mut Context, node: NodeId, cmd: &ReportFinding) -> Outcome {
     if state.node(node).is_none_or(|row| row.standing != Standing::Voter) {
         return Refusal::Forbidden.into();
@@ -173,47 +164,46 @@ pub(crate) fn report(state: &mut State, ctx: &mut Context, node: NodeId, cmd: &R
     Outcome::DONE
 }
 
-/// Time is over: whoever has not shown its rows gets nothing new until it does, and those that were shown are looked at. A unit
-/// that the coordinators could not confirm is void.
+/// Handles an inquiry's deadline. A party that has not uploaded its row digests gets no new work until it does, and the rows that were uploaded are checked. A unit that the coordinators could not confirm is voided.
 pub(crate) fn on_due(state: &mut State, ctx: &mut Context, unit: UnitId) {
     let Some(row) = state.drilling.units.get(&unit) else { return };
     let Some(inquiry) = &row.inquiry else { return };
-    let silent = |party: &&Party| party.rows.is_none() && party.judgement == Judgement::Open;
-    let silent: Vec<MachineId> = match inquiry.method {
-        Method::Rows | Method::Sample(_) => inquiry.parties.iter().filter(silent).map(|party| party.machine).collect(),
+    let unresponsive = |party: &&Party| party.rows.is_none() && party.judgement == Judgement::Open;
+    let unresponsive: Vec<MachineId> = match inquiry.method {
+        Method::Rows | Method::Sample(_) => inquiry.parties.iter().filter(unresponsive).map(|party| party.machine).collect(),
         Method::Whole | Method::Quorum => Vec::new(),
     };
     if row.state == UnitState::Checking {
         state.drilling.inquiries.remove(&unit);
         return decide::close(state, ctx, unit, UnitState::Void);
     }
-    for machine in silent {
+    for machine in unresponsive {
         presence::withhold(state, ctx, machine);
     }
-    wake(state, ctx, unit);
+    update_pending(state, ctx, unit);
 }
 
-/// A majority of the coordinators agrees, or a fresh quorum did.
+/// Applies a finding on which a majority of the coordinators, or a fresh quorum, has agreed.
 fn settle(state: &mut State, ctx: &mut Context, unit: UnitId, finding: &Finding) {
     let Some(row) = state.drilling.units.get_mut(&unit) else { return };
     let unconfirmed = row.state == UnitState::Checking;
-    // Whoever checks others must not lose by finding something.
+    // Members of a spot check are always credited, so that they do not lose by uncovering a wrong result.
     let credits = state.administration.policy().credit_the_right || matches!(row.source, Source::Canary(_));
     let own = if let Source::Own(one_in) = row.source { one_in } else { 0 };
     let own_micro_ut = row.workload.credit_micro_ut().saturating_mul(own.into());
     let Some(inquiry) = row.inquiry.as_mut() else { return };
     let mut guilty = Vec::new();
-    for (at, party) in (0u32..).zip(&mut inquiry.parties) {
-        if finding.wrong.contains(&at) && party.judgement != Judgement::Wrong {
+    for (index, party) in (0u32..).zip(&mut inquiry.parties) {
+        if finding.wrong.contains(&index) && party.judgement != Judgement::Wrong {
             party.judgement = Judgement::Wrong;
             guilty.push(party.machine);
         }
     }
-    let standing = inquiry.evident().filter(|party| party.judgement != Judgement::Wrong);
-    let right: BTreeSet<Hash> = standing.map(|party| party.digest).collect();
+    let upheld = inquiry.evident().filter(|party| party.judgement != Judgement::Wrong);
+    let right: BTreeSet<Hash> = upheld.map(|party| party.digest).collect();
     let mut cleared = Vec::new();
     for party in inquiry.parties.iter_mut().filter(|party| party.judgement != Judgement::Wrong) {
-        // Also whoever had the same result and is away.
+        // This also clears an offline party that had the same result.
         if right.contains(&party.digest) {
             party.judgement = Judgement::Right;
             cleared.push(party.machine);
@@ -221,21 +211,21 @@ fn settle(state: &mut State, ctx: &mut Context, unit: UnitId, finding: &Finding)
     }
     inquiry.findings.clear();
     inquiry.row = inquiry.row.or(finding.row);
-    let over = inquiry.parties.iter().all(|party| party.judgement != Judgement::Open);
+    let all_judged = inquiry.parties.iter().all(|party| party.judgement != Judgement::Open);
     for machine in guilty.iter().chain(&cleared) {
         leases::queue_mut(state, *machine).rows.retain(|other| *other != unit);
         ctx.owed(*machine);
     }
-    if over {
+    if all_judged {
         let due_ms =
             state.drilling.units.get(&unit).and_then(|row| row.inquiry.as_ref()).map_or(0, |inquiry| inquiry.due_ms);
         state.timers.cancel(due_ms, Timer::Inquiry(unit));
     }
-    wake(state, ctx, unit);
+    update_pending(state, ctx, unit);
     if unconfirmed {
         let verdict = if guilty.is_empty() { UnitState::Accepted } else { UnitState::Rejected };
         decide::close(state, ctx, unit, verdict);
-    } else if over && credits {
+    } else if all_judged && credits {
         credit_the_right(state, ctx, unit);
     }
     cleared.iter().for_each(|machine| weights::drilled(state, ctx, *machine, own_micro_ut));
@@ -243,16 +233,15 @@ fn settle(state: &mut State, ctx: &mut Context, unit: UnitId, finding: &Finding)
     cleared.into_iter().for_each(|machine| presence::restore(state, ctx, machine));
 }
 
-/// A result of a machine was proven wrong: nothing that it has proven before counts for it, and it takes no further part.
+/// Penalises a machine whose result was proven wrong: it loses its effective power and its stake is slashed, and it is suspended.
 fn convict(state: &mut State, ctx: &mut Context, unit: UnitId, machine: MachineId) {
-    power::lost(state, machine);
+    power::record_lost(state, machine);
     ctx.event("unit.judged", unit, format!("The result of machine {machine} for unit {unit} was wrong."));
     slash::slash(state, ctx, machine, Fraud::Drilling(unit));
     presence::suspend(state, ctx, machine, "its result of a drilling unit was proven wrong");
 }
 
-/// Policy `wrong_lose`: those who agree and were not proven wrong are credited, if they are as many as a verdict takes. One
-/// alone is not: of its rows a single one was computed again.
+/// Implements the `wrong_lose` policy: the members that agree and were not proven wrong are credited, if there are enough of them for a verdict. A single member is not credited, because only one of its rows was recomputed.
 fn credit_the_right(state: &mut State, ctx: &mut Context, unit: UnitId) {
     let Some(row) = state.drilling.units.get_mut(&unit).filter(|row| row.state == UnitState::Rejected) else { return };
     let Some(inquiry) = row.inquiry.as_mut() else { return };
@@ -266,19 +255,19 @@ fn credit_the_right(state: &mut State, ctx: &mut Context, unit: UnitId) {
     inquiry.credited = true;
     let workload = row.workload;
     for (machine, elapsed_us) in earned {
-        power::accepted(state, ctx, machine, &workload, elapsed_us);
+        power::record_accepted(state, ctx, machine, &workload, elapsed_us);
     }
 }
 
-/// A fresh quorum agreed on the digest of a disputed unit: whoever had another was wrong.
+/// Settles a dispute after a fresh quorum has agreed on the digest. Every party with a different digest was wrong.
 pub(super) fn on_arbitrated(state: &mut State, ctx: &mut Context, unit: UnitId, digest: &Hash) {
     let Some(inquiry) = state.drilling.units.get(&unit).and_then(|row| row.inquiry.as_ref()) else { return };
-    let differs = |(at, party): (u32, &Party)| (party.digest != *digest).then_some(at);
+    let differs = |(index, party): (u32, &Party)| (party.digest != *digest).then_some(index);
     let wrong = (0u32..).zip(&inquiry.parties).filter_map(differs).collect();
     settle(state, ctx, unit, &Finding { wrong, row: None });
 }
 
-/// A unit is forgotten, with whatever was still to be found out about it: nobody can show anything of it any more.
+/// Drops the inquiry of an evicted unit, and releases its parties from their row challenges, which can no longer be answered.
 pub(super) fn forget(state: &mut State, ctx: &mut Context, row: &UnitRow) {
     let Some(inquiry) = &row.inquiry else { return };
     state.drilling.inquiries.remove(&row.id);

@@ -1,7 +1,6 @@
-//! Campaigns that somebody pays for: a project puts the whole reward into a purse when its campaign is published, each machine whose unit was verified
-//! is paid its part out of it, and what is left goes back.
+//! Sponsored campaigns. The sponsor deposits the whole reward into a purse (the campaign's escrow) at publication. Each machine with a verified unit is paid from the purse, and the remainder is refunded.
 //!
-//! A purse is a part of the campaigns' budget that nobody else may spend: neither an epoch's rewards (`rewards.rs`) nor the admins' grants.
+//! A purse is a reserved part of the campaigns budget. Neither epoch rewards (`rewards.rs`) nor administrators' grants may spend it.
 
 pub(crate) use crate::rows::drilling::Purse;
 
@@ -18,45 +17,45 @@ use crate::{
     state::State,
 };
 
-/// A purse is closed so long after the last unit was drawn, ms: by then every dispute about a unit is over.
+/// The time in ms from a campaign's last unit to the closing of its purse. All disputes about units have ended by then.
 const CLOSED_AFTER_MS: u64 = 600_000;
 
 impl State {
-    /// What a campaign still has to pay its machines.
+    /// Returns the purse from which a sponsored campaign pays its machines.
     pub fn purse(&self, campaign: CampaignId) -> Option<&Purse> {
         self.drilling.purses.get(&campaign)
     }
 }
 
-/// Everything in purses: what the campaigns' budget does not have to spend.
+/// Returns the total of all purses, which is the reserved part of the campaigns budget.
 pub(crate) fn pledged(state: &State) -> Money {
     let left = state.drilling.purses.iter().map(|(_, purse)| purse.left);
     left.fold(Money::ZERO, |sum, left| sum.checked_add(left).unwrap_or(Money::MAX))
 }
 
-/// Whether a campaign's reward can be put aside now.
+/// Checks that the sponsor can afford the campaign's total reward.
 ///
 /// # Errors
-/// `insufficient_funds`.
+/// Returns `insufficient_funds` if the sponsor cannot.
 pub(super) fn check(state: &State, cmd: &PublishCampaign) -> Result<(), Refusal> {
     if cmd.reward.is_zero() {
         return Ok(());
     }
-    let all = all(cmd).ok_or(Refusal::InsufficientFunds)?;
-    let has = cmd.sponsor.map_or(Money::ZERO, |sponsor| limits::spendable(state, sponsor));
-    if has < all { Err(Refusal::InsufficientFunds) } else { Ok(()) }
+    let total_reward = total_reward(cmd).ok_or(Refusal::InsufficientFunds)?;
+    let spendable = cmd.sponsor.map_or(Money::ZERO, |sponsor| limits::spendable(state, sponsor));
+    if spendable < total_reward { Err(Refusal::InsufficientFunds) } else { Ok(()) }
 }
 
-fn all(cmd: &PublishCampaign) -> Option<Money> {
+fn total_reward(cmd: &PublishCampaign) -> Option<Money> {
     cmd.reward.times(u64::from(cmd.units).saturating_mul(cmd.redundancy.into()))
 }
 
-/// Fills a campaign's purse, as [`check`] has found possible on this very state.
+/// Funds a campaign's purse. [`check`] must have passed on the same state.
 pub(super) fn fill(state: &mut State, ctx: &mut Context, campaign: CampaignId, cmd: &PublishCampaign) {
-    let (Some(sponsor), Some(all)) = (cmd.sponsor, all(cmd).filter(|all| !all.is_zero())) else { return };
+    let (Some(sponsor), Some(total_reward)) = (cmd.sponsor, total_reward(cmd).filter(|total_reward| !total_reward.is_zero())) else { return };
     let budget = Budget::Campaigns.account();
-    ledger::give(state, ctx, sponsor, budget, all, about(campaign));
-    state.drilling.purses.insert(campaign, Purse { sponsor, each: cmd.reward, left: all });
+    ledger::give(state, ctx, sponsor, budget, total_reward, about(campaign));
+    state.drilling.purses.insert(campaign, Purse { sponsor, each: cmd.reward, left: total_reward });
 }
 
 fn about<'a>(campaign: CampaignId) -> About<'a> {
@@ -64,12 +63,12 @@ fn about<'a>(campaign: CampaignId) -> About<'a> {
     About { cause: Cause::Campaign, counterparty: None, reference, memo: None }
 }
 
-/// At an epoch's close: what is left of purses whose campaigns are over goes back.
+/// Refunds the remainder of finished campaigns' purses at the close of an epoch.
 pub(crate) fn close(state: &mut State, ctx: &mut Context) {
-    let over = |row: &CampaignRow| row.drawn >= row.units && ctx.now_ms >= row.drawn_ms.saturating_add(CLOSED_AFTER_MS);
-    let over = state.drilling.purses.iter().filter(|(id, _)| state.drilling.campaigns.get(id).is_none_or(over));
-    let over: Vec<CampaignId> = over.map(|(id, _)| *id).collect();
-    for id in over {
+    let finished = |row: &CampaignRow| row.drawn >= row.units && ctx.now_ms >= row.drawn_ms.saturating_add(CLOSED_AFTER_MS);
+    let finished = state.drilling.purses.iter().filter(|(id, _)| state.drilling.campaigns.get(id).is_none_or(finished));
+    let finished: Vec<CampaignId> = finished.map(|(id, _)| *id).collect();
+    for id in finished {
         let Some(purse) = state.drilling.purses.remove(&id) else { continue };
         if !purse.left.is_zero() {
             ledger::give(state, ctx, Budget::Campaigns.account(), purse.sponsor, purse.left, about(id));

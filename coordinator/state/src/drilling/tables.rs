@@ -11,28 +11,28 @@ use crate::{
 };
 
 room! {
-    /// Campaigns, their units, and what is to be done about them.
+    /// Drilling campaigns, their work units, and the queues of pending work on them.
     Drilling {
         pub(super) campaigns: Table<CampaignId, CampaignRow> = "campaigns",
         pub(super) units: Table<UnitId, UnitRow, 32> = "units",
-        /// Campaigns with units left.
+        /// Campaigns that still have units to assign.
         pub(super) drawing: Table<CampaignId, ()> = "drawing",
-        /// Units by the index of their draw.
+        /// Units ordered by the log index at which they were created.
         pub(super) unit_order: Table<(u64, UnitId), ()> = "unit_order",
-        /// Those that lack members, by the beat that is to draw them.
+        /// Units that lack members, by the beacon round that will sample replacements.
         pub(super) short_units: Table<(u64, UnitId), ()> = "short_units",
-        /// Machines that are there and have no speed yet.
+        /// Online machines that have no reliable speed yet.
         pub(super) newcomers: Table<MachineId, ()> = "newcomers",
         pub(super) purses: Table<CampaignId, Purse> = "purses",
-        /// Units whose results differed, by the beat that is to draw them for others.
+        /// Disputed units, by the beacon round that will reassign them.
         pub(super) again: Table<(u64, UnitId), ()> = "again",
-        /// Those that coordinators are to find something out about now.
+        /// Units on which the coordinators have to compute a finding now.
         pub(super) inquiries: Table<UnitId, ()> = "inquiries",
-        /// Accepted units that a spot check may still be drawn for, by the entry that accepted them.
+        /// Accepted units that are eligible for a spot check, by the log index at which they were accepted.
         pub(super) checkable: Table<(u64, UnitId), ()> = "checkable",
-        /// How far each machine is with the units that it has alone.
+        /// Each machine's progress through its solo units.
         pub(super) own: Table<MachineId, OwnRow, 64> = "own",
-        /// Those of them that wait for the beacon.
+        /// Committed solo units that are waiting for the beacon to decide whether they are checked.
         pub(super) own_draws: Table<OwnKey, OwnUnit, 64> = "own_draws",
     }
 }
@@ -46,12 +46,12 @@ impl Drilling {
         &self.units
     }
 
-    /// The machines that have no speed yet.
+    /// Returns the online machines that have no reliable speed yet.
     pub(crate) fn newcomer_ids(&self) -> impl Iterator<Item = MachineId> {
         self.newcomers.iter().map(|(machine, ())| *machine)
     }
 
-    /// The earliest ledger time at which a beat would draw a unit or a replacement, ms.
+    /// Returns the earliest ledger time, in ms, at which a beacon round would assign a unit or a replacement member.
     pub(crate) fn next_draw_ms(&self) -> Option<u64> {
         if !self.short_units.is_empty() || !self.again.is_empty() {
             return Some(0);
@@ -60,8 +60,8 @@ impl Drilling {
         open.map(|row| if row.drawn == 0 { 0 } else { row.drawn_ms.saturating_add(row.interval_ms) }).min()
     }
 
-    /// Whether a campaign has units left.
-    pub(crate) const fn goes_on(&self) -> bool {
+    /// Whether any campaign still has units to assign.
+    pub(crate) const fn has_open_campaigns(&self) -> bool {
         !self.drawing.is_empty()
     }
 }

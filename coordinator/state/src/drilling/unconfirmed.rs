@@ -1,8 +1,6 @@
-//! Units with fewer machines than their campaign wants, because the network has no more: the coordinators compute them too and
-//! confirm what the machines revealed (protocol.md §1.1). So a machine has a speed within two minutes, alone or not.
+//! Work units with fewer machines than their campaign's redundancy, in networks that have no more. The coordinators recompute such a unit to confirm the revealed results (protocol.md §1.1), so even a lone machine has a measured speed within two minutes.
 //!
-//! It costs every coordinator what it costs a machine, so it is for small units, for machines without a reliable speed, and a
-//! few at a time.
+//! Every coordinator pays the full cost of the unit, so this is limited to small units, to machines without a reliable speed, and to a few units at a time.
 
 use super::CampaignRow;
 use crate::{
@@ -15,19 +13,19 @@ use crate::{
 use matrixai_protocol::drilling::{Kernel, Workload};
 use std::collections::BTreeSet;
 
-/// Such units at a time.
+/// The maximum number of unconfirmed units in progress at once.
 const UNCONFIRMED_MAX: usize = 4;
-/// Draws in which a machine is given the first place.
+/// The number of units for which a new machine is given priority in sampling.
 const NEWCOMERS_DRAWN_MAX: u32 = 8;
 
-/// Whether a machine is there and has no speed yet that can be relied on; one that was often drawn and has none is no newcomer any more.
+/// Whether a machine is online and has no reliable speed yet. A machine that has been sampled many times without getting one no longer counts as new.
 pub(super) fn is_newcomer(state: &State, machine: MachineId) -> bool {
     let new = |row: &PowerRow| row.speeds.values().all(SpeedRow::provisional) && row.units_drawn < NEWCOMERS_DRAWN_MAX;
     state.machines.online().contains(&machine) && state.power.get(&machine).is_none_or(new)
 }
 
-/// Something that makes a machine a newcomer has changed.
-pub(crate) fn look_at(state: &mut State, machine: MachineId) {
+/// Updates the index of new machines after a change to a machine's presence, speeds or unit count.
+pub(crate) fn update_newcomer(state: &mut State, machine: MachineId) {
     if !is_newcomer(state, machine) {
         state.drilling.newcomers.remove(&machine);
     } else if !state.drilling.newcomers.contains(&machine) {
@@ -35,37 +33,36 @@ pub(crate) fn look_at(state: &mut State, machine: MachineId) {
     }
 }
 
-/// Whether a machine's speed at a kernel cannot be relied on yet.
+/// Whether a machine's speed for a kernel is missing or provisional.
 pub(super) fn lacks_speed(state: &State, machine: MachineId, kernel: Kernel) -> bool {
     let speed = state.power.get(&machine).and_then(|row| row.speeds.get(&kernel));
     kernel != Kernel::Program && speed.is_none_or(SpeedRow::provisional)
 }
 
-/// Whether the next unit of a campaign may have fewer machines than it wants: not while there are enough whose turn has only not
-/// come.
-pub(super) fn may_be_drawn(state: &State, campaign: &CampaignRow) -> bool {
+/// Whether a campaign's next unit may have fewer machines than its redundancy. This is not allowed if enough machines exist and are merely busy.
+pub(super) fn is_allowed(state: &State, campaign: &CampaignRow) -> bool {
     let open = state.newest_units().take(UNCONFIRMED_MAX.saturating_mul(8));
     let open = open.filter(|unit| unit.unconfirmed && !unit.state.decided()).count();
-    open < UNCONFIRMED_MAX && refereed(&campaign.workload) && !has_enough(state, campaign)
+    open < UNCONFIRMED_MAX && refereed(&campaign.workload) && !has_enough_machines(state, campaign)
 }
 
-/// Whether enough machines with nobody in common are there, busy or not.
-fn has_enough(state: &State, campaign: &CampaignRow) -> bool {
+/// Whether enough machines with distinct owners and payees are online for a quorum, whether busy or not.
+fn has_enough_machines(state: &State, campaign: &CampaignRow) -> bool {
     let mut parties = BTreeSet::new();
-    let apart = state.machines.online().iter().filter_map(|(machine, ())| state.machines.get(machine)).filter(|row| {
+    let independent = state.machines.online().iter().filter_map(|(machine, ())| state.machines.get(machine)).filter(|row| {
         let of_machine = [row.owner, keys::payee(state, row.owner)];
-        let fits = row.drills() && holds(state, (row.id, row.inventory.ram_bytes), &campaign.workload);
-        let apart = fits && of_machine.iter().all(|party| !parties.contains(party));
-        if apart {
+        let fits = row.drills() && has_memory_for(state, (row.id, row.inventory.ram_bytes), &campaign.workload);
+        let independent = fits && of_machine.iter().all(|party| !parties.contains(party));
+        if independent {
             parties.extend(of_machine);
         }
-        apart
+        independent
     });
-    apart.take(campaign.redundancy as usize).count() >= campaign.redundancy as usize
+    independent.take(campaign.redundancy as usize).count() >= campaign.redundancy as usize
 }
 
-/// Whether a machine has the memory for a unit. To measure it, only what nobody uses is filled.
-pub(super) fn holds(state: &State, (machine, ram_bytes): (MachineId, u64), workload: &Workload) -> bool {
+/// Whether a machine has enough memory for a workload. A memory benchmark may use only memory that no task has reserved.
+pub(super) fn has_memory_for(state: &State, (machine, ram_bytes): (MachineId, u64), workload: &Workload) -> bool {
     let bytes = workload.memory_bytes();
     ram_bytes >= bytes && (!workload.measures_memory() || state.arrays.free_bytes(&machine) >= bytes)
 }

@@ -1,4 +1,4 @@
-//! Units that machines have leased to compute them: begun, late, given up.
+//! Leases on work units: starting them, timing them out and forfeiting them.
 
 use crate::{
     context::Context,
@@ -13,8 +13,8 @@ use crate::{
     state::State,
 };
 
-/// A member's machine begins: returns the deadline, none when the unit needs it no longer.
-pub(crate) fn granted(
+/// Starts a member's lease on a unit. Returns the deadline, or `None` if the unit no longer needs this member.
+pub(crate) fn start_lease(
     state: &mut State,
     ctx: &mut Context,
     unit: UnitId,
@@ -33,14 +33,14 @@ pub(crate) fn granted(
     Some(due_ms)
 }
 
-/// A lease has taken too long.
+/// Handles the expiry of a lease on a work unit.
 pub(crate) fn on_lease_due(state: &mut State, ctx: &mut Context, unit: UnitId, machine: MachineId, attempt: u32) {
     if !planted(Plant::LateReportTaken) {
         forfeit(state, ctx, unit, machine, attempt);
     }
 }
 
-/// A member that has not committed leaves the unit: lost, or too slow. The next beat draws a replacement.
+/// Removes a member that has not committed because it disconnected or was too slow. The next beacon round samples a replacement.
 pub(crate) fn forfeit(state: &mut State, ctx: &mut Context, unit: UnitId, machine: MachineId, attempt: u32) {
     let Some(row) = state.drilling.units.get_mut(&unit) else { return };
     let Some(replica) = row.replica_mut(machine).filter(|replica| replica.attempt == attempt) else { return };
@@ -58,8 +58,8 @@ pub(crate) fn forfeit(state: &mut State, ctx: &mut Context, unit: UnitId, machin
     leases::end(state, ctx, machine, Lease::Drill { unit, attempt });
 }
 
-/// A machine gets no units for now: others are drawn for those that wait for its slot. What it computes it may deliver.
-pub(crate) fn give_up_waiting(state: &mut State, ctx: &mut Context, machine: MachineId) {
+/// Forfeits the queued units of a machine that gets no work for now, so that other machines are sampled. The machine may still deliver the unit that it is computing.
+pub(crate) fn forfeit_queued(state: &mut State, ctx: &mut Context, machine: MachineId) {
     for (unit, attempt) in std::mem::take(&mut leases::queue_mut(state, machine).drills) {
         forfeit(state, ctx, unit, machine, attempt);
     }

@@ -1,4 +1,4 @@
-//! The table of what earns.
+//! The table of pending earnings.
 
 use crate::{
     ids::{AccountId, MachineId},
@@ -8,19 +8,19 @@ use crate::{
 };
 
 room! {
-    /// What machines are earning, or have earned and not been paid yet.
+    /// The agreements and jobs from which machines are earning, or have earned pay that is not yet released.
     Earnings {
         pub(super) rows: Table<(AccountId, MachineId, Earning), (), 64> = "earning",
     }
 }
 
 impl Earnings {
-    /// A machine of an account earns by this from now on.
+    /// Records that a machine of `owner` has started to earn from an agreement or job.
     pub(crate) fn begin(&mut self, owner: AccountId, machine: MachineId, by: Earning) {
         self.rows.insert((owner, machine, by), ());
     }
 
-    /// It has been paid for, or never will be.
+    /// Removes an entry whose pay has been released or forfeited.
     pub(crate) fn end(&mut self, owner: AccountId, machine: MachineId, by: Earning) {
         self.rows.remove(&(owner, machine, by));
     }

@@ -6,7 +6,7 @@
 use super::{Prepared, Read, decide};
 use crate::{
     context::Context,
-    market::live,
+    market::index_sync,
     outcome::{Outcome, Refusal},
     state::State,
 };
@@ -24,7 +24,7 @@ pub(super) fn apply(
 ) {
     ctx.linked = ctx.linked.saturating_sub(1);
     let before = state.clone();
-    live::begin_link(state);
+    index_sync::begin_link(state);
     let (effects, events, movements) = (ctx.effects.clone(), ctx.events.len(), ctx.movements.len());
     let mut own = commands.by_ref().take(prepared.commands);
     for (position, command) in (0u32..).zip(own.by_ref()) {
@@ -36,7 +36,7 @@ pub(super) fn apply(
         }
     }
     let Some((Outcome::Refused(_), done)) = outcomes.split_last_mut() else {
-        live::end_link(state);
+        index_sync::end_link(state);
         return;
     };
     done.fill(Refusal::LinkedRefused.into());
@@ -53,7 +53,7 @@ fn go_back(state: &mut State, mut before: State) {
     mem::swap(&mut state.windows, &mut before.windows);
     let live = mem::take(&mut state.live);
     *state = before;
-    live::undo_link(state, live);
+    index_sync::undo_link(state, live);
 }
 
 #[cfg(test)]

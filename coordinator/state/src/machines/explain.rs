@@ -40,8 +40,8 @@ impl State {
 
     /// Why it gets no drilling for a while.
     fn not_drawn(&self, row: &MachineRow) -> Option<String> {
-        let power = self.power.get(&row.id).filter(|power| power.drawn_from_ms() > self.head.now_ms())?;
-        let (times, from) = (power.missed, format_utc(power.drawn_from_ms()));
+        let power = self.power.get(&row.id).filter(|power| power.eligible_from_ms() > self.head.now_ms())?;
+        let (times, from) = (power.missed, format_utc(power.eligible_from_ms()));
         Some(format!(
             "It let others wait for its part of a drilling unit {times} times in a row, and gets none before {from} UTC."
         ))
@@ -62,7 +62,7 @@ impl State {
         if !speeds::has_fgemm(self, row.id) {
             let drills = if row.undrilled {
                 "and its worker declines to drill (`drills` in its configuration)."
-            } else if !self.drilling.goes_on() {
+            } else if !self.drilling.has_open_campaigns() {
                 "which drilling gives it. No campaign has units left: an administrator publishes them (`drill publish`)."
             } else {
                 "which drilling gives it within minutes."

@@ -1,7 +1,7 @@
 //! Machines come and go: what follows for their offers, agreements, leases and jobs.
 
 use crate::{
-    agreements::{ending, lasting},
+    agreements::{ending, lifecycle},
     arrays::{outages, returns},
     blocks::weights,
     command::{MachineLost, MachineOnline, RevokeMachine},
@@ -10,7 +10,7 @@ use crate::{
     ids::{AccountId, MachineId},
     jobs::failures,
     leases,
-    market::{book, live},
+    market::{book, index_sync},
     outcome::{Outcome, Refusal},
     power,
     rows::machines::{Lease, MachineRow},
@@ -92,16 +92,16 @@ pub(crate) fn withhold(state: &mut State, ctx: &mut Context, machine: MachineId)
         "Machine {machine} has not shown the rows behind a drilling result: it keeps what it has, and gets nothing new before it does."
     );
     ctx.event("machine.silent", machine, text);
-    live::machine_changed(state, ctx, machine);
+    index_sync::machine_changed(state, ctx, machine);
     returns::machine_rests(state, ctx, machine);
-    unit_leases::give_up_waiting(state, ctx, machine);
+    unit_leases::forfeit_queued(state, ctx, machine);
     ctx.look_for_work(machine);
 }
 
 /// A machine has nothing to do. One that gets nothing either is no use to whoever rents it: he waits for it as for one that is away.
 pub(crate) fn has_nothing(state: &mut State, now_ms: u64, machine: MachineId) {
     if state.machines.rows.get(&machine).is_some_and(MachineRow::is_silent) {
-        lasting::machine_lost(state, now_ms, machine, 0);
+        lifecycle::machine_lost(state, now_ms, machine, 0);
     }
 }
 
@@ -114,8 +114,8 @@ pub(crate) fn restore(state: &mut State, ctx: &mut Context, machine: MachineId) 
         state.machines.by_memory.insert((row.inventory.ram_bytes, machine), row.owner);
     }
     ctx.event("machine.restored", machine, format!("Machine {machine} has shown what it owed and takes part again."));
-    lasting::machine_online(state, ctx.now_ms, machine);
-    live::machine_changed(state, ctx, machine);
+    lifecycle::machine_online(state, ctx.now_ms, machine);
+    index_sync::machine_changed(state, ctx, machine);
     returns::machine_rests(state, ctx, machine);
     machine_online(state, ctx, machine);
 }
@@ -134,11 +134,11 @@ pub(crate) fn online(state: &mut State, ctx: &mut Context, cmd: &MachineOnline) 
     row.online = true;
     row.seen_ms = ctx.now_ms;
     state.machines.online.insert(cmd.machine, ());
-    unconfirmed::look_at(state, cmd.machine);
+    unconfirmed::update_newcomer(state, cmd.machine);
     ctx.event("machine.online", cmd.machine, format!("Machine {} is online.", cmd.machine));
     machine_online(state, ctx, cmd.machine);
-    lasting::machine_online(state, ctx.now_ms, cmd.machine);
-    live::machine_changed(state, ctx, cmd.machine);
+    lifecycle::machine_online(state, ctx.now_ms, cmd.machine);
+    index_sync::machine_changed(state, ctx, cmd.machine);
     Outcome::DONE
 }
 
@@ -167,9 +167,9 @@ fn offline(state: &mut State, ctx: &mut Context, machine: MachineId, silent_ms: 
         row.seen_ms = ctx.now_ms;
     }
     state.machines.online.remove(&machine);
-    unconfirmed::look_at(state, machine);
-    lasting::machine_lost(state, ctx.now_ms, machine, silent_ms);
-    live::machine_changed(state, ctx, machine);
+    unconfirmed::update_newcomer(state, machine);
+    lifecycle::machine_lost(state, ctx.now_ms, machine, silent_ms);
+    index_sync::machine_changed(state, ctx, machine);
     machine_lost(state, ctx, machine);
     ctx.owed(machine);
 }

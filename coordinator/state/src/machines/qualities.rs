@@ -17,7 +17,7 @@ use crate::{
     context::Context,
     ids::AccountId,
     machines::MachineRow,
-    market::live,
+    market::index_sync,
     outcome::{Outcome, Refusal},
     power::PowerRow,
     state::State,
@@ -68,7 +68,7 @@ pub(crate) fn measure_network(state: &mut State, ctx: &mut Context, cmd: &Measur
     row.network_bytes_per_s = cmd.bytes_per_s;
     let text = format!("Machine {} was sent {} bytes a second.", cmd.machine, cmd.bytes_per_s);
     ctx.event("machine.measured", cmd.machine, text);
-    live::machine_changed(state, ctx, cmd.machine);
+    index_sync::machine_changed(state, ctx, cmd.machine);
     Outcome::DONE
 }
 
@@ -85,6 +85,6 @@ pub(crate) fn attest(state: &mut State, ctx: &mut Context, by: AccountId, cmd: &
     }
     let text = format!("Auditor {by} says of machine {}: {} {value}.", cmd.machine, quality.name());
     ctx.event("machine.attested", cmd.machine, text);
-    live::machine_changed(state, ctx, cmd.machine);
+    index_sync::machine_changed(state, ctx, cmd.machine);
     Outcome::DONE
 }

@@ -8,7 +8,7 @@ use crate::{
     command::RestMachine,
     context::Context,
     ids::{AccountId, MachineId},
-    market::live,
+    market::index_sync,
     outcome::{Outcome, Refusal},
     state::State,
 };
@@ -70,7 +70,7 @@ fn change(state: &mut State, ctx: &mut Context, machine: MachineId, rest: Rest) 
         ("machine.goes_on", "gets work again")
     };
     ctx.event(event, machine, format!("Machine {machine} {what}."));
-    live::machine_changed(state, ctx, machine);
+    index_sync::machine_changed(state, ctx, machine);
     returns::machine_rests(state, ctx, machine);
     ctx.look_for_work(machine);
 }

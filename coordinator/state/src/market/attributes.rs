@@ -1,12 +1,11 @@
-//! What can be asked about an offer, or about a machine that nobody offers, from the rows that are there. What nothing measures
-//! yet is undefined.
+//! Computes the queryable attributes of an offer, or of a machine without an offer, from the state's rows. An attribute that has not been measured yet is undefined.
 
 use super::{
     Interruption, OfferRow, OfferStatus,
-    back::{Back, back},
+    preemptible::{PreemptionCost, preemption_cost},
     class::class,
-    gpus::BelievedGpus,
-    query::{Attribute, Attributes, Described, Number, NumberAttribute, Provenance, Query, TextAttribute},
+    gpus::PlausibleGpus,
+    query::{Attribute, Attributes, AttributeSource, Number, NumberAttribute, Provenance, Query, TextAttribute},
 };
 use crate::{
     command::{Features, Programs},
@@ -24,15 +23,15 @@ use matrixai_protocol::{
 };
 use std::borrow::Cow;
 
-const BYTES_A_GIB: u128 = 1 << 30;
+const BYTES_PER_GIB: u128 = 1 << 30;
 const MICRO: u128 = 1_000_000;
 
-/// What the attribute `rent` says.
+/// The values of the `rent` attribute.
 const ON_DEMAND: &str = "on-demand";
 const INTERRUPTIBLE: &str = "interruptible";
 
-/// What only offers have.
-const OFFERED: [Attribute; 7] = [
+/// The attributes that offers have and machines do not.
+const OFFER_ONLY: [Attribute; 7] = [
     Attribute::Text(TextAttribute::Billing),
     Attribute::Number(NumberAttribute::Price),
     Attribute::Number(NumberAttribute::RentMin),
@@ -42,28 +41,28 @@ const OFFERED: [Attribute; 7] = [
     Attribute::Text(TextAttribute::Rent),
 ];
 
-/// Checks that a query asks a machine for nothing that only offers have.
+/// Checks that a query over machines uses no attribute that only offers have.
 ///
 /// # Errors
-/// Says what that is.
+/// Names the first such attribute.
 pub(crate) fn check_unoffered(query: &Query) -> Result<(), Detail> {
-    match OFFERED.into_iter().find(|attribute| query.condition().mentions(*attribute)) {
-        Some(attribute) => Err(Detail::new(format_args!("only an offer has {attribute}, and tasks run on machines"))),
+    match OFFER_ONLY.into_iter().find(|attribute| query.condition().mentions(*attribute)) {
+        Some(attribute) => Err(Detail::new(format_args!("only an offer has {attribute}, so it cannot be used to select machines for tasks"))),
         None => Ok(()),
     }
 }
 
-/// A machine with the rows that its attributes are in, offered or not.
+/// A machine, offered or not, with the rows that hold its attributes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct MachineRows<'a> {
     machine: Option<&'a MachineRow>,
     power: Option<&'a PowerRow>,
-    /// Of all machines: few queries ask for them, so they are looked up only then.
+    /// The features of all machines. Few queries need them, so a machine's entry is looked up on demand.
     features: &'a Table<MachineId, Features, 64>,
 }
 
 impl<'a> MachineRows<'a> {
-    /// Those of a machine.
+    /// Collects the rows of a machine.
     pub(crate) fn of(state: &'a State, machine: &'a MachineRow) -> Self {
         Self { machine: Some(machine), power: state.power.get(&machine.id), features: state.machines.features() }
     }
@@ -72,24 +71,24 @@ impl<'a> MachineRows<'a> {
         self.features.get(&self.machine?.id)
     }
 
-    fn gpus(&self) -> Option<BelievedGpus<'a>> {
-        BelievedGpus::of(self.features()?, self.power)
+    fn gpus(&self) -> Option<PlausibleGpus<'a>> {
+        PlausibleGpus::of(self.features()?, self.power)
     }
 
-    /// Whose containers it runs, or lets reach the internet.
-    fn whose(&self, of: fn(&Features) -> Programs) -> Cow<'_, str> {
+    /// Returns one of the machine's access policies as text: which accounts may run containers, or reach the internet.
+    fn access_policy(&self, of: fn(&Features) -> Programs) -> Cow<'_, str> {
         self.features().map_or(Programs::None, of).as_str().into()
     }
 
-    /// How much it has of something, and who says so.
+    /// Returns the value of one of the machine's resources, and the source of that value.
     fn quality(&self, quality: Quality) -> Option<(u64, Source)> {
         self.machine?.quality(self.power, quality)
     }
 
-    /// A number's value, and where it comes from.
-    fn known(&self, attribute: NumberAttribute) -> Option<(Number, Provenance)> {
+    /// Returns a numeric attribute's value and provenance.
+    fn number_with_provenance(&self, attribute: NumberAttribute) -> Option<(Number, Provenance)> {
         let whole = |value| Some(Number::whole(value));
-        let gib = |bytes: u64| Number::ratio(bytes.into(), BYTES_A_GIB);
+        let gib = |bytes: u64| Number::ratio(bytes.into(), BYTES_PER_GIB);
         let mb = |bytes: u64| Number::ratio(bytes.into(), MICRO);
         let quality = |quality, number: fn(u64) -> Option<Number>| {
             let (value, source) = self.quality(quality)?;
@@ -114,8 +113,8 @@ impl<'a> MachineRows<'a> {
             NumberAttribute::SpeedFgemm => return speed(Kernel::Fgemm),
             NumberAttribute::SpeedMemwalk => return speed(Kernel::Memwalk),
             NumberAttribute::SpeedQmlp => return speed(Kernel::Qmlp),
-            NumberAttribute::Power => Number::ratio(self.power?.counted(self.machine).into(), UT.into())?,
-            NumberAttribute::Cps => Number::whole(ops_per_s(self.power?.counted(self.machine))),
+            NumberAttribute::Power => Number::ratio(self.power?.effective_power(self.machine).into(), UT.into())?,
+            NumberAttribute::Cps => Number::whole(ops_per_s(self.power?.effective_power(self.machine))),
             NumberAttribute::TotalPower => Number::ratio(self.power?.total_micro_ut(), MICRO)?,
             NumberAttribute::Reliability => self.machine?.reliability.share()?,
             NumberAttribute::Price
@@ -129,9 +128,9 @@ impl<'a> MachineRows<'a> {
     }
 }
 
-impl Described for MachineRows<'_> {
+impl AttributeSource for MachineRows<'_> {
     fn number(&self, attribute: NumberAttribute) -> Option<Number> {
-        self.known(attribute).map(|(value, _)| value)
+        self.number_with_provenance(attribute).map(|(value, _)| value)
     }
 
     fn text(&self, attribute: TextAttribute) -> Option<Cow<'_, str>> {
@@ -140,8 +139,8 @@ impl Described for MachineRows<'_> {
             TextAttribute::Machine => Some(self.machine?.id.to_string().into()),
             TextAttribute::Rent | TextAttribute::Billing => None,
             TextAttribute::GpuModel => Some(self.gpus()?.model.into()),
-            TextAttribute::Containers => Some(self.whose(|of| of.containers)),
-            TextAttribute::Internet => Some(self.whose(|of| of.internet)),
+            TextAttribute::Containers => Some(self.access_policy(|of| of.containers)),
+            TextAttribute::Internet => Some(self.access_policy(|of| of.internet)),
             TextAttribute::Arch => Some(self.features()?.arch.as_str().into()),
             TextAttribute::Limits => Some(yes_or_no(self.features()?.limits)),
             TextAttribute::Privacy => Some(yes_or_no(self.features().is_some())),
@@ -159,73 +158,73 @@ impl Described for MachineRows<'_> {
 
     fn provenance(&self, attribute: Attribute) -> Option<Provenance> {
         match attribute {
-            Attribute::Number(attribute) => self.known(attribute).map(|(_, from)| from),
-            Attribute::Text(attribute) => self.text(attribute).map(|_| of_text(attribute)),
+            Attribute::Number(attribute) => self.number_with_provenance(attribute).map(|(_, from)| from),
+            Attribute::Text(attribute) => self.text(attribute).map(|_| text_provenance(attribute)),
         }
     }
 }
 
-/// An offer with the rows that its attributes are in.
+/// An offer with the rows that hold its attributes.
 #[derive(Debug)]
-pub(crate) struct Rows<'a> {
+pub(crate) struct OfferRows<'a> {
     pub(super) offer: &'a OfferRow,
     of: MachineRows<'a>,
-    /// What it takes to have the machine, if it is rented and may be taken back.
-    pub(super) back: Option<Back>,
+    /// The cost of preempting the machine, if it is rented and preemptible.
+    pub(super) preemption: Option<PreemptionCost>,
     by_second: &'a Table<OfferId, (), 64>,
 }
 
-impl<'a> Rows<'a> {
-    /// Those of an offer.
+impl<'a> OfferRows<'a> {
+    /// Collects the rows of an offer.
     pub(crate) fn of(state: &'a State, offer: &'a OfferRow) -> Self {
         let of: MachineId = offer.machine;
-        Self::new(state, offer, state.machines.get(&of), state.power.get(&of), back(state, offer))
+        Self::new(state, offer, state.machines.get(&of), state.power.get(&of), preemption_cost(state, offer))
     }
 
-    /// Those that somebody has found.
+    /// Wraps rows that the caller has already looked up.
     pub(super) const fn new(
         state: &'a State,
         offer: &'a OfferRow,
         machine: Option<&'a MachineRow>,
         power: Option<&'a PowerRow>,
-        back: Option<Back>,
+        back: Option<PreemptionCost>,
     ) -> Self {
         let of = MachineRows { machine, power, features: state.machines.features() };
-        Self { offer, of, back, by_second: state.market.by_second() }
+        Self { offer, of, preemption: back, by_second: state.market.by_second() }
     }
 
-    /// Fetches what its conditions are mostly about and is not in the rows themselves. In a loop over many these loads overlap.
-    pub(super) fn touch(&self) -> u64 {
+    /// Prefetches the heap data that conditions most often read. In a loop over many offers, these loads overlap.
+    pub(super) fn prefetch(&self) -> u64 {
         let region = self.of.machine.and_then(|row| row.inventory.region.as_bytes().first());
         let measured = self.of.power.is_some_and(PowerRow::has_fgemm);
         u64::from(region.copied().unwrap_or(0)) ^ u64::from(measured)
     }
 
-    /// Whether its machine can be had under it: there, measured, and free or to be taken back.
+    /// Whether the machine can be rented under this offer: it is online, measured, and either free or preemptible.
     pub(crate) fn available(&self) -> bool {
         let free = self.offer.status == OfferStatus::Open
             && self.of.machine.is_some_and(|row| row.may_be_hired())
             && self.of.power.is_some_and(PowerRow::has_fgemm);
-        free || self.back.is_some()
+        free || self.preemption.is_some()
     }
 
-    /// What it costs now, minor units per hour.
+    /// Returns the current price in minor units per hour.
     pub(crate) fn price(&self) -> Money {
-        self.back.map_or(self.offer.price_per_hour, |back| back.price)
+        self.preemption.map_or(self.offer.price_per_hour, |back| back.price)
     }
 
-    /// How it may be taken back from whoever gets it now.
+    /// Returns the terms on which the next renter could be preempted.
     pub(super) fn interruption(&self) -> Option<Interruption> {
-        self.offer.interruption.filter(|_| self.back.is_none())
+        self.offer.interruption.filter(|_| self.preemption.is_none())
     }
 
-    /// Memory of its machine, bytes.
+    /// Returns the machine's memory in bytes.
     pub(crate) fn memory_bytes(&self) -> u64 {
         self.of.machine.map_or(0, |row| row.inventory.ram_bytes)
     }
 
-    /// A number's value, and where it comes from.
-    fn known(&self, attribute: NumberAttribute) -> Option<(Number, Provenance)> {
+    /// Returns a numeric attribute's value and provenance.
+    fn number_with_provenance(&self, attribute: NumberAttribute) -> Option<(Number, Provenance)> {
         let of_ledger = match attribute {
             NumberAttribute::Price => Number::money(self.price()),
             NumberAttribute::RentMin => Number::whole(self.offer.duration_min_s),
@@ -233,7 +232,7 @@ impl<'a> Rows<'a> {
             NumberAttribute::Reserve => Number::money(self.interruption()?.reserve_price),
             NumberAttribute::Grace => Number::whole(self.interruption()?.grace_s()),
             NumberAttribute::Disk => {
-                let (whole_disk, from) = self.of.known(attribute)?;
+                let (whole_disk, from) = self.of.number_with_provenance(attribute)?;
                 let offered = self.offer.disk_gib.map(|gib| Number::whole(gib.into()));
                 return Some((offered.unwrap_or(whole_disk), from));
             }
@@ -251,7 +250,7 @@ impl<'a> Rows<'a> {
             | NumberAttribute::Cps
             | NumberAttribute::TotalPower
             | NumberAttribute::Reliability
-            | NumberAttribute::Age => return self.of.known(attribute),
+            | NumberAttribute::Age => return self.of.number_with_provenance(attribute),
         };
         Some((of_ledger, Provenance::Ledger))
     }
@@ -261,7 +260,7 @@ const fn yes_or_no(yes: bool) -> Cow<'static, str> {
     Cow::Borrowed(if yes { "yes" } else { "no" })
 }
 
-/// Who says so, as queries ask for it.
+/// Converts the source of a value to the provenance that queries use.
 const fn provenance(source: Source) -> Provenance {
     match source {
         Source::Measured => Provenance::Measured,
@@ -270,9 +269,9 @@ const fn provenance(source: Source) -> Provenance {
     }
 }
 
-impl Described for Rows<'_> {
+impl AttributeSource for OfferRows<'_> {
     fn number(&self, attribute: NumberAttribute) -> Option<Number> {
-        self.known(attribute).map(|(value, _)| value)
+        self.number_with_provenance(attribute).map(|(value, _)| value)
     }
 
     fn text(&self, attribute: TextAttribute) -> Option<Cow<'_, str>> {
@@ -300,14 +299,14 @@ impl Described for Rows<'_> {
 
     fn provenance(&self, attribute: Attribute) -> Option<Provenance> {
         match attribute {
-            Attribute::Number(attribute) => self.known(attribute).map(|(_, from)| from),
-            Attribute::Text(attribute) => self.text(attribute).map(|_| of_text(attribute)),
+            Attribute::Number(attribute) => self.number_with_provenance(attribute).map(|(_, from)| from),
+            Attribute::Text(attribute) => self.text(attribute).map(|_| text_provenance(attribute)),
         }
     }
 }
 
-/// Where a text comes from that has a value.
-const fn of_text(attribute: TextAttribute) -> Provenance {
+/// Returns the provenance of a text attribute that is defined.
+const fn text_provenance(attribute: TextAttribute) -> Provenance {
     match attribute {
         TextAttribute::Owner | TextAttribute::Machine | TextAttribute::Rent | TextAttribute::Billing => {
             Provenance::Ledger
@@ -327,17 +326,17 @@ const fn of_text(attribute: TextAttribute) -> Provenance {
     }
 }
 
-/// The attributes of an offer and its machine, put together.
+/// Collects all attributes of an offer and its machine.
 pub(crate) fn attributes(state: &State, offer: &OfferRow) -> Attributes {
-    let (rows, mut found) = (Rows::of(state, offer), Attributes::default());
+    let (rows, mut found) = (OfferRows::of(state, offer), Attributes::default());
     for attribute in NumberAttribute::ALL {
-        if let Some((value, from)) = rows.known(*attribute) {
+        if let Some((value, from)) = rows.number_with_provenance(*attribute) {
             found.set_number(*attribute, value, from);
         }
     }
     for attribute in TextAttribute::ALL {
         if let Some(value) = rows.text(*attribute) {
-            found.set_text(*attribute, value.into(), of_text(*attribute));
+            found.set_text(*attribute, value.into(), text_provenance(*attribute));
         }
     }
     found

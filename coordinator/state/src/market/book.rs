@@ -1,8 +1,8 @@
-//! The book: offers and orders come in, lapse, are withdrawn.
+//! The order book: adding, amending, withdrawing and expiring offers and orders.
 
 use super::{
     DURATION_S_MAX, OFFERS_PER_MACHINE_MAX, ORDER_MACHINES_MAX, OfferRow, OfferStatus, OrderRow, OrderTerms,
-    START_DEADLINE_DEFAULT_S, buyer::Standing, live, matching::FreshOrder, terms,
+    START_DEADLINE_DEFAULT_S, buyer::Standing, index_sync, matching::FreshOrder, terms,
 };
 use crate::{
     command::{AmendOffer, MakeOffer, WithdrawOffer},
@@ -18,10 +18,10 @@ use crate::{
 };
 use std::collections::BTreeSet;
 
-/// Machines looked at before an order is taken to be possible; beyond it the order just waits and lapses.
+/// The maximum number of machines scanned to check that an order is feasible. Beyond this, the order is accepted and may simply expire.
 const CAPABLE_SCAN_MAX: usize = 4_096;
 
-/// Offers a machine.
+/// Creates an offer for a machine.
 pub(crate) fn make_offer(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: &MakeOffer) -> Outcome {
     let interruption = match terms::check_offer(cmd, ctx.now_ms) {
         Ok(interruption) => interruption,
@@ -40,14 +40,14 @@ pub(crate) fn make_offer(state: &mut State, ctx: &mut Context, owner: AccountId,
     if let Err(refusal) = terms::check_disk(cmd.disk_gib, machine) {
         return refusal.into();
     }
-    if live::offers_of(state, cmd.machine).count() >= OFFERS_PER_MACHINE_MAX {
+    if index_sync::offers_of(state, cmd.machine).count() >= OFFERS_PER_MACHINE_MAX {
         return Refusal::TooManyOffers.into();
     }
     if let Err(refusal) = limits::check_open(state, owner, 1) {
         return refusal.into();
     }
     let id = OfferId(ctx.new_id("offer"));
-    // An envelope's id may come again once it has expired; the offer that it made is still there.
+    // An envelope id can be reused after the envelope has expired, while the offer that it created still exists.
     if state.market.offers.contains(&id) {
         return Refusal::IdReused.into();
     }
@@ -80,12 +80,11 @@ pub(crate) fn make_offer(state: &mut State, ctx: &mut Context, owner: AccountId,
     state.market.machine_offers.insert((cmd.machine, id), place);
     limits::opened(state, owner);
     stakes::offered(state, ctx, owner, cmd.machine);
-    live::offer_changed(state, ctx, id, true);
+    index_sync::offer_changed(state, ctx, id, true);
     Outcome::made(id)
 }
 
-/// Gives an offer a new price and perhaps more time; it goes to the end of those at its price. What was agreed on under it
-/// stays.
+/// Changes an offer's price and optionally its expiry. The offer moves to the back of the queue at its price. Existing agreements under it are unaffected.
 pub(crate) fn amend_offer(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: &AmendOffer) -> Outcome {
     let place = state.market.offers.find(&cmd.offer);
     let Some((place, row)) = place.and_then(|place| Some((place, state.market.offers.at(place)?))) else {
@@ -107,8 +106,8 @@ pub(crate) fn amend_offer(state: &mut State, ctx: &mut Context, owner: AccountId
         Ok(interruption) => interruption,
         Err(refusal) => return refusal.into(),
     };
-    // Of a machine that may be taken back the book has another price than the offer's.
-    let redescribed =
+    // A preemptible rented machine is listed at its preemption price, not at the offer's price.
+    let attributes_changed =
         interruption != row.interruption || (row.status == OfferStatus::Rented && row.interruption.is_some());
     let sequence = next_sequence(state);
     let Some(row) = state.market.offers.at_mut(place) else { return Refusal::UnknownOffer.into() };
@@ -125,15 +124,15 @@ pub(crate) fn amend_offer(state: &mut State, ctx: &mut Context, owner: AccountId
         state.timers.cancel(due, Timer::Offer(cmd.offer));
         state.timers.set(expires_ms, Timer::Offer(cmd.offer));
     }
-    if redescribed {
-        live::offer_changed(state, ctx, cmd.offer, true);
+    if attributes_changed {
+        index_sync::offer_changed(state, ctx, cmd.offer, true);
     } else {
-        live::offer_amended(state, ctx, cmd.offer, place);
+        index_sync::offer_amended(state, ctx, cmd.offer, place);
     }
     Outcome::DONE
 }
 
-/// Takes an offer back. A machine that works under it goes on until its job ends.
+/// Withdraws an offer. A machine that is working under the offer continues until its job ends.
 pub(crate) fn withdraw_offer(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: &WithdrawOffer) -> Outcome {
     let Some(row) = state.market.offers.get(&cmd.offer) else { return Refusal::UnknownOffer.into() };
     if row.owner != owner {
@@ -148,29 +147,28 @@ pub(crate) fn withdraw_offer(state: &mut State, ctx: &mut Context, owner: Accoun
     }
 }
 
-/// Withdraws whatever is offered of a machine: it was revoked or suspended.
+/// Withdraws all offers of a machine that was revoked or suspended.
 pub(crate) fn withdraw_all(state: &mut State, ctx: &mut Context, machine: MachineId) {
-    let offers: Vec<OfferId> = live::offers_of(state, machine).map(|(offer, _)| offer).collect();
+    let offers: Vec<OfferId> = index_sync::offers_of(state, machine).map(|(offer, _)| offer).collect();
     for offer in offers {
         close_offer(state, ctx, offer, OfferStatus::Withdrawn);
     }
 }
 
-/// Takes an offer out of the market for its owner: a machine that was rented under it has not begun.
-pub(crate) fn take_off(state: &mut State, ctx: &mut Context, offer: OfferId) {
+/// Withdraws an offer on its owner's behalf, because its machine failed to start a rental.
+pub(crate) fn force_withdraw(state: &mut State, ctx: &mut Context, offer: OfferId) {
     close_offer(state, ctx, offer, OfferStatus::Withdrawn);
 }
 
-/// An offer's time is over.
+/// Handles the expiry of an offer.
 pub(crate) fn on_offer_due(state: &mut State, ctx: &mut Context, offer: OfferId) {
     close_offer(state, ctx, offer, OfferStatus::Lapsed);
 }
 
-/// Checks what can be checked of an order before any money is held, in this order: machines, prices, durations, whether
-/// machines with that much memory exist at all (of distinct owners, none of them the buyer).
+/// Validates an order before any money is reserved. The checks run in this order: machine count, prices, durations, and whether enough machines with the required memory exist (with distinct owners, excluding the buyer).
 ///
 /// # Errors
-/// The refusal of the first thing that is wrong.
+/// Returns the refusal of the first check that fails.
 pub(crate) fn check_terms(
     state: &State,
     buyer: AccountId,
@@ -196,21 +194,20 @@ pub(crate) fn check_terms(
         return Err(Refusal::BadStartDeadline);
     }
     let mut owners = BTreeSet::new();
-    let mut looked_at = 0usize;
+    let mut scanned = 0usize;
     for (_, owner) in state.machines.by_memory().range((memory_bytes, MachineId([0; 20]))..) {
-        looked_at = looked_at.saturating_add(1);
+        scanned = scanned.saturating_add(1);
         if *owner != buyer {
             owners.insert(*owner);
         }
-        if owners.len() >= terms.machines as usize || looked_at >= CAPABLE_SCAN_MAX {
+        if owners.len() >= terms.machines as usize || scanned >= CAPABLE_SCAN_MAX {
             return Ok(());
         }
     }
     Err(Refusal::NoCapableMachine)
 }
 
-/// Puts a job's order into the book, which gets all its machines or none, each of another owner; matching looks at it after
-/// this command. The terms have passed [`check_terms`] and `total_limit` is on hold.
+/// Adds a job's order to the book. The order gets all its machines or none, each from a different owner, and is matched after this command. The terms must have passed [`check_terms`], and `total_limit` must be on hold.
 pub(crate) fn place_for_job(
     state: &mut State,
     ctx: &mut Context,
@@ -250,12 +247,12 @@ pub(crate) fn place_for_job(
     ctx.fresh.orders.push(FreshOrder { id, placed: true, place });
 }
 
-/// Takes an order out of the book and returns it, if it waits.
+/// Removes an order from the book and returns it, if it was waiting.
 pub(crate) fn end_order(state: &mut State, order: OrderId) -> Option<OrderRow> {
     let place = state.market.orders.find(&order)?;
     let row = state.market.orders.remove_at(place)?;
     state.timers.cancel(row.due_ms, Timer::Order(order));
-    live::follow(state, |built, _| built.withhold_order(place));
+    index_sync::with_index(state, |built, _| built.withhold_order(place));
     Some(row)
 }
 
@@ -271,16 +268,16 @@ fn close_offer(state: &mut State, ctx: &mut Context, offer: OfferId, status: Off
     state.timers.cancel(due, Timer::Offer(offer));
     limits::closed(state, owner);
     stakes::withdrawn(state, ctx, machine);
-    live::offer_changed(state, ctx, offer, false);
+    index_sync::offer_changed(state, ctx, offer, false);
     ctx.event("offer.closed", offer, format!("The offer of machine {machine} is {}.", status.as_str()));
 }
 
-/// Time among offers and orders, finer than the clock.
+/// Returns the next sequence number, which gives offers and orders a finer time priority than the clock.
 pub(super) fn next_sequence(state: &mut State) -> u64 {
     state.head.next_in_book()
 }
 
-/// An offer whose machine is free again goes back to its place.
+/// Returns an offer to the book with its original priority once its machine is free again.
 pub(super) fn reopen(state: &mut State, offer: OfferId) {
     let Some(row) = state.market.offers.get_mut(&offer).filter(|row| row.status == OfferStatus::Rented) else { return };
     row.status = OfferStatus::Open;
@@ -288,8 +285,8 @@ pub(super) fn reopen(state: &mut State, offer: OfferId) {
     state.market.book.insert(key, ());
 }
 
-/// The machine of the offer at a place was taken under it: it leaves the book, not its machine.
-pub(super) fn take(state: &mut State, offer: Place) {
+/// Marks an offer as rented. The offer leaves the book but remains attached to its machine.
+pub(super) fn mark_rented(state: &mut State, offer: Place) {
     let Some(row) = state.market.offers.at_mut(offer) else { return };
     row.status = OfferStatus::Rented;
     let key = row.key();

@@ -1,36 +1,36 @@
-//! The index of the book that matching looks into. It follows from the rows, and a copy of the state has none.
+//! The in-memory index of the order book that matching uses. The index is derived from the rows, and clones of the state omit it.
 
 use super::engine::{Engine, entries::Slot};
 use crate::registry::Place;
 use std::collections::BTreeSet;
 
-/// The engine, once it was needed. A copy of the state has none.
+/// The lazily built matching engine. A clone of the state starts without one.
 #[derive(Debug, Default)]
-pub(crate) struct Live(pub(super) Option<Box<Built>>);
+pub(crate) struct LazyBookIndex(pub(super) Option<Box<BookIndex>>);
 
-impl Clone for Live {
+impl Clone for LazyBookIndex {
     fn clone(&self) -> Self {
         Self(None)
     }
 }
 
-/// An engine that follows the rows, which it knows by their places.
+/// A matching engine kept in sync with the rows, which it identifies by their table positions.
 #[derive(Debug, Default)]
-pub(crate) struct Built {
+pub(crate) struct BookIndex {
     pub(crate) engine: Engine<Place, Place>,
     pub(crate) offers: Slots,
     pub(crate) orders: Slots,
-    /// What changed since a linked envelope began.
-    pub(crate) touched: Option<Touched>,
+    /// The rows that changed since an atomic (linked) envelope began.
+    pub(crate) changed: Option<ChangedRows>,
 }
 
-/// Where the engine has the rows, by their places.
+/// The engine slot of each row, indexed by table position.
 #[derive(Debug, Default)]
 pub(crate) struct Slots(pub(crate) Vec<Slot>);
 
-/// Places of rows.
+/// The table positions of changed offers and orders.
 #[derive(Debug, Default)]
-pub(crate) struct Touched {
+pub(crate) struct ChangedRows {
     pub(crate) offers: BTreeSet<Place>,
     pub(crate) orders: BTreeSet<Place>,
 }

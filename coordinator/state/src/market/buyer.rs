@@ -1,62 +1,61 @@
-//! Who orders, as sellers see him: an offer may say whom it takes (`offer make --buyers`).
+//! The attributes of a buyer, with which an offer can restrict who may rent it (`offer make --buyers`).
 //!
-//! He is judged by what he was when he ordered. So whether an offer takes an order never changes while both wait, and matching need not
-//! look at them again because time has passed.
+//! A buyer is evaluated as of the time of the order. Whether an offer accepts an order therefore never changes while both wait, and matching need not re-examine them as time passes.
 
 pub(crate) use crate::rows::reliability::Standing;
 
 use super::{
     engine::entries::Bid,
-    query::{Attribute, Described, Number, NumberAttribute, Provenance, Query, TextAttribute, WISH_BYTES_MAX},
+    query::{Attribute, AttributeSource, Number, NumberAttribute, Provenance, Query, TextAttribute, EXPRESSION_BYTES_MAX},
 };
 use crate::{ids::AccountId, outcome::Detail};
 use std::{borrow::Cow, cell::OnceCell};
 
 pub(super) const MS_PER_S: u64 = 1_000;
-/// What can be asked of a buyer.
-const ASKED: [Attribute; 3] = [
+/// The attributes that a buyer has.
+const BUYER_ATTRIBUTES: [Attribute; 3] = [
     Attribute::Number(NumberAttribute::Age),
     Attribute::Number(NumberAttribute::Reliability),
     Attribute::Text(TextAttribute::Owner),
 ];
 
-/// Checks that a condition asks a buyer for what he has, and is short: each order that comes past the offer pays for it.
+/// Checks that a buyer condition uses only buyer attributes and is short, because it is evaluated for every order that reaches the offer.
 ///
 /// # Errors
-/// Says what can be asked.
+/// States the length limit or the available attributes.
 pub(crate) fn check(condition: &Query) -> Result<(), Detail> {
-    if condition.text().len() > WISH_BYTES_MAX {
-        return Err(Detail::new(format_args!("what a buyer must be has at most {WISH_BYTES_MAX} bytes")));
+    if condition.text().len() > EXPRESSION_BYTES_MAX {
+        return Err(Detail::new(format_args!("a condition on buyers may have at most {EXPRESSION_BYTES_MAX} bytes")));
     }
-    let numbers = NumberAttribute::ALL.iter().map(|one| Attribute::Number(*one));
-    let all = numbers.chain(TextAttribute::ALL.iter().map(|one| Attribute::Text(*one)));
-    match all.filter(|one| !ASKED.contains(one)).find(|one| condition.condition().mentions(*one)) {
+    let numbers = NumberAttribute::ALL.iter().map(|attribute| Attribute::Number(*attribute));
+    let all = numbers.chain(TextAttribute::ALL.iter().map(|attribute| Attribute::Text(*attribute)));
+    match all.filter(|attribute| !BUYER_ATTRIBUTES.contains(attribute)).find(|attribute| condition.condition().mentions(*attribute)) {
         Some(other) => {
-            Err(Detail::new(format_args!("a buyer has age, reliability and owner (his account), no {other}")))
+            Err(Detail::new(format_args!("a buyer has age, reliability and owner (the account), but no {other}")))
         }
         None => Ok(()),
     }
 }
 
-/// Checks that a query asks a machine for nothing that only buyers have.
+/// Checks that a query over machines uses no attribute that only buyers have.
 ///
 /// # Errors
-/// Says what that is.
+/// Names that attribute.
 pub(crate) fn check_machine(query: &Query) -> Result<(), Detail> {
     let age = Attribute::Number(NumberAttribute::Age);
     if query.condition().mentions(age) { Err(Detail::new("only a buyer has an age")) } else { Ok(()) }
 }
 
-/// A buyer, while offers are asked whether they take him.
+/// A buyer as evaluated by the buyer conditions of offers.
 pub(super) struct Buyer {
     id: AccountId,
     standing: Standing,
-    /// His account in hexadecimal, once an offer asked for it.
+    /// The account id in hexadecimal, formatted on first use.
     account: OnceCell<String>,
 }
 
 impl Buyer {
-    /// The one behind an order.
+    /// Returns the buyer of an order.
     pub(super) const fn of(bid: &Bid) -> Self {
         Self::new(bid.buyer, bid.standing)
     }
@@ -66,7 +65,7 @@ impl Buyer {
     }
 }
 
-impl Described for Buyer {
+impl AttributeSource for Buyer {
     fn number(&self, attribute: NumberAttribute) -> Option<Number> {
         match attribute {
             NumberAttribute::Age => Some(Number::whole(self.standing.age_s)),

@@ -1,44 +1,42 @@
-//! What a machine computes like: by its measured speeds, whatever it says that it is.
+//! A machine's performance class, derived from its measured speeds regardless of the hardware that it claims.
 //!
-//! Processors show at `fgemm`, which trainings are split by. Graphics processors drill whole numbers, and a twentieth of their speed at `igemm` counts:
-//! a core does some 0.1 to 0.9 · 10¹² of those a second, a graphics processor for whole numbers (from 2018 on) 10 to 2,000 · 10¹².
+//! CPUs are measured with `fgemm`, the speed by which training jobs are split. GPUs are measured with the integer kernel `igemm`, and a twentieth of that speed counts: one core does about 0.1 to 0.9 · 10¹² integer operations per second, and a GPU with integer tensor cores (2018 or later) 10 to 2,000 · 10¹².
 //!
-//! | class | operations a second | such as |
+//! | class | operations per second | typical hardware |
 //! |---|---|---|
-//! | `laptop` | under 10¹² | processors |
-//! | `workstation` | under 10¹³ | a graphics processor |
-//! | `accelerator` | more | one made for computing, or several |
+//! | `laptop` | under 10¹² | CPUs |
+//! | `workstation` | under 10¹³ | one GPU |
+//! | `accelerator` | more | a data centre GPU, or several GPUs |
 
 use crate::power::{PowerRow, SpeedRow};
 use matrixai_protocol::drilling::Kernel;
 
-/// Least speed of one graphics processor that is worth the name, operations a second. As many of those that a machine claims
-/// are believed as its speed is times this one.
+/// The minimum speed of one usable GPU, in operations per second. A machine is credited with at most one claimed GPU per multiple of this speed.
 const GPU_OPS_PER_S_MIN: u64 = 1_000_000_000_000;
 const ACCELERATOR_OPS_PER_S_MIN: u64 = 10 * GPU_OPS_PER_S_MIN;
-/// What counts of the speed at `igemm`: one part in so many.
-const IGEMM_PART: u64 = 20;
+/// The divisor that makes an `igemm` speed comparable with an `fgemm` speed.
+const IGEMM_DIVISOR: u64 = 20;
 
-/// What a machine is classed by, operations a second; none while neither speed can be relied on.
-fn shown(power: &PowerRow) -> Option<u64> {
+/// Returns the speed by which a machine is classified, in operations per second, or `None` while both speeds are provisional.
+fn class_speed(power: &PowerRow) -> Option<u64> {
     let speed = |kernel| power.speeds.get(&kernel).filter(|speed| !speed.provisional()).map(SpeedRow::median);
-    let whole = speed(Kernel::Igemm).and_then(|speed| speed.checked_div(IGEMM_PART));
-    speed(Kernel::Fgemm).into_iter().chain(whole).max()
+    let integer = speed(Kernel::Igemm).and_then(|speed| speed.checked_div(IGEMM_DIVISOR));
+    speed(Kernel::Fgemm).into_iter().chain(integer).max()
 }
 
-/// The class of a machine; none while it has no speed.
+/// Returns a machine's class, or `None` while it has no reliable speed.
 pub fn class(power: &PowerRow) -> Option<&'static str> {
-    Some(match shown(power)? {
+    Some(match class_speed(power)? {
         0..GPU_OPS_PER_S_MIN => "laptop",
         GPU_OPS_PER_S_MIN..ACCELERATOR_OPS_PER_S_MIN => "workstation",
         ACCELERATOR_OPS_PER_S_MIN.. => "accelerator",
     })
 }
 
-/// How many of so many claimed graphics processors the speeds bear out.
-pub(super) fn borne_out(claimed: usize, power: Option<&PowerRow>) -> usize {
-    let most = power.and_then(shown).unwrap_or(0) / GPU_OPS_PER_S_MIN;
-    claimed.min(usize::try_from(most).unwrap_or(usize::MAX))
+/// Returns how many of the `claimed` GPUs the measured speeds support.
+pub(super) fn supported_gpu_count(claimed: usize, power: Option<&PowerRow>) -> usize {
+    let limit = power.and_then(class_speed).unwrap_or(0) / GPU_OPS_PER_S_MIN;
+    claimed.min(usize::try_from(limit).unwrap_or(usize::MAX))
 }
 
 #[cfg(test)]
@@ -46,16 +44,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_claim_is_worth_what_was_measured() {
+    fn claimed_gpus_are_capped_by_measured_speed() {
         let power = |speeds: &[(Kernel, u64)]| PowerRow {
             speeds: speeds.iter().map(|(kernel, speed)| (*kernel, SpeedRow::of(&[*speed; 5]))).collect(),
             ..PowerRow::default()
         };
-        let of = |speeds: &[(Kernel, u64)]| (class(&power(speeds)), borne_out(8, Some(&power(speeds))));
+        let of = |speeds: &[(Kernel, u64)]| (class(&power(speeds)), supported_gpu_count(8, Some(&power(speeds))));
         const T: u64 = 1_000_000_000_000;
         assert_eq!(of(&[]), (None, 0));
-        assert_eq!(of(&[(Kernel::Fgemm, T / 5), (Kernel::Igemm, T)]), (Some("laptop"), 0), "a core of a processor");
-        // Their products of whole numbers run on the graphics processors, the others on a core.
+        assert_eq!(of(&[(Kernel::Fgemm, T / 5), (Kernel::Igemm, T)]), (Some("laptop"), 0), "one CPU core");
+        // These machines run integer matrix products on their GPUs and floating-point products on one core.
         assert_eq!(of(&[(Kernel::Fgemm, T / 5), (Kernel::Igemm, 80 * T)]), (Some("workstation"), 4));
         assert_eq!(of(&[(Kernel::Fgemm, T / 5), (Kernel::Igemm, 8_000 * T)]), (Some("accelerator"), 8));
         assert_eq!(of(&[(Kernel::Memwalk, 99 * T)]), (None, 0));

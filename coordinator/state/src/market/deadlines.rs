@@ -1,9 +1,9 @@
-//! Orders whose time is over.
+//! Expiry of waiting orders.
 
 use super::{book, orders};
 use crate::{context::Context, ids::OrderId, jobs::close, state::State};
 
-/// An order has waited long enough.
+/// Handles the deadline of an order that is still waiting.
 pub(crate) fn on_order_due(state: &mut State, ctx: &mut Context, order: OrderId) {
     match state.market.orders.get(&order).map(|row| row.job) {
         Some(Some(job)) => {

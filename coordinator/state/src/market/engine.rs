@@ -1,19 +1,10 @@
-//! The matching engine: finds, for an order, the cheapest offers that its query accepts, and, for an offer, the first
-//! order that may have it, without a look at the others.
+//! The matching engine. For an order it finds the cheapest offers that the order's query accepts, and for an offer the first order that can take it, without scanning the rest of the book.
 //!
-//! Orders with the same query share it. A query that few offers satisfy is *narrow*: its offers are kept in a ladder of
-//! their own (price, then time), and each offer knows the narrow queries that accept it. So an order looks only at offers
-//! that it can have, and an offer that comes or changes its price only at queries that accept it: some four of a thousand.
-//! Which queries accept an offer with new attributes is found by one clause of each (`access.rs`). A query that many offers
-//! satisfy is *broad*: its orders walk the common ladder, where the next feasible offer is near.
+//! Orders with the same query share one entry. A query that few offers satisfy is *narrow*: it has its own ladder of offers (sorted by price, then time), and each offer lists the narrow queries that accept it. An order therefore examines only offers that it can take, and a new or repriced offer examines only the queries that accept it, typically four in a thousand. The queries that accept an offer with new attributes are found through an index on one clause of each query (`access.rs`). A query that many offers satisfy is *broad*: its orders walk the common ladder, where the next feasible offer is never far.
 //!
-//! The engine is derived from the rows of offers and orders and decides nothing that they do not: whether a query is narrow
-//! or broad, built or not, changes what a look costs, never what it finds, nor how many *looks* it is charged (one for each
-//! offer that the query accepts). So a replica that began with a snapshot agrees with one that did not.
+//! The engine is derived from the offer and order rows and adds no state of its own. Whether a query is narrow or broad, and whether the engine is already built, affects only speed. It never affects the result, or the work *budget* that is charged (one unit for each examined offer that the query accepts). A replica that started from a snapshot therefore agrees with one that did not.
 //!
-//! A continuous double auction: price, then time; the one that rests names the price; an order may want several machines
-//! and a least number of them at once. Between two calls no resting order could be served by resting offers, so only what
-//! is new (`serve_order`, `serve_offers`) is looked at. The engine proposes, and whoever drives it settles.
+//! The market is a continuous double auction with price-time priority, in which the resting side sets the price. An order may ask for several machines and set a minimum fill. Between calls, no resting order can be filled by resting offers, so only new entries are examined (`serve_order`, `serve_offers`). The engine proposes fills, and its caller settles them.
 
 mod access;
 pub(crate) mod entries;
@@ -27,7 +18,7 @@ pub use matching::Step;
 
 use self::{
     access::{Access, AccessIndex},
-    ladder::{Held, Ladder},
+    ladder::{SlotHandle, Ladder},
 };
 use super::{
     buyer::Buyer,
@@ -40,88 +31,86 @@ use std::{
     sync::Arc,
 };
 
-/// Some machines of one offer.
+/// A proposed match of one or more machines from one offer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fill<O> {
-    /// Which offer.
+    /// The caller's id of the offer.
     pub offer: O,
-    /// Where it is.
+    /// The offer's slot in the engine.
     pub slot: Slot,
-    /// Its terms.
+    /// The offer's terms.
     pub ask: Ask,
-    /// What is paid per hour: the price of the one that rests.
+    /// The hourly price, which is set by whichever side was resting in the book.
     pub price: Money,
-    /// Machines.
+    /// The number of machines.
     pub quantity: u32,
 }
 
-/// What a pass remembers between its steps, and lists that every call needs.
+/// The state of a matching pass between its steps, and buffers reused across calls.
 #[derive(Debug)]
 pub(super) struct Scratch<O> {
     pub(super) queries: Vec<Slot>,
     fills: Vec<Fill<O>>,
-    /// Offers of the pass.
+    /// The offers that the pass is matching.
     offers: Vec<Slot>,
     frontier: Vec<Frontier>,
-    /// Whose order was looked at last, and its rank.
+    /// The frontier index and rank of the order that was examined last.
     last: Option<(usize, Rank)>,
-    /// Places that a look came across and that hold no more.
-    left: Vec<Rank>,
+    /// Stale ladder entries found during a search, to be removed afterwards.
+    stale: Vec<Rank>,
 }
 
 impl<O> Default for Scratch<O> {
     fn default() -> Self {
-        let (queries, fills, offers, frontier, left) = Default::default();
-        Self { queries, fills, offers, frontier, last: None, left }
+        let (queries, fills, offers, frontier, stale) = Default::default();
+        Self { queries, fills, offers, frontier, last: None, stale }
     }
 }
 
-/// A query that new offers satisfy.
+/// A query that accepts some of the pass's offers, with a cursor into its orders.
 #[derive(Debug, Clone, Copy)]
 struct Frontier {
     query: Slot,
-    /// The lowest price among those offers: orders below it have no use for them.
+    /// The lowest price among the accepted offers. Orders with a lower limit are skipped.
     lowest: Money,
-    /// Its next order.
+    /// The query's next order to examine.
     next: Option<(Rank, Slot)>,
 }
 
-/// Offers that a narrow query has at most; more are walked in the common ladder, where one in so many is feasible.
+/// The maximum number of offers in a narrow query. A query with more offers walks the common ladder, where feasible offers are then frequent.
 pub const NARROW_MAX: usize = 4_096;
-/// Offers in all narrow queries together: bounds the memory of many unlike queries to some 500 MB.
+/// The maximum number of offers in all narrow queries together, which bounds the memory for many distinct queries to about 500 MB.
 const NARROW_TOTAL_MAX: usize = 8_000_000;
-/// Offers of which an order with a preference has the best: the cheapest so many that it may have, or more if it wants so many
-/// machines that they might not be found among these.
+/// The number of cheapest feasible offers that are ranked for an order with a preference. More are ranked if the order wants so many machines that these might not suffice.
 pub const PREFERRED: usize = 256;
-/// Bytes of a preference's text that cost a look more at each of them.
-const PREFERENCE_BYTES_A_LOOK: usize = 32;
-/// Queries without orders that are kept in case one comes again.
+/// Each this many bytes of a preference's text cost one extra unit of work budget per ranked offer.
+const PREFERENCE_BYTES_PER_UNIT: usize = 32;
+/// The maximum number of queries without orders that stay cached for reuse.
 const IDLE_MAX: usize = 4_096;
 
-/// See the module. `O` and `B` are what the caller knows its offers and orders by.
+/// The matching engine (see the module documentation). `O` and `B` are the caller's id types for offers and orders.
 pub struct Engine<O, B> {
     asks: Vec<Option<AskEntry<O>>>,
     free_asks: Vec<Slot>,
     bids: Vec<Option<BidEntry<B>>>,
     free_bids: Vec<Slot>,
-    /// All offers in the book.
+    /// The common ladder of all offers in the book.
     ladder: Ladder,
     queries: Vec<QueryEntry>,
     by_text: BTreeMap<Arc<str>, Slot>,
     free_queries: Vec<Slot>,
-    /// Queries without a ladder of their own that orders wait with.
+    /// Queries that have waiting orders but no ladder of their own.
     broad: Vec<Slot>,
     access: AccessIndex,
-    /// Entries of all narrow queries.
+    /// The total number of offers in all narrow queries.
     narrow_total: usize,
-    /// Queries that depend on the price. While there are none, offers' attributes do not follow their prices.
+    /// The number of queries that mention the price. While this is zero, the offers' price attributes are not kept up to date.
     on_price: usize,
-    /// Counts the times that offers were described. To be taken for an earlier one, an offer would have to keep its rank, and a
-    /// ladder a place of it that nobody comes across, for four thousand million of them.
+    /// A counter that increases whenever an offer's attributes are indexed. A stale ladder entry could be mistaken for a current one only if it went unvisited, with its offer keeping the same rank, for four billion increments.
     stamps: u32,
-    /// Queries without orders, the longest idle first.
+    /// Queries without orders, longest idle first.
     idle: VecDeque<Slot>,
-    /// Kept between calls for their memory.
+    /// Buffers kept between calls to avoid allocation.
     scratch: Scratch<O>,
 }
 
@@ -129,11 +118,11 @@ struct AskEntry<O> {
     id: O,
     ask: Ask,
     attributes: Box<Attributes>,
-    /// What a buyer must be; none for any.
+    /// The condition that a buyer must satisfy; `None` accepts any buyer.
     buyers: Option<Query>,
-    /// Narrow queries that accept it, with their generation: queries that were dropped since mean nothing.
+    /// The narrow queries that accept this offer, each with its generation. An entry with an outdated generation is ignored.
     narrow: Vec<(Slot, u32)>,
-    /// When these were found: the places that it had before mean nothing.
+    /// The stamp at which the narrow queries were computed. Ladder entries with an older stamp are stale.
     stamp: u32,
 }
 
@@ -141,39 +130,39 @@ struct BidEntry<B> {
     id: B,
     bid: Bid,
     query: Slot,
-    /// Which offers it likes best; the cheapest if none.
+    /// The order's ranking of offers; `None` prefers the cheapest.
     prefer: Option<Preference>,
 }
 
 struct QueryEntry {
     query: Query,
-    /// Counts the uses of this slot.
+    /// The generation of this slot, which increases whenever the slot is reused.
     generation: u32,
-    reach: Reach,
-    /// How an offer finds it while it is narrow.
+    strategy: SearchStrategy,
+    /// The index key under which offers find this query while it is narrow.
     access: Access,
     bids: Ladder,
-    /// Orders that wait with it.
+    /// The number of waiting orders that use this query.
     orders: usize,
     on_price: bool,
-    /// Whether it is in `idle`.
+    /// Whether the query is in the `idle` queue.
     idle: bool,
 }
 
-/// How a query's offers are found.
-enum Reach {
-    /// It accepts every offer.
+/// The strategy for finding the offers that a query accepts.
+enum SearchStrategy {
+    /// The query accepts every offer.
     Everything,
-    /// It has a ladder of its own; `members` counts those that are not in the book as well.
+    /// The query has its own ladder. `members` also counts accepted offers that are not in the book.
     Narrow { ladder: Ladder, members: usize },
-    /// In the common ladder. `misses`: offers that were passed over since it was last tried to make it narrow.
+    /// The query filters the common ladder. `misses` counts the offers skipped since the last attempt to make it narrow.
     Broad { misses: usize },
 }
 
 impl<O> AskEntry<O> {
-    /// Whether a place in a ladder is still its own.
-    fn holds(&self, rank: Rank, held: Held) -> bool {
-        self.stamp == held.stamp && self.ask.in_book() && self.ask.rank() == rank
+    /// Whether a ladder entry still describes this offer.
+    fn is_current(&self, rank: Rank, handle: SlotHandle) -> bool {
+        self.stamp == handle.stamp && self.ask.in_book() && self.ask.rank() == rank
     }
 
     fn takes(&self, bid: &Bid, buyer: &Buyer, now_ms: u64) -> bool {
@@ -182,7 +171,7 @@ impl<O> AskEntry<O> {
 }
 
 impl<O: Copy, B: Copy> Engine<O, B> {
-    /// Without offers and orders.
+    /// Creates an engine without offers or orders.
     pub fn new() -> Self {
         Self {
             asks: Vec::new(),
@@ -203,34 +192,34 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         }
     }
 
-    /// An offer's terms.
+    /// Returns an offer's terms.
     pub fn ask(&self, slot: Slot) -> Option<&Ask> {
         self.ask_entry(slot).map(|entry| &entry.ask)
     }
 
-    /// An order's terms.
+    /// Returns an order's terms.
     pub fn bid(&self, slot: Slot) -> Option<&Bid> {
         self.bids.get(slot as usize)?.as_ref().map(|entry| &entry.bid)
     }
 
-    /// What the caller knows an order by.
+    /// Returns the caller's id of an order.
     pub fn order(&self, slot: Slot) -> Option<B> {
         self.bids.get(slot as usize)?.as_ref().map(|entry| entry.id)
     }
 
-    /// What the caller knows an offer by.
+    /// Returns the caller's id of an offer.
     pub fn offer(&self, slot: Slot) -> Option<O> {
         self.ask_entry(slot).map(|entry| entry.id)
     }
 
-    /// Whether an offer is one that a query accepts.
+    /// Whether a query accepts the offer in a slot.
     pub fn accepts(&self, offer: Slot, query: &Query) -> bool {
         self.ask_entry(offer).is_some_and(|entry| self.is_accepted(entry, query))
     }
 
-    /// The same for a query that nobody may wait with: then an offer's attributes do not say what it costs now.
+    /// Whether a query accepts an offer. If no waiting order's query mentions the price, the price attribute may be outdated and is refreshed on a copy.
     fn is_accepted(&self, entry: &AskEntry<O>, query: &Query) -> bool {
-        if self.on_price > 0 || !entries::on_price(query) {
+        if self.on_price > 0 || !entries::depends_on_price(query) {
             return query.accepts(&entry.attributes);
         }
         let mut attributes = (*entry.attributes).clone();
@@ -238,32 +227,32 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         query.accepts(&attributes)
     }
 
-    /// Whether an offer takes an order, its price and the order's query aside.
+    /// Whether an offer accepts an order, ignoring the price and the order's query.
     pub fn takes(&self, offer: Slot, bid: &Bid, now_ms: u64) -> bool {
         self.ask_entry(offer).is_some_and(|entry| entry.takes(bid, &Buyer::of(bid), now_ms))
     }
 
-    /// Whether orders wait with this query.
-    pub fn waits_with(&self, query: &Query) -> bool {
+    /// Whether any waiting order uses this query.
+    pub fn has_orders_with(&self, query: &Query) -> bool {
         let slot = self.by_text.get(query.text());
         slot.and_then(|slot| self.query_entry(*slot)).is_some_and(|entry| entry.orders > 0)
     }
 
-    /// The cheapest offer that a query accepts, whoever owns it.
+    /// Returns the cheapest offer that a query accepts, regardless of its owner.
     pub fn cheapest(&self, query: &Query) -> Option<&Ask> {
         let known = self.by_text.get(query.text()).and_then(|slot| self.query_entry(*slot));
-        let ladder = match known.map(|known| &known.reach) {
-            Some(Reach::Narrow { ladder, .. }) => ladder,
-            Some(Reach::Everything | Reach::Broad { .. }) | None => &self.ladder,
+        let ladder = match known.map(|known| &known.strategy) {
+            Some(SearchStrategy::Narrow { ladder, .. }) => ladder,
+            Some(SearchStrategy::Everything | SearchStrategy::Broad { .. }) | None => &self.ladder,
         };
-        let hold = |rank, held: Held| {
-            self.ask_entry(held.slot).is_some_and(|entry| entry.holds(rank, held) && self.is_accepted(entry, query))
+        let hold = |rank, handle: SlotHandle| {
+            self.ask_entry(handle.slot).is_some_and(|entry| entry.is_current(rank, handle) && self.is_accepted(entry, query))
         };
         ladder.best(hold).and_then(|(_, slot)| self.ask(slot))
     }
 
-    /// The best order of those whose queries accept an offer, whoever placed it.
-    pub fn dearest(&self, offer: Slot) -> Option<&Bid> {
+    /// Returns the highest-priority order whose query accepts an offer, regardless of its buyer.
+    pub fn highest_bid(&self, offer: Slot) -> Option<&Bid> {
         let entry = self.ask_entry(offer)?;
         let narrow = entry
             .narrow
@@ -272,7 +261,7 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         let broad = self.broad.iter().filter_map(|slot| self.query_entry(*slot));
         let broad = broad.filter(|query| query.query.accepts(&entry.attributes));
         let firsts =
-            narrow.chain(broad).filter_map(|query| query.bids.best(|rank, held| waits(&self.bids, rank, held)));
+            narrow.chain(broad).filter_map(|query| query.bids.best(|rank, handle| order_is_current(&self.bids, rank, handle)));
         let (_, order) = firsts.min_by_key(|(rank, _)| *rank)?;
         self.bid(order)
     }
@@ -304,25 +293,25 @@ impl<O, B> fmt::Debug for Engine<O, B> {
     }
 }
 
-/// Whether a place in a ladder is still that of an offer.
-fn stands<O>(asks: &[Option<AskEntry<O>>], rank: Rank, held: Held) -> bool {
-    asks.get(held.slot as usize).and_then(Option::as_ref).is_some_and(|entry| entry.holds(rank, held))
+/// Whether a ladder entry still describes a current offer.
+fn offer_is_current<O>(asks: &[Option<AskEntry<O>>], rank: Rank, handle: SlotHandle) -> bool {
+    asks.get(handle.slot as usize).and_then(Option::as_ref).is_some_and(|entry| entry.is_current(rank, handle))
 }
 
-/// The same of an order. It has its query for good.
-fn waits<B>(bids: &[Option<BidEntry<B>>], rank: Rank, held: Held) -> bool {
-    bids.get(held.slot as usize).and_then(Option::as_ref).is_some_and(|entry| entry.bid.rank() == rank)
+/// Whether a ladder entry still describes a waiting order. No stamp is needed, because an order never changes its query.
+fn order_is_current<B>(bids: &[Option<BidEntry<B>>], rank: Rank, handle: SlotHandle) -> bool {
+    bids.get(handle.slot as usize).and_then(Option::as_ref).is_some_and(|entry| entry.bid.rank() == rank)
 }
 
-/// Puts a value where there is room and returns its slot.
-fn put<T>(all: &mut Vec<Option<T>>, free: &mut Vec<Slot>, value: T) -> Slot {
+/// Stores a value in a free slot, or a new one, and returns the slot.
+fn allocate_slot<T>(all: &mut Vec<Option<T>>, free: &mut Vec<Slot>, value: T) -> Slot {
     if let Some(slot) = free.pop()
         && let Some(place) = all.get_mut(slot as usize)
     {
         *place = Some(value);
         return slot;
     }
-    let slot = Slot::try_from(all.len()).expect("four thousand million rows do not fit the memory");
+    let slot = Slot::try_from(all.len()).expect("the slot fits 32 bits, because four billion rows would not fit in memory");
     all.push(Some(value));
     slot
 }

@@ -1,17 +1,15 @@
-//! What is believed of a machine's GPUs. Their model is the seller's word; it is refused where the machine has drilled too slowly for so
-//! many of them, or claims another memory than the model has.
+//! Plausibility checks on a machine's GPUs. The model is the seller's claim, and is ignored if the measured speed is too low for that many GPUs or the claimed memory does not match the model.
 
 use crate::{command::Features, ids::MachineId, power::PowerRow, state::State};
 use matrixai_protocol::drilling::Kernel;
 
 const TERA: u64 = 1_000_000_000_000;
-/// A GPU must reach one part in so many of its maker's figure: owners limit drilling, and no kernel reaches a data sheet.
-const REACHED_PART: u64 = 50;
-/// The figure of a model that is not listed, 10¹² operations a second.
+/// A GPU must reach its data sheet speed divided by this number. The margin is wide because owners throttle drilling and no kernel reaches the data sheet.
+const DATA_SHEET_DIVISOR: u64 = 50;
+/// The speed assumed for a model that is not listed, in 10¹² operations per second.
 const UNLISTED_TERA_OPS: u64 = 50;
 
-/// Words that a model's name has, its dense INT8 speed in 10¹² operations a second, and the memories that it is sold with, GiB. From NVIDIA's
-/// data sheets, for the slowest form of each; the first that fits counts.
+/// Known GPU models: the words in the model's name, its dense INT8 speed in 10¹² operations per second, and its memory sizes in GiB. The values come from NVIDIA's data sheets, for the slowest variant of each model. The first matching entry applies.
 const MODELS: [(&[&str], u64, &[u64]); 14] = [
     (&["T4"], 130, &[16]),
     (&["L4"], 242, &[24]),
@@ -29,17 +27,17 @@ const MODELS: [(&[&str], u64, &[u64]); 14] = [
     (&["RTX", "5090"], 838, &[32]),
 ];
 
-/// GPUs whose model nothing contradicts.
+/// A machine's claimed GPUs, after the claim has passed the plausibility checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct BelievedGpus<'a> {
-    /// Without the maker's names.
+pub struct PlausibleGpus<'a> {
+    /// The model name without vendor and brand prefixes.
     pub model: &'a str,
-    /// Memory of one, GiB, as it is sold: drivers keep up to an eighth for themselves.
+    /// The nominal memory of one GPU in GiB. Drivers reserve up to an eighth of it.
     pub ram_gib: Option<u64>,
 }
 
-impl<'a> BelievedGpus<'a> {
-    /// None for a machine without a model, or with one that is refused. A machine that is not measured at all cannot be rented, and is believed.
+impl<'a> PlausibleGpus<'a> {
+    /// Returns `None` if the machine claims no model or an implausible one. The claim of an unmeasured machine is accepted, because that machine cannot be rented anyway.
     pub(super) fn of(features: &'a Features, power: Option<&PowerRow>) -> Option<Self> {
         let model = ["NVIDIA ", "GeForce ", "Tesla "]
             .iter()
@@ -50,7 +48,7 @@ impl<'a> BelievedGpus<'a> {
         let measured = power.filter(|power| power.has_fgemm()).map(|power| {
             power.speeds.get(&Kernel::Igemm).filter(|speed| !speed.provisional()).map_or(0, |speed| speed.median())
         });
-        let too_slow = measured.is_some_and(|speed| speed < tera_ops.saturating_mul(TERA / REACHED_PART));
+        let too_slow = measured.is_some_and(|speed| speed < tera_ops.saturating_mul(TERA / DATA_SHEET_DIVISOR));
         if model.is_empty() || features.gpus == 0 || too_slow {
             return None;
         }
@@ -67,10 +65,10 @@ impl<'a> BelievedGpus<'a> {
 }
 
 impl State {
-    /// What a machine's worker says that it can do, and what is believed of its GPUs.
-    pub fn features(&self, machine: MachineId) -> Option<(&Features, Option<BelievedGpus<'_>>)> {
+    /// Returns the features that a machine's worker reports, and its GPUs if they are plausible.
+    pub fn features(&self, machine: MachineId) -> Option<(&Features, Option<PlausibleGpus<'_>>)> {
         let features = self.machines.features().get(&machine)?;
-        Some((features, BelievedGpus::of(features, self.power.get(&machine))))
+        Some((features, PlausibleGpus::of(features, self.power.get(&machine))))
     }
 }
 
@@ -79,7 +77,7 @@ mod tests {
     use super::*;
     use crate::power::SpeedRow;
 
-    fn believed(model: &str, gpus: u32, ram_mib: u64, tera_ops: Option<u64>) -> Option<(String, Option<u64>)> {
+    fn plausible(model: &str, gpus: u32, ram_mib: u64, tera_ops: Option<u64>) -> Option<(String, Option<u64>)> {
         let features =
             Features { gpus, gpu_model: model.to_owned(), gpu_ram_bytes: ram_mib << 20, ..Features::default() };
         let power = tera_ops.map(|tera_ops| PowerRow {
@@ -89,18 +87,18 @@ mod tests {
                 .collect(),
             ..PowerRow::default()
         });
-        BelievedGpus::of(&features, power.as_ref()).map(|gpus| (gpus.model.to_owned(), gpus.ram_gib))
+        PlausibleGpus::of(&features, power.as_ref()).map(|gpus| (gpus.model.to_owned(), gpus.ram_gib))
     }
 
     #[test]
-    fn a_model_is_believed_unless_speed_or_memory_contradict_it() {
-        let card = "NVIDIA GeForce RTX 4090";
-        assert_eq!(believed(card, 1, 24_564, Some(100)), Some(("RTX 4090".to_owned(), Some(24))));
-        assert_eq!(believed("Tesla T4", 1, 15_360, Some(20)), Some(("T4".to_owned(), Some(16))));
-        assert_eq!(believed("NVIDIA A100-SXM4-80GB", 1, 81_920, None), Some(("A100-SXM4-80GB".to_owned(), Some(80))));
-        assert_eq!(believed(card, 1, 24_564, Some(2)), None, "a processor");
-        assert_eq!(believed(card, 8, 24_564, Some(100)), None, "one card that passes for eight");
-        assert_eq!(believed(card, 1, 81_920, Some(100)), None, "no such card has so much");
-        assert_eq!(believed("Future 9", 1, 0, Some(2)), Some(("Future 9".to_owned(), None)));
+    fn claimed_model_must_match_speed_and_memory() {
+        let gpu_model = "NVIDIA GeForce RTX 4090";
+        assert_eq!(plausible(gpu_model, 1, 24_564, Some(100)), Some(("RTX 4090".to_owned(), Some(24))));
+        assert_eq!(plausible("Tesla T4", 1, 15_360, Some(20)), Some(("T4".to_owned(), Some(16))));
+        assert_eq!(plausible("NVIDIA A100-SXM4-80GB", 1, 81_920, None), Some(("A100-SXM4-80GB".to_owned(), Some(80))));
+        assert_eq!(plausible(gpu_model, 1, 24_564, Some(2)), None, "the speed of a CPU");
+        assert_eq!(plausible(gpu_model, 8, 24_564, Some(100)), None, "one GPU that claims to be eight");
+        assert_eq!(plausible(gpu_model, 1, 81_920, Some(100)), None, "this model is not sold with that much memory");
+        assert_eq!(plausible("Future 9", 1, 0, Some(2)), Some(("Future 9".to_owned(), None)));
     }
 }

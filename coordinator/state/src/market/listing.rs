@@ -1,15 +1,13 @@
-//! The market as a buyer and a seller see it: machines that can be rented, ranked and filtered, a page at a time; and what
-//! machines like one cost.
+//! Read-only market listings: rentable machines, filtered, ranked and paginated, and price suggestions based on similar machines.
 //!
-//! Only reads. The price of a speed is what 10¹⁵ operations of `fgemm` cost at the price per hour, rounded up: the default
-//! ranking, since it compares unlike machines.
+//! The default ranking is by price-performance, the cost of 10¹⁵ `fgemm` operations at the hourly price (rounded up), because that makes different machines comparable.
 
 use super::{
     OfferRow,
-    attributes::Rows,
+    attributes::OfferRows,
     buyer::{Buyer, Standing},
-    class::borne_out,
-    live,
+    class::supported_gpu_count,
+    index_sync,
     query::Query,
 };
 use crate::{
@@ -21,35 +19,35 @@ use crate::{
 };
 use std::{cmp::Reverse, collections::BTreeSet};
 
-/// Machines of a page.
+/// The maximum number of machines on one page of a listing.
 pub const PAGE_MAX: usize = 100;
-/// Operations that a price of a speed is for.
+/// The number of operations for which price-performance is quoted.
 pub const PRICED_OPS: u128 = 1_000_000_000_000_000;
-/// A machine is like another if its speed is at least this part of the other's and at most as many times.
-pub const LIKE_FACTOR: u64 = 2;
-/// Agreements, of like machines, from which on what was paid counts for more than what is asked.
-pub const TRADES_ENOUGH: usize = 5;
+/// Two machines are similar if their speeds differ by at most this factor.
+pub const SIMILARITY_FACTOR: u64 = 2;
+/// The number of recently rented similar machines from which a price suggestion uses trade prices instead of asking prices.
+pub const SUGGESTION_TRADES_MIN: usize = 5;
 
 const S_PER_HOUR: u128 = 3_600;
 
-/// What comes first.
+/// The sort order of a listing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Ranking {
-    /// The lowest price of the speed; machines without a speed by their price, behind those with one.
+    /// Best price-performance first. Unmeasured machines come last, ordered by price.
     #[default]
     Auto,
-    /// The lowest price per hour.
+    /// Lowest hourly price first.
     Price,
-    /// The highest speed.
+    /// Highest speed first.
     Speed,
-    /// The most effective computing power, then the most ever earned.
+    /// Highest effective computing power first, with ties broken by total power.
     Power,
-    /// The highest reliability; machines of which nothing is counted yet behind all others.
+    /// Highest reliability first. Machines without a record come last.
     Reliability,
 }
 
 impl Ranking {
-    /// All of them with their names on the wire. That of the price of a speed is the automatic one.
+    /// All rankings with their API names. `price-per-speed` is an alias of `auto`.
     pub const ALL: [(&'static str, Ranking); 6] = [
         ("auto", Ranking::Auto),
         ("price", Ranking::Price),
@@ -59,70 +57,70 @@ impl Ranking {
         ("reliability", Ranking::Reliability),
     ];
 
-    /// The ranking of a name.
+    /// Returns the ranking with the given API name.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|(of, _)| *of == name).map(|(_, ranking)| ranking)
     }
 }
 
-/// What somebody looks for.
+/// The filters and ranking of a market search.
 #[derive(Debug, Clone, Default)]
-pub struct Search {
-    /// What the machine and its offer must be.
+pub struct MarketSearch {
+    /// The condition that the machine and its offer must satisfy.
     pub query: Query,
-    /// Graphics processors that it must have: claimed, and borne out by its measured speed (`market/class.rs`).
+    /// The minimum number of GPUs, counting only those that the measured speed supports (`market/class.rs`).
     pub gpus: usize,
-    /// Part of the name of its processor or of such a graphics processor, in any case; empty for all.
+    /// A case-insensitive substring of the CPU model or of a counted GPU's model; empty matches all.
     pub model: String,
-    /// Where its owner says that it stands; empty for anywhere.
+    /// The region that the owner has declared; empty matches all.
     pub region: String,
-    /// Who looks: offers that would not take his order are left out. Without one those for some buyers only are.
+    /// The searching account. Offers that would not accept this buyer are omitted; with `None`, all offers that restrict their buyers are omitted.
     pub buyer: Option<AccountId>,
-    /// What comes first.
+    /// The sort order of the results.
     pub ranking: Ranking,
 }
 
-/// An open offer and its machine.
+/// One search result: an open offer and its machine.
 #[derive(Debug, Clone, Copy)]
-pub struct Listed<'a> {
-    /// The cheapest open offer of the machine that the search accepts.
+pub struct ListedMachine<'a> {
+    /// The machine's cheapest open offer that the search accepts.
     pub offer: &'a OfferRow,
-    /// The machine.
+    /// The offered machine.
     pub machine: &'a MachineRow,
-    /// Its speed at `fgemm`, operations per second; none while it is not measured.
+    /// The machine's `fgemm` speed in operations per second, or `None` if it is not measured yet.
     pub speed: Option<u64>,
-    /// What [`PRICED_OPS`] cost; none without a speed, or beyond any money.
+    /// The cost of [`PRICED_OPS`] operations, or `None` if the speed is unknown or the cost overflows.
     pub price_of_speed: Option<Money>,
 }
 
-/// What machines like one cost, minor units per hour for that machine: prices of others are scaled by their speeds.
+/// A price suggestion for a machine. The prices of similar machines are scaled to its speed, in minor units per hour.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Suggestion {
-    /// The machine's speed at `fgemm`, operations per second.
+pub struct PriceSuggestion {
+    /// The machine's `fgemm` speed, in operations per second.
     pub speed: u64,
-    /// What is asked for each like machine now, ascending.
+    /// The current asking price of each similar machine, in ascending order.
     pub asked: Vec<Money>,
-    /// What was agreed on last for each like machine, ascending.
+    /// The last trade price of each similar machine, in ascending order.
     pub agreed: Vec<Money>,
 }
 
-impl Suggestion {
-    /// What to ask: the median of what was agreed on, or of what is asked while little was; none if nothing is known.
+impl PriceSuggestion {
+    /// Returns the suggested price: the median trade price, or the median asking price if there are too few trades. Returns `None` without any data.
     pub fn price(&self) -> Option<Money> {
-        let from = if self.agreed.len() >= TRADES_ENOUGH { &self.agreed } else { &self.asked };
+        let from = if self.agreed.len() >= SUGGESTION_TRADES_MIN { &self.agreed } else { &self.asked };
         quantile(from, 50).or_else(|| quantile(&self.agreed, 50))
     }
 }
 
-/// The least value of an ascending list that so many percent of it do not exceed (nearest rank).
+/// Returns a percentile of an ascending list by the nearest-rank method.
 pub fn quantile(ascending: &[Money], percent: usize) -> Option<Money> {
     let rank = ascending.len().saturating_mul(percent).div_ceil(100).max(1);
     ascending.get(rank.saturating_sub(1)).copied()
 }
 
 impl State {
-    /// Machines that can be rented now and that a search accepts, best first, each with the cheapest of its offers.
-    pub fn search(&self, search: &Search) -> Vec<Listed<'_>> {
+    /// Returns the rentable machines that match a search, best first, each with its cheapest matching offer.
+    pub fn search(&self, search: &MarketSearch) -> Vec<ListedMachine<'_>> {
         let mut seen = BTreeSet::new();
         let buyer = search.buyer.map(|id| Buyer::new(id, Standing::of(self, id, self.head.now_ms())));
         let takes = |offer: &OfferRow| {
@@ -131,15 +129,15 @@ impl State {
         let open = self.open_offers().filter(|offer| offer.expires_ms > self.head.now_ms() && takes(offer));
         let listed = open.filter_map(|offer| {
             let machine = self.machines.get(&offer.machine).filter(|row| row.may_be_hired())?;
-            let gpus = borne_out(machine.inventory.gpus.len(), self.power.get(&machine.id));
-            let wanted = fits(&machine.inventory, gpus, search) && search.query.accepts(&Rows::of(self, offer));
-            // Offers come cheapest first.
+            let gpus = supported_gpu_count(machine.inventory.gpus.len(), self.power.get(&machine.id));
+            let wanted = fits(&machine.inventory, gpus, search) && search.query.accepts(&OfferRows::of(self, offer));
+            // Offers are iterated cheapest first, so the first one seen for a machine is its cheapest.
             (wanted && seen.insert(offer.machine)).then(|| self.listed(offer, machine))
         });
-        let mut listed: Vec<Listed<'_>> = listed.collect();
+        let mut listed: Vec<ListedMachine<'_>> = listed.collect();
         match search.ranking {
             Ranking::Auto => listed.sort_by_key(|of| (of.price_of_speed.is_none(), of.price_of_speed)),
-            // As they came.
+            // The offers are already in price order.
             Ranking::Price => {}
             Ranking::Speed => listed.sort_by_key(|of| Reverse(of.speed)),
             Ranking::Power => listed.sort_by_key(|of| Reverse(self.earned(of.machine.id))),
@@ -148,24 +146,24 @@ impl State {
         listed
     }
 
-    /// Open offers whose machines can be had under them now, cheapest first.
-    pub fn offers_to_take(&self) -> impl Iterator<Item = &OfferRow> {
-        self.open_offers().filter(|offer| live::available(self, offer))
+    /// Returns the open offers whose machines are available now, cheapest first.
+    pub fn available_offers(&self) -> impl Iterator<Item = &OfferRow> {
+        self.open_offers().filter(|offer| index_sync::available(self, offer))
     }
 
-    /// What machines like this one cost; none while it has no speed.
-    pub fn suggest(&self, machine: MachineId) -> Option<Suggestion> {
+    /// Suggests a price for a machine from similar machines. Returns `None` while the machine has no measured speed.
+    pub fn suggest(&self, machine: MachineId) -> Option<PriceSuggestion> {
         let owner = self.machines.get(&machine)?.owner;
         let speed = speeds::measured_fgemm(self, machine).filter(|speed| *speed > 0)?;
         let scaled = |other: MachineId, price: Money, seller: AccountId| {
-            let of = self.alike(speed, other).filter(|_| seller != owner)?;
+            let of = self.speed_if_similar(speed, other).filter(|_| seller != owner)?;
             scale(price, speed, of)
         };
-        // A machine counts once, however often it is offered or was rented: by what anybody pays for it now, and what was paid last.
-        let anybody = |offer: &&OfferRow| offer.expires_ms > self.head.now_ms() && offer.buyers.accepts_all();
-        let there = |offer: &&OfferRow| self.machines.get(&offer.machine).is_some_and(MachineRow::available);
+        // Each machine counts once, however often it was offered or rented: with its lowest unrestricted asking price and its last trade price.
+        let unrestricted = |offer: &&OfferRow| offer.expires_ms > self.head.now_ms() && offer.buyers.accepts_all();
+        let available = |offer: &&OfferRow| self.machines.get(&offer.machine).is_some_and(MachineRow::available);
         let (mut offered, mut rented) = (BTreeSet::new(), BTreeSet::new());
-        let open = self.open_offers().filter(anybody).filter(there).filter(|offer| offered.insert(offer.machine));
+        let open = self.open_offers().filter(unrestricted).filter(available).filter(|offer| offered.insert(offer.machine));
         let mut asked: Vec<Money> =
             open.filter_map(|offer| scaled(offer.machine, offer.price_per_hour, offer.owner)).collect();
         let trades =
@@ -174,28 +172,28 @@ impl State {
             trades.filter_map(|trade| scaled(trade.machine, trade.price_per_hour, trade.seller)).collect();
         asked.sort_unstable();
         agreed.sort_unstable();
-        Some(Suggestion { speed, asked, agreed })
+        Some(PriceSuggestion { speed, asked, agreed })
     }
 
-    /// The speed of a machine if it is like this one.
-    pub(super) fn alike(&self, speed: u64, machine: MachineId) -> Option<u64> {
+    /// Returns the speed of `machine` if it is within [`SIMILARITY_FACTOR`] of `speed`.
+    pub(super) fn speed_if_similar(&self, speed: u64, machine: MachineId) -> Option<u64> {
         let of = speeds::measured_fgemm(self, machine)?;
-        let like = of.saturating_mul(LIKE_FACTOR) >= speed && of <= speed.saturating_mul(LIKE_FACTOR);
-        like.then_some(of)
+        let similar = of.saturating_mul(SIMILARITY_FACTOR) >= speed && of <= speed.saturating_mul(SIMILARITY_FACTOR);
+        similar.then_some(of)
     }
 
-    fn listed<'a>(&self, offer: &'a OfferRow, machine: &'a MachineRow) -> Listed<'a> {
+    fn listed<'a>(&self, offer: &'a OfferRow, machine: &'a MachineRow) -> ListedMachine<'a> {
         let speed = speeds::measured_fgemm(self, machine.id);
         let price_of_speed = speed.and_then(|speed| price_of_speed(offer.price_per_hour, speed));
-        Listed { offer, machine, speed, price_of_speed }
+        ListedMachine { offer, machine, speed, price_of_speed }
     }
 
     fn earned(&self, machine: MachineId) -> (u64, u128) {
-        self.power.get(&machine).map_or((0, 0), |row| (row.counted(self.machines.get(&machine)), row.total_micro_ut()))
+        self.power.get(&machine).map_or((0, 0), |row| (row.effective_power(self.machines.get(&machine)), row.total_micro_ut()))
     }
 }
 
-fn fits(inventory: &Inventory, gpus: usize, search: &Search) -> bool {
+fn fits(inventory: &Inventory, gpus: usize, search: &MarketSearch) -> bool {
     let wanted = search.model.to_lowercase();
     let named = |model: &str| model.to_lowercase().contains(&wanted);
     gpus >= search.gpus
@@ -206,14 +204,14 @@ fn fits(inventory: &Inventory, gpus: usize, search: &Search) -> bool {
 }
 
 fn price_of_speed(per_hour: Money, ops_per_s: u64) -> Option<Money> {
-    let an_hour = u128::from(ops_per_s).checked_mul(S_PER_HOUR).filter(|ops| *ops > 0)?;
-    per_hour.units().checked_mul(PRICED_OPS).map(|product| product.div_ceil(an_hour)).and_then(Money::minor)
+    let ops_per_hour = u128::from(ops_per_s).checked_mul(S_PER_HOUR).filter(|ops| *ops > 0)?;
+    per_hour.units().checked_mul(PRICED_OPS).map(|product| product.div_ceil(ops_per_hour)).and_then(Money::minor)
 }
 
-/// The price that is for one speed what another is for another, rounded up.
-pub(super) fn scale(price: Money, speed: u64, of: u64) -> Option<Money> {
-    let of = u128::from(of).max(1);
-    price.units().checked_mul(speed.into()).map(|product| product.div_ceil(of)).and_then(Money::minor)
+/// Scales a price from a machine of speed `from_speed` to one of `speed`, rounding up.
+pub(super) fn scale(price: Money, speed: u64, from_speed: u64) -> Option<Money> {
+    let from_speed = u128::from(from_speed).max(1);
+    price.units().checked_mul(speed.into()).map(|product| product.div_ceil(from_speed)).and_then(Money::minor)
 }
 
 #[cfg(test)]

@@ -1,28 +1,24 @@
-//! Matching: whoever is new looks at who waits, and the earlier and better of those comes first.
+//! Matching: each new offer or order is matched against the resting ones in price-time priority.
 //!
-//! Commands leave what is new in the context, as [`Fresh`]: orders, and offers that can be had (again) or changed. Each is
-//! looked at once, when its turn comes: an order against the offers, offers against the orders that could use them, in the
-//! order of limit and time. Nothing else can match, since what was there before was looked at before. Offers are taken
-//! cheapest first, then oldest; the price is that of whichever was in the book first, the offer's or the order's limit.
+//! Commands record new work in the context as [`Fresh`]: orders, and offers that have changed or become available. Each is examined once, in turn: an order against the offers, and offers against the orders that could use them, by limit and then time. Nothing else can match, because older entries have already been examined. Offers are taken cheapest first, then oldest. The side that was in the book first sets the price, which is either the offer's price or the order's limit.
 //!
-//! Work is bounded by looks an entry. What they did not reach goes into the backlog, which keeps its order: in the next
-//! entry its turn comes before anything newer, and until then it is not in the engine, so that nothing overtakes it.
+//! Each log entry has a work budget for matching. Work that exceeds it goes into a FIFO backlog, which the next entry processes before anything newer. Until then the deferred entries are withheld from the engine, so that nothing is matched out of order.
 
 pub(crate) use crate::rows::market::{Fresh, FreshOffer, FreshOrder, OrderKey};
 
 use super::{
     MatchedMachine, OrderRow, TRADES_MAX, TradeRow,
-    book::{end_order, take},
-    book_index::Built,
+    book::{end_order, mark_rented},
+    book_index::BookIndex,
     engine::{
         Step,
         entries::{Rank, Slot},
     },
-    live, orders, pricing,
+    index_sync, orders, pricing,
     query::Query,
 };
 use crate::{
-    agreements::lasting,
+    agreements::lifecycle,
     arrays::returns,
     context::{Context, LOOKS_PER_ENTRY_MAX},
     effect::Cause,
@@ -35,10 +31,10 @@ use crate::{
     state::State,
 };
 
-/// A query that no order waits with is tried on every offer: so many of them, times the lengths of its text, are a look.
-const QUERY_OFFERS_A_LOOK: u64 = 16;
-/// Bytes of a query's text that cost as much again.
-const QUERY_BYTES_A_LOOK: u64 = 32;
+/// A new query is evaluated on every offer. This many evaluations, scaled by the query's length, cost one unit of work budget.
+const QUERY_OFFERS_PER_UNIT: u64 = 16;
+/// Each this many bytes of query text add the base cost of an evaluation once more.
+const QUERY_BYTES_PER_UNIT: u64 = 32;
 
 impl From<OrderKey> for Rank {
     fn from(key: OrderKey) -> Self {
@@ -51,7 +47,7 @@ impl Fresh {
         self.offers.is_empty() && self.orders.is_empty()
     }
 
-    /// Where the offers are.
+    /// Returns the table positions of the offers.
     fn places(&self, state: &State) -> impl Iterator<Item = Place> {
         self.offers.iter().filter_map(|offer| state.market.offers.find_near(offer.place, &offer.id))
     }
@@ -63,7 +59,7 @@ impl Fresh {
     }
 }
 
-/// Matches whatever is new: see the module. Runs after the time-driven work and after each command.
+/// Matches all new offers and orders (see the module documentation). Runs after timers and after each command.
 pub(crate) fn try_match(state: &mut State, ctx: &mut Context) {
     #[cfg(feature = "measure")]
     if state.by_definition {
@@ -72,14 +68,14 @@ pub(crate) fn try_match(state: &mut State, ctx: &mut Context) {
     while !ctx.fresh.is_empty() {
         let mut fresh = std::mem::take(&mut ctx.fresh);
         let rest =
-            if state.market.backlog.is_empty() { turn(state, ctx, &mut fresh, false) } else { Some(fresh.clone()) };
+            if state.market.backlog.is_empty() { run_turn(state, ctx, &mut fresh, false) } else { Some(fresh.clone()) };
         match rest {
             Some(rest) => {
                 defer(state, &rest);
                 let last = state.market.backlog.last().map_or(0, |(number, _)| *number);
                 state.market.backlog.insert(last.saturating_add(1), rest);
             }
-            // Nearly always, and after every command: the lists are used again.
+            // This is the common case after every command, so the vectors are reused.
             None if ctx.fresh.is_empty() => {
                 fresh.clear();
                 ctx.fresh = fresh;
@@ -91,67 +87,67 @@ pub(crate) fn try_match(state: &mut State, ctx: &mut Context) {
         && let Some((number, mut fresh)) = state.market.backlog.first().map(|(number, fresh)| (*number, fresh.clone()))
     {
         state.market.backlog.remove(&number);
-        if let Some(rest) = turn(state, ctx, &mut fresh, true) {
+        if let Some(rest) = run_turn(state, ctx, &mut fresh, true) {
             defer(state, &rest);
             state.market.backlog.insert(number, rest);
         }
     }
 }
 
-/// What waits for its turn is not to be had meanwhile, unless its turn has begun.
+/// Withholds deferred offers and orders from the engine. Offers whose pass has already started stay open.
 fn defer(state: &mut State, rest: &Fresh) {
-    live::follow(state, |built, state| {
+    index_sync::with_index(state, |index, state| {
         if rest.from.is_none() {
-            rest.places(state).for_each(|place| built.withhold_offer(place));
+            rest.places(state).for_each(|place| index.withhold_offer(place));
         }
         let orders = rest.orders.iter().filter_map(|order| state.market.orders.find_near(order.place, &order.id));
-        orders.for_each(|place| built.withhold_order(place));
+        orders.for_each(|place| index.withhold_order(place));
     });
 }
 
-/// The turn of what is new, or was `late` until now. Returns what the looks did not suffice for.
-fn turn(state: &mut State, ctx: &mut Context, fresh: &mut Fresh, late: bool) -> Option<Fresh> {
+/// Runs the matching turn of new entries, or of `deferred` ones from the backlog. Returns the work that exceeded the budget.
+fn run_turn(state: &mut State, ctx: &mut Context, fresh: &mut Fresh, deferred: bool) -> Option<Fresh> {
     if ctx.looks == 0 {
         return Some(fresh.clone());
     }
-    if state.market.orders.is_empty() && !(late && live::is_built(state)) {
+    if state.market.orders.is_empty() && !(deferred && index_sync::is_built(state)) {
         return None;
     }
     fresh.offers.sort_unstable_by_key(|offer| offer.id);
     fresh.offers.dedup_by_key(|offer| offer.id);
-    let mut built = live::take(state, fresh);
-    if late && fresh.from.is_none() {
+    let mut index = index_sync::take(state, fresh);
+    if deferred && fresh.from.is_none() {
         for place in fresh.places(state) {
-            let open = state.market.offers.at(place).is_some_and(|row| live::available(state, row));
-            built.sync_offer(state, place, open, false);
+            let open = state.market.offers.at(place).is_some_and(|row| index_sync::available(state, row));
+            index.sync_offer(state, place, open, false);
         }
     }
     let rest =
-        serve_offers(state, ctx, &mut built, fresh).or_else(|| serve_orders(state, ctx, &mut built, &fresh.orders));
-    if late && !state.market.backlog.is_empty() {
-        built.withhold_late(state, fresh);
+        serve_offers(state, ctx, &mut index, fresh).or_else(|| serve_orders(state, ctx, &mut index, &fresh.orders));
+    if deferred && !state.market.backlog.is_empty() {
+        index.withhold_deferred(state, fresh);
     }
-    live::put(state, built);
+    index_sync::put(state, index);
     rest
 }
 
-/// Whatever waits may use these offers. Returns what the looks did not suffice for.
-fn serve_offers(state: &mut State, ctx: &mut Context, built: &mut Built, fresh: &Fresh) -> Option<Fresh> {
+/// Matches new offers against the waiting orders. Returns the work that exceeded the budget.
+fn serve_offers(state: &mut State, ctx: &mut Context, index: &mut BookIndex, fresh: &Fresh) -> Option<Fresh> {
     if fresh.offers.is_empty() {
         return None;
     }
-    let Built { engine, offers, .. } = built;
+    let BookIndex { engine, offers, .. } = index;
     engine.serve_offers(fresh.places(state).filter_map(|place| offers.get(place)), fresh.from.map(Rank::from));
     loop {
-        let whole = ctx.looks == LOOKS_PER_ENTRY_MAX;
-        match built.engine.step(ctx.now_ms, &mut ctx.looks) {
+        let full_budget = ctx.looks == LOOKS_PER_ENTRY_MAX;
+        match index.engine.step(ctx.now_ms, &mut ctx.looks) {
             Step::Done => return None,
-            Step::Fills(order) => settle(state, ctx, built, order),
+            Step::Fills(order) => settle(state, ctx, index, order),
             Step::Stopped(rank) => {
                 ctx.looks = 0;
                 let mut from = OrderKey::from(rank);
-                // An order that an entry's whole budget cannot serve must not hold up those behind it.
-                if whole {
+                // An order that exhausts a whole entry's budget is skipped, so that it does not block the orders behind it.
+                if full_budget {
                     from.sequence = from.sequence.saturating_add(1);
                 }
                 return Some(Fresh { from: Some(from), ..fresh.clone() });
@@ -160,73 +156,73 @@ fn serve_offers(state: &mut State, ctx: &mut Context, built: &mut Built, fresh: 
     }
 }
 
-/// Each of these may use whatever is on offer. Returns what the looks did not suffice for.
-fn serve_orders(state: &mut State, ctx: &mut Context, built: &mut Built, orders: &[FreshOrder]) -> Option<Fresh> {
+/// Matches each new order against the book. Returns the work that exceeded the budget.
+fn serve_orders(state: &mut State, ctx: &mut Context, index: &mut BookIndex, orders: &[FreshOrder]) -> Option<Fresh> {
     for (at, order) in orders.iter().enumerate() {
-        let whole = ctx.looks == LOOKS_PER_ENTRY_MAX;
+        let full_budget = ctx.looks == LOOKS_PER_ENTRY_MAX;
         let Some(place) = state.market.orders.find_near(order.place, &order.id) else { continue };
         let rests = state.market.orders.at(place).is_some_and(|row| row.rests);
-        if !serve_order(state, ctx, built, place, order.placed) {
+        if !serve_order(state, ctx, index, place, order.placed) {
             ctx.looks = 0;
-            if !whole {
+            if !full_budget {
                 let orders = orders.get(at..).unwrap_or_default().to_vec();
                 return Some(Fresh { orders, ..Fresh::default() });
             }
         }
         if !rests && state.market.orders.at(place).is_some_and(|row| row.id == order.id) {
-            built.withhold_order(place);
+            index.withhold_order(place);
             orders::lapse(state, ctx, order.id);
         }
     }
     None
 }
 
-/// Whether the looks sufficed for the order at a place.
-fn serve_order(state: &mut State, ctx: &mut Context, built: &mut Built, place: Place, placed: bool) -> bool {
+/// Matches the order at a table position. Returns `false` if the work budget ran out.
+fn serve_order(state: &mut State, ctx: &mut Context, index: &mut BookIndex, place: Place, placed: bool) -> bool {
     let Some(row) = state.market.orders.at(place) else { return true };
     if let Some(offer) = row.select {
         let Some(left) = ctx.looks.checked_sub(1) else { return false };
         ctx.looks = left;
         let row = row.clone();
-        if let Some(matched) = selected(state, ctx, built, &row, offer) {
-            give(state, ctx, built, (place, &row), vec![matched]);
+        if let Some(matched) = selected(state, ctx, index, &row, offer) {
+            fill_order(state, ctx, index, (place, &row), vec![matched]);
         }
         return true;
     }
-    if placed && !built.engine.waits_with(&row.query) {
-        let Some(left) = ctx.looks.checked_sub(looks_of(state, &row.query)) else { return false };
+    if placed && !index.engine.has_orders_with(&row.query) {
+        let Some(left) = ctx.looks.checked_sub(new_query_cost(state, &row.query)) else { return false };
         ctx.looks = left;
     }
-    let slot = built.sync_order(place, row);
-    match built.engine.serve_order(slot, ctx.now_ms, &mut ctx.looks) {
+    let slot = index.sync_order(place, row);
+    match index.engine.serve_order(slot, ctx.now_ms, &mut ctx.looks) {
         Step::Done => true,
         Step::Fills(order) => {
-            settle(state, ctx, built, order);
+            settle(state, ctx, index, order);
             true
         }
         Step::Stopped(_) => false,
     }
 }
 
-/// Looks that a query costs which no order waits with: it is asked of every offer once, to know those that it accepts.
-fn looks_of(state: &State, query: &Query) -> u32 {
+/// Returns the work budget charged for a query that no waiting order uses, which has to be evaluated once on every offer.
+fn new_query_cost(state: &State, query: &Query) -> u32 {
     if query.accepts_all() {
         return 0;
     }
-    let length = (query.text().len() as u64).checked_div(QUERY_BYTES_A_LOOK).unwrap_or(0).saturating_add(1);
+    let length = (query.text().len() as u64).checked_div(QUERY_BYTES_PER_UNIT).unwrap_or(0).saturating_add(1);
     let asked = state.market.machine_offers.len().saturating_mul(length);
-    let looks = asked.checked_div(QUERY_OFFERS_A_LOOK).unwrap_or(0);
-    // Half an entry's, or an order with a long query could never be looked at on a big market.
-    u32::try_from(looks).unwrap_or(u32::MAX).min(LOOKS_PER_ENTRY_MAX / 2)
+    let cost = asked.checked_div(QUERY_OFFERS_PER_UNIT).unwrap_or(0);
+    // The cost is capped at half an entry's budget. Otherwise an order with a long query could never be matched in a large market.
+    u32::try_from(cost).unwrap_or(u32::MAX).min(LOOKS_PER_ENTRY_MAX / 2)
 }
 
-/// The offer that an order names, if it may have it.
-fn selected(state: &State, ctx: &Context, built: &Built, row: &OrderRow, offer: OfferId) -> Option<MatchedMachine> {
+/// Returns the match for an order that targets a specific offer, if the order can take that offer.
+fn selected(state: &State, ctx: &Context, index: &BookIndex, row: &OrderRow, offer: OfferId) -> Option<MatchedMachine> {
     let place = state.market.offers.find(&offer)?;
-    let slot = built.offers.get(place)?;
-    let ask = built.engine.ask(slot)?;
-    let can = ask.in_book() && ask.price <= row.price_limit && built.engine.takes(slot, &live::bid(row), ctx.now_ms);
-    (can && built.engine.accepts(slot, &row.query)).then_some(MatchedMachine {
+    let slot = index.offers.get(place)?;
+    let ask = index.engine.ask(slot)?;
+    let can = ask.in_book() && ask.price <= row.price_limit && index.engine.takes(slot, &index_sync::bid(row), ctx.now_ms);
+    (can && index.engine.accepts(slot, &row.query)).then_some(MatchedMachine {
         machine: ask.machine,
         owner: ask.owner,
         offer,
@@ -235,11 +231,11 @@ fn selected(state: &State, ctx: &Context, built: &Built, row: &OrderRow, offer: 
     })
 }
 
-/// An order would get the engine's fills: it does as far as its money covers them.
-fn settle(state: &mut State, ctx: &mut Context, built: &mut Built, slot: Slot) {
-    let Some(place) = built.engine.order(slot) else { return };
+/// Gives an order the fills that the engine proposed, as far as its money covers them.
+fn settle(state: &mut State, ctx: &mut Context, index: &mut BookIndex, slot: Slot) {
+    let Some(place) = index.engine.order(slot) else { return };
     let Some(row) = state.market.orders.at(place).cloned() else { return };
-    let fills = built.engine.fills().iter().filter_map(|fill| {
+    let fills = index.engine.fills().iter().filter_map(|fill| {
         Some(MatchedMachine {
             machine: fill.ask.machine,
             owner: fill.ask.owner,
@@ -249,46 +245,46 @@ fn settle(state: &mut State, ctx: &mut Context, built: &mut Built, slot: Slot) {
         })
     });
     let machines = fills.collect();
-    give(state, ctx, built, (place, &row), machines);
+    fill_order(state, ctx, index, (place, &row), machines);
 }
 
-/// Gives an order what the naive matcher found. The engine that this needs is forgotten.
+/// Gives an order the machines that the naive matcher found. The engine built for this call is discarded.
 #[cfg(feature = "measure")]
-pub(super) fn give_by_definition(state: &mut State, ctx: &mut Context, row: &OrderRow, machines: Vec<MatchedMachine>) {
+pub(super) fn fill_naively(state: &mut State, ctx: &mut Context, row: &OrderRow, machines: Vec<MatchedMachine>) {
     let Some(place) = state.market.orders.find(&row.id) else { return };
-    let mut built = live::take(state, &Fresh::default());
-    give(state, ctx, &mut built, (place, row), machines);
+    let mut index = index_sync::take(state, &Fresh::default());
+    fill_order(state, ctx, &mut index, (place, row), machines);
 }
 
-/// Gives an order these machines, or as many of the first as its money covers, if it takes so few.
-fn give(
+/// Gives an order these machines, or the longest prefix that its money covers if that meets its minimum fill.
+fn fill_order(
     state: &mut State,
     ctx: &mut Context,
-    built: &mut Built,
+    index: &mut BookIndex,
     (place, row): (Place, &OrderRow),
     mut machines: Vec<MatchedMachine>,
 ) {
-    machines.truncate(covered(row, &machines));
+    machines.truncate(affordable_count(row, &machines));
     if machines.is_empty() {
         return;
     }
     match row.select {
         Some(_) => {}
-        None => built.settle(place, machines.len()),
+        None => index.settle(place, machines.len()),
     }
     for matched in &machines {
-        // Its machine is not free any more: nothing that is offered of it can be had.
-        let offers = live::offers_of(state, matched.machine).map(|(_, place)| place);
-        offers.for_each(|place| built.withhold_offer(place));
-        take(state, matched.place);
+        // The machine is no longer free, so all its offers are closed.
+        let offers = index_sync::offers_of(state, matched.machine).map(|(_, place)| place);
+        offers.for_each(|place| index.withhold_offer(place));
+        mark_rented(state, matched.place);
         state.market.rented.insert(matched.machine, matched.offer);
-        note_trade(state, ctx, row, matched);
+        record_trade(state, ctx, row, matched);
         if row.job.is_none() {
             rent(state, ctx, (place, row), matched);
         }
     }
     match row.job {
-        Some(job) => agree(state, ctx, row, job, machines),
+        Some(job) => assign_to_job(state, ctx, row, job, machines),
         None => {
             if state.market.orders.at(place).is_some_and(|row| row.wanted == 0) {
                 orders::finish(state, ctx, row.id, Cause::Unspent);
@@ -297,12 +293,12 @@ fn give(
     }
 }
 
-/// How many of the first machines an order's money covers; none if it takes no so few. A job pays one fee on all of them.
-fn covered(row: &OrderRow, machines: &[MatchedMachine]) -> usize {
+/// Returns how many leading machines an order's money covers, or 0 if that is below its minimum fill. A job pays one fee on the total.
+fn affordable_count(row: &OrderRow, machines: &[MatchedMachine]) -> usize {
     if row.job.is_some() {
-        let whole =
+        let affordable =
             pricing::price_of(prices(machines), row.duration_s, row.fee_bp).is_some_and(|price| price <= row.money);
-        return if whole { machines.len() } else { 0 };
+        return if affordable { machines.len() } else { 0 };
     }
     let mut left = row.money;
     let pays = |machine: &&MatchedMachine| {
@@ -313,7 +309,7 @@ fn covered(row: &OrderRow, machines: &[MatchedMachine]) -> usize {
     if count >= row.least.max(1) as usize { count } else { 0 }
 }
 
-/// One machine for an order that stands by itself, which hands it a part of its hold.
+/// Rents one machine to a standalone order, moving part of the order's hold to the new agreement.
 fn rent(state: &mut State, ctx: &mut Context, (place, order): (Place, &OrderRow), matched: &MatchedMachine) {
     let held = pricing::price_of([matched.price_per_hour], order.duration_s, order.fee_bp).unwrap_or(Money::MAX);
     if let Some(row) = state.market.orders.at_mut(place) {
@@ -321,20 +317,20 @@ fn rent(state: &mut State, ctx: &mut Context, (place, order): (Place, &OrderRow)
         row.wanted = row.wanted.saturating_sub(1);
         row.least = 1;
     }
-    lasting::begin(state, ctx, order, matched, held);
+    lifecycle::begin(state, ctx, order, matched, held);
 }
 
 fn prices(machines: &[MatchedMachine]) -> impl Iterator<Item = Money> {
     machines.iter().map(|machine| machine.price_per_hour)
 }
 
-/// A job has its machines: its hold is lowered to what they can cost.
-fn agree(state: &mut State, ctx: &mut Context, order: &OrderRow, job: JobId, machines: Vec<MatchedMachine>) {
+/// Assigns the matched machines to a job and lowers its hold to their maximum cost.
+fn assign_to_job(state: &mut State, ctx: &mut Context, order: &OrderRow, job: JobId, machines: Vec<MatchedMachine>) {
     end_order(state, order.id);
     for matched in &machines {
         state.machines.set_job(&matched.machine, Some(job));
         returns::changes_hands(state, ctx, matched.machine);
-        effective::rented(state, matched.machine);
+        effective::rental_started(state, matched.machine);
     }
     let held = pricing::price_of(prices(&machines), order.duration_s, order.fee_bp).unwrap_or(Money::MAX);
     job_holds::release(state, ctx, job, held);
@@ -342,7 +338,7 @@ fn agree(state: &mut State, ctx: &mut Context, order: &OrderRow, job: JobId, mac
     members::matched(state, ctx, job, machines);
 }
 
-fn note_trade(state: &mut State, ctx: &Context, order: &OrderRow, matched: &MatchedMachine) {
+fn record_trade(state: &mut State, ctx: &Context, order: &OrderRow, matched: &MatchedMachine) {
     let trade = TradeRow {
         order: order.id,
         job: order.job,

@@ -1,17 +1,15 @@
-//! Matching by definition, for comparisons alone: after every command, whoever waits and then whoever is new is looked at against
-//! everything that is offered, by the rows.
+//! A naive reference matcher, used only for differential tests. After every command it compares each waiting order, and then each new one, with every offer row.
 //!
-//! It knows no engine, no ladders, no turns and no limit of looks. A state that matches like this (`measure::by_definition`) must stay
-//! equal to one that does not, whatever is asked of both.
+//! The matcher uses no engine, ladders, backlog or work budget. A state that matches this way (`measure::by_definition`) must stay equal to one that uses the engine, for any sequence of commands.
 
 use super::{
-    MatchedMachine, OfferRow, OfferStatus, OrderRow, attributes::attributes, back::back, buyer::Buyer, live, matching,
+    MatchedMachine, OfferRow, OfferStatus, OrderRow, attributes::attributes, preemptible::preemption_cost, buyer::Buyer, index_sync, matching,
     orders,
 };
 use crate::{context::Context, ids::OrderId, money::Money, power::speeds, state::State};
 use std::cmp::Reverse;
 
-/// Matches whatever can be matched.
+/// Matches every order that can be matched.
 pub(super) fn try_match(state: &mut State, ctx: &mut Context) {
     while !ctx.fresh.is_empty() {
         let new: Vec<OrderId> = std::mem::take(&mut ctx.fresh).orders.into_iter().map(|order| order.id).collect();
@@ -22,7 +20,7 @@ pub(super) fn try_match(state: &mut State, ctx: &mut Context) {
             let Some(order) = state.market.orders.get(&id).cloned() else { continue };
             let machines = machines_for(state, ctx.now_ms, &order);
             if !machines.is_empty() {
-                matching::give_by_definition(state, ctx, &order, machines);
+                matching::fill_naively(state, ctx, &order, machines);
             }
             if !order.rests && state.market.orders.contains(&id) {
                 orders::lapse(state, ctx, id);
@@ -31,7 +29,7 @@ pub(super) fn try_match(state: &mut State, ctx: &mut Context) {
     }
 }
 
-/// What an order gets, its money aside: what it likes best, then what is cheapest, then what is oldest.
+/// Returns the machines that an order gets, ignoring its money: the most preferred first, then the cheapest, then the oldest.
 fn machines_for(state: &State, now_ms: u64, order: &OrderRow) -> Vec<MatchedMachine> {
     let mut fitting: Vec<(&OfferRow, Money)> = state
         .offers()
@@ -40,16 +38,16 @@ fn machines_for(state: &State, now_ms: u64, order: &OrderRow) -> Vec<MatchedMach
         .collect();
     fitting.sort_by_key(|(offer, price)| (*price, offer.sequence));
     if let Some(prefer) = &order.prefer {
-        // Stable: of equal worth as they are. What has no worth comes last.
-        fitting.sort_by_key(|(offer, price)| Reverse(prefer.worth(&attributes(state, offer), *price)));
+        // The sort is stable, so equal scores keep their price order. Offers with an undefined score come last.
+        fitting.sort_by_key(|(offer, price)| Reverse(prefer.score(&attributes(state, offer), *price)));
     }
     let mut taken: Vec<MatchedMachine> = Vec::new();
     for (offer, price) in fitting {
         let same = |other: &MatchedMachine| {
             other.machine == offer.machine || (order.job.is_some() && other.owner == offer.owner)
         };
-        let again = taken.iter().any(same);
-        let Some(place) = state.market.offers.find(&offer.id).filter(|_| !again) else { continue };
+        let duplicate = taken.iter().any(same);
+        let Some(place) = state.market.offers.find(&offer.id).filter(|_| !duplicate) else { continue };
         if taken.len() < order.wanted as usize {
             taken.push(MatchedMachine {
                 machine: offer.machine,
@@ -60,15 +58,15 @@ fn machines_for(state: &State, now_ms: u64, order: &OrderRow) -> Vec<MatchedMach
             });
         }
     }
-    let least = if order.job.is_some() { order.wanted } else { order.least.max(1) };
-    if taken.len() >= least as usize { taken } else { Vec::new() }
+    let min_fill = if order.job.is_some() { order.wanted } else { order.least.max(1) };
+    if taken.len() >= min_fill as usize { taken } else { Vec::new() }
 }
 
-/// What an offer costs an order; none if the two do not fit.
+/// Returns an offer's price for an order, or `None` if they are incompatible.
 fn price_for(state: &State, now_ms: u64, order: &OrderRow, offer: &OfferRow) -> Option<Money> {
     let machine = state.machine(offer.machine)?;
     let free = offer.status == OfferStatus::Open && machine.may_be_hired() && speeds::has_fgemm(state, offer.machine);
-    let back = back(state, offer);
+    let back = preemption_cost(state, offer);
     let (price, on_demand, notice_s) = match back {
         Some(back) => (back.price, true, back.notice_s),
         None if free => (offer.price_per_hour, offer.interruption.is_none(), 0),
@@ -82,7 +80,7 @@ fn price_for(state: &State, now_ms: u64, order: &OrderRow, offer: &OfferRow) -> 
         && offer.expires_ms > now_ms
         && (on_demand || order.interruptible)
         && notice_s <= order.start_s;
-    let bid = live::bid(order);
+    let bid = index_sync::bid(order);
     let both = fits && offer.buyers.accepts(&Buyer::of(&bid)) && order.query.accepts(&attributes(state, offer));
     both.then_some(price)
 }

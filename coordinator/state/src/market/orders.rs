@@ -1,8 +1,6 @@
-//! Orders that stand by themselves: placed, amended, cancelled, and lapsing.
+//! Standalone orders, which belong to no training job: placing, amending, cancelling and expiring them.
 //!
-//! An order holds its total limit from the start; each agreement takes its part of that, and what is left goes back when
-//! the order ends, because it has all its machines, or was cancelled, or waited until its time. One that does not rest ends
-//! with its turn. An order that names an offer gets that one or nothing.
+//! An order reserves its total limit when it is placed, and each agreement takes its share of that hold. The remainder is refunded when the order is filled, cancelled or expires. An immediate order does not rest in the book and ends after its matching turn. An order that names an offer gets that offer or nothing.
 
 use super::{
     DURATION_S_MAX, ORDER_MACHINES_MAX, OfferStatus, OrderRow, START_DEADLINE_DEFAULT_S,
@@ -35,25 +33,24 @@ impl Standing {
     }
 }
 
-/// Longest time that an order waits, ms: as long as the longest rent.
+/// The maximum time that an order may wait, in ms, which equals the maximum rental duration.
 const ORDER_WAIT_MS_MAX: u64 = DURATION_S_MAX * 1_000;
-/// Longest time that an order which does not rest waits for its turn, ms. It is mostly served in the entry that it came in.
+/// The maximum time that an immediate order waits for its matching turn, in ms. Most are matched in the entry that places them.
 const TURN_WAIT_MS_MAX: u64 = 120_000;
-/// Time that an order for what a lost agreement left waits, ms.
-const AGAIN_WAIT_MS: u64 = 3_600_000;
+/// The time that a replacement order for a lost machine waits, in ms.
+const REPLACEMENT_WAIT_MS: u64 = 3_600_000;
 
-/// Places an order: refused for its machines, its prices, its duration, its time, its offer, or lack of money, in this
-/// order.
+/// Places an order. Refusals are checked in this order: machine count, prices, duration, expiry, the named offer, funds.
 pub(crate) fn place(state: &mut State, ctx: &mut Context, buyer: AccountId, cmd: PlaceOrder) -> Outcome {
     let id = OrderId(ctx.new_id("order"));
-    match put(state, ctx, buyer, cmd, id, None) {
+    match place_with_id(state, ctx, buyer, cmd, id, None) {
         Ok(()) => Outcome::made(id),
         Err(refusal) => refusal.into(),
     }
 }
 
-/// The same under an id. `array`: what it leads to ends with that.
-pub(crate) fn put(
+/// Places an order under a given id. If `array` is set, the resulting agreements end with that array job.
+pub(crate) fn place_with_id(
     state: &mut State,
     ctx: &mut Context,
     buyer: AccountId,
@@ -62,7 +59,7 @@ pub(crate) fn put(
     array: Option<JobId>,
 ) -> Result<(), Refusal> {
     check(state, ctx, &cmd)?;
-    // An envelope's id may come again once it has expired.
+    // An envelope id can be reused after the envelope has expired.
     if state.market.orders.contains(&id) {
         return Err(Refusal::IdReused);
     }
@@ -93,21 +90,20 @@ pub(crate) fn put(
         standing: Standing::of(state, buyer, ctx.now_ms),
     };
     let limit = InMai(price_limit);
-    ctx.event("order.placed", id, format!("Account {buyer} wants {wanted} machines at up to {limit} MAI an hour."));
-    enter(state, ctx, row);
+    ctx.event("order.placed", id, format!("Account {buyer} ordered {wanted} machines at up to {limit} MAI an hour."));
+    add_to_book(state, ctx, row);
     Ok(())
 }
 
-/// Orders again what a lost agreement left. Its money is on hold already; it waits for an hour, or not at all if the order
-/// before it did not.
-pub(crate) fn place_again(state: &mut State, ctx: &mut Context, row: OrderRow) {
-    let wait_ms = if row.rests { AGAIN_WAIT_MS } else { TURN_WAIT_MS_MAX };
+/// Places a replacement order for a lost machine, whose money is already on hold. The order waits for an hour, unless the original order was immediate.
+pub(crate) fn place_replacement(state: &mut State, ctx: &mut Context, row: OrderRow) {
+    let wait_ms = if row.rests { REPLACEMENT_WAIT_MS } else { TURN_WAIT_MS_MAX };
     let row = OrderRow { sequence: next_sequence(state), due_ms: ctx.now_ms.saturating_add(wait_ms), ..row };
-    ctx.event("order.placed", row.id, format!("Account {} wants another machine for what was left.", row.buyer));
-    enter(state, ctx, row);
+    ctx.event("order.placed", row.id, format!("Account {} ordered a replacement machine for the remaining time.", row.buyer));
+    add_to_book(state, ctx, row);
 }
 
-fn enter(state: &mut State, ctx: &mut Context, row: OrderRow) {
+fn add_to_book(state: &mut State, ctx: &mut Context, row: OrderRow) {
     let (id, buyer) = (row.id, row.buyer);
     state.timers.set(row.due_ms, Timer::Order(id));
     let place = state.market.orders.insert(row);
@@ -136,7 +132,7 @@ fn check(state: &State, ctx: &Context, cmd: &PlaceOrder) -> Result<(), Refusal> 
         return Err(Refusal::BadAway);
     }
     if cmd.prefer.is_some() {
-        check_preferring(
+        check_preference_funded(
             cmd.machines,
             cmd.price_limit,
             cmd.duration_s,
@@ -172,16 +168,15 @@ fn check_time(ctx: &Context, expires_ms: u64) -> Result<(), Refusal> {
     if expires_ms > ctx.now_ms && expires_ms <= latest { Ok(()) } else { Err(Refusal::BadOrderExpiry) }
 }
 
-/// An order that takes what it likes, not what is cheapest, holds enough for as many machines as it wants, each at its price limit: what
-/// it likes best must not be more than it has while something cheaper would do.
-fn check_preferring(machines: u32, limit: Money, duration_s: u64, fee_bp: u32, money: Money) -> Result<(), Refusal> {
-    let most = pricing::price_of([limit], duration_s, fee_bp).and_then(|each| each.times(machines.into()));
-    if most.is_some_and(|most| most <= money) { Ok(()) } else { Err(Refusal::BadPreference) }
+/// Checks that an order with a preference holds enough for all its machines at the price limit. Otherwise it could fail to afford its preferred machines although cheaper ones would fit.
+fn check_preference_funded(machines: u32, limit: Money, duration_s: u64, fee_bp: u32, money: Money) -> Result<(), Refusal> {
+    let cost_max = pricing::price_of([limit], duration_s, fee_bp).and_then(|each| each.times(machines.into()));
+    if cost_max.is_some_and(|cost_max| cost_max <= money) { Ok(()) } else { Err(Refusal::BadPreference) }
 }
 
-/// Changes what an order still wants. Whatever is changed, it goes to the end of the orders with its limit.
+/// Amends the unfilled part of an order. Any amendment moves the order to the back of the queue at its limit.
 pub(crate) fn amend(state: &mut State, ctx: &mut Context, buyer: AccountId, cmd: &AmendOrder) -> Outcome {
-    let place = match own(state, buyer, cmd.order) {
+    let place = match find_owned(state, buyer, cmd.order) {
         Ok(place) => place,
         Err(refusal) => return refusal.into(),
     };
@@ -195,7 +190,7 @@ pub(crate) fn amend(state: &mut State, ctx: &mut Context, buyer: AccountId, cmd:
     let checked = check_machines(wanted)
         .and_then(|()| if price_limit.is_zero() || money.is_zero() { Err(Refusal::ZeroPrice) } else { Ok(()) })
         .and_then(|()| match preferring {
-            true => check_preferring(wanted, price_limit, duration_s, fee_bp, money),
+            true => check_preference_funded(wanted, price_limit, duration_s, fee_bp, money),
             false => Ok(()),
         })
         .and_then(|()| cmd.expires_ms.map_or(Ok(()), |expires_ms| check_time(ctx, expires_ms)))
@@ -217,7 +212,7 @@ pub(crate) fn amend(state: &mut State, ctx: &mut Context, buyer: AccountId, cmd:
     let (sequence, standing) = (next_sequence(state), Standing::of(state, buyer, ctx.now_ms));
     if let Some(row) = state.market.orders.at_mut(place) {
         row.standing = standing;
-        // All or none stays all or none.
+        // An all-or-nothing order stays all-or-nothing.
         row.least = if row.least == row.wanted { wanted } else { row.least.min(wanted) };
         (row.wanted, row.price_limit, row.money, row.due_ms, row.sequence) =
             (wanted, price_limit, money, due_ms, sequence);
@@ -226,9 +221,9 @@ pub(crate) fn amend(state: &mut State, ctx: &mut Context, buyer: AccountId, cmd:
     Outcome::DONE
 }
 
-/// Takes an order back. Agreements that it has led to go on.
+/// Cancels an order. Agreements that it has already created continue.
 pub(crate) fn cancel(state: &mut State, ctx: &mut Context, buyer: AccountId, cmd: &CancelOrder) -> Outcome {
-    if let Err(refusal) = own(state, buyer, cmd.order) {
+    if let Err(refusal) = find_owned(state, buyer, cmd.order) {
         return refusal.into();
     }
     finish(state, ctx, cmd.order, Cause::OrderCancelled);
@@ -236,21 +231,21 @@ pub(crate) fn cancel(state: &mut State, ctx: &mut Context, buyer: AccountId, cmd
     Outcome::DONE
 }
 
-/// An order did not get all that it wanted in its time.
+/// Ends an order that expired before it was completely filled.
 pub(super) fn lapse(state: &mut State, ctx: &mut Context, order: OrderId) {
     finish(state, ctx, order, Cause::OrderLapsed);
-    ctx.event("order.lapsed", order, format!("Order {order} got no more machines in its time."));
+    ctx.event("order.lapsed", order, format!("Order {order} expired before it was filled."));
 }
 
-/// Ends an order: what it still holds goes back for this `cause`.
+/// Ends an order and refunds its remaining hold with the given `cause`.
 pub(super) fn finish(state: &mut State, ctx: &mut Context, order: OrderId, cause: Cause) {
     let Some(row) = end_order(state, order) else { return };
     orders::release(state, ctx, (row.buyer, order), row.money, cause);
     limits::closed(state, row.buyer);
 }
 
-/// Where an account's own order is.
-fn own(state: &State, buyer: AccountId, order: OrderId) -> Result<Place, Refusal> {
+/// Returns the table position of a standalone order that belongs to `buyer`.
+fn find_owned(state: &State, buyer: AccountId, order: OrderId) -> Result<Place, Refusal> {
     let place = state.market.orders.find(&order).ok_or(Refusal::UnknownOrder)?;
     let row = state.market.orders.at(place).ok_or(Refusal::UnknownOrder)?;
     if row.buyer != buyer {

@@ -1,17 +1,14 @@
-//! How an offer fares: which conditions of which waiting orders it fails, the highest price at which it would be taken now, and
-//! what machines like its own earn a day.
+//! The seller's view of an offer: which conditions of the waiting orders it fails, the highest price at which it would be rented now, and what similar machines earn per day.
 //!
-//! A look at every waiting order of a view, as `explain.rs` looks at every offer. A resting order names the price, and its
-//! limit is what it pays; so an order that the offer fails in nothing but the price is won by asking at most its limit,
-//! if it needs no machine besides, or finds those, and its money suffices.
+//! The analysis scans every waiting order in a read-only view, as `explain.rs` scans every offer. A resting order sets the price and pays its limit. An offer that fails only an order's price can therefore win the order by asking at most that limit, provided that the order finds any other machines it needs and has enough money.
 
 use super::{
     OfferRow, OfferStatus, OrderRow, TRADES_MAX, TradeRow,
-    attributes::Rows,
-    back::back,
-    explain::{ASKED, Asked, Failing, clauses_of, cost_of, failing, needed},
+    attributes::OfferRows,
+    preemptible::preemption_cost,
+    explain::{REQUIREMENTS, Requirement, ConditionFailures, clauses_of, cost_of, failing, needed},
     listing::scale,
-    live,
+    index_sync,
 };
 use crate::{
     ids::{MachineId, OfferId, OrderId, agreement_id},
@@ -24,78 +21,77 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-/// Orders that are named, those that the offer fails in least first.
-pub const LOST_MAX: usize = 20;
-/// Conditions that are counted apart in the answer, those that fail alone most often first.
+/// The maximum number of orders listed, starting with those whose conditions the offer fails least.
+pub const ORDERS_SHOWN_MAX: usize = 20;
+/// The maximum number of conditions listed, starting with those that are most often the only failure.
 pub const CONDITIONS_SHOWN_MAX: usize = 64;
-/// Orders for several machines of which it is found out whether this one would complete them: each is a look at the book.
+/// The maximum number of multi-machine orders that are checked for whether this machine would complete them. Each check scans the book.
 const GANGS_MAX: usize = 4;
-/// What was agreed on within this time says what a machine earns, ms (a week).
+/// The period of trades from which daily earnings are estimated, in ms (one week).
 pub const EARNED_WITHIN_MS: u64 = 604_800_000;
-/// A machine that has been there for less says nothing about a day, ms.
+/// The minimum time in ms since enrolment for a machine to count in the estimate of daily earnings.
 pub const PRESENT_MS_MIN: u64 = 3_600_000;
 const DAY_MS: u128 = 86_400_000;
 
-/// A waiting order and what of it an offer fails.
+/// A waiting order, with the conditions that an offer fails.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Lost {
-    /// The order.
+pub struct MissedOrder {
+    /// The order's id.
     pub order: OrderId,
-    /// What it pays at most, minor units per hour.
+    /// The order's price limit, in minor units per hour.
     pub price_limit: Money,
-    /// What of it is not true of the offer; nothing for one that waits for other machines or for its turn.
+    /// The order's conditions that the offer fails; empty if the order is only waiting for other machines or for its turn.
     pub conditions: Vec<String>,
 }
 
-/// An order that was given another machine for less.
+/// An order that went to a cheaper competing machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Taken {
-    /// The order.
+pub struct UndercutTrade {
+    /// The order's id.
     pub order: OrderId,
-    /// What it pays, minor units per hour: a price that might have won it.
+    /// The trade price in minor units per hour, at which this offer might have won the order.
     pub price_per_hour: Money,
-    /// Ledger time of the match, ms.
+    /// The ledger time of the match, in ms.
     pub matched_ms: u64,
 }
 
-/// What of an order an offer fails.
-struct Failed {
-    /// As bits, but for the order's money, which depends on the price.
+/// The conditions of one order that an offer fails.
+struct OrderFailures {
+    /// The failed conditions as a bit mask. The order's budget has no bit, because that depends on the price.
     fails: u64,
-    /// In words, and whether that is undefined of the offer.
+    /// Each failed condition as text, and whether it is undefined for the offer.
     conditions: Vec<(String, bool)>,
 }
 
-/// What an order with too little money fails.
-const MONEY: &str = "the order's money covers its price for so long";
+/// The description of the condition that fails when an order has too little money.
+const BUDGET_CONDITION: &str = "the order's total limit covers its price for the requested duration";
 
-/// How an offer fares.
+/// An analysis of an offer's prospects in the current market.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outlook {
-    /// Waiting orders.
+pub struct OfferOutlook {
+    /// The number of waiting orders.
     pub orders: u64,
-    /// Each condition that it fails of any of them: `offers` counts orders here.
-    pub conditions: Vec<Failing>,
-    /// The orders that it fails in least, of those the highest limit first.
-    pub lost: Vec<Lost>,
-    /// Orders that were given machines like this one of other owners for less than it asks since it was offered, newest first, as
-    /// far as trades are remembered. What else they asked is not.
-    pub taken: Vec<Taken>,
-    /// The highest price that a waiting order would pay for it now, and that order.
+    /// Each condition that the offer fails for any waiting order. Here the `offers` field counts orders.
+    pub conditions: Vec<ConditionFailures>,
+    /// The orders with the fewest failed conditions, with ties broken by the highest limit.
+    pub lost: Vec<MissedOrder>,
+    /// Orders that similar machines of other owners have won at a lower price since this offer was made, newest first. Only retained trades are covered, and those orders' other conditions are not known.
+    pub taken: Vec<UndercutTrade>,
+    /// The highest price that a waiting order would pay for the offer now, and that order.
     pub winning: Option<(Money, OrderId)>,
-    /// What each machine like it earned a day, for the speed of this one: ascending, minor units.
+    /// The daily earnings of each similar machine, scaled to this machine's speed, in minor units and ascending order.
     pub daily: Vec<Money>,
 }
 
 impl State {
-    /// How an open or rented offer fares; none for one that has ended.
-    pub fn outlook(&self, offer: OfferId) -> Option<Outlook> {
+    /// Analyses an open or rented offer. Returns `None` for an offer that has ended.
+    pub fn outlook(&self, offer: OfferId) -> Option<OfferOutlook> {
         let offer = self.market.offers.get(&offer).filter(|row| !row.status.ended())?;
-        let mut conditions: BTreeMap<String, Failing> = BTreeMap::new();
+        let mut conditions: BTreeMap<String, ConditionFailures> = BTreeMap::new();
         let mut judged: Vec<(usize, Reverse<Money>, u64, &OrderRow)> = Vec::new();
         let mut would_pay: Vec<(Reverse<Money>, u64, &OrderRow)> = Vec::new();
         for (_, order) in self.market.orders.iter() {
-            let Failed { fails, conditions: failed } = self.failed(order, offer);
+            let OrderFailures { fails, conditions: failed } = self.order_failures(order, offer);
             let (count, alone) = (failed.len(), u64::from(failed.len() == 1));
             for (condition, undefined) in failed {
                 let count = conditions.entry(condition).or_insert_with_key(|condition| failing(condition.clone()));
@@ -104,99 +100,99 @@ impl State {
                 count.alone = count.alone.saturating_add(alone);
             }
             judged.push((count, Reverse(order.price_limit), order.sequence, order));
-            if fails & !Asked::Price.bit() == 0 {
+            if fails & !Requirement::Price.bit() == 0 {
                 would_pay.push((Reverse(order.price_limit), order.sequence, order));
             }
         }
         judged.sort_unstable_by_key(|(failed, limit, sequence, _)| (*failed, *limit, *sequence));
         would_pay.sort_unstable_by_key(|(limit, sequence, _)| (*limit, *sequence));
-        let lost = judged.iter().take(LOST_MAX).map(|(_, _, _, order)| Lost {
+        let lost = judged.iter().take(ORDERS_SHOWN_MAX).map(|(_, _, _, order)| MissedOrder {
             order: order.id,
             price_limit: order.price_limit,
-            conditions: self.failed(order, offer).conditions.into_iter().map(|(condition, _)| condition).collect(),
+            conditions: self.order_failures(order, offer).conditions.into_iter().map(|(condition, _)| condition).collect(),
         });
         let (lost, orders) = (lost.collect(), judged.len() as u64);
-        let mut conditions: Vec<Failing> = conditions.into_values().collect();
+        let mut conditions: Vec<ConditionFailures> = conditions.into_values().collect();
         conditions.sort_by_key(|one| (Reverse(one.alone), Reverse(one.offers)));
         conditions.truncate(CONDITIONS_SHOWN_MAX);
-        // A rented machine is won by nobody at another price: who pays enough has taken it back already.
+        // No price change can win an order for a rented machine, because an order that paid enough would already have preempted it.
         let open = offer.status == OfferStatus::Open;
         let winning = self.winning(offer, would_pay.into_iter().filter(|_| open).map(|(_, _, order)| order));
-        let (taken, daily) = (self.taken(offer), self.daily(offer.machine));
-        Some(Outlook { orders, conditions, lost, taken, winning, daily })
+        let (taken, daily) = (self.undercut_trades(offer), self.daily_earnings(offer.machine));
+        Some(OfferOutlook { orders, conditions, lost, taken, winning, daily })
     }
 
-    /// Whether an order for one machine would pay an offer's price, and has too little money for so long.
-    fn is_short(&self, order: &OrderRow, offer: &OfferRow, fails: u64) -> bool {
-        let price = back(self, offer).map_or(offer.price_per_hour, |back| back.price);
-        let pays = fails & Asked::Price.bit() == 0 && needed(order) == 1;
+    /// Whether a single-machine order accepts the offer's hourly price but cannot afford it for the requested duration.
+    fn exceeds_budget(&self, order: &OrderRow, offer: &OfferRow, fails: u64) -> bool {
+        let price = preemption_cost(self, offer).map_or(offer.price_per_hour, |back| back.price);
+        let pays = fails & Requirement::Price.bit() == 0 && needed(order) == 1;
         pays && cost_of(&[price], order, order.duration_s).is_none_or(|cost| cost > order.money)
     }
 
-    /// What would have to be so for an offer's machine to be had, if it cannot be.
-    fn lacks(&self, offer: &OfferRow) -> Option<&'static str> {
+    /// Returns the first availability condition that an offer's machine does not meet.
+    fn unmet_availability(&self, offer: &OfferRow) -> Option<&'static str> {
         let machine = self.machine(offer.machine)?;
         let conditions = [
             (machine.online, "its machine is online"),
-            (!machine.is_silent(), "its machine has shown the rows behind its drilling results"),
-            (!machine.rests(), "its machine is not at rest"),
+            (!machine.is_silent(), "its machine has uploaded the row digests of its drilling results"),
+            (!machine.rests(), "its machine is not paused"),
             (speeds::has_fgemm(self, machine.id), "its machine has been measured"),
             (offer.status == OfferStatus::Open && machine.may_be_hired(), "its machine is free"),
         ];
         conditions.into_iter().find(|(holds, _)| !holds).map(|(_, condition)| condition)
     }
 
-    fn taken(&self, offer: &OfferRow) -> Vec<Taken> {
+    fn undercut_trades(&self, offer: &OfferRow) -> Vec<UndercutTrade> {
         let Some(speed) = speeds::measured_fgemm(self, offer.machine).filter(|speed| *speed > 0) else {
             return Vec::new();
         };
         let since = self.market.trades.iter().rev().map(|(_, trade)| trade);
         let since: Vec<&TradeRow> = since.take_while(|trade| trade.matched_ms >= offer.made_ms).collect();
-        // Not one that had several machines, this one among them.
+        // Exclude multi-machine orders that also rented this machine.
         let mut seen: BTreeSet<OrderId> =
             since.iter().filter(|trade| trade.machine == offer.machine).map(|trade| trade.order).collect();
         let cheaper = since.into_iter().filter(|trade| {
             let other = trade.seller != offer.owner && trade.buyer != offer.owner;
-            other && trade.price_per_hour < offer.price_per_hour && self.alike(speed, trade.machine).is_some()
+            other && trade.price_per_hour < offer.price_per_hour && self.speed_if_similar(speed, trade.machine).is_some()
         });
-        let taken = cheaper.filter(|trade| seen.insert(trade.order)).map(|trade| Taken {
+        let taken = cheaper.filter(|trade| seen.insert(trade.order)).map(|trade| UndercutTrade {
             order: trade.order,
             price_per_hour: trade.price_per_hour,
             matched_ms: trade.matched_ms,
         });
-        taken.take(LOST_MAX).collect()
+        taken.take(ORDERS_SHOWN_MAX).collect()
     }
 
-    fn failed(&self, order: &OrderRow, offer: &OfferRow) -> Failed {
+    fn order_failures(&self, order: &OrderRow, offer: &OfferRow) -> OrderFailures {
         let clauses = clauses_of(order);
-        let mut counts = vec![failing(String::new()); ASKED.len().saturating_add(clauses.len())];
-        let fails = self.fails(order, clauses, &Rows::of(self, offer), &mut counts);
-        let words = ASKED.iter().map(|asked| {
-            let exactly = if *asked == Asked::Available { self.lacks(offer) } else { None };
-            exactly.unwrap_or(asked.of_offer()).to_owned()
+        let mut counts = vec![failing(String::new()); REQUIREMENTS.len().saturating_add(clauses.len())];
+        let fails = self.failed_conditions(order, clauses, &OfferRows::of(self, offer), &mut counts);
+        let words = REQUIREMENTS.iter().map(|asked| {
+            let exactly = if *asked == Requirement::Available { self.unmet_availability(offer) } else { None };
+            exactly.unwrap_or(asked.describe_for_seller()).to_owned()
         });
         let words = words.map(Some).chain(clauses.iter().map(|_| None));
-        let clauses = ASKED.iter().map(|_| None).chain(clauses.iter().map(Some));
+        let clauses = REQUIREMENTS.iter().map(|_| None).chain(clauses.iter().map(Some));
         let failed = counts.iter().zip(words.zip(clauses)).filter(|(count, _)| count.offers > 0);
         let failed = failed.map(|(count, (words, clause))| {
             let text = words.or_else(|| clause.map(ToString::to_string)).unwrap_or_default();
             (text, count.undefined > 0)
         });
-        let short = self.is_short(order, offer, fails).then(|| (MONEY.to_owned(), false));
-        Failed { fails, conditions: failed.chain(short).collect() }
+        let short = self.exceeds_budget(order, offer, fails).then(|| (BUDGET_CONDITION.to_owned(), false));
+        OrderFailures { fails, conditions: failed.chain(short).collect() }
     }
 
-    /// The first of some orders, the highest limit first, that would take an offer at its limit.
+    /// Returns the first of `orders` (highest limit first) that would take the offer at its limit, with that limit.
     fn winning<'a>(&self, offer: &OfferRow, orders: impl Iterator<Item = &'a OrderRow>) -> Option<(Money, OrderId)> {
         let mut gangs = 0usize;
         for order in orders {
-            let beside = needed(order).saturating_sub(1) as usize;
-            gangs = gangs.saturating_add(usize::from(beside > 0));
+            let other_count = needed(order).saturating_sub(1) as usize;
+            gangs = gangs.saturating_add(usize::from(other_count > 0));
             if gangs > GANGS_MAX {
                 return None;
             }
-            let prices = self.beside(offer, order, beside);
-            let complete = prices.len() == beside;
+            let prices = self.other_machine_prices(offer, order, other_count);
+            let complete = prices.len() == other_count;
             let prices: Vec<Money> = prices.into_iter().chain([order.price_limit]).collect();
             if complete && cost_of(&prices, order, order.duration_s).is_some_and(|cost| cost <= order.money) {
                 return Some((order.price_limit, order.id));
@@ -205,19 +201,19 @@ impl State {
         None
     }
 
-    /// What an order would pay for the cheapest machines that it may have besides an offer's.
-    fn beside(&self, offer: &OfferRow, order: &OrderRow, count: usize) -> Vec<Money> {
+    /// Returns the prices that an order would pay for the `count` cheapest acceptable machines other than the offer's.
+    fn other_machine_prices(&self, offer: &OfferRow, order: &OrderRow, count: usize) -> Vec<Money> {
         let (mut machines, mut owners) = (BTreeSet::from([offer.machine]), BTreeSet::from([offer.owner]));
         let mut prices = Vec::new();
-        for (price, _, row) in self.to_be_had() {
+        for (price, _, row) in self.rentable_offers() {
             if prices.len() >= count || price > order.price_limit {
                 break;
             }
-            let again = machines.contains(&row.machine) || (order.job.is_some() && owners.contains(&row.owner));
-            if !again && self.failed(order, row).fails == 0 {
+            let duplicate = machines.contains(&row.machine) || (order.job.is_some() && owners.contains(&row.owner));
+            if !duplicate && self.order_failures(order, row).fails == 0 {
                 machines.insert(row.machine);
                 owners.insert(row.owner);
-                // Whoever was in the book first names the price.
+                // The side that was in the book first sets the price.
                 let older = row.sequence < order.sequence;
                 prices.push(if older { price } else { order.price_limit });
             }
@@ -225,11 +221,10 @@ impl State {
         prices
     }
 
-    /// Offers in the order of the book, each with its price and its place in time: those that are open, and those whose machines
-    /// may be taken back.
-    fn to_be_had(&self) -> impl Iterator<Item = (Money, u64, &OfferRow)> {
+    /// Returns the open and the preemptible offers in price-time priority, each with its price and sequence number.
+    fn rentable_offers(&self) -> impl Iterator<Item = (Money, u64, &OfferRow)> {
         let rented = self.market.rented.iter().filter_map(|(_, offer)| self.market.offers.get(offer));
-        let mut rented: Vec<_> = rented.filter_map(|row| Some((back(self, row)?.price, row.sequence, row))).collect();
+        let mut rented: Vec<_> = rented.filter_map(|row| Some((preemption_cost(self, row)?.price, row.sequence, row))).collect();
         rented.sort_unstable_by_key(|(price, sequence, _)| (*price, *sequence));
         let mut open = self.open_offers().map(|row| (row.price_per_hour, row.sequence, row)).peekable();
         let mut rented = rented.into_iter().peekable();
@@ -240,14 +235,13 @@ impl State {
         })
     }
 
-    /// What machines like one, of other owners, earned a day by what was agreed on within a week (or as far as trades are
-    /// remembered), also those that are offered and earned nothing; scaled by the speeds to this one's, ascending.
-    fn daily(&self, machine: MachineId) -> Vec<Money> {
+    /// Returns the daily earnings of similar machines of other owners, scaled to this machine's speed, in ascending order. The estimate uses the retained trades of the last week, and includes offered machines that earned nothing.
+    fn daily_earnings(&self, machine: MachineId) -> Vec<Money> {
         let Some(speed) = speeds::measured_fgemm(self, machine).filter(|speed| *speed > 0) else { return Vec::new() };
         let Some(owner) = self.machines.get(&machine).map(|row| row.owner) else { return Vec::new() };
         let now_ms = self.head.now_ms();
-        let forgotten = self.market.trades.len() >= TRADES_MAX;
-        let oldest_ms = self.market.trades.first().filter(|_| forgotten).map_or(0, |(_, trade)| trade.matched_ms);
+        let truncated = self.market.trades.len() >= TRADES_MAX;
+        let oldest_ms = self.market.trades.first().filter(|_| truncated).map_or(0, |(_, trade)| trade.matched_ms);
         let since_ms = now_ms.saturating_sub(EARNED_WITHIN_MS).max(oldest_ms);
         let mut earned: BTreeMap<MachineId, Money> = BTreeMap::new();
         for (number, trade) in self.market.trades.iter().filter(|(_, trade)| trade.matched_ms >= since_ms) {
@@ -263,15 +257,15 @@ impl State {
         }
         let mut daily = Vec::new();
         for row in self.machines().filter(|row| row.id != machine && row.owner != owner) {
-            let Some(of) = self.alike(speed, row.id) else { continue };
+            let Some(of) = self.speed_if_similar(speed, row.id) else { continue };
             let present_ms = now_ms.saturating_sub(row.enrolled_ms.max(since_ms));
-            let offered = live::offers_of(self, row.id).next().is_some();
+            let offered = index_sync::offers_of(self, row.id).next().is_some();
             if present_ms < PRESENT_MS_MIN || !(offered || earned.contains_key(&row.id)) {
                 continue;
             }
             let units = earned.get(&row.id).copied().unwrap_or_default().units();
-            let a_day = units.checked_mul(DAY_MS).and_then(|product| product.checked_div(present_ms.into()));
-            daily.extend(a_day.and_then(Money::minor).and_then(|a_day| scale(a_day, speed, of)));
+            let per_day = units.checked_mul(DAY_MS).and_then(|product| product.checked_div(present_ms.into()));
+            daily.extend(per_day.and_then(Money::minor).and_then(|per_day| scale(per_day, speed, of)));
         }
         daily.sort_unstable();
         daily

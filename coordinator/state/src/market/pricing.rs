@@ -1,8 +1,8 @@
-//! What an order pays for an offer.
+//! The cost of renting machines at given prices.
 
 use crate::money::Money;
 
-/// What machines can cost at most: each for the whole duration, and the fee on it, each rounded up.
+/// Returns the maximum cost of machines at these hourly prices: each rent for the whole duration, plus the fee on the total, each rounded up.
 pub(crate) fn price_of(prices: impl IntoIterator<Item = Money>, duration_s: u64, fee_bp: u32) -> Option<Money> {
     let rents = prices
         .into_iter()

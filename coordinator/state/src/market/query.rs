@@ -1,18 +1,14 @@
-//! What an order asks of a machine: a typed condition over its attributes, such as
-//! `cores >= 8 && region in ["asia", "europe"] && speed.fgemm > 40e9`.
+//! The query language with which an order selects machines: a typed condition over their attributes, such as `cores >= 8 && region in ["asia", "europe"] && speed.fgemm > 40e9`.
 //!
-//! Numbers are fixed-point (`query/number.rs`), so every replica decides alike. An attribute may be undefined (nothing has
-//! measured it); then a comparison with it is neither true nor false, `&&` and `||` carry that on as Kleene's logic does,
-//! and an order matches only what is *true*. A query is bounded in bytes, terms and depth, and has one canonical text: the
-//! text of equal conditions that were written in unlike ways is the same, and reading it gives the same condition.
+//! Numbers are fixed-point (`query/number.rs`), so every replica gets the same result. An attribute that has not been measured is undefined. A comparison with an undefined attribute is neither true nor false, `&&` and `||` propagate that by Kleene's three-valued logic, and an order matches only if its query is *true*. A query is limited in bytes, terms and depth. Every query has a canonical text: different spellings of one condition print the same, and parsing that text gives the same condition.
 //!
-//! | written | meaning |
+//! | syntax | meaning |
 //! |---|---|
-//! | `a < b`, `<=`, `>`, `>=`, `==`, `!=` | numbers, with `+ - * /` between them; texts with `==` and `!=` only |
-//! | `a in [x, y]` | equal to one of them |
-//! | `!a`, `a && b`, `a \|\| b`, `(a)`, `true`, `false` | as usual, in this order of binding |
+//! | `a < b`, `<=`, `>`, `>=`, `==`, `!=` | compares numbers, which may use `+ - * /`; texts allow only `==` and `!=` |
+//! | `a in [x, y]` | equals one of the values |
+//! | `!a`, `a && b`, `a \|\| b`, `(a)`, `true`, `false` | Boolean logic, in this order of precedence |
 //! | `defined(a)` | whether the attribute has a value; never undefined itself |
-//! | `provenance(a) == "measured"` | where the value comes from: `ledger`, `measured`, `attested`, `claimed` |
+//! | `provenance(a) == "measured"` | the source of the value: `ledger`, `measured`, `attested`, `claimed` |
 //! | `40e9`, `0.98`, `98%`, `40G`, `512MiB`, `2h` | at most nine decimals; sizes are in GiB, times in seconds |
 
 pub(crate) mod attributes;
@@ -27,7 +23,7 @@ mod tests;
 
 pub use attributes::{Attribute, Attributes, NumberAttribute, Provenance, TextAttribute};
 pub use condition::{Comparison, Condition, Numeric, Operator, Values};
-pub use eval::{Described, Truth};
+pub use eval::{AttributeSource, Truth};
 pub use number::Number;
 pub use parser::QueryError;
 pub use preference::Preference;
@@ -38,16 +34,16 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-/// Longest text of a query, bytes.
+/// The maximum length of a query, in bytes.
 pub const QUERY_BYTES_MAX: usize = 1_024;
-/// Longest text of what is computed again and again while matching, bytes: which machines an order likes, and whom an offer takes.
-pub const WISH_BYTES_MAX: usize = 256;
-/// Most levels of operators one inside the other.
+/// The maximum length in bytes of an order's preference or an offer's buyer condition, which matching evaluates repeatedly.
+pub const EXPRESSION_BYTES_MAX: usize = 256;
+/// The maximum nesting depth of operators in a query.
 pub const QUERY_DEPTH_MAX: usize = 16;
-/// Longest text literal, bytes.
+/// The maximum length of a string literal in a query, in bytes.
 pub const TEXT_BYTES_MAX: usize = 128;
 
-/// A condition that has been read, and its canonical text.
+/// A parsed query with its canonical text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Query {
     text: Arc<str>,
@@ -55,45 +51,45 @@ pub struct Query {
 }
 
 impl Query {
-    /// Reads a query. No text at all is the query that every machine satisfies.
+    /// Parses a query. The empty string is the query that every machine satisfies.
     ///
     /// # Errors
-    /// Says in which column what was expected.
+    /// Reports the column of the error and what was expected there.
     pub fn parse(text: &str) -> Result<Self, QueryError> {
         if text.is_empty() {
             return Ok(Self::default());
         }
         let condition = parser::parse(text)?;
         let text = if condition == Condition::Const(true) { String::new() } else { condition.to_string() };
-        // The canonical text must be readable again wherever it is stored.
+        // The canonical text is what gets stored, so it must also fit the limit in order to parse again.
         if text.len() > QUERY_BYTES_MAX {
             return Err(QueryError::too_long(text.len()));
         }
         Ok(Self { text: text.into(), condition: Arc::new(condition) })
     }
 
-    /// The canonical text; empty for the query that every machine satisfies.
+    /// Returns the canonical text, which is empty for the query that every machine satisfies.
     pub fn text(&self) -> &Arc<str> {
         &self.text
     }
 
-    /// Whether every machine satisfies it.
+    /// Whether every machine satisfies the query.
     pub fn accepts_all(&self) -> bool {
         self.text.is_empty()
     }
 
-    /// The condition.
+    /// Returns the parsed condition.
     pub fn condition(&self) -> &Condition {
         &self.condition
     }
 
-    /// Whether a machine with these attributes satisfies it: neither false nor undefined.
-    pub fn accepts<D: Described>(&self, attributes: &D) -> bool {
+    /// Whether the query is true, rather than false or undefined, for these attributes.
+    pub fn accepts<D: AttributeSource>(&self, attributes: &D) -> bool {
         self.condition.truth(attributes) == Truth::True
     }
 }
 
-/// One for all: most orders ask for nothing.
+/// A shared instance of the empty query, which most orders use.
 static EVERYTHING: LazyLock<Query> =
     LazyLock::new(|| Query { text: "".into(), condition: Arc::new(Condition::Const(true)) });
 
@@ -104,7 +100,7 @@ impl Default for Query {
     }
 }
 
-/// Stored as its canonical text.
+/// A query is serialised as its canonical text.
 impl Serialize for Query {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.text.serialize(serializer)

@@ -1,6 +1,6 @@
-//! Rented machines go back to their offers.
+//! Releasing rented machines back to their offers.
 
-use super::{book::reopen, live};
+use super::{book::reopen, index_sync};
 use crate::{
     arrays::returns,
     context::Context,
@@ -10,24 +10,24 @@ use crate::{
     state::State,
 };
 
-/// A closed job's machines are free again.
+/// Releases the machines of a closed job.
 pub(crate) fn release_machines(state: &mut State, ctx: &mut Context, job: JobId, machines: &[MachineId]) {
     for machine in machines {
         if state.machines.get(machine).is_none_or(|row| row.job != Some(job)) {
             continue;
         }
         state.machines.set_job(machine, None);
-        effective::returned(state, *machine);
-        free_again(state, ctx, *machine);
+        effective::rental_ended(state, *machine);
+        on_machine_freed(state, ctx, *machine);
     }
 }
 
-/// Nobody rents a machine any more: its offer is back in the book unless it ended meanwhile.
-pub(crate) fn free_again(state: &mut State, ctx: &mut Context, machine: MachineId) {
+/// Handles the end of a machine's rental: its offer returns to the book, unless the offer has ended in the meantime.
+pub(crate) fn on_machine_freed(state: &mut State, ctx: &mut Context, machine: MachineId) {
     if let Some(offer) = state.market.rented.remove(&machine) {
         reopen(state, offer);
     }
     returns::changes_hands(state, ctx, machine);
     stakes::withdrawn(state, ctx, machine);
-    live::machine_changed(state, ctx, machine);
+    index_sync::machine_changed(state, ctx, machine);
 }

@@ -1,57 +1,55 @@
-//! A look at everything that is offered now: each offer that is open or whose machine may be taken back, with its machine's
-//! rows, in the order of machines.
+//! A full scan of the market: every open or preemptible offer with its machine's rows, in order of machine id.
 //!
-//! Machines and what they have shown are walked beside their offers rather than searched for, and the rows of offers, which lie as they
-//! were made, are fetched in groups that wait for memory together.
+//! The machine and power tables are merge-joined with the offers instead of being searched. Offer rows are stored in creation order, so they are prefetched in groups whose cache misses overlap.
 
-use super::{OfferRow, OfferStatus, attributes::Rows, back::back};
+use super::{OfferRow, OfferStatus, attributes::OfferRows, preemptible::preemption_cost};
 use crate::{ids::MachineId, state::State, table::Table};
 use std::{cmp::Ordering, hint::black_box};
 
-/// Offers that are fetched together.
-const TOGETHER: usize = 64;
-/// Rows that are passed over before the next one is searched for: as many as a search would look at.
-const PASSED_MAX: usize = 16;
+/// The number of offers that are prefetched together.
+const PREFETCH_GROUP: usize = 64;
+/// The number of rows that a cursor skips before it seeks instead, which is about what a seek costs.
+const SKIPPED_MAX: usize = 16;
 
-/// Shows every open offer.
-pub(super) fn open_offers<'a>(state: &'a State, mut show: impl FnMut(Rows<'a>)) {
-    let mut machine_of = beside(state.machines.rows());
-    let mut power_of = beside(state.power.rows());
+/// Calls `visit` for every open or preemptible offer.
+pub(super) fn open_offers<'a>(state: &'a State, mut visit: impl FnMut(OfferRows<'a>)) {
+    let mut machine_of = merge_cursor(state.machines.rows());
+    let mut power_of = merge_cursor(state.power.rows());
     let mut places = state.market.machine_offers.iter().map(|((machine, _), place)| (machine, *place));
-    let mut group: Vec<(&MachineId, &OfferRow)> = Vec::with_capacity(TOGETHER);
-    let mut found: Vec<Rows<'a>> = Vec::with_capacity(TOGETHER);
+    let mut group: Vec<(&MachineId, &OfferRow)> = Vec::with_capacity(PREFETCH_GROUP);
+    let mut found: Vec<OfferRows<'a>> = Vec::with_capacity(PREFETCH_GROUP);
     loop {
         group.clear();
-        let rows = places.by_ref().take(TOGETHER);
+        let rows = places.by_ref().take(PREFETCH_GROUP);
         group.extend(rows.filter_map(|(machine, place)| Some((machine, state.market.offers.at(place)?))));
         if group.is_empty() {
             return;
         }
         black_box(group.iter().fold(0, |seen, (_, row)| seen ^ row.sequence));
         found.extend(group.iter().filter_map(|(machine, row)| {
-            let back = back(state, row);
-            let open = row.status == OfferStatus::Open || back.is_some();
-            open.then(|| Rows::new(state, row, machine_of(machine), power_of(machine), back))
+            let preemption = preemption_cost(state, row);
+            let open = row.status == OfferStatus::Open || preemption.is_some();
+            open.then(|| OfferRows::new(state, row, machine_of(machine), power_of(machine), preemption))
         }));
-        black_box(found.iter().fold(0, |seen, rows| seen ^ rows.touch()));
-        found.drain(..).for_each(&mut show);
+        black_box(found.iter().fold(0, |seen, rows| seen ^ rows.prefetch()));
+        found.drain(..).for_each(&mut visit);
     }
 }
 
-/// Finds the rows of machines that are asked for in ascending order.
-fn beside<'a, V: Clone, const ROWS: usize>(
+/// Returns a cursor that looks up the rows of machines requested in ascending order.
+fn merge_cursor<'a, V: Clone, const ROWS: usize>(
     table: &'a Table<MachineId, V, ROWS>,
 ) -> impl FnMut(&MachineId) -> Option<&'a V> {
     let mut rows = table.range(MachineId([0; 20])..);
     let mut next = rows.next();
     move |machine| {
-        let mut passed = 0usize;
+        let mut skipped = 0usize;
         loop {
             let (id, row) = next?;
             match id.cmp(machine) {
                 Ordering::Equal => return Some(row),
                 Ordering::Greater => return None,
-                Ordering::Less if passed < PASSED_MAX => passed = passed.saturating_add(1),
+                Ordering::Less if skipped < SKIPPED_MAX => skipped = skipped.saturating_add(1),
                 Ordering::Less => rows = table.range(*machine..),
             }
             next = rows.next();
@@ -77,7 +75,7 @@ mod tests {
     #[test]
     fn each_offer_comes_with_the_rows_of_its_machine() {
         let mut state = market_of(&[1; 240]);
-        // Neighbours, gaps that are walked and gaps that are searched, and more than one group.
+        // These offers cover adjacent machines, small gaps that are skipped, large gaps that need a seek, and more than one prefetch group.
         let offered = [0, 1, 1, 3, 20, 20, 21, 60, 61, 62, 100].into_iter().chain(150..240);
         for (position, number) in (0..).zip(offered) {
             let offer = MakeOffer {
@@ -95,7 +93,7 @@ mod tests {
             let made = run(&mut state, position, |state, ctx| make_offer(state, ctx, AccountId([1; 20]), &offer));
             assert!(matches!(made, Outcome::Done { .. }), "{made:?}");
         }
-        // Without rows of their own, the next ones' must not be taken for theirs.
+        // A machine without a row must not be given the next machine's row.
         for number in [1, 20, 100, 200] {
             state.power.rows_mut().remove(&machine(number)).unwrap();
         }
@@ -107,7 +105,7 @@ mod tests {
         open_offers(&state, |rows| seen.push(format!("{rows:?}")));
         let open = state.market.machine_offers.iter().filter_map(|((_, offer), _)| state.market.offers.get(offer));
         let open = open.filter(|row| row.status == OfferStatus::Open);
-        let expected: Vec<String> = open.map(|row| format!("{:?}", Rows::of(&state, row))).collect();
-        assert!(seen.len() > TOGETHER && seen == expected, "{} of {}", seen.len(), expected.len());
+        let expected: Vec<String> = open.map(|row| format!("{:?}", OfferRows::of(&state, row))).collect();
+        assert!(seen.len() > PREFETCH_GROUP && seen == expected, "{} of {}", seen.len(), expected.len());
     }
 }

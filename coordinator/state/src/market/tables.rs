@@ -10,20 +10,20 @@ use crate::{
 };
 
 room! {
-    /// What is offered and wanted, and what came of it.
+    /// The market's offers, orders and trades.
     Market {
         pub(super) offers: Keyed<OfferRow> = "offers",
-        /// Open offers.
+        /// The open offers, by price class.
         pub(super) book: Table<(PriceClass, OfferId), (), 64> = "book",
-        /// Open and rented ones, and where they are.
+        /// The open and rented offers of each machine, with their table positions.
         pub(super) machine_offers: Table<(MachineId, OfferId), Place, 64> = "machine_offers",
-        /// Under which offer a machine works.
+        /// The offer under which each rented machine was rented.
         pub(super) rented: Table<MachineId, OfferId> = "rented",
         pub(super) orders: Keyed<OrderRow> = "orders",
-        /// What matching has not come to yet, in the order of its turns.
+        /// The matching work that exceeded earlier entries' budgets, in FIFO order.
         pub(super) backlog: Table<u64, Fresh, 4> = "backlog",
         pub(super) trades: Table<u64, TradeRow, 32> = "trades",
-        /// Offers under which seconds are paid instead of hours; they stay, since agreements outlive their offers.
+        /// The offers that are billed by the second instead of by the hour. Entries are never removed, because agreements outlive their offers.
         pub(super) by_second: Table<OfferId, (), 64> = "by_second",
     }
 }
@@ -50,12 +50,12 @@ impl Market {
         &self.by_second
     }
 
-    /// How many offers are open, and how many machines are rented.
+    /// Returns the number of open offers and the number of rented machines.
     pub(crate) const fn counts(&self) -> (u64, u64) {
         (self.book.len(), self.rented.len())
     }
 
-    /// What is offered of a machine, open or rented.
+    /// Returns a machine's open and rented offers.
     pub(crate) fn offers_of(&self, machine: MachineId) -> impl Iterator<Item = &OfferRow> {
         let (first, last) = ((machine, OfferId([0; 20])), (machine, OfferId([0xff; 20])));
         self.machine_offers.range(first..=last).filter_map(|(_, place)| self.offers.at(*place))

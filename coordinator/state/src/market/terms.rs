@@ -1,4 +1,4 @@
-//! The terms of an offer, and what is wrong with them.
+//! Validation of an offer's terms.
 
 pub(super) use crate::rows::market::Interruption;
 
@@ -10,12 +10,12 @@ use crate::{
     outcome::{Detail, Refusal},
 };
 
-/// Longest notice of an interruptible offer, minutes.
+/// The maximum grace period of an interruptible offer, in minutes.
 pub const GRACE_MIN_MAX: u32 = 720;
 
-const BYTES_A_GIB: u64 = 1 << 30;
+const BYTES_PER_GIB: u64 = 1 << 30;
 
-/// Checks what an offer says by itself, in this order: price, durations, how it may be taken back, expiry.
+/// Validates an offer's own terms in this order: price, durations, preemption terms, expiry.
 pub(super) fn check_offer(cmd: &MakeOffer, now_ms: u64) -> Result<Option<Interruption>, Refusal> {
     if cmd.price_per_hour.is_zero() {
         return Err(Refusal::ZeroPrice);
@@ -33,19 +33,19 @@ pub(super) fn check_offer(cmd: &MakeOffer, now_ms: u64) -> Result<Option<Interru
     Ok(interruption)
 }
 
-/// Checks the disk that an offer promises against what its machine claims.
+/// Checks that the offered disk space does not exceed what the machine claims to have.
 pub(super) fn check_disk(disk_gib: Option<u32>, machine: &MachineRow) -> Result<(), Refusal> {
     let claimed = machine.inventory.disk_bytes;
-    match disk_gib.map(|gib| u64::from(gib).saturating_mul(BYTES_A_GIB)) {
+    match disk_gib.map(|gib| u64::from(gib).saturating_mul(BYTES_PER_GIB)) {
         Some(offered) if offered > claimed => {
-            let has = claimed.checked_div(BYTES_A_GIB).unwrap_or(0);
-            Err(Refusal::BadDisk(Detail::new(format_args!("the machine claims {has} GiB"))))
+            let claimed_gib = claimed.checked_div(BYTES_PER_GIB).unwrap_or(0);
+            Err(Refusal::BadDisk(Detail::new(format_args!("the machine claims {claimed_gib} GiB"))))
         }
         Some(_) | None => Ok(()),
     }
 }
 
-/// How an amended offer may be taken back: as before, but for the reserve price.
+/// Returns the preemption terms of an amended offer, in which only the reserve price can change.
 pub(super) fn amended(row: &OfferRow, cmd: &AmendOffer) -> Result<Option<Interruption>, Refusal> {
     let (reserve_price, grace_min) = match row.interruption {
         Some(before) => (cmd.reserve_price.or(Some(before.reserve_price)), before.grace_min),

@@ -1,25 +1,21 @@
-//! What each machine has earned lately, hour by hour (protocol.md §4.2; the formulas are in the package `protocol`).
+//! Effective power: a decaying average of each machine's hourly credit (protocol.md §4.2; the formulas are in the `protocol` crate).
 //!
-//! A row has one open hour; what is earned counts from the close of its hour on. Idle hours are made up for by whatever
-//! touches the row next, but at the latest by its own timer, once an hour: so queries and lists read a figure and compute
-//! none, and an entry does bounded work however many machines there are. Timers of machines are spread over the hour by
-//! their ids. A row with nothing left to lose has none.
+//! Each row has one open hour, whose credit counts once that hour is closed. Elapsed hours are closed lazily by the next update of the row, or at the latest by its hourly timer. Queries and listings therefore read a stored value, and a log entry does bounded work however many machines there are. The timers are spread over the hour by machine id. A row that has fully decayed has no timer.
 //!
-//! While a machine is rented it cannot drill as it could otherwise: an hour of which at least half was rented takes nothing
-//! of its averages.
+//! A rented machine cannot drill as much as it otherwise could, so its averages do not decay in an hour of which at least half was rented.
 
 pub(crate) use crate::rows::power::Open;
 pub(crate) use crate::rows::power::{Day, Effective};
 
-use crate::{context::Context, expiry::Timer, ids::MachineId, market::live, rows::power::PowerRow, state::State};
+use crate::{context::Context, expiry::Timer, ids::MachineId, market::index_sync, rows::power::PowerRow, state::State};
 use matrixai_protocol::power::{HOUR_MS, PowerPolicy, from_micro};
 
-/// Days that are kept of each machine: four half-lives.
+/// The number of daily values stored per machine, which is four half-lives.
 pub const DAYS_KEPT: usize = 28;
-const HOURS_A_DAY: u64 = 24;
+const HOURS_PER_DAY: u64 = 24;
 
 impl Effective {
-    /// Closes the open hour; a day that ends with it is returned.
+    /// Closes the open hour. Returns the day's values if that hour was the last of a day.
     fn close_hour(&mut self, policy: &PowerPolicy) -> Option<Day> {
         let Open { hour, drilling_micro_ut, training_micro_ut, rented_ms } = self.open;
         let (begin_ms, end_ms) = (hour.saturating_mul(HOUR_MS), hour.saturating_add(1).saturating_mul(HOUR_MS));
@@ -29,17 +25,17 @@ impl Effective {
         self.training = self.training.after_hour(from_micro(training_micro_ut), held);
         self.power = policy.effective(self.drilling.value, self.training.value);
         self.open = Open { hour: hour.saturating_add(1), ..Open::default() };
-        let day = u32::try_from(hour / HOURS_A_DAY).unwrap_or(u32::MAX);
+        let day = u32::try_from(hour / HOURS_PER_DAY).unwrap_or(u32::MAX);
         let (power, drilling, training) = (self.power, self.drilling.value, self.training.value);
-        (hour % HOURS_A_DAY == HOURS_A_DAY.saturating_sub(1)).then_some(Day { day, power, drilling, training })
+        (hour % HOURS_PER_DAY == HOURS_PER_DAY.saturating_sub(1)).then_some(Day { day, power, drilling, training })
     }
 
-    /// Closes every hour that is over by then.
+    /// Closes every hour that has ended by `now_ms`.
     fn catch_up(&mut self, now_ms: u64, policy: &PowerPolicy, mut on_day: impl FnMut(Day)) {
         let hour = now_ms / HOUR_MS;
         while self.open.hour < hour {
-            if self.rests() {
-                // Nothing changes in hours without credit any more, however many they are.
+            if self.is_dormant() {
+                // The averages have fully decayed, so any number of further idle hours changes nothing.
                 self.open = Open { hour, ..Open::default() };
                 return;
             }
@@ -47,13 +43,13 @@ impl Effective {
         }
     }
 
-    /// Whether there is nothing to lose and nothing to add.
-    const fn rests(&self) -> bool {
+    /// Whether the averages have fully decayed and the open hour has no credit.
+    const fn is_dormant(&self) -> bool {
         let earned = self.open.drilling_micro_ut != 0 || self.open.training_micro_ut != 0;
         !earned && self.drilling.is_at_floor() && self.training.is_at_floor()
     }
 
-    /// When the open hour's close is made up for at the latest, ms.
+    /// Returns the time in ms at which the machine's timer closes the open hour.
     fn next_ms(&self, machine: MachineId) -> u64 {
         let [a, b, c, d, ..] = machine.0;
         let spread_ms = u64::from(u32::from_le_bytes([a, b, c, d])) % HOUR_MS;
@@ -61,7 +57,7 @@ impl Effective {
     }
 }
 
-/// Credit of the hour that is now, micro-ut.
+/// Adds credit in micro-ut to a machine's current hour.
 pub(super) fn earn(state: &mut State, machine: MachineId, drilling_micro_ut: u128, training_micro_ut: u128) {
     catch_up(state, machine);
     let add = |to: &mut u64, micro_ut: u128| {
@@ -73,16 +69,16 @@ pub(super) fn earn(state: &mut State, machine: MachineId, drilling_micro_ut: u12
     arm(state, machine);
 }
 
-/// Somebody has a machine from now on, and pays for it.
-pub(crate) fn rented(state: &mut State, machine: MachineId) {
+/// Records the start of a machine's rental, which suspends the decay of its power.
+pub(crate) fn rental_started(state: &mut State, machine: MachineId) {
     let now_ms = state.head.now_ms();
     if let Some(row) = state.power.rows.get_mut(&machine) {
         row.effective.rented_since_ms = Some(now_ms);
     }
 }
 
-/// Nobody has it any more.
-pub(crate) fn returned(state: &mut State, machine: MachineId) {
+/// Records the end of a machine's rental.
+pub(crate) fn rental_ended(state: &mut State, machine: MachineId) {
     if state.power.rows.get(&machine).is_none_or(|row| row.effective.rented_since_ms.is_none()) {
         return;
     }
@@ -96,7 +92,7 @@ pub(crate) fn returned(state: &mut State, machine: MachineId) {
     }
 }
 
-/// An hour of a machine is over.
+/// Handles a machine's hourly timer by closing the elapsed hours.
 pub(crate) fn on_due(state: &mut State, ctx: &mut Context, machine: MachineId) {
     let Some(row) = state.power.rows.get_mut(&machine) else { return };
     row.effective.due_ms = None;
@@ -104,11 +100,11 @@ pub(crate) fn on_due(state: &mut State, ctx: &mut Context, machine: MachineId) {
     catch_up(state, machine);
     arm(state, machine);
     if state.power.rows.get(&machine).is_some_and(|row| row.effective.power != before) {
-        live::machine_changed(state, ctx, machine);
+        index_sync::machine_changed(state, ctx, machine);
     }
 }
 
-/// All of it is gone: the machine was proven to have cheated.
+/// Resets the effective power of a machine that was proven to have cheated.
 pub(super) fn forfeit(state: &mut State, machine: MachineId) {
     let Some(row) = state.power.rows.get_mut(&machine) else { return };
     let Effective { rented_since_ms, due_ms, open, .. } = row.effective;
@@ -124,29 +120,29 @@ fn catch_up(state: &mut State, machine: MachineId) {
     let mut days = Vec::new();
     row(state, machine).effective.catch_up(now_ms, &policy, |day| days.push(day));
     if !days.is_empty() {
-        let mut kept = state.power.days.get(&machine).cloned().unwrap_or_default();
-        kept.append(&mut days);
-        kept.drain(..kept.len().saturating_sub(DAYS_KEPT));
-        state.power.days.insert(machine, kept);
+        let mut history = state.power.days.get(&machine).cloned().unwrap_or_default();
+        history.append(&mut days);
+        history.drain(..history.len().saturating_sub(DAYS_KEPT));
+        state.power.days.insert(machine, history);
     }
 }
 
-/// Sees to it that the open hour is closed in time.
+/// Sets the timer that closes the open hour, unless it is already set or the row has fully decayed.
 fn arm(state: &mut State, machine: MachineId) {
     let Some(row) = state.power.rows.get_mut(&machine) else { return };
-    if row.effective.due_ms.is_none() && !row.effective.rests() {
+    if row.effective.due_ms.is_none() && !row.effective.is_dormant() {
         let due_ms = row.effective.next_ms(machine);
         row.effective.due_ms = Some(due_ms);
         state.timers.set(due_ms, Timer::Power(machine));
     }
 }
 
-/// Whoever has something to lose has a timer.
+/// Checks that every machine whose power can still change has a timer.
 pub(crate) fn check(state: &State) -> Result<(), String> {
     for (machine, PowerRow { effective, .. }) in state.power.rows.iter() {
         let timed = effective.due_ms.is_some_and(|ms| state.timers.is_set(ms, Timer::Power(*machine)));
-        if timed != effective.due_ms.is_some() || !(timed || effective.rests()) {
-            return Err(format!("the power of machine {machine} is not kept: {effective:?}"));
+        if timed != effective.due_ms.is_some() || !(timed || effective.is_dormant()) {
+            return Err(format!("the power timer of machine {machine} is missing or inconsistent: {effective:?}"));
         }
     }
     Ok(())
@@ -156,7 +152,7 @@ pub(super) fn row(state: &mut State, machine: MachineId) -> &mut PowerRow {
     if !state.power.rows.contains(&machine) {
         state.power.rows.insert(machine, PowerRow::default());
     }
-    state.power.rows.get_mut(&machine).expect("the row was put there if it was missing")
+    state.power.rows.get_mut(&machine).expect("the row was inserted if it was missing")
 }
 
 #[cfg(test)]
@@ -170,8 +166,8 @@ mod tests {
         hour.saturating_mul(HOUR_MS)
     }
 
-    /// One that earned 1 ut in each of 336 hours; looked at after each, or once at the end of every `every`.
-    fn diligent(every: u64) -> Effective {
+    /// Returns a row that earned 1 ut in each of 336 hours and was then idle for 336 hours, during which it was updated every `every` hours.
+    fn steady_earner(every: u64) -> Effective {
         let mut row = Effective::default();
         for hour in 0..336 {
             row.catch_up(at(hour), &PowerPolicy::default(), |_| {});
@@ -184,29 +180,29 @@ mod tests {
     }
 
     #[test]
-    fn idle_hours_come_to_the_same_whoever_looks_when() {
-        let row = diligent(1);
+    fn decay_does_not_depend_on_update_frequency() {
+        let row = steady_earner(1);
         assert_eq!(row.drilling.value, 4_718_590, "the known answer after 672 hours");
         assert_eq!(row.power, 4_718_590 * 2 / 5);
-        assert_eq!((diligent(7), diligent(336)), (row, row));
+        assert_eq!((steady_earner(7), steady_earner(336)), (row, row));
     }
 
     #[test]
     fn days_end_at_midnight_and_an_idle_century_is_no_work() {
-        let (mut row, mut days) = (diligent(1), Vec::new());
+        let (mut row, mut days) = (steady_earner(1), Vec::new());
         row.catch_up(at(672 + 48), &PowerPolicy::default(), |day| days.push(day));
         assert_eq!(days.iter().map(|day| day.day).collect::<Vec<_>>(), [28, 29]);
         assert_eq!(days.last().map(|day| day.drilling), Some(row.drilling.value));
         let mut closed = 0u32;
         row.catch_up(at(876_000), &PowerPolicy::default(), |_| closed = closed.saturating_add(1));
-        assert!(row.rests() && row.power < UT / 1_000 && closed < 365, "{row:?} after {closed} days");
+        assert!(row.is_dormant() && row.power < UT / 1_000 && closed < 365, "{row:?} after {closed} days");
     }
 
     #[test]
-    fn hours_that_were_rented_take_nothing() {
-        let mut row = diligent(1);
+    fn rented_hours_do_not_decay() {
+        let mut row = steady_earner(1);
         let before = row.drilling.value;
-        // From a quarter past until half past the hour after the next: 45 minutes, 60, 30.
+        // The rental lasts from a quarter past until half past two hours later, covering 45, 60 and 30 minutes of three hours.
         row.rented_since_ms = Some(at(672).saturating_add(HOUR_MS / 4));
         row.catch_up(at(674), &PowerPolicy::default(), |_| {});
         row.rented_since_ms = None;

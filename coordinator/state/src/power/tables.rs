@@ -1,4 +1,4 @@
-//! The tables of power.
+//! The tables of computing power.
 
 use crate::{
     ids::MachineId,
@@ -8,10 +8,10 @@ use crate::{
 };
 
 room! {
-    /// What machines have shown that they can do, and what they did.
+    /// The measured speeds and earned credit of all machines.
     Power {
         pub(super) rows: Table<MachineId, PowerRow, 64> = "power",
-        /// Effective power at the end of each day, oldest first.
+        /// Each machine's effective power at the end of each day, oldest first.
         pub(super) days: Table<MachineId, Vec<Day>, 16> = "power_days",
     }
 }
@@ -25,13 +25,13 @@ impl Power {
         self.rows.get(machine)
     }
 
-    /// What a machine can do, without its having shown it.
+    /// Sets a machine's speeds and power directly, for tests and benchmarks.
     #[cfg(any(test, feature = "measure"))]
     pub(crate) fn put(&mut self, machine: MachineId, row: PowerRow) {
         self.rows.insert(machine, row);
     }
 
-    /// Any row, to be put as a test needs it.
+    /// Returns the table for direct modification by tests.
     #[cfg(test)]
     pub(crate) fn rows_mut(&mut self) -> &mut Table<MachineId, PowerRow, 64> {
         &mut self.rows

@@ -1,9 +1,9 @@
-//! The table of who kept to what was agreed.
+//! The table of accounts' reliability records.
 
 use crate::{ids::AccountId, part::room, rows::reliability::Conduct, table::Table};
 
 room! {
-    /// How those behave who buy and sell. What is counted of a machine is in its own row.
+    /// Each account's reliability as a buyer and as a seller. A machine's reliability is stored in the machine's row.
     Conducts {
         pub(super) rows: Table<AccountId, Conduct> = "conduct",
     }

@@ -8,12 +8,12 @@ use crate::{
 };
 
 room! {
-    /// What drilling is owed.
+    /// The drilling rewards that have been earned and not yet paid.
     RewardBooks {
         pub(super) budgets: Figure<Rewards> = "rewards",
-        /// Credit for drilling that is not paid for yet, by epoch and machine.
+        /// Unpaid drilling credit, by epoch and machine.
         pub(super) drilled: Table<(u64, MachineId), u64> = "drilled",
-        /// What closed epochs owe for it.
+        /// The unpaid reward and credit of each closed epoch.
         pub(super) epochs: Table<u64, Owing> = "reward_epochs",
     }
 }

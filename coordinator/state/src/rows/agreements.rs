@@ -96,7 +96,7 @@ impl AgreementRow {
 
     /// What the seller has earned by then, and was not returned.
     pub fn earned(&self, now_ms: u64) -> Money {
-        let moved = self.moved();
+        let moved = self.paid_and_locked();
         if self.closed.is_some() { moved } else { self.rent(self.earned_ms(now_ms)).max(self.paid) }
     }
 

@@ -18,7 +18,7 @@ pub(crate) struct QueueRow {
     /// Drills that wait for the slot, oldest first, with their attempts.
     pub(crate) drills: Vec<(UnitId, u32)>,
     /// The units that the slot's drill was granted with, itself first, and those of the others that are not committed to yet: one machine
-    /// computes them in one go (`drilling/sets.rs`).
+    /// computes them in one go (`drilling/batches.rs`).
     pub(crate) set: Vec<UnitId>,
     /// See `set`.
     pub(crate) along: Vec<(UnitId, u32)>,
@@ -30,7 +30,7 @@ pub(crate) struct QueueRow {
     pub(crate) rows: Vec<UnitId>,
     /// Drills that the slot has run since it last ran a lease of a job.
     pub(crate) drills_in_a_row: u32,
-    /// The drills of one kernel that it has run since it last ran anything else (`drilling/sets.rs`).
+    /// The drills of one kernel that it has run since it last ran anything else (`drilling/batches.rs`).
     pub(crate) run: Option<Run>,
 }
 

@@ -1,4 +1,4 @@
-//! What attributed fraud costs: the whole deposit of the machine.
+//! Slashing: a machine that is proven to have cheated loses its whole deposit.
 
 use crate::{
     context::Context,
@@ -9,30 +9,28 @@ use crate::{
     state::State,
 };
 
-/// What a machine was proven to have done: something that others computed again and found wrong, never a loss, a delay or a
-/// difference that nobody can be blamed for.
+/// A result that others recomputed and found wrong. A lost connection, a delay or an unattributed disagreement is never fraud.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fraud {
-    /// Its part of a training is not what replays or the other members give.
+    /// The machine's part of a training job differs from the replays or from the other members' results.
     Training(JobId),
-    /// Its result of a drilling unit is not what the kernel gives.
+    /// The machine's result for a work unit differs from the kernel's correct output.
     Drilling(UnitId),
 }
 
-/// Burns a machine's whole deposit and returns how much that was; nothing for a machine without one, so a second word about the
-/// same fraud costs nothing more. Nobody gains by it: otherwise it would pay to have a competitor convicted.
+/// Burns a machine's whole deposit and returns the amount. A machine without a deposit loses nothing, so a second report of the same fraud has no further effect. The deposit is burned rather than paid to anyone, so that nobody profits from having a competitor convicted.
 ///
-/// It does not suspend the machine (`machines::suspend`); call it first, as long as the deposit is there.
+/// This function does not suspend the machine (`machines::suspend`). Call it before suspending, while the deposit still exists.
 pub(crate) fn slash(state: &mut State, ctx: &mut Context, machine: MachineId, fraud: Fraud) -> Money {
     let Some(row) = state.stakes.rows.remove(&machine) else { return Money::ZERO };
     if let Some(due_ms) = row.returns_ms {
         state.timers.cancel(due_ms, Timer::Stake(machine));
     }
     ledger::burn(state, ctx, row.owner, machine, row.locked);
-    let what = match fraud {
-        Fraud::Training(job) => format!("its part of job {job} is not what others compute"),
-        Fraud::Drilling(unit) => format!("its digest of unit {unit} is not what its kernel gives"),
+    let reason = match fraud {
+        Fraud::Training(job) => format!("its part of job {job} differs from what other machines computed"),
+        Fraud::Drilling(unit) => format!("its digest for unit {unit} is wrong"),
     };
-    ctx.event("stake.slashed", machine, format!("The deposit of machine {machine} is burned: {what}."));
+    ctx.event("stake.slashed", machine, format!("The deposit of machine {machine} is burned: {reason}."));
     row.locked
 }

@@ -3,7 +3,7 @@
 use crate::{ids::MachineId, part::room, rows::machines::StakeRow, table::Table};
 
 room! {
-    /// Deposits of machines that are offered, or were lately.
+    /// The deposits of machines that are offered or have recently left the market.
     Stakes {
         pub(super) rows: Table<MachineId, StakeRow> = "stakes",
     }

@@ -10,7 +10,7 @@ use crate::{
     ids::{AccountId, JobId, MachineId},
     jobs::{Accuracy, JobRow, Outsider, Standing, close, standing},
     ledger::job_holds,
-    market::live,
+    market::index_sync,
     money::Money,
     power, rewards,
     rows::{jobs::JobState, replays::ReplayState},
@@ -132,13 +132,13 @@ fn withhold(state: &mut State, ctx: &mut Context, job: JobId) -> Vec<(MachineId,
     }
     let replayed = replayers(state, job);
     for machine in &replayed {
-        power::drilled(state, *machine, credit);
+        power::credit_drilling(state, *machine, credit);
     }
     for (machine, micro_ut) in &credits {
-        power::trained(state, *machine, *micro_ut);
+        power::credit_training(state, *machine, *micro_ut);
     }
     for machine in credits.iter().map(|(machine, _)| *machine).chain(replayed) {
-        live::machine_changed(state, ctx, machine);
+        index_sync::machine_changed(state, ctx, machine);
     }
     credits
 }
@@ -187,10 +187,10 @@ fn pay(state: &mut State, ctx: &mut Context, job: JobId) {
 fn pay_one(state: &mut State, ctx: &mut Context, job: JobId, payment: &Payment) -> Money {
     let Payment { cause, machine, owner, amount } = *payment;
     let payee = keys::payee(state, owner);
-    let deposit = stakes::share(state, machine, amount);
+    let deposit = stakes::withheld_share(state, machine, amount);
     let own = if payee == owner { amount } else { deposit };
     let paid = job_holds::pay_from_hold(state, ctx, job, owner, own, cause);
-    stakes::keep(state, ctx, owner, machine, deposit.at_most(paid));
+    stakes::add_to_deposit(state, ctx, owner, machine, deposit.at_most(paid));
     let rest = job_holds::pay_from_hold(state, ctx, job, payee, amount.saturating_sub(own), cause);
     paid.checked_add(rest).unwrap_or(Money::MAX)
 }

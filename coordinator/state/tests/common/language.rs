@@ -1,24 +1,25 @@
-//! The table language of `scenarios/*.txt`: who says what, and what must become of it.
+//! The interpreter for `scenarios/*.txt`, in which each line gives a signer, its commands and their expected outcomes.
 //!
 //! ```text
 //! # prose
 //! genesis fee_bp=100 faucet_daily=100MAI          # optional first line
-//! at +5s                                          # the clock; also ms, m, h
+//! at +5s                                          # advances the clock; also ms, m, h
 //! alice: transfer to=bob amount=5MAI => done
 //! alice: offer machine=m1 price=1MAI => done as o1
 //! alice [id=7 expires=-1s]: faucet amount=1 ; faucet amount=0 => done ; zero_amount
-//! alice [beat=1]: faucet amount=1 => done         # in one entry with a beat, behind it
-//! beats 3                                         # three accepted beats, one a second
+//! alice [beat=1]: faucet amount=1 => done         # in the same entry, after a beacon round
+//! beats 3                                         # three beacon rounds, one per second
 //! tick                                            # an entry without envelopes
 //! repeat 3 alice: transfer to=bob amount=1 => done
 //! measure m1 m2                                   # drills until both have a speed; needs `admin`
 //! measure_gpus m1 m2                              # the same for igemm, as fast as a few GPUs
 //! unit u 0                                        # names the newest unit (1: the one before it)
-//! agreement a 0                                   # names the newest agreement (1: the next, by time, then price); its machine begins
-//! agreement a 0 unstarted                         # its machine does not
-//! submission s x                                  # names what schedule x submitted last
-//! answer m1                                       # does honestly whatever the machine is owed, once
-//! answer_rows m1                                  # shows the rows of one unit, which the coordinators find right
+//! agreement a 0                                   # names and starts the newest agreement
+//! agreement a 1                                   # the next one, by time and then price
+//! agreement a 0 unstarted                         # names it without starting it
+//! submission s x                                  # names the last run of schedule x
+//! answer m1                                       # honestly does the machine's assignments once
+//! answer_rows m1                                  # passes one row challenge
 //! see account alice balance=95MAI held=0
 //! events offer.made                               # kinds of the last entry's events, in order
 //! ```
@@ -28,33 +29,33 @@ mod arrays;
 mod blocks;
 mod commands;
 mod market;
-mod sight;
+mod assertions;
 mod words;
 
-use super::{Founding, Odd, World, key};
+use super::{TestGenesis, EnvelopeOptions, World, key};
 pub use commands::command_of;
 use matrixai_protocol::{drilling::Kernel, sha256};
 use matrixai_state::{Outcome, Refusal, Task};
 use std::collections::BTreeSet;
-use words::plain;
+use words::expand_amount;
 
-/// Runs a scenario. Panics with the line on the first surprise.
+/// Runs a scenario, and panics with the line number at the first unexpected result.
 pub fn run(name: &str, text: &str) {
     play(name, text).finish();
 }
 
-/// The world that a scenario leaves.
+/// Runs a scenario and returns the resulting world.
 pub fn world_of(text: &str) -> World {
     play("", text)
 }
 
-/// More lines in a world.
-pub fn go_on(world: &mut World, text: &str) {
+/// Runs further scenario lines in an existing world.
+pub fn run_lines(world: &mut World, text: &str) {
     text.lines().for_each(|line| step(world, line.trim(), line));
 }
 
 fn play(name: &str, text: &str) -> World {
-    let mut founding = Founding::default();
+    let mut founding = TestGenesis::default();
     let mut world: Option<World> = None;
     for (number, line) in text.lines().enumerate() {
         let line = line.split(" #").next().unwrap().trim();
@@ -72,21 +73,21 @@ fn play(name: &str, text: &str) -> World {
     world.expect("a scenario does something")
 }
 
-/// What a scenario left in the log.
+/// The genesis and log entries that a scenario produced.
 pub struct Log {
     pub founding: Vec<u8>,
     pub entries: Vec<(u64, Vec<u8>)>,
 }
 
-/// Runs a scenario for its log.
+/// Runs a scenario and returns its log.
 pub fn log_of(name: &str, text: &str) -> Log {
     let world = play(name, text);
-    Log { founding: world.founding, entries: world.log }
+    Log { founding: world.genesis, entries: world.log }
 }
 
-fn genesis(args: &Args<'_>) -> Founding {
-    let default = Founding::default();
-    Founding {
+fn genesis(args: &Args<'_>) -> TestGenesis {
+    let default = TestGenesis::default();
+    TestGenesis {
         nodes: args.number("nodes", default.nodes),
         test_network: args.number("test", 1) == 1,
         faucet_daily: args.amount("faucet_daily", default.faucet_daily),
@@ -145,9 +146,9 @@ fn step(world: &mut World, line: &str, place: &str) {
             _ => None,
         });
         world.names.insert("owed".into(), unit.unwrap_or_else(|| panic!("{place}: no rows are owed")).0);
-        say(world, &format!("{machine}: rows unit=owed => done"), place);
+        run_command_line(world, &format!("{machine}: rows unit=owed => done"), place);
         for node in 1..=world.state.majority() {
-            say(world, &format!("n{node}: finding unit=owed shown=1 => done"), place);
+            run_command_line(world, &format!("n{node}: finding unit=owed shown=1 => done"), place);
         }
     } else if let Some(time) = line.strip_prefix("at ") {
         world.now_ms = world.now_ms.checked_add_signed(duration_ms(time)).unwrap();
@@ -156,18 +157,18 @@ fn step(world: &mut World, line: &str, place: &str) {
     } else if let Some(count) = line.strip_prefix("beats ") {
         (0..count.parse().unwrap()).for_each(|_| world.beat());
     } else if let Some(rest) = line.strip_prefix("see ") {
-        sight::see(world, rest, place);
+        assertions::see(world, rest, place);
     } else if let Some(kinds) = line.strip_prefix("events") {
         let seen: Vec<&str> = world.last.events.iter().map(|event| event.kind).collect();
         assert_eq!(seen, kinds.split_whitespace().collect::<Vec<_>>(), "{place}");
     } else if let Some(rest) = line.strip_prefix("movements") {
-        sight::movements(world, rest, place);
+        assertions::movements(world, rest, place);
     } else {
-        say(world, line, place);
+        run_command_line(world, line, place);
     }
 }
 
-/// Has the admin publish units and the machines compute them, until each has a speed that is not provisional.
+/// Publishes work units as the administrator and has the machines compute them until each has a reliable speed.
 pub fn measure(world: &mut World, machines: &[&str], place: &str) {
     drill(world, Kernel::Fgemm, "64,64,64,64,0,0,0,0", machines, place);
 }
@@ -175,7 +176,7 @@ pub fn measure(world: &mut World, machines: &[&str], place: &str) {
 fn drill(world: &mut World, kernel: Kernel, params: &str, machines: &[&str], place: &str) {
     let text = format!("campaign kernel={kernel} params={params} units=5 redundancy={}", machines.len());
     let campaign = command_of(world, "admin", &text, place);
-    assert!(matches!(world.one("admin", campaign), Outcome::Done { .. }), "{place}");
+    assert!(matches!(world.submit_one("admin", campaign), Outcome::Done { .. }), "{place}");
     let measured = |world: &World, name: &&str| {
         let row = world.state.power(world.machine(name));
         row.and_then(|row| row.speeds.get(&kernel)).is_some_and(|speed| !speed.provisional())
@@ -185,7 +186,7 @@ fn drill(world: &mut World, kernel: Kernel, params: &str, machines: &[&str], pla
             return;
         }
         world.beat();
-        // Commit, then reveal, and commit to the next.
+        // The first pass commits. The second reveals and commits to the next unit.
         for _ in 0..2 {
             world.now_ms += 100;
             machines.iter().for_each(|name| drop(answer(world, name)));
@@ -194,11 +195,11 @@ fn drill(world: &mut World, kernel: Kernel, params: &str, machines: &[&str], pla
     panic!("{place}: not measured within 100 beats");
 }
 
-/// Does what a machine is owed as an honest worker does, with hashes for results. Returns what it said and was told.
+/// Completes a machine's assignments as an honest worker would, with placeholder hashes as results. Returns each command with its outcome.
 pub fn answer(world: &mut World, name: &str) -> Vec<(String, Outcome)> {
-    let mut said = Vec::new();
+    let mut submitted = Vec::new();
     for assignment in world.state.owed(world.machine(name)) {
-        // Nothing is to give back of a lease that was just done.
+        // A lease that was just completed has nothing left to return.
         let still_owed = || world.state.owed(world.machine(name)).iter().any(|owed| owed.key == assignment.key);
         if matches!(assignment.task, Task::ReturnBlocks { .. } | Task::Block(_)) && !still_owed() {
             continue;
@@ -259,23 +260,23 @@ pub fn answer(world: &mut World, name: &str) -> Vec<(String, Outcome)> {
         };
         for text in texts {
             let kind = command_of(world, name, &text, place);
-            let outcome = world.one(name, kind);
-            said.push((text, outcome));
+            let outcome = world.submit_one(name, kind);
+            submitted.push((text, outcome));
         }
     }
-    said
+    submitted
 }
 
-/// `signer [odd]: command ; command => outcome ; outcome`
-fn say(world: &mut World, line: &str, place: &str) {
-    let (said, wanted) = line.split_once("=>").unwrap_or_else(|| panic!("{place}: what must become of it?"));
-    let (who, commands) = said.split_once(": ").unwrap_or_else(|| panic!("{place}: who says it?"));
-    let (signer, odd) = match who.split_once('[') {
-        Some((signer, odd)) => (signer.trim(), odd_of(world, &Args::new(odd.trim_end_matches(']'), place))),
-        None => (who.trim(), Odd::default()),
+/// Runs a line of the form `signer [options]: command ; command => outcome ; outcome`.
+fn run_command_line(world: &mut World, line: &str, place: &str) {
+    let (request, wanted) = line.split_once("=>").unwrap_or_else(|| panic!("{place}: the expected outcome after => is missing"));
+    let (who, commands) = request.split_once(": ").unwrap_or_else(|| panic!("{place}: the signer before : is missing"));
+    let (signer, options) = match who.split_once('[') {
+        Some((signer, options)) => (signer.trim(), envelope_options(world, &Args::new(options.trim_end_matches(']'), place))),
+        None => (who.trim(), EnvelopeOptions::default()),
     };
     let kinds = commands.split(" ; ").map(|command| command_of(world, signer, command.trim(), place)).collect();
-    let result = world.submit_odd(signer, kinds, &odd);
+    let result = world.submit_with_options(signer, kinds, &options);
     let wanted: Vec<&str> = wanted.split(" ; ").map(str::trim).collect();
     let names: Vec<&str> = result.outcomes.iter().map(|outcome| outcome.to_parts().1).collect();
     let outcomes: Vec<&str> = wanted.iter().map(|want| want.split(" as ").next().unwrap().trim()).collect();
@@ -287,7 +288,7 @@ fn say(world: &mut World, line: &str, place: &str) {
             }
             Outcome::Done { id } => {
                 if let Some((_, name)) = want.split_once(" as ") {
-                    let id = id.unwrap_or_else(|| panic!("{place}: nothing was made"));
+                    let id = id.unwrap_or_else(|| panic!("{place}: the command created nothing to name"));
                     world.names.insert(name.trim().to_owned(), id);
                 }
             }
@@ -295,24 +296,24 @@ fn say(world: &mut World, line: &str, place: &str) {
     }
 }
 
-fn odd_of(world: &World, args: &Args<'_>) -> Odd {
-    Odd {
+fn envelope_options(world: &World, args: &Args<'_>) -> EnvelopeOptions {
+    EnvelopeOptions {
         id: args.get("id").map(|id| id.parse().unwrap()),
         expires_in_ms: args.get("expires").map(duration_ms),
         cluster: args.get("cluster").map(|name| sha256(&[name.as_bytes()])),
         method: args.get("method").map(str::to_owned),
-        no_commands: args.get("empty").is_some() || world.founding.is_empty(),
+        no_commands: args.get("empty").is_some() || world.genesis.is_empty(),
         linked: args.get("linked").is_some(),
         behind_beat: args.get("beat").is_some(),
     }
 }
 
-/// The hash that a scenario means by a word.
+/// Returns the hash that a name stands for in scenarios.
 pub fn named_hash(name: &str) -> [u8; 32] {
     sha256(&[b"hash", name.as_bytes()])
 }
 
-/// Every refusal there is.
+/// Returns the names of all refusals.
 pub fn all_refusals() -> BTreeSet<&'static str> {
     Refusal::ALL.iter().map(|(_, name, _)| *name).collect()
 }
@@ -325,20 +326,20 @@ fn duration_ms(text: &str) -> i64 {
         "s" => 1_000,
         "m" => 60_000,
         "h" => 3_600_000,
-        other => panic!("{other:?} is no unit of time"),
+        other => panic!("unknown time unit {other:?}"),
     };
     number.parse::<i64>().unwrap() * scale
 }
 
-/// `name=value` words.
+/// The `name=value` arguments of a scenario line.
 struct Args<'a> {
     words: Vec<&'a str>,
-    place: &'a str,
+    location: &'a str,
 }
 
 impl<'a> Args<'a> {
     fn new(text: &'a str, place: &'a str) -> Self {
-        Self { words: text.split_whitespace().collect(), place }
+        Self { words: text.split_whitespace().collect(), location: place }
     }
 
     fn words(&self) -> impl Iterator<Item = &str> {
@@ -353,8 +354,8 @@ impl<'a> Args<'a> {
         self.words.iter().find_map(|word| word.split_once('=').filter(|(key, _)| *key == name).map(|(_, value)| value))
     }
 
-    fn need(&self, name: &str) -> &'a str {
-        self.get(name).unwrap_or_else(|| panic!("{}: {name} is missing", self.place))
+    fn required(&self, name: &str) -> &'a str {
+        self.get(name).unwrap_or_else(|| panic!("{}: {name} is missing", self.location))
     }
 
     fn number(&self, name: &str, default: u64) -> u64 {
@@ -362,10 +363,10 @@ impl<'a> Args<'a> {
     }
 
     fn amount(&self, name: &str, default: u128) -> u128 {
-        self.get(name).map_or(default, |text| plain(text).parse().unwrap())
+        self.get(name).map_or(default, |text| expand_amount(text).parse().unwrap())
     }
 
     fn money(&self, name: &str, default: &str) -> String {
-        plain(self.get(name).unwrap_or(default))
+        expand_amount(self.get(name).unwrap_or(default))
     }
 }

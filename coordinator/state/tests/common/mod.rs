@@ -1,4 +1,4 @@
-//! A little world around the state machine: names for keys and ids, a clock, and others that apply the same log.
+//! The test harness around the state machine: names for keys and ids, a clock, and replicas that apply the same log.
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used)]
 
 pub mod language;
@@ -14,21 +14,21 @@ use matrixai_state::{
 use prost::Message;
 use std::collections::BTreeMap;
 
-/// Ledger time at which every test begins.
+/// The ledger time at which every test starts.
 pub const START_MS: u64 = 1_800_000_000_000;
-/// Default life of an envelope.
+/// The default lifetime of an envelope, in ms.
 pub const LIFE_MS: u64 = 60_000;
 
-/// What a test network is founded with.
+/// The genesis parameters of a test network.
 #[derive(Debug, Clone)]
-pub struct Founding {
+pub struct TestGenesis {
     pub nodes: u64,
     pub test_network: bool,
     pub faucet_daily: u128,
     pub faucet_total: u128,
     pub fee_bp: u32,
     pub epoch_beats: u32,
-    /// `admin`, `admin2`, …
+    /// The number of administrators, named `admin`, `admin2` and so on.
     pub admins: u64,
     pub admin_threshold: u32,
     pub limits: v1::Limits,
@@ -37,11 +37,11 @@ pub struct Founding {
     pub power: Option<v1::PowerPolicy>,
     pub on_disagreement: String,
     pub measures: bool,
-    /// Minor units.
+    /// The deposit per offered machine, in minor units.
     pub stake: u128,
 }
 
-impl Default for Founding {
+impl Default for TestGenesis {
     fn default() -> Self {
         let mai = matrixai_state::money::MAI;
         Self {
@@ -64,7 +64,7 @@ impl Default for Founding {
     }
 }
 
-impl Founding {
+impl TestGenesis {
     pub fn wire(&self) -> v1::Genesis {
         v1::Genesis {
             format: 1,
@@ -101,18 +101,17 @@ impl Founding {
     }
 }
 
-/// The private seed of a node.
+/// Returns a node's private seed.
 pub fn node_seed(id: u64) -> [u8; 32] {
     sha256(&[b"node", &id.to_le_bytes()])
 }
 
-/// The key of a name: `n1`, `n2`, … are the nodes' (real ones, since they prove shares), those of `rig…` are real too, others are
-/// just 32 bytes.
+/// Returns the public key for a name. Nodes (`n1`, `n2`, …) have real keys because they prove beacon shares, and so do `rig…` machines. Other keys are arbitrary 32-byte values.
 pub fn key(name: &str) -> [u8; 32] {
     if node_number(name).is_some() || name.starts_with("rig") { vrf::public_key(&seed(name)) } else { seed(name) }
 }
 
-/// The private seed of a name.
+/// Returns the private seed for a name.
 pub fn seed(name: &str) -> [u8; 32] {
     node_number(name).map_or_else(|| sha256(&[b"key", name.as_bytes()]), node_seed)
 }
@@ -121,16 +120,16 @@ fn node_number(name: &str) -> Option<u64> {
     name.strip_prefix('n')?.parse().ok()
 }
 
-/// How an envelope differs from an ordinary one.
+/// Overrides for building an unusual envelope.
 #[derive(Debug, Clone, Default)]
-pub struct Odd {
+pub struct EnvelopeOptions {
     pub id: Option<u64>,
     pub expires_in_ms: Option<i64>,
     pub cluster: Option<[u8; 32]>,
     pub method: Option<String>,
     pub no_commands: bool,
     pub linked: bool,
-    /// In one entry with a beat.
+    /// Whether the envelope follows a beacon round in the same entry.
     pub behind_beat: bool,
 }
 
@@ -138,31 +137,31 @@ pub struct Odd {
 pub struct World {
     pub state: State,
     twin: State,
-    /// Matches by definition.
+    /// A replica that uses the naive reference matcher.
     #[cfg(feature = "measure")]
     naive: State,
-    /// (index, entry) of everything applied.
+    /// Every applied entry with its log index.
     pub log: Vec<(u64, Vec<u8>)>,
-    pub founding: Vec<u8>,
+    pub genesis: Vec<u8>,
     pub now_ms: u64,
     pub names: BTreeMap<String, [u8; 20]>,
     next_id: u64,
     pub last: Applied,
-    /// Sum of all changes of balances and holds so far.
+    /// The sum of all changes to balances and holds so far.
     moved: i128,
     scribe: Scribe,
-    /// What the entries of each block come to.
+    /// The log hash, state root and secret computed for each block.
     pub findings: BTreeMap<u64, BlockFindings>,
 }
 
 impl World {
-    pub fn new(founding: &Founding) -> Self {
-        Self::of(founding.wire().encode_to_vec())
+    pub fn new(genesis: &TestGenesis) -> Self {
+        Self::of(genesis.wire().encode_to_vec())
     }
 
-    pub fn of(founding: Vec<u8>) -> Self {
-        let state = State::genesis(&founding).unwrap();
-        let twin = State::genesis(&founding).unwrap();
+    pub fn of(genesis: Vec<u8>) -> Self {
+        let state = State::genesis(&genesis).unwrap();
+        let twin = State::genesis(&genesis).unwrap();
         #[cfg(feature = "measure")]
         let mut naive = twin.clone();
         #[cfg(feature = "measure")]
@@ -175,7 +174,7 @@ impl World {
             #[cfg(feature = "measure")]
             naive,
             log: Vec::new(),
-            founding,
+            genesis,
             now_ms: START_MS,
             names: BTreeMap::new(),
             next_id: 0,
@@ -184,7 +183,7 @@ impl World {
         }
     }
 
-    /// The account of a name.
+    /// Returns the account id for a name.
     pub fn account(&self, name: &str) -> AccountId {
         AccountId::SYSTEM
             .iter()
@@ -192,15 +191,15 @@ impl World {
             .map_or_else(|| AccountId::of_key(self.state.cluster_id(), &key(name)), |(id, _)| *id)
     }
 
-    /// The machine of a name.
+    /// Returns the machine id for a name.
     pub fn machine(&self, name: &str) -> MachineId {
         MachineId::of_key(self.state.cluster_id(), &key(name))
     }
 
-    /// The id that a scenario gave a name to.
+    /// Returns the id that a scenario bound to a name.
     pub fn named(&self, name: &str) -> [u8; 20] {
         self.names.get(name).copied().unwrap_or_else(|| {
-            // Unknown names are ids of nothing.
+            // An unknown name maps to an id that refers to nothing.
             let mut id = [0xee; 20];
             id[..name.len().min(20)].copy_from_slice(&name.as_bytes()[..name.len().min(20)]);
             id
@@ -211,78 +210,78 @@ impl World {
         JobId(self.named(name))
     }
 
-    /// An envelope of commands; not signed, since signatures are the edge's.
-    pub fn envelope(&mut self, signer: &str, commands: Vec<Kind>, odd: &Odd) -> Vec<u8> {
+    /// Builds an envelope of commands. The envelope is unsigned, because signatures are checked before the state machine.
+    pub fn envelope(&mut self, signer: &str, commands: Vec<Kind>, options: &EnvelopeOptions) -> Vec<u8> {
         self.next_id += 1;
-        let id = odd.id.map_or(self.next_id + 1_000_000, |id| id);
+        let id = options.id.map_or(self.next_id + 1_000_000, |id| id);
         let mut command_id = [0; 16];
         command_id[..8].copy_from_slice(&id.to_le_bytes());
-        let commands = match odd.no_commands {
+        let commands = match options.no_commands {
             true => Vec::new(),
             false => commands.into_iter().map(|kind| v1::Command { kind: Some(kind) }).collect(),
         };
         v1::Envelope {
-            cluster_id: odd.cluster.unwrap_or(*self.state.cluster_id()).to_vec(),
+            cluster_id: options.cluster.unwrap_or(*self.state.cluster_id()).to_vec(),
             key: key(signer).to_vec(),
-            method: odd.method.clone().unwrap_or_else(|| "commands".to_owned()),
+            method: options.method.clone().unwrap_or_else(|| "commands".to_owned()),
             command_id: command_id.to_vec(),
-            expires_ms: self.now_ms.wrapping_add_signed(odd.expires_in_ms.unwrap_or(LIFE_MS as i64)),
-            payload: v1::Batch { commands, linked: odd.linked }.encode_to_vec(),
+            expires_ms: self.now_ms.wrapping_add_signed(options.expires_in_ms.unwrap_or(LIFE_MS as i64)),
+            payload: v1::Batch { commands, linked: options.linked }.encode_to_vec(),
             signature: vec![0; 64],
         }
         .encode_to_vec()
     }
 
-    /// Applies an entry to all replicas, which must stay equal and sound.
+    /// Applies an entry to all replicas, and asserts that they agree and that the invariants hold.
     pub fn apply(&mut self, envelopes: Vec<Vec<u8>>) -> &Applied {
         let entry = v1::LogEntry { now_ms: self.now_ms, rules_version: matrixai_state::rules::NEWEST, envelopes }
             .encode_to_vec();
         let index = self.state.index() + 1;
-        // A copy makes the market's engine anew, and must find the same.
+        // Cloning makes the twin rebuild its matching engine, which must give the same results.
         if self.twin.orders().next().is_some() {
             self.twin = self.twin.clone();
         }
         let applied = self.state.apply(index, &entry);
         assert_eq!(applied, self.twin.apply(index, &entry), "two replicas differ");
         #[cfg(feature = "measure")]
-        assert_eq!(applied, self.naive.apply(index, &entry), "by definition something else matches");
+        assert_eq!(applied, self.naive.apply(index, &entry), "the naive matcher disagrees with the engine");
         if let Err(broken) = self.state.check_invariants() {
             panic!("entry {index}: {broken}");
         }
         self.moved += applied.movements.iter().map(|m| m.balance_change + m.held_change).sum::<i128>();
         let made = self.state.minted().units() as i128 - self.state.burned().units() as i128;
-        assert_eq!(self.moved, made, "movements sum to what was made and not burned");
+        assert_eq!(self.moved, made, "movements sum to minted minus burned money");
         self.findings.extend(self.scribe.take(index, &entry, self.state.landmark(&applied)));
         self.log.push((index, entry));
         self.last = applied;
         &self.last
     }
 
-    /// Submits one envelope in an entry of its own.
+    /// Submits one envelope in its own log entry.
     pub fn submit(&mut self, signer: &str, commands: Vec<Kind>) -> EnvelopeResult {
-        self.submit_odd(signer, commands, &Odd::default())
+        self.submit_with_options(signer, commands, &EnvelopeOptions::default())
     }
 
-    pub fn submit_odd(&mut self, signer: &str, commands: Vec<Kind>, odd: &Odd) -> EnvelopeResult {
-        let beat = odd.behind_beat.then(|| {
+    pub fn submit_with_options(&mut self, signer: &str, commands: Vec<Kind>, options: &EnvelopeOptions) -> EnvelopeResult {
+        let beat = options.behind_beat.then(|| {
             let (leader, beat) = self.next_beat();
-            self.envelope(&leader, vec![beat], &Odd::default())
+            self.envelope(&leader, vec![beat], &EnvelopeOptions::default())
         });
-        let envelope = self.envelope(signer, commands, odd);
+        let envelope = self.envelope(signer, commands, options);
         self.apply(beat.into_iter().chain([envelope]).collect()).results.last().unwrap().clone()
     }
 
-    /// Submits one command and wants its outcome.
-    pub fn one(&mut self, signer: &str, command: Kind) -> Outcome {
+    /// Submits one command and returns its outcome.
+    pub fn submit_one(&mut self, signer: &str, command: Kind) -> Outcome {
         self.submit(signer, vec![command]).outcomes[0].clone()
     }
 
-    /// An entry without envelopes: time passes.
+    /// Applies an entry without envelopes, so that time passes.
     pub fn tick(&mut self) {
         self.apply(Vec::new());
     }
 
-    /// The next beat with the shares of these nodes.
+    /// Builds the next beacon round from the shares of these nodes.
     pub fn beat_of(&self, nodes: &[u64]) -> Kind {
         let (number, r) = self.state.beacon();
         let alpha = beacon::alpha(self.state.cluster_id(), number + 1, &r);
@@ -293,33 +292,33 @@ impl World {
         Kind::Beat(v1::Beat { number: number + 1, shares })
     }
 
-    /// One accepted beat, a second later.
+    /// Advances the clock by a second and applies a beacon round.
     pub fn beat(&mut self) {
         let (leader, beat) = self.next_beat();
-        assert_eq!(self.one(&leader, beat), Outcome::DONE);
+        assert_eq!(self.submit_one(&leader, beat), Outcome::DONE);
     }
 
-    /// A second passes; who says the beat that is due then, and what he says.
+    /// Advances the clock by a second, and returns the sender and command of the next beacon round.
     fn next_beat(&mut self) -> (String, Kind) {
         self.now_ms += 1_000;
         let nodes: Vec<u64> = self.state.voters().map(|node| node.id.0).collect();
-        // Whoever votes now: the first node may have been removed.
+        // The sender is a current voter, because the first node may have been removed.
         (format!("n{}", nodes[0]), self.beat_of(&nodes))
     }
 
-    /// What every scenario must satisfy at its end, whatever it was about.
+    /// Runs the final checks of every scenario: the replicas agree, and both a snapshot and a replay reproduce the state.
     pub fn finish(&self) {
         assert_eq!(self.state.part_hashes(), self.twin.part_hashes(), "two replicas differ");
         #[cfg(feature = "measure")]
-        assert_eq!(self.state.part_hashes(), self.naive.part_hashes(), "by definition something else matches");
+        assert_eq!(self.state.part_hashes(), self.naive.part_hashes(), "the naive matcher disagrees with the engine");
         let mut restored = restored(&snapshot_of(&self.state)).unwrap();
         assert_eq!(restored.root(), self.state.root(), "a snapshot keeps the root");
-        let mut replayed = State::genesis(&self.founding).unwrap();
+        let mut replayed = State::genesis(&self.genesis).unwrap();
         for (index, entry) in &self.log {
             replayed.apply(*index, entry);
         }
         assert_eq!(replayed.part_hashes(), self.state.part_hashes(), "a replayed log ends in the same state");
-        // A restored state goes on like the one it was taken of.
+        // A restored state must apply the next entry exactly as the original does.
         let next = v1::LogEntry {
             now_ms: self.now_ms + 10_000,
             rules_version: matrixai_state::rules::NEWEST,
@@ -332,19 +331,19 @@ impl World {
     }
 }
 
-/// The chunks of a state's snapshot, laid end to end.
+/// Returns the concatenated chunks of a state's snapshot.
 pub fn snapshot_of(state: &State) -> Vec<u8> {
     snapshot::Chunks::new(state.clone(), b"members".to_vec()).flatten().collect()
 }
 
-/// The state of a snapshot, whose bytes arrive in odd pieces.
+/// Restores a state from snapshot bytes, which are fed to the loader in unaligned pieces.
 pub fn restored(bytes: &[u8]) -> Result<State, snapshot::SnapshotError> {
     let mut loader = snapshot::Loader::new();
     bytes.chunks(997).try_for_each(|piece| loader.push(piece))?;
     loader.finish()
 }
 
-/// The node of a name like `n1`.
+/// Returns the node id for a name such as `n1`.
 pub fn node(name: &str) -> NodeId {
     NodeId(name.trim_start_matches('n').parse().unwrap())
 }

@@ -1,4 +1,4 @@
-//! What tests of jobs have in common: markets, moments to wait for, and what must hold at the end.
+//! Shared helpers for job tests: market setup, waiting for job states, and final assertions.
 
 use super::{Sim, reports};
 use matrixai_proto::v1;
@@ -12,16 +12,16 @@ use matrixai_state::{
     verdicts::ReplayState,
 };
 
-/// Ops per second of three unlike machines.
-pub const UNLIKE: [u64; 3] = [256_000_000, 128_000_000, 64_000_000];
-/// More than there are segments.
-pub const ALL: u32 = 1_000;
+/// The speeds of three different machines, in operations per second.
+pub const MIXED_SPEEDS: [u64; 3] = [256_000_000, 128_000_000, 64_000_000];
+/// A spot check count above the number of segments, so that all are replayed.
+pub const REPLAY_ALL: u32 = 1_000;
 
-pub fn name(outcome: Outcome) -> &'static str {
+pub fn outcome_name(outcome: Outcome) -> &'static str {
     outcome.to_parts().1
 }
 
-/// A measured network whose first `offered` machines are for rent.
+/// Returns a network of measured machines, of which the first `offered` are for rent.
 pub fn market(speeds: &[u64], offered: usize) -> Sim {
     let mut sim = Sim::new(speeds);
     sim.measure();
@@ -29,28 +29,28 @@ pub fn market(speeds: &[u64], offered: usize) -> Sim {
     sim
 }
 
-/// Submits a job for as many machines as there are and runs until it is in this state.
+/// Submits a job for `machines` machines and runs the simulation until the job reaches `state`.
 pub fn start(sim: &mut Sim, machines: u32, spec: v1::TrainingSpec, state: JobState) -> JobId {
     let job = sim.submit(machines, spec, 3_600);
     sim.until(state.as_str(), |sim| sim.job(job).state == state);
     job
 }
 
-pub fn computing(sim: &mut Sim, job: JobId, round: u32) {
+pub fn run_until_computing(sim: &mut Sim, job: JobId, round: u32) {
     sim.until("the round is open", |sim| {
         let row = sim.job(job);
         (row.stage, row.round, row.state) == (Stage::Computing, round, JobState::Training)
     });
 }
 
-/// Runs until the round is under way: some of its tasks done, some not.
+/// Runs until a round is in progress, with some of its tasks done and some not.
 pub fn mid_round(sim: &mut Sim, job: JobId, round: u32) {
-    computing(sim, job, round);
+    run_until_computing(sim, job, round);
     sim.until("some tasks are done", |sim| sim.job(job).tasks_done >= 2);
     assert!(sim.job(job).tasks_done < sim.job(job).spec.virtual_workers);
 }
 
-/// The hold is used up to the last unit, and members and outsiders got what left it.
+/// Asserts that a job's hold balances exactly, and that members and outside verifiers received all that was paid.
 pub fn check_escrow(sim: &Sim, job: JobId) {
     let hold = sim.world.state.hold(job).unwrap();
     let sum = hold.paid.units() + hold.fees.units() + hold.refunded.units();
@@ -73,12 +73,12 @@ pub fn check_refunded(sim: &Sim, job: JobId, reason: CloseReason) {
     assert!(sim.workers.iter().all(|worker| sim.world.state.machine(worker.id).unwrap().job.is_none()));
 }
 
-/// The models of a job, as hashes: equal for equal trainings whoever did them.
+/// Returns the hashes of a job's models, which do not depend on the machines that trained them.
 pub fn models(sim: &Sim, job: JobId) -> Vec<Hash> {
-    sim.world.state.rounds_of(job).map(|figure| figure.made.weights).collect()
+    sim.world.state.rounds_of(job).map(|round_row| round_row.made.weights).collect()
 }
 
-/// The chain of models that this training must give, without any machine.
+/// Returns the chain of model hashes that a training job must produce, computed without any machine.
 pub fn expected_models(workers: u32, rounds: u32) -> Vec<Hash> {
     let mut before = reports::reduced(&None, &[]);
     let mut models = vec![before.0];
@@ -90,26 +90,26 @@ pub fn expected_models(workers: u32, rounds: u32) -> Vec<Hash> {
     models
 }
 
-/// Computes the proof's root from the rows, as an auditor would.
+/// Recomputes the proof's Merkle root from the rows, as an auditor would, and compares it.
 pub fn check_chain(sim: &Sim, job: JobId) {
     let (state, row) = (&sim.world.state, sim.job(job));
     let mut previous = [0; 32];
     let mut leaves = Vec::new();
-    for figure in state.rounds_of(job) {
-        let tasks = figure.round.checked_sub(1).into_iter().flat_map(|round| state.tasks_of(job, round));
+    for round_row in state.rounds_of(job) {
+        let tasks = round_row.round.checked_sub(1).into_iter().flat_map(|round| state.tasks_of(job, round));
         let (deltas, keys): (Vec<Hash>, Vec<Hash>) =
             tasks.map(|(_, task)| (task.delta, state.machine(task.machine).unwrap().key)).unzip();
-        let momentum = figure.made.momentum;
-        let bound = state.reading(job, figure.round).map_or(momentum, |reading| reading.bound_to(&momentum));
+        let momentum = round_row.made.momentum;
+        let bound = state.reading(job, round_row.round).map_or(momentum, |reading| reading.bound_to(&momentum));
         let opt = optstate_hash(&bound, &deltas, &keys);
-        let step = u64::from(figure.round * row.spec.steps_per_round);
-        previous = leaf(figure.round.into(), step, &figure.made.weights, &opt, &previous);
+        let step = u64::from(round_row.round * row.spec.steps_per_round);
+        previous = leaf(round_row.round.into(), step, &round_row.made.weights, &opt, &previous);
         leaves.push(previous);
     }
     assert_eq!(row.root, Some(merkle_root(&leaves)));
 }
 
-/// The challenge follows from the beacon; nobody verified their own work.
+/// Asserts that the challenge follows from the beacon and that no owner verified their own work.
 pub fn check_replays(sim: &Sim, job: JobId) {
     let (state, row) = (&sim.world.state, sim.job(job));
     let rho = challenge(state.cluster_id(), &job.0, &row.root.unwrap(), &row.challenge_beacon.unwrap());
@@ -123,17 +123,17 @@ pub fn check_replays(sim: &Sim, job: JobId) {
     }
 }
 
-/// Provers of the segments that stayed shut.
-pub fn shut(sim: &Sim, job: JobId) -> Vec<MachineId> {
+/// Returns the provers of segments whose commitments were never opened.
+pub fn unopened_provers(sim: &Sim, job: JobId) -> Vec<MachineId> {
     let replays = sim.world.state.replays_of(job);
     replays.filter(|replay| replay.state == ReplayState::Unopened).map(|replay| replay.prover).collect()
 }
 
-/// The machine's segments stayed shut: the job is settled, its lease is not paid, the others are.
-pub fn unopened(sim: &Sim, job: JobId, machine: &str) {
+/// Asserts the outcome for a machine that never opened its commitments: the job is settled, and only that machine's training is unpaid.
+pub fn check_unopened(sim: &Sim, job: JobId, machine: &str) {
     let id = sim.world.machine(machine);
-    let shut = shut(sim, job);
-    assert!(!shut.is_empty() && shut.iter().all(|prover| *prover == id));
+    let unopened_provers = unopened_provers(sim, job);
+    assert!(!unopened_provers.is_empty() && unopened_provers.iter().all(|prover| *prover == id));
     for member in &sim.job(job).members {
         let power = sim.world.state.power(member.machine).unwrap();
         let silent = member.machine == id;
@@ -145,7 +145,7 @@ pub fn unopened(sim: &Sim, job: JobId, machine: &str) {
     check_escrow(sim, job);
 }
 
-/// The lease that a machine's slot holds, as it is owed.
+/// Returns a machine's current training assignment as (round, attempt, virtual workers).
 pub fn train_lease(sim: &Sim, machine: &str) -> Option<(u32, u32, Vec<u32>)> {
     sim.world.state.owed(sim.world.machine(machine)).into_iter().find_map(|assignment| match assignment.task {
         Task::Train { round, attempt, virtual_workers, .. } => Some((round, attempt, virtual_workers)),

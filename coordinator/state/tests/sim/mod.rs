@@ -1,14 +1,12 @@
-//! Simulated machines around a [`World`]: they do what the state says they are owed, at their own speed, honestly or not.
+//! Simulated machines around a [`World`]. They carry out their assignments at their own speed, honestly or not.
 //!
-//! Their "computing" is a hash of the inputs, so it is the same on every machine, as the real one is, and whoever answers
-//! anything else is a liar. Every report is an envelope through `State::apply`; invariants and a twin are checked after
-//! each (see `World::apply`), here also that no money is lost.
+//! Their "computation" is a hash of the inputs. Like the real one it is the same on every machine, so any other answer is a lie. Every report goes through `State::apply` as an envelope. After each entry, `World::apply` checks the invariants and a second replica, and this module checks that money is conserved.
 #![allow(dead_code, unreachable_pub, clippy::unwrap_used)]
 
 pub mod jobs;
 pub mod reports;
 
-use crate::common::{Founding, World, key};
+use crate::common::{TestGenesis, World, key};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::drilling::Kernel;
 use matrixai_state::{
@@ -19,30 +17,30 @@ use matrixai_state::{
 };
 use reports::{needs_slot, report};
 
-/// Step of the simulated clock, unless a test needs no better.
+/// The default step of the simulated clock, in ms.
 const STEP_MS: u64 = 20;
-/// A machine that is down for this long is declared lost.
+/// The time in ms after which a machine that is down is declared lost.
 const TIMEOUT_MS: u64 = 5_000;
 const BEAT_MS: u64 = 1_000;
 const ROUND_TRIP_US: u64 = 2_000;
 
-/// A unit of `fgemm`: 64 x 64 x 64, 64 times, 33,554,432 operations; half a second for a machine of 64 Mop/s.
+/// The parameters of an `fgemm` unit: 64 products of size 64 x 64 x 64, or 33,554,432 operations. A machine of 64 Mop/s needs half a second.
 const UNIT_PARAMS: [u32; 8] = [64, 64, 64, 64, 0, 0, 0, 0];
-/// What the simulated validation finds.
+/// The simulated validation result: correct predictions of the first and last model, and the number of rows.
 pub const COUNTS: (u32, u32, u32) = (10, 95, 100);
 
-/// How a machine differs from an honest one.
+/// The ways in which a simulated machine deviates from an honest one.
 #[derive(Debug, Clone, Default)]
-pub struct Habits {
+pub struct Behaviour {
     pub lie_drill: bool,
-    /// Has the same result as others who do this, and nobody has computed it.
+    /// Whether the machine colludes: it reports the same made-up result as other colluding machines.
     pub agree_drill: bool,
     pub mute_reveal: bool,
     pub mute_rows: bool,
     pub lie_delta: bool,
-    /// Seals a trace that nobody computes.
+    /// Whether the machine seals a trace that no honest replay produces.
     pub lie_trace: bool,
-    /// Opens with the right root, which is not what it sealed.
+    /// Whether the machine opens with the correct root although it sealed a different one.
     pub forge_opening: bool,
     pub mute_open: bool,
     pub cannot_open: bool,
@@ -54,12 +52,12 @@ pub struct Habits {
     pub mute_replay: bool,
     pub fail_train: bool,
     pub mute_train: bool,
-    /// Of a language model: sees a condition fail; sees the second round diverge.
+    /// For a language model, whether the machine reports a failed proof condition (this field) or a divergence in the second round (the next).
     pub condition_fails: bool,
     pub diverges: bool,
-    /// Computes the other members' segments while it reduces them, as it does where their deltas are withheld.
+    /// Whether the machine recomputes other members' segments during the reduction, as a worker does when their deltas are withheld.
     pub computes_deltas: bool,
-    /// Calls this virtual worker's delta false, whatever it is.
+    /// A virtual worker whose delta the machine reports as false, regardless of its value.
     pub slanders: Option<u32>,
 }
 
@@ -70,10 +68,10 @@ pub struct Worker {
     pub owner: String,
     pub id: MachineId,
     pub ops_per_s: u64,
-    pub habits: Habits,
+    pub behaviour: Behaviour,
     pub up: bool,
     since_ms: u64,
-    /// What its slot runs, and since when.
+    /// The key and start time of the assignment that the machine is running.
     running: Option<(String, u64)>,
 }
 
@@ -81,23 +79,23 @@ pub struct Worker {
 pub struct Sim {
     pub world: World,
     pub workers: Vec<Worker>,
-    /// (machine, refusal) of every report that was refused.
+    /// The machine and refusal name of every refused report.
     pub refused: Vec<(String, &'static str)>,
-    /// Kinds of all events so far.
+    /// The kind, subject and text of every event so far.
     pub events: Vec<(&'static str, [u8; 20], String)>,
     pub step_ms: u64,
     next_beat_ms: u64,
 }
 
 impl Sim {
-    /// A network with a buyer and one machine for each speed, every one with an owner of its own.
+    /// Creates a network with a buyer and one machine for each speed, each with its own owner.
     pub fn new(speeds: &[u64]) -> Self {
-        Self::founded(&Founding::default(), speeds)
+        Self::with_genesis(&TestGenesis::default(), speeds)
     }
 
-    /// The same of another founding.
-    pub fn founded(founding: &Founding, speeds: &[u64]) -> Self {
-        let mut world = World::new(founding);
+    /// Creates a network as `new` does, with custom genesis parameters.
+    pub fn with_genesis(genesis: &TestGenesis, speeds: &[u64]) -> Self {
+        let mut world = World::new(genesis);
         let next_beat_ms = world.now_ms + BEAT_MS;
         let faucet = || Kind::FaucetDraw(v1::FaucetDraw { amount: (100 * MAI).to_string() });
         let done = world.submit("buyer", vec![Kind::CreateAccount(v1::CreateAccount::default()), faucet()]);
@@ -116,7 +114,7 @@ impl Sim {
         sim
     }
 
-    /// One more machine, of a new owner.
+    /// Adds a machine with a new owner.
     pub fn join(&mut self, ops_per_s: u64) {
         let number = self.workers.len() + 1;
         let (name, owner) = (format!("m{number}"), format!("t{number}"));
@@ -135,14 +133,14 @@ impl Sim {
             }),
         });
         self.world.submit(owner, vec![Kind::CreateAccount(v1::CreateAccount::default())]);
-        assert!(matches!(self.world.one(owner, enrol), Outcome::Done { .. }));
+        assert!(matches!(self.world.submit_one(owner, enrol), Outcome::Done { .. }));
         let id = self.world.machine(name);
         self.workers.push(Worker {
             name: name.into(),
             owner: owner.into(),
             id,
             ops_per_s,
-            habits: Habits::default(),
+            behaviour: Behaviour::default(),
             up: true,
             since_ms: 0,
             running: None,
@@ -152,25 +150,25 @@ impl Sim {
 
     fn online(&mut self, machine: MachineId) {
         let online = v1::MachineOnline { machine: machine.0.to_vec(), round_trip_us: ROUND_TRIP_US };
-        assert_eq!(self.say("n1", Kind::MachineOnline(online)), Outcome::DONE);
+        assert_eq!(self.send("n1", Kind::MachineOnline(online)), Outcome::DONE);
     }
 
     pub fn worker(&mut self, name: &str) -> &mut Worker {
         self.workers.iter_mut().find(|worker| worker.name == name).unwrap()
     }
 
-    pub fn habits(&mut self, name: &str) -> &mut Habits {
-        &mut self.worker(name).habits
+    pub fn behaviour(&mut self, name: &str) -> &mut Behaviour {
+        &mut self.worker(name).behaviour
     }
 
-    /// The machine stops answering; its coordinators notice after a while.
+    /// Stops a machine. The coordinators notice after the timeout.
     pub fn kill(&mut self, name: &str) {
         let now = self.world.now_ms;
         let worker = self.worker(name);
         (worker.up, worker.since_ms, worker.running) = (false, now, None);
     }
 
-    /// It is back, without memory of what it ran.
+    /// Restarts a machine, which has forgotten what it was running.
     pub fn revive(&mut self, name: &str) {
         let worker = self.worker(name);
         worker.up = true;
@@ -178,9 +176,9 @@ impl Sim {
         self.online(id);
     }
 
-    /// Submits one command; checks that money is conserved and keeps the events.
-    pub fn say(&mut self, signer: &str, command: Kind) -> Outcome {
-        let outcome = self.world.one(signer, command);
+    /// Submits one command, checks that money is conserved, and records the events.
+    pub fn send(&mut self, signer: &str, command: Kind) -> Outcome {
+        let outcome = self.world.submit_one(signer, command);
         self.after_entry();
         outcome
     }
@@ -188,8 +186,8 @@ impl Sim {
     fn after_entry(&mut self) {
         let all = self.world.state.accounts().map(|row| row.balance.units() + row.held.units()).sum::<u128>();
         assert_eq!(all, self.world.state.minted().units(), "money is conserved");
-        let news = self.world.last.events.iter().map(|event| (event.kind, event.subject, event.text.clone()));
-        self.events.extend(news);
+        let events = self.world.last.events.iter().map(|event| (event.kind, event.subject, event.text.clone()));
+        self.events.extend(events);
     }
 
     pub fn count(&self, kind: &str) -> usize {
@@ -208,13 +206,13 @@ impl Sim {
             reward: String::new(),
             program: Vec::new(),
         });
-        match self.say("admin", campaign) {
+        match self.send("admin", campaign) {
             Outcome::Done { id: Some(id) } => CampaignId(id),
             other => panic!("{other:?}"),
         }
     }
 
-    /// Has every machine measured.
+    /// Runs drilling campaigns until every machine has a reliable speed.
     pub fn measure(&mut self) {
         let redundancy = self.workers.len().min(3) as u32;
         let campaign = self.campaign(8, redundancy.max(2), 0);
@@ -222,21 +220,21 @@ impl Sim {
             let row = sim.world.state.campaign(campaign).unwrap();
             row.accepted + row.rejected + row.void == row.units
         });
-        // Four machines and quorums of three: some may have been drawn less than five times.
+        // With four machines and quorums of three, some machines may have been sampled fewer than five times.
         let provisional = |sim: &Self| sim.workers.iter().any(|worker| sim.fgemm(&worker.name).is_none());
         if provisional(self) {
             self.measure();
         }
     }
 
-    /// The measured speed of a machine; none while provisional.
+    /// Returns a machine's measured `fgemm` speed, or `None` while it is provisional.
     pub fn fgemm(&self, name: &str) -> Option<u64> {
         let id = self.world.machine(name);
         let power = self.world.state.power(id)?;
         power.speeds.get(&Kernel::Fgemm).filter(|speed| !speed.provisional()).map(|speed| speed.median())
     }
 
-    /// Offers a machine at so many MAI an hour.
+    /// Offers a machine at `price_mai` MAI per hour.
     pub fn offer(&mut self, name: &str, price_mai: u128) {
         let owner = self.worker(name).owner.clone();
         let offer = Kind::MakeOffer(v1::MakeOffer {
@@ -247,7 +245,7 @@ impl Sim {
             expires_ms: self.world.now_ms + 86_400_000,
             ..v1::MakeOffer::default()
         });
-        assert!(matches!(self.say(&owner, offer), Outcome::Done { .. }));
+        assert!(matches!(self.send(&owner, offer), Outcome::Done { .. }));
     }
 
     /// Offers the first `count` machines at 1, 2, … MAI an hour.
@@ -267,7 +265,7 @@ impl Sim {
         };
         let submit =
             v1::SubmitTraining { name: "digits".into(), spec: Some(spec), order: Some(order), vault: Vec::new() };
-        match self.say("buyer", Kind::SubmitTraining(submit)) {
+        match self.send("buyer", Kind::SubmitTraining(submit)) {
             Outcome::Done { id: Some(id) } => JobId(id),
             other => panic!("{other:?}"),
         }
@@ -290,11 +288,11 @@ impl Sim {
         self.world.state.account(self.world.account(name)).unwrap().balance
     }
 
-    /// Runs until something holds; at most a quarter of an hour of ledger time.
-    pub fn until(&mut self, what: &str, holds: impl Fn(&Sim) -> bool) {
+    /// Runs until a condition holds, and panics after a quarter of an hour of ledger time.
+    pub fn until(&mut self, description: &str, condition: impl Fn(&Sim) -> bool) {
         let end_ms = self.world.now_ms + 900_000;
-        while !holds(self) {
-            assert!(self.world.now_ms < end_ms, "{what}: not within 15 minutes; refused: {:?}", self.refused);
+        while !condition(self) {
+            assert!(self.world.now_ms < end_ms, "{description}: not within 15 minutes; refused: {:?}", self.refused);
             self.step();
         }
     }
@@ -311,61 +309,61 @@ impl Sim {
         }
     }
 
-    /// Time passes in which nobody does anything, beats included.
+    /// Advances the clock without any activity, not even beacon rounds.
     pub fn skip(&mut self, ms: u64) {
         self.world.now_ms += ms;
         self.world.tick();
         self.after_entry();
     }
 
-    /// One step of the clock: a beat if it is time, losses that are noticed, and whatever the machines have ready.
+    /// Advances the simulation by one step: a beacon round if one is due, the coordinators' findings, timeouts, and the machines' finished work.
     pub fn step(&mut self) {
         self.world.now_ms += self.step_ms;
         let now = self.world.now_ms;
         if now >= self.next_beat_ms {
             self.next_beat_ms = now + BEAT_MS;
             let beat = self.world.beat_of(&[1, 2, 3]);
-            assert_eq!(self.say("n1", beat), Outcome::DONE);
+            assert_eq!(self.send("n1", beat), Outcome::DONE);
         }
         for node in ["n1", "n2"] {
-            let cases: Vec<_> = self.world.state.cases(crate::common::node(node)).collect();
+            let cases: Vec<_> = self.world.state.pending_inquiries(crate::common::node(node)).collect();
             for case in cases {
-                assert_eq!(self.say(node, reports::finding(&case)), Outcome::DONE);
+                assert_eq!(self.send(node, reports::finding(&case)), Outcome::DONE);
             }
         }
-        for at in 0..self.workers.len() {
-            let worker = &self.workers[at];
+        for index in 0..self.workers.len() {
+            let worker = &self.workers[index];
             let online = self.world.state.machine(worker.id).unwrap().online;
             if worker.up {
-                self.work(at);
+                self.work(index);
             } else if online && now >= worker.since_ms + TIMEOUT_MS {
                 let lost = v1::MachineLost { machine: worker.id.0.to_vec(), silent_ms: 0 };
-                assert_eq!(self.say("n1", Kind::MachineLost(lost)), Outcome::DONE);
+                assert_eq!(self.send("n1", Kind::MachineLost(lost)), Outcome::DONE);
             }
         }
     }
 
-    /// Does what one machine is owed and has had the time for.
-    fn work(&mut self, at: usize) {
-        let owed = self.world.state.owed(self.workers[at].id);
+    /// Submits the reports of one machine's assignments that have had enough time to finish.
+    fn work(&mut self, index: usize) {
+        let owed = self.world.state.owed(self.workers[index].id);
         let slot = owed.iter().find(|assignment| needs_slot(&assignment.task)).map(|assignment| assignment.key.clone());
-        let running = self.workers[at].running.as_ref().map(|(key, _)| key.clone());
+        let running = self.workers[index].running.as_ref().map(|(key, _)| key.clone());
         if slot != running {
             let now = self.world.now_ms;
-            self.workers[at].running = slot.map(|key| (key, now));
+            self.workers[index].running = slot.map(|key| (key, now));
         }
         for assignment in owed {
-            if let Some(report) = self.report(at, &assignment) {
-                let name = self.workers[at].name.clone();
-                if let Outcome::Refused(refusal) = self.say(&name, report) {
+            if let Some(report) = self.report(index, &assignment) {
+                let name = self.workers[index].name.clone();
+                if let Outcome::Refused(refusal) = self.send(&name, report) {
                     self.refused.push((name, refusal.name()));
                 }
             }
         }
     }
 
-    /// What the machine says about an assignment now, if anything.
-    fn report(&mut self, at: usize, assignment: &Assignment) -> Option<Kind> {
+    /// Returns the machine's report for an assignment, if it has one ready.
+    fn report(&mut self, index: usize, assignment: &Assignment) -> Option<Kind> {
         let ops = match &assignment.task {
             Task::Drill { workload, .. } => workload.ops(),
             Task::Train { context, .. } | Task::Replay { context, .. } => context.spec.task_ops(),
@@ -380,13 +378,13 @@ impl Sim {
             | Task::Begin { .. } => 0,
         };
         let now = self.world.now_ms;
-        let worker = &mut self.workers[at];
+        let worker = &mut self.workers[index];
         if let (true, Some((_, since))) = (ops > 0, worker.running.as_mut()) {
             if now.saturating_sub(*since) < ops * 1_000 / worker.ops_per_s {
                 return None;
             }
             *since = now;
         }
-        report(&self.world.state, &self.workers[at], assignment)
+        report(&self.world.state, &self.workers[index], assignment)
     }
 }

@@ -1,4 +1,4 @@
-//! What simulated machines report: the truth as a hash of the inputs, or a lie, as their habits have it.
+//! The reports of simulated machines: the correct result, which is a hash of the inputs, or a lie, depending on their behaviour.
 
 use super::{COUNTS, Worker};
 use crate::common::key;
@@ -6,7 +6,7 @@ use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{drilling, reading::CheckpointReading, sha256, training};
 use matrixai_state::{
     Assignment, State, Task,
-    drilling::Case,
+    drilling::InquiryCase,
     ids::{Hash, JobId, UnitId},
 };
 
@@ -24,21 +24,21 @@ pub fn needs_slot(task: &Task) -> bool {
     }
 }
 
-/// The report of one task by a machine of these habits; none for what it keeps silent about.
+/// Returns a machine's report for one assignment, or `None` if the machine does not answer.
 pub fn report(state: &State, worker: &Worker, assignment: &Assignment) -> Option<Kind> {
-    let habits = &worker.habits;
+    let behaviour = &worker.behaviour;
     let mut report = plain_report(state, worker, assignment)?;
-    // Of language models: a lie begins at the third station, and the held-back loss is lowest behind the second round.
+    // For language models, a false trace diverges at the third mark, and the validation loss is lowest after the second round.
     let marks = |lies: bool| (0..8).map(|station| station + u64::from(lies && station >= 2)).collect();
     let reading = |round: u32| CheckpointReading {
         excerpt: [8; 32],
-        loss_e6: 1_000_000 / (round + 1) - u32::from(habits.lie_count),
+        loss_e6: 1_000_000 / (round + 1) - u32::from(behaviour.lie_count),
         held_back_loss_e6: Some(round.abs_diff(2)),
-        diverged_at: (habits.diverges && round == 2).then_some(7),
+        diverged_at: (behaviour.diverges && round == 2).then_some(7),
     };
     match (&assignment.task, &mut report) {
         (Task::Train { context, .. }, Kind::TaskDone(done)) if context.spec.language().is_some() => {
-            done.marks = marks(habits.lie_delta);
+            done.marks = marks(behaviour.lie_delta);
         }
         (Task::Reduce { context, round, before, deltas }, Kind::RoundReduced(made))
             if context.spec.language().is_some() =>
@@ -46,16 +46,16 @@ pub fn report(state: &State, worker: &Worker, assignment: &Assignment) -> Option
             made.reading = Some(reading(*round).into());
             let is_false = |(worker, given): &(u32, &Hash)| {
                 let differs = before.is_some_and(|(weights, _)| **given != delta(round - 1, *worker, &weights));
-                habits.computes_deltas && differs || habits.slanders == Some(*worker)
+                behaviour.computes_deltas && differs || behaviour.slanders == Some(*worker)
             };
             if let Some((worker, given)) = (0..).zip(deltas).find(is_false) {
                 return Some(accusation(context.job, worker, given));
             }
         }
-        (Task::Replay { context, remake, .. }, Kind::SegmentReplayed(told)) if context.spec.language().is_some() => {
-            (told.first_correct, told.last_correct, told.validation_total) = (0, 0, 0);
-            (told.marks, told.condition_failed) = (marks(habits.lie_replay), habits.condition_fails);
-            for (of, fingerprint) in remake.iter().zip(&mut told.remade) {
+        (Task::Replay { context, remake, .. }, Kind::SegmentReplayed(replay_report)) if context.spec.language().is_some() => {
+            (replay_report.first_correct, replay_report.last_correct, replay_report.validation_total) = (0, 0, 0);
+            (replay_report.marks, replay_report.condition_failed) = (marks(behaviour.lie_replay), behaviour.condition_fails);
+            for (of, fingerprint) in remake.iter().zip(&mut replay_report.remade) {
                 let (weights, momentum) = reduced(&of.before, &of.deltas);
                 *fingerprint = sha256(&[&weights, &reading(of.round).bound_to(&momentum)]).to_vec();
             }
@@ -66,64 +66,64 @@ pub fn report(state: &State, worker: &Worker, assignment: &Assignment) -> Option
 }
 
 fn plain_report(state: &State, worker: &Worker, assignment: &Assignment) -> Option<Kind> {
-    let (name, habits) = (worker.name.as_str(), &worker.habits);
+    let (name, behaviour) = (worker.name.as_str(), &worker.behaviour);
     let lie = |truth: Hash, lies: bool| if lies { sha256(&[b"lie", &truth, name.as_bytes()]) } else { truth };
     let drilled = |unit: UnitId| match digest(state, unit) {
-        truth if habits.agree_drill => sha256(&[b"agreed", &truth]),
-        truth => lie(truth, habits.lie_drill),
+        truth if behaviour.agree_drill => sha256(&[b"agreed", &truth]),
+        truth => lie(truth, behaviour.lie_drill),
     };
     Some(match &assignment.task {
         Task::Drill { unit, attempt, .. } => commit(name, *unit, *attempt, &drilled(*unit)),
-        Task::Reveal { .. } if habits.mute_reveal => return None,
+        Task::Reveal { .. } if behaviour.mute_reveal => return None,
         Task::Reveal { unit } => reveal(name, *unit, &drilled(*unit)),
-        Task::ShowRows { .. } if habits.mute_rows => return None,
+        Task::ShowRows { .. } if behaviour.mute_rows => return None,
         Task::ShowRows { unit, .. } => {
             let rows = sha256(&[b"rows", &unit.0, name.as_bytes()]).to_vec();
             Kind::ShowRows(v1::ShowRows { unit: unit.0.to_vec(), rows })
         }
-        Task::Train { .. } if habits.mute_train => return None,
-        Task::Train { context, attempt, .. } if habits.fail_train => failure(context.job, *attempt, "internal"),
+        Task::Train { .. } if behaviour.mute_train => return None,
+        Task::Train { context, attempt, .. } if behaviour.fail_train => failure(context.job, *attempt, "internal"),
         Task::Train { context, round, attempt, virtual_workers, weights } => {
             let worker = *virtual_workers.first()?;
-            let delta = lie(delta(*round, worker, weights), habits.lie_delta);
-            let trace = lie(trace(*round, worker, weights), habits.lie_trace || habits.forge_opening);
+            let delta = lie(delta(*round, worker, weights), behaviour.lie_delta);
+            let trace = lie(trace(*round, worker, weights), behaviour.lie_trace || behaviour.forge_opening);
             task_done(name, context.job, (*round, worker, *attempt), delta, trace)
         }
-        Task::Reduce { .. } if habits.mute_reduce => return None,
-        Task::Reduce { context, .. } if habits.bad_data => failure(context.job, 0, "bad_data"),
+        Task::Reduce { .. } if behaviour.mute_reduce => return None,
+        Task::Reduce { context, .. } if behaviour.bad_data => failure(context.job, 0, "bad_data"),
         Task::Reduce { context, round, before, deltas } => {
             let (weights, momentum) = reduced(before, deltas);
-            round_reduced(context.job, *round, lie(weights, habits.lie_reduce), momentum)
+            round_reduced(context.job, *round, lie(weights, behaviour.lie_reduce), momentum)
         }
-        Task::Replay { .. } if habits.mute_replay => return None,
+        Task::Replay { .. } if behaviour.mute_replay => return None,
         Task::Replay { context, segment, round, virtual_worker, attempt, weights, remake, .. } => {
-            let delta = lie(delta(*round, *virtual_worker, weights), habits.lie_replay);
+            let delta = lie(delta(*round, *virtual_worker, weights), behaviour.lie_replay);
             let mut counts = COUNTS;
-            counts.1 -= u32::from(habits.lie_count);
+            counts.1 -= u32::from(behaviour.lie_count);
             let trace = trace(*round, *virtual_worker, weights);
-            let Kind::SegmentReplayed(told) = replayed(context.job, *segment, *attempt, trace, delta, counts) else {
+            let Kind::SegmentReplayed(replay_report) = replayed(context.job, *segment, *attempt, trace, delta, counts) else {
                 return None;
             };
             let remade = remake.iter().map(|of| reduced(&of.before, &of.deltas));
             let remade = remade.map(|(weights, momentum)| sha256(&[&weights, &momentum]).to_vec()).collect();
-            Kind::SegmentReplayed(v1::SegmentReplayed { remade, ..told })
+            Kind::SegmentReplayed(v1::SegmentReplayed { remade, ..replay_report })
         }
-        Task::Open { .. } if habits.mute_open => return None,
-        Task::Open { job, .. } if habits.cannot_open => failure(*job, 0, "internal"),
+        Task::Open { .. } if behaviour.mute_open => return None,
+        Task::Open { job, .. } if behaviour.cannot_open => failure(*job, 0, "internal"),
         Task::Open { job, segment, round, virtual_worker } => {
             let root = trace(*round, *virtual_worker, &weights(state, *job, *round));
-            let root = lie(root, habits.lie_trace);
+            let root = lie(root, behaviour.lie_trace);
             trace_opened(name, *job, *segment, (*round, *virtual_worker), root)
         }
         Task::Show { .. } | Task::Block(_) => return None,
-        // No machine of this simulation takes any.
+        // The machines of this simulation run no array jobs.
         Task::Array { .. } | Task::ReturnBlocks { .. } => return None,
         Task::Begin { agreement } => Kind::AgreementStarted(v1::AgreementStarted { agreement: agreement.0.to_vec() }),
     })
 }
 
-/// What a coordinator finds out: whoever has another digest than the inputs lead to was wrong.
-pub fn finding(case: &Case) -> Kind {
+/// Returns a coordinator's finding: every party whose digest does not follow from the inputs is wrong.
+pub fn finding(case: &InquiryCase) -> Kind {
     let truth = sha256(&[b"digest", &case.seed]);
     let evident = |rows: &Option<Hash>| !case.method.by_rows() || rows.is_some();
     let parties = (0u32..).zip(&case.parties);
@@ -131,12 +131,12 @@ pub fn finding(case: &Case) -> Kind {
     Kind::ReportFinding(v1::ReportFinding { unit: case.unit.0.to_vec(), shown: case.shown, wrong, row: 0 })
 }
 
-/// The right digest of a unit.
+/// Returns the correct digest of a work unit.
 pub fn digest(state: &State, unit: UnitId) -> Hash {
     sha256(&[b"digest", &state.unit(unit).unwrap().seed])
 }
 
-/// The weights that a round of a job begins from.
+/// Returns the weights from which a round of a job starts.
 pub fn weights(state: &State, job: JobId, round: u32) -> Hash {
     state.rounds_of(job).nth(round as usize).unwrap().made.weights
 }
@@ -149,7 +149,7 @@ pub fn trace(round: u32, worker: u32, weights: &Hash) -> Hash {
     sha256(&[b"trace", &round.to_le_bytes(), &worker.to_le_bytes(), weights])
 }
 
-/// Weights and momentum of the next model.
+/// Returns the weights and momentum of the next model.
 pub fn reduced(before: &Option<(Hash, Hash)>, deltas: &[Hash]) -> (Hash, Hash) {
     let (weights, momentum) = before.unwrap_or(([0; 32], [0; 32]));
     let deltas = deltas.as_flattened();
@@ -174,7 +174,7 @@ fn segment_salt(name: &str, round: u32, worker: u32) -> Hash {
     salt(name, &[round.to_le_bytes(), worker.to_le_bytes()].concat())
 }
 
-/// `at` is round, virtual worker, attempt.
+/// Builds a `TaskDone` command. `at` is (round, virtual worker, attempt).
 pub fn task_done(name: &str, job: JobId, at: (u32, u32, u32), delta: Hash, trace: Hash) -> Kind {
     let (round, virtual_worker, attempt) = at;
     let salt = segment_salt(name, round, virtual_worker);
@@ -219,7 +219,7 @@ pub fn replayed(job: JobId, segment: u64, attempt: u32, trace: Hash, delta: Hash
     })
 }
 
-/// `at` is round and virtual worker.
+/// Builds a `TraceOpened` command. `at` is (round, virtual worker).
 pub fn trace_opened(name: &str, job: JobId, segment: u64, at: (u32, u32), root: Hash) -> Kind {
     let salt = segment_salt(name, at.0, at.1).to_vec();
     Kind::TraceOpened(v1::TraceOpened { job: job.0.to_vec(), segment, trace_root: root.to_vec(), salt })
@@ -245,7 +245,7 @@ pub fn accusation(job: JobId, virtual_worker: u32, delta: &Hash) -> Kind {
     })
 }
 
-/// A small training (29,097,984 operations a task): `workers` virtual workers, `rounds` rounds, everything replayed if `spot_checks` is high.
+/// Returns a small training specification with 29,097,984 operations per task. Every segment is replayed if `spot_checks` is high enough.
 pub fn spec(workers: u32, rounds: u32, spot_checks: u32) -> v1::TrainingSpec {
     v1::TrainingSpec {
         dataset: vec![7; 32],

@@ -1,4 +1,4 @@
-//! Which queries may accept an offer: each is found by one clause that it needs, the one that fewest offers satisfy.
+//! An inverted index from offer attributes to the queries that may accept them. Each query is indexed by its most selective required clause.
 
 use super::entries::Slot;
 use crate::market::query::{Attributes, Condition, Number, NumberAttribute, Numeric, Operator, TextAttribute, Values};
@@ -7,22 +7,22 @@ use std::{
     sync::Arc,
 };
 
-/// What an offer must have for a query to be looked at.
+/// The index key of a query: a condition that an offer must satisfy before the query is evaluated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Access {
-    /// Nothing: none of its clauses can be looked up.
+    /// No clause of the query can be indexed, so it is evaluated for every offer.
     Always,
     Numbers(NumberAttribute, Vec<Number>),
     Texts(TextAttribute, Vec<Arc<str>>),
-    /// This or more.
+    /// The attribute must be at least this value.
     From(NumberAttribute, Number),
-    /// This or less.
+    /// The attribute must be at most this value.
     To(NumberAttribute, Number),
 }
 
 impl Access {
-    /// The ways in which a condition can be found.
-    pub(super) fn ways(condition: &Condition) -> impl Iterator<Item = (Access, &Condition)> {
+    /// Returns the possible index keys of a condition, each with the clause from which it comes.
+    pub(super) fn candidate_keys(condition: &Condition) -> impl Iterator<Item = (Access, &Condition)> {
         condition.clauses().iter().filter_map(|clause| Some((Access::of(clause)?, clause)))
     }
 
@@ -53,7 +53,7 @@ impl Access {
     }
 }
 
-/// Queries by their access.
+/// The index of queries by their keys.
 #[derive(Debug, Default)]
 pub(super) struct AccessIndex {
     always: BTreeSet<Slot>,
@@ -116,11 +116,11 @@ impl AccessIndex {
         }
     }
 
-    /// Adds the queries that may accept an offer: all that do, each once, and some that do not.
-    pub(super) fn candidates(&self, of: &Attributes, found: &mut Vec<Slot>) {
+    /// Appends the queries that may accept an offer: every query that does, exactly once, and some false positives.
+    pub(super) fn candidates(&self, attributes: &Attributes, found: &mut Vec<Slot>) {
         found.extend(&self.always);
         for attribute in NumberAttribute::ALL {
-            let Some(value) = of.number(*attribute) else { continue };
+            let Some(value) = attributes.number(*attribute) else { continue };
             let (first, last) = ((*attribute, value, Slot::MIN), (*attribute, value, Slot::MAX));
             found.extend(self.numbers.range(first..=last).map(|(_, _, query)| *query));
             let lowest = (*attribute, Number::parts(i128::MIN), Slot::MIN);
@@ -129,7 +129,7 @@ impl AccessIndex {
             found.extend(self.to.range(first..=highest).map(|(_, _, query)| *query));
         }
         for attribute in TextAttribute::ALL {
-            let Some(value) = of.text(*attribute) else { continue };
+            let Some(value) = attributes.text(*attribute) else { continue };
             if let Some(queries) = self.texts.get(&(*attribute, Arc::clone(value))) {
                 found.extend(queries);
             }

@@ -1,4 +1,4 @@
-//! Offers and orders as the engine knows them.
+//! The matching engine's representation of offers (asks) and orders (bids).
 
 use crate::{
     ids::{AccountId, MachineId},
@@ -11,73 +11,73 @@ use crate::{
     rows::reliability::Standing,
 };
 
-/// Where an offer or order is, until it is removed.
+/// The index of an offer or order in the engine, valid until the entry is removed.
 pub type Slot = u32;
 
-/// An offer as matching sees it. It is in the book while `open` and its quantity is above zero.
+/// An offer as the matching engine sees it. The offer is in the book while it is `open` and its quantity is above zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ask {
-    /// Who is paid; never matched with an order of the same account.
+    /// The seller's account. An offer is never matched with an order of the same account.
     pub owner: AccountId,
-    /// What is for rent: an order takes at most one of its offers.
+    /// The machine for rent. An order takes at most one offer of each machine.
     pub machine: MachineId,
-    /// Per hour.
+    /// The price per hour.
     pub price: Money,
-    /// Its place in time; no two offers or orders share one.
+    /// The time priority, which is unique among all offers and orders.
     pub sequence: u64,
-    /// Machines.
+    /// The number of machines offered.
     pub quantity: u32,
-    /// Whether it can be had now.
+    /// Whether the offer can be matched now.
     pub open: bool,
-    /// Shortest rent, seconds.
+    /// The minimum rental duration, in seconds.
     pub duration_min_s: u64,
-    /// Longest rent, seconds.
+    /// The maximum rental duration, in seconds.
     pub duration_max_s: u64,
-    /// Ledger time from which it cannot be had, ms.
+    /// The ledger time at which the offer expires, in ms.
     pub expires_ms: u64,
-    /// Memory of its machine, bytes.
+    /// The machine's memory, in bytes.
     pub memory_bytes: u64,
-    /// Whether it may be taken back while it is rented.
+    /// Whether a rental under this offer may be preempted.
     pub interruptible: bool,
-    /// Who rents it now and has notice if it is taken; none for one that is free.
+    /// The current renter, who would be preempted by a match; `None` if the machine is free.
     pub tenant: Option<AccountId>,
-    /// That notice, seconds; 0 for one that is free.
+    /// The current renter's grace period in seconds; 0 if the machine is free.
     pub notice_s: u64,
 }
 
-/// An order as matching sees it.
+/// An order as the matching engine sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bid {
-    /// Who pays.
+    /// The paying account.
     pub buyer: AccountId,
-    /// Highest price of one machine per hour.
+    /// The maximum hourly price of one machine.
     pub limit: Money,
-    /// Its place in time.
+    /// The time priority, which is unique among all offers and orders.
     pub sequence: u64,
-    /// Machines that it still wants.
+    /// The number of machines that the order still needs.
     pub wanted: u32,
-    /// Machines that it must get at once, at least one.
-    pub least: u32,
-    /// Whether it takes at most one machine of an owner; such an order gets all or nothing.
+    /// The minimum number of machines that the order accepts in one fill; at least 1.
+    pub min_fill: u32,
+    /// Whether the order takes at most one machine per owner. Such an order is all-or-nothing.
     pub distinct_owners: bool,
-    /// How long it rents, seconds.
+    /// The rental duration, in seconds.
     pub duration_s: u64,
-    /// Memory that a machine must have, bytes.
+    /// The memory that each machine must have, in bytes.
     pub memory_bytes: u64,
-    /// Whether it takes machines that may be taken back.
+    /// Whether the order accepts preemptible machines.
     pub interruptible: bool,
-    /// How long it waits for a machine to begin, seconds.
+    /// The time that the order allows a machine to start, in seconds.
     pub start_s: u64,
-    /// What its buyer was when it was placed or amended: offers may ask for that.
+    /// The buyer's age and reliability when the order was placed or amended, which offers may filter on.
     pub standing: Standing,
 }
 
-/// A place in a ladder: the better price first, then the older. Bids' prices count down from the highest there is.
+/// A sort key for price-time priority: the better price first, then the older entry. Bid prices are inverted so that higher limits sort first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {
-    /// An offer's price, or how far an order's limit is below the highest there is.
+    /// An offer's price, or `Money::MAX` minus an order's limit.
     pub price: Money,
-    /// The place in time.
+    /// The time priority.
     pub sequence: u64,
 }
 
@@ -86,12 +86,12 @@ impl Ask {
         Rank { price: self.price, sequence: self.sequence }
     }
 
-    /// Whether it can be had at all.
+    /// Whether the offer is open and has machines left.
     pub const fn in_book(&self) -> bool {
         self.open && self.quantity > 0
     }
 
-    /// Whether an order may take it, its limit and query aside.
+    /// Whether an order may take this offer, ignoring the order's price limit and query.
     pub fn fits(&self, bid: &Bid, now_ms: u64) -> bool {
         self.owner != bid.buyer
             && (self.duration_min_s..=self.duration_max_s).contains(&bid.duration_s)
@@ -104,13 +104,13 @@ impl Ask {
 }
 
 impl Bid {
-    /// Its place among orders.
+    /// Returns the order's priority among orders.
     pub const fn rank(&self) -> Rank {
         Rank { price: Money::MAX.saturating_sub(self.limit), sequence: self.sequence }
     }
 
-    pub(crate) fn least(&self) -> u32 {
-        if self.distinct_owners { self.wanted } else { self.least.max(1) }
+    pub(crate) fn min_fill(&self) -> u32 {
+        if self.distinct_owners { self.wanted } else { self.min_fill.max(1) }
     }
 }
 
@@ -118,7 +118,7 @@ pub(crate) fn set_price(attributes: &mut Attributes, price: Money) {
     attributes.set_number(NumberAttribute::Price, Number::money(price), Provenance::Ledger);
 }
 
-/// Whether what an offer costs decides if a query accepts it.
-pub(crate) fn on_price(query: &Query) -> bool {
+/// Whether a query's result depends on the offer's price.
+pub(crate) fn depends_on_price(query: &Query) -> bool {
     query.condition().mentions(Attribute::Number(NumberAttribute::Price))
 }

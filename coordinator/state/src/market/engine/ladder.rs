@@ -1,113 +1,109 @@
-//! Offers, or orders, by price and time: put in order only as far as somebody looks.
+//! A price ladder: offers or orders in price-time priority, sorted lazily and only as far as searches require.
 //!
-//! Most that come are changed again before anybody could have taken them. So whoever comes is noted at the end of a list, and
-//! whoever leaves stays where he stands: who has the slot says whether a place still `holds`. The list is sorted in when
-//! somebody looks as far as the best of it, or when it has grown long; what holds no more is cleared away where it is come
-//! across, and all of it when it is more than the rest.
+//! Most entries change again before they could be matched. Insertion therefore only appends to an unsorted buffer, and removal leaves a stale entry in place; the caller's `is_current` callback tells the two apart. The buffer is merged when a search reaches its best price or when it grows long. Stale entries are removed when a search encounters them, and all at once when they outnumber the live ones.
 
 use super::entries::{Rank, Slot};
 use crate::money::Money;
 use std::{collections::BTreeMap, ops::Bound};
 
-/// Places that are noted before they are sorted in: a tenth of a millisecond of work at once.
-const NOTED_MAX: usize = 1_024;
-/// A ladder has so many places at least before it is cleared.
-const CLEARED_MIN: usize = 64;
+/// The number of buffered entries that triggers a merge, which takes about a tenth of a millisecond.
+const BUFFERED_MAX: usize = 1_024;
+/// The minimum size of a ladder at which stale entries are purged.
+const PURGE_SIZE_MIN: usize = 64;
 
-/// Whose a place is.
+/// A reference from a ladder entry to an offer or order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Held {
+pub(super) struct SlotHandle {
     pub(super) slot: Slot,
-    /// What was known of the slot when the place was taken.
+    /// The slot's stamp when the entry was inserted.
     pub(super) stamp: u32,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Ladder {
-    /// None that is sorted is better than this, and none that is noted than that: most that ask want no more than to hear that
-    /// nobody is as good as they need.
-    first: Option<Rank>,
+    /// Lower bounds on the ranks of the sorted entries (this field) and of the buffered entries (the next). Most searches only need to learn that no entry is good enough.
+    sorted_bound: Option<Rank>,
     best: Option<Rank>,
-    sorted: BTreeMap<Rank, Held>,
-    noted: Vec<(Rank, Held)>,
+    sorted: BTreeMap<Rank, SlotHandle>,
+    buffered: Vec<(Rank, SlotHandle)>,
 }
 
 impl Ladder {
-    /// With these places, all of which hold.
-    pub(super) fn of(places: impl Iterator<Item = (Rank, Held)>) -> Self {
-        let sorted: BTreeMap<Rank, Held> = places.collect();
-        Self { first: sorted.keys().next().copied(), best: None, sorted, noted: Vec::new() }
+    /// Builds a ladder from entries that are all current.
+    pub(super) fn of(entries: impl Iterator<Item = (Rank, SlotHandle)>) -> Self {
+        let sorted: BTreeMap<Rank, SlotHandle> = entries.collect();
+        Self { sorted_bound: sorted.keys().next().copied(), best: None, sorted, buffered: Vec::new() }
     }
 
-    /// Adds a place. `most`: places that may hold at once.
-    pub(super) fn enter(&mut self, rank: Rank, held: Held, most: usize, holds: impl Fn(Rank, Held) -> bool) {
-        self.noted.push((rank, held));
+    /// Inserts an entry. `live_max` is the maximum number of entries that can be current at once.
+    pub(super) fn insert(&mut self, rank: Rank, handle: SlotHandle, live_max: usize, is_current: impl Fn(Rank, SlotHandle) -> bool) {
+        self.buffered.push((rank, handle));
         self.best = better(self.best, Some(rank));
-        if self.noted.len() >= NOTED_MAX {
-            self.sort(most, holds);
+        if self.buffered.len() >= BUFFERED_MAX {
+            self.sort(live_max, is_current);
         }
     }
 
-    /// Sorts in what is noted if any of it is no worse than this price.
-    pub(super) fn ready(&mut self, price: Money, most: usize, holds: impl Fn(Rank, Held) -> bool) {
+    /// Merges the buffer if any buffered entry is at least as good as `price`.
+    pub(super) fn merge_up_to(&mut self, price: Money, live_max: usize, is_current: impl Fn(Rank, SlotHandle) -> bool) {
         if self.best.is_some_and(|best| best.price <= price) {
-            self.sort(most, holds);
+            self.sort(live_max, is_current);
         }
     }
 
-    fn sort(&mut self, most: usize, holds: impl Fn(Rank, Held) -> bool) {
-        self.first = better(self.first, self.best.take());
-        self.sorted.extend(self.noted.drain(..).filter(|(rank, held)| holds(*rank, *held)));
-        if self.sorted.len() > most.saturating_mul(2).max(CLEARED_MIN) {
-            self.sorted.retain(|rank, held| holds(*rank, *held));
+    fn sort(&mut self, live_max: usize, is_current: impl Fn(Rank, SlotHandle) -> bool) {
+        self.sorted_bound = better(self.sorted_bound, self.best.take());
+        self.sorted.extend(self.buffered.drain(..).filter(|(rank, handle)| is_current(*rank, *handle)));
+        if self.sorted.len() > live_max.saturating_mul(2).max(PURGE_SIZE_MIN) {
+            self.sorted.retain(|rank, handle| is_current(*rank, *handle));
         }
     }
 
-    /// The places that are sorted, best first, whether they hold or not.
-    pub(super) fn sorted(&self) -> impl Iterator<Item = (Rank, Held)> {
-        self.sorted.iter().map(|(rank, held)| (*rank, *held))
+    /// Returns the sorted entries, best first, including stale ones.
+    pub(super) fn sorted(&self) -> impl Iterator<Item = (Rank, SlotHandle)> {
+        self.sorted.iter().map(|(rank, handle)| (*rank, *handle))
     }
 
-    /// Clears places away.
-    pub(super) fn clear(&mut self, ranks: &mut Vec<Rank>) {
+    /// Removes the entries with the given ranks.
+    pub(super) fn remove_all(&mut self, ranks: &mut Vec<Rank>) {
         for rank in ranks.drain(..) {
             self.sorted.remove(&rank);
         }
     }
 
-    /// The best place that holds, from a rank on and no worse than a price.
+    /// Returns the best current entry that starts at rank `from` and is no worse than `price`.
     pub(super) fn next(
         &mut self,
         from: Bound<Rank>,
         price: Money,
-        most: usize,
-        holds: impl Fn(Rank, Held) -> bool,
+        live_max: usize,
+        is_current: impl Fn(Rank, SlotHandle) -> bool,
     ) -> Option<(Rank, Slot)> {
-        self.ready(price, most, &holds);
-        while self.first.is_some_and(|first| first.price <= price) {
-            let next = self.sorted.range((from, Bound::Unbounded)).next().map(|(rank, held)| (*rank, *held));
+        self.merge_up_to(price, live_max, &is_current);
+        while self.sorted_bound.is_some_and(|first| first.price <= price) {
+            let next = self.sorted.range((from, Bound::Unbounded)).next().map(|(rank, handle)| (*rank, *handle));
             if matches!(from, Bound::Unbounded) {
-                self.first = next.map(|(rank, _)| rank);
+                self.sorted_bound = next.map(|(rank, _)| rank);
             }
-            let (rank, held) = next.filter(|(rank, _)| rank.price <= price)?;
-            if holds(rank, held) {
-                return Some((rank, held.slot));
+            let (rank, handle) = next.filter(|(rank, _)| rank.price <= price)?;
+            if is_current(rank, handle) {
+                return Some((rank, handle.slot));
             }
             self.sorted.remove(&rank);
         }
         None
     }
 
-    /// The best place of those that `hold`, without putting anything in order.
-    pub(super) fn best(&self, hold: impl Fn(Rank, Held) -> bool) -> Option<(Rank, Slot)> {
-        let of_noted =
-            self.noted.iter().copied().filter(|(rank, held)| hold(*rank, *held)).min_by_key(|(rank, _)| *rank);
-        let of_sorted = self.sorted().find(|(rank, held)| hold(*rank, *held));
-        of_noted.into_iter().chain(of_sorted).min_by_key(|(rank, _)| *rank).map(|(rank, held)| (rank, held.slot))
+    /// Returns the best entry that passes the filter, without sorting anything.
+    pub(super) fn best(&self, filter: impl Fn(Rank, SlotHandle) -> bool) -> Option<(Rank, Slot)> {
+        let best_buffered =
+            self.buffered.iter().copied().filter(|(rank, handle)| filter(*rank, *handle)).min_by_key(|(rank, _)| *rank);
+        let best_sorted = self.sorted().find(|(rank, handle)| filter(*rank, *handle));
+        best_buffered.into_iter().chain(best_sorted).min_by_key(|(rank, _)| *rank).map(|(rank, handle)| (rank, handle.slot))
     }
 }
 
-/// The better of two ranks, where there are any.
+/// Returns the better of two optional ranks.
 fn better(one: Option<Rank>, other: Option<Rank>) -> Option<Rank> {
     one.into_iter().chain(other).min()
 }

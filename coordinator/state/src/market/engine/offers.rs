@@ -1,32 +1,32 @@
-//! Offers come, change and go; the ladders of the queries that accept them follow.
+//! Adding, amending and removing offers, and keeping the ladders of the queries that accept them up to date.
 
 use super::{
-    AskEntry, Engine, NARROW_MAX, Reach,
+    AskEntry, Engine, NARROW_MAX, SearchStrategy,
     entries::{self, Ask, Slot},
-    ladder::Held,
-    put, stands,
+    ladder::SlotHandle,
+    allocate_slot, offer_is_current,
 };
 use crate::market::query::{Attributes, Query};
 
 impl<O: Copy, B: Copy> Engine<O, B> {
-    /// Adds an offer. Its price is an attribute too.
+    /// Adds an offer. The price is also stored as an attribute.
     pub fn add_offer(&mut self, id: O, ask: Ask, mut attributes: Attributes) -> Slot {
         entries::set_price(&mut attributes, ask.price);
         let entry = AskEntry { id, ask, attributes: Box::new(attributes), buyers: None, narrow: Vec::new(), stamp: 0 };
-        let slot = put(&mut self.asks, &mut self.free_asks, entry);
+        let slot = allocate_slot(&mut self.asks, &mut self.free_asks, entry);
         self.find_queries(slot);
-        self.enter(slot);
+        self.insert_into_ladders(slot);
         slot
     }
 
-    /// Says what a buyer must be. Nothing is matched again for it.
+    /// Sets the condition that an offer's buyers must satisfy. This does not trigger matching.
     pub fn set_buyers(&mut self, slot: Slot, buyers: Query) {
         if let Some(entry) = self.asks.get_mut(slot as usize).and_then(Option::as_mut) {
             entry.buyers = (!buyers.accepts_all()).then_some(buyers);
         }
     }
 
-    /// Takes an offer out for good.
+    /// Removes an offer permanently.
     pub fn remove_offer(&mut self, slot: Slot) {
         self.forget_queries(slot);
         if self.asks.get_mut(slot as usize).and_then(Option::take).is_some() {
@@ -34,7 +34,7 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         }
     }
 
-    /// Changes an offer's terms. Whoever changes its price gives it a new place in time.
+    /// Changes an offer's terms. A caller that changes the price must also assign a new sequence number.
     pub fn amend_offer(&mut self, slot: Slot, ask: Ask) {
         let Some(entry) = self.asks.get_mut(slot as usize).and_then(Option::as_mut) else { return };
         let before = std::mem::replace(&mut entry.ask, ask);
@@ -44,19 +44,19 @@ impl<O: Copy, B: Copy> Engine<O, B> {
             self.forget_queries(slot);
             self.find_queries(slot);
         }
-        // It has its places still if it was to be had at this rank.
+        // The existing ladder entries remain valid if the offer was in the book with the same rank.
         if repriced || !before.in_book() || before.rank() != ask.rank() {
-            self.enter(slot);
+            self.insert_into_ladders(slot);
         }
     }
 
-    /// Puts an offer into the book or takes it out, without its leaving its place in time.
+    /// Opens or closes an offer for matching without changing its time priority.
     pub fn set_open(&mut self, slot: Slot, open: bool) {
         let Some(ask) = self.ask(slot).copied().filter(|ask| ask.open != open) else { return };
         self.amend_offer(slot, Ask { open, ..ask });
     }
 
-    /// Changes what can be asked about an offer.
+    /// Replaces an offer's queryable attributes.
     pub fn set_attributes(&mut self, slot: Slot, mut attributes: Attributes) {
         let Some(entry) = self.ask_entry(slot) else { return };
         entries::set_price(&mut attributes, entry.ask.price);
@@ -68,29 +68,29 @@ impl<O: Copy, B: Copy> Engine<O, B> {
             *entry.attributes = attributes;
         }
         self.find_queries(slot);
-        self.enter(slot);
+        self.insert_into_ladders(slot);
     }
 
-    /// Into the ladders, if it can be had. It is out of them as soon as it cannot, or has another rank.
-    fn enter(&mut self, slot: Slot) {
+    /// Inserts an offer into the ladders if it is in the book. The entries become stale when the offer leaves the book or changes rank.
+    fn insert_into_ladders(&mut self, slot: Slot) {
         let Self { asks, free_asks, ladder, queries, .. } = self;
         let Some(entry) = asks.get(slot as usize).and_then(Option::as_ref).filter(|entry| entry.ask.in_book()) else {
             return;
         };
-        let (rank, held) = (entry.ask.rank(), Held { slot, stamp: entry.stamp });
+        let (rank, handle) = (entry.ask.rank(), SlotHandle { slot, stamp: entry.stamp });
         let all = asks.len().saturating_sub(free_asks.len());
-        ladder.enter(rank, held, all, |rank, held| stands(asks, rank, held));
+        ladder.insert(rank, handle, all, |rank, handle| offer_is_current(asks, rank, handle));
         for (query, generation) in &entry.narrow {
             if let Some(query) = queries.get_mut(*query as usize)
                 && query.generation == *generation
-                && let Reach::Narrow { ladder, members } = &mut query.reach
+                && let SearchStrategy::Narrow { ladder, members } = &mut query.strategy
             {
-                ladder.enter(rank, held, *members, |rank, held| stands(asks, rank, held));
+                ladder.insert(rank, handle, *members, |rank, handle| offer_is_current(asks, rank, handle));
             }
         }
     }
 
-    /// Notes the narrow queries that accept an offer. The places that it had in ladders mean nothing from now on.
+    /// Records the narrow queries that accept an offer, which invalidates the offer's existing ladder entries.
     fn find_queries(&mut self, slot: Slot) {
         let mut found = std::mem::take(&mut self.scratch.queries);
         found.clear();
@@ -101,7 +101,7 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         let mut too_many = Vec::new();
         for candidate in &found {
             let Some(query) = self.queries.get_mut(*candidate as usize) else { continue };
-            let Reach::Narrow { members, .. } = &mut query.reach else { continue };
+            let SearchStrategy::Narrow { members, .. } = &mut query.strategy else { continue };
             if query.query.accepts(&entry.attributes) {
                 entry.narrow.push((*candidate, query.generation));
                 *members = members.saturating_add(1);
@@ -120,7 +120,7 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         for (query, generation) in entry.narrow.drain(..) {
             if let Some(query) = self.queries.get_mut(query as usize)
                 && query.generation == generation
-                && let Reach::Narrow { members, .. } = &mut query.reach
+                && let SearchStrategy::Narrow { members, .. } = &mut query.strategy
             {
                 *members = members.saturating_sub(1);
                 self.narrow_total = self.narrow_total.saturating_sub(1);

@@ -1,25 +1,25 @@
-//! Orders come, change and go, and with them the queries that they share.
+//! Adding, amending and removing orders, and managing the queries that they share.
 
 use super::{
-    BidEntry, Engine, IDLE_MAX, NARROW_MAX, NARROW_TOTAL_MAX, QueryEntry, Reach,
+    BidEntry, Engine, IDLE_MAX, NARROW_MAX, NARROW_TOTAL_MAX, QueryEntry, SearchStrategy,
     access::Access,
     entries::{self, Bid, Rank, Slot},
-    ladder::{Held, Ladder},
-    put, waits,
+    ladder::{SlotHandle, Ladder},
+    allocate_slot, order_is_current,
 };
 use crate::market::query::{Condition, Preference, Query, Truth};
 use std::sync::Arc;
 
-/// Offers on which the clauses of a new query are tried, to find the one that accepts fewest.
-const TRIED: usize = 512;
+/// The number of offers sampled to find the most selective clause of a new query.
+const SAMPLE_SIZE: usize = 512;
 
 impl<O: Copy, B: Copy> Engine<O, B> {
-    /// Adds an order. It is not matched yet.
+    /// Adds an order without matching it.
     pub fn add_order(&mut self, id: B, bid: Bid, query: &Query) -> Slot {
-        let query = self.query(query);
-        let slot = put(&mut self.bids, &mut self.free_bids, BidEntry { id, bid, query, prefer: None });
+        let query = self.intern_query(query);
+        let slot = allocate_slot(&mut self.bids, &mut self.free_bids, BidEntry { id, bid, query, prefer: None });
         if let Some(entry) = self.queries.get_mut(query as usize) {
-            if entry.orders == 0 && !matches!(entry.reach, Reach::Narrow { .. }) {
+            if entry.orders == 0 && !matches!(entry.strategy, SearchStrategy::Narrow { .. }) {
                 self.broad.push(query);
             }
             entry.orders = entry.orders.saturating_add(1);
@@ -28,23 +28,23 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         slot
     }
 
-    /// Into the ladder of its query's orders. It is out of it as soon as it has another rank.
+    /// Inserts an order into its query's ladder of orders. The entry becomes stale when the order changes rank.
     fn queue(&mut self, query: Slot, rank: Rank, slot: Slot) {
         let Self { bids, queries, .. } = self;
         if let Some(entry) = queries.get_mut(query as usize) {
-            let held = Held { slot, stamp: 0 };
-            entry.bids.enter(rank, held, entry.orders, |rank, held| waits(bids, rank, held));
+            let handle = SlotHandle { slot, stamp: 0 };
+            entry.bids.insert(rank, handle, entry.orders, |rank, handle| order_is_current(bids, rank, handle));
         }
     }
 
-    /// Says which offers an order likes best. Nothing is matched again for it.
+    /// Sets the preference by which an order ranks offers. This does not trigger matching.
     pub fn set_preference(&mut self, slot: Slot, prefer: Option<Preference>) {
         if let Some(entry) = self.bids.get_mut(slot as usize).and_then(Option::as_mut) {
             entry.prefer = prefer;
         }
     }
 
-    /// Takes an order out.
+    /// Removes an order.
     pub fn remove_order(&mut self, slot: Slot) {
         let Some(BidEntry { query, .. }) = self.bids.get_mut(slot as usize).and_then(Option::take) else { return };
         self.free_bids.push(slot);
@@ -54,7 +54,7 @@ impl<O: Copy, B: Copy> Engine<O, B> {
             return;
         }
         entry.bids = Ladder::default();
-        if !matches!(entry.reach, Reach::Narrow { .. }) {
+        if !matches!(entry.strategy, SearchStrategy::Narrow { .. }) {
             self.broad.retain(|other| *other != query);
         }
         if !std::mem::replace(&mut entry.idle, true) {
@@ -66,7 +66,7 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         }
     }
 
-    /// Changes an order's terms. Whoever changes its limit gives it a new place in time.
+    /// Changes an order's terms. A caller that changes the price limit must also assign a new sequence number.
     pub fn amend_order(&mut self, slot: Slot, bid: Bid) {
         let Some(entry) = self.bids.get_mut(slot as usize).and_then(Option::as_mut) else { return };
         let (old, new, query) = (entry.bid.rank(), bid.rank(), entry.query);
@@ -76,8 +76,8 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         }
     }
 
-    /// The slot of a query, which is new unless orders have it or had it lately.
-    fn query(&mut self, query: &Query) -> Slot {
+    /// Returns the slot of a query, creating an entry unless the query is in use or cached.
+    fn intern_query(&mut self, query: &Query) -> Slot {
         if let Some(slot) = self.by_text.get(query.text()) {
             return *slot;
         }
@@ -86,7 +86,7 @@ impl<O: Copy, B: Copy> Engine<O, B> {
             self.queries.push(QueryEntry {
                 query: query.clone(),
                 generation: 0,
-                reach: Reach::Everything,
+                strategy: SearchStrategy::Everything,
                 access: Access::Always,
                 bids: Ladder::default(),
                 orders: 0,
@@ -99,8 +99,8 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         if let Some(entry) = self.queries.get_mut(slot as usize) {
             entry.query = query.clone();
             entry.generation = entry.generation.wrapping_add(1);
-            entry.on_price = entries::on_price(query);
-            entry.reach = if query.text().is_empty() { Reach::Everything } else { Reach::Broad { misses: 0 } };
+            entry.on_price = entries::depends_on_price(query);
+            entry.strategy = if query.text().is_empty() { SearchStrategy::Everything } else { SearchStrategy::Broad { misses: 0 } };
             if entry.on_price {
                 self.on_price = self.on_price.saturating_add(1);
                 if self.on_price == 1 {
@@ -110,23 +110,23 @@ impl<O: Copy, B: Copy> Engine<O, B> {
                         .for_each(|ask| entries::set_price(&mut ask.attributes, ask.ask.price));
                 }
             }
-            if let Some(QueryEntry { reach: Reach::Broad { .. }, .. }) = self.query_entry(slot) {
+            if let Some(QueryEntry { strategy: SearchStrategy::Broad { .. }, .. }) = self.query_entry(slot) {
                 self.narrow(slot);
             }
         }
         slot
     }
 
-    /// Gives a broad query a ladder of its own if few enough offers satisfy it.
+    /// Gives a broad query its own ladder if few enough offers satisfy it.
     pub(super) fn narrow(&mut self, slot: Slot) {
         let Some(entry) = self.queries.get_mut(slot as usize) else { return };
-        let room = NARROW_MAX.min(NARROW_TOTAL_MAX.saturating_sub(self.narrow_total));
+        let capacity = NARROW_MAX.min(NARROW_TOTAL_MAX.saturating_sub(self.narrow_total));
         let mut members = Vec::new();
         for (at, ask) in self.asks.iter().enumerate() {
             let Some(ask) = ask else { continue };
             if entry.query.accepts(&ask.attributes) {
-                if members.len() >= room {
-                    entry.reach = Reach::Broad { misses: 0 };
+                if members.len() >= capacity {
+                    entry.strategy = SearchStrategy::Broad { misses: 0 };
                     return;
                 }
                 members.push(at);
@@ -137,12 +137,12 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         let ladder = Ladder::of(members.iter().filter_map(|at| {
             let ask = asks.get_mut(*at)?.as_mut()?;
             ask.narrow.push((slot, generation));
-            // Slots are places in this list, and it never grows beyond them.
-            let held = Held { slot: *at as Slot, stamp: ask.stamp };
-            ask.ask.in_book().then_some((ask.ask.rank(), held))
+            // The cast is lossless, because slots index this list and it never outgrows the `Slot` type.
+            let handle = SlotHandle { slot: *at as Slot, stamp: ask.stamp };
+            ask.ask.in_book().then_some((ask.ask.rank(), handle))
         }));
         self.narrow_total = self.narrow_total.saturating_add(members.len());
-        entry.reach = Reach::Narrow { ladder, members: members.len() };
+        entry.strategy = SearchStrategy::Narrow { ladder, members: members.len() };
         let access = self.access_of(slot);
         self.access.insert(&access, slot);
         if let Some(entry) = self.queries.get_mut(slot as usize) {
@@ -150,13 +150,13 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         }
     }
 
-    /// Takes a query's own ladder away: too many offers satisfy it.
+    /// Drops a query's own ladder because too many offers satisfy it.
     pub(super) fn broaden(&mut self, slot: Slot) {
         let Some(entry) = self.queries.get_mut(slot as usize) else { return };
-        let Reach::Narrow { members, .. } = &entry.reach else { return };
+        let SearchStrategy::Narrow { members, .. } = &entry.strategy else { return };
         self.narrow_total = self.narrow_total.saturating_sub(*members);
-        entry.reach = Reach::Broad { misses: 0 };
-        // Whatever offers still know of it means nothing from now on.
+        entry.strategy = SearchStrategy::Broad { misses: 0 };
+        // The new generation invalidates the references that offers still hold to this query.
         entry.generation = entry.generation.wrapping_add(1);
         if entry.orders > 0 {
             self.broad.push(slot);
@@ -164,7 +164,7 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         self.access.remove(&entry.access, slot);
     }
 
-    /// Forgets a query that has been idle for long, unless orders came back to it.
+    /// Evicts a long-idle query from the cache, unless orders use it again.
     fn drop_query(&mut self, slot: Slot) {
         let Some(entry) = self.queries.get_mut(slot as usize) else { return };
         entry.idle = false;
@@ -179,15 +179,15 @@ impl<O: Copy, B: Copy> Engine<O, B> {
         self.free_queries.push(slot);
     }
 
-    /// The clause that accepts the fewest of some offers.
+    /// Returns the index key of the query's most selective clause, estimated on a sample of offers.
     fn access_of(&self, slot: Slot) -> Access {
         let Some(entry) = self.query_entry(slot) else { return Access::Always };
-        let step = self.asks.len().checked_div(TRIED).unwrap_or(0).max(1);
+        let step = self.asks.len().checked_div(SAMPLE_SIZE).unwrap_or(0).max(1);
         let accepted = |clause: &Condition| {
-            let tried = self.asks.iter().step_by(step).flatten();
-            tried.filter(|ask| clause.truth(&ask.attributes) == Truth::True).count()
+            let sample = self.asks.iter().step_by(step).flatten();
+            sample.filter(|ask| clause.truth(&ask.attributes) == Truth::True).count()
         };
-        let ways = Access::ways(entry.query.condition());
-        ways.min_by_key(|(_, clause)| accepted(clause)).map_or(Access::Always, |(access, _)| access)
+        let keys = Access::candidate_keys(entry.query.condition());
+        keys.min_by_key(|(_, clause)| accepted(clause)).map_or(Access::Always, |(access, _)| access)
     }
 }

@@ -1,4 +1,4 @@
-//! The change that is named matches, and where none is named none does: on random books, by asking for it.
+//! Property tests on random order books: a suggested change makes the order match, and if none is suggested, no single change does.
 
 use super::*;
 use crate::{
@@ -7,7 +7,7 @@ use crate::{
     ids::JobId,
     market::{
         Fresh, book,
-        matching::tests::{BUYER, look, machine, market_of, money},
+        matching::tests::{BUYER, run_matching, machine, market_of, money},
         orders,
     },
     outcome::Outcome,
@@ -33,18 +33,18 @@ pub(in crate::market) fn run(
     let mut ctx = Context::new(1, 1);
     ctx.position = position;
     let outcome = act(state, &mut ctx);
-    look(state, std::mem::take(&mut ctx.fresh), LOOKS_PER_ENTRY_MAX);
+    run_matching(state, std::mem::take(&mut ctx.fresh), LOOKS_PER_ENTRY_MAX);
     outcome
 }
 
 fn place(state: &mut State, position: u32, order: &PlaceOrder) -> OrderId {
     match run(state, position, |state, ctx| orders::place(state, ctx, BUYER, order.clone())) {
         Outcome::Done { id: Some(id) } => OrderId(id),
-        other @ (Outcome::Done { .. } | Outcome::Refused(_)) => panic!("the order is in order: {other:?}"),
+        other @ (Outcome::Done { .. } | Outcome::Refused(_)) => panic!("the order should be valid: {other:?}"),
     }
 }
 
-/// Whether the order matches if it is placed anew like this.
+/// Cancels order `old` and places `order` instead. Returns the amount held by the resulting agreements if it matches.
 fn matches(state: &State, old: OrderId, order: &PlaceOrder) -> Option<Money> {
     let mut state = state.clone();
     run(&mut state, 200, |state, ctx| orders::cancel(state, ctx, BUYER, &CancelOrder { order: old }));
@@ -54,31 +54,31 @@ fn matches(state: &State, old: OrderId, order: &PlaceOrder) -> Option<Money> {
     (state.trades_made() > before).then_some(cost.unwrap())
 }
 
-fn changed(order: &PlaceOrder, change: &Change) -> PlaceOrder {
+fn changed(order: &PlaceOrder, change: &OrderChange) -> PlaceOrder {
     let mut order = order.clone();
     match change {
-        Change::PriceLimit(limit) => order.price_limit = *limit,
-        Change::TotalLimit(limit) => order.total_limit = *limit,
-        Change::Duration(duration_s) => order.duration_s = *duration_s,
-        Change::Query(query) => order.query = query.clone(),
-        Change::Interruptible => order.interruptible = true,
-        Change::StartDeadline(start_s) => order.start_deadline_s = Some(*start_s),
-        Change::Machines(machines) => (order.machines, order.least) = (*machines, None),
+        OrderChange::PriceLimit(limit) => order.price_limit = *limit,
+        OrderChange::TotalLimit(limit) => order.total_limit = *limit,
+        OrderChange::Duration(duration_s) => order.duration_s = *duration_s,
+        OrderChange::Query(query) => order.query = query.clone(),
+        OrderChange::Interruptible => order.interruptible = true,
+        OrderChange::StartDeadline(start_s) => order.start_deadline_s = Some(*start_s),
+        OrderChange::Machines(machines) => (order.machines, order.least) = (*machines, None),
     }
     order
 }
 
-/// Every single change that there could be, more generous than any that is needed.
-fn all_changes(order: &PlaceOrder, clauses: &[Condition]) -> Vec<Change> {
+/// Returns every possible single change to an order, each more generous than necessary.
+fn all_changes(order: &PlaceOrder, clauses: &[Condition]) -> Vec<OrderChange> {
     let much = money(1_000_000);
-    let mut all = vec![Change::PriceLimit(much), Change::TotalLimit(much), Change::Interruptible];
+    let mut all = vec![OrderChange::PriceLimit(much), OrderChange::TotalLimit(much), OrderChange::Interruptible];
     for left_out in 0..clauses.len() {
         let rest: Vec<String> =
             clauses.iter().enumerate().filter(|(at, _)| *at != left_out).map(|(_, one)| one.to_string()).collect();
-        all.push(Change::Query(Query::parse(&rest.join(" && ")).unwrap()));
+        all.push(OrderChange::Query(Query::parse(&rest.join(" && ")).unwrap()));
     }
-    all.extend([1, 999, 1_000].into_iter().chain(DURATIONS).map(Change::Duration));
-    all.extend((1..order.least.unwrap_or(order.machines)).map(Change::Machines));
+    all.extend([1, 999, 1_000].into_iter().chain(DURATIONS).map(OrderChange::Duration));
+    all.extend((1..order.least.unwrap_or(order.machines)).map(OrderChange::Machines));
     all
 }
 
@@ -119,7 +119,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_change_that_is_named_matches(
+    fn suggested_change_makes_the_order_match(
         offers in prop::collection::vec((1u8..5, 1u32..5, 1u64..8, 0usize..3, any::<bool>(), any::<bool>(), any::<bool>()), 0..10),
         (machines, least) in (1u32..4).prop_flat_map(|machines| (Just(machines), 1..=machines)),
         limit in 1u64..8,
@@ -156,7 +156,7 @@ proptest! {
         };
         let id = place(&mut state, 100, &order);
         prop_assume!(state.trades_made() == 0);
-        look(&mut state, Fresh::default(), LOOKS_PER_ENTRY_MAX);
+        run_matching(&mut state, Fresh::default(), LOOKS_PER_ENTRY_MAX);
         let found = state.explain(id).unwrap();
         prop_assert_eq!(found.offers, state.open_offers().count() as u64);
         let dear = state.open_offers().filter(|row| row.price_per_hour > order.price_limit).count() as u64;
@@ -183,9 +183,9 @@ fn an_order_that_does_not_wait_is_not_explained() {
     assert!(market_of(&[]).explain(OrderId([1; 20])).is_none());
 }
 
-/// A machine that does not run the programs of who rents it would be paid for nothing, whether an array rents it or a person.
+/// Dropping the `programs` clause is never suggested, because a machine that does not run the renter's programs would be paid for nothing.
 #[test]
-fn nobody_is_told_to_do_without_his_programs() {
+fn programs_clause_is_never_dropped() {
     let mut state = market_of(&[7]);
     let owner = AccountId([7; 20]);
     run(&mut state, 0, |state, ctx| book::make_offer(state, ctx, owner, &offer_of(0, 1)));
@@ -194,7 +194,7 @@ fn nobody_is_told_to_do_without_his_programs() {
     assert_eq!(state.explain(id).unwrap().change, None);
     let (id, array) = (OrderId([9; 20]), JobId([9; 20]));
     run(&mut state, 101, |state, ctx| {
-        orders::put(state, ctx, BUYER, order.clone(), id, Some(array)).unwrap();
+        orders::place_with_id(state, ctx, BUYER, order.clone(), id, Some(array)).unwrap();
         Outcome::DONE
     });
     assert_eq!(state.explain(id).unwrap().change, None);

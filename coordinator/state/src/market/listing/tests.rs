@@ -1,4 +1,4 @@
-//! Listing and suggesting, on rows that are put there.
+//! Tests of listings and price suggestions on directly inserted rows.
 
 use super::*;
 use crate::{
@@ -19,7 +19,7 @@ fn id(number: u8) -> MachineId {
     MachineId([number; 20])
 }
 
-/// A machine of an owner of its own, measured unless its speed is 0.
+/// Adds a machine with its own owner. The machine is measured unless `speed` is 0.
 fn machine(state: &mut State, number: u8, speed: u64, inventory: Inventory) {
     let row = MachineRow {
         id: id(number),
@@ -74,11 +74,11 @@ fn offer(state: &mut State, machine: u8, price: u64) {
     state.market.offers.insert(row);
 }
 
-fn found(state: &State, search: &Search) -> Vec<(u8, u128)> {
+fn search_results(state: &State, search: &MarketSearch) -> Vec<(u8, u128)> {
     state.search(search).iter().map(|of| (of.machine.id.0[0], of.offer.price_per_hour.units())).collect()
 }
 
-fn three() -> State {
+fn market_of_three() -> State {
     let mut state = empty();
     let gpu = Gpu { model: "H100 PCIe".into(), ram_bytes: 80 << 30 };
     let europe = Inventory { cpu_model: "EPYC".into(), region: "europe".into(), ..Inventory::default() };
@@ -92,66 +92,66 @@ fn three() -> State {
 }
 
 #[test]
-fn machines_are_ranked_by_what_is_asked_for() {
-    let mut state = three();
+fn machines_are_sorted_by_the_requested_ranking() {
+    let mut state = market_of_three();
     for (machine, completed, failed) in [(1, 3, 1), (3, 0, 1)] {
         state.machines.rows_mut().get_mut(&id(machine)).unwrap().reliability = Reliability { completed, failed };
     }
-    let by = |ranking| found(&state, &Search { ranking, ..Search::default() });
-    assert_eq!(by(Ranking::Auto), [(2, 20), (1, 7), (3, 1)], "20 for 4,000 is less than 7 for 1,000; none is last");
+    let by = |ranking| search_results(&state, &MarketSearch { ranking, ..MarketSearch::default() });
+    assert_eq!(by(Ranking::Auto), [(2, 20), (1, 7), (3, 1)], "20 for speed 4,000 is better than 7 for 1,000; the unmeasured machine is last");
     assert_eq!(by(Ranking::Price), [(3, 1), (1, 7), (2, 20)], "each machine once, with its cheapest offer");
     assert_eq!(by(Ranking::Speed), [(2, 20), (1, 7), (3, 1)]);
     assert_eq!(by(Ranking::Power), [(2, 20), (1, 7), (3, 1)]);
-    assert_eq!(by(Ranking::Reliability), [(1, 7), (3, 1), (2, 20)], "of 2 nothing is known, of 3 nothing good");
-    let cheapest = state.search(&Search::default())[1];
-    // 10¹⁵ operations at 3,600,000 an hour take 277,777,777.8 hours.
+    assert_eq!(by(Ranking::Reliability), [(1, 7), (3, 1), (2, 20)], "machine 2 has no record, and machine 3 has only failures");
+    let cheapest = state.search(&MarketSearch::default())[1];
+    // At 3,600,000 operations per hour, 10¹⁵ operations take 277,777,777.8 hours.
     assert_eq!(cheapest.price_of_speed, Some(money(1_944_444_445)));
 }
 
 #[test]
-fn every_filter_leaves_out_what_it_names() {
-    let state = three();
-    let machines = |search: Search| found(&state, &search).into_iter().map(|(machine, _)| machine).collect::<Vec<_>>();
-    let query = |text: &str| Search { query: Query::parse(text).unwrap(), ..Search::default() };
+fn each_filter_excludes_non_matching_machines() {
+    let state = market_of_three();
+    let machines = |search: MarketSearch| search_results(&state, &search).into_iter().map(|(machine, _)| machine).collect::<Vec<_>>();
+    let query = |text: &str| MarketSearch { query: Query::parse(text).unwrap(), ..MarketSearch::default() };
     assert_eq!(machines(query("speed.fgemm >= 1000")), [2, 1]);
     assert_eq!(machines(query("region == \"asia\"")), [2], "a machine that names no region has none");
     assert_eq!(machines(query("price > 0.000000008")), [2, 1], "the dearer of two offers if only that one fits");
-    assert_eq!(machines(Search { model: "epyc".into(), ..Search::default() }), [2, 1]);
-    assert_eq!(machines(Search { region: "europe".into(), ..Search::default() }), [1]);
+    assert_eq!(machines(MarketSearch { model: "epyc".into(), ..MarketSearch::default() }), [2, 1]);
+    assert_eq!(machines(MarketSearch { region: "europe".into(), ..MarketSearch::default() }), [1]);
 }
 
 #[test]
-fn eight_accelerators_that_compute_like_a_laptop_are_a_laptop() {
+fn class_follows_measured_speed_not_claimed_gpus() {
     let mut state = empty();
     let gpu = Gpu { model: "NVIDIA H100 80GB HBM3".into(), ram_bytes: 80 << 30 };
-    // 45 and 240,000 Gflop/s: one core, and eight H100.
+    // The speeds are 45 and 240,000 Gflop/s: one core, and eight H100 GPUs.
     for (number, speed) in [(1, 45_000_000_000), (2, 240_000_000_000_000)] {
         machine(&mut state, number, speed, Inventory { gpus: vec![gpu.clone(); 8], ..Inventory::default() });
         offer(&mut state, number, 1);
     }
-    let machines = |search: Search| found(&state, &search).into_iter().map(|(machine, _)| machine).collect::<Vec<_>>();
-    let query = |text: &str| Search { query: Query::parse(text).unwrap(), ..Search::default() };
+    let machines = |search: MarketSearch| search_results(&state, &search).into_iter().map(|(machine, _)| machine).collect::<Vec<_>>();
+    let query = |text: &str| MarketSearch { query: Query::parse(text).unwrap(), ..MarketSearch::default() };
     assert_eq!(machines(query("class == \"laptop\" && provenance(class) == \"measured\"")), [1]);
     assert_eq!(machines(query("class == \"accelerator\"")), [2]);
-    assert_eq!(machines(Search { gpus: 8, ..Search::default() }), [2]);
-    assert_eq!(machines(Search { gpus: 1, ..Search::default() }), [2]);
-    assert_eq!(machines(Search { model: "h100".into(), ..Search::default() }), [2]);
+    assert_eq!(machines(MarketSearch { gpus: 8, ..MarketSearch::default() }), [2]);
+    assert_eq!(machines(MarketSearch { gpus: 1, ..MarketSearch::default() }), [2]);
+    assert_eq!(machines(MarketSearch { model: "h100".into(), ..MarketSearch::default() }), [2]);
 }
 
 #[test]
-fn what_cannot_be_rented_is_not_listed() {
-    let mut state = three();
+fn unavailable_machines_are_not_listed() {
+    let mut state = market_of_three();
     state.machines.rows_mut().get_mut(&id(1)).unwrap().online = false;
     state.machines.rows_mut().get_mut(&id(2)).unwrap().job = Some(JobId([1; 20]));
-    assert_eq!(found(&state, &Search::default()), [(3, 1)]);
+    assert_eq!(search_results(&state, &MarketSearch::default()), [(3, 1)]);
     state.head.set_time(1_000_000);
-    assert_eq!(found(&state, &Search::default()), [], "offers that have lapsed and wait to be closed");
+    assert_eq!(search_results(&state, &MarketSearch::default()), [], "offers that have lapsed and wait to be closed");
 }
 
 #[test]
-fn a_price_is_suggested_from_machines_that_are_alike() {
+fn price_is_suggested_from_similar_machines() {
     let mut state = empty();
-    // Half as fast to twice as fast is alike; 6 and the unmeasured 7 are not, nor the machine's own offer.
+    // Speeds from half to double are similar. Machine 6, the unmeasured machine 7 and the machine's own offer do not count.
     let speeds = [(1, 1_000), (2, 500), (3, 2_000), (4, 1_000), (6, 2_001), (7, 0)];
     for (number, speed) in speeds {
         machine(&mut state, number, speed, Inventory::default());
@@ -160,7 +160,7 @@ fn a_price_is_suggested_from_machines_that_are_alike() {
     let suggestion = state.suggest(id(1)).unwrap();
     assert_eq!(suggestion.asked, [money(150), money(400), money(400)], "scaled by the speeds: 300 / 2, 200 · 2, 400");
     assert_eq!((suggestion.agreed.len(), suggestion.price()), (0, Some(money(400))));
-    // Rented again and again, a machine counts once, by its last price; five make a market.
+    // A machine that is rented repeatedly counts once, with its last price. Trade prices are used from five machines on.
     for number in 11..=15 {
         machine(&mut state, number, 1_000, Inventory::default());
     }

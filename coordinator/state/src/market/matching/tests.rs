@@ -1,4 +1,4 @@
-//! Matching by itself: prices, budgets, and what is looked at.
+//! Unit tests of matching: prices, work budgets and the backlog.
 
 use super::*;
 use crate::{
@@ -27,7 +27,7 @@ pub(in crate::market) fn money(units: u64) -> Money {
     Money::minor(units.into()).unwrap()
 }
 
-/// A network of one coordinator in which nothing has happened.
+/// Returns the genesis state of a network with one coordinator.
 pub(in crate::market) fn empty() -> State {
     let node = v1::GenesisNode { id: 1, key: vec![1; 32], grpc: "g:1".into(), web: "w:1".into() };
     let genesis = v1::Genesis {
@@ -45,7 +45,7 @@ pub(in crate::market) fn empty() -> State {
     State::genesis(&genesis.encode_to_vec()).unwrap()
 }
 
-/// A market with a rich buyer, and a measured machine for each owner that is named.
+/// Returns a market with a rich buyer and one measured machine for each listed owner.
 pub(in crate::market) fn market_of(owners: &[u8]) -> State {
     let mut state = empty();
     let mut buyer = crate::accounts::AccountRow::new(BUYER, None, crate::accounts::AccountRole::User, 0);
@@ -86,17 +86,17 @@ pub(in crate::market) fn machine(number: u8) -> MachineId {
     MachineId([number; 20])
 }
 
-/// A context of its own for each command, as different envelopes have.
-fn context(state: &State, looks: u32) -> Context {
+/// Returns a separate context for a command, as if it came in its own envelope.
+fn context(state: &State, budget: u32) -> Context {
     let mut ctx = Context::new(1, 1);
     ctx.position = u32::try_from(state.head.book_sequence()).unwrap();
-    ctx.looks = looks;
+    ctx.looks = budget;
     ctx
 }
 
-/// The market's turn in an entry with so many looks.
-pub(in crate::market) fn look(state: &mut State, fresh: Fresh, looks: u32) {
-    let mut ctx = context(state, looks);
+/// Runs matching for one log entry with the given work budget.
+pub(in crate::market) fn run_matching(state: &mut State, fresh: Fresh, budget: u32) {
+    let mut ctx = context(state, budget);
     ctx.fresh = fresh;
     try_match(state, &mut ctx);
     assert!(ctx.fresh.is_empty());
@@ -159,13 +159,13 @@ fn submit_where(state: &mut State, machines: u32, limit: u64, query: &str) -> (J
     };
     let submit = SubmitTraining { name: "j".into(), spec, order, vault: None };
     let Outcome::Done { id: Some(id) } = jobs::submit::submit_training(state, &mut ctx, BUYER, &submit) else {
-        panic!("the order is in order")
+        panic!("the order should be valid")
     };
     (JobId(id), ctx.fresh)
 }
 
 proptest! {
-    /// The definition: of all sets of machines of distinct owners within the limit, the cheapest, then the oldest.
+    /// Checks against the specification: among all sets of machines with distinct owners within the limit, an order gets the cheapest, then the oldest.
     #[test]
     fn an_order_gets_the_cheapest_machines(
         offers in prop::collection::vec((0u8..5, 1u64..8), 1..12),
@@ -187,7 +187,7 @@ proptest! {
         prop_assume!(distinct >= wanted as usize);
 
         let (_, fresh) = submit(&mut state, wanted, limit);
-        look(&mut state, fresh, LOOKS_PER_ENTRY_MAX);
+        run_matching(&mut state, fresh, LOOKS_PER_ENTRY_MAX);
         let traded: Vec<(MachineId, Money)> =
             state.market.trades.iter().map(|(_, row)| (row.machine, row.price_per_hour)).collect();
         let all = cheapest.len() == wanted as usize;
@@ -199,61 +199,61 @@ proptest! {
         prop_assert_eq!(state.market.orders.is_empty(), all);
     }
 
-    /// Few looks an entry, so that much waits its turn; and a second state whose engine is made anew for every entry.
+    /// Uses a small work budget so that much work is deferred, and compares with a state whose engine is rebuilt for every entry.
     #[test]
-    fn an_engine_made_anew_finds_the_same(
-        happenings in prop::collection::vec((0u8..6, 0u8..6, 1u64..6, 1u32..4, 0usize..4), 1..60),
-        looks in 1u32..12,
+    fn rebuilt_engine_finds_the_same_matches(
+        events in prop::collection::vec((0u8..6, 0u8..6, 1u64..6, 1u32..4, 0usize..4), 1..60),
+        budget in 1u32..12,
     ) {
-        made_anew(&happenings, looks);
+        assert_rebuilt_engine_agrees(&events, budget);
     }
 }
 
-/// What happens to a market: what, to which machine, at which price, of how many machines, and with which query.
-type Happening = (u8, u8, u64, u32, usize);
+/// A random market event: its kind, the machine, the price, the number of machines and the query index.
+type MarketEvent = (u8, u8, u64, u32, usize);
 
-/// A state whose engine is made anew for every entry stays equal to one that keeps its own.
-fn made_anew(happenings: &[Happening], looks: u32) {
+/// Asserts that a state whose engine is rebuilt for every entry stays equal to one that keeps its engine.
+fn assert_rebuilt_engine_agrees(events: &[MarketEvent], budget: u32) {
     let mut state = market_of(&[1, 2, 3, 4, 5, 6]);
     let queries = ["", "cores == 1", "price <= 0.000000003", "machine != \"0000000000000000000000000000000000000000\""];
-    for &(what, number, price, machines, query) in happenings {
+    for &(kind, number, price, machines, query) in events {
         let mut view = state.clone();
         for state in [&mut state, &mut view] {
-            let fresh = match what {
+            let fresh = match kind {
                 0 | 1 if state.market.machine_offers.len() < 12 => offer(state, number, price),
                 2 | 3 => submit_where(state, machines, price, queries[query]).1,
                 4 => cancel_first(state),
                 _ => Fresh::default(),
             };
-            look(state, fresh, looks);
+            run_matching(state, fresh, budget);
         }
         assert_eq!(state.part_hashes(), view.part_hashes());
     }
-    // Nothing is left undone once there are looks for it: a pass over everything finds nothing more.
-    (0..200).for_each(|_| look(&mut state, Fresh::default(), LOOKS_PER_ENTRY_MAX));
+    // Once the budget suffices, no work is left: a pass over all orders finds no further match.
+    (0..200).for_each(|_| run_matching(&mut state, Fresh::default(), LOOKS_PER_ENTRY_MAX));
     assert!(state.market.backlog.is_empty());
     let trades = state.head.trades();
     let mut anew = state.clone();
     let orders =
         state.market.orders.iter().map(|(place, row)| FreshOrder { id: row.id, placed: true, place }).collect();
-    look(&mut anew, Fresh { orders, ..Fresh::default() }, LOOKS_PER_ENTRY_MAX);
+    run_matching(&mut anew, Fresh { orders, ..Fresh::default() }, LOOKS_PER_ENTRY_MAX);
     assert_eq!(anew.head.trades(), trades);
 }
 
-/// An offer that waited for two turns could be had between them, but not where the engine had been made anew meanwhile.
+/// Regression test: an offer that was in the backlog twice could be matched between its turns, unless the engine had been rebuilt.
 #[test]
-fn what_waits_for_two_turns_is_not_to_be_had_between_them() {
+fn twice_deferred_offer_is_withheld_between_turns() {
     let (dear, cheap, cancelled, wanted) = ((0, 0, 3, 1, 0), (0, 1, 1, 1, 0), (4, 0, 1, 1, 0), (2, 0, 1, 1, 0));
-    let happenings = [
+    let events = [
         [dear, dear, dear, cheap, cancelled],
         [wanted, cancelled, cancelled, cheap, cancelled],
         [(2, 0, 1, 2, 0), cheap, wanted, wanted, (2, 0, 2, 1, 0)],
         [cancelled, cheap, cancelled, cancelled, (0, 0, 1, 1, 0)],
     ];
-    made_anew(happenings.as_flattened(), 2);
+    assert_rebuilt_engine_agrees(events.as_flattened(), 2);
 }
 
-/// Ends the job whose order or machines come first.
+/// Cancels the first open job.
 fn cancel_first(state: &mut State) -> Fresh {
     let mut ctx = context(state, u32::MAX);
     let open = state.jobs().find(|job| !job.state.closed()).map(|job| job.id);
@@ -263,24 +263,24 @@ fn cancel_first(state: &mut State) -> Fresh {
     ctx.fresh
 }
 
-/// Three hopeless orders stand before one that can be served; an entry's looks suffice for one of them.
+/// Three unfillable orders rank before one that can be filled, and each entry's budget covers only one order.
 #[test]
-fn a_pass_that_runs_out_of_looks_goes_on_where_it_stopped() {
+fn pass_resumes_after_exhausting_its_budget() {
     let mut state = market_of(&[1, 2, 3]);
     for _ in 0..3 {
         let (_, fresh) = submit(&mut state, 2, 9);
-        look(&mut state, fresh, LOOKS_PER_ENTRY_MAX);
+        run_matching(&mut state, fresh, LOOKS_PER_ENTRY_MAX);
     }
     let (served, fresh) = submit(&mut state, 1, 8);
-    look(&mut state, fresh, LOOKS_PER_ENTRY_MAX);
+    run_matching(&mut state, fresh, LOOKS_PER_ENTRY_MAX);
     let first = offer(&mut state, 0, 5);
-    look(&mut state, first, 2);
-    // A cheaper offer must not overtake: its turn comes when the first one's is over.
+    run_matching(&mut state, first, 2);
+    // A cheaper offer must not overtake the first: its turn starts when the first offer's turn has ended.
     let cheaper = offer(&mut state, 1, 3);
-    look(&mut state, cheaper, 0);
+    run_matching(&mut state, cheaper, 0);
     let mut entries = 1;
     while state.market.trades.is_empty() {
-        look(&mut state, Fresh::default(), 2);
+        run_matching(&mut state, Fresh::default(), 2);
         entries += 1;
         assert!(entries < 10, "the last order is never reached");
     }
@@ -289,7 +289,7 @@ fn a_pass_that_runs_out_of_looks_goes_on_where_it_stopped() {
     assert_eq!(entries, 4);
 }
 
-/// Or an entry with many new queries would last as long as its sender likes.
+/// Without this charge, a sender could make an entry arbitrarily slow by including many new queries.
 #[test]
 fn a_new_query_pays_for_every_offer_and_for_its_length() {
     let query = vec!["cores == 1"; 32].join(" && ");
@@ -300,28 +300,28 @@ fn a_new_query_pays_for_every_offer_and_for_its_length() {
     }
     let (_, fresh) = submit_where(&mut state, 1, 9, &query);
     let length = u32::try_from(query.len() / 32).unwrap() + 1;
-    // The query, the order, and the offer that it gets.
-    let looks = 64 * length / 16 + 2;
-    look(&mut state, fresh, looks - 1);
+    // The budget covers the query, the order, and the offer that the order gets.
+    let budget = 64 * length / 16 + 2;
+    run_matching(&mut state, fresh, budget - 1);
     assert!(state.market.trades.is_empty());
-    look(&mut state, Fresh::default(), looks);
+    run_matching(&mut state, Fresh::default(), budget);
     assert_eq!(state.market.trades.iter().count(), 1);
 }
 
 #[test]
-fn without_anything_new_there_is_nothing_to_look_at() {
+fn only_new_entries_are_matched() {
     let mut state = market_of(&[1]);
     let fresh = offer(&mut state, 0, 5);
     submit(&mut state, 1, 9);
-    look(&mut state, Fresh::default(), LOOKS_PER_ENTRY_MAX);
+    run_matching(&mut state, Fresh::default(), LOOKS_PER_ENTRY_MAX);
     assert!(state.market.trades.is_empty());
-    look(&mut state, fresh, LOOKS_PER_ENTRY_MAX);
+    run_matching(&mut state, fresh, LOOKS_PER_ENTRY_MAX);
     assert!(!state.market.trades.is_empty());
 }
 
-/// The looks of its entry are spent: it gets its machine in the next one, and not nothing because its time is over.
+/// An immediate order whose entry has no budget left is matched in the next entry instead of expiring.
 #[test]
-fn an_order_that_does_not_rest_has_its_turn_later_all_the_same() {
+fn deferred_immediate_order_is_still_matched() {
     let mut state = market_of(&[1]);
     offer(&mut state, 0, 5);
     let mut ctx = context(&state, 0);

@@ -1,9 +1,9 @@
-//! What can be asked about an offer: closed lists of names, and the values of one offer.
+//! The attributes that queries can refer to, and the attribute values of one offer.
 
 use super::Number;
 use std::{fmt, sync::Arc};
 
-/// Defines a list of attributes with their names.
+/// Defines an enum of attributes with their names in the query language.
 macro_rules! attributes {
     ($(#[$doc:meta])* $list:ident { $($(#[$one:meta])* $variant:ident = $name:literal,)* }) => {
         $(#[$doc])*
@@ -13,10 +13,10 @@ macro_rules! attributes {
         }
 
         impl $list {
-            /// All of them.
+            /// All attributes of this kind.
             pub const ALL: &'static [$list] = &[$($list::$variant,)*];
 
-            /// As it is written in a query.
+            /// Returns the attribute's name in the query language.
             pub const fn name(self) -> &'static str {
                 match self { $($list::$variant => $name,)* }
             }
@@ -29,106 +29,106 @@ macro_rules! attributes {
 }
 
 attributes! {
-    /// Attributes that are numbers.
+    /// The numeric attributes.
     NumberAttribute {
-        /// MAI an hour.
+        /// The price, in MAI per hour.
         Price = "price",
-        /// Shortest rent, seconds.
+        /// The minimum rental duration, in seconds.
         RentMin = "rent_min",
-        /// Longest rent, seconds.
+        /// The maximum rental duration, in seconds.
         RentMax = "rent_max",
-        /// Cores that the worker may use.
+        /// The number of cores that the worker may use.
         Cores = "cores",
-        /// At which price another order has the machine taken back, MAI an hour; undefined on demand.
+        /// The price at which another order can preempt the rental, in MAI per hour; undefined for on-demand offers.
         Reserve = "reserve",
-        /// Notice of that, seconds; undefined on demand.
+        /// The grace period before preemption, in seconds; undefined for on-demand offers.
         Grace = "grace",
-        /// Memory, GiB.
+        /// The memory, in GiB.
         Ram = "ram",
-        /// Disk that is offered, GiB.
+        /// The offered disk space, in GiB.
         Disk = "disk",
-        /// Memory of one graphics processor, GiB.
+        /// The memory of one GPU, in GiB.
         GpuRam = "gpu_ram",
-        /// What the disk takes for good, MB a second.
+        /// The disk's durable write throughput, in MB per second.
         DiskSpeed = "disk.speed",
-        /// What the network carries, MB a second; undefined unless an auditor attests it.
+        /// The network bandwidth, in MB per second; undefined until it is measured or attested.
         Network = "network",
-        /// Operations per second at `igemm`; a speed is undefined until five units are verified.
+        /// The `igemm` speed in operations per second. Every speed is undefined until five work units have been verified.
         SpeedIgemm = "speed.igemm",
-        /// Operations per second at `fgemm`.
+        /// The `fgemm` speed, in operations per second.
         SpeedFgemm = "speed.fgemm",
-        /// Reads per second at `memwalk`.
+        /// The `memwalk` speed, in reads per second.
         SpeedMemwalk = "speed.memwalk",
-        /// Operations per second at `qmlp`.
+        /// The `qmlp` speed, in operations per second.
         SpeedQmlp = "speed.qmlp",
-        /// Effective computing power: what was earned lately, ut a day.
+        /// The effective computing power: recently earned credit, in ut per day.
         Power = "power",
-        /// The same as operations a second of the reference core that it is worth.
+        /// The effective computing power, expressed in operations per second of the reference core.
         Cps = "cps",
-        /// Computing power ever earned, ut.
+        /// The total computing power ever earned, in ut.
         TotalPower = "power.total",
-        /// What it completed, of that and what failed by its fault; undefined while nothing is counted.
+        /// The fraction of work completed, out of work completed or failed by its own fault; undefined without a record.
         Reliability = "reliability",
-        /// For how long a buyer has had his account, seconds; machines have none.
+        /// The age of a buyer's account, in seconds. Machines have no age.
         Age = "age",
-        /// GPUs that tasks may use.
+        /// The number of GPUs that tasks may use.
         Gpus = "gpus",
     }
 }
 
 attributes! {
-    /// Attributes that are texts.
+    /// The text attributes.
     TextAttribute {
-        /// Account that is paid, in hexadecimal.
+        /// The owner's account id, in hexadecimal.
         Owner = "owner",
-        /// The machine, in hexadecimal: an order for one machine alone names it.
+        /// The machine id in hexadecimal, with which an order can target one machine.
         Machine = "machine",
-        /// `on-demand`, or `interruptible`: it may be taken back while it is rented.
+        /// The rental type: `on-demand`, or `interruptible` if the rental can be preempted.
         Rent = "rent",
-        /// What it computes like by its measured speed: `laptop`, `workstation` or `accelerator`.
+        /// The performance class by measured speed: `laptop`, `workstation` or `accelerator`.
         Class = "class",
-        /// Model of the processor.
+        /// The CPU model.
         Cpu = "cpu",
-        /// Operating system.
+        /// The operating system.
         Os = "os",
-        /// Where its owner says that it stands; undefined if nothing is said.
+        /// The region that the owner has declared; undefined if there is none.
         Region = "region",
-        /// Whose programs it runs: `none`, `owner` or `renters`.
+        /// The accounts whose programs the machine runs: `none`, `owner` or `renters`.
         Programs = "programs",
-        /// Whether its processor has fused multiply-add: `yes` or `no`.
+        /// Whether the CPU has fused multiply-add: `yes` or `no`.
         Fma = "fma",
-        /// Model of its GPUs, without the maker's names: `RTX 4090`.
+        /// The GPU model without vendor prefixes, such as `RTX 4090`.
         GpuModel = "gpu_model",
-        /// Whose containers it runs: `none`, `owner` or `renters`.
+        /// The accounts whose containers the machine runs: `none`, `owner` or `renters`.
         Containers = "containers",
-        /// Whose of them may reach the internet.
+        /// The accounts whose containers may reach the internet: `none`, `owner` or `renters`.
         Internet = "internet",
-        /// Its architecture: `amd64` or `arm64`.
+        /// The CPU architecture: `amd64` or `arm64`.
         Arch = "arch",
-        /// Whether memory and processes of tasks are limited: `yes` or `no`.
+        /// Whether the machine enforces memory and process limits on tasks: `yes` or `no`.
         Limits = "limits",
-        /// Whether its worker knows private jobs: `yes` or `no`.
+        /// Whether the machine's worker supports private jobs: `yes` or `no`.
         Privacy = "privacy",
-        /// What a buyer pays who ends the rent: the `second`, or the `hour` that has begun.
+        /// The billing increment for a buyer who ends the rental early: `second`, or `hour` (every started hour).
         Billing = "billing",
     }
 }
 
-/// How many there are of each kind.
+/// The number of attributes of each kind.
 const NUMBERS: usize = NumberAttribute::ALL.len();
 const TEXTS: usize = TextAttribute::ALL.len();
 
-/// An attribute of either kind.
+/// A numeric or text attribute.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Attribute {
-    /// A number.
+    /// A numeric attribute.
     Number(NumberAttribute),
-    /// A text.
+    /// A text attribute.
     Text(TextAttribute),
 }
 
 impl Attribute {
-    /// As it is written in a query.
+    /// Returns the attribute's name in the query language.
     pub const fn name(self) -> &'static str {
         match self {
             Attribute::Number(attribute) => attribute.name(),
@@ -136,12 +136,12 @@ impl Attribute {
         }
     }
 
-    /// The attribute of a name.
+    /// Returns the attribute with the given name.
     pub fn named(name: &str) -> Option<Self> {
         NumberAttribute::named(name).map(Attribute::Number).or_else(|| TextAttribute::named(name).map(Attribute::Text))
     }
 
-    const fn place(self) -> usize {
+    const fn index(self) -> usize {
         match self {
             Attribute::Number(attribute) => attribute as usize,
             Attribute::Text(attribute) => NUMBERS.saturating_add(attribute as usize),
@@ -155,16 +155,16 @@ impl fmt::Display for Attribute {
     }
 }
 
-/// Where a value comes from.
+/// The source of an attribute's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Provenance {
-    /// The ledger's own: prices, ids, terms.
+    /// Recorded in the ledger, such as prices, ids and terms.
     Ledger,
     /// Measured by drilling.
     Measured,
-    /// Said by an auditor.
+    /// Attested by an auditor.
     Attested,
-    /// Said by the machine or its owner.
+    /// Claimed by the machine or its owner, without verification.
     Claimed,
 }
 
@@ -172,7 +172,7 @@ impl Provenance {
     pub(super) const ALL: [Provenance; 4] =
         [Provenance::Ledger, Provenance::Measured, Provenance::Attested, Provenance::Claimed];
 
-    /// As it is written in a query.
+    /// Returns the provenance's name in the query language.
     pub const fn name(self) -> &'static str {
         match self {
             Provenance::Ledger => "ledger",
@@ -187,7 +187,7 @@ impl Provenance {
     }
 }
 
-/// The values of one offer. What was never set is undefined.
+/// The attribute values of one offer. An attribute that was never set is undefined.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attributes {
     numbers: [Option<Number>; NUMBERS],
@@ -202,41 +202,41 @@ impl Default for Attributes {
 }
 
 impl Attributes {
-    /// Sets a number.
+    /// Sets a numeric attribute and its provenance.
     pub fn set_number(&mut self, attribute: NumberAttribute, value: Number, provenance: Provenance) {
-        if let Some(place) = self.numbers.get_mut(attribute as usize) {
-            *place = Some(value);
+        if let Some(entry) = self.numbers.get_mut(attribute as usize) {
+            *entry = Some(value);
         }
         self.set_provenance(Attribute::Number(attribute), provenance);
     }
 
-    /// Sets a text.
+    /// Sets a text attribute and its provenance.
     pub fn set_text(&mut self, attribute: TextAttribute, value: Arc<str>, provenance: Provenance) {
-        if let Some(place) = self.texts.get_mut(attribute as usize) {
-            *place = Some(value);
+        if let Some(entry) = self.texts.get_mut(attribute as usize) {
+            *entry = Some(value);
         }
         self.set_provenance(Attribute::Text(attribute), provenance);
     }
 
     fn set_provenance(&mut self, attribute: Attribute, provenance: Provenance) {
-        if let Some(place) = self.provenance.get_mut(attribute.place()) {
-            *place = Some(provenance);
+        if let Some(entry) = self.provenance.get_mut(attribute.index()) {
+            *entry = Some(provenance);
         }
     }
 
-    /// A number's value.
+    /// Returns the value of a numeric attribute, if it is defined.
     pub fn number(&self, attribute: NumberAttribute) -> Option<Number> {
         self.numbers.get(attribute as usize).copied().flatten()
     }
 
-    /// A text's value.
+    /// Returns the value of a text attribute, if it is defined.
     pub fn text(&self, attribute: TextAttribute) -> Option<&Arc<str>> {
         self.texts.get(attribute as usize)?.as_ref()
     }
 
-    /// Where a value comes from; none for an undefined one.
+    /// Returns the source of an attribute's value, or `None` if the attribute is undefined.
     pub fn provenance(&self, attribute: Attribute) -> Option<Provenance> {
-        self.provenance.get(attribute.place()).copied().flatten()
+        self.provenance.get(attribute.index()).copied().flatten()
     }
 
     /// Whether an attribute has a value.

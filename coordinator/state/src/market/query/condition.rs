@@ -1,62 +1,62 @@
-//! The typed form of a query and its canonical text.
+//! The typed syntax tree of a query, and its canonical text.
 
 use super::{Attribute, Number, NumberAttribute, Provenance, TextAttribute};
 use std::{fmt, sync::Arc};
 
-/// Something that is true, false or undefined of an offer.
+/// A condition that evaluates to true, false or undefined for an offer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Condition {
-    /// Always this.
+    /// The constant `true` or `false`.
     Const(bool),
-    /// Two numbers compared.
+    /// A comparison of two numeric expressions.
     Compare(Box<Comparison>),
-    /// An attribute that equals one of some values (at least one), or, if not `equal`, none of them.
+    /// A test that an attribute equals one of the values (there is at least one), or none of them if `equal` is false.
     In {
-        /// Among which values; it names the attribute too.
+        /// The attribute and the values to compare it with.
         values: Values,
-        /// Whether it must be one of them.
+        /// Whether the attribute must be among the values, rather than absent from them.
         equal: bool,
     },
-    /// Whether an attribute has a value.
+    /// A test that an attribute has a value.
     Defined(Attribute),
-    /// Where an attribute's value comes from.
+    /// A test of the source of an attribute's value.
     Provenance {
-        /// Of which attribute.
+        /// The attribute whose source is tested.
         of: Attribute,
-        /// From where.
+        /// The source to compare with.
         is: Provenance,
-        /// Whether it must be that.
+        /// Whether the source must equal `is`, rather than differ from it.
         equal: bool,
     },
-    /// The opposite.
+    /// The negation of a condition.
     Not(Box<Condition>),
-    /// All of them; at least two.
+    /// The conjunction of at least two conditions.
     And(Vec<Condition>),
-    /// One of them; at least two.
+    /// The disjunction of at least two conditions.
     Or(Vec<Condition>),
 }
 
-/// Values of one attribute, ascending, each once.
+/// A sorted, deduplicated list of values for one attribute.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Values {
-    /// Of a number.
+    /// Values of a numeric attribute.
     Numbers(NumberAttribute, Vec<Number>),
-    /// Of a text.
+    /// Values of a text attribute.
     Texts(TextAttribute, Vec<Arc<str>>),
 }
 
-/// `left operator right`.
+/// A numeric comparison of the form `left operator right`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Comparison {
-    /// Before the operator.
+    /// The left operand.
     pub left: Numeric,
-    /// How they are compared.
+    /// The comparison operator.
     pub operator: Operator,
-    /// After it.
+    /// The right operand.
     pub right: Numeric,
 }
 
-/// How two numbers are compared.
+/// A comparison operator for numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operator {
     /// `<`.
@@ -73,14 +73,14 @@ pub enum Operator {
     Unequal,
 }
 
-/// A number of an offer; undefined if an attribute in it is, or if it leaves the range.
+/// A numeric expression. The value is undefined if an attribute in it is undefined or if the arithmetic overflows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Numeric {
-    /// A literal.
+    /// A numeric literal.
     Literal(Number),
-    /// An attribute.
+    /// The value of a numeric attribute.
     Attribute(NumberAttribute),
-    /// The opposite sign.
+    /// The negation of an expression.
     Negated(Box<Numeric>),
     /// `left + right`.
     Sum(Box<(Numeric, Numeric)>),
@@ -102,7 +102,7 @@ impl Operator {
         ("!=", Operator::Unequal),
     ];
 
-    /// As it is written.
+    /// Returns the operator's symbol in the query language.
     pub const fn symbol(self) -> &'static str {
         match self {
             Operator::Less => "<",
@@ -114,7 +114,7 @@ impl Operator {
         }
     }
 
-    /// The operator with its sides exchanged.
+    /// Returns the equivalent operator for swapped operands.
     pub const fn mirrored(self) -> Self {
         match self {
             Operator::Less => Operator::Greater,
@@ -128,7 +128,7 @@ impl Operator {
 }
 
 impl Condition {
-    /// Its conjuncts: itself, unless it is an `&&`.
+    /// Returns the condition's conjuncts: the operands of an `&&`, or else the condition itself.
     pub fn clauses(&self) -> &[Condition] {
         match self {
             Condition::And(clauses) => clauses,
@@ -142,7 +142,7 @@ impl Condition {
         }
     }
 
-    /// Whether an attribute's value can change what it is.
+    /// Whether the condition refers to an attribute.
     pub fn mentions(&self, attribute: Attribute) -> bool {
         match self {
             Condition::Const(_) => false,
@@ -150,13 +150,13 @@ impl Condition {
             Condition::In { values, .. } => values.attribute() == attribute,
             Condition::Defined(of) | Condition::Provenance { of, .. } => *of == attribute,
             Condition::Not(inner) => inner.mentions(attribute),
-            Condition::And(all) | Condition::Or(all) => all.iter().any(|one| one.mentions(attribute)),
+            Condition::And(all) | Condition::Or(all) => all.iter().any(|item| item.mentions(attribute)),
         }
     }
 }
 
 impl Values {
-    /// Whose values they are.
+    /// Returns the attribute to which the values belong.
     pub fn attribute(&self) -> Attribute {
         match self {
             Values::Numbers(attribute, _) => Attribute::Number(*attribute),
@@ -164,8 +164,8 @@ impl Values {
         }
     }
 
-    /// Each as it is written.
-    fn written(&self) -> Vec<String> {
+    /// Returns each value as a literal of the query language.
+    fn literals(&self) -> Vec<String> {
         match self {
             Values::Numbers(_, numbers) => numbers.iter().map(Number::to_string).collect(),
             Values::Texts(_, texts) => texts.iter().map(|text| quoted(text)).collect(),
@@ -186,7 +186,7 @@ impl Numeric {
     }
 }
 
-/// A text literal; only the quote and the backslash are written with a backslash before them.
+/// Formats a string literal, escaping only quotes and backslashes.
 fn quoted(text: &str) -> String {
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
 }
@@ -199,10 +199,10 @@ impl fmt::Display for Condition {
                 write!(f, "{} {} {}", compare.left, compare.operator.symbol(), compare.right)
             }
             Condition::In { values, equal } => {
-                let (attribute, written) = (values.attribute(), values.written());
-                match (written.as_slice(), equal) {
-                    ([one], true) => write!(f, "{attribute} == {one}"),
-                    ([one], false) => write!(f, "{attribute} != {one}"),
+                let (attribute, literals) = (values.attribute(), values.literals());
+                match (literals.as_slice(), equal) {
+                    ([item], true) => write!(f, "{attribute} == {item}"),
+                    ([item], false) => write!(f, "{attribute} != {item}"),
                     (all, true) => write!(f, "{attribute} in [{}]", all.join(", ")),
                     (all, false) => write!(f, "!({attribute} in [{}])", all.join(", ")),
                 }
@@ -219,20 +219,20 @@ impl fmt::Display for Condition {
     }
 }
 
-/// Clauses between which an operator stands; those that bind no tighter are in parentheses.
+/// Writes clauses joined by an operator, with parentheses around nested `&&` and `||`.
 fn joined(f: &mut fmt::Formatter<'_>, all: &[Condition], between: &str) -> fmt::Result {
-    for (at, one) in all.iter().enumerate() {
-        if at > 0 {
+    for (index, item) in all.iter().enumerate() {
+        if index > 0 {
             f.write_str(between)?;
         }
-        match one {
-            Condition::And(_) | Condition::Or(_) => write!(f, "({one})")?,
+        match item {
+            Condition::And(_) | Condition::Or(_) => write!(f, "({item})")?,
             Condition::Const(_)
             | Condition::Compare(_)
             | Condition::In { .. }
             | Condition::Defined(_)
             | Condition::Provenance { .. }
-            | Condition::Not(_) => fmt::Display::fmt(one, f)?,
+            | Condition::Not(_) => fmt::Display::fmt(item, f)?,
         }
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! What a condition is of one offer, in Kleene's three-valued logic.
+//! Evaluates a condition for one offer in Kleene's three-valued logic.
 
 use super::{
     Attribute, Attributes, Comparison, Condition, Number, NumberAttribute, Numeric, Operator, Provenance,
@@ -6,17 +6,17 @@ use super::{
 };
 use std::borrow::Cow;
 
-/// Something that has attributes: values put together, or rows that are looked into as far as a condition asks.
-pub trait Described {
-    /// A number's value, if it has one.
+/// A source of attribute values for query evaluation: either precomputed values, or rows that are read on demand.
+pub trait AttributeSource {
+    /// Returns the value of a numeric attribute, if it is defined.
     fn number(&self, attribute: NumberAttribute) -> Option<Number>;
-    /// A text's value, if it has one.
+    /// Returns the value of a text attribute, if it is defined.
     fn text(&self, attribute: TextAttribute) -> Option<Cow<'_, str>>;
-    /// Where a value comes from; none for an undefined one.
+    /// Returns the source of an attribute's value, or `None` if the attribute is undefined.
     fn provenance(&self, attribute: Attribute) -> Option<Provenance>;
 }
 
-impl Described for Attributes {
+impl AttributeSource for Attributes {
     fn number(&self, attribute: NumberAttribute) -> Option<Number> {
         self.number(attribute)
     }
@@ -30,7 +30,7 @@ impl Described for Attributes {
     }
 }
 
-impl<D: Described> Described for Box<D> {
+impl<D: AttributeSource> AttributeSource for Box<D> {
     fn number(&self, attribute: NumberAttribute) -> Option<Number> {
         (**self).number(attribute)
     }
@@ -44,14 +44,14 @@ impl<D: Described> Described for Box<D> {
     }
 }
 
-/// True, false, or undefined.
+/// A truth value of three-valued logic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Truth {
-    /// It holds.
+    /// The condition holds.
     True,
-    /// It does not.
+    /// The condition does not hold.
     False,
-    /// It hangs on something that has no value.
+    /// The condition depends on an attribute that has no value.
     Undefined,
 }
 
@@ -70,31 +70,31 @@ impl Truth {
 }
 
 impl Condition {
-    /// What it is of an offer with these attributes.
-    pub fn truth<D: Described>(&self, of: &D) -> Truth {
+    /// Evaluates the condition for the given attributes.
+    pub fn truth<D: AttributeSource>(&self, source: &D) -> Truth {
         match self {
             Condition::Const(value) => Truth::of(*value),
-            Condition::Compare(compare) => compare.truth(of),
+            Condition::Compare(compare) => compare.truth(source),
             Condition::In { values, equal } => {
-                values.contain(of).map_or(Truth::Undefined, |contained| Truth::of(contained == *equal))
+                values.contain(source).map_or(Truth::Undefined, |contained| Truth::of(contained == *equal))
             }
-            Condition::Defined(attribute) => Truth::of(of.provenance(*attribute).is_some()),
+            Condition::Defined(attribute) => Truth::of(source.provenance(*attribute).is_some()),
             Condition::Provenance { of: attribute, is, equal } => {
-                of.provenance(*attribute).map_or(Truth::Undefined, |from| Truth::of((from == *is) == *equal))
+                source.provenance(*attribute).map_or(Truth::Undefined, |from| Truth::of((from == *is) == *equal))
             }
-            Condition::Not(inner) => inner.truth(of).opposite(),
-            Condition::And(all) => decided(all, of, Truth::False),
-            Condition::Or(all) => decided(all, of, Truth::True),
+            Condition::Not(inner) => inner.truth(source).opposite(),
+            Condition::And(all) => evaluate_connective(all, source, Truth::False),
+            Condition::Or(all) => evaluate_connective(all, source, Truth::True),
         }
     }
 }
 
-/// One clause that `decides` is enough; otherwise one that is undefined leaves all undefined.
-fn decided<D: Described>(all: &[Condition], of: &D, decides: Truth) -> Truth {
-    let mut truth = decides.opposite();
-    for one in all {
-        match one.truth(of) {
-            found if found == decides => return decides,
+/// Evaluates `&&` or `||`. One clause with the `short_circuit` value decides the result; otherwise any undefined clause makes the result undefined.
+fn evaluate_connective<D: AttributeSource>(all: &[Condition], source: &D, short_circuit: Truth) -> Truth {
+    let mut truth = short_circuit.opposite();
+    for clause in all {
+        match clause.truth(source) {
+            found if found == short_circuit => return short_circuit,
             Truth::Undefined => truth = Truth::Undefined,
             Truth::True | Truth::False => {}
         }
@@ -103,8 +103,8 @@ fn decided<D: Described>(all: &[Condition], of: &D, decides: Truth) -> Truth {
 }
 
 impl Comparison {
-    fn truth<D: Described>(&self, of: &D) -> Truth {
-        match (self.left.value(of), self.right.value(of)) {
+    fn truth<D: AttributeSource>(&self, source: &D) -> Truth {
+        match (self.left.value(source), self.right.value(source)) {
             (Some(left), Some(right)) => Truth::of(self.operator.holds(left, right)),
             (None, _) | (_, None) => Truth::Undefined,
         }
@@ -112,7 +112,7 @@ impl Comparison {
 }
 
 impl Operator {
-    /// Whether it holds between two numbers.
+    /// Whether `left operator right` is true.
     pub fn holds(self, left: Number, right: Number) -> bool {
         match self {
             Operator::Less => left < right,
@@ -126,28 +126,28 @@ impl Operator {
 }
 
 impl Values {
-    /// Whether the attribute's value is among these; nothing while it has none.
-    fn contain<D: Described>(&self, of: &D) -> Option<bool> {
+    /// Whether the attribute's value is in the list, or `None` if the attribute is undefined.
+    fn contain<D: AttributeSource>(&self, source: &D) -> Option<bool> {
         match self {
-            Values::Numbers(attribute, numbers) => of.number(*attribute).map(|value| numbers.contains(&value)),
+            Values::Numbers(attribute, numbers) => source.number(*attribute).map(|value| numbers.contains(&value)),
             Values::Texts(attribute, texts) => {
-                of.text(*attribute).map(|value| texts.iter().any(|text| **text == *value))
+                source.text(*attribute).map(|value| texts.iter().any(|text| **text == *value))
             }
         }
     }
 }
 
 impl Numeric {
-    /// Its value of an offer with these attributes.
-    pub fn value<D: Described>(&self, of: &D) -> Option<Number> {
+    /// Evaluates the expression for the given attributes. Returns `None` if the value is undefined.
+    pub fn value<D: AttributeSource>(&self, source: &D) -> Option<Number> {
         match self {
             Numeric::Literal(number) => Some(*number),
-            Numeric::Attribute(attribute) => of.number(*attribute),
-            Numeric::Negated(inner) => inner.value(of)?.negated(),
-            Numeric::Sum(sides) => sides.0.value(of)?.plus(sides.1.value(of)?),
-            Numeric::Difference(sides) => sides.0.value(of)?.minus(sides.1.value(of)?),
-            Numeric::Product(sides) => sides.0.value(of)?.times(sides.1.value(of)?),
-            Numeric::Quotient(sides) => sides.0.value(of)?.over(sides.1.value(of)?),
+            Numeric::Attribute(attribute) => source.number(*attribute),
+            Numeric::Negated(inner) => inner.value(source)?.negated(),
+            Numeric::Sum(sides) => sides.0.value(source)?.plus(sides.1.value(source)?),
+            Numeric::Difference(sides) => sides.0.value(source)?.minus(sides.1.value(source)?),
+            Numeric::Product(sides) => sides.0.value(source)?.times(sides.1.value(source)?),
+            Numeric::Quotient(sides) => sides.0.value(source)?.over(sides.1.value(source)?),
         }
     }
 }

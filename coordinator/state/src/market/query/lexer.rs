@@ -1,25 +1,25 @@
-//! Cuts a query's text into tokens, each with its column.
+//! The query lexer, which splits text into tokens with their columns.
 
 use super::{Number, QueryError, TEXT_BYTES_MAX};
 use std::{fmt, iter::Peekable, str::Chars};
 
-/// What a query is written with.
+/// A token of the query language.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Token {
     Number(Number),
     Text(String),
-    /// A keyword or an attribute.
+    /// A keyword or an attribute name.
     Word(String),
     /// An operator or a bracket.
     Symbol(&'static str),
     End,
 }
 
-/// Longest first, or `<=` would be read as `<`.
+/// The operators and brackets, longest first so that `<=` is not read as `<`.
 const SYMBOLS: [&str; 18] =
     ["&&", "||", "<=", ">=", "==", "!=", "<", ">", "!", "(", ")", "[", "]", ",", "+", "-", "*", "/"];
 
-/// What a number can be followed by at once: times what, over what.
+/// The unit suffixes of numbers, each with its scale as (numerator, denominator).
 const UNITS: [(&str, (i128, i128)); 14] = [
     ("", (1, 1)),
     ("%", (1, 100)),
@@ -37,7 +37,7 @@ const UNITS: [(&str, (i128, i128)); 14] = [
     ("MAI", (1, 1)),
 ];
 
-/// The tokens of a text with their columns, counted in characters from 1, ended by [`Token::End`].
+/// Returns the tokens of a text, ending with [`Token::End`]. Each token has its 1-based column, counted in characters.
 pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token)>, QueryError> {
     let mut tokens = Vec::new();
     let mut rest = text;
@@ -47,41 +47,41 @@ pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token)>, QueryError> {
     };
     loop {
         rest = rest.trim_start();
-        let at = column(rest);
+        let token_column = column(rest);
         let Some(first) = rest.chars().next() else {
-            tokens.push((at, Token::End));
+            tokens.push((token_column, Token::End));
             return Ok(tokens);
         };
         let token;
         (token, rest) = if first.is_ascii_digit() {
-            number(rest).map_err(|why| QueryError::at(at, why))?
+            number(rest).map_err(|reason| QueryError::at(token_column, reason))?
         } else if first.is_ascii_alphabetic() {
             let (word, rest) = split(rest, |c| c.is_ascii_alphanumeric() || c == '_' || c == '.');
             (Token::Word(word.to_owned()), rest)
         } else if let Some(after) = rest.strip_prefix('"') {
-            quoted(after).map_err(|why| QueryError::at(at, why))?
+            quoted(after).map_err(|reason| QueryError::at(token_column, reason))?
         } else {
             let symbol = SYMBOLS.into_iter().find_map(|symbol| Some((symbol, rest.strip_prefix(symbol)?)));
             let (symbol, rest) = symbol
-                .ok_or_else(|| QueryError::at(at, format_args!("{first:?} means nothing here{}", meant(first))))?;
+                .ok_or_else(|| QueryError::at(token_column, format_args!("unexpected character {first:?}{}", hint(first))))?;
             (Token::Symbol(symbol), rest)
         };
-        tokens.push((at, token));
+        tokens.push((token_column, token));
     }
 }
 
-/// What somebody may have meant by a sign that there is not.
-const fn meant(sign: char) -> &'static str {
+/// Returns a hint for an invalid character that is a common mistake.
+const fn hint(sign: char) -> &'static str {
     match sign {
-        '=' => "; equality is ==",
-        '&' => "; both together are &&",
-        '|' => "; either of two is ||",
-        '\'' => "; texts stand in double quotes",
+        '=' => "; use == for equality",
+        '&' => "; use && for \"and\"",
+        '|' => "; use || for \"or\"",
+        '\'' => "; put text in double quotes",
         _ => "",
     }
 }
 
-/// Digits, point, exponent, unit.
+/// Lexes a number: digits, an optional fraction, an optional exponent and an optional unit.
 fn number(text: &str) -> Result<(Token, &str), String> {
     let mut end = 0usize;
     let mut chars = text.chars().peekable();
@@ -95,7 +95,7 @@ fn number(text: &str) -> Result<(Token, &str), String> {
         end = end.saturating_add(1);
         digits(&mut chars, &mut end);
     }
-    // An exponent only if digits follow, with a sign or without.
+    // An `e` starts an exponent only if digits follow it, with or without a sign.
     let mut ahead = chars.clone();
     if ahead.next_if(|c| matches!(c, 'e' | 'E')).is_some() {
         let sign = usize::from(ahead.next_if(|c| matches!(c, '+' | '-')).is_some());
@@ -104,19 +104,19 @@ fn number(text: &str) -> Result<(Token, &str), String> {
             digits(&mut ahead, &mut end);
         }
     }
-    let (written, rest) = text.split_at_checked(end).unwrap_or((text, ""));
+    let (literal, rest) = text.split_at_checked(end).unwrap_or((text, ""));
     let (unit, rest) = match rest.strip_prefix('%') {
         Some(rest) => ("%", rest),
         None => split(rest, |c| c.is_ascii_alphanumeric() || c == '_'),
     };
     let Some((_, factor)) = UNITS.into_iter().find(|(name, _)| *name == unit) else {
         let known: Vec<&str> = UNITS.iter().map(|(name, _)| *name).filter(|name| !name.is_empty()).collect();
-        return Err(format!("{unit:?} is no unit; there are {}", known.join(", ")));
+        return Err(format!("unknown unit {unit:?}; use one of {}", known.join(", ")));
     };
-    Ok((Token::Number(Number::read(written, factor)?), rest))
+    Ok((Token::Number(Number::read(literal, factor)?), rest))
 }
 
-/// What follows an opening quote.
+/// Lexes a string literal, starting after its opening quote.
 fn quoted(text: &str) -> Result<(Token, &str), String> {
     let mut value = String::new();
     let mut chars = text.chars();
@@ -127,20 +127,20 @@ fn quoted(text: &str) -> Result<(Token, &str), String> {
                 Some(c @ ('"' | '\\')) => c,
                 _ => return Err("only \\\" and \\\\ may follow a backslash".to_owned()),
             },
-            Some(c) if c.is_control() => return Err("a text holds no control characters".to_owned()),
+            Some(c) if c.is_control() => return Err("a text must not contain control characters".to_owned()),
             Some(c) => c,
             None => return Err("the text has no closing quote".to_owned()),
         };
         value.push(c);
         if value.len() > TEXT_BYTES_MAX {
-            return Err(format!("a text has at most {TEXT_BYTES_MAX} bytes"));
+            return Err(format!("a text may have at most {TEXT_BYTES_MAX} bytes"));
         }
     }
 }
 
-/// The characters at the front that are `of` a kind, and what follows.
-fn split(text: &str, of: impl Fn(char) -> bool) -> (&str, &str) {
-    let end = text.find(|c| !of(c)).unwrap_or(text.len());
+/// Splits `text` after the longest prefix whose characters satisfy `predicate`.
+fn split(text: &str, predicate: impl Fn(char) -> bool) -> (&str, &str) {
+    let end = text.find(|c| !predicate(c)).unwrap_or(text.len());
     text.split_at_checked(end).unwrap_or((text, ""))
 }
 

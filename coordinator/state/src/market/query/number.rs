@@ -1,90 +1,90 @@
-//! Fixed-point numbers: whole multiples of 10^-9, which is also money's minor unit.
+//! Fixed-point numbers for queries: integer multiples of 10^-9, which is also the minor unit of money.
 
 use crate::money::Money;
 use std::fmt;
 
-/// Parts of one.
+/// The raw value that represents 1.
 const SCALE: i128 = 1_000_000_000;
-/// Decimals that a number has at most.
+/// The maximum number of decimals in a number.
 const DECIMALS: i32 = 9;
-/// Largest absolute value of a literal, in parts: 10^18.
+/// The maximum absolute value of a literal (10^18), as a raw value.
 const LITERAL_MAX: i128 = 1_000_000_000_000_000_000_000_000_000;
-/// Most digits of a literal, and most of its exponent: enough for every value in range.
+/// The maximum number of digits in a literal and its maximum exponent, which suffice for every value in range.
 const DIGITS_MAX: usize = 36;
 const EXPONENT_MAX: i32 = 40;
 
-/// A number with nine decimals. Arithmetic that leaves 128 bits, and division by zero, give nothing.
+/// A fixed-point number with nine decimals. Arithmetic returns `None` on 128-bit overflow or division by zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Number(i128);
 
 impl Number {
-    /// Zero.
+    /// The number zero.
     pub const ZERO: Number = Number(0);
 
-    /// So many thousand-millionths.
+    /// Creates a number from a raw count of billionths.
     pub const fn parts(parts: i128) -> Self {
         Self(parts)
     }
 
-    /// A whole number.
+    /// Creates a number from an integer.
     pub fn whole(value: u64) -> Self {
-        // Below 2^94. What saturates is compiled to a division.
+        // The product is below 2^94 and cannot wrap. A saturating multiplication would compile to a slow division.
         Self(i128::from(value).wrapping_mul(SCALE))
     }
 
-    /// A fraction, rounded down to nine decimals; nothing for a divisor of zero.
-    pub fn ratio(of: u128, by: u128) -> Option<Self> {
-        // Sizes, in GiB: a long division would be most of what looking at an offer costs.
-        if let (Ok(of), true) = (u64::try_from(of), by.is_power_of_two()) {
-            return Number::whole(of).0.checked_shr(by.trailing_zeros()).map(Self);
+    /// Returns `numerator / denominator` rounded down to nine decimals, or `None` if the denominator is zero.
+    pub fn ratio(numerator: u128, denominator: u128) -> Option<Self> {
+        // This is a fast path for sizes in GiB, where a 128-bit division would dominate the cost of evaluating an offer.
+        if let (Ok(numerator), true) = (u64::try_from(numerator), denominator.is_power_of_two()) {
+            return Number::whole(numerator).0.checked_shr(denominator.trailing_zeros()).map(Self);
         }
-        Number(i128::try_from(of).ok()?).over(Number(i128::try_from(by).ok()?))
+        Number(i128::try_from(numerator).ok()?).over(Number(i128::try_from(denominator).ok()?))
     }
 
-    /// An amount of MAI, exactly.
+    /// Converts an amount of money to MAI without rounding.
     pub fn money(amount: Money) -> Self {
         Self(amount.gain())
     }
 
-    /// The sum.
+    /// Returns the sum, or `None` on overflow.
     pub fn plus(self, other: Self) -> Option<Self> {
         self.0.checked_add(other.0).map(Self)
     }
 
-    /// The difference.
+    /// Returns the difference, or `None` on overflow.
     pub fn minus(self, other: Self) -> Option<Self> {
         self.0.checked_sub(other.0).map(Self)
     }
 
-    /// The product, rounded towards minus infinity.
+    /// Returns the product rounded towards minus infinity, or `None` on overflow.
     pub fn times(self, other: Self) -> Option<Self> {
         self.0.checked_mul(other.0)?.checked_div_euclid(SCALE).map(Self)
     }
 
-    /// The quotient, rounded towards zero.
+    /// Returns the quotient rounded towards zero, or `None` on overflow or division by zero.
     pub fn over(self, other: Self) -> Option<Self> {
         self.0.checked_mul(SCALE)?.checked_div(other.0).map(Self)
     }
 
-    /// The number below zero.
+    /// Returns the negated number, or `None` on overflow.
     pub fn negated(self) -> Option<Self> {
         self.0.checked_neg().map(Self)
     }
 
-    /// Reads digits, with a fraction and an exponent of ten if there are, times `unit`.
+    /// Parses a decimal literal with an optional fraction and exponent, and scales it by a unit's numerator and denominator.
     ///
     /// # Errors
-    /// Says what is wrong with it.
+    /// Describes why the literal is malformed, too precise or out of range.
     pub(super) fn read(digits: &str, (times, by): (i128, i128)) -> Result<Self, &'static str> {
         let (mantissa, exponent) = digits.split_once(['e', 'E']).unwrap_or((digits, "0"));
         let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
         if whole.is_empty() || mantissa.ends_with('.') {
-            return Err("a number has digits before and after its point");
+            return Err("a number needs digits before and after its decimal point");
         }
         if whole.len().saturating_add(fraction.len()) > DIGITS_MAX {
             return Err("the number has too many digits");
         }
-        let exponent: i32 = exponent.parse().map_err(|_| "the exponent is no number")?;
+        let exponent: i32 = exponent.parse().map_err(|_| "the exponent is not a valid number")?;
         if exponent.saturating_abs() > EXPONENT_MAX {
             return Err("the number is out of range");
         }
@@ -93,21 +93,21 @@ impl Number {
         let shift = DECIMALS.saturating_sub(decimals).saturating_add(exponent);
         let power = 10i128.checked_pow(shift.unsigned_abs()).ok_or("the number is out of range")?;
         let out_of_range = "the number is out of range";
-        let (value, below) = match shift < 0 {
+        let (value, divisor) = match shift < 0 {
             true => (value, power),
             false => (value.checked_mul(power).ok_or(out_of_range)?, 1),
         };
-        let (value, below) =
-            (value.checked_mul(times).ok_or(out_of_range)?, below.checked_mul(by).ok_or(out_of_range)?);
-        if value.checked_rem(below) != Some(0) {
-            return Err("a number has at most nine decimals");
+        let (value, divisor) =
+            (value.checked_mul(times).ok_or(out_of_range)?, divisor.checked_mul(by).ok_or(out_of_range)?);
+        if value.checked_rem(divisor) != Some(0) {
+            return Err("a number may have at most nine decimals");
         }
-        let value = value.checked_div(below).ok_or(out_of_range)?;
+        let value = value.checked_div(divisor).ok_or(out_of_range)?;
         if value > LITERAL_MAX { Err(out_of_range) } else { Ok(Self(value)) }
     }
 }
 
-/// The shortest decimal form.
+/// Formats the number in its shortest decimal form.
 impl fmt::Display for Number {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scale = SCALE.unsigned_abs();

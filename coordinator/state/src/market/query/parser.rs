@@ -1,5 +1,5 @@
-//! Reads a query: precedence climbing over the tokens, with every node's type checked as it is made.
-// Whatever does not fit its place is refused alike.
+//! The query parser, which uses precedence climbing and type-checks each node as it is built.
+// Wildcard arms are appropriate here, because every mismatched type gets the same error.
 #![allow(clippy::wildcard_enum_match_arm)]
 
 use super::{
@@ -9,36 +9,36 @@ use super::{
 };
 use std::{fmt, sync::Arc};
 
-/// Parentheses and signs inside each other while reading: a canonical text has at most two for each level.
+/// The maximum nesting of parentheses and unary operators during parsing. A canonical text has at most two per level of the tree.
 const NESTING_MAX: usize = 2 * QUERY_DEPTH_MAX + 2;
 
-/// Why a text is no query: in which column (characters, from 1) what was expected.
+/// A syntax or type error in a query.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("column {column}: {what}")]
+#[error("column {column}: {message}")]
 pub struct QueryError {
-    /// Where.
+    /// The 1-based column of the error, counted in characters.
     pub column: usize,
-    /// What is wrong there.
-    pub what: String,
+    /// A description of the error.
+    pub message: String,
 }
 
 impl QueryError {
-    pub(super) fn at(column: usize, what: impl fmt::Display) -> Self {
-        Self { column, what: what.to_string() }
+    pub(super) fn at(column: usize, message: impl fmt::Display) -> Self {
+        Self { column, message: message.to_string() }
     }
 
     pub(super) fn too_long(bytes: usize) -> Self {
-        Self::at(1, format_args!("the query has {bytes} bytes, at most {QUERY_BYTES_MAX}"))
+        Self::at(1, format_args!("the query has {bytes} bytes, but the limit is {QUERY_BYTES_MAX}"))
     }
 }
 
-/// An expression of some type, before it is known whether that type fits its place.
+/// An expression of any type, before it has been checked against the type that its context expects.
 enum Typed {
     Condition(Condition),
     Numeric(Numeric),
     Text(String),
     TextAttribute(TextAttribute),
-    /// `provenance(a)`.
+    /// The expression `provenance(a)`.
     Provenance(Attribute),
 }
 
@@ -53,7 +53,7 @@ impl Typed {
     }
 }
 
-/// Reads the whole text as one condition.
+/// Parses the whole text as one condition.
 pub(super) fn parse(text: &str) -> Result<Condition, QueryError> {
     if text.len() > QUERY_BYTES_MAX {
         return Err(QueryError::too_long(text.len()));
@@ -62,39 +62,39 @@ pub(super) fn parse(text: &str) -> Result<Condition, QueryError> {
     if tokens.len() == 1 {
         return Ok(Condition::Const(true));
     }
-    let mut parser = Parser { tokens: &tokens, at: 0, nesting: 0 };
+    let mut parser = Parser { tokens: &tokens, position: 0, nesting: 0 };
     let (column, found) = (parser.column(), parser.or()?);
     let condition = condition(column, found)?;
     parser.expect(None)?;
     if depth(&condition) > QUERY_DEPTH_MAX {
-        return Err(QueryError::at(1, format_args!("the query is nested over {QUERY_DEPTH_MAX} deep")));
+        return Err(QueryError::at(1, format_args!("the query is nested more than {QUERY_DEPTH_MAX} levels deep")));
     }
     Ok(condition)
 }
 
-/// Reads the whole text as one number.
+/// Parses the whole text as one numeric expression.
 pub(super) fn parse_number(text: &str) -> Result<Numeric, QueryError> {
     if text.len() > QUERY_BYTES_MAX {
         return Err(QueryError::too_long(text.len()));
     }
     let tokens = lexer::tokens(text)?;
-    let mut parser = Parser { tokens: &tokens, at: 0, nesting: 0 };
+    let mut parser = Parser { tokens: &tokens, position: 0, nesting: 0 };
     let (column, found) = (parser.column(), parser.or()?);
     let number = numeric(column, found)?;
     parser.expect(None)?;
-    if depth_of(&number) > QUERY_DEPTH_MAX {
-        return Err(QueryError::at(1, format_args!("the expression is nested over {QUERY_DEPTH_MAX} deep")));
+    if numeric_depth(&number) > QUERY_DEPTH_MAX {
+        return Err(QueryError::at(1, format_args!("the expression is nested more than {QUERY_DEPTH_MAX} levels deep")));
     }
     Ok(number)
 }
 
-/// Makes one number of two.
+/// The constructor of a binary arithmetic node.
 type Join = fn(Box<(Numeric, Numeric)>) -> Numeric;
 
 struct Parser<'a> {
-    /// Ended by [`Token::End`], which is never passed.
+    /// The tokens with their columns. The last is [`Token::End`], which the parser never moves past.
     tokens: &'a [(usize, Token)],
-    at: usize,
+    position: usize,
     nesting: usize,
 }
 
@@ -123,8 +123,7 @@ impl Parser<'_> {
         )
     }
 
-    /// Operands between which `symbol` stands; those that are such lists themselves are opened, since their order of
-    /// reading changes nothing.
+    /// Parses operands separated by `symbol`. Nested lists of the same operator are flattened, since the operator is associative.
     fn joined(
         &mut self,
         symbol: &'static str,
@@ -159,7 +158,7 @@ impl Parser<'_> {
         let Some(operator) = self.take_operator() else { return Ok(left) };
         let right_column = self.column();
         let right = self.sum()?;
-        let compared = compare(left, operator, right).map_err(|what| QueryError::at(right_column, what))?;
+        let compared = compare(left, operator, right).map_err(|message| QueryError::at(right_column, message))?;
         if self.take_operator().is_some() {
             return Err(QueryError::at(column, "comparisons do not chain; join them with &&"));
         }
@@ -193,7 +192,7 @@ impl Parser<'_> {
         let column = self.column();
         if self.take("!") {
             let inner = condition(column, self.nested(Self::unary)?)?;
-            return Ok(Typed::Condition(opposite(inner)));
+            return Ok(Typed::Condition(negate(inner)));
         }
         if self.take("-") {
             let inner = numeric(column, self.nested(Self::unary)?)?;
@@ -218,8 +217,8 @@ impl Parser<'_> {
             Token::Word(word) => match word.as_str() {
                 "true" => Ok(Typed::Condition(Condition::Const(true))),
                 "false" => Ok(Typed::Condition(Condition::Const(false))),
-                "defined" => self.named().map(|of| Typed::Condition(Condition::Defined(of))),
-                "provenance" => self.named().map(Typed::Provenance),
+                "defined" => self.attribute_argument().map(|of| Typed::Condition(Condition::Defined(of))),
+                "provenance" => self.attribute_argument().map(Typed::Provenance),
                 name => attribute(column, name).map(|attribute| match attribute {
                     Attribute::Number(attribute) => Typed::Numeric(Numeric::Attribute(attribute)),
                     Attribute::Text(attribute) => Typed::TextAttribute(attribute),
@@ -231,8 +230,8 @@ impl Parser<'_> {
         }
     }
 
-    /// An attribute's name in parentheses.
-    fn named(&mut self) -> Result<Attribute, QueryError> {
+    /// Parses an attribute name in parentheses.
+    fn attribute_argument(&mut self) -> Result<Attribute, QueryError> {
         self.expect(Some("("))?;
         let column = self.column();
         let attribute = match self.advance() {
@@ -243,7 +242,7 @@ impl Parser<'_> {
         Ok(attribute)
     }
 
-    /// What follows `in`.
+    /// Parses the list of values after `in`.
     fn list(&mut self, column: usize, left: Typed) -> Result<Condition, QueryError> {
         self.expect(Some("["))?;
         let mut values = Vec::new();
@@ -287,7 +286,7 @@ impl Parser<'_> {
 
     fn nested(&mut self, inner: fn(&mut Self) -> Result<Typed, QueryError>) -> Result<Typed, QueryError> {
         if self.nesting >= NESTING_MAX {
-            return Err(QueryError::at(self.column(), "too many levels of parentheses and signs"));
+            return Err(QueryError::at(self.column(), "too many nested parentheses and unary operators"));
         }
         self.nesting = self.nesting.saturating_add(1);
         let found = inner(self)?;
@@ -296,16 +295,16 @@ impl Parser<'_> {
     }
 
     fn peek(&self) -> &Token {
-        self.tokens.get(self.at).map_or(&Token::End, |(_, token)| token)
+        self.tokens.get(self.position).map_or(&Token::End, |(_, token)| token)
     }
 
     fn column(&self) -> usize {
-        self.tokens.get(self.at).map_or(0, |(column, _)| *column)
+        self.tokens.get(self.position).map_or(0, |(column, _)| *column)
     }
 
     fn advance(&mut self) -> Token {
         let token = self.peek().clone();
-        self.at = self.at.saturating_add(1).min(self.tokens.len().saturating_sub(1));
+        self.position = self.position.saturating_add(1).min(self.tokens.len().saturating_sub(1));
         token
     }
 
@@ -314,32 +313,32 @@ impl Parser<'_> {
     }
 
     fn take(&mut self, symbol: &str) -> bool {
-        let is = self.next_is(symbol);
-        if is {
+        let matched = self.next_is(symbol);
+        if matched {
             self.advance();
         }
-        is
+        matched
     }
 
     fn take_word(&mut self, word: &str) -> bool {
-        let is = matches!(self.peek(), Token::Word(found) if found == word);
-        if is {
+        let matched = matches!(self.peek(), Token::Word(found) if found == word);
+        if matched {
             self.advance();
         }
-        is
+        matched
     }
 
     fn take_operator(&mut self) -> Option<Operator> {
         Operator::ALL.into_iter().find(|(symbol, _)| self.take(symbol)).map(|(_, operator)| operator)
     }
 
-    /// Passes a symbol, or checks that this is the end.
+    /// Consumes the given symbol, or checks for the end of input if `symbol` is `None`.
     fn expect(&mut self, symbol: Option<&'static str>) -> Result<(), QueryError> {
-        let is = match symbol {
+        let matched = match symbol {
             Some(symbol) => self.take(symbol),
             None => *self.peek() == Token::End,
         };
-        if is {
+        if matched {
             return Ok(());
         }
         let wanted = symbol.map_or("an operator or the end".to_owned(), |symbol| format!("`{symbol}`"));
@@ -347,8 +346,7 @@ impl Parser<'_> {
     }
 }
 
-/// The comparison of two sides, in the one form that it is kept in: equality with a value as a list of it, other values on
-/// the right.
+/// Builds a comparison in canonical form: equality with a literal becomes a one-element list, and other literals move to the right.
 fn compare(left: Typed, operator: Operator, right: Typed) -> Result<Condition, String> {
     let kinds = (left.kind(), right.kind());
     let equal = match operator {
@@ -377,7 +375,7 @@ fn compare(left: Typed, operator: Operator, right: Typed) -> Result<Condition, S
             Some(is) => Condition::Provenance { of, is, equal },
             None => {
                 let known: Vec<&str> = Provenance::ALL.iter().map(|one| one.name()).collect();
-                return Err(format!("{text:?} is no provenance; there are {}", known.join(", ")));
+                return Err(format!("unknown provenance {text:?}; use one of {}", known.join(", ")));
             }
         },
         _ => return Err(format!("{} cannot be compared with {} by {}", kinds.0, kinds.1, operator.symbol())),
@@ -385,8 +383,8 @@ fn compare(left: Typed, operator: Operator, right: Typed) -> Result<Condition, S
     Ok(found)
 }
 
-/// The opposite, in the one form that it is kept in.
-fn opposite(condition: Condition) -> Condition {
+/// Returns the negation of a condition in canonical form.
+fn negate(condition: Condition) -> Condition {
     match condition {
         Condition::In { values, equal } => Condition::In { values, equal: !equal },
         Condition::Provenance { of, is, equal } => Condition::Provenance { of, is, equal: !equal },
@@ -417,23 +415,23 @@ fn unexpected(column: usize, found: &Typed, wanted: &str) -> QueryError {
     QueryError::at(column, format_args!("this is {}, expected {wanted}", found.kind()))
 }
 
-/// Levels of operators one inside the other.
+/// Returns the nesting depth of a condition's operators.
 fn depth(condition: &Condition) -> usize {
     let inner = match condition {
         Condition::Const(_) | Condition::In { .. } | Condition::Defined(_) | Condition::Provenance { .. } => 0,
-        Condition::Compare(compare) => depth_of(&compare.left).max(depth_of(&compare.right)),
+        Condition::Compare(compare) => numeric_depth(&compare.left).max(numeric_depth(&compare.right)),
         Condition::Not(inner) => depth(inner),
         Condition::And(all) | Condition::Or(all) => all.iter().map(depth).max().unwrap_or(0),
     };
     inner.saturating_add(1)
 }
 
-fn depth_of(numeric: &Numeric) -> usize {
+fn numeric_depth(numeric: &Numeric) -> usize {
     let inner = match numeric {
         Numeric::Literal(_) | Numeric::Attribute(_) => 0,
-        Numeric::Negated(inner) => depth_of(inner),
+        Numeric::Negated(inner) => numeric_depth(inner),
         Numeric::Sum(sides) | Numeric::Difference(sides) | Numeric::Product(sides) | Numeric::Quotient(sides) => {
-            depth_of(&sides.0).max(depth_of(&sides.1))
+            numeric_depth(&sides.0).max(numeric_depth(&sides.1))
         }
     };
     inner.saturating_add(1)

@@ -1,14 +1,14 @@
-//! What an order likes of a machine that it may have: a number, the higher the better.
+//! An order's preference: a numeric expression that ranks acceptable machines, with higher scores first.
 
 use super::{
-    Attribute, Attributes, Described, Number, NumberAttribute, Numeric, Provenance, QueryError, TextAttribute,
-    WISH_BYTES_MAX, parser,
+    Attribute, Attributes, AttributeSource, Number, NumberAttribute, Numeric, Provenance, QueryError, TextAttribute,
+    EXPRESSION_BYTES_MAX, parser,
 };
 use crate::money::Money;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 use std::{borrow::Cow, fmt, sync::Arc};
 
-/// An expression that has been read, and its canonical text.
+/// A parsed preference expression with its canonical text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Preference {
     text: Arc<str>,
@@ -16,43 +16,43 @@ pub struct Preference {
 }
 
 impl Preference {
-    /// Reads an expression such as `speed.fgemm / price`.
+    /// Parses an expression such as `speed.fgemm / price`.
     ///
     /// # Errors
-    /// Says in which column what was expected.
+    /// Reports the column of the error and what was expected there.
     pub fn parse(text: &str) -> Result<Self, QueryError> {
         let numeric = parser::parse_number(text)?;
         let text = numeric.to_string();
-        // It is computed of hundreds of offers at each look at the order.
-        if text.len() > WISH_BYTES_MAX {
-            return Err(QueryError::at(1, format_args!("a preference has at most {WISH_BYTES_MAX} bytes")));
+        // The length is limited because the expression is evaluated on hundreds of offers each time the order is matched.
+        if text.len() > EXPRESSION_BYTES_MAX {
+            return Err(QueryError::at(1, format_args!("a preference may have at most {EXPRESSION_BYTES_MAX} bytes")));
         }
         Ok(Self { text: text.into(), numeric: Arc::new(numeric) })
     }
 
-    /// The canonical text.
+    /// Returns the canonical text.
     pub fn text(&self) -> &Arc<str> {
         &self.text
     }
 
-    /// The expression.
+    /// Returns the parsed expression.
     pub fn numeric(&self) -> &Numeric {
         &self.numeric
     }
 
-    /// What a machine is worth that costs so much now; none, which is less than anything, if it hangs on what has no value.
-    pub(crate) fn worth(&self, attributes: &Attributes, price: Money) -> Option<Number> {
+    /// Returns a machine's score at the given price. The score is `None`, which ranks lowest, if it depends on an undefined attribute.
+    pub(crate) fn score(&self, attributes: &Attributes, price: Money) -> Option<Number> {
         self.numeric.value(&Priced { attributes, price })
     }
 }
 
-/// An offer whose attributes may say an old price.
+/// An offer's attributes with an up-to-date price, since the stored price attribute may be outdated.
 struct Priced<'a> {
     attributes: &'a Attributes,
     price: Money,
 }
 
-impl Described for Priced<'_> {
+impl AttributeSource for Priced<'_> {
     fn number(&self, attribute: NumberAttribute) -> Option<Number> {
         if attribute == NumberAttribute::Price {
             Some(Number::money(self.price))
@@ -62,7 +62,7 @@ impl Described for Priced<'_> {
     }
 
     fn text(&self, attribute: TextAttribute) -> Option<Cow<'_, str>> {
-        Described::text(self.attributes, attribute)
+        AttributeSource::text(self.attributes, attribute)
     }
 
     fn provenance(&self, attribute: Attribute) -> Option<Provenance> {
@@ -70,7 +70,7 @@ impl Described for Priced<'_> {
     }
 }
 
-/// Stored as its canonical text.
+/// A preference is serialised as its canonical text.
 impl Serialize for Preference {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.text.serialize(serializer)
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_preference_is_a_number_and_reads_its_own_text() {
+    fn preference_is_numeric_and_round_trips() {
         for (text, canonical) in [
             ("cores", "cores"),
             ("speed.fgemm/price", "(speed.fgemm / price)"),
@@ -114,7 +114,7 @@ mod tests {
         for text in ["", "cores > 2", "region", "\"a\"", "cores cores"] {
             assert!(Preference::parse(text).is_err(), "{text}");
         }
-        // It costs at every look, so that it is short.
+        // A preference is evaluated during every search, so long ones are refused.
         let long = vec!["(cores + cores)"; 16].join(" + ");
         assert!(Preference::parse(&long).is_err());
     }

@@ -1,4 +1,4 @@
-//! Reading and writing queries, and their logic.
+//! Tests of parsing, printing and evaluating queries.
 #![allow(clippy::unwrap_used, clippy::arithmetic_side_effects)]
 
 use super::*;
@@ -47,7 +47,7 @@ fn one_condition_has_one_text() {
 
 #[test]
 fn errors_name_the_column() {
-    for (text, column, what) in [
+    for (text, column, message) in [
         ("cores >=", 9, "found the end, expected an attribute"),
         ("cores >= 8 && speed", 15, "there is no attribute speed"),
         ("cores", 1, "this is a number, expected a condition"),
@@ -58,18 +58,18 @@ fn errors_name_the_column() {
         ("cores > 1 ram > 2", 11, "found ram, expected an operator or the end"),
         ("cores in [1, \"b\"]", 14, "this is a text, expected a number"),
         ("\"a\" in [\"a\"]", 1, "expected an attribute before `in`"),
-        ("provenance(ram) == \"heard\"", 20, "\"heard\" is no provenance"),
-        ("ram > 8GB", 7, "\"GB\" is no unit"),
+        ("provenance(ram) == \"heard\"", 20, "unknown provenance \"heard\""),
+        ("ram > 8GB", 7, "unknown unit \"GB\""),
         ("ram > 0.1234567891", 7, "at most nine decimals"),
         ("ram > 1e19", 7, "out of range"),
-        ("cores & 3", 7, "'&' means nothing here"),
+        ("cores & 3", 7, "unexpected character '&'"),
         ("cpu == \"x", 8, "no closing quote"),
-        ("é", 1, "means nothing here"),
+        ("é", 1, "unexpected character"),
         ("region == \"é\" && cores", 18, "this is a number"),
     ] {
         let error = Query::parse(text).unwrap_err();
         assert_eq!(error.column, column, "{text}: {error}");
-        assert!(error.what.contains(what), "{text}: {error}");
+        assert!(error.message.contains(message), "{text}: {error}");
     }
 }
 
@@ -100,7 +100,7 @@ fn numbers_are_exact_or_refused() {
     assert_eq!(Number::parts(-1_500_000_000).to_string(), "-1.5");
 }
 
-/// Cores and region are known, the rest is not.
+/// Returns a machine for which only the cores and the region are defined.
 fn machine() -> Attributes {
     let mut attributes = Attributes::default();
     attributes.set_number(NumberAttribute::Cores, Number::whole(8), Provenance::Claimed);
@@ -109,7 +109,7 @@ fn machine() -> Attributes {
 }
 
 #[test]
-fn what_is_undefined_never_matches() {
+fn undefined_attributes_never_match() {
     for (text, wanted) in [
         ("cores >= 8", Truth::True),
         ("cores > 8", Truth::False),
@@ -134,7 +134,7 @@ fn what_is_undefined_never_matches() {
     }
 }
 
-/// A condition over attributes of which some are undefined, as text.
+/// Generates the text of a condition over attributes, some of which are undefined.
 fn conditions() -> impl Strategy<Value = String> {
     let leaf = prop_oneof![
         (0u8..12).prop_map(|n| format!("cores >= {n}")),
@@ -156,7 +156,7 @@ fn conditions() -> impl Strategy<Value = String> {
     })
 }
 
-/// Kleene's tables by number: false is 0, undefined 1, true 2.
+/// Maps truth values to numbers (false 0, undefined 1, true 2), so that Kleene's `&&` is the minimum and `||` the maximum.
 const fn rank(truth: Truth) -> u8 {
     match truth {
         Truth::False => 0,
@@ -166,9 +166,9 @@ const fn rank(truth: Truth) -> u8 {
 }
 
 proptest! {
-    /// Where the divisor is a power of two it is not divided.
+    /// Covers the fast path that shifts instead of dividing when the divisor is a power of two.
     #[test]
-    fn a_fraction_is_rounded_down_whatever_it_is_of(of in any::<u64>(), shift in 0u32..64) {
+    fn ratio_with_power_of_two_divisor_rounds_down(of in any::<u64>(), shift in 0u32..64) {
         let exact = u128::from(of) * 1_000_000_000 / (1 << shift);
         prop_assert_eq!(Number::ratio(of.into(), 1 << shift), Some(Number::parts(exact as i128)));
     }
@@ -182,15 +182,15 @@ proptest! {
     }
 
     #[test]
-    fn no_text_makes_the_reader_panic(text in "[ -~é]{0,80}") {
+    fn parser_never_panics_on_random_text(text in "[ -~é]{0,80}") {
         if let Ok(query) = Query::parse(&text) {
             prop_assert_eq!(&parse(query.text()), &query);
         }
     }
 
-    /// Words that come close to queries.
+    /// Fuzzes the parser with token sequences that resemble queries.
     #[test]
-    fn nothing_close_to_a_query_makes_it_panic(words in prop::collection::vec(
+    fn parser_never_panics_on_random_tokens(words in prop::collection::vec(
         prop::sample::select(vec![
             "cores", "region", ">=", "==", "!", "(", ")", "&&", "||", "in", "[", "]", ",", "1e9", "0.5", "-", "/", "\"asia\"",
             "defined", "provenance", "true", "512MiB", "speed.fgemm", "9e", "1.",

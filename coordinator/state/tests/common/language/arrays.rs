@@ -1,4 +1,4 @@
-//! Arrays, and what machines say of them.
+//! Scenario syntax for array jobs and machines' reports on them.
 
 use super::{Args, World, named_hash};
 use matrixai_proto::v1::{self, command::Kind};
@@ -8,10 +8,10 @@ use matrixai_state::{
 };
 use std::collections::BTreeMap;
 
-/// A command about arrays, if it is one.
+/// Builds a command about array jobs, or returns `None` if `name` is not one.
 pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) -> Option<Kind> {
     Some(match name {
-        // `input=/etc/passwd`: an input under that path. `nothing=1`: tasks that do nothing.
+        // `input=/etc/passwd` adds an input file with that path, and `nothing=1` gives tasks that do nothing.
         "array" => Kind::SubmitArray(Box::new(v1::SubmitArray {
             name: if args.get("escape").is_some() { "\x1b" } else { "a" }.repeat(args.number("name_bytes", 3) as usize),
             tasks: args.number("tasks", 10),
@@ -23,7 +23,7 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
                 } else {
                     vec!["true".to_owned()]
                 },
-                // `drill=igemm:4,4,4,1`
+                // The syntax is `drill=igemm:4,4,4,1`.
                 drill: args.get("drill").map(|drill| {
                     let (kernel, params) = drill.split_once(':').unwrap();
                     let params = params.split(',').map(|one| one.parse().unwrap()).collect();
@@ -70,16 +70,16 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
             after_ending: args.get("ending").unwrap_or_default().to_owned(),
             held: args.get("held").is_some(),
             no_copies: args.get("alone").is_some(),
-            // `every=0_3_*_*_*`
+            // The cron expression uses underscores for spaces, as in `every=0_3_*_*_*`.
             every: args.get("every").unwrap_or_default().replace('_', " "),
             open: args.get("open").is_some(),
             resources: resources(args),
             urgent: args.get("urgent").is_some(),
             grace_s: args.number("grace", 0) as u32,
-            // Most scenarios are about something else than notice.
+            // There is no grace period by default, because most scenarios do not test it.
             no_notice: args.get("grace").is_none(),
             weight: args.number("weight", 0) as u32,
-            others: forms(args),
+            others: variants(args),
             per_machine: args.number("per_machine", 0) as u32,
             within_s: args.number("within", 0) as u32,
             crashes_max: args.number("crashes", 0) as u32,
@@ -88,7 +88,7 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
             prefer: args.get("prefer").unwrap_or_default().to_owned(),
             again: args.get("again").map(|name| world.named(name).to_vec()).unwrap_or_default(),
             checkpoints_of: args.get("checkpoints_of").map(|name| world.named(name).to_vec()).unwrap_or_default(),
-            // `places=3,5`: where its tasks were in that job.
+            // `places=3,5` gives the tasks' positions in the job from which checkpoints are taken.
             checkpoint_tasks: args
                 .get("places")
                 .into_iter()
@@ -96,35 +96,35 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
                 .map(|place| place.parse().unwrap())
                 .collect(),
             custody: custody(args),
-            // Most scenarios are about something else than outages. `away=default` leaves the field out.
+            // The offline allowance is 0 by default, because most scenarios do not test outages. `away=default` omits the field.
             away_s: (args.get("away") != Some("default")).then(|| args.number("away", 0) as u32),
         })),
         "share" | "unshare" => Kind::ShareJob(v1::ShareJob {
-            job: world.named(args.need("job")).to_vec(),
-            account: world.account(args.need("with")).0.to_vec(),
+            job: world.named(args.required("job")).to_vec(),
+            account: world.account(args.required("with")).0.to_vec(),
             ends: name == "unshare",
         }),
         "append" => Kind::AppendTasks(v1::AppendTasks {
-            job: world.named(args.need("job")).to_vec(),
+            job: world.named(args.required("job")).to_vec(),
             tasks: args.number("tasks", 0) as u32,
             lines: args.get("lines").map(|name| named_hash(name).to_vec()).unwrap_or_default(),
             last: args.get("last").is_some(),
         }),
         "hold_job" | "release_job" => {
-            Kind::HoldJob(v1::HoldJob { job: world.named(args.need("job")).to_vec(), held: name == "hold_job" })
+            Kind::HoldJob(v1::HoldJob { job: world.named(args.required("job")).to_vec(), held: name == "hold_job" })
         }
         "lend" => Kind::LendMachines(v1::LendMachines {
-            to: world.account(args.need("to")).0.to_vec(),
+            to: world.account(args.required("to")).0.to_vec(),
             weight: args.number("weight", 1) as u32,
             cores_max: args.number("cores", 0) as u32,
             hours_max: args.number("hours", 0) as u32,
         }),
         "borrow" | "hand_back" => Kind::BorrowMachines(v1::BorrowMachines {
-            of: world.account(args.need("of")).0.to_vec(),
+            of: world.account(args.required("of")).0.to_vec(),
             ends: name != "borrow",
         }),
         "blocks" => {
-            let job = world.named(args.need("job"));
+            let job = world.named(args.required("job"));
             let (attempt, lease) = lease(world, signer, &job);
             let first = args.number("first", lease.first.into()) as u32;
             Kind::BlocksDone(v1::BlocksDone {
@@ -138,9 +138,9 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
                 records: args.get("records").map(|name| named_hash(name).to_vec()).unwrap_or_default(),
             })
         }
-        // Some tasks of a block are done.
+        // `part` reports that some tasks of a chunk are done.
         "part" => {
-            let job = world.named(args.need("job"));
+            let job = world.named(args.required("job"));
             let (attempt, lease) = lease(world, signer, &job);
             Kind::BlockPart(v1::BlockPart {
                 job: job.to_vec(),
@@ -154,19 +154,19 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
             })
         }
         "returned" => {
-            let job = world.named(args.need("job"));
+            let job = world.named(args.required("job"));
             let (attempt, lease) = lease(world, signer, &job);
             let attempt = args.number("attempt", attempt.into()) as u32;
-            // `end=first`: all of it.
+            // `end=first` returns the whole lease.
             let all = args.get("end") == Some("first");
             let end = if all { lease.first } else { args.number("end", lease.end.into()) as u32 };
-            // `before=3`: a block before the end that it does not keep.
+            // `before=3` also returns one chunk before the end.
             let before = args.get("before").map(|block| block.parse().unwrap()).into_iter().collect();
             Kind::BlocksReturned(v1::BlocksReturned { job: job.to_vec(), attempt, end, before })
         }
-        // `set=a`: a set of files of that name, a letter; without one the task has begun to write. `from=9 until=3`: when it was there, s ago.
+        // `set=a` names the checkpoint with a letter; without it, the task has only started to write. `from=9 until=3` is the interval in which the files existed, in seconds before now.
         "save" => {
-            let job = world.named(args.need("job"));
+            let job = world.named(args.required("job"));
             let (attempt, lease) = lease(world, signer, &job);
             let ms = |name: &str| world.now_ms - 1_000 * args.number(name, 0);
             Kind::SaveCheckpoint(v1::SaveCheckpoint {
@@ -179,12 +179,12 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
                 until_ms: ms("until"),
             })
         }
-        // It cannot run the lease that it has had longest.
+        // `unable` reports that the machine cannot run its oldest lease.
         "unable" => {
-            let job = world.named(args.need("job"));
+            let job = world.named(args.required("job"));
             let reason = args.get("reason").unwrap_or("internal").to_owned();
             let attempt = lease(world, signer, &job).0;
-            // `reason=program block=3`: one of its tasks failed, and only that block is given back.
+            // With `reason=program block=3`, one task failed and only its chunk is returned.
             let (detail, block) = ("d".to_owned(), args.get("block").map(|block| block.parse().unwrap()));
             Kind::TaskFailed(v1::TaskFailed { job: job.to_vec(), attempt, reason, detail, block, false_delta: None })
         }
@@ -201,7 +201,7 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
             host: args.get("host").unwrap_or_default().to_owned(),
             features: features(args),
         }),
-        // What the machine's tasks leave of it.
+        // `room` declares the capacity that the machine's tasks leave free.
         "room" => Kind::DeclareRoom(v1::DeclareRoom {
             cores: args.number("cores", 1) as u32,
             gpus: args.number("gpus", 0) as u32,
@@ -212,12 +212,12 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
     })
 }
 
-/// The vault that a scenario means by a word.
+/// Returns the vault id that a name stands for in scenarios.
 pub(super) fn vault(name: &str) -> Vec<u8> {
     named_hash(name)[..16].to_vec()
 }
 
-/// `vault=v bundle=b`; `bundle=` says that there is one, and names none. `arch=ESC` is an escape.
+/// Parses `vault=v bundle=b`. An empty `bundle=` declares a bundle without a hash, and `arch=ESC` inserts an escape character.
 fn custody(args: &Args<'_>) -> Option<v1::Custody> {
     let bundle = args.get("bundle").filter(|name| !name.is_empty());
     Some(v1::Custody {
@@ -230,7 +230,7 @@ fn custody(args: &Args<'_>) -> Option<v1::Custody> {
     })
 }
 
-/// `containers=none`: a worker that knows private jobs. `model=Tesla_T4 gpu_mib=15360`: its GPUs.
+/// Parses a worker's features. `containers=none` is enough for private jobs, and `model=Tesla_T4 gpu_mib=15360` describes its GPUs.
 fn features(args: &Args<'_>) -> Option<Box<v1::Features>> {
     Some(Box::new(v1::Features {
         containers: args.get("containers")?.to_owned(),
@@ -243,7 +243,7 @@ fn features(args: &Args<'_>) -> Option<Box<v1::Features>> {
     }))
 }
 
-/// `resources=licence:2,radio:1`
+/// Parses custom resources, as in `resources=licence:2,radio:1`.
 fn resources(args: &Args<'_>) -> Vec<v1::Resource> {
     let all = args.get("resources").into_iter().flat_map(|all| all.split(','));
     let one = |one: &str| {
@@ -253,18 +253,18 @@ fn resources(args: &Args<'_>) -> Vec<v1::Resource> {
     all.map(one).collect()
 }
 
-/// `or=4:100:5,16:0:1`: cores, hundredths of GPUs and weight of each.
-fn forms(args: &Args<'_>) -> Vec<v1::Form> {
+/// Parses resource variants, as in `or=4:100:5,16:0:1`. Each has cores, hundredths of GPUs and a weight.
+fn variants(args: &Args<'_>) -> Vec<v1::Form> {
     let all = args.get("or").into_iter().flat_map(|all| all.split(','));
     let one = |one: &str| {
-        let figures: Vec<u32> = one.split(':').map(|figure| figure.parse().unwrap()).collect();
-        let [cores, gpus_e2, weight] = figures[..] else { panic!("{one}: three figures make a form") };
+        let values: Vec<u32> = one.split(':').map(|value| value.parse().unwrap()).collect();
+        let [cores, gpus_e2, weight] = values[..] else { panic!("{one}: a resource variant needs three numbers") };
         v1::Form { cores, gpus_e2, weight, ..v1::Form::default() }
     };
     all.map(one).collect()
 }
 
-/// The lease of an array that a machine has had longest.
+/// Returns a machine's oldest lease of an array job.
 fn lease(world: &World, signer: &str, job: &[u8; 20]) -> (u32, ArrayLease) {
     let machine = world.machine(signer);
     let none = ArrayLease {
@@ -281,7 +281,7 @@ fn lease(world: &World, signer: &str, job: &[u8; 20]) -> (u32, ArrayLease) {
     held.map_or((1, none), |(attempt, lease)| (attempt, *lease))
 }
 
-/// The fields of an array.
+/// Returns the fields of an array job that `see` can check.
 pub(super) fn fields(world: &World, name: &str, place: &str) -> BTreeMap<&'static str, String> {
     let id = world.job(name);
     let row = world.state.array(id).unwrap_or_else(|| panic!("{place}: no array"));
@@ -301,18 +301,18 @@ pub(super) fn fields(world: &World, name: &str, place: &str) -> BTreeMap<&'stati
         ("submitted", world.state.schedule(id).map_or(0, |schedule| schedule.submitted).to_string()),
         ("left_out", world.state.schedule(id).map_or(0, |schedule| schedule.left_out).to_string()),
         ("sets", sets(world, id)),
-        ("why", told(world, &world.state.array_waits(row).unwrap_or_default())),
+        ("why", normalise_message(world, &world.state.array_waits(row).unwrap_or_default())),
     ])
 }
 
-/// A text without spaces, and with names in the place of ids.
-fn told(world: &World, text: &str) -> String {
+/// Normalises a message for comparison, replacing spaces with underscores and ids with scenario names.
+fn normalise_message(world: &World, text: &str) -> String {
     let name = |text: String, (name, id): (&String, &[u8; 20])| text.replace(&JobId(*id).to_string(), name);
     let text = world.names.iter().fold(text.replace(' ', "_"), name);
     ["m1", "m2", "m3"].iter().fold(text, |text, name| text.replace(&world.machine(name).to_string(), name))
 }
 
-/// What each task goes on from: `0:a,1:b`.
+/// Lists the checkpoint from which each task would resume, as in `0:a,1:b`.
 fn sets(world: &World, id: JobId) -> String {
     let name = |hash| ('a'..='z').find(|name| named_hash(&name.to_string()) == hash).unwrap_or('?');
     let sets = world.state.checkpoints_of(id, 0..u64::MAX);

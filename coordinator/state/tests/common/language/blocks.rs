@@ -1,4 +1,4 @@
-//! Commands about blocks, and what is seen of them. Machines named `rig…` have real keys, with which they make tickets and sign.
+//! Scenario syntax for blocks and their observable fields. Machines named `rig…` have real keys, with which they create tickets and sign.
 
 use super::{super::seed, Args, World, key, named_hash};
 use matrixai_proto::{
@@ -12,7 +12,7 @@ use matrixai_protocol::{
 use matrixai_state::{Task, blocks::BlockFindings, owed::BlockTask};
 use std::collections::BTreeMap;
 
-/// Each is of the newest block unless `block=` names another, and honest unless it has `forged=1`, `root=other` or `lazy=1`.
+/// Builds a command about the newest block, or the one that `block=` names. The command is honest unless it has `forged=1`, `root=other` or `lazy=1`.
 pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) -> Option<Kind> {
     let newest = world.state.blocks().next_back().map_or(0, |row| row.header.number);
     let (block, by) = (args.number("block", newest), args.get("by").unwrap_or(signer));
@@ -60,7 +60,7 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
     })
 }
 
-/// What an honest worker says to what it is owed; nothing where its ticket is no good.
+/// Returns an honest worker's commands for a block assignment, which are none if its ticket cannot win.
 pub(super) fn answer(world: &World, name: &str, task: &BlockTask) -> Vec<String> {
     match task {
         BlockTask::OwnUnit { .. } => vec!["own".to_owned()],
@@ -72,7 +72,7 @@ pub(super) fn answer(world: &World, name: &str, task: &BlockTask) -> Vec<String>
     }
 }
 
-/// `see block 1 stage=written`, and `see weight rig1 seats=4`.
+/// Returns the fields for `see block 1 stage=written` and `see weight rig1 seats=4`.
 pub(super) fn fields(world: &World, what: &str, name: &str, place: &str) -> BTreeMap<&'static str, String> {
     if what == "block" {
         let row = world.state.block(name.parse().unwrap()).unwrap_or_else(|| panic!("{place}: no block"));

@@ -1,27 +1,27 @@
-//! A scenario's commands by their short names, and what they have for arguments that are not given.
+//! Maps the short command names of scenarios to commands, with defaults for omitted arguments.
 
 use super::{Args, World, admin, arrays, blocks, duration_ms, key, market, named_hash, words::numbers};
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{drilling, sha256, training};
 use matrixai_state::ids::{JobId, UnitId};
 
-/// A command by its short name; arguments that are not given have ordinary values.
+/// Builds a command from its scenario text. Omitted arguments get valid defaults.
 pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind {
     let (name, rest) = text.split_once(' ').unwrap_or((text, ""));
     let args = &Args::new(rest, place);
     let machine = |arg: &str| world.machine(args.get("machine").unwrap_or(arg)).0.to_vec();
-    let id = |arg: &str| world.named(args.need(arg)).to_vec();
+    let id = |arg: &str| world.named(args.required(arg)).to_vec();
     match name {
         "create_account" => Kind::CreateAccount(v1::CreateAccount {
             recovery_key: args.get("recovery").map_or_else(Vec::new, |name| key(name).to_vec()),
         }),
         "rotate" => Kind::RotateKey(v1::RotateKey {
-            new_key: key(args.need("new")).to_vec(),
+            new_key: key(args.required("new")).to_vec(),
             possession: vec![7; args.number("possession", 64) as usize],
         }),
         "recover" => Kind::RecoverAccount(v1::RecoverAccount {
-            account: world.account(args.need("of")).0.to_vec(),
-            new_key: key(args.need("new")).to_vec(),
+            account: world.account(args.required("of")).0.to_vec(),
+            new_key: key(args.required("new")).to_vec(),
             possession: vec![7; args.number("possession", 64) as usize],
             recovery_key: args.get("recovery").map_or_else(Vec::new, |name| key(name).to_vec()),
         }),
@@ -36,13 +36,13 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
         }),
         "burn" => Kind::BurnFunds(v1::BurnFunds { amount: args.money("amount", "0") }),
         "transfer" => Kind::Transfer(v1::Transfer {
-            to: world.account(args.need("to")).0.to_vec(),
+            to: world.account(args.required("to")).0.to_vec(),
             amount: args.money("amount", "0"),
             memo: "m".repeat(args.number("memo_bytes", 2) as usize),
             open: args.get("open").is_some(),
         }),
         "enrol" => Kind::EnrolMachine(v1::EnrolMachine {
-            machine_key: key(args.need("machine")).to_vec(),
+            machine_key: key(args.required("machine")).to_vec(),
             possession: vec![7; args.number("possession", 64) as usize],
             inventory: Some(v1::Inventory {
                 cpu_model: "test".repeat(args.number("model_words", 1) as usize),
@@ -60,7 +60,7 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
         "rest" | "go_on" => Kind::RestMachine(v1::RestMachine { machine: machine(""), rests: name == "rest" }),
         "campaign" => Kind::PublishCampaign(campaign(args)),
         "commit" => {
-            let unit = world.named(args.need("unit"));
+            let unit = world.named(args.required("unit"));
             let (digest, salt) = (named_hash(args.get("digest").unwrap_or("d")), named_hash(signer));
             let commitment = drilling::commitment(&unit, &key(signer), &digest, &salt).to_vec();
             let attempt = args.number("attempt", unit_attempt(world, signer, unit).into()) as u32;
@@ -129,7 +129,7 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
             last_correct: args.number("last", 9) as u32,
             validation_total: args.number("rows", 10) as u32,
             cpu_us: 1_000,
-            // `models=0,1`: makes these again as `answer` has them made.
+            // `models=0,1` recomputes the models of these rounds with the same hashes that `answer` reports.
             remade: args
                 .get("models")
                 .into_iter()
@@ -158,7 +158,7 @@ pub fn command_of(world: &World, signer: &str, text: &str, place: &str) -> Kind 
         "approve" => Kind::Approve(v1::Approve { proposal: id("proposal") }),
         "take_back" => Kind::WithdrawProposal(v1::WithdrawProposal { proposal: id("proposal") }),
         "hold" => Kind::HoldFunds(v1::HoldFunds {
-            to: world.account(args.need("to")).0.to_vec(),
+            to: world.account(args.required("to")).0.to_vec(),
             amount: args.money("amount", "0"),
             duration_s: args.number("for", 60),
             memo: "m".repeat(args.number("memo_bytes", 2) as usize),
@@ -199,7 +199,7 @@ pub(super) fn campaign(args: &Args<'_>) -> v1::PublishCampaign {
     }
 }
 
-/// Places of the machines whose results are looked at, by name or number.
+/// Returns the positions of an inquiry's parties, given by machine name or by number.
 fn parties(world: &World, unit: &[u8], names: &str) -> Vec<u32> {
     let unit = world.state.units().find(|row| row.id.0[..] == *unit);
     let parties =
@@ -209,7 +209,7 @@ fn parties(world: &World, unit: &[u8], names: &str) -> Vec<u32> {
 }
 
 fn task_done(world: &World, signer: &str, args: &Args<'_>) -> v1::TaskDone {
-    let job = world.named(args.need("job"));
+    let job = world.named(args.required("job"));
     let (round, v) = (args.number("round", 0) as u32, args.number("v", 0) as u32);
     let trace = named_hash(args.get("trace").unwrap_or("t"));
     v1::TaskDone {
@@ -224,13 +224,13 @@ fn task_done(world: &World, signer: &str, args: &Args<'_>) -> v1::TaskDone {
     }
 }
 
-/// The attempt of a machine's newest replica of a unit.
+/// Returns the attempt number of a machine's newest replica of a work unit.
 fn unit_attempt(world: &World, signer: &str, unit: [u8; 20]) -> u32 {
     let replicas = world.state.unit(UnitId(unit)).map(|row| row.replicas.as_slice()).unwrap_or_default();
     replicas.iter().rev().find(|replica| replica.machine == world.machine(signer)).map_or(1, |replica| replica.attempt)
 }
 
-/// The attempt of a member's first lease of the open round.
+/// Returns the attempt number of a member's first lease in the current round.
 fn train_attempt(world: &World, signer: &str, job: &[u8; 20]) -> u32 {
     let members = world.state.job(JobId(*job)).map(|row| row.members.as_slice()).unwrap_or_default();
     let member = members.iter().find(|member| member.machine == world.machine(signer));

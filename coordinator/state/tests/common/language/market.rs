@@ -1,4 +1,4 @@
-//! Orders that stand by themselves, agreements, and what jobs are for.
+//! Scenario syntax for standalone orders, agreements and training specifications.
 
 use super::{Args, World, duration_ms, named_hash, words::numbers};
 use matrixai_proto::v1::{self, command::Kind};
@@ -8,9 +8,9 @@ use matrixai_state::{
 };
 use std::collections::BTreeMap;
 
-/// A command about orders; panics with the place at a word that is none.
+/// Builds a command about orders or agreements. Panics with the scenario location if the command is unknown.
 pub(super) fn command(world: &World, name: &str, args: &Args<'_>) -> Kind {
-    let id = |arg: &str| world.named(args.need(arg)).to_vec();
+    let id = |arg: &str| world.named(args.required(arg)).to_vec();
     let ahead = |text: &str| world.now_ms.wrapping_add_signed(duration_ms(text));
     match name {
         "order" => Kind::PlaceOrder(v1::PlaceOrder {
@@ -52,20 +52,20 @@ pub(super) fn command(world: &World, name: &str, args: &Args<'_>) -> Kind {
             bytes: args.number("bytes", 0),
             took_ms: duration_ms(args.get("took").unwrap_or("0s")).unsigned_abs(),
         }),
-        other => panic!("{}: there is no command {other:?}", args.place),
+        other => panic!("{}: there is no command {other:?}", args.location),
     }
 }
 
-/// Gives the `back`-th newest agreement a name.
+/// Binds `name` to the `back`-th newest agreement.
 pub(super) fn name_agreement(world: &mut World, name: &str, back: usize) {
     let mut rows: Vec<_> = world.state.agreements().collect();
-    // Those of one match in order of price.
+    // Agreements from the same match are ordered by price.
     rows.sort_by_key(|row| (std::cmp::Reverse(row.matched_ms), row.price_per_hour, row.machine));
     let id = rows[back].id.0;
     world.names.insert(name.to_owned(), id);
 }
 
-/// The machine of an agreement begins, as its worker does as soon as it is told.
+/// Starts an agreement on behalf of its machine, as the worker would when notified.
 pub(super) fn begin(world: &mut World, name: &str, place: &str) {
     let agreement = AgreementId(world.named(name));
     let row = world.state.agreement(agreement).unwrap_or_else(|| panic!("{place}: no agreement"));
@@ -76,10 +76,10 @@ pub(super) fn begin(world: &mut World, name: &str, place: &str) {
     let names = (0..100).map(|number| format!("m{number}"));
     let signer = names.into_iter().find(|name| world.machine(name) == row.machine);
     let signer = signer.unwrap_or_else(|| panic!("{place}: machines that are rented are called m0 to m99"));
-    assert_eq!(world.one(&signer, started), Outcome::DONE, "{place}");
+    assert_eq!(world.submit_one(&signer, started), Outcome::DONE, "{place}");
 }
 
-/// The fields of an order or agreement.
+/// Returns the fields of an order or agreement that `see` can check.
 pub(super) fn fields(world: &World, what: &str, name: &str, place: &str) -> Option<BTreeMap<&'static str, String>> {
     let id = world.named(name);
     Some(match what {
@@ -115,7 +115,7 @@ pub(super) fn fields(world: &World, what: &str, name: &str, place: &str) -> Opti
     })
 }
 
-/// What a job is to train.
+/// Builds the specification of a small training job.
 pub(super) fn spec(args: &Args<'_>) -> v1::TrainingSpec {
     v1::TrainingSpec {
         dataset: named_hash("data").to_vec(),

@@ -1,15 +1,13 @@
-//! The engine beside the rows of the state that applies the log: what matching is fast by, and nothing that it decides by.
+//! Keeps the matching engine in sync with the rows of the state that applies the log. The engine only speeds up matching and never affects its results.
 //!
-//! A view of the state has none, and builds one if entries are applied to it. Whatever changes an offer's or a machine's
-//! eligibility says so here (`offer_changed`, `machine_changed`); orders come in at their turn (`matching.rs`). What waits
-//! its turn in the backlog cannot be had and wants nothing: the engine has such offers closed and such orders not at all.
+//! A read-only view of the state has no engine, and builds one if entries are applied to it. Code that changes the eligibility of an offer or machine must call `offer_changed` or `machine_changed`. Orders are added when their turn comes (`matching.rs`). Entries in the backlog take no part in matching: the engine treats such offers as closed and does not contain such orders.
 
-pub(crate) use super::book_index::{Built, Live, Slots, Touched};
+pub(crate) use super::book_index::{BookIndex, LazyBookIndex, Slots, ChangedRows};
 
 use super::{
     Fresh, OfferRow, OfferStatus, OrderRow,
     attributes::attributes,
-    back::back,
+    preemptible::preemption_cost,
     engine::entries::{Ask, Bid, Slot},
     matching::FreshOffer,
 };
@@ -23,9 +21,9 @@ use crate::{
 };
 use std::collections::BTreeSet;
 
-/// What waits in the backlog for its turn.
+/// The offers and orders that are deferred in the matching backlog.
 #[derive(Debug, Default)]
-struct Late {
+struct Deferred {
     offers: BTreeSet<OfferId>,
     orders: BTreeSet<OrderId>,
 }
@@ -54,28 +52,27 @@ impl Slots {
     }
 }
 
-/// An offer was made, amended or closed, or can be had again; `described`: what can be asked about it changed, its price aside.
-pub(crate) fn offer_changed(state: &mut State, ctx: &mut Context, offer: OfferId, described: bool) {
+/// Updates the engine after an offer was created, amended, closed or reopened. `attributes_changed` says whether any attribute other than the price changed.
+pub(crate) fn offer_changed(state: &mut State, ctx: &mut Context, offer: OfferId, attributes_changed: bool) {
     if let Some(place) = state.market.offers.find(&offer) {
-        changed_at(state, ctx, offer, place, described);
+        changed_at(state, ctx, offer, place, attributes_changed);
     }
 }
 
-fn changed_at(state: &mut State, ctx: &mut Context, offer: OfferId, place: Place, described: bool) {
+fn changed_at(state: &mut State, ctx: &mut Context, offer: OfferId, place: Place, attributes_changed: bool) {
     let open = state.market.offers.at(place).is_some_and(|row| available(state, row));
-    follow(state, |built, state| built.sync_offer(state, place, open, described));
+    with_index(state, |index, state| index.sync_offer(state, place, open, attributes_changed));
     if open {
         ctx.fresh.offers.push(FreshOffer { id: offer, place });
     }
 }
 
-/// The offer at a place has another price or time, and nothing else about it changed; nor is its machine one that may be taken
-/// back.
+/// Updates the engine after only the price or expiry of an offer changed. The offer's machine must not be a preemptible rental.
 pub(crate) fn offer_amended(state: &mut State, ctx: &mut Context, offer: OfferId, place: Place) {
     let mut live = std::mem::take(&mut state.live);
-    // While nothing waits for its turn the engine has just those offers open that can be had: no need to look at machines.
+    // While the backlog is empty, the engine's open offers are exactly the available ones, so the machine need not be read.
     let known = live.0.as_mut().filter(|_| state.market.backlog.is_empty());
-    let open = known.and_then(|built| built.amend_offer(state, place));
+    let open = known.and_then(|index| index.amend_offer(state, place));
     state.live = live;
     match open {
         Some(true) => ctx.fresh.offers.push(FreshOffer { id: offer, place }),
@@ -84,106 +81,105 @@ pub(crate) fn offer_amended(state: &mut State, ctx: &mut Context, offer: OfferId
     }
 }
 
-/// A machine came, went, was rented or is free again, was measured or has earned: all that is offered of it changed.
+/// Updates all offers of a machine after it connected, disconnected, was rented or released, was measured or earned credit.
 pub(crate) fn machine_changed(state: &mut State, ctx: &mut Context, machine: MachineId) {
     let offers: Vec<(OfferId, Place)> = offers_of(state, machine).collect();
     offers.into_iter().for_each(|(offer, place)| changed_at(state, ctx, offer, place, true));
 }
 
-/// A linked envelope begins: what it changes may be undone.
+/// Starts tracking changes for an atomic (linked) envelope, so that they can be rolled back.
 pub(crate) fn begin_link(state: &mut State) {
-    follow(state, |built, _| built.touched = Some(Touched::default()));
+    with_index(state, |index, _| index.changed = Some(ChangedRows::default()));
 }
 
-/// A linked envelope is done.
+/// Stops tracking changes after an atomic envelope has succeeded.
 pub(crate) fn end_link(state: &mut State) {
-    follow(state, |built, _| built.touched = None);
+    with_index(state, |index, _| index.changed = None);
 }
 
-/// The engine of a state whose linked envelope was undone goes over to the state that was before it, and follows its rows.
-/// One that was built meanwhile is left: it does not know what was there before.
-pub(crate) fn undo_link(state: &mut State, mut live: Live) {
-    let touched = live.0.as_mut().and_then(|built| built.touched.take());
+/// Moves the engine from a rolled-back atomic envelope to the restored state and resynchronises the changed rows. An engine that was built during the envelope is dropped, because it has no record of the earlier state.
+pub(crate) fn undo_link(state: &mut State, mut live: LazyBookIndex) {
+    let touched = live.0.as_mut().and_then(|index| index.changed.take());
     let Some(touched) = touched else { return };
     state.live = live;
-    let late = late(state);
-    follow(state, |built, state| {
+    let deferred = deferred(state);
+    with_index(state, |index, state| {
         for place in touched.offers {
-            // What was there meanwhile may have been another one.
-            built.remove_offer(place);
+            // The position may have held a different offer during the envelope.
+            index.remove_offer(place);
             let Some(row) = state.market.offers.at(place) else { continue };
-            let open = available(state, row) && !late.offers.contains(&row.id);
-            built.sync_offer(state, place, open, true);
+            let open = available(state, row) && !deferred.offers.contains(&row.id);
+            index.sync_offer(state, place, open, true);
         }
         for place in touched.orders {
-            built.withhold_order(place);
-            if let Some(row) = state.market.orders.at(place).filter(|row| !late.orders.contains(&row.id)) {
-                built.add_order(place, row);
+            index.withhold_order(place);
+            if let Some(row) = state.market.orders.at(place).filter(|row| !deferred.orders.contains(&row.id)) {
+                index.add_order(place, row);
             }
         }
     });
 }
 
-/// Takes the engine out of the state, building it if need be; `put` brings it back. What is fresh is left to its turn.
-pub(super) fn take(state: &mut State, fresh: &Fresh) -> Box<Built> {
-    state.live.0.take().unwrap_or_else(|| Box::new(Built::of(state, fresh)))
+/// Takes the engine out of the state, building it if necessary; `put` returns it. A newly built engine omits the orders in `fresh`, which are added at their turn.
+pub(super) fn take(state: &mut State, fresh: &Fresh) -> Box<BookIndex> {
+    state.live.0.take().unwrap_or_else(|| Box::new(BookIndex::of(state, fresh)))
 }
 
-pub(super) fn put(state: &mut State, built: Box<Built>) {
-    state.live.0 = Some(built);
+pub(super) fn put(state: &mut State, index: Box<BookIndex>) {
+    state.live.0 = Some(index);
 }
 
-/// Whether there is an engine to keep in step.
+/// Whether the engine has been built and must be kept in sync.
 pub(super) fn is_built(state: &State) -> bool {
     state.live.0.is_some()
 }
 
-/// Lets the engine, if there is one, follow the rows.
-pub(super) fn follow(state: &mut State, act: impl FnOnce(&mut Built, &State)) {
-    if let Some(mut built) = state.live.0.take() {
-        act(&mut built, state);
-        state.live.0 = Some(built);
+/// Calls `act` on the engine, if one has been built.
+pub(super) fn with_index(state: &mut State, act: impl FnOnce(&mut BookIndex, &State)) {
+    if let Some(mut index) = state.live.0.take() {
+        act(&mut index, state);
+        state.live.0 = Some(index);
     }
 }
 
-/// Whether an offer's machine can be had under it: there, measured, and free or to be taken back.
+/// Whether the machine can be rented under an offer: it is online, measured, and either free or preemptible.
 pub(super) fn available(state: &State, offer: &OfferRow) -> bool {
     match offer.status {
         OfferStatus::Open => {
             state.machines.get(&offer.machine).is_some_and(MachineRow::may_be_hired)
                 && speeds::has_fgemm(state, offer.machine)
         }
-        OfferStatus::Rented => back(state, offer).is_some(),
+        OfferStatus::Rented => preemption_cost(state, offer).is_some(),
         OfferStatus::Withdrawn | OfferStatus::Lapsed => false,
     }
 }
 
-/// What waits in the backlog for its turn, which has not begun.
-fn late(state: &State) -> Late {
-    let mut late = Late::default();
+/// Returns the offers and orders in the backlog whose turn has not started.
+fn deferred(state: &State) -> Deferred {
+    let mut deferred = Deferred::default();
     for (_, fresh) in state.market.backlog.iter() {
         if fresh.from.is_none() {
-            late.offers.extend(fresh.offers.iter().map(|offer| offer.id));
+            deferred.offers.extend(fresh.offers.iter().map(|offer| offer.id));
         }
-        late.orders.extend(fresh.orders.iter().map(|order| order.id));
+        deferred.orders.extend(fresh.orders.iter().map(|order| order.id));
     }
-    late
+    deferred
 }
 
-impl Built {
+impl BookIndex {
     fn of(state: &State, fresh: &Fresh) -> Self {
-        let mut built = Self::default();
-        let mut late = late(state);
-        late.orders.extend(fresh.orders.iter().map(|order| order.id));
+        let mut index = Self::default();
+        let mut deferred = deferred(state);
+        deferred.orders.extend(fresh.orders.iter().map(|order| order.id));
         for ((_, offer), place) in state.market.machine_offers.iter() {
             let place = *place;
             let open = state.market.offers.at(place).is_some_and(|row| available(state, row));
-            built.sync_offer(state, place, open && !late.offers.contains(offer), true);
+            index.sync_offer(state, place, open && !deferred.offers.contains(offer), true);
         }
-        for (place, row) in state.market.orders.iter().filter(|(_, row)| !late.orders.contains(&row.id)) {
-            built.add_order(place, row);
+        for (place, row) in state.market.orders.iter().filter(|(_, row)| !deferred.orders.contains(&row.id)) {
+            index.add_order(place, row);
         }
-        built
+        index
     }
 
     fn add_order(&mut self, place: Place, row: &OrderRow) -> Slot {
@@ -195,8 +191,8 @@ impl Built {
         slot
     }
 
-    /// Brings an offer in line with its row; what can be asked about it too if it was `described` anew.
-    pub(super) fn sync_offer(&mut self, state: &State, place: Place, open: bool, described: bool) {
+    /// Synchronises an offer with its row, including its attributes if `attributes_changed`.
+    pub(super) fn sync_offer(&mut self, state: &State, place: Place, open: bool, attributes_changed: bool) {
         self.touch_offer(place);
         let row = state.market.offers.at(place).filter(|row| !row.status.ended());
         match (row, self.offers.get(place)) {
@@ -214,7 +210,7 @@ impl Built {
                 if self.engine.ask(slot) != Some(&ask) {
                     self.engine.amend_offer(slot, ask);
                 }
-                if described {
+                if attributes_changed {
                     self.engine.set_attributes(slot, attributes(state, row));
                 }
             }
@@ -227,19 +223,19 @@ impl Built {
         }
     }
 
-    /// Gives an offer the price and the times of its row; whether it is open, if the engine has it.
+    /// Copies an offer's price, sequence and expiry from its row. Returns whether the offer is open, or `None` if the engine does not have it.
     fn amend_offer(&mut self, state: &State, place: Place) -> Option<bool> {
         let (slot, row) = (self.offers.get(place)?, state.market.offers.at(place)?);
         let OfferRow { price_per_hour: price, sequence, expires_ms, .. } = *row;
-        // Of a rented one the engine has none left; it is closed until its machine is free, and whole then.
+        // A rented offer has quantity 0 in the engine. The quantity can be reset here because the offer stays closed until its machine is free.
         let amended = Ask { price, sequence, expires_ms, quantity: 1, ..*self.engine.ask(slot)? };
-        debug_assert_eq!(amended, ask(state, row, available(state, row)), "the engine follows the rows");
+        debug_assert_eq!(amended, ask(state, row, available(state, row)), "the engine is in sync with the rows");
         self.touch_offer(place);
         self.engine.amend_offer(slot, amended);
         Some(amended.open)
     }
 
-    /// An offer cannot be had for now.
+    /// Temporarily closes an offer for matching.
     pub(super) fn withhold_offer(&mut self, place: Place) {
         self.touch_offer(place);
         if let Some(slot) = self.offers.get(place) {
@@ -247,18 +243,18 @@ impl Built {
         }
     }
 
-    /// What had its turn and waits for another one is not to be had before that: an engine made anew knows nothing of the first.
-    pub(super) fn withhold_late(&mut self, state: &State, fresh: &Fresh) {
-        let late = late(state);
-        let offers = fresh.offers.iter().filter(|offer| late.offers.contains(&offer.id));
+    /// Withholds entries that have had one turn and are in the backlog for another, so that this engine agrees with a rebuilt one, which knows nothing of the first turn.
+    pub(super) fn withhold_deferred(&mut self, state: &State, fresh: &Fresh) {
+        let deferred = deferred(state);
+        let offers = fresh.offers.iter().filter(|offer| deferred.offers.contains(&offer.id));
         let offers = offers.filter_map(|offer| state.market.offers.find_near(offer.place, &offer.id));
         offers.for_each(|place| self.withhold_offer(place));
-        let orders = fresh.orders.iter().filter(|order| late.orders.contains(&order.id));
+        let orders = fresh.orders.iter().filter(|order| deferred.orders.contains(&order.id));
         let orders = orders.filter_map(|order| state.market.orders.find_near(order.place, &order.id));
         orders.for_each(|place| self.withhold_order(place));
     }
 
-    /// Brings an order in line with its row, and returns where the engine has it.
+    /// Synchronises an order with its row and returns its engine slot.
     pub(super) fn sync_order(&mut self, place: Place, row: &OrderRow) -> Slot {
         self.touch_order(place);
         let Some(slot) = self.orders.get(place) else { return self.add_order(place, row) };
@@ -266,7 +262,7 @@ impl Built {
         slot
     }
 
-    /// An order is over, or wants nothing for now. Whoever takes its row out says so at once: another one may get its place.
+    /// Removes an order that has ended or is deferred. A caller that removes the row must call this at once, because another order may reuse the position.
     pub(super) fn withhold_order(&mut self, place: Place) {
         self.touch_order(place);
         if let Some(slot) = self.orders.take(place) {
@@ -274,10 +270,10 @@ impl Built {
         }
     }
 
-    /// The first `count` fills are the order's. If that is all that it wants, the engine has forgotten it.
+    /// Settles the first `count` fills for an order. The engine drops the order if it is now completely filled.
     pub(super) fn settle(&mut self, order: Place, count: usize) {
         self.touch_order(order);
-        if let Some(touched) = &mut self.touched {
+        if let Some(touched) = &mut self.changed {
             touched.offers.extend(self.engine.fills().iter().take(count).map(|fill| fill.offer));
         }
         let Some(slot) = self.orders.get(order) else { return };
@@ -288,45 +284,45 @@ impl Built {
     }
 
     fn touch_offer(&mut self, place: Place) {
-        if let Some(touched) = &mut self.touched {
+        if let Some(touched) = &mut self.changed {
             touched.offers.insert(place);
         }
     }
 
     fn touch_order(&mut self, place: Place) {
-        if let Some(touched) = &mut self.touched {
+        if let Some(touched) = &mut self.changed {
             touched.orders.insert(place);
         }
     }
 }
 
 fn ask(state: &State, row: &OfferRow, open: bool) -> Ask {
-    let back = back(state, row);
+    let preemption = preemption_cost(state, row);
     Ask {
         owner: row.owner,
         machine: row.machine,
-        price: back.map_or(row.price_per_hour, |back| back.price),
+        price: preemption.map_or(row.price_per_hour, |preemption| preemption.price),
         sequence: row.sequence,
         quantity: 1,
         open,
         duration_min_s: row.duration_min_s,
         duration_max_s: row.duration_max_s,
         expires_ms: row.expires_ms,
-        interruptible: row.interruption.is_some() && back.is_none(),
-        tenant: back.map(|back| back.tenant),
-        notice_s: back.map_or(0, |back| back.notice_s),
+        interruptible: row.interruption.is_some() && preemption.is_none(),
+        tenant: preemption.map(|preemption| preemption.tenant),
+        notice_s: preemption.map_or(0, |preemption| preemption.notice_s),
         memory_bytes: state.machines.get(&row.machine).map_or(0, |machine| machine.inventory.ram_bytes),
     }
 }
 
-/// An order as matching sees it.
+/// Converts an order row to the engine's representation.
 pub(super) fn bid(row: &OrderRow) -> Bid {
     Bid {
         buyer: row.buyer,
         limit: row.price_limit,
         sequence: row.sequence,
         wanted: row.wanted,
-        least: row.least,
+        min_fill: row.least,
         distinct_owners: row.job.is_some(),
         duration_s: row.duration_s,
         memory_bytes: row.memory_bytes,
@@ -336,12 +332,12 @@ pub(super) fn bid(row: &OrderRow) -> Bid {
     }
 }
 
-/// Whether a machine has an offer that is open or rented.
+/// Whether a machine has an open or rented offer.
 pub(crate) fn is_offered(state: &State, machine: MachineId) -> bool {
     offers_of(state, machine).next().is_some()
 }
 
-/// Offers of a machine that are open or rented, and their places.
+/// Returns a machine's open and rented offers with their table positions.
 pub(super) fn offers_of(state: &State, machine: MachineId) -> impl Iterator<Item = (OfferId, Place)> + '_ {
     let first = (machine, OfferId([0; 20]));
     let last = (machine, OfferId([0xff; 20]));

@@ -1,6 +1,6 @@
-//! While an agreement lasts: it is made, its machine begins, comes and goes, and its time is made longer.
+//! The life cycle of an open agreement: creation, start, the machine going offline and online, and renewal.
 
-use super::{AgreementRow, change, notice, pay, periods};
+use super::{AgreementRow, change, preemption, pay, periods};
 use crate::{
     arrays::returns,
     command::{AgreementStarted, RenewAgreement},
@@ -9,7 +9,7 @@ use crate::{
     ids::{AccountId, MachineId, OfferId, agreement_id},
     ledger::orders,
     machines::MachineRow,
-    market::{DURATION_S_MAX, MatchedMachine, OrderRow, live, pricing},
+    market::{DURATION_S_MAX, MatchedMachine, OrderRow, index_sync, pricing},
     money::{InMai, Money},
     outcome::{Outcome, Refusal},
     power::effective,
@@ -17,15 +17,14 @@ use crate::{
     state::State,
 };
 
-/// A machine is the buyer's from now on, and is owed the word that it is to begin; one that is taken back is, as soon as whoever
-/// has it had his notice. Its offer is taken; `held` is a part of the order's hold.
+/// Creates an agreement for a matched machine and schedules the message that tells the machine to start. If the match preempts another agreement, the start waits for the grace period. The offer is already taken, and `held` is part of the order's hold.
 pub(crate) fn begin(state: &mut State, ctx: &mut Context, order: &OrderRow, matched: &MatchedMachine, held: Money) {
     let id = agreement_id(order.id, state.head.trades());
     let Some(machine) = state.machines.get(&matched.machine) else { return };
-    let present = machine.agreement.unwrap_or(id);
-    state.machines.set_agreement(&matched.machine, Some(present));
-    let taken_back = present != id;
-    let free_ms = if taken_back { notice::give(state, ctx, present, id) } else { ctx.now_ms };
+    let current = machine.agreement.unwrap_or(id);
+    state.machines.set_agreement(&matched.machine, Some(current));
+    let preempts = current != id;
+    let free_ms = if preempts { preemption::start_grace_period(state, ctx, current, id) } else { ctx.now_ms };
     ctx.owed(matched.machine);
     let start_by_ms = after(free_ms, order.start_s);
     let offered = state.market.offers().get(&matched.offer).and_then(|row| row.interruption);
@@ -58,7 +57,7 @@ pub(crate) fn begin(state: &mut State, ctx: &mut Context, order: &OrderRow, matc
         away_since_ms: None,
         asked: Some(Box::new(order.clone())),
         again: None,
-        interruption: offered.filter(|_| !taken_back),
+        interruption: offered.filter(|_| !preempts),
         next: None,
     };
     state.timers.set(start_by_ms, Timer::Agreement(id));
@@ -72,7 +71,7 @@ pub(crate) fn begin(state: &mut State, ctx: &mut Context, order: &OrderRow, matc
     returns::changes_hands(state, ctx, matched.machine);
 }
 
-/// A machine says that it has begun: its time counts from now on. Saying it again changes nothing.
+/// Records that a machine has started its agreement, which begins billing. The command is idempotent.
 pub(crate) fn started(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &AgreementStarted) -> Outcome {
     let Some(row) = state.agreements.rows.get(&cmd.agreement) else { return Refusal::UnknownAgreement.into() };
     if row.machine != machine {
@@ -92,27 +91,27 @@ pub(crate) fn started(state: &mut State, ctx: &mut Context, machine: MachineId, 
     let (now_ms, seller) = (ctx.now_ms, row.seller);
     let pay_ms = periods::next_ms(state, now_ms);
     pay::begin(state, seller, machine, cmd.agreement);
-    effective::rented(state, machine);
+    effective::rental_started(state, machine);
     change(state, cmd.agreement, |row| {
         (row.started_ms, row.pay_ms) = (Some(now_ms), pay_ms);
         row.end_ms = after(now_ms, row.duration_s);
-        // It speaks, but no coordinator has told of its session yet: it has as long for that as to come back.
+        // If no coordinator has reported the machine's session yet, the machine counts as offline and has the usual time to connect.
         (row.online_since_ms, row.away_since_ms) = if online { (Some(now_ms), None) } else { (None, Some(now_ms)) };
     });
     if interruptible {
-        // From now on others may take it back.
-        live::machine_changed(state, ctx, machine);
+        // From now on other orders may preempt the agreement.
+        index_sync::machine_changed(state, ctx, machine);
     }
     ctx.owed(machine);
-    ctx.event("agreement.started", cmd.agreement, format!("Machine {machine} has begun."));
+    ctx.event("agreement.started", cmd.agreement, format!("Machine {machine} has started the rental."));
     returns::changes_hands(state, ctx, machine);
     Outcome::DONE
 }
 
-/// A machine is there (again): its time counts, unless it is to show something first.
+/// Resumes billing when a machine comes online, unless the machine has an unanswered row challenge.
 pub(crate) fn machine_online(state: &mut State, now_ms: u64, machine: MachineId) {
-    let there = state.machines.get(&machine).filter(|row| row.serves());
-    let Some(agreement) = there.and_then(|row| row.agreement) else { return };
+    let serving = state.machines.get(&machine).filter(|row| row.serves());
+    let Some(agreement) = serving.and_then(|row| row.agreement) else { return };
     change(state, agreement, |row| {
         if row.started_ms.is_some() && row.online_since_ms.is_none() {
             (row.online_since_ms, row.away_since_ms) = (Some(now_ms), None);
@@ -120,7 +119,7 @@ pub(crate) fn machine_online(state: &mut State, now_ms: u64, machine: MachineId)
     });
 }
 
-/// A machine is lost: its time counts up to the last that was heard of it, `silent_ms` ago.
+/// Stops billing for a disconnected machine, as of its last message `silent_ms` ago.
 pub(crate) fn machine_lost(state: &mut State, now_ms: u64, machine: MachineId, silent_ms: u64) {
     let Some(agreement) = state.machines.get(&machine).and_then(|row| row.agreement) else { return };
     change(state, agreement, |row| {
@@ -131,8 +130,7 @@ pub(crate) fn machine_lost(state: &mut State, now_ms: u64, machine: MachineId, s
     });
 }
 
-/// The buyer rents the machine for longer, at the agreement's own price: refused for its duration, by the offer, or for lack
-/// of money, in this order.
+/// Extends an agreement at its original price. Refusals are checked in this order: the duration, the offer, the buyer's funds.
 pub(crate) fn renew(state: &mut State, ctx: &mut Context, account: AccountId, cmd: &RenewAgreement) -> Outcome {
     let Some(row) = state.agreements.rows.get(&cmd.agreement) else { return Refusal::UnknownAgreement.into() };
     if row.buyer != account {
@@ -149,7 +147,7 @@ pub(crate) fn renew(state: &mut State, ctx: &mut Context, account: AccountId, cm
     }
     let duration_s = row.duration_s.saturating_add(cmd.duration_s);
     let end_ms = after(row.end_ms, cmd.duration_s);
-    // A machine that is to rest is free at the end.
+    // A machine that is pausing must be free when the current term ends.
     if row.next.is_some() || state.machines.get(&row.machine).is_some_and(MachineRow::rests) {
         return Refusal::NoRenewal.into();
     }
@@ -165,12 +163,12 @@ pub(crate) fn renew(state: &mut State, ctx: &mut Context, account: AccountId, cm
     change(state, cmd.agreement, |row| {
         (row.duration_s, row.end_ms, row.held) = (duration_s, end_ms, whole);
     });
-    let text = format!("Account {account} rents the machine for {} s more.", cmd.duration_s);
+    let text = format!("Account {account} extended the rental by {} s.", cmd.duration_s);
     ctx.event("agreement.renewed", cmd.agreement, text);
     Outcome::DONE
 }
 
-/// The seller still offers the machine, for as long in one piece, until then.
+/// Checks that the offer is still open, allows a rental of `duration_s` and does not expire before `end_ms`.
 fn check_offer(state: &State, offer: OfferId, duration_s: u64, end_ms: u64) -> Result<(), Refusal> {
     let row = state.market.offers().get(&offer).filter(|row| !row.status.ended()).ok_or(Refusal::NoRenewal)?;
     if duration_s > row.duration_max_s || end_ms > row.expires_ms { Err(Refusal::NoRenewal) } else { Ok(()) }

@@ -1,5 +1,4 @@
-//! The network's own campaign: as long as machines are there that nobody has measured, and no campaign is open that would, it has units for them.
-//! So whoever joins has a speed within two minutes, also where no admin thinks of it.
+//! The network's built-in campaign, which issues work units whenever there are unmeasured machines and no other campaign is open. A new machine therefore has a measured speed within two minutes, without any action by an administrator.
 
 use super::CampaignRow;
 use crate::{
@@ -10,15 +9,15 @@ use crate::{
 };
 use matrixai_protocol::drilling::{Kernel, Workload};
 
-/// Products of 512 × 512 matrices: a fifth of a second for a core, and small enough for coordinators to confirm.
+/// The workload: products of 512 × 512 matrices, which take one core a fifth of a second and are small enough for coordinators to verify.
 const PARAMS: [u32; 8] = [512, 512, 512, 34, 0, 0, 0, 0];
-/// Units that are added at a time: enough for the speed of those that are drawn for all of them.
+/// The number of units added at a time, which is enough to establish the speed of a machine that is sampled for all of them.
 const UNITS: u32 = 6;
 const REDUNDANCY: u32 = 3;
-/// Newcomers that are looked at.
+/// The maximum number of unmeasured machines that are examined.
 const SEEN_MAX: usize = 64;
 
-/// Has units for newcomers if no campaign is open.
+/// Adds units for unmeasured machines to the built-in campaign if no campaign is open.
 pub(super) fn renew(state: &mut State, ctx: &Context) {
     let drills = |machine: &MachineId| state.machines.get(machine).is_some_and(MachineRow::drills);
     let wanted = || state.drilling.newcomers.iter().take(SEEN_MAX).any(|(machine, ())| drills(machine));

@@ -1,8 +1,6 @@
-//! Points of the keys whose signatures held lately. Finding the point of a key's 32 bytes is a fifth of checking a signature,
-//! and the same people sign again and again.
+//! A cache of decompressed Ed25519 public keys. Decompressing a key to its curve point is a fifth of the cost of verifying a signature, and the same keys sign repeatedly.
 //!
-//! It is a cache and decides nothing: a key's point is a function of its bytes. Only keys whose signatures held come in, so
-//! that nobody fills it with keys that they do not have.
+//! The cache never affects results, because a key's point is a function of its bytes. Only keys with a valid signature are added, so that nobody can fill the cache with keys that they do not own.
 
 use curve25519_dalek::EdwardsPoint;
 use std::{
@@ -10,10 +8,10 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-/// Keys of one generation; there are two, of some 8 MB each.
+/// The maximum number of keys in one generation. The cache has two generations of about 8 MB each.
 const GENERATION_MAX: usize = 1 << 15;
 
-/// The cache. Those that were not met during a whole generation are forgotten.
+/// A two-generation cache of decompressed public keys. A key that is unused for a whole generation is evicted.
 #[derive(Debug, Default)]
 pub struct KnownKeys(Mutex<Generations>);
 
@@ -24,13 +22,13 @@ struct Generations {
 }
 
 impl KnownKeys {
-    /// The points of these keys, where they are known.
+    /// Returns the cached curve point of each key, if there is one.
     pub(super) fn points<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Vec<Option<EdwardsPoint>> {
         let mut generations = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         keys.map(|key| generations.point(key)).collect()
     }
 
-    /// Keeps these.
+    /// Adds keys with their curve points to the cache.
     pub(super) fn remember(&self, points: impl Iterator<Item = ([u8; 32], EdwardsPoint)>) {
         let mut points = points.peekable();
         if points.peek().is_none() {
@@ -72,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_met_again_stays_and_the_rest_is_forgotten_in_time() {
+    fn recently_used_keys_stay_and_others_are_evicted() {
         let (known, point) = (KnownKeys::default(), &Scalar::from(5_u64) * ED25519_BASEPOINT_TABLE);
         let first = key(usize::MAX);
         known.remember([(first, point)].into_iter());

@@ -1,11 +1,11 @@
-//! Drawing quorums: which machines get which unit, by the beacon alone. No machine picks its units or its partners.
+//! Quorum sampling: the beacon alone decides which machines get which work unit. No machine chooses its units or its partners.
 
 use super::{
     CampaignRow, REDUNDANCY_MIN, REPLICAS_MAX, Replica, ReplicaState, UNITS_KEPT_MAX, UnitRow, UnitState,
-    again::{self, Source},
+    reassign::{self, Source},
     credibility,
-    decide::{shorten, wants_members},
-    inquiry, sets, standing, unconfirmed,
+    decide::{on_quorum_short, lacks_members},
+    inquiry, batches, default_campaign, unconfirmed,
 };
 use crate::{
     accounts::keys,
@@ -22,92 +22,88 @@ use matrixai_protocol::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Quorums and replacements drawn at one beat.
+/// The maximum number of quorums and replacements sampled in one beacon round.
 const DRAWS_PER_BEAT_MAX: usize = 64;
-/// Drills that may wait for a machine.
+/// The maximum number of work units queued for one machine.
 const DRILLS_WAITING_MAX: usize = 16;
-/// Machines looked at for one quorum: where so many of them fail, their owners are too few.
+/// The maximum number of machines examined for one quorum. If this many do not yield a quorum, they have too few distinct owners.
 const CANDIDATES_SEEN_MAX: usize = 1_024;
-/// In a network of at least [`GATHERED_OF_MIN`] machines a beat's quorums are drawn from so many of them, who are drawn first: so each is
-/// given several units at a time, which it computes in one go and commits to together (`sets.rs`). For each unit any quorum is
-/// as likely as any other, as it would be without.
-const GATHERED: usize = 32;
-const GATHERED_OF_MIN: usize = 4 * GATHERED;
-/// What stands for a unit where a beat's draw is no unit's.
+/// The size of the cohort from which a beacon round's quorums are sampled in networks of at least [`COHORT_NETWORK_MIN`] machines. The cohort is sampled first, so each of its machines gets several units at a time, which it computes and commits as a batch (`batches.rs`). For any one unit, all quorums remain equally likely.
+const COHORT_SIZE: usize = 32;
+const COHORT_NETWORK_MIN: usize = 4 * COHORT_SIZE;
+/// The placeholder unit id that seeds the sampling of a cohort.
 const NO_UNIT: UnitId = UnitId([0; 20]);
-/// How often one machine may be drawn for one unit: once more after it forfeited, in networks that have no other.
+/// The maximum number of times that one machine is sampled for one unit. The second attempt, after a forfeit, serves networks that have no other machine.
 const ATTEMPTS_OF_A_MACHINE_MAX: usize = 2;
 
-/// A machine that may be drawn, with the drills it still has room for.
+/// A machine that is eligible for sampling, with the free capacity of its drilling queue.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Candidate {
     machine: MachineId,
     owner: AccountId,
     payee: AccountId,
     ram_bytes: u64,
-    room: usize,
+    capacity: usize,
 }
 
 impl Candidate {
     fn of(state: &State, machine: MachineId) -> Option<Self> {
         let row = state.machines.get(&machine).filter(|row| row.drills())?;
-        if state.power.get(&machine).is_some_and(|row| row.drawn_from_ms() > state.head.now_ms()) {
+        if state.power.get(&machine).is_some_and(|row| row.eligible_from_ms() > state.head.now_ms()) {
             return None;
         }
         let queue = state.queues.get(&machine);
         let waiting = queue.map_or(0, |queue| queue.drills.len());
-        // Whoever has something to show is given nothing more before.
-        let room = DRILLS_WAITING_MAX.checked_sub(waiting).filter(|room| *room > 0);
-        let room = room.filter(|_| queue.is_none_or(|queue| queue.rows.is_empty()))?;
+        // A machine with an unanswered row challenge gets no new units.
+        let capacity = DRILLS_WAITING_MAX.checked_sub(waiting).filter(|capacity| *capacity > 0);
+        let capacity = capacity.filter(|_| queue.is_none_or(|queue| queue.rows.is_empty()))?;
         let payee = keys::payee(state, row.owner);
-        Some(Self { machine, owner: row.owner, payee, ram_bytes: row.inventory.ram_bytes, room })
+        Some(Self { machine, owner: row.owner, payee, ram_bytes: row.inventory.ram_bytes, capacity })
     }
 
-    fn holds(&self, state: &State, workload: &Workload) -> bool {
-        unconfirmed::holds(state, (self.machine, self.ram_bytes), workload)
+    fn has_memory_for(&self, state: &State, workload: &Workload) -> bool {
+        unconfirmed::has_memory_for(state, (self.machine, self.ram_bytes), workload)
     }
 
-    /// Who gains by what it does: members of a quorum have none in common.
+    /// Returns the accounts that profit from this machine: its owner and the owner's payee. Members of a quorum have no such account in common.
     pub(super) fn parties(&self) -> [AccountId; 2] {
         [self.owner, self.payee]
     }
 }
 
-/// Every machine that is there, in order of id: the dense index that draws are over. What is to be known of one is looked up when
-/// it is drawn.
+/// The population for sampling: all online machines, densely indexed in order of id. A machine's details are loaded only when it is sampled.
 #[derive(Debug)]
-pub(super) struct Pool {
+pub(super) struct CandidatePool {
     machines: Vec<MachineId>,
-    /// By place; none for those that may not be drawn now.
+    /// Cached candidates by pool index; `None` for machines that are not eligible now.
     candidates: BTreeMap<usize, Option<Candidate>>,
-    /// Places that this beat's quorums are drawn from first (see [`GATHERED`]); none in small networks.
-    gathered: Vec<usize>,
-    /// Machines without an accepted unit that have hardly been drawn.
+    /// The pool indices from which this round's quorums are sampled first (see [`COHORT_SIZE`]); empty in small networks.
+    cohort: Vec<usize>,
+    /// Machines that have no accepted unit and have rarely been sampled.
     newcomers: Vec<MachineId>,
-    /// Those whose queues have got longer.
+    /// The machines that were given units in this round.
     drawn: BTreeSet<MachineId>,
 }
 
-/// Draws what is due at the beat that was just applied: first replacements, then what others left in dispute, then new
-/// units, the campaign that has waited longest first.
-pub(crate) fn on_beat(state: &mut State, ctx: &mut Context) {
-    standing::renew(state, ctx);
+/// Assigns the work that is due in the beacon round just applied: first replacement members, then disputed units, then new units, starting with the campaign that has waited longest.
+pub(crate) fn on_beacon_round(state: &mut State, ctx: &mut Context) {
+    default_campaign::renew(state, ctx);
     let short = take_short(state);
     let mut left = DRAWS_PER_BEAT_MAX.saturating_sub(short.len());
-    let again = again::take_due(state, left);
+    let again = reassign::take_due(state, left);
     left = left.saturating_sub(again.len());
     let mut due = due_campaigns(state, ctx.now_ms);
     if short.is_empty() && again.is_empty() && due.is_empty() {
         return;
     }
-    let mut pool = Pool::of(state);
+    let mut pool = CandidatePool::of(state);
     for unit in short {
         replace(state, ctx, &mut pool, unit);
     }
     for unit in again {
-        again::draw(state, ctx, &mut pool, unit);
+        reassign::draw(state, ctx, &mut pool, unit);
     }
-    // Round by round, so that no campaign takes all draws.
+    // Campaigns take turns, so that none uses up the round's whole budget.
     while left > 0 && !due.is_empty() {
         due.retain(|campaign| {
             let drawn = left > 0 && draw_unit(state, ctx, &mut pool, *campaign);
@@ -115,38 +111,37 @@ pub(crate) fn on_beat(state: &mut State, ctx: &mut Context) {
             drawn && is_due(state, ctx.now_ms, *campaign)
         });
     }
-    // Only now, so that a free slot gets several at once.
+    // Scheduling happens last, so that an idle machine gets several units at once.
     for machine in pool.drawn {
         ctx.look_for_work(machine);
     }
 }
 
-impl Pool {
+impl CandidatePool {
     fn of(state: &State) -> Self {
         let machines: Vec<MachineId> = state.machines.online().iter().map(|(machine, ())| *machine).collect();
-        let mut gathered = Vec::new();
-        if machines.len() >= GATHERED_OF_MIN {
+        let mut cohort = Vec::new();
+        if machines.len() >= COHORT_NETWORK_MIN {
             let mut draw = assignment_draw(&state.beats.newest().r, &NO_UNIT.0);
-            gathered = (0..GATHERED).map(|_| draw.below(machines.len() as u64) as usize).collect();
-            gathered.sort_unstable();
-            gathered.dedup();
+            cohort = (0..COHORT_SIZE).map(|_| draw.below(machines.len() as u64) as usize).collect();
+            cohort.sort_unstable();
+            cohort.dedup();
         }
         let newcomers = state.drilling.newcomers.iter().map(|(machine, ())| *machine).collect();
-        Self { machines, candidates: BTreeMap::new(), gathered, newcomers, drawn: BTreeSet::new() }
+        Self { machines, candidates: BTreeMap::new(), cohort, newcomers, drawn: BTreeSet::new() }
     }
 
-    /// The machine at a place, if it may be drawn.
-    fn at(&mut self, state: &State, place: usize) -> Option<Candidate> {
-        let machine = *self.machines.get(place)?;
-        *self.candidates.entry(place).or_insert_with(|| Candidate::of(state, machine))
+    /// Returns the machine at a pool index, if it is eligible.
+    fn candidate_at(&mut self, state: &State, index: usize) -> Option<Candidate> {
+        let machine = *self.machines.get(index)?;
+        *self.candidates.entry(index).or_insert_with(|| Candidate::of(state, machine))
     }
 
-    /// Who is looked at first: a newcomer if there is one, so that it soon has a speed; where memory is measured, a machine whose own it
-    /// would be.
-    fn first(&mut self, state: &State, workload: &Workload, draw: &mut Draw) -> Option<MachineId> {
+    /// Picks the first candidate for a quorum: a new machine if there is one, so that its speed is measured soon. For a memory benchmark, picks a machine whose claimed memory this workload would verify.
+    fn first_candidate(&mut self, state: &State, workload: &Workload, draw: &mut Draw) -> Option<MachineId> {
         if !workload.measures_memory() {
-            let place = draw.below(self.newcomers.len().max(1) as u64) as usize;
-            return (place < self.newcomers.len()).then(|| self.newcomers.swap_remove(place));
+            let index = draw.below(self.newcomers.len().max(1) as u64) as usize;
+            return (index < self.newcomers.len()).then(|| self.newcomers.swap_remove(index));
         }
         let bytes = workload.memory_bytes();
         let range = (bytes, MachineId([0; 20]))..=(measured_by(bytes), MachineId([0xff; 20]));
@@ -159,8 +154,7 @@ impl Pool {
         open.get(draw.below(open.len().max(1) as u64) as usize).copied()
     }
 
-    /// Up to `wanted` machines that have nobody in common, with room and memory, as places in the pool, in the order drawn.
-    /// The first gains most by it (see [`Pool::first`]); the others are anybody, so that newcomers are not among themselves.
+    /// Samples up to `wanted` machines that share no owner or payee and have enough queue capacity and memory. Returns their pool indices in sampling order. The first is the machine that benefits most (see [`CandidatePool::first_candidate`]); the others are random, so that new machines do not verify only each other.
     pub(super) fn choose(
         &mut self,
         state: &State,
@@ -172,24 +166,24 @@ impl Pool {
         let mut draw = assignment_draw(&state.beats.newest().r, &unit.0);
         let (mut seen, mut parties) = (BTreeSet::new(), BTreeSet::new());
         let mut chosen = Vec::with_capacity(wanted);
-        let first = self.first(state, workload, &mut draw);
+        let first = self.first_candidate(state, workload, &mut draw);
         let mut first = first.and_then(|machine| self.machines.binary_search(&machine).ok());
         while chosen.len() < wanted && seen.len() < self.machines.len().min(CANDIDATES_SEEN_MAX) {
-            // As long as half of those gathered have not been looked at: then one of them soon comes.
-            let gathered = seen.len() < self.gathered.len() / 2;
-            let among = if gathered { self.gathered.len() } else { self.machines.len() };
-            let place = first.take().unwrap_or_else(|| {
+            // Sample from the cohort only while half of it is unexamined, so that an unexamined member is found quickly.
+            let from_cohort = seen.len() < self.cohort.len() / 2;
+            let among = if from_cohort { self.cohort.len() } else { self.machines.len() };
+            let index = first.take().unwrap_or_else(|| {
                 let drawn = draw.below(among as u64) as usize;
-                self.gathered.get(drawn).copied().filter(|_| gathered).unwrap_or(drawn)
+                self.cohort.get(drawn).copied().filter(|_| from_cohort).unwrap_or(drawn)
             });
-            if !seen.insert(place) {
+            if !seen.insert(index) {
                 continue;
             }
-            let Some(candidate) = self.at(state, place) else { continue };
-            let apart = candidate.parties().iter().all(|party| !parties.contains(party));
-            if candidate.room > 0 && apart && passes(&candidate) && candidate.holds(state, workload) {
+            let Some(candidate) = self.candidate_at(state, index) else { continue };
+            let independent = candidate.parties().iter().all(|party| !parties.contains(party));
+            if candidate.capacity > 0 && independent && passes(&candidate) && candidate.has_memory_for(state, workload) {
                 parties.extend(candidate.parties());
-                chosen.push(place);
+                chosen.push(index);
             }
         }
         chosen
@@ -216,8 +210,8 @@ fn is_due(state: &State, now_ms: u64, campaign: CampaignId) -> bool {
     })
 }
 
-/// Draws a campaign's next unit; `false` when too few machines can take it.
-fn draw_unit(state: &mut State, ctx: &mut Context, pool: &mut Pool, campaign: CampaignId) -> bool {
+/// Assigns a campaign's next unit. Returns `false` if too few machines can take it.
+fn draw_unit(state: &mut State, ctx: &mut Context, pool: &mut CandidatePool, campaign: CampaignId) -> bool {
     let Some(row) = state.drilling.campaigns.get(&campaign).cloned() else { return false };
     let number = row.made();
     let id = UnitId::of(campaign, number);
@@ -226,27 +220,27 @@ fn draw_unit(state: &mut State, ctx: &mut Context, pool: &mut Pool, campaign: Ca
     let unconfirmed = chosen.len() < wanted;
     if unconfirmed {
         let lacks = |one: Candidate| unconfirmed::lacks_speed(state, one.machine, row.workload.kernel());
-        chosen.retain(|place| pool.at(state, *place).is_some_and(lacks));
-        if chosen.is_empty() || !unconfirmed::may_be_drawn(state, &row) {
+        chosen.retain(|index| pool.candidate_at(state, *index).is_some_and(lacks));
+        if chosen.is_empty() || !unconfirmed::is_allowed(state, &row) {
             return false;
         }
     }
     if row.adaptive {
-        let drawn = chosen.iter().filter_map(|place| pool.at(state, *place));
+        let drawn = chosen.iter().filter_map(|index| pool.candidate_at(state, *index));
         let right = drawn.map(|one| state.power.get(&one.machine).map_or(0, |power| power.consecutive_valid));
-        chosen.truncate(credibility::enough(right, REDUNDANCY_MIN as usize));
+        chosen.truncate(credibility::quorum_size(right, REDUNDANCY_MIN as usize));
     }
     let seed = unit_seed(&state.beats.newest().r, &id.0);
     let workload = row.workload;
     count_drawn(state, ctx.now_ms, &row);
-    let drawn = Drawn { id, campaign, number, workload, seed, source: Source::Campaign, unconfirmed };
-    make(state, ctx, pool, drawn, &chosen);
-    again::spot_check(state, ctx, pool, id);
+    let drawn = NewUnit { id, campaign, number, workload, seed, source: Source::Campaign, unconfirmed };
+    create_unit(state, ctx, pool, drawn, &chosen);
+    reassign::spot_check(state, ctx, pool, id);
     true
 }
 
-/// What is known of a unit when its machines are chosen.
-pub(super) struct Drawn {
+/// The description of a new work unit whose quorum has been chosen.
+pub(super) struct NewUnit {
     pub(super) id: UnitId,
     pub(super) campaign: CampaignId,
     pub(super) number: u32,
@@ -256,9 +250,9 @@ pub(super) struct Drawn {
     pub(super) unconfirmed: bool,
 }
 
-/// Makes a unit for the chosen machines.
-pub(super) fn make(state: &mut State, ctx: &mut Context, pool: &mut Pool, drawn: Drawn, chosen: &[usize]) {
-    let Drawn { id, campaign, number, workload, seed, source, unconfirmed } = drawn;
+/// Creates a work unit and assigns it to the chosen machines.
+pub(super) fn create_unit(state: &mut State, ctx: &mut Context, pool: &mut CandidatePool, drawn: NewUnit, chosen: &[usize]) {
+    let NewUnit { id, campaign, number, workload, seed, source, unconfirmed } = drawn;
     let unit = UnitRow {
         id,
         campaign,
@@ -277,19 +271,19 @@ pub(super) fn make(state: &mut State, ctx: &mut Context, pool: &mut Pool, drawn:
         decided_ms: 0,
         inquiry: None,
     };
-    keep(state, ctx, unit);
-    join(state, ctx, pool, id, chosen);
+    store_unit(state, ctx, unit);
+    add_members(state, ctx, pool, id, chosen);
 }
 
-/// Keeps a new unit, in the place of the oldest if there are enough.
-pub(super) fn keep(state: &mut State, ctx: &mut Context, unit: UnitRow) {
+/// Stores a new unit, evicting the oldest if the table is full.
+pub(super) fn store_unit(state: &mut State, ctx: &mut Context, unit: UnitRow) {
     state.drilling.unit_order.insert((ctx.index, unit.id), ());
     state.drilling.units.insert(unit.id, unit);
-    forget_oldest(state, ctx);
+    evict_oldest(state, ctx);
 }
 
-/// Makes room for a unit when more than enough are kept; one that is not decided yet stays and is looked at next time.
-fn forget_oldest(state: &mut State, ctx: &mut Context) {
+/// Evicts the oldest unit if more than `UNITS_KEPT_MAX` are stored. An undecided unit stays and is checked again next time.
+fn evict_oldest(state: &mut State, ctx: &mut Context) {
     let Some((key, ())) =
         state.drilling.unit_order.first().filter(|_| state.drilling.unit_order.len() > UNITS_KEPT_MAX)
     else {
@@ -313,7 +307,7 @@ fn count_drawn(state: &mut State, now_ms: u64, row: &CampaignRow) {
     }
 }
 
-/// Units that lack members, oldest wish first.
+/// Removes and returns the units that are waiting for more members, oldest request first.
 fn take_short(state: &mut State) -> Vec<UnitId> {
     let last = (state.beats.newest().number, UnitId([0xff; 20]));
     let keys: Vec<(u64, UnitId)> =
@@ -324,9 +318,8 @@ fn take_short(state: &mut State) -> Vec<UnitId> {
     keys.into_iter().map(|(_, unit)| unit).collect()
 }
 
-/// Draws the members that a unit lacks; what cannot be drawn now is tried again at the next beat, until it is time to go
-/// on without.
-fn replace(state: &mut State, ctx: &mut Context, pool: &mut Pool, id: UnitId) {
+/// Samples replacements for a unit's missing members. Any shortfall is retried in the next beacon round, until the unit has to continue without them.
+fn replace(state: &mut State, ctx: &mut Context, pool: &mut CandidatePool, id: UnitId) {
     let Some(unit) = state.drilling.units.get(&id).filter(|unit| unit.state == UnitState::Open) else { return };
     let owners = unit.active().map(|replica| replica.owner);
     let parties: BTreeSet<AccountId> = owners.flat_map(|owner| [owner, keys::payee(state, owner)]).collect();
@@ -335,28 +328,28 @@ fn replace(state: &mut State, ctx: &mut Context, pool: &mut Pool, id: UnitId) {
         let count = attempts.entry(replica.machine).or_default();
         *count = count.saturating_add(1);
     }
-    let room = REPLICAS_MAX.saturating_sub(unit.replicas.len());
-    let lacking = (unit.quorum as usize).saturating_sub(unit.active().count()).min(room);
+    let capacity = REPLICAS_MAX.saturating_sub(unit.replicas.len());
+    let lacking = (unit.quorum as usize).saturating_sub(unit.active().count()).min(capacity);
     let workload = unit.workload;
     let chosen = pool.choose(state, &id, lacking, &workload, |candidate| {
         candidate.parties().iter().all(|party| !parties.contains(party))
             && attempts.get(&candidate.machine).is_none_or(|count| *count < ATTEMPTS_OF_A_MACHINE_MAX)
     });
-    join(state, ctx, pool, id, &chosen);
-    if wants_members(state, id) {
-        shorten(state, ctx, id);
+    add_members(state, ctx, pool, id, &chosen);
+    if lacks_members(state, id) {
+        on_quorum_short(state, ctx, id);
     }
 }
 
-/// Makes the chosen machines members of a unit.
-fn join(state: &mut State, ctx: &mut Context, pool: &mut Pool, id: UnitId, chosen: &[usize]) {
+/// Adds the chosen machines to a unit's quorum.
+fn add_members(state: &mut State, ctx: &mut Context, pool: &mut CandidatePool, id: UnitId, chosen: &[usize]) {
     for index in chosen {
         let candidate = pool.candidates.get_mut(index).and_then(Option::as_mut);
         let (Some(candidate), Some(unit)) = (candidate, state.drilling.units.get_mut(&id)) else { continue };
-        candidate.room = candidate.room.saturating_sub(1);
+        candidate.capacity = candidate.capacity.saturating_sub(1);
         let attempt = u32::try_from(unit.replicas.len().saturating_add(1)).unwrap_or(u32::MAX);
         let (machine, owner) = (candidate.machine, candidate.owner);
-        let before_ops = sets::before_ops(state.queues.get(&machine), unit.workload.kernel());
+        let before_ops = batches::before_ops(state.queues.get(&machine), unit.workload.kernel());
         unit.replicas.push(Replica {
             machine,
             owner,
@@ -370,7 +363,7 @@ fn join(state: &mut State, ctx: &mut Context, pool: &mut Pool, id: UnitId, chose
             commitment: None,
             digest: None,
         });
-        power::drawn(state, machine);
+        power::record_sampled(state, machine);
         leases::queue_mut(state, machine).drills.push((id, attempt));
         pool.drawn.insert(machine);
     }

@@ -1,4 +1,4 @@
-//! Who contributes most: machines, and accounts with all their machines. Only reads.
+//! Read-only leaderboards of computing power, by machine and by account.
 
 use super::{Day, PowerRow};
 use crate::{
@@ -11,25 +11,25 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-/// What one machine, or all of an account, contributes.
+/// The computing power of one machine, or of all machines of an account.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Standing {
-    /// Effective power, 2^-20 ut a day.
+pub struct PowerSummary {
+    /// The effective power, in units of 2^-20 ut per day.
     pub power: u64,
-    /// Averages that it is made of.
+    /// The drilling average from which the effective power is computed.
     pub drilling: u64,
-    /// See `drilling`.
+    /// The training average from which the effective power is computed.
     pub training: u64,
-    /// Ever earned, micro-ut.
+    /// The total credit ever earned, in micro-ut.
     pub total_micro_ut: u128,
-    /// Machines that it is of.
+    /// The number of machines included.
     pub machines: u32,
 }
 
-impl Standing {
+impl PowerSummary {
     fn of(row: &PowerRow, machine: Option<&MachineRow>) -> Self {
         Self {
-            power: row.counted(machine),
+            power: row.effective_power(machine),
             drilling: row.effective.drilling.value,
             training: row.effective.training.value,
             total_micro_ut: row.total_micro_ut(),
@@ -47,40 +47,39 @@ impl Standing {
 }
 
 impl State {
-    /// Machines that ever earned something and were not revoked: those with the most effective power first, then with the
-    /// most ever earned.
-    pub fn leading_machines(&self) -> Vec<(MachineId, Standing)> {
+    /// Returns the non-revoked machines that have earned credit, ranked by effective power and then by total power.
+    pub fn leading_machines(&self) -> Vec<(MachineId, PowerSummary)> {
         let earned = self.power.rows.iter().filter(|(id, row)| {
             row.total_micro_ut() > 0 && self.machines.get(id).is_some_and(|machine| !machine.revoked)
         });
-        ranked(earned.map(|(id, row)| (*id, Standing::of(row, self.machines.get(id)))))
+        ranked(earned.map(|(id, row)| (*id, PowerSummary::of(row, self.machines.get(id)))))
     }
 
-    /// The same of accounts.
-    pub fn leading_accounts(&self) -> Vec<(AccountId, Standing)> {
-        let mut accounts: BTreeMap<AccountId, Standing> = BTreeMap::new();
-        for (machine, standing) in self.leading_machines() {
+    /// Returns the accounts ranked by the combined power of their machines.
+    pub fn leading_accounts(&self) -> Vec<(AccountId, PowerSummary)> {
+        let mut accounts: BTreeMap<AccountId, PowerSummary> = BTreeMap::new();
+        for (machine, power_summary) in self.leading_machines() {
             if let Some(row) = self.machines.get(&machine) {
-                accounts.entry(row.owner).or_default().add(standing);
+                accounts.entry(row.owner).or_default().add(power_summary);
             }
         }
         ranked(accounts)
     }
 
-    /// What a machine contributes.
-    pub fn standing(&self, machine: MachineId) -> Standing {
-        self.power.rows.get(&machine).map(|row| Standing::of(row, self.machines.get(&machine))).unwrap_or_default()
+    /// Returns a machine's computing power.
+    pub fn power_summary(&self, machine: MachineId) -> PowerSummary {
+        self.power.rows.get(&machine).map(|row| PowerSummary::of(row, self.machines.get(&machine))).unwrap_or_default()
     }
 
-    /// What these machines contributed together at the end of each day, oldest first.
+    /// Returns the combined power of these machines at the end of each day, oldest first.
     pub fn power_days(&self, machines: &[MachineId]) -> Vec<Day> {
-        let kept: Vec<&[Day]> =
+        let histories: Vec<&[Day]> =
             machines.iter().filter_map(|machine| self.power.days.get(machine)).map(Vec::as_slice).collect();
-        let days: BTreeSet<u32> = kept.iter().copied().flatten().map(|day| day.day).collect();
+        let days: BTreeSet<u32> = histories.iter().copied().flatten().map(|day| day.day).collect();
         let sum = |day: u32| {
             let until = |days: &&[Day]| days.iter().rev().find(|of| of.day <= day).copied();
             let empty = Day { day, power: 0, drilling: 0, training: 0 };
-            kept.iter().filter_map(until).fold(empty, |sum, of| Day {
+            histories.iter().filter_map(until).fold(empty, |sum, of| Day {
                 day,
                 power: sum.power.saturating_add(of.power),
                 drilling: sum.drilling.saturating_add(of.drilling),
@@ -91,8 +90,8 @@ impl State {
     }
 }
 
-fn ranked<K: Ord + Copy>(all: impl IntoIterator<Item = (K, Standing)>) -> Vec<(K, Standing)> {
-    let mut all: Vec<(K, Standing)> = all.into_iter().collect();
+fn ranked<K: Ord + Copy>(all: impl IntoIterator<Item = (K, PowerSummary)>) -> Vec<(K, PowerSummary)> {
+    let mut all: Vec<(K, PowerSummary)> = all.into_iter().collect();
     all.sort_unstable_by_key(|(id, of)| (Reverse(of.power), Reverse(of.total_micro_ut), *id));
     all
 }

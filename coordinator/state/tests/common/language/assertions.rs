@@ -1,6 +1,6 @@
-//! What a scenario sees: fields of a row by name, and the movements of the last entry.
+//! Scenario assertions on the named fields of a row, and on the last entry's movements.
 
-use super::{Args, World, key, market, words::plain};
+use super::{Args, World, key, market, words::expand_amount};
 use matrixai_protocol::power;
 use matrixai_state::{
     Signer,
@@ -10,14 +10,14 @@ use matrixai_state::{
 };
 use std::collections::BTreeMap;
 
-/// `see account alice balance=95MAI`: fields of a row by name.
+/// Asserts fields of a row by name, as in `see account alice balance=95MAI`.
 pub fn see(world: &World, rest: &str, place: &str) {
-    // What there is one of has no name: `see money burned=0`.
-    let (what, rest) = rest.split_once(' ').unwrap_or((rest, ""));
+    // Singletons take no name, as in `see money burned=0`.
+    let (kind, rest) = rest.split_once(' ').unwrap_or((rest, ""));
     let name = rest.split(' ').next().unwrap_or("");
     let args = Args::new(rest, place);
     let mut fields: BTreeMap<&str, String> = BTreeMap::new();
-    match what {
+    match kind {
         "account" => {
             let row = world.state.account(world.account(name)).unwrap_or_else(|| panic!("{place}: no account"));
             fields.insert("balance", row.balance.to_string());
@@ -36,8 +36,8 @@ pub fn see(world: &World, rest: &str, place: &str) {
             let stake = world.state.stake(row.id).map(|row| row.locked).unwrap_or_default();
             fields.insert("stake", stake.to_string());
             fields.insert("reliability", reliability(row.reliability));
-            // Micro-ut a day.
-            let standing = world.state.standing(row.id);
+            // These values are in micro-ut per day.
+            let standing = world.state.power_summary(row.id);
             fields.insert("power", power::to_micro(standing.power).to_string());
             fields.insert("drilling", power::to_micro(standing.drilling).to_string());
             fields.insert("training", power::to_micro(standing.training).to_string());
@@ -112,13 +112,13 @@ pub fn see(world: &World, rest: &str, place: &str) {
             fields.insert("proposals", world.state.proposals().count().to_string());
             fields.insert("majority", world.state.majority().to_string());
         }
-        // Rows of drilling and jobs are shown whole: `see unit u ~Revealing`.
+        // Drilling and job rows are matched against their `Debug` output, as in `see unit u ~Revealing`.
         "unit" => contains(&world.state.unit(UnitId(world.named(name))), &args),
         "campaign" => contains(&world.state.campaign(CampaignId(world.named(name))), &args),
-        "block" | "weight" => fields = super::blocks::fields(world, what, name, place),
+        "block" | "weight" => fields = super::blocks::fields(world, kind, name, place),
         "array" => fields = super::arrays::fields(world, name, place),
-        // Which of a job's drawers somebody opens: `see drawers j alice=given,made m1=none`.
-        "drawers" => fields = args.pairs().map(|(who, _)| (who, opened(world, name, who))).collect(),
+        // `see drawers j alice=given,made m1=none` checks which kinds of a private job's artifacts each signer may read.
+        "drawers" => fields = args.pairs().map(|(who, _)| (who, readable_contents(world, name, who))).collect(),
         "job" => contains(&world.state.job(world.job(name)), &args),
         other => match market::fields(world, other, name, place) {
             Some(found) => fields = found,
@@ -126,24 +126,24 @@ pub fn see(world: &World, rest: &str, place: &str) {
         },
     }
     for (name, wanted) in args.pairs() {
-        let seen = fields.get(name).unwrap_or_else(|| panic!("{place}: {what} has no {name}"));
-        assert_eq!(*seen, plain(wanted), "{place}: {name}");
+        let seen = fields.get(name).unwrap_or_else(|| panic!("{place}: {kind} has no {name}"));
+        assert_eq!(*seen, expand_amount(wanted), "{place}: {name}");
     }
 }
 
-fn opened(world: &World, job: &str, who: &str) -> String {
+fn readable_contents(world: &World, job: &str, who: &str) -> String {
     let (state, job) = (&world.state, world.job(job));
     let (owner, vault) = (state.owner_of(job).unwrap(), state.custody(job).unwrap().vault);
     let signer = state.key_role(&key(who)).unwrap();
     let (opens, for_another) = (state.opened_by(signer), state.opened_for(signer, Some(JobId([0; 20]))));
     let leaks = Contents::ALL.into_iter().any(|contents| for_another(&Drawer { owner, vault, contents }));
     assert!(!leaks || matches!(signer, Signer::Account(_)), "a machine reads it for another job");
-    let opened = Contents::ALL.into_iter().filter(|&contents| opens(&Drawer { owner, vault, contents }));
-    let names: Vec<&str> = opened.map(Contents::as_str).collect();
+    let readable_contents = Contents::ALL.into_iter().filter(|&contents| opens(&Drawer { owner, vault, contents }));
+    let names: Vec<&str> = readable_contents.map(Contents::as_str).collect();
     if names.is_empty() { "none".to_owned() } else { names.join(",") }
 }
 
-/// `0.75(3/1)`: the share, what was completed and what failed; `--` while nothing is counted.
+/// Formats reliability as `0.75(3/1)`, which is the share with the completed and failed counts, or as `--` without a record.
 fn reliability(of: Reliability) -> String {
     of.share().map_or_else(|| "--".to_owned(), |share| format!("{share}({}/{})", of.completed, of.failed))
 }
@@ -151,11 +151,11 @@ fn reliability(of: Reliability) -> String {
 fn contains(row: &impl std::fmt::Debug, args: &Args<'_>) {
     let shown = format!("{row:?}");
     for word in args.words() {
-        assert!(shown.contains(word.trim_start_matches('~')), "{}: {word} is not in {shown}", args.place);
+        assert!(shown.contains(word.trim_start_matches('~')), "{}: {word} is not in {shown}", args.location);
     }
 }
 
-/// `movements alice:transfer:-5MAI bob:transfer:5MAI`: those of the last entry, by change of balance.
+/// Asserts the last entry's balance changes, as in `movements alice:transfer:-5MAI bob:transfer:5MAI`.
 pub fn movements(world: &World, rest: &str, place: &str) {
     let seen: Vec<(String, i128)> =
         world.last.movements.iter().map(|m| (format!("{}:{}", m.account, m.cause), m.balance_change)).collect();
@@ -164,8 +164,8 @@ pub fn movements(world: &World, rest: &str, place: &str) {
         .map(|word| {
             let parts: Vec<&str> = word.split(':').collect();
             let change = parts[2].strip_prefix('-').map_or_else(
-                || plain(parts[2]).parse::<i128>().unwrap(),
-                |minus| -plain(minus).parse::<i128>().unwrap(),
+                || expand_amount(parts[2]).parse::<i128>().unwrap(),
+                |minus| -expand_amount(minus).parse::<i128>().unwrap(),
             );
             (format!("{}:{}", world.account(parts[0]), parts[1]), change)
         })
