@@ -206,7 +206,7 @@ impl Run {
             let mut messages = Vec::new();
             for machine in std::mem::take(&mut owed) {
                 let Some(at) = self.indices.get(&machine).copied() else { continue };
-                let owed = self.network.state.owed(machine);
+                let owed = self.network.state.assignments(machine);
                 let kinds: Vec<command::Kind> =
                     owed.iter().filter_map(|assignment| self.report(at, assignment)).collect();
                 // A worker sends all its simultaneous reports in one envelope.

@@ -10,7 +10,7 @@ use crate::{
 };
 use matrixai_proto::v1::{AmendOffer, AmendOrder, CancelOrder, MakeOffer, PlaceOrder, command::Kind};
 use matrixai_state::{
-    ids::{MachineId, made_id},
+    ids::{MachineId, derive_object_id},
     market::ORDER_MACHINES_MAX,
 };
 
@@ -138,7 +138,7 @@ impl Exchange {
 
 /// Returns the ID of the order or offer that a command in an envelope created.
 fn created_object_id(people: &AccountPool, by: usize, run: u64, number: usize, position: usize, kind: &str) -> Vec<u8> {
-    made_id(kind, &people.key(by), &command_id(run, number), position as u32).to_vec()
+    derive_object_id(kind, &people.key(by), &command_id(run, number), position as u32).to_vec()
 }
 
 /// Builds an order for the maximum number of machines, so that repeatedly amended orders are never filled completely.

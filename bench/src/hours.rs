@@ -262,7 +262,7 @@ impl Run {
     fn notify(&mut self, machines: BTreeSet<MachineId>) {
         for machine in machines {
             let Some(worker) = self.indices.get(&machine).copied() else { continue };
-            let owed = self.network.state.owed(machine);
+            let owed = self.network.state.assignments(machine);
             let keys: BTreeSet<String> = owed.iter().map(|assignment| assignment.key.clone()).collect();
             let before = std::mem::replace(&mut self.sent[worker], keys);
             for assignment in owed.into_iter().filter(|assignment| !before.contains(&assignment.key)) {

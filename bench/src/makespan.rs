@@ -9,7 +9,7 @@ use crate::{
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_state::{
     Assignment, Task,
-    ids::{JobId, MachineId, made_id},
+    ids::{JobId, MachineId, derive_object_id},
     measure,
 };
 use std::{
@@ -286,10 +286,10 @@ impl<'a> Run<'a> {
         let entry = self.all.entry(envelopes, 0);
         let applied = self.all.state.apply(self.all.state.index() + 1, &entry);
         if let Some(result) = applied.results.first().filter(|_| submits) {
-            self.job = JobId(made_id("job", &result.key, &result.command_id, 0));
+            self.job = JobId(derive_object_id("job", &result.key, &result.command_id, 0));
         }
         for id in affected_machines(&applied.effects) {
-            let owed = self.all.state.owed(id);
+            let owed = self.all.state.assignments(id);
             if let Some(machine) = self.indices.get(&id).copied() {
                 self.schedule(self.now + LATENCY_US, Event::Assignments(machine, owed));
             }

@@ -9,7 +9,7 @@ use matrixai_proto::{
 use matrixai_protocol::sha256;
 use matrixai_state::{
     Effect, State,
-    ids::{AccountId, MachineId, made_id},
+    ids::{AccountId, MachineId, derive_object_id},
 };
 use prost::Message;
 use std::collections::BTreeSet;
@@ -207,7 +207,7 @@ impl Population {
 
     /// Returns the ID of the hold created by the command at a position in the latest envelope.
     fn created_hold_id(&self, from: usize, position: u32) -> [u8; 20] {
-        made_id("hold", &self.keys[from], &self.latest_command_id(), position)
+        derive_object_id("hold", &self.keys[from], &self.latest_command_id(), position)
     }
 
     fn hold(&self, to: usize, memo_bytes: usize) -> v1::Command {

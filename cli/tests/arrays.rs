@@ -416,7 +416,7 @@ fn tasks_get_their_resources_and_return_output_files() {
         let job = run(&cluster, &[flag, value], &["true"]).unwrap()["job"].as_str().unwrap().to_owned();
         cluster.run(&["job", "explain", &job])["reason"].as_str().unwrap().to_owned()
     };
-    assert!(waits("--gpus", "3").contains("3 GPUs (the most is 2)"));
+    assert!(waits("--gpus", "3").contains("3 GPUs (the largest machine has 2)"));
     assert!(waits("--where", "region == \"mars\"").contains("mars"));
 }
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# build.sh COMMIT NAME: compiles the state machine of a released commit to released/NAME.wasm.gz. Needs cargo and rustc with the target
-# wasm32-unknown-unknown, and clang for the parts in C. Its one change to the source: whoever runs the module verifies the beacon's proofs (vrf.rs.txt).
+# build.sh COMMIT NAME: compiles the state machine of a released commit to released/NAME.wasm.gz. This needs cargo and rustc with the target
+# wasm32-unknown-unknown, and clang for the C dependencies. The only change to the source is that the host verifies the beacon's proofs (vrf.rs.txt).
 set -euo pipefail
 cd "$(dirname "$0")"
 commit=$1 name=$2
@@ -15,7 +15,7 @@ cd "$work/tree"
 sed -i '/^members = \[/a "coordinator/rules",' Cargo.toml
 export CC_wasm32_unknown_unknown=${CC_wasm32_unknown_unknown:-clang} CARGO_PROFILE_RELEASE_LTO=true CARGO_PROFILE_RELEASE_STRIP=true
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$work/target}
-# The source forbids what an import needs.
+# The source's lints forbid the unsafe code that a WebAssembly import needs.
 export RUSTFLAGS="--cap-lints warn"
 cargo build --release --target wasm32-unknown-unknown --package matrixai-rules
 cd - > /dev/null

@@ -3,7 +3,7 @@
 //! stranger, however many vouch for it (`docs/decisions/0005-membership.md`).
 
 use matrixai_consensus::Members;
-use matrixai_state::{State, ids::NodeId, nodes::Standing};
+use matrixai_state::{State, ids::NodeId, nodes::NodeMembership};
 
 /// Why a coordinator is not listened to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub enum NotAdmitted {
 /// [`NotAdmitted`], but never that it is an impostor: that is for whoever knows the key.
 pub fn admit(state: &State, members: &Members, told: impl Iterator<Item = u64>, id: u64) -> Result<(), NotAdmitted> {
     match state.node(NodeId(id)) {
-        Some(row) if row.standing == Standing::Removed && !members.contains(id) => Err(NotAdmitted::Removed),
+        Some(row) if row.status == NodeMembership::Removed && !members.contains(id) => Err(NotAdmitted::Removed),
         Some(_) => Ok(()),
         None => {
             let newest = state.nodes().next_back().map_or(0, |row| row.id.0);

@@ -17,7 +17,7 @@ use crate::{
 };
 use matrixai_consensus::Members;
 use matrixai_proto::envelope::Signer;
-use matrixai_state::{ids::Hash, nodes::Standing};
+use matrixai_state::{ids::Hash, nodes::NodeMembership};
 use std::{
     fs, io,
     path::{Path, PathBuf},
@@ -135,11 +135,11 @@ pub fn restore(file: &Path, data: &Path, node_key: &Signer) -> Result<u64, Backu
     let voters = voters(file, &loaded)?;
     let key = node_key.public_key();
     let state = loaded.state.state();
-    let founding = state.founding();
+    let founding = state.genesis_config();
     let row = state.nodes().find(|row| row.key == key && voters.contains(&row.id.0));
     let node = row.ok_or_else(|| BackupError::NoMember { key: hex::encode(key), voters: voters.clone() })?.id.0;
     let founder = founding.nodes.iter().any(|founder| founder.key == key);
-    let present = state.nodes().filter(|row| row.standing != Standing::Removed);
+    let present = state.nodes().filter(|row| row.status != NodeMembership::Removed);
     let seat = (!founder).then(|| Seat { node, peers: present.map(SeatPeer::of).collect() });
     if !is_empty(data)? {
         return Err(BackupError::NotEmpty(data.to_owned()));

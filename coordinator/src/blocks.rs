@@ -10,7 +10,7 @@ pub use matrixai_state::blocks::light::{ProvenReceipt, verify as verify_receipt}
 use matrixai_protocol::{Hash, blocks::BlockHeader};
 use matrixai_state::{
     State,
-    blocks::{BlockFindings, scribe::Scribe},
+    blocks::{BlockFindings, hasher::BlockHasher},
     rules,
     snapshot::Loader,
 };
@@ -33,7 +33,7 @@ pub struct BlockChecker {
     state: State,
     /// Index and root of the state that it began with.
     start: (u64, Hash),
-    scribe: Scribe,
+    scribe: BlockHasher,
     signatures: Signatures,
     found: Option<(u64, BlockFindings)>,
 }
@@ -56,7 +56,7 @@ impl BlockLoader {
         if state.cluster_id() != cluster_id {
             return Err("the state is another cluster's".to_owned());
         }
-        let (start, scribe) = ((state.index(), state.root()), Scribe::behind(&state));
+        let (start, scribe) = ((state.index(), state.root()), BlockHasher::after(&state));
         Ok(BlockChecker { state, start, scribe, signatures: Signatures::default(), found: None })
     }
 }
@@ -73,7 +73,7 @@ impl BlockChecker {
         self.state.unsupported_rules(rules::NEWEST).map_or(Ok(()), Err)?;
         self.signatures.check(index, entry)?;
         let applied = self.state.apply(index, entry);
-        self.found = self.scribe.take(index, entry, self.state.landmark(&applied));
+        self.found = self.scribe.feed(index, entry, self.state.landmark(&applied));
         Ok(())
     }
 

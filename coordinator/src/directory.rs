@@ -8,7 +8,7 @@ use crate::{
 use matrixai_state::{
     State,
     ids::NodeId,
-    nodes::{NodeRow, Standing},
+    nodes::{NodeRow, NodeMembership},
 };
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -31,7 +31,7 @@ impl Directory {
     /// The coordinators that have not left, in order of id.
     pub(crate) fn peers(&self) -> Vec<Peer> {
         let state = self.views.borrow();
-        let present = state.nodes().filter(|row| row.standing != Standing::Removed).map(peer);
+        let present = state.nodes().filter(|row| row.status != NodeMembership::Removed).map(peer);
         let told = self.told.iter().filter(|peer| state.node(NodeId(peer.id)).is_none()).cloned();
         let mut peers: Vec<Peer> = present.chain(told).collect();
         peers.sort_unstable_by_key(|peer| peer.id);

@@ -17,7 +17,7 @@ use matrixai_state::{
     Outcome, Refusal, State, decode,
     ids::{AccountId, Hash, Key},
     outcome::Detail,
-    strangers::Bound,
+    unknown_signers::RequestBound,
 };
 use matrixai_transport::Caller;
 use ring::signature::{ED25519, UnparsedPublicKey};
@@ -126,18 +126,18 @@ pub(crate) fn contents(
     if envelope.expires_ms < state.now_ms() {
         return Err(Stopped::Refused(Refusal::Expired));
     }
-    if let Some((index, outcomes)) = state.answered(&envelope.key, &envelope.command_id, &envelope.payload) {
+    if let Some((index, outcomes)) = state.recorded_outcomes(&envelope.key, &envelope.command_id, &envelope.payload) {
         return Err(Stopped::Answered(SubmitReply { index, outcomes: outcomes.iter().map(wire_outcome).collect() }));
     }
     if Key::try_from(envelope.key.as_slice()).is_ok_and(|key| !state.knows_key(&key)) {
         return Ok(Signed::Stranger);
     }
-    let commands = match decode::transfers(&envelope.payload) {
+    let commands = match decode::count_transfers(&envelope.payload) {
         Some(count) => count,
         None => any_commands(envelope, state)?,
     };
     if let (Ok(key), Ok(id)) = (envelope.key.as_slice().try_into(), envelope.command_id.as_slice().try_into())
-        && !state.has_rate(&key, &id, commands, RATE_AHEAD_MS)
+        && !state.within_rate_limit(&key, &id, commands, RATE_AHEAD_MS)
     {
         return Err(Stopped::Refused(Refusal::RateLimited));
     }
@@ -146,15 +146,15 @@ pub(crate) fn contents(
 
 /// Checks an envelope of a signer that this view, a linearizable one, does not know: whatever the state machine would refuse
 /// stays out of the log. Answers what bounds how many of its kind there can be.
-pub(crate) fn of_stranger(envelope: &Envelope, state: &State) -> Result<Bound, Stopped> {
+pub(crate) fn of_stranger(envelope: &Envelope, state: &State) -> Result<RequestBound, Stopped> {
     let key = envelope.key.as_slice().try_into().map_err(|_| malformed(&"key must be 32 bytes"))?;
-    if decode::transfers(&envelope.payload).is_some() {
+    if decode::count_transfers(&envelope.payload).is_some() {
         return Err(Stopped::Refused(Refusal::UnknownSigner));
     }
     let batch = batch_of(envelope)?;
     let first = batch.commands.first().ok_or_else(|| malformed(&"a batch has 1 command at least"))?;
     let first = decode::command(first.clone()).map_err(Stopped::Refused)?;
-    let bound = state.stranger_may(&key, &first).map_err(Stopped::Refused)?;
+    let bound = state.check_unknown_signer(&key, &first).map_err(Stopped::Refused)?;
     let (bytes, commands) = (envelope.payload.len(), batch.commands.len());
     if bytes > STRANGER_BYTES_MAX || commands > STRANGER_COMMANDS_MAX {
         return Err(malformed(&format_args!(

@@ -70,7 +70,7 @@ pub fn names() -> Vec<&'static str> {
         return Vec::new();
     }
     let consensus = matrixai_consensus::plants::InjectedRaftBug::ALL.map(|plant| plant.name());
-    let state = matrixai_state::plants::Plant::ALL.map(|plant| plant.name());
+    let state = matrixai_state::plants::InjectedBug::ALL.map(|plant| plant.name());
     consensus.into_iter().chain(state).chain(Plant::ALL.map(Plant::name)).collect()
 }
 
@@ -83,8 +83,8 @@ pub fn plant(name: &str) -> bool {
     }
     if let Some(plant) = consensus::InjectedRaftBug::ALL.into_iter().find(|plant| plant.name() == name) {
         consensus::plant(plant);
-    } else if let Some(plant) = state::Plant::ALL.into_iter().find(|plant| plant.name() == name) {
-        state::plant(plant);
+    } else if let Some(plant) = state::InjectedBug::ALL.into_iter().find(|plant| plant.name() == name) {
+        state::inject(plant);
     } else if let Some(plant) = Plant::ALL.into_iter().find(|plant| plant.name() == name) {
         PLANTED.get_or_init(|| plant);
     } else {

@@ -249,7 +249,7 @@ impl Shared {
         let clock_ms = self.running().map_or(0, |running| running.status.borrow().ledger_ms);
         let gap_ms = clock_ms.saturating_sub(state.now_ms());
         // A longer gap means that there is no quorum, and signed reads are then still checked against the state's time.
-        let filled_ms = if gap_ms > 2 * state.founding().beat_ms { gap_ms.min(crate::core::IDLE_BEAT_MS) } else { 0 };
+        let filled_ms = if gap_ms > 2 * state.genesis_config().beat_ms { gap_ms.min(crate::core::IDLE_BEAT_MS) } else { 0 };
         state.now_ms().saturating_add(filled_ms)
     }
 

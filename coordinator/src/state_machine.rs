@@ -11,7 +11,7 @@ pub(crate) use module::{Account, Answer, Line, ModuleError, Owner, Release, Rule
 use matrixai_state::{
     Applied, Effect, Money, Movement, Signer, State,
     accounts::AccountRow,
-    blocks::scribe::Landmark,
+    blocks::hasher::Landmark,
     effect::{Cause, Memo},
     ids::{AccountId, Hash, Key, NodeId},
     rules,
@@ -113,7 +113,7 @@ impl StateMachine {
     /// [`LoadError`] for bytes that are no genesis.
     pub fn begun_by(rules: u32, genesis: State) -> Result<Self, LoadError> {
         let Some(release) = Release::of_rules(rules) else { return Ok(genesis.into()) };
-        Self::of_former(RulesModule::genesis(release, &genesis.founding().bytes)?)
+        Self::of_former(RulesModule::genesis(release, &genesis.genesis_config().bytes)?)
     }
 
     fn of_former(mut module: RulesModule) -> Result<Self, LoadError> {

@@ -7,7 +7,7 @@ use crate::{
     edge::{self, Stopped},
 };
 use matrixai_proto::v1::Envelope;
-use matrixai_state::{Refusal, State, strangers::Bound};
+use matrixai_state::{Refusal, State, unknown_signers::RequestBound};
 use std::{
     sync::{Arc, Mutex, PoisonError},
     time::Instant,
@@ -38,7 +38,7 @@ impl Strangers {
 
     /// Checks an envelope of a key that this linearizable view does not know, and counts it where nothing else does.
     pub(crate) fn admit(&self, envelope: &Envelope, state: &State) -> Result<(), Stopped> {
-        if edge::of_stranger(envelope, state)? == Bound::State {
+        if edge::of_stranger(envelope, state)? == RequestBound::State {
             return Ok(());
         }
         let now_ms = u64::try_from(self.begun.elapsed().as_millis()).unwrap_or(u64::MAX);

@@ -12,7 +12,7 @@ use matrixai_bench::{
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_state::{
     Task,
-    ids::{JobId, MachineId, made_id},
+    ids::{JobId, MachineId, derive_object_id},
     machines::Inventory,
     measure,
 };
@@ -108,7 +108,7 @@ impl Network {
             }
         }
         if let Some(result) = applied.results.first().filter(|_| applied.results.len() == 1) {
-            let job = JobId(made_id("job", &result.key, &result.command_id, 0));
+            let job = JobId(derive_object_id("job", &result.key, &result.command_id, 0));
             if self.all.state.array(job).is_some() {
                 self.arrays.insert(job, 0);
             }
@@ -126,7 +126,7 @@ impl Network {
         for _ in 0..self.machines.len() {
             let (key, id) = self.machines[self.next];
             self.next = (self.next + 1) % self.machines.len();
-            let lease = self.all.state.owed(id).into_iter().find_map(|owed| match owed.task {
+            let lease = self.all.state.assignments(id).into_iter().find_map(|owed| match owed.task {
                 Task::Array { job, attempt, first, end, .. } => Some((job, attempt, first, end)),
                 _ => None,
             });

@@ -8,10 +8,10 @@ use matrixai_proto::{
 use matrixai_protocol::{Hash, beacon, blocks::own_workload, power::DECAY_FLOOR, sha256, vrf};
 use matrixai_state::{
     Applied, State, Task,
-    blocks::{BlockFindings, BlockRow, BlockStage, scribe::Scribe},
+    blocks::{BlockFindings, BlockRow, BlockStage, hasher::BlockHasher},
     drilling::InquiryCase,
     ids::{Key, MachineId, NodeId},
-    owed::BlockTask,
+    assignments::BlockTask,
     rules,
 };
 use prost::Message as _;
@@ -38,8 +38,8 @@ pub(super) struct Network {
     /// The applied log entries, if recording is enabled.
     pub(super) log: Option<Vec<Vec<u8>>>,
     voters: Vec<(Signer, Core)>,
-    scribe: Scribe,
-    hasty: Scribe,
+    scribe: BlockHasher,
+    hasty: BlockHasher,
     /// The envelopes that voters have relayed to the leader.
     relayed: Vec<v1::Envelope>,
     envelopes: u128,
@@ -93,8 +93,8 @@ impl Network {
         let none = BlockFindings { log: [0; 32], root: [0; 32], secret: [0; 32] };
         let mut network = Self {
             voters: (1..=VOTERS).map(voter).collect(),
-            scribe: Scribe::behind(&state),
-            hasty: Scribe::behind(&state),
+            scribe: BlockHasher::after(&state),
+            hasty: BlockHasher::after(&state),
             hasty_secret: [0; 32],
             state,
             machines: Vec::new(),
@@ -161,7 +161,7 @@ impl Network {
 
     /// Makes a machine commit to its currently assigned own work unit, and returns the unit's credit in micro-ut.
     pub(super) fn commit(&mut self, machine: usize) -> u128 {
-        let own = self.state.owed(self.id(machine)).into_iter().find_map(|owed| match owed.task {
+        let own = self.state.assignments(self.id(machine)).into_iter().find_map(|owed| match owed.task {
             Task::Block(BlockTask::OwnUnit { number, size }) => Some((number, size)),
             _ => None,
         });
@@ -175,7 +175,7 @@ impl Network {
     pub(super) fn check_units(&mut self, mut right: impl FnMut() -> bool) {
         (0..2).for_each(|_| self.beat(true));
         for machine in 0..self.machines.len() {
-            for owed in self.state.owed(self.id(machine)) {
+            for owed in self.state.assignments(self.id(machine)) {
                 let Task::ShowRows { unit, .. } = owed.task else { continue };
                 let shown = v1::ShowRows { unit: unit.0.to_vec(), rows: vec![1; 32] };
                 self.submit(self.machines[machine].public_key(), Kind::ShowRows(shown));
@@ -295,11 +295,11 @@ impl Network {
     pub(super) fn apply(&mut self, envelopes: Vec<v1::Envelope>) {
         let (index, entry) = (self.state.index() + 1, self.entry(envelopes));
         let applied = self.state.apply(index, &entry);
-        if let Some((block, findings)) = self.scribe.take(index, &entry, self.state.landmark(&applied)) {
+        if let Some((block, findings)) = self.scribe.feed(index, &entry, self.state.landmark(&applied)) {
             self.findings = (findings, self.findings.0);
             self.broadcast(|| Event::BlockFound { block, findings });
         }
-        if let Some((_, findings)) = self.hasty.take(index, &entry, self.state.landmark(&Applied::default())) {
+        if let Some((_, findings)) = self.hasty.feed(index, &entry, self.state.landmark(&Applied::default())) {
             self.hasty_secret = findings.secret;
         }
         if !applied.effects.is_empty() || self.in_stage(BlockStage::Tickets).is_some() {

@@ -99,7 +99,7 @@ impl Network {
             self.beat(true);
             for (machine, journal) in journals.iter_mut().enumerate() {
                 let key = self.machines[machine].public_key();
-                for owed in self.state.owed(self.id(machine)) {
+                for owed in self.state.assignments(self.id(machine)) {
                     let owed =
                         convert::assignment(wire_assignment(owed, self.now_ms)).expect("workers read every assignment");
                     let opened = journal.open(&key, Misbehaviour::default(), &owed);

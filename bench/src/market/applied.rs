@@ -10,7 +10,7 @@ use crate::{
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_state::{
     Effect, Outcome, State, Task,
-    ids::{AgreementId, MachineId, OfferId, OrderId, made_id},
+    ids::{AgreementId, MachineId, OfferId, OrderId, derive_object_id},
     measure,
 };
 use std::collections::BTreeSet;
@@ -85,13 +85,13 @@ impl RecordedMarket {
             let (entry, outcomes) = recorder.entry(batches);
             entries.push(entry);
             if entries.len() <= WARM {
-                trades = recorder.all.state.trades_made();
+                trades = recorder.all.state.trade_count();
                 continue;
             }
             counted += outcomes.len();
             done += outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Done { .. })).count();
         }
-        let trades = recorder.all.state.trades_made() - trades;
+        let trades = recorder.all.state.trade_count() - trades;
         let waiting = recorder.all.state.orders().count();
         Self { state, entries, commands: counted, done, trades, waiting }
     }
@@ -143,7 +143,7 @@ impl Recorder {
         let mut outcomes = Vec::new();
         for ((maker, kinds), result) in batches.iter().zip(&applied.results) {
             for ((position, kind), outcome) in (0u32..).zip(kinds).zip(result.outcomes.iter()) {
-                let made = |what| made_id(what, &result.key, &result.command_id, position);
+                let made = |what| derive_object_id(what, &result.key, &result.command_id, position);
                 let maker = &mut self.makers[*maker];
                 match (kind, outcome) {
                     (Kind::PlaceOrder(_), Outcome::Done { .. }) => maker.orders.push(OrderId(made("order"))),
@@ -167,7 +167,7 @@ impl Recorder {
     /// Returns the agreements whose start a machine must report after this effect.
     fn begins(&self, effect: &Effect) -> Vec<([u8; 32], AgreementId)> {
         let Effect::Owed(machine) = effect else { return Vec::new() };
-        let owed = self.all.state.owed(*machine).into_iter();
+        let owed = self.all.state.assignments(*machine).into_iter();
         let begin =
             owed.filter_map(|owed| if let Task::Begin { agreement } = owed.task { Some(agreement) } else { None });
         let key = self.all.state.machine(*machine).map(|row| row.key);

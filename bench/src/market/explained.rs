@@ -12,10 +12,10 @@ use crate::{
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_state::{
     Money, State,
-    ids::{MachineId, OrderId, made_id},
+    ids::{MachineId, OrderId, derive_object_id},
     machines::Inventory,
     market::{
-        OrderRow, Standing,
+        OrderRow, BuyerProfile,
         engine::{Ask, Bid},
         explain::OrderChange,
         query::{Attributes, Number, NumberAttribute, Provenance, Query, TextAttribute},
@@ -314,7 +314,7 @@ fn order(all: &mut Population, rng: &mut Rng) -> Option<PlacedOrder> {
     let query = Query::parse(QUERIES[rng.below(QUERIES.len() as u64) as usize]).expect("it is a query");
     let (job, interruptible) = (rng.one_in(4), rng.one_in(2));
     let start_deadline_s = *rng.pick(&[30, 60, 120, 180, 300]);
-    let trades = all.state.trades_made();
+    let trades = all.state.trade_count();
     let kind = if job {
         let order = v1::OrderTerms {
             machines,
@@ -363,7 +363,7 @@ fn order(all: &mut Population, rng: &mut Rng) -> Option<PlacedOrder> {
     if result.outcomes.iter().any(|outcome| outcome.to_parts().0 != 0) {
         return None;
     }
-    let made = made_id(if job { "job" } else { "order" }, &result.key, &result.command_id, 0);
+    let made = derive_object_id(if job { "job" } else { "order" }, &result.key, &result.command_id, 0);
     let id = OrderId(made);
     let memory_bytes = all.state.order(id).map_or(0, |row: &OrderRow| row.memory_bytes);
     let bid = Bid {
@@ -377,9 +377,9 @@ fn order(all: &mut Population, rng: &mut Rng) -> Option<PlacedOrder> {
         memory_bytes,
         interruptible: interruptible && !job,
         start_s: if job { 0 } else { start_deadline_s },
-        standing: Standing::default(),
+        standing: BuyerProfile::default(),
     };
-    Some(PlacedOrder { id, bid, money: total.units(), query, traded: all.state.trades_made() > trades })
+    Some(PlacedOrder { id, bid, money: total.units(), query, traded: all.state.trade_count() > trades })
 }
 
 fn changed(order: &PlacedOrder, change: &OrderChange) -> PlacedOrder {

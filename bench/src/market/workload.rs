@@ -8,7 +8,7 @@ use matrixai_state::{
     Money,
     ids::{AccountId, MachineId},
     market::{
-        Standing,
+        BuyerProfile,
         engine::{Ask, Bid},
         query::{Attributes, Number, NumberAttribute, Preference, Provenance, Query, TextAttribute},
     },
@@ -307,12 +307,12 @@ impl Recorder {
         AccountId(id)
     }
 
-    fn reputation(&mut self) -> Standing {
+    fn reputation(&mut self) -> BuyerProfile {
         if self.spec.mix != Mix::Anything {
-            return Standing::default();
+            return BuyerProfile::default();
         }
         let reliability = Reliability { completed: self.rng.below(3), failed: self.rng.below(2) };
-        Standing { age_s: self.rng.below(3), reliability }
+        BuyerProfile { age_s: self.rng.below(3), reliability }
     }
 
     fn wanted(&mut self) -> u32 {

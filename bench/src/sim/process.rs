@@ -22,7 +22,7 @@ use matrixai_coordinator::{
 use matrixai_proto::envelope::Signer;
 use matrixai_state::{
     Applied, State,
-    blocks::{BlockFindings, scribe::Scribe},
+    blocks::{BlockFindings, hasher::BlockHasher},
     ids::Hash,
     rules,
 };
@@ -134,7 +134,7 @@ pub struct Process {
     roots: VecDeque<RootDue>,
     archiver: Keeper,
     archiving: VecDeque<Vec<Committed>>,
-    block_tracker: Scribe,
+    block_tracker: BlockHasher,
     /// The latest block that this process has followed completely. `found_reported` is the latest one reported to the replica.
     found: Option<(u64, BlockFindings)>,
     found_reported: u64,
@@ -149,7 +149,7 @@ impl Process {
         let log = directory.join("raft");
         disk.mirror(&log).map_err(|error| error.to_string())?;
         let genesis = State::genesis(&me.genesis).map_err(|error| error.to_string())?;
-        let founding = genesis.founding();
+        let founding = genesis.genesis_config();
         let (beat_ms, machine_timeout_ms) = (founding.beat_ms, founding.machine_timeout_ms);
         let files: Arc<dyn Files> = Arc::new(disk.clone());
         let archive = Archive::open(files.clone(), &directory.join("segments"), *genesis.cluster_id());
@@ -179,7 +179,7 @@ impl Process {
         };
         let core = Core::new(config, view.clone());
         let mut process = Self {
-            block_tracker: Scribe::behind(&view),
+            block_tracker: BlockHasher::after(&view),
             found: None,
             found_reported: 0,
             newest: view.clone(),

@@ -107,7 +107,7 @@ fn status(follower: &Follower, responders: usize, claims: &SavedAcknowledgements
 fn save_disputed_block(follower: &Follower, block: &v1::Block, folder: &Path) -> Result<()> {
     let number = block.header.as_ref().map_or(0, |header| header.number);
     let file = folder.join(format!("block-{number}.json"));
-    dispute::write(&follower.auditor().state().founding().bytes, block, &file)?;
+    dispute::write(&follower.auditor().state().genesis_config().bytes, block, &file)?;
     output::note(&format!("a writer disputes block {number}: run `matrixai audit block {}` to determine who is right", file.display()));
     Ok(())
 }
@@ -143,7 +143,7 @@ async fn report_finding(
     let (state, [first, second]) = (follower.auditor().state(), both);
     let misbehaviour = witness::contradiction(state.cluster_id(), &first, &second).ok().flatten();
     let misbehaviour = misbehaviour.ok_or_else(|| CliError::refused("two statements differ, but they do not prove misbehaviour"))?;
-    let (genesis, handovers) = (state.founding().bytes.clone(), sources.handovers(follower).await);
+    let (genesis, handovers) = (state.genesis_config().bytes.clone(), sources.handovers(follower).await);
     let proof = v1::Contradiction { genesis, handovers, first: Some(first), second: Some(second) };
     let file = folder.join(format!("{}-{}.json", misbehaviour.kind, misbehaviour.index));
     let written = json!({ "about": misbehaviour.sentence, "contradiction": STANDARD.encode(proof.encode_to_vec()) });

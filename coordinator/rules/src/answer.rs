@@ -1,66 +1,65 @@
-//! What a rules module answers, in postcard: read by the program that runs it, whatever that one's own state machine is. So nothing here
-//! changes once a module was released; more is asked for by another call.
+//! The postcard-encoded responses of a rules module. A host program of any version must be able to read them, so these types never change once a module has been released. New information requires a new exported function.
 
 use serde::{Deserialize, Serialize};
 
-/// An account in the books: its id, balance and hold, minor units.
+/// An account's id, free balance and held funds. Amounts are in minor units.
 pub(crate) type Account = ([u8; 20], u128, u128);
 
-/// What applying an entry came to.
+/// The result of applying one log entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Answer {
-    /// Ledger time after it, ms since the Unix epoch.
+    /// The ledger time after the entry, in ms since the Unix epoch.
     pub(crate) now_ms: u64,
-    /// Commands in it that were decided.
+    /// The number of commands in the entry that received an outcome.
     pub(crate) commands: u64,
-    /// Epochs that closed with it, each with the entry that closed it.
+    /// The epochs that closed, each with the index of the log entry that closed it.
     pub(crate) closings: Vec<(u64, u64)>,
-    /// The newest beat and its random bytes.
+    /// The latest beacon round and its random value.
     pub(crate) beacon: (u64, [u8; 32]),
-    /// Minor units ever made, and unmade.
+    /// The total amount ever minted, in minor units.
     pub(crate) minted: u128,
-    /// See `minted`.
+    /// The total amount ever burned, in minor units.
     pub(crate) burned: u128,
-    /// Lines of statements, in order.
+    /// The account statement lines that the entry produced, in order.
     pub(crate) movements: Vec<Line>,
 }
 
-/// A line of a statement.
+/// One line of an account statement.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Line {
-    /// Position in the whole network's journal, from 1.
+    /// The line's position in the network-wide journal, starting at 1.
     pub(crate) sequence: u64,
-    /// Whose statement it is a line of.
+    /// The account whose statement contains this line.
     pub(crate) account: [u8; 20],
-    /// The other side, if there is one.
+    /// The other account in the transaction, if there is one.
     pub(crate) counterparty: Option<[u8; 20]>,
-    /// Why money moved, by its name on the wire.
+    /// The wire name of the reason that the money moved.
     pub(crate) cause: String,
-    /// Change of the free balance, minor units.
+    /// The change in the free balance, in minor units.
     pub(crate) balance_change: i128,
-    /// Change of the money on hold, minor units.
+    /// The change in held funds, in minor units.
     pub(crate) held_change: i128,
-    /// Balance after it.
+    /// The free balance after the movement.
     pub(crate) balance: u128,
-    /// Hold after it.
+    /// The held funds after the movement.
     pub(crate) held: u128,
-    /// What it belongs to, as the state's `Reference` encodes itself.
+    /// The object (such as a job) that the movement belongs to, as an encoded `Reference` of the state crate.
     pub(crate) reference: Vec<u8>,
-    /// Its memo.
+    /// The memo attached to the movement, if any.
     pub(crate) memo: Option<String>,
 }
 
-/// Whose a key is.
+/// The owner of a public key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Owner {
-    /// Nobody's.
+    /// The key is unknown.
     Nobody,
-    /// An account's.
+    /// The key is the current key of this account.
     Account([u8; 20]),
-    /// A machine's.
+    /// The key belongs to this machine.
     Machine([u8; 20]),
-    /// A coordinator's.
+    /// The key belongs to this coordinator.
     Node(u64),
-    /// An account's that has another key now.
+    /// The key belonged to this account and has since been replaced.
     Retired([u8; 20]),
 }

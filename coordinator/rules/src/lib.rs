@@ -1,10 +1,8 @@
-//! The state machine as a module of WebAssembly. Built from a released version it is a file that applies that version's entries for ever,
-//! whatever the program does by then that runs it (`docs/decisions/0008-rules-are-files.md`).
+//! The state machine as a WebAssembly module. A module built from a release can apply that release's log entries indefinitely, however the host program changes later (`docs/decisions/0008-rules-are-files.md`).
 //!
-//! It imports one function, which verifies the beacon's proofs. Whoever calls asks for [`room`], writes the input there, calls, and reads what is behind the pointer that is
-//! returned: [`len`] bytes of it, until the next call.
+//! The module imports one function, which verifies the beacon's proofs. To make a call, the host allocates the input buffer with [`room`], writes the input there, calls the function and reads [`len`] bytes from the returned pointer. The output is valid until the next call.
 
-// The names of what it exports are the only reason.
+// Unsafe code is allowed only for the `no_mangle` attributes of the exported functions.
 #![allow(unsafe_code)]
 
 mod answer;
@@ -29,20 +27,20 @@ struct Module {
 thread_local!(static MODULE: RefCell<Module> = RefCell::default());
 
 impl Module {
-    fn say(&mut self, output: Vec<u8>) -> *const u8 {
+    fn set_output(&mut self, output: Vec<u8>) -> *const u8 {
         self.output = output;
         self.output.as_ptr()
     }
 
-    /// Answers something of the state; nothing while there is none.
-    fn tell<T: Serialize>(&mut self, of: impl FnOnce(&State, &[u8]) -> T) -> *const u8 {
-        let answer = self.state.as_ref().map(|state| of(state, &self.input));
+    /// Serialises the result of a query on the state into the output buffer. The output is empty if no state is loaded.
+    fn query<T: Serialize>(&mut self, query: impl FnOnce(&State, &[u8]) -> T) -> *const u8 {
+        let answer = self.state.as_ref().map(|state| query(state, &self.input));
         let output = answer.and_then(|answer| postcard::to_allocvec(&answer).ok());
-        self.say(output.unwrap_or_default())
+        self.set_output(output.unwrap_or_default())
     }
 }
 
-/// Where so many bytes of the next call's input go.
+/// Allocates an input buffer of `bytes` bytes for the next call and returns its address.
 #[unsafe(no_mangle)]
 pub extern "C" fn room(bytes: usize) -> *mut u8 {
     MODULE.with_borrow_mut(|module| {
@@ -52,13 +50,13 @@ pub extern "C" fn room(bytes: usize) -> *mut u8 {
     })
 }
 
-/// Length of the last answer.
+/// Returns the length of the last call's output, in bytes.
 #[unsafe(no_mangle)]
 pub extern "C" fn len() -> usize {
     MODULE.with_borrow(|module| module.output.len())
 }
 
-/// Begins with the genesis that is the input; 0 when it is one.
+/// Initialises the state from the genesis in the input buffer. Returns 0 if the genesis is valid.
 #[unsafe(no_mangle)]
 pub extern "C" fn genesis() -> u32 {
     MODULE.with_borrow_mut(|module| {
@@ -67,7 +65,7 @@ pub extern "C" fn genesis() -> u32 {
     })
 }
 
-/// Takes the next chunk of a snapshot; an empty one ends it. 0 when all is well.
+/// Loads the next snapshot chunk from the input buffer; an empty chunk ends the snapshot. Returns 0 on success.
 #[unsafe(no_mangle)]
 pub extern "C" fn load() -> u32 {
     MODULE.with_borrow_mut(|module| {
@@ -79,13 +77,13 @@ pub extern "C" fn load() -> u32 {
     })
 }
 
-/// What [`load`] takes next is a snapshot of the version before this one.
+/// Makes the following calls to [`load`] read a snapshot of the previous rules version.
 #[unsafe(no_mangle)]
 pub extern "C" fn take_over() {
     MODULE.with_borrow_mut(|module| module.loader = Some(Loader::of_former()));
 }
 
-/// Begins this version's rules before the entry of an index is applied.
+/// Activates this version's rules before the log entry at `index` is applied.
 #[unsafe(no_mangle)]
 pub extern "C" fn begin(index: u64) {
     MODULE.with_borrow_mut(|module| {
@@ -95,7 +93,7 @@ pub extern "C" fn begin(index: u64) {
     });
 }
 
-/// The next chunk of a snapshot of the state; an empty one ends it.
+/// Returns the next chunk of a snapshot of the state. An empty chunk ends the snapshot.
 #[unsafe(no_mangle)]
 pub extern "C" fn save() -> *const u8 {
     MODULE.with_borrow_mut(|module| {
@@ -106,15 +104,15 @@ pub extern "C" fn save() -> *const u8 {
         if chunk.is_none() {
             module.chunks = None;
         }
-        module.say(chunk.unwrap_or_default())
+        module.set_output(chunk.unwrap_or_default())
     })
 }
 
-/// Applies the entry of an index, which must be above the last one's: an `Answer`.
+/// Applies the log entry at `index`, which must be greater than the last applied index. Returns an encoded `Answer`.
 #[unsafe(no_mangle)]
 pub extern "C" fn apply(index: u64) -> *const u8 {
     MODULE.with_borrow_mut(|module| {
-        let Module { state: Some(state), input, .. } = module else { return module.say(Vec::new()) };
+        let Module { state: Some(state), input, .. } = module else { return module.set_output(Vec::new()) };
         let applied = state.apply(index, input);
         let closing = |effect: &Effect| match effect {
             Effect::RootDue { epoch, index } => Some((*epoch, *index)),
@@ -129,30 +127,30 @@ pub extern "C" fn apply(index: u64) -> *const u8 {
             burned: state.burned().units(),
             movements: applied.movements.iter().map(line).collect(),
         };
-        module.say(postcard::to_allocvec(&answer).unwrap_or_default())
+        module.set_output(postcard::to_allocvec(&answer).unwrap_or_default())
     })
 }
 
-/// The root of the state, 32 bytes.
+/// Returns the 32-byte state root.
 #[unsafe(no_mangle)]
 pub extern "C" fn root() -> *const u8 {
     MODULE.with_borrow_mut(|module| {
         let root = module.state.as_ref().map(|state| state.root().to_vec());
-        module.say(root.unwrap_or_default())
+        module.set_output(root.unwrap_or_default())
     })
 }
 
-/// Numbers of the coordinators that vote.
+/// Returns the ids of the voting coordinators.
 #[unsafe(no_mangle)]
 pub extern "C" fn voters() -> *const u8 {
-    MODULE.with_borrow_mut(|module| module.tell(|state, _| state.voters().map(|row| row.id.0).collect::<Vec<u64>>()))
+    MODULE.with_borrow_mut(|module| module.query(|state, _| state.voters().map(|row| row.id.0).collect::<Vec<u64>>()))
 }
 
-/// Whose the key is that is the input: an `Owner`.
+/// Returns the owner of the public key in the input buffer as an encoded `Owner`.
 #[unsafe(no_mangle)]
 pub extern "C" fn owner() -> *const u8 {
     MODULE.with_borrow_mut(|module| {
-        module.tell(|state, input| {
+        module.query(|state, input| {
             let Ok(key) = input.try_into() else { return Owner::Nobody };
             match state.key_role(&key) {
                 Some(Signer::Account(account)) => Owner::Account(account.0),
@@ -164,11 +162,11 @@ pub extern "C" fn owner() -> *const u8 {
     })
 }
 
-/// Every account: a list of `Account`.
+/// Returns all accounts as an encoded list of `Account`.
 #[unsafe(no_mangle)]
 pub extern "C" fn accounts() -> *const u8 {
     MODULE.with_borrow_mut(|module| {
-        module.tell(|state, _| {
+        module.query(|state, _| {
             let account = |row: &matrixai_state::accounts::AccountRow| -> Account {
                 (row.id.0, row.balance.units(), row.held.units())
             };
@@ -177,10 +175,10 @@ pub extern "C" fn accounts() -> *const u8 {
     })
 }
 
-/// What must always hold of the state and does not; an empty text when all holds.
+/// Returns a description of a violated state invariant, or an empty string if all invariants hold.
 #[unsafe(no_mangle)]
 pub extern "C" fn fault() -> *const u8 {
-    MODULE.with_borrow_mut(|module| module.tell(|state, _| state.check_invariants().err().unwrap_or_default()))
+    MODULE.with_borrow_mut(|module| module.query(|state, _| state.check_invariants().err().unwrap_or_default()))
 }
 
 fn line(movement: &Movement) -> Line {

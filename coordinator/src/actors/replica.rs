@@ -131,7 +131,7 @@ pub(super) fn start(
     let (doing, done) = channel();
     let (feed, fed) = keeping::feed();
     let (views, place) = (setup.views.subscribe(), setup.status.subscribe());
-    let scribe = matrixai_state::blocks::scribe::Scribe::behind(setup.applier.state());
+    let scribe = matrixai_state::blocks::hasher::BlockHasher::after(setup.applier.state());
     let applier = Applying {
         applier: setup.applier,
         recent: setup.recent,

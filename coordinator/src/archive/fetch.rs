@@ -11,7 +11,7 @@ use matrixai_protocol::Hash;
 use matrixai_state::{
     State,
     ids::NodeId,
-    nodes::{NodeRow, Standing},
+    nodes::{NodeRow, NodeMembership},
 };
 use std::{sync::Arc, time::Duration};
 use tokio::{
@@ -97,7 +97,7 @@ impl Fetching {
 
     async fn fetch_from_any(&self, epoch: u64, hash: Hash, turn: usize) -> bool {
         let view = self.views.borrow().clone();
-        let takes_part = |row: &&NodeRow| row.id != self.node && row.standing != Standing::Removed;
+        let takes_part = |row: &&NodeRow| row.id != self.node && row.status != NodeMembership::Removed;
         let others: Vec<u64> = view.nodes().filter(takes_part).map(|row| row.id.0).collect();
         for at in 0..others.len() {
             let from = others[(turn + at) % others.len()];

@@ -8,7 +8,7 @@ use super::disk::DiskError;
 use matrixai_proto::v1;
 use matrixai_protocol::Hash;
 use matrixai_state::{
-    custody::{Contents, Drawer},
+    custody::{Contents, AccessScope},
     ids::AccountId,
 };
 use std::{
@@ -29,7 +29,7 @@ const TOLD_MAX: usize = 65_536;
 pub(crate) enum Audience {
     Everybody,
     /// Whoever opens this drawer.
-    Of(Drawer),
+    Of(AccessScope),
 }
 
 impl Audience {
@@ -40,11 +40,11 @@ impl Audience {
         }
         let contents = Contents::ALL.into_iter().find(|contents| contents.as_str() == wire.contents)?;
         let (owner, vault) = (wire.owner.as_slice().try_into().ok()?, wire.vault.as_slice().try_into().ok()?);
-        Some(Self::Of(Drawer { owner: AccountId(owner), vault, contents }))
+        Some(Self::Of(AccessScope { owner: AccountId(owner), vault, contents }))
     }
 
     pub(crate) fn wire(self) -> v1::Audience {
-        let Self::Of(Drawer { owner, vault, contents }) = self else { return v1::Audience::default() };
+        let Self::Of(AccessScope { owner, vault, contents }) = self else { return v1::Audience::default() };
         v1::Audience { owner: owner.0.to_vec(), vault: vault.to_vec(), contents: contents.as_str().to_owned() }
     }
 
@@ -97,7 +97,7 @@ impl Audiences {
     }
 
     /// Whether somebody who opens these drawers may read an artifact, if it is here.
-    pub(crate) fn admit(&self, hash: &Hash, opens: impl Fn(&Drawer) -> bool) -> bool {
+    pub(crate) fn admit(&self, hash: &Hash, opens: impl Fn(&AccessScope) -> bool) -> bool {
         self.read().get(hash).is_none_or(|audiences| {
             audiences.iter().rev().any(|audience| match audience {
                 Audience::Everybody => true,
@@ -183,14 +183,14 @@ fn push(audiences: &mut Vec<Audience>, new: Audience) {
 
 fn line(hash: &Hash, audience: Audience) -> String {
     let hash = hex::encode(hash);
-    let Audience::Of(Drawer { owner, vault, contents }) = audience else { return format!("{hash} everybody\n") };
+    let Audience::Of(AccessScope { owner, vault, contents }) = audience else { return format!("{hash} everybody\n") };
     format!("{hash} {owner} {} {}\n", hex::encode(vault), contents.as_str())
 }
 
 /// No audience: the artifact was gone.
 fn read_line(line: &str) -> Option<(Hash, Option<Audience>)> {
     const NOBODY: Audience =
-        Audience::Of(Drawer { owner: AccountId([0; 20]), vault: [0; 16], contents: Contents::Secret });
+        Audience::Of(AccessScope { owner: AccountId([0; 20]), vault: [0; 16], contents: Contents::Secret });
     let (hash, rest) = line.split_once(' ')?;
     let hash = hex::decode(hash).ok()?.try_into().ok()?;
     let audience = match rest.split(' ').collect::<Vec<_>>()[..] {
@@ -211,8 +211,8 @@ fn read_line(line: &str) -> Option<(Hash, Option<Audience>)> {
 mod tests {
     use super::*;
 
-    const fn drawer(owner: u8) -> Drawer {
-        Drawer { owner: AccountId([owner; 20]), vault: [7; 16], contents: Contents::Given }
+    const fn drawer(owner: u8) -> AccessScope {
+        AccessScope { owner: AccountId([owner; 20]), vault: [7; 16], contents: Contents::Given }
     }
 
     fn readers(audiences: &Audiences, hash: u8) -> Vec<u8> {

@@ -162,8 +162,8 @@ fn take_named(state: &State, row: &JobRow, before_ms: u64, from: &mut BTreeSet<H
         if let Some(reading) = state.reading(row.id, round.round) {
             from.remove(&reading.excerpt);
         }
-        from.remove(&round.made.weights);
-        from.remove(&round.made.momentum);
+        from.remove(&round.model.weights);
+        from.remove(&round.model.momentum);
         for (_, task) in state.tasks_of(row.id, round.round) {
             from.remove(&task.delta);
         }
@@ -186,7 +186,7 @@ fn take_named_by_array(state: &State, row: &ArrayRow, before_ms: u64, from: &mut
             from.remove(named);
         }
     }
-    let in_part = state.array_parts(row.id, 0).map(|(_, part)| part.records);
+    let in_part = state.array_partial_reports(row.id, 0).map(|(_, part)| part.records);
     for named in state.array_reports(row.id, 0).filter_map(|(_, report)| report.records).chain(in_part) {
         from.remove(&named);
     }

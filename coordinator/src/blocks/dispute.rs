@@ -6,7 +6,7 @@ use matrixai_proto::{convert::bytes, v1};
 use matrixai_protocol::blocks::{self, BlockHeader};
 use matrixai_state::{
     State,
-    blocks::{BlockFindings, scribe::Scribe},
+    blocks::{BlockFindings, hasher::BlockHasher},
     ids::{Hash, Key, MachineId},
     rules,
 };
@@ -17,7 +17,7 @@ pub struct BlockAudit {
     block: v1::Block,
     drawn: BlockHeader,
     machine: StateMachine,
-    scribe: Scribe,
+    scribe: BlockHasher,
     signatures: Signatures,
     found: Option<(u64, BlockFindings)>,
 }
@@ -38,7 +38,7 @@ impl BlockAudit {
     /// When either is malformed.
     pub fn new(genesis: &[u8], block: v1::Block) -> Result<Self, String> {
         let state = State::genesis(genesis).map_err(|error| error.to_string())?;
-        let (drawn, scribe) = (header(block.header.as_ref())?, Scribe::behind(&state));
+        let (drawn, scribe) = (header(block.header.as_ref())?, BlockHasher::after(&state));
         Ok(Self { block, drawn, machine: state.into(), scribe, signatures: Signatures::default(), found: None })
     }
 
@@ -60,7 +60,7 @@ impl BlockAudit {
         self.signatures.check(index, entry)?;
         let landmark =
             self.machine.apply_with_landmark(index, entry, self.drawn.behind).map_err(|error| error.to_string())?;
-        self.found = self.scribe.take(index, entry, landmark);
+        self.found = self.scribe.feed(index, entry, landmark);
         Ok(())
     }
 

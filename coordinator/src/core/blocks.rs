@@ -105,7 +105,7 @@ impl Blocks {
         self.shown.iter().enumerate().filter_map(|(seat, shown)| {
             let (runner, ticket) = shown.as_ref().filter(|(_, ticket)| ticket.block == row.header.number)?;
             let machine = MachineId::of_key(state.cluster_id(), &runner.key);
-            (row.lacks(seat, runner) && state.ticket_weight(machine).is_some()).then_some((machine, ticket))
+            (row.is_improved_by(seat, runner) && state.ticket_weight(machine).is_some()).then_some((machine, ticket))
         })
     }
 

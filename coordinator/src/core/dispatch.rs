@@ -86,7 +86,7 @@ impl Dispatch {
         for machine in std::mem::take(&mut self.marked) {
             let Some(id) = self.by_machine.get(&machine) else { continue };
             let Some(session) = self.sessions.get_mut(id) else { continue };
-            let owed = state.owed(machine);
+            let owed = state.assignments(machine);
             let keys: BTreeSet<&String> = owed.iter().map(|assignment| &assignment.key).collect();
             let held = session.sent.union(&session.claimed);
             let gone = held.filter(|key| !keys.contains(key)).cloned();

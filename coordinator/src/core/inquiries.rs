@@ -6,7 +6,7 @@ use matrixai_state::{
     State,
     drilling::InquiryCase,
     ids::{NodeId, UnitId},
-    nodes::Standing,
+    nodes::NodeMembership,
 };
 use std::collections::BTreeMap;
 
@@ -55,7 +55,7 @@ impl Inquiries {
 
     /// The next steps; at most one unit is looked into at a time.
     pub(super) fn next(&mut self, state: &State, now: u64) -> Vec<Step> {
-        let votes = state.node(self.me).is_some_and(|row| row.standing == Standing::Voter);
+        let votes = state.node(self.me).is_some_and(|row| row.status == NodeMembership::Voter);
         let cases: BTreeMap<UnitId, InquiryCase> =
             if votes { state.pending_inquiries(self.me).map(|case| (case.unit, case)).collect() } else { BTreeMap::new() };
         self.known.retain(|unit, known| cases.get(unit).is_some_and(|case| case.shown == known.shown));

@@ -21,7 +21,7 @@ use matrixai_consensus::{MemberChange, Members, Progress};
 use matrixai_state::{
     State,
     ids::NodeId,
-    nodes::{NodeRow, Standing},
+    nodes::{NodeRow, NodeMembership},
 };
 use std::collections::BTreeMap;
 
@@ -140,7 +140,7 @@ impl Membership {
 
     /// Nodes that the admins added and raft does not have.
     fn join(&self, state: &State, members: &Members) -> Option<Step> {
-        let wanted = |row: &&NodeRow| row.standing != Standing::Removed && !members.contains(row.id.0);
+        let wanted = |row: &&NodeRow| row.status != NodeMembership::Removed && !members.contains(row.id.0);
         let learners: Vec<u64> = state.nodes().filter(wanted).map(|row| row.id.0).collect();
         (!learners.is_empty()).then(|| Step::Change(MemberChange { learners, ..MemberChange::default() }))
     }
@@ -257,7 +257,7 @@ impl Membership {
     /// and those that a joining one was told of until the state knows them.
     pub(super) fn links(&self, state: &State) -> Vec<Address> {
         let member = |id: u64| self.members.as_ref().is_some_and(|members| members.contains(id));
-        let wanted = |row: &&NodeRow| row.standing != Standing::Removed || member(row.id.0);
+        let wanted = |row: &&NodeRow| row.status != NodeMembership::Removed || member(row.id.0);
         let known =
             state.nodes().filter(wanted).map(|row| Address { id: row.id.0, key: row.key, grpc: row.grpc.clone() });
         let told = self.told.iter().filter(|address| state.node(NodeId(address.id)).is_none()).cloned();
@@ -267,5 +267,5 @@ impl Membership {
 
 /// Whether the admins have removed a node.
 fn is_removed(state: &State, id: u64) -> bool {
-    state.node(NodeId(id)).is_some_and(|row| row.standing == Standing::Removed)
+    state.node(NodeId(id)).is_some_and(|row| row.status == NodeMembership::Removed)
 }

@@ -49,7 +49,7 @@ impl Pace {
         if every_beat {
             self.wake();
         }
-        let genesis = state.founding();
+        let genesis = state.genesis_config();
         let trailing_beats = (TRAILING_EPOCHS * u64::from(genesis.epoch_beats)).max(TRAILING_MS_MIN / genesis.beat_ms);
         self.quiet_beats >= trailing_beats && waited_ms < IDLE_BEAT_MS && due_ms.is_none_or(|due_ms| ledger_ms < due_ms)
     }

@@ -5,7 +5,7 @@ use super::{ANNOUNCE_EVERY_MS, Action, Core, Errand, STATUS_SESSIONS_MAX, due, i
 use matrixai_proto::v1::{self, AnnounceRules, HeldSession, PeerStatus, command::Kind};
 use matrixai_state::{
     ids::{NodeId, UnitId},
-    nodes::Standing,
+    nodes::NodeMembership,
     rules,
 };
 
@@ -49,7 +49,7 @@ impl Core {
 
     /// Announces the rules that this coordinator applies, until the state has it.
     pub(super) fn announce(&mut self, now: u64, actions: &mut Vec<Action>) {
-        let known = self.state.node(NodeId(self.me)).filter(|row| row.standing != Standing::Removed);
+        let known = self.state.node(NodeId(self.me)).filter(|row| row.status != NodeMembership::Removed);
         if known.is_none_or(|row| row.rules_version == self.rules) || !due(self.announced_at, ANNOUNCE_EVERY_MS, now) {
             return;
         }

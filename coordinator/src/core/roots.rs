@@ -9,7 +9,7 @@ use matrixai_proto::v1::AttestRoot;
 use matrixai_state::{
     State,
     ids::{Hash, NodeId},
-    roots::Attestation,
+    roots::EpochAttestation,
 };
 use std::collections::BTreeMap;
 
@@ -93,7 +93,7 @@ impl Roots {
             let own = self.own.get(&row.epoch)?;
             // Counting votes costs more than seeing that nobody says anything else, which is how it should be.
             let other = |theirs: Hash, own: Option<Hash>| own.is_some_and(|own| own != theirs);
-            let contradicts = |said: &Attestation| {
+            let contradicts = |said: &EpochAttestation| {
                 let root = own.root.map(|(root, _)| root);
                 other(said.root, root) || said.segment.is_some_and(|segment| other(segment, own.segment))
             };

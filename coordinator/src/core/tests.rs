@@ -13,7 +13,7 @@ use matrixai_proto::{
 use matrixai_state::{
     Outcome,
     ids::{AccountId, NodeId},
-    roots::Attestation,
+    roots::EpochAttestation,
     rules,
 };
 use std::collections::BTreeSet;
@@ -244,7 +244,7 @@ fn a_caller_is_answered_when_its_entry_is_applied_and_not_before() {
     bench.pass(50);
     let account = AccountId::of_key(bench.state.cluster_id(), &signer(50).public_key());
     let actions = bench.commit();
-    let outcomes = Arc::from([Outcome::made(account)]);
+    let outcomes = Arc::from([Outcome::created(account)]);
     assert_eq!(replies(&actions), [(1, &Reply::Decided { index: 1, outcomes })]);
 }
 
@@ -481,7 +481,7 @@ fn sessions_are_sent_what_their_machine_is_owed() {
     let owed = told(&bench.beat());
     assert_eq!(owed.iter().map(|(session, _)| *session).collect::<BTreeSet<_>>(), BTreeSet::from([1, 2]));
     assert!(owed.iter().all(|(_, text)| text.starts_with("do drill/")), "{owed:?}");
-    let key = bench.state.owed(machines[0])[0].key.clone();
+    let key = bench.state.assignments(machines[0])[0].key.clone();
 
     // A reconnect is told everything again, and to stop what is no longer owed.
     let holding = vec!["drill/old/1".to_owned(), key.clone()];
@@ -494,7 +494,7 @@ fn sessions_are_sent_what_their_machine_is_owed() {
 
     // The lease ends with its deadline: the machine is told to stop.
     let mut after = Vec::new();
-    while bench.state.owed(machines[0]).iter().any(|assignment| assignment.key == key) {
+    while bench.state.assignments(machines[0]).iter().any(|assignment| assignment.key == key) {
         after.extend(told(&bench.beat()));
         assert!(bench.now < 600_000, "the lease has a deadline");
     }
@@ -526,7 +526,7 @@ fn the_leader_attests_root_and_segment_until_the_log_has_them() {
     bench.on(Event::RootComputed { epoch, index, root: [4; 32] });
     assert!(matches!(&bench.commands()[..], [Kind::AttestRoot(_)]));
     bench.commit();
-    let attested = Attestation { node: NodeId(1), root: [4; 32], segment: Some([6; 32]) };
+    let attested = EpochAttestation { node: NodeId(1), root: [4; 32], segment: Some([6; 32]) };
     assert_eq!(bench.state.epochs().next_back().unwrap().attested, [attested]);
     bench.pass(10_000);
     assert!(!bench.commands().iter().any(|kind| matches!(kind, Kind::AttestRoot(_))));

@@ -26,7 +26,7 @@ use matrixai_proto::{
 use matrixai_protocol::{Hash, array::Vault};
 use matrixai_state::{
     Signer, State,
-    custody::{Contents, Drawer},
+    custody::{Contents, AccessScope},
     ids::{AccountId, JobId, Key},
 };
 use matrixai_transport::Caller;
@@ -143,7 +143,7 @@ impl ArtifactsService {
             return Ok(Sender { audience: from.audience, reads: false, own_name });
         }
         let state = self.shared.stale_view()?;
-        let (opens, opened) = (state.opened_by(from.signer), Cell::new(None));
+        let (opens, opened) = (state.readable_by(from.signer), Cell::new(None));
         let reads = self.shared.artifacts().audiences().admit(sha256, |drawer| {
             opened.set(Some(*drawer).filter(&opens));
             opened.get().is_some()
@@ -232,13 +232,13 @@ fn may_store(header: &PutHeader, claim: &Envelope, claimed: &PutClaim, state: &S
     let drawer = match signer {
         Signer::Account(owner) => {
             let contents = if claimed.secret { Contents::Secret } else { Contents::Given };
-            claimed.vault.as_slice().try_into().ok().map(|vault| Drawer { owner, vault, contents })
+            claimed.vault.as_slice().try_into().ok().map(|vault| AccessScope { owner, vault, contents })
         }
         Signer::Machine(..) if !header.made_for.is_empty() => {
             let job = JobId(header.made_for.as_slice().try_into().ok()?);
             // A job that is not known here yet may be private.
             state.owner_of(job)?;
-            state.drawer_of_made(job)
+            state.output_scope(job)
         }
         Signer::Machine(..) | Signer::Node(_) => None,
     };

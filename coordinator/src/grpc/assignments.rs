@@ -4,7 +4,7 @@ use super::convert;
 use matrixai_proto::v1::{self, assignment::Task as Wire};
 use matrixai_state::{
     Assignment, Task,
-    owed::{BlockTask, Reduction, TrainingContext},
+    assignments::{BlockTask, Reduction, TrainingContext},
 };
 
 /// An assignment as a worker gets it, sent at ledger time `now_ms`.

@@ -20,7 +20,7 @@ use matrixai_proto::{
 };
 use matrixai_state::{
     Refusal, Signer,
-    nodes::{NodeRow, Standing},
+    nodes::{NodeRow, NodeMembership},
 };
 use std::{
     pin::Pin,
@@ -265,7 +265,7 @@ pub(crate) fn status(shared: &Shared) -> GetStatusReply {
     };
     let view = running.status.borrow().clone();
     let state = running.views.borrow().clone();
-    let here = |row: &&NodeRow| row.standing != Standing::Removed || view.members.contains(row.id.0);
+    let here = |row: &&NodeRow| row.status != NodeMembership::Removed || view.members.contains(row.id.0);
     let present = state.nodes().filter(here);
     let nodes = present.map(|row| {
         let id = row.id.0;
@@ -284,7 +284,7 @@ pub(crate) fn status(shared: &Shared) -> GetStatusReply {
         }
     });
     let roots = state.digest().map(|row| {
-        let root = |said: &matrixai_state::roots::Attestation| AttestedRoot {
+        let root = |said: &matrixai_state::roots::EpochAttestation| AttestedRoot {
             node: said.node.0,
             epoch: row.epoch,
             index: row.index,
@@ -340,9 +340,9 @@ fn archive(running: &Running) -> ArchiveStatus {
 
 /// What a node is on the way from what raft has to what the admins want.
 fn standing(row: &NodeRow, members: &Members) -> &'static str {
-    match row.standing {
-        Standing::Voter if !members.is_voter(row.id.0) => "promoting",
-        Standing::Removed => "leaving",
+    match row.status {
+        NodeMembership::Voter if !members.is_voter(row.id.0) => "promoting",
+        NodeMembership::Removed => "leaving",
         standing => standing.as_str(),
     }
 }

@@ -9,7 +9,7 @@ use matrixai_proto::{
 use matrixai_protocol::Hash;
 use matrixai_state::{
     Signer, State,
-    custody::Drawer,
+    custody::AccessScope,
     ids::{JobId, Key},
 };
 use matrixai_transport::Caller;
@@ -56,8 +56,8 @@ pub(super) async fn check_artifact(
 /// # Errors
 /// As [`check_artifact`].
 pub(super) fn check_job(state: &State, claim: Option<&Envelope>, job: JobId) -> Result<(), Status> {
-    let Some(drawer) = state.drawer_of_made(job) else { return Ok(()) };
-    let reads = signer(state, claim, &job.0)?.is_some_and(|(signer, job)| state.opened_for(signer, job)(&drawer));
+    let Some(drawer) = state.output_scope(job) else { return Ok(()) };
+    let reads = signer(state, claim, &job.0)?.is_some_and(|(signer, job)| state.readable_for(signer, job)(&drawer));
     if reads { Ok(()) } else { Err(private()) }
 }
 
@@ -65,17 +65,17 @@ fn reads(shared: &Shared, state: &State, claim: Option<&Envelope>, hash: &Hash) 
     if let Some(made) = claim.and_then(|claim| made_by_claimed_job(state, claim)) {
         return Ok(shared.artifacts().audiences().admit(hash, |drawer| Some(*drawer) == made));
     }
-    let opens = signer(state, claim, hash)?.map(|(signer, job)| state.opened_for(signer, job));
+    let opens = signer(state, claim, hash)?.map(|(signer, job)| state.readable_for(signer, job));
     Ok(shared.artifacts().audiences().admit(hash, |drawer| opens.as_ref().is_some_and(|opens| opens(drawer))))
 }
 
 /// Of an account's claim for a job: the drawer of what that job has made, if the account opens it. A browser signs one such claim for a
 /// page, where it could not sign one for every file that the page names.
-fn made_by_claimed_job(state: &State, claim: &Envelope) -> Option<Option<Drawer>> {
+fn made_by_claimed_job(state: &State, claim: &Envelope) -> Option<Option<AccessScope>> {
     // Whether it holds is checked below, once.
     let job = JobId(ReadClaim::decode(claim.payload.as_slice()).ok()?.subject.try_into().ok()?);
     let (account @ Signer::Account(_), _) = signer(state, Some(claim), &job.0).ok()?? else { return None };
-    Some(state.drawer_of_made(job).filter(state.opened_by(account)))
+    Some(state.output_scope(job).filter(state.readable_by(account)))
 }
 
 /// Who has signed a claim for this artifact or job, and for which job of its own if it is a machine; none without a claim, or if its key is nobody's.

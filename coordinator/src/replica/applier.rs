@@ -6,7 +6,7 @@ use crate::{
     state_machine::{StateMachine, Step},
 };
 use matrixai_consensus::{Committed, Members};
-use matrixai_state::{Applied, Effect, Event, Movement, State, blocks::scribe::Landmark};
+use matrixai_state::{Applied, Effect, Event, Movement, State, blocks::hasher::Landmark};
 use std::sync::Arc;
 
 /// The state and its only writer.

@@ -36,7 +36,7 @@ pub(super) fn join_cluster(
 ) -> Result<Threads, String> {
     let state = State::genesis(genesis).map_err(|error| error.to_string())?;
     let node = own_number(shared, &state)?;
-    let founding = state.founding().clone();
+    let founding = state.genesis_config().clone();
     let cluster_id = *state.cluster_id();
     let era = shared.folder().era().map_err(|error| error.to_string())?;
     let seat = shared.folder().seat().map_err(|error| error.to_string())?;
@@ -195,7 +195,7 @@ fn open_log(shared: &Shared, config: NodeConfig, start: &Start) -> Result<Node<E
 /// This node's number: in the genesis, or the one that it was given when it joined.
 pub(super) fn own_number(shared: &Shared, state: &State) -> Result<u64, String> {
     let key = shared.node_signer().public_key();
-    let own = state.founding().nodes.iter().find(|node| node.key == key).map(|node| node.id.0);
+    let own = state.genesis_config().nodes.iter().find(|node| node.key == key).map(|node| node.id.0);
     let seat = shared.folder().seat().map_err(|error| error.to_string())?;
     own.or(seat.map(|seat| seat.node)).ok_or_else(|| {
         format!("the genesis does not name this coordinator's node key {}; see its ready line", hex::encode(key))

@@ -159,7 +159,7 @@ fn market(state: &State, sheet: &mut Replicated) {
     sheet.one("matrixai_orders_waiting", "Orders that wait for machines", state.orders().count() as f64);
     let rents = state.agreements().filter(|row| row.closed.is_none()).count();
     sheet.one("matrixai_rents_running", "Agreements that are not closed", rents as f64);
-    sheet.one("matrixai_trades_total", "Machines that were ever matched with an order", state.trades_made() as f64);
+    sheet.one("matrixai_trades_total", "Machines that were ever matched with an order", state.trade_count() as f64);
 }
 
 fn machines(state: &State, sheet: &mut Replicated) {
@@ -212,7 +212,7 @@ pub(super) fn mai(units: u128) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use matrixai_state::{ids::NodeId, roots::Attestation};
+    use matrixai_state::{ids::NodeId, roots::EpochAttestation};
     use std::cell::Cell;
 
     #[test]
@@ -239,7 +239,7 @@ mod tests {
     #[test]
     fn one_other_root_or_log_is_a_disagreement_and_a_missing_log_is_none() {
         let agreed = |said: &[(u8, Option<u8>)]| {
-            let attested = said.iter().zip(1..).map(|((root, segment), node)| Attestation {
+            let attested = said.iter().zip(1..).map(|((root, segment), node)| EpochAttestation {
                 node: NodeId(node),
                 root: [*root; 32],
                 segment: segment.map(|byte| [byte; 32]),

@@ -1,4 +1,4 @@
-//! Accounts: who can hold money. Opening one is the only thing a stranger's key may do.
+//! Accounts, which hold money. Opening an account is the only command that an unregistered key may sign.
 
 pub mod keys;
 pub(crate) mod tables;
@@ -13,10 +13,9 @@ use crate::{
     state::{KeyOwner, State},
 };
 
-/// Opens the account of the signing key, or takes it over if somebody has paid for it. Where accounts must keep a
-/// minimum, that is the only way in: a stranger has nothing to keep.
+/// Opens the account of the signing key, or claims it if another account has already funded it. If the network requires a minimum balance, only funded accounts can be opened, because a new key has no money of its own.
 pub(crate) fn create(state: &mut State, ctx: &mut Context, cmd: &CreateAccount) -> Outcome {
-    if let Err(refusal) = may_open(state, &ctx.key, cmd) {
+    if let Err(refusal) = check_can_open(state, &ctx.key, cmd) {
         return refusal.into();
     }
     let id = AccountId::of_key(&state.cluster_id, &ctx.key);
@@ -29,17 +28,17 @@ pub(crate) fn create(state: &mut State, ctx: &mut Context, cmd: &CreateAccount) 
             state.accounts.rows.insert(id, row);
         }
     }
-    let place = state.accounts.rows.find(&id).expect("it has a row now");
+    let place = state.accounts.rows.find(&id).expect("the account has a row now");
     state.accounts.keys.insert(ctx.key, KeyOwner::Account(id, place));
     ctx.event("account.created", id, format!("Account {id} was opened."));
-    Outcome::made(id)
+    Outcome::created(id)
 }
 
-/// Whether a key may open its account now; answers whether somebody has paid for it.
+/// Checks that a key may open its account, and returns whether the account has already been funded.
 ///
 /// # Errors
-/// `account_exists`, `bad_key`, `account_unfunded`.
-pub(crate) fn may_open(state: &State, key: &Key, cmd: &CreateAccount) -> Result<bool, Refusal> {
+/// Refuses with `account_exists`, `bad_key` or `account_unfunded`.
+pub(crate) fn check_can_open(state: &State, key: &Key, cmd: &CreateAccount) -> Result<bool, Refusal> {
     if state.accounts.keys.contains(key) {
         return Err(Refusal::AccountExists);
     }
@@ -59,8 +58,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_has_two_lines() {
+    fn a_row_fills_two_cache_lines() {
         assert_eq!((size_of::<AccountRow>(), size_of::<Option<AccountRow>>()), (128, 128));
-        assert!(std::mem::offset_of!(AccountRow, machines) == 64, "what a transfer needs is in the first");
+        assert!(std::mem::offset_of!(AccountRow, machines) == 64, "the fields that a transfer needs are in the first cache line");
     }
 }

@@ -1,9 +1,6 @@
-//! Administration: what the network's admins change, by proposals in the log. A proposal is executed with the approval
-//! that reaches the threshold, in that very command; where the threshold is 1, an admin's proposal is executed at once.
+//! Administration through proposals in the log. A proposal is executed by the approval command that reaches the threshold. If the threshold is 1, an administrator's proposal is executed immediately.
 //!
-//! What an action needs is checked when it is proposed and again when it is executed, since the state may have changed
-//! meanwhile; an approval that would execute what can no longer be done is refused and not counted. Only the approvals
-//! of accounts that are still admins count.
+//! An action's preconditions are checked when it is proposed and again when it is executed, because the state may have changed in between. An approval that would execute an action that is no longer valid is refused and not counted. Only approvals from accounts that are still administrators count.
 
 mod action;
 pub(crate) mod rights;
@@ -22,36 +19,36 @@ use crate::{
 };
 use rights::Right;
 
-/// Open proposals.
+/// The maximum number of open proposals.
 pub const PROPOSALS_OPEN_MAX: u64 = 64;
-/// Open proposals of one account, so that one operator cannot take every place.
+/// The maximum number of open proposals per account, so that one operator cannot use up the network's limit.
 pub const PROPOSALS_PER_ACCOUNT_MAX: usize = 16;
-/// Open proposals of those who run nothing here: projects that want to pay for a campaign.
+/// The maximum total number of open proposals from guests: ordinary users who want to sponsor a drilling campaign.
 pub const PROPOSALS_OF_GUESTS_MAX: usize = 16;
-/// Longest life of a proposal, ms (30 days).
+/// The maximum lifetime of a proposal, in ms (30 days).
 pub const PROPOSAL_LIFE_MS_MAX: u64 = 2_592_000_000;
 
 impl State {
-    /// What the admins have set.
+    /// Returns the network policy that the administrators have set.
     pub fn policy(&self) -> &Policy {
         &self.administration.policy
     }
 
-    /// Open proposals in order of id.
+    /// Returns the open proposals in order of id.
     pub fn proposals(&self) -> impl Iterator<Item = &ProposalRow> {
         self.administration.proposals.iter().map(|(_, row)| row)
     }
 
-    /// Admins, operators and auditors, in order of id.
+    /// Returns the administrators, operators and auditors in order of id.
     pub fn staff(&self) -> impl Iterator<Item = (AccountId, AccountRole)> + '_ {
         self.administration.staff.iter().map(|(account, role)| (*account, *role))
     }
 }
 
-/// Puts an action up for approval.
+/// Creates a proposal for an administrative action.
 pub(crate) fn propose(state: &mut State, ctx: &mut Context, proposer: AccountId, cmd: Propose) -> Outcome {
-    let (action, expires_ms) = (cmd.action.by(proposer), cmd.expires_ms);
-    if let Err(refusal) = rights::check(state, proposer, action.right()) {
+    let (action, expires_ms) = (cmd.action.with_sponsor(proposer), cmd.expires_ms);
+    if let Err(refusal) = rights::check(state, proposer, action.required_right()) {
         return refusal.into();
     }
     if expires_ms <= ctx.now_ms || expires_ms > ctx.now_ms.saturating_add(PROPOSAL_LIFE_MS_MAX) {
@@ -60,13 +57,13 @@ pub(crate) fn propose(state: &mut State, ctx: &mut Context, proposer: AccountId,
     if let Err(refusal) = action.check(state) {
         return refusal.into();
     }
-    let of_proposer = state.proposals().filter(|row| row.proposer == proposer).count();
-    let guest = |account| rights::check(state, account, Right::ProposeOperations).is_err();
-    let no_place_for_guests =
-        guest(proposer) && state.proposals().filter(|row| guest(row.proposer)).count() >= PROPOSALS_OF_GUESTS_MAX;
+    let proposer_count = state.proposals().filter(|row| row.proposer == proposer).count();
+    let is_guest = |account| rights::check(state, account, Right::ProposeOperations).is_err();
+    let guest_limit_reached =
+        is_guest(proposer) && state.proposals().filter(|row| is_guest(row.proposer)).count() >= PROPOSALS_OF_GUESTS_MAX;
     if state.administration.proposals.len() >= PROPOSALS_OPEN_MAX
-        || of_proposer >= PROPOSALS_PER_ACCOUNT_MAX
-        || no_place_for_guests
+        || proposer_count >= PROPOSALS_PER_ACCOUNT_MAX
+        || guest_limit_reached
     {
         return Refusal::TooManyProposals.into();
     }
@@ -76,20 +73,20 @@ pub(crate) fn propose(state: &mut State, ctx: &mut Context, proposer: AccountId,
     }
     let approves = rights::check(state, proposer, Right::Approve).is_ok();
     let approvals = if approves { vec![proposer] } else { Vec::new() };
-    let row = ProposalRow { id, proposer, action, approvals, made_ms: ctx.now_ms, expires_ms };
-    if reached(state, &row.approvals) {
+    let row = ProposalRow { id, proposer, action, approvals, created_ms: ctx.now_ms, expires_ms };
+    if threshold_reached(state, &row.approvals) {
         return match row.action.perform(state, ctx, id) {
-            Ok(()) => Outcome::made(id),
+            Ok(()) => Outcome::created(id),
             Err(refusal) => refusal.into(),
         };
     }
     ctx.event("proposal.made", id, format!("Account {proposer} proposed {id}."));
     state.timers.set(expires_ms, Timer::Proposal(id));
     state.administration.proposals.insert(id, row);
-    Outcome::made(id)
+    Outcome::created(id)
 }
 
-/// Approves a proposal, and executes it if that suffices.
+/// Approves a proposal, and executes it if the approval threshold is reached.
 pub(crate) fn approve(state: &mut State, ctx: &mut Context, admin: AccountId, cmd: &Approve) -> Outcome {
     if let Err(refusal) = rights::check(state, admin, Right::Approve) {
         return refusal.into();
@@ -103,8 +100,8 @@ pub(crate) fn approve(state: &mut State, ctx: &mut Context, admin: AccountId, cm
             true
         }
     };
-    if !reached(state, &approvals) {
-        // Approving again helps only where the threshold was lowered meanwhile.
+    if !threshold_reached(state, &approvals) {
+        // A repeated approval has an effect only if the threshold was lowered in the meantime.
         if !new {
             return Refusal::AlreadyApproved.into();
         }
@@ -123,7 +120,7 @@ pub(crate) fn approve(state: &mut State, ctx: &mut Context, admin: AccountId, cm
     Outcome::DONE
 }
 
-/// Takes a proposal back.
+/// Withdraws a proposal at its proposer's request.
 pub(crate) fn withdraw(state: &mut State, ctx: &mut Context, account: AccountId, cmd: &WithdrawProposal) -> Outcome {
     let Some(row) = state.administration.proposals.get(&cmd.proposal) else { return Refusal::UnknownProposal.into() };
     if row.proposer != account {
@@ -134,7 +131,7 @@ pub(crate) fn withdraw(state: &mut State, ctx: &mut Context, account: AccountId,
     Outcome::DONE
 }
 
-/// A proposal's time is over.
+/// Removes a proposal that has expired.
 pub(crate) fn on_due(state: &mut State, ctx: &mut Context, proposal: ProposalId) {
     if state.administration.proposals.contains(&proposal) {
         close(state, proposal);
@@ -148,7 +145,7 @@ fn close(state: &mut State, proposal: ProposalId) {
     }
 }
 
-fn reached(state: &State, approvals: &[AccountId]) -> bool {
+fn threshold_reached(state: &State, approvals: &[AccountId]) -> bool {
     let counted = approvals.iter().filter(|account| rights::check(state, **account, Right::Approve).is_ok()).count();
     counted >= state.administration.policy.admin_threshold as usize
 }

@@ -14,7 +14,7 @@ pub(crate) mod per_second;
 pub(crate) mod tables;
 
 pub(crate) use crate::rows::agreements::MS_PER_S;
-pub use crate::rows::agreements::{AgreementRow, Next};
+pub use crate::rows::agreements::{AgreementRow, SuccessorAgreement};
 
 use crate::{expiry::Timer, ids::AgreementId, invariants::ensure, state::State};
 
@@ -70,7 +70,7 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         let consistent = consistent && presence == (begun && machine.serves(), begun && !machine.serves());
         ensure(consistent, || format!("agreement {} and its machine are inconsistent", row.id))?;
         let has_timer = row.due_ms().is_some_and(|due_ms| state.timers.is_set(due_ms, Timer::Agreement(row.id)));
-        ensure(has_timer && row.asked.is_some(), || format!("agreement {} has no timer or order that would end it", row.id))?;
+        ensure(has_timer && row.original_order.is_some(), || format!("agreement {} has no timer or order that would end it", row.id))?;
     }
     for row in state.agreements().filter(|row| row.closed.is_some()) {
         let paid = row.due_ms().map(|due_ms| state.timers.is_set(due_ms, Timer::Agreement(row.id)));

@@ -1,8 +1,6 @@
-//! The one way to change the state: [`State::apply`], a total function of the log.
+//! [`State::apply`], the only way to change the state. It is a total function of the log.
 //!
-//! An entry is applied in this order: its stamp (never back), what is due by then, then its envelopes (`envelopes.rs`), and
-//! of each the commands, each on its own: not allowed to keys of this kind, malformed itself, and whatever its handler
-//! finds. A refused command changes nothing.
+//! Applying an entry first advances the ledger time to the entry's timestamp (never backwards), then fires the timers that are due, and then applies the envelopes (`envelopes.rs`). Each command is checked separately, in this order: whether this kind of key may sign it, whether it is well formed, and its handler's own preconditions. A refused command changes nothing.
 
 use crate::{
     accounts,
@@ -14,13 +12,13 @@ use crate::{
     effect::{Applied, Memo},
     envelopes, expiry,
     genesis::{Genesis, GenesisError},
-    granting,
+    scheduling,
     ids::AccountId,
     jobs,
     ledger::{self, two_phase::NewHold},
     machines, market, nodes,
     outcome::{Outcome, Refusal},
-    plants::{Plant, planted},
+    plants::{InjectedBug, is_injected},
     roots,
     rows::{
         accounts::{AccountRole, AccountRow, KeyOwner},
@@ -35,30 +33,30 @@ use crate::{
 use std::sync::Arc;
 
 impl State {
-    /// The state that every replica begins with.
+    /// Creates the initial state of every replica from an encoded genesis.
     ///
     /// # Errors
-    /// Says what is wrong with the genesis.
+    /// Fails if the genesis is invalid.
     pub fn genesis(bytes: &[u8]) -> Result<Self, GenesisError> {
         let mut state = Self::empty(Genesis::read(bytes)?);
         let genesis = Arc::clone(&state.genesis);
         state.head.set_time(genesis.created_ms);
         state.head.switch_rules(rules::FIRST, 0);
         state.beats.set(Beacon::genesis(genesis.r0));
-        state.administration.begin(Policy::genesis(&genesis));
+        state.administration.init_policy(Policy::genesis(&genesis));
         blocks::policy::set(&mut state, genesis.economy.blocks);
         for (id, _) in AccountId::SYSTEM {
             state.accounts.open(AccountRow::new(id, None, AccountRole::System, genesis.created_ms));
         }
         for node in &genesis.nodes {
-            state.nodes.found(NodeRow::of_genesis(node));
-            state.accounts.give_key(node.key, KeyOwner::Node(node.id));
+            state.nodes.add_from_genesis(NodeRow::of_genesis(node));
+            state.accounts.register_key(node.key, KeyOwner::Node(node.id));
         }
         let admins = genesis.admin_keys.iter().map(|key| (key, AccountRole::Admin));
         for (key, role) in admins.chain(genesis.economy.issuer.iter().map(|key| (key, AccountRole::User))) {
             let id = AccountId::of_key(&state.cluster_id, key);
             let place = state.accounts.open(AccountRow::new(id, Some(*key), role, genesis.created_ms));
-            state.accounts.give_key(*key, KeyOwner::Account(id, place));
+            state.accounts.register_key(*key, KeyOwner::Account(id, place));
             if role == AccountRole::Admin {
                 state.administration.appoint(id, role);
             }
@@ -66,28 +64,26 @@ impl State {
         Ok(state)
     }
 
-    /// Applies the entry of an index: bytes of a `LogEntry`, or none for a leader's empty entry. Never fails: what
-    /// cannot be read is skipped alike on every replica.
+    /// Applies the log entry at `index`. `entry` is an encoded `LogEntry`, or empty for a new leader's no-op entry. This never fails: every replica skips an undecodable entry in the same way.
     ///
     /// # Panics
-    /// When the index is not above the last one: entries are applied once and in order. And when rules are in effect that
-    /// this build does not know: to go on would be to part ways with the others.
+    /// Panics if the index is not greater than the last applied index, because entries are applied once and in order. Also panics if this build does not support the rules version in effect, because continuing would make the replica diverge.
     pub fn apply(&mut self, index: u64, entry: &[u8]) -> Applied {
         assert!(index > self.head.index(), "entry {index} comes after entry {}", self.head.index());
-        if let Some(why) = self.unsupported_rules(rules::NEWEST) {
-            panic!("entry {index} cannot be applied: {why}");
+        if let Some(reason) = self.unsupported_rules(rules::NEWEST) {
+            panic!("entry {index} cannot be applied: {reason}");
         }
         self.head.begin_entry(index);
         let read = if entry.is_empty() { None } else { decode::entry(entry, self.head.rules_version()) };
         let Some(entry) = read else {
             return Applied { now_ms: self.head.now_ms(), ..Applied::default() };
         };
-        let latest_ms = if planted(Plant::TimeRunsBack) { 0 } else { self.head.now_ms() };
+        let latest_ms = if is_injected(InjectedBug::TimeRunsBack) { 0 } else { self.head.now_ms() };
         self.head.set_time(latest_ms.max(entry.now_ms));
         let mut ctx = Context::new(index, self.head.now_ms());
         expiry::run(self, &mut ctx, entry.envelopes.len());
         market::matching::try_match(self, &mut ctx);
-        granting::settle(self, &mut ctx);
+        scheduling::run(self, &mut ctx);
         let results = envelopes::apply_all(self, &mut ctx, &entry.envelopes);
         Applied {
             now_ms: ctx.now_ms,
@@ -98,7 +94,7 @@ impl State {
         }
     }
 
-    /// The closed list of commands, whose key may sign each, and who decides it. `owner` has the key that signed.
+    /// Dispatches a command to its handler after checking that this kind of key may sign it. `owner` is the owner of the signing key.
     pub(crate) fn apply_command(
         &mut self,
         ctx: &mut Context,
@@ -111,13 +107,13 @@ impl State {
             Some(KeyOwner::Machine(_) | KeyOwner::Node(_)) => Err(Refusal::Forbidden),
             None => Err(Refusal::UnknownSigner),
         };
-        // Who may take part in the market.
+        // Find out whether the signer may participate in the market.
         let row = match owner {
             Some(KeyOwner::Account(_, place)) => self.accounts.at(place),
             Some(KeyOwner::Machine(_) | KeyOwner::Node(_) | KeyOwner::Retired(_)) | None => None,
         };
-        let takes_part = admin::rights::has(row, Right::TakePart);
-        let participant = || account().and_then(|id| if takes_part { Ok(id) } else { Err(Refusal::NotAllowed) });
+        let can_participate = admin::rights::has(row, Right::Participate);
+        let participant = || account().and_then(|id| if can_participate { Ok(id) } else { Err(Refusal::NotAllowed) });
         let machine = || match owner {
             Some(KeyOwner::Machine(machine)) => Ok(machine),
             Some(KeyOwner::Account(..) | KeyOwner::Node(_) | KeyOwner::Retired(_)) => Err(Refusal::Forbidden),
@@ -196,19 +192,19 @@ impl State {
             Command::RotateKey(c) => accounts::keys::rotate(self, ctx, account()?, &c),
             Command::RecoverAccount(c) => accounts::keys::recover(self, ctx, &c),
             Command::SetPayout(c) => accounts::keys::set_payout(self, ctx, account()?, &c),
-            Command::RestMachine(c) => machines::rest::rest(self, ctx, account()?, c),
+            Command::RestMachine(c) => machines::pause::set_by_owner(self, ctx, account()?, c),
             Command::AttestMachine(c) => machines::qualities::attest(self, ctx, account()?, &c),
             Command::BurnFunds(c) => ledger::supply::burn_own(self, ctx, account()?, &c),
             Command::SubmitArray(c) => arrays::submit::submit(self, ctx, participant()?, *c),
-            Command::BlocksDone(c) => arrays::reports::blocks_done(self, ctx, machine()?, &c),
-            Command::BlocksReturned(c) => arrays::stealing::blocks_returned(self, ctx, machine()?, &c),
+            Command::BlocksDone(c) => arrays::reports::chunks_done(self, ctx, machine()?, &c),
+            Command::BlocksReturned(c) => arrays::stealing::chunks_returned(self, ctx, machine()?, &c),
             Command::HoldJob(c) => arrays::job_dependencies::hold(self, ctx, account()?, c),
             Command::AppendTasks(c) => arrays::append::append(self, ctx, participant()?, &c),
             Command::LendMachines(c) => arrays::lending::lend(self, participant()?, c),
             Command::BorrowMachines(c) => arrays::lending::borrow(self, account()?, c),
             Command::DeclareCapacity(c) => arrays::capacity::declare_capacity(self, ctx, machine()?, &c),
-            Command::DeclareRoom(c) => arrays::capacity::declare_room(self, ctx, machine()?, &c),
-            Command::BlockPart(c) => arrays::reports::block_part(self, ctx, machine()?, &c),
+            Command::DeclareRoom(c) => arrays::capacity::declare_spare_capacity(self, ctx, machine()?, &c),
+            Command::BlockPart(c) => arrays::reports::partial_report(self, ctx, machine()?, &c),
             Command::SaveCheckpoint(c) => arrays::checkpoints::save(self, ctx, machine()?, &c),
             Command::ShareJob(c) => crate::custody::share(self, account()?, c),
             Command::ReportFetching(c) => agreements::per_second::fetched(self, ctx, machine()?, c),

@@ -1,35 +1,28 @@
-//! Arrays: one program run for every index on the machines that an account may use: those it owns and nobody rents, those
-//! it rents itself, and those that others lend it (`arrays/lending.rs`). What a rented machine earns is its agreement's business (`agreements.rs`); here nothing costs money.
+//! Array jobs (task arrays), which run one program for every index. Tasks run on the machines that the account may use: its own machines that are not rented out, the machines that it rents, and those that others lend to it (`arrays/lending.rs`). Nothing in this module costs money; payment for a rented machine is handled by its agreement (`agreements.rs`).
 //!
 //! ```text
-//! waiting ─ a machine took the first tasks → running ─ every block is reported → completed, or failed if tasks did
+//! waiting ─ first tasks are leased → running ─ every chunk is reported → completed, or failed if tasks failed
 //! ```
-//! and from both to cancelled, or to failed when too many tasks have failed.
+//! A waiting or running job can also be cancelled, or fail because too many of its tasks have failed.
 //!
-//! # The way of a task
+//! # The life cycle of a task
 //!
-//! 1. **Submitted** (`submit.rs`): the array gets its row, and its tasks are cut into blocks once (`matrixai_protocol::array`). What they wait for is in
-//!    `job_dependencies.rs` and, task by task, in `task_dependencies.rs`; arrays that come again are in `schedule.rs`, tasks that come later in `append.rs`.
-//! 2. **Offered** (`offering.rs`): machines without work are to look at the array. A machine that looks takes the first array in turn (`turns.rs`) that fits it
-//!    (`choice.rs`, `seeking.rs`). If none is free, others give back what they have not begun (`sharing.rs`) or, for an urgent array, stop what matters less (`preemption.rs`).
-//! 3. **Leased** (`leasing.rs`, `lease.rs`): the machine gets a run of blocks, a part of what waits by its speed, so that all end together; several arrays at a time if it has
-//!    room (`ahead.rs`, `parallel_leases.rs`). A gang's tasks are leased all at once (`gang.rs`). What the machine is sent is in `views.rs`.
-//! 4. **Run** by its worker (`worker/src/run/array.rs`). Its checkpoints are named here (`checkpoints.rs`), and it hears before the end that it must end (`notice.rs`). If its program does not
-//!    work there, the task goes to others (`trials.rs`).
-//! 5. **Reported** (`reports.rs`): whole blocks under the lease's fencing number, in whatever order they are done, and large ones in part
-//!    (`partial_reports.rs`). Each counts once. What a lease has left is in `remaining.rs`; if its machine stays unreachable (`outages.rs`) or has to give it back, that is leased again (`lost_leases.rs`, `returns.rs`).
-//! 6. **Recorded**: the report's row names the artifact with the tasks' records. Machines that find nothing more to lease take over from those
-//!    that will take longest (`stealing.rs`), and with the last block the array closes (`close.rs`).
+//! 1. **Submitted** (`submit.rs`): the job gets its row, and its tasks are divided into fixed chunks (`matrixai_protocol::array`). Dependencies between jobs are in `job_dependencies.rs` and per-task dependencies in `task_dependencies.rs`. Recurring jobs are in `schedule.rs`, and tasks appended later in `append.rs`.
+//! 2. **Offered** (`offering.rs`): idle machines are woken for the job. Each takes the first job in the run queue (`run_queue.rs`) that fits it (`choice.rs`, `matching.rs`). If no machine is idle, busy machines return tasks that they have not started (`sharing.rs`) or, for an urgent job, lower-priority tasks are preempted (`preemption.rs`).
+//! 3. **Leased** (`leasing.rs`, `lease.rs`): the machine gets a range of chunks in proportion to its speed, so that all machines finish together. A machine with spare capacity runs several jobs at once (`prefetch.rs`, `parallel_leases.rs`). All tasks of a gang are leased together (`gang.rs`). `views.rs` builds the assignment that is sent to the machine.
+//! 4. **Run** by the machine's worker (`worker/src/run/array.rs`). The state records the task's checkpoints (`checkpoints.rs`) and gives it a grace period before it is stopped (`grace.rs`). If its program does not work on that machine, the task moves to other machines (`trials.rs`).
+//! 5. **Reported** (`reports.rs`): the worker reports whole chunks in any order under the lease's fencing token, and large chunks also in parts (`partial_reports.rs`). Each chunk counts once. `remaining.rs` tracks a lease's unreported chunks. They are leased again (`lost_leases.rs`, `returns.rs`) if the machine stays unreachable (`outages.rs`) or has to return them.
+//! 6. **Recorded**: the report's row refers to the artifact with the task records. Machines that find nothing more to lease steal work from those that will finish last (`stealing.rs`), and the job closes when its last chunk is reported (`close.rs`).
 
-mod absent;
-mod again;
-pub(crate) mod ahead;
+mod unavailable;
+mod resubmit;
+pub(crate) mod prefetch;
 pub(crate) mod append;
 pub(crate) mod capacity;
 pub(crate) mod checkpoints;
 mod choice;
 pub(crate) mod close;
-pub(crate) mod crews;
+pub(crate) mod pools;
 pub(crate) mod due;
 mod explain;
 mod failed_starts;
@@ -40,7 +33,7 @@ mod lease;
 pub(crate) mod leasing;
 pub(crate) mod lending;
 pub(crate) mod lost_leases;
-pub(crate) mod notice;
+pub(crate) mod grace;
 pub(crate) mod offering;
 pub(crate) mod outages;
 pub(crate) mod parallel_leases;
@@ -51,19 +44,19 @@ mod renting;
 pub(crate) mod reports;
 pub(crate) mod returns;
 mod schedule;
-mod seeking;
+mod matching;
 mod sharing;
 pub(crate) mod stealing;
 pub(crate) mod submit;
 pub(crate) mod tables;
 mod task_dependencies;
 pub(crate) mod trials;
-mod turns;
+mod run_queue;
 pub(crate) mod views;
 
 pub use crate::rows::arrays::{
     AFTER_MAX, ArrayLease, ArrayMember, ArrayRow, ArrayState, CapacityRow, CheckpointRow, FAILURES_IN_A_ROW_MAX,
-    FAILURES_MAX, LeaseState, LoanRow, Needs, PartRow, ReportRow, ScheduleRow, Spare, Standing, TrialRow, Twin,
+    FAILURES_MAX, LeaseState, LoanRow, TaskRequirements, PartialReportRow, ReportRow, ScheduleRow, SpareCapacity, TrialStatus, TrialRow, SpeculativeTwin,
 };
-pub use explain::{Group, Place};
-pub use views::Outlook;
+pub use explain::{TaskGroup, CandidateMachine};
+pub use views::Eligibility;

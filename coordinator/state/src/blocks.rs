@@ -1,20 +1,20 @@
-//! Proof of hashrate (protocol.md §6): machines that computed are drawn to apply a stretch of the log, sign what comes out, and are paid.
+//! Proof of hashrate (protocol.md §6). Machines that have done verified work are elected to apply a block of log entries and sign the result, and are paid for it.
 //!
 //! ```text
-//! cut: weights are fixed, all are paid by weight → second beat: alpha → tickets → the present voters sign the draw
-//!    → writers sign → coordinators say what they found → writers that were right are paid
+//! cut: weights are fixed, all are paid by weight → second beacon round: alpha → tickets
+//!    → the present voters sign the election → writers sign → coordinators attest their findings
+//!    → correct writers are paid
 //! ```
-//! One block is open at a time. Whatever a seat does not earn stays the treasury's: were it other machines' or a later block's, it would
-//! pay to spoil a draw or to silence a winner.
+//! Only one block is open at a time. Any pay that a seat does not earn stays in the treasury. If it went to other machines or to a later block, spoiling an election or silencing a winner would be profitable.
 
 mod check;
 pub(crate) mod cutting;
-pub(crate) mod drawing;
+pub(crate) mod election;
 pub(crate) mod handovers;
 pub mod light;
 pub(crate) mod policy;
 pub(crate) mod receipts;
-pub mod scribe;
+pub mod hasher;
 pub(crate) mod tables;
 pub(crate) mod weights;
 pub(crate) mod writing;
@@ -33,7 +33,7 @@ use crate::{
     state::State,
 };
 
-/// Decides a command about blocks. `machine` and `node` are who has signed it, or why the signer is no such thing.
+/// Applies a block command. `machine` and `node` are the signer, or the refusal to return if the signer is not of that kind.
 pub(crate) fn decide(
     state: &mut State,
     ctx: &mut Context,
@@ -46,9 +46,9 @@ pub(crate) fn decide(
             if node.is_err() && machine? != of {
                 return Err(Refusal::NotYourMachine);
             }
-            drawing::enter(state, block, of, &proof)
+            election::enter(state, block, of, &proof)
         }
-        BlockCommand::SignDraw { block, writers } => drawing::sign(state, ctx, node?, block, &writers),
+        BlockCommand::SignDraw { block, writers } => election::sign(state, ctx, node?, block, &writers),
         BlockCommand::WriteBlock(statement) => writing::write(state, ctx, *statement),
         BlockCommand::AttestBlock { block, findings, signature } => {
             writing::attest(state, ctx, block, BlockVote { node: node?, findings, signature })

@@ -1,9 +1,8 @@
-//! Reads protobuf in the one form in which it is allowed: fields ascending, defaults left out, numbers as short as they can
-//! be, nothing unknown. What this accepts, prost would encode to the same bytes; nothing is copied.
+//! A zero-copy reader for canonical protobuf: fields in ascending order, defaults omitted, minimal varints and no unknown fields. It accepts only bytes that prost would encode identically.
 
 use matrixai_proto::StrictError;
 
-/// The bytes are not canonical, or no message at all.
+/// The error for bytes that are not a canonical protobuf message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct NotCanonical;
 
@@ -13,19 +12,19 @@ impl From<NotCanonical> for StrictError {
     }
 }
 
-/// A field's value.
+/// The value of a protobuf field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Value<'a> {
     Number(u64),
     Bytes(&'a [u8]),
 }
 
-/// What is left of a message, field by field.
+/// A cursor over the remaining fields of a protobuf message.
 #[derive(Debug)]
 pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Fields<'a> {
-    /// The next field's number and value; `None` at the end.
+    /// Reads the next field's number and value, or returns `None` at the end of the message.
     pub(crate) fn field(&mut self) -> Result<Option<(u32, Value<'a>)>, NotCanonical> {
         if self.0.is_empty() {
             return Ok(None);
@@ -45,22 +44,22 @@ impl<'a> Fields<'a> {
         Ok(Some((field, value)))
     }
 
-    /// The value of this field if it is the next; empty, its default, if another or none is.
+    /// Reads this bytes field if it comes next, and otherwise returns the empty default.
     pub(crate) fn bytes(&mut self, field: u32) -> Result<&'a [u8], NotCanonical> {
         match self.value(field)? {
             None => Ok(&[]),
-            // A default is left out.
+            // A canonical message omits default values.
             Some(Value::Bytes(value)) if !value.is_empty() => Ok(value),
             Some(Value::Bytes(_) | Value::Number(_)) => Err(NotCanonical),
         }
     }
 
-    /// The same for text.
+    /// Reads this string field if it comes next, and otherwise returns the empty default.
     pub(crate) fn text(&mut self, field: u32) -> Result<&'a str, NotCanonical> {
         std::str::from_utf8(self.bytes(field)?).map_err(|_| NotCanonical)
     }
 
-    /// The same for a number.
+    /// Reads this integer field if it comes next, and otherwise returns 0.
     pub(crate) fn uint(&mut self, field: u32) -> Result<u64, NotCanonical> {
         match self.value(field)? {
             None => Ok(0),
@@ -69,7 +68,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// The next element of a repeated field, which may be empty; `None` when another field or none is next.
+    /// Reads the next element of a repeated field, which may be empty. Returns `None` if that field does not come next.
     pub(crate) fn element(&mut self, field: u32) -> Result<Option<&'a [u8]>, NotCanonical> {
         match self.value(field)? {
             None => Ok(None),
@@ -78,7 +77,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// Nothing may be left.
+    /// Checks that the whole message has been read.
     pub(crate) fn end(&self) -> Result<(), NotCanonical> {
         if self.0.is_empty() { Ok(()) } else { Err(NotCanonical) }
     }
@@ -99,13 +98,13 @@ impl<'a> Fields<'a> {
         for (shift, at) in (0..64u32).step_by(7).zip(0usize..) {
             let byte = *self.0.get(at).ok_or(NotCanonical)?;
             let bits = u64::from(byte & 0x7f);
-            // The tenth byte has room for one bit.
+            // Only one bit of a varint's tenth byte fits into 64 bits.
             if shift == 63 && bits > 1 {
                 return Err(NotCanonical);
             }
             value |= bits << shift;
             if byte & 0x80 == 0 {
-                // No zeros in front: a last byte of nothing could have been left out.
+                // A varint that ends in a zero byte is not minimal.
                 if byte == 0 && at > 0 {
                     return Err(NotCanonical);
                 }
@@ -125,7 +124,7 @@ mod tests {
     use proptest::prelude::*;
     use prost::Message;
 
-    /// An envelope by this reader, as prost's type.
+    /// Decodes an envelope into prost's type with the canonical reader.
     fn read(bytes: &[u8]) -> Result<v1::Envelope, NotCanonical> {
         let mut fields = Fields(bytes);
         let envelope = v1::Envelope {
@@ -142,7 +141,7 @@ mod tests {
     }
 
     proptest! {
-        /// prost, which decodes and encodes again, is the oracle.
+        /// The oracle is a round trip through prost's decoder and encoder.
         #[test]
         fn accepts_what_prost_would_write(
             cluster_id in prop::collection::vec(any::<u8>(), 0..4),

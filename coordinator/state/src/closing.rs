@@ -1,54 +1,53 @@
-//! Why jobs and agreements end, and whose fault it was: one closed list for both.
+//! The reasons for which jobs and agreements end, and who is at fault for each. Both use the same closed list.
 //!
-//! The reason decides who is paid what (`agreements.rs`, `jobs/close.rs`); whose fault it was counts for reliability. What
-//! nobody can be shown to have caused is nobody's fault.
+//! The reason determines the payments (`agreements.rs`, `jobs/close.rs`), and the fault affects reliability. If no party can be shown to have caused the end, nobody is at fault.
 
 use serde::{Deserialize, Serialize};
 
-/// Why a job or an agreement ended. Closed; append at the end (stored by position).
+/// The reason that a job or an agreement ended. Variants are stored by position, so add new ones only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum CloseReason {
-    /// It was done: a job settled, an agreement's time over.
+    /// The job was settled, or the agreement ran for its full term.
     Completed,
-    /// Who pays ended it.
+    /// The buyer ended the job or agreement.
     Buyer,
-    /// Who is paid ended it.
+    /// The seller ended the job or agreement.
     Seller,
-    /// The machine, or every machine of a job, stayed away.
+    /// The machine, or every machine of the job, stayed offline.
     ProviderLost,
-    /// A result of the machine was proven wrong.
+    /// One of the machine's results was proven wrong.
     ProofRejected,
-    /// The machine never said that it had begun.
+    /// The machine never reported that it had started.
     NeverStarted,
-    /// Its time ran out first: a job's order found no machines, or its rent ended before it was trained.
+    /// Time ran out: the job's order found no machines, or its rental ended before training finished.
     Expired,
-    /// The machine's owner revoked it.
+    /// The machine was revoked by its owner.
     Revoked,
-    /// What the buyer gave cannot be worked with.
+    /// The buyer's input is unusable.
     BadInput,
-    /// Results differ, were not verified in time, or files of the job could not be had, and nobody is proven wrong.
+    /// Results differ, were not verified in time, or the job's files were unavailable, but no party was proven wrong.
     Undecided,
-    /// Another order took the machine back.
+    /// Another order preempted the machine.
     Interrupted,
-    /// One machine after the other could not run it, and said that this was its own fault.
+    /// Successive machines could not run the job, and reported that the fault was theirs.
     MachinesFailed,
-    /// A job that had to be completed before was not.
+    /// A job on which this job depends did not end as required.
     Prerequisite,
 }
 
-/// Who caused an end.
+/// The party that caused a job or an agreement to end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// Who was to be paid.
+    /// The provider of the machine is at fault.
     Provider,
-    /// Who was to pay.
+    /// The buyer is at fault.
     Buyer,
-    /// Nobody, or nobody can be shown to have.
+    /// No party is at fault, or none can be shown to be.
     Nobody,
 }
 
 impl CloseReason {
-    /// Every reason, in order of position.
+    /// All reasons, in the order of their stored positions.
     pub const ALL: [CloseReason; 13] = [
         CloseReason::Completed,
         CloseReason::Buyer,
@@ -65,7 +64,7 @@ impl CloseReason {
         CloseReason::Prerequisite,
     ];
 
-    /// The wire's name.
+    /// Returns the name used on the wire.
     pub const fn as_str(self) -> &'static str {
         match self {
             CloseReason::Completed => "completed",
@@ -84,7 +83,7 @@ impl CloseReason {
         }
     }
 
-    /// Whose fault it was.
+    /// Returns the party that is at fault for this reason.
     pub const fn fault(self) -> Fault {
         match self {
             CloseReason::Seller
@@ -104,7 +103,7 @@ impl CloseReason {
 }
 
 impl Fault {
-    /// The wire's name.
+    /// Returns the name used on the wire.
     pub const fn as_str(self) -> &'static str {
         match self {
             Fault::Provider => "provider",
@@ -119,7 +118,7 @@ impl Fault {
 mod tests {
     use super::*;
 
-    /// Rows hold positions: a reason may be added, none may move or change its name or whose fault it is.
+    /// Rows store reasons by position. A reason may be added, but none may move or change its name or its fault.
     #[test]
     fn reasons_keep_their_positions_names_and_faults() {
         let stored: Vec<String> = CloseReason::ALL

@@ -1,7 +1,6 @@
-//! Every change that can be asked for: closed, numbered, append-only. The numbers are those of `Command` in ledger.proto.
+//! The closed, numbered and append-only list of commands. The numbers are those of `Command` in ledger.proto.
 //!
-//! Commands are typed: what a handler receives has the right lengths, amounts within limits and known names. Whether it
-//! makes sense in the present state is the handler's to decide.
+//! Commands are typed: a handler receives fields with the right lengths, amounts within limits and known names. The handler decides whether the command is valid in the current state.
 
 pub(crate) mod arrays;
 pub(crate) mod blocks;
@@ -9,7 +8,7 @@ mod keys;
 pub(crate) mod market;
 
 pub use arrays::{
-    AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines, DeclareCapacity, DeclareRoom, Ending, Features,
+    AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines, DeclareCapacity, DeclareRoom, DependencyCondition, Features,
     HoldJob, LendMachines, Programs, SaveCheckpoint, ShareJob, SubmitArray,
 };
 pub use blocks::BlockCommand;
@@ -28,129 +27,129 @@ use crate::{
 use matrixai_protocol::drilling::Kernel;
 use serde::{Deserialize, Serialize};
 
-/// A change of the replicated state.
+/// A request to change the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// 1.
+    /// Command 1 opens an account.
     CreateAccount(CreateAccount),
-    /// 2.
+    /// Command 2 draws test money from the faucet.
     FaucetDraw(FaucetDraw),
-    /// 3.
+    /// Command 3 transfers money.
     Transfer(Transfer),
-    /// 4.
+    /// Command 4 enrols a machine.
     EnrolMachine(EnrolMachine),
-    /// 5.
+    /// Command 5 revokes a machine's key.
     RevokeMachine(RevokeMachine),
-    /// 6.
+    /// Command 6 publishes a drilling campaign.
     PublishCampaign(PublishCampaign),
-    /// 7.
+    /// Command 7 commits to the result of a drilling work unit.
     CommitUnit(CommitUnit),
-    /// 8.
+    /// Command 8 reveals the result of a drilling work unit.
     RevealUnit(RevealUnit),
-    /// 9.
+    /// Command 9 offers a machine for rent.
     MakeOffer(MakeOffer),
-    /// 10.
+    /// Command 10 withdraws an offer.
     WithdrawOffer(WithdrawOffer),
-    /// 11.
+    /// Command 11 submits a training job.
     SubmitTraining(SubmitTraining),
-    /// 12.
+    /// Command 12 cancels a job.
     CancelJob(CancelJob),
-    /// 13.
+    /// Command 13 reports a finished training task.
     TaskDone(TaskDone),
-    /// 14.
+    /// Command 14 reports the model after a training round.
     RoundReduced(RoundReduced),
-    /// 15.
+    /// Command 15 reports a verifier's replay of a training segment.
     SegmentReplayed(SegmentReplayed),
-    /// 16.
+    /// Command 16 opens the sealed trace of a challenged segment.
     TraceOpened(TraceOpened),
-    /// 17.
+    /// Command 17 reports that a machine cannot run a task.
     TaskFailed(TaskFailed),
-    /// 18.
+    /// Command 18 proposes an administrative action.
     Propose(Propose),
-    /// 19.
+    /// Command 19 approves a proposal.
     Approve(Approve),
-    /// 20.
+    /// Command 20 withdraws a proposal.
     WithdrawProposal(WithdrawProposal),
-    /// 30.
+    /// Command 30 adds the next beacon round.
     Beat(Beat),
-    /// 31.
+    /// Command 31 reports that a machine is online.
     MachineOnline(MachineOnline),
-    /// 32.
+    /// Command 32 reports that a machine is offline.
     MachineLost(MachineLost),
-    /// 33.
+    /// Command 33 attests the state root of an epoch.
     AttestRoot(AttestRoot),
-    /// 34.
+    /// Command 34 announces the newest rules version that a coordinator supports.
     AnnounceRules(AnnounceRules),
-    /// 40.
+    /// Command 40 reserves funds for another account.
     HoldFunds(HoldFunds),
-    /// 41.
+    /// Command 41 collects held funds.
     PostHold(PostHold),
-    /// 42.
+    /// Command 42 releases held funds back to the payer.
     VoidHold(VoidHold),
-    /// 50.
+    /// Command 50 places an order for machines.
     PlaceOrder(PlaceOrder),
-    /// 51.
+    /// Command 51 amends an order.
     AmendOrder(AmendOrder),
-    /// 52.
+    /// Command 52 cancels an order.
     CancelOrder(CancelOrder),
-    /// 53.
+    /// Command 53 amends an offer.
     AmendOffer(AmendOffer),
-    /// 54.
+    /// Command 54 ends a rental agreement.
     EndAgreement(EndAgreement),
-    /// 60.
+    /// Command 60 rotates an account's key.
     RotateKey(RotateKey),
-    /// 61.
+    /// Command 61 recovers an account with its recovery key.
     RecoverAccount(RecoverAccount),
-    /// 62.
+    /// Command 62 redirects an account's earnings.
     SetPayout(SetPayout),
-    /// 63.
+    /// Command 63 reports that a machine has started to serve an agreement.
     AgreementStarted(AgreementStarted),
-    /// 64.
+    /// Command 64 renews an agreement.
     RenewAgreement(RenewAgreement),
-    /// 65.
+    /// Command 65 burns the signer's funds.
     BurnFunds(BurnFunds),
-    /// 80.
+    /// Command 80 answers a row challenge for a drilling result.
     ShowRows(ShowRows),
-    /// 81.
+    /// Command 81 reports a coordinator's finding in an inquiry.
     ReportFinding(ReportFinding),
-    /// 90.
+    /// Command 90 records an auditor's attestation of a machine.
     AttestMachine(AttestMachine),
-    /// 91: a coordinator has measured what a machine's session carries.
+    /// Command 91 records a machine's measured network throughput.
     MeasureNetwork(MeasureNetwork),
-    /// 92.
+    /// Command 92 pauses or resumes a machine.
     RestMachine(RestMachine),
-    /// 100.
+    /// Command 100 submits an array job.
     SubmitArray(Box<SubmitArray>),
-    /// 101.
+    /// Command 101 reports finished chunks of an array job.
     BlocksDone(BlocksDone),
-    /// 102.
+    /// Command 102 declares a machine's capacity for array jobs.
     DeclareCapacity(DeclareCapacity),
-    /// 103.
+    /// Command 103 returns unstarted chunks of a lease.
     BlocksReturned(BlocksReturned),
-    /// 104.
+    /// Command 104 puts an array job on hold or releases it.
     HoldJob(HoldJob),
-    /// 105.
+    /// Command 105 lends machines to another account.
     LendMachines(LendMachines),
-    /// 106.
+    /// Command 106 accepts or ends a loan of machines.
     BorrowMachines(BorrowMachines),
-    /// 107.
+    /// Command 107 appends tasks to an open array job.
     AppendTasks(AppendTasks),
-    /// 108.
+    /// Command 108 declares a machine's spare capacity.
     DeclareRoom(DeclareRoom),
-    /// 109.
+    /// Command 109 reports part of a chunk.
     BlockPart(BlockPart),
-    /// 110.
+    /// Command 110 records a task's checkpoint.
     SaveCheckpoint(SaveCheckpoint),
-    /// 111.
+    /// Command 111 shares a private job with another account.
     ShareJob(ShareJob),
-    /// 112.
+    /// Command 112 reports the time that a rented machine spent fetching.
     ReportFetching(ReportFetching),
-    /// 120 to 125.
+    /// Commands 120 to 125 elect block writers and sign blocks.
     Block(Box<BlockCommand>),
 }
 
 impl Command {
-    /// Number on the wire.
+    /// Returns the command's number on the wire.
     pub const fn number(&self) -> u32 {
         match self {
             Command::CreateAccount(_) => 1,
@@ -225,373 +224,373 @@ pub struct CreateAccount {
 /// Draws test money into the signer's account.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FaucetDraw {
-    /// How much.
+    /// The amount to draw.
     pub amount: Money,
 }
 
 /// Moves money from the signer's account.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transfer {
-    /// Receiver.
+    /// The receiving account.
     pub to: AccountId,
-    /// How much.
+    /// The amount to transfer.
     pub amount: Money,
-    /// Shown in both statements; at most 256 bytes.
+    /// A memo of at most 256 bytes that appears in both accounts' statements.
     pub memo: String,
-    /// Open the receiver if there is none: see `ledger.rs`.
+    /// Whether to create the receiving account if it does not exist: see `ledger.rs`.
     pub open: bool,
 }
 
-/// Lets a machine key act for one machine of the signer.
+/// Registers a machine key that acts for one of the signer's machines.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EnrolMachine {
     /// The machine's key.
     pub machine_key: Key,
-    /// Its signature over "MatrixAI/enrol/v1" || cluster id || account id; checked at the edge and by auditors.
+    /// The machine key's signature over "MatrixAI/enrol/v1" || cluster id || account id. It is verified at ingress and by auditors.
     pub possession: Vec<u8>,
-    /// What the worker found (claimed).
+    /// The hardware that the worker claims to have detected.
     pub inventory: Inventory,
 }
 
-/// The machine key can do nothing from now on.
+/// Permanently revokes a machine's key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RevokeMachine {
-    /// Which.
+    /// The machine to revoke.
     pub machine: MachineId,
 }
 
-/// A machine's owner lets it rest, or go on.
+/// Pauses or resumes a machine at its owner's request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RestMachine {
-    /// Which.
+    /// The machine to pause or resume.
     pub machine: MachineId,
-    /// Whether it gets nothing new from now on.
-    pub rests: bool,
+    /// Whether the machine is paused, and so gets no new work.
+    pub paused: bool,
 }
 
-/// Publishes drilling units; admins only.
+/// Publishes a campaign of drilling work units. Only administrators may send this command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishCampaign {
-    /// Which kernel.
+    /// The kernel that the work units run.
     pub kernel: Kernel,
-    /// Its parameters, not yet checked against the kernel's ranges.
+    /// The kernel's parameters, not yet checked against its ranges.
     pub params: [u32; 8],
-    /// The artifact that a program is.
+    /// The artifact that contains the program, if the campaign runs one.
     pub program: Option<Hash>,
-    /// How many units.
+    /// The number of work units.
     pub units: u32,
-    /// Machines a unit is given to.
+    /// The number of machines that compute each work unit.
     pub redundancy: u32,
-    /// Least ledger time between two units' draws, ms.
+    /// The minimum ledger time between the assignments of two work units, in ms.
     pub interval_ms: u64,
-    /// Gives units to fewer where the machines drawn have been right often enough.
+    /// Whether a work unit goes to fewer machines if the sampled machines have been correct often enough.
     pub adaptive: bool,
-    /// What each machine is paid for a verified unit, out of the publisher's or proposer's own money.
+    /// The amount that the sponsor pays each machine for a verified work unit.
     pub reward: Money,
-    /// Who that is; known once the command is.
+    /// The account that publishes or proposes the campaign and pays its rewards. It is filled in from the signer.
     pub sponsor: Option<AccountId>,
 }
 
-/// A machine's commitment to its digest.
+/// A machine's commitment to the digest of a drilling work unit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommitUnit {
-    /// Which unit.
+    /// The work unit.
     pub unit: UnitId,
-    /// The lease's fencing number.
+    /// The lease's fencing token.
     pub attempt: u32,
-    /// Hides digest and salt.
+    /// The hash that commits to the digest and the salt.
     pub commitment: Hash,
 }
 
-/// Digest and salt behind a commitment.
+/// Reveals the digest and salt of an earlier commitment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RevealUnit {
-    /// Which unit.
+    /// The work unit.
     pub unit: UnitId,
-    /// The result.
+    /// The digest of the work unit's result.
     pub digest: Hash,
-    /// What hid it.
+    /// The salt that was used in the commitment.
     pub salt: Hash,
 }
 
-/// The rows behind a machine's digest, where digests differ.
+/// Answers a row challenge with the rows from which a machine's digest was computed, when digests differ.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShowRows {
-    /// Of which unit.
+    /// The challenged work unit.
     pub unit: UnitId,
-    /// SHA-256 of the artifact that holds them.
+    /// The SHA-256 of the artifact that holds the rows.
     pub rows: Hash,
 }
 
-/// What a coordinator found out about a unit.
+/// A coordinator's finding in the inquiry into a drilling work unit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReportFinding {
-    /// Which.
+    /// The work unit under inquiry.
     pub unit: UnitId,
-    /// Parties whose rows it knew.
+    /// The number of parties whose rows the coordinator had.
     pub shown: u32,
-    /// Places of those whose results are wrong, ascending.
+    /// The positions of the parties whose results are wrong, in ascending order.
     pub wrong: Vec<u32>,
-    /// The first row that is.
+    /// The first wrong row, if any.
     pub row: Option<u64>,
 }
 
-/// The owner ends a job.
+/// Cancels a job at its owner's request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CancelJob {
-    /// Which.
+    /// The job to cancel.
     pub job: JobId,
 }
 
-/// One virtual worker's round is computed and its delta stored.
+/// Reports that one virtual worker's training round has been computed and its delta stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskDone {
-    /// Which job.
+    /// The training job.
     pub job: JobId,
-    /// Which round, from 0.
+    /// The training round, counted from 0.
     pub round: u32,
-    /// Which virtual worker.
+    /// The index of the virtual worker.
     pub virtual_worker: u32,
-    /// The lease's fencing number.
+    /// The lease's fencing token.
     pub attempt: u32,
     /// SHA-256 of the delta artifact.
     pub delta: Hash,
-    /// The claimed step trace, sealed.
+    /// The sealed commitment to the claimed step trace.
     pub sealed_trace: Hash,
-    /// Its public marks, of a language model.
+    /// The public marks of the trace, for a language model.
     pub marks: Vec<u64>,
-    /// CPU time, microseconds (claimed).
+    /// The claimed CPU time, in microseconds.
     pub cpu_us: u64,
 }
 
-/// The model after `round` rounds.
+/// Reports the reduced model after `round` training rounds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoundReduced {
-    /// Which job.
+    /// The training job.
     pub job: JobId,
-    /// Rounds behind the model; 0 is the initial one.
+    /// The number of rounds that the model has been trained for; 0 is the initial model.
     pub round: u32,
     /// SHA-256 of the weights artifact.
     pub weights: Hash,
     /// SHA-256 of the outer momentum artifact.
     pub momentum: Hash,
-    /// Right answers on the watch rows.
+    /// The number of correct predictions on the rows that monitor progress.
     pub watch_correct: u32,
-    /// Watch rows.
+    /// The number of rows that monitor progress.
     pub watch_total: u32,
-    /// Of a language model instead.
+    /// The checkpoint's metrics, which a language model reports instead of an accuracy.
     pub reading: Option<matrixai_protocol::reading::CheckpointReading>,
-    /// CPU time, microseconds (claimed).
+    /// The claimed CPU time, in microseconds.
     pub cpu_us: u64,
 }
 
-/// A verifier's own replay of one segment.
+/// Reports a verifier's replay of one training segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SegmentReplayed {
-    /// Which job.
+    /// The training job.
     pub job: JobId,
-    /// round * virtual workers + virtual worker.
+    /// The segment's index: round * virtual workers + virtual worker.
     pub segment: u64,
-    /// The lease's fencing number.
+    /// The lease's fencing token.
     pub attempt: u32,
-    /// Root of its own step trace.
+    /// The Merkle root of the verifier's own step trace.
     pub trace_root: Hash,
-    /// SHA-256 of its own delta.
+    /// The SHA-256 of the verifier's own delta.
     pub delta: Hash,
-    /// Right answers of the first model on the validation rows.
+    /// The number of correct predictions of the initial model on the validation set.
     pub first_correct: u32,
-    /// Right answers of the last model on the validation rows.
+    /// The number of correct predictions of the final model on the validation set.
     pub last_correct: u32,
-    /// Validation rows.
+    /// The number of rows in the validation set.
     pub validation_total: u32,
-    /// CPU time, microseconds (claimed).
+    /// The claimed CPU time, in microseconds.
     pub cpu_us: u64,
-    /// Fingerprints of the models that it was to make again.
+    /// The fingerprints of the models that the verifier was asked to recompute.
     pub remade: Vec<Hash>,
-    /// The public marks of its trace, of a language model.
+    /// The public marks of the verifier's trace, for a language model.
     pub marks: Vec<u64>,
-    /// Whether it saw one of the six conditions fail.
+    /// Whether the verifier saw one of the proof's six conditions fail.
     pub condition_failed: bool,
 }
 
-/// Opens the seal of a challenged segment.
+/// Opens the sealed trace commitment of a challenged training segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TraceOpened {
-    /// Which job.
+    /// The training job.
     pub job: JobId,
-    /// Which segment.
+    /// The index of the challenged segment.
     pub segment: u64,
-    /// The claimed trace's root.
+    /// The Merkle root of the claimed trace.
     pub trace_root: Hash,
-    /// What sealed it.
+    /// The salt with which the trace was sealed.
     pub salt: Hash,
 }
 
-/// Why a machine cannot do a task.
+/// The reason that a machine cannot run a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailureReason {
-    /// The input is wrong: closes the job with a full refund.
+    /// The input is invalid, which closes the job with a full refund.
     BadData,
     /// An artifact could not be fetched.
     LostInput,
-    /// The machine's own fault: its tasks move.
+    /// The machine itself is at fault, so its tasks move to other machines.
     Internal,
-    /// The worker there ended while it ran them.
+    /// The machine's worker died while it was running the tasks.
     Crashed,
-    /// Its program failed on a machine where nothing of the job has succeeded.
+    /// The job's program failed on a machine where none of the job's tasks has succeeded.
     Program,
-    /// The machine's own fault, before the program ran: a rental is refunded.
+    /// The machine could not start the program through its own fault, so a rental is refunded.
     CannotStart,
 }
 
-/// A machine cannot do a task of a job.
+/// Reports that a machine cannot run a task of a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskFailed {
-    /// Which job.
+    /// The job to which the task belongs.
     pub job: JobId,
-    /// The lease's fencing number.
+    /// The lease's fencing token.
     pub attempt: u32,
-    /// Why.
+    /// The kind of failure.
     pub reason: FailureReason,
-    /// One sentence for the owner of the job; at most 256 bytes.
+    /// An explanation for the job's owner, as one sentence of at most 256 bytes.
     pub detail: String,
-    /// The block of an array that is given back, where the lease goes on.
+    /// The chunk of an array job that is returned, if the rest of the lease continues.
     pub block: Option<u32>,
-    /// The virtual worker and the hash of the delta that spoils a language model's reduction.
+    /// The virtual worker and the hash of the invalid delta that prevents a language model's reduction.
     pub false_delta: Option<(u32, Hash)>,
 }
 
-/// Puts an action up for approval.
+/// Proposes an administrative action for approval.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Propose {
-    /// What is to be done.
+    /// The proposed action.
     pub action: Action,
-    /// Ledger time at which the proposal lapses, ms.
+    /// The ledger time at which the proposal expires, in ms.
     pub expires_ms: u64,
 }
 
-/// An admin's approval.
+/// An administrator's approval of a proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Approve {
-    /// Of which proposal.
+    /// The proposal to approve.
     pub proposal: ProposalId,
 }
 
-/// Takes a proposal back.
+/// Withdraws one of the signer's proposals.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WithdrawProposal {
-    /// Which.
+    /// The proposal to withdraw.
     pub proposal: ProposalId,
 }
 
-/// The beacon's next beat.
+/// The next round of the random beacon.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Beat {
-    /// Which, from 1.
+    /// The round's number, counted from 1.
     pub number: u64,
-    /// VRF proofs (80 bytes each); not yet checked. At most as many as genesis may have nodes.
+    /// The unverified VRF proofs, of 80 bytes each. Their number is limited to the maximum number of nodes in a genesis.
     pub shares: Vec<BeatShare>,
 }
 
-/// One coordinator's share of a beat.
+/// One coordinator's contribution to a beacon round.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BeatShare {
-    /// Whose.
+    /// The contributing coordinator.
     pub node: NodeId,
-    /// ECVRF proof over the beat's alpha.
+    /// The ECVRF proof over the round's input (alpha).
     pub proof: [u8; 80],
 }
 
-/// A coordinator holds a live session of a machine.
+/// Reports that a coordinator has a live session with a machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MachineOnline {
-    /// Which.
+    /// The machine that is online.
     pub machine: MachineId,
-    /// Round trip of the session, microseconds.
+    /// The session's round-trip time, in microseconds.
     pub round_trip_us: u64,
 }
 
-/// A coordinator has measured what a machine's session carries.
+/// Reports the throughput that a coordinator has measured on a machine's session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MeasureNetwork {
-    /// Which.
+    /// The measured machine.
     pub machine: MachineId,
-    /// To the machine, bytes a second.
+    /// The throughput towards the machine, in bytes per second.
     pub bytes_per_s: u64,
 }
 
-/// No coordinator has had a live session of a machine for a whole timeout.
+/// Reports that no coordinator has had a live session with a machine for a full timeout period.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MachineLost {
-    /// Which.
+    /// The machine that is offline.
     pub machine: MachineId,
-    /// For how long nothing has been heard of it, ms.
+    /// The time since the machine was last heard from, in ms.
     pub silent_ms: u64,
 }
 
-/// A node's root of the state at the entry that closed an epoch.
+/// A coordinator's attestation of the state root at the entry that closed an epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AttestRoot {
-    /// Which epoch.
+    /// The epoch's number.
     pub epoch: u64,
-    /// Index of the entry that closed it.
+    /// The index of the log entry that closed the epoch.
     pub index: u64,
-    /// The node's root.
+    /// The state root that the coordinator computed.
     pub root: Hash,
-    /// Hash of the epoch's segment of the log, once the node has sealed it.
+    /// The hash of the epoch's archive file, once the coordinator has sealed it.
     pub segment: Option<Hash>,
 }
 
-/// The newest rules that a node's build applies.
+/// Announces the newest rules that a coordinator's build supports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AnnounceRules {
-    /// Their version.
+    /// The newest supported rules version.
     pub version: u32,
 }
 
-/// Sets money of the signer's account aside for another account.
+/// Reserves some of the signer's money for another account.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HoldFunds {
-    /// Who decides about it.
+    /// The payee, who may post or void the hold.
     pub to: AccountId,
-    /// How much.
+    /// The amount to reserve.
     pub amount: Money,
-    /// Ledger time until it lapses, seconds.
+    /// The ledger time until the hold expires, in seconds.
     pub duration_s: u64,
-    /// Shown in both statements; at most 256 bytes.
+    /// A memo of at most 256 bytes that appears in both accounts' statements.
     pub memo: String,
 }
 
-/// The account that a hold is for takes the money.
+/// Collects held funds. The hold's payee sends this command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PostHold {
-    /// Which.
+    /// The hold to collect.
     pub hold: HoldId,
-    /// How much of it; all if none.
+    /// The amount to collect, or `None` for all of it.
     pub amount: Option<Money>,
 }
 
-/// The account that a hold is for lets it go.
+/// Releases held funds back to the payer. The hold's payee sends this command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VoidHold {
-    /// Which.
+    /// The hold to release.
     pub hold: HoldId,
 }
 
-/// Unmakes money of the signer's account.
+/// Burns some of the signer's money.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BurnFunds {
-    /// How much.
+    /// The amount to burn.
     pub amount: Money,
 }
 
-/// An auditor says how much a machine has of something.
+/// An auditor's attestation of one measurable quality of a machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AttestMachine {
-    /// Which.
+    /// The attested machine.
     pub machine: MachineId,
-    /// Of what.
+    /// The quality that is attested.
     pub quality: Quality,
-    /// How much; 0 takes back what was said.
+    /// The attested value; 0 withdraws an earlier attestation.
     pub value: u64,
 }

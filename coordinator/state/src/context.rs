@@ -1,61 +1,60 @@
-//! What a handler knows besides the state, and where it leaves what happened.
+//! The context of a command handler: its inputs besides the state, and the effects, events and movements that it produces.
 
 use crate::{
     effect::{Cause, Effect, Event, Memo, Movement, Reference},
-    ids::{AccountId, CommandId, JobId, Key, MachineId, made_id},
+    ids::{AccountId, CommandId, JobId, Key, MachineId, derive_object_id},
     market::Fresh,
 };
 use std::collections::{BTreeSet, VecDeque};
 
-/// Linked envelopes of one entry; more are refused, and may be sent again. A view of a million accounts and as many jobs takes
-/// 0.2 ms (`bench --bin snapshot`), so that this many are ten milliseconds and the pages that they write to.
+/// The maximum number of linked (atomic) envelopes per log entry. Further ones are refused and may be resent. A view of a million accounts and as many jobs takes 0.2 ms (`bench --bin snapshot`), so this many cost about ten milliseconds plus the pages that they write to.
 pub const LINKED_PER_ENTRY_MAX: u32 = 64;
 
-/// Machines and arrays that an entry serves besides the first few of each command.
-pub(crate) const SERVED_PER_ENTRY_MAX: u32 = 16_384;
+/// The scheduling steps available to one log entry, beyond those guaranteed to each command.
+pub(crate) const SCHEDULING_STEPS_PER_ENTRY_MAX: u32 = 16_384;
 
-/// Orders and offers looked at in one entry.
-pub(crate) const LOOKS_PER_ENTRY_MAX: u32 = 65_536;
+/// The maximum number of orders and offers that matching examines in one log entry.
+pub(crate) const MATCH_STEPS_PER_ENTRY_MAX: u32 = 65_536;
 
-/// Something that a command leaves to this place.
+/// A scheduling request that a command leaves to be handled after it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Unsettled {
-    /// This machine may be free for what waits.
+pub(crate) enum SchedulingRequest {
+    /// This machine may be free for pending work.
     Machine(MachineId),
-    /// This array may have blocks for machines without work.
+    /// This array job may have pending chunks for idle machines.
     Array(JobId),
 }
 
-/// The surroundings of one command, or of time-driven work (whose key and command id are zeros).
+/// The context of one command, or of timer-driven work, for which the key and the command id are all zeros.
 #[derive(Debug)]
 pub(crate) struct Context {
-    /// Ledger time of the entry, ms.
+    /// The ledger time of the log entry, in ms.
     pub(crate) now_ms: u64,
-    /// Index of the entry.
+    /// The index of the log entry.
     pub(crate) index: u64,
-    /// Key that signed the envelope.
+    /// The key that signed the envelope.
     pub(crate) key: Key,
     /// The envelope's id.
     pub(crate) command_id: CommandId,
-    /// Position of the command in its envelope.
+    /// The position of the command in its envelope.
     pub(crate) position: u32,
-    /// What the market is to look at after this command.
+    /// The new or changed offers and orders that matching must examine after this command.
     pub(crate) fresh: Fresh,
-    /// What matching may still cost in this entry: offers and orders looked at.
-    pub(crate) looks: u32,
-    /// What machines are to be given something to do for after this command (`granting.rs`).
-    pub(crate) unsettled: VecDeque<Unsettled>,
-    /// How much of that this entry may still serve.
-    pub(crate) served: u32,
-    /// Linked envelopes that this entry may still have.
-    pub(crate) linked: u32,
+    /// The number of offers and orders that matching may still examine in this log entry.
+    pub(crate) match_budget: u32,
+    /// The scheduling requests to handle after this command (`scheduling.rs`).
+    pub(crate) to_schedule: VecDeque<SchedulingRequest>,
+    /// The number of scheduling steps that remain for this log entry.
+    pub(crate) scheduling_budget: u32,
+    /// The number of linked envelopes that this log entry may still apply.
+    pub(crate) linked_budget: u32,
     pub(crate) effects: BTreeSet<Effect>,
     pub(crate) events: Vec<Event>,
     pub(crate) movements: Vec<Movement>,
 }
 
 impl Context {
-    /// The surroundings of an entry's time-driven work.
+    /// Creates the context for a log entry's timer-driven work.
     pub(crate) fn new(index: u64, now_ms: u64) -> Self {
         Self {
             now_ms,
@@ -64,67 +63,67 @@ impl Context {
             command_id: [0; 16],
             position: 0,
             fresh: Fresh::default(),
-            looks: LOOKS_PER_ENTRY_MAX,
-            unsettled: VecDeque::new(),
-            served: SERVED_PER_ENTRY_MAX,
-            linked: LINKED_PER_ENTRY_MAX,
+            match_budget: MATCH_STEPS_PER_ENTRY_MAX,
+            to_schedule: VecDeque::new(),
+            scheduling_budget: SCHEDULING_STEPS_PER_ENTRY_MAX,
+            linked_budget: LINKED_PER_ENTRY_MAX,
             effects: BTreeSet::new(),
             events: Vec::new(),
             movements: Vec::new(),
         }
     }
 
-    /// The id of what this command makes; `kind` is "offer", "job", "campaign", "proposal" or "hold".
+    /// Returns the id of the object that this command creates. `kind` is "offer", "job", "campaign", "proposal" or "hold".
     pub(crate) fn new_id(&self, kind: &str) -> [u8; 20] {
-        made_id(kind, &self.key, &self.command_id, self.position)
+        derive_object_id(kind, &self.key, &self.command_id, self.position)
     }
 
-    /// The id of what another command of the same envelope makes.
+    /// Returns the id of the object that another command of the same envelope creates.
     pub(crate) fn id_at(&self, kind: &str, position: u32) -> [u8; 20] {
-        made_id(kind, &self.key, &self.command_id, position)
+        derive_object_id(kind, &self.key, &self.command_id, position)
     }
 
-    /// What this machine is owed may have changed.
-    pub(crate) fn owed(&mut self, machine: MachineId) {
+    /// Records that a machine's assignments may have changed.
+    pub(crate) fn notify_machine(&mut self, machine: MachineId) {
         self.effects.insert(Effect::Owed(machine));
     }
 
-    /// A machine may have become free for what waits, or something waits for it now.
-    pub(crate) fn look_for_work(&mut self, machine: MachineId) {
-        self.note(Unsettled::Machine(machine));
+    /// Requests scheduling for a machine that may have become free or has new work waiting.
+    pub(crate) fn schedule_machine(&mut self, machine: MachineId) {
+        self.request_scheduling(SchedulingRequest::Machine(machine));
     }
 
-    /// An array may have blocks for machines without work.
-    pub(crate) fn look_for_machines(&mut self, job: JobId) {
-        self.note(Unsettled::Array(job));
+    /// Requests scheduling for an array job that may have chunks for idle machines.
+    pub(crate) fn schedule_array(&mut self, job: JobId) {
+        self.request_scheduling(SchedulingRequest::Array(job));
     }
 
-    fn note(&mut self, unsettled: Unsettled) {
-        // Handlers often say the same of a machine several times.
-        if self.unsettled.back() != Some(&unsettled) {
-            self.unsettled.push_back(unsettled);
+    fn request_scheduling(&mut self, request: SchedulingRequest) {
+        // Handlers often request the same machine several times in a row.
+        if self.to_schedule.back() != Some(&request) {
+            self.to_schedule.push_back(request);
         }
     }
 
-    /// Leaves any other hint.
+    /// Records an effect for the coordinator to act on.
     pub(crate) fn effect(&mut self, effect: Effect) {
         self.effects.insert(effect);
     }
 
-    /// Leaves news for people: `kind` is a dotted name, `text` one sentence.
+    /// Records an event for users. `kind` is a dotted name and `text` is one sentence.
     pub(crate) fn event(&mut self, kind: &'static str, subject: impl Into<[u8; 20]>, text: impl Into<String>) {
         self.events.push(Event { kind, subject: subject.into(), text: text.into() });
     }
 
-    /// Adds what only the ledger may add: see `ledger.rs`.
+    /// Records a movement of money. Only the ledger may call this: see `ledger.rs`.
     pub(crate) fn movement(&mut self, movement: Movement) {
         self.movements.push(movement);
     }
 }
 
-/// What a movement is about besides amounts.
+/// The details of a movement other than its amounts.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct About<'a> {
+pub(crate) struct MovementDetails<'a> {
     pub(crate) cause: Cause,
     pub(crate) counterparty: Option<AccountId>,
     pub(crate) reference: Option<Reference>,

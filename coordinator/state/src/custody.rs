@@ -1,13 +1,13 @@
-//! Who may read what a job is given and makes (`docs/decisions/0037-private-jobs.md`).
+//! Access control for a job's inputs and outputs (`docs/decisions/0037-private-jobs.md`).
 //!
-//! Coordinators note each private artifact's [`Drawer`] when it is stored. Whether a key opens a drawer follows from the state at any time:
+//! Coordinators record each private artifact's [`AccessScope`] when it is stored. Whether a key may read a scope can be derived from the state at any time:
 //!
-//! | who | given | made | secret |
+//! | reader | inputs (`given`) | outputs (`made`) | secrets |
 //! |---|---|---|---|
 //! | the owner | yes | yes | no |
-//! | an account that he names | yes | yes | no |
+//! | an account with which the owner shares the job | yes | yes | no |
 //! | a machine, while it works for a job of the vault | yes | yes | yes |
-//! | a machine, while it works for a job that finds its files | no | yes | no |
+//! | a machine, while it works for a job that receives the vault's outputs | no | yes | no |
 
 pub(crate) mod tables;
 
@@ -21,25 +21,25 @@ use crate::{
 };
 use matrixai_protocol::array::{Custody, Vault};
 
-/// Accounts that may be named for one job.
+/// The maximum number of accounts with which one job may be shared.
 const READERS_MAX: usize = 256;
 
-/// What an artifact is to its job.
+/// The role of an artifact in its job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Contents {
-    /// Its bundle, lists, files or data.
+    /// The job's inputs: its bundle, lists, files or data.
     Given,
-    /// Its records, outputs, checkpoints, deltas or models.
+    /// The job's outputs: its records, output files, checkpoints, deltas or models.
     Made,
-    /// Its secrets.
+    /// The job's secrets.
     Secret,
 }
 
 impl Contents {
-    /// Every kind.
+    /// All variants.
     pub const ALL: [Self; 3] = [Self::Given, Self::Made, Self::Secret];
 
-    /// The wire's name.
+    /// Returns the name used on the wire.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Given => "given",
@@ -49,95 +49,94 @@ impl Contents {
     }
 }
 
-/// Artifacts that have the same readers.
+/// A set of private artifacts that have the same readers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Drawer {
-    /// Whose job they belong to.
+pub struct AccessScope {
+    /// The owner of the job to which the artifacts belong.
     pub owner: AccountId,
     /// The job's vault.
     pub vault: Vault,
-    /// What they are to it.
+    /// The role of the artifacts in their job.
     pub contents: Contents,
 }
 
 impl State {
-    /// What the ledger knows of a job's privacy and bundle; nothing for a public job without a bundle.
+    /// Returns a job's privacy settings and bundle, or `None` for a public job without a bundle.
     pub fn custody(&self, job: JobId) -> Option<&Custody> {
         self.custodies.get(&job)
     }
 
-    /// The account that submitted a training or an array.
+    /// Returns the account that submitted a training job or an array job.
     pub fn owner_of(&self, job: JobId) -> Option<AccountId> {
         self.arrays.get(&job).map(|row| row.owner).or_else(|| self.jobs.get(&job).map(|row| row.owner))
     }
 
-    /// Where what a job makes belongs; none where anybody may read it.
-    pub fn drawer_of_made(&self, job: JobId) -> Option<Drawer> {
+    /// Returns the access scope of a job's outputs, or `None` if they are public.
+    pub fn output_scope(&self, job: JobId) -> Option<AccessScope> {
         let vault = self.custody(job).filter(|custody| !custody.public)?.vault;
-        Some(Drawer { owner: self.owner_of(job)?, vault, contents: Contents::Made })
+        Some(AccessScope { owner: self.owner_of(job)?, vault, contents: Contents::Made })
     }
 
-    /// The accounts that a job's owner has named, in order of id.
+    /// Returns the accounts with which a job is shared, in order of id.
     pub fn readers_of(&self, job: JobId) -> impl Iterator<Item = AccountId> {
-        self.drawer_of_made(job).into_iter().flat_map(|Drawer { owner, vault, .. }| {
+        self.output_scope(job).into_iter().flat_map(|AccessScope { owner, vault, .. }| {
             let all = (owner, vault, AccountId([0; 20]))..=(owner, vault, AccountId([0xff; 20]));
             self.custodies.readers.range(all).map(|((.., reader), ())| *reader)
         })
     }
 
-    /// Which drawers somebody opens now.
-    pub fn opened_by(&self, signer: Signer) -> impl Fn(&Drawer) -> bool {
-        self.opened_for(signer, None)
+    /// Returns a predicate for the access scopes that a signer may currently read.
+    pub fn readable_by(&self, signer: Signer) -> impl Fn(&AccessScope) -> bool {
+        self.readable_for(signer, None)
     }
 
-    /// The same; of a machine's only those of this job, if it names one. A job may name any hash, and its machine may work for another job, too.
-    pub fn opened_for(&self, signer: Signer, job: Option<JobId>) -> impl Fn(&Drawer) -> bool {
+    /// Returns a predicate for the access scopes that a signer may currently read, restricted for a machine to those of `job` if it is given. The restriction matters because a job can refer to any hash, and its machine may also be working for another job.
+    pub fn readable_for(&self, signer: Signer, job: Option<JobId>) -> impl Fn(&AccessScope) -> bool {
         let leased = match signer {
-            Signer::Machine(machine, _) => self.drawers_of(machine, job),
+            Signer::Machine(machine, _) => self.scopes_of(machine, job),
             Signer::Account(_) | Signer::Node(_) => Vec::new(),
         };
-        move |drawer| match signer {
+        move |scope| match signer {
             Signer::Account(account) => {
-                let named = || self.custodies.readers.contains(&(drawer.owner, drawer.vault, account));
-                drawer.contents != Contents::Secret && (account == drawer.owner || named())
+                let is_reader = || self.custodies.readers.contains(&(scope.owner, scope.vault, account));
+                scope.contents != Contents::Secret && (account == scope.owner || is_reader())
             }
-            Signer::Machine(..) => leased.contains(drawer),
-            // Coordinators prove to each other who they are by other claims.
+            Signer::Machine(..) => leased.contains(scope),
+            // Coordinators authenticate to each other by other means.
             Signer::Node(_) => false,
         }
     }
 
-    /// The drawers of all jobs that a machine works for, or of one of them.
-    fn drawers_of(&self, machine: MachineId, only: Option<JobId>) -> Vec<Drawer> {
+    /// Returns the access scopes of all jobs that a machine works for, or of only one of them.
+    fn scopes_of(&self, machine: MachineId, only: Option<JobId>) -> Vec<AccessScope> {
         let Some(row) = self.machines.get(&machine) else { return Vec::new() };
         let replayed = row.slot.and_then(|slot| match slot.lease {
             Lease::Replay { job, .. } => Some(job),
             Lease::Drill { .. } | Lease::Train { .. } | Lease::Array { .. } => None,
         });
         let arrays = parallel_leases::leases_of(self, machine).map(|(job, _)| job);
-        let mut drawers = Vec::new();
+        let mut scopes = Vec::new();
         for job in arrays.chain(row.job).chain(replayed).filter(|job| only.is_none_or(|only| only == *job)) {
             if let Some((owner, custody)) = self.owner_of(job).zip(self.custody(job)) {
-                drawers.extend(Contents::ALL.map(|contents| Drawer { owner, vault: custody.vault, contents }));
+                scopes.extend(Contents::ALL.map(|contents| AccessScope { owner, vault: custody.vault, contents }));
             }
-            let followed = self.program(job).into_iter().flat_map(|of| of.files_of.iter().chain(&of.each_of));
-            drawers.extend(followed.filter_map(|of| self.drawer_of_made(JobId(of.job))));
+            let dependencies = self.program(job).into_iter().flat_map(|of| of.files_of.iter().chain(&of.each_of));
+            scopes.extend(dependencies.filter_map(|of| self.output_scope(JobId(of.job))));
         }
-        drawers
+        scopes
     }
 }
 
-/// The owner names a reader, or takes that back. Refused for a job that is unknown, another's or public, for an unknown account, and
-/// for too many, in this order.
+/// Shares a private job with an account, or revokes its access. The refusals are, in order: the job is unknown, belongs to another account or is public; the account is unknown; the job has too many readers.
 pub(crate) fn share(state: &mut State, signer: AccountId, cmd: ShareJob) -> Outcome {
     let Some(owner) = state.owner_of(cmd.job) else { return Refusal::UnknownJob.into() };
     if owner != signer {
         return Refusal::NotYourJob.into();
     }
-    let Some(drawer) = state.drawer_of_made(cmd.job) else {
-        return Refusal::BadArray(Detail::new("this job is public: everybody reads it")).into();
+    let Some(scope) = state.output_scope(cmd.job) else {
+        return Refusal::BadArray(Detail::new("this job is public, so everybody can already read it")).into();
     };
-    let key = (owner, drawer.vault, cmd.account);
+    let key = (owner, scope.vault, cmd.account);
     if cmd.ends {
         state.custodies.readers.remove(&key);
         return Outcome::DONE;
@@ -146,7 +145,7 @@ pub(crate) fn share(state: &mut State, signer: AccountId, cmd: ShareJob) -> Outc
         return Refusal::UnknownAccount.into();
     }
     if !state.custodies.readers.contains(&key) && state.readers_of(cmd.job).count() >= READERS_MAX {
-        return Refusal::BadArray(Detail::new(format_args!("a job has at most {READERS_MAX} named readers"))).into();
+        return Refusal::BadArray(Detail::new(format_args!("a job can be shared with at most {READERS_MAX} accounts"))).into();
     }
     state.custodies.readers.insert(key, ());
     Outcome::DONE

@@ -1,8 +1,6 @@
-//! From the log's bytes to commands: pure, versioned, strict. Every replica and every audit reads an entry by this one
-//! function, so whatever it refuses is refused everywhere.
+//! Strict, versioned and pure decoding of log entries into commands. Every replica and every audit uses this same code, so whatever it refuses is refused everywhere.
 //!
-//! A command whose fields make no sense is refused on its own; its neighbours in the batch go on. An envelope whose
-//! payload cannot be read at all is refused whole.
+//! A command with invalid fields is refused individually, and the other commands of its batch proceed. An envelope whose payload cannot be decoded is refused as a whole.
 
 mod arrays;
 pub(crate) mod blocks;
@@ -21,7 +19,7 @@ use crate::{
     },
     money::Money,
     outcome::{Detail, Refusal},
-    registry::Place,
+    registry::RowPosition,
     rules,
 };
 use matrixai_proto::{
@@ -33,85 +31,84 @@ use matrixai_proto::{
 };
 use matrixai_protocol::drilling::WorkloadError;
 
-/// Commands of one envelope.
+/// The maximum number of commands per envelope.
 pub const COMMANDS_MAX: usize = 8_192;
-/// Envelopes of one entry. An entry of 1 MiB cannot hold as many that are well-formed.
+/// The maximum number of envelopes per log entry. An entry of 1 MiB cannot hold this many well-formed envelopes.
 pub const ENVELOPES_MAX: usize = 8_192;
 
-/// Number of a transfer in `Command`: the one kind that is read without a copy.
+/// The field number of a transfer in `Command`. Transfers are the only commands that are decoded without copying.
 const TRANSFER: u32 = 3;
-/// Numbers of its two phases, which are read without prost too.
+/// The field numbers of the two phases of a held transfer, which are also decoded without prost.
 const HOLD_FUNDS: u32 = 40;
 const POST_HOLD: u32 = 41;
 
-/// The leader's stamp and the envelopes' bytes.
+/// A decoded log entry: the leader's timestamp and the encoded envelopes.
 pub(crate) struct Entry<'a> {
     pub(crate) now_ms: u64,
     pub(crate) envelopes: Vec<&'a [u8]>,
 }
 
-/// A well-formed envelope without its commands; its signature was checked at the edge.
-pub(crate) struct Opened<'a> {
+/// A well-formed envelope without its decoded commands. Its signature was verified at ingress.
+pub(crate) struct DecodedEnvelope<'a> {
     pub(crate) cluster_id: Hash,
     pub(crate) key: Key,
     pub(crate) command_id: CommandId,
     pub(crate) expires_ms: u64,
     pub(crate) payload: &'a [u8],
-    /// Whether all of its commands happen or none.
+    /// Whether the envelope is atomic: either all of its commands are applied or none.
     pub(crate) linked: bool,
 }
 
-/// A command of an envelope as it was read.
-pub(crate) enum Read<'a> {
-    /// Money moves: by far the most frequent.
+/// A decoded command. The most frequent kinds have their own variants, which avoid allocation.
+pub(crate) enum DecodedCommand<'a> {
+    /// A transfer, which is by far the most frequent command.
     Transfer {
         to: AccountId,
-        /// The receiver's row, once somebody has looked for it.
-        place: Option<Place>,
+        /// The position of the receiver's row, once it has been looked up.
+        place: Option<RowPosition>,
         amount: Money,
         memo: &'a str,
-        /// Where the memo is in the text of all memos that were read with it.
+        /// The memo's offset in the buffer that holds all memos decoded with it.
         memo_at: u32,
         open: bool,
     },
-    /// Money is set aside for another account.
+    /// A command that reserves money for another account.
     Hold {
         to: AccountId,
-        /// The receiver's row, once somebody has looked for it.
-        place: Option<Place>,
+        /// The position of the receiver's row, once it has been looked up.
+        place: Option<RowPosition>,
         amount: Money,
         duration_s: u64,
         memo: &'a str,
     },
-    /// What was set aside is taken, or a part of it.
+    /// A command that collects all or part of a hold.
     Post { hold: HoldId, amount: Option<Money> },
-    /// A waiting order is changed,
+    /// A command that amends a waiting order.
     AmendOrder(AmendOrder),
-    /// or taken back.
+    /// A command that cancels a waiting order.
     CancelOrder(CancelOrder),
-    /// An offer is changed.
+    /// A command that amends an offer.
     AmendOffer(AmendOffer),
     /// Any other command.
     Other(Box<Command>),
-    /// It is none.
+    /// The command is invalid, for this reason.
     Refused(Refusal),
 }
 
-/// An envelope that is not well-formed, and who to tell.
-pub(crate) struct Unreadable {
+/// A malformed envelope, with the key and command id to which the refusal is reported.
+pub(crate) struct MalformedEnvelope {
     pub(crate) key: Key,
     pub(crate) command_id: CommandId,
     pub(crate) refusal: Refusal,
 }
 
-/// The rules that an entry names; nothing for bytes that do not begin like one.
+/// Returns the rules version that a log entry declares, or `None` if the bytes do not start like an entry.
 pub(crate) fn rules_version(bytes: &[u8]) -> Option<u32> {
     let mut fields = Fields(bytes);
     fields.uint(1).and_then(|_| fields.uint(2)).ok().and_then(|version| version.try_into().ok())
 }
 
-/// Reads an entry; `None` for bytes that are no entry, or one by other rules than this program's, which all replicas then
-/// skip alike.
+/// Decodes a log entry. Returns `None` if the bytes are not an entry or declare a rules version that is not in effect; all replicas then skip it in the same way.
 pub(crate) fn entry(bytes: &[u8], in_effect: u32) -> Option<Entry<'_>> {
     let read = || {
         let mut fields = Fields(bytes);
@@ -129,12 +126,12 @@ pub(crate) fn entry(bytes: &[u8], in_effect: u32) -> Option<Entry<'_>> {
     known.then_some(entry)
 }
 
-/// Reads an envelope and adds its commands, at least one, to `commands`. Adds none to them when it is unreadable.
-pub(crate) fn envelope<'a>(bytes: &'a [u8], commands: &mut Vec<Read<'a>>) -> Result<Opened<'a>, Box<Unreadable>> {
+/// Decodes an envelope and appends its commands, of which there is at least one, to `commands`. Appends nothing if the envelope is malformed.
+pub(crate) fn envelope<'a>(bytes: &'a [u8], commands: &mut Vec<DecodedCommand<'a>>) -> Result<DecodedEnvelope<'a>, Box<MalformedEnvelope>> {
     let unreadable =
-        |key, command_id, detail| Box::new(Unreadable { key, command_id, refusal: Refusal::Malformed(detail) });
+        |key, command_id, detail| Box::new(MalformedEnvelope { key, command_id, refusal: Refusal::Malformed(detail) });
     let wire =
-        Wire::read(bytes).map_err(|error| unreadable([0; 32], [0; 16], Detail::new(StrictError::from(error))))?;
+        RawEnvelope::read(bytes).map_err(|error| unreadable([0; 32], [0; 16], Detail::new(StrictError::from(error))))?;
     let (Ok(key), Ok(command_id)) = (Key::try_from(wire.key), wire.command_id.try_into()) else {
         return Err(unreadable([0; 32], [0; 16], Detail::new("key must be 32 bytes and command_id 16")));
     };
@@ -144,16 +141,16 @@ pub(crate) fn envelope<'a>(bytes: &'a [u8], commands: &mut Vec<Read<'a>>) -> Res
         return Err(unreadable(Detail::new("the method must be \"commands\"")));
     }
     if wire.payload.len() > PAYLOAD_BYTES_MAX {
-        return Err(unreadable(Detail::new(format_args!("the payload is over {PAYLOAD_BYTES_MAX} bytes"))));
+        return Err(unreadable(Detail::new(format_args!("the payload is larger than {PAYLOAD_BYTES_MAX} bytes"))));
     }
     let before = commands.len();
     let read = batch(wire.payload, commands).and_then(|(count, linked)| match count {
         1..=COMMANDS_MAX => Ok(linked),
-        _ => Err(Detail::new(format_args!("a batch has 1 to {COMMANDS_MAX} commands"))),
+        _ => Err(Detail::new(format_args!("a batch must have 1 to {COMMANDS_MAX} commands"))),
     });
     match read {
         Ok(linked) => {
-            Ok(Opened { cluster_id, key, command_id, expires_ms: wire.expires_ms, payload: wire.payload, linked })
+            Ok(DecodedEnvelope { cluster_id, key, command_id, expires_ms: wire.expires_ms, payload: wire.payload, linked })
         }
         Err(detail) => {
             commands.truncate(before);
@@ -162,15 +159,14 @@ pub(crate) fn envelope<'a>(bytes: &'a [u8], commands: &mut Vec<Read<'a>>) -> Res
     }
 }
 
-/// How many commands a payload has, if it is well-formed and all of them are transfers: what the edge has to know of nearly
-/// every envelope, without a copy. `None` says nothing about the payload.
-pub fn transfers(payload: &[u8]) -> Option<usize> {
+/// Returns the number of commands in a payload if it is well formed and contains only transfers. This zero-copy check is all that ingress validation needs for most envelopes. `None` does not mean that the payload is invalid.
+pub fn count_transfers(payload: &[u8]) -> Option<usize> {
     let (mut fields, mut count) = (Fields(payload), 0usize);
     while let Some(bytes) = fields.element(1).ok()? {
         if !matches!(Fields(bytes).field(), Ok(Some((TRANSFER, Value::Bytes(_))))) {
             return None;
         }
-        // By the one function that apply reads it by.
+        // Use the same decoder as `apply`, so that the two cannot disagree.
         read_any(bytes).ok()?;
         count = count.saturating_add(1);
     }
@@ -178,8 +174,8 @@ pub fn transfers(payload: &[u8]) -> Option<usize> {
     Some(count)
 }
 
-/// An envelope's fields where they lie.
-struct Wire<'a> {
+/// An envelope's fields, borrowed from its encoded bytes.
+struct RawEnvelope<'a> {
     cluster_id: &'a [u8],
     key: &'a [u8],
     method: &'a str,
@@ -188,7 +184,7 @@ struct Wire<'a> {
     payload: &'a [u8],
 }
 
-impl<'a> Wire<'a> {
+impl<'a> RawEnvelope<'a> {
     fn read(bytes: &'a [u8]) -> Result<Self, NotCanonical> {
         let mut fields = Fields(bytes);
         let wire = Self {
@@ -205,13 +201,13 @@ impl<'a> Wire<'a> {
     }
 }
 
-/// Reads a batch's commands; returns their number and whether they are linked.
-fn batch<'a>(payload: &'a [u8], commands: &mut Vec<Read<'a>>) -> Result<(usize, bool), Detail> {
+/// Decodes a batch's commands. Returns their number and whether they are linked.
+fn batch<'a>(payload: &'a [u8], commands: &mut Vec<DecodedCommand<'a>>) -> Result<(usize, bool), Detail> {
     let (mut fields, mut count) = (Fields(payload), 0usize);
     let refused = |error| Detail::new(StrictError::from(error));
     while let Some(bytes) = fields.element(1).map_err(refused)? {
         count = count.saturating_add(1);
-        // More are refused anyway: do not keep them.
+        // An oversized batch is refused anyway, so do not store the excess commands.
         if count <= COMMANDS_MAX {
             commands.push(read(bytes)?);
         }
@@ -224,14 +220,13 @@ fn batch<'a>(payload: &'a [u8], commands: &mut Vec<Read<'a>>) -> Result<(usize, 
     Ok((count, linked == 1))
 }
 
-/// Reads one command. Bytes that are not canonical make the whole envelope malformed; fields without sense this command
-/// alone.
-fn read(bytes: &[u8]) -> Result<Read<'_>, Detail> {
+/// Decodes one command. Non-canonical bytes make the whole envelope malformed, whereas invalid fields refuse only this command.
+fn read(bytes: &[u8]) -> Result<DecodedCommand<'_>, Detail> {
     let read = read_any(bytes)?;
-    Ok(if bytes.len() > COMMAND_BYTES_MAX { Read::Refused(too_long()) } else { read })
+    Ok(if bytes.len() > COMMAND_BYTES_MAX { DecodedCommand::Refused(too_long()) } else { read })
 }
 
-fn read_any(bytes: &[u8]) -> Result<Read<'_>, Detail> {
+fn read_any(bytes: &[u8]) -> Result<DecodedCommand<'_>, Detail> {
     let mut fields = Fields(bytes);
     match fields.field() {
         Ok(Some((TRANSFER, Value::Bytes(body)))) if fields.end().is_ok() => {
@@ -245,7 +240,7 @@ fn read_any(bytes: &[u8]) -> Result<Read<'_>, Detail> {
             let (to, amount, memo, open) =
                 transfer().map_err(|error: NotCanonical| Detail::new(StrictError::from(error)))?;
             let typed = || Ok((AccountId(array("to", to)?), money("amount", amount)?));
-            Ok(typed().map_or_else(Read::Refused, |(to, amount)| Read::Transfer {
+            Ok(typed().map_or_else(DecodedCommand::Refused, |(to, amount)| DecodedCommand::Transfer {
                 to,
                 place: None,
                 amount,
@@ -263,7 +258,7 @@ fn read_any(bytes: &[u8]) -> Result<Read<'_>, Detail> {
             let (to, amount, duration_s, memo) =
                 hold().map_err(|error: NotCanonical| Detail::new(StrictError::from(error)))?;
             let typed = || Ok((AccountId(array("to", to)?), money("amount", amount)?));
-            Ok(typed().map_or_else(Read::Refused, |(to, amount)| Read::Hold {
+            Ok(typed().map_or_else(DecodedCommand::Refused, |(to, amount)| DecodedCommand::Hold {
                 to,
                 place: None,
                 amount,
@@ -278,23 +273,23 @@ fn read_any(bytes: &[u8]) -> Result<Read<'_>, Detail> {
                 fields.end().map(|()| read)
             };
             let (hold, amount) = post().map_err(|error: NotCanonical| Detail::new(StrictError::from(error)))?;
-            Ok(post_hold(hold, amount).map_or_else(Read::Refused, |(hold, amount)| Read::Post { hold, amount }))
+            Ok(post_hold(hold, amount).map_or_else(DecodedCommand::Refused, |(hold, amount)| DecodedCommand::Post { hold, amount }))
         }
         Ok(Some((number, Value::Bytes(body)))) if fields.end().is_ok() => {
-            orders::direct(number, body).map_or_else(|| by_prost(bytes), Ok)
+            orders::decode_in_place(number, body).map_or_else(|| decode_with_prost(bytes), Ok)
         }
-        _ => by_prost(bytes),
+        _ => decode_with_prost(bytes),
     }
 }
 
-/// Any command at all.
-fn by_prost(bytes: &[u8]) -> Result<Read<'_>, Detail> {
+/// Decodes any command, using prost.
+fn decode_with_prost(bytes: &[u8]) -> Result<DecodedCommand<'_>, Detail> {
     let wire: v1::Command = decode_strict(bytes).map_err(Detail::new)?;
     Ok(other(command(wire)))
 }
 
-fn other<'a>(command: Result<Command, Refusal>) -> Read<'a> {
-    command.map_or_else(Read::Refused, |command| Read::Other(Box::new(command)))
+fn other<'a>(command: Result<Command, Refusal>) -> DecodedCommand<'a> {
+    command.map_or_else(DecodedCommand::Refused, |command| DecodedCommand::Other(Box::new(command)))
 }
 
 fn post_hold(hold: &[u8], amount: &str) -> Result<(HoldId, Option<Money>), Refusal> {
@@ -303,21 +298,21 @@ fn post_hold(hold: &[u8], amount: &str) -> Result<(HoldId, Option<Money>), Refus
     Ok((hold, amount))
 }
 
-/// What a machine must be.
+/// Parses a query that machines must satisfy.
 fn query(text: &str) -> Result<Query, Refusal> {
     let query = Query::parse(text).map_err(|error| Refusal::BadQuery(Detail::new(error)))?;
     buyer::check_machine(&query).map_err(Refusal::BadQuery)?;
     Ok(query)
 }
 
-/// What a buyer must be.
+/// Parses a query that buyers must satisfy.
 fn buyers(text: &str) -> Result<Query, Refusal> {
     let query = Query::parse(text).map_err(|error| Refusal::BadQuery(Detail::new(error)))?;
     buyer::check(&query).map_err(Refusal::BadQuery)?;
     Ok(query)
 }
 
-/// Which machines are liked best; none for no text.
+/// Parses an expression that ranks machines. An empty string gives `None`.
 fn preference(text: &str) -> Result<Option<Preference>, Refusal> {
     let read = |text| Preference::parse(text).map_err(|error| Refusal::BadQuery(Detail::new(error)));
     if text.is_empty() { Ok(None) } else { read(text).map(Some) }
@@ -364,7 +359,7 @@ mod tests {
     use prost::Message;
 
     proptest! {
-        /// What is read without prost is what prost, which decodes and encodes again, accepts, and means the same.
+        /// The hand-written decoders accept exactly what a round trip through prost accepts, and give the same commands.
         #[test]
         fn frequent_commands_are_read_as_prost_reads_them(
             kind in 0u8..8,
@@ -407,26 +402,26 @@ mod tests {
             let mut payload = Vec::new();
             prost::encoding::bytes::encode(1, &bytes, &mut payload);
             let transfer = wire.as_ref().is_ok_and(|wire| matches!(wire.kind, Some(Kind::Transfer(_))));
-            prop_assert_eq!(transfers(&payload.repeat(3)), transfer.then_some(3));
+            prop_assert_eq!(count_transfers(&payload.repeat(3)), transfer.then_some(3));
             let read = read(&bytes);
             prop_assert_eq!(read.is_ok(), wire.is_ok());
             if let (Ok(read), Ok(wire)) = (read, wire) {
                 match (read, command(wire)) {
-                    (Read::Refused(read), Err(refusal)) => prop_assert_eq!(read, refusal),
-                    (Read::Other(read), Ok(wire)) => prop_assert_eq!(*read, wire),
-                    (Read::Transfer { to, amount, memo, open, .. }, Ok(Command::Transfer(wire))) => {
+                    (DecodedCommand::Refused(read), Err(refusal)) => prop_assert_eq!(read, refusal),
+                    (DecodedCommand::Other(read), Ok(wire)) => prop_assert_eq!(*read, wire),
+                    (DecodedCommand::Transfer { to, amount, memo, open, .. }, Ok(Command::Transfer(wire))) => {
                         prop_assert_eq!((to, amount, memo, open), (wire.to, wire.amount, wire.memo.as_str(), wire.open));
                     }
-                    (Read::Hold { to, amount, duration_s, memo, .. }, Ok(Command::HoldFunds(wire))) => {
+                    (DecodedCommand::Hold { to, amount, duration_s, memo, .. }, Ok(Command::HoldFunds(wire))) => {
                         let read = (to, amount, duration_s, memo);
                         prop_assert_eq!(read, (wire.to, wire.amount, wire.duration_s, wire.memo.as_str()));
                     }
-                    (Read::Post { hold, amount }, Ok(Command::PostHold(wire))) => {
+                    (DecodedCommand::Post { hold, amount }, Ok(Command::PostHold(wire))) => {
                         prop_assert_eq!((hold, amount), (wire.hold, wire.amount));
                     }
-                    (Read::AmendOrder(read), Ok(Command::AmendOrder(wire))) => prop_assert_eq!(read, wire),
-                    (Read::CancelOrder(read), Ok(Command::CancelOrder(wire))) => prop_assert_eq!(read, wire),
-                    (Read::AmendOffer(read), Ok(Command::AmendOffer(wire))) => prop_assert_eq!(read, wire),
+                    (DecodedCommand::AmendOrder(read), Ok(Command::AmendOrder(wire))) => prop_assert_eq!(read, wire),
+                    (DecodedCommand::CancelOrder(read), Ok(Command::CancelOrder(wire))) => prop_assert_eq!(read, wire),
+                    (DecodedCommand::AmendOffer(read), Ok(Command::AmendOffer(wire))) => prop_assert_eq!(read, wire),
                     (_, wire) => prop_assert!(false, "{wire:?} is read as something else"),
                 }
             }

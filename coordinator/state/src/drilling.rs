@@ -20,8 +20,8 @@ pub(crate) mod unit_leases;
 
 pub use crate::rows::{
     drilling::{
-        CampaignRow, DECIDERS_MIN, DRILL_MS_MAX, Purse, REDUNDANCY_MIN, REPLICAS_MAX, REVEAL_MS_MAX, Replica,
-        ReplicaState, SHORT_MS_MAX, Source, UNITS_KEPT_MAX, UnitRow, UnitState,
+        CampaignRow, DECIDERS_MIN, DRILL_MS_MAX, CampaignFund, REDUNDANCY_MIN, REPLICAS_MAX, REVEAL_MS_MAX, Replica,
+        ReplicaState, SHORT_MS_MAX, UnitOrigin, UNITS_RETAINED_MAX, UnitRow, UnitState,
     },
     inquiries::{Inquiry, Judgement, Method, Party, REFEREE_MICRO_UT_MAX},
 };
@@ -35,7 +35,7 @@ use crate::{
     leases,
     machines::{Lease, MachineRow},
     outcome::{Detail, Outcome, Refusal},
-    plants::{Plant, planted},
+    plants::{InjectedBug, is_injected},
     state::State,
 };
 use matrixai_protocol::drilling::{Kernel, Workload, commitment};
@@ -65,7 +65,7 @@ pub(crate) fn publish_campaign(
         return Refusal::NeedsProposal.into();
     }
     let cmd = PublishCampaign { sponsor: Some(account), ..cmd.clone() };
-    publish(state, ctx, &cmd).map(Outcome::made).into()
+    publish(state, ctx, &cmd).map(Outcome::created).into()
 }
 
 /// Checks that a campaign could be published now, and returns its workload.
@@ -123,7 +123,7 @@ pub(crate) fn commit_unit(state: &mut State, ctx: &mut Context, machine: Machine
     let Some(unit) = state.drilling.units.get_mut(&cmd.unit) else { return Refusal::UnknownUnit.into() };
     let decided = unit.state.decided();
     let Some(replica) = unit.replica_mut(machine) else { return Refusal::NotAMember.into() };
-    if replica.attempt != cmd.attempt && !planted(Plant::AttemptUnchecked) {
+    if replica.attempt != cmd.attempt && !is_injected(InjectedBug::AttemptUnchecked) {
         return Refusal::StaleAttempt.into();
     }
     match replica.state {
@@ -173,7 +173,7 @@ pub(crate) fn reveal_unit(state: &mut State, ctx: &mut Context, machine: Machine
     replica.state = ReplicaState::Revealed;
     replica.digest = Some(cmd.digest);
     leases::queue_mut(state, machine).reveals.retain(|unit| *unit != cmd.unit);
-    ctx.owed(machine);
+    ctx.notify_machine(machine);
     decide::after_reveal(state, ctx, cmd.unit);
     Outcome::DONE
 }
@@ -223,7 +223,7 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
     }
     for campaign in state.campaigns() {
         let decided = campaign.accepted.saturating_add(campaign.rejected).saturating_add(campaign.void);
-        if decided > campaign.made() || campaign.drawn > campaign.units {
+        if decided > campaign.created() || campaign.drawn > campaign.units {
             return Err(format!("campaign {} has decided {decided} of {} units", campaign.id, campaign.drawn));
         }
     }

@@ -9,7 +9,7 @@ pub(crate) use crate::rows::agreements::Earning;
 use crate::{
     ids::{AccountId, AgreementId, JobId, MachineId},
     invariants::ensure,
-    jobs::{JobRow, Standing},
+    jobs::{JobRow, MemberStatus},
     money::Money,
     state::State,
 };
@@ -33,12 +33,12 @@ impl State {
 /// Returns what a job will pay a machine if the machine's proof is accepted.
 fn job_pay(row: &JobRow, machine: MachineId) -> Money {
     let rent = |price: Money, ms| price.rent_paid(ms).unwrap_or(Money::MAX);
-    let member = row.member(machine).filter(|member| member.standing != Standing::Guilty);
+    let member = row.member(machine).filter(|member| member.status != MemberStatus::Guilty);
     let inside = member.into_iter().flat_map(|member| {
         let trained_ms = member.trained_ms.saturating_sub(member.unpaid_ms);
         [rent(member.price_per_hour, trained_ms), rent(member.price_per_hour, member.verified_ms)]
     });
-    let outside = row.outsiders.iter().filter(|outsider| outsider.machine == machine && !outsider.guilty);
+    let outside = row.external_verifiers.iter().filter(|outsider| outsider.machine == machine && !outsider.guilty);
     let outside = outside.map(|outsider| rent(outsider.price_per_hour, outsider.verified_ms));
     inside.chain(outside).fold(Money::ZERO, |sum, amount| sum.checked_add(amount).unwrap_or(Money::MAX))
 }
@@ -66,7 +66,7 @@ pub(crate) fn job_closed(state: &mut State, job: JobId) {
 
 fn job_keys(row: &JobRow) -> BTreeSet<Key> {
     let members = row.members.iter().map(|member| (member.owner, member.machine));
-    let outsiders = row.outsiders.iter().map(|outsider| (outsider.owner, outsider.machine));
+    let outsiders = row.external_verifiers.iter().map(|outsider| (outsider.owner, outsider.machine));
     members.chain(outsiders).map(|(owner, machine)| (owner, machine, Earning::Job(row.id))).collect()
 }
 

@@ -1,15 +1,12 @@
-//! The economy that a cluster is founded with: what it emits and when, who gets it, what is burned, what may be issued, and
-//! how long earnings are locked.
+//! The economic parameters that a cluster is bootstrapped with: the emission schedule and its recipients, burning, issuance, and the time for which earnings are locked.
 //!
-//! Emission halves: epoch e ≥ 1 lies in the period p = ⌊(e − 1) / h⌋ of `halving_epochs` h, and its close emits
-//! E(e) = ⌊E / 2^p⌋ minor units. So all epochs up to e together have emitted
+//! The emission halves periodically. With h = `halving_epochs`, epoch e ≥ 1 lies in period p = ⌊(e − 1) / h⌋, and its close emits E(e) = ⌊E / 2^p⌋ minor units. The total emitted up to epoch e is therefore
 //!
 //! ```text
 //! S(e) = h · Σ_{q<p} ⌊E / 2^q⌋ + (e − p·h) · ⌊E / 2^p⌋   ≤   2·h·E
 //! ```
 //!
-//! exactly: a halving of a rounded half is the rounded quarter, so no rule has to remember what came before. What is
-//! emitted is split by largest remainder between the budgets, so the parts sum to it.
+//! This is exact, because halving a rounded-down half gives the rounded-down quarter, so no history has to be stored. Each emission is split between the budgets by the largest remainder method, so that the parts add up to it.
 
 use crate::{
     genesis::{GenesisError, field, hash, in_range, money},
@@ -19,35 +16,35 @@ use crate::{
 };
 use matrixai_proto::v1;
 
-/// Longest period between two halvings, epochs: at one a second more than 300 years.
+/// The maximum period between two halvings, in epochs. At one epoch per second this is more than 300 years.
 pub const HALVING_EPOCHS_MAX: u64 = 10_000_000_000;
-/// Longest time for which earnings are locked, seconds: a week.
+/// The maximum time for which earnings are locked, in seconds (one week).
 pub const DISPUTE_S_MAX: u64 = 604_800;
-/// All of it, in basis points.
+/// One hundred per cent, in basis points.
 pub(crate) const WHOLE_BP: u32 = 10_000;
-/// Halvings after which no amount has anything left.
+/// The number of halvings after which every amount is zero.
 const PERIODS_MAX: u64 = 127;
 
-/// See the module. The default emits, burns and issues nothing.
+/// A cluster's economic parameters; see the module documentation. The default emits, burns and issues nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Economy {
-    /// What each epoch of the first period emits.
+    /// The amount that each epoch of the first period emits.
     pub emission: Money,
-    /// Epochs of a period; above 0 where something is emitted.
+    /// The number of epochs between halvings. It must be positive if anything is emitted.
     pub halving_epochs: u64,
-    /// Share of the emission for the subsidy budget, basis points.
+    /// The share of the emission that goes to the subsidy budget, in basis points.
     pub subsidy_bp: u32,
-    /// Share of the emission for campaigns, basis points. The rest is the treasury's.
+    /// The share of the emission that goes to the campaign budget, in basis points. The remainder goes to the treasury.
     pub campaign_bp: u32,
-    /// Share of each fee that is burned, basis points.
+    /// The share of each fee that is burned, in basis points.
     pub burn_bp: u32,
-    /// Whose account is paid what admins issue, and loses what they redeem.
+    /// The key of the account that receives the money that administrators issue, and from which they redeem it.
     pub issuer: Option<Key>,
-    /// Most that is issued and not redeemed at any time.
+    /// The maximum amount that may be issued and not yet redeemed at any time.
     pub issue_max: Money,
-    /// How long what was earned under an agreement may still go back because a proof of the machine is rejected, seconds.
+    /// The time, in seconds, during which earnings under an agreement can be refunded because one of the machine's proofs is rejected.
     pub dispute_s: u64,
-    /// What blocks are until the admins say otherwise.
+    /// The initial block policy, which the administrators can change.
     pub blocks: BlockPolicy,
 }
 
@@ -73,21 +70,21 @@ impl Economy {
             in_range("economy.halving_epochs", economy.halving_epochs, 1, HALVING_EPOCHS_MAX)?;
         }
         if economy.issuer.is_none() && !economy.issue_max.is_zero() {
-            return Err(field("economy.issue_max", "must be 0 where there is no issuer"));
+            return Err(field("economy.issue_max", "must be 0 if there is no issuer"));
         }
-        if economy.most_emitted().is_none() {
-            return Err(field("economy.emission", "would exceed all the money there can be before it ends"));
+        if economy.emission_bound().is_none() {
+            return Err(field("economy.emission", "would exceed the maximum money supply before the emission ends"));
         }
         Ok(economy)
     }
 
-    /// What the close of an epoch (from 1) emits.
+    /// Returns the amount that is emitted when an epoch (counted from 1) closes.
     pub fn emission_of(&self, epoch: u64) -> Money {
         let period = epoch.checked_sub(1).and_then(|before| before.checked_div(self.halving_epochs));
         period.map_or(Money::ZERO, |period| self.emission.halved(period))
     }
 
-    /// What all epochs up to this one have emitted: S(e) of the module.
+    /// Returns the total emitted by all epochs up to this one: S(e) in the module documentation.
     pub fn emitted_by(&self, epoch: u64) -> Money {
         let sum = |whole: u64, in_last: u64| {
             let full = (0..whole.min(PERIODS_MAX)).try_fold(Money::ZERO, |sum, period| {
@@ -99,12 +96,12 @@ impl Economy {
         parts.and_then(|(whole, in_last)| sum(whole, in_last)).unwrap_or(Money::ZERO)
     }
 
-    /// All that is ever emitted; `None` above [`Money::MAX`].
-    pub(crate) fn most_emitted(&self) -> Option<Money> {
+    /// Returns an upper bound on the total emission, or `None` if it exceeds [`Money::MAX`].
+    pub(crate) fn emission_bound(&self) -> Option<Money> {
         self.emission.times(self.halving_epochs)?.times(2)
     }
 
-    /// How an emission is split: treasury, subsidy, campaigns.
+    /// Returns the shares of the treasury, the subsidy budget and the campaign budget, in basis points.
     pub(crate) fn shares(&self) -> [u32; 3] {
         let budgets = self.subsidy_bp.saturating_add(self.campaign_bp);
         [WHOLE_BP.saturating_sub(budgets), self.subsidy_bp, self.campaign_bp]
@@ -125,7 +122,7 @@ mod tests {
                 sum = sum.checked_add(economy.emission_of(epoch)).unwrap();
                 assert_eq!(economy.emitted_by(epoch), sum, "{emission} halved every {halving_epochs}, epoch {epoch}");
             }
-            assert!(sum <= economy.most_emitted().unwrap());
+            assert!(sum <= economy.emission_bound().unwrap());
         }
     }
 

@@ -1,4 +1,4 @@
-//! What applying an entry leaves behind besides the new state: hints to act on, news for people, lines of statements.
+//! The outputs of applying a log entry, besides the new state: effects to act on, events for users, and account statement lines.
 
 use crate::{
     ids::{AccountId, AgreementId, CampaignId, CommandId, HoldId, JobId, Key, MachineId, OrderId, ProposalId, UnitId},
@@ -8,107 +8,106 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::{fmt, ops::Deref, sync::Arc};
 
-/// A hint to act. At least once, and recomputable from the state: a new leader asks `owed()` and the beacon instead.
-/// Closed and append-only.
+/// A hint for the coordinator to act. Effects are delivered at least once and can be recomputed from the state, which a new leader does from the machines' assignments and the beacon. The list is closed and append-only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Effect {
-    /// What this machine is owed may have changed.
+    /// This machine's assignments may have changed.
     Owed(MachineId),
-    /// An epoch closed with this entry: take a view now, compute its root off-thread, attest it.
+    /// An epoch closed with this entry. The coordinator must take a view of the state now, compute its root on another thread, and attest it.
     RootDue {
-        /// The closed epoch.
+        /// The epoch that closed.
         epoch: u64,
-        /// Index of the entry that closed it.
+        /// The index of the log entry that closed the epoch.
         index: u64,
     },
-    /// A beat was applied: send the share for the next one.
+    /// A beacon round was applied, so the coordinator must send its share for the next one.
     Beat {
-        /// The applied beat.
+        /// The number of the applied round.
         number: u64,
-        /// Whose shares it has: bit N mod 64 for node N.
+        /// The coordinators that contributed shares, as a bit mask in which node N sets bit N mod 64.
         shared: u64,
     },
-    /// Coordinators are to find something out about this unit.
+    /// The coordinators must recompute this work unit for an inquiry.
     Inquiry(UnitId),
-    /// The newest block has come to another stage, or the admins have changed what blocks are.
+    /// The newest block has entered another stage, or the administrators have changed the block policy.
     Block {
-        /// What any machine is owed may have changed.
+        /// Whether the assignments of any machine may have changed.
         everybody: bool,
     },
 }
 
-/// News for people: feeds, pages, notifications.
+/// An event for users, shown in feeds, pages and notifications.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// Dotted name, e.g. "job.matched".
+    /// The event's dotted name, such as "job.matched".
     pub kind: &'static str,
-    /// The job, machine, unit, account, offer or campaign it is about.
+    /// The id of the job, machine, work unit, account, offer or campaign that the event concerns.
     pub subject: [u8; 20],
-    /// One sentence.
+    /// A one-sentence description of the event.
     pub text: String,
 }
 
-/// Why money moved. Closed and append-only.
+/// The reason that money moved. The list is closed and append-only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Cause {
-    /// Test money made by the faucet.
+    /// The faucet minted test money.
     Faucet,
-    /// One account's order.
+    /// One account transferred money to another.
     Transfer,
-    /// Set aside for a job or an order.
+    /// Money was reserved for a job or an order.
     Hold,
-    /// Paid for a training lease.
+    /// A machine was paid for a training lease.
     PayTraining,
-    /// Paid for a verification lease.
+    /// A machine was paid for a verification lease.
     PayVerification,
-    /// Charged to the treasury's benefit.
+    /// A fee was paid to the treasury.
     Fee,
-    /// What remained of a hold when its job or agreement closed.
+    /// The remainder of a hold was refunded when its job or agreement closed.
     Refund,
-    /// Set aside by its owner for another account.
+    /// An account reserved money for another account.
     HoldPlaced,
-    /// Taken out of such a hold by the account it was made for.
+    /// The payee collected money from a hold.
     HoldPosted,
-    /// Given back out of such a hold: voided, or not taken when it was posted.
+    /// Held money was refunded because the hold was voided or only partly collected.
     HoldVoided,
-    /// Given back because nobody decided in time.
+    /// Held money was refunded because the hold expired.
     HoldLapsed,
-    /// Made at an epoch's close, as genesis says.
+    /// Money was minted at the close of an epoch, according to the genesis.
     Emission,
-    /// Made by the admins for the issuer.
+    /// The administrators minted money for the issuer.
     Issue,
-    /// Burned by the admins out of the issuer's account.
+    /// The administrators burned money from the issuer's account.
     Redeem,
-    /// The share of a fee that is burned, or what an account burned of its own.
+    /// A share of a fee was burned, or an account burned its own money.
     Burn,
-    /// Paid by the admins out of a budget.
+    /// The administrators paid a grant from a budget.
     Grant,
-    /// Paid for a machine's time under an agreement.
+    /// A buyer paid for a machine's time under an agreement.
     PayRent,
-    /// Earned by a machine under an agreement, and locked until it is paid.
+    /// A machine earned money under an agreement, which stays locked until it is paid out.
     Earn,
-    /// Was earned and locked, and goes back because a proof of the machine was rejected.
+    /// Locked earnings were refunded because one of the machine's proofs was rejected.
     PayReturned,
-    /// Set aside as a machine's deposit, or (negative) given back.
+    /// Money was reserved as a machine's deposit, or refunded if the change is negative.
     Stake,
-    /// A machine's deposit, burned because it was proven to have reported something wrong.
+    /// A machine's deposit was burned because the machine was proven to have reported a wrong result.
     Slash,
-    /// Paid out of the campaigns' budget for drilling, or out of the treasury for blocks.
+    /// A reward was paid from the campaign budget for drilling, or from the treasury for blocks.
     Reward,
-    /// A part of the fee on what was earned, paid out of the subsidies' budget.
+    /// Part of the fee on earnings was paid back from the subsidy budget.
     Subsidy,
-    /// Put aside for the machines of a drilling campaign, or given back when it was over.
+    /// Money was reserved for the machines of a drilling campaign, or refunded when the campaign ended.
     Campaign,
-    /// Given back out of what was set aside: the job or order needs less than its limit.
+    /// Reserved money was refunded because the job or order needs less than its limit.
     Unspent,
-    /// The same because the order was cancelled.
+    /// Reserved money was refunded because the order was cancelled.
     OrderCancelled,
-    /// The same because the order got no more machines in its time.
+    /// Reserved money was refunded because the order expired before it was filled.
     OrderLapsed,
 }
 
 impl Cause {
-    /// Every one.
+    /// All variants.
     const ALL: [Cause; 27] = [
         Cause::Faucet,
         Cause::Transfer,
@@ -139,7 +138,7 @@ impl Cause {
         Cause::OrderLapsed,
     ];
 
-    /// The wire's name.
+    /// Returns the name used on the wire.
     pub const fn as_str(self) -> &'static str {
         match self {
             Cause::Faucet => "faucet",
@@ -172,7 +171,7 @@ impl Cause {
         }
     }
 
-    /// The cause of this name.
+    /// Returns the cause with this wire name.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|cause| cause.as_str() == name)
     }
@@ -184,22 +183,22 @@ impl fmt::Display for Cause {
     }
 }
 
-/// A memo: a part of a text that the memos of many movements share, so that none needs memory of its own.
+/// A memo, stored as a slice of a buffer that many movements share, so that no memo needs its own allocation.
 #[derive(Clone)]
 pub struct Memo {
-    all: Arc<str>,
+    buffer: Arc<str>,
     from: u32,
     to: u32,
 }
 
 impl Memo {
-    /// The memo of this many bytes at a place of a text; none of no bytes.
+    /// Returns the memo at this offset and length in a shared buffer, or `None` if it is empty.
     pub(crate) fn within(all: &Arc<str>, from: u32, bytes: usize) -> Option<Self> {
         let to = from.checked_add(u32::try_from(bytes).ok()?)?;
-        (to > from).then(|| Self { all: Arc::clone(all), from, to })
+        (to > from).then(|| Self { buffer: Arc::clone(all), from, to })
     }
 
-    /// A memo by itself, which keeps no other's text alive; none of no bytes.
+    /// Returns a memo with its own buffer, so that it keeps no other memos alive, or `None` if the text is empty.
     pub(crate) fn of(text: &str) -> Option<Self> {
         Self::within(&Arc::from(text), 0, text.len())
     }
@@ -209,7 +208,7 @@ impl Deref for Memo {
     type Target = str;
 
     fn deref(&self) -> &str {
-        self.all.get(self.from as usize..self.to as usize).unwrap_or_default()
+        self.buffer.get(self.from as usize..self.to as usize).unwrap_or_default()
     }
 }
 
@@ -223,7 +222,7 @@ impl Eq for Memo {}
 
 impl From<&str> for Memo {
     fn from(text: &str) -> Self {
-        Self { all: Arc::from(text), from: 0, to: u32::try_from(text.len()).unwrap_or(u32::MAX) }
+        Self { buffer: Arc::from(text), from: 0, to: u32::try_from(text.len()).unwrap_or(u32::MAX) }
     }
 }
 
@@ -233,54 +232,54 @@ impl fmt::Debug for Memo {
     }
 }
 
-/// What a movement belongs to.
+/// The object to which a movement of money belongs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reference {
-    /// A job's money.
+    /// The movement belongs to this job.
     Job(JobId),
-    /// A transfer in two phases.
+    /// The movement belongs to this two-phase transfer.
     Hold(HoldId),
-    /// An epoch's close.
+    /// The movement belongs to the close of this epoch.
     Epoch(u64),
-    /// What admins decided.
+    /// The movement was decided by this administrative proposal.
     Proposal(ProposalId),
-    /// An order that stands by itself.
+    /// The movement belongs to this standalone order.
     Order(OrderId),
-    /// A rented machine.
+    /// The movement belongs to this rental agreement.
     Agreement(AgreementId),
-    /// A machine's deposit, or what it earned by drilling.
+    /// The movement concerns this machine's deposit or drilling rewards.
     Machine(MachineId),
-    /// A drilling campaign that somebody pays for.
+    /// The movement belongs to this sponsored drilling campaign.
     Campaign(CampaignId),
 }
 
-/// One change of one account: a line of its statement. Over all movements ever, the changes sum to minted − burned.
+/// One change to one account, which is a line of its statement. The changes of all movements ever add up to minted − burned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Movement {
-    /// Position in the whole network's journal, from 1.
+    /// The movement's position in the network-wide journal, starting at 1.
     pub sequence: u64,
-    /// Whose statement this is a line of.
+    /// The account whose statement contains this line.
     pub account: AccountId,
-    /// The other side, if there is one.
+    /// The other account in the transaction, if there is one.
     pub counterparty: Option<AccountId>,
-    /// Why.
+    /// The reason that the money moved.
     pub cause: Cause,
-    /// Change of the free balance, minor units.
+    /// The change in the free balance, in minor units.
     pub balance_change: i128,
-    /// Change of the money on hold, minor units.
+    /// The change in held funds, in minor units.
     pub held_change: i128,
-    /// Balance after it.
+    /// The free balance after the movement.
     pub balance: Money,
-    /// Hold after it.
+    /// The held funds after the movement.
     pub held: Money,
-    /// What it belongs to.
+    /// The object to which the movement belongs.
     pub reference: Option<Reference>,
-    /// A transfer's or hold's memo, or an external reference; never an empty one.
+    /// The memo of a transfer or hold, or an external reference. It is never empty.
     pub memo: Option<Memo>,
 }
 
 impl Movement {
-    /// The job concerned.
+    /// Returns the job to which the movement belongs, if any.
     pub const fn job(&self) -> Option<JobId> {
         match self.reference {
             Some(Reference::Job(job)) => Some(job),
@@ -298,30 +297,30 @@ impl Movement {
     }
 }
 
-/// What became of one envelope.
+/// The result of applying one envelope.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EnvelopeResult {
-    /// Signer; all zeros when the envelope was too malformed to have one.
+    /// The signer's key. It is all zeros if the envelope was too malformed to have one.
     pub key: Key,
-    /// The signer's name for it; all zeros when the envelope was too malformed to have one.
+    /// The id that the signer gave the envelope. It is all zeros if the envelope was too malformed to have one.
     pub command_id: CommandId,
-    /// Index of the entry that decided it: an earlier one for a repeated envelope.
+    /// The index of the log entry that decided the envelope. For a duplicate, this is an earlier entry.
     pub index: u64,
-    /// One per command, in order; a single refusal when the commands could not be read.
+    /// One outcome per command, in order, or a single refusal if the commands could not be decoded.
     pub outcomes: Arc<[Outcome]>,
 }
 
-/// Everything that applying one entry left behind.
+/// All outputs of applying one log entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Applied {
-    /// Ledger time of the entry, ms since the Unix epoch.
+    /// The ledger time of the entry, in ms since the Unix epoch.
     pub now_ms: u64,
-    /// One per envelope of the entry, in order.
+    /// One result per envelope of the entry, in order.
     pub results: Vec<EnvelopeResult>,
-    /// Without repeats.
+    /// The effects to act on, without duplicates.
     pub effects: Vec<Effect>,
-    /// In order of happening.
+    /// The events for users, in the order in which they happened.
     pub events: Vec<Event>,
-    /// In order of sequence.
+    /// The movements of money, in order of sequence number.
     pub movements: Vec<Movement>,
 }

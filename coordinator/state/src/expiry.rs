@@ -1,7 +1,6 @@
-//! Time-driven work: what is due at a ledger time, done before the entry's commands, a bounded number an entry.
+//! Timer-driven work. A bounded number of the timers that are due at a log entry's time fire before its commands.
 //!
-//! Whatever is due but not reached keeps its place and is done first in the next entry. A timer is a hint: its handler
-//! looks whether it still means something, so a timer that was not removed in time does no harm.
+//! Due timers that exceed the budget fire first in the next entry. A timer is only a hint: its handler checks whether it still applies, so a stale timer does no harm.
 
 pub(crate) use crate::rows::time::Timer;
 
@@ -10,12 +9,10 @@ use crate::{
     rewards, stakes, state::State, verdicts,
 };
 
-/// Work that timers may be in one entry, by [`Timer::cost`]. Anyone may have thousands of offers lapse at once: they must
-/// not keep leases and reveals waiting for minutes.
+/// The budget for timers in one log entry, in units of [`Timer::cost`]. It is large because anyone can make thousands of offers expire at once, and they must not delay lease and reveal timers for minutes.
 const WORK_PER_ENTRY_MAX: u32 = 8_192;
 
-/// Does what is due when an entry of so many envelopes comes, within limits. Holds, remembered envelopes and buckets have lists of
-/// their own, each with its limit.
+/// Fires the timers that are due before a log entry with this many envelopes, within the budget. Holds, deduplication records and rate limit buckets have their own expiry lists, each with its own limit.
 pub(crate) fn run(state: &mut State, ctx: &mut Context, envelopes: usize) {
     let mut left = WORK_PER_ENTRY_MAX;
     while let Some((due_ms, timer)) = state.timers.first() {
@@ -43,10 +40,10 @@ pub(crate) fn run(state: &mut State, ctx: &mut Context, envelopes: usize) {
             Timer::Weight(machine) => blocks::weights::on_due(state, ctx, machine),
             Timer::Inquiry(unit) => drilling::inquiry::on_due(state, ctx, unit),
             Timer::Stake(machine) => stakes::on_due(state, ctx, machine),
-            Timer::Loan(user) => arrays::lending::look_again(state, user),
+            Timer::Loan(user) => arrays::lending::wake_machines(state, user),
             Timer::Machine(machine) => {
-                arrays::notice::mind_rent(state, ctx, machine);
-                ctx.look_for_work(machine);
+                arrays::grace::check_rental_end(state, ctx, machine);
+                ctx.schedule_machine(machine);
             }
         }
     }

@@ -1,12 +1,10 @@
-//! Rows as the last released version stored them, and what each becomes today: a cluster is converted once, when its coordinators
-//! leave that version's rules. Older ones are first converted by the state machines between (`docs/decisions/0008-rules-are-files.md`).
+//! Migration of rows from the format of the previous release. A cluster is converted once, when its coordinators leave that release's rules. Older snapshots are first converted by the intermediate rules modules (`docs/decisions/0008-rules-are-files.md`).
 //!
-//! No row has changed its stored form since that release. When one does, its old type is copied into a submodule exactly as it was
-//! stored, because the encoding follows the order of the fields, and its table is listed in [`CHANGED`].
+//! No row has changed its stored format since that release. When one does, copy its old type into a submodule exactly as it was stored, because the encoding follows the order of the fields, and list its table in [`CHANGED`].
 
 use crate::part::BadPage;
 
-/// The parts of a snapshot of rules 4, in their order.
+/// The parts of a snapshot of rules version 4, in order.
 #[rustfmt::skip]
 const PARTS: &[&str] = &[
     "head", "beacon", "policy", "rewards", "accounts", "keys", "holds", "faucet", "nodes", "staff",
@@ -23,15 +21,15 @@ const PARTS: &[&str] = &[
     "chain", "blocks", "weights", "receipts", "handovers", "own", "own_draws",
 ];
 
-/// Makes a page of a former version's part one of today's.
+/// A function that converts a page from the previous format to the current one.
 type Convert = fn(&[u8]) -> Result<Vec<u8>, BadPage>;
 
-/// Parts whose rows have changed.
+/// The parts whose row format has changed, with their converters.
 const CHANGED: &[(&str, Convert)] = &[];
 
-/// The part of this number in a former snapshot, and its page as it is stored today.
+/// Returns the name of the part with this number in a previous-version snapshot, and the page converted to the current format.
 pub(crate) fn page(number: usize, page: &[u8]) -> Result<(&'static str, Vec<u8>), BadPage> {
-    let name = PARTS.get(number).ok_or_else(|| BadPage::new("it belongs to no part"))?;
+    let name = PARTS.get(number).ok_or_else(|| BadPage::new("the page belongs to no known part"))?;
     let convert = CHANGED.iter().find(|(changed, _)| changed == name);
     Ok((name, convert.map_or_else(|| Ok(page.to_vec()), |(_, convert)| convert(page))?))
 }

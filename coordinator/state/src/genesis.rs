@@ -1,5 +1,4 @@
-//! What a cluster was founded with: read once, checked once, never changed. What admins have changed since is in
-//! `admin.rs` and `nodes.rs`.
+//! The genesis: the members and parameters with which a cluster was bootstrapped. It is decoded and validated once and never changes. Later changes by the administrators are in `admin.rs` and `nodes.rs`.
 
 use crate::{
     economy::Economy,
@@ -12,113 +11,113 @@ use matrixai_proto::{decode_strict, v1};
 use matrixai_protocol::power::{Combination, PowerPolicy};
 use std::collections::BTreeSet;
 
-/// The format that this version reads.
+/// The genesis format that this version reads.
 pub const FORMAT: u32 = 1;
-/// Nodes of a cluster.
+/// The maximum number of coordinators in a cluster.
 pub const NODES_MAX: usize = 15;
-/// Keys with the role admin.
+/// The maximum number of administrators.
 pub const ADMINS_MAX: usize = 64;
-/// Bytes of a network's name, and of an address.
+/// The maximum length of a network name or an address, in bytes.
 pub const TEXT_BYTES_MAX: usize = 256;
-/// Longest time between beats, ms.
+/// The maximum interval between beacon rounds, in ms.
 pub const BEAT_MS_MAX: u64 = 60_000;
-/// Longest machine timeout, ms.
+/// The maximum machine timeout, in ms.
 pub const MACHINE_TIMEOUT_MS_MAX: u64 = 3_600_000;
-/// Highest fee: all of what is paid once more.
+/// The maximum fee, in basis points: 100% on top of the payment.
 pub const FEE_BP_MAX: u32 = 10_000;
 
-/// A coordinator of genesis.
+/// A coordinator that is listed in the genesis.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GenesisNode {
-    /// Its raft id.
+    /// The coordinator's Raft id.
     pub id: NodeId,
-    /// Signs its commands and proves its beacon shares.
+    /// The key with which the coordinator signs commands and proves its beacon shares.
     pub key: Key,
-    /// host:port of its gRPC server.
+    /// The `host:port` of the coordinator's gRPC server.
     pub grpc: String,
-    /// host:port of its web server.
+    /// The `host:port` of the coordinator's web server.
     pub web: String,
 }
 
-/// A checked genesis.
+/// A validated genesis.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Genesis {
-    /// The bytes it was read from.
+    /// The encoded genesis, from which the cluster id is derived.
     pub bytes: Vec<u8>,
-    /// Name of the network.
+    /// The name of the network.
     pub network: String,
-    /// Test networks have a faucet and no value.
+    /// Whether this is a test network, whose money has no value and which may have a faucet.
     pub test_network: bool,
-    /// In order of id.
+    /// The initial coordinators, in order of id.
     pub nodes: Vec<GenesisNode>,
-    /// Accounts of these keys are admins.
+    /// The keys of the initial administrators.
     pub admin_keys: Vec<Key>,
-    /// Most that an account draws in 24 h.
+    /// The maximum that one account may draw from the faucet in 24 hours.
     pub faucet_daily: Money,
-    /// Most that the faucet ever gives.
+    /// The maximum that the faucet ever pays out in total.
     pub faucet_total: Money,
-    /// Fee on what is paid, basis points.
+    /// The fee on payments, in basis points.
     pub fee_bp: u32,
-    /// Time between beats, ms.
+    /// The interval between beacon rounds, in ms.
     pub beat_ms: u64,
-    /// The beacon's R_0.
+    /// The beacon's initial value, R_0.
     pub r0: Hash,
-    /// A machine without a live session for this long is lost, ms.
+    /// The time without a live session after which a machine counts as offline, in ms.
     pub machine_timeout_ms: u64,
-    /// Beats per epoch.
+    /// The number of beacon rounds per epoch.
     pub epoch_beats: u32,
-    /// Ledger time at which the cluster begins, ms.
+    /// The ledger time at which the cluster starts, in ms.
     pub created_ms: u64,
-    /// Admins that must approve a change.
+    /// The number of administrators that must approve a proposal.
     pub admin_threshold: u32,
-    /// Limits of accounts that have none of their own.
+    /// The limits of accounts that have no custom limits.
     pub limits: Limits,
-    /// What every account must keep.
+    /// The minimum balance that every account must maintain.
     pub minimum_balance: Money,
-    /// Where money comes from besides the faucet, and where it ends.
+    /// The parameters for emitting, issuing and burning money.
     pub economy: Economy,
-    /// How much of what machines earned counts.
+    /// The policy by which machines' earned credit counts towards computing power.
     pub power: PowerPolicy,
-    /// Whether those who were right are credited where results of a drilling unit differ.
-    pub credit_the_right: bool,
-    /// Whether machines that join are measured also while no campaign is open.
-    pub measures: bool,
-    /// What each machine that is offered deposits.
+    /// Whether the correct machines are credited when the results of a drilling work unit differ.
+    pub credit_correct: bool,
+    /// Whether new machines are benchmarked even while no campaign is open.
+    pub benchmarks_newcomers: bool,
+    /// The deposit required for each machine that is offered.
     pub stake: Money,
 }
 
-/// Why bytes are no genesis of this version.
+/// The reason that bytes are not a valid genesis for this version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GenesisError {
-    /// Not a `Genesis` message in canonical form.
+    /// The bytes are not a `Genesis` message in canonical form.
     #[error("genesis: {0}")]
     Malformed(String),
-    /// Another version's.
+    /// The genesis has a format that this version does not read.
     #[error("genesis has format {0}, this version reads format {FORMAT}")]
     Format(u32),
     /// A field is out of range.
     #[error("genesis: {field} {problem}")]
     Field {
-        /// Which.
+        /// The name of the invalid field.
         field: &'static str,
-        /// What is wrong with it.
+        /// A description of the problem.
         problem: String,
     },
-    /// Two nodes or admins share what must be unique.
+    /// Two coordinators or administrators share a value that must be unique.
     #[error("genesis names {what} {value} twice")]
-    Twice {
-        /// What is shared.
+    Duplicate {
+        /// The kind of value that is duplicated.
         what: &'static str,
-        /// Its value.
+        /// The duplicated value.
         value: String,
     },
 }
 
 impl Genesis {
-    /// Reads and checks the bytes of a `Genesis` message.
+    /// Decodes and validates a `Genesis` message.
     ///
     /// # Errors
-    /// Names the first thing that is wrong.
+    /// Returns an error that names the first problem found.
     pub fn read(bytes: &[u8]) -> Result<Self, GenesisError> {
         let wire: v1::Genesis = decode_strict(bytes).map_err(|error| GenesisError::Malformed(error.to_string()))?;
         if wire.format != FORMAT {
@@ -143,31 +142,31 @@ impl Genesis {
             created_ms: wire.created_ms,
             admin_threshold: wire.admin_threshold.max(1),
             limits: wire.limits.as_ref().map(limits).unwrap_or_default(),
-            minimum_balance: money_or_none("minimum_balance", &wire.minimum_balance)?,
+            minimum_balance: money_or_zero("minimum_balance", &wire.minimum_balance)?,
             economy: wire.economy.as_ref().map(Economy::read).transpose()?.unwrap_or_default(),
             power: match &wire.power {
                 None => PowerPolicy::default(),
-                Some(wire) => power(wire).ok_or_else(|| field("power.combination", "has no such name"))?,
+                Some(wire) => power(wire).ok_or_else(|| field("power.combination", "is not a known combination"))?,
             },
-            credit_the_right: match wire.on_disagreement.as_str() {
+            credit_correct: match wire.on_disagreement.as_str() {
                 "" => false,
                 policy => {
                     disagreement(policy).ok_or_else(|| field("on_disagreement", "must be all_lose or wrong_lose"))?
                 }
             },
-            measures: wire.measures,
-            stake: money_or_none("stake", &wire.stake)?,
+            benchmarks_newcomers: wire.measures,
+            stake: money_or_zero("stake", &wire.stake)?,
         };
         genesis.check()?;
         Ok(genesis)
     }
 
-    /// A node by its number.
+    /// Returns the genesis coordinator with this id.
     pub fn node(&self, id: NodeId) -> Option<&GenesisNode> {
         self.nodes.iter().find(|node| node.id == id)
     }
 
-    /// Whether blocks take no more than the treasury is given of the emission, and epochs have a middle that is not their end.
+    /// Returns whether a block policy is valid: blocks must take no more than the treasury's share of the emission, and an epoch must have a midpoint that differs from its end.
     pub(crate) fn allows_blocks(&self, policy: BlockPolicy) -> bool {
         let [treasury_bp, ..] = self.economy.shares();
         policy.block_bp == 0 || policy.block_bp <= treasury_bp && self.epoch_beats > 1
@@ -181,20 +180,20 @@ impl Genesis {
         in_range("beat_ms", self.beat_ms, 1, BEAT_MS_MAX)?;
         in_range("machine_timeout_ms", self.machine_timeout_ms, 1, MACHINE_TIMEOUT_MS_MAX)?;
         in_range("epoch_beats", self.epoch_beats.into(), 1, u32::MAX.into())?;
-        // Without admins there is nobody to reach a threshold, and nothing is ever changed.
+        // A network without administrators is allowed, but no proposal can ever pass in it.
         in_range("admin_threshold", self.admin_threshold.into(), 1, self.admin_keys.len().max(1) as u64)?;
         self.limits.check().map_err(|refusal| field("limits", refusal))?;
         let faucet = !self.faucet_daily.is_zero() || !self.faucet_total.is_zero();
         if faucet && !self.test_network {
-            return Err(field("faucet_total", "must be 0 where the network is not a test network"));
+            return Err(field("faucet_total", "must be 0 unless the network is a test network"));
         }
         if promised(&self.economy, self.faucet_total).is_none() {
-            return Err(field("faucet_total", "and the emission exceed all the money there can be"));
+            return Err(field("faucet_total", "and the emission exceed the maximum money supply"));
         }
         if !self.allows_blocks(self.economy.blocks) {
             return Err(field(
                 "economy.block_bp",
-                "exceeds what the budgets leave of the emission, or epochs have one beat",
+                "exceeds the treasury's share of the emission, or epochs have only one beacon round",
             ));
         }
         let mut seen = BTreeSet::new();
@@ -202,13 +201,13 @@ impl Genesis {
             in_range("a node's id", node.id.0, 1, u64::MAX)?;
             check_text("a node's grpc address", &node.grpc)?;
             check_text("a node's web address", &node.web)?;
-            once(&mut seen, "node", node.id.to_string())?;
-            once(&mut seen, "key", hex(&node.key))?;
-            once(&mut seen, "address", node.grpc.clone())?;
-            once(&mut seen, "address", node.web.clone())?;
+            check_unique(&mut seen, "node", node.id.to_string())?;
+            check_unique(&mut seen, "key", hex(&node.key))?;
+            check_unique(&mut seen, "address", node.grpc.clone())?;
+            check_unique(&mut seen, "address", node.web.clone())?;
         }
         let keys = self.admin_keys.iter().chain(&self.economy.issuer);
-        keys.into_iter().try_for_each(|key| once(&mut seen, "key", hex(key)))
+        keys.into_iter().try_for_each(|key| check_unique(&mut seen, "key", hex(key)))
     }
 }
 
@@ -217,7 +216,7 @@ fn node(wire: &v1::GenesisNode) -> Result<GenesisNode, GenesisError> {
     Ok(GenesisNode { id: NodeId(wire.id), key, grpc: wire.grpc.clone(), web: wire.web.clone() })
 }
 
-/// Whether a policy of disagreements credits those who were right; none for an unknown one.
+/// Parses a disagreement policy into whether correct machines are credited. Returns `None` for an unknown policy.
 pub(crate) fn disagreement(policy: &str) -> Option<bool> {
     match policy {
         "all_lose" => Some(false),
@@ -226,13 +225,13 @@ pub(crate) fn disagreement(policy: &str) -> Option<bool> {
     }
 }
 
-/// Limits as they are on the wire.
+/// Converts account limits from their wire form.
 pub(crate) fn limits(wire: &v1::Limits) -> Limits {
     let v1::Limits { commands_per_s, burst, open_max, storage_bytes } = *wire;
     Limits { commands_per_s, burst, open_max, storage_bytes }
 }
 
-/// How power is put together, as it is on the wire; none for a combination that there is not.
+/// Converts a power policy from its wire form. Returns `None` if its combination is unknown.
 pub(crate) fn power(wire: &v1::PowerPolicy) -> Option<PowerPolicy> {
     let named = Combination::ALL.into_iter().find(|combination| combination.as_str() == wire.combination);
     let (training_times, training_free_ut) = (wire.training_times, wire.training_free_ut);
@@ -247,8 +246,8 @@ pub(crate) fn money(name: &'static str, text: &str) -> Result<Money, GenesisErro
     Money::parse(text).ok_or_else(|| field(name, format_args!("{text:?} is not an amount of minor units")))
 }
 
-/// An amount that is 0 where nothing is said.
-fn money_or_none(name: &'static str, text: &str) -> Result<Money, GenesisError> {
+/// Parses an amount, treating an empty string as 0.
+fn money_or_zero(name: &'static str, text: &str) -> Result<Money, GenesisError> {
     if text.is_empty() { Ok(Money::ZERO) } else { money(name, text) }
 }
 
@@ -264,8 +263,8 @@ pub(crate) fn in_range(name: &'static str, value: u64, min: u64, max: u64) -> Re
     }
 }
 
-fn once(seen: &mut BTreeSet<(&'static str, String)>, what: &'static str, value: String) -> Result<(), GenesisError> {
-    if seen.insert((what, value.clone())) { Ok(()) } else { Err(GenesisError::Twice { what, value }) }
+fn check_unique(seen: &mut BTreeSet<(&'static str, String)>, what: &'static str, value: String) -> Result<(), GenesisError> {
+    if seen.insert((what, value.clone())) { Ok(()) } else { Err(GenesisError::Duplicate { what, value }) }
 }
 
 pub(crate) fn field(field: &'static str, problem: impl ToString) -> GenesisError {

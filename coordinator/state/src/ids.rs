@@ -1,4 +1,4 @@
-//! Identities: twenty bytes each, a type each, so that a job can never be passed for a machine.
+//! Identifiers. Each has 20 bytes and its own type, so that a job id can never be passed as a machine id.
 
 use matrixai_protocol::sha256;
 use serde::{Deserialize, Serialize};
@@ -8,7 +8,7 @@ use std::{cmp::Ordering, fmt};
 pub type Key = [u8; 32];
 /// A SHA-256 hash.
 pub type Hash = [u8; 32];
-/// What a signer calls one of its envelopes; unique until the envelope expires.
+/// The id that a signer gives one of its envelopes. It must be unique until the envelope expires.
 pub type CommandId = [u8; 16];
 
 macro_rules! id {
@@ -59,45 +59,45 @@ macro_rules! id {
 }
 
 id!(
-    /// An account: SHA-256("MatrixAI/account/v1" || cluster id || first key)[..20], or a system account's name.
+    /// The id of an account: SHA-256("MatrixAI/account/v1" || cluster id || first key)[..20], or a system account's name.
     AccountId
 );
 id!(
-    /// A machine: SHA-256("MatrixAI/machine/v1" || cluster id || machine key)[..20].
+    /// The id of a machine: SHA-256("MatrixAI/machine/v1" || cluster id || machine key)[..20].
     MachineId
 );
 id!(
-    /// A job, made by `SubmitTraining`.
+    /// The id of a job, created by `SubmitTraining` or `SubmitArray`.
     JobId
 );
 id!(
-    /// An offer, made by `MakeOffer`.
+    /// The id of an offer, created by `MakeOffer`.
     OfferId
 );
 id!(
-    /// An order, made by `PlaceOrder`; that of a job has the job's id.
+    /// The id of an order, created by `PlaceOrder`. A job's order has the job's id.
     OrderId
 );
 id!(
-    /// An agreement: SHA-256("MatrixAI/agreement/v1" || order || number of the trade LE64)[..20].
+    /// The id of an agreement: SHA-256("MatrixAI/agreement/v1" || order || number of the trade LE64)[..20].
     AgreementId
 );
 id!(
-    /// A drilling campaign, made by `PublishCampaign`.
+    /// The id of a drilling campaign, created by `PublishCampaign`.
     CampaignId
 );
 id!(
-    /// A drilling unit: SHA-256("MatrixAI/unit/v1" || campaign || number LE32)[..20].
+    /// The id of a drilling work unit: SHA-256("MatrixAI/unit/v1" || campaign || number LE32)[..20].
     UnitId
 );
 
 id!(
-    /// A proposal, made by `Propose`.
+    /// The id of a proposal, created by `Propose`.
     ProposalId
 );
 
 id!(
-    /// A hold, made by `HoldFunds`.
+    /// The id of a hold, created by `HoldFunds`.
     HoldId
 );
 
@@ -107,7 +107,7 @@ impl From<JobId> for OrderId {
     }
 }
 
-/// A coordinator: its number in genesis or the one it was given when it joined; its raft id.
+/// A coordinator's Raft id, assigned in the genesis or when the coordinator joined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeId(pub u64);
 
@@ -118,19 +118,19 @@ impl fmt::Display for NodeId {
 }
 
 impl AccountId {
-    /// Where money comes from. Holds none: the counter `minted` is its book.
+    /// The nominal source of new money. It has no balance; the `minted` counter tracks its total.
     pub const MINT: AccountId = AccountId::system(b"mint");
-    /// Where money goes to die. Holds none: the counter `burned` is its book.
+    /// The nominal destination of burned money. It has no balance; the `burned` counter tracks its total.
     pub const BURN: AccountId = AccountId::system(b"burn");
-    /// Receives fees.
+    /// The treasury account, which receives fees.
     pub const TREASURY: AccountId = AccountId::system(b"treasury");
-    /// Names the faucet in statements.
+    /// The account that represents the faucet in statements.
     pub const FAUCET: AccountId = AccountId::system(b"faucet");
-    /// Budget of what the network adds to prices.
+    /// The budget from which the network subsidises earnings.
     pub const SUBSIDY: AccountId = AccountId::system(b"subsidy");
-    /// Budget of drilling campaigns.
+    /// The budget from which drilling campaigns are paid.
     pub const CAMPAIGNS: AccountId = AccountId::system(b"campaigns");
-    /// Every system account with its name.
+    /// All system accounts with their names.
     pub const SYSTEM: [(AccountId, &'static str); 6] = [
         (Self::MINT, "mint"),
         (Self::BURN, "burn"),
@@ -140,12 +140,12 @@ impl AccountId {
         (Self::CAMPAIGNS, "campaigns"),
     ];
 
-    /// The account that a key opens.
+    /// Returns the id of the account that a key opens.
     pub fn of_key(cluster_id: &Hash, key: &Key) -> Self {
         Self(first_20(sha256(&[b"MatrixAI/account/v1", cluster_id, key])))
     }
 
-    /// The name's ASCII bytes, zero-padded; runs at compile time only.
+    /// Builds a system account's id from its zero-padded ASCII name. This runs only at compile time.
     #[allow(clippy::arithmetic_side_effects, clippy::indexing_slicing)]
     const fn system(name: &[u8]) -> Self {
         let mut id = [0; 20];
@@ -159,58 +159,56 @@ impl AccountId {
 }
 
 impl MachineId {
-    /// The machine that a machine key acts for.
+    /// Returns the id of the machine that a machine key acts for.
     pub fn of_key(cluster_id: &Hash, key: &Key) -> Self {
         Self(first_20(sha256(&[b"MatrixAI/machine/v1", cluster_id, key])))
     }
 }
 
 impl CampaignId {
-    /// The network's own campaign, which measures machines that join. No other has an id that is not a hash.
+    /// The network's permanent campaign, which benchmarks new machines. It is the only campaign whose id is not a hash.
     pub const STANDING: Self = Self(*b"standing\0\0\0\0\0\0\0\0\0\0\0\0");
 }
 
 impl UnitId {
-    /// The `number`-th unit of a campaign, counted from 0.
+    /// Returns the id of a campaign's work unit with this number, counted from 0.
     pub fn of(campaign: CampaignId, number: u32) -> Self {
         Self(first_20(sha256(&[b"MatrixAI/unit/v1", &campaign.0, &number.to_le_bytes()])))
     }
 }
 
-/// The id of what the `position`-th command of an envelope makes. `kind` is "offer", "job", "campaign",
-/// "proposal" or "hold".
-pub fn made_id(kind: &str, key: &Key, command_id: &CommandId, position: u32) -> [u8; 20] {
+/// Returns the id of the object that the command at `position` of an envelope creates. `kind` is "offer", "job", "campaign", "proposal" or "hold".
+pub fn derive_object_id(kind: &str, key: &Key, command_id: &CommandId, position: u32) -> [u8; 20] {
     first_20(sha256(&[b"MatrixAI/id/v1", kind.as_bytes(), key, command_id, &position.to_le_bytes()]))
 }
 
-/// The id of an agreement: of which order, and the how manieth trade it was.
+/// Returns the id of an agreement, given its order and the trade's sequence number.
 pub(crate) fn agreement_id(order: OrderId, trade: u64) -> AgreementId {
     AgreementId(first_20(sha256(&[b"MatrixAI/agreement/v1", &order.0, &trade.to_le_bytes()])))
 }
 
-/// The id of the order for what a lost agreement left.
-pub(crate) fn order_id_again(agreement: AgreementId) -> OrderId {
+/// Returns the id of the order that replaces the remainder of a lost agreement.
+pub(crate) fn reorder_id(agreement: AgreementId) -> OrderId {
     OrderId(first_20(sha256(&[b"MatrixAI/again/v1", &agreement.0])))
 }
 
-/// The cluster's id, which is the chain id of every formula.
+/// Returns the cluster's id, which is the chain id in every formula of the protocol.
 pub fn cluster_id(genesis: &[u8]) -> Hash {
     sha256(&[b"MatrixAI/genesis/v1", genesis])
 }
 
-/// An id as numbers of the same order as its bytes: comparing bytes is a call of `memcmp`, which was half of what searches in
-/// ordered tables cost.
+/// Converts an id into integers that sort like its bytes. Comparing bytes calls `memcmp`, which was half the cost of a search in an ordered table.
 fn words(id: &[u8; 20]) -> (u128, u32) {
     let (first, last) = (id.first_chunk().copied(), id.last_chunk().copied());
     (u128::from_be_bytes(first.unwrap_or_default()), u32::from_be_bytes(last.unwrap_or_default()))
 }
 
-/// Lower-case hex digits.
+/// Encodes bytes as lower-case hexadecimal.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().flat_map(|byte| hex_digits(*byte).map(char::from)).collect()
 }
 
-/// Those of one byte.
+/// Returns the two hexadecimal digits of a byte.
 const fn hex_digits(byte: u8) -> [u8; 2] {
     const fn digit(nibble: u8) -> u8 {
         nibble.wrapping_add(if nibble < 10 { b'0' } else { b'a'.wrapping_sub(10) })
@@ -248,7 +246,7 @@ mod tests {
 
     #[test]
     fn ids_of_one_envelope_differ_by_kind_and_position() {
-        let id = |kind, position| made_id(kind, &[1; 32], &[2; 16], position);
+        let id = |kind, position| derive_object_id(kind, &[1; 32], &[2; 16], position);
         assert_ne!(id("job", 0), id("job", 1));
         assert_ne!(id("job", 0), id("offer", 0));
         assert_eq!(id("job", 0), id("job", 0));

@@ -1,7 +1,7 @@
-//! What must hold after every command, whatever was asked for. Tests and the simulator check it after each entry.
+//! Invariants that must hold after every command. Tests and the simulator check them after each log entry.
 
 mod all;
 
-pub(crate) fn ensure(holds: bool, otherwise: impl FnOnce() -> String) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(otherwise()) }
+pub(crate) fn ensure(holds: bool, message: impl FnOnce() -> String) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(message()) }
 }

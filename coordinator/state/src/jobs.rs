@@ -1,15 +1,12 @@
-//! Jobs: trainings from submission to settlement (protocol.md §2.2, §2.4, §5.2).
+//! Training jobs, from submission to settlement (protocol.md §2.2, §2.4, §5.2).
 //!
 //! ```text
 //! waiting ─ machines matched → seeding ─ R after the match → training ─ last round → challenging
 //!    ─ R after the commit → verifying ─ every challenged segment equal → settled
 //! ```
-//! and from anywhere to cancelled, expired, failed or rejected, which pay nobody and refund everything; but a training that its
-//! owner or the end of its rent cuts short is settled with the rounds that are complete (`jobs/early.rs`).
+//! From any state a job can become cancelled, expired, failed or rejected, in which case no machine is paid and everything is refunded. The exception is a job that is cut short by its owner or by the end of its rental, which is settled for its complete rounds (`jobs/early.rs`).
 //!
-//! A training alternates: its members all *reduce* a round's deltas to the next model and report its hash, then *compute*
-//! the next round's virtual workers, each under a lease. Rounds, tasks and replays are rows of their own tables, so that
-//! a report copies little.
+//! Training alternates between two phases, as in DiLoCo. All members *reduce* a round's deltas to the next model and report its hash, and then *compute* the next round's virtual workers, each under a lease. Rounds, tasks and replays have their own tables, so that a report copies little data.
 
 pub(crate) mod beats;
 pub(crate) mod close;
@@ -21,26 +18,26 @@ pub(crate) mod language;
 pub(crate) mod members;
 pub(crate) mod reduce;
 pub(crate) mod rounds;
-pub(crate) mod standing;
+pub(crate) mod member_status;
 pub(crate) mod submit;
 pub(crate) mod tables;
 pub(crate) mod views;
 
 pub use crate::rows::jobs::{
-    Accuracy, JobRow, JobState, Made, Member, Outsider, RoundRow, RoundShare, Stage, Standing, TaskRow, TrainLease,
+    Accuracy, JobRow, JobState, Made, Member, ExternalVerifier, RoundRow, RoundShare, Stage, MemberStatus, TaskRow, TrainLease,
     Vote,
 };
 
-/// Bytes of a job's name.
+/// The maximum length of a job's name, in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
-/// Bytes of a failure's detail.
+/// The maximum length of a failure's description, in bytes.
 pub const DETAIL_BYTES_MAX: usize = 256;
-/// Members must have reported a reduction within this, ms.
+/// The time within which members must report a reduction, in ms.
 pub const REDUCE_MS_MAX: u64 = 120_000;
-/// Failures of its own after which a member gets no more work.
+/// The number of its own failures after which a member gets no more work.
 pub const FAILURES_MAX: u32 = 3;
 
-/// Whether a job may be called so. People read names in terminals, which control characters steer.
-pub(crate) fn is_name(name: &str) -> bool {
+/// Returns whether a job name is valid. Control characters are forbidden, because names are printed in terminals.
+pub(crate) fn is_valid_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control)
 }

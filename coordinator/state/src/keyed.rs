@@ -1,23 +1,21 @@
-//! Rows with ids: each at a place of its own (`slots.rs`), found by id through the hash table, so that one comes, changes and
-//! goes without a search in an ordered table of all.
+//! A table of rows with ids. Each row has a stable position (`slots.rs`) and is found through a hash index, so inserting, changing and removing a row needs no search in an ordered table.
 
 use crate::{
     ids::Hash,
     index::{HashKey, Index},
     part::{BadPage, Cursor, Part},
-    registry::Place,
+    registry::RowPosition,
     slots::Slots,
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-/// A row that has its id in it, which does not change.
+/// A row that contains its own immutable id.
 pub(crate) trait Identified: Clone + Serialize + DeserializeOwned {
     type Id: AsRef<[u8]> + PartialEq;
     fn id(&self) -> &Self::Id;
 }
 
-/// Rows by id. Their order is that of their places: the same on every replica, and that of their arrival as long as none was
-/// taken out.
+/// A table of rows indexed by id. Iteration is in order of position, which is the same on every replica and equals insertion order until a row is removed.
 #[derive(Debug, Clone)]
 pub(crate) struct Keyed<R> {
     rows: Slots<R>,
@@ -26,81 +24,81 @@ pub(crate) struct Keyed<R> {
 }
 
 impl<R: Identified> Keyed<R> {
-    /// Number of rows.
+    /// Returns the number of rows.
     pub(crate) const fn len(&self) -> u64 {
         self.rows.len()
     }
 
-    /// Whether there is no row.
+    /// Returns whether the table is empty.
     pub(crate) const fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Fetches the beginnings of searches; see [`Index::touch_all`].
-    pub(crate) fn touch_all(&self, hashes: &[u64]) {
-        self.index.touch_all(hashes);
+    /// Prefetches the index slots of these hashes; see [`Index::prefetch`].
+    pub(crate) fn prefetch(&self, hashes: &[u64]) {
+        self.index.prefetch(hashes);
     }
 
-    /// Where a row is.
-    pub(crate) fn find(&self, id: &R::Id) -> Option<Place> {
+    /// Returns the position of the row with this id.
+    pub(crate) fn find(&self, id: &R::Id) -> Option<RowPosition> {
         self.find_hashed(self.hash(id), id)
     }
 
-    /// The same of whoever has found it before: it is where it was, or somewhere else, or gone.
-    pub(crate) fn find_near(&self, place: Place, id: &R::Id) -> Option<Place> {
+    /// Returns the position of the row with this id, trying a previously known position first.
+    pub(crate) fn find_with_hint(&self, place: RowPosition, id: &R::Id) -> Option<RowPosition> {
         if self.at(place).is_some_and(|row| row.id() == id) { Some(place) } else { self.find(id) }
     }
 
-    /// A row by its id.
+    /// Returns the row with this id.
     pub(crate) fn get(&self, id: &R::Id) -> Option<&R> {
         self.at(self.find(id)?)
     }
 
-    /// A row by its id, to be changed.
+    /// Returns the row with this id for modification.
     pub(crate) fn get_mut(&mut self, id: &R::Id) -> Option<&mut R> {
         self.at_mut(self.find(id)?)
     }
 
-    /// Whether an id has a row.
+    /// Returns whether a row with this id exists.
     pub(crate) fn contains(&self, id: &R::Id) -> bool {
         self.find(id).is_some()
     }
 
-    /// The row at a place.
-    pub(crate) fn at(&self, place: Place) -> Option<&R> {
+    /// Returns the row at a position.
+    pub(crate) fn at(&self, place: RowPosition) -> Option<&R> {
         self.rows.get(place)
     }
 
-    /// The row at a place, to be changed. Copies its page if a view shares it.
-    pub(crate) fn at_mut(&mut self, place: Place) -> Option<&mut R> {
+    /// Returns the row at a position for modification. This copies its page if a view shares it.
+    pub(crate) fn at_mut(&mut self, place: RowPosition) -> Option<&mut R> {
         self.rows.get_mut(place)
     }
 
-    /// Adds a row, whose id the caller knows not to be there.
-    pub(crate) fn insert(&mut self, row: R) -> Place {
+    /// Adds a row. The caller must have checked that its id is not present.
+    pub(crate) fn insert(&mut self, row: R) -> RowPosition {
         let hash = self.hash(row.id());
         let place = self.rows.insert(row);
         self.index.insert(hash, place);
         place
     }
 
-    /// Takes the row at a place out.
-    pub(crate) fn remove_at(&mut self, place: Place) -> Option<R> {
+    /// Removes and returns the row at a position.
+    pub(crate) fn remove_at(&mut self, place: RowPosition) -> Option<R> {
         let row = self.rows.remove(place)?;
         self.index.remove(self.hash(row.id()), place);
         Some(row)
     }
 
-    /// All of them with their places, ascending.
-    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (Place, &R)> {
+    /// Returns all rows with their positions, in ascending order of position.
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (RowPosition, &R)> {
         self.rows.iter()
     }
 
-    fn find_hashed(&self, hash: u64, id: &R::Id) -> Option<Place> {
+    fn find_hashed(&self, hash: u64, id: &R::Id) -> Option<RowPosition> {
         self.index.find(hash, |place| self.rows.get(place).is_some_and(|row| row.id() == id))
     }
 
-    /// What the search of a row begins with.
+    /// Returns the hash under which an id is indexed.
     pub(crate) fn hash(&self, id: &R::Id) -> u64 {
         self.hash_key.hash(id.as_ref())
     }
@@ -120,12 +118,12 @@ impl<R: Identified> Part for Keyed<R> {
     }
 
     fn read_page(&mut self, bytes: &[u8]) -> Result<(), BadPage> {
-        let from = self.rows.places();
+        let from = self.rows.positions();
         self.rows.read_page(bytes)?;
-        for place in from..self.rows.places() {
+        for place in from..self.rows.positions() {
             let Some(row) = self.rows.get(place) else { continue };
             if self.find(row.id()).is_some() {
-                return Err(BadPage::new("a row is there twice"));
+                return Err(BadPage::new("a row is duplicated"));
             }
             self.index.insert(self.hash(row.id()), place);
         }

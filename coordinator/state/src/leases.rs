@@ -1,13 +1,10 @@
-//! One compute slot a machine, one lease at a time, so that what is measured and billed is one thing's time.
+//! Each machine has one compute slot that holds one lease at a time, so that measured and billed time belongs to a single piece of work.
 //!
-//! What a machine is to compute waits in its queue until the slot is granted to it (`granting.rs`). The slot goes to the oldest waiting drill, else to the oldest lease of a
-//! job: a drill that comes due during a training runs between two of its leases. Two drills in a row are the most while
-//! a job waits, or a busy campaign would starve it. Reveals and openings need no slot. Reductions need none either, but
-//! while a machine owes one its slot stays empty: what it computes beside a drill would be measured as the drill's time.
+//! A lease waits in the machine's queue until it is assigned the slot (`scheduling.rs`). The slot goes to the oldest waiting drilling lease, or else to the oldest job lease, so drilling that comes due during a training job runs between two of its leases. At most two drilling leases run in a row while a job is waiting, so that a busy campaign cannot starve it. Reveals and trace openings need no slot. Reductions need none either, but the slot stays empty while a reduction is outstanding, because it would otherwise distort the timing of a drilling work unit.
 
 pub(crate) mod tables;
 
-pub(crate) use crate::rows::machines::{DRILLS_IN_A_ROW_MAX, QueueRow, Run};
+pub(crate) use crate::rows::machines::{DRILLS_IN_A_ROW_MAX, QueueRow, DrillRun};
 
 use crate::{
     arrays::parallel_leases,
@@ -17,24 +14,24 @@ use crate::{
     state::State,
 };
 
-/// Shortest lease of a job, ms: a task that should take a second may still meet a busy machine.
+/// The minimum duration of a job's lease, in ms. Even a one-second task may run on a busy machine.
 pub(crate) const LEASE_MS_MIN: u64 = 60_000;
-/// How many times the expected duration a longer lease may take, and what is added to it, ms.
+/// A longer lease may take its expected duration times this factor, plus the margin below, in ms.
 const LEASE_SLACK: u64 = 4;
-const LEASE_ADDED_MS: u64 = 10_000;
-/// Longest lease, ms (a day): beyond it a machine's speed is no guide.
+const LEASE_MARGIN_MS: u64 = 10_000;
+/// The maximum duration of a lease, in ms (one day). A machine's measured speed is not reliable beyond that.
 pub(crate) const LEASE_MS_MAX: u64 = 86_400_000;
 
 const MS_PER_S: u128 = 1_000;
 
-/// How long a lease over `ops` operations may take on a machine of this speed.
+/// Returns the time, in ms, allowed for a lease of `ops` operations on a machine of this speed.
 pub(crate) fn lease_ms(ops: u128, ops_per_s: u64) -> u64 {
     let expected = ops.saturating_mul(MS_PER_S).checked_div(ops_per_s.into()).unwrap_or(0);
     let expected = u64::try_from(expected).unwrap_or(LEASE_MS_MAX);
-    expected.saturating_mul(LEASE_SLACK).saturating_add(LEASE_ADDED_MS).clamp(LEASE_MS_MIN, LEASE_MS_MAX)
+    expected.saturating_mul(LEASE_SLACK).saturating_add(LEASE_MARGIN_MS).clamp(LEASE_MS_MIN, LEASE_MS_MAX)
 }
 
-/// The queue of a machine; empty for one that never had anything.
+/// Returns a copy of a machine's queue, which is empty if the machine has never had one.
 pub(crate) fn queue(state: &State, machine: MachineId) -> QueueRow {
     state.queues.rows.get(&machine).cloned().unwrap_or_default()
 }
@@ -43,22 +40,22 @@ pub(crate) fn queue_mut(state: &mut State, machine: MachineId) -> &mut QueueRow 
     if !state.queues.rows.contains(&machine) {
         state.queues.rows.insert(machine, QueueRow::default());
     }
-    state.queues.rows.get_mut(&machine).expect("the row was put there if it was missing")
+    state.queues.rows.get_mut(&machine).expect("the row was inserted if it was missing")
 }
 
-/// Puts a lease into a machine's queue; it is granted behind this command if the slot is free and nothing else is first.
+/// Adds a lease to a machine's queue. It is assigned after this command if the slot is free and nothing is ahead of it.
 pub(crate) fn enqueue(state: &mut State, ctx: &mut Context, machine: MachineId, lease: Lease) {
     let queue = queue_mut(state, machine);
     match lease {
         Lease::Drill { unit, attempt } => queue.drills.push((unit, attempt)),
         Lease::Train { .. } | Lease::Replay { .. } => queue.leases.push(lease),
-        // Arrays wait in their own order and not for a machine.
+        // Array jobs wait in their owner's run queue, not in a machine's queue.
         Lease::Array { .. } => {}
     }
-    ctx.look_for_work(machine);
+    ctx.schedule_machine(machine);
 }
 
-/// Ends a lease, granted or waiting: it was reported, or it holds no longer. The slot goes to what is next, behind this command.
+/// Ends a running or queued lease that was reported or is no longer valid. The slot is reassigned after this command.
 pub(crate) fn end(state: &mut State, ctx: &mut Context, machine: MachineId, lease: Lease) {
     let queue = queue_mut(state, machine);
     match lease {
@@ -68,22 +65,22 @@ pub(crate) fn end(state: &mut State, ctx: &mut Context, machine: MachineId, leas
         }
         Lease::Train { .. } | Lease::Replay { .. } => queue.leases.retain(|waiting| *waiting != lease),
         Lease::Array { job, attempt } => {
-            parallel_leases::drop_ahead(state, machine, job, attempt);
-            ctx.owed(machine);
+            parallel_leases::remove_additional(state, machine, job, attempt);
+            ctx.notify_machine(machine);
         }
     }
     let slot = state.machines.get(&machine).and_then(|row| row.slot);
     if let Some(slot) = slot.filter(|slot| slot.lease == lease) {
-        // The rest of a set keeps the slot.
+        // The remaining work units of a drilling set keep the slot.
         let along = state.queues.rows.get_mut(&machine).and_then(|queue| queue.along.pop());
         let next = along.map(|(unit, attempt)| Lease::Drill { unit, attempt });
         state.machines.set_slot(&machine, next.map(|lease| Slot { lease, ..slot }));
-        ctx.owed(machine);
+        ctx.notify_machine(machine);
     }
-    ctx.look_for_work(machine);
+    ctx.schedule_machine(machine);
 }
 
-/// Ends every lease of a job that a machine holds or waits for, without telling the job.
+/// Ends all training and replay leases of a job that a machine is running or has queued, without updating the job.
 pub(crate) fn end_all(state: &mut State, ctx: &mut Context, machine: MachineId, job: JobId) {
     let of_job = |lease: &Lease| match lease {
         Lease::Drill { .. } | Lease::Array { .. } => false,
@@ -92,8 +89,8 @@ pub(crate) fn end_all(state: &mut State, ctx: &mut Context, machine: MachineId, 
     queue_mut(state, machine).leases.retain(|lease| !of_job(lease));
     let slot = state.machines.get(&machine).and_then(|row| row.slot);
     state.machines.set_slot(&machine, slot.filter(|slot| !of_job(&slot.lease)));
-    ctx.owed(machine);
-    ctx.look_for_work(machine);
+    ctx.notify_machine(machine);
+    ctx.schedule_machine(machine);
 }
 
 #[cfg(test)]

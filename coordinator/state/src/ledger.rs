@@ -1,12 +1,8 @@
-//! The ledger: the only place where a balance changes.
+//! The ledger, which is the only place where a balance changes.
 //!
-//! Every function here is all or nothing, and every change it makes leaves a [`Movement`]. Money appears and
-//! disappears in `ledger/supply.rs` alone, so minted − burned = Σ (balance + held) after every command; an account's `held` is
-//! the sum of what remains of its holds.
+//! Every function here is atomic, and every change produces a [`Movement`]. Money is minted and burned only in `ledger/supply.rs`, so minted − burned = Σ (balance + held) after every command. An account's `held` is the sum of what remains of its holds.
 //!
-//! A hold belongs to one job: `hold_for_job` → `release`* → (`pay_from_hold` | `fee_from_hold`)* → `refund`,
-//! which closes it. A closed hold stays as the job's receipt: held = paid + fees + refunded. What people hold for each other
-//! is in `ledger/two_phase.rs`.
+//! A job's hold goes through `hold_for_job` → `release`* → (`pay_from_hold` | `fee_from_hold`)* → `refund`, which closes it. A closed hold stays as the job's receipt, with held = paid + fees + refunded. Holds between accounts are in `ledger/two_phase.rs`.
 
 pub(crate) mod issue;
 pub(crate) mod job_holds;
@@ -20,39 +16,37 @@ pub use crate::rows::ledger::{FaucetRow, HoldRow};
 
 use crate::{
     accounts::{AccountRole, AccountRow},
-    context::{About, Context},
+    context::{MovementDetails, Context},
     effect::{Cause, Memo, Movement, Reference},
     ids::AccountId,
     money::Money,
     outcome::{Outcome, Refusal},
-    plants::{Plant, planted},
-    registry::Place,
+    plants::{InjectedBug, is_injected},
+    registry::RowPosition,
     state::State,
 };
 
-/// Longest memo of a transfer, bytes.
+/// The maximum length of a transfer's memo, in bytes.
 pub const MEMO_BYTES_MAX: usize = 256;
-/// Window of the faucet's limit, ms.
+/// The window of the faucet's daily limit, in ms.
 const DAY_MS: u64 = 86_400_000;
-/// Draws remembered per account. Beyond it the two oldest count as one of the later time: never too generous, always
-/// bounded.
+/// The number of faucet draws recorded per account. Beyond this, the two oldest are merged at the later time, which bounds the record without ever allowing too much.
 const FAUCET_DRAWS_MAX: usize = 32;
 
-/// A movement of money that somebody asks for.
+/// A requested transfer between two accounts.
 #[derive(Debug)]
 pub(crate) struct Transfer {
     pub(crate) from: AccountId,
     pub(crate) to: AccountId,
-    /// The places of the two rows, where they are known.
-    pub(crate) places: (Option<Place>, Option<Place>),
+    /// The positions of the sender's and the receiver's rows, where already known.
+    pub(crate) places: (Option<RowPosition>, Option<RowPosition>),
     pub(crate) amount: Money,
     pub(crate) memo: Option<Memo>,
-    /// Open the receiver if there is none.
+    /// Whether to create the receiving account if it does not exist.
     pub(crate) open: bool,
 }
 
-/// Moves money from one account to another. With `open`, a receiver that does not exist is opened: with at least what
-/// every account must keep, and without a key until whoever holds it takes the account over.
+/// Moves money from one account to another. With `open`, a receiver that does not exist is created, provided that it gets at least the minimum balance. That account has no key until the key's holder claims it.
 pub(crate) fn transfer(state: &mut State, ctx: &mut Context, transfer: Transfer) -> Outcome {
     let Transfer { from, to, places, amount, memo, open } = transfer;
     if amount.is_zero() {
@@ -68,9 +62,9 @@ pub(crate) fn transfer(state: &mut State, ctx: &mut Context, transfer: Transfer)
     let to_place = places.1.or_else(|| accounts.find(&to));
     match to_place.map(|place| accounts.at(place).map(|row| row.role)) {
         None if !open => {
-            if planted(Plant::RefusalKeepsMoney) && balance(state, from) >= amount {
-                let about = About { cause: Cause::Transfer, counterparty: Some(to), reference: None, memo: None };
-                change(state, ctx, from, Change::LoseBalance(amount), about);
+            if is_injected(InjectedBug::RefusalKeepsMoney) && balance(state, from) >= amount {
+                let details = MovementDetails { cause: Cause::Transfer, counterparty: Some(to), reference: None, memo: None };
+                change(state, ctx, from, Change::LoseBalance(amount), details);
             }
             return Refusal::UnknownAccount.into();
         }
@@ -86,61 +80,60 @@ pub(crate) fn transfer(state: &mut State, ctx: &mut Context, transfer: Transfer)
         return Refusal::InsufficientFunds.into();
     }
     let to_place = to_place.unwrap_or_else(|| {
-        ctx.event("account.created", to, format!("Account {to} was paid for by {from}."));
+        ctx.event("account.created", to, format!("Account {to} was created by a transfer from {from}."));
         state.accounts.open(AccountRow::new(to, None, AccountRole::User, ctx.now_ms))
     });
-    let about =
-        |other| About { cause: Cause::Transfer, counterparty: Some(other), reference: None, memo: memo.as_ref() };
-    change_at(state, ctx, from_place, Change::LoseBalance(amount), about(to));
-    change_at(state, ctx, to_place, Change::GainBalance(amount), about(from));
+    let details =
+        |other| MovementDetails { cause: Cause::Transfer, counterparty: Some(other), reference: None, memo: memo.as_ref() };
+    change_at(state, ctx, from_place, Change::LoseBalance(amount), details(to));
+    change_at(state, ctx, to_place, Change::GainBalance(amount), details(from));
     Outcome::DONE
 }
 
-/// Free money of an account; nothing for one that does not exist.
+/// Returns an account's free balance, or zero if the account does not exist.
 pub(crate) fn balance(state: &State, account: AccountId) -> Money {
     state.accounts.get(&account).map_or(Money::ZERO, |row| row.balance)
 }
 
-/// Moves free money that is there, for a reason that both sides' statements name.
-pub(crate) fn give(
+/// Moves free money between accounts, for a cause that both statements show. The caller must have checked the balance.
+pub(crate) fn pay(
     state: &mut State,
     ctx: &mut Context,
     from: AccountId,
     to: AccountId,
     amount: Money,
-    about: About<'_>,
+    details: MovementDetails<'_>,
 ) {
-    change(state, ctx, from, Change::LoseBalance(amount), About { counterparty: Some(to), ..about });
-    change(state, ctx, to, Change::GainBalance(amount), About { counterparty: Some(from), ..about });
+    change(state, ctx, from, Change::LoseBalance(amount), MovementDetails { counterparty: Some(to), ..details });
+    change(state, ctx, to, Change::GainBalance(amount), MovementDetails { counterparty: Some(from), ..details });
 }
 
-fn from_hold(state: &mut State, ctx: &mut Context, payer: AccountId, to: AccountId, amount: Money, about: About<'_>) {
-    change(state, ctx, payer, Change::LoseHeld(amount), About { counterparty: Some(to), ..about });
-    change(state, ctx, to, Change::GainBalance(amount), About { counterparty: Some(payer), ..about });
+fn from_hold(state: &mut State, ctx: &mut Context, payer: AccountId, to: AccountId, amount: Money, details: MovementDetails<'_>) {
+    change(state, ctx, payer, Change::LoseHeld(amount), MovementDetails { counterparty: Some(to), ..details });
+    change(state, ctx, to, Change::GainBalance(amount), MovementDetails { counterparty: Some(payer), ..details });
 }
 
-/// The ways in which one account can change.
+/// The ways in which an account's balance and held funds can change.
 #[derive(Debug, Clone, Copy)]
 enum Change {
     GainBalance(Money),
     LoseBalance(Money),
-    /// Balance to hold.
+    /// Moves money from the free balance to the held funds.
     Hold(Money),
-    /// Hold to balance.
+    /// Moves money from the held funds to the free balance.
     Release(Money),
     LoseHeld(Money),
     GainHeld(Money),
 }
 
-/// Changes one account and writes the line of its statement. The caller has checked that the money is there; sums
-/// cannot pass [`Money::MAX`], because all money together does not.
-fn change(state: &mut State, ctx: &mut Context, account: AccountId, change: Change, about: About<'_>) {
+/// Changes one account and records the line of its statement. The caller must have checked that the funds are sufficient. Sums cannot exceed [`Money::MAX`], because the total supply does not.
+fn change(state: &mut State, ctx: &mut Context, account: AccountId, change: Change, details: MovementDetails<'_>) {
     let place = state.accounts.find(&account).expect("the caller has looked the account up");
-    change_at(state, ctx, place, change, about);
+    change_at(state, ctx, place, change, details);
 }
 
-fn change_at(state: &mut State, ctx: &mut Context, place: Place, change: Change, about: About<'_>) {
-    let row = state.accounts.money_at(place).expect("the caller has looked the account up");
+fn change_at(state: &mut State, ctx: &mut Context, place: RowPosition, change: Change, details: MovementDetails<'_>) {
+    let row = state.accounts.at_mut_for_ledger(place).expect("the caller has looked the account up");
     let before = (row.balance, row.held);
     let (balance_change, held_change) = match change {
         Change::GainBalance(amount) => (amount.gain(), 0),
@@ -159,13 +152,13 @@ fn change_at(state: &mut State, ctx: &mut Context, place: Place, change: Change,
     ctx.movement(Movement {
         sequence: state.head.next_movement(),
         account,
-        counterparty: about.counterparty,
-        cause: about.cause,
+        counterparty: details.counterparty,
+        cause: details.cause,
         balance_change,
         held_change,
         balance,
         held,
-        reference: about.reference,
-        memo: about.memo.cloned(),
+        reference: details.reference,
+        memo: details.memo.cloned(),
     });
 }

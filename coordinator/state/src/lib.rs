@@ -1,14 +1,17 @@
-//! The state machine that every coordinator runs over the same log: ledger, market, machines, drilling, jobs.
+//! The replicated state machine that every coordinator runs over the same log. It covers the ledger, the market, machines, drilling (verified benchmarking) and jobs.
 //!
-//! [`State::apply`] is a total function of the entry's index and bytes. Nothing here reads a clock, draws a random number,
-//! touches a disk or a network, uses floats, hash maps or threads, or logs: two replicas that have applied the same
-//! entries are equal to the byte, and [`State::root`] proves it. Signatures are checked before an entry is proposed and
-//! again by auditors, not here.
+//! [`State::apply`] is a total function of the entry's index and bytes. This crate does not read a clock, generate random numbers, access a disk or a network, log, or use floats, hash maps or threads. Two replicas that have applied the same entries are therefore byte-identical, which [`State::root`] proves. Signatures are not checked here: they are checked before an entry is proposed, and again by auditors.
 //!
-//! Where to look: `state.rs` (the rooms), `tables.rs` in each of them (its tables), `rows/` (what is in them), `apply.rs` (one exhaustive match of all commands), `decode.rs` (bytes to commands), `ledger.rs` (the only place
-//! where a balance changes), `market/` (the book and matching), `drilling.rs`, `jobs/` (trainings and their proof), `arrays/` (one program for many indices), `admin.rs` and `admin/`
-//! (what admins change), `nodes.rs` (the coordinators), `limits.rs` (what an account may use), `rules.rs` (versions),
-//! `granting.rs` (which machine gets what to do, behind each command), `owed.rs` (what each machine is to do), `expiry.rs` (what time does), `invariants.rs` (what must always hold).
+//! # Code map
+//!
+//! - `state.rs` lists the subsystems. Each subsystem declares its tables in its own `tables.rs`, and `rows/` defines the stored rows.
+//! - `decode.rs` decodes bytes into commands, and `apply.rs` dispatches them with one exhaustive match.
+//! - `ledger.rs` is the only place where a balance changes.
+//! - `market/` has the order book and matching, and `drilling.rs` has verified benchmarking.
+//! - `jobs/` has training jobs and their proofs, and `arrays/` has array jobs (one program run for many indices).
+//! - `admin.rs` and `admin/` have the administrators' proposals, `nodes.rs` the coordinator membership, `limits.rs` the account quotas and `rules.rs` the rules versions.
+//! - `scheduling.rs` assigns work to machines after each command, and `assignments.rs` derives each machine's assignment from the state.
+//! - `expiry.rs` handles timers, and `invariants.rs` checks the state's invariants.
 
 #![deny(
     clippy::float_arithmetic,
@@ -41,7 +44,7 @@ mod envelopes;
 mod expiry;
 mod former;
 pub mod genesis;
-mod granting;
+mod scheduling;
 mod idle;
 pub mod ids;
 mod index;
@@ -58,7 +61,7 @@ pub mod measure;
 pub mod money;
 pub mod nodes;
 pub mod outcome;
-pub mod owed;
+pub mod assignments;
 mod part;
 pub mod plants;
 pub mod power;
@@ -73,7 +76,7 @@ pub mod snapshot;
 mod splitting;
 pub mod stakes;
 mod state;
-pub mod strangers;
+pub mod unknown_signers;
 pub mod table;
 mod timers;
 pub mod verdicts;
@@ -86,5 +89,5 @@ pub use genesis::{Genesis, GenesisError};
 pub use index::salt_tables;
 pub use money::Money;
 pub use outcome::{Outcome, Refusal};
-pub use owed::{Assignment, Task, TrainingContext};
+pub use assignments::{Assignment, Task, TrainingContext};
 pub use state::{Signer, State};

@@ -1,15 +1,15 @@
-//! What an account may use of what everybody shares: commands a second, open offers and jobs, bytes of artifacts, rows.
+//! Account quotas on shared resources: commands per second, open offers and jobs, artifact bytes, and rows.
 //!
-//! | limit | enforced |
+//! | limit | enforcement |
 //! |---|---|
-//! | commands a second | here, exactly, by a token bucket in ledger time, for each key of the account (its own, and each of its machines'); beforehand at the coordinators' edge, two seconds of refill more generous, so that a flood does not reach the log |
-//! | open offers, orders and jobs | here, exactly |
-//! | bytes of artifacts | at the edge of each coordinator, which counts what it has taken from the account and from its machines that are not rented out; the figure is read from this state |
-//! | minimum balance | here, exactly: what an account must keep. Opening an account takes it, so all rows together are at most the money there is divided by it |
+//! | commands per second | Enforced exactly here, by a token bucket in ledger time for each key of the account (its own and each machine's). Ingress validation applies it first, with two extra seconds of refill, so that a flood does not reach the log. |
+//! | open offers, orders and jobs | Enforced exactly here. |
+//! | artifact bytes | Enforced at each coordinator's ingress, which counts what it has accepted from the account and from its machines that are not rented out. The limit is read from this state. |
+//! | minimum balance | Enforced exactly here. Opening an account requires it, so the number of accounts is at most the money supply divided by the minimum. |
 //!
-//! Keys that nobody has are no account's: what they may send is in `strangers.rs` here, and how much of it at the edge.
+//! Unregistered keys belong to no account. `unknown_signers.rs` defines what they may send, and ingress validation limits how much.
 //!
-//! Zero is no limit, and what genesis sets where it says nothing.
+//! Zero means no limit, and is the default if the genesis sets none.
 
 pub(crate) mod tables;
 
@@ -25,37 +25,36 @@ use crate::{
     state::{KeyOwner, State},
 };
 
-/// Buckets forgotten in one entry: more than an entry can make, so forgetting keeps up.
-const FORGOTTEN_PER_ENTRY_MAX: u32 = 8_192;
-/// A command, in the bucket's unit: at a rate of r commands a second, r units flow back each millisecond.
-const COMMAND: u64 = 1_000;
+/// The maximum number of full buckets removed per log entry. It exceeds the number that an entry can create, so removal keeps up.
+const EXPIRED_PER_ENTRY_MAX: u32 = 8_192;
+/// The cost of one command in bucket tokens. At a rate of r commands per second, r tokens are refilled each millisecond.
+const TOKENS_PER_COMMAND: u64 = 1_000;
 
 impl State {
-    /// What an account may use: its own limits, or the network's.
+    /// Returns an account's limits: its custom ones, or else the network's defaults.
     pub fn limits_of(&self, account: AccountId) -> Limits {
         self.usage.own.get(&account).copied().unwrap_or(self.administration.policy().limits)
     }
 
-    /// Accounts with limits of their own, in order of id.
-    pub fn own_limits(&self) -> impl Iterator<Item = (AccountId, Limits)> + '_ {
+    /// Returns the accounts that have custom limits, in order of id.
+    pub fn custom_limits(&self) -> impl Iterator<Item = (AccountId, Limits)> + '_ {
         self.usage.own.iter().map(|(account, limits)| (*account, *limits))
     }
 
-    /// Whether a key may send an envelope of this many commands `ahead_ms` of ledger time from now, or has sent it before;
-    /// for the edge.
-    pub fn has_rate(&self, key: &Key, id: &CommandId, commands: usize, ahead_ms: u64) -> bool {
+    /// Returns whether a key's rate limit allows an envelope with this many commands at `ahead_ms` of ledger time from now, or the envelope is a duplicate. Ingress validation uses this.
+    pub fn within_rate_limit(&self, key: &Key, id: &CommandId, commands: usize, ahead_ms: u64) -> bool {
         let now_ms = self.head.now_ms().saturating_add(ahead_ms);
-        let remembered = || self.accounts.keys().find(key).is_some_and(|signer| self.windows.get(signer, id).is_some());
-        left_after(self, key, commands, now_ms).is_ok() || remembered()
+        let is_duplicate = || self.accounts.keys().find(key).is_some_and(|signer| self.windows.get(signer, id).is_some());
+        bucket_after(self, key, commands, now_ms).is_ok() || is_duplicate()
     }
 }
 
-/// Takes an envelope's commands out of its key's bucket.
+/// Charges an envelope's commands to its key's token bucket.
 ///
 /// # Errors
-/// `rate_limited`; nothing has changed then.
+/// Refuses with `rate_limited`, and changes nothing.
 pub(crate) fn charge(state: &mut State, ctx: &Context, key: &Key, commands: usize) -> Result<(), Refusal> {
-    let Some(row) = left_after(state, key, commands, ctx.now_ms)? else { return Ok(()) };
+    let Some(row) = bucket_after(state, key, commands, ctx.now_ms)? else { return Ok(()) };
     if let Some(old) = state.usage.rates.insert(*key, row) {
         state.usage.rate_expiry.remove(&(old.full_ms, *key));
     }
@@ -63,8 +62,8 @@ pub(crate) fn charge(state: &mut State, ctx: &Context, key: &Key, commands: usiz
     Ok(())
 }
 
-/// A key takes over the bucket of the one before it: a new key must not mean a full bucket.
-pub(crate) fn rotated(state: &mut State, old: &Key, new: Key) {
+/// Moves a token bucket to an account's new key, so that rotating a key does not refill the bucket.
+pub(crate) fn transfer_bucket(state: &mut State, old: &Key, new: Key) {
     if let Some(row) = state.usage.rates.remove(old) {
         state.usage.rate_expiry.remove(&(row.full_ms, *old));
         state.usage.rates.insert(new, row);
@@ -72,9 +71,9 @@ pub(crate) fn rotated(state: &mut State, old: &Key, new: Key) {
     }
 }
 
-/// Forgets buckets that are full again.
+/// Removes the token buckets that are full again.
 pub(crate) fn expire(state: &mut State, now_ms: u64) {
-    for _ in 0..FORGOTTEN_PER_ENTRY_MAX {
+    for _ in 0..EXPIRED_PER_ENTRY_MAX {
         let Some((full_ms, key)) = state.usage.rate_expiry.first().map(|(due, ())| *due) else { return };
         if full_ms > now_ms {
             return;
@@ -84,9 +83,9 @@ pub(crate) fn expire(state: &mut State, now_ms: u64) {
     }
 }
 
-/// The bucket of a key after these commands; none for keys without a limit.
-fn left_after(state: &State, key: &Key, commands: usize, now_ms: u64) -> Result<Option<RateRow>, Refusal> {
-    // Most networks limit nobody: nothing is looked up then.
+/// Returns a key's token bucket after charging these commands, or `None` if the key has no rate limit.
+fn bucket_after(state: &State, key: &Key, commands: usize, now_ms: u64) -> Result<Option<RateRow>, Refusal> {
+    // Most networks have no rate limits, so skip the lookups.
     if state.administration.policy().limits.commands_per_s == 0 && state.usage.own.is_empty() {
         return Ok(None);
     }
@@ -96,7 +95,7 @@ fn left_after(state: &State, key: &Key, commands: usize, now_ms: u64) -> Result<
             Some(row) => row.owner,
             None => return Ok(None),
         },
-        // Nodes keep the cluster going; a stranger opens an account, which costs what the network asks for it.
+        // Coordinators are exempt because they keep the cluster running. An unregistered key is limited by the minimum balance that an account costs.
         Some(KeyOwner::Node(_)) | None => return Ok(None),
     };
     let Limits { commands_per_s, burst, .. } = state.limits_of(account);
@@ -104,39 +103,39 @@ fn left_after(state: &State, key: &Key, commands: usize, now_ms: u64) -> Result<
     if rate == 0 {
         return Ok(None);
     }
-    let capacity = u64::from(burst).saturating_mul(COMMAND);
+    let capacity = u64::from(burst).saturating_mul(TOKENS_PER_COMMAND);
     let level = state.usage.rates.get(key).map_or(capacity, |row| {
         let refill = now_ms.saturating_sub(row.at_ms).saturating_mul(rate);
         row.level.saturating_add(refill).min(capacity)
     });
-    let cost = (commands as u64).saturating_mul(COMMAND);
+    let cost = (commands as u64).saturating_mul(TOKENS_PER_COMMAND);
     let level = level.checked_sub(cost).ok_or(Refusal::RateLimited)?;
     let full_ms = now_ms.saturating_add(capacity.saturating_sub(level).div_ceil(rate));
     Ok(Some(RateRow { level, at_ms: now_ms, full_ms }))
 }
 
-/// Whether an account may have so many more open offers, orders and jobs.
+/// Checks that an account may open `more` additional offers, orders or jobs.
 ///
 /// # Errors
-/// `too_many_open`.
+/// Refuses with `too_many_open`.
 pub(crate) fn check_open(state: &State, account: AccountId, more: u32) -> Result<(), Refusal> {
     let max = state.limits_of(account).open_max;
     let open = state.accounts.get(&account).map_or(0, |row| row.open);
     if max != 0 && open.saturating_add(more) > max { Err(Refusal::TooManyOpen) } else { Ok(()) }
 }
 
-/// An offer, order or job of an account is open from now on.
+/// Counts a newly opened offer, order or job of an account.
 pub(crate) fn opened(state: &mut State, account: AccountId) {
-    state.accounts.count_open(&account, |open| open.saturating_add(1));
+    state.accounts.update_open_count(&account, |open| open.saturating_add(1));
 }
 
-/// An offer, order or job of an account is closed.
+/// Counts the closing of an offer, order or job of an account.
 pub(crate) fn closed(state: &mut State, account: AccountId) {
     let less = |open: u32| open.checked_sub(1).expect("what is closed was counted when it was opened");
-    state.accounts.count_open(&account, less);
+    state.accounts.update_open_count(&account, less);
 }
 
-/// What an account may spend: its balance less the minimum that it must keep.
+/// Returns the amount that an account may spend: its balance minus the minimum balance.
 pub(crate) fn spendable(state: &State, account: AccountId) -> Money {
     ledger::balance(state, account).saturating_sub(state.administration.policy().minimum_balance)
 }

@@ -1,12 +1,12 @@
-//! Machines: who owns them, what they say they have, whether they are there, and what their one compute slot does.
+//! Machines: their owners, their claimed hardware, their presence, and the lease in their compute slot.
 
 mod explain;
 pub(crate) mod presence;
 pub(crate) mod qualities;
-pub(crate) mod rest;
+pub(crate) mod pause;
 pub(crate) mod tables;
 
-pub use crate::rows::machines::{Attestation, Gpu, Inventory, Lease, MachineRow, Quality, Rest, Slot, Source};
+pub use crate::rows::machines::{QualityAttestation, Gpu, Inventory, Lease, MachineRow, Quality, PauseState, Slot, QualitySource};
 
 use crate::{
     command::{EnrolMachine, Programs},
@@ -17,21 +17,21 @@ use crate::{
     state::{KeyOwner, State},
 };
 
-/// Machines of one account.
+/// The maximum number of machines per account.
 pub const MACHINES_PER_ACCOUNT_MAX: u32 = 10_000;
-/// Bytes of one text of an inventory.
+/// The maximum length of a string in an inventory, in bytes.
 pub const INVENTORY_TEXT_BYTES_MAX: usize = 128;
-/// Instruction-set extensions in an inventory.
+/// The maximum number of instruction set extensions in an inventory.
 pub const INVENTORY_ISA_MAX: usize = 32;
-/// GPUs in an inventory.
+/// The maximum number of GPUs in an inventory.
 pub const INVENTORY_GPUS_MAX: usize = 16;
 /// Length of an ed25519 signature.
 const SIGNATURE_BYTES: usize = 64;
 
-/// Enrols a machine. The possession signature is checked at the edge and by auditors; here only its length.
+/// Enrols a machine. Only the length of the proof of possession is checked here; the signature is verified at ingress and by auditors.
 pub(crate) fn enrol(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: &EnrolMachine) -> Outcome {
     if cmd.possession.len() != SIGNATURE_BYTES {
-        return Refusal::Malformed(Detail::new("possession must be 64 bytes")).into();
+        return Refusal::Malformed(Detail::new("the proof of possession must be a 64-byte signature")).into();
     }
     if let Err(detail) = check_inventory(&cmd.inventory) {
         return Refusal::BadInventory(detail).into();
@@ -45,7 +45,7 @@ pub(crate) fn enrol(state: &mut State, ctx: &mut Context, owner: AccountId, cmd:
     if account.machines >= MACHINES_PER_ACCOUNT_MAX {
         return Refusal::TooManyMachines.into();
     }
-    state.accounts.count_machine(&owner);
+    state.accounts.increment_machine_count(&owner);
     let id = MachineId::of_key(&state.cluster_id, &cmd.machine_key);
     let row = MachineRow {
         id,
@@ -59,8 +59,8 @@ pub(crate) fn enrol(state: &mut State, ctx: &mut Context, owner: AccountId, cmd:
         network_bytes_per_s: 0,
         revoked: false,
         suspended: false,
-        until_shown: false,
-        rest: Rest::default(),
+        until_answered: false,
+        pause: PauseState::default(),
         programs: Programs::None,
         undrilled: false,
         job: None,
@@ -70,9 +70,9 @@ pub(crate) fn enrol(state: &mut State, ctx: &mut Context, owner: AccountId, cmd:
         slot: None,
     };
     state.machines.add(row);
-    state.accounts.give_key(cmd.machine_key, KeyOwner::Machine(id));
+    state.accounts.register_key(cmd.machine_key, KeyOwner::Machine(id));
     ctx.event("machine.enrolled", id, format!("Account {owner} enrolled machine {id}."));
-    Outcome::made(id)
+    Outcome::created(id)
 }
 
 fn check_inventory(inventory: &Inventory) -> Result<(), Detail> {
@@ -81,15 +81,15 @@ fn check_inventory(inventory: &Inventory) -> Result<(), Detail> {
         .chain(&inventory.isa)
         .chain(inventory.gpus.iter().map(|gpu| &gpu.model));
     if let Some(long) = texts.into_iter().find(|text| text.len() > INVENTORY_TEXT_BYTES_MAX) {
-        return Err(Detail::new(format_args!("a text of {} bytes, at most {INVENTORY_TEXT_BYTES_MAX}", long.len())));
+        return Err(Detail::new(format_args!("a string has {} bytes, but at most {INVENTORY_TEXT_BYTES_MAX} are allowed", long.len())));
     }
     if inventory.isa.len() > INVENTORY_ISA_MAX || inventory.gpus.len() > INVENTORY_GPUS_MAX {
         return Err(Detail::new(format_args!(
-            "at most {INVENTORY_ISA_MAX} extensions and {INVENTORY_GPUS_MAX} GPUs are listed"
+            "at most {INVENTORY_ISA_MAX} instruction set extensions and {INVENTORY_GPUS_MAX} GPUs may be listed"
         )));
     }
     if inventory.cores == 0 || inventory.ram_bytes == 0 {
-        return Err(Detail::new("a machine has at least one core and some memory"));
+        return Err(Detail::new("a machine must have at least one core and some memory"));
     }
     Ok(())
 }

@@ -33,6 +33,6 @@ pub use crate::rows::{
         DURATION_S_MAX, Interruption, OFFERS_PER_MACHINE_MAX, ORDER_MACHINES_MAX, OfferRow, OfferStatus, OrderRow,
         OrderTerms, START_DEADLINE_DEFAULT_S, TRADES_MAX, TradeRow,
     },
-    reliability::Standing,
+    reliability::BuyerProfile,
 };
 pub use terms::GRACE_MIN_MAX;

@@ -1,6 +1,4 @@
-//! For benchmarks and comparisons alone: the ledger's core by itself (typed transfers, without log, envelopes, signatures or
-//! idempotency), machines that need no drilling, and matching by definition.
-//! The feature `measure` opens it; the product is built without.
+//! Entry points for benchmarks and comparisons only: the ledger's core in isolation (typed transfers without log, envelopes, signatures or deduplication), machines that need no drilling, and naive order matching. The cargo feature `measure` enables this module; the product is built without it.
 
 use crate::{
     command::Programs,
@@ -9,7 +7,7 @@ use crate::{
     effect::Movement,
     ids::{AccountId, MachineId},
     ledger::{self, Transfer},
-    machines::{Inventory, MachineRow, Rest},
+    machines::{Inventory, MachineRow, PauseState},
     money::Money,
     outcome::Outcome,
     power::{PowerRow, SPEED_SAMPLES, SpeedRow},
@@ -18,17 +16,17 @@ use crate::{
 };
 use matrixai_protocol::drilling::Kernel;
 
-/// Lets a state and its copies match naively from now on: by definition, and slowly.
+/// Makes a state and its copies use the naive reference implementation of order matching, which is slow.
 pub fn by_definition(state: &mut State) {
     state.by_definition = true;
 }
 
-/// Gives an account a machine of an ordinary kind that is online and measured, and returns its id.
+/// Gives an account a typical machine that is online and benchmarked, and returns its id.
 pub fn machine(state: &mut State, owner: AccountId, number: u64) -> MachineId {
     machine_of(state, owner, number, Inventory { cores: 8, ram_bytes: 32 << 30, ..Inventory::default() })
 }
 
-/// The same of a kind of its own.
+/// Gives an account an online, benchmarked machine with the given inventory, and returns its id.
 pub fn machine_of(state: &mut State, owner: AccountId, number: u64, inventory: Inventory) -> MachineId {
     let mut key = [0; 32];
     key.iter_mut().zip(number.to_le_bytes()).for_each(|(to, from)| *to = from);
@@ -45,8 +43,8 @@ pub fn machine_of(state: &mut State, owner: AccountId, number: u64, inventory: I
         network_bytes_per_s: 0,
         revoked: false,
         suspended: false,
-        until_shown: false,
-        rest: Rest::default(),
+        until_answered: false,
+        pause: PauseState::default(),
         programs: Programs::None,
         undrilled: false,
         job: None,
@@ -59,25 +57,25 @@ pub fn machine_of(state: &mut State, owner: AccountId, number: u64, inventory: I
     state.power.put(id, PowerRow { speeds: [(Kernel::Fgemm, speed)].into(), ..PowerRow::default() });
     state.machines.add(row);
     drilling::unconfirmed::update_newcomer(state, id);
-    state.accounts.give_key(key, KeyOwner::Machine(id));
+    state.accounts.register_key(key, KeyOwner::Machine(id));
     id
 }
 
-/// Transfers whose rows are looked up together, as [`State::apply`] does.
-const AHEAD: usize = 48;
+/// The number of transfers whose rows are prefetched together, as in [`State::apply`].
+const READ_AHEAD: usize = 48;
 
-/// Applies transfers (from, to, amount) and returns how many were done, and their movements.
+/// Applies `(from, to, amount)` transfers. Returns the number that succeeded, and their movements.
 pub fn transfers(state: &mut State, transfers: &[(AccountId, AccountId, Money)]) -> (usize, Vec<Movement>) {
     let mut ctx = Context::new(state.index(), state.now_ms());
     ctx.movements.reserve(transfers.len().saturating_mul(2));
     let mut done = 0usize;
-    let mut hashes = Vec::with_capacity(2 * AHEAD);
-    let mut places = Vec::with_capacity(AHEAD);
-    for group in transfers.chunks(AHEAD) {
+    let mut hashes = Vec::with_capacity(2 * READ_AHEAD);
+    let mut places = Vec::with_capacity(READ_AHEAD);
+    for group in transfers.chunks(READ_AHEAD) {
         let accounts = state.accounts.rows();
         hashes.clear();
         hashes.extend(group.iter().flat_map(|(from, to, _)| [accounts.hash(from), accounts.hash(to)]));
-        accounts.fetch_all(&hashes);
+        accounts.prefetch(&hashes);
         places.clear();
         for ((from, to, _), hashes) in group.iter().zip(hashes.as_chunks().0) {
             let [payer, receiver] = *hashes;

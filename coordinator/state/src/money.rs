@@ -1,11 +1,11 @@
-//! Money: whole minor units, checked arithmetic, and the two roundings that a rent needs.
+//! Money: integer minor units, checked arithmetic, and the two rounding directions that rentals need.
 
 use serde::{Deserialize, Serialize};
 use std::{cmp::Reverse, fmt};
 
-/// Minor units of one MAI.
+/// The number of minor units in one MAI.
 pub const MAI: u128 = 1_000_000_000;
-/// Decimals that an amount in MAI has at most.
+/// The maximum number of decimal places of an amount in MAI.
 const DECIMALS: usize = 9;
 
 const HOUR_S: u128 = 3_600;
@@ -17,18 +17,17 @@ const BASIS: u128 = 10_000;
 pub struct Money(u128);
 
 impl Money {
-    /// Nothing.
+    /// The zero amount.
     pub const ZERO: Money = Money(0);
-    /// The most that an amount, and all money together, can be: 10^18 MAI. A price this high times a rent of
-    /// 2^36 ms still fits 128 bits, so no product below can overflow.
+    /// The maximum of any amount and of the total money supply: 10^18 MAI. This price times a rental of 2^36 ms still fits into 128 bits, so no product below can overflow.
     pub const MAX: Money = Money(1_000_000_000_000_000_000_000_000_000);
 
-    /// An amount of minor units; `None` above [`Money::MAX`].
+    /// Creates an amount from minor units. Returns `None` above [`Money::MAX`].
     pub const fn minor(units: u128) -> Option<Money> {
         if units <= Self::MAX.0 { Some(Money(units)) } else { None }
     }
 
-    /// Parses the wire's form: decimal digits of minor units, no sign, no leading zeros, at most [`Money::MAX`].
+    /// Parses the wire form: decimal digits of minor units, without sign or leading zeros, and at most [`Money::MAX`].
     pub fn parse(text: &str) -> Option<Money> {
         let canonical = !text.is_empty()
             && text.bytes().all(|byte| byte.is_ascii_digit())
@@ -36,68 +35,67 @@ impl Money {
         if canonical { text.parse().ok().and_then(Money::minor) } else { None }
     }
 
-    /// The amount in minor units.
+    /// Returns the amount in minor units.
     pub const fn units(self) -> u128 {
         self.0
     }
 
-    /// Whether this is nothing.
+    /// Returns whether the amount is zero.
     pub const fn is_zero(self) -> bool {
         self.0 == 0
     }
 
-    /// The sum; `None` above [`Money::MAX`].
+    /// Returns the sum, or `None` if it exceeds [`Money::MAX`].
     pub fn checked_add(self, other: Money) -> Option<Money> {
         self.0.checked_add(other.0).and_then(Money::minor)
     }
 
-    /// The difference; `None` below zero.
+    /// Returns the difference, or `None` if it would be negative.
     pub fn checked_sub(self, other: Money) -> Option<Money> {
         self.0.checked_sub(other.0).map(Money)
     }
 
-    /// The difference, or nothing.
+    /// Returns the difference, or zero if it would be negative.
     pub const fn saturating_sub(self, other: Money) -> Money {
         Money(self.0.saturating_sub(other.0))
     }
 
-    /// The smaller of two amounts.
+    /// Returns the smaller of two amounts.
     pub fn at_most(self, limit: Money) -> Money {
         self.min(limit)
     }
 
-    /// What `seconds` cost at this price per hour, rounded up: what a hold must cover. `None` on overflow.
+    /// Returns the cost of `seconds` at this hourly price, rounded up, which is what a hold must cover. Returns `None` on overflow.
     pub fn rent_held(self, seconds: u64) -> Option<Money> {
         self.0.checked_mul(seconds.into()).map(|product| product.div_ceil(HOUR_S)).and_then(Money::minor)
     }
 
-    /// What `ms` of a lease are paid at this price per hour, rounded down. `None` on overflow.
+    /// Returns the pay for `ms` milliseconds at this hourly price, rounded down. Returns `None` on overflow.
     pub fn rent_paid(self, ms: u64) -> Option<Money> {
         self.0.checked_mul(ms.into()).and_then(|product| product.checked_div(HOUR_MS)).and_then(Money::minor)
     }
 
-    /// The same rounded up: what a part of a rent is paid as soon as more than it was earned. `None` on overflow.
-    pub(crate) fn rent_begun(self, ms: u64) -> Option<Money> {
+    /// Returns the pay for `ms` milliseconds at this hourly price, rounded up. This is what part of a rental is paid once more than that part has been earned. Returns `None` on overflow.
+    pub(crate) fn rent_rounded_up(self, ms: u64) -> Option<Money> {
         self.0.checked_mul(ms.into()).map(|product| product.div_ceil(HOUR_MS)).and_then(Money::minor)
     }
 
-    /// A fee on this amount in basis points, rounded up: what a hold must cover. `None` on overflow.
+    /// Returns a fee of `basis_points` on this amount, rounded up, which is what a hold must cover. Returns `None` on overflow.
     pub fn fee_held(self, basis_points: u32) -> Option<Money> {
         self.0.checked_mul(basis_points.into()).map(|product| product.div_ceil(BASIS)).and_then(Money::minor)
     }
 
-    /// A fee on this amount in basis points, rounded down: what is charged. `None` on overflow.
+    /// Returns a fee of `basis_points` on this amount, rounded down, which is what is charged. Returns `None` on overflow.
     pub fn fee_paid(self, basis_points: u32) -> Option<Money> {
         self.0.checked_mul(basis_points.into()).and_then(|product| product.checked_div(BASIS)).and_then(Money::minor)
     }
 
-    /// This many times the amount. `None` on overflow.
+    /// Multiplies the amount by `count`. Returns `None` on overflow.
     pub(crate) fn times(self, count: u64) -> Option<Money> {
         self.0.checked_mul(count.into()).and_then(Money::minor)
     }
 
-    /// `of` parts in `whole` of it, rounded down; nothing of no parts. Exact without a wider product: what `whole` leaves of the
-    /// amount is below 2^64, and so is `of`.
+    /// Returns the fraction `of / whole` of the amount, rounded down, or zero if `whole` is 0. This is exact without wider arithmetic, because both `of` and the amount's remainder modulo `whole` are below 2^64.
     pub(crate) fn part(self, of: u64, whole: u64) -> Money {
         let (of, whole) = (u128::from(of.min(whole)), u128::from(whole));
         let (times, rest) = (self.0.checked_div(whole).unwrap_or(0), self.0.checked_rem(whole).unwrap_or(0));
@@ -105,14 +103,12 @@ impl Money {
         Money(times.saturating_mul(of).saturating_add(rest))
     }
 
-    /// Halved so many times, rounded down.
+    /// Halves the amount `times` times, rounding down.
     pub(crate) fn halved(self, times: u64) -> Money {
         Money(u32::try_from(times).ok().and_then(|times| self.0.checked_shr(times)).unwrap_or(0))
     }
 
-    /// Splits the amount by weights, by largest remainder: each part is rounded down, and what is left goes, a unit each, to
-    /// those that lost most by that, of equal ones to the first. The parts sum to the amount exactly; without any weight all
-    /// of it is the first part.
+    /// Splits the amount by weights with the largest remainder method. Each part is rounded down, and the leftover units go to the parts with the largest remainders, the first ones winning ties. The parts add up to the amount exactly. If all weights are zero, the first part gets everything.
     pub fn split<const PARTS: usize>(self, weights: [u32; PARTS]) -> [Money; PARTS] {
         let whole = weights.iter().fold(0_u128, |sum, weight| sum.saturating_add((*weight).into()));
         let mut parts = [Money::ZERO; PARTS];
@@ -120,7 +116,7 @@ impl Money {
             parts.iter_mut().take(1).for_each(|first| *first = self);
             return parts;
         }
-        // At most 10^27 times 2^32: far below 2^128.
+        // The product is at most 10^27 times 2^32, which is far below 2^128.
         let product = |weight: u32| self.0.saturating_mul(weight.into());
         let mut order: Vec<(Reverse<u128>, usize)> = Vec::with_capacity(PARTS);
         let mut left = self.0;
@@ -139,25 +135,25 @@ impl Money {
         parts
     }
 
-    /// This amount as a positive change. Lossless: [`Money::MAX`] is far below 2^127.
+    /// Returns this amount as a positive change. This is lossless, because [`Money::MAX`] is far below 2^127.
     pub(crate) fn gain(self) -> i128 {
         i128::try_from(self.0).expect("no amount exceeds Money::MAX")
     }
 
-    /// This amount as a negative change.
+    /// Returns this amount as a negative change.
     pub(crate) fn loss(self) -> i128 {
         self.gain().saturating_neg()
     }
 }
 
-/// The wire's form: digits of minor units.
+/// Formats the wire form: the number of minor units.
 impl fmt::Display for Money {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
 }
 
-/// The form for people: decimal MAI without trailing zeros.
+/// Formats an amount for users, as decimal MAI without trailing zeros.
 #[derive(Debug, Clone, Copy)]
 pub struct InMai(pub Money);
 
@@ -168,7 +164,7 @@ impl fmt::Display for InMai {
         if rest == 0 {
             return write!(f, "{whole}");
         }
-        // Without a text in between: every offer's news says a price.
+        // This avoids a temporary string, because the event for every offer contains a price.
         let (mut digits, mut width) = (rest, DECIMALS);
         while digits.checked_rem(10) == Some(0) {
             (digits, width) = (digits.checked_div(10).unwrap_or(0), width.saturating_sub(1));
@@ -255,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn people_read_mai() {
+    fn amounts_are_displayed_in_mai() {
         for (units, text) in [(0, "0"), (1, "0.000000001"), (1_500_000_000, "1.5"), (100 * MAI, "100")] {
             assert_eq!(InMai(money(units)).to_string(), text);
         }

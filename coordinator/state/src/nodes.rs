@@ -1,15 +1,12 @@
-//! The coordinators of the cluster: those of genesis, those that joined, those that left.
+//! The cluster's coordinators: those in the genesis, those that joined later, and those that were removed.
 //!
-//! A node's *standing* is what the admins want. The consensus follows it: the leader proposes changes of the raft
-//! membership until the two agree, a learner first and a voter once it has caught up. Everything that counts nodes (the
-//! beacon's majority, the attestations' majority) counts the voters of this table; the median of clocks is of those that vote in raft.
+//! A node's *status* is the membership that the administrators want. Consensus follows it: the leader proposes Raft membership changes until the two agree, adding a node as a learner first and as a voter once it has caught up. The majorities for the beacon and for attestations count the voters in this table, whereas the median of the clocks is taken over the Raft voters.
 //!
-//! Ids count up and a row is never removed, so neither a retired id nor a retired key can come back: a coordinator that
-//! lost its disk has forgotten what it voted for, and must not vote again under the same name.
+//! Ids only increase and rows are never removed, so neither a retired id nor a retired key can return. A coordinator that lost its disk has forgotten its votes, and must not vote again under the same identity.
 
 pub(crate) mod tables;
 
-pub use crate::rows::nodes::{NodeRow, Standing};
+pub use crate::rows::nodes::{NodeRow, NodeMembership};
 
 use crate::{
     command::AnnounceRules,
@@ -21,37 +18,37 @@ use crate::{
     state::{KeyOwner, State},
 };
 
-/// Nodes ever, those that left included.
+/// The maximum number of nodes in a cluster's history, including removed ones.
 pub const NODES_EVER_MAX: u64 = 1_024;
 
 impl State {
-    /// Every node there ever was, in order of id.
+    /// Returns every node in the cluster's history, in order of id.
     pub fn nodes(&self) -> impl DoubleEndedIterator<Item = &NodeRow> {
         self.nodes.rows.iter().map(|(_, row)| row)
     }
 
-    /// A node by its id, also one that has left.
+    /// Returns the node with this id, even if it has been removed.
     pub fn node(&self, id: NodeId) -> Option<&NodeRow> {
         self.nodes.rows.get(&id)
     }
 
-    /// The nodes that count in majorities, in order of id.
+    /// Returns the nodes that count towards majorities, in order of id.
     pub fn voters(&self) -> impl Iterator<Item = &NodeRow> {
-        self.nodes().filter(|row| row.standing == Standing::Voter)
+        self.nodes().filter(|row| row.status == NodeMembership::Voter)
     }
 
-    /// How many voters are a majority.
+    /// Returns the number of voters that form a majority.
     pub fn majority(&self) -> usize {
         self.voters().count().checked_div(2).unwrap_or(0).saturating_add(1)
     }
 
-    /// Whether a node takes part: learner or voter.
-    pub(crate) fn takes_part(&self, id: NodeId) -> bool {
-        self.nodes.rows.get(&id).is_some_and(|row| row.standing != Standing::Removed)
+    /// Returns whether a node is a current member, either as a learner or as a voter.
+    pub(crate) fn is_member(&self, id: NodeId) -> bool {
+        self.nodes.rows.get(&id).is_some_and(|row| row.status != NodeMembership::Removed)
     }
 }
 
-/// A node says which rules its build applies.
+/// Records the newest rules version that a node's build supports.
 pub(crate) fn announce_rules(state: &mut State, ctx: &mut Context, node: NodeId, cmd: &AnnounceRules) -> Outcome {
     if cmd.version < rules::FIRST {
         return Refusal::BadRulesVersion.into();
@@ -59,28 +56,28 @@ pub(crate) fn announce_rules(state: &mut State, ctx: &mut Context, node: NodeId,
     let Some(row) = state.nodes.rows.get_mut(&node) else { return Refusal::UnknownNode.into() };
     if row.rules_version != cmd.version {
         row.rules_version = cmd.version;
-        ctx.event("node.rules", subject(node), format!("Node {node} applies rules up to version {}.", cmd.version));
+        ctx.event("node.rules", subject(node), format!("Node {node} supports rules up to version {}.", cmd.version));
     }
     Outcome::DONE
 }
 
-/// Whether a coordinator of this key and these addresses may join.
+/// Checks that a coordinator with this key and these addresses may join.
 pub(crate) fn check_add(state: &State, key: &Key, grpc: &str, web: &str) -> Result<(), Refusal> {
     match state.accounts.keys().get(key) {
         None => {}
-        Some(KeyOwner::Node(node)) if !state.takes_part(*node) => return Err(Refusal::NodeRetired),
+        Some(KeyOwner::Node(node)) if !state.is_member(*node) => return Err(Refusal::NodeRetired),
         Some(KeyOwner::Account(..) | KeyOwner::Machine(_) | KeyOwner::Node(_) | KeyOwner::Retired(_)) => {
             return Err(Refusal::KeyInUse);
         }
     }
-    let present = state.nodes().filter(|row| row.standing != Standing::Removed).count();
+    let present = state.nodes().filter(|row| row.status != NodeMembership::Removed).count();
     if present >= NODES_MAX || state.nodes.rows.len() >= NODES_EVER_MAX {
         return Err(Refusal::TooManyNodes);
     }
     check_addresses(state, None, grpc, web)
 }
 
-/// A coordinator joins as a learner; [`check_add`] has passed.
+/// Adds a coordinator as a learner. [`check_add`] must have succeeded.
 pub(crate) fn add(state: &mut State, ctx: &mut Context, key: Key, grpc: &str, web: &str) {
     let last = state.nodes.rows.last().map_or(0, |(id, _)| id.0);
     let id = NodeId(last.saturating_add(1));
@@ -89,69 +86,69 @@ pub(crate) fn add(state: &mut State, ctx: &mut Context, key: Key, grpc: &str, we
         key,
         grpc: grpc.to_owned(),
         web: web.to_owned(),
-        standing: Standing::Learner,
+        status: NodeMembership::Learner,
         rules_version: rules::FIRST,
     };
     state.nodes.rows.insert(id, row);
-    state.accounts.give_key(key, KeyOwner::Node(id));
+    state.accounts.register_key(key, KeyOwner::Node(id));
     ctx.event("node.added", subject(id), format!("Node {id} at {grpc} joins as a learner."));
 }
 
-/// Whether a learner may become a voter.
+/// Checks that a learner may be promoted to a voter.
 pub(crate) fn check_promote(state: &State, node: NodeId) -> Result<(), Refusal> {
     let row = state.nodes.rows.get(&node).ok_or(Refusal::UnknownNode)?;
-    match row.standing {
-        Standing::Learner if row.rules_version < state.head.rules_version() => {
-            Err(Refusal::RulesNotAnnounced(Detail::new(format_args!("node {node} has not"))))
+    match row.status {
+        NodeMembership::Learner if row.rules_version < state.head.rules_version() => {
+            Err(Refusal::RulesNotAnnounced(Detail::new(format_args!("node {node} has not announced support"))))
         }
-        Standing::Learner => Ok(()),
-        Standing::Voter => Err(Refusal::WrongStanding(Detail::new(format_args!("node {node} is a voter")))),
-        Standing::Removed => Err(Refusal::NodeRemoved),
+        NodeMembership::Learner => Ok(()),
+        NodeMembership::Voter => Err(Refusal::WrongStanding(Detail::new(format_args!("node {node} is a voter")))),
+        NodeMembership::Removed => Err(Refusal::NodeRemoved),
     }
 }
 
-/// Whether a node may leave.
+/// Checks that a node may be removed.
 pub(crate) fn check_remove(state: &State, node: NodeId) -> Result<(), Refusal> {
     let row = state.nodes.rows.get(&node).ok_or(Refusal::UnknownNode)?;
-    match row.standing {
-        Standing::Voter if state.voters().count() == 1 => Err(Refusal::LastVoter),
-        Standing::Voter | Standing::Learner => Ok(()),
-        Standing::Removed => Err(Refusal::NodeRemoved),
+    match row.status {
+        NodeMembership::Voter if state.voters().count() == 1 => Err(Refusal::LastVoter),
+        NodeMembership::Voter | NodeMembership::Learner => Ok(()),
+        NodeMembership::Removed => Err(Refusal::NodeRemoved),
     }
 }
 
-/// Sets a node's standing; the caller has checked it.
-pub(crate) fn set_standing(state: &mut State, ctx: &mut Context, node: NodeId, standing: Standing) {
+/// Sets a node's status. The caller must have validated the change.
+pub(crate) fn set_status(state: &mut State, ctx: &mut Context, node: NodeId, status: NodeMembership) {
     let Some(row) = state.nodes.rows.get_mut(&node) else { return };
-    row.standing = standing;
-    let (kind, text) = match standing {
-        Standing::Voter => ("node.promoted", format!("Node {node} is to be a voter.")),
-        Standing::Removed => ("node.removed", format!("Node {node} leaves for good.")),
-        Standing::Learner => ("node.added", format!("Node {node} is a learner.")),
+    row.status = status;
+    let (kind, text) = match status {
+        NodeMembership::Voter => ("node.promoted", format!("Node {node} is being promoted to a voter.")),
+        NodeMembership::Removed => ("node.removed", format!("Node {node} is being removed permanently.")),
+        NodeMembership::Learner => ("node.added", format!("Node {node} is a learner.")),
     };
     ctx.event(kind, subject(node), text);
 }
 
-/// Whether a node may have these addresses.
+/// Checks that a node may change to these addresses.
 pub(crate) fn check_move(state: &State, node: NodeId, grpc: &str, web: &str) -> Result<(), Refusal> {
     let row = state.nodes.rows.get(&node).ok_or(Refusal::UnknownNode)?;
-    if row.standing == Standing::Removed {
+    if row.status == NodeMembership::Removed {
         return Err(Refusal::NodeRemoved);
     }
     check_addresses(state, Some(node), grpc, web)
 }
 
-/// A coordinator has moved; [`check_move`] has passed.
+/// Changes a coordinator's addresses. [`check_move`] must have succeeded.
 pub(crate) fn set_address(state: &mut State, ctx: &mut Context, node: NodeId, grpc: &str, web: &str) {
     let Some(row) = state.nodes.rows.get_mut(&node) else { return };
     (row.grpc, row.web) = (grpc.to_owned(), web.to_owned());
-    ctx.event("node.moved", subject(node), format!("Node {node} is at {grpc} now."));
+    ctx.event("node.moved", subject(node), format!("Node {node} is now at {grpc}."));
 }
 
-/// The voters that have not announced a rules version, if any.
+/// Checks that every voter has announced support for a rules version.
 pub(crate) fn check_announced(state: &State, version: u32) -> Result<(), Refusal> {
     match state.voters().find(|row| row.rules_version < version) {
-        Some(row) => Err(Refusal::RulesNotAnnounced(Detail::new(format_args!("node {} has not", row.id)))),
+        Some(row) => Err(Refusal::RulesNotAnnounced(Detail::new(format_args!("node {} has not announced support", row.id)))),
         None => Ok(()),
     }
 }
@@ -159,7 +156,7 @@ pub(crate) fn check_announced(state: &State, version: u32) -> Result<(), Refusal
 fn check_addresses(state: &State, of: Option<NodeId>, grpc: &str, web: &str) -> Result<(), Refusal> {
     let bad = |what: std::fmt::Arguments<'_>| Err(Refusal::BadAddress(Detail::new(what)));
     for address in [grpc, web] {
-        // A name, or an address (an IPv6 one in brackets).
+        // The host is a name or an IP address; an IPv6 address is in brackets.
         let of_host = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte);
         let is_host = |host: &str| !host.is_empty() && host.bytes().all(of_host);
         let port = address.rsplit_once(':').filter(|(host, _)| is_host(host)).map(|(_, port)| port.parse::<u16>());
@@ -167,15 +164,15 @@ fn check_addresses(state: &State, of: Option<NodeId>, grpc: &str, web: &str) -> 
             return bad(format_args!("{address:?} is not host:port"));
         }
     }
-    let others = state.nodes().filter(|row| row.standing != Standing::Removed && Some(row.id) != of);
+    let others = state.nodes().filter(|row| row.status != NodeMembership::Removed && Some(row.id) != of);
     let mut taken = others.flat_map(|row| [row.grpc.as_str(), row.web.as_str()]);
     if grpc == web || taken.any(|address| address == grpc || address == web) {
-        return bad(format_args!("another server has {grpc} or {web}"));
+        return bad(format_args!("another server already uses {grpc} or {web}"));
     }
     Ok(())
 }
 
-/// A node in an event: its id in the last eight bytes.
+/// Returns the event subject for a node, which has the node's id in its last eight bytes.
 fn subject(node: NodeId) -> [u8; 20] {
     let mut subject = [0; 20];
     subject.iter_mut().rev().zip(node.0.to_le_bytes()).for_each(|(to, from)| *to = from);

@@ -1,18 +1,17 @@
-//! What a part of the state must be able to do so that nothing forgets it: have a root, and go through a snapshot page by
-//! page. And how a room says which parts it keeps.
+//! The `Part` trait, which every part of the state implements so that it is included in the state root and in snapshots, and the macro that declares a subsystem's parts.
 
 use crate::{ids::Hash, index::HashKey};
 use matrixai_protocol::sha256;
 use serde::{Serialize, de::DeserializeOwned};
 use std::ops::{Deref, DerefMut};
 
-/// Why a page is none that this part could have written.
+/// The reason that a snapshot page is invalid for its part.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BadPage(pub(crate) String);
 
 impl BadPage {
-    pub(crate) fn new(why: &str) -> Self {
-        Self(why.to_owned())
+    pub(crate) fn new(reason: &str) -> Self {
+        Self(reason.to_owned())
     }
 }
 
@@ -22,39 +21,39 @@ impl From<postcard::Error> for BadPage {
     }
 }
 
-/// Where a walk over pages goes on.
+/// The position of an iteration over a part's pages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Cursor {
     pub(crate) group: usize,
     pub(crate) page: usize,
 }
 
-/// A table, by whatever structure, or a figure.
+/// A part of the state: a table of any structure, or a singleton value.
 pub(crate) trait Part {
-    /// Without rows. Indexes are keyed.
+    /// Creates an empty part, whose hash indexes use the given key.
     fn empty(hash_key: HashKey) -> Self
     where
         Self: Sized;
-    /// The hash over all pages.
+    /// Returns the root hash over all pages.
     fn root(&self) -> Hash;
-    /// What the state's root has of the part that is stored under a name.
+    /// Returns the hash that the part contributes to the state root under this name.
     fn named_hash(&self, name: &str) -> Hash {
         sha256(&[name.as_bytes(), &[0], &self.root()])
     }
-    /// Appends the encoding of the page at the cursor and moves the cursor on; `false` after the last page.
+    /// Appends the encoding of the page at the cursor and advances the cursor. Returns `false` after the last page.
     fn write_page(&self, cursor: &mut Cursor, out: &mut Vec<u8>) -> bool;
-    /// Adds the next page.
+    /// Loads the next page from a snapshot.
     ///
     /// # Errors
-    /// When this part could not have written it.
+    /// Fails if this part could not have written the page.
     fn read_page(&mut self, bytes: &[u8]) -> Result<(), BadPage>;
 }
 
-/// Plain data that is no table: one page, hashed whole.
+/// A single value that is not a table. It is stored as one page and hashed as a whole.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Figure<T>(T);
+pub(crate) struct Singleton<T>(T);
 
-impl<T> Deref for Figure<T> {
+impl<T> Deref for Singleton<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -62,13 +61,13 @@ impl<T> Deref for Figure<T> {
     }
 }
 
-impl<T> DerefMut for Figure<T> {
+impl<T> DerefMut for Singleton<T> {
     fn deref_mut(&mut self) -> &mut T {
         &mut self.0
     }
 }
 
-impl<T: Default + Serialize + DeserializeOwned> Part for Figure<T> {
+impl<T: Default + Serialize + DeserializeOwned> Part for Singleton<T> {
     fn empty(_: HashKey) -> Self {
         Self::default()
     }
@@ -96,7 +95,7 @@ impl<T: Default + Serialize + DeserializeOwned> Part for Figure<T> {
     }
 }
 
-impl<T: Serialize> Figure<T> {
+impl<T: Serialize> Singleton<T> {
     fn encoded(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         encode(&self.0, &mut bytes);
@@ -104,9 +103,8 @@ impl<T: Serialize> Figure<T> {
     }
 }
 
-/// Defines a room: a struct of parts, each with the name that it is stored under. A room stands in a file of its own beside what
-/// changes it, with fields for its own module alone; others call its methods. `state.rs` has the rooms, and the order of all parts.
-macro_rules! room {
+/// Defines a subsystem: a struct of parts, each with the name under which it is stored. A subsystem is declared in its own file beside the code that changes it. Its fields are visible only to that module, and other code calls its methods. `state.rs` lists the subsystems and the order of all parts.
+macro_rules! subsystem {
     ($(#[$doc:meta])* $room:ident { $($(#[$about:meta])* $visible:vis $field:ident: $type:ty = $part:literal,)* }) => {
         $(#[$doc])*
         #[derive(Debug, Clone)]
@@ -115,21 +113,21 @@ macro_rules! room {
         }
 
         impl $room {
-            /// The names that its parts are stored under.
+            /// The names under which the subsystem's parts are stored.
             pub(crate) const PARTS: &'static [&'static str] = &[$($part,)*];
 
-            /// With every part empty.
+            /// Creates the subsystem with every part empty.
             pub(crate) fn empty(hash_key: $crate::index::HashKey) -> Self {
                 Self { $($field: $crate::part::Part::empty(hash_key),)* }
             }
 
-            /// The part whose name has this number.
+            /// Returns the part at this position in `PARTS`.
             pub(crate) fn part(&self, number: usize) -> Option<&dyn $crate::part::Part> {
                 let parts: [&dyn $crate::part::Part; Self::PARTS.len()] = [$(&self.$field,)*];
                 parts.get(number).copied()
             }
 
-            /// The same, to be read from a snapshot.
+            /// Returns the part at this position in `PARTS`, for loading from a snapshot.
             pub(crate) fn part_mut(&mut self, number: usize) -> Option<&mut dyn $crate::part::Part> {
                 let parts: [&mut dyn $crate::part::Part; Self::PARTS.len()] = [$(&mut self.$field,)*];
                 parts.into_iter().nth(number)
@@ -137,15 +135,15 @@ macro_rules! room {
         }
     };
 }
-pub(crate) use room;
+pub(crate) use subsystem;
 
-/// Appends the encoding of plain data.
+/// Appends the postcard encoding of a value.
 pub(crate) fn encode<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) {
     let bytes = std::mem::take(out);
     *out = postcard::to_extend(value, bytes).expect("rows are plain data, which postcard always encodes");
 }
 
-/// Reads plain data that fills the bytes.
+/// Decodes a postcard value that must consume all of the bytes.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, BadPage> {
     match postcard::take_from_bytes(bytes)? {
         (value, []) => Ok(value),

@@ -1,29 +1,28 @@
-//! Bugs planted on purpose at real places, to prove that the simulator finds their like. They exist with the feature
-//! `plants` alone, which no build of the product has: without it `planted` is `false` for the compiler.
+//! Bugs that are injected on purpose into real code paths, to show that the simulator finds such bugs. They exist only with the cargo feature `plants`, which no product build enables. Without it, `planted` is the constant `false`.
 
-/// A bug that can be planted. Closed.
+/// The closed list of bugs that can be injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Plant {
-    /// Ledger time is an entry's stamp, even when that is earlier than the one before.
+pub enum InjectedBug {
+    /// The ledger time follows each entry's timestamp, even backwards.
     TimeRunsBack,
-    /// A commitment counts whatever attempt it names.
+    /// A drilling commitment is accepted whatever its fencing token.
     AttemptUnchecked,
-    /// The lease of a drill never ends.
+    /// A drilling lease never times out.
     LateReportTaken,
-    /// A task is paid when it is reported, before anybody has replayed it.
+    /// A training task is paid when it is reported, before any replay.
     PaidOnReport,
-    /// The treasury gets a job's fee, and nobody pays it.
+    /// The treasury receives a job's fee without anyone paying it.
     FeeFromNowhere,
-    /// A transfer takes the money before it looks for the receiver.
+    /// A transfer debits the sender before it checks that the receiver exists.
     RefusalKeepsMoney,
-    /// Envelopes that a snapshot remembers are forgotten when it is loaded.
+    /// Loading a snapshot drops its envelope deduplication records.
     SnapshotForgetsEnvelopes,
     /// A machine loses its tasks as soon as it is unreachable, whatever their jobs allow.
     OutageEndsTasks,
 }
 
-impl Plant {
-    /// All there are.
+impl InjectedBug {
+    /// All bugs that can be injected.
     pub const ALL: [Self; 8] = [
         Self::TimeRunsBack,
         Self::AttemptUnchecked,
@@ -35,7 +34,7 @@ impl Plant {
         Self::OutageEndsTasks,
     ];
 
-    /// Its name.
+    /// Returns the bug's name.
     pub const fn name(self) -> &'static str {
         match self {
             Self::TimeRunsBack => "time-runs-back",
@@ -50,15 +49,15 @@ impl Plant {
     }
 }
 
-static PLANTED: std::sync::OnceLock<Plant> = std::sync::OnceLock::new();
+static INJECTED: std::sync::OnceLock<InjectedBug> = std::sync::OnceLock::new();
 
-/// Plants a bug for the rest of the process, in a build with the feature. The first stays.
-pub fn plant(plant: Plant) {
-    PLANTED.get_or_init(|| plant);
+/// Injects a bug for the rest of the process, in a build with the feature. Only the first call has an effect.
+pub fn inject(bug: InjectedBug) {
+    INJECTED.get_or_init(|| bug);
 }
 
-/// Whether a bug is planted: never without the feature, and then the compiler drops what would follow.
+/// Returns whether a bug is injected. Without the feature this is always false, and the compiler removes the code that depends on it.
 #[inline]
-pub(crate) fn planted(plant: Plant) -> bool {
-    cfg!(feature = "plants") && PLANTED.get() == Some(&plant)
+pub(crate) fn is_injected(bug: InjectedBug) -> bool {
+    cfg!(feature = "plants") && INJECTED.get() == Some(&bug)
 }

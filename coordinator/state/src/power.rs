@@ -7,7 +7,7 @@ mod leaderboard;
 pub(crate) mod speeds;
 pub(crate) mod tables;
 
-pub use crate::rows::power::{Day, Effective, PowerRow, SPEED_SAMPLES, SpeedRow};
+pub use crate::rows::power::{DailyPower, EffectivePower, PowerRow, SPEED_SAMPLES, SpeedRow};
 pub use effective::DAYS_KEPT;
 pub use leaderboard::PowerSummary;
 
@@ -49,7 +49,7 @@ impl PowerRow {
 
     /// Returns the effective power in units of 2^-20 ut per day, or 0 while the machine has an overdue row challenge.
     pub fn effective_power(&self, machine: Option<&MachineRow>) -> u64 {
-        if machine.is_some_and(MachineRow::is_silent) { 0 } else { self.effective.power }
+        if machine.is_some_and(MachineRow::is_unresponsive) { 0 } else { self.effective.power }
     }
 
     /// Whether the machine has a reliable `fgemm` speed.

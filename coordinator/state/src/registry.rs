@@ -1,9 +1,6 @@
-//! Rows that are found by key at once and never removed: accounts and keys.
+//! An append-only table with constant-time lookup by key, used for accounts and keys.
 //!
-//! A row has the place in which it arrived, for good, so the log fixes the order and whoever has a row's place needs no
-//! search. Pages of rows are shared until they are written, in groups of pages that are shared likewise: a view of a
-//! million rows copies some five hundred pointers. Pages are small because a transfer writes two rows anywhere: while a
-//! view is alive, each costs the copy of one page.
+//! A row permanently keeps the position at which it was inserted, so the log determines the order and a known position needs no search. Pages of rows are copy-on-write, as are groups of pages, so a view of a million rows copies about five hundred pointers. Pages are small because a transfer writes two arbitrary rows, and while a view exists each write copies one page.
 
 use crate::{
     ids::Hash,
@@ -18,16 +15,16 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-/// Rows of a page.
+/// The number of rows per page.
 const PAGE: usize = 32;
-/// Pages of a group.
+/// The number of pages per group.
 const GROUP: usize = 64;
 const GROUP_ROWS: usize = GROUP * PAGE;
 
-/// The place of a row: the number of rows that came before it.
-pub(crate) type Place = u32;
+/// The position of a row in its table.
+pub(crate) type RowPosition = u32;
 
-/// How a key and what is known of it are kept together.
+/// A stored record that combines a key with its value.
 pub(crate) trait Record: Clone + Serialize + DeserializeOwned {
     type Key: AsRef<[u8]> + PartialEq;
     type Value;
@@ -37,97 +34,97 @@ pub(crate) trait Record: Clone + Serialize + DeserializeOwned {
     fn value_mut(&mut self) -> &mut Self::Value;
 }
 
-/// A copy-on-write map from keys to rows, in order of arrival.
+/// A copy-on-write map from keys to rows, in insertion order.
 pub(crate) struct Registry<R> {
-    /// All groups and pages but the last are full.
+    /// The groups of pages. All groups and pages except the last are full.
     groups: Vec<Group<R>>,
     len: usize,
     index: Index,
     hash_key: HashKey,
 }
 
-/// Pages that are shared as one.
+/// A group of pages that is shared as a unit.
 type Group<R> = Arc<Vec<Arc<Page<R>>>>;
 
 struct Page<R> {
-    /// Empty as soon as a row may have changed.
+    /// The page's cached hash, which is cleared whenever a row may have changed.
     hash: OnceLock<Hash>,
-    /// In line, so that a row is one step from its page.
+    /// The rows, stored inline to avoid another indirection.
     rows: [Option<R>; PAGE],
 }
 
 impl<R: Record> Registry<R> {
-    /// Number of rows.
+    /// Returns the number of rows.
     pub(crate) const fn len(&self) -> u64 {
         self.len as u64
     }
 
-    /// What the search of a key begins with.
+    /// Returns the hash under which a key is indexed.
     pub(crate) fn hash(&self, key: &R::Key) -> u64 {
         self.hash_key.hash(key.as_ref())
     }
 
-    /// Fetches the rows that the searches of these keys most likely end at; see [`Index::touch_all`].
+    /// Prefetches the rows that lookups of these hashes will most likely find; see [`Index::prefetch`].
     #[inline(never)]
-    pub(crate) fn fetch_all(&self, hashes: &[u64]) {
-        self.index.touch_all(hashes);
-        self.fetch_at(hashes.iter().filter_map(|hash| self.index.find(*hash, |_| true)));
+    pub(crate) fn prefetch(&self, hashes: &[u64]) {
+        self.index.prefetch(hashes);
+        self.prefetch_at(hashes.iter().filter_map(|hash| self.index.find(*hash, |_| true)));
     }
 
-    /// Fetches the rows at these places, and what a write to one looks at besides.
+    /// Prefetches the rows at these positions, and the page metadata that a write reads.
     #[inline(never)]
-    pub(crate) fn fetch_at(&self, places: impl Iterator<Item = Place>) {
-        black_box(places.fold(0, |seen, place| {
-            let at = place as usize;
+    pub(crate) fn prefetch_at(&self, positions: impl Iterator<Item = RowPosition>) {
+        black_box(positions.fold(0, |seen, position| {
+            let at = position as usize;
             let page = self.groups.get(at / GROUP_ROWS).and_then(|group| group.get(at / PAGE % GROUP));
             seen ^ page.map_or(0, |page| {
-                let looked_at =
+                let touched =
                     [page.rows[at % PAGE].is_some(), Arc::strong_count(page) > 1, page.hash.get().is_some()];
-                looked_at.into_iter().map(u64::from).sum()
+                touched.into_iter().map(u64::from).sum()
             })
         }));
     }
 
-    /// The place of the key whose hash this is.
-    pub(crate) fn find_hashed(&self, hash: u64, key: &R::Key) -> Option<Place> {
-        self.index.find(hash, |place| self.row(place).is_some_and(|row| row.key() == key))
+    /// Returns the position of a key whose hash is already known.
+    pub(crate) fn find_hashed(&self, hash: u64, key: &R::Key) -> Option<RowPosition> {
+        self.index.find(hash, |position| self.row(position).is_some_and(|row| row.key() == key))
     }
 
-    /// The place of a key.
-    pub(crate) fn find(&self, key: &R::Key) -> Option<Place> {
+    /// Returns the position of a key's row.
+    pub(crate) fn find(&self, key: &R::Key) -> Option<RowPosition> {
         self.find_hashed(self.hash(key), key)
     }
 
-    /// The row of a key.
+    /// Returns a key's row.
     pub(crate) fn get(&self, key: &R::Key) -> Option<&R::Value> {
         self.at(self.find(key)?)
     }
 
-    /// Whether a key has a row.
+    /// Returns whether a key has a row.
     pub(crate) fn contains(&self, key: &R::Key) -> bool {
         self.find(key).is_some()
     }
 
-    /// The row at a place.
-    pub(crate) fn at(&self, place: Place) -> Option<&R::Value> {
-        self.row(place).map(Record::value)
+    /// Returns the row at a position.
+    pub(crate) fn at(&self, position: RowPosition) -> Option<&R::Value> {
+        self.row(position).map(Record::value)
     }
 
-    /// The row of a key, to be changed. Copies its page if a view shares it.
+    /// Returns a key's row for modification. This copies its page if a view shares it.
     pub(crate) fn get_mut(&mut self, key: &R::Key) -> Option<&mut R::Value> {
         self.at_mut(self.find(key)?)
     }
 
-    /// The row at a place, to be changed. Copies its page if a view shares it.
-    pub(crate) fn at_mut(&mut self, place: Place) -> Option<&mut R::Value> {
-        let place = place as usize;
-        let group = Arc::make_mut(self.groups.get_mut(place / GROUP_ROWS)?);
-        let page = Arc::make_mut(group.get_mut(place / PAGE % GROUP)?);
+    /// Returns the row at a position for modification. This copies its page if a view shares it.
+    pub(crate) fn at_mut(&mut self, position: RowPosition) -> Option<&mut R::Value> {
+        let position = position as usize;
+        let group = Arc::make_mut(self.groups.get_mut(position / GROUP_ROWS)?);
+        let page = Arc::make_mut(group.get_mut(position / PAGE % GROUP)?);
         page.hash = OnceLock::new();
-        page.rows[place % PAGE].as_mut().map(Record::value_mut)
+        page.rows[position % PAGE].as_mut().map(Record::value_mut)
     }
 
-    /// Puts a row under a key and returns the one that was there.
+    /// Inserts a row under a key, and returns the row that it replaced.
     pub(crate) fn insert(&mut self, key: R::Key, row: R::Value) -> Option<R::Value> {
         if let Some(old) = self.get_mut(&key) {
             return Some(std::mem::replace(old, row));
@@ -137,8 +134,8 @@ impl<R: Record> Registry<R> {
     }
 
     fn add(&mut self, row: R) {
-        let place = Place::try_from(self.len).expect("four thousand million rows do not fit the memory");
-        self.index.insert(self.hash(row.key()), place);
+        let position = RowPosition::try_from(self.len).expect("four billion rows do not fit into memory");
+        self.index.insert(self.hash(row.key()), position);
         self.push(row);
     }
 
@@ -157,23 +154,23 @@ impl<R: Record> Registry<R> {
         self.len = self.len.saturating_add(1);
     }
 
-    /// All rows in order of arrival.
+    /// Returns all rows in insertion order.
     pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (&R::Key, &R::Value)> {
         self.pages().flat_map(|page| page.present()).map(|row| (row.key(), row.value()))
     }
 
-    /// The rows that arrived after a key's; none when the key has none.
+    /// Returns the rows that were inserted after a key's row, or no rows if the key is absent.
     pub(crate) fn after<'a>(
         &'a self,
         key: &R::Key,
     ) -> impl DoubleEndedIterator<Item = (&'a R::Key, &'a R::Value)> + use<'a, R> {
-        let from = self.find(key).map_or(self.len, |place| (place as usize).saturating_add(1));
-        (from..self.len).filter_map(|place| self.row(place as Place)).map(|row| (row.key(), row.value()))
+        let from = self.find(key).map_or(self.len, |position| (position as usize).saturating_add(1));
+        (from..self.len).filter_map(|position| self.row(position as RowPosition)).map(|row| (row.key(), row.value()))
     }
 
-    fn row(&self, place: Place) -> Option<&R> {
-        let place = place as usize;
-        self.groups.get(place / GROUP_ROWS)?.get(place / PAGE % GROUP)?.rows[place % PAGE].as_ref()
+    fn row(&self, position: RowPosition) -> Option<&R> {
+        let position = position as usize;
+        self.groups.get(position / GROUP_ROWS)?.get(position / PAGE % GROUP)?.rows[position % PAGE].as_ref()
     }
 
     fn pages(&self) -> impl DoubleEndedIterator<Item = &Arc<Page<R>>> {
@@ -206,7 +203,7 @@ impl<R: Record> Part for Registry<R> {
     fn read_page(&mut self, bytes: &[u8]) -> Result<(), BadPage> {
         let rows: Vec<R> = part::decode(bytes)?;
         if !self.len.is_multiple_of(PAGE) || !(1..=PAGE).contains(&rows.len()) {
-            return Err(BadPage::new("a page is empty or too long, or one before it is short"));
+            return Err(BadPage::new("a page is empty or too long, or an earlier page is not full"));
         }
         for row in rows {
             if self.find(row.key()).is_some() {
@@ -233,14 +230,14 @@ impl<R: Serialize> Page<R> {
     }
 }
 
-/// The copy is about to be written, so it starts without a hash.
+/// A page is cloned only in order to be written, so the clone has no cached hash.
 impl<R: Clone> Clone for Page<R> {
     fn clone(&self) -> Self {
         Self { rows: self.rows.clone(), hash: OnceLock::new() }
     }
 }
 
-/// Copies pointers, not rows.
+/// Cloning copies only pointers to shared pages.
 impl<R> Clone for Registry<R> {
     fn clone(&self) -> Self {
         let Self { groups, len, index, hash_key } = self;

@@ -4,12 +4,12 @@
 
 pub(crate) mod tables;
 
-pub use crate::rows::reliability::{Conduct, Reliability};
+pub use crate::rows::reliability::{AccountReliability, Reliability};
 
 use crate::{
     closing::{CloseReason, Fault},
     ids::{AccountId, JobId, MachineId},
-    jobs::{JobState, Standing},
+    jobs::{JobState, MemberStatus},
     state::State,
 };
 use std::collections::BTreeSet;
@@ -19,7 +19,7 @@ pub const COUNTED_MS_MIN: u64 = 600_000;
 
 impl State {
     /// Returns an account's reliability as a buyer and as a seller.
-    pub fn conduct(&self, account: AccountId) -> Conduct {
+    pub fn conduct(&self, account: AccountId) -> AccountReliability {
         self.conducts.rows.get(&account).copied().unwrap_or_default()
     }
 }
@@ -45,7 +45,7 @@ pub(crate) fn agreement_closed(
 
 /// Records a completed or failed rental for a machine and its owner.
 fn record_seller(state: &mut State, machine: MachineId, seller: AccountId, completed: bool) {
-    state.machines.count_kept(&machine, completed);
+    state.machines.record_reliability(&machine, completed);
     update(state, seller, |conduct| conduct.seller.count(completed));
 }
 
@@ -60,13 +60,13 @@ pub(crate) fn job_closed(state: &mut State, job: JobId) {
     let (owner, settled) = (row.owner, row.state == JobState::Settled);
     let mut counted: Vec<(MachineId, AccountId, bool)> = Vec::new();
     for member in &row.members {
-        match member.standing {
-            Standing::Active if settled => counted.push((member.machine, member.owner, true)),
-            Standing::Active | Standing::Lost => {}
-            Standing::Left | Standing::Guilty => counted.push((member.machine, member.owner, false)),
+        match member.status {
+            MemberStatus::Active if settled => counted.push((member.machine, member.owner, true)),
+            MemberStatus::Active | MemberStatus::Lost => {}
+            MemberStatus::Left | MemberStatus::Guilty => counted.push((member.machine, member.owner, false)),
         }
     }
-    let guilty = row.outsiders.iter().filter(|outsider| outsider.guilty);
+    let guilty = row.external_verifiers.iter().filter(|outsider| outsider.guilty);
     // An outside verifier has one row for each price at which it was leased, so duplicates are removed.
     let guilty: BTreeSet<_> = guilty.map(|outsider| (outsider.machine, outsider.owner)).collect();
     counted.extend(guilty.into_iter().map(|(machine, owner)| (machine, owner, false)));
@@ -92,11 +92,11 @@ pub(crate) fn job_closed(state: &mut State, job: JobId) {
     }
 }
 
-fn update(state: &mut State, account: AccountId, act: impl FnOnce(&mut Conduct)) {
+fn update(state: &mut State, account: AccountId, act: impl FnOnce(&mut AccountReliability)) {
     match state.conducts.rows.get_mut(&account) {
         Some(conduct) => act(conduct),
         None => {
-            let mut conduct = Conduct::default();
+            let mut conduct = AccountReliability::default();
             act(&mut conduct);
             state.conducts.rows.insert(account, conduct);
         }

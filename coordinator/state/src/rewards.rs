@@ -10,7 +10,7 @@
 
 pub(crate) mod tables;
 
-pub(crate) use crate::rows::time::Owing;
+pub(crate) use crate::rows::time::UnpaidRewards;
 pub use crate::rows::time::Rewards;
 
 use crate::{
@@ -74,7 +74,7 @@ pub(crate) fn epoch_closed(state: &mut State, ctx: &mut Context, epoch: u64) {
     let micro_ut = std::mem::take(&mut state.rewards.budgets.drilled_micro_ut);
     if micro_ut > 0 {
         let left = ledger::balance(state, AccountId::CAMPAIGNS).saturating_sub(promised(state)).part(1, PAYOUT_DIVISOR);
-        state.rewards.epochs.insert(epoch, Owing { left, micro_ut });
+        state.rewards.epochs.insert(epoch, UnpaidRewards { left, micro_ut });
     }
 }
 

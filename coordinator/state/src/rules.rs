@@ -1,21 +1,18 @@
-//! Versions of the rules: what [`crate::State::apply`] does, and how rows are stored. A program knows one version. The state machine
-//! of each released version is kept as a module (`coordinator/rules/`), which applies that version's entries for ever; a
-//! cluster changes over once all its coordinators have the new program, with the first entry that names the new version
-//! (`docs/decisions/0008-rules-are-files.md`).
+//! Versions of the rules, which define what [`crate::State::apply`] does and how rows are stored. Each build implements one version. The state machine of every released version is preserved as a WebAssembly module (`coordinator/rules/`), which can always apply that version's entries. A cluster switches once all of its coordinators run the new build, at the first entry that declares the new version (`docs/decisions/0008-rules-are-files.md`).
 //!
-//! | version | what changes |
+//! | version | changes |
 //! |---|---|
-//! | 1 | the first |
-//! | 2 | an offer is taken only of a machine that is online and measured: dead cheap offers no longer use up what matching may cost in an entry |
-//! | 3 | any offer is taken again, as most clusters had it; tasks of arrays are safe as soon as they have ended, and are told before they are ended; silence suspends no machine; a cluster changes its rules by itself |
-//! | 4 | spot checks go on while hundreds of units are open; machines give back tasks that they had begun to hand out and did not begin; language models are trained; jobs are private and run in containers; rents are paid by the second; machines write blocks |
-//! | 5 | an unreachable machine keeps its tasks for a while; a rented machine is not paid for tasks that it cannot start; GPU containers run only where the worker has tried one |
+//! | 1 | The initial rules. |
+//! | 2 | An offer is accepted only for a machine that is online and benchmarked, so that cheap offers of dead machines no longer use up an entry's matching budget. |
+//! | 3 | Any offer is accepted again, as in most clusters. Array tasks are durable as soon as they end, and get a grace period before they are stopped. An unanswered row challenge no longer suspends a machine permanently. A cluster switches its rules automatically. |
+//! | 4 | Spot checks continue while hundreds of work units are open. Machines return tasks that were dispatched but not started. Language models can be trained. Jobs can be private and run in containers. Rentals are billed by the second. Machines write blocks. |
+//! | 5 | An unreachable machine keeps its tasks for a while. A rented machine is not paid for tasks that it cannot start. GPU containers run only where the worker has tested one. |
 
 pub mod switch;
 
-/// The rules that this program applies, and that new clusters begin with.
+/// The rules version that this build applies, and with which new clusters start.
 pub const NEWEST: u32 = 5;
-/// The oldest whose entries this program's own state machine applies.
+/// The oldest rules version whose entries this build's native state machine applies.
 pub const FIRST: u32 = NEWEST;
 /// The first version with private jobs, containers and the features that workers declare for them.
 pub const PRIVATE_JOBS: u32 = 4;

@@ -1,15 +1,12 @@
-//! Rows that come and go, each at a place that is its own while it is there: put, found by place and taken out without a
-//! search or a move of others.
+//! A slab of rows. Each row keeps its position while it exists, and is inserted, found and removed without searching or moving other rows.
 //!
-//! A place that was left is taken again, the one that was left last first: places that are free name each other, so which
-//! comes next follows from the log alone and goes through a snapshot with the pages. Pages are shared until they are written,
-//! in groups of pages that are shared likewise. The pages of the most rows that there ever were at once stay.
+//! Freed positions are reused in last-in, first-out order. The free list is linked through the free slots, so the next position follows from the log alone and survives a snapshot. Pages, and groups of pages, are copy-on-write. The slab never shrinks below its peak size.
 
 use crate::{
     ids::Hash,
     index::HashKey,
     part::{self, BadPage, Cursor, Part},
-    registry::Place,
+    registry::RowPosition,
 };
 use matrixai_protocol::{sha256, training::merkle_root};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -18,111 +15,111 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-/// Places of a page.
+/// The number of slots per page.
 const PAGE: usize = 16;
-/// Pages of a group.
+/// The number of pages per group.
 const GROUP: usize = 64;
 const GROUP_SLOTS: usize = GROUP * PAGE;
 
-/// A copy-on-write list of rows with gaps.
+/// A copy-on-write slab of rows.
 pub(crate) struct Slots<R> {
-    /// All groups and pages but the last are full of slots.
+    /// The groups of pages. All groups and pages except the last are full.
     groups: Vec<Group<R>>,
-    /// Places that were ever taken.
+    /// The number of positions that have ever been used.
     len: usize,
     rows: u64,
-    /// The place that was left last.
-    free: Next,
+    /// The head of the free list: the most recently freed position.
+    free: FreeLink,
 }
 
-/// Pages that are shared as one.
+/// A group of pages that is shared as a unit.
 type Group<R> = Arc<Vec<Arc<Page<R>>>>;
 
 struct Page<R> {
-    /// Empty as soon as a row may have changed.
+    /// The page's cached hash, which is cleared whenever a row may have changed.
     hash: OnceLock<Hash>,
-    /// Places of it that were ever taken; only the last page has fewer than all.
+    /// The number of the page's slots that have ever been used. Only the last page has unused slots.
     taken: usize,
-    /// In line, so that a row is one step from its page.
+    /// The slots, stored inline to avoid another indirection.
     slots: [Slot<R>; PAGE],
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 enum Slot<R> {
     Row(R),
-    /// Nothing; and the place that was left before this one.
-    Free(Next),
+    /// A free slot, which links to the position that was freed before it.
+    Free(FreeLink),
 }
 
-/// A free place plus one; 0 for none.
-type Next = u32;
+/// A link in the free list: a position plus one, or 0 for the end of the list.
+type FreeLink = u32;
 
 impl<R: Clone> Slots<R> {
-    /// Number of rows.
+    /// Returns the number of rows.
     pub(crate) const fn len(&self) -> u64 {
         self.rows
     }
 
-    /// Places that were ever taken: all rows are below.
-    pub(crate) const fn places(&self) -> Place {
-        self.len as Place
+    /// Returns the number of positions that have ever been used. All rows are below it.
+    pub(crate) const fn positions(&self) -> RowPosition {
+        self.len as RowPosition
     }
 
-    /// The row at a place.
-    pub(crate) fn get(&self, place: Place) -> Option<&R> {
-        let place = place as usize;
-        match &self.groups.get(place / GROUP_SLOTS)?.get(place / PAGE % GROUP)?.slots[place % PAGE] {
+    /// Returns the row at a position.
+    pub(crate) fn get(&self, position: RowPosition) -> Option<&R> {
+        let position = position as usize;
+        match &self.groups.get(position / GROUP_SLOTS)?.get(position / PAGE % GROUP)?.slots[position % PAGE] {
             Slot::Row(row) => Some(row),
             Slot::Free(_) => None,
         }
     }
 
-    /// The row at a place, to be changed. Copies its page if a view shares it.
-    pub(crate) fn get_mut(&mut self, place: Place) -> Option<&mut R> {
-        match self.slot_mut(place)? {
+    /// Returns the row at a position for modification. This copies its page if a view shares it.
+    pub(crate) fn get_mut(&mut self, position: RowPosition) -> Option<&mut R> {
+        match self.slot_mut(position)? {
             Slot::Row(row) => Some(row),
             Slot::Free(_) => None,
         }
     }
 
-    /// Puts a row somewhere and returns where.
-    pub(crate) fn insert(&mut self, row: R) -> Place {
+    /// Inserts a row and returns its position.
+    pub(crate) fn insert(&mut self, row: R) -> RowPosition {
         self.rows = self.rows.saturating_add(1);
-        let Some(place) = self.free.checked_sub(1) else { return self.push(Slot::Row(row)) };
-        let slot = self.slot_mut(place).expect("a free place is one that was taken before");
+        let Some(position) = self.free.checked_sub(1) else { return self.push(Slot::Row(row)) };
+        let slot = self.slot_mut(position).expect("a free position was used before");
         match std::mem::replace(slot, Slot::Row(row)) {
             Slot::Free(next) => self.free = next,
-            Slot::Row(_) => panic!("place {place} is called free and has a row"),
+            Slot::Row(_) => panic!("position {position} is on the free list but holds a row"),
         }
-        place
+        position
     }
 
-    /// Takes the row at a place out.
-    pub(crate) fn remove(&mut self, place: Place) -> Option<R> {
-        self.get(place)?;
+    /// Removes and returns the row at a position.
+    pub(crate) fn remove(&mut self, position: RowPosition) -> Option<R> {
+        self.get(position)?;
         let free = self.free;
-        let slot = self.slot_mut(place)?;
+        let slot = self.slot_mut(position)?;
         let Slot::Row(row) = std::mem::replace(slot, Slot::Free(free)) else { return None };
-        self.free = next(place);
+        self.free = next(position);
         self.rows = self.rows.saturating_sub(1);
         Some(row)
     }
 
-    /// All rows with their places, ascending.
-    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (Place, &R)> {
-        (0..self.places()).filter_map(|place| Some((place, self.get(place)?)))
+    /// Returns all rows with their positions, in ascending order.
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (RowPosition, &R)> {
+        (0..self.positions()).filter_map(|position| Some((position, self.get(position)?)))
     }
 
-    fn slot_mut(&mut self, place: Place) -> Option<&mut Slot<R>> {
-        let place = place as usize;
-        let group = Arc::make_mut(self.groups.get_mut(place / GROUP_SLOTS)?);
-        let page = Arc::make_mut(group.get_mut(place / PAGE % GROUP)?);
+    fn slot_mut(&mut self, position: RowPosition) -> Option<&mut Slot<R>> {
+        let position = position as usize;
+        let group = Arc::make_mut(self.groups.get_mut(position / GROUP_SLOTS)?);
+        let page = Arc::make_mut(group.get_mut(position / PAGE % GROUP)?);
         page.hash = OnceLock::new();
-        Some(&mut page.slots[place % PAGE])
+        Some(&mut page.slots[position % PAGE])
     }
 
-    fn push(&mut self, slot: Slot<R>) -> Place {
-        let place = Place::try_from(self.len).expect("four thousand million rows do not fit the memory");
+    fn push(&mut self, slot: Slot<R>) -> RowPosition {
+        let position = RowPosition::try_from(self.len).expect("four billion rows do not fit into memory");
         if self.len.is_multiple_of(GROUP_SLOTS) {
             self.groups.push(Arc::new(Vec::with_capacity(GROUP)));
         }
@@ -135,7 +132,7 @@ impl<R: Clone> Slots<R> {
         page.slots[self.len % PAGE] = slot;
         page.taken = page.taken.saturating_add(1);
         self.len = self.len.saturating_add(1);
-        place
+        position
     }
 }
 
@@ -145,8 +142,8 @@ impl<R> Slots<R> {
     }
 }
 
-fn next(place: Place) -> Next {
-    place.checked_add(1).expect("there is memory for far fewer places")
+fn next(position: RowPosition) -> FreeLink {
+    position.checked_add(1).expect("far fewer rows fit into memory")
 }
 
 impl<R: Clone + Serialize + DeserializeOwned> Part for Slots<R> {
@@ -168,18 +165,18 @@ impl<R: Clone + Serialize + DeserializeOwned> Part for Slots<R> {
     fn read_page(&mut self, bytes: &[u8]) -> Result<(), BadPage> {
         let slots: Vec<Slot<R>> = part::decode(bytes)?;
         if !self.len.is_multiple_of(PAGE) || !(1..=PAGE).contains(&slots.len()) {
-            return Err(BadPage::new("a page is empty or too long, or one before it is short"));
+            return Err(BadPage::new("a page is empty or too long, or an earlier page is not full"));
         }
         for slot in slots {
             let left = match &slot {
                 Slot::Row(_) => None,
                 Slot::Free(before) => Some(*before),
             };
-            let place = self.push(slot);
+            let position = self.push(slot);
             match left {
                 None => self.rows = self.rows.saturating_add(1),
-                // Each free place but the last that was left is named by one other: what is left over is that one.
-                Some(before) => self.free ^= next(place) ^ before,
+                // Every free position except the head is linked from exactly one other, so XOR leaves only the head.
+                Some(before) => self.free ^= next(position) ^ before,
             }
         }
         Ok(())
@@ -202,14 +199,14 @@ impl<R: Serialize> Page<R> {
     }
 }
 
-/// The copy is about to be written, so it starts without a hash.
+/// A page is cloned only in order to be written, so the clone has no cached hash.
 impl<R: Clone> Clone for Page<R> {
     fn clone(&self) -> Self {
         Self { hash: OnceLock::new(), taken: self.taken, slots: self.slots.clone() }
     }
 }
 
-/// Copies pointers, not rows.
+/// Cloning copies only pointers to shared pages.
 impl<R> Clone for Slots<R> {
     fn clone(&self) -> Self {
         Self { groups: self.groups.clone(), len: self.len, rows: self.rows, free: self.free }
@@ -229,20 +226,20 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeMap;
 
-    /// The slots after a way through a snapshot.
-    fn reread(slots: &Slots<u64>) -> Slots<u64> {
-        let (mut again, mut cursor, mut page) = (Slots::empty(HashKey::default()), Cursor::default(), Vec::new());
+    /// Returns a copy of the slots after a round trip through a snapshot.
+    fn round_trip(slots: &Slots<u64>) -> Slots<u64> {
+        let (mut copy, mut cursor, mut page) = (Slots::empty(HashKey::default()), Cursor::default(), Vec::new());
         while slots.write_page(&mut cursor, &mut page) {
-            again.read_page(&page).unwrap();
+            copy.read_page(&page).unwrap();
             page.clear();
         }
-        again
+        copy
     }
 
     proptest! {
-        /// The oracle is a BTreeMap; views taken on the way must not move, and a copy from a snapshot goes on alike.
+        /// The oracle is a `BTreeMap`. Earlier views must not change, and a copy from a snapshot must behave identically.
         #[test]
-        fn rows_keep_their_places(steps in prop::collection::vec((0u8..8, any::<prop::sample::Index>()), 0..300)) {
+        fn rows_keep_their_positions(steps in prop::collection::vec((0u8..8, any::<prop::sample::Index>()), 0..300)) {
             let mut slots = Slots::empty(HashKey::default());
             let mut oracle = BTreeMap::new();
             let mut views = Vec::new();
@@ -250,36 +247,36 @@ mod tests {
                 match kind {
                     0..=3 => prop_assert_eq!(oracle.insert(slots.insert(number), number), None),
                     4 if !oracle.is_empty() => {
-                        let place = *oracle.keys().nth(at.index(oracle.len())).unwrap();
-                        *slots.get_mut(place).unwrap() = number;
-                        oracle.insert(place, number);
+                        let position = *oracle.keys().nth(at.index(oracle.len())).unwrap();
+                        *slots.get_mut(position).unwrap() = number;
+                        oracle.insert(position, number);
                     }
                     5..=6 if !oracle.is_empty() => {
-                        let place = *oracle.keys().nth(at.index(oracle.len())).unwrap();
-                        prop_assert_eq!(slots.remove(place), oracle.remove(&place));
-                        prop_assert_eq!(slots.remove(place), None);
+                        let position = *oracle.keys().nth(at.index(oracle.len())).unwrap();
+                        prop_assert_eq!(slots.remove(position), oracle.remove(&position));
+                        prop_assert_eq!(slots.remove(position), None);
                     }
                     _ => {
                         views.push((slots.clone(), oracle.clone()));
-                        let again = reread(&slots);
-                        prop_assert_eq!(again.root(), slots.root());
-                        slots = again;
+                        let copy = round_trip(&slots);
+                        prop_assert_eq!(copy.root(), slots.root());
+                        slots = copy;
                     }
                 }
                 prop_assert_eq!(slots.len(), oracle.len() as u64);
             }
-            let mut twin = reread(&slots);
+            let mut twin = round_trip(&slots);
             for number in 0..20 {
                 prop_assert_eq!(twin.insert(number), slots.insert(number));
             }
             for (view, oracle) in views {
-                prop_assert_eq!(view.iter().map(|(place, row)| (place, *row)).collect::<BTreeMap<_, _>>(), oracle);
+                prop_assert_eq!(view.iter().map(|(position, row)| (position, *row)).collect::<BTreeMap<_, _>>(), oracle);
             }
         }
     }
 
     #[test]
-    fn the_place_that_was_left_last_is_taken_first() {
+    fn the_last_freed_position_is_reused_first() {
         let mut slots = Slots::empty(HashKey::default());
         assert_eq!((0..5).map(|row| slots.insert(row)).collect::<Vec<_>>(), [0, 1, 2, 3, 4]);
         assert_eq!((slots.remove(1), slots.remove(3)), (Some(1), Some(3)));
@@ -288,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_that_no_slots_make_are_refused() {
+    fn invalid_pages_are_refused() {
         let page = |slots: Vec<Slot<u64>>| postcard::to_allocvec(&slots).unwrap();
         let mut slots: Slots<u64> = Slots::empty(HashKey::default());
         for bad in [vec![], vec![Slot::Row(1); PAGE + 1]] {

@@ -1,9 +1,6 @@
-//! The whole state as a sequence of bounded chunks, made one at a time from a view, so that whoever loads them has the same
-//! root as whoever wrote them and neither ever has the whole in memory twice.
+//! Snapshots: the whole state as a sequence of bounded chunks, which are produced one at a time from a view. The loaded state has the same root as the saved one, and neither side ever holds the whole state in memory twice.
 //!
-//! The chunks laid end to end are: the magic, the header's length (u32 LE) and the [`Header`] in postcard, which fill the
-//! first chunk, and then for every page of every part its part (u8), its length (u32 LE) and its rows in postcard. Chunks
-//! end anywhere in this. They carry no checksums: their file or transport does, and the root covers all of it.
+//! The concatenated chunks contain the magic, the header's length (u32 LE) and the postcard-encoded [`Header`], which together fill the first chunk. Then follows every page of every part, as the part's number (u8), the page's length (u32 LE) and its postcard-encoded rows. Chunk boundaries may fall anywhere. Chunks have no checksums, because their file or transport has them and the root covers all contents.
 
 use crate::{
     former,
@@ -11,85 +8,85 @@ use crate::{
     ids::Hash,
     index::HashKey,
     part::{self, BadPage, Cursor, Part as _},
-    plants::{Plant, planted},
+    plants::{InjectedBug, is_injected},
     state::State,
     windows::Windows,
 };
 use serde::{Deserialize, Serialize};
 
-/// Longest chunk.
+/// The maximum size of a chunk, in bytes.
 pub const CHUNK_BYTES_MAX: usize = 1 << 20;
-/// Most bytes that a caller may attach.
+/// The maximum number of bytes that a caller may attach to a snapshot.
 pub const ATTACHED_BYTES_MAX: usize = 64 << 10;
-/// Longest page that a loader takes. The largest rows are jobs', of which a page has four.
+/// The maximum size of a page that the loader accepts. The largest rows are those of training jobs, which have four per page.
 const PAGE_BYTES_MAX: usize = 16 << 20;
 
-/// First bytes of every snapshot of this version, and of one of the version before it.
+/// The first bytes of every snapshot of this version and of the previous version.
 const MAGIC: &[u8] = b"MatrixAI/snapshot/v5\0";
 const FORMER_MAGIC: &[u8] = b"MatrixAI/snapshot/v4\0";
 
-/// Why chunks are no snapshot.
+/// The reason that chunks are not a valid snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
-    /// Not written by this version.
+    /// The data is not a snapshot that this version wrote.
     #[error("not a snapshot of this version")]
     Magic,
-    /// The encoding is broken, or the end is missing.
+    /// The encoding is corrupt or truncated.
     #[error("the snapshot is damaged: {0}")]
     Damaged(String),
-    /// The genesis inside is none.
+    /// The embedded genesis is invalid.
     #[error(transparent)]
     Genesis(#[from] GenesisError),
-    /// The contents are not what the snapshot says they are.
-    #[error("the snapshot's contents do not have the root that it names")]
+    /// The contents do not match the state root in the header.
+    #[error("the snapshot's contents do not match the state root in its header")]
     Root,
 }
 
 impl From<BadPage> for SnapshotError {
-    fn from(BadPage(why): BadPage) -> Self {
-        SnapshotError::Damaged(why)
+    fn from(BadPage(reason): BadPage) -> Self {
+        SnapshotError::Damaged(reason)
     }
 }
 
-/// What a snapshot says of itself before its pages.
+/// The metadata that precedes a snapshot's pages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
-    /// The genesis that the cluster was founded with, as it was written.
+    /// The cluster's genesis, in its original encoding.
     pub genesis: Vec<u8>,
-    /// Index of the last entry that was applied.
+    /// The index of the last applied log entry.
     pub index: u64,
-    /// Ledger time, ms since the Unix epoch.
+    /// The ledger time, in ms since the Unix epoch.
     pub now_ms: u64,
-    /// [`State::root`].
+    /// The state root, as computed by [`State::root`].
     pub root: Hash,
-    /// What the writer added, e.g. the members of the cluster; the state does not know what it means.
+    /// Opaque data that the writer attached, such as the cluster's members.
     pub attached: Vec<u8>,
 }
 
-/// Makes the chunks of a snapshot. The first costs the root, each other one the encoding of its pages.
+/// An iterator over the chunks of a snapshot. The first chunk requires computing the state root, and each later one only encoding its pages.
 #[derive(Debug)]
 pub struct Chunks {
     view: State,
-    /// Until the header is made.
+    /// The data to attach, until the header has been produced.
     attached: Option<Vec<u8>>,
     part: usize,
     cursor: Cursor,
-    /// Encoded and not yet handed out: less than a chunk and a page.
+    /// Encoded bytes that have not been returned yet: less than one chunk plus one page.
     ready: Vec<u8>,
 }
 
 impl Chunks {
-    /// The chunks of a view. `attached` goes into the header as it is.
+    /// Creates the chunks of a view of the state. `attached` is copied into the header unchanged.
     ///
     /// # Panics
-    /// When more than [`ATTACHED_BYTES_MAX`] are attached.
+    /// Panics if more than [`ATTACHED_BYTES_MAX`] bytes are attached.
     pub fn new(view: State, attached: Vec<u8>) -> Self {
         assert!(attached.len() <= ATTACHED_BYTES_MAX, "{} bytes are attached to a snapshot", attached.len());
         Self { view, attached: Some(attached), part: 0, cursor: Cursor::default(), ready: Vec::new() }
     }
 
     fn header(&self, attached: Vec<u8>) -> Vec<u8> {
-        let genesis = self.view.founding().bytes.clone();
+        let genesis = self.view.genesis_config().bytes.clone();
         let (index, now_ms) = (self.view.index(), self.view.now_ms());
         let header = Header { genesis, index, now_ms, root: self.view.root(), attached };
         let mut body = Vec::new();
@@ -100,7 +97,7 @@ impl Chunks {
         chunk
     }
 
-    /// Encodes the next page; `false` when there is none.
+    /// Encodes the next page. Returns `false` if there are no more.
     fn page(&mut self) -> bool {
         let Some(part) = State::PARTS.get(self.part) else { return false };
         let start = self.ready.len();
@@ -123,7 +120,7 @@ impl Chunks {
 impl Iterator for Chunks {
     type Item = Vec<u8>;
 
-    /// At most [`CHUNK_BYTES_MAX`] bytes.
+    /// Returns the next chunk, of at most [`CHUNK_BYTES_MAX`] bytes.
     fn next(&mut self) -> Option<Vec<u8>> {
         if let Some(attached) = self.attached.take() {
             return Some(self.header(attached));
@@ -135,59 +132,58 @@ impl Iterator for Chunks {
     }
 }
 
-/// Builds the state of a snapshot, chunk by chunk.
+/// Rebuilds a state from the chunks of a snapshot.
 #[derive(Debug, Default)]
 pub struct Loader {
-    /// Whether each page is converted from a former version's.
+    /// Whether pages are converted from the previous version's format.
     former: bool,
-    /// Bytes of an unfinished header or page.
+    /// The bytes of an incomplete header or page.
     pending: Vec<u8>,
-    begun: Option<(Header, State)>,
+    started: Option<(Header, State)>,
     part: usize,
 }
 
 impl Loader {
-    /// Before the first chunk.
+    /// Creates a loader for a snapshot of this version.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// For a snapshot of the version before this one: every row becomes what is stored today. The rules in effect stay what they were: see
-    /// [`State::is_former`].
+    /// Creates a loader for a snapshot of the previous version, which converts every row to the current format. The rules in effect do not change: see [`State::is_former`].
     pub fn of_former() -> Self {
         Self { former: true, ..Self::default() }
     }
 
-    /// What the snapshot says of itself, once the first chunk is in.
+    /// Returns the snapshot's header, once the first chunk has been loaded.
     pub fn header(&self) -> Option<&Header> {
-        self.begun.as_ref().map(|(header, _)| header)
+        self.started.as_ref().map(|(header, _)| header)
     }
 
-    /// Takes the next chunk.
+    /// Loads the next chunk.
     ///
     /// # Errors
-    /// When the bytes so far cannot begin a snapshot; the loader is of no use then.
+    /// Fails if the bytes so far are not a prefix of a valid snapshot. The loader is unusable afterwards.
     pub fn push(&mut self, chunk: &[u8]) -> Result<(), SnapshotError> {
         self.pending.extend_from_slice(chunk);
         let mut bytes = self.pending.as_slice();
-        if self.begun.is_none() {
+        if self.started.is_none() {
             let magic = if self.former { FORMER_MAGIC } else { MAGIC };
             let Some((header, rest)) = header(bytes, magic)? else { return Ok(()) };
             let state = State::empty(Genesis::read(&header.genesis)?);
-            self.begun = Some((header, state));
+            self.started = Some((header, state));
             bytes = rest;
         }
-        let Some((_, state)) = &mut self.begun else { return Ok(()) };
+        let Some((_, state)) = &mut self.started else { return Ok(()) };
         while let Some((number, rest)) = bytes.split_first() {
             let Some((page, rest)) = body(rest, PAGE_BYTES_MAX)? else { break };
             let number = usize::from(*number);
-            let damaged = |what: &str, BadPage(why): BadPage| SnapshotError::Damaged(format!("{what}: {why}"));
+            let damaged = |what: &str, BadPage(reason): BadPage| SnapshotError::Damaged(format!("{what}: {reason}"));
             let unknown = || SnapshotError::Damaged(format!("part {number} is unknown or out of order"));
             if number < self.part {
                 return Err(unknown());
             }
             if self.former {
-                let (name, page) = former::page(number, page).map_err(|error| damaged("a former part", error))?;
+                let (name, page) = former::page(number, page).map_err(|error| damaged("a part of the previous version", error))?;
                 let part = State::PARTS.iter().find(|part| part.name == name).ok_or_else(unknown)?;
                 part.of_mut(state).read_page(&page).map_err(|error| damaged(name, error))?;
             } else {
@@ -202,19 +198,19 @@ impl Loader {
         Ok(())
     }
 
-    /// The state, after the last chunk. Costs its root.
+    /// Returns the state after the last chunk. This computes the state root.
     ///
     /// # Errors
-    /// When chunks are missing or the contents do not have the root that the header names.
+    /// Fails if chunks are missing, or if the contents do not match the root in the header.
     pub fn finish(self) -> Result<State, SnapshotError> {
-        let Some((header, state)) = self.begun else { return Err(SnapshotError::Magic) };
+        let Some((header, state)) = self.started else { return Err(SnapshotError::Magic) };
         if !self.pending.is_empty() {
             return Err(SnapshotError::Damaged("the end is missing".to_owned()));
         }
-        // Rows that were converted have another root.
+        // Converted rows have a different root, so it cannot be checked.
         let root = if self.former { header.root } else { state.root() };
         let same = (header.index, header.now_ms, header.root) == (state.index(), state.now_ms(), root);
-        if same && planted(Plant::SnapshotForgetsEnvelopes) {
+        if same && is_injected(InjectedBug::SnapshotForgetsEnvelopes) {
             let windows = Windows::empty(HashKey::of(&state.cluster_id));
             return Ok(State { windows, ..state });
         }
@@ -222,12 +218,12 @@ impl Loader {
     }
 }
 
-/// A body's length on the wire.
+/// Encodes a body's length prefix.
 fn length(body: &[u8]) -> [u8; 4] {
     u32::try_from(body.len()).expect("no header and no page is over 4 GiB").to_le_bytes()
 }
 
-/// The header and what follows it; `None` while it is not all there.
+/// Returns the header and the bytes after it, or `None` while the header is incomplete.
 fn header<'a>(bytes: &'a [u8], magic: &[u8]) -> Result<Option<(Header, &'a [u8])>, SnapshotError> {
     let seen = bytes.len().min(magic.len());
     if bytes.get(..seen) != magic.get(..seen) {
@@ -239,15 +235,15 @@ fn header<'a>(bytes: &'a [u8], magic: &[u8]) -> Result<Option<(Header, &'a [u8])
     Ok(Some((part::decode(header)?, rest)))
 }
 
-/// A body's bytes and what follows it.
+/// A body's bytes and the bytes after it.
 type Body<'a> = (&'a [u8], &'a [u8]);
 
-/// A body with its length before it, and what follows; `None` while it is not all there.
+/// Returns a length-prefixed body and the bytes after it, or `None` while the body is incomplete.
 fn body(bytes: &[u8], bytes_max: usize) -> Result<Option<Body<'_>>, SnapshotError> {
     let Some((length, rest)) = bytes.split_first_chunk() else { return Ok(None) };
     let length = u32::from_le_bytes(*length) as usize;
     if length > bytes_max {
-        return Err(SnapshotError::Damaged(format!("{length} bytes of one page, at most {bytes_max}")));
+        return Err(SnapshotError::Damaged(format!("a page has {length} bytes, but at most {bytes_max} are allowed")));
     }
     Ok(rest.split_at_checked(length))
 }

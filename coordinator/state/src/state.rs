@@ -1,7 +1,6 @@
-//! The state: everything that the coordinators agree on, in rooms, with its root. What changes it is in `apply.rs`.
+//! The state on which the coordinators agree, organised into subsystems, and its root hash. `apply.rs` has the code that changes it.
 //!
-//! Each room (`tables.rs` beside what changes it) keeps a few tables, which only its own module touches. The order in which all
-//! parts stand in the root and in snapshots is here.
+//! Each subsystem declares its tables in a `tables.rs` beside the code that changes them, and only its own module modifies them. This file defines the order of all parts in the root and in snapshots.
 
 pub(crate) use crate::rows::accounts::KeyOwner;
 
@@ -11,7 +10,7 @@ use crate::{
     agreements::tables::Agreements,
     arrays::tables::Arrays,
     beacon::tables::Beats,
-    blocks::tables::BlockBooks,
+    blocks::tables::BlockTables,
     custody::tables::Custodies,
     drilling::tables::Drilling,
     earning::tables::Earnings,
@@ -25,7 +24,7 @@ use crate::{
     machines::tables::Machines,
     market::{book_index::LazyBookIndex, tables::Market},
     nodes::tables::Nodes,
-    part::{Figure, Part},
+    part::{Singleton, Part},
     power::tables::Power,
     reliability::tables::Conducts,
     rewards::tables::RewardBooks,
@@ -39,7 +38,7 @@ use crate::{
 use matrixai_protocol::{sha256, training::merkle_root};
 use std::sync::Arc;
 
-/// Who signs with a key. Machines that were revoked sign nothing and are not signers.
+/// The identity that signs with a key. A revoked machine cannot sign and is not a signer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Signer {
     /// An account.
@@ -50,7 +49,7 @@ pub enum Signer {
     Node(NodeId),
 }
 
-/// The stored names of all parts, in the order in which they stand in the root and in snapshots: figures first, then tables.
+/// The stored names of all parts, in the order in which they appear in the root and in snapshots: singletons first, then tables.
 #[rustfmt::skip]
 const ORDER: [&str; 98] = [
     "head", "beacon", "policy", "rewards", "accounts", "keys", "holds", "faucet", "nodes", "staff",
@@ -67,61 +66,60 @@ const ORDER: [&str; 98] = [
     "chain", "blocks", "weights", "receipts", "handovers", "own", "own_draws",
     "array_away", "array_suspended", "departed",
 ];
-/// Parts that every root has. The tables behind them count once they have a row, so a state without any keeps the root that was attested
-/// before there were such tables.
+/// The number of parts that every root includes. Later tables are included only once they have a row, so that a state without such rows keeps the root that was attested before those tables existed.
 const ALWAYS_COUNTED: usize = 82;
 
-/// A part, and how to come to it.
+/// A named part of the state, and the way to access it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct PartOf {
+pub(crate) struct PartRef {
     pub(crate) name: &'static str,
-    room: Room,
-    /// Among the parts of its room.
+    subsystem: Subsystem,
+    /// The part's position within its subsystem.
     number: usize,
 }
 
-impl PartOf {
+impl PartRef {
     pub(crate) fn of(self, state: &State) -> &dyn Part {
-        (self.room.part)(state, self.number).expect("a room has each part that it names")
+        (self.subsystem.part)(state, self.number).expect("a subsystem has each part that it names")
     }
 
     pub(crate) fn of_mut(self, state: &mut State) -> &mut dyn Part {
-        (self.room.part_mut)(state, self.number).expect("a room has each part that it names")
+        (self.subsystem.part_mut)(state, self.number).expect("a subsystem has each part that it names")
     }
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Room {
+struct Subsystem {
     parts: &'static [&'static str],
     part: fn(&State, usize) -> Option<&dyn Part>,
     part_mut: fn(&mut State, usize) -> Option<&mut dyn Part>,
 }
 
-/// Defines [`State`] from the list of its rooms. A part whose own type lets nobody touch it stands beside them by itself.
+/// Defines [`State`] from the list of its subsystems. A part whose own type already restricts access is listed separately.
 macro_rules! state {
     (rooms { $($room:ident: $room_type:ty,)* }
      parts { $($(#[$about:meta])* $part:ident: $part_type:ty,)* }) => {
-        /// Everything that the coordinators agree on. Cloning copies pointers to groups of pages: a consistent view.
+        /// The state on which the coordinators agree. Cloning copies only pointers to groups of pages, and gives a consistent view.
         #[derive(Debug, Clone)]
         pub struct State {
             pub(crate) genesis: Arc<Genesis>,
             pub(crate) cluster_id: Hash,
-            /// Follows from the rows; a copy has none and makes its own if it needs it.
+            /// The matching engine's indexes, which are derived from the rows. A clone has none, and rebuilds them if it needs them.
             pub(crate) live: LazyBookIndex,
-            /// Whether it matches naively: see `market/naive.rs`.
+            /// Whether orders are matched by the naive reference implementation: see `market/naive.rs`.
             #[cfg(feature = "measure")]
             pub(crate) by_definition: bool,
             $(pub(crate) $room: $room_type,)*
             $($(#[$about])* pub(crate) $part: $part_type,)*
         }
 
-        const ROOMS: &[Room] = &[
-            $(Room {
+        const ROOMS: &[Subsystem] = &[
+            $(Subsystem {
                 parts: <$room_type>::PARTS,
                 part: |state, number| state.$room.part(number),
                 part_mut: |state, number| state.$room.part_mut(number),
             },)*
-            $(Room {
+            $(Subsystem {
                 parts: &[stringify!($part)],
                 part: |state, _| Some(&state.$part),
                 part_mut: |state, _| Some(&mut state.$part),
@@ -129,7 +127,7 @@ macro_rules! state {
         ];
 
         impl State {
-            /// A state with every part empty.
+            /// Creates a state with every part empty.
             pub(crate) fn empty(genesis: Genesis) -> Self {
                 let cluster_id = cluster_id(&genesis.bytes);
                 let hash_key = HashKey::of(&cluster_id);
@@ -165,7 +163,7 @@ state! {
         beats: Beats,
         epochs: Epochs,
         rewards: RewardBooks,
-        blocks: BlockBooks,
+        blocks: BlockTables,
         drilling: Drilling,
         jobs: Jobs,
         verdicts: Verdicts,
@@ -174,26 +172,25 @@ state! {
         timers: Timers,
     }
     parts {
-        /// Index, time and what is counted.
-        head: Figure<Head>,
-        /// Envelopes that may come again.
+        /// The log index, the ledger time and the global counters.
+        head: Singleton<Head>,
+        /// The deduplication windows of envelopes that may be resent.
         windows: Windows,
     }
 }
 
 impl State {
-    /// The parts in their order.
-    pub(crate) const PARTS: &'static [PartOf] = &in_order();
+    /// All parts, in their stored order.
+    pub(crate) const PARTS: &'static [PartRef] = &in_order();
 
-    /// The hash over all parts. Pages remember theirs, so it costs what changed since the last root of this state or of a view it
-    /// came from.
+    /// Returns the state root: the hash over all parts. Pages cache their hashes, so the cost is proportional to the changes since the last root of this state or of the view that it was cloned from.
     pub fn root(&self) -> Hash {
         let mut parts = vec![sha256(&[b"MatrixAI/state/v1", &self.cluster_id])];
         parts.extend(self.part_hashes().into_iter().map(|(_, hash)| hash));
         sha256(&[parts.as_flattened()])
     }
 
-    /// The hash of each part by name: tells where two states that should be equal differ.
+    /// Returns the hash of each part by name, which shows where two states that should be equal differ.
     pub fn part_hashes(&self) -> Vec<(&'static str, Hash)> {
         let (always, appended) = Self::PARTS.split_at(ALWAYS_COUNTED);
         let filled = appended.iter().filter(|part| part.of(self).root() != merkle_root(&[]));
@@ -201,39 +198,38 @@ impl State {
     }
 }
 
-/// Finds the rooms' parts in [`ORDER`]. It runs while this is compiled: a part that is in no room, in two, or not in the list is an
-/// error then.
-const fn in_order() -> [PartOf; ORDER.len()] {
-    let mut parts = [PartOf { name: "", room: ROOMS[0], number: 0 }; ORDER.len()];
-    let mut rooms = ROOMS;
-    while let [room, others @ ..] = rooms {
+/// Matches the subsystems' parts to [`ORDER`]. This runs at compile time, so a part that is in no subsystem, in two, or missing from the list is a compile error.
+const fn in_order() -> [PartRef; ORDER.len()] {
+    let mut parts = [PartRef { name: "", subsystem: ROOMS[0], number: 0 }; ORDER.len()];
+    let mut subsystems = ROOMS;
+    while let [subsystem, others @ ..] = subsystems {
         let mut number = 0usize;
-        while number < room.parts.len() {
-            let name = room.parts[number];
-            let place = place_of(name);
-            assert!(parts[place].name.is_empty(), "two rooms have the same part");
-            parts[place] = PartOf { name, room: *room, number };
+        while number < subsystem.parts.len() {
+            let name = subsystem.parts[number];
+            let position = position_of(name);
+            assert!(parts[position].name.is_empty(), "two subsystems have the same part");
+            parts[position] = PartRef { name, subsystem: *subsystem, number };
             number = number.saturating_add(1);
         }
-        rooms = others;
+        subsystems = others;
     }
     let mut left = parts.as_slice();
     while let [part, others @ ..] = left {
-        assert!(!part.name.is_empty(), "a part of the list is in no room");
+        assert!(!part.name.is_empty(), "a listed part is in no subsystem");
         left = others;
     }
     parts
 }
 
-const fn place_of(name: &str) -> usize {
-    let mut place = 0usize;
-    while place < ORDER.len() {
-        if is_same(ORDER[place].as_bytes(), name.as_bytes()) {
-            return place;
+const fn position_of(name: &str) -> usize {
+    let mut position = 0usize;
+    while position < ORDER.len() {
+        if is_same(ORDER[position].as_bytes(), name.as_bytes()) {
+            return position;
         }
-        place = place.saturating_add(1);
+        position = position.saturating_add(1);
     }
-    panic!("a room has a part that is not in the list")
+    panic!("a subsystem has a part that is not listed")
 }
 
 const fn is_same(mut left: &[u8], mut right: &[u8]) -> bool {

@@ -1,13 +1,8 @@
-//! An ordered table whose pages are shared until they are written.
+//! An ordered map with copy-on-write pages.
 //!
-//! Pages are in groups, which are shared likewise: cloning copies one pointer per group, so a consistent view of a big state
-//! costs well under a millisecond, and what is copied when the live state next writes is one page and the list of its
-//! group's pages. Each page remembers its hash; pages are shared with their hash, so a root costs only what changed since
-//! the last one, on whichever thread it is taken.
+//! Pages are organised into groups, which are copy-on-write too. Cloning copies one pointer per group, so a consistent view of a large state takes well under a millisecond. The next write to the live state copies one page and its group's list of pages. Each page caches its hash and is shared together with it, so computing a root costs only what has changed since the last one, on any thread.
 //!
-//! Where pages begin and end follows from the order of insertions and removals, which the log fixes: every replica has
-//! the same pages, and a snapshot keeps them. Where groups do is of no consequence. A page holds at most `ROWS` rows; tables
-//! of big rows use fewer.
+//! Page boundaries follow from the order of insertions and removals, which the log determines, so every replica has the same pages and a snapshot preserves them. Group boundaries do not matter. A page holds at most `ROWS` rows, and tables with large rows use a smaller number.
 
 mod fingers;
 mod rows;
@@ -32,102 +27,102 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-/// Rows of a page unless the table says otherwise: small enough to copy on a write.
+/// The default number of rows per page, which is small enough to copy on a write.
 pub const PAGE_ROWS: usize = 256;
 
-/// Pages of a group that grew by one too many and is halved: a view of 100,000 pages copies some 1,000 pointers.
+/// The maximum number of pages per group; a larger group is split in half. A view of 100,000 pages then copies about 1,000 pointers.
 #[cfg(not(test))]
 const GROUP_PAGES_MAX: usize = 128;
-/// Small, so that tests see many groups.
+/// A small group size, so that tests exercise many groups.
 #[cfg(test)]
 const GROUP_PAGES_MAX: usize = 3;
 
 /// A copy-on-write map from ordered keys to rows.
 pub struct Table<K, V, const ROWS: usize = PAGE_ROWS> {
-    /// Never empty groups, ascending.
+    /// The non-empty groups, in ascending order of key.
     groups: Vec<Group<K, V>>,
     len: u64,
     fingers: Fingers,
 }
 
-/// Pages that are shared as one.
+/// A group of pages that is shared as a unit.
 struct Group<K, V> {
-    /// First key of its first page.
+    /// The first key of the group's first page.
     first: K,
     pages: Arc<Vec<Entry<K, V>>>,
 }
 
-/// A page in its group.
+/// A group's entry for one page.
 struct Entry<K, V> {
-    /// First key of the page, here so that a search need not go there.
+    /// The page's first key, duplicated here so that a search need not load the page.
     first: K,
     page: Arc<Page<K, V>>,
 }
 
 struct Page<K, V> {
-    /// Ascending by key, 1..=ROWS of them.
+    /// The page's 1 to `ROWS` rows, in ascending order of key.
     rows: Vec<(K, V)>,
-    /// Empty as soon as a row may have changed.
+    /// The page's cached hash, which is cleared whenever a row may have changed.
     hash: OnceLock<ids::Hash>,
 }
 
-/// Where a page is: its group, and its place there.
-type At = (usize, usize);
+/// The position of a page: the index of its group and its index within that group.
+type PagePosition = (usize, usize);
 
 impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
-    /// A table without rows.
+    /// Creates an empty table.
     pub const fn new() -> Self {
         assert!(ROWS >= 4, "a page must have room to split and merge");
-        assert!(ROWS < 1 << 16, "a place in a page has sixteen bits");
+        assert!(ROWS < 1 << 16, "a position within a page must fit into sixteen bits");
         Self { groups: Vec::new(), len: 0, fingers: Fingers::new() }
     }
 
-    /// Number of rows.
+    /// Returns the number of rows.
     pub const fn len(&self) -> u64 {
         self.len
     }
 
-    /// Whether there is no row.
+    /// Returns whether the table is empty.
     pub const fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The row of a key.
+    /// Returns a key's row.
     pub fn get(&self, key: &K) -> Option<&V> {
-        let (at, place) = self.fingers.get(key);
-        match self.page(at).and_then(|page| page.rows.get(place)) {
+        let (at, position) = self.fingers.get(key);
+        match self.page(at).and_then(|page| page.rows.get(position)) {
             Some((found, row)) if found == key => Some(row),
             Some(_) | None => {
-                let (at, place) = self.search(key)?;
-                self.page(at)?.rows.get(place).map(|(_, row)| row)
+                let (at, position) = self.search(key)?;
+                self.page(at)?.rows.get(position).map(|(_, row)| row)
             }
         }
     }
 
-    /// The last row at or before a key.
+    /// Returns the last row whose key is less than or equal to `key`.
     pub fn at_or_before(&self, key: &K) -> Option<(&K, &V)> {
         let rows = &self.page(self.page_of(key)?)?.rows;
-        let place = rows.partition_point(|(other, _)| other <= key).checked_sub(1)?;
-        rows.get(place).map(|(key, row)| (key, row))
+        let position = rows.partition_point(|(other, _)| other <= key).checked_sub(1)?;
+        rows.get(position).map(|(key, row)| (key, row))
     }
 
-    /// Whether a key has a row.
+    /// Returns whether a key has a row.
     pub fn contains(&self, key: &K) -> bool {
         self.get(key).is_some()
     }
 
-    /// The row of a key, to be changed. Copies the page if a view shares it.
+    /// Returns a key's row for modification. This copies its page if a view shares it.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
-        let (page, place) = self.find(key)?;
-        self.write(page).rows.get_mut(place).map(|(_, row)| row)
+        let (page, position) = self.find(key)?;
+        self.write(page).rows.get_mut(position).map(|(_, row)| row)
     }
 
-    /// Puts a row under a key and returns the one that was there.
+    /// Inserts a row under a key, and returns the row that it replaced.
     pub fn insert(&mut self, key: K, row: V) -> Option<V> {
-        if let Some((page, place)) = self.found_last(&key) {
-            return self.write(page).rows.get_mut(place).map(|(_, old)| std::mem::replace(old, row));
+        if let Some((page, position)) = self.find_cached(&key) {
+            return self.write(page).rows.get_mut(position).map(|(_, old)| std::mem::replace(old, row));
         }
-        // Before the first row it goes into the first page.
+        // A key before the first row goes into the first page.
         let at = self.page_of(&key).unwrap_or((0, 0));
         let last = self.next(at).is_none();
         let Some(found) = self.page(at).map(|page| page.find(&key)) else {
@@ -136,22 +131,22 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
             return None;
         };
         match found {
-            Ok(place) => self.write(at).rows.get_mut(place).map(|(_, old)| std::mem::replace(old, row)),
-            Err(place) => {
+            Ok(position) => self.write(at).rows.get_mut(position).map(|(_, old)| std::mem::replace(old, row)),
+            Err(position) => {
                 self.len = self.len.saturating_add(1);
                 self.fingers.fit(self.len);
                 let (group, page) = at;
-                // Rows that arrive in order fill their pages: the next one begins a page of its own.
-                if last && place >= ROWS {
+                // Rows that are appended in order fill their pages completely, and the next one starts a new page.
+                if last && position >= ROWS {
                     self.insert_page((group, page.saturating_add(1)), vec![(key, row)]);
                     return None;
                 }
-                self.fingers.set(&key, at, place);
+                self.fingers.set(&key, at, position);
                 let rows = &mut self.write(at).rows;
-                rows.insert(place, (key, row));
+                rows.insert(position, (key, row));
                 let upper = (rows.len() > ROWS).then(|| rows.split_off(rows.len().div_ceil(2)));
-                if place == 0 {
-                    self.note_first(at);
+                if position == 0 {
+                    self.update_first_key(at);
                 }
                 if let Some(upper) = upper {
                     self.insert_page((group, page.saturating_add(1)), upper);
@@ -161,63 +156,63 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
         }
     }
 
-    /// Takes the row of a key out.
+    /// Removes and returns a key's row.
     pub fn remove(&mut self, key: &K) -> Option<V> {
-        let (at, place) = self.find(key)?;
+        let (at, position) = self.find(key)?;
         self.len = self.len.saturating_sub(1);
         let rows = &mut self.write(at).rows;
-        let (_, row) = rows.remove(place);
+        let (_, row) = rows.remove(position);
         if rows.is_empty() {
             self.remove_page(at);
             return Some(row);
         }
-        if place == 0 {
-            self.note_first(at);
+        if position == 0 {
+            self.update_first_key(at);
         }
         self.merge(at);
         Some(row)
     }
 
-    /// The first row.
+    /// Returns the first row.
     pub fn first(&self) -> Option<(&K, &V)> {
         self.page((0, 0))?.rows.first().map(|(key, row)| (key, row))
     }
 
-    /// The last row.
+    /// Returns the last row.
     pub fn last(&self) -> Option<(&K, &V)> {
         self.groups.last()?.pages.last()?.page.rows.last().map(|(key, row)| (key, row))
     }
 
-    /// All rows, ascending.
+    /// Returns all rows in ascending order of key.
     pub fn iter(&self) -> Rows<'_, K, V> {
         Rows { groups: &self.groups, next: (0, 0), end: (self.groups.len(), 0), front: &[], back: &[] }
     }
 
-    /// The rows whose keys are in a range, ascending. Costs the rows taken, and a binary search at each end.
+    /// Returns the rows whose keys are in a range, in ascending order. This costs one binary search at each end, plus the rows consumed.
     pub fn range(&self, range: impl RangeBounds<K>) -> Rows<'_, K, V> {
         let start = match range.start_bound() {
-            Included(key) => self.place_of(key, false),
-            Excluded(key) => self.place_of(key, true),
+            Included(key) => self.position_of(key, false),
+            Excluded(key) => self.position_of(key, true),
             Unbounded => ((0, 0), 0),
         };
         let end = match range.end_bound() {
-            Included(key) => self.place_of(key, true),
-            Excluded(key) => self.place_of(key, false),
+            Included(key) => self.position_of(key, true),
+            Excluded(key) => self.position_of(key, false),
             Unbounded => ((self.groups.len(), 0), 0),
         };
         self.between(start, end)
     }
 
-    /// The place of the first row that does not come before a key, or not before what comes after it.
-    fn place_of(&self, key: &K, after: bool) -> (At, usize) {
+    /// Returns the position of the first row whose key is at least `key` or, if `after` is set, greater than `key`.
+    fn position_of(&self, key: &K, after: bool) -> (PagePosition, usize) {
         let Some(at) = self.page_of(key) else { return ((0, 0), 0) };
         let comes_before = |(other, _): &(K, V)| other < key || after && other == key;
         (at, self.page(at).map_or(0, |page| page.rows.partition_point(comes_before)))
     }
 
-    /// The rows from one place to before another.
-    fn between(&self, (first, from): (At, usize), (last, to): (At, usize)) -> Rows<'_, K, V> {
-        let rows = |at: At| self.page(at).map_or(&[][..], |page| &page.rows[..]);
+    /// Returns the rows from the first position up to, but excluding, the second.
+    fn between(&self, (first, from): (PagePosition, usize), (last, to): (PagePosition, usize)) -> Rows<'_, K, V> {
+        let rows = |at: PagePosition| self.page(at).map_or(&[][..], |page| &page.rows[..]);
         let (front, back) = if first == last {
             (rows(first).get(from..to), None)
         } else if first < last {
@@ -230,44 +225,44 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
         Rows { groups: &self.groups, next, end: last, front, back }
     }
 
-    /// Where the row of a key is.
-    fn find(&self, key: &K) -> Option<(At, usize)> {
-        self.found_last(key).or_else(|| self.search(key))
+    /// Returns the position of a key's row.
+    fn find(&self, key: &K) -> Option<(PagePosition, usize)> {
+        self.find_cached(key).or_else(|| self.search(key))
     }
 
-    /// Where the row of a key is that is not where one like it was found last. Its page may have moved, and then it has its place there.
-    fn search(&self, key: &K) -> Option<(At, usize)> {
+    /// Searches for a key's row when its cached position is stale. The cached index within the page is tried first, because only the page may have moved.
+    fn search(&self, key: &K) -> Option<(PagePosition, usize)> {
         let at = self.page_of(key)?;
         let page = self.page(at)?;
         let (_, last) = self.fingers.get(key);
-        let place = match page.rows.get(last) {
+        let position = match page.rows.get(last) {
             Some((found, _)) if found == key => last,
             Some(_) | None => page.find(key).ok()?,
         };
-        self.fingers.set(key, at, place);
-        Some((at, place))
+        self.fingers.set(key, at, position);
+        Some((at, position))
     }
 
-    /// Where the row of a key is, if it is where one like it was found last.
-    fn found_last(&self, key: &K) -> Option<(At, usize)> {
-        let (page, place) = self.fingers.get(key);
-        let (found, _) = self.page(page)?.rows.get(place)?;
-        (found == key).then_some((page, place))
+    /// Returns the position of a key's row if its cached position is still correct.
+    fn find_cached(&self, key: &K) -> Option<(PagePosition, usize)> {
+        let (page, position) = self.fingers.get(key);
+        let (found, _) = self.page(page)?.rows.get(position)?;
+        (found == key).then_some((page, position))
     }
 
-    /// The page that holds a key or would: the last one that begins at or before it.
-    fn page_of(&self, key: &K) -> Option<At> {
+    /// Returns the page that holds a key or would hold it: the last page that starts at or before the key.
+    fn page_of(&self, key: &K) -> Option<PagePosition> {
         let group = self.groups.partition_point(|group| group.first <= *key).checked_sub(1)?;
         let pages = &self.groups.get(group)?.pages;
         Some((group, pages.partition_point(|entry| entry.first <= *key).checked_sub(1)?))
     }
 
-    fn page(&self, (group, page): At) -> Option<&Page<K, V>> {
+    fn page(&self, (group, page): PagePosition) -> Option<&Page<K, V>> {
         self.groups.get(group)?.pages.get(page).map(|entry| &*entry.page)
     }
 
-    /// The page after one, in the same group or the next.
-    fn next(&self, (group, page): At) -> Option<At> {
+    /// Returns the next page, in the same group or the next one.
+    fn next(&self, (group, page): PagePosition) -> Option<PagePosition> {
         let next = (group, page.saturating_add(1));
         let of_next_group = (group.saturating_add(1), 0);
         [next, of_next_group].into_iter().find(|at| self.page(*at).is_some())
@@ -278,18 +273,18 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
         self.groups.iter().flat_map(|group| group.pages.iter().map(|entry| &*entry.page))
     }
 
-    /// A page of one's own, its hash forgotten.
-    fn write(&mut self, (group, page): At) -> &mut Page<K, V> {
-        let group = self.groups.get_mut(group).expect("the place comes from a search of these groups");
+    /// Returns a page for modification, copying it if it is shared and clearing its cached hash.
+    fn write(&mut self, (group, page): PagePosition) -> &mut Page<K, V> {
+        let group = self.groups.get_mut(group).expect("the position comes from a search of these groups");
         let entry =
-            Arc::make_mut(&mut group.pages).get_mut(page).expect("the place comes from a search of these pages");
+            Arc::make_mut(&mut group.pages).get_mut(page).expect("the position comes from a search of these pages");
         let page = Arc::make_mut(&mut entry.page);
         page.hash = OnceLock::new();
         page
     }
 
-    /// The first row of a page is another one now.
-    fn note_first(&mut self, (group, page): At) {
+    /// Updates the recorded first keys after a page's first row has changed.
+    fn update_first_key(&mut self, (group, page): PagePosition) {
         let Some(group) = self.groups.get_mut(group) else { return };
         let pages = Arc::make_mut(&mut group.pages);
         let Some(entry) = pages.get_mut(page) else { return };
@@ -301,8 +296,8 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
         }
     }
 
-    /// Puts a page of these rows, at least one, at a place in a group, or a group of it behind all when there is none.
-    fn insert_page(&mut self, (group, page): At, rows: Vec<(K, V)>) {
+    /// Inserts a page with these non-empty rows at a position in a group, or appends a new group if that group does not exist.
+    fn insert_page(&mut self, (group, page): PagePosition, rows: Vec<(K, V)>) {
         let Some((first, _)) = rows.first() else { return };
         let first = first.clone();
         let entry = Entry { first: first.clone(), page: Arc::new(Page::new(rows)) };
@@ -321,7 +316,7 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
         }
     }
 
-    fn remove_page(&mut self, (group, page): At) {
+    fn remove_page(&mut self, (group, page): PagePosition) {
         let Some(found) = self.groups.get_mut(group) else { return };
         let pages = Arc::make_mut(&mut found.pages);
         pages.remove(page);
@@ -333,10 +328,9 @@ impl<K: Ord + Hash + Clone, V: Clone, const ROWS: usize> Table<K, V, ROWS> {
         }
     }
 
-    /// Joins a sparse page with the next while both fit half a page, so that a table that shrank does not stay a long list
-    /// of single rows.
-    fn merge(&mut self, at: At) {
-        let rows = |at: At| self.page(at).map(|page| page.rows.len());
+    /// Merges a sparse page with the next one if together they fill at most half a page, so that a table that has shrunk does not remain a long list of single rows.
+    fn merge(&mut self, at: PagePosition) {
+        let rows = |at: PagePosition| self.page(at).map(|page| page.rows.len());
         let Some(next) = self.next(at) else { return };
         let (Some(here), Some(there)) = (rows(at), rows(next)) else { return };
         if here.saturating_add(there).saturating_mul(2) <= ROWS {
@@ -356,7 +350,7 @@ where
         Self::new()
     }
 
-    /// An RFC 6962 tree whose leaves are H(0x00 || rows of the page in postcard).
+    /// Returns the root of an RFC 6962 Merkle tree whose leaves are H(0x00 || the page's rows in postcard).
     fn root(&self) -> ids::Hash {
         let mut leaves = Vec::new();
         for group in &self.groups {
@@ -377,7 +371,7 @@ where
         true
     }
 
-    /// Refuses pages that this table could not have made: empty, too long, or out of order.
+    /// Loads a page, refusing one that this table could not have written: empty, too long, or out of order.
     fn read_page(&mut self, bytes: &[u8]) -> Result<(), BadPage> {
         let rows: Vec<(K, V)> = part::decode(bytes)?;
         if !(1..=ROWS).contains(&rows.len()) {
@@ -395,7 +389,7 @@ where
         self.len = self.len.saturating_add(rows.len() as u64);
         let group = self.groups.len().saturating_sub(1);
         let page = self.groups.last().map_or(0, |group| group.pages.len());
-        // Groups that begin half full have room to grow.
+        // Groups start half full, so that they can grow.
         let at = if page.saturating_mul(2) < GROUP_PAGES_MAX { (group, page) } else { (group.saturating_add(1), 0) };
         self.insert_page(at, rows);
         Ok(())
@@ -422,14 +416,14 @@ impl<K: Serialize, V: Serialize> Page<K, V> {
     }
 }
 
-/// The copy is about to be written, so it starts without a hash.
+/// A page is cloned only in order to be written, so the clone has no cached hash.
 impl<K: Clone, V: Clone> Clone for Page<K, V> {
     fn clone(&self) -> Self {
         Self { rows: self.rows.clone(), hash: OnceLock::new() }
     }
 }
 
-/// Copies pointers, not rows.
+/// Cloning copies only pointers to shared pages.
 impl<K: Clone, V, const ROWS: usize> Clone for Table<K, V, ROWS> {
     fn clone(&self) -> Self {
         Self { groups: self.groups.clone(), len: self.len, fingers: Fingers::new() }
@@ -483,18 +477,18 @@ mod tests {
         assert_eq!(table.len(), rows(table).len() as u64);
     }
 
-    /// The table after a way through a snapshot.
-    fn reread(table: &Small) -> Small {
-        let (mut again, mut cursor, mut page) = (Small::new(), Cursor::default(), Vec::new());
+    /// Returns a copy of the table after a round trip through a snapshot.
+    fn round_trip(table: &Small) -> Small {
+        let (mut copy, mut cursor, mut page) = (Small::new(), Cursor::default(), Vec::new());
         while table.write_page(&mut cursor, &mut page) {
-            again.read_page(&page).unwrap();
+            copy.read_page(&page).unwrap();
             page.clear();
         }
-        again
+        copy
     }
 
     proptest! {
-        /// The oracle is a BTreeMap; views taken on the way must not move.
+        /// The oracle is a `BTreeMap`, and earlier views must not change.
         #[test]
         fn behaves_as_an_ordered_map(steps in prop::collection::vec((0u8..4, 0u16..64, any::<u32>()), 0..200)) {
             let mut table = Small::new();
@@ -517,7 +511,7 @@ mod tests {
             views.push((table.clone(), table.root(), oracle));
             for (view, root, rows_then) in views {
                 prop_assert_eq!(rows(&view), rows_then.clone().into_iter().collect::<Vec<_>>());
-                let rehashed = reread(&view);
+                let rehashed = round_trip(&view);
                 prop_assert_eq!(view.root(), root);
                 prop_assert_eq!(rehashed.root(), root);
                 let range: Vec<u16> = view.range(10..=40).map(|(key, _)| *key).collect();
@@ -549,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_that_no_table_makes_are_refused() {
+    fn invalid_pages_are_refused() {
         let page = |rows: Vec<(u16, u32)>| postcard::to_allocvec(&rows).unwrap();
         let mut table = Small::new();
         for bad in [vec![], vec![(1, 0), (1, 0)], vec![(2, 0), (1, 0)], vec![(0, 0); 5]] {

@@ -1,21 +1,21 @@
-//! What happens by itself, and when: `expiry.rs` does it.
+//! The table of timers, which `expiry.rs` fires.
 
-use crate::{part::room, rows::time::Timer, table::Table};
+use crate::{part::subsystem, rows::time::Timer, table::Table};
 
-room! {
-    /// What is due, by time.
+subsystem! {
+    /// The pending timers, ordered by due time.
     Timers {
         by_time: Table<(u64, Timer), (), 64> = "timers",
     }
 }
 
 impl Timers {
-    /// Has something happen at a ledger time, ms.
+    /// Sets a timer to fire at a ledger time, in ms.
     pub(crate) fn set(&mut self, due_ms: u64, timer: Timer) {
         self.by_time.insert((due_ms, timer), ());
     }
 
-    /// It does not happen at that time any more.
+    /// Cancels a timer that was set for this time.
     pub(crate) fn cancel(&mut self, due_ms: u64, timer: Timer) {
         self.by_time.remove(&(due_ms, timer));
     }
@@ -24,12 +24,12 @@ impl Timers {
         self.by_time.contains(&(due_ms, timer))
     }
 
-    /// What is due first, and when.
+    /// Returns the earliest timer and its due time.
     pub(crate) fn first(&self) -> Option<(u64, Timer)> {
         self.by_time.first().map(|(key, ())| *key)
     }
 
-    /// Whether it is to happen at any time; looks at all of them.
+    /// Returns whether a timer is set for any time. This scans all timers.
     pub(crate) fn has(&self, timer: Timer) -> bool {
         self.by_time.iter().any(|((_, set), ())| *set == timer)
     }

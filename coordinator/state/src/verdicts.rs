@@ -1,15 +1,13 @@
-//! Verdicts on trainings (protocol.md §2.4): the chain is committed, the beacon draws segments after that, machines of other
-//! owners replay them bit for bit and post their own roots before they can see the claimed ones, and all must be equal.
+//! Verification of training jobs (protocol.md §2.4). After the checkpoint chain is committed, the beacon samples segments to challenge. Machines of other owners replay them bit for bit and report their own trace roots before they can see the claimed ones. All results must be equal.
 //!
-//! A replay that differs from the claim is looked at once more by a third owner's machine: the odd one out is guilty, be
-//! it prover or verifier. Where there is no third, the proof does not hold, but nobody is suspended on one word alone.
+//! If a replay differs from the claim, a third owner's machine replays the segment too, and the odd one out is guilty, whether prover or verifier. If there is no third machine, the proof is rejected, but no machine is suspended on a single accusation.
 
 pub(crate) mod draw;
 pub(crate) mod replay_leases;
 mod settle;
 pub(crate) mod tables;
 
-pub use crate::rows::replays::{ReplayRow, ReplayState, Report};
+pub use crate::rows::replays::{ReplayRow, ReplayState, ReplayReport};
 
 use crate::{
     closing::CloseReason,
@@ -17,7 +15,7 @@ use crate::{
     context::Context,
     expiry::Timer,
     ids::{JobId, MachineId},
-    jobs::{Accuracy, JobRow, JobState, failures, language, standing},
+    jobs::{Accuracy, JobRow, JobState, failures, language, member_status},
     leases,
     money::Money,
     outcome::{Outcome, Refusal},
@@ -29,34 +27,34 @@ use matrixai_protocol::{
     training::{challenged, seal},
 };
 
-/// A prover must open a segment within this after its verifier posted, ms.
+/// The time within which a prover must open a segment's trace after the verifier has reported, in ms.
 pub const OPEN_MS_MAX: u64 = 20_000;
-/// A job must be verified within this after the challenge was drawn, ms.
+/// The time within which a job must be verified after its challenges were sampled, in ms.
 pub const VERIFY_MS_MAX: u64 = 600_000;
 
-/// R after the commit is here: draws what is to be replayed, and by whom.
+/// Samples the segments to replay and elects their verifiers, using the beacon value that follows the commit.
 pub(crate) fn challenge(state: &mut State, ctx: &mut Context, job: JobId) {
     let r = state.beats.newest().r;
-    let Some(row) = state.jobs.judged(&job) else { return };
+    let Some(row) = state.jobs.get_mut_for_verdicts(&job) else { return };
     row.state = JobState::Verifying;
     row.challenge_beacon = Some(r);
     let (segments, spot_checks) = (row.spec.segments(), row.spec.spot_checks);
-    let longer_ms = language::verification_ms(row, (spot_checks as usize).saturating_add(2));
-    row.due_ms = ctx.now_ms.saturating_add(VERIFY_MS_MAX).saturating_add(longer_ms);
+    let extra_ms = language::verification_ms(row, (spot_checks as usize).saturating_add(2));
+    row.due_ms = ctx.now_ms.saturating_add(VERIFY_MS_MAX).saturating_add(extra_ms);
     state.timers.set(row.due_ms, Timer::Job(job));
     let Some(rho) = draw::rho(state, job) else { return };
-    let drawn = challenged(&rho, segments, spot_checks);
-    ctx.event("job.challenged", job, format!("{} of {segments} segments of job {job} are replayed.", drawn.len()));
-    replay_all(state, ctx, job, &drawn);
+    let sampled = challenged(&rho, segments, spot_checks);
+    ctx.event("job.challenged", job, format!("{} of {segments} segments of job {job} will be replayed.", sampled.len()));
+    replay_all(state, ctx, job, &sampled);
 }
 
-/// One of the six conditions does not hold. That proves nothing, but more segments are replayed, once.
+/// Challenges additional segments, once, because one of the proof's six conditions failed. The failure alone proves nothing.
 fn challenge_further(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some((row, rho)) = state.jobs.get(&job).zip(draw::rho(state, job)) else { return };
-    let drawn = challenged(&rho, row.spec.segments(), row.spec.spot_checks);
-    let more = further(&rho, row.spec.segments(), &drawn);
-    if !more.is_empty() && state.replays_of(job).count() == drawn.len() {
-        let text = format!("A condition of job {job} does not hold: {} more segments are replayed.", more.len());
+    let sampled = challenged(&rho, row.spec.segments(), row.spec.spot_checks);
+    let more = further(&rho, row.spec.segments(), &sampled);
+    if !more.is_empty() && state.replays_of(job).count() == sampled.len() {
+        let text = format!("A proof condition of job {job} failed: {} more segments will be replayed.", more.len());
         ctx.event("job.challenged", job, text);
         replay_all(state, ctx, job, &more);
     }
@@ -66,8 +64,8 @@ fn replay_all(state: &mut State, ctx: &mut Context, job: JobId, segments: &[u64]
     let Some(row) = state.jobs.get(&job) else { return };
     let workers = u64::from(row.spec.virtual_workers);
     if row.spec.language().is_some() {
-        // They have the checkpoints.
-        row.members.iter().for_each(|member| ctx.owed(member.machine));
+        // The members hold the checkpoints, and must upload them for the verifiers.
+        row.members.iter().for_each(|member| ctx.notify_machine(member.machine));
     }
     for segment in segments {
         let round = segment.checked_div(workers).and_then(|round| u32::try_from(round).ok()).unwrap_or(u32::MAX);
@@ -93,7 +91,7 @@ fn replay_all(state: &mut State, ctx: &mut Context, job: JobId, segments: &[u64]
     assign(state, ctx, job);
 }
 
-/// A verifier's own replay of a segment: ends its lease.
+/// Handles a verifier's report of a replay, which ends its lease.
 pub(crate) fn segment_replayed(
     state: &mut State,
     ctx: &mut Context,
@@ -110,12 +108,12 @@ pub(crate) fn segment_replayed(
         return Refusal::BadFigures.into();
     }
     let accuracy = Accuracy { first_correct: cmd.first_correct, last_correct: cmd.last_correct, total };
-    let report = Report { trace_root: cmd.trace_root, delta: cmd.delta, accuracy, remade: cmd.remade.clone() };
+    let report = ReplayReport { trace_root: cmd.trace_root, delta: cmd.delta, accuracy, remade: cmd.remade.clone() };
     let mine = replay.verifier == Some(machine) && replay.attempt == cmd.attempt;
     if mine && replay.report.as_ref() == Some(&report) {
         return Outcome::DONE;
     }
-    if let Err(refusal) = verifying(row) {
+    if let Err(refusal) = check_verifying(row) {
         return refusal.into();
     }
     if !mine {
@@ -147,7 +145,7 @@ pub(crate) fn segment_replayed(
     Outcome::DONE
 }
 
-/// A prover opens its seal on a segment.
+/// Handles a prover's opening of a segment's sealed trace.
 pub(crate) fn trace_opened(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &TraceOpened) -> Outcome {
     let Some(row) = state.jobs.get(&cmd.job) else { return Refusal::UnknownJob.into() };
     let Some(replay) = state.verdicts.replays.get_mut(&(cmd.job, cmd.segment)) else {
@@ -161,7 +159,7 @@ pub(crate) fn trace_opened(state: &mut State, ctx: &mut Context, machine: Machin
         Some(opened) if opened == cmd.trace_root => return Outcome::DONE,
         Some(_) => return Refusal::AlreadyDone.into(),
     }
-    if let Err(refusal) = verifying(row) {
+    if let Err(refusal) = check_verifying(row) {
         return refusal.into();
     }
     if replay.state != ReplayState::Replayed {
@@ -177,12 +175,12 @@ pub(crate) fn trace_opened(state: &mut State, ctx: &mut Context, machine: Machin
     replay.opened = Some(cmd.trace_root);
     let due_ms = replay.due_ms;
     state.timers.cancel(due_ms, Timer::Open { job: cmd.job, segment: cmd.segment });
-    ctx.owed(machine);
+    ctx.notify_machine(machine);
     compare(state, ctx, cmd.job, cmd.segment);
     Outcome::DONE
 }
 
-/// A prover has not opened in time. The delta was equal, so the job goes on; the lease is not paid.
+/// Handles a prover that has not opened a trace in time. The delta matched, so the job continues, but that lease is not paid.
 pub(crate) fn on_open_due(state: &mut State, ctx: &mut Context, job: JobId, segment: u64) {
     if state.jobs.get(&job).is_none_or(|row| row.state != JobState::Verifying) {
         return;
@@ -193,12 +191,12 @@ pub(crate) fn on_open_due(state: &mut State, ctx: &mut Context, job: JobId, segm
     }
     replay.state = ReplayState::Unopened;
     let prover = replay.prover;
-    ctx.owed(prover);
-    ctx.event("job.unopened", job, format!("Machine {prover} did not open segment {segment} of job {job}."));
+    ctx.notify_machine(prover);
+    ctx.event("job.unopened", job, format!("Machine {prover} did not open the sealed trace of segment {segment} of job {job}."));
     settle::conclude(state, ctx, job);
 }
 
-/// A replay's lease has taken too long.
+/// Handles the timeout of a replay lease.
 pub(crate) fn on_lease_due(state: &mut State, ctx: &mut Context, job: JobId, attempt: u32) {
     let late = state.replays_of(job).find(|replay| replay.attempt == attempt).map(|replay| replay.segment);
     if let Some(segment) = late {
@@ -206,8 +204,8 @@ pub(crate) fn on_lease_due(state: &mut State, ctx: &mut Context, job: JobId, att
     }
 }
 
-/// A machine cannot do a task of a job that is being verified: a replay, or with attempt 0 its openings.
-pub(crate) fn failed(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &TaskFailed) -> Outcome {
+/// Handles a machine's failure during verification: of a replay or, with attempt 0, of its trace openings.
+pub(crate) fn task_failed(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &TaskFailed) -> Outcome {
     let mine = |replay: &&ReplayRow| match cmd.attempt {
         0 => replay.prover == machine && replay.state == ReplayState::Replayed,
         attempt => {
@@ -227,12 +225,12 @@ pub(crate) fn failed(state: &mut State, ctx: &mut Context, machine: MachineId, c
     Outcome::DONE
 }
 
-/// Compares what a verifier found with the claim, as far as it is open.
+/// Compares a verifier's report with as much of the claim as has been opened.
 fn compare(state: &mut State, ctx: &mut Context, job: JobId, segment: u64) {
     if state.verdicts.replays.get(&(job, segment)).is_none_or(|replay| replay.report.is_none()) {
         return;
     }
-    if wrong(state, job, segment).is_some() {
+    if contradicted_claim(state, job, segment).is_some() {
         return dispute(state, ctx, job, segment);
     }
     let Some(replay) = state.verdicts.replays.get_mut(&(job, segment)) else { return };
@@ -241,19 +239,19 @@ fn compare(state: &mut State, ctx: &mut Context, job: JobId, segment: u64) {
         replay.state = ReplayState::Replayed;
         replay.due_ms = ctx.now_ms.saturating_add(OPEN_MS_MAX);
         state.timers.set(replay.due_ms, Timer::Open { job, segment });
-        return ctx.owed(prover);
+        return ctx.notify_machine(prover);
     }
     replay.state = ReplayState::Equal;
     let dissenter = replay.dissenter;
-    ctx.event("job.segment_equal", job, format!("Segment {segment} of job {job} was replayed: equal bits."));
+    ctx.event("job.segment_equal", job, format!("Segment {segment} of job {job} was replayed with bit-identical results."));
     if let Some(machine) = dissenter {
-        failures::convict(state, ctx, job, machine, "its replay of a segment differs from the prover's and another's");
+        failures::convict(state, ctx, job, machine, "its replay of a segment differs from both the prover's result and another replay");
     }
     settle::conclude(state, ctx, job);
 }
 
-/// Whose claim the last report of a replay contradicts, and what that is: the segment's prover, or who made a model alone.
-fn wrong(state: &State, job: JobId, segment: u64) -> Option<(MachineId, String)> {
+/// Returns the machine whose claim the latest replay contradicts, and a description of the claim. The machine is the segment's prover or the only reducer of a model.
+fn contradicted_claim(state: &State, job: JobId, segment: u64) -> Option<(MachineId, String)> {
     let replay = state.verdicts.replays.get(&(job, segment))?;
     let report = replay.report.as_ref()?;
     let claimed = state.jobs.tasks().get(&(job, replay.round, replay.virtual_worker)).map(|task| task.delta);
@@ -263,14 +261,14 @@ fn wrong(state: &State, job: JobId, segment: u64) -> Option<(MachineId, String)>
     let mut remade = report.remade.iter();
     let differs = |(round, _): &(u32, MachineId)| {
         let claimed =
-            state.jobs.rounds().get(&(job, *round)).map(|figure| figure.made.fingerprint(state.reading(job, *round)));
+            state.jobs.rounds().get(&(job, *round)).map(|round_row| round_row.model.fingerprint(state.reading(job, *round)));
         claimed.as_ref() != remade.next()
     };
-    let (round, maker) = state.made_alone(replay.round, job).find(differs)?;
-    Some((maker, format!("model {round} of a training")))
+    let (round, reducer) = state.reduced_alone(replay.round, job).find(differs)?;
+    Some((reducer, format!("model {round} of a training")))
 }
 
-/// A replay differs from the claim: another owner's machine looks, unless one has already.
+/// Handles a replay that differs from the claim. Another owner's machine replays the segment, unless one has already disagreed.
 fn dispute(state: &mut State, ctx: &mut Context, job: JobId, segment: u64) {
     let Some(replay) = state.verdicts.replays.get_mut(&(job, segment)) else { return };
     if replay.dissenter.is_some() {
@@ -278,20 +276,20 @@ fn dispute(state: &mut State, ctx: &mut Context, job: JobId, segment: u64) {
     }
     replay.state = ReplayState::Waiting;
     replay.dissenter = replay.verifier.take();
-    ctx.event("job.disputed", job, format!("A replay of segment {segment} of job {job} differs; another one decides."));
+    ctx.event("job.disputed", job, format!("A replay of segment {segment} of job {job} differs from the claim; a second replay will decide."));
     assign(state, ctx, job);
 }
 
-/// Two owners' replays differ from the claim: nobody is paid, the prover is suspended.
+/// Rejects a job whose claim differs from the replays of two owners. No machine is paid, and the prover is suspended.
 fn reject(state: &mut State, ctx: &mut Context, job: JobId, segment: u64) {
-    let Some((machine, what)) = wrong(state, job, segment) else { return };
-    standing::mark_guilty(state, job, machine);
-    let why = format!("What machine {machine} gave as {what} is not what a replay gives.");
-    settle::reject_as(state, ctx, job, segment, CloseReason::ProofRejected, &why);
-    failures::convict(state, ctx, job, machine, &format!("its {what} is not what a replay gives"));
+    let Some((machine, what)) = contradicted_claim(state, job, segment) else { return };
+    member_status::mark_guilty(state, job, machine);
+    let reason = format!("What machine {machine} gave as {what} is not what a replay gives.");
+    settle::reject_as(state, ctx, job, segment, CloseReason::ProofRejected, &reason);
+    failures::convict(state, ctx, job, machine, &format!("its {what} differs from the result of a replay"));
 }
 
-fn verifying(row: &JobRow) -> Result<(), Refusal> {
+fn check_verifying(row: &JobRow) -> Result<(), Refusal> {
     match row.state {
         JobState::Verifying => Ok(()),
         JobState::Waiting | JobState::Seeding | JobState::Training | JobState::Challenging => Err(Refusal::WrongState),

@@ -1,17 +1,13 @@
-//! Idempotency: an envelope is applied once. Its outcomes are remembered until it expires, so that whoever lost the
-//! answer asks again and gets the first one; after that its expiry refuses it.
+//! Deduplication windows, which make envelopes idempotent. An envelope's outcomes are recorded until it expires, so a client that lost the response can resend it and get the original outcomes. After that, it is refused as expired.
 //!
-//! Envelopes are kept in the order in which they were applied, in pages that views share; an envelope's place in this
-//! order is found by one look into the index, which views share, too. What expires when, and how many a signer has, follows from the rows: it is
-//! made anew for a copy that goes on applying, and a view that is only read never makes it. Signers are named by the place
-//! of their key: a stranger, who has none, is not remembered, since nothing of what it sent happened.
+//! Records are stored in the order of application, in copy-on-write pages, and are found with one lookup in a hash index that views also share. The expiry queue and the per-signer counts are derived from the records. They are rebuilt for a copy that continues to apply entries, and never for a read-only view. A signer is identified by the position of its key. Envelopes of unregistered keys are not recorded, because they changed nothing.
 
 use crate::{
     ids::{CommandId, Hash},
     index::{HashKey, Index},
     outcome::Outcome,
     part::{self, BadPage, Cursor, Part},
-    registry::Place,
+    registry::RowPosition,
 };
 use matrixai_protocol::{sha256, training::merkle_root};
 use serde::{Deserialize, Serialize};
@@ -21,65 +17,64 @@ use std::{
     sync::{Arc, LazyLock, OnceLock},
 };
 
-/// Unexpired envelopes of one key.
+/// The maximum number of unexpired envelopes per key.
 pub const WINDOW_ENVELOPES_MAX: u32 = 65_536;
-/// Envelopes forgotten in one entry, or twice as many as it holds if that is more: so forgetting keeps up with remembering, and is no
-/// burst at the end of each second.
-const FORGOTTEN_PER_ENTRY: usize = 2_048;
-/// Of these, those whose places in the index are fetched together.
-const FORGOTTEN_TOGETHER: usize = 32;
-/// Envelopes of a page.
+/// The number of records that one log entry may remove, or twice its number of envelopes if that is more. Removal thus keeps up with insertion without a burst at the end of each second.
+const EXPIRED_PER_ENTRY: usize = 2_048;
+/// The number of expiring records whose index slots are prefetched together.
+const EXPIRY_BATCH: usize = 32;
+/// The number of records per page.
 const PAGE: usize = 64;
-/// Pages of a group: a view copies one pointer a group.
+/// The number of pages per group. A view copies one pointer per group.
 const GROUP: usize = 64;
 const GROUP_ROWS: u64 = (GROUP * PAGE) as u64;
-/// Up to so many rows the invariants are checked after every entry.
+/// The number of records up to which the invariants are checked after every log entry.
 const CHECKED_ALWAYS: u64 = 256;
-/// Envelopes are forgotten by the second, ms: up to one second later than they expire.
+/// The granularity of expiry, in ms. A record is removed up to one second after its envelope expires.
 const BUCKET_MS: u64 = 1_000;
 
-/// What is remembered of an envelope.
+/// The deduplication record of an applied envelope.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Remembered {
-    /// Place of the signer's key.
-    pub(crate) signer: Place,
+pub(crate) struct EnvelopeRecord {
+    /// The position of the signer's key.
+    pub(crate) signer: RowPosition,
     pub(crate) id: CommandId,
     pub(crate) expires_ms: u64,
-    /// First half of the payload's SHA-256: the same id for other contents is an error of the caller.
+    /// The first half of the payload's SHA-256, which detects a caller that reuses an id for other contents.
     pub(crate) payload: [u8; 16],
-    /// Index of the entry that applied it.
+    /// The index of the log entry that applied the envelope.
     pub(crate) index: u64,
-    pub(crate) outcomes: Kept,
+    pub(crate) outcomes: StoredOutcomes,
 }
 
-/// Outcomes, small: nearly always all commands were done and made nothing.
+/// A compact encoding of an envelope's outcomes. Nearly always, all commands succeeded and created nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Kept {
-    /// As many, all [`Outcome::DONE`].
+pub(crate) enum StoredOutcomes {
+    /// This many outcomes, all [`Outcome::DONE`].
     AllDone(u32),
-    /// Runs of equal outcomes in postcard: never much longer than the commands were.
+    /// Run-length encoded outcomes in postcard, which are never much longer than the commands were.
     Runs(Box<[u8]>),
 }
 
-/// One command, done: what most envelopes have. Shared by all of them.
+/// The shared outcome list of a single successful command, which most envelopes have.
 static ONE_DONE: LazyLock<Arc<[Outcome]>> = LazyLock::new(|| Arc::from([Outcome::DONE]));
 
-/// Takes outcomes to be shared; a single [`Outcome::DONE`] is always the same one.
+/// Moves outcomes into a shared slice. A single [`Outcome::DONE`] needs no allocation.
 pub(crate) fn shared(outcomes: &mut Vec<Outcome>) -> Arc<[Outcome]> {
     if outcomes[..] == [Outcome::DONE] { Arc::clone(&ONE_DONE) } else { outcomes.drain(..).collect() }
 }
 
-/// What tells one payload from another.
+/// Returns the truncated hash that identifies a payload.
 pub(crate) fn digest(payload: &[u8]) -> [u8; 16] {
     let hash = sha256(&[payload]);
     hash.first_chunk().copied().unwrap_or_default()
 }
 
-impl Kept {
+impl StoredOutcomes {
     pub(crate) fn of(outcomes: &[Outcome]) -> Self {
         if outcomes.iter().all(|outcome| *outcome == Outcome::DONE) {
             // An envelope has at most 8,192 commands.
-            return Kept::AllDone(u32::try_from(outcomes.len()).unwrap_or(u32::MAX));
+            return StoredOutcomes::AllDone(u32::try_from(outcomes.len()).unwrap_or(u32::MAX));
         }
         let mut runs: Vec<(u32, &Outcome)> = Vec::new();
         for outcome in outcomes {
@@ -90,15 +85,15 @@ impl Kept {
         }
         let mut bytes = Vec::new();
         part::encode(&runs, &mut bytes);
-        Kept::Runs(bytes.into())
+        StoredOutcomes::Runs(bytes.into())
     }
 
-    /// The outcomes, refusals without their details.
+    /// Decodes the outcomes. Refusals have lost their details.
     pub(crate) fn outcomes(&self) -> Arc<[Outcome]> {
         match self {
-            Kept::AllDone(1) => Arc::clone(&ONE_DONE),
-            Kept::AllDone(count) => (0..*count).map(|_| Outcome::DONE).collect(),
-            Kept::Runs(bytes) => {
+            StoredOutcomes::AllDone(1) => Arc::clone(&ONE_DONE),
+            StoredOutcomes::AllDone(count) => (0..*count).map(|_| Outcome::DONE).collect(),
+            StoredOutcomes::Runs(bytes) => {
                 let runs: Vec<(u32, Outcome)> =
                     postcard::from_bytes(bytes).expect("a page's runs are checked as it is read");
                 let all = runs.into_iter().flat_map(|(count, outcome)| std::iter::repeat_n(outcome, count as usize));
@@ -107,77 +102,75 @@ impl Kept {
         }
     }
 
-    fn sound(&self) -> bool {
+    fn is_valid(&self) -> bool {
         match self {
-            Kept::AllDone(_) => true,
-            Kept::Runs(bytes) => part::decode::<Vec<(u32, Outcome)>>(bytes).is_ok(),
+            StoredOutcomes::AllDone(_) => true,
+            StoredOutcomes::Runs(bytes) => part::decode::<Vec<(u32, Outcome)>>(bytes).is_ok(),
         }
     }
 }
 
-/// The remembered envelopes.
+/// The deduplication records of all unexpired envelopes.
 pub(crate) struct Windows {
-    /// Groups of pages in the order of their envelopes' numbers, which count all ever remembered. All groups and pages are
-    /// full but the last; of a page whose envelopes are all forgotten the rows are gone, a group of such pages is dropped
-    /// when it comes first, unless it is the last, which tells where numbers go on.
+    /// The groups of pages, in order of the records' sequence numbers. All groups and pages except the last are full. A page whose records have all expired has no rows. A group of such pages is dropped once it is first, unless it is also the last, which determines the next sequence number.
     groups: VecDeque<Arc<Vec<Arc<Page>>>>,
-    /// Number of the first group's first envelope, a multiple of [`GROUP_ROWS`].
+    /// The sequence number of the first group's first record, a multiple of [`GROUP_ROWS`].
     base: u64,
-    /// Number of the next envelope.
+    /// The sequence number of the next record.
     next: u64,
     hash_key: HashKey,
     derived: OnceLock<Derived>,
-    /// Of a view: the index of whom it was taken of.
-    lent: Option<Index>,
+    /// For a view, the hash index that it shares with the state from which it was taken.
+    shared_index: Option<Index>,
 }
 
 #[derive(Debug, Clone, Default)]
 struct Page {
-    /// Empty as soon as a row may have changed.
+    /// The page's cached hash, which is cleared whenever a row may have changed.
     hash: OnceLock<Hash>,
-    /// By number; none where an envelope was forgotten.
-    rows: Vec<Option<Remembered>>,
-    /// Rows that are not forgotten.
+    /// The records in sequence, with `None` where one has expired.
+    rows: Vec<Option<EnvelopeRecord>>,
+    /// The number of records that have not expired.
     live: usize,
 }
 
-/// What follows from the rows.
+/// The indexes that are derived from the records.
 #[derive(Debug, Default)]
 struct Derived {
-    /// From the hash of signer and id to the lower half of the number: as many are never remembered at once.
+    /// A map from the hash of signer and id to the low 32 bits of the sequence number. There are never 2^32 records at once.
     index: Index,
-    /// Envelopes by the place of their signer's key.
+    /// The number of records per signer, indexed by the position of its key.
     counts: Vec<u32>,
-    /// Numbers by the second of their expiry, ascending.
+    /// The sequence numbers in ascending order, grouped by the second of their expiry.
     due: BTreeMap<u64, VecDeque<u64>>,
     len: u64,
 }
 
 impl Windows {
-    /// The envelope of a signer and an id.
-    pub(crate) fn get(&self, signer: Place, id: &CommandId) -> Option<&Remembered> {
-        let is = |low: u32| self.low(low).is_some_and(|row| row.signer == signer && row.id == *id);
-        let index = self.lent.as_ref().unwrap_or_else(|| &self.derived().index);
-        self.low(index.find(hash(self.hash_key, signer, id), is)?)
+    /// Returns the record of a signer's envelope with this id.
+    pub(crate) fn get(&self, signer: RowPosition, id: &CommandId) -> Option<&EnvelopeRecord> {
+        let is_match = |low: u32| self.by_low_bits(low).is_some_and(|row| row.signer == signer && row.id == *id);
+        let index = self.shared_index.as_ref().unwrap_or_else(|| &self.derived().index);
+        self.by_low_bits(index.find(hash(self.hash_key, signer, id), is_match)?)
     }
 
-    /// What the search of an envelope begins with.
-    pub(crate) fn hash(&self, signer: Place, id: &CommandId) -> u64 {
+    /// Returns the hash under which an envelope is indexed.
+    pub(crate) fn hash(&self, signer: RowPosition, id: &CommandId) -> u64 {
         hash(self.hash_key, signer, id)
     }
 
-    /// Fetches the beginnings of searches; see [`Index::touch_all`].
-    pub(crate) fn touch_all(&self, hashes: &[u64]) {
-        self.derived().index.touch_all(hashes);
+    /// Prefetches the index slots of these hashes; see [`Index::prefetch`].
+    pub(crate) fn prefetch(&self, hashes: &[u64]) {
+        self.derived().index.prefetch(hashes);
     }
 
-    /// Unexpired envelopes of a signer.
-    pub(crate) fn count(&self, signer: Place) -> u32 {
+    /// Returns the number of a signer's unexpired envelopes.
+    pub(crate) fn count(&self, signer: RowPosition) -> u32 {
         self.derived().counts.get(signer as usize).copied().unwrap_or(0)
     }
 
-    /// Remembers an applied envelope.
-    pub(crate) fn remember(&mut self, row: Remembered) {
+    /// Records an applied envelope.
+    pub(crate) fn record(&mut self, row: EnvelopeRecord) {
         let (hash_key, number) = (self.hash_key, self.next);
         self.derived_mut().add(hash_key, number, &row);
         let (_, in_group, in_page) = self.position(number);
@@ -195,46 +188,45 @@ impl Windows {
         self.next = number.saturating_add(1);
     }
 
-    /// Forgets envelopes whose second of expiry has passed, a number bounded by that of the entry's own; they are refused as expired
-    /// from now on.
+    /// Removes the records whose second of expiry has passed, up to a limit that grows with the entry's number of envelopes. Those envelopes are refused as expired from now on.
     pub(crate) fn expire(&mut self, now_ms: u64, envelopes: usize) {
-        let mut left = envelopes.saturating_mul(2).max(FORGOTTEN_PER_ENTRY);
-        let mut some = Vec::with_capacity(FORGOTTEN_TOGETHER);
-        let mut hashes = Vec::with_capacity(FORGOTTEN_TOGETHER);
+        let mut left = envelopes.saturating_mul(2).max(EXPIRED_PER_ENTRY);
+        let mut batch = Vec::with_capacity(EXPIRY_BATCH);
+        let mut hashes = Vec::with_capacity(EXPIRY_BATCH);
         while left > 0 {
             let Some(mut due) = self.derived_mut().due.first_entry() else { return };
-            // An envelope is good up to and including its expiry.
+            // An envelope is valid up to and including its expiry time.
             if due.key().saturating_add(1).saturating_mul(BUCKET_MS) > now_ms {
                 return;
             }
-            let count = due.get().len().min(FORGOTTEN_TOGETHER).min(left);
-            some.extend(due.get_mut().drain(..count));
+            let count = due.get().len().min(EXPIRY_BATCH).min(left);
+            batch.extend(due.get_mut().drain(..count));
             if due.get().is_empty() {
                 due.remove();
             }
             left = left.saturating_sub(count);
-            // Their entries in the index are anywhere in memory: fetch them all before any is waited for.
-            let row = |number: &u64| self.low(*number as u32).expect("what is due is remembered");
+            // The records' index slots are scattered in memory, so prefetch them all before using any.
+            let row = |number: &u64| self.by_low_bits(*number as u32).expect("a due record exists");
             hashes.clear();
-            hashes.extend(some.iter().map(row).map(|row| self.hash(row.signer, &row.id)));
-            self.touch_all(&hashes);
-            some.drain(..).zip(&hashes).for_each(|(number, hash)| self.forget(number, *hash));
+            hashes.extend(batch.iter().map(row).map(|row| self.hash(row.signer, &row.id)));
+            self.prefetch(&hashes);
+            batch.drain(..).zip(&hashes).for_each(|(number, hash)| self.remove(number, *hash));
         }
     }
 
-    fn forget(&mut self, number: u64, hash: u64) {
+    fn remove(&mut self, number: u64, hash: u64) {
         let (in_groups, in_group, in_page) = self.position(number);
-        let group = Arc::make_mut(self.groups.get_mut(in_groups).expect("what is due is in a group"));
-        let page = Arc::make_mut(group.get_mut(in_group).expect("what is due is in a page"));
+        let group = Arc::make_mut(self.groups.get_mut(in_groups).expect("a due record is in a group"));
+        let page = Arc::make_mut(group.get_mut(in_group).expect("a due record is in a page"));
         page.hash = OnceLock::new();
         page.live = page.live.saturating_sub(1);
-        let row = page.rows.get_mut(in_page).and_then(Option::take).expect("what is due is remembered");
+        let row = page.rows.get_mut(in_page).and_then(Option::take).expect("a due record exists");
         if page.live == 0 && page.rows.len() == PAGE {
             page.rows = Vec::new();
-            let over = |group: &Arc<Vec<Arc<Page>>>| {
+            let fully_expired = |group: &Arc<Vec<Arc<Page>>>| {
                 group.len() == GROUP && group.iter().all(|page| page.live == 0 && page.rows.is_empty())
             };
-            while self.groups.len() > 1 && self.groups.front().is_some_and(over) {
+            while self.groups.len() > 1 && self.groups.front().is_some_and(fully_expired) {
                 self.groups.pop_front();
                 self.base = self.base.saturating_add(GROUP_ROWS);
             }
@@ -247,46 +239,46 @@ impl Windows {
         }
     }
 
-    /// All rows with their numbers, ascending.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &Remembered)> {
+    /// Returns all records with their sequence numbers, in ascending order.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &EnvelopeRecord)> {
         self.pages().flat_map(|(first, page)| {
             (first..).zip(&page.rows).filter_map(|(number, row)| Some((number, row.as_ref()?)))
         })
     }
 
-    /// All pages with the number of their first envelope.
+    /// Returns all pages, each with the sequence number of its first record.
     fn pages(&self) -> impl Iterator<Item = (u64, &Arc<Page>)> {
         (self.base..).step_by(PAGE).zip(self.groups.iter().flat_map(|group| group.iter()))
     }
 
-    /// Where an envelope is: its group, its page there, its row there.
+    /// Returns the indices of a record's group, of its page in that group, and of its row in that page.
     const fn position(&self, number: u64) -> (usize, usize, usize) {
         let at = number.saturating_sub(self.base) as usize;
         (at / (GROUP * PAGE), at / PAGE % GROUP, at % PAGE)
     }
 
-    /// The envelope of the lower half of a number.
-    fn low(&self, low: u32) -> Option<&Remembered> {
+    /// Returns the record whose sequence number has these low 32 bits.
+    fn by_low_bits(&self, low: u32) -> Option<&EnvelopeRecord> {
         let number = self.base.wrapping_add(low.wrapping_sub(self.base as u32).into());
         let (in_groups, in_group, in_page) = self.position(number);
         self.groups.get(in_groups)?.get(in_group)?.rows.get(in_page)?.as_ref()
     }
 
-    /// What follows from the rows does, and each row is found. That costs all rows: while there are many, only now and then.
+    /// Checks that the derived indexes match the records and that every record can be found. This scans all records, so it runs only occasionally while there are many.
     pub(crate) fn check(&self) -> Result<(), String> {
         if self.derived().len > CHECKED_ALWAYS && !self.next.is_multiple_of(CHECKED_ALWAYS) {
             return Ok(());
         }
-        let made_anew = self.clone();
-        let (anew, old) = (made_anew.derived(), self.derived());
+        let rebuilt = self.clone();
+        let (fresh, old) = (rebuilt.derived(), self.derived());
         let counts = |derived: &Derived| -> Vec<(usize, u32)> {
             derived.counts.iter().copied().enumerate().filter(|(_, count)| *count > 0).collect()
         };
-        if anew.len != old.len || anew.due != old.due || counts(anew) != counts(old) {
-            return Err(format!("{} envelopes are remembered, {} counted", anew.len, old.len));
+        if fresh.len != old.len || fresh.due != old.due || counts(fresh) != counts(old) {
+            return Err(format!("there are {} envelope records, but {} are counted", fresh.len, old.len));
         }
         match self.iter().find(|(_, row)| self.get(row.signer, &row.id) != Some(row)) {
-            Some((number, _)) => Err(format!("remembered envelope {number} is not found")),
+            Some((number, _)) => Err(format!("envelope record {number} is missing from the index")),
             None => Ok(()),
         }
     }
@@ -300,14 +292,14 @@ impl Windows {
     }
 
     fn derived_mut(&mut self) -> &mut Derived {
-        self.lent = None;
+        self.shared_index = None;
         self.derived();
-        self.derived.get_mut().expect("it has just been made")
+        self.derived.get_mut().expect("the indexes have just been built")
     }
 }
 
 impl Derived {
-    fn add(&mut self, hash_key: HashKey, number: u64, row: &Remembered) {
+    fn add(&mut self, hash_key: HashKey, number: u64, row: &EnvelopeRecord) {
         self.index.insert(hash(hash_key, row.signer, &row.id), number as u32);
         self.due.entry(row.expires_ms / BUCKET_MS).or_default().push_back(number);
         let signer = row.signer as usize;
@@ -321,7 +313,7 @@ impl Derived {
     }
 }
 
-fn hash(key: HashKey, signer: Place, id: &CommandId) -> u64 {
+fn hash(key: HashKey, signer: RowPosition, id: &CommandId) -> u64 {
     let mut bytes = [0; 20];
     bytes.iter_mut().zip(id.iter().copied().chain(signer.to_le_bytes())).for_each(|(to, from)| *to = from);
     key.hash(&bytes)
@@ -329,18 +321,18 @@ fn hash(key: HashKey, signer: Place, id: &CommandId) -> u64 {
 
 #[cfg(test)]
 impl Windows {
-    /// Whether the index has been found, or the next envelope would have to.
+    /// Returns whether the derived indexes have been built. If not, the next envelope builds them.
     pub(crate) fn is_indexed(&self) -> bool {
         self.derived.get().is_some()
     }
 }
 
-/// A view: pointers to pages of rows and of the index, and nothing else of what is needed to go on.
+/// Cloning creates a view. It shares the pages of records and of the hash index, and omits the other derived data.
 impl Clone for Windows {
     fn clone(&self) -> Self {
-        let Self { groups, base, next, hash_key, derived, lent } = self;
-        let lent = lent.as_ref().or_else(|| derived.get().map(|derived| &derived.index)).cloned();
-        Self { groups: groups.clone(), base: *base, next: *next, hash_key: *hash_key, derived: OnceLock::new(), lent }
+        let Self { groups, base, next, hash_key, derived, shared_index } = self;
+        let shared_index = shared_index.as_ref().or_else(|| derived.get().map(|derived| &derived.index)).cloned();
+        Self { groups: groups.clone(), base: *base, next: *next, hash_key: *hash_key, derived: OnceLock::new(), shared_index }
     }
 }
 
@@ -352,7 +344,7 @@ impl fmt::Debug for Windows {
 
 impl Part for Windows {
     fn empty(hash_key: HashKey) -> Self {
-        Self { groups: VecDeque::new(), base: 0, next: 0, hash_key, derived: OnceLock::new(), lent: None }
+        Self { groups: VecDeque::new(), base: 0, next: 0, hash_key, derived: OnceLock::new(), shared_index: None }
     }
 
     fn root(&self) -> Hash {
@@ -369,15 +361,15 @@ impl Part for Windows {
     }
 
     fn read_page(&mut self, bytes: &[u8]) -> Result<(), BadPage> {
-        let (first, rows): (u64, Vec<Option<Remembered>>) = part::decode(bytes)?;
+        let (first, rows): (u64, Vec<Option<EnvelopeRecord>>) = part::decode(bytes)?;
         if self.groups.is_empty() && first.is_multiple_of(GROUP_ROWS) {
             (self.base, self.next) = (first, first);
         }
         let live = rows.iter().flatten().count();
-        let shaped = rows.len() <= PAGE && rows.iter().flatten().all(|row| row.outcomes.sound());
-        // Only the last page is short, and only a page that was full is without rows.
-        if first != self.next || !first.is_multiple_of(PAGE as u64) || !shaped || (live == 0 && rows.len() == PAGE) {
-            return Err(BadPage::new("a page of remembered envelopes is out of place or misshapen"));
+        let well_formed = rows.len() <= PAGE && rows.iter().flatten().all(|row| row.outcomes.is_valid());
+        // Only the last page may be short, and only a page that was once full may have no rows.
+        if first != self.next || !first.is_multiple_of(PAGE as u64) || !well_formed || (live == 0 && rows.len() == PAGE) {
+            return Err(BadPage::new("a page of envelope records is out of order or malformed"));
         }
         let length = if rows.is_empty() { PAGE } else { rows.len() };
         let (_, in_group, _) = self.position(first);
@@ -409,14 +401,14 @@ impl Page {
 mod tests {
     use super::*;
 
-    /// An entry does a part of it, and one that remembers much forgets more than that.
+    /// Each log entry removes a limited number of records, and an entry with many envelopes removes more.
     #[test]
-    fn forgetting_is_bounded_and_keeps_up() {
+    fn expiry_is_bounded_and_keeps_up() {
         let mut windows = Windows::empty(HashKey::default());
         for number in 0..20_000u64 {
-            let (mut id, outcomes) = (CommandId::default(), Kept::AllDone(1));
+            let (mut id, outcomes) = (CommandId::default(), StoredOutcomes::AllDone(1));
             id.iter_mut().zip(number.to_le_bytes()).for_each(|(to, from)| *to = from);
-            windows.remember(Remembered { signer: 0, id, expires_ms: 500, payload: [0; 16], index: 1, outcomes });
+            windows.record(EnvelopeRecord { signer: 0, id, expires_ms: 500, payload: [0; 16], index: 1, outcomes });
         }
         windows.expire(999, 0);
         assert_eq!(windows.count(0), 20_000, "nothing is due");

@@ -3,7 +3,7 @@
 
 use crate::sim::{Behaviour, jobs::*, reports::spec};
 use matrixai_protocol::{philox::Draw, sha256};
-use matrixai_state::jobs::{JobState, Standing};
+use matrixai_state::jobs::{JobState, MemberStatus};
 use std::collections::BTreeSet;
 
 /// The simulation step in ms, which is coarse because these tests simulate a hundred minutes.
@@ -56,7 +56,7 @@ fn run(seed: u64) -> JobState {
         let machine = sim.world.state.machine(member.machine).unwrap();
         assert!(machine.slot.is_none_or(|slot| matches!(slot.lease, matrixai_state::machines::Lease::Drill { .. })));
         if honest.contains(&member.machine) && !outvoted {
-            assert!(member.standing != Standing::Guilty && !machine.suspended, "seed {seed}: {}", row.reason);
+            assert!(member.status != MemberStatus::Guilty && !machine.suspended, "seed {seed}: {}", row.reason);
         }
     }
     if row.state == JobState::Settled && !outvoted {

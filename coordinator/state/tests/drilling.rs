@@ -11,7 +11,7 @@ use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{beacon, drilling, sha256, vrf};
 use matrixai_state::{
     Outcome, Task,
-    drilling::{Method, ReplicaState, Source, UnitRow, UnitState},
+    drilling::{Method, ReplicaState, UnitOrigin, UnitRow, UnitState},
     ids::{CampaignId, UnitId},
 };
 use std::collections::BTreeSet;
@@ -131,12 +131,12 @@ fn disputed_unit_is_reassigned_with_new_inputs() {
     assert_eq!(decided(&mut sim, id), UnitState::Rejected);
     sim.until("others are drawn", |sim| units(sim, campaign).len() == 2);
     let again = units(&sim, campaign).into_iter().find(|unit| unit.id != id).unwrap();
-    assert_eq!((again.source, again.seed == unit(&sim, id).seed), (Source::Again(id), false));
+    assert_eq!((again.source, again.seed == unit(&sim, id).seed), (UnitOrigin::Again(id), false));
     let before: BTreeSet<_> = unit(&sim, id).replicas.iter().map(|replica| replica.owner).collect();
     assert!(again.replicas.iter().all(|replica| !before.contains(&replica.owner)));
     assert_eq!(decided(&mut sim, again.id), UnitState::Accepted);
     let row = sim.world.state.campaign(campaign).unwrap();
-    assert_eq!((row.drawn, row.again, row.accepted, row.rejected), (1, 1, 1, 1));
+    assert_eq!((row.drawn, row.reissued, row.accepted, row.rejected), (1, 1, 1, 1));
     sim.world.finish();
 }
 
@@ -170,7 +170,7 @@ fn unresponsive_machine_gets_no_work_until_it_uploads_rows() {
     let id = drawn(&mut sim, campaign);
     assert_eq!(decided(&mut sim, id), UnitState::Rejected);
     let suspended = |sim: &Sim, name: &str| sim.world.state.machine(sim.world.machine(name)).unwrap().suspended;
-    let silent = |sim: &Sim, name: &str| sim.world.state.machine(sim.world.machine(name)).unwrap().is_silent();
+    let silent = |sim: &Sim, name: &str| sim.world.state.machine(sim.world.machine(name)).unwrap().is_unresponsive();
     sim.until("one is silent", |sim| silent(sim, "m2"));
     assert!(!suspended(&sim, "m1"), "nobody knows yet that it lied");
     sim.behaviour("m2").mute_rows = false;
@@ -205,7 +205,7 @@ fn a_program_of_a_project_is_drilled_like_any_kernel() {
     let Outcome::Done { id: Some(campaign) } = sim.send("admin", Kind::PublishCampaign(units)) else { panic!("made") };
     let id = drawn(&mut sim, CampaignId(campaign));
     let told = |task: &Task| matches!(task, Task::Drill { program: Some(told), .. } if *told == program);
-    let owed = sim.world.state.owed(unit(&sim, id).replicas[0].machine);
+    let owed = sim.world.state.assignments(unit(&sim, id).replicas[0].machine);
     assert!(owed.iter().any(|assignment| told(&assignment.task)), "{owed:?}");
     assert_eq!(decided(&mut sim, id), UnitState::Rejected);
     assert_eq!(unit(&sim, id).inquiry.as_ref().unwrap().method, Method::Rows);
@@ -225,7 +225,7 @@ fn large_memwalk_is_decided_by_a_fresh_quorum() {
     assert_eq!(decided(&mut sim, id), UnitState::Rejected);
     sim.until("the liar is suspended", |sim| sim.world.state.machine(sim.world.machine(&liar)).unwrap().suspended);
     let again = units(&sim, CampaignId(campaign)).into_iter().find(|unit| unit.id != id).unwrap();
-    assert_eq!((again.source, again.seed), (Source::Arbiter(id), unit(&sim, id).seed));
+    assert_eq!((again.source, again.seed), (UnitOrigin::Arbiter(id), unit(&sim, id).seed));
     assert_eq!(sim.count("machine.suspended"), 1);
 }
 
@@ -279,7 +279,7 @@ fn one_slot_one_lease() {
             .flat_map(|unit| unit.replicas.clone())
             .filter(|replica| replica.machine == machine && replica.state == ReplicaState::Leased)
             .count();
-        let owed = sim.world.state.owed(machine);
+        let owed = sim.world.state.assignments(machine);
         let slots = owed.iter().filter(|assignment| matches!(assignment.task, Task::Drill { .. })).count();
         assert_eq!(leased, slots);
         assert!(slots <= 1);
@@ -289,7 +289,7 @@ fn one_slot_one_lease() {
 
 /// Returns the work units that a machine is computing now.
 fn leased(sim: &Sim, machine: &str) -> Vec<(UnitId, u32)> {
-    let owed = sim.world.state.owed(sim.world.machine(machine));
+    let owed = sim.world.state.assignments(sim.world.machine(machine));
     let drill = |assignment: &matrixai_state::Assignment| match assignment.task {
         Task::Drill { unit, attempt, .. } => Some((unit, attempt)),
         _ => None,
@@ -424,7 +424,7 @@ fn reports_are_idempotent_and_invalid_ones_are_refused() {
     assert_eq!(unit(&sim, id).state, UnitState::Void);
     assert_eq!(outcome_name(sim.send("m2", reveal("m2", id, &right))), "unit_closed");
     assert_eq!(outcome_name(sim.send("m1", reveal("m1", id, &right))), "done");
-    assert!(sim.world.state.owed(sim.world.machine("m2")).is_empty());
+    assert!(sim.world.state.assignments(sim.world.machine("m2")).is_empty());
 }
 
 #[test]
@@ -516,7 +516,7 @@ fn member_that_does_not_reveal_is_excluded() {
     let power = |machine: &str| sim.world.state.power(sim.world.machine(machine)).unwrap();
     assert_eq!((power("m1").units_accepted, power("m3").units_accepted), (1, 0));
     assert_eq!(power("m3").units_lost, 1);
-    assert!(sim.world.state.owed(sim.world.machine("m3")).is_empty(), "it is no longer asked");
+    assert!(sim.world.state.assignments(sim.world.machine("m3")).is_empty(), "it is no longer asked");
     sim.world.finish();
 }
 

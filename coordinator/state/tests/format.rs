@@ -171,7 +171,7 @@ fn ids_keep_their_formulas() {
         hex::encode(cluster),
         ids::AccountId::of_key(&cluster, &key),
         ids::MachineId::of_key(&cluster, &key),
-        ids::JobId(ids::made_id("job", &key, &[2; 16], 1)),
+        ids::JobId(ids::derive_object_id("job", &key, &[2; 16], 1)),
     );
     check("ids", include_str!("golden/ids.txt"), &now);
 }

@@ -15,7 +15,7 @@ fn error_of(change: impl FnOnce(&mut Genesis)) -> String {
 #[test]
 fn an_ordinary_genesis_is_read() {
     let state = State::genesis(&TestGenesis::default().wire().encode_to_vec()).unwrap();
-    assert_eq!(state.founding().nodes.len(), 3);
+    assert_eq!(state.genesis_config().nodes.len(), 3);
     assert_eq!(state.majority(), 2);
     assert_eq!((state.policy().admin_threshold, state.rules_version()), (1, matrixai_state::rules::NEWEST));
     assert_eq!(state.index(), 0);

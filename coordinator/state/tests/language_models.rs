@@ -11,7 +11,7 @@ use matrixai_state::{
     Task,
     closing::CloseReason,
     ids::{Hash, JobId},
-    jobs::{JobState, Standing, TaskRow},
+    jobs::{JobState, MemberStatus, TaskRow},
     money::Money,
 };
 
@@ -65,7 +65,7 @@ fn has_event(sim: &Sim, kind: &str, words: &str) -> bool {
 /// Returns the artifacts that members must upload without waiting for another member: those stored on a quorum, and those only in transit.
 fn requested_uploads(sim: &Sim) -> [Vec<Hash>; 2] {
     let mut all = [Vec::new(), Vec::new()];
-    for assignment in sim.workers.iter().flat_map(|worker| sim.world.state.owed(worker.id)) {
+    for assignment in sim.workers.iter().flat_map(|worker| sim.world.state.assignments(worker.id)) {
         if let Task::Show { kept, passing, standby: false, .. } = assignment.task {
             all[0].extend(kept);
             all[1].extend(passing);
@@ -86,7 +86,7 @@ fn each_machine_has_one_virtual_worker_and_uploads_only_needed_artifacts() {
     let job = start(&mut sim, 3, spec(3, 4, 0), JobState::Training);
     assert_eq!(&**sim.job(job).order.query.text(), "fma == \"yes\"");
     run_until_computing(&mut sim, job, 2);
-    let newest = sim.world.state.rounds_of(job).nth(2).unwrap().made.clone();
+    let newest = sim.world.state.rounds_of(job).nth(2).unwrap().model.clone();
     assert_eq!(requested_uploads(&sim), [vec![], vec![newest.weights, newest.momentum]]);
     sim.until("it is verified", |sim| sim.job(job).state == JobState::Verifying);
     let ([kept, passing], models) = (requested_uploads(&sim), models(&sim, job));
@@ -105,7 +105,7 @@ fn a_lie_is_named_with_the_steps_in_which_it_begins() {
     let job = start(&mut sim, 3, spec(3, 1, 0), JobState::Verifying);
     assert_eq!(sim.until_closed(job), JobState::Rejected);
     assert!(has_event(&sim, "job.parted", "in steps 11 to 15"), "{:?}", sim.events);
-    assert_eq!(sim.standing(job, "m2"), Standing::Guilty);
+    assert_eq!(sim.standing(job, "m2"), MemberStatus::Guilty);
     check_refunded(&sim, job, CloseReason::ProofRejected);
 }
 
@@ -121,10 +121,10 @@ fn who_withholds_a_false_delta_is_convicted_and_the_others_finish() {
     settled(&mut sim, job);
     assert_eq!(sim.count("job.false_delta"), 1);
     let standings = ["m1", "m2", "m5"].map(|name| sim.standing(job, name));
-    assert_eq!(standings, [Standing::Active, Standing::Guilty, Standing::Active], "m5 had used the false delta");
+    assert_eq!(standings, [MemberStatus::Active, MemberStatus::Guilty, MemberStatus::Active], "m5 had used the false delta");
     for member in &sim.job(job).members {
         let suspended = sim.world.state.machines().any(|row| row.id == member.machine && row.suspended);
-        let lied = member.standing == Standing::Guilty;
+        let lied = member.status == MemberStatus::Guilty;
         assert_eq!((suspended, member.paid() == Money::ZERO, member.tasks == 1), (lied, lied, lied));
     }
     for (round, weights) in (0..3).zip(models(&sim, job)) {
@@ -180,7 +180,7 @@ fn wrong_loss_is_fraud_but_missing_base_model_is_not() {
     sim.behaviour("m2").bad_data = true;
     let job = start(&mut sim, 5, spec(5, 1, 0), JobState::Training);
     settled(&mut sim, job);
-    assert_eq!([sim.standing(job, "m1"), sim.standing(job, "m2")], [Standing::Guilty, Standing::Left]);
+    assert_eq!([sim.standing(job, "m1"), sim.standing(job, "m2")], [MemberStatus::Guilty, MemberStatus::Left]);
     assert_eq!(sim.world.state.machines().filter(|row| row.suspended).count(), 1);
 }
 

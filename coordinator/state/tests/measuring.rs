@@ -60,7 +60,7 @@ fn built_in_campaign_has_unique_unit_ids() {
     let mut sim = Sim::with_genesis(&TestGenesis { measures: true, ..TestGenesis::default() }, &[speed; 7]);
     sim.behaviour("m1").lie_drill = true;
     let standing = |sim: &Sim| sim.world.state.campaign(CampaignId::STANDING).cloned();
-    sim.until("some are drawn again", |sim| standing(sim).is_some_and(|row| row.again > 0));
+    sim.until("some are drawn again", |sim| standing(sim).is_some_and(|row| row.reissued > 0));
     let measured = |sim: &Sim| sim.workers.iter().skip(1).all(|worker| sim.fgemm(&worker.name).is_some());
     for _ in 0..3 {
         sim.until("all are measured", measured);
@@ -71,7 +71,7 @@ fn built_in_campaign_has_unique_unit_ids() {
     sim.until("all are measured", measured);
     let row = standing(&sim).unwrap();
     let made = sim.world.state.units().filter(|unit| unit.campaign == CampaignId::STANDING).count();
-    assert_eq!(made as u32, row.drawn + row.again);
+    assert_eq!(made as u32, row.drawn + row.reissued);
 }
 
 /// If a unit that takes a core a moment takes a machine 50 ms, that time was spent waiting and is not a speed sample.

@@ -12,7 +12,7 @@ use matrixai_state::{
     closing::CloseReason,
     drilling::ReplicaState,
     ids::JobId,
-    jobs::{JobState, Stage, Standing},
+    jobs::{JobState, Stage, MemberStatus},
     money::{MAI, Money},
 };
 
@@ -34,7 +34,7 @@ fn three_machines_of_different_speeds_train_prove_and_are_paid() {
     for member in &row.members {
         let fair = 28 * 4 * member.speed_matched / total;
         assert!(u64::from(member.tasks).abs_diff(fair) <= 4, "{} of {fair} tasks", member.tasks);
-        assert!(member.paid_training > Money::ZERO && member.standing == Standing::Active);
+        assert!(member.paid_training > Money::ZERO && member.status == MemberStatus::Active);
         let rent = member.price_per_hour.rent_paid(member.trained_ms).unwrap();
         assert_eq!(member.paid_training, rent);
         let power = sim.world.state.power(member.machine).unwrap();
@@ -50,7 +50,7 @@ fn three_machines_of_different_speeds_train_prove_and_are_paid() {
         assert_eq!(sim.count(kind), 1, "{kind}");
     }
     assert_eq!(sim.count("job.round"), 5);
-    assert!(sim.workers.iter().all(|worker| sim.world.state.owed(worker.id).is_empty()));
+    assert!(sim.workers.iter().all(|worker| sim.world.state.assignments(worker.id).is_empty()));
     assert_eq!(sim.world.state.open_offers().count(), 3, "the machines are for rent again");
 }
 
@@ -62,8 +62,8 @@ fn four_machines_and_an_outside_verifier() {
     assert_eq!(sim.until_closed(job), JobState::Settled);
     let outsider = sim.world.machine("m4");
     assert!(sim.world.state.replays_of(job).all(|replay| replay.verifier == Some(outsider)));
-    let paid = sim.job(job).outsiders[0].clone();
-    assert_eq!((paid.machine, sim.job(job).outsiders.len()), (outsider, 1));
+    let paid = sim.job(job).external_verifiers[0].clone();
+    assert_eq!((paid.machine, sim.job(job).external_verifiers.len()), (outsider, 1));
     assert_eq!(paid.paid, paid.price_per_hour.rent_paid(paid.verified_ms).unwrap());
     assert_eq!(sim.balance("t4"), paid.paid);
     check_escrow(&sim, job);
@@ -84,7 +84,7 @@ fn machine_lost_mid_round_does_not_change_the_model() {
     let done_before: Vec<u32> =
         sim.world.state.tasks_of(job, 1).filter(|(_, task)| task.machine == lost).map(|(v, _)| v).collect();
     sim.kill("m1");
-    sim.until("it is lost", |sim| sim.standing(job, "m1") == Standing::Lost);
+    sim.until("it is lost", |sim| sim.standing(job, "m1") == MemberStatus::Lost);
     sim.until("the round closes", |sim| sim.job(job).rounds_done() == 2);
     let tasks: Vec<_> = sim.world.state.tasks_of(job, 1).collect();
     assert_eq!(tasks.len(), 28);
@@ -92,7 +92,7 @@ fn machine_lost_mid_round_does_not_change_the_model() {
         assert_eq!(task.machine == lost, done_before.contains(&worker), "what was done stays, the rest moved");
     }
     sim.revive("m1");
-    sim.until("it is in again", |sim| sim.standing(job, "m1") == Standing::Active);
+    sim.until("it is in again", |sim| sim.standing(job, "m1") == MemberStatus::Active);
     assert_eq!(sim.until_closed(job), JobState::Settled);
     assert_eq!(models(&sim, job), expected_models(28, 4));
     let shares: Vec<u32> = sim.world.state.rounds_of(job).map(|f| f.shares.iter().map(|s| s.tasks).sum()).collect();
@@ -131,7 +131,7 @@ fn reports_under_an_old_attempt_are_stale_and_repeated_ones_done() {
 
     // After the machine is lost and reconnects, its old lease is fenced off.
     sim.kill("m1");
-    sim.until("it is lost", |sim| sim.standing(job, "m1") == Standing::Lost);
+    sim.until("it is lost", |sim| sim.standing(job, "m1") == MemberStatus::Lost);
     assert!(sim.job(job).state == JobState::Training && sim.job(job).round == 0);
     let id = sim.world.machine("m1");
     let online = v1::MachineOnline { machine: id.0.to_vec(), round_trip_us: 1 };
@@ -191,7 +191,7 @@ fn failing_machines_lose_their_tasks_and_then_their_membership() {
     sim.behaviour("m1").fail_train = true;
     let job = start(&mut sim, 3, spec(12, 5, 1), JobState::Training);
     assert_eq!(sim.until_closed(job), JobState::Settled);
-    assert_eq!(sim.standing(job, "m1"), Standing::Left);
+    assert_eq!(sim.standing(job, "m1"), MemberStatus::Left);
     assert_eq!(sim.count("job.machine_failed"), 3);
     assert_eq!(models(&sim, job), expected_models(12, 5));
     check_escrow(&sim, job);
@@ -267,7 +267,7 @@ fn a_job_whose_rent_ends_before_its_first_round_expires() {
     assert!((1_000..2_000).contains(&(row.closed_ms - row.matched_ms)));
     assert!(row.members.iter().all(|member| member.leases.is_empty()));
     check_refunded(&sim, job, CloseReason::Expired);
-    assert!(sim.workers.iter().all(|worker| sim.world.state.owed(worker.id).is_empty()));
+    assert!(sim.workers.iter().all(|worker| sim.world.state.assignments(worker.id).is_empty()));
 }
 
 #[test]
@@ -369,7 +369,7 @@ fn no_drill_is_timed_while_its_machine_owes_a_reduction() {
     };
     assert_eq!(states(&sim), [ReplicaState::Waiting; 3]);
     assert!(sim.workers.iter().all(|worker| {
-        let owed = sim.world.state.owed(worker.id);
+        let owed = sim.world.state.assignments(worker.id);
         matches!(owed.as_slice(), [assignment] if matches!(assignment.task, Task::Reduce { .. }))
     }));
     sim.workers.iter_mut().for_each(|worker| worker.behaviour.mute_reduce = false);

@@ -9,7 +9,7 @@ use crate::sim::{
 use matrixai_state::{
     closing::CloseReason,
     ids::Hash,
-    jobs::{JobState, Standing},
+    jobs::{JobState, MemberStatus},
     money::Money,
     verdicts::ReplayState,
 };
@@ -26,7 +26,7 @@ fn a_wrong_delta_is_rejected_and_refunded() {
     let unequal = sim.world.state.replays_of(job).find(|replay| replay.state == ReplayState::Unequal).unwrap();
     assert_eq!(unequal.prover, liar);
     assert!(unequal.dissenter.is_some(), "two others found the same");
-    assert_eq!(sim.standing(job, "m2"), Standing::Guilty);
+    assert_eq!(sim.standing(job, "m2"), MemberStatus::Guilty);
     assert!(sim.world.state.machine(liar).unwrap().suspended);
     assert_eq!(sim.world.state.machines().filter(|row| row.suspended).count(), 1);
     for worker in &sim.workers {
@@ -51,7 +51,7 @@ fn a_sealed_trace_that_nobody_computes_is_rejected() {
     sim.behaviour("m1").lie_trace = true;
     let job = start(&mut sim, 3, spec(12, 1, REPLAY_ALL), JobState::Verifying);
     assert_eq!(sim.until_closed(job), JobState::Rejected);
-    assert_eq!(sim.standing(job, "m1"), Standing::Guilty);
+    assert_eq!(sim.standing(job, "m1"), MemberStatus::Guilty);
     check_refunded(&sim, job, CloseReason::ProofRejected);
 }
 
@@ -130,7 +130,7 @@ fn a_dissenter_in_a_reduction_is_guilty_and_unpaid() {
     sim.behaviour("m3").lie_reduce = true;
     assert_eq!(sim.until_closed(job), JobState::Settled);
     assert_eq!(models(&sim, job), expected_models(12, 2));
-    assert_eq!(sim.standing(job, "m3"), Standing::Guilty);
+    assert_eq!(sim.standing(job, "m3"), MemberStatus::Guilty);
     assert!(sim.world.state.machine(sim.world.machine("m3")).unwrap().suspended);
     assert_eq!(sim.balance("t3"), Money::ZERO);
     assert!(sim.balance("t1") > Money::ZERO && sim.balance("t2") > Money::ZERO);
@@ -161,7 +161,7 @@ fn bad_data_close_the_job_when_a_majority_says_so() {
     sim.behaviour("m1").bad_data = true;
     let job = sim.submit(3, spec(6, 2, 1), 3_600);
     assert_eq!(sim.until_closed(job), JobState::Settled);
-    assert_eq!(sim.standing(job, "m1"), Standing::Guilty);
+    assert_eq!(sim.standing(job, "m1"), MemberStatus::Guilty);
     check_escrow(&sim, job);
 }
 
@@ -171,7 +171,7 @@ fn lying_verifier_is_caught() {
     let job = start(&mut sim, 3, spec(12, 2, REPLAY_ALL), JobState::Training);
     sim.behaviour("m1").lie_replay = true;
     assert_eq!(sim.until_closed(job), JobState::Settled);
-    assert_eq!(sim.standing(job, "m1"), Standing::Guilty);
+    assert_eq!(sim.standing(job, "m1"), MemberStatus::Guilty);
     assert!(sim.count("job.disputed") > 0);
     assert_eq!(sim.balance("t1"), Money::ZERO);
     assert!(sim.world.state.replays_of(job).all(|replay| replay.state != ReplayState::Unequal));
@@ -194,7 +194,7 @@ fn one_verifier_that_counts_differently_is_not_paid() {
     sim.behaviour("m1").lie_count = true;
     let job = start(&mut sim, 3, spec(12, 2, REPLAY_ALL), JobState::Verifying);
     assert_eq!(sim.until_closed(job), JobState::Settled);
-    assert_eq!(sim.standing(job, "m1"), Standing::Guilty);
+    assert_eq!(sim.standing(job, "m1"), MemberStatus::Guilty);
     assert_eq!(sim.balance("t1"), Money::ZERO);
     assert_eq!(sim.job(job).accuracy.unwrap().last_correct, COUNTS.1);
     check_escrow(&sim, job);
@@ -242,7 +242,7 @@ fn lone_member_cannot_forge_a_model() {
     assert_eq!(state, JobState::Rejected);
     let maker = sim.job(job).members[0].machine;
     assert!(sim.job(job).reason.contains(&format!("{maker} gave as model")), "{}", sim.job(job).reason);
-    assert_eq!(sim.standing(job, &sim.name_of(maker)), Standing::Guilty);
+    assert_eq!(sim.standing(job, &sim.name_of(maker)), MemberStatus::Guilty);
     assert_eq!(sim.world.state.machines().filter(|row| row.suspended).count(), 1);
     check_refunded(&sim, job, CloseReason::ProofRejected);
 }

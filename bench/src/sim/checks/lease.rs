@@ -48,10 +48,10 @@ impl LeaseChecker {
         let machine = MachineId::of_key(first.before.cluster_id(), &submitted.key);
         let now_ms = first.seen.applied.now_ms;
         let is_late = |lease: &Assignment| lease.deadline_ms != 0 && lease.deadline_ms < now_ms;
-        let mut owed = first.before.owed(machine);
+        let mut owed = first.before.assignments(machine);
         if !owed.iter().any(|lease| wanted(lease) && !is_late(lease)) {
             // The lease may have been assigned earlier in the same entry, because time advanced, others reported or the machine came back online.
-            owed = just_before(first, submitted.envelope).owed(machine);
+            owed = just_before(first, submitted.envelope).assignments(machine);
         }
         let lease = owed.iter().find(|assignment| wanted(assignment));
         let index = first.seen.entry.index;
@@ -69,7 +69,7 @@ impl LeaseChecker {
     fn exclusive(state: &State) -> CheckResult {
         let mut holders: BTreeMap<Vec<u8>, MachineId> = BTreeMap::new();
         for machine in state.machines().map(|row| row.id) {
-            for name in state.owed(machine).iter().flat_map(exclusive_work) {
+            for name in state.assignments(machine).iter().flat_map(exclusive_work) {
                 let other = holders.insert(name, machine);
                 ensure(NAME, other.is_none_or(|other| other == machine), || {
                     format!("at entry {}, the same work is assigned to {machine} and {other:?}", state.index())

@@ -35,7 +35,7 @@ pub fn applied(first: FirstApplication<'_>, submitted: &[LoggedCommand]) -> Chec
 
 /// Returns a machine's leases whose jobs tolerate outages and have not asked the machine to stop.
 fn protected(state: &State, machine: MachineId) -> Vec<(JobId, u32)> {
-    let leases = state.owed(machine).into_iter().filter_map(|assignment| match assignment.task {
+    let leases = state.assignments(machine).into_iter().filter_map(|assignment| match assignment.task {
         Task::Array { job, attempt, .. } => Some((job, attempt)),
         _ => None,
     });

@@ -8,7 +8,7 @@ use matrixai_state::{
     State,
     ids::Key,
     money::MAI,
-    nodes::{NodeRow, Standing},
+    nodes::{NodeRow, NodeMembership},
 };
 
 /// The number of administrators in the genesis.
@@ -40,10 +40,10 @@ impl SimulatedUsers {
         if let Some(proposal) = waiting {
             return Self::plain(key, vec![approve(proposal)], now_ms);
         }
-        let present: Vec<&NodeRow> = state.nodes().filter(|row| row.standing != Standing::Removed).collect();
+        let present: Vec<&NodeRow> = state.nodes().filter(|row| row.status != NodeMembership::Removed).collect();
         let lost = present.iter().find(|row| gone.contains(&row.id.0)).map(|row| row.id.0);
         let learners: Vec<u64> =
-            present.iter().filter(|row| row.standing == Standing::Learner).map(|row| row.id.0).collect();
+            present.iter().filter(|row| row.status == NodeMembership::Learner).map(|row| row.id.0).collect();
         let actions = if !learners.is_empty() && self.rng.below(3) > 0 {
             learners.into_iter().map(|node| Action::PromoteNode(v1::PromoteNode { node })).collect()
         } else if let Some(node) = lost.filter(|_| self.rng.below(3) > 0) {
@@ -80,7 +80,7 @@ impl SimulatedUsers {
         let node = row.id.0 + u64::from(self.rng.one_in(8)) * 50;
         match self.rng.below(5) {
             0 => Action::PromoteNode(v1::PromoteNode { node }),
-            1 if row.standing == Standing::Removed => Action::RemoveNode(v1::RemoveNode { node }),
+            1 if row.status == NodeMembership::Removed => Action::RemoveNode(v1::RemoveNode { node }),
             // The new node reuses the key of a current or former coordinator.
             1 | 2 => Action::AddNode(v1::AddNode {
                 key: row.key.to_vec(),

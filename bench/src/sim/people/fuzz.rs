@@ -60,7 +60,7 @@ impl SimulatedUsers {
                 };
                 let holder = self.machine(holder);
                 let off = u32::from(self.rng.one_in(2));
-                let guess = state.owed(holder).into_iter().find_map(|assignment| forge_report(assignment.task, off));
+                let guess = state.assignments(holder).into_iter().find_map(|assignment| forge_report(assignment.task, off));
                 (key, guess)
             }
         }

@@ -9,7 +9,7 @@ use matrixai_coordinator::{
         fetch::{Arriving, PIECE_BYTES, Piece},
     },
 };
-use matrixai_state::{Applied, State, blocks::scribe::Scribe};
+use matrixai_state::{Applied, State, blocks::hasher::BlockHasher};
 use std::{collections::VecDeque, sync::Arc};
 
 impl Process {
@@ -107,7 +107,7 @@ impl Process {
         let states = before.map(|before| (before, self.newest()));
         for ((entry, applied), news) in entries.into_iter().zip(&batch.entries).zip(news) {
             let landmark = news.landmark.map(|landmark| *landmark);
-            self.found = self.block_tracker.take(entry.index, &entry.data, landmark).or(self.found);
+            self.found = self.block_tracker.feed(entry.index, &entry.data, landmark).or(self.found);
             let applied = Applied { events: news.events, movements: news.movements, ..applied.clone() };
             out.push(Output::Applied { entry, applied, states: states.clone() });
         }
@@ -129,7 +129,7 @@ impl Process {
         });
         match restored {
             Ok(batch) => {
-                self.block_tracker = Scribe::behind(self.applier.state());
+                self.block_tracker = BlockHasher::after(self.applier.state());
                 out.push(Output::Restored(index));
                 Some(Input::Applied(batch))
             }

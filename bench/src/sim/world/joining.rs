@@ -9,7 +9,7 @@ use matrixai_coordinator::core::Address;
 use matrixai_state::{
     State,
     ids::NodeId,
-    nodes::{NodeRow, Standing},
+    nodes::{NodeRow, NodeMembership},
 };
 use std::collections::BTreeSet;
 
@@ -48,7 +48,7 @@ impl World {
     fn peer_list(&self, node: u64, state: &State) -> Vec<Address> {
         let members = self.hosts[node as usize - 1].process.as_ref().map(|process| process.members());
         let needed = |row: &NodeRow| members.is_some_and(|members| members.contains(row.id.0));
-        let there = state.nodes().filter(|row| row.standing != Standing::Removed || needed(row));
+        let there = state.nodes().filter(|row| row.status != NodeMembership::Removed || needed(row));
         there.map(|row| Address { id: row.id.0, key: row.key, grpc: row.grpc.clone() }).collect()
     }
 
@@ -98,7 +98,7 @@ impl World {
 
     /// Returns whether the administrators have removed a node.
     pub(super) fn is_removed(&self, node: u64) -> bool {
-        self.newest.node(NodeId(node)).is_some_and(|row: &NodeRow| row.standing == Standing::Removed)
+        self.newest.node(NodeId(node)).is_some_and(|row: &NodeRow| row.status == NodeMembership::Removed)
     }
 
     /// Returns whether a running node has no way to learn the current membership. This happens if every voter it knew was replaced during its outage, or the remaining ones were offline just as long.

@@ -9,7 +9,7 @@ use matrixai_coordinator::{
     wire_assignment, wire_outcome,
 };
 use matrixai_proto::v1::Envelope;
-use matrixai_state::{Task, owed::BlockTask};
+use matrixai_state::{Task, assignments::BlockTask};
 
 /// The range of the pause before a worker reconnects.
 const DIAL_US: (u64, u64) = (200_000, 2_000_000);

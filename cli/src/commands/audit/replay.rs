@@ -75,7 +75,7 @@ pub(crate) fn new_auditor(from: &str, genesis: &[u8]) -> Result<Auditor> {
         };
     }
     let state = offline::snapshot(Path::new(from)).map_err(|error| CliError::usage(format!("{from}: {error}")))?;
-    if state.state().founding().bytes != genesis {
+    if state.state().genesis_config().bytes != genesis {
         return Err(CliError::refused(format!("{from} is a snapshot of another cluster than the one that the log belongs to")));
     }
     Ok(Auditor::snapshot(state))

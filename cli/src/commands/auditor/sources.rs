@@ -163,7 +163,7 @@ impl Sources {
             Some(listed.ok()?.ok()?.into_inner().handovers)
         };
         let replies = join_all(self.answering().map(ask)).await.into_iter().flatten();
-        let valid = replies.filter(|chain| witness::coordinators(&state.founding().bytes, chain).is_ok());
+        let valid = replies.filter(|chain| witness::coordinators(&state.genesis_config().bytes, chain).is_ok());
         valid.chain([state.handovers()]).max_by_key(Vec::len).unwrap_or_default()
     }
 

@@ -11,7 +11,7 @@ use crate::{
     witness::{DecidedEntry, RecentEntries},
 };
 use matrixai_consensus::{Committed, Members};
-use matrixai_state::{State, blocks::scribe::Scribe};
+use matrixai_state::{State, blocks::hasher::BlockHasher};
 use std::{
     io,
     sync::{
@@ -69,7 +69,7 @@ impl Applying {
                 ),
                 ToApplier::Restore(index) => match self.restore(index) {
                     Ok(batch) => {
-                        drop(scribe.send(ToScribe::Anew(Scribe::behind(self.applier.state()))));
+                        drop(scribe.send(ToScribe::Anew(BlockHasher::after(self.applier.state()))));
                         ((batch, Vec::new()), Vec::new())
                     }
                     Err(why) => return done.stop(format!("restore the snapshot of entry {index}: {why}")),
@@ -88,7 +88,7 @@ impl Applying {
             for (_, of) in applied.iter().zip(&news).filter(|(entry, _)| self.metrics.has_led(entry.term)) {
                 self.metrics.happenings.note(self.applier.state(), (of.index, of.now_ms), &of.events, &of.movements);
             }
-            if !applied.is_empty() && self.applier.state().needs_scribe() {
+            if !applied.is_empty() && self.applier.state().needs_block_hasher() {
                 let landmarks = news.iter_mut().map(|news| news.landmark.take().map(|landmark| *landmark));
                 // That thread ends before this one only with a panic, which it reports itself.
                 drop(scribe.send(ToScribe::Entries(applied.iter().cloned().zip(landmarks).collect())));

@@ -3,7 +3,7 @@
 use super::done::Done;
 use crate::{blocks::BlockStart, core::Event, replica::Input};
 use matrixai_consensus::Committed;
-use matrixai_state::blocks::scribe::{Landmark, Scribe};
+use matrixai_state::blocks::hasher::{Landmark, BlockHasher};
 use std::{
     io,
     sync::{
@@ -23,7 +23,7 @@ pub(super) enum ToScribe {
     /// Entries that were applied, in order.
     Entries(Vec<(Committed, Option<Landmark>)>),
     /// The state was replaced.
-    Anew(Scribe),
+    Anew(BlockHasher),
 }
 
 /// Starts it; it ends with whoever tells it.
@@ -31,7 +31,7 @@ pub(super) enum ToScribe {
 /// # Errors
 /// The system's, when it starts no thread.
 pub(super) fn start(
-    mut scribe: Scribe,
+    mut scribe: BlockHasher,
     starts: watch::Sender<Option<BlockStart>>,
     done: Done,
 ) -> io::Result<(SyncSender<ToScribe>, JoinHandle<()>)> {
@@ -46,7 +46,7 @@ pub(super) fn start(
                 }
             };
             for (entry, landmark) in entries {
-                let Some((block, findings)) = scribe.take(entry.index, &entry.data, landmark) else { continue };
+                let Some((block, findings)) = scribe.feed(entry.index, &entry.data, landmark) else { continue };
                 starts.send_replace(scribe.start().map(|state| BlockStart { block, state: Arc::new(state.clone()) }));
                 done.tell(Input::Core(Event::BlockFound { block, findings }));
             }

@@ -6,7 +6,7 @@ use matrixai_state::{
     accounts::AccountRole,
     admin::{Action, ProposalRow},
     ids::AccountId,
-    ledger::supply::Deed,
+    ledger::supply::MonetaryOperation,
     limits::Limits,
     nodes::NodeRow,
 };
@@ -34,8 +34,8 @@ pub(crate) fn policy(state: &State) -> v1::GetPolicyReply {
         proposals: state.proposals().map(proposal).collect(),
         now_ms: state.now_ms(),
         power: Some(super::power::policy(policy.power)),
-        on_disagreement: disagreement(policy.credit_the_right).to_owned(),
-        account_limits: state.own_limits().take(LIMITS_LISTED_MAX).map(account_limits).collect(),
+        on_disagreement: disagreement(policy.credit_correct).to_owned(),
+        account_limits: state.custom_limits().take(LIMITS_LISTED_MAX).map(account_limits).collect(),
     }
 }
 
@@ -59,7 +59,7 @@ fn node(row: &NodeRow) -> v1::PolicyNode {
         key: row.key.to_vec(),
         grpc: row.grpc.clone(),
         web: row.web.clone(),
-        standing: row.standing.as_str().to_owned(),
+        standing: row.status.as_str().to_owned(),
         rules_version: row.rules_version,
     }
 }
@@ -70,7 +70,7 @@ fn proposal(row: &ProposalRow) -> v1::Proposal {
         proposer: row.proposer.0.to_vec(),
         action: Some(v1::AdminAction { kind: Some(action(&row.action)) }),
         approvals: row.approvals.iter().map(|account| account.0.to_vec()).collect(),
-        made_ms: row.made_ms,
+        made_ms: row.created_ms,
         expires_ms: row.expires_ms,
     }
 }
@@ -105,7 +105,7 @@ fn action(action: &Action) -> Kind {
             program: campaign.program.map(Vec::from).unwrap_or_default(),
         }),
         Action::SwitchRules(version) => Kind::SwitchRules(v1::SwitchRules { version: *version }),
-        Action::SetDisagreement { credit_the_right } => {
+        Action::SetDisagreement { credit_correct: credit_the_right } => {
             Kind::SetDisagreement(v1::SetDisagreement { policy: disagreement(*credit_the_right).to_owned() })
         }
         Action::SetMinimumBalance(amount) => {
@@ -118,12 +118,12 @@ fn action(action: &Action) -> Kind {
             Kind::SetBlocks(v1::SetBlocks { block_bp: policy.block_bp, block_epochs: policy.epochs })
         }
         Action::SetStake(amount) => Kind::SetStake(v1::SetStake { amount: amount.to_string() }),
-        Action::Money { deed, amount, reference } => {
+        Action::Money { operation: deed, amount, reference } => {
             let (amount, reference) = (amount.to_string(), reference.clone());
             match deed {
-                Deed::Issue => Kind::Issue(v1::Issue { amount, reference }),
-                Deed::Redeem => Kind::Redeem(v1::Redeem { amount, reference }),
-                Deed::Grant { from, to } => {
+                MonetaryOperation::Issue => Kind::Issue(v1::Issue { amount, reference }),
+                MonetaryOperation::Redeem => Kind::Redeem(v1::Redeem { amount, reference }),
+                MonetaryOperation::Grant { from, to } => {
                     let budget = from.as_str().to_owned();
                     Kind::Grant(v1::Grant { budget, to: to.0.to_vec(), amount, reference })
                 }

@@ -6,7 +6,7 @@ use matrixai_proto::v1;
 use matrixai_protocol::array::TaskChunks;
 use matrixai_state::{
     State,
-    arrays::{ArrayLease, ArrayRow, Group, PartRow, Place, ReportRow, Standing, TrialRow},
+    arrays::{ArrayLease, ArrayRow, TaskGroup, PartialReportRow, CandidateMachine, ReportRow, TrialStatus, TrialRow},
     ids::{AccountId, JobId, MachineId},
 };
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ const PLANNED_MAX: usize = 1_000;
 
 /// An array as a job. `whole`: with who works for it, and why it waits.
 pub(crate) fn array(state: &State, row: &ArrayRow, whole: bool) -> v1::Job {
-    let reason = whole.then(|| state.array_waits(row)).flatten().unwrap_or_else(|| row.reason.clone());
+    let reason = whole.then(|| state.array_wait_reason(row)).flatten().unwrap_or_else(|| row.reason.clone());
     let closed = row.closed.map(|closed| (closed.as_str(), closed.fault().as_str()));
     let (closed, fault) = closed.unwrap_or_default();
     v1::Job {
@@ -35,7 +35,7 @@ pub(crate) fn array(state: &State, row: &ArrayRow, whole: bool) -> v1::Job {
         closed_ms: row.closed_ms,
         closed: closed.to_owned(),
         fault: fault.to_owned(),
-        private: state.drawer_of_made(row.id).is_some(),
+        private: state.output_scope(row.id).is_some(),
         readers: state.readers_of(row.id).map(|reader| reader.0.to_vec()).collect(),
         array: Some(figures(state, row, whole)),
         ..v1::Job::default()
@@ -47,7 +47,7 @@ fn figures(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {
     let mut has: BTreeMap<MachineId, u64> = BTreeMap::new();
     if whole {
         for (attempt, lease) in state.array_leases(row.id) {
-            *has.entry(lease.machine).or_default() += state.array_left_tasks(row.id, attempt);
+            *has.entry(lease.machine).or_default() += state.array_remaining_tasks(row.id, attempt);
         }
     }
     let members = state.array_members(row.id).take(MEMBERS_MAX).map(|(machine, member)| v1::ArrayMember {
@@ -63,10 +63,10 @@ fn figures(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {
         failed: row.failed,
         leased: state.array_leased(row),
         program: state.program(row.id).filter(|_| whole).map(|of| v1::Program {
-            checkpoint: state.checkpoint_folder(row.id).unwrap_or_default().to_owned(),
+            checkpoint: state.checkpoint_directory(row.id).unwrap_or_default().to_owned(),
             ..of.into()
         }),
-        checkpoint: state.checkpoint_folder(row.id).filter(|_| whole).map(|_| checkpoints(state, row.id)),
+        checkpoint: state.checkpoint_directory(row.id).filter(|_| whole).map(|_| checkpoints(state, row.id)),
         block_tasks: blocks.block_tasks,
         ran_us: row.ran_us,
         members: if whole { members.collect() } else { Vec::new() },
@@ -74,7 +74,7 @@ fn figures(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {
         waits_for: row.after,
         after_ending: row.after_ending.as_str().to_owned(),
         held: row.held,
-        rest_ms: row.rest_ms(),
+        rest_ms: row.remaining_ms(),
         query: row.query.text().to_string(),
         open: row.open,
         urgent: row.urgent,
@@ -85,10 +85,10 @@ fn figures(state: &State, row: &ArrayRow, whole: bool) -> v1::Array {
             next_ms: schedule.next_ms,
             submitted: schedule.submitted,
             last: schedule.last.map(|last| last.0.to_vec()).unwrap_or_default(),
-            left_out: schedule.left_out,
+            left_out: schedule.skipped,
         }),
         custody: state.custody(row.id).map(Into::into),
-        again: whole.then(|| state.array_again(row)),
+        again: whole.then(|| state.resubmit_command(row)),
         ..v1::Array::with_figures(&row.spec)
     }
 }
@@ -113,10 +113,10 @@ pub(crate) fn explained(state: &State, job: &[u8]) -> Result<v1::ExplainArrayRep
     let id = JobId(id("job", job)?);
     let row = state.array(id).ok_or_else(|| unknown("array", &id))?;
     Ok(v1::ExplainArrayReply {
-        reason: state.array_waits(row).unwrap_or_default(),
+        reason: state.array_wait_reason(row).unwrap_or_default(),
         before: u32::try_from(state.arrays_before(row)).unwrap_or(u32::MAX),
         waits_for: row.after,
-        groups: state.array_groups(row).into_iter().map(group).collect(),
+        groups: state.array_task_groups(row).into_iter().map(group).collect(),
         leases: leases(state, row),
         failed: state.array_trials(id).take(FAILED_MAX).map(failed).collect(),
         ..outlook(state, row)
@@ -133,7 +133,7 @@ pub(crate) fn planned(state: &State, wanted: v1::PlanArraysRequest) -> Result<v1
         return Err(Status::invalid_argument(format!("at most {PLANNED_MAX} jobs are planned together")));
     }
     let rents: Vec<bool> = wanted.arrays.iter().map(|array| array.rent.is_some()).collect();
-    let (copy, made, refusal) = state.with_arrays(account, wanted.arrays);
+    let (copy, made, refusal) = state.dry_run_arrays(account, wanted.arrays);
     let plan = |(row, rents)| {
         // One that rents waits for an order that there is only in the copy.
         let obstacle = if rents { None } else { copy.array_obstacle(row) };
@@ -145,17 +145,17 @@ pub(crate) fn planned(state: &State, wanted: v1::PlanArraysRequest) -> Result<v1
 
 /// What machines can do for an array.
 fn outlook(state: &State, row: &ArrayRow) -> v1::ExplainArrayReply {
-    let (needs, job) = (row.needs(), Some(row.id));
-    let outlook = state.array_outlook(&needs, job);
+    let (needs, job) = (row.requirements(), Some(row.id));
+    let outlook = state.array_eligibility(&needs, job);
     v1::ExplainArrayReply {
         machines: outlook.machines,
         allowed: outlook.allowed,
         large: outlook.large,
-        wanted: outlook.wanted,
-        fit: outlook.fit,
+        wanted: outlook.matching,
+        fit: outlook.eligible,
         idle: outlook.idle,
-        at_once: outlook.at_once,
-        places: state.array_places(&needs, job).into_iter().map(place).collect(),
+        at_once: outlook.concurrency,
+        places: state.array_candidates(&needs, job).into_iter().map(place).collect(),
         ..v1::ExplainArrayReply::default()
     }
 }
@@ -165,7 +165,7 @@ fn leases(state: &State, row: &ArrayRow) -> Vec<v1::TaskLease> {
     let lease = |(attempt, lease): (u32, &ArrayLease)| v1::TaskLease {
         machine: lease.machine.0.to_vec(),
         first: blocks.start(lease.first),
-        tasks: state.array_left_tasks(row.id, attempt),
+        tasks: state.array_remaining_tasks(row.id, attempt),
         since_ms: lease.since_ms,
         expected_ms: lease.expected_ms,
     };
@@ -176,16 +176,16 @@ fn failed((machine, row): (MachineId, &TrialRow)) -> v1::FailedPlace {
     v1::FailedPlace {
         machine: machine.0.to_vec(),
         reason: row.detail.clone(),
-        barred: row.standing == Standing::Barred,
+        barred: row.status == TrialStatus::Barred,
     }
 }
 
-fn group(of: Group) -> v1::TaskGroup {
+fn group(of: TaskGroup) -> v1::TaskGroup {
     v1::TaskGroup { tasks: of.tasks, state: of.state.to_owned(), reason: of.reason }
 }
 
-fn place(of: Place) -> v1::Place {
-    v1::Place { machine: of.machine.0.to_vec(), at_once: of.at_once, idle: of.idle }
+fn place(of: CandidateMachine) -> v1::Place {
+    v1::Place { machine: of.machine.0.to_vec(), at_once: of.concurrency, idle: of.idle }
 }
 
 /// What was reported of an array's tasks from one on, and where the next call goes on.
@@ -194,7 +194,7 @@ pub(crate) fn reports(state: &State, id: JobId, from: u64, limit: usize) -> Opti
     let block = u32::try_from(from / u64::from(blocks.block_tasks)).unwrap_or(u32::MAX);
     let whole = state.array_reports(id, block).map(|(first, row)| report(blocks, first, row));
     let whole = whole.filter(|report| report.first.saturating_add(report.tasks) > from).take(limit);
-    let parts = state.array_parts(id, block).take(limit).map(|(block, row)| in_part(blocks, block, row));
+    let parts = state.array_partial_reports(id, block).take(limit).map(|(block, row)| in_part(blocks, block, row));
     let mut reports: Vec<v1::ArrayReport> = whole.chain(parts).collect();
     reports.sort_by_key(|report| report.first);
     reports.truncate(limit);
@@ -204,7 +204,7 @@ pub(crate) fn reports(state: &State, id: JobId, from: u64, limit: usize) -> Opti
 }
 
 /// What is done of a block that is not whole, as its machine says it.
-pub(crate) fn part(job: JobId, attempt: u32, block: u32, row: &PartRow) -> v1::BlockPart {
+pub(crate) fn part(job: JobId, attempt: u32, block: u32, row: &PartialReportRow) -> v1::BlockPart {
     v1::BlockPart {
         job: job.0.to_vec(),
         attempt,
@@ -218,7 +218,7 @@ pub(crate) fn part(job: JobId, attempt: u32, block: u32, row: &PartRow) -> v1::B
 }
 
 /// The same as a report of the whole block that lacks some tasks.
-fn in_part(blocks: TaskChunks, block: u32, row: &PartRow) -> v1::ArrayReport {
+fn in_part(blocks: TaskChunks, block: u32, row: &PartialReportRow) -> v1::ArrayReport {
     v1::ArrayReport {
         first: blocks.start(block),
         tasks: blocks.tasks_of(block, 1),

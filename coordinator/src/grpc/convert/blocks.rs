@@ -16,7 +16,7 @@ pub(crate) fn block(state: &State, row: &BlockRow) -> v1::Block {
         verdict: match row.statement_of(&seat.key) {
             None => "silent",
             Some(_) if row.findings.is_none() => "answered",
-            Some(_) if row.right().any(|statement| statement.key == seat.key) => "right",
+            Some(_) if row.correct_statements().any(|statement| statement.key == seat.key) => "right",
             Some(_) => "wrong",
         }
         .to_owned(),

@@ -32,7 +32,7 @@ fn campaign(state: &State, row: &CampaignRow) -> v1::Campaign {
         accepted: row.accepted,
         rejected: row.rejected,
         difficulty_ops: row.workload.ops(),
-        again: row.again,
+        again: row.reissued,
         reward: purse.map(|purse| purse.each.to_string()).unwrap_or_default(),
         purse: purse.map(|purse| purse.left.to_string()).unwrap_or_default(),
         program: row.program.map(Vec::from).unwrap_or_default(),
@@ -53,7 +53,7 @@ pub(crate) fn unit(row: &UnitRow) -> v1::Unit {
         replicas: row.replicas.iter().map(|each| replica(row, each)).collect(),
         micro_ut: row.credit_micro_ut().to_string(),
         provisional: row.unconfirmed,
-        again: row.source.before().map(|unit| unit.0.to_vec()).unwrap_or_default(),
+        again: row.source.predecessor().map(|unit| unit.0.to_vec()).unwrap_or_default(),
         why: row.source.as_str().to_owned(),
     }
 }

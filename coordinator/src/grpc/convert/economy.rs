@@ -4,12 +4,12 @@ use matrixai_proto::v1;
 use matrixai_state::{
     State,
     ids::AccountId,
-    ledger::supply::{Deed, ExternalRow, Supply},
+    ledger::supply::{MonetaryOperation, ExternalRow, Supply},
 };
 
 /// The economy, and what was done under an external reference.
 pub(crate) fn economy(state: &State, reference: &str) -> v1::GetEconomyReply {
-    let economy = &state.founding().economy;
+    let economy = &state.genesis_config().economy;
     let Supply { from_faucet, emitted, issued, redeemed } = *state.supply();
     let next_epoch = state.closed_epochs().saturating_add(1);
     let balance = |id| state.account(id).map(|row| row.balance).unwrap_or_default().to_string();
@@ -43,10 +43,10 @@ pub(crate) fn economy(state: &State, reference: &str) -> v1::GetEconomyReply {
 }
 
 fn external(state: &State, row: &ExternalRow) -> v1::ExternalAction {
-    let (kind, account) = match row.deed {
-        Deed::Issue => ("issue", state.issuer()),
-        Deed::Redeem => ("redeem", state.issuer()),
-        Deed::Grant { to, .. } => ("grant", Some(to)),
+    let (kind, account) = match row.operation {
+        MonetaryOperation::Issue => ("issue", state.issuer()),
+        MonetaryOperation::Redeem => ("redeem", state.issuer()),
+        MonetaryOperation::Grant { to, .. } => ("grant", Some(to)),
     };
     v1::ExternalAction {
         kind: kind.to_owned(),

@@ -9,7 +9,7 @@ use matrixai_state::{
     arrays::ArrayRow,
     drilling::UnitState,
     ids::{AccountId, JobId, MachineId},
-    jobs::{JobRow, Member, Outsider, RoundRow},
+    jobs::{JobRow, Member, ExternalVerifier, RoundRow},
     market::OrderTerms,
     power::SpeedRow,
     verdicts::{ReplayRow, ReplayState},
@@ -100,7 +100,7 @@ fn shown(state: &State, row: &JobRow, detail: Detail) -> v1::Job {
     let keys: BTreeMap<MachineId, &[u8; 32]> = row.members.iter().map(|member| (member.machine, &member.key)).collect();
     v1::Job {
         id: row.id.0.to_vec(),
-        private: state.drawer_of_made(row.id).is_some(),
+        private: state.output_scope(row.id).is_some(),
         readers: state.readers_of(row.id).map(|reader| reader.0.to_vec()).collect(),
         owner: row.owner.0.to_vec(),
         name: row.name.clone(),
@@ -125,7 +125,7 @@ fn shown(state: &State, row: &JobRow, detail: Detail) -> v1::Job {
         }),
         proof: Some(proof(state, row, whole)),
         beacon: row.beacon.map(Vec::from).unwrap_or_default(),
-        model: rounds.last().map(|round| round.made.weights.to_vec()).unwrap_or_default(),
+        model: rounds.last().map(|round| round.model.weights.to_vec()).unwrap_or_default(),
         digest: digest(state),
         drilling_units,
         drilling_accepted,
@@ -135,7 +135,7 @@ fn shown(state: &State, row: &JobRow, detail: Detail) -> v1::Job {
 
 fn shares(state: &State, row: &JobRow, rounds: &[&RoundRow]) -> Vec<v1::Share> {
     let members = row.members.iter().enumerate().map(|(at, each)| member(state, row, rounds, at, each));
-    members.chain(row.outsiders.iter().map(|each| outsider(state, each))).collect()
+    members.chain(row.external_verifiers.iter().map(|each| outsider(state, each))).collect()
 }
 
 fn member(state: &State, job: &JobRow, rounds: &[&RoundRow], at: usize, row: &Member) -> v1::Share {
@@ -153,7 +153,7 @@ fn member(state: &State, job: &JobRow, rounds: &[&RoundRow], at: usize, row: &Me
         billed_ms: row.billed_ms(),
         paid: row.paid().to_string(),
         paid_verification: row.paid_verification.to_string(),
-        standing: row.standing.as_str().to_owned(),
+        standing: row.status.as_str().to_owned(),
         tasks_per_round: split().map(|share| share.tasks).collect(),
         speed_per_round: split().map(|share| share.speed).collect(),
         machine_key: row.key.to_vec(),
@@ -161,7 +161,7 @@ fn member(state: &State, job: &JobRow, rounds: &[&RoundRow], at: usize, row: &Me
 }
 
 /// A machine that only verified: it did no tasks, and is paid for verification alone.
-fn outsider(state: &State, row: &Outsider) -> v1::Share {
+fn outsider(state: &State, row: &ExternalVerifier) -> v1::Share {
     v1::Share {
         machine: row.machine.0.to_vec(),
         account: row.owner.0.to_vec(),
@@ -210,10 +210,10 @@ fn figure(
     let tasks = || behind.into_iter().flat_map(|round| state.tasks_of(job, round)).map(|(_, task)| task);
     v1::RoundFigure {
         round: row.round,
-        watch_correct: row.made.watch_correct,
-        watch_total: row.made.watch_total,
-        weights: row.made.weights.to_vec(),
-        momentum: row.made.momentum.to_vec(),
+        watch_correct: row.model.watch_correct,
+        watch_total: row.model.watch_total,
+        weights: row.model.weights.to_vec(),
+        momentum: row.model.momentum.to_vec(),
         closed_ms: row.closed_ms,
         deltas: tasks().map(|task| task.delta.to_vec()).collect(),
         machine_keys: tasks().map(|task| keys.get(&task.machine).map(|key| key.to_vec()).unwrap_or_default()).collect(),
@@ -256,7 +256,7 @@ fn replay(row: &ReplayRow) -> v1::Replay {
 
 fn digest(state: &State) -> Vec<v1::Digest> {
     let Some(epoch) = state.digest() else { return Vec::new() };
-    let digest = |said: &matrixai_state::roots::Attestation| v1::Digest {
+    let digest = |said: &matrixai_state::roots::EpochAttestation| v1::Digest {
         node: said.node.0,
         index: epoch.index,
         root: said.root.to_vec(),

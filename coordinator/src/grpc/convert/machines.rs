@@ -7,7 +7,7 @@ use matrixai_state::{
     State,
     drilling::UnitState,
     ids::AccountId,
-    machines::{Inventory, MachineRow, Quality, Source},
+    machines::{Inventory, MachineRow, Quality, QualitySource},
     market::{class::class, listing::PAGE_MAX},
     reliability::Reliability,
 };
@@ -100,11 +100,11 @@ fn features(state: &State, row: &MachineRow) -> Option<v1::Features> {
     })
 }
 
-fn quality(of: Quality, (value, source): (u64, Source)) -> v1::Quality {
+fn quality(of: Quality, (value, source): (u64, QualitySource)) -> v1::Quality {
     let (provenance, by) = match source {
-        Source::Measured => ("measured", Vec::new()),
-        Source::Attested(auditor) => ("attested", auditor.0.to_vec()),
-        Source::Claimed => ("claimed", Vec::new()),
+        QualitySource::Measured => ("measured", Vec::new()),
+        QualitySource::Attested(auditor) => ("attested", auditor.0.to_vec()),
+        QualitySource::Claimed => ("claimed", Vec::new()),
     };
     v1::Quality { name: of.name().to_owned(), value, provenance: provenance.to_owned(), by }
 }

@@ -5,7 +5,7 @@ use matrixai_protocol::power::{PowerPolicy, ops_per_s, to_micro};
 use matrixai_state::{
     State,
     ids::{AccountId, MachineId},
-    power::{Day, PowerSummary},
+    power::{DailyPower, PowerSummary},
 };
 
 /// Machines of an account in one answer.
@@ -82,7 +82,7 @@ fn contribution(id: [u8; 20], owner: Option<AccountId>, rank: u32, of: &PowerSum
     }
 }
 
-fn day(of: &Day) -> v1::PowerDay {
+fn day(of: &DailyPower) -> v1::PowerDay {
     v1::PowerDay {
         end_ms: u64::from(of.day).saturating_add(1).saturating_mul(DAY_MS),
         power_micro_ut: to_micro(of.power),

@@ -14,7 +14,7 @@ use matrixai_state::{
     Money,
     closing::CloseReason,
     ids::{JobId, MachineId, OfferId},
-    jobs::{Accuracy, JobRow, JobState, Member, Outsider, Stage, Standing},
+    jobs::{Accuracy, JobRow, JobState, Member, ExternalVerifier, Stage, MemberStatus},
     market::OrderTerms,
 };
 use prost::Message as _;
@@ -107,7 +107,7 @@ fn an_account_and_its_machine() {
     assert!(machine.speeds.is_empty() && machine.drilling_micro_ut == "0");
 }
 
-fn member(tasks: u32, standing: Standing) -> Member {
+fn member(tasks: u32, standing: MemberStatus) -> Member {
     Member {
         machine: MachineId([tasks as u8; 20]),
         owner: AccountId([1; 20]),
@@ -115,7 +115,7 @@ fn member(tasks: u32, standing: Standing) -> Member {
         offer: OfferId([2; 20]),
         price_per_hour: Money::minor(3_600).unwrap(),
         speed_matched: 1_000,
-        standing,
+        status: standing,
         failures: 0,
         tasks,
         cpu_us: 7,
@@ -130,7 +130,7 @@ fn member(tasks: u32, standing: Standing) -> Member {
 }
 
 pub(crate) fn settled() -> JobRow {
-    let outsider = Outsider {
+    let outsider = ExternalVerifier {
         machine: MachineId([8; 20]),
         owner: AccountId([9; 20]),
         price_per_hour: Money::minor(5).unwrap(),
@@ -181,8 +181,8 @@ pub(crate) fn settled() -> JobRow {
         matched_ms: 2,
         closed_ms: 3,
         beacon: Some([2; 32]),
-        members: vec![member(4, Standing::Active), member(1, Standing::Lost)],
-        outsiders: vec![outsider],
+        members: vec![member(4, MemberStatus::Active), member(1, MemberStatus::Lost)],
+        external_verifiers: vec![outsider],
         stage: Stage::Reducing,
         round: 2,
         tasks_done: 0,

@@ -351,7 +351,7 @@ impl Plant {
 impl Member {
     fn open(id: u64, disk: MemoryDisk, folder: &std::path::Path, genesis: &[u8], policy: Policy) -> Self {
         let state = State::genesis(genesis).unwrap();
-        let founding = state.founding().clone();
+        let founding = state.genesis_config().clone();
         let voters: Vec<u64> = founding.nodes.iter().map(|node| node.id.0).collect();
         let snapshots = Snapshots::open(Arc::new(OsFiles), &folder.join(id.to_string())).unwrap();
         let (state, start): (StateMachine, Start) = match snapshots.newest(state.cluster_id()).unwrap() {

@@ -2,32 +2,32 @@
 
 use crate::{
     ids::{AccountId, Key},
-    part::room,
-    registry::{Place, Registry},
+    part::subsystem,
+    registry::{RowPosition, Registry},
     rows::accounts::{AccountRole, AccountRow, KeyChanges, KeyOwner, KeyRow},
     table::Table,
 };
 
-room! {
-    /// Who can hold money, and whom keys sign for.
+subsystem! {
+    /// The accounts and the owners of all registered keys.
     Accounts {
         pub(super) rows: Registry<AccountRow> = "accounts",
-        /// Also those of machines and coordinators.
+        /// The owner of each key, including the keys of machines and coordinators.
         pub(super) keys: Registry<KeyRow> = "keys",
-        /// How often accounts changed their keys.
+        /// The number of times that each account has changed its key.
         pub(super) key_changes: Table<AccountId, KeyChanges> = "key_changes",
-        /// Whom accounts have paid what they earn.
+        /// The account to which each account redirects its earnings.
         pub(super) payouts: Table<AccountId, AccountId> = "payouts",
     }
 }
 
 impl Accounts {
-    /// All rows, in the order in which they were opened.
+    /// Returns all accounts, in the order in which they were opened.
     pub(crate) const fn rows(&self) -> &Registry<AccountRow> {
         &self.rows
     }
 
-    /// Whom keys sign for.
+    /// Returns the table that maps each key to its owner.
     pub(crate) const fn keys(&self) -> &Registry<KeyRow> {
         &self.keys
     }
@@ -40,47 +40,47 @@ impl Accounts {
         self.rows.contains(account)
     }
 
-    /// The place of an account's row, which it keeps.
-    pub(crate) fn find(&self, account: &AccountId) -> Option<Place> {
+    /// Returns the position of an account's row, which never changes.
+    pub(crate) fn find(&self, account: &AccountId) -> Option<RowPosition> {
         self.rows.find(account)
     }
 
-    pub(crate) fn at(&self, place: Place) -> Option<&AccountRow> {
+    pub(crate) fn at(&self, place: RowPosition) -> Option<&AccountRow> {
         self.rows.at(place)
     }
 
-    /// Opens an account that there is not yet.
-    pub(crate) fn open(&mut self, row: AccountRow) -> Place {
+    /// Inserts an account that does not exist yet.
+    pub(crate) fn open(&mut self, row: AccountRow) -> RowPosition {
         let id = row.id;
         self.rows.insert(id, row);
-        self.rows.find(&id).expect("the row was put there just now")
+        self.rows.find(&id).expect("the row was just inserted")
     }
 
-    /// A key signs for somebody from now on.
-    pub(crate) fn give_key(&mut self, key: Key, owner: KeyOwner) {
+    /// Registers the owner of a key.
+    pub(crate) fn register_key(&mut self, key: Key, owner: KeyOwner) {
         self.keys.insert(key, owner);
     }
 
-    /// For the ledger, which alone changes what an account has.
-    pub(crate) fn money_at(&mut self, place: Place) -> Option<&mut AccountRow> {
+    /// Returns an account's row for modification. Only the ledger may call this, because only the ledger changes balances.
+    pub(crate) fn at_mut_for_ledger(&mut self, place: RowPosition) -> Option<&mut AccountRow> {
         self.rows.at_mut(place)
     }
 
-    /// An account has one more machine, for good.
-    pub(crate) fn count_machine(&mut self, owner: &AccountId) {
+    /// Increments an account's machine count, which never decreases.
+    pub(crate) fn increment_machine_count(&mut self, owner: &AccountId) {
         if let Some(row) = self.rows.get_mut(owner) {
             row.machines = row.machines.saturating_add(1);
         }
     }
 
-    /// Changes how many offers, orders and jobs of an account are open.
-    pub(crate) fn count_open(&mut self, account: &AccountId, change: impl FnOnce(u32) -> u32) {
+    /// Updates the number of open offers, orders and jobs of an account.
+    pub(crate) fn update_open_count(&mut self, account: &AccountId, change: impl FnOnce(u32) -> u32) {
         if let Some(row) = self.rows.get_mut(account) {
             row.open = change(row.open);
         }
     }
 
-    /// Gives an account a role; answers the one before, and the row.
+    /// Sets an account's role, and returns the previous role and the updated row.
     pub(crate) fn set_role(&mut self, account: &AccountId, role: AccountRole) -> Option<(AccountRole, &AccountRow)> {
         let row = self.rows.get_mut(account)?;
         Some((std::mem::replace(&mut row.role, role), row))

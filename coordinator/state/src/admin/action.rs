@@ -1,4 +1,4 @@
-//! What admins can change, one arm each for whether it may be done now and for doing it.
+//! Validation and execution of administrative actions.
 
 pub(super) use crate::rows::admin::Action;
 
@@ -14,20 +14,20 @@ use crate::{
     ledger::{self},
     limits::Limits,
     money::InMai,
-    nodes::{self, Standing},
+    nodes::{self, NodeMembership},
     outcome::{Detail, Refusal},
     state::State,
 };
 
 impl Action {
-    /// What it takes to propose it.
-    pub(super) const fn right(&self) -> Right {
+    /// Returns the right that an account needs to propose this action.
+    pub(super) const fn required_right(&self) -> Right {
         match self {
             Action::AddNode { .. } | Action::PromoteNode(_) | Action::RemoveNode(_) | Action::SetNodeAddress { .. } => {
                 Right::ProposeOperations
             }
-            // Whoever pays for it himself may ask for it.
-            Action::PublishCampaign(campaign) if !campaign.reward.is_zero() => Right::TakePart,
+            // Any participant may propose a campaign whose reward it pays itself.
+            Action::PublishCampaign(campaign) if !campaign.reward.is_zero() => Right::Participate,
             Action::PublishCampaign(_) => Right::ProposeOperations,
             Action::SetFee(_)
             | Action::SetLimits { .. }
@@ -43,18 +43,18 @@ impl Action {
         }
     }
 
-    /// The action with its proposer as whoever pays for it, where it costs something.
-    pub(super) fn by(mut self, proposer: AccountId) -> Self {
+    /// Returns the action with the proposer recorded as its sponsor, if the action costs money.
+    pub(super) fn with_sponsor(mut self, proposer: AccountId) -> Self {
         if let Action::PublishCampaign(campaign) = &mut self {
             campaign.sponsor = Some(proposer);
         }
         self
     }
 
-    /// Whether it could be done now.
+    /// Checks that the action can be executed in the current state.
     ///
     /// # Errors
-    /// What forbids it.
+    /// Returns the refusal for the first precondition that does not hold.
     pub(super) fn check(&self, state: &State) -> Result<(), Refusal> {
         match self {
             Action::AddNode { key, grpc, web } => nodes::check_add(state, key, grpc, web),
@@ -77,19 +77,19 @@ impl Action {
                 Err(Refusal::BadRulesVersion)
             }
             Action::SwitchRules(version) => nodes::check_announced(state, *version),
-            Action::Money { deed, amount, reference } => ledger::issue::check(state, deed, *amount, reference),
+            Action::Money { operation: deed, amount, reference } => ledger::issue::check(state, deed, *amount, reference),
         }
     }
 
-    /// Does it for a proposal; [`Action::check`] has passed on this very state.
+    /// Executes the action for a proposal. [`Action::check`] must have succeeded on the same state.
     ///
     /// # Errors
-    /// `id_reused`, for a campaign whose id was made before; nothing has changed then.
+    /// Refuses with `id_reused`, and changes nothing, if a new campaign's id already exists.
     pub(super) fn perform(&self, state: &mut State, ctx: &mut Context, proposal: ProposalId) -> Result<(), Refusal> {
         match self {
             Action::AddNode { key, grpc, web } => nodes::add(state, ctx, *key, grpc, web),
-            Action::PromoteNode(node) => nodes::set_standing(state, ctx, *node, Standing::Voter),
-            Action::RemoveNode(node) => nodes::set_standing(state, ctx, *node, Standing::Removed),
+            Action::PromoteNode(node) => nodes::set_status(state, ctx, *node, NodeMembership::Voter),
+            Action::RemoveNode(node) => nodes::set_status(state, ctx, *node, NodeMembership::Removed),
             Action::SetNodeAddress { node, grpc, web } => nodes::set_address(state, ctx, *node, grpc, web),
             Action::SetFee(fee_bp) => {
                 state.administration.policy.fee_bp = *fee_bp;
@@ -99,7 +99,7 @@ impl Action {
             Action::SetRole { account, role } => set_role(state, ctx, *account, *role),
             Action::SetThreshold(threshold) => {
                 state.administration.policy.admin_threshold = *threshold;
-                ctx.event("policy.threshold", [0; 20], format!("{threshold} admins must approve."));
+                ctx.event("policy.threshold", [0; 20], format!("Proposals now need the approval of {threshold} admins."));
             }
             Action::PublishCampaign(campaign) => drilling::publish(state, ctx, campaign).map(|_| ())?,
             Action::SwitchRules(version) => {
@@ -108,19 +108,19 @@ impl Action {
             }
             Action::SetMinimumBalance(amount) => {
                 state.administration.policy.minimum_balance = *amount;
-                ctx.event("policy.minimum", [0; 20], format!("Every account keeps {} MAI.", InMai(*amount)));
+                ctx.event("policy.minimum", [0; 20], format!("The minimum account balance is {} MAI.", InMai(*amount)));
             }
-            // It counts from each machine's next full hour on: nothing has to be computed anew.
+            // The policy applies from each machine's next full hour, so nothing has to be recomputed.
             Action::SetPowerPolicy(policy) => {
                 state.administration.policy.power = *policy;
-                ctx.event("policy.power", [0; 20], format!("Power is put together {}.", policy.combination.as_str()));
+                ctx.event("policy.power", [0; 20], format!("The formula for computing power is now {}.", policy.combination.as_str()));
             }
             Action::SetStake(amount) => {
                 state.administration.policy.stake = *amount;
                 ctx.event(
                     "policy.stake",
                     [0; 20],
-                    format!("Each machine that is offered deposits {} MAI.", InMai(*amount)),
+                    format!("Each offered machine requires a deposit of {} MAI.", InMai(*amount)),
                 );
             }
             Action::SetBlocks(policy) => {
@@ -132,13 +132,13 @@ impl Action {
                     format!("Blocks get {} basis points of the emission.", policy.block_bp),
                 );
             }
-            Action::Money { deed, amount, reference } => {
+            Action::Money { operation: deed, amount, reference } => {
                 ledger::issue::perform(state, ctx, deed, *amount, reference, proposal);
             }
-            Action::SetDisagreement { credit_the_right } => {
-                state.administration.policy.credit_the_right = *credit_the_right;
-                let who = if *credit_the_right { "those who were wrong lose" } else { "all lose" };
-                ctx.event("policy.disagreement", [0; 20], format!("Where results of a unit differ, {who}."));
+            Action::SetDisagreement { credit_correct: credit_the_right } => {
+                state.administration.policy.credit_correct = *credit_the_right;
+                let consequence = if *credit_the_right { "only the machines that were wrong lose their credit" } else { "all of its machines lose their credit" };
+                ctx.event("policy.disagreement", [0; 20], format!("When the results of a work unit differ, {consequence}."));
             }
         }
         Ok(())
@@ -147,7 +147,7 @@ impl Action {
 
 fn check_limits(state: &State, account: Option<AccountId>, limits: Option<&Limits>) -> Result<(), Refusal> {
     match (account, limits) {
-        (None, None) => return Err(Refusal::BadLimits(Detail::new("the network's default must be named"))),
+        (None, None) => return Err(Refusal::BadLimits(Detail::new("the network's default limits cannot be removed, only replaced"))),
         (Some(account), _) if !state.accounts.contains(&account) => return Err(Refusal::UnknownAccount),
         (Some(_) | None, _) => {}
     }
@@ -157,31 +157,31 @@ fn check_limits(state: &State, account: Option<AccountId>, limits: Option<&Limit
 fn set_limits(state: &mut State, ctx: &mut Context, account: Option<AccountId>, limits: Option<Limits>) {
     match (account, limits) {
         (Some(account), Some(limits)) => {
-            state.usage.set_own(account, Some(limits));
-            ctx.event("policy.limits", account, format!("Account {account} has limits of its own."));
+            state.usage.set_custom(account, Some(limits));
+            ctx.event("policy.limits", account, format!("Account {account} now has custom limits."));
         }
         (Some(account), None) => {
-            state.usage.set_own(account, None);
-            ctx.event("policy.limits", account, format!("Account {account} has the network's limits."));
+            state.usage.set_custom(account, None);
+            ctx.event("policy.limits", account, format!("Account {account} now has the network's default limits."));
         }
         (None, limits) => {
             state.administration.policy.limits = limits.unwrap_or_default();
-            ctx.event("policy.limits", [0; 20], "The network's limits have changed.");
+            ctx.event("policy.limits", [0; 20], "The network's default limits have changed.");
         }
     }
 }
 
-/// The number of admins must go on reaching the threshold: otherwise nothing could ever be approved again.
+/// Checks a role change. The number of administrators must not fall below the approval threshold, or no proposal could ever be approved again.
 fn check_role(state: &State, account: AccountId, role: AccountRole) -> Result<(), Refusal> {
     let row = state.accounts.get(&account).ok_or(Refusal::UnknownAccount)?;
     let bad = |what| Err(Refusal::BadRole(Detail::new(what)));
     let Policy { admins, admin_threshold, .. } = *state.administration.policy;
     match (row.role, role) {
-        (AccountRole::System, _) => bad("system accounts keep theirs"),
-        (_, AccountRole::System) => bad("nobody becomes a system account"),
-        (now, role) if now == role => bad("the account has it already"),
-        (_, AccountRole::Admin) if row.key.is_none() => bad("nobody has taken this account over yet"),
-        (_, AccountRole::Admin) if admins as usize >= ADMINS_MAX => bad("there are 64 admins already"),
+        (AccountRole::System, _) => bad("the role of a system account cannot be changed"),
+        (_, AccountRole::System) => bad("an account cannot be made a system account"),
+        (now, role) if now == role => bad("the account already has this role"),
+        (_, AccountRole::Admin) if row.key.is_none() => bad("the account's owner has not opened it yet"),
+        (_, AccountRole::Admin) if admins as usize >= ADMINS_MAX => bad("the network already has the maximum of 64 admins"),
         (_, AccountRole::Auditor) if row.machines > 0 || row.open > 0 => Err(Refusal::NotIndependent),
         (AccountRole::Admin, _) => check_threshold(admin_threshold, admins.saturating_sub(1)),
         (AccountRole::User | AccountRole::Operator | AccountRole::Auditor, _) => Ok(()),

@@ -1,4 +1,4 @@
-//! What each role may do. Closed: a new role or right must be decided on here.
+//! The permissions of each role. The match is exhaustive, so every new role or right must be decided here.
 
 use crate::{
     accounts::{AccountRole, AccountRow},
@@ -7,44 +7,46 @@ use crate::{
     state::State,
 };
 
-/// Something that not every account may do.
+/// A permission that only some roles have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Right {
-    /// Enrol machines, offer them, submit jobs. An auditor is nobody's competitor or customer.
-    TakePart,
-    /// Propose what keeps the network running: nodes and campaigns.
+    /// The right to enrol machines, offer them and submit jobs. Auditors lack it, so that they are neither competitors nor customers of anyone.
+    Participate,
+    /// The right to propose operational changes: coordinator membership and drilling campaigns.
     ProposeOperations,
-    /// Propose anything.
+    /// The right to propose any administrative action.
     ProposeAnything,
-    /// Approve proposals.
+    /// The right to approve proposals.
     Approve,
 }
 
-/// Whether a role has a right.
-const fn may(role: AccountRole, right: Right) -> bool {
+/// Returns whether a role has a right.
+const fn role_has(role: AccountRole, right: Right) -> bool {
     match (role, right) {
-        (AccountRole::Admin, Right::TakePart | Right::ProposeOperations | Right::ProposeAnything | Right::Approve)
-        | (AccountRole::Operator, Right::TakePart | Right::ProposeOperations)
-        | (AccountRole::User, Right::TakePart) => true,
+        (AccountRole::Admin, Right::Participate | Right::ProposeOperations | Right::ProposeAnything | Right::Approve)
+        | (AccountRole::Operator, Right::Participate | Right::ProposeOperations)
+        | (AccountRole::User, Right::Participate) => true,
         (AccountRole::Operator, Right::ProposeAnything | Right::Approve)
         | (AccountRole::User, Right::ProposeOperations | Right::ProposeAnything | Right::Approve)
         | (AccountRole::Auditor | AccountRole::System, _) => false,
     }
 }
 
+/// Checks that an account has a right.
+///
 /// # Errors
-/// `not_allowed`.
+/// Refuses with `not_allowed` if it does not.
 pub(crate) fn check(state: &State, account: AccountId, right: Right) -> Result<(), Refusal> {
     if has(state.accounts.get(&account), right) { Ok(()) } else { Err(Refusal::NotAllowed) }
 }
 
-/// Whether there is such an account, and it has a right.
+/// Returns whether the account exists and has the right.
 pub(crate) fn has(account: Option<&AccountRow>, right: Right) -> bool {
-    account.is_some_and(|row| may(row.role, right))
+    account.is_some_and(|row| role_has(row.role, right))
 }
 
 impl State {
-    /// Whether an account may ask for a transfer of the leader's office: as whoever may propose operations.
+    /// Returns whether an account may request a Raft leadership transfer, which needs the right to propose operations.
     pub fn may_operate(&self, account: AccountId) -> bool {
         check(self, account, Right::ProposeOperations).is_ok()
     }

@@ -1,8 +1,8 @@
-//! The tables of what admins decide.
+//! The tables of the administration subsystem.
 
 use crate::{
     ids::{AccountId, ProposalId},
-    part::{Figure, room},
+    part::{Singleton, subsystem},
     rows::{
         accounts::AccountRole,
         admin::{Policy, ProposalRow},
@@ -10,18 +10,18 @@ use crate::{
     table::Table,
 };
 
-room! {
-    /// What admins have set, who they are, and what they are to decide.
+subsystem! {
+    /// The network policy, the privileged accounts and the open proposals.
     Administration {
-        pub(super) policy: Figure<Policy> = "policy",
-        /// Accounts that are more than users.
+        pub(super) policy: Singleton<Policy> = "policy",
+        /// The accounts with the role of administrator, operator or auditor.
         pub(super) staff: Table<AccountId, AccountRole> = "staff",
         pub(super) proposals: Table<ProposalId, ProposalRow> = "proposals",
     }
 }
 
 impl Administration {
-    /// What holds for everybody.
+    /// Returns the network-wide policy.
     pub(crate) fn policy(&self) -> &Policy {
         &self.policy
     }
@@ -30,12 +30,12 @@ impl Administration {
         &self.staff
     }
 
-    /// Sets what genesis says.
-    pub(crate) fn begin(&mut self, policy: Policy) {
+    /// Sets the initial policy from the genesis.
+    pub(crate) fn init_policy(&mut self, policy: Policy) {
         *self.policy = policy;
     }
 
-    /// An account has this role, and is more than a user by it.
+    /// Records that an account has a privileged role.
     pub(crate) fn appoint(&mut self, account: AccountId, role: AccountRole) {
         self.staff.insert(account, role);
     }

@@ -15,7 +15,7 @@ use crate::{
     closing::CloseReason,
     command::EndAgreement,
     context::Context,
-    ids::{AccountId, AgreementId, MachineId, order_id_again},
+    ids::{AccountId, AgreementId, MachineId, reorder_id},
     ledger::orders::{self, Parties},
     market::{
         self, OrderRow, book,
@@ -103,7 +103,7 @@ pub(crate) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId
     let left_s = duration_s.saturating_sub(online_ms.div_ceil(MS_PER_S));
     let next = match reason {
         CloseReason::ProviderLost | CloseReason::Revoked | CloseReason::MachinesFailed => {
-            row.asked.as_deref().and_then(|asked| replacement_order(asked, agreement, (machine, seller), left_s, remainder))
+            row.original_order.as_deref().and_then(|asked| replacement_order(asked, agreement, (machine, seller), left_s, remainder))
         }
         CloseReason::Completed
         | CloseReason::Buyer
@@ -117,15 +117,15 @@ pub(crate) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId
         | CloseReason::Prerequisite => None,
     };
     // With per-second billing, or when the array job has finished, an early end by the buyer counts as normal completion.
-    let array = row.asked.as_deref().and_then(|asked| state.arrays.get(&asked.array?));
+    let array = row.original_order.as_deref().and_then(|asked| state.arrays.get(&asked.array?));
     let ended_as_planned = billed_by_second || reason == CloseReason::Buyer && array.is_some_and(|row| row.state.closed());
     let rated_reason = if ended_as_planned { CloseReason::Completed } else { reason };
     // A machine that reports a failed start forfeits its pay but not its reliability. Otherwise buyers could lower its reliability for free with jobs that it cannot run, and workers would be better off not reporting failures.
     let rated_reason = if reason == CloseReason::MachinesFailed { CloseReason::Undecided } else { rated_reason };
     let (again, closed_ms) = (next.as_ref().map(|order| order.id), ctx.now_ms);
     change(state, agreement, |row| {
-        (row.online_ms, row.online_since_ms, row.away_since_ms, row.asked) = (online_ms, None, None, None);
-        (row.again, row.closed, row.closed_ms, row.next) = (again, Some(reason), closed_ms, None);
+        (row.online_ms, row.online_since_ms, row.away_since_ms, row.original_order) = (online_ms, None, None, None);
+        (row.reorder, row.closed, row.closed_ms, row.next) = (again, Some(reason), closed_ms, None);
     });
     pay::close(state, ctx, agreement, earned);
     let refunded = if next.is_some() { Money::ZERO } else { remainder };
@@ -139,7 +139,7 @@ pub(crate) fn close(state: &mut State, ctx: &mut Context, agreement: AgreementId
         // The offer is withdrawn, because a machine that does not start would keep the next buyer waiting too.
         book::force_withdraw(state, ctx, offer);
     }
-    ctx.owed(machine);
+    ctx.notify_machine(machine);
     if held_machine {
         effective::rental_ended(state, machine);
     }
@@ -204,7 +204,7 @@ fn replacement_order(
     let other = format!("owner != \"{lost}\"");
     let text = if asked.query.accepts_all() { other } else { format!("({}) && {other}", asked.query) };
     let query = Query::parse(&text).ok()?;
-    let id = order_id_again(agreement);
+    let id = reorder_id(agreement);
     // The preference is dropped: the remaining money covers a machine at the old price, not necessarily the preferred one.
     Some(OrderRow { id, wanted: 1, least: 1, money, duration_s: left_s, query, prefer: None, ..asked.clone() })
 }
@@ -215,11 +215,11 @@ pub(super) fn hand_over(state: &mut State, ctx: &mut Context, next: AgreementId,
         return close(state, ctx, next, reason);
     }
     change(state, next, |row| {
-        let start_s = row.asked.as_ref().map_or(0, |order| order.start_s);
+        let start_s = row.original_order.as_ref().map_or(0, |order| order.start_s);
         row.start_by_ms = after(ctx.now_ms, start_s);
         row.end_ms = after(row.start_by_ms, row.duration_s);
     });
     if let Some(machine) = state.agreements.rows.get(&next).map(|row| row.machine) {
-        returns::changes_hands(state, ctx, machine);
+        returns::on_user_changed(state, ctx, machine);
     }
 }

@@ -25,7 +25,7 @@ pub(crate) fn begin(state: &mut State, ctx: &mut Context, order: &OrderRow, matc
     state.machines.set_agreement(&matched.machine, Some(current));
     let preempts = current != id;
     let free_ms = if preempts { preemption::start_grace_period(state, ctx, current, id) } else { ctx.now_ms };
-    ctx.owed(matched.machine);
+    ctx.notify_machine(matched.machine);
     let start_by_ms = after(free_ms, order.start_s);
     let offered = state.market.offers().get(&matched.offer).and_then(|row| row.interruption);
     let row = AgreementRow {
@@ -55,8 +55,8 @@ pub(crate) fn begin(state: &mut State, ctx: &mut Context, order: &OrderRow, matc
         online_ms: 0,
         online_since_ms: None,
         away_since_ms: None,
-        asked: Some(Box::new(order.clone())),
-        again: None,
+        original_order: Some(Box::new(order.clone())),
+        reorder: None,
         interruption: offered.filter(|_| !preempts),
         next: None,
     };
@@ -66,9 +66,9 @@ pub(crate) fn begin(state: &mut State, ctx: &mut Context, order: &OrderRow, matc
     ctx.event("agreement.made", id, text);
     state.agreements.rows.insert(row);
     if let Some(array) = order.array {
-        state.arrays.rent(array, id);
+        state.arrays.add_rental(array, id);
     }
-    returns::changes_hands(state, ctx, matched.machine);
+    returns::on_user_changed(state, ctx, matched.machine);
 }
 
 /// Records that a machine has started its agreement, which begins billing. The command is idempotent.
@@ -102,9 +102,9 @@ pub(crate) fn started(state: &mut State, ctx: &mut Context, machine: MachineId, 
         // From now on other orders may preempt the agreement.
         index_sync::machine_changed(state, ctx, machine);
     }
-    ctx.owed(machine);
+    ctx.notify_machine(machine);
     ctx.event("agreement.started", cmd.agreement, format!("Machine {machine} has started the rental."));
-    returns::changes_hands(state, ctx, machine);
+    returns::on_user_changed(state, ctx, machine);
     Outcome::DONE
 }
 
@@ -148,7 +148,7 @@ pub(crate) fn renew(state: &mut State, ctx: &mut Context, account: AccountId, cm
     let duration_s = row.duration_s.saturating_add(cmd.duration_s);
     let end_ms = after(row.end_ms, cmd.duration_s);
     // A machine that is pausing must be free when the current term ends.
-    if row.next.is_some() || state.machines.get(&row.machine).is_some_and(MachineRow::rests) {
+    if row.next.is_some() || state.machines.get(&row.machine).is_some_and(MachineRow::is_paused) {
         return Refusal::NoRenewal.into();
     }
     let (offer, price, fee_bp, held) = (row.offer, row.price_per_hour, row.fee_bp, row.held);

@@ -69,7 +69,7 @@ pub(super) fn on_period(state: &mut State, ctx: &mut Context, agreement: Agreeme
     let next_ms = periods::next_ms(state, ctx.now_ms);
     let earned_ms = row.earned_ms(ctx.now_ms);
     let earned = row.rent(earned_ms);
-    let before = row.price_per_hour.rent_begun(row.locked_ms).unwrap_or(earned).at_most(earned);
+    let before = row.price_per_hour.rent_rounded_up(row.locked_ms).unwrap_or(earned).at_most(earned);
     let pay = before.saturating_sub(row.paid);
     lock(state, ctx, agreement, earned);
     release(state, ctx, agreement, pay);
@@ -115,7 +115,7 @@ pub(super) fn refund_locked(state: &mut State, ctx: &mut Context, agreement: Agr
         (row.locked, row.pay_ms) = (Money::ZERO, row.pay_ms.filter(|_| !closed));
     });
     if !locked.is_zero() {
-        orders::give_back(state, ctx, parties, locked);
+        orders::return_earnings(state, ctx, parties, locked);
         ctx.event("agreement.returned", agreement, format!("{} MAI of locked pay is refunded to the buyer.", InMai(locked)));
     }
     orders::refund(state, ctx, parties, fee);
@@ -144,7 +144,7 @@ fn release(state: &mut State, ctx: &mut Context, agreement: AgreementId, amount:
     let (parties, machine) = (row.parties(), row.machine);
     let paid = row.paid.checked_add(amount).unwrap_or(Money::MAX);
     let fee = row.fee_on(paid).saturating_sub(row.fees);
-    let from = if periods::window_ms(state).is_some() { orders::From::Locked } else { orders::From::Hold };
+    let from = if periods::window_ms(state).is_some() { orders::PaymentSource::Locked } else { orders::PaymentSource::Hold };
     change(state, agreement, |row| {
         row.locked = row.locked.saturating_sub(amount);
         row.paid = paid;

@@ -5,7 +5,7 @@
 //! ```
 //! The successor agreement is created at the time of the match. If the successor ends before it gets the machine, the preemption is cancelled, so that nobody loses a machine to an order that was withdrawn at no cost. During the grace period the first buyer keeps the machine and pays as before. The successor is an on-demand rental and cannot be preempted.
 
-pub(super) use crate::rows::agreements::Next;
+pub(super) use crate::rows::agreements::SuccessorAgreement;
 
 use super::{AgreementRow, change};
 use crate::{
@@ -43,7 +43,7 @@ pub(super) fn start_grace_period(state: &mut State, ctx: &mut Context, current: 
     change(state, current, |row| {
         let grace_s = row.interruption.map_or(0, |terms| terms.grace_s());
         at_ms = after(ctx.now_ms, grace_s).min(row.end_ms);
-        (row.end_ms, row.next) = (at_ms, Some(Next { agreement: next, at_ms }));
+        (row.end_ms, row.next) = (at_ms, Some(SuccessorAgreement { agreement: next, at_ms }));
     });
     let left_s = at_ms.saturating_sub(ctx.now_ms).div_ceil(super::MS_PER_S);
     ctx.event("agreement.notice", current, format!("Another order preempts this rental in {left_s} s."));

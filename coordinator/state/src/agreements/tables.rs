@@ -1,8 +1,8 @@
 //! The table of agreements.
 
-use crate::{ids::AgreementId, keyed::Keyed, part::room, rows::agreements::AgreementRow};
+use crate::{ids::AgreementId, keyed::Keyed, part::subsystem, rows::agreements::AgreementRow};
 
-room! {
+subsystem! {
     /// All agreements, open and closed.
     Agreements {
         pub(super) rows: Keyed<AgreementRow> = "agreements",

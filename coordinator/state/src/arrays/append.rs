@@ -1,4 +1,4 @@
-//! Tasks that come later: an array that was submitted as open takes more of them, and is completed once it is told that no more come.
+//! Appending tasks to an open array job. An open job accepts more tasks until its owner marks a batch as the last, and only then can it complete.
 
 use super::{lease, reports};
 use crate::{
@@ -10,10 +10,9 @@ use crate::{
 };
 use matrixai_protocol::array::{CHUNKS_MAX, PARTS_MAX};
 
-/// Appends tasks, whose indices go on from the last. Refused for a job that takes none, for too many, and for lines where the others have none or the
-/// other way round, in this order.
+/// Appends tasks, whose indices continue from the job's last task. The checks are, in order: the job is open, the task limit is respected, and the new tasks have input lines exactly if the existing tasks do.
 pub(crate) fn append(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: &AppendTasks) -> Outcome {
-    let (job, bad) = (cmd.job, |why| Refusal::BadArray(Detail::new(why)).into());
+    let (job, bad) = (cmd.job, |reason| Refusal::BadArray(Detail::new(reason)).into());
     let (Some(row), Some(program)) = (state.arrays.rows.get(&job), state.arrays.programs.get(&job)) else {
         return Refusal::UnknownJob.into();
     };
@@ -24,22 +23,22 @@ pub(crate) fn append(state: &mut State, ctx: &mut Context, owner: AccountId, cmd
         return Refusal::JobClosed.into();
     }
     if !row.open {
-        return bad("this job takes no more tasks: only one that was submitted as open does, until its last");
+        return bad("this job takes no more tasks: tasks can be appended only to a job that was submitted as open, until its last batch");
     }
     let first = row.spec.tasks;
     let tasks = first.saturating_add(cmd.tasks.into());
-    // With more, a block would have several tasks, and the last one could not grow.
+    // With more tasks a chunk would contain several tasks, and the last chunk could not grow.
     if tasks > CHUNKS_MAX {
         return bad("an open job has at most 65,536 tasks");
     }
     if cmd.tasks == 0 && !cmd.last {
-        return bad("there is nothing to append");
+        return bad("there are no tasks to append");
     }
     if cmd.tasks > 0 && program.lines.is_some() != cmd.lines.is_some() || cmd.tasks == 0 && cmd.lines.is_some() {
-        return bad("either all tasks of a job have a line, or none has");
+        return bad("either all tasks of a job have an input line, or none has");
     }
     if program.more_lines.len() >= PARTS_MAX && cmd.lines.is_some() {
-        return bad("lines were appended 1,024 times: append more at a time");
+        return bad("input lines can be appended at most 1,024 times: append larger batches");
     }
     if let Some(row) = state.arrays.rows.get_mut(&job) {
         (row.spec.tasks, row.open) = (tasks, !cmd.last);
@@ -48,8 +47,8 @@ pub(crate) fn append(state: &mut State, ctx: &mut Context, owner: AccountId, cmd
         program.more_lines.push((first, lines));
     }
     if cmd.tasks > 0 {
-        lease::put_waiting(state, job, u32::try_from(first).unwrap_or(u32::MAX), cmd.tasks);
-        ctx.look_for_machines(job);
+        lease::add_pending(state, job, u32::try_from(first).unwrap_or(u32::MAX), cmd.tasks);
+        ctx.schedule_array(job);
     }
     reports::close_if_done(state, ctx, job);
     Outcome::DONE

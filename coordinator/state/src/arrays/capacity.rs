@@ -1,83 +1,82 @@
-//! What machines say that they take of arrays.
+//! The capacity that machines declare for array jobs.
 
 use super::{parallel_leases, returns, submit::ARCH_BYTES_MAX};
 use crate::{
     command::arrays::{DeclareCapacity, DeclareRoom},
     context::Context,
     ids::{JobId, MachineId},
-    machines::rest::rest_by_worker,
+    machines::pause::set_by_worker,
     market::index_sync::machine_changed,
     outcome::{Detail, Outcome, Refusal},
-    rows::arrays::{CapacityRow, Spare},
+    rows::arrays::{CapacityRow, SpareCapacity},
     state::State,
 };
 use matrixai_protocol::array::{CORES_MAX, GPUS_MAX, Capacity, check_resources, is_host};
 
-/// Longest name of a GPU's model, bytes.
+/// The maximum length of a GPU model name, in bytes.
 const MODEL_BYTES_MAX: usize = 128;
 
-/// A machine says what it takes. What it has of arrays and would not take any more is leased to others.
+/// Records a machine's declared capacity. Leases that the machine can no longer run are reassigned to other machines.
 pub(crate) fn declare_capacity(
     state: &mut State,
     ctx: &mut Context,
     machine: MachineId,
     cmd: &DeclareCapacity,
 ) -> Outcome {
-    let room = &cmd.room;
+    let room = &cmd.capacity;
     if let Err(error) = check_resources(&room.resources) {
         return Refusal::BadInventory(Detail::new(error)).into();
     }
     if !is_host(&cmd.host) {
-        return Refusal::BadInventory(Detail::new("a host is a name or an address")).into();
+        return Refusal::BadInventory(Detail::new("the host must be a host name or an IP address")).into();
     }
     if room.cores > CORES_MAX || room.gpus > GPUS_MAX {
-        return Refusal::BadInventory(Detail::new(format_args!("at most {CORES_MAX} cores and {GPUS_MAX} GPUs")))
+        return Refusal::BadInventory(Detail::new(format_args!("a machine may declare at most {CORES_MAX} cores and {GPUS_MAX} GPUs")))
             .into();
     }
     let features = cmd.features.as_deref();
-    let is_name = |name: &str, most: usize| name.len() <= most && !name.contains(char::is_control);
+    let is_name = |name: &str, max_len: usize| name.len() <= max_len && !name.contains(char::is_control);
     if features.is_some_and(|of| {
         !is_name(&of.arch, ARCH_BYTES_MAX) || !is_name(&of.gpu_model, MODEL_BYTES_MAX) || of.gpus > GPUS_MAX
     }) {
-        return Refusal::BadInventory(Detail::new("its architecture or its GPUs are none")).into();
+        return Refusal::BadInventory(Detail::new("the architecture name, the GPU model or the number of GPUs is invalid")).into();
     }
-    let known = state.arrays.capacities.get(&machine).cloned();
-    let mut row = known.clone().unwrap_or_default();
-    if cmd.said_ms < row.said_ms {
-        // A later one was faster.
+    let previous = state.arrays.capacities.get(&machine).cloned();
+    let mut row = previous.clone().unwrap_or_default();
+    if cmd.declared_ms < row.declared_ms {
+        // A newer declaration has already been applied.
         return Outcome::DONE;
     }
-    (row.room, row.host, row.said_ms) = (room.clone(), cmd.host.clone(), cmd.said_ms);
+    (row.room, row.host, row.declared_ms) = (room.clone(), cmd.host.clone(), cmd.declared_ms);
     row.free_bytes = cmd.free_bytes;
     state.arrays.capacities.insert(machine, row);
     let allowed = state.machines.get(&machine).map_or(cmd.programs, |row| row.programs);
-    let other_features = state.machines.set_features(machine, features);
-    if allowed != cmd.programs || other_features {
+    let features_changed = state.machines.set_features(machine, features);
+    if allowed != cmd.programs || features_changed {
         state.machines.set_programs(&machine, cmd.programs);
         machine_changed(state, ctx, machine);
     }
     state.machines.set_undrilled(&machine, cmd.undrilled);
     if state.has_blocks() {
-        // Its own units begin or end.
-        ctx.owed(machine);
+        // The machine's solo work units start or stop.
+        ctx.notify_machine(machine);
     }
-    rest_by_worker(state, ctx, machine, cmd.rests || cmd.leaves);
-    set_departed(state, ctx, machine, cmd.leaves);
-    if cmd.leaves {
+    set_by_worker(state, ctx, machine, cmd.paused || cmd.shutting_down);
+    set_departed(state, ctx, machine, cmd.shutting_down);
+    if cmd.shutting_down {
         let leases: Vec<(JobId, u32)> = parallel_leases::leases_of(state, machine).collect();
-        returns::take_back(state, ctx, machine, leases);
+        returns::revoke(state, ctx, machine, leases);
     }
-    // What it has stays when it only rests.
-    let same = |known: CapacityRow| (known.room, allowed) == (room.clone(), cmd.programs);
-    if other_features || !known.is_some_and(same) {
-        parallel_leases::set(state, machine, None);
-        returns::changes_hands(state, ctx, machine);
+    // A machine that only pauses keeps its leases.
+    let same = |previous: CapacityRow| (previous.room, allowed) == (room.clone(), cmd.programs);
+    if features_changed || !previous.is_some_and(same) {
+        parallel_leases::set_spare(state, machine, None);
+        returns::on_user_changed(state, ctx, machine);
     }
     Outcome::DONE
 }
 
-/// Keeps a rented machine whose worker leaves from getting its tasks back. Resting does not do that, because a rental outlasts it; and the
-/// job would then wait for the machine as it does in an outage.
+/// Marks a rented machine whose worker is shutting down, so that its tasks are not leased to it again. Pausing is not enough, because a rental overrides a pause, and the job would then wait for the machine as it does in an outage.
 fn set_departed(state: &mut State, ctx: &mut Context, machine: MachineId, leaves: bool) {
     let departed = leaves && state.machines.get(&machine).is_some_and(|row| row.agreement.is_some());
     if departed == state.arrays.departed.contains(&machine) {
@@ -88,27 +87,27 @@ fn set_departed(state: &mut State, ctx: &mut Context, machine: MachineId, leaves
     } else {
         state.arrays.departed.remove(&machine);
     }
-    returns::machine_rests(state, ctx, machine);
-    ctx.look_for_work(machine);
+    returns::on_pause_changed(state, ctx, machine);
+    ctx.schedule_machine(machine);
 }
 
-/// A machine has begun all that it has of arrays, and says what is left of it.
-pub(crate) fn declare_room(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &DeclareRoom) -> Outcome {
-    if let Err(error) = check_resources(&cmd.room.resources) {
+/// Records the spare capacity that a machine reports after it has started all of its array leases.
+pub(crate) fn declare_spare_capacity(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &DeclareRoom) -> Outcome {
+    if let Err(error) = check_resources(&cmd.capacity.resources) {
         return Refusal::BadInventory(Detail::new(error)).into();
     }
-    let works = state
+    let runs_array = state
         .machines
         .get(&machine)
         .and_then(|row| row.slot)
         .and_then(|slot| parallel_leases::as_array(slot.lease))
         .is_some();
-    let Some(row) = state.arrays.capacities.get_mut(&machine).filter(|_| works) else { return Outcome::DONE };
-    // No more than it has.
-    let (cores, gpus) = (cmd.room.cores.min(row.room.cores), cmd.room.gpus.min(row.room.gpus));
-    let room = Capacity { cores, gpus, resources: cmd.room.resources.clone() };
-    row.beside = u16::try_from(row.ahead.len()).unwrap_or(u16::MAX);
-    parallel_leases::set(state, machine, Some(Spare { room, memory_bytes: cmd.memory_bytes }));
-    ctx.look_for_work(machine);
+    let Some(row) = state.arrays.capacities.get_mut(&machine).filter(|_| runs_array) else { return Outcome::DONE };
+    // Spare capacity cannot exceed the declared capacity.
+    let (cores, gpus) = (cmd.capacity.cores.min(row.room.cores), cmd.capacity.gpus.min(row.room.gpus));
+    let room = Capacity { cores, gpus, resources: cmd.capacity.resources.clone() };
+    row.started = u16::try_from(row.additional.len()).unwrap_or(u16::MAX);
+    parallel_leases::set_spare(state, machine, Some(SpareCapacity { room, memory_bytes: cmd.memory_bytes }));
+    ctx.schedule_machine(machine);
     Outcome::DONE
 }

@@ -1,12 +1,8 @@
-//! Checkpoints: sets of files that tasks leave while they run, so that their next attempt goes on from there, on whatever machine.
+//! Task checkpoints: sets of files that a running task saves so that its next attempt can resume from them on any machine.
 //!
-//! The ledger knows of each task the newest two, by the hash of an artifact that names the files; coordinators remove what they no longer find
-//! here. Only the lease that has the task may store one, or its copy while that lease is suspended. A task that has succeeded needs none any more; those of others stay, since the job may be
-//! tried again (`job retry`).
+//! The state records the two newest checkpoints of each task, as the hashes of their manifests. Coordinators delete the artifacts that are no longer referenced here. Only the lease that holds the task may save a checkpoint, or its speculative copy while that lease is suspended. The checkpoints of a successful task are dropped. Those of other tasks are retained, because the job may be retried (`job retry`).
 //!
-//! **Gangs** go on together or not at all, from sets that were in all their folders at the same time. So each set says between which two times its folder
-//! held exactly these files, and those go together whose times have a moment in common: what a picture of all folders at that moment
-//! would have shown. A task that never wrote anything keeps nobody back: often only the first one does.
+//! **Gangs** resume together or not at all, from checkpoints that existed in all of their directories at the same time. Each checkpoint therefore records the interval during which the directory held exactly those files. Checkpoints whose intervals share an instant form a consistent snapshot of the gang. A task that never wrote a checkpoint is ignored, because often only the first task writes any.
 
 pub(crate) use crate::rows::arrays::CheckpointRow;
 
@@ -24,11 +20,10 @@ use matrixai_protocol::{
 };
 use std::ops::Range;
 
-/// Sets of a task that are kept; of a gang also the newest that all its tasks have.
-const KEPT: usize = 2;
+/// The number of checkpoints retained per task. A gang also retains its newest consistent snapshot.
+const RETAINED_PER_TASK: usize = 2;
 
-/// A machine has stored a set, or a task has begun to write one. Refused for a job that is unknown or closed, a lease that has ended or only copies another,
-/// a task that it does not have or whose job keeps no checkpoints, and one that is reported, in this order.
+/// Records that a machine has stored a checkpoint, or that a task has started to write one. The refusals are, in order: the job is unknown or closed; the lease has ended or is only a speculative copy; the lease does not hold the task or the job has no checkpoints; the task is already reported.
 pub(crate) fn save(state: &mut State, ctx: &Context, machine: MachineId, cmd: &SaveCheckpoint) -> Outcome {
     let (job, task) = (cmd.job, cmd.task);
     let Some(row) = state.arrays.rows.get(&job) else { return Refusal::UnknownJob.into() };
@@ -41,141 +36,140 @@ pub(crate) fn save(state: &mut State, ctx: &Context, machine: MachineId, cmd: &S
         return Refusal::StaleAttempt.into();
     };
     let blocks = row.spec.chunks();
-    let has = (blocks.start(lease.first)..blocks.start(lease.end)).contains(&task);
-    if !has || !state.arrays.checkpoint_folders.contains(&job) || cmd.bytes > SET_BYTES_MAX {
+    let holds_task = (blocks.start(lease.first)..blocks.start(lease.end)).contains(&task);
+    if !holds_task || !state.arrays.checkpoint_directories.contains(&job) || cmd.bytes > SET_BYTES_MAX {
         return Refusal::BadCheckpoint.into();
     }
-    // Another machine, which had a copy, was quicker. Of a gang all tasks may run again.
+    // A speculative copy on another machine may have finished first. In a gang, even reported tasks may run again.
     if !row.spec.gang && u32::try_from(task).is_ok_and(|block| remaining::is_reported(state, job, block)) {
         return Refusal::AlreadyDone.into();
     }
-    let common_ms = if row.spec.gang { common_ms(state, job) } else { None };
-    let mut kept = state.arrays.checkpoints.get(&(job, task)).cloned().unwrap_or_default();
+    let consistent_ms = if row.spec.gang { consistent_ms(state, job) } else { None };
+    let mut retained = state.arrays.checkpoints.get(&(job, task)).cloned().unwrap_or_default();
     if let Some(manifest) = cmd.manifest {
         let until_ms = cmd.until_ms.min(ctx.now_ms);
-        match kept.last_mut() {
-            // Nothing has changed since.
+        match retained.last_mut() {
+            // The files have not changed since the newest checkpoint.
             Some(newest) if newest.manifest == manifest => newest.until_ms = until_ms.max(newest.until_ms),
             newest => {
-                // Machines' clocks differ a little, and a folder holds one set at a time.
+                // Clocks differ slightly between machines, but the intervals of one task's checkpoints must not overlap.
                 let from_ms = cmd.from_ms.max(newest.map_or(0, |newest| newest.until_ms.saturating_add(1)));
                 let until_ms = until_ms.max(from_ms);
-                make_room(&mut kept, common_ms);
-                kept.push(CheckpointRow { manifest, bytes: cmd.bytes, from_ms, until_ms, saved_ms: ctx.now_ms });
+                evict_one(&mut retained, consistent_ms);
+                retained.push(CheckpointRow { manifest, bytes: cmd.bytes, from_ms, until_ms, saved_ms: ctx.now_ms });
             }
         }
     }
-    state.arrays.checkpoints.insert((job, task), kept);
+    state.arrays.checkpoints.insert((job, task), retained);
     Outcome::DONE
 }
 
-/// Drops a set of a task that gets another: the oldest, or the newest if it came so soon after the one before that both would hardly differ. What
-/// a gang would go back to stays.
-fn make_room(kept: &mut Vec<CheckpointRow>, common_ms: Option<u64>) {
-    let needed = |set: &CheckpointRow| common_ms.is_some_and(|at_ms| set.was_there(at_ms));
-    let soon = match kept.as_slice() {
+/// Evicts one checkpoint of a task before a new one is added. This is the oldest, or the newest if it was saved so soon after its predecessor that they hardly differ. A checkpoint from which a gang would resume is never evicted.
+fn evict_one(retained: &mut Vec<CheckpointRow>, consistent_ms: Option<u64>) {
+    let needed = |set: &CheckpointRow| consistent_ms.is_some_and(|at_ms| set.covers(at_ms));
+    let soon = match retained.as_slice() {
         [.., before, newest] => newest.saved_ms.saturating_sub(before.saved_ms) < INTERVAL_MS_MIN,
         _ => false,
     };
-    let mut places: Vec<usize> = (0..kept.len()).collect();
+    let mut positions: Vec<usize> = (0..retained.len()).collect();
     if soon {
-        places.reverse();
+        positions.reverse();
     }
-    let most = if kept.iter().any(needed) { KEPT } else { KEPT.saturating_sub(1) };
-    for place in places {
-        if kept.len() <= most {
+    let limit = if retained.iter().any(needed) { RETAINED_PER_TASK } else { RETAINED_PER_TASK.saturating_sub(1) };
+    for position in positions {
+        if retained.len() <= limit {
             return;
         }
-        if kept.get(place).is_some_and(|set| !needed(set)) {
-            kept.remove(place);
+        if retained.get(position).is_some_and(|set| !needed(set)) {
+            retained.remove(position);
             return;
         }
     }
 }
 
-/// The newest time at which every task of a gang that has written anything had a set that is kept, ms.
-fn common_ms(state: &State, job: JobId) -> Option<u64> {
+/// Returns the latest time, in ms, that a retained checkpoint covers for every task of the gang that has written one.
+fn consistent_ms(state: &State, job: JobId) -> Option<u64> {
     let (mut tasks, mut changes) = (0u32, Vec::new());
-    for (_, sets) in of_tasks(state, job, 0..u64::MAX) {
+    for (_, sets) in checkpoints_in(state, job, 0..u64::MAX) {
         tasks = tasks.saturating_add(1);
         for set in sets {
             changes.extend([(set.until_ms, true), (set.from_ms, false)]);
         }
     }
-    // Back in time: a set is there from its last moment on, that one and the first included.
+    // Sweep backwards in time. Each checkpoint's interval includes both of its endpoints.
     changes.sort_unstable_by(|one, other| other.cmp(one));
-    let mut there = 0u32;
-    changes.into_iter().find_map(|(at_ms, comes)| {
-        there = if comes { there.saturating_add(1) } else { there.saturating_sub(1) };
-        (comes && there == tasks).then_some(at_ms)
+    let mut covering = 0u32;
+    changes.into_iter().find_map(|(at_ms, enters)| {
+        covering = if enters { covering.saturating_add(1) } else { covering.saturating_sub(1) };
+        (enters && covering == tasks).then_some(at_ms)
     })
 }
 
-fn of_tasks(state: &State, job: JobId, tasks: Range<u64>) -> impl Iterator<Item = (u64, &Vec<CheckpointRow>)> {
+fn checkpoints_in(state: &State, job: JobId, tasks: Range<u64>) -> impl Iterator<Item = (u64, &Vec<CheckpointRow>)> {
     state.arrays.checkpoints.range((job, tasks.start)..(job, tasks.end)).map(|((_, task), sets)| (*task, sets))
 }
 
 impl State {
-    /// The folder whose files outlive the machine, within a task's working folder; nothing if the array has none.
-    pub fn checkpoint_folder(&self, job: JobId) -> Option<&str> {
-        self.arrays.checkpoint_folders.get(&job).map(String::as_str)
+    /// Returns the job's checkpoint directory, relative to a task's working directory, or `None` if the job has no checkpoints.
+    pub fn checkpoint_directory(&self, job: JobId) -> Option<&str> {
+        self.arrays.checkpoint_directories.get(&job).map(String::as_str)
     }
 
-    /// The set that each of these tasks of an array goes on from, if it has one.
+    /// Returns the checkpoint from which each of the given tasks resumes, for the tasks that have one.
     pub fn checkpoints_of(&self, job: JobId, tasks: Range<u64>) -> Vec<(u64, CheckpointRow)> {
         let gang = self.arrays.rows.get(&job).is_some_and(|row| row.spec.gang);
-        let common_ms = if gang { common_ms(self, job) } else { None };
-        let newest = |sets: &Vec<CheckpointRow>| match common_ms {
-            Some(at_ms) => sets.iter().rev().find(|set| set.was_there(at_ms)).copied(),
+        let consistent_ms = if gang { consistent_ms(self, job) } else { None };
+        let newest = |sets: &Vec<CheckpointRow>| match consistent_ms {
+            Some(at_ms) => sets.iter().rev().find(|set| set.covers(at_ms)).copied(),
             None => sets.last().filter(|_| !gang).copied(),
         };
-        of_tasks(self, job, tasks).filter_map(|(task, sets)| Some((task, newest(sets)?))).collect()
+        checkpoints_in(self, job, tasks).filter_map(|(task, sets)| Some((task, newest(sets)?))).collect()
     }
 
-    /// Everything that is kept, with the array and the place of the task in it.
+    /// Returns all retained checkpoints, each with its job and the task's position in the job.
     pub fn checkpoints(&self) -> impl Iterator<Item = ((JobId, u64), &CheckpointRow)> {
         self.arrays.checkpoints.iter().flat_map(|(key, sets)| sets.iter().map(|set| (*key, set)))
     }
 }
 
-/// Whether an array may keep checkpoints in this folder, and go on from those of another.
+/// Checks that an array job may save checkpoints in the given directory and resume from the checkpoints of another job.
 pub(super) fn check(
     state: &State,
     owner: AccountId,
     tasks: u64,
     program: &Program,
-    folder: &str,
-    of: Option<&(JobId, Vec<u64>)>,
+    directory: &str,
+    resume_from: Option<&(JobId, Vec<u64>)>,
 ) -> Result<(), Refusal> {
-    let bad = |why: &dyn std::fmt::Display| Err(Refusal::BadArray(Detail::new(why)));
-    if folder.is_empty() {
-        return if of.is_some() { bad(&"only a job with a checkpoint folder goes on from others") } else { Ok(()) };
+    let bad = |reason: &dyn std::fmt::Display| Err(Refusal::BadArray(Detail::new(reason)));
+    if directory.is_empty() {
+        return if resume_from.is_some() { bad(&"only a job with a checkpoint directory can resume from another job's checkpoints") } else { Ok(()) };
     }
-    if !is_contained_path(folder) {
-        return bad(&ArrayError::Path { path: folder.to_owned() });
+    if !is_contained_path(directory) {
+        return bad(&ArrayError::Path { path: directory.to_owned() });
     }
     if !program.work.runs_program() || tasks > CHUNKS_MAX {
-        return bad(&"checkpoints are kept of programs, in jobs of at most 65,536 tasks");
+        return bad(&"checkpoints are supported only for jobs that run a program and have at most 65,536 tasks");
     }
-    let Some((of, places)) = of else { return Ok(()) };
-    let Some(row) = state.arrays.rows.get(of) else { return Err(Refusal::UnknownJob) };
+    let Some((resume_from, positions)) = resume_from else { return Ok(()) };
+    let Some(row) = state.arrays.rows.get(resume_from) else { return Err(Refusal::UnknownJob) };
     if row.owner != owner {
         return Err(Refusal::NotYourJob);
     }
-    if places.len() as u64 > tasks { bad(&"it goes on from more checkpoints than it has tasks") } else { Ok(()) }
+    if positions.len() as u64 > tasks { bad(&"the job resumes from more checkpoints than it has tasks") } else { Ok(()) }
 }
 
-/// An array was opened that keeps checkpoints. Its tasks go on from those of another, at these places there.
-pub(super) fn open(state: &mut State, job: JobId, folder: String, of: Option<(JobId, Vec<u64>)>) {
-    if folder.is_empty() {
+/// Registers the checkpoint directory of a new job. If `resume_from` is given, the tasks inherit the checkpoints of that job's tasks at the given positions.
+pub(super) fn open(state: &mut State, job: JobId, directory: String, resume_from: Option<(JobId, Vec<u64>)>) {
+    if directory.is_empty() {
         return;
     }
-    state.arrays.checkpoint_folders.insert(job, folder);
-    let Some((of, places)) = of else { return };
-    let found: Vec<(u64, Vec<CheckpointRow>)> = if places.is_empty() {
-        of_tasks(state, of, 0..u64::MAX).map(|(task, sets)| (task, sets.clone())).collect()
+    state.arrays.checkpoint_directories.insert(job, directory);
+    let Some((resume_from, positions)) = resume_from else { return };
+    let found: Vec<(u64, Vec<CheckpointRow>)> = if positions.is_empty() {
+        checkpoints_in(state, resume_from, 0..u64::MAX).map(|(task, sets)| (task, sets.clone())).collect()
     } else {
-        let sets = places.iter().map(|place| state.arrays.checkpoints.get(&(of, *place)).cloned());
+        let sets = positions.iter().map(|position| state.arrays.checkpoints.get(&(resume_from, *position)).cloned());
         (0..).zip(sets).filter_map(|(task, sets)| Some((task, sets?))).collect()
     };
     for (task, sets) in found {
@@ -183,25 +177,25 @@ pub(super) fn open(state: &mut State, job: JobId, folder: String, of: Option<(Jo
     }
 }
 
-/// Blocks were reported without a failure: their tasks do not run again, unless others of their gang fail.
-pub(super) fn done(state: &mut State, job: JobId, blocks: Range<u32>) {
-    if !state.arrays.checkpoint_folders.contains(&job) {
+/// Drops the checkpoints of chunks that were reported without a failure. A gang retains them, because its tasks run again if another member fails.
+pub(super) fn on_chunks_succeeded(state: &mut State, job: JobId, blocks: Range<u32>) {
+    if !state.arrays.checkpoint_directories.contains(&job) {
         return;
     }
     if let Some(row) = state.arrays.rows.get(&job).filter(|row| !row.spec.gang) {
         let all = row.spec.chunks();
-        forget(state, job, all.start(blocks.start)..all.start(blocks.end));
+        remove_checkpoints(state, job, all.start(blocks.start)..all.start(blocks.end));
     }
 }
 
-/// No task of an array runs again.
-pub(super) fn completed(state: &mut State, job: JobId) {
-    forget(state, job, 0..u64::MAX);
+/// Drops all checkpoints of a job that has completed.
+pub(super) fn on_job_completed(state: &mut State, job: JobId) {
+    remove_checkpoints(state, job, 0..u64::MAX);
 }
 
-fn forget(state: &mut State, job: JobId, tasks: Range<u64>) {
-    let kept: Vec<u64> = of_tasks(state, job, tasks).map(|(task, _)| task).collect();
-    for task in kept {
+fn remove_checkpoints(state: &mut State, job: JobId, tasks: Range<u64>) {
+    let retained: Vec<u64> = checkpoints_in(state, job, tasks).map(|(task, _)| task).collect();
+    for task in retained {
         state.arrays.checkpoints.remove(&(job, task));
     }
 }

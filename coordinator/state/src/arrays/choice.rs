@@ -1,12 +1,11 @@
-//! Which array a machine without work takes tasks of: the first that fits in the turns of who has the machine, and of those whom it is lent to.
+//! Chooses the array job from which an idle machine takes tasks: the first job that fits in the run queue of the machine's user, and then in those of its borrowers.
 //!
-//! A gang (`arrays/gang.rs`) among them waits for all its machines. Whoever is to be one of them waits with it, and meanwhile takes tasks that are over by
-//! the time at which it can begin.
+//! A gang (`arrays/gang.rs`) in the queue waits until all of its machines are free. A machine that the gang needs waits too, and meanwhile backfills tasks that will end before the gang can start.
 
 use super::{
-    gang::{self, Gathered},
-    seeking::{self, Seeker},
-    turns::{self, TURNS_SEEN_MAX},
+    gang::{self, GangPlacement},
+    matching::{self, Matcher},
+    run_queue::{self, QUEUE_SCANNED_MAX},
 };
 use crate::{
     ids::{JobId, MachineId},
@@ -14,47 +13,46 @@ use crate::{
     state::State,
 };
 
-/// What a machine without work does next.
+/// The next action of an idle machine.
 #[derive(Debug)]
 pub(super) enum Choice {
-    /// It takes tasks of this array.
+    /// The machine takes tasks of this job.
     Take(JobId),
-    /// It waits for a gang, and tasks of this array are over by the time at which that begins.
-    Between(JobId),
-    /// It is the last that a gang needs.
-    Begin(Gathered),
-    /// It waits for a gang.
+    /// The machine is waiting for a gang and backfills tasks of this job, which end before the gang starts.
+    Backfill(JobId),
+    /// The machine is the last one that a gang needs, so the gang starts.
+    StartGang(GangPlacement),
+    /// The machine waits for a gang.
     Wait,
 }
 
-/// What a machine does next; none if no array has anything for it.
+/// Chooses a machine's next action. Returns `None` if no array job has work for it.
 pub(super) fn choose(state: &State, machine: MachineId) -> Option<Choice> {
-    let seeker = Seeker::of(state, machine)?;
-    let mut begins_ms = None;
-    for user in seeking::users(state, machine) {
-        let turns = state.arrays.turns.range(turns::turns_of(user)).take(TURNS_SEEN_MAX).map(|((.., job), ())| *job);
+    let seeker = Matcher::of(state, machine)?;
+    let mut start_ms = None;
+    for user in matching::users(state, machine) {
+        let turns = state.arrays.run_queue.range(run_queue::keys_of(user)).take(QUEUE_SCANNED_MAX).map(|((.., job), ())| *job);
         for row in turns.filter(|job| seeker.fits(*job)).filter_map(|job| state.arrays.rows.get(&job)) {
-            match begins_ms {
+            match start_ms {
                 None if !row.spec.gang => return Some(Choice::Take(row.id)),
-                None => match gang::gather(state, row, machine) {
-                    Some(gathered) => return Some(Choice::Begin(gathered)),
-                    // None if there will never be enough: then nobody waits for it. Nor does a machine that is only lent: waiting costs who
-                    // borrows it nothing.
-                    None if Some(user) == seeking::user(state, seeker.row) => begins_ms = gang::begins_ms(state, row),
+                None => match gang::place(state, row, machine) {
+                    Some(gathered) => return Some(Choice::StartGang(gathered)),
+                    // The start time is `None` if there will never be enough machines, and then no machine waits for the gang. A lent machine never waits, because its idle time would cost the borrower nothing.
+                    None if Some(user) == matching::user(state, seeker.row) => start_ms = gang::estimated_start_ms(state, row),
                     None => {}
                 },
-                Some(begins_ms) if is_over_by(row, state.head.now_ms(), begins_ms) => {
-                    return Some(Choice::Between(row.id));
+                Some(start_ms) if finishes_by(row, state.head.now_ms(), start_ms) => {
+                    return Some(Choice::Backfill(row.id));
                 }
                 Some(_) => {}
             }
         }
     }
-    begins_ms.map(|_| Choice::Wait)
+    start_ms.map(|_| Choice::Wait)
 }
 
-/// Whether tasks that begin now end by then, whatever comes of them.
-fn is_over_by(row: &ArrayRow, now_ms: u64, by_ms: u64) -> bool {
+/// Returns whether tasks that start now are certain to end by `by_ms`, including their retries and grace periods.
+fn finishes_by(row: &ArrayRow, now_ms: u64, by_ms: u64) -> bool {
     let limit_ms = u64::from(row.spec.time_limit_s.saturating_add(row.spec.notice_s())).saturating_mul(1_000);
     let attempts = u64::from(row.spec.retries).saturating_add(1);
     !row.spec.gang && row.spec.time_limit_s > 0 && now_ms.saturating_add(limit_ms.saturating_mul(attempts)) <= by_ms

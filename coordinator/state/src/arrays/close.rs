@@ -1,6 +1,6 @@
-//! The end of an array, whatever it came to.
+//! Closing an array job, whether it completed, failed or was cancelled.
 
-use super::{checkpoints, job_dependencies, lease, lending, notice, renting, turns};
+use super::{checkpoints, job_dependencies, lease, lending, grace, renting, run_queue};
 use crate::{
     closing::CloseReason,
     context::Context,
@@ -11,7 +11,7 @@ use crate::{
     state::State,
 };
 
-/// The owner ends an array.
+/// Cancels an array job at its owner's request.
 pub(crate) fn cancel(state: &mut State, ctx: &mut Context, owner: AccountId, job: JobId) -> Outcome {
     let Some(row) = state.arrays.rows.get(&job) else { return Refusal::UnknownJob.into() };
     if row.owner != owner {
@@ -27,7 +27,7 @@ pub(crate) fn cancel(state: &mut State, ctx: &mut Context, owner: AccountId, job
     }
 }
 
-/// Ends an array: nothing of it waits any more, and its machines go on with something else once what they run of it has ended.
+/// Closes an array job and drops its pending tasks. Its machines move on to other work once its running tasks have ended.
 pub(super) fn close(state: &mut State, ctx: &mut Context, job: JobId, closed: CloseReason, reason: &str) {
     let Some(row) = state.arrays.rows.get_mut(&job).filter(|row| !row.state.closed()) else { return };
     let ends_ms = row.ends_ms();
@@ -51,12 +51,12 @@ pub(super) fn close(state: &mut State, ctx: &mut Context, job: JobId, closed: Cl
     let (owner, gang) = (row.owner, row.spec.gang);
     state.arrays.schedules.remove(&job);
     if closed == CloseReason::Completed {
-        checkpoints::completed(state, job);
+        checkpoints::on_job_completed(state, job);
     }
     if let Some(ends_ms) = ends_ms {
         state.timers.cancel(ends_ms, Timer::Job(job));
     }
-    turns::list(state, job);
+    run_queue::reindex(state, job);
     let crashes = state.arrays.crashes.range((job, 0)..=(job, u32::MAX)).map(|(key, _)| *key);
     for key in crashes.collect::<Vec<_>>() {
         state.arrays.crashes.remove(&key);
@@ -70,19 +70,19 @@ pub(super) fn close(state: &mut State, ctx: &mut Context, job: JobId, closed: Cl
         state.array_leases(job).map(|(attempt, lease)| (attempt, lease.machine)).collect();
     for (attempt, machine) in leased {
         lease::leave(state, job, machine);
-        // What still runs is told to end, and what it has written by then is kept.
-        if closed == CloseReason::Completed || !notice::end(state, ctx, job, attempt) {
-            lease::forget(state, job, attempt);
+        // Running tasks get a grace period, and the outputs that they have written by its end are saved.
+        if closed == CloseReason::Completed || !grace::end(state, ctx, job, attempt) {
+            lease::remove(state, job, attempt);
             leases::end(state, ctx, machine, Lease::Array { job, attempt });
         }
     }
     limits::closed(state, owner);
-    let why = if reason.is_empty() { String::new() } else { format!(" {reason}") };
-    ctx.event(event, job, format!("Array {job} is {}.{why}", to.as_str()));
+    let suffix = if reason.is_empty() { String::new() } else { format!(" {reason}") };
+    ctx.event(event, job, format!("Array {job} is {}.{suffix}", to.as_str()));
     if gang {
-        // Machines may have waited for it.
-        lending::look_again(state, owner);
+        // Machines may have been waiting for this gang.
+        lending::wake_machines(state, owner);
     }
-    renting::let_go(state, ctx, owner, job);
+    renting::release_rentals(state, ctx, owner, job);
     job_dependencies::on_closed(state, ctx, job, closed);
 }

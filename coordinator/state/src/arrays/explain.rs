@@ -1,6 +1,6 @@
-//! What becomes of an array's tasks and where they could run, for people.
+//! Explains to users the status of an array job's tasks and the machines on which they could run.
 
-use super::{ArrayRow, Needs, lending, outages, parallel_leases, seeking};
+use super::{ArrayRow, TaskRequirements, lending, outages, parallel_leases, matching};
 use crate::{
     ids::{JobId, MachineId},
     state::State,
@@ -10,46 +10,46 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-/// Machines that are looked at, and those that are named.
-const SEEN_MAX: usize = 1_000;
-const PLACES_MAX: usize = 100;
-/// Jobs that are named as what keeps machines busy.
+/// The maximum numbers of machines that are scanned and that are listed.
+const SCANNED_MAX: usize = 1_000;
+const CANDIDATES_MAX: usize = 100;
+/// The maximum number of jobs that are named as occupying the machines.
 const BUSY_MAX: usize = 3;
 
-/// Tasks that have the same thing to wait for.
+/// A group of tasks that have the same status for the same reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Group {
-    /// How many.
+pub struct TaskGroup {
+    /// The number of tasks in the group.
     pub tasks: u64,
-    /// "done", "runs", "next" or "waits".
+    /// The status of the tasks: "done", "runs", "next" or "waits".
     pub state: &'static str,
-    /// Why, and what would free them.
+    /// An explanation of the status, including what would let waiting tasks start.
     pub reason: String,
 }
 
-/// A machine that could run tasks.
+/// A machine that could run a job's tasks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place {
-    /// Which machine.
+pub struct CandidateMachine {
+    /// The machine's id.
     pub machine: MachineId,
-    /// Tasks that it runs at once.
-    pub at_once: u32,
-    /// Whether it has nothing to do.
+    /// The number of tasks that the machine can run concurrently.
+    pub concurrency: u32,
+    /// Whether the machine is idle.
     pub idle: bool,
 }
 
 impl State {
-    /// The tasks of an array, by what becomes of them.
-    pub fn array_groups(&self, row: &ArrayRow) -> Vec<Group> {
+    /// Returns the tasks of an array job, grouped by status.
+    pub fn array_task_groups(&self, row: &ArrayRow) -> Vec<TaskGroup> {
         let (mut runs, mut next) = (0u64, 0u64);
         let (mut run_on, mut next_on) = (BTreeSet::new(), BTreeSet::new());
         let unreachable = match outages::suspended(self, row.id).next() {
-            Some(_) => " Some of them are on an unreachable machine, which keeps them for a while (`--away`).",
+            Some(_) => " Some of them are on an unreachable machine, which keeps them until the `--away` period ends.",
             None => "",
         };
         for (attempt, lease) in self.array_leases(row.id).filter(|(_, lease)| lease.original().is_none()) {
-            let tasks = self.array_left_tasks(row.id, attempt);
-            let waits = parallel_leases::waits(self, lease.machine, (row.id, attempt));
+            let tasks = self.array_remaining_tasks(row.id, attempt);
+            let waits = parallel_leases::is_queued(self, lease.machine, (row.id, attempt));
             let (count, machines) = if waits { (&mut next, &mut next_on) } else { (&mut runs, &mut run_on) };
             *count = count.saturating_add(tasks);
             machines.insert(lease.machine);
@@ -60,43 +60,43 @@ impl State {
             _ => format!("on {} machines", machines.len()),
         };
         let left = row.spec.tasks.saturating_sub(row.done).saturating_sub(runs).saturating_sub(next);
-        let why = self.blocks_wait(row).unwrap_or_default();
+        let waiting = self.pending_reason(row).unwrap_or_default();
         let groups = [
             (row.done, "done", failed),
-            (runs, "runs", format!("Leased {}, in part perhaps not begun.{unreachable}", on(&run_on))),
-            (next, "next", format!("They begin when there is room {}.", on(&next_on))),
-            (if row.state.is_live() { left } else { 0 }, "waits", format!("{why}{}", busy(self, row))),
+            (runs, "runs", format!("Leased {}; some may not have started yet.{unreachable}", on(&run_on))),
+            (next, "next", format!("They start when capacity is free {}.", on(&next_on))),
+            (if row.state.is_live() { left } else { 0 }, "waits", format!("{waiting}{}", describe_busy_machines(self, row))),
         ];
         let groups = groups.into_iter().filter(|(tasks, ..)| *tasks > 0);
-        groups.map(|(tasks, state, reason)| Group { tasks, state, reason }).collect()
+        groups.map(|(tasks, state, reason)| TaskGroup { tasks, state, reason }).collect()
     }
 
-    /// The machines that could run such tasks, those without work and with most room first.
-    pub fn array_places(&self, needs: &Needs<'_>, job: Option<JobId>) -> Vec<Place> {
-        let crew = lending::crew(self, needs.owner).take(SEEN_MAX);
-        let place = |id: MachineId| {
+    /// Returns the machines that could run tasks with these requirements: idle machines first, then by descending concurrency.
+    pub fn array_candidates(&self, needs: &TaskRequirements<'_>, job: Option<JobId>) -> Vec<CandidateMachine> {
+        let pool = lending::usable_machines(self, needs.owner).take(SCANNED_MAX);
+        let candidate = |id: MachineId| {
             let (machine, capacity) = (self.machines.get(&id)?, self.arrays.capacities.get(&id)?);
-            let fits = seeking::allows(self, needs, machine) && seeking::is_wanted(self, needs, machine);
-            let at_once = seeking::at_once_on(needs.spec, machine, capacity);
-            let fits = fits && at_once > 0 && !job.is_some_and(|job| seeking::has_failed(self, job, id));
-            fits.then_some(Place { machine: id, at_once, idle: capacity.idle })
+            let fits = matching::allows(self, needs, machine) && matching::matches_query(self, needs, machine);
+            let at_once = matching::concurrency_on(needs.spec, machine, capacity);
+            let fits = fits && at_once > 0 && !job.is_some_and(|job| matching::has_failed(self, job, id));
+            fits.then_some(CandidateMachine { machine: id, concurrency: at_once, idle: capacity.idle })
         };
-        let mut places: Vec<Place> = crew.filter_map(place).collect();
-        places.sort_by_key(|place| (!place.idle, Reverse(place.at_once)));
-        places.truncate(PLACES_MAX);
-        places
+        let mut candidates: Vec<CandidateMachine> = pool.filter_map(candidate).collect();
+        candidates.sort_by_key(|candidate| (!candidate.idle, Reverse(candidate.concurrency)));
+        candidates.truncate(CANDIDATES_MAX);
+        candidates
     }
 }
 
-/// What keeps the machines busy that an array waits for, and when the first should be free; nothing if none is.
-fn busy(state: &State, row: &ArrayRow) -> String {
+/// Describes the jobs that occupy the machines that this job is waiting for, and when the first machine should be free. Returns an empty string if there are none.
+fn describe_busy_machines(state: &State, row: &ArrayRow) -> String {
     if row.waiting == 0 || !row.may_run() {
         return String::new();
     }
     let mut jobs: BTreeMap<JobId, u32> = BTreeMap::new();
     let mut free_ms: Option<u64> = None;
-    let crew = lending::crew(state, row.owner).take(SEEN_MAX).filter(|machine| seeking::fits(state, *machine, row.id));
-    for machine in crew {
+    let pool = lending::usable_machines(state, row.owner).take(SCANNED_MAX).filter(|machine| matching::fits(state, *machine, row.id));
+    for machine in pool {
         for (job, attempt) in parallel_leases::leases_of(state, machine) {
             let count = jobs.entry(job).or_default();
             *count = count.saturating_add(1);
@@ -109,8 +109,8 @@ fn busy(state: &State, row: &ArrayRow) -> String {
     jobs.sort_by_key(|(_, leases)| Reverse(*leases));
     let name = |(id, _): &(JobId, u32)| {
         let job = state.arrays.rows.get(id);
-        let whose = if job.is_some_and(|job| job.owner != row.owner) { ", of somebody else" } else { "" };
-        job.map(|job| format!("{} ({id}, priority {}{whose})", job.name, job.spec.priority))
+        let owner_note = if job.is_some_and(|job| job.owner != row.owner) { ", owned by another account" } else { "" };
+        job.map(|job| format!("{} ({id}, priority {}{owner_note})", job.name, job.spec.priority))
     };
     let named: Vec<String> = jobs.iter().take(BUSY_MAX).filter_map(name).collect();
     if named.is_empty() {
@@ -119,8 +119,8 @@ fn busy(state: &State, row: &ArrayRow) -> String {
     let more = if jobs.len() > BUSY_MAX { " and others" } else { "" };
     let free = free_ms.map(|free_ms| free_ms.saturating_sub(state.head.now_ms()).div_ceil(1_000));
     let free = free.map_or_else(
-        || " Nobody knows how long they take.".to_owned(),
-        |seconds| format!(" The first should be done in {seconds} s."),
+        || " Their remaining time is unknown.".to_owned(),
+        |seconds| format!(" The first should finish in {seconds} s."),
     );
-    format!(" They run {}{more}.{free}", named.join(", "))
+    format!(" The machines are running {}{more}.{free}", named.join(", "))
 }

@@ -3,7 +3,7 @@
 //! Only the machine can report such a failure, and it only lowers its own pay by that. A rental in which the machine has not been of
 //! any use ends, and its money orders another machine (`agreements/ending.rs`). A job that finds none fails with the machine's reason.
 
-use super::{Standing, TrialRow, close, lease, parallel_leases, returns};
+use super::{TrialStatus, TrialRow, close, lease, parallel_leases, returns};
 use crate::{
     agreements::{self, ending},
     closing::CloseReason,
@@ -13,7 +13,7 @@ use crate::{
     state::State,
 };
 
-/// How long a job waits for the market to replace such a machine, ms. An order is matched at once where a fitting offer exists.
+/// The time that a job waits for the market to replace such a machine, in ms. An order is matched immediately if a suitable offer exists.
 const REPLACED_WITHIN_MS: u64 = 3_000;
 
 /// Refunds the time since a lease was granted, unless the buyer's other tasks used the machine meanwhile. Returns whether this has ended the
@@ -23,7 +23,7 @@ pub(super) fn refund(state: &mut State, ctx: &mut Context, (job, attempt): (JobI
     let machine = lease.machine;
     let rental = state.machines.get(&machine).and_then(|row| state.agreements.get(&row.agreement?));
     let Some((agreement, started_ms)) = rental.and_then(|row| Some((row.id, row.started_ms?))) else { return false };
-    let runs_others = |key: (JobId, u32)| key.0 != job && !parallel_leases::waits(state, machine, key);
+    let runs_others = |key: (JobId, u32)| key.0 != job && !parallel_leases::is_queued(state, machine, key);
     if parallel_leases::leases_of(state, machine).any(runs_others) {
         return false;
     }
@@ -33,11 +33,11 @@ pub(super) fn refund(state: &mut State, ctx: &mut Context, (job, attempt): (JobI
     if has_served {
         return false;
     }
-    let row = TrialRow { standing: Standing::Failed, detail: detail.to_owned(), counts: false };
+    let row = TrialRow { status: TrialStatus::Failed, detail: detail.to_owned(), counts: false };
     state.arrays.trials.insert((job, machine), row);
     ctx.event("job.lease_failed", job, format!("Machine {machine} could not start {job}, and is not paid: {detail}."));
     state.timers.set(ctx.now_ms.saturating_add(REPLACED_WITHIN_MS), Timer::Job(job));
-    returns::take_back(state, ctx, machine, vec![(job, attempt)]);
+    returns::revoke(state, ctx, machine, vec![(job, attempt)]);
     ending::close(state, ctx, agreement, CloseReason::MachinesFailed);
     true
 }
@@ -55,14 +55,14 @@ pub(super) fn on_due(state: &mut State, ctx: &mut Context, job: JobId) {
                 && rental.closed_ms.saturating_add(REPLACED_WITHIN_MS) <= ctx.now_ms
         })
     };
-    if !lease::has_rented(state, job) || !lease::rents(state, job).all(was_refunded) {
+    if !lease::has_rented(state, job) || !lease::rentals(state, job).all(was_refunded) {
         return;
     }
-    if state.array_leases(job).next().is_some() || state.array_outlook(&row.needs(), Some(job)).fit > 0 {
+    if state.array_leases(job).next().is_some() || state.array_eligibility(&row.requirements(), Some(job)).eligible > 0 {
         return;
     }
     let detail = state.array_trials(job).next().map(|(_, trial)| trial.detail.as_str()).unwrap_or_default();
-    let why =
+    let reason =
         format!("The rented machine could not start it, and no other one is offered. Nothing was charged: {detail}.");
-    close::close(state, ctx, job, CloseReason::MachinesFailed, &why);
+    close::close(state, ctx, job, CloseReason::MachinesFailed, &reason);
 }

@@ -1,4 +1,4 @@
-//! Tasks of gangs that fail: the gang begins anew, or ends.
+//! Task failures in gangs, which restart or fail the whole gang.
 
 use super::{close, gang};
 use crate::{
@@ -9,32 +9,32 @@ use crate::{
     state::State,
 };
 
-/// A task of a gang has failed. Perhaps that is since it missed one whose machine is lost, which takes longer to show: then it counts as that.
+/// Handles the failure of a gang's task. The decision is delayed, because the task may have failed only because a peer's machine was lost, which takes longer to detect and does not count as a task failure.
 pub(super) fn task_failed(state: &mut State, ctx: &mut Context, job: JobId) {
-    let patience_ms = state.genesis.machine_timeout_ms.saturating_mul(2);
-    let waits = state.array_leases(job).next().is_some();
-    let judged_ms = if waits { ctx.now_ms.saturating_add(patience_ms) } else { ctx.now_ms };
-    if let Some(row) = state.arrays.rows.get_mut(&job).filter(|row| row.judged_ms == 0 || !waits) {
-        row.judged_ms = judged_ms;
+    let delay_ms = state.genesis.machine_timeout_ms.saturating_mul(2);
+    let others_running = state.array_leases(job).next().is_some();
+    let judged_ms = if others_running { ctx.now_ms.saturating_add(delay_ms) } else { ctx.now_ms };
+    if let Some(row) = state.arrays.rows.get_mut(&job).filter(|row| row.failure_due_ms == 0 || !others_running) {
+        row.failure_due_ms = judged_ms;
         state.timers.set(judged_ms, Timer::Job(job));
     }
     on_due(state, ctx, job);
 }
 
-/// A gang of which a task failed begins anew, or is closed once that has happened too often.
+/// Restarts a gang in which a task failed, or closes it once its retries are used up.
 pub(super) fn on_due(state: &mut State, ctx: &mut Context, job: JobId) {
-    let due = |row: &ArrayRow| (1..=ctx.now_ms).contains(&row.judged_ms);
+    let due = |row: &ArrayRow| (1..=ctx.now_ms).contains(&row.failure_due_ms);
     if !state.arrays.rows.get(&job).is_some_and(due) {
         return;
     }
     if state.array_leases(job).any(|(attempt, _)| state.suspended_until_ms(job, attempt).is_some()) {
         // The task probably failed because its peer is unreachable, so the failure does not count against the job's retries.
-        return gang::begin_anew(state, ctx, job);
+        return gang::restart(state, ctx, job);
     }
-    let again = |row: &&mut ArrayRow| !row.state.closed() && row.begun_anew < row.spec.retries;
-    if let Some(row) = state.arrays.rows.get_mut(&job).filter(again) {
-        row.begun_anew = row.begun_anew.saturating_add(1);
-        return gang::begin_anew(state, ctx, job);
+    let can_retry = |row: &&mut ArrayRow| !row.state.closed() && row.restarts < row.spec.retries;
+    if let Some(row) = state.arrays.rows.get_mut(&job).filter(can_retry) {
+        row.restarts = row.restarts.saturating_add(1);
+        return gang::restart(state, ctx, job);
     }
     close::close(
         state,

@@ -1,9 +1,9 @@
-//! What may run when: arrays that follow others, and those that their owner holds.
+//! Dependencies between array jobs, and jobs that their owner has put on hold.
 
-use super::{AFTER_MAX, ArrayState, close, lending, task_dependencies, turns};
+use super::{AFTER_MAX, ArrayState, close, lending, task_dependencies, run_queue};
 use crate::{
     closing::CloseReason,
-    command::{Ending, HoldJob},
+    command::{DependencyCondition, HoldJob},
     context::Context,
     expiry::Timer,
     ids::{AccountId, JobId},
@@ -13,22 +13,21 @@ use crate::{
 use matrixai_protocol::array::FilesOf;
 use std::collections::BTreeSet;
 
-/// Followers that are told at once that what they wait for is closed; the next entry goes on.
-const TOLD_MAX: usize = 64;
+/// The maximum number of dependent jobs that one log entry notifies of a job's end. The next entry continues with the rest.
+const NOTIFIED_MAX: usize = 64;
 
-/// Those of an account's arrays that have not ended yet. Refused if there are too many, one is unknown or another's, or has ended in
-/// another way than `wanted`.
-pub(super) fn open_ones(
+/// Returns the dependencies that have not ended yet. Refuses if there are too many, or if one is unknown, belongs to another account or has ended in a state other than `wanted`.
+pub(super) fn open_dependencies(
     state: &State,
     owner: AccountId,
-    of: BTreeSet<JobId>,
-    wanted: Ending,
+    dependencies: BTreeSet<JobId>,
+    wanted: DependencyCondition,
 ) -> Result<Vec<JobId>, Refusal> {
-    if of.len() > AFTER_MAX {
-        return Err(Refusal::BadArray(Detail::new(format_args!("it may follow at most {AFTER_MAX} jobs"))));
+    if dependencies.len() > AFTER_MAX {
+        return Err(Refusal::BadArray(Detail::new(format_args!("a job may depend on at most {AFTER_MAX} jobs"))));
     }
     let mut open = Vec::new();
-    for job in of {
+    for job in dependencies {
         let row = state.arrays.rows.get(&job).ok_or(Refusal::UnknownJob)?;
         if row.owner != owner {
             return Err(Refusal::NotYourJob);
@@ -36,82 +35,81 @@ pub(super) fn open_ones(
         match row.state {
             ArrayState::Waiting | ArrayState::Running => open.push(job),
             ArrayState::Completed | ArrayState::Failed | ArrayState::Cancelled => {
-                if !wanted.is(row.state == ArrayState::Completed) {
+                if !wanted.is_satisfied_by(row.state == ArrayState::Completed) {
                     return Err(Refusal::JobClosed);
                 }
             }
             ArrayState::Scheduled => {
-                let why =
-                    "a job that is submitted again and again never ends by itself: follow one of those that it submits";
-                return Err(Refusal::BadArray(Detail::new(why)));
+                let reason =
+                    "a recurring job never ends by itself, so no job can depend on it: depend on one of its runs instead";
+                return Err(Refusal::BadArray(Detail::new(reason)));
             }
         }
     }
     Ok(open)
 }
 
-/// An array is closed: those that follow it may begin. Where they never will, they hear of it from the next entry on, since one after
-/// the other will have to be closed.
+/// Notifies the dependents of a job that has closed. If the job did not complete, they are notified from the next log entry on, because closing them can cascade.
 pub(super) fn on_closed(state: &mut State, ctx: &mut Context, job: JobId, closed: CloseReason) {
     if closed == CloseReason::Completed {
-        tell_followers(state, ctx, job);
+        notify_dependents(state, ctx, job);
     } else if state.arrays.after.range((job, JobId([0; 20]))..=(job, JobId([0xff; 20]))).next().is_some() {
         state.timers.set(ctx.now_ms, Timer::Job(job));
     }
 }
 
-/// Tells a closed array's followers, a bounded number at a time.
-pub(super) fn tell_followers(state: &mut State, ctx: &mut Context, job: JobId) {
+/// Notifies a bounded number of a closed job's dependents.
+pub(super) fn notify_dependents(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(closed) = state.arrays.rows.get(&job).filter(|row| row.state.closed()).map(|row| row.closed) else {
         return;
     };
     let completed = closed == Some(CloseReason::Completed);
-    let followers = state.arrays.after.range((job, JobId([0; 20]))..=(job, JobId([0xff; 20])));
-    let followers: Vec<JobId> = followers.take(TOLD_MAX).map(|((_, follower), ())| *follower).collect();
-    if followers.len() == TOLD_MAX {
+    let dependents = state.arrays.after.range((job, JobId([0; 20]))..=(job, JobId([0xff; 20])));
+    let dependents: Vec<JobId> = dependents.take(NOTIFIED_MAX).map(|((_, dependent), ())| *dependent).collect();
+    if dependents.len() == NOTIFIED_MAX {
         state.timers.set(ctx.now_ms, Timer::Job(job));
     }
-    for follower in followers {
-        state.arrays.after.remove(&(job, follower));
-        let Some(row) = state.arrays.rows.get(&follower) else { continue };
+    for dependent in dependents {
+        state.arrays.after.remove(&(job, dependent));
+        let Some(row) = state.arrays.rows.get(&dependent) else { continue };
         if row.each_of == Some(job) {
-            task_dependencies::before_closed(state, ctx, job, follower);
-        } else if row.after_ending.is(completed) {
-            note_tasks(state, job, follower);
-            if let Some(row) = state.arrays.rows.get_mut(&follower) {
+            task_dependencies::on_dependency_closed(state, ctx, job, dependent);
+        } else if row.after_ending.is_satisfied_by(completed) {
+            update_task_count(state, job, dependent);
+            if let Some(row) = state.arrays.rows.get_mut(&dependent) {
                 row.after = row.after.saturating_sub(1);
             }
-            turns::list(state, follower);
-            ctx.look_for_machines(follower);
+            run_queue::reindex(state, dependent);
+            ctx.schedule_array(dependent);
         } else {
-            never(state, ctx, job, follower);
+            fail_dependent(state, ctx, job, dependent);
         }
     }
 }
 
-/// What an array was to follow has ended, and not as it should have.
-pub(super) fn never(state: &mut State, ctx: &mut Context, job: JobId, follower: JobId) {
+/// Fails a dependent job because its dependency ended in the wrong state.
+pub(super) fn fail_dependent(state: &mut State, ctx: &mut Context, job: JobId, dependent: JobId) {
     let completed = state.arrays.rows.get(&job).is_some_and(|row| row.state == ArrayState::Completed);
-    let why = if completed {
+    let reason = if completed {
         format!("Job {job}, whose failure it was for, is completed.")
     } else {
         format!("Job {job}, which it was to follow, is not completed.")
     };
-    close::close(state, ctx, follower, CloseReason::Prerequisite, &why);
+    close::close(state, ctx, dependent, CloseReason::Prerequisite, &reason);
 }
 
-/// An array that another finds the files of may have got more tasks since that was submitted.
-fn note_tasks(state: &mut State, job: JobId, follower: JobId) {
+/// Updates the task count that a dependent records for a job whose outputs it reads, because tasks may have been appended since it was submitted.
+fn update_task_count(state: &mut State, job: JobId, dependent: JobId) {
     let tasks = state.arrays.rows.get(&job).map_or(0, |row| row.spec.tasks);
     let stale = |of: &FilesOf| of.job == job.0 && of.tasks != tasks;
-    if state.arrays.programs.get(&follower).is_some_and(|program| program.files_of.iter().any(stale))
-        && let Some(program) = state.arrays.programs.get_mut(&follower)
+    if state.arrays.programs.get(&dependent).is_some_and(|program| program.files_of.iter().any(stale))
+        && let Some(program) = state.arrays.programs.get_mut(&dependent)
     {
         program.files_of.iter_mut().filter(|of| stale(of)).for_each(|of| of.tasks = tasks);
     }
 }
 
-/// The owner holds an array, or releases it.
+/// Puts an array job on hold or releases it, at its owner's request.
 pub(crate) fn hold(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: HoldJob) -> Outcome {
     let Some(row) = state.arrays.rows.get_mut(&cmd.job) else { return Refusal::UnknownJob.into() };
     if row.owner != owner {
@@ -122,11 +120,11 @@ pub(crate) fn hold(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: 
     }
     row.held = cmd.held;
     let gang = row.spec.gang;
-    turns::list(state, cmd.job);
+    run_queue::reindex(state, cmd.job);
     if gang {
-        // Machines may have waited for it.
-        lending::look_again(state, owner);
+        // Machines may have been waiting for this gang.
+        lending::wake_machines(state, owner);
     }
-    ctx.look_for_machines(cmd.job);
+    ctx.schedule_array(cmd.job);
     Outcome::DONE
 }

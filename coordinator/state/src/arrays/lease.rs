@@ -1,8 +1,8 @@
-//! A lease of an array: blocks that one machine is to run, and how far it is with them.
+//! Array leases. A lease assigns a range of chunks to one machine and tracks its progress.
 
-pub(super) use crate::rows::arrays::{ArrayLease, LeaseState, Twin};
+pub(super) use crate::rows::arrays::{ArrayLease, LeaseState, SpeculativeTwin};
 
-use super::{lending, notice, parallel_leases, remaining, turns};
+use super::{lending, grace, parallel_leases, remaining, run_queue};
 use crate::{
     context::Context,
     ids::{AgreementId, JobId, MachineId},
@@ -14,39 +14,38 @@ use crate::{
 };
 use std::ops::Range;
 
-/// What a deadline adds to the longest time that the tasks may take, ms: fetching inputs, storing records.
-const LEASE_ADDED_MS: u64 = 120_000;
-/// A machine that finishes leases more often than this, ms, would wait for each new one longer than it takes: it has more of them ahead,
-/// up to so many.
+/// The margin that a deadline adds to the tasks' maximum running time for fetching inputs and storing records, in ms.
+const DEADLINE_MARGIN_MS: u64 = 120_000;
+/// A machine that finishes leases at shorter intervals than this, in ms, would spend more time waiting for a lease than running it. Such a machine gets more queued leases, up to the maximum below.
 const QUICK_MS: u64 = 100;
-const AHEAD_MAX: u8 = 250;
+const QUEUED_MAX: u8 = 250;
 
-/// Whether and where a lease begins on its machine.
+/// How a lease starts on its machine.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Start {
-    /// Tasks that run at once.
-    pub(super) at_once: u32,
-    /// Whether the machine's other leases go first.
-    pub(super) waits: bool,
+pub(super) struct LeaseStart {
+    /// The number of tasks that run concurrently.
+    pub(super) concurrency: u32,
+    /// Whether the lease is queued behind the machine's other leases.
+    pub(super) queued: bool,
 }
 
-impl Start {
-    /// At once, or as soon as its machine has drilled.
+impl LeaseStart {
+    /// Starts the lease immediately, or as soon as the machine has finished its drilling work unit.
     pub(super) const fn now(at_once: u32) -> Self {
-        Self { at_once, waits: false }
+        Self { concurrency: at_once, queued: false }
     }
 }
 
-/// A machine has finished a lease, which says how many it should have ahead.
-pub(super) fn finished(state: &mut State, now_ms: u64, machine: MachineId) {
+/// Records that a machine has finished a lease, and adapts the number of leases that may be queued on it.
+pub(super) fn on_finished(state: &mut State, now_ms: u64, machine: MachineId) {
     let Some(row) = state.arrays.capacities.get_mut(&machine) else { return };
     let quick = now_ms.saturating_sub(row.finished_ms) < QUICK_MS;
-    row.ahead_max = if quick { row.ahead_max.max(1).saturating_mul(2).min(AHEAD_MAX) } else { 1 };
+    row.queued_max = if quick { row.queued_max.max(1).saturating_mul(2).min(QUEUED_MAX) } else { 1 };
     row.finished_ms = now_ms;
 }
 
-/// Takes a lease away and returns what of it was not reported.
-pub(super) fn forget(state: &mut State, job: JobId, attempt: u32) -> Option<ArrayLease> {
+/// Removes a lease with its timers and index entries, and returns it.
+pub(super) fn remove(state: &mut State, job: JobId, attempt: u32) -> Option<ArrayLease> {
     let lease = state.arrays.leases.remove(&(job, attempt))?;
     if lease.deadline_ms > 0 {
         state.timers.cancel(lease.deadline_ms, Timer::Lease { job, attempt });
@@ -61,30 +60,30 @@ pub(super) fn forget(state: &mut State, job: JobId, attempt: u32) -> Option<Arra
     if let Some(twin) = lease.copy().or(lease.original()).and_then(|twin| state.arrays.leases.get_mut(&(job, twin))) {
         twin.twin = None;
     }
-    remaining::forget_gaps(state, job, attempt);
-    parallel_leases::drop_ahead(state, lease.machine, job, attempt);
+    remaining::remove_gaps(state, job, attempt);
+    parallel_leases::remove_additional(state, lease.machine, job, attempt);
     let row = state.arrays.rows.get(&job);
     let (owner, closed) = (row.map(|row| row.owner), row.is_some_and(|row| row.state.closed()));
     if closed && has_rented(state, job) {
-        // With the last one what was rented for it goes.
+        // The job's rentals end with its last lease.
         state.timers.set(state.head.now_ms(), Timer::Job(job));
     }
     if let (Some(owner), Some(member)) = (owner, state.arrays.members.get_mut(&(job, lease.machine))) {
         member.leases = member.leases.saturating_sub(1);
         if member.leases == 0 {
             let (cores, ms) = (std::mem::take(&mut member.lent), state.head.now_ms().saturating_sub(member.counted_ms));
-            lending::used(state, lease.machine, owner, cores, ms);
-            lending::returned(state, lease.machine, owner, cores);
+            lending::record_usage(state, lease.machine, owner, cores, ms);
+            lending::release_cores(state, lease.machine, owner, cores);
         }
     }
     Some(lease)
 }
 
-/// Puts a run of blocks among those that wait, as one with those beside it. Nothing waits of an array that is closed.
-pub(super) fn put_waiting(state: &mut State, job: JobId, mut first: u32, mut count: u32) {
+/// Adds a range of chunks to the job's pending ranges, merging it with its neighbours. Does nothing if the job is closed.
+pub(super) fn add_pending(state: &mut State, job: JobId, mut first: u32, mut count: u32) {
     let Some(row) = state.arrays.rows.get_mut(&job).filter(|row| !row.state.closed()) else { return };
     row.waiting = row.waiting.saturating_add(count);
-    turns::list(state, job);
+    run_queue::reindex(state, job);
     let next = (job, first.saturating_add(count));
     if let Some(more) = state.arrays.waiting.remove(&next) {
         count = count.saturating_add(more);
@@ -96,7 +95,7 @@ pub(super) fn put_waiting(state: &mut State, job: JobId, mut first: u32, mut cou
     state.arrays.waiting.insert((job, first), count);
 }
 
-/// A machine takes no part in an array any more: its speed is not in the sum.
+/// Removes a machine's speed from the job's total, because the machine no longer takes part in the job.
 pub(super) fn leave(state: &mut State, job: JobId, machine: MachineId) {
     let Some(member) = state.arrays.members.get_mut(&(job, machine)).filter(|member| member.counted) else { return };
     member.counted = false;
@@ -106,7 +105,7 @@ pub(super) fn leave(state: &mut State, job: JobId, machine: MachineId) {
     }
 }
 
-/// Gives a machine a lease of these blocks; answers the fencing number.
+/// Leases a range of chunks to a machine, and returns the lease's fencing token.
 pub(super) fn grant(
     state: &mut State,
     ctx: &mut Context,
@@ -114,31 +113,31 @@ pub(super) fn grant(
     machine: MachineId,
     blocks: Range<u32>,
     copy_of: Option<u32>,
-    start: Start,
+    start: LeaseStart,
 ) -> Option<u32> {
     let owner = state.arrays.rows.get(&job)?.owner;
-    let mut known = state.arrays.members.get(&(job, machine)).copied();
-    // It had some when the machine was not shared yet.
-    if known.is_some_and(|member| member.leases > 0 && member.lent == 0) && lending::counts(state, machine, owner) {
+    let mut existing = state.arrays.members.get(&(job, machine)).copied();
+    // The machine already had leases of this job before it was shared with other accounts.
+    if existing.is_some_and(|member| member.leases > 0 && member.lent == 0) && lending::is_counted(state, machine, owner) {
         measure(state, ctx.now_ms, job, machine, 0);
-        known = state.arrays.members.get(&(job, machine)).copied();
+        existing = state.arrays.members.get(&(job, machine)).copied();
     }
-    let mut member = known.unwrap_or_default();
+    let mut member = existing.unwrap_or_default();
     if member.lent == 0 {
-        member.lent = lending::taken(state, machine, owner);
+        member.lent = lending::acquire_cores(state, machine, owner);
     }
-    // Where others go first, its time begins with the end of theirs.
+    // A queued lease's time starts at the latest deadline of the leases before it.
     let others = parallel_leases::leases_of(state, machine).filter_map(|lease| state.arrays.leases.get(&lease));
-    let begins_ms = others
-        .filter(|_| start.waits)
+    let start_ms = others
+        .filter(|_| start.queued)
         .try_fold(ctx.now_ms, |last_ms, other| (other.deadline_ms > 0).then(|| last_ms.max(other.deadline_ms)));
-    let delays_ms = delays_ms(state, job, machine);
+    let allowance_ms = allowance_ms(state, job, machine);
     let row = state.arrays.rows.get_mut(&job)?;
-    row.members = row.members.saturating_add(u32::from(known.is_none()));
+    row.members = row.members.saturating_add(u32::from(existing.is_none()));
     row.attempts = row.attempts.saturating_add(1);
     if row.state == ArrayState::Waiting {
         (row.state, row.started_ms) = (ArrayState::Running, ctx.now_ms);
-        ctx.event("job.running", job, format!("Machine {machine} took the first tasks of array {job}."));
+        ctx.event("job.running", job, format!("Machine {machine} started the first tasks of array job {job}."));
     }
     if !member.counted {
         row.speed = row.speed.saturating_add(member.speed);
@@ -150,16 +149,16 @@ pub(super) fn grant(
     let Range { start: first, end } = blocks;
     let tasks = row.spec.chunks().tasks_of(first, end.saturating_sub(first));
     let deadline_ms =
-        begins_ms.map_or(0, |begins_ms| deadline_ms(row, tasks, start.at_once, begins_ms.saturating_add(delays_ms)));
+        start_ms.map_or(0, |start_ms| deadline_ms(row, tasks, start.concurrency, start_ms.saturating_add(allowance_ms)));
     let attempt = row.attempts;
     if deadline_ms > 0 {
         state.timers.set(deadline_ms, Timer::Lease { job, attempt });
     }
     state.arrays.members.insert((job, machine), member);
-    // Its other leases go first.
+    // The machine's other leases run first.
     let slot =
         state.machines.get(&machine).and_then(|row| row.slot).and_then(|slot| parallel_leases::as_array(slot.lease));
-    let last = state.arrays.capacities.get(&machine).and_then(|row| row.ahead.last().copied());
+    let last = state.arrays.capacities.get(&machine).and_then(|row| row.additional.last().copied());
     let other = last.or(slot).and_then(|slot| state.arrays.leases.get(&slot)).map_or(0, |lease| lease.expected_ms);
     let expected_ms = other.max(ctx.now_ms).saturating_add(expected_ms(tasks, member.speed));
     let lease = ArrayLease {
@@ -170,38 +169,37 @@ pub(super) fn grant(
         since_ms: ctx.now_ms,
         expected_ms,
         state: LeaseState::Running,
-        twin: copy_of.map(Twin::Original),
+        twin: copy_of.map(SpeculativeTwin::Original),
     };
     state.arrays.leases.insert((job, attempt), lease);
-    notice::remember_rent(state, job, machine);
+    grace::set_rental_timer(state, job, machine);
     state.arrays.ends.insert((job, expected_ms, attempt), ());
-    ctx.owed(machine);
+    ctx.notify_machine(machine);
     Some(attempt)
 }
 
-/// The time that a lease has beyond its tasks' time limits, ms: for a container's image and environment, whose size the ledger does not know, and
-/// for an outage that keeps the machine from reporting.
-pub(super) fn delays_ms(state: &State, job: JobId, machine: MachineId) -> u64 {
+/// Returns the time that a lease gets beyond its tasks' time limits, in ms. This covers fetching a container's image and environment, whose size the state does not know, and an outage that keeps the machine from reporting.
+pub(super) fn allowance_ms(state: &State, job: JobId, machine: MachineId) -> u64 {
     const HOUR_MS: u64 = 3_600_000;
     let first = state.arrays.members.get(&(job, machine)).is_none_or(|member| member.tasks == 0);
     let fetches = first && state.custodies.get(&job).is_some_and(|custody| custody.container);
     state.away_ms(job).saturating_add(if fetches { HOUR_MS } else { 0 })
 }
 
-/// Ledger time by which tasks with a time limit are done that begin at this one, ms; 0 for tasks without.
-pub(super) fn deadline_ms(row: &ArrayRow, tasks: u64, at_once: u32, begins_ms: u64) -> u64 {
+/// Returns the ledger time, in ms, by which tasks that start at the given time must be done. Returns 0 if they have no time limit.
+pub(super) fn deadline_ms(row: &ArrayRow, tasks: u64, at_once: u32, start_ms: u64) -> u64 {
     if row.spec.time_limit_s == 0 {
         return 0;
     }
-    // Whoever runs into its limit is told so, and has its grace.
+    // A task that reaches its time limit still gets its grace period.
     let limit_ms = u64::from(row.spec.time_limit_s.saturating_add(row.spec.notice_s())).saturating_mul(1_000);
-    // A gang is tried again as a whole.
+    // A gang is retried as a whole, under new leases.
     let attempts = if row.spec.gang { 1 } else { u64::from(row.spec.retries).saturating_add(1) };
     let rounds = tasks.div_ceil(at_once.max(1).into()).saturating_mul(attempts);
-    begins_ms.saturating_add(limit_ms.saturating_mul(rounds)).saturating_add(LEASE_ADDED_MS)
+    start_ms.saturating_add(limit_ms.saturating_mul(rounds)).saturating_add(DEADLINE_MARGIN_MS)
 }
 
-/// A member has done so many tasks since it was last counted.
+/// Updates a machine's measured speed and loan usage with the number of tasks that it has finished since the last update.
 pub(super) fn measure(state: &mut State, now_ms: u64, job: JobId, machine: MachineId, tasks: u64) {
     let Some(member) = state.arrays.members.get_mut(&(job, machine)) else { return };
     let (lent, ms) = (member.lent, now_ms.saturating_sub(member.counted_ms));
@@ -214,32 +212,32 @@ pub(super) fn measure(state: &mut State, now_ms: u64, job: JobId, machine: Machi
     if let Some(row) = state.arrays.rows.get_mut(&job) {
         row.speed = row.speed.saturating_sub(old).saturating_add(new);
         let owner = row.owner;
-        lending::used(state, machine, owner, lent, ms);
+        lending::record_usage(state, machine, owner, lent, ms);
     }
 }
 
-/// A machine begins with what had to wait for others' tasks: until now it had no time for it.
-pub(super) fn begins(state: &mut State, job: JobId, machine: MachineId) {
+/// Records that a queued lease starts, so that its time in the queue does not count as busy time.
+pub(super) fn on_started(state: &mut State, job: JobId, machine: MachineId) {
     let now_ms = state.head.now_ms();
     let owner = state.arrays.rows.get(&job).map(|row| row.owner);
     let member = state.arrays.members.get_mut(&(job, machine)).filter(|member| member.leases == 1);
     let Some((owner, member)) = owner.zip(member) else { return };
     let (cores, ms) = (member.lent, now_ms.saturating_sub(member.counted_ms));
     member.counted_ms = member.counted_ms.max(now_ms);
-    lending::waited(state, machine, owner, cores, ms);
+    lending::record_wait(state, machine, owner, cores, ms);
 }
 
-/// Whether machines are or were rented for an array.
+/// Returns whether machines are or were rented for an array job.
 pub(super) fn has_rented(state: &State, job: JobId) -> bool {
-    rents(state, job).next().is_some()
+    rentals(state, job).next().is_some()
 }
 
-/// Whether one of those rents is not over.
-pub(super) fn still_rents(state: &State, job: JobId) -> bool {
-    rents(state, job).any(|agreement| state.agreements.get(&agreement).is_some_and(|row| row.closed.is_none()))
+/// Returns whether any of the job's rentals is still active.
+pub(super) fn has_active_rental(state: &State, job: JobId) -> bool {
+    rentals(state, job).any(|agreement| state.agreements.get(&agreement).is_some_and(|row| row.closed.is_none()))
 }
 
-pub(super) fn rents(state: &State, job: JobId) -> impl Iterator<Item = AgreementId> {
+pub(super) fn rentals(state: &State, job: JobId) -> impl Iterator<Item = AgreementId> {
     let range = (job, AgreementId([0; 20]))..=(job, AgreementId([0xff; 20]));
-    state.arrays.rents.range(range).map(|((_, agreement), ())| *agreement)
+    state.arrays.rentals.range(range).map(|((_, agreement), ())| *agreement)
 }

@@ -1,12 +1,10 @@
-//! Machines that an account lends to others without a price, as those of a laboratory or a company are: whoever may use them takes turns,
-//! and goes first who has used least of them lately for its weight.
+//! Loans: machines that an account shares with other accounts free of charge, as in a laboratory or a company. The users get a weighted fair share: the account with the least recent usage relative to its weight goes first.
 //!
-//! Both sides must want it: who lends lets others' programs run on its machines, and who borrows shows them its programs and files. What
-//! a machine's worker allows (`programs`) holds all the same, and a rented machine is its buyer's alone.
+//! Both sides must agree to a loan, because the lender runs the borrower's programs and the borrower exposes its programs and files to the lender. The worker's `programs` setting still applies, and a rented machine is used only by its buyer.
 
 pub(crate) use crate::rows::arrays::LoanRow;
 
-use super::turns::{self, TURNS_SEEN_MAX};
+use super::run_queue::{self, QUEUE_SCANNED_MAX};
 use crate::{
     accounts::AccountRole,
     command::{BorrowMachines, LendMachines},
@@ -19,39 +17,39 @@ use crate::{
 use matrixai_protocol::calendar::format_utc;
 use std::{iter, ops::RangeInclusive};
 
-/// Largest weight.
+/// The maximum fair-share weight.
 const WEIGHT_MAX: u32 = 1_000;
-/// Accounts that one lends to, itself included, and that one borrows from.
+/// The maximum number of accounts that an account lends to (itself included), and the maximum number that it borrows from.
 const LOANS_MAX: usize = 64;
 
-/// An account lends machines to another, changes how much of them, or does not any more. With its own id it says its own part.
+/// Creates or changes a loan, or ends it if the weight is 0. A loan to the owner's own account sets the owner's share.
 pub(crate) fn lend(state: &mut State, owner: AccountId, cmd: LendMachines) -> Outcome {
     let LendMachines { to, weight, cores_max, hours_max } = cmd;
-    let bad = |why| Refusal::BadLimits(Detail::new(why)).into();
+    let bad = |reason| Refusal::BadLimits(Detail::new(reason)).into();
     if weight > WEIGHT_MAX {
-        return bad("a weight is at most 1,000");
+        return bad("a loan's weight must be at most 1,000");
     }
     match state.accounts.get(&to).map(|row| row.role) {
         None => return Refusal::UnknownAccount.into(),
         Some(AccountRole::System) => return Refusal::SystemAccount.into(),
         Some(AccountRole::User | AccountRole::Admin | AccountRole::Operator | AccountRole::Auditor) => {}
     }
-    let known = state.arrays.loans.get(&(owner, to)).copied();
+    let existing = state.arrays.loans.get(&(owner, to)).copied();
     if weight == 0 {
         if to == owner {
-            return bad("one's own weight is at least 1");
+            return bad("the owner's own weight must be at least 1");
         }
-        if known.is_none_or(|row| row.weight == 0) {
+        if existing.is_none_or(|row| row.weight == 0) {
             return Refusal::NotLent.into();
         }
         state.arrays.borrowed.remove(&(to, owner));
-    } else if known.is_none() {
-        // Its own part counts beside the others' from then on.
+    } else if existing.is_none() {
+        // From the first loan on, the owner's own usage is counted like the borrowers'.
         let own = if to == owner { None } else { Some(owner) };
         let new = own.into_iter().filter(|own| !state.arrays.loans.contains(&(owner, *own))).chain([to]);
         let new: Vec<AccountId> = new.collect();
-        if state.arrays.loans.range(of(owner)).count().saturating_add(new.len()) > LOANS_MAX {
-            return bad("machines are lent to at most 63 accounts");
+        if state.arrays.loans.range(keys_of(owner)).count().saturating_add(new.len()) > LOANS_MAX {
+            return bad("an account can lend machines to at most 63 other accounts");
         }
         for to in new {
             state.arrays.loans.insert((owner, to), LoanRow { weight: 1, accepted: to == owner, ..LoanRow::default() });
@@ -61,16 +59,16 @@ pub(crate) fn lend(state: &mut State, owner: AccountId, cmd: LendMachines) -> Ou
         (row.weight, row.cores_max, row.hours_max) = (weight, cores_max, hours_max);
         row.accepted &= weight > 0;
     }
-    forget_if_over(state, owner, to);
-    look_again(state, to);
+    remove_if_ended(state, owner, to);
+    wake_machines(state, to);
     Outcome::DONE
 }
 
-/// An account uses machines that another lends it, or does not any more.
+/// Accepts a loan from another account, or stops using it.
 pub(crate) fn borrow(state: &mut State, user: AccountId, cmd: BorrowMachines) -> Outcome {
-    let BorrowMachines { of: owner, ends } = cmd;
-    if user != owner && !ends && state.arrays.borrowed.range(of(user)).count() >= LOANS_MAX {
-        return Refusal::BadLimits(Detail::new("machines are borrowed from at most 64 accounts")).into();
+    let BorrowMachines { lender: owner, ends } = cmd;
+    if user != owner && !ends && state.arrays.borrowed.range(keys_of(user)).count() >= LOANS_MAX {
+        return Refusal::BadLimits(Detail::new("an account can borrow machines from at most 64 accounts")).into();
     }
     let Some(row) = state.arrays.loans.get_mut(&(owner, user)).filter(|row| row.weight > 0) else {
         return Refusal::NotLent.into();
@@ -83,79 +81,79 @@ pub(crate) fn borrow(state: &mut State, user: AccountId, cmd: BorrowMachines) ->
         state.arrays.borrowed.remove(&(user, owner));
     } else {
         state.arrays.borrowed.insert((user, owner), ());
-        look_again(state, user);
+        wake_machines(state, user);
     }
     Outcome::DONE
 }
 
-/// Who may have the next tasks on a machine that this account has, in their turns.
-pub(super) fn in_turn(state: &State, owner: AccountId, cores: u32) -> Vec<AccountId> {
+/// Returns the accounts that may run the next tasks on one of `owner`'s machines, in fair-share order.
+pub(super) fn fair_share_order(state: &State, owner: AccountId, cores: u32) -> Vec<AccountId> {
     if !state.arrays.loans.contains(&(owner, owner)) {
         return vec![owner];
     }
-    let rows = state.arrays.loans.range(of(owner)).filter(|(_, row)| row.has_room(cores, state.head.now_ms()));
-    // Of those with the same turn the owner goes first.
-    let turns = rows.map(|((_, user), row)| (row.turn(state.head.now_ms()), *user != owner, *user));
+    let rows = state.arrays.loans.range(keys_of(owner)).filter(|(_, row)| row.allows_more(cores, state.head.now_ms()));
+    // The owner wins ties.
+    let turns = rows.map(|((_, user), row)| (row.fair_share_rank(state.head.now_ms()), *user != owner, *user));
     let mut turns: Vec<(u128, bool, AccountId)> = turns.collect();
     turns.sort_unstable();
     turns.into_iter().map(|(.., user)| user).collect()
 }
 
-/// Whose machines an account may use: its own, and those that it borrows.
+/// Returns the accounts whose machines `user` may use: itself and its lenders.
 pub(super) fn lenders(state: &State, user: AccountId) -> impl Iterator<Item = AccountId> {
-    iter::once(user).chain(state.arrays.borrowed.range(of(user)).map(|((_, owner), ())| *owner))
+    iter::once(user).chain(state.arrays.borrowed.range(keys_of(user)).map(|((_, owner), ())| *owner))
 }
 
-/// The machines of an account that are there and take arrays, those that it rents included.
-pub(super) fn own_crew(state: &State, owner: AccountId) -> impl Iterator<Item = MachineId> {
-    let crew = state.arrays.crews.range((owner, MachineId([0; 20]))..=(owner, MachineId([0xff; 20])));
-    crew.map(|((_, machine), ())| *machine)
+/// Returns an account's available machines that accept array jobs, including those that it rents.
+pub(super) fn own_machines(state: &State, owner: AccountId) -> impl Iterator<Item = MachineId> {
+    let machines = state.arrays.pools.range((owner, MachineId([0; 20]))..=(owner, MachineId([0xff; 20])));
+    machines.map(|((_, machine), ())| *machine)
 }
 
-/// Those, and the ones that it borrows.
-pub(super) fn crew(state: &State, user: AccountId) -> impl Iterator<Item = MachineId> {
-    lenders(state, user).flat_map(|owner| own_crew(state, owner))
+/// Returns an account's own, rented and borrowed machines that are available and accept array jobs.
+pub(super) fn usable_machines(state: &State, user: AccountId) -> impl Iterator<Item = MachineId> {
+    lenders(state, user).flat_map(|owner| own_machines(state, owner))
 }
 
-/// Whether an account uses another's machines.
+/// Returns whether `user` has accepted a loan from `owner`.
 pub(super) fn is_lent(state: &State, owner: AccountId, user: AccountId) -> bool {
     state.arrays.loans.get(&(owner, user)).is_some_and(|row| row.accepted)
 }
 
-/// Whether an account may have so many cores of another's machines. `more`: besides those that it has.
-pub(super) fn may_have(state: &State, owner: AccountId, user: AccountId, cores: u32, more: bool) -> bool {
+/// Returns whether `user` may use this many cores of `owner`'s machines. If `in_addition` is set, the cores already in use count too.
+pub(super) fn may_use_cores(state: &State, owner: AccountId, user: AccountId, cores: u32, in_addition: bool) -> bool {
     match state.arrays.loans.get(&(owner, user)) {
         None => owner == user,
-        Some(row) if more => row.has_room(cores, state.head.now_ms()),
+        Some(row) if in_addition => row.allows_more(cores, state.head.now_ms()),
         Some(row) => row.is_within(cores) && row.has_hours(state.head.now_ms()),
     }
 }
 
-/// What keeps an account from machines without work that it is lent, for people.
-pub(super) fn limited(state: &State, user: AccountId) -> Option<String> {
+/// Explains to users which loan limit keeps an account from using idle borrowed machines, if any.
+pub(super) fn describe_limit(state: &State, user: AccountId) -> Option<String> {
     let now_ms = state.head.now_ms();
     let loans: Vec<&LoanRow> =
         lenders(state, user).filter_map(|owner| state.arrays.loans.get(&(owner, user))).collect();
     if let Some(row) = loans.iter().find(|row| !row.has_hours(now_ms)) {
-        let (most, from) = (row.hours_max, format_utc(row.hours_ms(now_ms)));
+        let (hours_max, from) = (row.hours_max, format_utc(row.under_limit_ms(now_ms)));
         return Some(format!(
-            "It has used the {most} core hours that it is lent (`machine loans`), of which half count after a day: it goes on at {from} UTC or later."
+            "The account has used the {hours_max} core hours of its loan (`machine loans`). Usage counts half after a day, so the job continues at {from} UTC or later."
         ));
     }
     loans.iter().any(|row| row.cores_max > 0).then(|| {
-        "No machine without work fits into the cores that you are lent at once (`machine loans`): each counts with all of its own."
+        "No idle machine fits within the core limit of your loan (`machine loans`), because a machine counts with all of its cores."
             .to_owned()
     })
 }
 
-/// Whether what an account uses of a machine is counted.
-pub(super) fn counts(state: &State, machine: MachineId, user: AccountId) -> bool {
+/// Returns whether an account's use of a machine is counted against a loan.
+pub(super) fn is_counted(state: &State, machine: MachineId, user: AccountId) -> bool {
     let owner = state.machines.get(&machine).filter(|row| row.agreement.is_none()).map(|row| row.owner);
     owner.is_some_and(|owner| state.arrays.loans.contains(&(owner, user)))
 }
 
-/// An account has got cores of this machine; answers how many count as its.
-pub(super) fn taken(state: &mut State, machine: MachineId, user: AccountId) -> u32 {
+/// Records that an account starts to use a machine. Returns the number of cores that count against its loan.
+pub(super) fn acquire_cores(state: &mut State, machine: MachineId, user: AccountId) -> u32 {
     let owner = state.machines.get(&machine).filter(|row| row.agreement.is_none()).map(|row| row.owner);
     let (now_ms, cores) = (state.head.now_ms(), state.arrays.capacities.get(&machine).map_or(0, |row| row.room.cores));
     let loan = owner.and_then(|owner| state.arrays.loans.get_mut(&(owner, user)));
@@ -166,8 +164,8 @@ pub(super) fn taken(state: &mut State, machine: MachineId, user: AccountId) -> u
     })
 }
 
-/// It has had those cores for so long, up to now.
-pub(super) fn used(state: &mut State, machine: MachineId, user: AccountId, cores: u32, ms: u64) {
+/// Records that an account has used `cores` cores of a machine for the last `ms` milliseconds.
+pub(super) fn record_usage(state: &mut State, machine: MachineId, user: AccountId, cores: u32, ms: u64) {
     let (now_ms, owner) = (state.head.now_ms(), state.machines.get(&machine).map(|row| row.owner));
     let loan = owner.filter(|_| cores > 0).and_then(|owner| state.arrays.loans.get_mut(&(owner, user)));
     if let Some(row) = loan {
@@ -176,8 +174,8 @@ pub(super) fn used(state: &mut State, machine: MachineId, user: AccountId, cores
     }
 }
 
-/// Others had those cores for so long, up to now.
-pub(super) fn waited(state: &mut State, machine: MachineId, user: AccountId, cores: u32, ms: u64) {
+/// Excludes the last `ms` milliseconds from an account's usage, because other accounts were using those cores.
+pub(super) fn record_wait(state: &mut State, machine: MachineId, user: AccountId, cores: u32, ms: u64) {
     let owner = state.machines.get(&machine).map(|row| row.owner);
     let loan = owner.filter(|_| cores > 0).and_then(|owner| state.arrays.loans.get_mut(&(owner, user)));
     if let Some(row) = loan {
@@ -185,8 +183,8 @@ pub(super) fn waited(state: &mut State, machine: MachineId, user: AccountId, cor
     }
 }
 
-/// It has them no more; their use is counted up to now.
-pub(super) fn returned(state: &mut State, machine: MachineId, user: AccountId, cores: u32) {
+/// Records that an account has released cores of a machine. Their usage must already be counted up to now.
+pub(super) fn release_cores(state: &mut State, machine: MachineId, user: AccountId, cores: u32) {
     let now_ms = state.head.now_ms();
     let owner = state.machines.get(&machine).map(|row| row.owner);
     let Some(owner) = owner.filter(|_| cores > 0) else { return };
@@ -194,71 +192,71 @@ pub(super) fn returned(state: &mut State, machine: MachineId, user: AccountId, c
     row.cores = row.cores.saturating_sub(cores);
     row.since_ms = row.since_ms.saturating_sub(core_ms(cores, now_ms).into());
     if !row.has_hours(now_ms) {
-        let hours_ms = row.hours_ms(now_ms);
+        let hours_ms = row.under_limit_ms(now_ms);
         state.timers.set(hours_ms, Timer::Loan(user));
     } else if row.cores_max > 0 {
-        // Another machine may fit what it could not have before.
-        look_again(state, user);
+        // Another machine may now fit within the loan's core limit.
+        wake_machines(state, user);
     }
-    forget_if_over(state, owner, user);
+    remove_if_ended(state, owner, user);
 }
 
 fn core_ms(cores: u32, ms: u64) -> u64 {
     ms.saturating_mul(cores.into())
 }
 
-/// From the next entry on machines without work look at an account's arrays.
-pub(crate) fn look_again(state: &mut State, user: AccountId) {
+/// Makes idle machines reconsider an account's array jobs, starting with the next log entry.
+pub(crate) fn wake_machines(state: &mut State, user: AccountId) {
     let now_ms = state.head.now_ms();
-    let turns = state.arrays.turns.range(turns::turns_of(user)).take(TURNS_SEEN_MAX).map(|((.., job), ())| *job);
+    let turns = state.arrays.run_queue.range(run_queue::keys_of(user)).take(QUEUE_SCANNED_MAX).map(|((.., job), ())| *job);
     let is_gang = |job: &JobId| state.arrays.rows.get(job).is_some_and(|row| row.spec.gang);
     let (gangs, others): (Vec<JobId>, Vec<JobId>) = turns.partition(is_gang);
-    // A gang wakes only those that it can begin on.
+    // A gang wakes only the machines on which it can start, so wake one other job too.
     for job in gangs.into_iter().take(1).chain(others.into_iter().take(1)) {
         state.timers.set(now_ms, Timer::Job(job));
     }
 }
 
-/// Nothing is left of a loan that has ended and whose cores are back.
-fn forget_if_over(state: &mut State, owner: AccountId, user: AccountId) {
+/// Removes a loan that has ended once none of its cores are in use.
+fn remove_if_ended(state: &mut State, owner: AccountId, user: AccountId) {
     if state.arrays.loans.get(&(owner, user)).is_some_and(|row| row.weight == 0 && row.cores == 0) {
         state.arrays.loans.remove(&(owner, user));
     }
 }
 
-/// The loans of an account, or what it borrows.
-fn of(account: AccountId) -> RangeInclusive<(AccountId, AccountId)> {
+/// Returns the key range of an account's rows in the tables of loans and of borrowings.
+fn keys_of(account: AccountId) -> RangeInclusive<(AccountId, AccountId)> {
     (account, AccountId([0; 20]))..=(account, AccountId([0xff; 20]))
 }
 
 impl State {
-    /// Whom an account lends machines to, itself included once it does.
+    /// Returns an account's loans by borrower. An account that lends has an entry for its own share too.
     pub fn loans_of(&self, owner: AccountId) -> impl Iterator<Item = (AccountId, &LoanRow)> {
-        self.arrays.loans.range(of(owner)).map(|((_, user), row)| (*user, row))
+        self.arrays.loans.range(keys_of(owner)).map(|((_, user), row)| (*user, row))
     }
 
-    /// What an account may use of those that it borrows from.
+    /// Returns the loans that an account has accepted, by lender.
     pub fn borrowed_by(&self, user: AccountId) -> impl Iterator<Item = (AccountId, &LoanRow)> {
-        let owners = self.arrays.borrowed.range(of(user)).map(|((_, owner), ())| *owner);
+        let owners = self.arrays.borrowed.range(keys_of(user)).map(|((_, owner), ())| *owner);
         owners.filter_map(move |owner| Some((owner, self.arrays.loans.get(&(owner, user))?)))
     }
 }
 
-/// Checks that loans count the cores that arrays have, and are listed for who borrows.
+/// Checks that each loan counts exactly the cores that jobs are using, and that accepted loans are indexed by borrower.
 pub(super) fn check(state: &State) -> Result<(), String> {
     let mut cores = std::collections::BTreeMap::<(AccountId, AccountId), (u32, u128)>::new();
     for ((job, machine), member) in state.arrays.members.iter().filter(|(_, member)| member.lent > 0) {
-        let row = state.array(*job).ok_or("a member has no array")?;
-        let owner = state.machine(*machine).ok_or("a member is no machine")?.owner;
+        let row = state.array(*job).ok_or("a member refers to an unknown array job")?;
+        let owner = state.machine(*machine).ok_or("a member refers to an unknown machine")?.owner;
         let (sum, since_ms) = cores.entry((owner, row.owner)).or_default();
         *sum = sum.saturating_add(member.lent);
         *since_ms = since_ms.saturating_add(core_ms(member.lent, member.counted_ms).into());
     }
     for ((owner, user), row) in state.arrays.loans.iter() {
-        let had = cores.remove(&(*owner, *user)).unwrap_or((0, 0));
-        ensure((row.cores, row.since_ms) == had, || format!("{user} has {had:?} cores of {owner}'s, not {row:?}"))?;
+        let in_use = cores.remove(&(*owner, *user)).unwrap_or((0, 0));
+        ensure((row.cores, row.since_ms) == in_use, || format!("{user} uses {in_use:?} cores of {owner}'s machines, but the loan records {row:?}"))?;
         let listed = state.arrays.borrowed.contains(&(*user, *owner));
-        ensure(listed == (row.accepted && user != owner), || format!("what {user} borrows of {owner} is not listed"))?;
+        ensure(listed == (row.accepted && user != owner), || format!("the borrower index is wrong about the loan from {owner} to {user}"))?;
     }
     ensure(cores.is_empty(), || format!("cores are lent without a loan: {cores:?}"))
 }
@@ -266,35 +264,35 @@ pub(super) fn check(state: &State) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rows::arrays::{GOES_ON_MS, HALVED_EVERY_MS, HOUR_MS, LOOK_EVERY_MS};
+    use crate::rows::arrays::{RUNNING_PENALTY_MS, HALF_LIFE_MS, HOUR_MS, CHECK_INTERVAL_MS};
 
     #[test]
-    fn what_was_used_counts_half_after_a_day() {
+    fn usage_halves_after_a_day() {
         let mut row = LoanRow { weight: 1, ..LoanRow::default() };
         row.add(0, 1_000);
-        let after = [0, HALVED_EVERY_MS / 2, HALVED_EVERY_MS, 3 * HALVED_EVERY_MS, u64::MAX].map(|ms| row.used(ms));
+        let after = [0, HALF_LIFE_MS / 2, HALF_LIFE_MS, 3 * HALF_LIFE_MS, u64::MAX].map(|ms| row.used(ms));
         assert_eq!(after, [1_000, 750, 500, 125, 0]);
-        row.add(HALVED_EVERY_MS, 1_000);
-        assert_eq!(row.used(2 * HALVED_EVERY_MS), 750);
+        row.add(HALF_LIFE_MS, 1_000);
+        assert_eq!(row.used(2 * HALF_LIFE_MS), 750);
     }
 
     #[test]
-    fn who_has_used_its_hours_waits_until_they_count_less() {
+    fn a_borrower_over_its_hours_waits_until_usage_decays() {
         let mut row = LoanRow { weight: 1, hours_max: 1, accepted: true, ..LoanRow::default() };
-        assert!(row.has_room(1, 0));
+        assert!(row.allows_more(1, 0));
         row.add(0, 2 * HOUR_MS);
-        assert!(!row.has_room(1, 0) && row.is_within(1));
-        // Just under half of it counts a little later than after a day.
-        let again_ms = row.hours_ms(0);
-        assert_eq!(again_ms, HALVED_EVERY_MS + LOOK_EVERY_MS);
-        assert!(row.has_room(1, again_ms) && !row.has_room(1, again_ms - LOOK_EVERY_MS));
+        assert!(!row.allows_more(1, 0) && row.is_within(1));
+        // The usage falls just below half slightly more than a day later.
+        let again_ms = row.under_limit_ms(0);
+        assert_eq!(again_ms, HALF_LIFE_MS + CHECK_INTERVAL_MS);
+        assert!(row.allows_more(1, again_ms) && !row.allows_more(1, again_ms - CHECK_INTERVAL_MS));
     }
 
     #[test]
-    fn turns_go_by_weight_and_by_what_runs() {
-        let row = |weight, cores, used| LoanRow { weight, cores, used, ..LoanRow::default() }.turn(0);
+    fn fair_share_order_depends_on_weight_and_running_cores() {
+        let row = |weight, cores, record_usage| LoanRow { weight, cores, used: record_usage, ..LoanRow::default() }.fair_share_rank(0);
         assert!(row(2, 0, 1_999) < row(1, 0, 1_000));
-        assert!(row(1, 0, GOES_ON_MS) < row(1, 2, 0));
+        assert!(row(1, 0, RUNNING_PENALTY_MS) < row(1, 2, 0));
         assert!(row(1, 0, 0) < row(1, 1, 0));
         assert!(row(1, u32::MAX, u64::MAX) < row(0, 0, 0));
     }

@@ -1,8 +1,8 @@
-//! Whom an array with blocks to lease is offered to, and what happens where these are not enough.
+//! Selects the machines to which an array job with pending chunks is offered, and frees capacity if they are not enough.
 
 use super::{
     lending, preemption,
-    seeking::{Liking, fits},
+    matching::{MachineRanking, fits},
     sharing,
 };
 use crate::{
@@ -13,63 +13,62 @@ use crate::{
 };
 use std::ops::RangeInclusive;
 
-/// Machines without work that one look at an array sees, and those that it asks.
-const SEEN_MAX: usize = 16_384;
-const ASKED_MAX: usize = 256;
-/// The same for a gang: each of these looks for the others.
-const GANG_ASKED_MAX: usize = 16;
+/// The maximum numbers of idle machines that one pass over a job scans and that it offers the job to.
+const SCANNED_MAX: usize = 16_384;
+const OFFERED_MAX: usize = 256;
+/// The maximum number of machines to which a gang is offered in one pass. It is lower because each of them searches for the gang's other machines.
+const GANG_OFFERED_MAX: usize = 16;
 
-/// Machines that are to look at an array.
+/// The machines to which an array job is offered.
 #[derive(Debug)]
-pub(crate) struct Asked {
-    /// In the order in which they look.
+pub(crate) struct Candidates {
+    /// The machines, in the order in which they get the offer.
     pub(crate) machines: Vec<MachineId>,
-    /// Whether the others need not look once nothing of it waits.
+    /// Whether the remaining machines can be skipped once the job has no pending chunks.
     pub(crate) until_leased: bool,
-    /// Whether there may be more of them.
-    more: bool,
+    /// Whether the list may have been truncated.
+    truncated: bool,
 }
 
-/// The machines that an array is offered to: those without work, then those that have room beside what they run, a bounded number at a
-/// time. None if nothing of it may run.
-pub(crate) fn machines_to_ask(state: &State, job: JobId) -> Option<Asked> {
+/// Returns a bounded number of machines to offer a job to: idle machines first, then those with spare capacity. Returns `None` if the job may not run.
+pub(crate) fn candidates(state: &State, job: JobId) -> Option<Candidates> {
     let row = state.arrays.rows.get(&job).filter(|row| row.may_run())?;
-    let of = |host: AccountId| -> RangeInclusive<(AccountId, MachineId)> {
+    let keys_of = |host: AccountId| -> RangeInclusive<(AccountId, MachineId)> {
         (host, MachineId([0; 20]))..=(host, MachineId([0xff; 20]))
     };
     let fits = |machine: &MachineId| fits(state, *machine, job);
-    let idle = lending::lenders(state, row.owner).flat_map(|host| state.arrays.idle.range(of(host)));
-    let idle = idle.take(SEEN_MAX).map(|((_, machine), ())| *machine).filter(fits);
+    let idle = lending::lenders(state, row.owner).flat_map(|host| state.arrays.idle.range(keys_of(host)));
+    let idle = idle.take(SCANNED_MAX).map(|((_, machine), ())| *machine).filter(fits);
     if row.spec.gang {
-        return Some(Asked { machines: idle.take(GANG_ASKED_MAX).collect(), until_leased: true, more: false });
+        return Some(Candidates { machines: idle.take(GANG_OFFERED_MAX).collect(), until_leased: true, truncated: false });
     }
-    let roomy = lending::lenders(state, row.owner).flat_map(|host| state.arrays.roomy.range(of(host)));
-    let idle = idle.chain(roomy.take(SEEN_MAX).map(|((_, machine), ())| *machine).filter(fits));
-    let machines: Vec<MachineId> = match Liking::of(state, job) {
-        None => idle.take(ASKED_MAX).collect(),
-        Some(liking) => {
+    let with_spare = lending::lenders(state, row.owner).flat_map(|host| state.arrays.with_spare.range(keys_of(host)));
+    let idle = idle.chain(with_spare.take(SCANNED_MAX).map(|((_, machine), ())| *machine).filter(fits));
+    let machines: Vec<MachineId> = match MachineRanking::of(state, job) {
+        None => idle.take(OFFERED_MAX).collect(),
+        Some(ranking) => {
             let mut all: Vec<MachineId> = idle.collect();
-            liking.sort(state, &mut all);
-            all.truncate(ASKED_MAX);
+            ranking.sort(state, &mut all);
+            all.truncate(OFFERED_MAX);
             all
         }
     };
-    let more = machines.len() == ASKED_MAX;
-    Some(Asked { machines, until_leased: false, more })
+    let more = machines.len() == OFFERED_MAX;
+    Some(Candidates { machines, until_leased: false, truncated: more })
 }
 
-/// Whether an array has blocks that no machine has.
-pub(crate) fn waits(state: &State, job: JobId) -> bool {
+/// Returns whether an array job has chunks that are not leased.
+pub(crate) fn has_pending(state: &State, job: JobId) -> bool {
     state.arrays.rows.get(&job).is_some_and(|row| row.waiting > 0)
 }
 
-/// These machines have looked at an array: what of it still waits is offered to more of them, or others make room for it.
-pub(crate) fn asked(state: &mut State, ctx: &mut Context, job: JobId, asked: &Asked) {
-    if asked.more && waits(state, job) {
-        // The next entry goes on.
+/// Follows up on offering a job. Chunks that are still pending are offered to more machines, or other jobs are made to yield capacity.
+pub(crate) fn after_offer(state: &mut State, ctx: &mut Context, job: JobId, offered: &Candidates) {
+    if offered.truncated && has_pending(state, job) {
+        // The next log entry continues with more machines.
         state.timers.set(ctx.now_ms, Timer::Job(job));
     } else {
-        preemption::make_room(state, ctx, job);
-        sharing::make_way(state, ctx, job);
+        preemption::preempt_for(state, ctx, job);
+        sharing::reclaim_for(state, ctx, job);
     }
 }

@@ -1,17 +1,16 @@
 //! Short network outages: an unreachable machine keeps its leases for as long as each job allows (`run --away`).
 //!
-//! The ledger cannot tell a dropped link from a dead machine, and a worker runs its tasks without a session. So the leases of a lost machine
-//! stay in its slot and queue and are only marked as *suspended*. One of three things ends a suspension:
+//! The state cannot tell a dropped link from a dead machine, and a worker runs its tasks without a session. The leases of a lost machine therefore stay in its slot and queue, and are only marked as *suspended*. One of three things ends a suspension:
 //!
 //! - The machine returns, and the lease continues. A worker that was restarted meanwhile reports the lease as crashed.
-//! - The job's time runs out, and the blocks are leased again, as those of a job with `--away 0` are at once.
-//! - Another machine finishes the blocks. Where the job allows copies, idle machines start one without delay.
+//! - The job's waiting time runs out, and the chunks are leased again. With `--away 0` this happens immediately.
+//! - Another machine finishes the chunks. If the job allows speculative copies, idle machines start one without delay.
 //!
-//! A worker that is paused or stopped says so and returns its leases (`capacity.rs`), so nobody waits for it.
+//! A worker that is paused or stopped reports this and returns its leases (`capacity.rs`), so no job waits for it.
 
 use super::{
-    ArrayLease, Twin, crews,
-    lease::{self, Start},
+    ArrayLease, SpeculativeTwin, pools,
+    lease::{self, LeaseStart},
     lost_leases, parallel_leases, remaining,
 };
 use crate::{
@@ -19,7 +18,7 @@ use crate::{
     ids::{JobId, MachineId},
     invariants::ensure,
     leases,
-    plants::{Plant, planted},
+    plants::{InjectedBug, is_injected},
     rows::{
         agreements::{MS_PER_S, after},
         machines::Lease,
@@ -29,16 +28,16 @@ use crate::{
 };
 use matrixai_protocol::array::OFFLINE_S_DEFAULT;
 
-/// Suspended leases of one job that an idle machine examines.
-const SEEN_MAX: usize = 256;
+/// The maximum number of suspended leases of one job that an idle machine examines.
+const SCANNED_MAX: usize = 256;
 
 impl State {
-    /// How long an unreachable machine keeps the tasks of a job, seconds.
+    /// Returns how long an unreachable machine keeps the tasks of a job, in seconds.
     pub fn away_s(&self, job: JobId) -> u32 {
         self.arrays.away.get(&job).copied().unwrap_or(OFFLINE_S_DEFAULT)
     }
 
-    /// The same in milliseconds.
+    /// Returns how long an unreachable machine keeps the tasks of a job, in ms.
     pub(super) fn away_ms(&self, job: JobId) -> u64 {
         u64::from(self.away_s(job)).saturating_mul(MS_PER_S)
     }
@@ -54,7 +53,7 @@ impl State {
     }
 }
 
-/// Stores the wait of a new job. Only waits other than the default take a row.
+/// Stores how long a new job waits for unreachable machines. The default value needs no row.
 pub(super) fn configure(state: &mut State, job: JobId, away_s: u32) {
     if away_s != OFFLINE_S_DEFAULT {
         state.arrays.away.insert(job, away_s);
@@ -75,26 +74,26 @@ pub(super) fn suspended(state: &State, job: JobId) -> impl Iterator<Item = (u32,
 pub(crate) fn machine_lost(state: &mut State, ctx: &mut Context, machine: MachineId, may_return: bool) {
     // Ending one lease moves the others up in the queue, so it is decided first which of them had begun.
     let held = parallel_leases::leases_of(state, machine);
-    let held: Vec<_> = held.map(|key| (key, !parallel_leases::waits(state, machine, key))).collect();
-    for ((job, attempt), had_begun) in held {
+    let held: Vec<_> = held.map(|key| (key, !parallel_leases::is_queued(state, machine, key))).collect();
+    for ((job, attempt), had_started) in held {
         // The end of one lease of a gang ends all of them.
         let Some(lease) = state.arrays.leases.get(&(job, attempt)) else { continue };
         let away_s = state.away_s(job);
-        // Tasks that were told to end would not be continued anyway.
-        if may_return && away_s > 0 && lease.ends_ms().is_none() && !planted(Plant::OutageEndsTasks) {
+        // Tasks that are in their grace period would not be resumed anyway.
+        if may_return && away_s > 0 && lease.ends_ms().is_none() && !is_injected(InjectedBug::OutageEndsTasks) {
             let until_ms = after(ctx.now_ms, away_s.into());
             state.arrays.suspended.insert((job, attempt), until_ms);
             state.timers.set(until_ms, Timer::Lease { job, attempt });
-            ctx.look_for_machines(job);
+            ctx.schedule_array(job);
         } else {
-            abandon(state, ctx, machine, (job, attempt), had_begun);
+            abandon(state, ctx, machine, (job, attempt), had_started);
         }
     }
     if parallel_leases::leases_of(state, machine).next().is_some() {
         // The record of its free cores stays, because its worker reports them only when they change.
-        crews::put_busy(state, machine);
+        pools::mark_busy(state, machine);
     } else {
-        crews::put_idle(state, machine);
+        pools::mark_idle(state, machine);
     }
 }
 
@@ -105,7 +104,7 @@ pub(crate) fn machine_online(state: &mut State, machine: MachineId) {
         resume(state, *job, *attempt);
     }
     if !held.is_empty() {
-        crews::put_busy(state, machine);
+        pools::mark_busy(state, machine);
     }
 }
 
@@ -127,16 +126,16 @@ pub(crate) fn on_due(state: &mut State, ctx: &mut Context, job: JobId, attempt: 
     };
     let text = format!("Machine {machine} did not return in time, so its tasks of job {job} are run again.");
     ctx.event("job.machine_abandoned", job, text);
-    let had_begun = !parallel_leases::waits(state, machine, (job, attempt));
-    abandon(state, ctx, machine, (job, attempt), had_begun);
+    let had_started = !parallel_leases::is_queued(state, machine, (job, attempt));
+    abandon(state, ctx, machine, (job, attempt), had_started);
 }
 
-fn abandon(state: &mut State, ctx: &mut Context, machine: MachineId, (job, attempt): (JobId, u32), had_begun: bool) {
-    lost_leases::machine_lost(state, ctx, machine, (job, attempt), had_begun);
+fn abandon(state: &mut State, ctx: &mut Context, machine: MachineId, (job, attempt): (JobId, u32), had_started: bool) {
+    lost_leases::machine_lost(state, ctx, machine, (job, attempt), had_started);
     leases::end(state, ctx, machine, Lease::Array { job, attempt });
 }
 
-/// Gives a machine with room for `at_once` tasks a copy of blocks whose lease is suspended, and returns the copy's fencing number.
+/// Gives a machine with the given concurrency a speculative copy of chunks whose lease is suspended, and returns the copy's fencing token.
 pub(super) fn copy(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId, at_once: u32) -> Option<u32> {
     let row = state.arrays.rows.get(&job).filter(|row| row.copies && !row.spec.gang && row.may_run())?;
     // A task that may have killed its machine must not be handed to more machines than the job's crash limit allows.
@@ -144,20 +143,20 @@ pub(super) fn copy(state: &mut State, ctx: &mut Context, job: JobId, machine: Ma
         let crashes = state.arrays.crashes.get(&(job, lease.first)).copied().unwrap_or(0);
         row.spec.crashes_max == 0 || crashes.saturating_add(1) < row.spec.crashes_max
     };
-    let (attempt, first, count) = suspended(state, job).take(SEEN_MAX).find_map(|(attempt, _)| {
+    let (attempt, first, count) = suspended(state, job).take(SCANNED_MAX).find_map(|(attempt, _)| {
         let lease = state.arrays.leases.get(&(job, attempt));
         let lease = lease.filter(|lease| lease.twin.is_none() && is_safe(lease))?;
-        let (first, count) = remaining::of(state, job, attempt, lease.first, lease.end).into_iter().next()?;
+        let (first, count) = remaining::in_lease(state, job, attempt, lease.first, lease.end).into_iter().next()?;
         Some((attempt, first, count))
     })?;
     let count = count.min(at_once.div_ceil(row.spec.chunks().block_tasks.max(1)));
     let blocks = first..first.saturating_add(count);
-    let copy = lease::grant(state, ctx, job, machine, blocks, Some(attempt), Start::now(at_once))?;
-    state.arrays.leases.get_mut(&(job, attempt))?.twin = Some(Twin::Copy(copy));
+    let copy = lease::grant(state, ctx, job, machine, blocks, Some(attempt), LeaseStart::now(at_once))?;
+    state.arrays.leases.get_mut(&(job, attempt))?.twin = Some(SpeculativeTwin::Copy(copy));
     Some(copy)
 }
 
-/// Says which unreachable machine a job waits for; `None` while any of its tasks runs on a machine that is online.
+/// Describes the unreachable machine that a job is waiting for. Returns `None` while any of its tasks runs on a machine that is online.
 pub(super) fn describe(state: &State, job: JobId) -> Option<String> {
     if !state.array_leases(job).all(|(attempt, _)| is_suspended(state, job, attempt)) {
         return None;

@@ -1,9 +1,8 @@
-//! Leases that a machine has beside the one in its slot: those that it runs at the same time, and those that wait so that no core does.
+//! The leases that a machine has in addition to the one in its slot: those that run in parallel with it, and those that are queued so that no core becomes idle.
 //!
-//! Of a lease the ledger knows how many tasks are not reported, not how many run. So a machine that has begun all that it was given says what is left of it, and gets as much more as fits. Where what is first
-//! in turn does not fit, it waits behind the others and nothing is put before it: small tasks never keep a large one waiting for ever.
+//! The state knows how many of a lease's tasks are unreported, but not how many are running. A machine that has started all of its leases therefore reports its spare capacity, and gets as much more work as fits. If the first job in the run queue does not fit, its lease is queued and nothing overtakes it, so small tasks cannot starve a large one.
 
-pub(crate) use crate::rows::arrays::Spare;
+pub(crate) use crate::rows::arrays::SpareCapacity;
 
 use crate::{
     ids::{AccountId, JobId, MachineId},
@@ -12,73 +11,72 @@ use crate::{
     state::State,
 };
 
-/// Tasks of which nobody knows how long they take are waited for so long before others begin beside them, ms, while the slot is wanted for something
-/// else.
+/// While other work wants a machine's slot, tasks of unknown duration must have run for this long, in ms, before more leases start in parallel with them.
 pub(super) const SHORT_MS: u64 = 1_000;
 
-/// The lease that was ahead is none any more, if it was this one.
-pub(crate) fn drop_ahead(state: &mut State, machine: MachineId, job: JobId, attempt: u32) {
+/// Removes a lease from a machine's additional leases, if it is among them.
+pub(crate) fn remove_additional(state: &mut State, machine: MachineId, job: JobId, attempt: u32) {
     let at =
-        state.arrays.capacities.get(&machine).and_then(|row| row.ahead.iter().position(|has| *has == (job, attempt)));
+        state.arrays.capacities.get(&machine).and_then(|row| row.additional.iter().position(|lease| *lease == (job, attempt)));
     if let Some((at, row)) = at.zip(state.arrays.capacities.get_mut(&machine)) {
-        row.ahead.remove(at);
-        row.beside = row.beside.saturating_sub(u16::from(at < usize::from(row.beside)));
+        row.additional.remove(at);
+        row.started = row.started.saturating_sub(u16::from(at < usize::from(row.started)));
     }
 }
 
-/// Tasks of an array that a machine could begin beside those that it runs.
-pub(super) fn room_for(state: &State, job: JobId, machine: MachineId) -> u32 {
+/// Returns how many tasks of a job a machine could start in its spare capacity.
+pub(super) fn spare_concurrency(state: &State, job: JobId, machine: MachineId) -> u32 {
     let spare = state.arrays.capacities.get(&machine).and_then(|row| row.spare.as_ref());
     let array = state.arrays.rows.get(&job);
     spare.zip(array).map_or(0, |(spare, array)| array.spec.concurrency(&spare.room, spare.memory_bytes))
 }
 
-/// Notes what a machine's tasks leave of it. Whoever has it finds it when an array is submitted, as long as that is something.
-pub(super) fn set(state: &mut State, machine: MachineId, spare: Option<Spare>) {
+/// Records a machine's spare capacity. A machine with spare cores is indexed, so that it is found when its user submits a job.
+pub(super) fn set_spare(state: &mut State, machine: MachineId, spare: Option<SpareCapacity>) {
     let spare = spare.filter(|spare| spare.room.cores > 0).map(Box::new);
     let Some(row) = state.arrays.capacities.get_mut(&machine) else { return };
-    let (had, has, user) = (row.spare.is_some(), spare.is_some(), row.user);
+    let (had_spare, has_spare, user) = (row.spare.is_some(), spare.is_some(), row.user);
     row.spare = spare;
-    if had != has {
-        list(state, machine, user, has);
+    if had_spare != has_spare {
+        index_spare(state, machine, user, has_spare);
     }
 }
 
-/// Lists a machine with room under who has it, or no more.
-pub(super) fn list(state: &mut State, machine: MachineId, user: Option<AccountId>, has: bool) {
+/// Adds a machine to its user's index of machines with spare capacity, or removes it.
+pub(super) fn index_spare(state: &mut State, machine: MachineId, user: Option<AccountId>, has_spare: bool) {
     let Some(user) = user else { return };
-    if has {
-        state.arrays.roomy.insert((user, machine), ());
+    if has_spare {
+        state.arrays.with_spare.insert((user, machine), ());
     } else {
-        state.arrays.roomy.remove(&(user, machine));
+        state.arrays.with_spare.remove(&(user, machine));
     }
 }
 
-/// Whether a lease waits for those that its machine has before it.
-pub(super) fn waits(state: &State, machine: MachineId, lease: (JobId, u32)) -> bool {
+/// Returns whether a lease is queued behind its machine's other leases.
+pub(super) fn is_queued(state: &State, machine: MachineId, lease: (JobId, u32)) -> bool {
     let row = state.arrays.capacities.get(&machine);
-    row.is_some_and(|row| row.ahead.iter().skip(row.beside.into()).any(|ahead| *ahead == lease))
+    row.is_some_and(|row| row.additional.iter().skip(row.started.into()).any(|ahead| *ahead == lease))
 }
 
-/// Checks that machines with room are listed under who has them.
+/// Checks that exactly the machines with spare capacity are indexed under their users.
 pub(super) fn check(state: &State) -> Result<(), String> {
     let mut count = 0u64;
     for (machine, row) in state.arrays.capacities.iter() {
-        ensure(usize::from(row.beside) <= row.ahead.len(), || format!("machine {machine} has begun more than it has"))?;
+        ensure(usize::from(row.started) <= row.additional.len(), || format!("machine {machine} has started more leases than it holds"))?;
         if let Some(user) = row.user.filter(|_| row.spare.is_some()) {
             count = count.saturating_add(1);
-            ensure(state.arrays.roomy.contains(&(user, *machine)), || {
-                format!("nobody finds the room of machine {machine}")
+            ensure(state.arrays.with_spare.contains(&(user, *machine)), || {
+                format!("the spare capacity of machine {machine} is not indexed")
             })?;
         }
     }
-    ensure(count == state.arrays.roomy.len(), || "machines with room are listed that have none".to_owned())
+    ensure(count == state.arrays.with_spare.len(), || "the spare capacity index lists machines that have none".to_owned())
 }
 
-/// The leases of arrays that a machine has: the one in its slot, and those ahead.
+/// Returns a machine's array leases: the one in its slot, followed by the additional ones.
 pub(crate) fn leases_of(state: &State, machine: MachineId) -> impl Iterator<Item = (JobId, u32)> {
     let slot = state.machines.get(&machine).and_then(|row| row.slot).and_then(|slot| as_array(slot.lease));
-    let ahead = state.arrays.capacities.get(&machine).map(|row| row.ahead.as_slice()).unwrap_or_default();
+    let ahead = state.arrays.capacities.get(&machine).map(|row| row.additional.as_slice()).unwrap_or_default();
     slot.into_iter().chain(ahead.iter().copied())
 }
 

@@ -1,4 +1,4 @@
-//! Machines that are rented for one array: an order of its own, which ends with it as all agreements do that it led to.
+//! Machines that are rented for a single array job. The job has its own order, which ends with the job, as do all agreements that it produced.
 
 use super::ArrayRow;
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
     state::State,
 };
 
-/// Orders machines for an array that is about to be submitted. Its order has the job's id.
+/// Places the order for an array job that is about to be submitted. The order has the job's id.
 pub(super) fn rent(
     state: &mut State,
     ctx: &mut Context,
@@ -22,14 +22,14 @@ pub(super) fn rent(
     orders::place_with_id(state, ctx, owner, order, job.into(), Some(job))
 }
 
-/// An array is closed: nothing more is rented for it, and its machines are returned when its last tasks there have ended.
-pub(super) fn let_go(state: &mut State, ctx: &mut Context, owner: AccountId, job: JobId) {
+/// Cancels the orders of a closed job, and ends its rentals once its last tasks have ended.
+pub(super) fn release_rentals(state: &mut State, ctx: &mut Context, owner: AccountId, job: JobId) {
     let range = (job, AgreementId([0; 20]))..=(job, AgreementId([0xff; 20]));
-    let rented: Vec<AgreementId> = state.arrays.rents.range(range).map(|((_, agreement), ())| *agreement).collect();
-    // What was left of a lost agreement was ordered again.
-    let again = rented.iter().filter_map(|agreement| state.agreements.get(agreement)?.again);
+    let rented: Vec<AgreementId> = state.arrays.rentals.range(range).map(|((_, agreement), ())| *agreement).collect();
+    // The remainder of a lost agreement may have been reordered.
+    let reorders = rented.iter().filter_map(|agreement| state.agreements.get(agreement)?.reorder);
     let ordered: Vec<OrderId> =
-        again.chain([job.into()]).filter(|order| state.market.orders().find(order).is_some()).collect();
+        reorders.chain([job.into()]).filter(|order| state.market.orders().find(order).is_some()).collect();
     for order in ordered {
         orders::cancel(state, ctx, owner, &CancelOrder { order });
     }
@@ -37,13 +37,13 @@ pub(super) fn let_go(state: &mut State, ctx: &mut Context, owner: AccountId, job
         return;
     }
     for agreement in rented {
-        state.arrays.rents.remove(&(job, agreement));
-        // Refused where it has ended by itself.
+        state.arrays.rentals.remove(&(job, agreement));
+        // The refusal for an agreement that has already ended is ignored.
         ending::end(state, ctx, owner, &EndAgreement { agreement });
     }
 }
 
-/// The order for an array that waits for machines.
+/// Returns the open order of a job that is waiting for rented machines.
 pub(super) fn waiting_order(state: &State, row: &ArrayRow) -> Option<OrderId> {
     Some(OrderId::from(row.id)).filter(|order| state.market.orders().find(order).is_some())
 }

@@ -1,4 +1,4 @@
-//! What machines say of their leases: blocks that are done, or that they cannot go on.
+//! Handles machines' reports on their array leases: finished chunks and failures.
 
 use super::{
     FAILURES_IN_A_ROW_MAX, ReportRow, checkpoints, close, failed_starts, gang_failures, lease, lost_leases,
@@ -13,14 +13,13 @@ use crate::{
     leases,
     machines::Lease,
     outcome::{Outcome, Refusal},
-    rows::arrays::PartRow,
+    rows::arrays::PartialReportRow,
     state::State,
 };
 use std::iter;
 
-/// Finds the rows that reports of these leases will need, one table after the other, so that memory is waited for once for all of
-/// them. Answers something of each row, so that nobody leaves it out.
-pub(crate) fn look_up(state: &State, reports: &[(MachineId, JobId, u32)]) -> u64 {
+/// Prefetches the rows that reports on these leases will need, one table at a time, so that their cache misses overlap. Returns a value derived from every row, so that the compiler cannot remove the loads.
+pub(crate) fn prefetch(state: &State, reports: &[(MachineId, JobId, u32)]) -> u64 {
     let State { machines, queues, arrays, power, .. } = state;
     let mut seen = 0;
     for (machine, ..) in reports {
@@ -44,59 +43,59 @@ pub(crate) fn look_up(state: &State, reports: &[(MachineId, JobId, u32)]) -> u64
     seen
 }
 
-/// A machine has run blocks of its lease, whichever were done first. Each block is counted once.
-pub(crate) fn blocks_done(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &BlocksDone) -> Outcome {
+/// Records that a machine has finished some chunks of its lease, in any order. Each chunk is counted once.
+pub(crate) fn chunks_done(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &BlocksDone) -> Outcome {
     let (job, attempt) = (cmd.job, cmd.attempt);
     let Some(row) = state.arrays.rows.get(&job) else { return Refusal::UnknownJob.into() };
     let Some(lease) = state.arrays.leases.get(&(job, attempt)).filter(|lease| lease.machine == machine) else {
         return if row.state.closed() { Refusal::JobClosed } else { Refusal::StaleAttempt }.into();
     };
     let end = cmd.first.saturating_add(cmd.count);
-    let is_new = remaining::is_new(state, job, &(cmd.first..end));
+    let is_new = remaining::is_unreported(state, job, &(cmd.first..end));
     if cmd.first < lease.first || !is_new && remaining::has_reported(state, job, machine, cmd.first..end) {
         return Refusal::AlreadyDone.into();
     }
     let tasks = row.spec.chunks().tasks_of(cmd.first, cmd.count);
-    let copies = lease.original().is_some();
-    // A report cannot be taken apart: one that holds some of these blocks and others stays, and of several blocks each can be reported by itself.
-    let apart = is_new || remaining::is_apart(state, job, cmd.first..end);
-    let given_back = remaining::gaps(state, job, attempt).into_iter().any(|block| (cmd.first..end).contains(&block));
-    let whole = cmd.count == 1 || apart && !copies;
+    let is_copy = lease.original().is_some();
+    // A report cannot be split, so an existing report that straddles this range stays. The machine can report each of several chunks separately instead.
+    let aligned = is_new || remaining::aligns_with_reports(state, job, cmd.first..end);
+    let given_back = remaining::gaps(state, job, attempt).into_iter().any(|chunk| (cmd.first..end).contains(&chunk));
+    let whole = cmd.count == 1 || aligned && !is_copy;
     if cmd.count == 0 || end > lease.end || cmd.failed > tasks || given_back || !whole {
         return Refusal::BadBlocks.into();
     }
     let (twin, first, lease_end) = (lease.copy().or(lease.original()), lease.first, lease.end);
-    let (mut followers, mut known) = (Vec::new(), 0);
-    if apart && !(copies && remaining::is_reported(state, job, cmd.first)) {
-        followers = task_dependencies::release(state, job, cmd.first, end);
-        known = partial_reports::forget(state, job, cmd.first, end);
+    let (mut dependents, mut already_counted) = (Vec::new(), 0);
+    if aligned && !(is_copy && remaining::is_reported(state, job, cmd.first)) {
+        dependents = task_dependencies::release(state, job, cmd.first, end);
+        already_counted = partial_reports::remove(state, job, cmd.first, end);
         if !is_new {
-            remaining::take_back_all(state, job, cmd.first..end);
+            remaining::remove_reports(state, job, cmd.first..end);
         }
-        count(state, ctx.now_ms, machine, cmd, tasks);
+        record_report(state, ctx.now_ms, machine, cmd, tasks);
         if cmd.failed == 0 {
-            checkpoints::done(state, job, cmd.first..end);
+            checkpoints::on_chunks_succeeded(state, job, cmd.first..end);
         }
     }
     let first = if cmd.first == first { end } else { first };
-    let first = if first < lease_end { remaining::own_until(state, job, machine, first) } else { first };
+    let first = if first < lease_end { remaining::own_reports_end(state, job, machine, first) } else { first };
     if let Some(lease) = state.arrays.leases.get_mut(&(job, attempt)) {
         (lease.first, lease.since_ms) = (first.min(lease.end), ctx.now_ms);
     }
-    trials::reported(state, job, machine, tasks.saturating_sub(cmd.failed));
+    trials::on_reported(state, job, machine, tasks.saturating_sub(cmd.failed));
     if cmd.failed < tasks {
         trials::reconsider(state, ctx, job, machine);
     }
-    // What was reported in part was measured then.
-    lease::measure(state, ctx.now_ms, job, machine, tasks.saturating_sub(known));
-    stealing::reckon(state, ctx.now_ms, job, attempt);
-    // What this one and its twin have left.
+    // Tasks in partial reports were measured when they were reported.
+    lease::measure(state, ctx.now_ms, job, machine, tasks.saturating_sub(already_counted));
+    stealing::update_estimates(state, ctx.now_ms, job, attempt);
+    // End this lease and its speculative twin if they have no chunks left.
     for attempt in iter::once(attempt).chain(twin) {
         let Some(lease) = state.arrays.leases.get(&(job, attempt)).copied() else { continue };
-        if remaining::of(state, job, attempt, lease.first, lease.end).is_empty() {
-            lease::forget(state, job, attempt);
+        if remaining::in_lease(state, job, attempt, lease.first, lease.end).is_empty() {
+            lease::remove(state, job, attempt);
             if lease.machine == machine {
-                lease::finished(state, ctx.now_ms, machine);
+                lease::on_finished(state, ctx.now_ms, machine);
             }
             leases::end(state, ctx, lease.machine, Lease::Array { job, attempt });
         }
@@ -106,17 +105,17 @@ pub(crate) fn blocks_done(state: &mut State, ctx: &mut Context, machine: Machine
     } else {
         close_if_done(state, ctx, job);
     }
-    followers.into_iter().for_each(|follower| ctx.look_for_machines(follower));
+    dependents.into_iter().for_each(|dependent| ctx.schedule_array(dependent));
     Outcome::DONE
 }
 
-/// Closes an array whose tasks are all done, or of which too many have failed.
+/// Closes an array job if all of its tasks are done or too many have failed.
 pub(super) fn close_if_done(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(row) = state.arrays.rows.get(&job) else { return };
-    let (all, failed, most) = (!row.open && row.done == row.spec.tasks, row.failed, row.spec.stop_after_fails);
-    if most > 0 && failed >= most {
-        let why = format!("{failed} tasks failed, and it was to stop after {most}.");
-        close::close(state, ctx, job, CloseReason::BadInput, &why);
+    let (all, failed, failures_max) = (!row.open && row.done == row.spec.tasks, row.failed, row.spec.stop_after_fails);
+    if failures_max > 0 && failed >= failures_max {
+        let reason = format!("{failed} tasks failed, and it was to stop after {failures_max}.");
+        close::close(state, ctx, job, CloseReason::BadInput, &reason);
     } else if all && failed > 0 {
         close::close(state, ctx, job, CloseReason::BadInput, &format!("{failed} of its tasks failed."));
     } else if all {
@@ -124,8 +123,8 @@ pub(super) fn close_if_done(state: &mut State, ctx: &mut Context, job: JobId) {
     }
 }
 
-/// Counts a report.
-fn count(state: &mut State, now_ms: u64, machine: MachineId, cmd: &BlocksDone, tasks: u64) {
+/// Stores a report and adds it to the job's totals.
+fn record_report(state: &mut State, now_ms: u64, machine: MachineId, cmd: &BlocksDone, tasks: u64) {
     let job = cmd.job;
     let report = ReportRow {
         count: cmd.count,
@@ -143,7 +142,7 @@ fn count(state: &mut State, now_ms: u64, machine: MachineId, cmd: &BlocksDone, t
     row.failures_in_a_row = 0;
 }
 
-/// A machine cannot run what it was leased: others try, until too many could not.
+/// Handles a machine's report that it cannot run a lease. Other machines try, until there have been too many failures.
 pub(crate) fn lease_failed(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: TaskFailed) -> Outcome {
     let (job, attempt) = (cmd.job, cmd.attempt);
     if cmd.detail.len() > DETAIL_BYTES_MAX {
@@ -155,7 +154,7 @@ pub(crate) fn lease_failed(state: &mut State, ctx: &mut Context, machine: Machin
     }
     let closed = state.arrays.rows.get(&job).is_some_and(|row| row.state.closed());
     if closed && cmd.block.is_none() {
-        lease::forget(state, job, attempt);
+        lease::remove(state, job, attempt);
         leases::end(state, ctx, machine, Lease::Array { job, attempt });
         return Outcome::DONE;
     }
@@ -175,10 +174,10 @@ pub(crate) fn lease_failed(state: &mut State, ctx: &mut Context, machine: Machin
     }
     let Some(row) = state.arrays.rows.get_mut(&job) else { return Refusal::UnknownJob.into() };
     row.failures_in_a_row = row.failures_in_a_row.saturating_add(1);
-    let often = row.failures_in_a_row >= FAILURES_IN_A_ROW_MAX;
-    let hopeless = cmd.reason == FailureReason::BadData || often || trials::has_failed_everywhere(state, job, machine);
+    let too_many = row.failures_in_a_row >= FAILURES_IN_A_ROW_MAX;
+    let fatal = cmd.reason == FailureReason::BadData || too_many || trials::has_failed_everywhere(state, job, machine);
     ctx.event("job.lease_failed", job, format!("Machine {machine} could not run {job}: {}.", cmd.detail));
-    if hopeless {
+    if fatal {
         let closed = match cmd.reason {
             FailureReason::BadData => CloseReason::BadInput,
             FailureReason::LostInput => CloseReason::Undecided,
@@ -186,35 +185,35 @@ pub(crate) fn lease_failed(state: &mut State, ctx: &mut Context, machine: Machin
                 CloseReason::MachinesFailed
             }
         };
-        lease::forget(state, job, attempt);
+        lease::remove(state, job, attempt);
         leases::end(state, ctx, machine, Lease::Array { job, attempt });
         close::close(state, ctx, job, closed, &format!("It cannot be run: {}.", cmd.detail));
         return Outcome::DONE;
     }
-    returns::give_back(state, ctx, job, attempt);
+    returns::requeue(state, ctx, job, attempt);
     leases::end(state, ctx, machine, Lease::Array { job, attempt });
     Outcome::DONE
 }
 
-/// A machine has run some tasks of a block that it has. Refused for a block of which as much is known, that it does not have, or that would be whole.
-pub(crate) fn block_part(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &BlockPart) -> Outcome {
-    let (job, attempt, block) = (cmd.job, cmd.attempt, cmd.block);
+/// Records a partial report of a chunk. Refuses if the report adds no tasks, if the lease does not hold the chunk, or if the report covers the whole chunk.
+pub(crate) fn partial_report(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &BlockPart) -> Outcome {
+    let (job, attempt, chunk) = (cmd.job, cmd.attempt, cmd.chunk);
     let Some(row) = state.arrays.rows.get(&job) else { return Refusal::UnknownJob.into() };
     let Some(lease) = state.arrays.leases.get(&(job, attempt)).filter(|lease| lease.machine == machine) else {
         return if row.state.closed() { Refusal::JobClosed } else { Refusal::StaleAttempt }.into();
     };
-    let known = state.arrays.parts.get(&(job, block)).copied();
-    if remaining::is_reported(state, job, block) || known.is_some_and(|known| known.tasks >= cmd.tasks) {
+    let previous = state.arrays.partial_reports.get(&(job, chunk)).copied();
+    if remaining::is_reported(state, job, chunk) || previous.is_some_and(|previous| previous.tasks >= cmd.tasks) {
         return Refusal::AlreadyDone.into();
     }
-    let all = row.spec.chunks().tasks_of(block, 1);
-    let left = remaining::of(state, job, attempt, block, block.saturating_add(1));
-    let has = (lease.first..lease.end).contains(&block) && lease.original().is_none() && !left.is_empty();
-    if !has || cmd.tasks == 0 || u64::from(cmd.tasks) >= all || cmd.failed > cmd.tasks {
+    let all = row.spec.chunks().tasks_of(chunk, 1);
+    let left = remaining::in_lease(state, job, attempt, chunk, chunk.saturating_add(1));
+    let holds_chunk = (lease.first..lease.end).contains(&chunk) && lease.original().is_none() && !left.is_empty();
+    if !holds_chunk || cmd.tasks == 0 || u64::from(cmd.tasks) >= all || cmd.failed > cmd.tasks {
         return Refusal::BadBlocks.into();
     }
-    let before = partial_reports::forget(state, job, block, block.saturating_add(1));
-    let part = PartRow {
+    let before = partial_reports::remove(state, job, chunk, chunk.saturating_add(1));
+    let part = PartialReportRow {
         machine,
         tasks: cmd.tasks,
         failed: cmd.failed,
@@ -223,7 +222,7 @@ pub(crate) fn block_part(state: &mut State, ctx: &mut Context, machine: MachineI
         records: cmd.records,
         reported_ms: ctx.now_ms,
     };
-    state.arrays.parts.insert((job, block), part);
+    state.arrays.partial_reports.insert((job, chunk), part);
     if let Some(row) = state.arrays.rows.get_mut(&job) {
         row.done = row.done.saturating_add(cmd.tasks.into());
         row.failed = row.failed.saturating_add(cmd.failed.into());
@@ -233,9 +232,9 @@ pub(crate) fn block_part(state: &mut State, ctx: &mut Context, machine: MachineI
     if let Some(lease) = state.arrays.leases.get_mut(&(job, attempt)) {
         lease.since_ms = ctx.now_ms;
     }
-    trials::reported(state, job, machine, cmd.tasks.saturating_sub(cmd.failed).into());
+    trials::on_reported(state, job, machine, cmd.tasks.saturating_sub(cmd.failed).into());
     lease::measure(state, ctx.now_ms, job, machine, u64::from(cmd.tasks).saturating_sub(before));
-    stealing::reckon(state, ctx.now_ms, job, attempt);
+    stealing::update_estimates(state, ctx.now_ms, job, attempt);
     close_if_done(state, ctx, job);
     Outcome::DONE
 }

@@ -1,8 +1,8 @@
-//! What a machine gives back of its leases: because they end, it rests, or somebody else has it now.
+//! Returns leased chunks to their job when a lease ends, a machine pauses or a machine's user changes.
 
 use super::{
-    crews, gang, lease, notice, parallel_leases, remaining,
-    seeking::{self, fits, user},
+    pools, gang, lease, grace, parallel_leases, remaining,
+    matching::{self, fits, user},
 };
 use crate::{
     context::Context,
@@ -12,94 +12,93 @@ use crate::{
     state::State,
 };
 
-/// A machine may be somebody else's to use: what it has of others' arrays ends, with notice, and is leased again; and it looks for work.
-pub(crate) fn changes_hands(state: &mut State, ctx: &mut Context, machine: MachineId) {
+/// Handles a possible change of a machine's user. Leases that may no longer run there end after a grace period and are leased again, and the machine looks for new work.
+pub(crate) fn on_user_changed(state: &mut State, ctx: &mut Context, machine: MachineId) {
     let Some(idle) = state.arrays.capacities.get(&machine).map(|row| row.idle) else { return };
-    crews::list(state, machine, idle);
+    pools::reindex(state, machine, idle);
     let Some(row) = state.machines.get(&machine) else { return };
     let stays = |job: JobId| {
         let owner = state.arrays.rows.get(&job).map(|row| row.owner);
-        owner.is_some_and(|owner| seeking::may_use(state, row, owner)) && fits(state, machine, job)
+        owner.is_some_and(|owner| matching::may_use(state, row, owner)) && fits(state, machine, job)
     };
     let leaves: Vec<(JobId, u32)> =
         parallel_leases::leases_of(state, machine).filter(|(job, _)| !stays(*job)).collect();
     for (job, attempt) in leaves {
-        if notice::end(state, ctx, job, attempt) {
+        if grace::end(state, ctx, job, attempt) {
             lease::leave(state, job, machine);
         } else {
-            take_back(state, ctx, machine, vec![(job, attempt)]);
+            revoke(state, ctx, machine, vec![(job, attempt)]);
         }
     }
-    notice::mind_rent(state, ctx, machine);
-    ctx.look_for_work(machine);
+    grace::check_rental_end(state, ctx, machine);
+    ctx.schedule_machine(machine);
 }
 
-/// Takes leases from a machine, in their order, without it being anybody's failure.
-pub(super) fn take_back(state: &mut State, ctx: &mut Context, machine: MachineId, leases: Vec<(JobId, u32)>) {
+/// Takes leases away from a machine, in order, without counting a failure.
+pub(super) fn revoke(state: &mut State, ctx: &mut Context, machine: MachineId, leases: Vec<(JobId, u32)>) {
     for (job, attempt) in leases {
         lease::leave(state, job, machine);
-        give_back(state, ctx, job, attempt);
+        requeue(state, ctx, job, attempt);
         leases::end(state, ctx, machine, Lease::Array { job, attempt });
     }
 }
 
-/// A machine gets nothing new, or does again: who finds it when there is work changes. It keeps what it runs, and gives back what it has not
-/// begun.
-pub(crate) fn machine_rests(state: &mut State, ctx: &mut Context, machine: MachineId) {
+/// Reindexes a machine that pauses or resumes. A paused machine keeps its running leases and returns the queued ones.
+pub(crate) fn on_pause_changed(state: &mut State, ctx: &mut Context, machine: MachineId) {
     let (Some(row), Some(capacity)) = (state.machines.get(&machine), state.arrays.capacities.get(&machine)) else {
         return;
     };
-    let (idle, nobody) = (capacity.idle, user(state, row).is_none());
-    crews::list(state, machine, idle);
-    if nobody {
+    let (idle, unavailable) = (capacity.idle, user(state, row).is_none());
+    pools::reindex(state, machine, idle);
+    if unavailable {
         let leases: Vec<(JobId, u32)> = parallel_leases::leases_of(state, machine).collect();
-        let waiting = leases.iter().copied().filter(|lease| parallel_leases::waits(state, machine, *lease)).collect();
+        let waiting = leases.iter().copied().filter(|lease| parallel_leases::is_queued(state, machine, *lease)).collect();
         leases.into_iter().for_each(|(job, _)| lease::leave(state, job, machine));
-        take_back(state, ctx, machine, waiting);
+        revoke(state, ctx, machine, waiting);
     }
 }
 
-/// A lease loses a block, which waits again.
-pub(super) fn give_back_block(state: &mut State, ctx: &mut Context, (job, attempt): (JobId, u32), block: u32) {
+/// Removes one chunk from a lease and makes it pending again.
+pub(super) fn requeue_chunk(state: &mut State, ctx: &mut Context, (job, attempt): (JobId, u32), chunk: u32) {
     let Some(lease) = state.arrays.leases.get(&(job, attempt)).copied() else { return };
     if let Some((copy, machine)) =
         lease.copy().and_then(|copy| Some((copy, state.arrays.leases.get(&(job, copy))?.machine)))
     {
-        // It may have the same block.
-        lease::forget(state, job, copy);
+        // The speculative copy may hold the same chunk.
+        lease::remove(state, job, copy);
         leases::end(state, ctx, machine, Lease::Array { job, attempt: copy });
     }
-    state.arrays.gaps.insert((job, attempt, block), ());
+    state.arrays.gaps.insert((job, attempt, chunk), ());
     if lease.original().is_none() {
-        lease::put_waiting(state, job, block, 1);
+        lease::add_pending(state, job, chunk, 1);
     }
 }
 
-/// What a lease has not reported waits again, but for what another machine has a copy of.
-pub(super) fn give_back(state: &mut State, ctx: &mut Context, job: JobId, attempt: u32) {
+/// Ends a lease and makes its unreported chunks pending again, except those that a speculative copy holds.
+pub(super) fn requeue(state: &mut State, ctx: &mut Context, job: JobId, attempt: u32) {
     if state.arrays.rows.get(&job).is_some_and(|row| row.spec.gang && row.state.is_live()) {
         if state.arrays.leases.contains(&(job, attempt)) {
-            gang::begin_anew(state, ctx, job);
+            gang::restart(state, ctx, job);
         }
         return;
     }
     let gaps = remaining::gaps(state, job, attempt);
-    let Some(lease) = lease::forget(state, job, attempt) else { return };
+    let Some(lease) = lease::remove(state, job, attempt) else { return };
     if lease.original().is_some() {
-        // Whose blocks they are still runs them.
+        // This is a speculative copy, and the original lease still runs its chunks.
         return;
     }
-    // Who copied some has them now.
+    // The speculative copy becomes the holder of the chunks that it copied.
     let copy = lease.copy().and_then(|copy| state.arrays.leases.get_mut(&(job, copy)));
-    let kept = copy.map_or((lease.first, lease.first), |copy| {
+    let copied = copy.map_or((lease.first, lease.first), |copy| {
         copy.first = copy.first.max(lease.first);
         (copy.first, copy.end)
     });
-    let left = [(lease.first, kept.0), (kept.1, lease.end)].into_iter();
+    let left = [(lease.first, copied.0), (copied.1, lease.end)].into_iter();
     let left: Vec<(u32, u32)> = left.flat_map(|(first, end)| remaining::unreported(state, job, first, end)).collect();
     let left = remaining::without(left, &gaps);
     if !left.is_empty() {
-        left.into_iter().for_each(|(first, count)| lease::put_waiting(state, job, first, count));
-        ctx.look_for_machines(job);
+        left.into_iter().for_each(|(first, count)| lease::add_pending(state, job, first, count));
+        ctx.schedule_array(job);
     }
 }

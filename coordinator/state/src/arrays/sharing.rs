@@ -1,51 +1,50 @@
-//! Whose turn has come does not wait for whole leases of others: machines give back what they have not begun of them, and as long as several accounts
-//! want a machine, each has it for a moment at a time.
+//! Time sharing of machines. A job whose turn has come does not wait for other jobs' whole leases: machines return the chunks that they have not started. While several accounts want a machine, each gets it for a short time slice.
 
-use super::{ArrayLease, LeaseState, lending, parallel_leases, preemption::SOON_MS, seeking, stealing, turns};
+use super::{ArrayLease, LeaseState, lending, parallel_leases, preemption::SOON_MS, matching, stealing, run_queue};
 use crate::{
     context::Context,
     ids::{AccountId, JobId, MachineId},
     state::State,
 };
 
-/// Longest time that a lease should take while another account waits for the machine, ms.
+/// The target maximum duration of a lease while another account is waiting for the machine, in ms.
 pub(super) const SLICE_MS: u64 = 1_000;
-/// Machines that are looked at for one array.
-const SEEN_MAX: usize = 256;
+/// The maximum number of machines that are scanned for one job.
+const SCANNED_MAX: usize = 256;
 
-/// Whether another account that may use a machine has tasks that wait.
+/// Returns whether another account that may use a machine has pending tasks.
 pub(super) fn others_wait(state: &State, machine: MachineId, owner: AccountId) -> bool {
     let row = state.machines.get(&machine).filter(|row| row.agreement.is_none());
-    let Some(lender) = row.and_then(|row| seeking::user(state, row)) else { return false };
-    let waits = |user: AccountId| user != owner && state.arrays.turns.range(turns::turns_of(user)).next().is_some();
+    let Some(lender) = row.and_then(|row| matching::user(state, row)) else { return false };
+    let waits = |user: AccountId| user != owner && state.arrays.run_queue.range(run_queue::keys_of(user)).next().is_some();
     state.loans_of(lender).any(|(user, row)| row.accepted && waits(user))
 }
 
-/// Has machines give back what they have not begun of arrays whose turn is after that of this one, until there is room for all that waits of it.
-pub(super) fn make_way(state: &mut State, ctx: &mut Context, job: JobId) {
+/// Asks machines to return the unstarted chunks of jobs that come after this one in the run queue, until there is capacity for all of its pending tasks.
+pub(super) fn reclaim_for(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(row) = state.arrays.rows.get(&job).filter(|row| row.may_run() && row.waiting > 0 && !row.spec.gang) else {
         return;
     };
-    let (owner, rank) = (row.owner, row.turn().1);
-    let last = [&state.arrays.turns, &state.arrays.tails].map(|table| table.range(turns::turns_of(owner)).next_back());
-    let matters_more = last.into_iter().flatten().any(|((_, other, ..), ())| *other > rank);
+    let (owner, rank) = (row.owner, row.queue_key().1);
+    let last = [&state.arrays.run_queue, &state.arrays.tails].map(|table| table.range(run_queue::keys_of(owner)).next_back());
+    let outranks_others = last.into_iter().flatten().any(|((_, other, ..), ())| *other > rank);
     let shares = lending::lenders(state, owner).any(|lender| state.loans_of(lender).next().is_some());
-    if !matters_more && !shares {
+    if !outranks_others && !shares {
         return;
     }
     let mut wanted = u64::from(row.spec.chunks().block_tasks).saturating_mul(row.waiting.into());
     let mut asked = Vec::new();
-    for machine in lending::crew(state, owner).take(SEEN_MAX) {
+    for machine in lending::usable_machines(state, owner).take(SCANNED_MAX) {
         if wanted == 0 {
             break;
         }
-        let users = if shares { seeking::users(state, machine) } else { vec![owner] };
-        let place = |account: AccountId| users.iter().position(|user| *user == account).unwrap_or(usize::MAX);
+        let users = if shares { matching::users(state, machine) } else { vec![owner] };
+        let position = |account: AccountId| users.iter().position(|user| *user == account).unwrap_or(usize::MAX);
         let comes_after = |of: JobId| {
             state.arrays.rows.get(&of).filter(|other| !other.spec.gang).is_some_and(|other| {
                 match other.owner == owner {
-                    true => other.turn().1 > rank,
-                    false => place(owner) < place(other.owner),
+                    true => other.queue_key().1 > rank,
+                    false => position(owner) < position(other.owner),
                 }
             })
         };
@@ -57,12 +56,12 @@ pub(super) fn make_way(state: &mut State, ctx: &mut Context, job: JobId) {
         let long =
             leases.filter_map(|key| Some((key, state.arrays.leases.get(&key).filter(|lease| is_long(lease))?.first)));
         let long: Vec<_> = long.collect();
-        if !long.is_empty() && seeking::fits(state, machine, job) {
-            wanted = wanted.saturating_sub(seeking::at_once(state, job, machine).into());
+        if !long.is_empty() && matching::fits(state, machine, job) {
+            wanted = wanted.saturating_sub(matching::concurrency(state, job, machine).into());
             asked.extend(long.into_iter().map(|(lease, first)| (machine, lease, first)));
         }
     }
     for (machine, (of, attempt), first) in asked {
-        stealing::ask(state, ctx, of, attempt, first, machine);
+        stealing::request_return(state, ctx, of, attempt, first, machine);
     }
 }

@@ -1,15 +1,13 @@
-//! The end of an array, when nothing of it waits any more: machines without work take over from those that will take longest.
+//! Work stealing and speculative execution at the end of an array job. When no chunks are pending, idle machines take over work from the machines that will finish last.
 //!
-//! First they take what has not begun. Only its machine knows what that is, so it is asked, gives back what it can spare, and that
-//! is leased as if it had always waited: nothing runs twice. What has begun is run once more beside it, if that promises to be
-//! quicker; a block counts once, whichever lease reports it. (protocol.md §5.1, rules 3 and 4.)
+//! An idle machine first steals chunks that have not started. Only the lease's machine knows which those are, so it is asked to return what it can spare. The returned chunks are leased like any pending ones, so nothing runs twice. Chunks that have started get a speculative copy if that is expected to finish sooner. A chunk counts once, whichever lease reports it (protocol.md §5.1, rules 3 and 4).
 
 use super::{
-    ArrayLease, LeaseState, Twin, gang,
-    lease::{self, Start},
+    ArrayLease, LeaseState, SpeculativeTwin, gang,
+    lease::{self, LeaseStart},
     outages, parallel_leases, remaining, returns,
-    seeking::{self, at_once},
-    turns,
+    matching::{self, concurrency},
+    run_queue,
 };
 use crate::{
     command::BlocksReturned,
@@ -25,72 +23,71 @@ use crate::{
 use matrixai_protocol::array::TaskChunks;
 use std::ops::Range;
 
-/// Arrays, and leases of each, that an idle machine looks at.
-const TAILS_SEEN_MAX: usize = 32;
-const LEASES_SEEN_MAX: usize = 32;
-/// What asking and giving back takes, ms: less than twice as much is not worth it.
-const ASKING_MS: u64 = 100;
-/// How long a lease waits behind work of which nobody knows how long it takes, before a machine without work asks for all of it, ms.
+/// The maximum numbers of jobs, and of leases per job, that an idle machine scans.
+const TAILS_SCANNED_MAX: usize = 32;
+const LEASES_SCANNED_MAX: usize = 32;
+/// The estimated time to request chunks and get them back, in ms. Stealing must save at least twice this time.
+const STEAL_LATENCY_MS: u64 = 100;
+/// The time, in ms, that a lease may be queued behind work of unknown duration before an idle machine steals all of it.
 const BEHIND_MS: u64 = 200;
 
-/// What an idle machine can do for arrays that have nothing to lease: a copy of blocks that take too long. Or it asks another
-/// machine for some, and will be woken when they are there.
-pub(super) fn help(state: &mut State, ctx: &mut Context, machine: MachineId) -> Option<Lease> {
+/// Finds work for an idle machine among jobs without pending chunks. The machine either gets a speculative copy of slow chunks, or asks another machine for chunks and is woken when they are returned.
+pub(super) fn steal_work(state: &mut State, ctx: &mut Context, machine: MachineId) -> Option<Lease> {
     for job in tails(state, machine) {
-        if let Some(attempt) = outages::copy(state, ctx, job, machine, at_once(state, job, machine)) {
+        if let Some(attempt) = outages::copy(state, ctx, job, machine, concurrency(state, job, machine)) {
             return Some(Lease::Array { job, attempt });
         }
-        match relieve(state, ctx, job, machine) {
-            Relief::Copy(attempt) => return Some(Lease::Array { job, attempt }),
-            Relief::Asked => return None,
-            Relief::None => {}
+        match try_steal(state, ctx, job, machine) {
+            StealOutcome::Copy(attempt) => return Some(Lease::Array { job, attempt }),
+            StealOutcome::Requested => return None,
+            StealOutcome::None => {}
         }
     }
     None
 }
 
-/// The jobs that a machine could run and that have no waiting blocks.
+/// Returns the jobs that a machine could run and that have no pending chunks.
 pub(super) fn tails(state: &State, machine: MachineId) -> Vec<JobId> {
-    let Some(seeker) = seeking::Seeker::of(state, machine) else { return Vec::new() };
+    let Some(seeker) = matching::Matcher::of(state, machine) else { return Vec::new() };
     let tails =
-        seeking::users(state, machine).into_iter().flat_map(|user| state.arrays.tails.range(turns::turns_of(user)));
-    tails.take(TAILS_SEEN_MAX).map(|((.., job), ())| *job).filter(|job| seeker.fits(*job)).collect()
+        matching::users(state, machine).into_iter().flat_map(|user| state.arrays.tails.range(run_queue::keys_of(user)));
+    tails.take(TAILS_SCANNED_MAX).map(|((.., job), ())| *job).filter(|job| seeker.fits(*job)).collect()
 }
 
-enum Relief {
-    /// It has a copy of the slowest blocks.
+enum StealOutcome {
+    /// The idle machine received a speculative copy of the slowest chunks, with this fencing token.
     Copy(u32),
-    /// Some are on their way back.
-    Asked,
+    /// Another machine was asked to return chunks.
+    Requested,
     None,
 }
 
-/// A machine without work, and how quickly it would run an array's blocks.
-struct Helper {
+/// An idle machine that steals work, and the speed at which it would run the job's chunks.
+struct Thief {
     blocks: TaskChunks,
     at_once: u32,
     speed: u64,
 }
 
-impl Helper {
-    /// How long blocks take that all begin at once, ms.
-    fn takes_ms(&self, blocks: &Range<u32>) -> u64 {
+impl Thief {
+    /// Estimates how long these chunks take if they all start at once, in ms.
+    fn duration_ms(&self, blocks: &Range<u32>) -> u64 {
         let tasks = self.blocks.tasks_of(blocks.start, blocks.end.saturating_sub(blocks.start));
         expected_ms(tasks.max(self.at_once.into()), self.speed)
     }
 }
 
-/// Looks for whom to help among those that will take longest.
-fn relieve(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId) -> Relief {
-    // What a gang has left of it is of no use to others.
-    let Some(row) = state.arrays.rows.get(&job).filter(|row| !row.spec.gang) else { return Relief::None };
+/// Tries to steal or copy work from the job's leases that are expected to end last.
+fn try_steal(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId) -> StealOutcome {
+    // A gang's tasks cannot move to another machine individually.
+    let Some(row) = state.arrays.rows.get(&job).filter(|row| !row.spec.gang) else { return StealOutcome::None };
     let (copies, blocks) = (row.copies, row.spec.chunks());
-    let (at_once, speed) = (at_once(state, job, machine), speed(state, job, machine));
-    let helper = Helper { blocks, at_once, speed };
-    let least_ms = ASKING_MS.saturating_add(helper.takes_ms(&(0..0)));
+    let (at_once, speed) = (concurrency(state, job, machine), speed(state, job, machine));
+    let thief = Thief { blocks, at_once, speed };
+    let minimum_ms = STEAL_LATENCY_MS.saturating_add(thief.duration_ms(&(0..0)));
     let ends = state.arrays.ends.range((job, 0, 0)..=(job, u64::MAX, u32::MAX)).rev();
-    let latest: Vec<u32> = ends.take(LEASES_SEEN_MAX).map(|((.., attempt), ())| *attempt).collect();
-    let mut look_ms = u64::MAX;
+    let latest: Vec<u32> = ends.take(LEASES_SCANNED_MAX).map(|((.., attempt), ())| *attempt).collect();
+    let mut recheck_ms = u64::MAX;
     for attempt in latest {
         let lease = state.arrays.leases.get(&(job, attempt)).copied();
         let others = |lease: &ArrayLease| lease.machine != machine && lease.original().is_none();
@@ -99,142 +96,140 @@ fn relieve(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId)
         if [attempt].into_iter().chain(lease.copy()).any(|attempt| outages::is_suspended(state, job, attempt)) {
             continue;
         }
-        // A copy may be no faster than what it copies: then it is replaced.
+        // A speculative copy may be as slow as its original, in which case it is replaced.
         let copied = lease.copy().and_then(|copy| Some((copy, *state.arrays.leases.get(&(job, copy))?)));
         let sooner = copied.map_or(lease, |(_, copy)| copy);
-        let rest_ms = rest_ms(ctx.now_ms, &lease).min(rest_ms(ctx.now_ms, &sooner));
-        // It may be late enough by then.
+        let remaining_ms = remaining_ms(ctx.now_ms, &lease).min(remaining_ms(ctx.now_ms, &sooner));
+        // This is the time at which the lease may be late enough to be worth copying.
         let late_ms =
-            |takes_ms: u64| sooner.since_ms.saturating_add(takes_ms.saturating_mul(LATE).saturating_mul(5) / 4);
+            |duration_ms: u64| sooner.since_ms.saturating_add(duration_ms.saturating_mul(OVERDUE_DIVISOR).saturating_mul(5) / 4);
         let late = ctx.now_ms > lease.expected_ms;
-        let kept = match lease.state {
-            // After a while it is asked for whole.
-            LeaseState::Running if begins_whenever(state, job, attempt, &lease) => {
+        let retained_end = match lease.state {
+            // After `BEHIND_MS`, steal the whole lease.
+            LeaseState::Running if start_is_unknown(state, job, attempt, &lease) => {
                 let from_ms = lease.since_ms.saturating_add(BEHIND_MS);
                 if copied.is_none() && ctx.now_ms >= from_ms {
-                    ask(state, ctx, job, attempt, lease.first, machine);
-                    return Relief::Asked;
+                    request_return(state, ctx, job, attempt, lease.first, machine);
+                    return StealOutcome::Requested;
                 }
-                look_ms = look_ms.min(from_ms);
+                recheck_ms = recheck_ms.min(from_ms);
                 continue;
             }
-            // Most are done before anybody could begin.
-            LeaseState::Running if rest_ms <= least_ms => {
-                look_ms = look_ms.min(late_ms(least_ms));
+            // Most leases finish before another machine could start on them.
+            LeaseState::Running if remaining_ms <= minimum_ms => {
+                recheck_ms = recheck_ms.min(late_ms(minimum_ms));
                 continue;
             }
             LeaseState::Running => {
-                if let Some(from) = spare(state, ctx, job, attempt, &helper).filter(|_| copied.is_none()) {
-                    ask(state, ctx, job, attempt, from, machine);
-                    return Relief::Asked;
+                if let Some(from) = split_point(state, ctx, job, attempt, &thief).filter(|_| copied.is_none()) {
+                    request_return(state, ctx, job, attempt, from, machine);
+                    return StealOutcome::Requested;
                 }
                 lease.end
             }
             LeaseState::Begun => lease.end,
-            // It should have answered by now.
+            // The lease's machine should have answered the request by now.
             LeaseState::Asked { from, .. } if late => from,
-            // What is not done comes back soon.
+            // The unfinished chunks will be returned soon.
             LeaseState::Asked { .. } | LeaseState::Ending { .. } | LeaseState::Ended { .. } => continue,
         };
         let at_once = at_once.div_ceil(blocks.block_tasks.max(1));
-        let Some((first, run)) = remaining::of(state, job, attempt, lease.first, kept).into_iter().next() else {
+        let Some((first, run)) = remaining::in_lease(state, job, attempt, lease.first, retained_end).into_iter().next() else {
             continue;
         };
         let range = first..first.saturating_add(run.min(at_once));
-        let takes_ms = ASKING_MS.saturating_add(helper.takes_ms(&range));
-        // Copied when that takes less than four fifths of what the other still needs.
-        if takes_ms.saturating_mul(5) >= rest_ms.saturating_mul(4) {
-            look_ms = look_ms.min(late_ms(takes_ms));
+        let duration_ms = STEAL_LATENCY_MS.saturating_add(thief.duration_ms(&range));
+        // Make a copy only if it takes less than four fifths of the original's remaining time.
+        if duration_ms.saturating_mul(5) >= remaining_ms.saturating_mul(4) {
+            recheck_ms = recheck_ms.min(late_ms(duration_ms));
             continue;
         }
         if !copies {
             continue;
         }
         if let Some((copy, late)) = copied {
-            lease::forget(state, job, copy);
+            lease::remove(state, job, copy);
             if let Some(member) = state.arrays.members.get_mut(&(job, late.machine)) {
                 member.failures = member.failures.saturating_add(1);
             }
         }
-        let start = Start::now(helper.at_once);
+        let start = LeaseStart::now(thief.at_once);
         let Some(copy) = lease::grant(state, ctx, job, machine, range, Some(attempt), start) else { continue };
         if let Some(lease) = state.arrays.leases.get_mut(&(job, attempt)) {
-            lease.twin = Some(Twin::Copy(copy));
+            lease.twin = Some(SpeculativeTwin::Copy(copy));
         }
         if let Some((attempt, late)) = copied {
             leases::end(state, ctx, late.machine, Lease::Array { job, attempt });
         }
-        return Relief::Copy(copy);
+        return StealOutcome::Copy(copy);
     }
-    look_again(state, ctx, job, look_ms);
-    Relief::None
+    schedule_recheck(state, ctx, job, recheck_ms);
+    StealOutcome::None
 }
 
-/// Whether nobody knows when a lease's machine will begin with it: it waits behind another array, or behind tasks of its own array before any of
-/// them was done anywhere.
-fn begins_whenever(state: &State, job: JobId, attempt: u32, lease: &ArrayLease) -> bool {
+/// Returns whether a lease's start time is unknown. That is so if it is queued behind another job, or behind its own job before any task of that job has been timed.
+fn start_is_unknown(state: &State, job: JobId, attempt: u32, lease: &ArrayLease) -> bool {
     let measured = || state.arrays.rows.get(&job).is_some_and(|row| row.speed > 0);
     let slot = || state.machines.get(&lease.machine).and_then(|row| row.slot);
     let same = || slot().and_then(|slot| parallel_leases::as_array(slot.lease)).is_some_and(|(of, _)| of == job);
-    parallel_leases::waits(state, lease.machine, (job, attempt)) && !(measured() && same())
+    parallel_leases::is_queued(state, lease.machine, (job, attempt)) && !(measured() && same())
 }
 
-/// Asks a lease's machine for its blocks from this one on, for a machine without work.
-pub(super) fn ask(state: &mut State, ctx: &mut Context, job: JobId, attempt: u32, from: u32, asker: MachineId) {
+/// Asks a lease's machine to return its chunks from `from` onwards, on behalf of another machine.
+pub(super) fn request_return(state: &mut State, ctx: &mut Context, job: JobId, attempt: u32, from: u32, requester: MachineId) {
     if let Some(lease) = state.arrays.leases.get_mut(&(job, attempt)) {
-        lease.state = LeaseState::Asked { from, by: asker };
-        ctx.owed(lease.machine);
+        lease.state = LeaseState::Asked { from, by: requester };
+        ctx.notify_machine(lease.machine);
     }
 }
 
-/// From which block on a lease is worth asking for, so that both machines end together. None, if the helper could not run a block before the
-/// other is done with all of them: so blocks only go where they end earlier, and never in circles.
-fn spare(state: &State, ctx: &Context, job: JobId, attempt: u32, helper: &Helper) -> Option<u32> {
+/// Returns the first chunk to steal from a lease, chosen so that both machines finish together. Returns `None` if the thief could not finish one chunk before the victim finishes all of them. Chunks thus move only to where they finish earlier, and never in circles.
+fn split_point(state: &State, ctx: &Context, job: JobId, attempt: u32, thief: &Thief) -> Option<u32> {
     let lease = state.arrays.leases.get(&(job, attempt))?;
-    let waits = parallel_leases::waits(state, lease.machine, (job, attempt));
-    let at_once = if waits { 0 } else { at_once(state, job, lease.machine) };
-    let begun = at_once.div_ceil(helper.blocks.block_tasks.max(1));
-    // Whatever has not begun is at its end.
-    let left = state.array_left(job, attempt).into_iter().map(|(_, count)| count).fold(0, u32::saturating_add);
-    let spare = left.saturating_sub(begun);
-    let takes_ms = helper.takes_ms(&(lease.end.saturating_sub(1)..lease.end));
-    if spare == 0 || ASKING_MS.saturating_mul(2).saturating_add(takes_ms) >= rest_ms(ctx.now_ms, lease) {
+    let waits = parallel_leases::is_queued(state, lease.machine, (job, attempt));
+    let at_once = if waits { 0 } else { concurrency(state, job, lease.machine) };
+    let started = at_once.div_ceil(thief.blocks.block_tasks.max(1));
+    // The unstarted chunks are at the end of the lease.
+    let left = state.array_remaining_chunks(job, attempt).into_iter().map(|(_, count)| count).fold(0, u32::saturating_add);
+    let unstarted = left.saturating_sub(started);
+    let duration_ms = thief.duration_ms(&(lease.end.saturating_sub(1)..lease.end));
+    if unstarted == 0 || STEAL_LATENCY_MS.saturating_mul(2).saturating_add(duration_ms) >= remaining_ms(ctx.now_ms, lease) {
         return None;
     }
-    let (mine, theirs) = (helper.speed, speed(state, job, lease.machine));
-    let part = u128::from(spare).saturating_mul(mine.into()).div_ceil(u128::from(mine.saturating_add(theirs)).max(1));
-    let part = u32::try_from(part).unwrap_or(spare).clamp(1, spare);
+    let (mine, theirs) = (thief.speed, speed(state, job, lease.machine));
+    let part = u128::from(unstarted).saturating_mul(mine.into()).div_ceil(u128::from(mine.saturating_add(theirs)).max(1));
+    let part = u32::try_from(part).unwrap_or(unstarted).clamp(1, unstarted);
     Some(lease.end.saturating_sub(part))
 }
 
-/// Work that is late by its estimate will take this part more of what it took: 1/3, rounded.
-const LATE: u64 = 3;
+/// An overdue lease is assumed to need its elapsed time divided by this number (about one third) in addition.
+const OVERDUE_DIVISOR: u64 = 3;
 
-/// How long a lease still takes: by its estimate, or by how long it has said nothing.
-fn rest_ms(now_ms: u64, lease: &ArrayLease) -> u64 {
+/// Estimates a lease's remaining time in ms, from its expected end or from the time since its last report.
+fn remaining_ms(now_ms: u64, lease: &ArrayLease) -> u64 {
     let silent_ms = now_ms.saturating_sub(lease.since_ms);
-    lease.expected_ms.saturating_sub(now_ms).max(silent_ms.checked_div(LATE).unwrap_or(0))
+    lease.expected_ms.saturating_sub(now_ms).max(silent_ms.checked_div(OVERDUE_DIVISOR).unwrap_or(0))
 }
 
-/// Has idle machines look at an array at this time, unless they do so before.
-fn look_again(state: &mut State, ctx: &Context, job: JobId, at_ms: u64) {
+/// Sets a timer for idle machines to reconsider a job at `at_ms`, unless an earlier one is pending.
+fn schedule_recheck(state: &mut State, ctx: &Context, job: JobId, at_ms: u64) {
     let Some(row) = state.arrays.rows.get_mut(&job).filter(|_| at_ms < u64::MAX) else { return };
-    let at_ms = at_ms.max(ctx.now_ms.saturating_add(ASKING_MS));
-    if row.look_ms <= ctx.now_ms || at_ms < row.look_ms {
-        row.look_ms = at_ms;
+    let at_ms = at_ms.max(ctx.now_ms.saturating_add(STEAL_LATENCY_MS));
+    if row.recheck_ms <= ctx.now_ms || at_ms < row.recheck_ms {
+        row.recheck_ms = at_ms;
         state.timers.set(at_ms, Timer::Job(job));
     }
 }
 
-/// A machine's speed at an array; the others' mean if it has done nothing of it.
+/// Returns a machine's measured speed on a job, or the mean speed of the job's machines if it has not been measured.
 fn speed(state: &State, job: JobId, machine: MachineId) -> u64 {
     let own = state.arrays.members.get(&(job, machine)).map_or(0, |member| member.speed);
     let mean = state.arrays.rows.get(&job).and_then(|row| row.speed.checked_div(row.members.into()));
     if own > 0 { own } else { mean.unwrap_or(0).max(1) }
 }
 
-/// A machine gives back what it has not begun of a lease. Refused for what it does not have, or may not give back.
-pub(crate) fn blocks_returned(
+/// Handles a machine's return of unstarted chunks. Refuses chunks that the machine does not hold or was not asked to return.
+pub(crate) fn chunks_returned(
     state: &mut State,
     ctx: &mut Context,
     machine: MachineId,
@@ -245,44 +240,44 @@ pub(crate) fn blocks_returned(
     let Some(lease) = state.arrays.leases.get(&(job, attempt)).copied().filter(|lease| lease.machine == machine) else {
         return if row.state.closed() { Refusal::JobClosed } else { Refusal::StaleAttempt }.into();
     };
-    let (from, asker) = match lease.state {
+    let (from, requester) = match lease.state {
         LeaseState::Asked { from, by } => (from, Some(by)),
-        // It gives back what it has not begun, and the rest when that has ended.
+        // The machine returns the unstarted chunks first, and the others once their tasks have exited.
         LeaseState::Ending { from, .. } => (from, Some(machine)),
-        // What it gave to its programs and they did not begin after all.
+        // The machine dispatched these chunks to its programs, but they did not start after all.
         LeaseState::Begun => (0, None),
         LeaseState::Running | LeaseState::Ended { .. } => return Refusal::AlreadyDone.into(),
     };
     if cmd.end < from {
         return Refusal::BadBlocks.into();
     }
-    // It may have reported more than it was asked for meanwhile.
+    // The machine may have reported some of the requested chunks in the meantime.
     let end = cmd.end.clamp(lease.first, lease.end);
     if row.spec.gang && row.state.is_live() {
-        if remaining::of(state, job, attempt, lease.first, end).is_empty() {
-            gang::part_ended(state, ctx, job, attempt);
+        if remaining::in_lease(state, job, attempt, lease.first, end).is_empty() {
+            gang::on_lease_ended(state, ctx, job, attempt);
         }
         return Outcome::DONE;
     }
     let mut tasks = row.spec.chunks().tasks_of(end, lease.end.saturating_sub(end));
-    // Returned blocks that a copy has must not be leased a third time.
+    // Returned chunks that a speculative copy holds must not be leased a third time.
     let copy = lease.copy().and_then(|copy| Some((copy, *state.arrays.leases.get(&(job, copy))?)));
     if let Some((copy, overlapping)) = copy.filter(|(_, copy)| copy.end > end) {
-        if remaining::of(state, job, attempt, lease.first, end).is_empty() {
-            returns::give_back(state, ctx, job, attempt);
+        if remaining::in_lease(state, job, attempt, lease.first, end).is_empty() {
+            returns::requeue(state, ctx, job, attempt);
             leases::end(state, ctx, machine, Lease::Array { job, attempt });
             return Outcome::DONE;
         }
-        lease::forget(state, job, copy);
+        lease::remove(state, job, copy);
         leases::end(state, ctx, overlapping.machine, Lease::Array { job, attempt: copy });
     }
-    for block in cmd.before.iter().copied().filter(|block| (lease.first..end).contains(block)) {
-        if !remaining::of(state, job, attempt, block, block.saturating_add(1)).is_empty() {
-            returns::give_back_block(state, ctx, (job, attempt), block);
+    for chunk in cmd.before.iter().copied().filter(|chunk| (lease.first..end).contains(chunk)) {
+        if !remaining::in_lease(state, job, attempt, chunk, chunk.saturating_add(1)).is_empty() {
+            returns::requeue_chunk(state, ctx, (job, attempt), chunk);
             tasks = tasks.saturating_add(1);
         }
     }
-    let less_ms = expected_ms(tasks, speed(state, job, machine));
+    let saved_ms = expected_ms(tasks, speed(state, job, machine));
     if let Some(lease) = state.arrays.leases.get_mut(&(job, attempt)) {
         lease.end = end;
         lease.state = match lease.state {
@@ -291,48 +286,48 @@ pub(crate) fn blocks_returned(
             LeaseState::Running | LeaseState::Asked { .. } | LeaseState::Begun => LeaseState::Running,
         };
     }
-    expect(state, job, attempt, lease.expected_ms.saturating_sub(less_ms).max(ctx.now_ms));
+    set_expected_end(state, job, attempt, lease.expected_ms.saturating_sub(saved_ms).max(ctx.now_ms));
     if lease.original().is_none() {
-        let back = remaining::of(state, job, attempt, end, lease.end);
-        back.into_iter().for_each(|(first, count)| lease::put_waiting(state, job, first, count));
+        let back = remaining::in_lease(state, job, attempt, end, lease.end);
+        back.into_iter().for_each(|(first, count)| lease::add_pending(state, job, first, count));
     }
-    ctx.owed(machine);
-    let nothing_left = remaining::of(state, job, attempt, lease.first, end).is_empty();
+    ctx.notify_machine(machine);
+    let nothing_left = remaining::in_lease(state, job, attempt, lease.first, end).is_empty();
     if nothing_left {
-        lease::forget(state, job, attempt);
+        lease::remove(state, job, attempt);
     }
-    // Whoever asked looks first, since it will be done with them sooner.
-    match asker {
-        Some(asker) => ctx.look_for_work(asker),
-        None => ctx.look_for_machines(job),
+    // The machine that asked gets the first chance, because it will finish the chunks sooner.
+    match requester {
+        Some(requester) => ctx.schedule_machine(requester),
+        None => ctx.schedule_array(job),
     }
     if nothing_left {
         leases::end(state, ctx, machine, Lease::Array { job, attempt });
     }
-    ctx.look_for_machines(job);
+    ctx.schedule_array(job);
     Outcome::DONE
 }
 
-/// Reckons anew when a machine should be done with its leases of an array, since it has reported.
-pub(super) fn reckon(state: &mut State, now_ms: u64, job: JobId, attempt: u32) {
+/// Recomputes the expected end of a machine's leases of a job after a report.
+pub(super) fn update_estimates(state: &mut State, now_ms: u64, job: JobId, attempt: u32) {
     let Some(machine) = state.arrays.leases.get(&(job, attempt)).map(|lease| lease.machine) else { return };
     let ahead =
-        state.arrays.capacities.get(&machine).and_then(|row| row.ahead.iter().find(|(of, _)| *of == job).copied());
+        state.arrays.capacities.get(&machine).and_then(|row| row.additional.iter().find(|(of, _)| *of == job).copied());
     let mut from_ms = now_ms;
     for attempt in
         [Some(attempt), ahead.map(|(_, ahead)| ahead).filter(|ahead| *ahead != attempt)].into_iter().flatten()
     {
-        let tasks = state.array_left_tasks(job, attempt);
+        let tasks = state.array_remaining_tasks(job, attempt);
         if tasks == 0 {
             continue;
         }
         from_ms = from_ms.saturating_add(expected_ms(tasks, speed(state, job, machine)));
-        expect(state, job, attempt, from_ms);
+        set_expected_end(state, job, attempt, from_ms);
     }
 }
 
-/// Notes when a lease should be done.
-pub(super) fn expect(state: &mut State, job: JobId, attempt: u32, expected_ms: u64) {
+/// Sets a lease's expected end and updates the index of expected ends.
+pub(super) fn set_expected_end(state: &mut State, job: JobId, attempt: u32, expected_ms: u64) {
     let Some(lease) = state.arrays.leases.get_mut(&(job, attempt)) else { return };
     let before = std::mem::replace(&mut lease.expected_ms, expected_ms);
     state.arrays.ends.remove(&(job, before, attempt));

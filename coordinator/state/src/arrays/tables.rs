@@ -1,66 +1,66 @@
-//! The tables of arrays, and of the machines that work for them.
+//! The tables of array jobs and of the machines that run them.
 
 use crate::{
     ids::{AccountId, AgreementId, JobId, MachineId},
-    part::room,
+    part::subsystem,
     rows::arrays::{
-        ArrayLease, ArrayMember, ArrayRow, CapacityRow, CheckpointRow, LoanRow, PartRow, ReportRow, ScheduleRow,
-        TrialRow, Turn,
+        ArrayLease, ArrayMember, ArrayRow, CapacityRow, CheckpointRow, LoanRow, PartialReportRow, ReportRow, ScheduleRow,
+        TrialRow, RunQueueKey,
     },
     table::Table,
 };
 use matrixai_protocol::array::Program;
 
-room! {
-    /// Arrays, what is leased and done of them, and who may use which machines for them.
+subsystem! {
+    /// Array jobs, their leases and reports, and the machines that each account may use for them.
     Arrays {
         pub(super) rows: Table<JobId, ArrayRow, 16> = "arrays",
         pub(super) programs: Table<JobId, Program, 4> = "programs",
-        /// Arrays with blocks to lease, in the order of their owners' machines.
-        pub(super) turns: Table<Turn, (), 64> = "array_turns",
-        /// Those without.
-        pub(super) tails: Table<Turn, (), 64> = "array_tails",
-        /// Those that wait for another's completion, by that one.
+        /// The run queue: jobs with pending chunks, in the order in which their owner's machines consider them.
+        pub(super) run_queue: Table<RunQueueKey, (), 64> = "array_turns",
+        /// Live jobs without pending chunks, which are the candidates for work stealing.
+        pub(super) tails: Table<RunQueueKey, (), 64> = "array_tails",
+        /// Job dependencies, as `(dependency, dependent)` pairs.
         pub(super) after: Table<(JobId, JobId), (), 64> = "array_after",
-        /// Runs of blocks that wait, by their first.
+        /// The length of each range of pending chunks, by job and first chunk.
         pub(super) waiting: Table<(JobId, u32), u32, 64> = "array_waiting",
         pub(super) leases: Table<(JobId, u32), ArrayLease, 64> = "array_leases",
-        /// Leases by when they should be done.
+        /// Leases, indexed by their expected end.
         pub(super) ends: Table<(JobId, u64, u32), (), 64> = "array_ends",
         pub(super) members: Table<(JobId, MachineId), ArrayMember, 64> = "array_members",
         pub(super) reports: Table<(JobId, u32), ReportRow, 64> = "array_reports",
-        /// How often machines were lost with a lease that began with this block.
+        /// The number of times that a machine was lost while running a lease that started at this chunk.
         pub(super) crashes: Table<(JobId, u32), u32, 64> = "array_crashes",
-        /// What is done of blocks that are not whole.
-        pub(super) parts: Table<(JobId, u32), PartRow, 64> = "array_parts",
-        /// Blocks that were given back out of the middle of a lease.
+        /// Partial reports of unfinished chunks.
+        pub(super) partial_reports: Table<(JobId, u32), PartialReportRow, 64> = "array_parts",
+        /// Chunks that were given back from the middle of a lease, by job, fencing token and chunk.
         pub(super) gaps: Table<(JobId, u32, u32), (), 64> = "array_gaps",
-        /// Machines where nothing of an array has succeeded that ended.
+        /// Machines on which tasks of a job have ended, but none has succeeded.
         pub(super) trials: Table<(JobId, MachineId), TrialRow, 16> = "array_trials",
         pub(super) capacities: Table<MachineId, CapacityRow, 64> = "capacities",
-        /// Agreements that end with an array.
-        pub(super) rents: Table<(JobId, AgreementId), (), 64> = "array_rents",
-        /// Machines that are there and take arrays, by who has them.
-        pub(super) crews: Table<(AccountId, MachineId), (), 64> = "crews",
-        /// Those of them without work.
+        /// Rental agreements that end with an array job.
+        pub(super) rentals: Table<(JobId, AgreementId), (), 64> = "array_rents",
+        /// Available machines that accept array jobs, by their current user.
+        pub(super) pools: Table<(AccountId, MachineId), (), 64> = "crews",
+        /// The available machines that are idle, by their current user.
         pub(super) idle: Table<(AccountId, MachineId), (), 64> = "idle",
-        /// Those whose tasks leave room for more.
-        pub(super) roomy: Table<(AccountId, MachineId), (), 64> = "roomy",
-        /// Whom an account lends its machines.
+        /// Busy machines with spare capacity, by their current user.
+        pub(super) with_spare: Table<(AccountId, MachineId), (), 64> = "roomy",
+        /// Loans of machines, by lender and borrower.
         pub(super) loans: Table<(AccountId, AccountId), LoanRow, 64> = "loans",
-        /// The same, by who uses them.
+        /// Accepted loans, by borrower and lender.
         pub(super) borrowed: Table<(AccountId, AccountId), (), 64> = "borrowed",
-        /// Arrays that are submitted again and again.
+        /// The schedules of recurring jobs.
         pub(super) schedules: Table<JobId, ScheduleRow, 4> = "schedules",
-        /// Where tasks leave files that outlive their machines.
-        pub(super) checkpoint_folders: Table<JobId, String, 16> = "checkpoint_folders",
-        /// Sets of them by task, the newest last.
+        /// The checkpoint directory of each job that has one.
+        pub(super) checkpoint_directories: Table<JobId, String, 16> = "checkpoint_folders",
+        /// The retained checkpoints of each task, with the newest last.
         pub(super) checkpoints: Table<(JobId, u64), Vec<CheckpointRow>, 16> = "checkpoints",
-        /// How long unreachable machines keep the tasks of a job, seconds, where that is not the default.
+        /// The time that unreachable machines keep a job's tasks, in seconds, where it is not the default.
         pub(super) away: Table<JobId, u32, 64> = "array_away",
         /// Leases of unreachable machines, with the ledger time at which each ends, ms.
         pub(super) suspended: Table<(JobId, u32), u64, 64> = "array_suspended",
-        /// Rented machines whose workers have said that they leave.
+        /// Rented machines whose workers have announced that they are shutting down.
         pub(super) departed: Table<MachineId, (), 64> = "departed",
     }
 }
@@ -82,18 +82,18 @@ impl Arrays {
         self.rows.contains(job)
     }
 
-    /// Whether a lease of this number holds.
+    /// Returns whether the job has a lease with this fencing token.
     pub(crate) fn has_lease(&self, job: JobId, attempt: u32) -> bool {
         self.leases.contains(&(job, attempt))
     }
 
-    /// Memory that nobody uses on a machine, as it says, bytes.
+    /// Returns the free memory that a machine has reported, in bytes.
     pub(crate) fn free_bytes(&self, machine: &MachineId) -> u64 {
         self.capacities.get(machine).map_or(0, |row| row.free_bytes)
     }
 
-    /// An agreement that ends with an array has begun.
-    pub(crate) fn rent(&mut self, job: JobId, agreement: AgreementId) {
-        self.rents.insert((job, agreement), ());
+    /// Records that an agreement was made for an array job and ends with it.
+    pub(crate) fn add_rental(&mut self, job: JobId, agreement: AgreementId) {
+        self.rentals.insert((job, agreement), ());
     }
 }

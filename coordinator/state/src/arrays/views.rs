@@ -1,10 +1,10 @@
-//! What arrays owe machines and show people, and what must always hold of them.
+//! Read-only views of array jobs: machines' assignments, explanations for users, and invariant checks.
 
-pub(crate) use crate::rows::arrays::Needs;
+pub(crate) use crate::rows::arrays::TaskRequirements;
 
 use super::{
-    ArrayState, LeaseState, Twin, absent, gang, lending, notice, outages, parallel_leases, partial_reports, preemption,
-    remaining, renting, schedule, seeking, task_dependencies, trials,
+    ArrayState, LeaseState, SpeculativeTwin, unavailable, gang, lending, grace, outages, parallel_leases, partial_reports, preemption,
+    remaining, renting, schedule, matching, task_dependencies, trials,
 };
 use crate::{
     arrays,
@@ -15,7 +15,7 @@ use crate::{
     invariants::ensure,
     machines::{Lease, MachineRow},
     outcome::{Outcome, Refusal},
-    owed::{Assignment, Task},
+    assignments::{Assignment, Task},
     rows::arrays::{ArrayLease, ArrayMember, ArrayRow, CapacityRow, ReportRow, ScheduleRow},
     state::{KeyOwner, State},
 };
@@ -23,130 +23,129 @@ use matrixai_proto::v1;
 use std::collections::BTreeMap;
 
 impl State {
-    /// An array by its id.
+    /// Returns the array job with this id.
     pub fn array(&self, id: JobId) -> Option<&ArrayRow> {
         self.arrays.rows.get(&id)
     }
 
-    /// What its tasks run.
+    /// Returns the program that an array job's tasks run.
     pub fn program(&self, id: JobId) -> Option<&matrixai_protocol::array::Program> {
         self.arrays.programs.get(&id)
     }
 
-    /// When an array is submitted again; nothing for one that is not.
+    /// Returns the schedule of a recurring job, or `None` for any other job.
     pub fn schedule(&self, id: JobId) -> Option<&ScheduleRow> {
         self.arrays.schedules.get(&id)
     }
 
-    /// Who works or has worked for an array, in order of machine.
+    /// Returns the machines that work or have worked on an array job, in order of id.
     pub fn array_members(&self, id: JobId) -> impl Iterator<Item = (MachineId, &ArrayMember)> {
         let (first, last) = ((id, MachineId([0; 20])), (id, MachineId([0xff; 20])));
         self.arrays.members.range(first..=last).map(|((_, machine), row)| (*machine, row))
     }
 
-    /// The blocks that machines have of an array.
+    /// Returns an array job's leases with their fencing tokens.
     pub fn array_leases(&self, id: JobId) -> impl Iterator<Item = (u32, &ArrayLease)> {
         self.arrays.leases.range((id, 0)..=(id, u32::MAX)).map(|((_, attempt), row)| (*attempt, row))
     }
 
-    /// What was reported of an array from a block on: the first block of each report, and the report.
+    /// Returns an array job's reports from chunk `from` onwards, each with its first chunk.
     pub fn array_reports(&self, id: JobId, from: u32) -> impl Iterator<Item = (u32, &ReportRow)> {
-        // The report that holds the block may begin before it.
+        // The report that covers the chunk may start before it.
         let before = self.arrays.reports.at_or_before(&(id, from)).filter(|((of, _), _)| *of == id);
         let before = before.map(|((_, first), _)| *first);
         self.arrays.reports.range((id, before.unwrap_or(from))..=(id, u32::MAX)).map(|((_, first), row)| (*first, row))
     }
 
-    /// Tasks of an array that machines have now.
+    /// Returns the number of an array job's tasks that are currently leased.
     pub fn array_leased(&self, row: &ArrayRow) -> u64 {
         if !row.state.is_live() {
             return 0;
         }
         let blocks = row.spec.chunks();
-        // Only the last block may be shorter, and waits in the last run if it does.
+        // Only the job's last chunk can be shorter, and if it is pending, it is in the last range.
         let last = self.arrays.waiting.range((row.id, 0)..=(row.id, u32::MAX)).next_back();
         let waiting = last.map_or(0, |((_, first), count)| {
             let before = u64::from(row.waiting.saturating_sub(*count)).saturating_mul(blocks.block_tasks.into());
             before.saturating_add(blocks.tasks_of(*first, *count))
         });
-        let elsewhere = row.done.saturating_add(waiting).saturating_add(arrays::task_dependencies::not_yet(self, row));
-        // Some of what waits may be done.
-        row.spec.tasks.saturating_add(arrays::partial_reports::waiting(self, row.id)).saturating_sub(elsewhere)
+        let elsewhere = row.done.saturating_add(waiting).saturating_add(arrays::task_dependencies::blocked_tasks(self, row));
+        // Partial reports may already cover some tasks of pending chunks.
+        row.spec.tasks.saturating_add(arrays::partial_reports::tasks_done_in_pending(self, row.id)).saturating_sub(elsewhere)
     }
 
-    /// What a machine takes of arrays; nothing if it never said so.
+    /// Returns a machine's capacity for array jobs, or `None` if it has never declared one.
     pub fn capacity(&self, machine: MachineId) -> Option<&CapacityRow> {
         self.arrays.capacities.get(&machine)
     }
 }
 
-/// What an account's machines can do for an array.
+/// How many of an account's machines pass each successive condition for running an array job.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Outlook {
-    /// Machines that are there and take arrays.
+pub struct Eligibility {
+    /// The number of available machines that accept array jobs.
     pub machines: u32,
-    /// Of them those that may run its program.
+    /// The number of available machines that permit the job's program.
     pub allowed: u32,
-    /// Of those the ones that have the cores, the GPUs and the memory.
+    /// The number of permitting machines that have enough cores, GPUs and memory.
     pub large: u32,
-    /// Of those the ones that the query accepts.
-    pub wanted: u32,
-    /// Of those the ones that have not failed at it too often.
-    pub fit: u32,
-    /// Of those the ones without work.
+    /// The number of large enough machines that satisfy the job's query.
+    pub matching: u32,
+    /// The number of machines that satisfy the query and have not failed the job too often.
+    pub eligible: u32,
+    /// The number of fully eligible machines that are idle.
     pub idle: u32,
-    /// Tasks that all that fit run at once.
-    pub at_once: u64,
+    /// The number of tasks that all eligible machines together can run concurrently.
+    pub concurrency: u64,
 }
 
 impl State {
-    /// What the machines of an account can do for tasks, those of an array that was submitted or of one that may be.
-    pub fn array_outlook(&self, needs: &Needs<'_>, job: Option<JobId>) -> Outlook {
-        let mut outlook = Outlook::default();
-        for (machine, capacity) in crew(self, needs.owner) {
+    /// Counts the account's machines that could run tasks with these requirements, for a submitted or a planned job.
+    pub fn array_eligibility(&self, needs: &TaskRequirements<'_>, job: Option<JobId>) -> Eligibility {
+        let mut eligibility = Eligibility::default();
+        for (machine, capacity) in usable_machines(self, needs.owner) {
             let conditions = [
                 true,
-                seeking::allows(self, needs, machine),
-                seeking::is_large_enough(needs, machine, capacity),
-                seeking::is_wanted(self, needs, machine),
-                !job.is_some_and(|job| seeking::has_failed(self, job, machine.id)),
+                matching::allows(self, needs, machine),
+                matching::is_large_enough(needs, machine, capacity),
+                matching::matches_query(self, needs, machine),
+                !job.is_some_and(|job| matching::has_failed(self, job, machine.id)),
                 capacity.idle,
             ];
             let met = conditions.iter().take_while(|met| **met).count();
-            let Outlook { machines, allowed, large, wanted, fit, idle, at_once } = &mut outlook;
+            let Eligibility { machines, allowed, large, matching: wanted, eligible: fit, idle, concurrency: at_once } = &mut eligibility;
             if met >= 5 {
-                *at_once = at_once.saturating_add(seeking::at_once_on(needs.spec, machine, capacity).into());
+                *at_once = at_once.saturating_add(matching::concurrency_on(needs.spec, machine, capacity).into());
             }
             let counts = [machines, allowed, large, wanted, fit, idle];
             counts.into_iter().take(met).for_each(|count| *count = count.saturating_add(1));
         }
-        outlook
+        eligibility
     }
 
-    /// A copy in which an account has submitted arrays together, which are held there, with their ids; and the refusal that ended it, if
-    /// one would be refused.
-    pub fn with_arrays(
+    /// Dry-runs the submission of array jobs. Returns a copy of the state in which the jobs exist on hold, their ids, and the first refusal if there was one.
+    pub fn dry_run_arrays(
         &self,
         account: AccountId,
         arrays: Vec<v1::SubmitArray>,
     ) -> (State, Vec<JobId>, Option<Refusal>) {
         let (mut copy, mut ctx) = (self.clone(), Context::new(self.index(), self.now_ms()));
-        let mut made = Vec::new();
-        let Some(place) = self.accounts.find(&account) else { return (copy, made, Some(Refusal::UnknownAccount)) };
+        let mut ids = Vec::new();
+        let Some(place) = self.accounts.find(&account) else { return (copy, ids, Some(Refusal::UnknownAccount)) };
         for (position, array) in (0..).zip(arrays) {
             ctx.position = position;
             let array = v1::SubmitArray { held: true, ..array };
             let command = command(v1::Command { kind: Some(v1::command::Kind::SubmitArray(Box::new(array))) });
             let owner = Some(KeyOwner::Account(account, place));
             match command.and_then(|command| copy.apply_command(&mut ctx, owner, command)) {
-                Ok(Outcome::Done { id }) => made.extend(id.map(JobId)),
-                Ok(Outcome::Refused(refusal)) | Err(refusal) => return (copy, made, Some(refusal)),
+                Ok(Outcome::Done { id }) => ids.extend(id.map(JobId)),
+                Ok(Outcome::Refused(refusal)) | Err(refusal) => return (copy, ids, Some(refusal)),
             }
         }
-        (copy, made, None)
+        (copy, ids, None)
     }
 
-    /// The machine that has a task of an array, if one has. A machine that is online goes before one that is unreachable.
+    /// Returns the machine that holds a task of an array job, if any. An online machine is preferred to an unreachable one.
     pub fn machine_of(&self, row: &ArrayRow, task: u64) -> Option<MachineId> {
         let block = u32::try_from(task.checked_div(row.spec.chunks().block_tasks.into())?).ok()?;
         if remaining::is_reported(self, row.id, block) {
@@ -160,39 +159,39 @@ impl State {
         holder.map(|(_, lease)| lease.machine)
     }
 
-    /// How many arrays of its account machines look at before this one and can run, as far as they look.
+    /// Returns the number of the account's runnable jobs that are ahead of this one in the run queue. The scan is bounded, so the count may be approximate.
     pub fn arrays_before(&self, row: &ArrayRow) -> usize {
-        let crew: Vec<MachineId> = lending::crew(self, row.owner).take(MACHINES_SEEN_MAX).collect();
-        let mut looks = LOOKS_MAX;
+        let usable_machines: Vec<MachineId> = lending::usable_machines(self, row.owner).take(MACHINES_SCANNED_MAX).collect();
+        let mut checks_left = CHECKS_MAX;
         let mut runs = |job: JobId| {
-            let fits = crew.iter().take(looks).position(|machine| seeking::fits(self, *machine, job));
-            looks = looks.saturating_sub(fits.unwrap_or(crew.len()));
-            fits.is_some() || looks == 0
+            let fits = usable_machines.iter().take(checks_left).position(|machine| matching::fits(self, *machine, job));
+            checks_left = checks_left.saturating_sub(fits.unwrap_or(usable_machines.len()));
+            fits.is_some() || checks_left == 0
         };
         let before =
-            self.arrays.turns.range(*arrays::turns::turns_of(row.owner).start()..row.turn()).take(MACHINES_SEEN_MAX);
+            self.arrays.run_queue.range(*arrays::run_queue::keys_of(row.owner).start()..row.queue_key()).take(MACHINES_SCANNED_MAX);
         before.filter(|((.., job), ())| runs(*job)).count()
     }
 
-    /// Why no machine works for an array, for people; none if one does, or none is needed.
-    pub fn array_waits(&self, row: &ArrayRow) -> Option<String> {
+    /// Explains to users why no machine is working on an array job. Returns `None` if one is, or if none is needed.
+    pub fn array_wait_reason(&self, row: &ArrayRow) -> Option<String> {
         if row.state == ArrayState::Scheduled {
-            let held = row.held.then(|| "It is held until `job release`, and not submitted meanwhile.".to_owned());
-            return held.or_else(|| self.schedule(row.id).map(schedule::outlook));
+            let held = row.held.then(|| "It is on hold, and no runs are submitted until `job release`.".to_owned());
+            return held.or_else(|| self.schedule(row.id).map(schedule::describe_next));
         }
         if row.open && row.done == row.spec.tasks && row.state.is_live() {
-            return Some("All its tasks are done, and it takes more until `job append --last`.".to_owned());
+            return Some("All its tasks are done, and it accepts more until `job append --last`.".to_owned());
         }
         if self.array_leases(row.id).next().is_some() {
             return outages::describe(self, row.id);
         }
-        self.blocks_wait(row)
+        self.pending_reason(row)
     }
 
-    /// Why those tasks of an array wait that no machine has, for people; none if there are none.
-    pub(super) fn blocks_wait(&self, row: &ArrayRow) -> Option<String> {
+    /// Explains to users why a job's unleased tasks are waiting. Returns `None` if there are none.
+    pub(super) fn pending_reason(&self, row: &ArrayRow) -> Option<String> {
         if let Some(before) = row.each_of.filter(|_| row.waiting == 0) {
-            return Some(format!("Its tasks wait for those of job {before}, each for the one of its index."));
+            return Some(format!("Each of its tasks is waiting for the task with the same index in job {before}."));
         }
         if row.waiting == 0 {
             return None;
@@ -202,159 +201,157 @@ impl State {
             (0, true) => return Some("It is held until `job release`.".to_owned()),
             (after, _) => {
                 let jobs = if after == 1 { "a job".to_owned() } else { format!("{after} jobs") };
-                let named = followed(self, row.id);
+                let named = describe_dependencies(self, row.id);
                 return Some(format!("It waits for {jobs} to {}{named}.", row.after_ending.awaited()));
             }
         }
-        let outlook = self.array_outlook(&row.needs(), Some(row.id));
-        self.obstacle(row, &outlook).or_else(|| {
-            let limited = || lending::limited(self, row.owner).filter(|_| outlook.idle > 0);
-            let gang = || row.spec.gang.then(|| gang::outlook(row, outlook.at_once));
-            let why = preemption::outlook(self, row.id).or_else(limited).or_else(gang);
-            let failed = trials::barred(self, row.id);
+        let eligibility = self.array_eligibility(&row.requirements(), Some(row.id));
+        self.obstacle(row, &eligibility).or_else(|| {
+            let limited = || lending::describe_limit(self, row.owner).filter(|_| eligibility.idle > 0);
+            let gang = || row.spec.gang.then(|| gang::describe_wait(row, eligibility.concurrency));
+            let reason = preemption::describe_wait(self, row.id).or_else(limited).or_else(gang);
+            let failed = trials::describe_barred(self, row.id);
             let busy =
-                || format!("All {} machines that can run it are busy{}.{failed}", outlook.fit, drilling(self, row));
-            Some(why.unwrap_or_else(busy))
+                || format!("All {} machines that can run it are busy{}.{failed}", eligibility.eligible, describe_drilling(self, row));
+            Some(reason.unwrap_or_else(busy))
         })
     }
 
-    /// Why no machine that its account has can run an array, for people; none if one can.
+    /// Explains to users why none of the account's machines can run an array job. Returns `None` if one can.
     pub fn array_obstacle(&self, row: &ArrayRow) -> Option<String> {
-        self.obstacle(row, &self.array_outlook(&row.needs(), Some(row.id)))
+        self.obstacle(row, &self.array_eligibility(&row.requirements(), Some(row.id)))
     }
 
-    fn obstacle(&self, row: &ArrayRow, outlook: &Outlook) -> Option<String> {
-        Some(match (outlook.machines, outlook.allowed, outlook.large, outlook.wanted, outlook.fit) {
-            (0, ..) if arrays::lease::still_rents(self, row.id) => {
+    fn obstacle(&self, row: &ArrayRow, eligibility: &Eligibility) -> Option<String> {
+        Some(match (eligibility.machines, eligibility.allowed, eligibility.large, eligibility.matching, eligibility.eligible) {
+            (0, ..) if arrays::lease::has_active_rental(self, row.id) => {
                 let is_away = |id| self.agreements.get(&id).is_some_and(|rental| rental.away_since_ms.is_some());
-                match arrays::lease::rents(self, row.id).any(is_away) {
+                match arrays::lease::rentals(self, row.id).any(is_away) {
                     true => "A machine that is rented for it is unreachable; this time is not paid.".to_owned(),
-                    false => "The machines that are rented for it have not begun yet; that time is not paid.".to_owned(),
+                    false => "The machines that are rented for it have not started yet; that time is not paid.".to_owned(),
                 }
             }
             (0, ..) => match renting::waiting_order(self, row) {
                 Some(order) => format!(
-                    "It waits for machines that are ordered for it: `order explain {order}` says what keeps them."
+                    "It is waiting for the machines that were ordered for it: `order explain {order}` shows why the order is not matched yet."
                 ),
                 None if arrays::lease::has_rented(self, row.id) => {
-                    "The rent of its machines has ended, and nothing more is paid (`order list --all` says why). It goes on once you \
-                     rent another with `order place --price market --for 1h --total MAI`; `stop` ends it."
+                    "The rental of its machines has ended, and nothing more is charged (`order list --all` shows why). It continues once you rent another machine with `order place --price market --for 1h --total MAI`; `stop` ends it."
                         .to_owned()
                 }
-                None => absent::say(self, &row.needs()).unwrap_or_else(|| {
-                    "You have no machine that is there, takes arrays and is not at rest: start one with `worker`, let one \
-                     go on that rests (`worker resume`, `machine resume`), or rent one with `order place`."
+                None => unavailable::describe(self, &row.requirements()).unwrap_or_else(|| {
+                    "You have no machine that is online, accepts array jobs and is not paused: start one with `worker`, resume a paused one (`worker resume`, `machine resume`), or rent one with `order place`."
                         .to_owned()
                 }),
             },
-            (all, 0, ..) => format!("None of {all} machines runs {}.", forbidden(self, row)),
+            (all, 0, ..) => format!("None of {all} machines runs {}.", describe_forbidden(self, row)),
             (_, all, 0, ..) => {
-                format!("None of {all} machines has what a task needs: {}.", lacks(self, &row.needs()))
+                format!("None of {all} machines has what a task needs: {}.", describe_shortfall(self, &row.requirements()))
             }
-            (_, _, all, 0, _) => absent::say(self, &row.needs()).unwrap_or_else(|| {
-                format!("None of {all} machines that are large enough is what it asks for: {}.", row.query)
+            (_, _, all, 0, _) => unavailable::describe(self, &row.requirements()).unwrap_or_else(|| {
+                format!("None of {all} machines that are large enough matches its query: {}.", row.query)
             }),
-            (_, _, _, all, 0) => format!("All {all} machines that could run it failed at it."),
+            (_, _, _, all, 0) => format!("All {all} machines that could run it have failed to run it."),
             _ => return None,
         })
     }
 }
 
-/// What an array's machines do not run, and who can change that, for people.
-fn forbidden(state: &State, row: &ArrayRow) -> String {
+/// Tells users which kind of work the job's machines refuse to run, and who can change that.
+fn describe_forbidden(state: &State, row: &ArrayRow) -> String {
     let Some(custody) = state.custodies.get(&row.id) else { return PROGRAMS.to_owned() };
-    if crew(state, row.owner).all(|(machine, _)| state.machines.features().get(&machine.id).is_none()) {
-        return "private jobs or bundles: their workers are of an earlier version. Upgrade them, or say `--public`"
+    if usable_machines(state, row.owner).all(|(machine, _)| state.machines.features().get(&machine.id).is_none()) {
+        return "private jobs or bundles: their workers are of an earlier version. Upgrade them, or submit with `--public`"
             .to_owned();
     }
     if !custody.container {
         return PROGRAMS.to_owned();
     }
     let mut architectures =
-        crew(state, row.owner).filter_map(|(machine, _)| state.machines.features().get(&machine.id));
+        usable_machines(state, row.owner).filter_map(|(machine, _)| state.machines.features().get(&machine.id));
     if !custody.arch.is_empty() && architectures.all(|features| features.arch != custody.arch) {
-        return format!("images for {}: take one for their architecture (`--platform`)", custody.arch);
+        return format!("images for {}: choose an image for their architecture (`--platform`)", custody.arch);
     }
     let (with, option) = match (row.spec.gang, custody.internet) {
         (true, _) => (" in gangs", " and `--programs`"),
-        (false, true) => (" with the internet", " and `--internet`"),
+        (false, true) => (" with internet access", " and `--internet`"),
         (false, false) if row.spec.variants().all(|form| form.gpus_e2 > 0) => (" with GPUs", ""),
         (false, false) => ("", ""),
     };
     format!(
-        "containers{with} for you: their owners must allow it (`worker --containers`{option}). A worker says at its start what it lacks for them"
+        "containers{with} for you: their owners must allow it (`worker --containers`{option}). A worker reports missing container prerequisites when it starts"
     )
 }
 
 const PROGRAMS: &str = "programs for you: their owners must allow it (`worker --programs`)";
 
-/// How many of the machines that can run an array compute a drilling unit, for people; nothing if none does.
-fn drilling(state: &State, row: &ArrayRow) -> String {
+/// Tells users how many of the machines that can run a job are computing a drilling work unit. Returns an empty string if none is.
+fn describe_drilling(state: &State, row: &ArrayRow) -> String {
     let drills = |machine: &MachineRow| machine.slot.is_some_and(|slot| matches!(slot.lease, Lease::Drill { .. }));
-    let crew =
-        crew(state, row.owner).filter(|(machine, _)| drills(machine) && seeking::fits(state, machine.id, row.id));
-    match crew.count() {
+    let usable_machines =
+        usable_machines(state, row.owner).filter(|(machine, _)| drills(machine) && matching::fits(state, machine.id, row.id));
+    match usable_machines.count() {
         0 => String::new(),
-        count => format!(", {count} of them with a unit of drilling, which is finished first"),
+        count => format!(", {count} of them with a drilling (verified benchmarking) work unit that must finish first"),
     }
 }
 
-/// Machines that are looked at to say why an array waits, and arrays before it.
-const MACHINES_SEEN_MAX: usize = 1_000;
-/// Waiting arrays among which those are looked for that one follows, and those of them that are named.
-const FOLLOWED_SEEN_MAX: usize = 10_000;
-const FOLLOWED_NAMED_MAX: usize = 3;
-/// Machines that are asked in vain whether they could run those before it.
-const LOOKS_MAX: usize = 20_000;
+/// The maximum number of machines, and of jobs ahead in the queue, that are scanned to explain why a job is waiting.
+const MACHINES_SCANNED_MAX: usize = 1_000;
+/// The maximum numbers of dependency rows that are scanned and of dependencies that are named.
+const DEPENDENCIES_SCANNED_MAX: usize = 10_000;
+const DEPENDENCIES_NAMED_MAX: usize = 3;
+/// The maximum number of unsuccessful machine checks while counting the runnable jobs ahead in the queue.
+const CHECKS_MAX: usize = 20_000;
 
-/// The machines that an account has or borrows, as far as they are looked at.
-fn crew(state: &State, owner: AccountId) -> impl Iterator<Item = (&MachineRow, &CapacityRow)> {
-    let crew = lending::crew(state, owner).take(MACHINES_SEEN_MAX);
-    crew.filter_map(|id| Some((state.machines.get(&id)?, state.arrays.capacities.get(&id)?)))
+/// Returns a bounded number of the machines that an account has or borrows.
+fn usable_machines(state: &State, owner: AccountId) -> impl Iterator<Item = (&MachineRow, &CapacityRow)> {
+    let usable_machines = lending::usable_machines(state, owner).take(MACHINES_SCANNED_MAX);
+    usable_machines.filter_map(|id| Some((state.machines.get(&id)?, state.arrays.capacities.get(&id)?)))
 }
 
-/// The arrays that one waits for, for people.
-fn followed(state: &State, job: JobId) -> String {
-    let waited = state.arrays.after.iter().take(FOLLOWED_SEEN_MAX).filter(|((_, follower), ())| *follower == job);
+/// Names the jobs that a job is waiting for, for display to users.
+fn describe_dependencies(state: &State, job: JobId) -> String {
+    let waited = state.arrays.after.iter().take(DEPENDENCIES_SCANNED_MAX).filter(|((_, dependent), ())| *dependent == job);
     let name = |((id, _), ()): (&(JobId, JobId), &())| {
         state.arrays.rows.get(id).map(|before| format!("{} ({id})", before.name))
     };
-    let named: Vec<String> = waited.filter_map(name).take(FOLLOWED_NAMED_MAX).collect();
+    let named: Vec<String> = waited.filter_map(name).take(DEPENDENCIES_NAMED_MAX).collect();
     if named.is_empty() { String::new() } else { format!(": {}", named.join(", ")) }
 }
 
-/// What machines that may run such tasks have too little of, for people.
-fn lacks(state: &State, needs: &Needs<'_>) -> String {
-    // How much is wanted, and the most that one of them has.
-    let mut lacks: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
-    for (machine, capacity) in crew(state, needs.owner).filter(|(machine, _)| seeking::allows(state, needs, machine)) {
+/// Tells users which resources are insufficient on the machines that permit these tasks.
+fn describe_shortfall(state: &State, needs: &TaskRequirements<'_>) -> String {
+    // For each resource: the amount requested, and the largest amount that any machine has.
+    let mut shortfall: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
+    for (machine, capacity) in usable_machines(state, needs.owner).filter(|(machine, _)| matching::allows(state, needs, machine)) {
         let [wanted, has] = [needs.spec.memory_bytes, machine.inventory.ram_bytes].map(|bytes| bytes >> 20);
         let memory = Some(("MiB of memory", wanted, has)).filter(|_| has < wanted);
         let named = needs.spec.form.lacks(&capacity.room);
         for (what, wanted, has) in named.map(|(what, wanted, has)| (what, wanted.into(), has.into())).chain(memory) {
-            let (_, most) = lacks.entry(what).or_insert((wanted, 0));
-            *most = has.max(*most);
+            let (_, largest) = shortfall.entry(what).or_insert((wanted, 0));
+            *largest = has.max(*largest);
         }
     }
-    let say = |(what, (wanted, most)): (&str, (u64, u64))| format!("{wanted} {what} (the most is {most})");
-    lacks.into_iter().map(say).collect::<Vec<_>>().join(", ")
+    let describe = |(what, (wanted, largest)): (&str, (u64, u64))| format!("{wanted} {what} (the largest machine has {largest})");
+    shortfall.into_iter().map(describe).collect::<Vec<_>>().join(", ")
 }
 
-/// What a machine is to do under a lease of an array.
-pub(crate) fn owed(state: &State, job: JobId, attempt: u32) -> Option<Assignment> {
+/// Builds the assignment that a machine receives for an array lease.
+pub(crate) fn assignment(state: &State, job: JobId, attempt: u32) -> Option<Assignment> {
     let (row, lease) = (state.arrays.rows.get(&job)?, state.arrays.leases.get(&(job, attempt))?);
     let program = state.arrays.programs.get(&job)?.clone();
     let (mut spec, copy) = (row.spec.clone(), lease.original().is_some());
     let hosts = if spec.gang { gang::hosts(state, row) } else { Vec::new() };
     if spec.gang {
-        // It is tried again as a whole.
+        // A gang is retried as a whole, so the worker must not retry single tasks.
         spec.retries = 0;
     }
     let (owner, first, end, since_ms) = (row.owner, lease.first, lease.end, lease.since_ms);
     let (reported, parts) =
-        (remaining::over(state, job, attempt, lease), partial_reports::told(state, job, first, end));
+        (remaining::skippable(state, job, attempt, lease), partial_reports::for_lease(state, job, first, end));
     let guest = state.machines.get(&lease.machine).is_some_and(|machine| machine.owner != owner);
-    let checkpoint = state.checkpoint_folder(job).unwrap_or_default().to_owned();
+    let checkpoint = state.checkpoint_directory(job).unwrap_or_default().to_owned();
     let checkpoints = if checkpoint.is_empty() {
         Vec::new()
     } else {
@@ -387,8 +384,8 @@ pub(crate) fn owed(state: &State, job: JobId, attempt: u32) -> Option<Assignment
     Some(Assignment { key: format!("array/{job}/{attempt}"), deadline_ms: lease.deadline_ms, task })
 }
 
-/// What a machine is asked to give back of a lease.
-pub(crate) fn owed_return(state: &State, job: JobId, attempt: u32) -> Option<Assignment> {
+/// Builds the request for a machine to return chunks of a lease or to stop it, if one is pending.
+pub(crate) fn return_request(state: &State, job: JobId, attempt: u32) -> Option<Assignment> {
     let lease = state.arrays.leases.get(&(job, attempt))?;
     let keep = state.arrays.rows.get(&job).is_some_and(|row| row.state.closed());
     let (what, from, deadline_ms) = match lease.state {
@@ -397,12 +394,12 @@ pub(crate) fn owed_return(state: &State, job: JobId, attempt: u32) -> Option<Ass
         LeaseState::Running | LeaseState::Begun | LeaseState::Ended { .. } => return None,
     };
     let stop = deadline_ms > 0;
-    let grace_s = notice::grace_s(state.head.now_ms(), deadline_ms);
+    let grace_s = grace::grace_s(state.head.now_ms(), deadline_ms);
     let task = Task::ReturnBlocks { job, attempt, from, stop, keep, grace_s };
     Some(Assignment { key: format!("{what}/{job}/{attempt}/{from}"), deadline_ms, task })
 }
 
-/// Every block is somewhere once, but for copies, and whoever has a lease knows it.
+/// Checks the invariants of array jobs: apart from speculative copies, every chunk is in exactly one place, and the indexes agree with the leases and machines.
 pub(crate) fn check(state: &State) -> Result<(), String> {
     for row in state.arrays.rows.iter().map(|(_, row)| row) {
         check_array(state, row)?;
@@ -410,49 +407,49 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
     lending::check(state)?;
     parallel_leases::check(state)?;
     outages::check(state)?;
-    for ((job, agreement), ()) in state.arrays.rents.iter() {
+    for ((job, agreement), ()) in state.arrays.rentals.iter() {
         let open = state.arrays.rows.get(job).is_some_and(|row| !row.state.closed());
-        let looked_at = || state.timers.has(Timer::Job(*job));
-        ensure(open || state.array_leases(*job).next().is_some() || looked_at(), || {
+        let has_timer = || state.timers.has(Timer::Job(*job));
+        ensure(open || state.array_leases(*job).next().is_some() || has_timer(), || {
             format!("agreement {agreement} is for array {job}, which is closed")
         })?;
     }
     for ((job, attempt), lease) in state.arrays.leases.iter() {
-        let machine = state.machine(lease.machine).ok_or("an array's lease has no machine")?;
+        let machine = state.machine(lease.machine).ok_or("an array lease refers to an unknown machine")?;
         let slot = machine.slot.map(|slot| slot.lease) == Some(Lease::Array { job: *job, attempt: *attempt });
-        let ahead = state.capacity(machine.id).is_some_and(|row| row.ahead.contains(&(*job, *attempt)));
-        ensure(slot != ahead, || format!("machine {} has lease {attempt} of array {job} not once", machine.id))?;
+        let ahead = state.capacity(machine.id).is_some_and(|row| row.additional.contains(&(*job, *attempt)));
+        ensure(slot != ahead, || format!("machine {} does not hold lease {attempt} of array {job} exactly once", machine.id))?;
         let listed = state.arrays.ends.contains(&(*job, lease.expected_ms, *attempt));
-        ensure(listed, || format!("lease {attempt} of array {job} is not listed by its end"))?;
-        let knows = |twin: Twin| {
+        ensure(listed, || format!("lease {attempt} of array {job} is missing from the index of expected ends"))?;
+        let knows = |twin: SpeculativeTwin| {
             let (other, back) = match twin {
-                Twin::Copy(copy) => (copy, Twin::Original(*attempt)),
-                Twin::Original(original) => (original, Twin::Copy(*attempt)),
+                SpeculativeTwin::Copy(copy) => (copy, SpeculativeTwin::Original(*attempt)),
+                SpeculativeTwin::Original(original) => (original, SpeculativeTwin::Copy(*attempt)),
             };
             state.arrays.leases.get(&(*job, other)).is_some_and(|other| other.twin == Some(back))
         };
         ensure(lease.twin.is_none_or(knows), || {
-            format!("lease {attempt} of array {job} and its copy do not know each other")
+            format!("lease {attempt} of array {job} and its speculative copy do not refer to each other")
         })?;
     }
     let (leases, ends) = (state.arrays.leases.len(), state.arrays.ends.len());
-    ensure(leases == ends, || format!("{leases} leases of arrays are listed {ends} times by their ends"))?;
+    ensure(leases == ends, || format!("there are {leases} array leases, but {ends} entries in the index of expected ends"))?;
     for (machine, row) in state.arrays.capacities.iter() {
-        let known = state.machine(*machine).ok_or("what no machine takes is known")?;
-        let user = seeking::user(state, known).filter(|_| row.room.cores > 0);
-        ensure(row.user == user, || format!("machine {machine} is listed under {:?}, {user:?} has it", row.user))?;
-        ensure(!row.idle || known.slot.is_none(), || format!("machine {machine} is listed as idle and is not"))?;
-        let listed = user.is_some_and(|user| state.arrays.crews.contains(&(user, *machine)));
+        let known = state.machine(*machine).ok_or("a capacity row refers to an unknown machine")?;
+        let user = matching::user(state, known).filter(|_| row.room.cores > 0);
+        ensure(row.user == user, || format!("machine {machine} is indexed under {:?}, but its user is {user:?}", row.user))?;
+        ensure(!row.idle || known.slot.is_none(), || format!("machine {machine} is indexed as idle but holds a lease"))?;
+        let listed = user.is_some_and(|user| state.arrays.pools.contains(&(user, *machine)));
         let idle = user.is_some_and(|user| state.arrays.idle.contains(&(user, *machine)));
         ensure((listed, idle) == (user.is_some(), row.idle), || {
-            format!("machine {machine} is not where it is listed")
+            format!("the machine indexes disagree with the capacity row of machine {machine}")
         })?;
     }
     let count =
         |wanted: fn(&CapacityRow) -> bool| state.arrays.capacities.iter().filter(|(_, row)| wanted(row)).count() as u64;
     let (crews, idle) = (count(|row| row.user.is_some()), count(|row| row.idle));
-    ensure((crews, idle) == (state.arrays.crews.len(), state.arrays.idle.len()), || {
-        "machines are listed twice".to_owned()
+    ensure((crews, idle) == (state.arrays.pools.len(), state.arrays.idle.len()), || {
+        "the machine indexes have stale entries".to_owned()
     })
 }
 
@@ -462,29 +459,29 @@ fn check_array(state: &State, row: &ArrayRow) -> Result<(), String> {
     let runs = state.arrays.waiting.range((id, 0)..=(id, u32::MAX)).map(|((_, first), count)| (*first, *count));
     let waiting: Vec<(u32, u32)> = runs.collect();
     let count: u32 = waiting.iter().map(|(_, count)| count).fold(0, |sum, count| sum.saturating_add(*count));
-    ensure(count == row.waiting, || format!("array {id} counts {} waiting blocks, {count} are", row.waiting))?;
-    let listed = (state.arrays.turns.contains(&row.turn()), state.arrays.tails.contains(&row.turn()));
+    ensure(count == row.waiting, || format!("array {id} counts {} pending chunks, but has {count}", row.waiting))?;
+    let listed = (state.arrays.run_queue.contains(&row.queue_key()), state.arrays.tails.contains(&row.queue_key()));
     let open = row.state.is_live();
     ensure(listed == (row.may_run() && count > 0, open && count == 0), || {
-        format!("array {id} has {count} waiting blocks, its turn is listed: {listed:?}")
+        format!("array {id} has {count} pending chunks, but its (run queue, tail) entries are {listed:?}")
     })?;
     if row.state == ArrayState::Scheduled {
         return schedule::check(state, row);
     }
     let whole = [0, blocks.count()].contains(&row.waiting);
-    ensure(!row.spec.gang || whole, || format!("gang {id} runs in part: {} tasks of it wait", row.waiting))?;
-    // What copies have their originals have too.
+    ensure(!row.spec.gang || whole, || format!("gang {id} is only partly leased: {} of its tasks are pending", row.waiting))?;
+    // Speculative copies are skipped, because their originals hold the same chunks.
     let leased = state.array_leases(id).filter(|(_, lease)| lease.original().is_none());
-    let leased = leased.flat_map(|(attempt, _)| state.array_left(id, attempt));
+    let leased = leased.flat_map(|(attempt, _)| state.array_remaining_chunks(id, attempt));
     let reported = state.array_reports(id, 0).map(|(first, report)| (first, report.count));
     let done: u64 = state.array_reports(id, 0).map(|(first, report)| blocks.tasks_of(first, report.count)).sum();
     let done = done.saturating_add(partial_reports::check(state, row)?);
-    ensure(done == row.done, || format!("array {id} counts {} tasks, {done} are reported", row.done))?;
+    ensure(done == row.done, || format!("array {id} counts {} finished tasks, but {done} are reported", row.done))?;
     if row.state.closed() {
         let ending = state.array_leases(id).all(|(_, lease)| lease.ends_ms().is_some());
-        return ensure(ending, || format!("array {id} is closed and goes on"));
+        return ensure(ending, || format!("array {id} is closed but has a lease that is not ending"));
     }
-    let locked = task_dependencies::locked(state, row);
+    let locked = task_dependencies::blocked_chunks(state, row);
     let mut all: Vec<(u32, u32)> =
         leased.chain(reported).chain(waiting).chain(locked).filter(|(_, count)| *count > 0).collect();
     all.sort_unstable();
@@ -492,8 +489,8 @@ fn check_array(state: &State, row: &ArrayRow) -> Result<(), String> {
         if first == end {
             Ok(first.saturating_add(count))
         } else {
-            Err(format!("array {id} has a block twice or never"))
+            Err(format!("array {id} has a duplicate or missing chunk"))
         }
     })?;
-    ensure(end == blocks.count(), || format!("array {id} has {end} of {} blocks", blocks.count()))
+    ensure(end == blocks.count(), || format!("array {id} accounts for only {end} of {} chunks", blocks.count()))
 }

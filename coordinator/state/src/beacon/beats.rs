@@ -1,4 +1,4 @@
-//! The next beat: it is verified, and carries on all that waited for it.
+//! Verifies the next beacon round and advances everything that was waiting for it.
 
 use super::JOBS_PER_BEAT_MAX;
 use crate::{
@@ -11,12 +11,12 @@ use crate::{
     jobs::beats,
     outcome::{Outcome, Refusal},
     roots,
-    rows::{nodes::Standing, time::Beacon},
+    rows::{nodes::NodeMembership, time::Beacon},
     state::State,
 };
 use matrixai_protocol::{beacon, vrf};
 
-/// Applies the next beat.
+/// Applies the next beacon round.
 pub(crate) fn beat(state: &mut State, ctx: &mut Context, _leader: NodeId, cmd: &Beat) -> Outcome {
     let before = state.beats.newest.r;
     let (next, outputs) = match verified(state, cmd) {
@@ -24,17 +24,17 @@ pub(crate) fn beat(state: &mut State, ctx: &mut Context, _leader: NodeId, cmd: &
         Err(refusal) => return refusal.into(),
     };
     state.beats.set(next);
-    let shared = cmd.shares.iter().fold(0, |all, share| all | 1u64.rotate_left((share.node.0 % 64) as u32));
-    ctx.effect(Effect::Beat { number: next.number, shared });
+    let contributors = cmd.shares.iter().fold(0, |all, share| all | 1u64.rotate_left((share.node.0 % 64) as u32));
+    ctx.effect(Effect::Beat { number: next.number, shared: contributors });
     let outputs: Vec<_> = cmd.shares.iter().map(|share| share.node).zip(outputs).collect();
-    let unchosen = blocks::drawing::note_shares(state, &before, &outputs);
-    blocks::drawing::on_beat(state, ctx, &before, &outputs);
+    let unbiased = blocks::election::record_shares(state, &before, &outputs);
+    blocks::election::on_beat(state, ctx, &before, &outputs);
     roots::beat_applied(state, ctx, next.number);
     for job in take_due(state) {
         beats::on_beat(state, ctx, job);
     }
     sampling::on_beacon_round(state, ctx);
-    solo::on_beacon_round(state, ctx, unchosen);
+    solo::on_beacon_round(state, ctx, unbiased);
     Outcome::DONE
 }
 
@@ -50,7 +50,7 @@ fn take_due(state: &mut State) -> Vec<JobId> {
         .collect()
 }
 
-/// The beacon after a beat whose number, quorum and proofs all hold, and the outputs of its shares.
+/// Verifies a beacon round's number, quorum and proofs. Returns the new beacon and the VRF outputs of the shares.
 fn verified(state: &State, cmd: &Beat) -> Result<(Beacon, Vec<[u8; vrf::OUTPUT_BYTES]>), Refusal> {
     if Some(cmd.number) != state.beats.newest.number.checked_add(1) {
         return Err(Refusal::WrongBeat);
@@ -58,7 +58,7 @@ fn verified(state: &State, cmd: &Beat) -> Result<(Beacon, Vec<[u8; vrf::OUTPUT_B
     if cmd.shares.len() < state.majority() {
         return Err(Refusal::TooFewShares);
     }
-    // Strictly ascending, so that no node counts twice and R has one form.
+    // Shares must be in strictly ascending order, so that no node counts twice and R is canonical.
     if cmd.shares.windows(2).any(|pair| matches!(pair, [left, right] if left.node >= right.node)) {
         return Err(Refusal::BadShare);
     }
@@ -67,7 +67,7 @@ fn verified(state: &State, cmd: &Beat) -> Result<(Beacon, Vec<[u8; vrf::OUTPUT_B
         .shares
         .iter()
         .map(|share| {
-            let node = state.node(share.node).filter(|node| node.standing == Standing::Voter)?;
+            let node = state.node(share.node).filter(|node| node.status == NodeMembership::Voter)?;
             vrf::verify(&node.key, &alpha, &share.proof)
         })
         .collect::<Option<Vec<_>>>()

@@ -1,17 +1,17 @@
-//! The newest beat, and what waits for the next ones.
+//! The tables of the beacon: its latest round, and the jobs that are waiting for later rounds.
 
 use crate::{
     ids::JobId,
-    part::{Figure, room},
+    part::{Singleton, subsystem},
     rows::time::Beacon,
     table::Table,
 };
 
-room! {
-    /// The beats of the network.
+subsystem! {
+    /// The state of the network's random beacon.
     Beats {
-        pub(super) newest: Figure<Beacon> = "beacon",
-        /// Jobs by the beat that carries them on.
+        pub(super) newest: Singleton<Beacon> = "beacon",
+        /// Jobs, indexed by the beacon round at which they advance.
         pub(super) awaiting: Table<(u64, JobId), ()> = "awaiting_beat",
     }
 }
@@ -21,12 +21,12 @@ impl Beats {
         &self.newest
     }
 
-    /// Whether a job waits for a beat.
+    /// Returns whether any job is waiting for a beacon round.
     pub(crate) const fn is_awaited(&self) -> bool {
         !self.awaiting.is_empty()
     }
 
-    /// This is the newest beat now.
+    /// Stores the latest beacon round.
     pub(crate) fn set(&mut self, beacon: Beacon) {
         *self.newest = beacon;
     }

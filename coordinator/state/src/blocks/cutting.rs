@@ -1,4 +1,4 @@
-//! Where blocks begin and end: the cut at an epoch's close, and what is left when a block is decided.
+//! Block boundaries: the cut that ends a block when an epoch closes, and the settlement when a block is decided.
 
 use super::{policy, weights};
 use crate::{
@@ -20,18 +20,18 @@ use matrixai_protocol::{
 };
 use std::collections::BTreeSet;
 
-/// Blocks that are kept, with their receipts: a week of usual ones.
-const BLOCKS_KEPT: u64 = 1_024;
-/// Cuts that are kept. Coordinators hold a view of the state at each, so older entries stay without a block when none is written for long.
+/// The number of blocks that are retained with their receipts. This is about a week at the default block length.
+const BLOCKS_RETAINED: u64 = 1_024;
+/// The number of block cuts that are retained. Coordinators hold a view of the state at each cut, so older entries never get a block if none is written for a long time.
 const CUTS_MAX: usize = 4;
-/// Receipts that are forgotten at an epoch's close.
-const FORGOTTEN_MAX: usize = 4_096;
-/// Beats that coordinators have at least for what they sign, and writers for their work.
+/// The maximum number of receipts that are pruned when an epoch closes.
+const PRUNED_MAX: usize = 4_096;
+/// The minimum numbers of beacon rounds that coordinators get for signing and that writers get for their work.
 const SIGNING_BEATS_MIN: u64 = 10;
 const WRITING_BEATS_MIN: u64 = 30;
 
 impl Timetable {
-    /// For a block that is cut at a beat. Where blocks are long, it is decided by the next cut in any case.
+    /// Computes the timetable of a block that is cut at beacon round `cut`. A long block is always decided before the next cut.
     fn of(cut: u64, block_beats: u64) -> Self {
         let (short, signing) = (block_beats / 16, (block_beats / 16).max(SIGNING_BEATS_MIN));
         let seed = cut.saturating_add(BEATS_AFTER);
@@ -45,18 +45,18 @@ impl Timetable {
 }
 
 impl BlockRow {
-    /// What each seat is paid for a right answer.
+    /// Returns the amount that each writer's seat is paid for a correct statement.
     pub fn seat_pay(&self) -> Money {
         self.reward.part(1, SEAT_PARTS)
     }
 
-    /// That of all seats.
+    /// Returns the total pay of all seats.
     pub(super) fn seats_pay(&self) -> Money {
         self.seat_pay().times(SEATS as u64).expect("the seats' pay is a part of the reward")
     }
 }
 
-/// An epoch has closed, and its emission is in the treasury.
+/// Handles the close of an epoch, whose emission is already in the treasury. Cuts a block if one is due.
 pub(crate) fn epoch_closed(state: &mut State, ctx: &mut Context, epoch: u64) {
     if !state.has_blocks() {
         return;
@@ -70,10 +70,10 @@ pub(crate) fn epoch_closed(state: &mut State, ctx: &mut Context, epoch: u64) {
     if !busy && chain.cuts.last().is_some_and(over) {
         cut(state, ctx, epoch);
     }
-    forget(state);
+    prune(state);
 }
 
-/// Ends a block with this entry, fixes the weights, and pays all machines by them.
+/// Ends a block at the current log entry, fixes the weights, and pays all machines in proportion to them.
 fn cut(state: &mut State, ctx: &mut Context, epoch: u64) {
     let block_beats = state.block_epochs().saturating_mul(state.genesis.epoch_beats.into());
     let Some(mut chain) = state.blocks.chain().cloned() else { return };
@@ -96,11 +96,11 @@ fn cut(state: &mut State, ctx: &mut Context, epoch: u64) {
         total_weight: state.total_weight(),
         weights_root: state.blocks.weights.root(),
         first_receipt: first.receipts,
-        present: std::mem::take(&mut chain.shared),
+        present: std::mem::take(&mut chain.contributors),
         signed: BTreeSet::new(),
         seats: [None; SEATS],
         statements: Vec::new(),
-        doubled: BTreeSet::new(),
+        equivocators: BTreeSet::new(),
         votes: Vec::new(),
         findings: None,
     };
@@ -114,32 +114,32 @@ fn cut(state: &mut State, ctx: &mut Context, epoch: u64) {
     state.blocks.rows.insert(row.header.number, row);
 }
 
-fn forget(state: &mut State) {
-    if let Some(old) = state.blocks.newest().checked_sub(BLOCKS_KEPT) {
+fn prune(state: &mut State) {
+    if let Some(old) = state.blocks.newest().checked_sub(BLOCKS_RETAINED) {
         state.blocks.rows.remove(&old);
     }
-    let kept = state.blocks().next().map_or(0, |row| row.first_receipt);
-    let old: Vec<u64> = state.blocks.receipts.range(..kept).take(FORGOTTEN_MAX).map(|(number, _)| *number).collect();
+    let first_retained = state.blocks().next().map_or(0, |row| row.first_receipt);
+    let old: Vec<u64> = state.blocks.receipts.range(..first_retained).take(PRUNED_MAX).map(|(number, _)| *number).collect();
     for number in old {
         state.blocks.receipts.remove(&number);
     }
 }
 
-/// Moves the open block on to a stage that is open, too.
+/// Moves the open block to the given stage and notifies its writers.
 pub(super) fn advance(state: &mut State, ctx: &mut Context, stage: BlockStage) {
     let Some(row) = state.blocks.rows.get_mut(&state.blocks.newest()) else { return };
     let before = std::mem::replace(&mut row.stage, stage);
     let writers: Vec<_> = row.seats.iter().flatten().map(|seat| seat.key).collect();
-    writers.iter().for_each(|key| ctx.owed(MachineId::of_key(&state.cluster_id, key)));
+    writers.iter().for_each(|key| ctx.notify_machine(MachineId::of_key(&state.cluster_id, key)));
     ctx.effect(Effect::Block { everybody: [before, stage].contains(&BlockStage::Tickets) });
 }
 
-/// Decides the open block: seats whose machines were right are paid, and the pay of the others stays the treasury's.
+/// Decides the open block. Seats with a correct statement are paid, and the pay of the others stays in the treasury.
 pub(super) fn decide(state: &mut State, ctx: &mut Context, stage: BlockStage) {
     advance(state, ctx, stage);
     let Some(row) = state.blocks().next_back().cloned() else { return };
     for seat in row.seats {
-        match seat.filter(|seat| row.right().any(|statement| statement.key == seat.key)) {
+        match seat.filter(|seat| row.correct_statements().any(|statement| statement.key == seat.key)) {
             Some(seat) => {
                 let machine = MachineId::of_key(&state.cluster_id, &seat.key);
                 weights::pay_seat(state, ctx, machine, row.seat_pay());
@@ -148,18 +148,18 @@ pub(super) fn decide(state: &mut State, ctx: &mut Context, stage: BlockStage) {
         }
     }
     let (number, hash) = (row.header.number, row.header.hash(&state.cluster_id));
-    let first = row.right().next().map(|statement| MachineId::of_key(&state.cluster_id, &statement.key));
+    let first = row.correct_statements().next().map(|statement| MachineId::of_key(&state.cluster_id, &statement.key));
     let Some(chain) = state.blocks.chain_mut() else { return };
-    // Coordinators that could not attest these entries now will not be able to later.
+    // Coordinators that could not attest these entries now will not be able to attest them later.
     if matches!(stage, BlockStage::Written | BlockStage::Unattested) {
         chain.cuts.retain(|cut| cut.index >= row.header.through);
     }
     match first {
         Some(machine) => {
             chain.parent = hash;
-            ctx.event("block.written", machine, format!("Block {number} is written, first by machine {machine}."));
+            ctx.event("block.written", machine, format!("Block {number} was written; its first writer was machine {machine}."));
         }
-        // Where no machine has a weight yet, nobody has missed anything.
+        // A block does not count as missed while no machine has a weight.
         None if row.total_weight == 0 => {}
         None => ctx.event("block.missed", [0; 20], format!("Block {number} is {}.", stage.as_str())),
     }

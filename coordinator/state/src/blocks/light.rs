@@ -1,6 +1,6 @@
-//! Proofs that a training's receipt is in a block (protocol.md §6.5): made from the state, and checked with nothing but their own bytes.
+//! Light-client proofs that a training job's receipt is in a block (protocol.md §6.5). A proof is built from the state, and can be verified without any other data.
 
-use super::handovers::{ascending, founders, is_majority, is_stuck};
+use super::handovers::{ascending, genesis_keys, is_majority, is_stuck};
 use crate::{
     decode::blocks::statement,
     genesis::{Genesis, NODES_MAX},
@@ -15,36 +15,36 @@ use matrixai_protocol::{
     vrf,
 };
 
-/// Why the state has no proof of a receipt.
+/// The reason that the state cannot prove a receipt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NoProof {
-    /// It may have one later.
+    /// A proof may become available later.
     #[error("the block that holds this receipt is not written and signed yet")]
     NotYet,
-    /// It never will.
+    /// This receipt will never have a proof.
     #[error(
-        "no block that is kept holds a receipt of this job: blocks hold trainings that closed while the cluster had them"
+        "no retained block holds a receipt of this job: blocks hold only the training jobs that closed while blocks were enabled"
     )]
     Never,
-    /// Nor will any other.
+    /// No receipt can be proven any more, because the chain of handovers is broken.
     #[error(
-        "most of the coordinators have left without signing who follows them, so no proof leads from the genesis to a block"
+        "most of the coordinators left without signing a handover to their successors, so no proof can link the genesis to a block"
     )]
     Unlinked,
 }
 
-/// What a proof has shown.
+/// The facts that a verified receipt proof establishes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProvenReceipt {
-    /// The cluster that all of it holds for. Whoever checks must know that this is the one he means.
+    /// The cluster for which the proof holds. The verifier must check that this is the expected cluster.
     pub cluster_id: Hash,
-    /// The block that holds the receipt.
+    /// The header of the block that holds the receipt.
     pub header: BlockHeader,
-    /// A machine that was drawn and has signed it.
+    /// An elected machine that has signed the block.
     pub writer: MachineId,
-    /// Changes of the coordinators since the genesis.
+    /// The number of changes of the coordinator set since genesis.
     pub handovers: usize,
-    /// Coordinators that have signed the block, and how many there were.
+    /// The number of coordinators that signed the block, and the total number of coordinators.
     pub signers: (usize, usize),
 }
 
@@ -61,18 +61,18 @@ impl From<&WriterStatement> for v1::WriteBlock {
 }
 
 impl State {
-    /// The proof that a closed training's receipt is in a block. Looks at all receipts that are kept.
+    /// Builds the proof that a closed training job's receipt is in a block. This scans all retained receipts.
     ///
     /// # Errors
-    /// Says whether there may be one later.
+    /// Fails if there is no proof. The error says whether one may become available later.
     pub fn prove_receipt(&self, job: JobId) -> Result<ReceiptProof, NoProof> {
         let number = *self.blocks.receipts.iter().rev().find(|(_, (of, _))| *of == job).ok_or(NoProof::Never)?.0;
         let numbers = |row: &BlockRow| row.first_receipt..row.first_receipt.saturating_add(row.header.receipts);
         let holders = || self.blocks().rev().filter(|row| numbers(row).contains(&number));
-        let Some((row, statement)) = holders().find_map(|row| Some((row, row.right().next()?))) else {
+        let Some((row, statement)) = holders().find_map(|row| Some((row, row.correct_statements().next()?))) else {
             let next = self.blocks.chain().and_then(|chain| chain.cuts.first()).filter(|_| self.has_blocks());
-            let comes = holders().any(|row| row.stage.is_open()) || next.is_some_and(|cut| cut.receipts <= number);
-            return Err(if comes { NoProof::NotYet } else { NoProof::Never });
+            let expected = holders().any(|row| row.stage.is_open()) || next.is_some_and(|cut| cut.receipts <= number);
+            return Err(if expected { NoProof::NotYet } else { NoProof::Never });
         };
         let leaves: Vec<Hash> = self.blocks.receipts.range(numbers(row)).map(|(_, (_, leaf))| *leaf).collect();
         let place = number.saturating_sub(row.first_receipt);
@@ -88,40 +88,40 @@ impl State {
         })
     }
 
-    /// The fewest handovers that lead to coordinators of whom a majority has signed a block, and those signatures.
+    /// Returns the shortest chain of handovers to a coordinator set whose majority has signed the block, together with those signatures.
     fn signers_of(&self, row: &BlockRow) -> Option<(Vec<v1::Handover>, Vec<CoordinatorSignature>)> {
         let votes = row.votes.iter().filter(|vote| Some(vote.findings) == row.findings);
         let signed = votes.filter_map(|vote| Some((self.node(vote.node)?.key, vote.signature.clone())));
         let signed: Vec<(Key, Vec<u8>)> = signed.collect();
-        let (mut keys, mut handovers) = (founders(&self.genesis), self.handovers());
+        let (mut keys, mut handovers) = (genesis_keys(&self.genesis), self.handovers());
         for passed in 0..=handovers.len() {
-            let signatures = by_place(&keys, &signed);
+            let signatures = by_position(&keys, &signed);
             if is_majority(signatures.len(), keys.len()) {
                 handovers.truncate(passed);
                 return Some((handovers, signatures));
             }
-            keys = handed_over(&keys, handovers.get(passed)?)?;
+            keys = apply_handover(&keys, handovers.get(passed)?)?;
         }
         None
     }
 
-    /// Every change of the coordinators that a majority has signed, from the genesis on.
+    /// Returns every majority-signed change of the coordinator set since genesis.
     pub fn handovers(&self) -> Vec<v1::Handover> {
-        let (mut keys, signed) = (founders(&self.genesis), self.blocks.chain().map_or(0, |chain| chain.handovers));
+        let (mut keys, signed) = (genesis_keys(&self.genesis), self.blocks.chain().map_or(0, |chain| chain.handovers));
         let wire = |(_, next): (_, &HandoverRow)| {
             let keys = std::mem::replace(&mut keys, next.keys.clone());
             v1::Handover {
                 left: (0..).zip(&keys).filter(|(_, key)| !next.keys.contains(key)).map(|(place, _)| place).collect(),
                 came: next.keys.iter().filter(|key| !keys.contains(key)).map(|key| key.to_vec()).collect(),
-                signatures: by_place(&keys, &next.signatures),
+                signatures: by_position(&keys, &next.signatures),
             }
         };
         self.blocks.handovers.range(..=signed).map(wire).collect()
     }
 }
 
-/// The signatures of those who are among these coordinators, in their order.
-fn by_place(keys: &[Key], signed: &[(Key, Vec<u8>)]) -> Vec<CoordinatorSignature> {
+/// Returns the signatures that these coordinators made, in the order of their keys.
+fn by_position(keys: &[Key], signed: &[(Key, Vec<u8>)]) -> Vec<CoordinatorSignature> {
     let of = |(place, key): (u32, &Key)| {
         let (_, signature) = signed.iter().find(|(by, _)| by == key)?;
         Some(CoordinatorSignature { place, signature: signature.clone() })
@@ -129,22 +129,22 @@ fn by_place(keys: &[Key], signed: &[(Key, Vec<u8>)]) -> Vec<CoordinatorSignature
     (0..).zip(keys).filter_map(of).collect()
 }
 
-/// Checks that a receipt is in a block which a machine that was drawn, and a majority of the coordinators, have signed.
+/// Verifies that a receipt is in a block that an elected machine and a majority of the coordinators have signed.
 ///
 /// # Errors
-/// One sentence about the first thing that does not hold.
+/// Returns a sentence that describes the first failed check.
 pub fn verify(proof: &ReceiptProof, receipt: &TrainingReceipt) -> Result<ProvenReceipt, String> {
     let cluster_id = cluster_id(&proof.genesis);
     let keys = coordinators(&proof.genesis, &proof.handovers)?.pop().unwrap_or_default();
     let block = proof.block.clone().ok_or("the proof has no block")?;
     let WriterStatement { header, key, ticket, checked, signature } =
-        statement(block).map_err(|why| why.to_string())?;
+        statement(block).map_err(|reason| reason.to_string())?;
     let hash = header.hash(&cluster_id);
     if !majority_signed(&keys, &hash, &proof.signatures) {
         return Err("the block is not signed by a majority of the coordinators".to_owned());
     }
     if !header.writers.contains(&key) || vrf::verify(&key, &header.alpha, &ticket).is_none() {
-        return Err("the block's writer was not drawn for it".to_owned());
+        return Err("the block's writer was not elected for it".to_owned());
     }
     if !blocks::is_signed(&key, &blocks::statement(&hash, &ticket, &checked), &signature) {
         return Err("the block is not signed by its writer".to_owned());
@@ -158,16 +158,16 @@ pub fn verify(proof: &ReceiptProof, receipt: &TrainingReceipt) -> Result<ProvenR
     Ok(ProvenReceipt { cluster_id, header, writer, handovers: proof.handovers.len(), signers })
 }
 
-/// The keys of the coordinators in a genesis, and behind each handover.
+/// Returns the coordinators' keys at genesis and after each handover.
 ///
 /// # Errors
-/// One sentence about the first thing that does not hold.
+/// Returns a sentence that describes the first failed check.
 pub fn coordinators(genesis: &[u8], handovers: &[v1::Handover]) -> Result<Vec<Vec<Key>>, String> {
     let cluster_id = cluster_id(genesis);
-    let mut all = vec![founders(&Genesis::read(genesis).map_err(|error| error.to_string())?)];
+    let mut all = vec![genesis_keys(&Genesis::read(genesis).map_err(|error| error.to_string())?)];
     for (number, handover) in (1..).zip(handovers) {
         let keys = all.last().map_or(&[][..], Vec::as_slice);
-        let after = handed_over(keys, handover).ok_or_else(|| format!("handover {number} is malformed"))?;
+        let after = apply_handover(keys, handover).ok_or_else(|| format!("handover {number} is malformed"))?;
         if !majority_signed(keys, &blocks::handover(&cluster_id, number, &after), &handover.signatures) {
             return Err(format!("handover {number} is not signed by a majority of the coordinators before it"));
         }
@@ -176,18 +176,18 @@ pub fn coordinators(genesis: &[u8], handovers: &[v1::Handover]) -> Result<Vec<Ve
     Ok(all)
 }
 
-fn handed_over(keys: &[Key], handover: &v1::Handover) -> Option<Vec<Key>> {
+fn apply_handover(keys: &[Key], handover: &v1::Handover) -> Option<Vec<Key>> {
     let stayed = (0..).zip(keys).filter(|(place, _)| !handover.left.contains(place)).map(|(_, key)| *key);
-    let came: Vec<Key> = handover.came.iter().map(|key| key.as_slice().try_into().ok()).collect::<Option<_>>()?;
-    Some(ascending(stayed.chain(came))).filter(|after| after.len() <= NODES_MAX)
+    let joined: Vec<Key> = handover.came.iter().map(|key| key.as_slice().try_into().ok()).collect::<Option<_>>()?;
+    Some(ascending(stayed.chain(joined))).filter(|after| after.len() <= NODES_MAX)
 }
 
-/// Whether all signatures are right, and of more than half of these coordinators, in their order.
+/// Returns whether the signatures are all valid, are in key order, and come from more than half of these coordinators.
 fn majority_signed(keys: &[Key], hash: &Hash, signatures: &[CoordinatorSignature]) -> bool {
-    let right = |of: &CoordinatorSignature| {
+    let is_valid = |of: &CoordinatorSignature| {
         keys.get(of.place as usize).is_some_and(|key| blocks::is_signed(key, hash, &of.signature))
     };
     is_majority(signatures.len(), keys.len())
         && signatures.is_sorted_by(|one, next| one.place < next.place)
-        && signatures.iter().all(right)
+        && signatures.iter().all(is_valid)
 }

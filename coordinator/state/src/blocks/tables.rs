@@ -2,42 +2,42 @@
 
 use crate::{
     ids::{Hash, JobId, MachineId},
-    part::room,
+    part::subsystem,
     rows::blocks::{BlockRow, ChainRow, HandoverRow, WeightRow},
     table::Table,
 };
 
-/// The key of the one row of the chain. It is a table so that a cluster without blocks has nothing of them in its root.
-const ONLY: u8 = 0;
+/// The key of the chain's single row. The row is in a table so that a cluster without blocks has nothing about them in its state root.
+const CHAIN_KEY: u8 = 0;
 
-room! {
-    /// Blocks, the weights that their writers are drawn by, and what proves a receipt.
-    BlockBooks {
+subsystem! {
+    /// The blocks, the weights by which their writers are elected, and the data for receipt proofs.
+    BlockTables {
         chain: Table<u8, ChainRow> = "chain",
-        /// The newest, by number.
+        /// The most recent blocks, by number.
         pub(super) rows: Table<u64, BlockRow, 4> = "blocks",
         pub(super) weights: Table<MachineId, WeightRow, 64> = "weights",
-        /// The leaves of closed trainings, in the order of closing.
+        /// The receipt leaves of closed training jobs, in closing order.
         pub(super) receipts: Table<u64, (JobId, Hash), 64> = "receipts",
-        /// By number from 1. The last may lack its majority.
+        /// The handovers, numbered from 1. The last one may not have a majority of signatures yet.
         pub(super) handovers: Table<u64, HandoverRow, 4> = "handovers",
     }
 }
 
-impl BlockBooks {
+impl BlockTables {
     pub(super) fn chain(&self) -> Option<&ChainRow> {
-        self.chain.get(&ONLY)
+        self.chain.get(&CHAIN_KEY)
     }
 
     pub(super) fn chain_mut(&mut self) -> Option<&mut ChainRow> {
-        self.chain.get_mut(&ONLY)
+        self.chain.get_mut(&CHAIN_KEY)
     }
 
     pub(super) fn set_chain(&mut self, row: ChainRow) {
-        self.chain.insert(ONLY, row);
+        self.chain.insert(CHAIN_KEY, row);
     }
 
-    /// The number of the newest block; 0 before the first.
+    /// Returns the number of the newest block, or 0 before the first.
     pub(super) fn newest(&self) -> u64 {
         self.rows.last().map_or(0, |(number, _)| *number)
     }

@@ -1,7 +1,6 @@
-//! What writers and coordinators sign of a block, and who was right (protocol.md §6.3).
+//! The statements that writers and coordinators sign about a block, and the decision which writers were correct (protocol.md §6.3).
 //!
-//! The root at a block's end is public, so it proves no work. The roots in the middle of its epochs are not, until the coordinators say
-//! their hash, and by then no statement is taken any more.
+//! The state root at the end of a block is public, so it proves no work. The roots in the middle of its epochs stay secret until the coordinators publish their hash, and by then statements are no longer accepted.
 
 use super::{
     cutting::{advance, decide},
@@ -13,7 +12,7 @@ use crate::{
     outcome::Refusal,
     rows::{
         blocks::{BlockFindings, BlockRow, BlockStage, BlockVote, WriterStatement},
-        nodes::Standing,
+        nodes::NodeMembership,
     },
     state::State,
 };
@@ -23,34 +22,34 @@ use matrixai_protocol::{
 };
 
 impl BlockRow {
-    /// Its header for whoever has found this.
+    /// Returns the block's header completed with these findings.
     pub fn header_with(&self, findings: &BlockFindings) -> BlockHeader {
         BlockHeader { log: findings.log, root: findings.root, ..self.header }
     }
 
-    /// The statements that say what a majority of the coordinators has found, and prove that their writers checked it.
-    pub fn right(&self) -> impl Iterator<Item = &WriterStatement> {
+    /// Returns the statements that match the findings of a majority of the coordinators and prove that their writers checked the block.
+    pub fn correct_statements(&self) -> impl Iterator<Item = &WriterStatement> {
         self.statements.iter().filter(|statement| {
             let checked = self.findings.map(|findings| blocks::proof_of_checking(&statement.key, &findings.secret));
             checked == Some(statement.checked)
                 && statement.header == self.header
-                && !self.doubled.contains(&statement.key)
+                && !self.equivocators.contains(&statement.key)
         })
     }
 
-    /// What the writer of a key has signed.
+    /// Returns the statement that the writer with this key has signed.
     pub fn statement_of(&self, key: &Key) -> Option<&WriterStatement> {
         self.statements.iter().find(|statement| statement.key == *key)
     }
 
-    /// Whether the machine of a key has a seat, and the draw is signed.
+    /// Returns whether the machine with this key has a seat and the election has been signed.
     pub fn is_writer(&self, key: &Key) -> bool {
         let undrawn = [BlockStage::Seeding, BlockStage::Tickets, BlockStage::Drawing, BlockStage::Undrawn];
         !undrawn.contains(&self.stage) && self.seats.iter().flatten().any(|seat| seat.key == *key)
     }
 }
 
-/// Takes a writer's statement, or a second one as the proof that it has signed two blocks of one number.
+/// Records a writer's statement. A second, different statement is proof that the writer signed two blocks with the same number (equivocation).
 pub(super) fn write(state: &mut State, ctx: &mut Context, statement: WriterStatement) -> Result<(), Refusal> {
     let WriterStatement { header, key, .. } = statement;
     let machine = MachineId::of_key(&state.cluster_id, &key);
@@ -63,14 +62,14 @@ pub(super) fn write(state: &mut State, ctx: &mut Context, statement: WriterState
         return Err(Refusal::BadStatement);
     }
     if let Some(first) = row.statement_of(&key) {
-        // After a restore numbers come again, with other draws.
-        let of_this_draw = [first.header.alpha, header.alpha] == [row.header.alpha; 2];
+        // After a restore, block numbers repeat with different elections.
+        let same_election = [first.header.alpha, header.alpha] == [row.header.alpha; 2];
         let in_time = ctx.now_ms.saturating_sub(row.ended_ms) < blocks::EQUIVOCATION_WINDOW_MS;
-        let doubles = first.header != header && of_this_draw && in_time;
-        if doubles && state.blocks.rows.get_mut(&header.number).is_some_and(|row| row.doubled.insert(key)) {
-            let text = format!("Machine {machine} has signed two blocks of number {}.", header.number);
+        let equivocates = first.header != header && same_election && in_time;
+        if equivocates && state.blocks.rows.get_mut(&header.number).is_some_and(|row| row.equivocators.insert(key)) {
+            let text = format!("Machine {machine} signed two different blocks with number {}.", header.number);
             ctx.event("block.doubled", machine, text);
-            weights::burn_deposit(state, ctx, machine, "it has signed two blocks of one number");
+            weights::burn_deposit(state, ctx, machine, "it signed two different blocks with the same number");
         }
         return Ok(());
     }
@@ -80,18 +79,18 @@ pub(super) fn write(state: &mut State, ctx: &mut Context, statement: WriterState
     vrf::verify(&key, &row.header.alpha, &statement.ticket).ok_or(Refusal::BadTicket)?;
     let row = state.blocks.rows.get_mut(&header.number).ok_or(Refusal::BlockClosed)?;
     row.statements.push(statement);
-    ctx.owed(machine);
+    ctx.notify_machine(machine);
     if row.seats.iter().flatten().all(|seat| row.statement_of(&seat.key).is_some()) {
         advance(state, ctx, BlockStage::Attesting);
     }
     Ok(())
 }
 
-/// Takes what a voter has found. A written block takes the late ones, too: a receipt needs a majority of those who were handed over to.
+/// Records a voter's findings. A written block still accepts late votes, because a receipt proof needs a majority of a coordinator set in the handover chain.
 pub(super) fn attest(state: &mut State, ctx: &mut Context, block: u64, vote: BlockVote) -> Result<(), Refusal> {
-    let node = state.node(vote.node).filter(|node| node.standing == Standing::Voter).ok_or(Refusal::Forbidden)?;
-    let takes = |row: &&BlockRow| matches!(row.stage, BlockStage::Attesting | BlockStage::Written);
-    let row = state.block(block).filter(takes).ok_or(Refusal::BlockClosed)?;
+    let node = state.node(vote.node).filter(|node| node.status == NodeMembership::Voter).ok_or(Refusal::Forbidden)?;
+    let accepts_votes = |row: &&BlockRow| matches!(row.stage, BlockStage::Attesting | BlockStage::Written);
+    let row = state.block(block).filter(accepts_votes).ok_or(Refusal::BlockClosed)?;
     let (findings, header) = (vote.findings, row.header_with(&vote.findings));
     if !blocks::is_signed(&node.key, &header.hash(&state.cluster_id), &vote.signature) {
         return Err(Refusal::BadStatement);
@@ -109,10 +108,10 @@ pub(super) fn attest(state: &mut State, ctx: &mut Context, block: u64, vote: Blo
     (row.header, row.findings) = (header, Some(findings));
     for statement in row.statements.iter().filter(|statement| statement.header != header) {
         let machine = MachineId::of_key(&state.cluster_id, &statement.key);
-        let text = format!("Machine {machine} has found another block {block} than the coordinators.");
+        let text = format!("Machine {machine} computed a different block {block} than the coordinators.");
         ctx.event("block.disputed", machine, text);
     }
-    let stage = if row.right().next().is_some() { BlockStage::Written } else { BlockStage::Unanswered };
+    let stage = if row.correct_statements().next().is_some() { BlockStage::Written } else { BlockStage::Unanswered };
     decide(state, ctx, stage);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Commands about arrays.
+//! Commands for array jobs.
 
 use super::PlaceOrder;
 use crate::{
@@ -8,203 +8,203 @@ use crate::{
 use matrixai_protocol::array::{ArraySpec, Custody, Program, Capacity};
 use serde::{Deserialize, Serialize};
 
-/// Opens an array.
+/// Submits an array job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SubmitArray {
-    /// Shown to people; at most 64 bytes.
+    /// The job's display name, of at most 64 bytes.
     pub name: String,
-    /// How much of what; not yet validated.
+    /// The number of tasks and their resource requirements, not yet validated.
     pub spec: ArraySpec,
-    /// What each task runs; not yet validated.
+    /// The program that each task runs, not yet validated.
     pub program: Program,
-    /// What a machine must be.
+    /// The query that a machine must satisfy.
     pub query: Query,
-    /// Arrays that must have ended before.
+    /// The array jobs that must end before this one starts.
     pub after: Vec<JobId>,
-    /// The same, by the positions of the commands of this envelope that submit them.
+    /// Further dependencies, given as the positions of the commands in this envelope that submit them.
     pub after_commands: Vec<u32>,
-    /// Those of them whose tasks' files its tasks find, said in the same two ways; they need not be named above.
+    /// The dependencies whose output files this job's tasks receive. They need not also be listed in `after`.
     pub files_of: Vec<JobId>,
-    /// See `files_of`.
+    /// Further jobs for `files_of`, given as the positions of the commands in this envelope that submit them.
     pub files_of_commands: Vec<u32>,
-    /// How those that it follows must have ended.
-    pub after_ending: Ending,
-    /// The array whose tasks its own follow one by one, said in either way.
+    /// The required final state of the dependencies.
+    pub after_ending: DependencyCondition,
+    /// The job on which this job has a per-task dependency.
     pub each_of: Option<JobId>,
-    /// See `each_of`.
+    /// An alternative to `each_of`, given as the position of the command in this envelope that submits the job.
     pub each_of_command: Option<u32>,
-    /// The order for machines that are rented as long as it is open.
+    /// The order for machines that are rented for as long as the job is open.
     pub rent: Option<PlaceOrder>,
-    /// Whether it waits until it is released.
+    /// Whether the job starts on hold.
     pub held: bool,
-    /// Whether late tasks may run a second time beside the first.
+    /// Whether late tasks may get speculative copies.
     pub copies: bool,
-    /// When it is submitted again and again, instead of now, as cron says it; empty: only now.
+    /// A cron expression that makes this a recurring job. If it is empty, the job runs once, now.
     pub every: String,
     /// Whether tasks may be appended.
     pub open: bool,
-    /// Whether the owner's tasks of a lower priority are stopped for it.
+    /// Whether the job may preempt its owner's lower-priority tasks.
     pub urgent: bool,
-    /// What it likes of machines without work, where there are several.
+    /// The expression by which idle machines are ranked.
     pub prefer: Option<Preference>,
-    /// An earlier array whose tasks these are.
-    pub again: Option<JobId>,
-    /// The folder whose files outlive the machine, within a task's working folder; empty: none.
+    /// The earlier job whose tasks this job retries.
+    pub retry_of: Option<JobId>,
+    /// The checkpoint directory, relative to a task's working directory. It is empty if the job has no checkpoints.
     pub checkpoint: String,
-    /// The array whose checkpoints its tasks go on from, and the places there of its own, in order; none: the same.
+    /// The job from whose checkpoints the tasks resume, and each task's position in that job. An empty list means the same positions.
     pub checkpoints_of: Option<(JobId, Vec<u64>)>,
-    /// Who reads it, and its bundle; none: anybody, and it has none.
+    /// The job's readers and its bundle. `None` means that the job is public and has no bundle.
     pub custody: Option<Custody>,
-    /// How long an unreachable machine keeps its tasks, seconds; not yet validated.
+    /// The time that an unreachable machine keeps the job's tasks, in seconds, not yet validated.
     pub away_s: u32,
 }
 
-/// The owner of a private job names an account that may read it.
+/// Grants or revokes an account's read access to one of the signer's private jobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShareJob {
-    /// Which job.
+    /// The private job.
     pub job: JobId,
-    /// Which account.
+    /// The account whose access changes.
     pub account: AccountId,
-    /// Whether it may not any more.
+    /// Whether access is revoked rather than granted.
     pub ends: bool,
 }
 
-/// Appends tasks to an open array of the signer.
+/// Appends tasks to one of the signer's open array jobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AppendTasks {
-    /// Which job.
+    /// The job to append to.
     pub job: JobId,
-    /// How many.
+    /// The number of tasks to append.
     pub tasks: u32,
-    /// An artifact with a line for each of them.
+    /// The artifact with one input line for each new task.
     pub lines: Option<Hash>,
-    /// Whether no more come.
+    /// Whether this is the last batch of tasks.
     pub last: bool,
 }
 
-/// The owner keeps machines from beginning more of an array, or lets them go on.
+/// Puts an array job on hold, so that no more of its tasks start, or releases it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HoldJob {
-    /// Which job.
+    /// The job to hold or release.
     pub job: JobId,
-    /// Whether it is held from now on.
+    /// Whether the job is on hold from now on.
     pub held: bool,
 }
 
-/// An account lends another its machines without a price.
+/// Lends the signer's machines to another account free of charge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LendMachines {
-    /// Whom.
+    /// The borrowing account.
     pub to: AccountId,
-    /// Its part beside the others'; 0: it is lent nothing any more.
+    /// The borrower's fair-share weight; 0 ends the loan.
     pub weight: u32,
-    /// Cores that it may have at once; 0: all.
+    /// The maximum number of cores that the borrower may use at once; 0 means no limit.
     pub cores_max: u32,
-    /// Core hours that it may have used lately when it begins something new; 0: any number.
+    /// The recent usage, in core hours, above which the borrower may not start new work; 0 means no limit.
     pub hours_max: u32,
 }
 
-/// An account uses what another lends it.
+/// Accepts a loan of machines from another account, or ends it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BorrowMachines {
-    /// Whose machines.
-    pub of: AccountId,
-    /// Whether it does not any more.
+    /// The lending account.
+    pub lender: AccountId,
+    /// Whether the signer stops borrowing.
     pub ends: bool,
 }
 
-/// A machine has run the tasks of some blocks.
+/// Reports that a machine has finished a range of chunks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BlocksDone {
-    /// Which job.
+    /// The array job.
     pub job: JobId,
-    /// The lease's fencing number.
+    /// The lease's fencing token.
     pub attempt: u32,
-    /// The first of them; it had reported none of them.
+    /// The first chunk of the range. The machine has reported none of these chunks before.
     pub first: u32,
-    /// How many.
+    /// The number of chunks.
     pub count: u32,
-    /// Tasks of them that failed for good.
+    /// The number of tasks in these chunks that failed permanently.
     pub failed: u64,
-    /// Time for which they ran, summed, microseconds (claimed).
+    /// The claimed total running time of the tasks, in microseconds.
     pub ran_us: u64,
-    /// Merkle root over the hashes of the blocks' results.
+    /// The Merkle root over the hashes of the chunks' results.
     pub root: Hash,
-    /// Artifact of the tasks' records, where anything was to be kept.
+    /// The artifact with the task records, if there was anything to save.
     pub records: Option<Hash>,
 }
 
-/// A machine has run some tasks of a block, and others of it still run.
+/// Reports that a machine has finished some tasks of a chunk while others are still running.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BlockPart {
-    /// Which job.
+    /// The array job.
     pub job: JobId,
-    /// The lease's fencing number.
+    /// The lease's fencing token.
     pub attempt: u32,
-    /// Which block.
-    pub block: u32,
-    /// Its tasks that are done, and those of them that failed for good.
+    /// The index of the chunk.
+    pub chunk: u32,
+    /// The number of finished tasks in the chunk.
     pub tasks: u32,
-    /// See `tasks`.
+    /// The number of finished tasks that failed permanently.
     pub failed: u32,
-    /// Time for which they ran, summed, microseconds (claimed).
+    /// The claimed total running time of the finished tasks, in microseconds.
     pub ran_us: u64,
-    /// Hash of their results.
+    /// The hash of the finished tasks' results.
     pub root: Hash,
-    /// Artifact of their records.
+    /// The artifact with the finished tasks' records.
     pub records: Hash,
 }
 
-/// A machine gives back blocks of its lease that it has not begun.
+/// Returns chunks of a lease that the machine has not started.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BlocksReturned {
-    /// Which job.
+    /// The array job.
     pub job: JobId,
-    /// The lease's fencing number.
+    /// The lease's fencing token.
     pub attempt: u32,
-    /// The block behind the last that it keeps.
+    /// The new exclusive end of the lease's chunk range.
     pub end: u32,
-    /// Blocks before it that it does not keep.
+    /// The chunks before `end` that are returned too.
     pub before: Vec<u32>,
 }
 
-/// A machine has stored a set of files from a task's checkpoint folder.
+/// Reports that a machine has stored the files of a task's checkpoint directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SaveCheckpoint {
-    /// Which job.
+    /// The array job.
     pub job: JobId,
-    /// The lease's fencing number.
+    /// The lease's fencing token.
     pub attempt: u32,
-    /// The task's place in the array.
+    /// The task's position in the job.
     pub task: u64,
-    /// The artifact that names the files; none: the task has only begun to write some.
+    /// The manifest artifact that lists the files, or `None` if the task has only started to write them.
     pub manifest: Option<Hash>,
-    /// Of all files.
+    /// The total size of the files, in bytes.
     pub bytes: u64,
-    /// Ledger times between which the folder held exactly these, ms.
+    /// The ledger time from which the directory held exactly these files, in ms.
     pub from_ms: u64,
-    /// See `from_ms`.
+    /// The ledger time until which the directory held exactly these files, in ms.
     pub until_ms: u64,
 }
 
-/// Whose programs a machine runs.
+/// The accounts whose programs a machine is willing to run.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Programs {
-    /// Nobody's.
+    /// The machine runs no programs.
     #[default]
     None,
-    /// Its owner's.
+    /// The machine runs only its owner's programs.
     Owner,
-    /// Those of who rents it, too.
+    /// The machine runs the programs of its owner and of its renters.
     Renters,
 }
 
 impl Programs {
-    /// Every choice.
+    /// All variants.
     pub const ALL: [Programs; 3] = [Programs::None, Programs::Owner, Programs::Renters];
 
-    /// The wire's name.
+    /// Returns the name used on the wire.
     pub const fn as_str(self) -> &'static str {
         match self {
             Programs::None => "none",
@@ -213,8 +213,8 @@ impl Programs {
         }
     }
 
-    /// Whether an account is among them, which is the machine's owner or is not.
-    pub const fn has(self, is_owner: bool) -> bool {
+    /// Returns whether the setting allows an account's programs, given whether that account owns the machine.
+    pub const fn allows(self, is_owner: bool) -> bool {
         match self {
             Programs::None => false,
             Programs::Owner => is_owner,
@@ -223,97 +223,97 @@ impl Programs {
     }
 }
 
-/// How the arrays that another one follows must have ended for it to begin.
+/// The state in which a job's dependencies must end for the job to start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ending {
-    /// Completed.
+pub enum DependencyCondition {
+    /// The dependencies must complete successfully.
     #[default]
     Completed,
-    /// Failed or cancelled.
+    /// The dependencies must fail or be cancelled.
     Failed,
-    /// Closed, however that was.
+    /// The dependencies may end in any state.
     Any,
 }
 
-impl Ending {
-    /// Every choice.
-    pub const ALL: [Ending; 3] = [Ending::Completed, Ending::Failed, Ending::Any];
+impl DependencyCondition {
+    /// All variants.
+    pub const ALL: [DependencyCondition; 3] = [DependencyCondition::Completed, DependencyCondition::Failed, DependencyCondition::Any];
 
-    /// The wire's name.
+    /// Returns the name used on the wire.
     pub const fn as_str(self) -> &'static str {
         match self {
-            Ending::Completed => "completed",
-            Ending::Failed => "failed",
-            Ending::Any => "any",
+            DependencyCondition::Completed => "completed",
+            DependencyCondition::Failed => "failed",
+            DependencyCondition::Any => "any",
         }
     }
 
-    /// What they are to do, for people.
+    /// Returns the verb phrase that completes the sentence "It waits for a job to ...".
     pub const fn awaited(self) -> &'static str {
         match self {
-            Ending::Completed => "be completed",
-            Ending::Failed => "fail",
-            Ending::Any => "end",
+            DependencyCondition::Completed => "be completed",
+            DependencyCondition::Failed => "fail",
+            DependencyCondition::Any => "end",
         }
     }
 
-    /// Whether an array that is closed has ended so.
-    pub const fn is(self, completed: bool) -> bool {
+    /// Returns whether a closed dependency satisfies this condition, given whether it completed.
+    pub const fn is_satisfied_by(self, completed: bool) -> bool {
         match self {
-            Ending::Completed => completed,
-            Ending::Failed => !completed,
-            Ending::Any => true,
+            DependencyCondition::Completed => completed,
+            DependencyCondition::Failed => !completed,
+            DependencyCondition::Any => true,
         }
     }
 }
 
-/// What a machine takes.
+/// Declares the work that a machine accepts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeclareCapacity {
-    /// What tasks may use; without cores it takes no arrays.
-    pub room: Capacity,
-    /// Whose programs it runs.
+    /// The resources that tasks may use. A machine that declares no cores accepts no array jobs.
+    pub capacity: Capacity,
+    /// The accounts whose programs the machine runs.
     pub programs: Programs,
-    /// Under which name or address others reach it; may be empty.
+    /// The host name or address at which other machines reach this one. It may be empty.
     pub host: String,
-    /// Whether it finishes what it has and takes nothing new.
-    pub rests: bool,
-    /// Whether it does not even finish what it has.
-    pub leaves: bool,
-    /// Whether it declines to drill.
+    /// Whether the machine is paused: it finishes its current work and accepts nothing new.
+    pub paused: bool,
+    /// Whether the worker is shutting down without finishing its current work.
+    pub shutting_down: bool,
+    /// Whether the machine opts out of drilling.
     pub undrilled: bool,
-    /// Memory that nobody uses, bytes.
+    /// The machine's free memory, in bytes.
     pub free_bytes: u64,
-    /// Ledger time at which it said so by its own clock, ms: of two statements the later one holds.
-    pub said_ms: u64,
-    /// What else its worker can do; none for one that knows no private jobs.
+    /// The ledger time of the declaration by the machine's own clock, in ms. Of two declarations, the later one wins.
+    pub declared_ms: u64,
+    /// The worker's additional capabilities, or `None` for a worker that predates private jobs.
     pub features: Option<Box<Features>>,
 }
 
-/// What a worker can do beside programs on its own system. Provenance: claimed.
+/// The capabilities that a worker claims to have beyond running programs directly on its host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Features {
-    /// Whose containers it runs.
+    /// The accounts whose containers the worker runs.
     pub containers: Programs,
-    /// Whose of them may reach the internet.
+    /// The accounts whose containers may access the internet.
     pub internet: Programs,
-    /// Its architecture as OCI names it.
+    /// The CPU architecture, by its OCI name.
     pub arch: String,
-    /// Whether control groups limit the memory and the processes of tasks.
+    /// Whether cgroups limit the memory and the number of processes of tasks.
     pub limits: bool,
-    /// GPUs that tasks may use.
+    /// The number of GPUs that tasks may use.
     pub gpus: u32,
-    /// Their model; empty unless they have one in common.
+    /// The GPU model. It is empty unless all GPUs are of the same model.
     pub gpu_model: String,
-    /// Memory of the smallest, bytes; 0 if nobody knows.
+    /// The memory of the smallest GPU, in bytes, or 0 if it is unknown.
     pub gpu_ram_bytes: u64,
 }
 
-/// What a machine's tasks leave of it.
+/// Declares the spare capacity that a machine's running tasks leave.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeclareRoom {
-    /// What more of them may use.
-    pub room: Capacity,
-    /// Memory, bytes.
+    /// The cores, GPUs and named resources that further tasks may use.
+    pub capacity: Capacity,
+    /// The spare memory, in bytes.
     pub memory_bytes: u64,
 }

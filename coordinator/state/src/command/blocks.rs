@@ -1,4 +1,4 @@
-//! Commands about blocks; blocks.proto says who sends each.
+//! Commands for blocks of the log. blocks.proto documents who sends each one.
 
 use crate::{
     ids::{Hash, Key, MachineId},
@@ -6,54 +6,54 @@ use crate::{
 };
 use matrixai_protocol::{lottery::SEATS, vrf::PROOF_BYTES};
 
-/// Signatures in them are of the right length, and not checked yet.
+/// A command that concerns blocks of the log. Its signatures have the right length, but have not been verified yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BlockCommand {
-    /// 120: a machine has computed its own unit.
+    /// Command 120 reports the result of a machine's solo work unit.
     CommitOwnUnit {
-        /// Which of its units.
+        /// The sequence number of the machine's work unit.
         number: u64,
-        /// The size that it was given.
+        /// The size that was assigned to the work unit.
         size: u32,
-        /// The result.
+        /// The digest of the result.
         digest: Hash,
     },
-    /// 121: a ticket takes part in a draw.
+    /// Command 121 enters a ticket into the election of a block's writers.
     EnterTicket {
-        /// Of which block.
+        /// The block's number.
         block: u64,
-        /// Whose it is.
+        /// The machine that owns the ticket.
         machine: MachineId,
-        /// VRF proof over the block's alpha.
+        /// The VRF proof over the block's alpha.
         proof: [u8; PROOF_BYTES],
     },
-    /// 122: a voter has seen no better tickets.
+    /// Command 122 states that a voter has seen no better tickets than the winners'.
     SignDraw {
-        /// Of which block.
+        /// The block's number.
         block: u64,
         /// The winners' keys, by seat.
         writers: [Key; SEATS],
     },
-    /// 123: a writer's statement.
+    /// Command 123 submits a block writer's signed statement.
     WriteBlock(Box<WriterStatement>),
-    /// 124: what a voter has found.
+    /// Command 124 submits a voter's findings for a block.
     AttestBlock {
-        /// Of which block.
+        /// The block's number.
         block: u64,
-        /// Log, root and secret.
+        /// The log hash, state root and secret that the voter computed.
         findings: BlockFindings,
-        /// Of the block's hash.
+        /// The voter's signature of the block's hash.
         signature: Vec<u8>,
     },
-    /// 125: a coordinator hands over to today's voters.
+    /// Command 125 signs a coordinator's handover to the current voters.
     SignHandover {
-        /// Of the handover that is due.
+        /// The coordinator's signature of the pending handover.
         signature: Vec<u8>,
     },
 }
 
 impl BlockCommand {
-    /// Number on the wire.
+    /// Returns the command's number on the wire.
     pub const fn number(&self) -> u32 {
         match self {
             BlockCommand::CommitOwnUnit { .. } => 120,

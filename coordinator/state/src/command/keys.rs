@@ -1,32 +1,32 @@
-//! Commands about who signs for an account, and who is paid.
+//! Commands that change an account's keys or its payout account.
 
 use crate::ids::{AccountId, Key};
 
-/// Another key signs for the signer's account.
+/// Replaces the key of the signer's account.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RotateKey {
-    /// Which.
+    /// The account's new key.
     pub new_key: Key,
-    /// Its signature over "MatrixAI/account-key/v1" || cluster id || account id; checked at the edge and by auditors.
+    /// The new key's signature over "MatrixAI/account-key/v1" || cluster id || account id. It is verified at ingress and by auditors.
     pub possession: Vec<u8>,
 }
 
-/// Another key signs for an account, says its recovery key.
+/// Replaces an account's key on the authority of its recovery key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecoverAccount {
-    /// Which account.
+    /// The account to recover.
     pub account: AccountId,
-    /// Which key.
+    /// The account's new key.
     pub new_key: Key,
-    /// As in [`RotateKey`].
+    /// The new key's proof of possession, as in [`RotateKey`].
     pub possession: Vec<u8>,
-    /// The next recovery key; none keeps the present one.
+    /// The new recovery key, or `None` to keep the current one.
     pub recovery_key: Option<Key>,
 }
 
-/// Has another account paid what the signer's machines earn.
+/// Redirects the earnings of the signer's machines to another account.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetPayout {
-    /// Whom; none: the signer itself.
+    /// The account that receives the earnings, or `None` for the signer's own.
     pub to: Option<AccountId>,
 }

@@ -1,4 +1,4 @@
-//! Commands about offers, orders and agreements.
+//! Commands for offers, orders and agreements.
 
 use crate::{
     ids::{AgreementId, MachineId, OfferId, OrderId},
@@ -9,145 +9,145 @@ use crate::{
 use matrixai_protocol::{array::Vault, spec::TrainingSpec};
 use serde::{Deserialize, Serialize};
 
-/// Offers a machine of the signer for rent.
+/// Offers one of the signer's machines for rent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MakeOffer {
-    /// Which machine.
+    /// The machine to offer.
     pub machine: MachineId,
-    /// Minor units per hour.
+    /// The price, in minor units per hour.
     pub price_per_hour: Money,
-    /// Shortest rent, seconds.
+    /// The minimum rental duration, in seconds.
     pub duration_min_s: u64,
-    /// Longest rent, seconds.
+    /// The maximum rental duration, in seconds.
     pub duration_max_s: u64,
-    /// Ledger time at which the offer lapses.
+    /// The ledger time at which the offer expires, in ms.
     pub expires_ms: u64,
-    /// Disk that goes with it, GiB; none for all that the machine has.
+    /// The disk space that is included, in GiB, or `None` for the machine's whole disk.
     pub disk_gib: Option<u32>,
-    /// What an order pays at least for which the machine is taken back, minor units per hour; none on demand.
+    /// The minimum price, in minor units per hour, at which another order may preempt the rental. `None` makes this an on-demand offer, which cannot be preempted.
     pub reserve_price: Option<Money>,
-    /// Notice that its buyer has then, minutes; 0 on demand.
+    /// The grace period that a preempted buyer gets, in minutes. It is 0 for an on-demand offer.
     pub grace_min: u32,
-    /// What a buyer must be.
+    /// The query that a buyer must satisfy.
     pub buyers: Query,
-    /// Whether who ends the rent pays seconds instead of hours.
+    /// Whether a rental that ends early is billed by the second instead of by the hour.
     pub by_second: bool,
 }
 
-/// Takes an offer back.
+/// Withdraws one of the signer's offers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WithdrawOffer {
-    /// Which.
+    /// The offer to withdraw.
     pub offer: OfferId,
 }
 
-/// Orders machines for the signer.
+/// Places an order for machines on behalf of the signer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlaceOrder {
-    /// Machines wanted.
+    /// The number of machines wanted.
     pub machines: u32,
-    /// Machines that it takes at least at once; none for all.
+    /// The minimum number of machines to accept at once, or `None` for all of them.
     pub least: Option<u32>,
-    /// Highest price of one machine, minor units per hour.
+    /// The maximum price of one machine, in minor units per hour.
     pub price_limit: Money,
-    /// Held from now on: what its agreements may cost, fees included.
+    /// The maximum total cost of the order's agreements, including fees. This amount is reserved immediately.
     pub total_limit: Money,
-    /// How long each machine is rented, seconds.
+    /// The rental duration of each machine, in seconds.
     pub duration_s: u64,
-    /// Ledger time until which it waits, ms; 0 for one that does not wait.
+    /// The ledger time until which the order waits for offers, in ms. It is 0 for an order that does not wait.
     pub expires_ms: u64,
-    /// It takes what is there now and ends.
+    /// Whether the order takes only what is available now and then ends (immediate or cancel).
     pub immediate: bool,
-    /// This offer or nothing, now.
+    /// A specific offer that the order must take immediately or not at all.
     pub offer: Option<OfferId>,
-    /// How long a machine may take to begin, seconds; none for 120.
+    /// The time that a machine may take to start, in seconds. The default is 120.
     pub start_deadline_s: Option<u64>,
-    /// How long a machine may stay away, seconds; none for 300.
+    /// The time that a rented machine may stay offline, in seconds. The default is 300.
     pub away_s: Option<u64>,
-    /// What each machine must be.
+    /// The query that each machine must satisfy.
     pub query: Query,
-    /// It takes machines that may be taken back, too.
+    /// Whether the order also accepts preemptible machines.
     pub interruptible: bool,
-    /// Which machines it likes best; none for the cheapest.
+    /// The expression by which machines are ranked. By default the cheapest come first.
     pub prefer: Option<Preference>,
 }
 
-/// Changes a waiting order of the signer; what is none stays as it is.
+/// Amends one of the signer's waiting orders. Fields that are `None` stay unchanged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AmendOrder {
-    /// Which.
+    /// The order to amend.
     pub order: OrderId,
-    /// Machines that it still wants.
+    /// The number of machines that the order still wants.
     pub machines: Option<u32>,
-    /// Highest price of one machine, minor units per hour.
+    /// The maximum price of one machine, in minor units per hour.
     pub price_limit: Option<Money>,
-    /// What its further agreements may cost.
+    /// The maximum total cost of the order's future agreements.
     pub total_limit: Option<Money>,
-    /// Ledger time until which it waits, ms.
+    /// The ledger time until which the order waits, in ms.
     pub expires_ms: Option<u64>,
 }
 
-/// Takes a waiting order back.
+/// Cancels one of the signer's waiting orders.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CancelOrder {
-    /// Which.
+    /// The order to cancel.
     pub order: OrderId,
 }
 
-/// Changes an offer of the signer, which goes to the end of those at its price.
+/// Amends one of the signer's offers. The offer loses its time priority among the offers at its price.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AmendOffer {
-    /// Which.
+    /// The offer to amend.
     pub offer: OfferId,
-    /// Minor units per hour.
+    /// The new price, in minor units per hour.
     pub price_per_hour: Money,
-    /// Ledger time at which it lapses, ms; none: as before.
+    /// The ledger time at which the offer expires, in ms, or `None` to leave it unchanged.
     pub expires_ms: Option<u64>,
-    /// What an order pays at least for which the machine is taken back; none: as before.
+    /// The minimum price at which another order may preempt a rental, or `None` to leave it unchanged.
     pub reserve_price: Option<Money>,
 }
 
-/// The buyer or the seller ends an agreement.
+/// Ends an agreement at the request of its buyer or its seller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EndAgreement {
-    /// Which.
+    /// The agreement to end.
     pub agreement: AgreementId,
 }
 
-/// A machine that was rented has begun: its time counts from now on.
+/// Reports that a rented machine has started to serve its agreement. Billing starts now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AgreementStarted {
-    /// Which.
+    /// The agreement that has started.
     pub agreement: AgreementId,
 }
 
-/// The buyer rents a machine for longer, at the agreement's own price.
+/// Extends a rental at the agreement's existing price, at the buyer's request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RenewAgreement {
-    /// Which.
+    /// The agreement to extend.
     pub agreement: AgreementId,
-    /// For how much longer, seconds.
+    /// The additional duration, in seconds.
     pub duration_s: u64,
 }
 
-/// Submits a training with its order.
+/// Submits a training job together with its order for machines.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SubmitTraining {
-    /// Shown to people; at most 64 bytes.
+    /// The job's display name, of at most 64 bytes.
     pub name: String,
-    /// What to train; not yet validated.
+    /// The model and training parameters, not yet validated.
     pub spec: TrainingSpec,
-    /// What may be rented for it; not yet validated.
+    /// The terms on which machines may be rented for the job, not yet validated.
     pub order: OrderTerms,
-    /// The vault of its data and models; none: anybody reads them.
+    /// The vault of the job's data and models, or `None` if they are public.
     pub vault: Option<Vault>,
 }
 
-/// A machine that is rented has fetched images and inputs while no task ran.
+/// Reports that a rented machine spent time fetching images and inputs while no task was running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReportFetching {
-    /// How much, bytes.
+    /// The number of bytes fetched.
     pub bytes: u64,
-    /// For how long, ms.
+    /// The time spent fetching, in ms.
     pub took_ms: u64,
 }

@@ -1,18 +1,18 @@
-//! The tables of private jobs, and of who else may read them.
+//! The tables of private jobs and of the accounts with which they are shared.
 
 use crate::{
     ids::{AccountId, JobId},
-    part::room,
+    part::subsystem,
     table::Table,
 };
 use matrixai_protocol::array::{Custody, Vault};
 
-room! {
-    /// Who reads what.
+subsystem! {
+    /// The privacy settings and readers of jobs.
     Custodies {
-        /// Of trainings and arrays; a job without a row is public, and has no bundle.
+        /// The settings of training jobs and array jobs. A job without a row is public and has no bundle.
         pub(super) rows: Table<JobId, Custody, 16> = "custodies",
-        /// An owner, a vault of his, and an account that he has named.
+        /// Read grants, as `(owner, vault, reader)`.
         pub(super) readers: Table<(AccountId, Vault, AccountId), (), 64> = "readers",
     }
 }
@@ -22,7 +22,7 @@ impl Custodies {
         self.rows.get(job)
     }
 
-    /// A job was opened.
+    /// Stores the privacy settings of a new job, if it has any.
     pub(crate) fn open(&mut self, job: JobId, custody: Option<Custody>) {
         if let Some(custody) = custody {
             self.rows.insert(job, custody);

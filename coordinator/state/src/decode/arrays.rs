@@ -1,9 +1,9 @@
-//! Commands about arrays from the wire.
+//! Decodes the commands for array jobs from their wire forms.
 
 use super::{array, job, malformed, optional, orders, preference, query};
 use crate::{
     command::{
-        AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines, DeclareCapacity, DeclareRoom, Ending,
+        AppendTasks, BlockPart, BlocksDone, BlocksReturned, BorrowMachines, DeclareCapacity, DeclareRoom, DependencyCondition,
         Features, HoldJob, LendMachines, Programs, SaveCheckpoint, ShareJob, SubmitArray,
     },
     ids::{AccountId, JobId},
@@ -25,8 +25,8 @@ pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {
     let program = self::program(program)?;
     let query = query(&c.query)?;
     check_unoffered(&query).map_err(Refusal::BadQuery)?;
-    let after_ending = Ending::ALL.into_iter().find(|ending| ending.as_str() == c.after_ending);
-    let after_ending = after_ending.or(c.after_ending.is_empty().then_some(Ending::Completed));
+    let after_ending = DependencyCondition::ALL.into_iter().find(|ending| ending.as_str() == c.after_ending);
+    let after_ending = after_ending.or(c.after_ending.is_empty().then_some(DependencyCondition::Completed));
     let jobs = |ids: &[Vec<u8>]| ids.iter().map(|id| job(id)).collect::<Result<Vec<JobId>, Refusal>>();
     Ok(SubmitArray {
         name: c.name,
@@ -37,7 +37,7 @@ pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {
         after_commands: c.after_commands,
         files_of: jobs(&c.files_of)?,
         files_of_commands: c.files_of_commands,
-        after_ending: after_ending.ok_or_else(|| malformed("after_ending is neither completed nor failed nor any"))?,
+        after_ending: after_ending.ok_or_else(|| malformed("after_ending must be completed, failed or any"))?,
         each_of: Some(&c.each_of).filter(|id| !id.is_empty()).map(|id| job(id)).transpose()?,
         each_of_command: c.each_of_command,
         rent: c.rent.as_ref().map(orders::place).transpose()?,
@@ -47,7 +47,7 @@ pub(super) fn submit(c: v1::SubmitArray) -> Result<SubmitArray, Refusal> {
         open: c.open,
         urgent: c.urgent,
         prefer: preference(&c.prefer)?,
-        again: Some(&c.again).filter(|id| !id.is_empty()).map(|id| job(id)).transpose()?,
+        retry_of: Some(&c.again).filter(|id| !id.is_empty()).map(|id| job(id)).transpose()?,
         checkpoint,
         checkpoints_of: (!c.checkpoints_of.is_empty())
             .then(|| job(&c.checkpoints_of).map(|of| (of, c.checkpoint_tasks)))
@@ -75,15 +75,15 @@ pub(super) fn lend(c: &v1::LendMachines) -> Result<LendMachines, Refusal> {
 }
 
 pub(super) fn borrow(c: &v1::BorrowMachines) -> Result<BorrowMachines, Refusal> {
-    Ok(BorrowMachines { of: AccountId(array("of", &c.of)?), ends: c.ends })
+    Ok(BorrowMachines { lender: AccountId(array("of", &c.of)?), ends: c.ends })
 }
 
 fn program(c: v1::Program) -> Result<Program, Refusal> {
     if !c.files_of.is_empty() || c.each_of.is_some() {
-        return Err(malformed("the program names jobs whose files it finds: the array does"));
+        return Err(malformed("files_of and each_of must be set on the array job, not on its program"));
     }
     if !c.more_lines.is_empty() {
-        return Err(malformed("the program has lines of tasks that are appended later"));
+        return Err(malformed("the program must not set more_lines, which is reserved for appended tasks"));
     }
     Ok(c.try_into()?)
 }
@@ -105,7 +105,7 @@ pub(super) fn block_part(c: &v1::BlockPart) -> Result<BlockPart, Refusal> {
     Ok(BlockPart {
         job: job(&c.job)?,
         attempt: c.attempt,
-        block: c.block,
+        chunk: c.block,
         tasks: c.tasks,
         failed: c.failed,
         ran_us: c.ran_us,
@@ -124,26 +124,26 @@ pub(super) fn save_checkpoint(c: &v1::SaveCheckpoint) -> Result<SaveCheckpoint, 
     Ok(SaveCheckpoint { job: job(&c.job)?, attempt, task, manifest, bytes, from_ms, until_ms })
 }
 
-pub(super) fn room(c: v1::DeclareRoom) -> Result<DeclareRoom, Refusal> {
-    let room = Capacity { cores: c.cores, gpus: c.gpus, resources: resources(&c.resources)? };
-    Ok(DeclareRoom { room, memory_bytes: c.memory_bytes })
+pub(super) fn spare_capacity(c: v1::DeclareRoom) -> Result<DeclareRoom, Refusal> {
+    let spare_capacity = Capacity { cores: c.cores, gpus: c.gpus, resources: resources(&c.resources)? };
+    Ok(DeclareRoom { capacity: spare_capacity, memory_bytes: c.memory_bytes })
 }
 
 pub(super) fn capacity(c: v1::DeclareCapacity) -> Result<DeclareCapacity, Refusal> {
     let programs = Programs::ALL.into_iter().find(|programs| programs.as_str() == c.programs);
     let programs = programs.ok_or_else(|| malformed("programs must be none, owner or renters"))?;
-    let room = Capacity { cores: c.cores, gpus: c.gpus, resources: resources(&c.resources)? };
+    let spare_capacity = Capacity { cores: c.cores, gpus: c.gpus, resources: resources(&c.resources)? };
     let v1::DeclareCapacity { host, rests, leaves, undrilled, free_bytes, said_ms, .. } = c;
     let features = c.features.map(|features| self::features(*features).map(Box::new)).transpose()?;
-    Ok(DeclareCapacity { room, programs, host, rests, leaves, undrilled, free_bytes, said_ms, features })
+    Ok(DeclareCapacity { capacity: spare_capacity, programs, host, paused: rests, shutting_down: leaves, undrilled, free_bytes, declared_ms: said_ms, features })
 }
 
 fn features(c: v1::Features) -> Result<Features, Refusal> {
-    let whose = |name: &str| {
+    let parse_programs = |name: &str| {
         let found = Programs::ALL.into_iter().find(|programs| programs.as_str() == name);
         found.ok_or_else(|| malformed("containers and internet must be none, owner or renters"))
     };
-    let (containers, internet) = (whose(&c.containers)?, whose(&c.internet)?);
+    let (containers, internet) = (parse_programs(&c.containers)?, parse_programs(&c.internet)?);
     let v1::Features { arch, limits, gpus, gpu_model, gpu_ram_bytes, .. } = c;
     Ok(Features { containers, internet, arch, limits, gpus, gpu_model, gpu_ram_bytes })
 }

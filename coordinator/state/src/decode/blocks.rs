@@ -1,4 +1,4 @@
-//! Commands about blocks from their wire forms.
+//! Decodes the commands for blocks from their wire forms.
 
 use crate::{
     command::blocks::BlockCommand,
@@ -11,26 +11,26 @@ use matrixai_proto::{
 };
 use matrixai_protocol::vrf::PROOF_BYTES;
 
-type Read<T = BlockCommand> = Result<T, BadMessage>;
+type Decoded<T = BlockCommand> = Result<T, BadMessage>;
 
-pub(super) fn own_unit(wire: &v1::CommitOwnUnit) -> Read {
+pub(super) fn own_unit(wire: &v1::CommitOwnUnit) -> Decoded {
     Ok(BlockCommand::CommitOwnUnit { number: wire.number, size: wire.size, digest: bytes("digest", &wire.digest)? })
 }
 
-pub(super) fn ticket(wire: &v1::EnterTicket) -> Read {
+pub(super) fn ticket(wire: &v1::EnterTicket) -> Decoded {
     let (machine, proof) = (MachineId(bytes("machine", &wire.machine)?), bytes("proof", &wire.proof)?);
     Ok(BlockCommand::EnterTicket { block: wire.block, machine, proof })
 }
 
-pub(super) fn draw(wire: &v1::SignDraw) -> Read {
+pub(super) fn draw(wire: &v1::SignDraw) -> Decoded {
     Ok(BlockCommand::SignDraw { block: wire.block, writers: writers(&wire.writers)? })
 }
 
-pub(super) fn write(wire: v1::WriteBlock) -> Read {
+pub(super) fn write(wire: v1::WriteBlock) -> Decoded {
     statement(wire).map(|statement| BlockCommand::WriteBlock(Box::new(statement)))
 }
 
-pub(crate) fn statement(wire: v1::WriteBlock) -> Read<WriterStatement> {
+pub(crate) fn statement(wire: v1::WriteBlock) -> Decoded<WriterStatement> {
     Ok(WriterStatement {
         header: (&wire.header.unwrap_or_default()).try_into()?,
         key: bytes("key", &wire.key)?,
@@ -40,16 +40,16 @@ pub(crate) fn statement(wire: v1::WriteBlock) -> Read<WriterStatement> {
     })
 }
 
-pub(super) fn attestation(wire: &v1::AttestBlock) -> Read {
+pub(super) fn attestation(wire: &v1::AttestBlock) -> Decoded {
     let (log, root) = (bytes("log", &wire.log)?, bytes("root", &wire.root)?);
     let findings = BlockFindings { log, root, secret: bytes("secret", &wire.secret)? };
     Ok(BlockCommand::AttestBlock { block: wire.block, findings, signature: signature(&wire.signature)? })
 }
 
-pub(super) fn handover(wire: &v1::SignHandover) -> Read {
+pub(super) fn handover(wire: &v1::SignHandover) -> Decoded {
     Ok(BlockCommand::SignHandover { signature: signature(&wire.signature)? })
 }
 
-fn signature(found: &[u8]) -> Read<Vec<u8>> {
+fn signature(found: &[u8]) -> Decoded<Vec<u8>> {
     bytes::<64>("signature", found).map(Vec::from)
 }

@@ -1,6 +1,6 @@
-//! What is ordered: orders by themselves, and those of jobs with what they are for.
+//! Decodes standalone orders and the order terms of jobs.
 
-use super::{Read, array, money, other, preference, query};
+use super::{DecodedCommand, array, money, other, preference, query};
 use crate::{
     canonical::{Fields, NotCanonical},
     command::{AgreementStarted, AmendOffer, AmendOrder, CancelOrder, Command, PlaceOrder},
@@ -11,15 +11,15 @@ use crate::{
 };
 use matrixai_proto::v1;
 
-/// Numbers in `Command` of what is read without prost.
+/// The field numbers in `Command` of the commands that are decoded without prost.
 const PLACE_ORDER: u32 = 50;
 const AMEND_ORDER: u32 = 51;
 const CANCEL_ORDER: u32 = 52;
 const AMEND_OFFER: u32 = 53;
 const AGREEMENT_STARTED: u32 = 63;
 
-/// An order's fields where they lie.
-struct Placed<'a> {
+/// An order's fields, borrowed from its encoded bytes.
+struct RawOrder<'a> {
     machines: u32,
     least: u32,
     price_limit: &'a str,
@@ -36,7 +36,7 @@ struct Placed<'a> {
 }
 
 pub(super) fn place(wire: &v1::PlaceOrder) -> Result<PlaceOrder, Refusal> {
-    placed(&Placed {
+    placed(&RawOrder {
         machines: wire.machines,
         least: wire.least,
         price_limit: &wire.price_limit,
@@ -53,18 +53,18 @@ pub(super) fn place(wire: &v1::PlaceOrder) -> Result<PlaceOrder, Refusal> {
     })
 }
 
-fn placed(wire: &Placed<'_>) -> Result<PlaceOrder, Refusal> {
+fn placed(wire: &RawOrder<'_>) -> Result<PlaceOrder, Refusal> {
     Ok(PlaceOrder {
         machines: wire.machines,
-        least: given(wire.least.into()).map(|_| wire.least),
+        least: nonzero(wire.least.into()).map(|_| wire.least),
         price_limit: money("price_limit", wire.price_limit)?,
         total_limit: money("total_limit", wire.total_limit)?,
         duration_s: wire.duration_s,
         expires_ms: wire.expires_ms,
         immediate: wire.immediate,
         offer: if wire.offer.is_empty() { None } else { Some(OfferId(array("offer", wire.offer)?)) },
-        start_deadline_s: given(wire.start_deadline_s),
-        away_s: given(wire.away_s),
+        start_deadline_s: nonzero(wire.start_deadline_s),
+        away_s: nonzero(wire.away_s),
         query: query(wire.query)?,
         interruptible: wire.interruptible,
         prefer: preference(wire.prefer)?,
@@ -79,10 +79,10 @@ pub(super) fn amend(wire: &v1::AmendOrder) -> Result<AmendOrder, Refusal> {
 fn amended(order: &[u8], machines: u32, price: &str, total: &str, expires_ms: u64) -> Result<AmendOrder, Refusal> {
     Ok(AmendOrder {
         order: OrderId(array("order", order)?),
-        machines: given(machines.into()).map(|_| machines),
-        price_limit: given_money("price_limit", price)?,
-        total_limit: given_money("total_limit", total)?,
-        expires_ms: given(expires_ms),
+        machines: nonzero(machines.into()).map(|_| machines),
+        price_limit: optional_money("price_limit", price)?,
+        total_limit: optional_money("total_limit", total)?,
+        expires_ms: nonzero(expires_ms),
     })
 }
 
@@ -94,14 +94,13 @@ fn amended_offer(offer: &[u8], price: &str, expires_ms: u64, reserve: &str) -> R
     Ok(AmendOffer {
         offer: OfferId(array("offer", offer)?),
         price_per_hour: money("price_per_hour", price)?,
-        expires_ms: given(expires_ms),
-        reserve_price: given_money("reserve_price", reserve)?,
+        expires_ms: nonzero(expires_ms),
+        reserve_price: optional_money("reserve_price", reserve)?,
     })
 }
 
-/// Reads the market's frequent commands where they lie: by this number in `Command`, these bytes. None for bytes that only
-/// prost can tell what to think of, such as those of other commands, or with fields that are not read here.
-pub(super) fn direct(number: u32, body: &[u8]) -> Option<Read<'static>> {
+/// Decodes one of the market's frequent commands in place, given its field number in `Command` and its bytes. Returns `None` if prost must decode it instead, for example because it is another command or has fields that are not handled here.
+pub(super) fn decode_in_place(number: u32, body: &[u8]) -> Option<DecodedCommand<'static>> {
     let mut fields = Fields(body);
     let read = match number {
         PLACE_ORDER => {
@@ -112,29 +111,29 @@ pub(super) fn direct(number: u32, body: &[u8]) -> Option<Read<'static>> {
         AMEND_ORDER => {
             let (order, machines) = (fields.bytes(1).ok()?, u32::try_from(fields.uint(2).ok()?).ok()?);
             let (price, total, expires_ms) = (fields.text(3).ok()?, fields.text(4).ok()?, fields.uint(5).ok()?);
-            amended(order, machines, price, total, expires_ms).map(Read::AmendOrder)
+            amended(order, machines, price, total, expires_ms).map(DecodedCommand::AmendOrder)
         }
         CANCEL_ORDER => {
             let order = array("order", fields.bytes(1).ok()?);
-            order.map(|order| Read::CancelOrder(CancelOrder { order: OrderId(order) }))
+            order.map(|order| DecodedCommand::CancelOrder(CancelOrder { order: OrderId(order) }))
         }
         AMEND_OFFER => {
             let (offer, price, expires_ms) = (fields.bytes(1).ok()?, fields.text(2).ok()?, fields.uint(3).ok()?);
-            amended_offer(offer, price, expires_ms, fields.text(4).ok()?).map(Read::AmendOffer)
+            amended_offer(offer, price, expires_ms, fields.text(4).ok()?).map(DecodedCommand::AmendOffer)
         }
         AGREEMENT_STARTED => {
             let agreement = array("agreement", fields.bytes(1).ok()?).map(AgreementId);
-            agreement.map(|agreement| Read::Other(Box::new(Command::AgreementStarted(AgreementStarted { agreement }))))
+            agreement.map(|agreement| DecodedCommand::Other(Box::new(Command::AgreementStarted(AgreementStarted { agreement }))))
         }
         _ => return None,
     };
     fields.end().ok()?;
-    Some(read.unwrap_or_else(Read::Refused))
+    Some(read.unwrap_or_else(DecodedCommand::Refused))
 }
 
-fn fields_of_place<'a>(fields: &mut Fields<'a>) -> Result<Placed<'a>, NotCanonical> {
+fn fields_of_place<'a>(fields: &mut Fields<'a>) -> Result<RawOrder<'a>, NotCanonical> {
     let small = |number: u64| u32::try_from(number).map_err(|_| NotCanonical);
-    Ok(Placed {
+    Ok(RawOrder {
         machines: small(fields.uint(1)?)?,
         least: small(fields.uint(2)?)?,
         price_limit: fields.text(3)?,
@@ -159,12 +158,12 @@ fn flag(number: u64) -> Result<bool, NotCanonical> {
     }
 }
 
-/// Zero says that nothing was given.
-fn given(number: u64) -> Option<u64> {
+/// Converts a wire value in which zero means "not set".
+fn nonzero(number: u64) -> Option<u64> {
     (number != 0).then_some(number)
 }
 
-pub(super) fn given_money(name: &str, text: &str) -> Result<Option<Money>, Refusal> {
+pub(super) fn optional_money(name: &str, text: &str) -> Result<Option<Money>, Refusal> {
     if text.is_empty() { Ok(None) } else { money(name, text).map(Some) }
 }
 

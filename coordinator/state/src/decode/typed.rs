@@ -1,4 +1,4 @@
-//! Typed commands from their wire forms: fields get their types, and what makes no sense is refused by its field's name.
+//! Converts wire commands into typed commands. An invalid field causes a refusal that names the field.
 
 use super::{array, arrays, blocks, buyers, job, malformed, money, optional, orders, post_hold};
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
     },
     genesis::{self, NODES_MAX},
     ids::{AccountId, AgreementId, HoldId, MachineId, NodeId, OfferId, OrderId, ProposalId, UnitId},
-    ledger::supply::{Budget, Deed},
+    ledger::supply::{Budget, MonetaryOperation},
     machines::{Gpu, Inventory, Quality},
     money::Money,
     outcome::Refusal,
@@ -23,13 +23,13 @@ use crate::{
 use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{drilling::Kernel, reading::TRACE_POINTS_MAX};
 
-/// Models that a verifier makes again at most: that behind a round, and before the first one the initial one.
+/// The maximum number of models that a verifier recomputes: the model after a round, and for the first round also the initial model.
 const REMADE_MAX: usize = 2;
 
-/// One command of a batch, or why it is none.
+/// Converts one wire command into a typed command.
 ///
 /// # Errors
-/// `malformed`, `bad_amount` or `unknown_kernel`, naming the field.
+/// Refuses with `malformed`, `bad_amount` or `unknown_kernel`, naming the invalid field.
 pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
     let Some(kind) = wire.kind else {
         return Err(malformed("the command is empty"));
@@ -81,7 +81,7 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
             duration_max_s: c.duration_max_s,
             expires_ms: c.expires_ms,
             disk_gib: (c.disk_gib != 0).then_some(c.disk_gib),
-            reserve_price: orders::given_money("reserve_price", &c.reserve_price)?,
+            reserve_price: orders::optional_money("reserve_price", &c.reserve_price)?,
             grace_min: c.grace_min,
             by_second: c.by_second,
             buyers: buyers(&c.buyers)?,
@@ -199,7 +199,7 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         Kind::LendMachines(c) => Command::LendMachines(arrays::lend(&c)?),
         Kind::BorrowMachines(c) => Command::BorrowMachines(arrays::borrow(&c)?),
         Kind::DeclareCapacity(c) => Command::DeclareCapacity(arrays::capacity(c)?),
-        Kind::DeclareRoom(c) => Command::DeclareRoom(arrays::room(c)?),
+        Kind::DeclareRoom(c) => Command::DeclareRoom(arrays::spare_capacity(c)?),
         Kind::BlockPart(c) => Command::BlockPart(arrays::block_part(&c)?),
         Kind::ShareJob(c) => Command::ShareJob(arrays::share(&c)?),
         Kind::ReportFetching(c) => Command::ReportFetching(ReportFetching { bytes: c.bytes, took_ms: c.took_ms }),
@@ -221,11 +221,11 @@ pub fn command(wire: v1::Command) -> Result<Command, Refusal> {
         }),
         Kind::AttestMachine(c) => Command::AttestMachine(AttestMachine {
             machine: MachineId(array("machine", &c.machine)?),
-            quality: Quality::named(&c.quality).ok_or_else(|| malformed("there is no such quality"))?,
+            quality: Quality::named(&c.quality).ok_or_else(|| malformed("the attested quality is unknown"))?,
             value: c.value,
         }),
         Kind::RestMachine(c) => {
-            Command::RestMachine(RestMachine { machine: MachineId(array("machine", &c.machine)?), rests: c.rests })
+            Command::RestMachine(RestMachine { machine: MachineId(array("machine", &c.machine)?), paused: c.rests })
         }
         Kind::MeasureNetwork(c) => Command::MeasureNetwork(MeasureNetwork {
             machine: MachineId(array("machine", &c.machine)?),
@@ -267,7 +267,7 @@ fn campaign(wire: &v1::PublishCampaign) -> Result<PublishCampaign, Refusal> {
 fn action(wire: v1::admin_action::Kind) -> Result<Action, Refusal> {
     use v1::admin_action::Kind;
     let deed =
-        |deed, amount: &str, reference| money("amount", amount).map(|amount| Action::Money { deed, amount, reference });
+        |deed, amount: &str, reference| money("amount", amount).map(|amount| Action::Money { operation: deed, amount, reference });
     Ok(match wire {
         Kind::AddNode(c) => Action::AddNode { key: array("key", &c.key)?, grpc: c.grpc, web: c.web },
         Kind::PromoteNode(c) => Action::PromoteNode(NodeId(c.node)),
@@ -292,29 +292,29 @@ fn action(wire: v1::admin_action::Kind) -> Result<Action, Refusal> {
         Kind::PublishCampaign(c) => Action::PublishCampaign(campaign(&c)?),
         Kind::SwitchRules(c) => Action::SwitchRules(c.version),
         Kind::SetDisagreement(c) => Action::SetDisagreement {
-            credit_the_right: genesis::disagreement(&c.policy)
+            credit_correct: genesis::disagreement(&c.policy)
                 .ok_or_else(|| malformed("the policy must be all_lose or wrong_lose"))?,
         },
         Kind::SetMinimumBalance(c) => Action::SetMinimumBalance(money("amount", &c.amount)?),
         Kind::SetPowerPolicy(c) => {
             let policy = c.policy.as_ref().and_then(genesis::power);
-            Action::SetPowerPolicy(policy.ok_or_else(|| malformed("power is additive or literal-product"))?)
+            Action::SetPowerPolicy(policy.ok_or_else(|| malformed("the power combination must be additive or literal-product"))?)
         }
         Kind::SetStake(c) => Action::SetStake(money("amount", &c.amount)?),
         Kind::SetBlocks(c) => Action::SetBlocks(BlockPolicy { block_bp: c.block_bp, epochs: c.block_epochs }),
-        Kind::Issue(c) => deed(Deed::Issue, &c.amount, c.reference)?,
-        Kind::Redeem(c) => deed(Deed::Redeem, &c.amount, c.reference)?,
+        Kind::Issue(c) => deed(MonetaryOperation::Issue, &c.amount, c.reference)?,
+        Kind::Redeem(c) => deed(MonetaryOperation::Redeem, &c.amount, c.reference)?,
         Kind::Grant(c) => {
             let named = Budget::ALL.into_iter().find(|budget| budget.as_str() == c.budget);
             let from = named.ok_or_else(|| malformed("the budget must be treasury, subsidy or campaigns"))?;
-            deed(Deed::Grant { from, to: AccountId(array("to", &c.to)?) }, &c.amount, c.reference)?
+            deed(MonetaryOperation::Grant { from, to: AccountId(array("to", &c.to)?) }, &c.amount, c.reference)?
         }
     })
 }
 
 fn beat(wire: v1::Beat) -> Result<Beat, Refusal> {
     if wire.shares.len() > NODES_MAX {
-        return Err(malformed("a beat has at most one share per node"));
+        return Err(malformed("a beacon round has at most one share per node"));
     }
     let share = |share: &v1::BeatShare| -> Result<BeatShare, Refusal> {
         Ok(BeatShare { node: NodeId(share.node), proof: array("proof", &share.proof)? })

@@ -6,7 +6,7 @@ use super::{ReplicaState, UnitState, unit_leases};
 use crate::{
     context::Context,
     ids::{MachineId, UnitId},
-    leases::{self, QueueRow, Run},
+    leases::{self, QueueRow, DrillRun},
     machines::Lease,
     power::{self, SpeedRow, US_PER_MS, US_PER_S},
     state::State,
@@ -39,7 +39,7 @@ pub(crate) fn form_batch(state: &mut State, ctx: &mut Context, machine: MachineI
     let queue = leases::queue_mut(state, machine);
     let kernel = workload.kernel();
     let current_run = queue.run.filter(|run| run.kernel == kernel);
-    queue.run = current_run.or(Some(Run { kernel, since_ms: ctx.now_ms, ops: 0 }));
+    queue.run = current_run.or(Some(DrillRun { kernel, since_ms: ctx.now_ms, ops: 0 }));
     (queue.set, queue.along) = (vec![first], Vec::new());
     if batch_size <= 1 || !queue.leases.is_empty() {
         return;

@@ -11,7 +11,7 @@ use crate::{
     leases,
     machines::Lease,
     power, rewards,
-    rows::drilling::{Source, UnitRow},
+    rows::drilling::{UnitOrigin, UnitRow},
     state::State,
 };
 
@@ -74,7 +74,7 @@ pub(super) fn after_commit(state: &mut State, ctx: &mut Context, unit: UnitId) {
     state.timers.set(reveal_by_ms, Timer::Reveal(unit));
     for machine in members {
         leases::queue_mut(state, machine).reveals.push(unit);
-        ctx.owed(machine);
+        ctx.notify_machine(machine);
     }
 }
 
@@ -125,8 +125,8 @@ fn decide(state: &mut State, ctx: &mut Context, unit: UnitId) {
 /// Returns the accepted unit that `row` spot-checks, if `row` is a spot check.
 fn spot_check_target<'a>(state: &'a State, row: &UnitRow) -> Option<&'a UnitRow> {
     match row.source {
-        Source::Canary(old) => state.drilling.units.get(&old),
-        Source::Campaign | Source::Again(_) | Source::Arbiter(_) | Source::Own(_) => None,
+        UnitOrigin::Canary(old) => state.drilling.units.get(&old),
+        UnitOrigin::Campaign | UnitOrigin::Again(_) | UnitOrigin::Arbiter(_) | UnitOrigin::Own(_) => None,
     }
 }
 
@@ -160,7 +160,7 @@ pub(super) fn close(state: &mut State, ctx: &mut Context, unit: UnitId, verdict:
         state.timers.cancel(due_ms, timer);
         leases::queue_mut(state, replica.machine).reveals.retain(|other| *other != unit);
         leases::end(state, ctx, replica.machine, Lease::Drill { unit, attempt: replica.attempt });
-        ctx.owed(replica.machine);
+        ctx.notify_machine(replica.machine);
     }
     announce(ctx, &row);
     if verdict == UnitState::Accepted {
@@ -191,7 +191,7 @@ fn announce(ctx: &mut Context, row: &UnitRow) {
 
 /// Pays the members of an accepted unit from the campaign's budget. Spot checks serve the network and cost the sponsor nothing.
 pub(super) fn pay_members(state: &mut State, ctx: &mut Context, unit: &UnitRow) {
-    if matches!(unit.source, Source::Canary(_)) {
+    if matches!(unit.source, UnitOrigin::Canary(_)) {
         return;
     }
     for replica in unit.active() {

@@ -21,7 +21,7 @@ const SEEN_MAX: usize = 64;
 pub(super) fn renew(state: &mut State, ctx: &Context) {
     let drills = |machine: &MachineId| state.machines.get(machine).is_some_and(MachineRow::drills);
     let wanted = || state.drilling.newcomers.iter().take(SEEN_MAX).any(|(machine, ())| drills(machine));
-    if !state.genesis.measures || !state.drilling.drawing.is_empty() || !wanted() {
+    if !state.genesis.benchmarks_newcomers || !state.drilling.drawing.is_empty() || !wanted() {
         return;
     }
     let Ok(workload) = Workload::new(Kernel::Fgemm, PARAMS) else { return };

@@ -9,7 +9,7 @@
 pub(crate) use crate::rows::inquiries::Finding;
 pub(crate) use crate::rows::inquiries::{Inquiry, Judgement, Method, Party};
 
-use super::{DECIDERS_MIN, Source, UnitRow, UnitState, decide};
+use super::{DECIDERS_MIN, UnitOrigin, UnitRow, UnitState, decide};
 use crate::{
     blocks::weights,
     command::{ReportFinding, ShowRows},
@@ -19,7 +19,7 @@ use crate::{
     ids::{Hash, MachineId, NodeId, UnitId},
     leases,
     machines::presence,
-    nodes::Standing,
+    nodes::NodeMembership,
     outcome::{Outcome, Refusal},
     power,
     stakes::{Fraud, slash},
@@ -74,7 +74,7 @@ impl State {
                 method,
                 shown,
                 parties,
-                own: matches!(unit.source, Source::Own(_)),
+                own: matches!(unit.source, UnitOrigin::Own(_)),
             };
             (!reported).then_some(case)
         };
@@ -92,7 +92,7 @@ pub(super) fn open(state: &mut State, ctx: &mut Context, unit: UnitId, method: M
     if method.by_rows() {
         for machine in machines {
             leases::queue_mut(state, machine).rows.push(unit);
-            ctx.owed(machine);
+            ctx.notify_machine(machine);
         }
     }
     update_pending(state, ctx, unit);
@@ -138,7 +138,7 @@ pub(crate) fn show_rows(state: &mut State, ctx: &mut Context, machine: MachineId
     // Earlier findings are discarded, because they were computed without these rows.
     inquiry.findings.clear();
     leases::queue_mut(state, machine).rows.retain(|unit| *unit != cmd.unit);
-    ctx.owed(machine);
+    ctx.notify_machine(machine);
     update_pending(state, ctx, cmd.unit);
     presence::restore(state, ctx, machine);
     Outcome::DONE
@@ -146,7 +146,7 @@ pub(crate) fn show_rows(state: &mut State, ctx: &mut Context, machine: MachineId
 
 /// Records a coordinator's finding on which parties were wrong, and settles the inquiry once a majority agrees.
 pub(crate) fn report(state: &mut State, ctx: &mut Context, node: NodeId, cmd: &ReportFinding) -> Outcome {
-    if state.node(node).is_none_or(|row| row.standing != Standing::Voter) {
+    if state.node(node).is_none_or(|row| row.status != NodeMembership::Voter) {
         return Refusal::Forbidden.into();
     }
     let (majority, asked) = (state.majority(), state.drilling.inquiries.contains(&cmd.unit));
@@ -178,7 +178,7 @@ pub(crate) fn on_due(state: &mut State, ctx: &mut Context, unit: UnitId) {
         return decide::close(state, ctx, unit, UnitState::Void);
     }
     for machine in unresponsive {
-        presence::withhold(state, ctx, machine);
+        presence::mark_unresponsive(state, ctx, machine);
     }
     update_pending(state, ctx, unit);
 }
@@ -188,8 +188,8 @@ fn settle(state: &mut State, ctx: &mut Context, unit: UnitId, finding: &Finding)
     let Some(row) = state.drilling.units.get_mut(&unit) else { return };
     let unconfirmed = row.state == UnitState::Checking;
     // Members of a spot check are always credited, so that they do not lose by uncovering a wrong result.
-    let credits = state.administration.policy().credit_the_right || matches!(row.source, Source::Canary(_));
-    let own = if let Source::Own(one_in) = row.source { one_in } else { 0 };
+    let credits = state.administration.policy().credit_correct || matches!(row.source, UnitOrigin::Canary(_));
+    let own = if let UnitOrigin::Own(one_in) = row.source { one_in } else { 0 };
     let own_micro_ut = row.workload.credit_micro_ut().saturating_mul(own.into());
     let Some(inquiry) = row.inquiry.as_mut() else { return };
     let mut guilty = Vec::new();
@@ -199,7 +199,7 @@ fn settle(state: &mut State, ctx: &mut Context, unit: UnitId, finding: &Finding)
             guilty.push(party.machine);
         }
     }
-    let upheld = inquiry.evident().filter(|party| party.judgement != Judgement::Wrong);
+    let upheld = inquiry.examinable().filter(|party| party.judgement != Judgement::Wrong);
     let right: BTreeSet<Hash> = upheld.map(|party| party.digest).collect();
     let mut cleared = Vec::new();
     for party in inquiry.parties.iter_mut().filter(|party| party.judgement != Judgement::Wrong) {
@@ -214,7 +214,7 @@ fn settle(state: &mut State, ctx: &mut Context, unit: UnitId, finding: &Finding)
     let all_judged = inquiry.parties.iter().all(|party| party.judgement != Judgement::Open);
     for machine in guilty.iter().chain(&cleared) {
         leases::queue_mut(state, *machine).rows.retain(|other| *other != unit);
-        ctx.owed(*machine);
+        ctx.notify_machine(*machine);
     }
     if all_judged {
         let due_ms =
@@ -228,7 +228,7 @@ fn settle(state: &mut State, ctx: &mut Context, unit: UnitId, finding: &Finding)
     } else if all_judged && credits {
         credit_the_right(state, ctx, unit);
     }
-    cleared.iter().for_each(|machine| weights::drilled(state, ctx, *machine, own_micro_ut));
+    cleared.iter().for_each(|machine| weights::credit_drilling(state, ctx, *machine, own_micro_ut));
     guilty.into_iter().for_each(|machine| convict(state, ctx, unit, machine));
     cleared.into_iter().for_each(|machine| presence::restore(state, ctx, machine));
 }

@@ -1,6 +1,6 @@
 //! Explains a work unit's outcome to each member: what happened, who was at fault, and what the machine earned or lost.
 
-use super::{Inquiry, Judgement, Replica, ReplicaState, Source, UnitRow, UnitState};
+use super::{Inquiry, Judgement, Replica, ReplicaState, UnitOrigin, UnitRow, UnitState};
 use crate::ids::MachineId;
 
 const MICRO_PER_UT: u128 = 1_000_000;
@@ -14,13 +14,13 @@ impl UnitRow {
         };
         let credited = replica.state == ReplicaState::Revealed && (self.state == UnitState::Accepted || right());
         // Solo units add to a machine's weight, not to its power.
-        if credited && !matches!(self.source, Source::Own(_)) { self.workload.credit_micro_ut() } else { 0 }
+        if credited && !matches!(self.source, UnitOrigin::Own(_)) { self.workload.credit_micro_ut() } else { 0 }
     }
 
     /// Returns a sentence that describes the status or outcome of one member's work on this unit.
     pub fn describe_outcome(&self, replica: &Replica) -> String {
         let credit = format_ut(self.workload.credit_micro_ut());
-        if let Source::Own(one_in) = self.source {
+        if let UnitOrigin::Own(one_in) = self.source {
             let found = match self.inquiry.as_ref().and_then(|inquiry| inquiry.judgement(replica.machine)) {
                 None | Some(Judgement::Open) => "is being checked".to_owned(),
                 Some(Judgement::Right) => format!("was correct, so {one_in} times {credit} ut count towards the machine's weight"),

@@ -2,12 +2,12 @@
 //!
 //! A purse is a reserved part of the campaigns budget. Neither epoch rewards (`rewards.rs`) nor administrators' grants may spend it.
 
-pub(crate) use crate::rows::drilling::Purse;
+pub(crate) use crate::rows::drilling::CampaignFund;
 
 use super::CampaignRow;
 use crate::{
     command::PublishCampaign,
-    context::{About, Context},
+    context::{MovementDetails, Context},
     effect::{Cause, Reference},
     ids::CampaignId,
     ledger::{self, supply::Budget},
@@ -22,7 +22,7 @@ const CLOSED_AFTER_MS: u64 = 600_000;
 
 impl State {
     /// Returns the purse from which a sponsored campaign pays its machines.
-    pub fn purse(&self, campaign: CampaignId) -> Option<&Purse> {
+    pub fn purse(&self, campaign: CampaignId) -> Option<&CampaignFund> {
         self.drilling.purses.get(&campaign)
     }
 }
@@ -54,13 +54,13 @@ fn total_reward(cmd: &PublishCampaign) -> Option<Money> {
 pub(super) fn fill(state: &mut State, ctx: &mut Context, campaign: CampaignId, cmd: &PublishCampaign) {
     let (Some(sponsor), Some(total_reward)) = (cmd.sponsor, total_reward(cmd).filter(|total_reward| !total_reward.is_zero())) else { return };
     let budget = Budget::Campaigns.account();
-    ledger::give(state, ctx, sponsor, budget, total_reward, about(campaign));
-    state.drilling.purses.insert(campaign, Purse { sponsor, each: cmd.reward, left: total_reward });
+    ledger::pay(state, ctx, sponsor, budget, total_reward, about(campaign));
+    state.drilling.purses.insert(campaign, CampaignFund { sponsor, each: cmd.reward, left: total_reward });
 }
 
-fn about<'a>(campaign: CampaignId) -> About<'a> {
+fn about<'a>(campaign: CampaignId) -> MovementDetails<'a> {
     let reference = Some(Reference::Campaign(campaign));
-    About { cause: Cause::Campaign, counterparty: None, reference, memo: None }
+    MovementDetails { cause: Cause::Campaign, counterparty: None, reference, memo: None }
 }
 
 /// Refunds the remainder of finished campaigns' purses at the close of an epoch.
@@ -71,7 +71,7 @@ pub(crate) fn close(state: &mut State, ctx: &mut Context) {
     for id in finished {
         let Some(purse) = state.drilling.purses.remove(&id) else { continue };
         if !purse.left.is_zero() {
-            ledger::give(state, ctx, Budget::Campaigns.account(), purse.sponsor, purse.left, about(id));
+            ledger::pay(state, ctx, Budget::Campaigns.account(), purse.sponsor, purse.left, about(id));
         }
     }
 }

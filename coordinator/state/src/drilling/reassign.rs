@@ -1,6 +1,6 @@
 //! Reassignment of work units whose quorum disagreed. A unit normally gets new inputs, so that the revealed digests help nobody. It keeps its inputs when that is the only way to determine who was wrong. Accepted units are occasionally reassigned too, because only such spot checks catch machines that collude on a result that none of them computed.
 
-pub(super) use crate::rows::drilling::Source;
+pub(super) use crate::rows::drilling::UnitOrigin;
 
 use super::{
     SHORT_MS_MAX, UnitRow, UnitState, decide,
@@ -27,7 +27,7 @@ pub(super) const CHECKABLE_MAX: u64 = 512;
 
 /// Returns a unit followed by the chain of units from which it was reassigned.
 fn lineage(state: &State, unit: UnitId) -> Vec<&UnitRow> {
-    let before = |row: &&UnitRow| row.source.before().and_then(|unit| state.drilling.units.get(&unit));
+    let before = |row: &&UnitRow| row.source.predecessor().and_then(|unit| state.drilling.units.get(&unit));
     std::iter::successors(state.drilling.units.get(&unit), before).take(REASSIGNMENTS_MAX.saturating_add(1)).collect()
 }
 
@@ -35,7 +35,7 @@ fn lineage(state: &State, unit: UnitId) -> Vec<&UnitRow> {
 pub(super) fn request(state: &mut State, unit: UnitId) {
     let lineage = lineage(state, unit);
     // A disputed spot check is not reassigned, because its campaign has lost no unit.
-    let wanted = lineage.first().is_some_and(|row| !matches!(row.source, Source::Canary(_)));
+    let wanted = lineage.first().is_some_and(|row| !matches!(row.source, UnitOrigin::Canary(_)));
     if wanted && lineage.len() <= REASSIGNMENTS_MAX {
         state.drilling.again.insert((state.beats.newest().number.saturating_add(1), unit), ());
     }
@@ -56,7 +56,7 @@ pub(super) fn draw(state: &mut State, ctx: &mut Context, pool: &mut CandidatePoo
     let Some(old) = state.drilling.units.get(&unit) else { return };
     let arbiter = old.inquiry.as_ref().is_some_and(|inquiry| inquiry.method == Method::Quorum);
     let until_ms = old.decided_ms.saturating_add(SHORT_MS_MAX);
-    let source = if arbiter { Source::Arbiter(unit) } else { Source::Again(unit) };
+    let source = if arbiter { UnitOrigin::Arbiter(unit) } else { UnitOrigin::Again(unit) };
     if assign_to_new_owners(state, ctx, pool, unit, source) {
         return;
     }
@@ -85,12 +85,12 @@ pub(super) fn spot_check(state: &mut State, ctx: &mut Context, pool: &mut Candid
         inquiry::open(state, ctx, id, method, parties);
     } else if method.is_none() && roll == 0 {
         // The unit is too large for the coordinators, so only other machines can recompute it.
-        assign_to_new_owners(state, ctx, pool, id, Source::Canary(id));
+        assign_to_new_owners(state, ctx, pool, id, UnitOrigin::Canary(id));
     }
 }
 
 /// Assigns a unit to machines whose owners have not had it before. Returns `false` if too few are eligible.
-fn assign_to_new_owners(state: &mut State, ctx: &mut Context, pool: &mut CandidatePool, unit: UnitId, source: Source) -> bool {
+fn assign_to_new_owners(state: &mut State, ctx: &mut Context, pool: &mut CandidatePool, unit: UnitId, source: UnitOrigin) -> bool {
     let lineage = lineage(state, unit);
     let Some(old) = lineage.first() else { return false };
     let before: BTreeSet<AccountId> = lineage
@@ -99,7 +99,7 @@ fn assign_to_new_owners(state: &mut State, ctx: &mut Context, pool: &mut Candida
         .flat_map(|replica| [replica.owner, keys::payee(state, replica.owner)])
         .collect();
     let Some(campaign) = state.drilling.campaigns.get(&old.campaign) else { return false };
-    let number = campaign.made();
+    let number = campaign.created();
     let id = UnitId::of(campaign.id, number);
     let wanted = campaign.redundancy as usize;
     let passes = |candidate: &sampling::Candidate| candidate.parties().iter().all(|party| !before.contains(party));
@@ -108,12 +108,12 @@ fn assign_to_new_owners(state: &mut State, ctx: &mut Context, pool: &mut Candida
         return false;
     }
     let seed = match source {
-        Source::Campaign | Source::Again(_) | Source::Own(_) => unit_seed(&state.beats.newest().r, &id.0),
-        Source::Arbiter(_) | Source::Canary(_) => old.seed,
+        UnitOrigin::Campaign | UnitOrigin::Again(_) | UnitOrigin::Own(_) => unit_seed(&state.beats.newest().r, &id.0),
+        UnitOrigin::Arbiter(_) | UnitOrigin::Canary(_) => old.seed,
     };
     let drawn = NewUnit { id, campaign: campaign.id, number, workload: old.workload, seed, source, unconfirmed: false };
     if let Some(campaign) = state.drilling.campaigns.get_mut(&drawn.campaign) {
-        campaign.again = campaign.again.saturating_add(1);
+        campaign.reissued = campaign.reissued.saturating_add(1);
     }
     sampling::create_unit(state, ctx, pool, drawn, &chosen);
     true
@@ -122,7 +122,7 @@ fn assign_to_new_owners(state: &mut State, ctx: &mut Context, pool: &mut Candida
 /// Makes an accepted unit eligible for spot checks. If the unit was an arbitration, its result also settles the original dispute.
 pub(super) fn on_accepted(state: &mut State, ctx: &mut Context, unit: UnitId) {
     let Some(row) = state.drilling.units.get(&unit).filter(|row| row.state == UnitState::Accepted) else { return };
-    if row.inquiry.is_none() && !matches!(row.source, Source::Canary(_)) {
+    if row.inquiry.is_none() && !matches!(row.source, UnitOrigin::Canary(_)) {
         state.drilling.checkable.insert((ctx.index, unit), ());
         let oldest = state.drilling.checkable.first().map(|(key, ())| *key);
         if let Some(oldest) = oldest.filter(|_| state.drilling.checkable.len() > CHECKABLE_MAX) {
@@ -132,7 +132,7 @@ pub(super) fn on_accepted(state: &mut State, ctx: &mut Context, unit: UnitId) {
     let Some(digest) = row.replicas.iter().find_map(|replica| replica.digest) else { return };
     let mut source = row.source;
     for _ in 0..=REASSIGNMENTS_MAX {
-        let Source::Arbiter(before) = source else { return };
+        let UnitOrigin::Arbiter(before) = source else { return };
         inquiry::on_arbitrated(state, ctx, before, &digest);
         source = state.drilling.units.get(&before).map(|row| row.source).unwrap_or_default();
     }

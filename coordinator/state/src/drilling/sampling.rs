@@ -1,8 +1,8 @@
 //! Quorum sampling: the beacon alone decides which machines get which work unit. No machine chooses its units or its partners.
 
 use super::{
-    CampaignRow, REDUNDANCY_MIN, REPLICAS_MAX, Replica, ReplicaState, UNITS_KEPT_MAX, UnitRow, UnitState,
-    reassign::{self, Source},
+    CampaignRow, REDUNDANCY_MIN, REPLICAS_MAX, Replica, ReplicaState, UNITS_RETAINED_MAX, UnitRow, UnitState,
+    reassign::{self, UnitOrigin},
     credibility,
     decide::{on_quorum_short, lacks_members},
     inquiry, batches, default_campaign, unconfirmed,
@@ -113,7 +113,7 @@ pub(crate) fn on_beacon_round(state: &mut State, ctx: &mut Context) {
     }
     // Scheduling happens last, so that an idle machine gets several units at once.
     for machine in pool.drawn {
-        ctx.look_for_work(machine);
+        ctx.schedule_machine(machine);
     }
 }
 
@@ -213,7 +213,7 @@ fn is_due(state: &State, now_ms: u64, campaign: CampaignId) -> bool {
 /// Assigns a campaign's next unit. Returns `false` if too few machines can take it.
 fn draw_unit(state: &mut State, ctx: &mut Context, pool: &mut CandidatePool, campaign: CampaignId) -> bool {
     let Some(row) = state.drilling.campaigns.get(&campaign).cloned() else { return false };
-    let number = row.made();
+    let number = row.created();
     let id = UnitId::of(campaign, number);
     let wanted = row.redundancy as usize;
     let mut chosen = pool.choose(state, &id, wanted, &row.workload, |_| true);
@@ -233,7 +233,7 @@ fn draw_unit(state: &mut State, ctx: &mut Context, pool: &mut CandidatePool, cam
     let seed = unit_seed(&state.beats.newest().r, &id.0);
     let workload = row.workload;
     count_drawn(state, ctx.now_ms, &row);
-    let drawn = NewUnit { id, campaign, number, workload, seed, source: Source::Campaign, unconfirmed };
+    let drawn = NewUnit { id, campaign, number, workload, seed, source: UnitOrigin::Campaign, unconfirmed };
     create_unit(state, ctx, pool, drawn, &chosen);
     reassign::spot_check(state, ctx, pool, id);
     true
@@ -246,7 +246,7 @@ pub(super) struct NewUnit {
     pub(super) number: u32,
     pub(super) workload: Workload,
     pub(super) seed: Hash,
-    pub(super) source: Source,
+    pub(super) source: UnitOrigin,
     pub(super) unconfirmed: bool,
 }
 
@@ -282,10 +282,10 @@ pub(super) fn store_unit(state: &mut State, ctx: &mut Context, unit: UnitRow) {
     evict_oldest(state, ctx);
 }
 
-/// Evicts the oldest unit if more than `UNITS_KEPT_MAX` are stored. An undecided unit stays and is checked again next time.
+/// Evicts the oldest unit if more than `UNITS_RETAINED_MAX` are stored. An undecided unit stays and is checked again next time.
 fn evict_oldest(state: &mut State, ctx: &mut Context) {
     let Some((key, ())) =
-        state.drilling.unit_order.first().filter(|_| state.drilling.unit_order.len() > UNITS_KEPT_MAX)
+        state.drilling.unit_order.first().filter(|_| state.drilling.unit_order.len() > UNITS_RETAINED_MAX)
     else {
         return;
     };

@@ -9,7 +9,7 @@ use crate::{
     outcome::Refusal,
     rows::{
         blocks::{OwnKey, OwnRow, OwnUnit},
-        drilling::{Replica, ReplicaState, Source, UnitRow, UnitState},
+        drilling::{Replica, ReplicaState, UnitOrigin, UnitRow, UnitState},
         inquiries::{Judgement, Method, Party},
     },
     state::State,
@@ -40,7 +40,7 @@ impl State {
 
     /// Returns the artifacts with the row digests of solo units that passed their check.
     pub fn checked_own_rows(&self) -> impl Iterator<Item = Hash> {
-        let own = self.drilling.units.iter().filter(|(_, row)| matches!(row.source, Source::Own(_)));
+        let own = self.drilling.units.iter().filter(|(_, row)| matches!(row.source, UnitOrigin::Own(_)));
         let parties = own.filter_map(|(_, row)| row.inquiry.as_ref()).flat_map(|inquiry| &inquiry.parties);
         parties.filter(|party| party.judgement == Judgement::Right).filter_map(|party| party.rows)
     }
@@ -95,7 +95,7 @@ pub(crate) fn commit(
     let size = if grows { larger } else { shrunk(size, took_ms, unit_ms) };
     let (number, waiting) = (number.saturating_add(1), row.waiting.saturating_add(1));
     state.drilling.own.insert(machine, OwnRow { number, size, since_ms: ctx.now_ms, waiting });
-    ctx.owed(machine);
+    ctx.notify_machine(machine);
     Ok(())
 }
 
@@ -104,7 +104,7 @@ pub(crate) fn on_slot_changed(state: &mut State, ctx: &mut Context, machine: Mac
     if !state.has_blocks() {
         return;
     }
-    ctx.owed(machine);
+    ctx.notify_machine(machine);
     let busy = state.machines.get(&machine).is_some_and(|row| row.slot.is_some());
     let Some(row) = state.drilling.own.get(&machine).copied().filter(|_| busy) else { return };
     let size = shrunk(row.size, ctx.now_ms.saturating_sub(row.since_ms), unit_ms(state));
@@ -122,7 +122,7 @@ pub(crate) fn on_beacon_round(state: &mut State, ctx: &mut Context, randomness: 
         state.drilling.own_draws.remove(&key);
         if let Some(row) = state.drilling.own.get_mut(&machine) {
             if row.waiting >= WAITING_MAX {
-                ctx.owed(machine);
+                ctx.notify_machine(machine);
             }
             row.waiting = row.waiting.saturating_sub(1);
         }
@@ -168,7 +168,7 @@ fn sampled(
         seed,
         beat: beacon.number,
         beacon: beacon.r,
-        source: Source::Own(unit.one_in),
+        source: UnitOrigin::Own(unit.one_in),
         unconfirmed: false,
         state: UnitState::Accepted,
         quorum: 1,

@@ -2,15 +2,15 @@
 
 use crate::{
     ids::{CampaignId, MachineId, UnitId},
-    part::room,
+    part::subsystem,
     rows::{
         blocks::{OwnKey, OwnRow, OwnUnit},
-        drilling::{CampaignRow, Purse, UnitRow},
+        drilling::{CampaignRow, CampaignFund, UnitRow},
     },
     table::Table,
 };
 
-room! {
+subsystem! {
     /// Drilling campaigns, their work units, and the queues of pending work on them.
     Drilling {
         pub(super) campaigns: Table<CampaignId, CampaignRow> = "campaigns",
@@ -23,7 +23,7 @@ room! {
         pub(super) short_units: Table<(u64, UnitId), ()> = "short_units",
         /// Online machines that have no reliable speed yet.
         pub(super) newcomers: Table<MachineId, ()> = "newcomers",
-        pub(super) purses: Table<CampaignId, Purse> = "purses",
+        pub(super) purses: Table<CampaignId, CampaignFund> = "purses",
         /// Disputed units, by the beacon round that will reassign them.
         pub(super) again: Table<(u64, UnitId), ()> = "again",
         /// Units on which the coordinators have to compute a finding now.

@@ -7,7 +7,7 @@ use crate::{
     accounts::keys,
     ids::MachineId,
     power::{PowerRow, SpeedRow},
-    rows::inquiries::refereed,
+    rows::inquiries::is_recomputable,
     state::State,
 };
 use matrixai_protocol::drilling::{Kernel, Workload};
@@ -43,7 +43,7 @@ pub(super) fn lacks_speed(state: &State, machine: MachineId, kernel: Kernel) -> 
 pub(super) fn is_allowed(state: &State, campaign: &CampaignRow) -> bool {
     let open = state.newest_units().take(UNCONFIRMED_MAX.saturating_mul(8));
     let open = open.filter(|unit| unit.unconfirmed && !unit.state.decided()).count();
-    open < UNCONFIRMED_MAX && refereed(&campaign.workload) && !has_enough_machines(state, campaign)
+    open < UNCONFIRMED_MAX && is_recomputable(&campaign.workload) && !has_enough_machines(state, campaign)
 }
 
 /// Whether enough machines with distinct owners and payees are online for a quorum, whether busy or not.

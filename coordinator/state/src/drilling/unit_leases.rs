@@ -4,7 +4,7 @@ use crate::{
     context::Context,
     ids::{MachineId, UnitId},
     leases,
-    plants::{Plant, planted},
+    plants::{InjectedBug, is_injected},
     power,
     rows::{
         drilling::{ReplicaState, UnitState},
@@ -35,7 +35,7 @@ pub(crate) fn start_lease(
 
 /// Handles the expiry of a lease on a work unit.
 pub(crate) fn on_lease_due(state: &mut State, ctx: &mut Context, unit: UnitId, machine: MachineId, attempt: u32) {
-    if !planted(Plant::LateReportTaken) {
+    if !is_injected(InjectedBug::LateReportTaken) {
         forfeit(state, ctx, unit, machine, attempt);
     }
 }

@@ -2,12 +2,12 @@
 
 use crate::{
     ids::{AccountId, MachineId},
-    part::room,
+    part::subsystem,
     rows::agreements::Earning,
     table::Table,
 };
 
-room! {
+subsystem! {
     /// The agreements and jobs from which machines are earning, or have earned pay that is not yet released.
     Earnings {
         pub(super) rows: Table<(AccountId, MachineId, Earning), (), 64> = "earning",

@@ -1,9 +1,8 @@
-//! Linked commands: all of an envelope's happen, or none.
+//! Linked commands: an envelope whose commands are applied atomically, either all or none.
 //!
-//! A view taken before them is what they leave if one is refused. Taking it copies pointers, and what they write to is then
-//! copied page by page. With a million accounts that is some hundred times what a transfer costs, so an entry takes only so many.
+//! A copy-on-write view of the state is taken first, and is restored if any command is refused. Taking the view copies pointers, and each page that is then written is copied. With a million accounts this costs several hundred times as much as a transfer, so the number of linked envelopes per entry is limited.
 
-use super::{Prepared, Read, decide};
+use super::{Prepared, DecodedCommand, decide};
 use crate::{
     context::Context,
     market::index_sync,
@@ -12,17 +11,16 @@ use crate::{
 };
 use std::{mem, sync::Arc, vec::Drain};
 
-/// Applies the envelope's commands in order up to the first that is refused, and then undoes those before it: matches that
-/// they led to included, but not the work that matching spent. Adds an outcome for each.
+/// Applies an envelope's commands in order, and appends an outcome for each. If one is refused, the earlier ones are rolled back, including any matches that they caused. The matching budget that they used is not restored.
 pub(super) fn apply(
     state: &mut State,
     ctx: &mut Context,
     prepared: &Prepared<'_>,
-    commands: &mut Drain<'_, Read<'_>>,
+    commands: &mut Drain<'_, DecodedCommand<'_>>,
     memos: &Arc<str>,
     outcomes: &mut Vec<Outcome>,
 ) {
-    ctx.linked = ctx.linked.saturating_sub(1);
+    ctx.linked_budget = ctx.linked_budget.saturating_sub(1);
     let before = state.clone();
     index_sync::begin_link(state);
     let (effects, events, movements) = (ctx.effects.clone(), ctx.events.len(), ctx.movements.len());
@@ -41,15 +39,14 @@ pub(super) fn apply(
     };
     done.fill(Refusal::LinkedRefused.into());
     outcomes.extend(own.map(|_| Outcome::from(Refusal::LinkedRefused)));
-    go_back(state, before);
+    roll_back(state, before);
     ctx.effects = effects;
     ctx.events.truncate(events);
     ctx.movements.truncate(movements);
 }
 
-/// No command touches what is remembered of envelopes, and a copy of it would have to find its index anew, which takes long with
-/// a million of them. The engine of the market is not made anew either.
-fn go_back(state: &mut State, mut before: State) {
+/// Restores the earlier state, but keeps the deduplication windows and the matching engine. No command changes the windows, and a copy would have to rebuild its index, which is slow with a million envelopes.
+fn roll_back(state: &mut State, mut before: State) {
     mem::swap(&mut state.windows, &mut before.windows);
     let live = mem::take(&mut state.live);
     *state = before;
@@ -68,7 +65,7 @@ mod tests {
 
     const ADMIN: [u8; 32] = [2; 32];
 
-    /// An envelope that is refused and remembered.
+    /// Returns a log entry with an envelope that is refused but still recorded for deduplication.
     fn entry() -> Vec<u8> {
         let pay = v1::Transfer { to: vec![7; 20], amount: "1".into(), ..v1::Transfer::default() };
         let commands = vec![v1::Command { kind: Some(Kind::Transfer(pay)) }];
@@ -104,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn going_back_keeps_the_index_of_what_is_remembered() {
+    fn a_rollback_keeps_the_deduplication_index() {
         let mut state = state();
         let before = state.clone();
         let applied = state.apply(1, &entry());
@@ -112,7 +109,7 @@ mod tests {
         assert!(state.windows.is_indexed() && !state.clone().windows.is_indexed());
         let (view, admin) = (state.clone(), state.accounts.keys().find(&ADMIN).unwrap());
         assert!(view.windows.get(admin, &[3; 16]).is_some() && !view.windows.is_indexed());
-        go_back(&mut state, before);
+        roll_back(&mut state, before);
         assert_eq!(state.index(), 0);
         assert!(state.windows.is_indexed());
     }

@@ -1,4 +1,4 @@
-//! What must hold after every command, whatever was asked for. Tests and the simulator check it after each entry.
+//! The check of all of the state's invariants. Tests and the simulator run it after each log entry.
 
 use crate::{
     accounts, agreements, arrays, blocks, drilling, earning,
@@ -18,19 +18,19 @@ use crate::{
 use std::collections::BTreeMap;
 
 impl State {
-    /// Checks every invariant; costs the whole state.
+    /// Checks every invariant. This scans the whole state.
     ///
     /// # Errors
-    /// One sentence about the first that does not hold.
+    /// Returns a sentence that describes the first violated invariant.
     pub fn check_invariants(&self) -> Result<(), String> {
-        self.money()?;
-        self.holds()?;
+        self.check_money()?;
+        self.check_holds()?;
         ledger::two_phase::check(self)?;
-        self.keys()?;
-        self.book()?;
-        self.windows()?;
-        self.administration()?;
-        self.open()?;
+        self.check_keys()?;
+        self.check_book()?;
+        self.check_windows()?;
+        self.check_administration()?;
+        self.check_open_counts()?;
         drilling::check(self)?;
         agreements::check(self)?;
         earning::check(self)?;
@@ -42,8 +42,8 @@ impl State {
         arrays::views::check(self)
     }
 
-    /// minted − burned = the sum of all balances and holds.
-    fn money(&self) -> Result<(), String> {
+    /// Checks that minted − burned equals the sum of all balances and holds.
+    fn check_money(&self) -> Result<(), String> {
         let all = self
             .accounts()
             .try_fold(Money::ZERO, |sum, row| sum.checked_add(row.balance).and_then(|sum| sum.checked_add(row.held)));
@@ -53,9 +53,8 @@ impl State {
         ledger::supply::check_supply(self)
     }
 
-    /// An account's held money is what remains of its holds, its deposits, and what it has earned and is locked; a closed hold has nothing
-    /// left.
-    fn holds(&self) -> Result<(), String> {
+    /// Checks that each account's held funds equal its remaining holds, deposits and locked earnings, and that a closed hold has nothing left.
+    fn check_holds(&self) -> Result<(), String> {
         let mut held = BTreeMap::new();
         for (_, hold) in self.ledger.job_holds().iter() {
             let parts = [hold.paid, hold.fees, hold.refunded].into_iter().try_fold(Money::ZERO, Money::checked_add);
@@ -81,7 +80,7 @@ impl State {
             *sum = sum.checked_add(stake.locked).ok_or("holds overflow")?;
         }
         for (machine, row) in self.weights() {
-            let owner = self.machine(machine).ok_or("a machine that there is not has a weight")?.owner;
+            let owner = self.machine(machine).ok_or("an unknown machine has a weight")?.owner;
             let sum: &mut Money = held.entry(owner).or_default();
             *sum = sum.checked_add(row.deposit).ok_or("holds overflow")?;
         }
@@ -92,13 +91,13 @@ impl State {
         self.accounts().try_for_each(|row| {
             let wanted = held.get(&row.id).copied().unwrap_or_default();
             invariants::ensure(row.held == wanted, || {
-                format!("account {} holds {}, its holds {wanted}", row.id, row.held)
+                format!("account {} has {} on hold, but its holds add up to {wanted}", row.id, row.held)
             })
         })
     }
 
-    /// Every key leads to its owner and back.
-    fn keys(&self) -> Result<(), String> {
+    /// Checks that every key maps to an owner that has this key.
+    fn check_keys(&self) -> Result<(), String> {
         for (key, owner) in self.accounts.keys().iter() {
             let known = match owner {
                 KeyOwner::Account(id, place) => {
@@ -123,34 +122,34 @@ impl State {
         })
     }
 
-    /// The book holds exactly the open offers; rented machines know their job and their offer.
-    fn book(&self) -> Result<(), String> {
+    /// Checks that the order book holds exactly the open offers, that the rental and online counts agree with the machines, and that every order has a timer.
+    fn check_book(&self) -> Result<(), String> {
         let open = self.offers().filter(|row| row.status == OfferStatus::Open).count() as u64;
         let in_book = self.open_offers().filter(|row| row.status == OfferStatus::Open).count() as u64;
         let (places, rentals) = self.market.counts();
         invariants::ensure(places == open && in_book == open, || {
-            format!("{places} places in the book for {open} open offers")
+            format!("the order book has {places} entries for {open} open offers")
         })?;
         let rented = self.machines().filter(|row| !row.is_free()).count() as u64;
-        invariants::ensure(rentals == rented, || format!("{rentals} rentals of {rented} machines"))?;
+        invariants::ensure(rentals == rented, || format!("there are {rentals} rentals, but {rented} rented machines"))?;
         let online = self.machines().filter(|row| row.online).count() as u64;
         invariants::ensure(self.machines.online().len() == online, || {
-            format!("{} of {online} machines are listed", self.machines.online().len())
+            format!("{} machines are indexed as online, but {online} are online", self.machines.online().len())
         })?;
-        let dated = |row: &OrderRow| self.timers.is_set(row.due_ms, Timer::Order(row.id));
-        invariants::ensure(self.orders().all(dated), || "an order never lapses".to_owned())
+        let has_timer = |row: &OrderRow| self.timers.is_set(row.due_ms, Timer::Order(row.id));
+        invariants::ensure(self.orders().all(has_timer), || "an order has no expiry timer".to_owned())
     }
 
-    /// There is a voter, the threshold can be reached, the staff is listed, and proposals will lapse.
-    fn administration(&self) -> Result<(), String> {
+    /// Checks that there is a voter, that the approval threshold is reachable, that privileged accounts are indexed, and that proposals expire.
+    fn check_administration(&self) -> Result<(), String> {
         invariants::ensure(self.voters().next().is_some(), || "there is no voter".to_owned())?;
         let admins = self.accounts().filter(|row| row.role == AccountRole::Admin).count();
         invariants::ensure(self.administration.policy().admins as usize == admins, || {
-            format!("{} of {admins} admins counted", self.administration.policy().admins)
+            format!("the policy counts {} admins, but there are {admins}", self.administration.policy().admins)
         })?;
         let threshold = self.administration.policy().admin_threshold as usize;
         invariants::ensure((1..=admins.max(1)).contains(&threshold), || {
-            format!("{admins} admins never reach {threshold}")
+            format!("{admins} admins cannot reach the threshold of {threshold}")
         })?;
         let staff = self
             .accounts()
@@ -159,13 +158,13 @@ impl State {
         invariants::ensure(self.administration.staff().len() == listed, || {
             format!("{} are listed as staff, {listed} are", self.administration.staff().len())
         })?;
-        invariants::ensure(self.usage.forgets(), || "a bucket is never forgotten".to_owned())?;
-        let dated = |row: &ProposalRow| self.timers.is_set(row.expires_ms, Timer::Proposal(row.id));
-        invariants::ensure(self.proposals().all(dated), || "a proposal never lapses".to_owned())
+        invariants::ensure(self.usage.all_buckets_expire(), || "a rate limit bucket has no expiry".to_owned())?;
+        let has_timer = |row: &ProposalRow| self.timers.is_set(row.expires_ms, Timer::Proposal(row.id));
+        invariants::ensure(self.proposals().all(has_timer), || "a proposal has no expiry timer".to_owned())
     }
 
-    /// Accounts know how many of their offers, orders and jobs are open.
-    fn open(&self) -> Result<(), String> {
+    /// Checks each account's count of open offers, orders and jobs.
+    fn check_open_counts(&self) -> Result<(), String> {
         let mut open: BTreeMap<AccountId, u32> = BTreeMap::new();
         let offers = self.offers().filter(|row| matches!(row.status, OfferStatus::Open | OfferStatus::Rented));
         let jobs = self.jobs().filter(|row| !row.state.closed());
@@ -184,13 +183,13 @@ impl State {
         self.accounts().try_for_each(|row| {
             let wanted = open.get(&row.id).copied().unwrap_or(0);
             invariants::ensure(row.open == wanted, || {
-                format!("account {} has {wanted} open, {} counted", row.id, row.open)
+                format!("account {} has {wanted} open offers, orders and jobs, but counts {}", row.id, row.open)
             })
         })
     }
 
-    /// Each remembered envelope is found and counted once.
-    fn windows(&self) -> Result<(), String> {
+    /// Checks that each envelope in the deduplication windows is indexed and counted once.
+    fn check_windows(&self) -> Result<(), String> {
         self.windows.check()
     }
 }

@@ -1,4 +1,4 @@
-//! What a beat of the beacon carries on: first rounds, challenges, and verifiers drawn by it.
+//! The steps of a training job that wait for a beacon round: seeding, sampling challenges and electing verifiers.
 
 use super::rounds;
 use crate::{
@@ -9,7 +9,7 @@ use crate::{
     verdicts::{self, draw},
 };
 
-/// R that a job waited for is here.
+/// Advances a job now that the beacon round that it was waiting for has arrived.
 pub(crate) fn on_beat(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(row) = state.jobs.rows.get(&job) else { return };
     match row.state {

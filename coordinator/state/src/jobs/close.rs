@@ -1,4 +1,4 @@
-//! The way out: a job closes once, whatever the reason, and then holds no machine, no lease and no money.
+//! Closing a training job. A job closes exactly once, and afterwards holds no machines, leases or money.
 
 use super::JobState;
 use crate::{
@@ -16,8 +16,7 @@ use crate::{
 };
 use std::collections::BTreeSet;
 
-/// Closes a job: what remains of its hold goes back, its machines go free, its leases end. Payments come before.
-/// `text` is for people.
+/// Closes a job: refunds the rest of its hold, releases its machines and ends its leases. Payments must be made before this. `text` is the explanation for users, and is stored in the job's row.
 pub(crate) fn close(state: &mut State, ctx: &mut Context, job: JobId, to: JobState, reason: CloseReason, text: &str) {
     let Some(row) = state.jobs.rows.get_mut(&job).filter(|row| !row.state.closed()) else { return };
     row.state = to;
@@ -58,11 +57,11 @@ fn announce(ctx: &mut Context, job: JobId, to: JobState, text: &str) {
         | JobState::Challenging
         | JobState::Verifying => "job.failed",
     };
-    let why = if text.is_empty() { String::new() } else { format!(" {text}") };
-    ctx.event(kind, job, format!("Job {job} is {}.{why}", to.as_str()));
+    let suffix = if text.is_empty() { String::new() } else { format!(" {text}") };
+    ctx.event(kind, job, format!("Job {job} is {}.{suffix}", to.as_str()));
 }
 
-/// A job's order waited too long and has left the book.
+/// Expires a job whose order has left the order book without being matched.
 pub(crate) fn order_lapsed(state: &mut State, ctx: &mut Context, job: JobId) {
     let text = "No machines that fit its order were offered in time.";
     close(state, ctx, job, JobState::Expired, CloseReason::Expired, text);

@@ -1,8 +1,6 @@
-//! A training that ends before its last round: its owner cancels it, or its rent is over.
+//! Training jobs that end before their last round, because the owner cancels them or their rental ends.
 //!
-//! What its machines have done by then is a shorter training: as many rounds as are complete, which are proven and paid like any
-//! other. Only a round that is not complete is lost to them, since nothing of it can be proven; and one without a complete round is
-//! paid nothing. Otherwise a buyer who ends a training one round before its end would have nearly all of it for nothing.
+//! The job is truncated to its complete rounds, which are proven and paid as usual. The machines lose only the incomplete round, because none of it can be proven, and a job without a complete round pays nothing. Without this rule, a buyer could cancel one round before the end and get nearly all of the training for free.
 
 use super::{JobRow, JobState, Stage, close};
 use crate::{
@@ -16,25 +14,25 @@ use crate::{
 };
 
 impl JobRow {
-    /// Whether its last round is computed and only the model is to be made of it.
-    pub(crate) fn is_all_but_made(&self) -> bool {
+    /// Returns whether the last round has been computed and only its reduction remains.
+    pub(crate) fn is_in_final_reduction(&self) -> bool {
         self.state == JobState::Training && self.stage == Stage::Reducing && self.round >= self.spec.rounds
     }
 }
 
-/// Ends a training that is not over: cut to the rounds that are complete, or closed with this state and reason.
+/// Ends an unfinished training job. The job is truncated to its complete rounds or, if there are none, closed with the given state and reason.
 pub(super) fn end(state: &mut State, ctx: &mut Context, job: JobId, to: JobState, reason: CloseReason, text: &str) {
     let Some(row) = state.jobs.rows.get_mut(&job) else { return };
-    // A reduction makes the model of as many rounds as its number says; a round begins from one.
+    // In both stages, the current round number equals the number of complete rounds.
     let complete = if row.state == JobState::Training { row.round } else { 0 };
     if complete == 0 {
         return close::close(state, ctx, job, to, reason, text);
     }
     let wanted = std::mem::replace(&mut row.spec.rounds, complete);
     let stage = row.stage;
-    ctx.event("job.cut", job, format!("{text} Its {complete} complete rounds of {wanted} are proven and paid."));
+    ctx.event("job.cut", job, format!("{text} The {complete} complete rounds of {wanted} will be proven and paid."));
     match stage {
-        // Its members go on to make the model.
+        // The members finish the current reduction, which produces the final model.
         Stage::Reducing => {}
         Stage::Computing => {
             drop_round(state, ctx, job, complete);
@@ -43,9 +41,9 @@ pub(super) fn end(state: &mut State, ctx: &mut Context, job: JobId, to: JobState
     }
 }
 
-/// Takes the open round away: its leases, and what was done of it, which is no part of the chain.
+/// Discards the open round's leases and results, which are not part of the checkpoint chain.
 fn drop_round(state: &mut State, ctx: &mut Context, job: JobId, round: u32) {
-    state.jobs.strike(job, round, |_| true);
+    state.jobs.remove_segments(job, round, |_| true);
     if let Some(last) = state.jobs.rounds.get_mut(&(job, round)) {
         last.shares.clear();
     }

@@ -1,7 +1,6 @@
-//! What goes wrong with members, and how a training goes on without them: their undone virtual workers move, they come
-//! back with the next round, and whoever was proven wrong is out.
+//! Member failures in a training job. A failed member's unfinished virtual workers move to other members, and it rejoins in the next round. A member that was proven wrong is excluded permanently.
 
-use super::{JobRow, JobState, Stage, Standing, close::close, reduce, rounds, standing};
+use super::{JobRow, JobState, Stage, MemberStatus, close::close, reduce, rounds, member_status};
 use crate::{
     closing::CloseReason,
     context::Context,
@@ -13,10 +12,10 @@ use crate::{
     state::State,
 };
 
-/// Carries a training on as far as it goes: revives lost members when no active one is left, then leases or decides.
+/// Advances a training job as far as possible: reactivates lost members if no active one is left, and then assigns leases or decides the reduction.
 pub(super) fn advance(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(row) = state.jobs.rows.get(&job).filter(|row| row.state == JobState::Training) else { return };
-    if row.members.iter().all(|member| matches!(member.standing, Standing::Left | Standing::Guilty)) {
+    if row.members.iter().all(|member| matches!(member.status, MemberStatus::Left | MemberStatus::Guilty)) {
         let text = "None of its machines is left.";
         return close(state, ctx, job, JobState::Failed, CloseReason::ProviderLost, text);
     }
@@ -30,34 +29,34 @@ pub(super) fn advance(state: &mut State, ctx: &mut Context, job: JobId) {
     }
 }
 
-/// A round opens without the members that are to show something first.
-pub(super) fn leave_out_silent(state: &mut State, job: JobId) {
+/// Excludes from a new round the members that have an unanswered row challenge.
+pub(super) fn exclude_unresponsive(state: &mut State, job: JobId) {
     let Some(row) = state.jobs.rows.get(&job) else { return };
-    let silent = |machine: &MachineId| state.machines.get(machine).is_some_and(|machine| machine.is_silent());
-    let silent: Vec<MachineId> = row.active().map(|member| member.machine).filter(silent).collect();
-    silent.into_iter().for_each(|machine| standing::set_standing(state, job, machine, Standing::Lost));
+    let unresponsive = |machine: &MachineId| state.machines.get(machine).is_some_and(|machine| machine.is_unresponsive());
+    let unresponsive: Vec<MachineId> = row.active().map(|member| member.machine).filter(unresponsive).collect();
+    unresponsive.into_iter().for_each(|machine| member_status::set_status(state, job, machine, MemberStatus::Lost));
 }
 
-/// Lost members whose machines are there become active again.
+/// Reactivates the lost members whose machines are available.
 pub(super) fn rejoin(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(row) = state.jobs.rows.get(&job) else { return };
-    let back: Vec<MachineId> = row
+    let returning: Vec<MachineId> = row
         .members
         .iter()
-        .filter(|member| member.standing == Standing::Lost)
+        .filter(|member| member.status == MemberStatus::Lost)
         .filter(|member| {
-            state.machines.get(&member.machine).is_some_and(|machine| machine.available() && !machine.is_silent())
+            state.machines.get(&member.machine).is_some_and(|machine| machine.available() && !machine.is_unresponsive())
         })
         .map(|member| member.machine)
         .collect();
-    for machine in back {
-        standing::set_standing(state, job, machine, Standing::Active);
-        ctx.event("job.rejoined", job, format!("Machine {machine} takes part in job {job} again."));
-        ctx.owed(machine);
+    for machine in returning {
+        member_status::set_status(state, job, machine, MemberStatus::Active);
+        ctx.event("job.rejoined", job, format!("Machine {machine} rejoined job {job}."));
+        ctx.notify_machine(machine);
     }
 }
 
-/// A member's machine is there (again). It waits for the next round, unless nobody else is active.
+/// Handles a member's machine coming online. The member waits for the next round, unless no other member is active.
 pub(crate) fn machine_online(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId) {
     let idle = |row: &JobRow| row.member(machine).is_some() && row.active().next().is_none();
     if state.jobs.rows.get(&job).is_some_and(idle) {
@@ -65,39 +64,39 @@ pub(crate) fn machine_online(state: &mut State, ctx: &mut Context, job: JobId, m
     }
 }
 
-/// A member's machine is lost, revoked or suspended.
+/// Handles a member's machine being lost, revoked or suspended.
 pub(crate) fn machine_lost(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId) {
-    let for_good = state.machines.get(&machine).is_none_or(|row| row.revoked || row.proven_wrong());
+    let permanent = state.machines.get(&machine).is_none_or(|row| row.revoked || row.proven_wrong());
     let Some(member) = state.jobs.rows.get(&job).and_then(|row| row.member(machine)) else { return };
-    let standing = match (member.standing, for_good) {
-        (Standing::Guilty | Standing::Left, _) => return,
-        (Standing::Active | Standing::Lost, true) => Standing::Left,
-        (Standing::Active | Standing::Lost, false) => Standing::Lost,
+    let status = match (member.status, permanent) {
+        (MemberStatus::Guilty | MemberStatus::Left, _) => return,
+        (MemberStatus::Active | MemberStatus::Lost, true) => MemberStatus::Left,
+        (MemberStatus::Active | MemberStatus::Lost, false) => MemberStatus::Lost,
     };
-    set_aside(state, ctx, job, machine, standing);
+    exclude(state, ctx, job, machine, status);
     advance(state, ctx, job);
 }
 
-/// Takes a member's leases away; what it has done stays done and billed. The caller advances the job.
-pub(super) fn set_aside(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId, standing: Standing) {
+/// Takes away a member's leases and sets its status. Its finished work stays valid and billed. The caller must advance the job.
+pub(super) fn exclude(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId, status: MemberStatus) {
     let Some(row) = state.jobs.rows.get_mut(&job) else { return };
     let round = row.round;
     let Some(member) = row.member_mut(machine) else { return };
-    member.standing = standing;
+    member.status = status;
     let leases = std::mem::take(&mut member.leases);
     for lease in leases {
         let tasks = lease.left.len() as u32;
-        rounds::count_share(state, job, round, machine, |share| share.saturating_sub(tasks));
+        rounds::update_share(state, job, round, machine, |share| share.saturating_sub(tasks));
         state.timers.cancel(lease.deadline_ms, Timer::Lease { job, attempt: lease.attempt });
         leases::end(state, ctx, machine, Lease::Train { job, attempt: lease.attempt });
     }
-    ctx.owed(machine);
-    ctx.look_for_work(machine);
+    ctx.notify_machine(machine);
+    ctx.schedule_machine(machine);
 }
 
-/// Marks and suspends whoever was proven wrong. Suspension takes every lease of the machine away, in all jobs.
-pub(crate) fn convict(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId, why: &str) {
-    standing::mark_guilty(state, job, machine);
+/// Marks, slashes and suspends a machine that was proven wrong. Suspension takes away all of its leases, in all jobs.
+pub(crate) fn convict(state: &mut State, ctx: &mut Context, job: JobId, machine: MachineId, reason: &str) {
+    member_status::mark_guilty(state, job, machine);
     slash::slash(state, ctx, machine, Fraud::Training(job));
-    presence::suspend(state, ctx, machine, why);
+    presence::suspend(state, ctx, machine, reason);
 }

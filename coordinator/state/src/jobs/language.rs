@@ -1,4 +1,4 @@
-//! What is different where a language model is trained (protocol.md §2.8): which machines may, how long they have, and when it ends early.
+//! Rules specific to training a language model (protocol.md §2.8): eligible machines, deadlines and early stopping.
 
 use crate::{
     ids::JobId,
@@ -8,18 +8,17 @@ use crate::{
 };
 use matrixai_protocol::{reading::FURTHER_CHECKS, spec::TrainingSpec};
 
-/// The slowest link that deadlines allow for, bytes a millisecond: 10 Mbit/s.
+/// The slowest link that deadlines allow for, in bytes per millisecond (10 Mbit/s).
 const LINK_BYTES_PER_MS: u64 = 1_250;
-/// Without the instruction a machine has the same bits, and takes thirty times as long as it was measured to.
-const FUSES: &str = "fma == \"yes\"";
+/// The query that requires fused multiply-add. A machine without the instruction computes the same bits, but thirty times slower than its measured speed.
+const FMA_QUERY: &str = "fma == \"yes\"";
 
-/// An order that takes only machines with fused multiply-add; none if its query has no room for that.
-pub(super) fn fusing(order: &OrderTerms) -> Option<OrderTerms> {
-    order.asking(FUSES)
+/// Restricts an order to machines with fused multiply-add. Returns `None` if its query would become too large.
+pub(super) fn require_fma(order: &OrderTerms) -> Option<OrderTerms> {
+    order.with_condition(FMA_QUERY)
 }
 
-/// What a task may take beyond its computing, ms: to fetch the base model, the data, a checkpoint with its momentum and all deltas of a
-/// round, and to send as much as one of them. A perceptron's files are within every lease's slack.
+/// Returns the time, in ms, that a task gets for transfers: fetching the base model, the data, a checkpoint with its momentum and all deltas of a round, and uploading one delta. An MLP's files fit within every lease's slack, so it gets none.
 pub(crate) fn transfer_ms(spec: &TrainingSpec) -> u64 {
     let Some(language) = spec.language() else { return 0 };
     let copies = u64::from(spec.virtual_workers).saturating_add(3);
@@ -27,7 +26,7 @@ pub(crate) fn transfer_ms(spec: &TrainingSpec) -> u64 {
     numbers.saturating_add(language.start_bytes()).saturating_add(spec.dataset_bytes) / LINK_BYTES_PER_MS
 }
 
-/// What a reduction may take more than a perceptron's, ms: its transfers, and a lost delta computed again by the slowest member.
+/// Returns the extra time, in ms, that a language model's reduction gets: for its transfers, and for the slowest member to recompute a lost delta.
 pub(super) fn reduction_ms(row: &JobRow) -> u64 {
     if row.spec.language().is_none() {
         return 0;
@@ -36,24 +35,24 @@ pub(super) fn reduction_ms(row: &JobRow) -> u64 {
     leases::lease_ms(row.spec.task_ops().into(), slowest).saturating_add(transfer_ms(&row.spec))
 }
 
-/// The same of the verification of so many segments: one machine may be drawn for all, and for those that a failed condition adds.
+/// Returns the extra time, in ms, for verifying this many segments. One machine may be elected for all of them, and for the further checks that a failed condition adds.
 pub(crate) fn verification_ms(row: &JobRow, segments: usize) -> u64 {
     reduction_ms(row).saturating_mul(segments.saturating_add(FURTHER_CHECKS) as u64).min(leases::LEASE_MS_MAX)
 }
 
-/// Why a training ends with the checkpoint behind this round, however many more were ordered.
-pub(super) fn early_end(state: &State, row: &JobRow, round: u32) -> Option<String> {
+/// Returns the reason to stop training early at the checkpoint after this round, if there is one.
+pub(super) fn early_stop_reason(state: &State, row: &JobRow, round: u32) -> Option<String> {
     let patience = row.spec.language()?.patience;
     let before = round.checked_sub(1)?;
     if let Some(steps) = state.reading(row.id, round)?.diverged_at {
         let step = u64::from(before).saturating_mul(row.spec.steps_per_round.into()).saturating_add(steps.into());
-        return Some(format!("It diverged at step {step}."));
+        return Some(format!("Training diverged at step {step}."));
     }
-    let idle = patience > 0 && round.saturating_sub(best_round(state, row.id)?) >= patience;
-    idle.then(|| format!("Its held-back loss has not fallen for {patience} rounds."))
+    let stalled = patience > 0 && round.saturating_sub(best_round(state, row.id)?) >= patience;
+    stalled.then(|| format!("The validation loss has not improved for {patience} rounds."))
 }
 
-/// The first checkpoint with the lowest held-back loss.
+/// Returns the round of the first checkpoint with the lowest validation loss.
 fn best_round(state: &State, job: JobId) -> Option<u32> {
     let readings = state.jobs.readings.range((job, 0)..=(job, u32::MAX));
     let losses = readings.filter_map(|((_, round), reading)| Some((reading.held_back_loss_e6?, *round)));

@@ -1,4 +1,4 @@
-//! The machines that a training has rented, as its members.
+//! The members of a training job: the machines that it has rented.
 
 use crate::{
     beacon,
@@ -7,7 +7,7 @@ use crate::{
     ids::JobId,
     power::speeds,
     rows::{
-        jobs::{JobState, Member, Standing},
+        jobs::{JobState, Member, MemberStatus},
         market::MatchedMachine,
         time::Timer,
     },
@@ -15,18 +15,18 @@ use crate::{
 };
 use matrixai_protocol::{language::LanguageSpec, spec::TrainingSpec};
 
-/// Copies of a perceptron that a member holds at once: weights, outer momentum, delta and gradient.
+/// The number of copies of an MLP that a member holds at once: weights, outer momentum, delta and gradient.
 const MODEL_COPIES: u64 = 4;
-/// Bytes of a parameter.
+/// The size of one parameter, in bytes.
 const PARAMETER_BYTES: u64 = 4;
 
-/// Memory that a training takes at least, bytes: its data set and the copies of its model.
+/// Returns the minimum memory for a training job, in bytes: its data set plus the copies of its model.
 pub(crate) fn memory_bytes(spec: &TrainingSpec) -> u64 {
     let copies = spec.parameters().saturating_mul(PARAMETER_BYTES).saturating_mul(MODEL_COPIES);
     spec.dataset_bytes.saturating_add(spec.language().map_or(copies, LanguageSpec::memory_bytes))
 }
 
-/// The market found all machines of a job. Their rows' `job` is set, the hold is lowered to the agreement's price.
+/// Starts a job for which the market has found all machines. The machines' rows already name the job, and the hold has been lowered to the agreed price.
 pub(crate) fn matched(state: &mut State, ctx: &mut Context, job: JobId, mut machines: Vec<MatchedMachine>) {
     machines.sort_unstable_by_key(|matched| matched.machine);
     let members = machines.iter().filter_map(|matched| member(state, matched)).collect();
@@ -35,8 +35,8 @@ pub(crate) fn matched(state: &mut State, ctx: &mut Context, job: JobId, mut mach
     row.reason = String::new();
     row.matched_ms = ctx.now_ms;
     row.members = members;
-    // Expired means *after* the end.
-    let due_ms = row.rent_end_ms().saturating_add(1);
+    // A rental counts as expired only after its end time.
+    let due_ms = row.rental_end_ms().saturating_add(1);
     state.timers.set(due_ms, Timer::Job(job));
     earning::job_matched(state, job);
     let seeded = state.beats.newest().after_now();
@@ -52,7 +52,7 @@ fn member(state: &State, matched: &MatchedMachine) -> Option<Member> {
         offer: matched.offer,
         price_per_hour: matched.price_per_hour,
         speed_matched: speeds::fgemm(state, matched.machine),
-        standing: Standing::Active,
+        status: MemberStatus::Active,
         failures: 0,
         tasks: 0,
         cpu_us: 0,

@@ -1,9 +1,8 @@
-//! Reductions: every member makes the next model from the same deltas and reports its hash. They must agree, so that
-//! nobody aggregates unchecked for others.
+//! Reductions. Every member computes the next model from the same deltas and reports its hash. The hashes must agree, so that no machine aggregates for the others unchecked.
 
 use super::{
-    JobRow, JobState, Made, REDUCE_MS_MAX, RoundRow, Stage, Standing, Vote, close::close, failures, false_deltas,
-    language, rounds, standing,
+    JobRow, JobState, Made, REDUCE_MS_MAX, RoundRow, Stage, MemberStatus, Vote, close::close, failures, false_deltas,
+    language, rounds, member_status,
 };
 use crate::{
     closing::CloseReason,
@@ -21,23 +20,23 @@ use matrixai_protocol::{
     training::{leaf, optstate_hash},
 };
 
-/// What precedes the first leaf.
+/// The hash that precedes the first leaf of the checkpoint chain.
 const NO_LEAF: Hash = [0; 32];
 
-/// Asks the members for the model with `round` rounds behind it.
+/// Starts the reduction that produces the model after `round` rounds.
 pub(super) fn open(state: &mut State, ctx: &mut Context, job: JobId, round: u32) {
     let Some(row) = state.jobs.rows.get_mut(&job) else { return };
     (row.stage, row.round, row.tasks_done) = (Stage::Reducing, round, 0);
     row.due_ms = ctx.now_ms.saturating_add(REDUCE_MS_MAX).saturating_add(language::reduction_ms(row));
     for member in &mut row.members {
         member.vote = None;
-        ctx.owed(member.machine);
+        ctx.notify_machine(member.machine);
     }
     state.timers.set(row.due_ms, Timer::Job(job));
     failures::advance(state, ctx, job);
 }
 
-/// A member's model. The job goes on when all active members have reported.
+/// Records a member's reduced model. The job continues once all active members have reported.
 pub(crate) fn round_reduced(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &RoundReduced) -> Outcome {
     let Some(row) = state.jobs.rows.get_mut(&cmd.job) else { return Refusal::UnknownJob.into() };
     if row.member(machine).is_none() {
@@ -46,13 +45,13 @@ pub(crate) fn round_reduced(state: &mut State, ctx: &mut Context, machine: Machi
     if cmd.watch_correct > cmd.watch_total || cmd.reading.is_some() != row.spec.language().is_some() {
         return Refusal::BadFigures.into();
     }
-    let made = Made {
+    let model = Made {
         weights: cmd.weights,
         momentum: cmd.momentum,
         watch_correct: cmd.watch_correct,
         watch_total: cmd.watch_total,
     };
-    if state.jobs.rounds.get(&(cmd.job, cmd.round)).is_some_and(|figure| figure.made == made) {
+    if state.jobs.rounds.get(&(cmd.job, cmd.round)).is_some_and(|round_row| round_row.model == model) {
         return Outcome::DONE;
     }
     if row.state.closed() {
@@ -64,12 +63,12 @@ pub(crate) fn round_reduced(state: &mut State, ctx: &mut Context, machine: Machi
     if row.stage != Stage::Reducing || row.round != cmd.round {
         return Refusal::WrongRound.into();
     }
-    let Some(member) = row.member_mut(machine).filter(|member| member.standing == Standing::Active) else {
+    let Some(member) = row.member_mut(machine).filter(|member| member.status == MemberStatus::Active) else {
         return Refusal::StaleAttempt.into();
     };
     let vote = match cmd.reading {
-        Some(reading) => Vote::Read(made, reading),
-        None => Vote::Made(made),
+        Some(reading) => Vote::Read(model, reading),
+        None => Vote::Made(model),
     };
     match &member.vote {
         None => member.vote = Some(vote),
@@ -77,13 +76,13 @@ pub(crate) fn round_reduced(state: &mut State, ctx: &mut Context, machine: Machi
         Some(_) => return Refusal::AlreadyDone.into(),
     }
     member.cpu_us = member.cpu_us.saturating_add(cmd.cpu_us);
-    ctx.owed(machine);
-    ctx.look_for_work(machine);
+    ctx.notify_machine(machine);
+    ctx.schedule_machine(machine);
     decide(state, ctx, cmd.job);
     Outcome::DONE
 }
 
-/// Whether a machine is asked for a reduction that it has not reported.
+/// Returns whether a machine still has to report a reduction.
 pub(crate) fn owes_reduction(state: &State, machine: &MachineRow) -> bool {
     machine.job.and_then(|job| state.jobs.rows.get(&job)).is_some_and(|row| {
         row.state == JobState::Training
@@ -92,11 +91,10 @@ pub(crate) fn owes_reduction(state: &State, machine: &MachineRow) -> bool {
     })
 }
 
-/// Closes the reduction when the active members' reports allow it: unanimous or by strict majority, whose opponents are
-/// guilty; bad data as soon as a strict majority says so.
+/// Decides the open reduction if the active members' votes allow it. A model needs a strict majority once all have voted, and dissenters are convicted. The job fails as soon as a strict majority reports bad data.
 pub(super) fn decide(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(row) = state.jobs.rows.get(&job) else { return };
-    if let Some(exposure) = false_deltas::exposure(state, row) {
+    if let Some(exposure) = false_deltas::find_proven(state, row) {
         return rounds::reopen(state, ctx, job, exposure);
     }
     let members = row.active().count();
@@ -111,24 +109,24 @@ pub(super) fn decide(state: &mut State, ctx: &mut Context, job: JobId) {
     }
     let votes = || row.active().filter_map(|member| member.vote.as_ref());
     let winner = votes().find(|vote| is_majority(votes().filter(|other| other == vote).count()));
-    let Some((made, reading)) = winner.and_then(Vote::model).map(|(made, read)| (made.clone(), read.copied())) else {
+    let Some((model, reading)) = winner.and_then(Vote::model).map(|(model, read)| (model.clone(), read.copied())) else {
         let text = "Its members disagree on the model and none has a majority.";
         return close(state, ctx, job, JobState::Failed, CloseReason::Undecided, text);
     };
-    let (makers, dissenters): (Vec<_>, Vec<_>) = row.active().partition(|member| member.vote.as_ref() == winner);
-    let alone = makers.first().filter(|_| makers.len() == 1).map(|only| only.machine);
-    // A language model's inputs are not on a quorum: whose hub lacks the base model, or who was denied a delta, has not lied.
+    let (majority, dissenters): (Vec<_>, Vec<_>) = row.active().partition(|member| member.vote.as_ref() == winner);
+    let alone = majority.first().filter(|_| majority.len() == 1).map(|only| only.machine);
+    // A language model's inputs are not stored on a quorum, so a member that cannot get the base model or a delta has not lied.
     let (excused, dissenters): (Vec<_>, Vec<_>) =
         dissenters.into_iter().partition(|member| reading.is_some() && complaint(&member.vote).is_some());
     let [excused, dissenters]: [Vec<MachineId>; 2] =
         [excused, dissenters].map(|members| members.into_iter().map(|member| member.machine).collect());
     for machine in excused {
-        failures::set_aside(state, ctx, job, machine, Standing::Left);
+        failures::exclude(state, ctx, job, machine, MemberStatus::Left);
     }
     for machine in &dissenters {
-        standing::mark_guilty(state, job, *machine);
+        member_status::mark_guilty(state, job, *machine);
     }
-    close_round(state, ctx, job, (made, reading), alone);
+    close_round(state, ctx, job, (model, reading), alone);
     for machine in dissenters {
         failures::convict(state, ctx, job, machine, "its reduction of a round differs from the majority's");
     }
@@ -141,31 +139,31 @@ fn complaint(vote: &Option<Vote>) -> Option<&String> {
     }
 }
 
-/// Appends a model to the chain; then the next round, or after the last one the commit.
+/// Appends a model to the checkpoint chain, and then opens the next round or, after the last one, commits the chain.
 fn close_round(
     state: &mut State,
     ctx: &mut Context,
     job: JobId,
-    (made, reading): (Made, Option<CheckpointReading>),
+    (model, reading): (Made, Option<CheckpointReading>),
     alone: Option<MachineId>,
 ) {
     let Some(row) = state.jobs.rows.get(&job) else { return };
     let (round, rounds) = (row.round, row.spec.rounds);
-    let leaf = leaf_of(state, row, &made, reading.as_ref());
-    let figures = match reading.map(|reading| reading.loss_e6) {
+    let leaf = leaf_of(state, row, &model, reading.as_ref());
+    let metrics = match reading.map(|reading| reading.loss_e6) {
         Some(loss_e6) => format!("the loss is {}.{:06}", loss_e6 / 1_000_000, loss_e6 % 1_000_000),
-        None => format!("{} of {} watch rows are right", made.watch_correct, made.watch_total),
+        None => format!("{} of {} monitored rows are predicted correctly", model.watch_correct, model.watch_total),
     };
-    let figure = RoundRow { round, made, closed_ms: ctx.now_ms, leaf, alone, shares: Vec::new() };
-    state.jobs.rounds.insert((job, round), figure);
+    let round_row = RoundRow { round, model, closed_ms: ctx.now_ms, leaf, sole_reducer: alone, shares: Vec::new() };
+    state.jobs.rounds.insert((job, round), round_row);
     if let Some(reading) = reading {
         state.jobs.readings.insert((job, round), reading);
-        row.members.iter().for_each(|member| ctx.owed(member.machine));
+        row.members.iter().for_each(|member| ctx.notify_machine(member.machine));
     }
-    ctx.event("job.round", job, format!("Job {job} has {round} of {rounds} rounds behind it: {figures}."));
+    ctx.event("job.round", job, format!("Job {job} has completed {round} of {rounds} rounds: {metrics}."));
     if round < rounds {
-        let Some(why) = language::early_end(state, row, round) else { return rounds::open(state, ctx, job, round) };
-        ctx.event("job.cut", job, format!("{why} Its {round} rounds of {rounds} are proven and paid."));
+        let Some(reason) = language::early_stop_reason(state, row, round) else { return rounds::open(state, ctx, job, round) };
+        ctx.event("job.cut", job, format!("{reason} The {round} complete rounds of {rounds} will be proven and paid."));
         if let Some(row) = state.jobs.rows.get_mut(&job) {
             row.spec.rounds = round;
         }
@@ -173,8 +171,8 @@ fn close_round(
     draw::commit(state, ctx, job);
 }
 
-/// The leaf of the open reduction's model (protocol.md §2.4): binds the deltas it was made from, and who computed them.
-fn leaf_of(state: &State, row: &JobRow, made: &Made, reading: Option<&CheckpointReading>) -> Hash {
+/// Computes the chain leaf of the open reduction's model (protocol.md §2.4). The leaf binds the deltas that were reduced and the machines that computed them.
+fn leaf_of(state: &State, row: &JobRow, model: &Made, reading: Option<&CheckpointReading>) -> Hash {
     let before = row.round.checked_sub(1);
     let mut deltas: Vec<Hash> = Vec::new();
     let mut keys: Vec<Key> = Vec::new();
@@ -183,13 +181,13 @@ fn leaf_of(state: &State, row: &JobRow, made: &Made, reading: Option<&Checkpoint
         keys.push(row.member(task.machine).map_or([0; 32], |member| member.key));
     }
     let previous =
-        before.and_then(|round| state.jobs.rounds.get(&(row.id, round))).map_or(NO_LEAF, |figure| figure.leaf);
+        before.and_then(|round| state.jobs.rounds.get(&(row.id, round))).map_or(NO_LEAF, |round_row| round_row.leaf);
     let step = u64::from(row.round).saturating_mul(row.spec.steps_per_round.into());
     leaf(
         row.round.into(),
         step,
-        &made.weights,
-        &optstate_hash(&made.beside_weights(reading), &deltas, &keys),
+        &model.weights,
+        &optstate_hash(&model.auxiliary_hash(reading), &deltas, &keys),
         &previous,
     )
 }

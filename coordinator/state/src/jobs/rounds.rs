@@ -1,8 +1,8 @@
-//! Rounds: a model is there, its round's virtual workers are split over the members by speed, leased, computed, reported.
+//! Training rounds. Starting from a model, the round's virtual workers are split among the members by speed, leased, computed and reported.
 
 use super::{
-    JobRow, JobState, RoundShare, Stage, Standing, TaskRow, TrainLease, failures, false_deltas::Exposure, language,
-    reduce, standing,
+    JobRow, JobState, RoundShare, Stage, MemberStatus, TaskRow, TrainLease, failures, false_deltas::ProvenFalseDelta, language,
+    reduce, member_status,
 };
 use crate::{
     command::TaskDone,
@@ -15,14 +15,14 @@ use crate::{
     machines::Lease,
     money::Money,
     outcome::{Outcome, Refusal},
-    plants::{Plant, planted},
+    plants::{InjectedBug, is_injected},
     power::speeds,
     splitting,
     state::State,
 };
 use std::collections::BTreeSet;
 
-/// R after the match is here: the members make the first model.
+/// Seeds a job with the beacon value that follows its match, and asks the members for the initial model.
 pub(super) fn seed(state: &mut State, ctx: &mut Context, job: JobId) {
     let r = state.beats.newest().r;
     let Some(row) = state.jobs.rows.get_mut(&job) else { return };
@@ -32,45 +32,44 @@ pub(super) fn seed(state: &mut State, ctx: &mut Context, job: JobId) {
     reduce::open(state, ctx, job, 0);
 }
 
-/// Opens a round: whoever is there takes part, also those that were lost in the last one.
+/// Opens a round. All available members take part, including those that were lost in the previous round.
 pub(super) fn open(state: &mut State, ctx: &mut Context, job: JobId, round: u32) {
-    failures::leave_out_silent(state, job);
+    failures::exclude_unresponsive(state, job);
     failures::rejoin(state, ctx, job);
     let Some(row) = state.jobs.rows.get_mut(&job) else { return };
     (row.stage, row.round, row.tasks_done) = (Stage::Computing, round, 0);
     let members: Vec<(MachineId, bool)> =
-        row.members.iter().map(|member| (member.machine, member.standing == Standing::Active)).collect();
+        row.members.iter().map(|member| (member.machine, member.status == MemberStatus::Active)).collect();
     let shares = members
         .into_iter()
         .map(|(machine, active)| RoundShare { tasks: 0, speed: if active { speeds::fgemm(state, machine) } else { 0 } })
         .collect();
-    if let Some(figure) = state.jobs.rounds.get_mut(&(job, round)) {
-        figure.shares = shares;
+    if let Some(round_row) = state.jobs.rounds.get_mut(&(job, round)) {
+        round_row.shares = shares;
     }
     failures::advance(state, ctx, job);
 }
 
-/// Opens a round again that was being reduced: convicts whoever gave a false delta, and leases all its segments to those who found out.
-pub(super) fn reopen(state: &mut State, ctx: &mut Context, job: JobId, exposure: Exposure) {
-    let Exposure { round, liar, bystanders } = exposure;
-    // They may yet report a checkpoint made of the false delta, which must not count against them. They are back for the next round.
+/// Reopens a round that was being reduced: convicts the member that reported a false delta, and leases its segments to the members that detected it.
+pub(super) fn reopen(state: &mut State, ctx: &mut Context, job: JobId, false_delta: ProvenFalseDelta) {
+    let ProvenFalseDelta { round, culprit, bystanders } = false_delta;
+    // Bystanders may still report a checkpoint made from the false delta, which must not count against them. They rejoin in the next round.
     for machine in bystanders {
-        failures::set_aside(state, ctx, job, machine, Standing::Lost);
+        failures::exclude(state, ctx, job, machine, MemberStatus::Lost);
     }
-    standing::mark_guilty(state, job, liar);
-    let struck = state.jobs.strike(job, round, |machine| machine == liar);
-    count_share(state, job, round, liar, |share| share.saturating_sub(struck));
+    member_status::mark_guilty(state, job, culprit);
+    let removed = state.jobs.remove_segments(job, round, |machine| machine == culprit);
+    update_share(state, job, round, culprit, |share| share.saturating_sub(removed));
     let Some(row) = state.jobs.rows.get_mut(&job) else { return };
-    (row.stage, row.round, row.tasks_done) = (Stage::Computing, round, row.spec.virtual_workers.saturating_sub(struck));
+    (row.stage, row.round, row.tasks_done) = (Stage::Computing, round, row.spec.virtual_workers.saturating_sub(removed));
     let text =
-        format!("Machine {liar} gave a false delta in round {round} of job {job}; others compute its part again.");
+        format!("Machine {culprit} reported a false delta in round {round} of job {job}; other machines recompute its part.");
     ctx.event("job.false_delta", job, text);
-    failures::convict(state, ctx, job, liar, "its delta of a round is not what two other owners' machines compute");
+    failures::convict(state, ctx, job, culprit, "its delta for a round differs from what the machines of two other owners computed");
     failures::advance(state, ctx, job);
 }
 
-/// Leases every virtual worker of the open round that is neither done nor leased to the active members, by their speed
-/// now. Done ones stay valid whoever did them: that is why a loss costs no bits.
+/// Leases the open round's unassigned virtual workers to the active members, in proportion to their current speed. Finished virtual workers stay valid whichever machine computed them, so losing a machine does not change the result.
 pub(super) fn assign(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(row) = state.jobs.rows.get(&job) else { return };
     let workers = unassigned(state, row);
@@ -90,20 +89,20 @@ pub(super) fn assign(state: &mut State, ctx: &mut Context, job: JobId) {
         member.leases.push(TrainLease { attempt, left: run, granted_ms: 0, deadline_ms: 0, billed_to_ms: 0 });
     }
     for (machine, attempt, tasks) in leased {
-        count_share(state, job, round, machine, |share| share.saturating_add(tasks as u32));
+        update_share(state, job, round, machine, |share| share.saturating_add(tasks as u32));
         leases::enqueue(state, ctx, machine, Lease::Train { job, attempt });
     }
 }
 
-/// Virtual workers of the open round that nobody has done or is to do.
+/// Returns the open round's virtual workers that are neither done nor leased.
 fn unassigned(state: &State, row: &JobRow) -> Vec<u32> {
     let mut taken: BTreeSet<u32> = state.tasks_of(row.id, row.round).map(|(worker, _)| worker).collect();
     taken.extend(row.members.iter().flat_map(|member| &member.leases).flat_map(|lease| &lease.left));
     (0..row.spec.virtual_workers).filter(|worker| !taken.contains(worker)).collect()
 }
 
-/// Changes the number of tasks that a round's split shows for a member.
-pub(super) fn count_share(
+/// Updates the number of tasks that a round's split records for a member.
+pub(super) fn update_share(
     state: &mut State,
     job: JobId,
     round: u32,
@@ -114,13 +113,13 @@ pub(super) fn count_share(
     else {
         return;
     };
-    if let Some(share) = state.jobs.rounds.get_mut(&(job, round)).and_then(|figure| figure.shares.get_mut(at)) {
+    if let Some(share) = state.jobs.rounds.get_mut(&(job, round)).and_then(|round_row| round_row.shares.get_mut(at)) {
         share.tasks = change(share.tasks);
     }
 }
 
-/// A lease gets its machine's slot: billing begins. Returns the deadline, none when the lease holds no longer.
-pub(crate) fn granted(
+/// Handles a training lease that takes its machine's slot, which starts billing. Returns the lease's deadline, or `None` if the lease no longer exists.
+pub(crate) fn on_slot_assigned(
     state: &mut State,
     ctx: &mut Context,
     job: JobId,
@@ -140,7 +139,7 @@ pub(crate) fn granted(
     Some(deadline_ms)
 }
 
-/// One virtual worker's round is computed and its delta stored.
+/// Handles a report that one virtual worker's round has been computed and its delta stored.
 pub(crate) fn task_done(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &TaskDone) -> Outcome {
     let Some(row) = state.jobs.rows.get(&cmd.job) else { return Refusal::UnknownJob.into() };
     if row.member(machine).is_none() {
@@ -164,7 +163,7 @@ pub(crate) fn task_done(state: &mut State, ctx: &mut Context, machine: MachineId
     }
     match record(state, ctx, machine, cmd) {
         Ok(finished) => {
-            if planted(Plant::PaidOnReport)
+            if is_injected(InjectedBug::PaidOnReport)
                 && let Some(member) = state.jobs.rows.get(&cmd.job).and_then(|row| row.member(machine))
             {
                 let (owner, rent) = (member.owner, member.price_per_hour.rent_paid(member.trained_ms));
@@ -184,7 +183,7 @@ pub(crate) fn task_done(state: &mut State, ctx: &mut Context, machine: MachineId
     }
 }
 
-/// Writes a report down; `true` when it was its lease's last.
+/// Records a task's report, and returns whether it was the last one of its lease.
 fn record(state: &mut State, ctx: &mut Context, machine: MachineId, cmd: &TaskDone) -> Result<bool, Refusal> {
     let row = state.jobs.rows.get_mut(&cmd.job).ok_or(Refusal::UnknownJob)?;
     let member = row.member_mut(machine).ok_or(Refusal::NotAMember)?;

@@ -1,6 +1,6 @@
-//! The way in, and the owner's way out: a training is submitted with the order that rents its machines, or cancelled.
+//! Submission and cancellation of training jobs. A job is submitted together with the order that rents its machines.
 
-use super::{JobRow, JobState, Stage, early, is_name, language, members};
+use super::{JobRow, JobState, Stage, early, is_valid_name, language, members};
 use crate::{
     closing::CloseReason,
     command::{CancelJob, SubmitTraining},
@@ -14,28 +14,28 @@ use crate::{
 };
 use matrixai_protocol::array::Custody;
 
-/// Workers of earlier versions can read no private data, and would publish what they make of it.
-const KEEPS_PRIVATE: &str = "privacy == \"yes\"";
+/// The query that requires support for private jobs. Workers of earlier versions cannot read private data, and would publish their outputs.
+const PRIVACY_QUERY: &str = "privacy == \"yes\"";
 
-/// Submits a training: refused for its name, its specification, its terms, or lack of money, in this order.
+/// Submits a training job. The checks are, in order: its name, its specification, its order terms and the owner's funds.
 pub(crate) fn submit_training(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: &SubmitTraining) -> Outcome {
-    if !is_name(&cmd.name) {
+    if !is_valid_name(&cmd.name) {
         return Refusal::BadName.into();
     }
     if let Err(error) = cmd.spec.validate() {
         return Refusal::BadSpec(Detail::new(error)).into();
     }
-    let order = if cmd.spec.language().is_some() { language::fusing(&cmd.order) } else { Some(cmd.order.clone()) };
+    let order = if cmd.spec.language().is_some() { language::require_fma(&cmd.order) } else { Some(cmd.order.clone()) };
     let Some(order) = order else {
-        return Refusal::BadSpec(Detail::new("the query leaves no room to ask for fused multiply-add")).into();
+        return Refusal::BadSpec(Detail::new("the query is too long to add the required condition for fused multiply-add: shorten it")).into();
     };
-    let Some(order) = (if cmd.vault.is_some() { order.asking(KEEPS_PRIVATE) } else { Some(order) }) else {
-        return Refusal::BadSpec(Detail::new("the query leaves no room to ask for workers that know private jobs"))
+    let Some(order) = (if cmd.vault.is_some() { order.with_condition(PRIVACY_QUERY) } else { Some(order) }) else {
+        return Refusal::BadSpec(Detail::new("the query is too long to add the required condition for workers that support private jobs: shorten it"))
             .into();
     };
     let memory_bytes = members::memory_bytes(&cmd.spec);
     let id = JobId(ctx.new_id("job"));
-    // The window forgets an envelope when it expires; what it made stays, and ids follow from the envelope's.
+    // An envelope's id can be reused after it expires, and would then produce the id of an existing job.
     if state.jobs.rows.contains(&id) {
         return Refusal::IdReused.into();
     }
@@ -60,7 +60,7 @@ pub(crate) fn submit_training(state: &mut State, ctx: &mut Context, owner: Accou
         closed_ms: 0,
         beacon: None,
         members: Vec::new(),
-        outsiders: Vec::new(),
+        external_verifiers: Vec::new(),
         stage: Stage::Reducing,
         round: 0,
         tasks_done: 0,
@@ -77,18 +77,17 @@ pub(crate) fn submit_training(state: &mut State, ctx: &mut Context, owner: Accou
     state.jobs.order.insert((ctx.index, id), ());
     ctx.event("job.submitted", id, format!("Account {owner} submitted job {id}, {:?}.", cmd.name));
     book::place_for_job(state, ctx, id, owner, order, memory_bytes);
-    Outcome::made(id)
+    Outcome::created(id)
 }
 
-/// The owner ends a job: the rounds that are complete are proven and paid (`jobs/early.rs`). Once the last one is, there is nothing
-/// left to end.
+/// Cancels a training job at its owner's request. Its complete rounds are proven and paid (`jobs/early.rs`). A job whose last round is complete can no longer be cancelled.
 pub(crate) fn cancel_job(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: &CancelJob) -> Outcome {
     let Some(row) = state.jobs.rows.get(&cmd.job) else { return Refusal::UnknownJob.into() };
     if row.owner != owner {
         return Refusal::NotYourJob.into();
     }
     match row.state {
-        JobState::Training if row.is_all_but_made() => Refusal::WrongState.into(),
+        JobState::Training if row.is_in_final_reduction() => Refusal::WrongState.into(),
         JobState::Waiting | JobState::Seeding | JobState::Training => {
             early::end(state, ctx, cmd.job, JobState::Cancelled, CloseReason::Buyer, "Its owner cancelled it.");
             Outcome::DONE

@@ -1,22 +1,22 @@
-//! The tables of trainings. Their rows are big: short pages keep the copy on a write small.
+//! The tables of training jobs. Their rows are large, so short pages keep copy-on-write cheap.
 
 use crate::{
     ids::{JobId, MachineId},
-    part::room,
+    part::subsystem,
     rows::jobs::{JobRow, RoundRow, TaskRow},
     table::Table,
 };
 use matrixai_protocol::reading::CheckpointReading;
 
-room! {
-    /// Trainings and what was made in them.
+subsystem! {
+    /// Training jobs with their rounds and tasks.
     Jobs {
         pub(super) rows: Table<JobId, JobRow, 4> = "jobs",
-        /// Jobs of all kinds, by the index of their submission.
+        /// Jobs of all kinds, by the log index of their submission.
         pub(super) order: Table<(u64, JobId), ()> = "job_order",
         pub(super) rounds: Table<(JobId, u32), RoundRow, 8> = "rounds",
         pub(super) tasks: Table<(JobId, u32, u32), TaskRow, 64> = "tasks",
-        /// Of language models: what was read off each checkpoint, and the marks of each segment's trace.
+        /// The metrics of each checkpoint of a language model. `marks` has the public marks of each segment's trace.
         pub(super) readings: Table<(JobId, u32), CheckpointReading, 64> = "readings",
         pub(super) marks: Table<(JobId, u32, u32), Vec<u64>, 64> = "marks",
     }
@@ -47,19 +47,19 @@ impl Jobs {
         self.rows.contains(job)
     }
 
-    /// For the verdicts on what a job's machines did.
-    pub(crate) fn judged(&mut self, job: &JobId) -> Option<&mut JobRow> {
+    /// Returns a job's row for modification by the verification subsystem.
+    pub(crate) fn get_mut_for_verdicts(&mut self, job: &JobId) -> Option<&mut JobRow> {
         self.rows.get_mut(job)
     }
 
-    /// Takes some machines' segments out of a round that is no part of the chain, with the time billed for them; answers how many.
-    pub(super) fn strike(&mut self, job: JobId, round: u32, of: impl Fn(MachineId) -> bool) -> u32 {
+    /// Removes the selected machines' segments, and the time billed for them, from a round that is not part of the chain. Returns the number removed.
+    pub(super) fn remove_segments(&mut self, job: JobId, round: u32, selected: impl Fn(MachineId) -> bool) -> u32 {
         let tasks = self.tasks.range((job, round, 0)..=(job, round, u32::MAX));
-        let struck: Vec<_> = tasks
-            .filter(|(_, task)| of(task.machine))
+        let removed: Vec<_> = tasks
+            .filter(|(_, task)| selected(task.machine))
             .map(|(key, task)| (*key, task.machine, task.billed_ms))
             .collect();
-        for (key, machine, billed_ms) in &struck {
+        for (key, machine, billed_ms) in &removed {
             self.tasks.remove(key);
             self.marks.remove(key);
             if let Some(member) = self.rows.get_mut(&job).and_then(|row| row.member_mut(*machine)) {
@@ -67,11 +67,11 @@ impl Jobs {
                 member.trained_ms = member.trained_ms.saturating_sub(*billed_ms);
             }
         }
-        struck.len() as u32
+        removed.len() as u32
     }
 
-    /// A job of any kind was submitted with the entry of this index.
-    pub(crate) fn list(&mut self, index: u64, job: JobId) {
+    /// Records that a job of any kind was submitted in the log entry at `index`.
+    pub(crate) fn record_submission(&mut self, index: u64, job: JobId) {
         self.order.insert((index, job), ());
     }
 }

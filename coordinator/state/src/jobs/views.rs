@@ -1,42 +1,42 @@
-//! Reading jobs, and what must always hold of them.
+//! Read-only views of training jobs, and their invariants.
 
-use super::{JobState, RoundRow, Stage, Standing, TaskRow};
+use super::{JobState, RoundRow, Stage, MemberStatus, TaskRow};
 use crate::{ids::JobId, machines::Lease, state::State, verdicts::ReplayRow};
 use matrixai_protocol::reading::CheckpointReading;
 
 impl State {
-    /// Jobs of every kind, arrays included, newest first.
+    /// Returns the ids of all jobs, including array jobs, newest first.
     pub fn newest_job_ids(&self) -> impl Iterator<Item = JobId> {
         self.jobs.order.iter().rev().map(|((_, id), ())| *id)
     }
 
-    /// Trainings, newest first.
+    /// Returns all training jobs, newest first.
     pub fn newest_jobs(&self) -> impl Iterator<Item = &super::JobRow> {
         self.jobs.order.iter().rev().filter_map(|((_, id), ())| self.jobs.rows.get(id))
     }
 
-    /// The models of a job's chain, from the initial one.
+    /// Returns the models in a job's checkpoint chain, starting with the initial one.
     pub fn rounds_of(&self, job: JobId) -> impl DoubleEndedIterator<Item = &RoundRow> {
         self.jobs.rounds.range((job, 0)..=(job, u32::MAX)).map(|(_, row)| row)
     }
 
-    /// What was read off a language model's checkpoint behind so many rounds.
+    /// Returns the metrics of a language model's checkpoint after `round` rounds.
     pub fn reading(&self, job: JobId, round: u32) -> Option<&CheckpointReading> {
         self.jobs.readings.get(&(job, round))
     }
 
-    /// The computed virtual workers of a round (counted from 0), in order.
+    /// Returns the computed virtual workers of a round (counted from 0), in order.
     pub fn tasks_of(&self, job: JobId, round: u32) -> impl DoubleEndedIterator<Item = (u32, &TaskRow)> {
         self.jobs.tasks.range((job, round, 0)..=(job, round, u32::MAX)).map(|((_, _, worker), row)| (*worker, row))
     }
 
-    /// The challenged segments of a job, in order.
+    /// Returns the challenged segments of a job, in order.
     pub fn replays_of(&self, job: JobId) -> impl DoubleEndedIterator<Item = &ReplayRow> {
         self.verdicts.replays().range((job, 0)..=(job, u64::MAX)).map(|(_, row)| row)
     }
 }
 
-/// Invariants of jobs and of the slots that work for them.
+/// Checks the invariants of training jobs and of machines' slots.
 pub(crate) fn check(state: &State) -> Result<(), String> {
     for row in state.jobs() {
         check_members(state, row)?;
@@ -52,32 +52,32 @@ pub(crate) fn check(state: &State) -> Result<(), String> {
         None => Ok(()),
         Some(lease) => {
             // An unreachable machine keeps its tasks for a while (`arrays/outages.rs`).
-            let is_kept = matches!(lease, Lease::Array { .. }) && !machine.revoked && !machine.proven_wrong();
-            ensure(machine.available() || is_kept, || {
-                format!("machine {} has a slot and is not available", machine.id)
+            let survives_outage = matches!(lease, Lease::Array { .. }) && !machine.revoked && !machine.proven_wrong();
+            ensure(machine.available() || survives_outage, || {
+                format!("machine {} holds a lease but is not available", machine.id)
             })?;
-            ensure(holds(state, lease), || format!("machine {} runs {lease:?}, which nobody leased", machine.id))
+            ensure(lease_exists(state, lease), || format!("machine {} runs {lease:?}, which does not exist", machine.id))
         }
     })
 }
 
 fn check_members(state: &State, row: &super::JobRow) -> Result<(), String> {
     for member in &row.members {
-        let machine = state.machine(member.machine).ok_or("a member has no machine")?;
+        let machine = state.machine(member.machine).ok_or("a member refers to an unknown machine")?;
         let rented = machine.job == Some(row.id);
         ensure(row.state.closed() || rented, || format!("member {} of {} is not rented", member.machine, row.id))?;
-        ensure(row.state.closed() || member.standing != Standing::Active || machine.available(), || {
+        ensure(row.state.closed() || member.status != MemberStatus::Active || machine.available(), || {
             format!("member {} of job {} is active and not available", member.machine, row.id)
         })?;
         let leased = !member.leases.is_empty();
-        ensure(!leased || (row.state == JobState::Training && member.standing == Standing::Active), || {
+        ensure(!leased || (row.state == JobState::Training && member.status == MemberStatus::Active), || {
             format!("member {} of job {} has leases it may not have", member.machine, row.id)
         })?;
     }
     Ok(())
 }
 
-fn holds(state: &State, lease: Lease) -> bool {
+fn lease_exists(state: &State, lease: Lease) -> bool {
     match lease {
         Lease::Drill { unit, .. } => state.unit(unit).is_some_and(|unit| !unit.state.decided()),
         Lease::Train { job, attempt } => state.job(job).is_some_and(|row| {
@@ -92,6 +92,6 @@ fn holds(state: &State, lease: Lease) -> bool {
     }
 }
 
-fn ensure(holds: bool, otherwise: impl FnOnce() -> String) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(otherwise()) }
+fn ensure(condition: bool, message: impl FnOnce() -> String) -> Result<(), String> {
+    if condition { Ok(()) } else { Err(message()) }
 }

@@ -1,9 +1,9 @@
-//! The table of what machines are to compute.
+//! The table of machines' lease queues.
 
-use crate::{ids::MachineId, part::room, rows::machines::QueueRow, table::Table};
+use crate::{ids::MachineId, part::subsystem, rows::machines::QueueRow, table::Table};
 
-room! {
-    /// What waits for the slots of machines.
+subsystem! {
+    /// The leases that are waiting for each machine's slot.
     Queues {
         pub(super) rows: Table<MachineId, QueueRow, 64> = "queues",
     }
@@ -18,7 +18,7 @@ impl Queues {
         self.rows.get(machine)
     }
 
-    /// For whoever grants slots.
+    /// Returns a machine's queue for modification by the scheduler.
     pub(crate) fn get_mut(&mut self, machine: &MachineId) -> Option<&mut QueueRow> {
         self.rows.get_mut(machine)
     }

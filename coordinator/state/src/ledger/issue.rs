@@ -1,11 +1,11 @@
-//! Money that admins make and unmake.
+//! Monetary actions of the administrators: issuing, redeeming and granting money.
 
 use super::{
     Change, balance, change,
     supply::{self, REFERENCE_BYTES_MAX},
 };
 use crate::{
-    context::{About, Context},
+    context::{MovementDetails, Context},
     effect::{Cause, Memo, Reference},
     ids::{AccountId, ProposalId},
     limits,
@@ -14,17 +14,16 @@ use crate::{
     rewards,
     rows::{
         accounts::AccountRole,
-        ledger::{Budget, Deed, ExternalRow, Supply, promised},
+        ledger::{Budget, MonetaryOperation, ExternalRow, Supply, promised},
     },
     state::State,
 };
 
-/// Whether a deed may be done now.
+/// Checks that a monetary action can be executed now.
 ///
 /// # Errors
-/// `bad_reference`, `reference_used`, `zero_amount`; `no_issuer`, `issue_cap`; `unknown_account`, `system_account`;
-/// `insufficient_funds`.
-pub(crate) fn check(state: &State, deed: &Deed, amount: Money, reference: &str) -> Result<(), Refusal> {
+/// Refuses with `bad_reference`, `reference_used`, `zero_amount`, `no_issuer`, `issue_cap`, `unknown_account`, `system_account` or `insufficient_funds`.
+pub(crate) fn check(state: &State, operation: &MonetaryOperation, amount: Money, reference: &str) -> Result<(), Refusal> {
     if !(1..=REFERENCE_BYTES_MAX).contains(&reference.len()) {
         return Err(Refusal::BadReference);
     }
@@ -35,13 +34,13 @@ pub(crate) fn check(state: &State, deed: &Deed, amount: Money, reference: &str) 
         return Err(Refusal::ZeroAmount);
     }
     let covered = |money: Money| if money < amount { Err(Refusal::InsufficientFunds) } else { Ok(()) };
-    match deed {
-        Deed::Issue => {
+    match operation {
+        MonetaryOperation::Issue => {
             state.issuer().ok_or(Refusal::NoIssuer)?;
-            if may_issue(state).is_none_or(|room| room < amount) { Err(Refusal::IssueCap) } else { Ok(()) }
+            if issuable(state).is_none_or(|available| available < amount) { Err(Refusal::IssueCap) } else { Ok(()) }
         }
-        Deed::Redeem => covered(limits::spendable(state, state.issuer().ok_or(Refusal::NoIssuer)?)),
-        Deed::Grant { from, to } => match state.accounts.get(to).map(|row| row.role) {
+        MonetaryOperation::Redeem => covered(limits::spendable(state, state.issuer().ok_or(Refusal::NoIssuer)?)),
+        MonetaryOperation::Grant { from, to } => match state.accounts.get(to).map(|row| row.role) {
             None => Err(Refusal::UnknownAccount),
             Some(AccountRole::System) => Err(Refusal::SystemAccount),
             Some(AccountRole::User | AccountRole::Admin | AccountRole::Operator | AccountRole::Auditor) => {
@@ -56,55 +55,54 @@ pub(crate) fn check(state: &State, deed: &Deed, amount: Money, reference: &str) 
     }
 }
 
-/// What may be issued now: up to the cap on what is outstanding, and never so much that what genesis promises otherwise
-/// would not fit into all the money there can be.
-fn may_issue(state: &State) -> Option<Money> {
+/// Returns the maximum that may be issued now. It respects the cap on outstanding issuance, and leaves enough of the maximum money supply for everything else that the genesis promises.
+fn issuable(state: &State) -> Option<Money> {
     let Supply { issued, redeemed, .. } = *state.head.supply();
     let outstanding = issued.saturating_sub(redeemed);
     let promised = promised(&state.genesis.economy, state.genesis.faucet_total)?;
-    let room = Money::MAX.checked_sub(promised)?.checked_sub(issued)?;
-    Some(state.genesis.economy.issue_max.saturating_sub(outstanding).at_most(room))
+    let available = Money::MAX.checked_sub(promised)?.checked_sub(issued)?;
+    Some(state.genesis.economy.issue_max.saturating_sub(outstanding).at_most(available))
 }
 
-/// Does what [`check`] has passed on this very state.
+/// Executes a monetary action for which [`check`] has succeeded on the same state.
 pub(crate) fn perform(
     state: &mut State,
     ctx: &mut Context,
-    deed: &Deed,
+    operation: &MonetaryOperation,
     amount: Money,
     reference: &str,
     proposal: ProposalId,
 ) {
     let memo = Memo::of(reference);
-    let about = |cause, counterparty| About {
+    let details = |cause, counterparty| MovementDetails {
         cause,
         counterparty: Some(counterparty),
         reference: Some(Reference::Proposal(proposal)),
         memo: memo.as_ref(),
     };
     let issuer = state.issuer();
-    let sum = |sum: Money| sum.checked_add(amount).expect("what may be issued fits all the money there can be");
-    match (deed, issuer) {
-        (Deed::Issue, Some(issuer)) => {
+    let sum = |sum: Money| sum.checked_add(amount).expect("issuance stays within the maximum money supply");
+    match (operation, issuer) {
+        (MonetaryOperation::Issue, Some(issuer)) => {
             let supply = state.head.supply_mut();
             supply.issued = sum(supply.issued);
-            supply::mint(state, ctx, issuer, amount, about(Cause::Issue, AccountId::MINT));
+            supply::mint(state, ctx, issuer, amount, details(Cause::Issue, AccountId::MINT));
             ctx.event("economy.issued", issuer, format!("{} MAI were issued for {reference:?}.", InMai(amount)));
         }
-        (Deed::Redeem, Some(issuer)) => {
+        (MonetaryOperation::Redeem, Some(issuer)) => {
             let supply = state.head.supply_mut();
             supply.redeemed = sum(supply.redeemed);
-            supply::burn(state, ctx, issuer, amount, about(Cause::Redeem, AccountId::BURN));
+            supply::burn(state, ctx, issuer, amount, details(Cause::Redeem, AccountId::BURN));
             ctx.event("economy.redeemed", issuer, format!("{} MAI were redeemed for {reference:?}.", InMai(amount)));
         }
-        (Deed::Grant { from, to }, _) => {
+        (MonetaryOperation::Grant { from, to }, _) => {
             let budget = from.account();
-            change(state, ctx, budget, Change::LoseBalance(amount), about(Cause::Grant, *to));
-            change(state, ctx, *to, Change::GainBalance(amount), about(Cause::Grant, budget));
+            change(state, ctx, budget, Change::LoseBalance(amount), details(Cause::Grant, *to));
+            change(state, ctx, *to, Change::GainBalance(amount), details(Cause::Grant, budget));
             ctx.event("economy.granted", *to, format!("{} MAI were granted for {reference:?}.", InMai(amount)));
         }
-        (Deed::Issue | Deed::Redeem, None) => unreachable!("it was checked that there is an issuer"),
+        (MonetaryOperation::Issue | MonetaryOperation::Redeem, None) => unreachable!("it was checked that there is an issuer"),
     }
-    let row = ExternalRow { deed: deed.clone(), amount, proposal, index: ctx.index, at_ms: ctx.now_ms };
+    let row = ExternalRow { operation: operation.clone(), amount, proposal, index: ctx.index, at_ms: ctx.now_ms };
     state.ledger.external.insert(supply::external_key(reference), row);
 }

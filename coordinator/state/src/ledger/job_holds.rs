@@ -1,22 +1,22 @@
-//! Money that is held for trainings.
+//! The escrow of training jobs: money that is held until a job settles.
 
 use super::{Change, supply};
 use crate::{
-    context::{About, Context},
+    context::{MovementDetails, Context},
     effect::{Cause, Reference},
     ids::{AccountId, JobId},
     ledger, limits,
     money::Money,
     outcome::Refusal,
-    plants::{Plant, planted},
+    plants::{InjectedBug, is_injected},
     rows::ledger::HoldRow,
     state::State,
 };
 
-/// Sets `amount` of `payer`'s balance aside for a job. One hold a job, ever.
+/// Reserves `amount` of `payer`'s balance for a job. A job only ever has one hold.
 ///
 /// # Errors
-/// `insufficient_funds`; nothing has changed then.
+/// Refuses with `insufficient_funds`, and changes nothing.
 pub(crate) fn hold_for_job(
     state: &mut State,
     ctx: &mut Context,
@@ -28,16 +28,15 @@ pub(crate) fn hold_for_job(
     if limits::spendable(state, payer) < amount {
         return Err(Refusal::InsufficientFunds);
     }
-    let about = About { cause: Cause::Hold, counterparty: None, reference: Some(Reference::Job(job)), memo: None };
-    ledger::change(state, ctx, payer, Change::Hold(amount), about);
+    let details = MovementDetails { cause: Cause::Hold, counterparty: None, reference: Some(Reference::Job(job)), memo: None };
+    ledger::change(state, ctx, payer, Change::Hold(amount), details);
     let row =
         HoldRow { job, payer, held: amount, paid: Money::ZERO, fees: Money::ZERO, refunded: Money::ZERO, open: true };
     state.ledger.job_holds.insert(job, row);
     Ok(())
 }
 
-/// Lowers a job's hold to `held` and gives the excess back to its payer (cause "unspent"). Used at the match, when the
-/// agreement turns out cheaper than the order's limit. Does nothing when the hold is not higher than that.
+/// Lowers a job's hold to `held` and refunds the excess (cause "unspent"). This is used at the match, when the agreed price is below the order's limit. Does nothing if the hold is not higher than `held`.
 pub(crate) fn release(state: &mut State, ctx: &mut Context, job: JobId, held: Money) {
     let Some(row) = state.ledger.job_holds.get_mut(&job).filter(|row| row.open) else { return };
     let excess = row.held.saturating_sub(held).at_most(row.remaining());
@@ -46,12 +45,11 @@ pub(crate) fn release(state: &mut State, ctx: &mut Context, job: JobId, held: Mo
     }
     row.held = row.held.saturating_sub(excess);
     let payer = row.payer;
-    let about = About { cause: Cause::Unspent, counterparty: None, reference: Some(Reference::Job(job)), memo: None };
-    ledger::change(state, ctx, payer, Change::Release(excess), about);
+    let details = MovementDetails { cause: Cause::Unspent, counterparty: None, reference: Some(Reference::Job(job)), memo: None };
+    ledger::change(state, ctx, payer, Change::Release(excess), details);
 }
 
-/// Pays `amount` out of a job's hold for what a machine earned (cause `PayTraining` or `PayVerification`), and returns what was
-/// paid: never more than remains on hold.
+/// Pays a machine's earnings from a job's hold (cause `PayTraining` or `PayVerification`). Returns the amount paid, which never exceeds what remains on hold.
 pub(crate) fn pay_from_hold(
     state: &mut State,
     ctx: &mut Context,
@@ -73,12 +71,12 @@ pub(crate) fn pay_from_hold(
         payer,
         to,
         amount,
-        About { cause, counterparty: None, reference: Some(Reference::Job(job)), memo: None },
+        MovementDetails { cause, counterparty: None, reference: Some(Reference::Job(job)), memo: None },
     );
     amount
 }
 
-/// Charges a fee to a job's hold for the treasury, which burns the share that genesis says, and returns what was charged: never more than remains on hold.
+/// Pays a fee from a job's hold to the treasury, which burns the share set in the genesis. Returns the amount charged, which never exceeds what remains on hold.
 pub(crate) fn fee_from_hold(state: &mut State, ctx: &mut Context, job: JobId, amount: Money) -> Money {
     let Some(row) = state.ledger.job_holds.get_mut(&job).filter(|row| row.open) else { return Money::ZERO };
     let amount = amount.at_most(row.remaining());
@@ -87,17 +85,17 @@ pub(crate) fn fee_from_hold(state: &mut State, ctx: &mut Context, job: JobId, am
     }
     row.fees = row.fees.checked_add(amount).expect("fees stay within the hold");
     let payer = row.payer;
-    let about = About { cause: Cause::Fee, counterparty: None, reference: Some(Reference::Job(job)), memo: None };
-    if planted(Plant::FeeFromNowhere) {
-        ledger::change(state, ctx, AccountId::TREASURY, Change::GainBalance(amount), about);
+    let details = MovementDetails { cause: Cause::Fee, counterparty: None, reference: Some(Reference::Job(job)), memo: None };
+    if is_injected(InjectedBug::FeeFromNowhere) {
+        ledger::change(state, ctx, AccountId::TREASURY, Change::GainBalance(amount), details);
         return amount;
     }
-    ledger::from_hold(state, ctx, payer, AccountId::TREASURY, amount, about);
+    ledger::from_hold(state, ctx, payer, AccountId::TREASURY, amount, details);
     supply::burn_share(state, ctx, amount, Reference::Job(job));
     amount
 }
 
-/// Closes a job's hold: what remains goes back to its payer. Returns how much. Closing twice gives nothing back.
+/// Closes a job's hold and refunds the remainder to its payer. Returns the amount refunded, which is zero if the hold was already closed.
 pub(crate) fn refund(state: &mut State, ctx: &mut Context, job: JobId) -> Money {
     let Some(row) = state.ledger.job_holds.get_mut(&job).filter(|row| row.open) else { return Money::ZERO };
     let amount = row.remaining();
@@ -105,9 +103,9 @@ pub(crate) fn refund(state: &mut State, ctx: &mut Context, job: JobId) -> Money 
     row.open = false;
     let payer = row.payer;
     if !amount.is_zero() {
-        let about =
-            About { cause: Cause::Refund, counterparty: None, reference: Some(Reference::Job(job)), memo: None };
-        ledger::change(state, ctx, payer, Change::Release(amount), about);
+        let details =
+            MovementDetails { cause: Cause::Refund, counterparty: None, reference: Some(Reference::Job(job)), memo: None };
+        ledger::change(state, ctx, payer, Change::Release(amount), details);
     }
     amount
 }

@@ -1,10 +1,9 @@
-//! Money of orders that stand by themselves, and of their agreements: set aside with the order, which hands a part of its
-//! hold to each agreement (no account changes by that), and locked and paid out of it as its machine earns it.
+//! The money of standalone orders and their agreements. An order reserves money and passes part of its hold to each agreement, which changes no account. As the machine earns the money, it is locked and then paid out.
 
 use super::{Change, change, from_hold, supply};
 use crate::{
     accounts::keys,
-    context::{About, Context},
+    context::{MovementDetails, Context},
     effect::{Cause, Reference},
     ids::{AccountId, AgreementId, OrderId},
     limits,
@@ -13,7 +12,7 @@ use crate::{
     state::State,
 };
 
-/// Whose agreement it is.
+/// An agreement with its buyer and its seller.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Parties {
     pub(crate) agreement: AgreementId,
@@ -21,19 +20,19 @@ pub(crate) struct Parties {
     pub(crate) seller: AccountId,
 }
 
-/// What pays.
+/// The source from which a seller is paid.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum From {
-    /// The buyer's hold.
+pub(crate) enum PaymentSource {
+    /// The payment comes from the buyer's hold.
     Hold,
-    /// What the seller has earned and has locked on its own account.
+    /// The payment comes from earnings that are locked on the seller's own account.
     Locked,
 }
 
-/// Sets money aside for an order.
+/// Reserves money for an order.
 ///
 /// # Errors
-/// `insufficient_funds`; nothing has changed then.
+/// Refuses with `insufficient_funds`, and changes nothing.
 pub(crate) fn hold(
     state: &mut State,
     ctx: &mut Context,
@@ -41,13 +40,13 @@ pub(crate) fn hold(
     order: OrderId,
     amount: Money,
 ) -> Result<(), Refusal> {
-    set_aside(state, ctx, payer, amount, Reference::Order(order))
+    reserve(state, ctx, payer, amount, Reference::Order(order))
 }
 
-/// Sets more money aside for an agreement that lasts longer.
+/// Reserves more money for an agreement that is being extended.
 ///
 /// # Errors
-/// `insufficient_funds`; nothing has changed then.
+/// Refuses with `insufficient_funds`, and changes nothing.
 pub(crate) fn hold_more(
     state: &mut State,
     ctx: &mut Context,
@@ -55,10 +54,10 @@ pub(crate) fn hold_more(
     agreement: AgreementId,
     amount: Money,
 ) -> Result<(), Refusal> {
-    if amount.is_zero() { Ok(()) } else { set_aside(state, ctx, payer, amount, Reference::Agreement(agreement)) }
+    if amount.is_zero() { Ok(()) } else { reserve(state, ctx, payer, amount, Reference::Agreement(agreement)) }
 }
 
-fn set_aside(
+fn reserve(
     state: &mut State,
     ctx: &mut Context,
     payer: AccountId,
@@ -68,11 +67,11 @@ fn set_aside(
     if limits::spendable(state, payer) < amount {
         return Err(Refusal::InsufficientFunds);
     }
-    change(state, ctx, payer, Change::Hold(amount), about(Cause::Hold, reference));
+    change(state, ctx, payer, Change::Hold(amount), details(Cause::Hold, reference));
     Ok(())
 }
 
-/// Gives money of an order back, which needs it no longer for this `cause`.
+/// Refunds money that an order no longer needs, with the given `cause`.
 pub(crate) fn release(
     state: &mut State,
     ctx: &mut Context,
@@ -81,66 +80,66 @@ pub(crate) fn release(
     cause: Cause,
 ) {
     if !amount.is_zero() {
-        change(state, ctx, payer, Change::Release(amount), about(cause, Reference::Order(order)));
+        change(state, ctx, payer, Change::Release(amount), details(cause, Reference::Order(order)));
     }
 }
 
-/// Moves what is locked for the seller from `before` to `locked`: out of the buyer's hold, or back into it.
+/// Changes the seller's locked earnings from `before` to `locked`, by moving the difference from or to the buyer's hold.
 pub(crate) fn lock(state: &mut State, ctx: &mut Context, parties: Parties, before: Money, locked: Money) {
     let Parties { agreement, buyer, seller } = parties;
-    let about = about(Cause::Earn, Reference::Agreement(agreement));
+    let details = details(Cause::Earn, Reference::Agreement(agreement));
     let (more, less) = (locked.saturating_sub(before), before.saturating_sub(locked));
     for (from, to, amount) in [(buyer, seller, more), (seller, buyer, less)] {
         if !amount.is_zero() {
-            change(state, ctx, from, Change::LoseHeld(amount), About { counterparty: Some(to), ..about });
-            change(state, ctx, to, Change::GainHeld(amount), About { counterparty: Some(from), ..about });
+            change(state, ctx, from, Change::LoseHeld(amount), MovementDetails { counterparty: Some(to), ..details });
+            change(state, ctx, to, Change::GainHeld(amount), MovementDetails { counterparty: Some(from), ..details });
         }
     }
 }
 
-/// Pays whomever the seller's earnings go to; the seller itself gets `own` of the amount at least, because it owes that.
-pub(crate) fn pay(state: &mut State, ctx: &mut Context, parties: Parties, from: From, amount: Money, own: Money) {
+/// Pays the seller's payout account. The seller itself gets at least `own` of the amount, because it owes that much.
+pub(crate) fn pay(state: &mut State, ctx: &mut Context, parties: Parties, from: PaymentSource, amount: Money, own: Money) {
     let Parties { agreement, buyer, seller } = parties;
     let payee = keys::payee(state, seller);
     let own = if payee == seller { amount } else { own };
-    let rent = about(Cause::PayRent, Reference::Agreement(agreement));
+    let rent = details(Cause::PayRent, Reference::Agreement(agreement));
     for (to, amount) in [(seller, own), (payee, amount.saturating_sub(own))] {
         match from {
-            From::Hold | From::Locked if amount.is_zero() => {}
-            From::Hold => from_hold(state, ctx, buyer, to, amount, rent),
-            From::Locked if to == seller => {
-                change(state, ctx, seller, Change::Release(amount), About { counterparty: Some(buyer), ..rent });
+            PaymentSource::Hold | PaymentSource::Locked if amount.is_zero() => {}
+            PaymentSource::Hold => from_hold(state, ctx, buyer, to, amount, rent),
+            PaymentSource::Locked if to == seller => {
+                change(state, ctx, seller, Change::Release(amount), MovementDetails { counterparty: Some(buyer), ..rent });
             }
-            From::Locked => from_hold(state, ctx, seller, to, amount, rent),
+            PaymentSource::Locked => from_hold(state, ctx, seller, to, amount, rent),
         }
     }
 }
 
-/// Charges the fee, which the buyer's hold pays.
+/// Charges the fee to the buyer's hold.
 pub(crate) fn charge(state: &mut State, ctx: &mut Context, parties: Parties, fee: Money) {
     let (buyer, reference) = (parties.buyer, Reference::Agreement(parties.agreement));
     if !fee.is_zero() {
-        from_hold(state, ctx, buyer, AccountId::TREASURY, fee, about(Cause::Fee, reference));
+        from_hold(state, ctx, buyer, AccountId::TREASURY, fee, details(Cause::Fee, reference));
         supply::burn_share(state, ctx, fee, reference);
     }
 }
 
-/// Returns what the seller has locked to the buyer.
-pub(crate) fn give_back(state: &mut State, ctx: &mut Context, parties: Parties, amount: Money) {
+/// Refunds the seller's locked earnings to the buyer.
+pub(crate) fn return_earnings(state: &mut State, ctx: &mut Context, parties: Parties, amount: Money) {
     let Parties { agreement, buyer, seller } = parties;
     if !amount.is_zero() {
-        from_hold(state, ctx, seller, buyer, amount, about(Cause::PayReturned, Reference::Agreement(agreement)));
+        from_hold(state, ctx, seller, buyer, amount, details(Cause::PayReturned, Reference::Agreement(agreement)));
     }
 }
 
-/// Gives what the buyer's hold needs no longer back.
+/// Refunds the part of the buyer's hold that is no longer needed.
 pub(crate) fn refund(state: &mut State, ctx: &mut Context, parties: Parties, amount: Money) {
     let Parties { agreement, buyer, .. } = parties;
     if !amount.is_zero() {
-        change(state, ctx, buyer, Change::Release(amount), about(Cause::Refund, Reference::Agreement(agreement)));
+        change(state, ctx, buyer, Change::Release(amount), details(Cause::Refund, Reference::Agreement(agreement)));
     }
 }
 
-fn about<'a>(cause: Cause, reference: Reference) -> About<'a> {
-    About { cause, counterparty: None, reference: Some(reference), memo: None }
+fn details<'a>(cause: Cause, reference: Reference) -> MovementDetails<'a> {
+    MovementDetails { cause, counterparty: None, reference: Some(reference), memo: None }
 }

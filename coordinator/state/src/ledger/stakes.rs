@@ -1,30 +1,30 @@
-//! Money of deposits: set aside on the account of whoever offers the machine, given back, or burned.
+//! Machine deposits, which are reserved on the owner's account and later refunded or burned.
 
 use super::{Change, change, supply};
 use crate::{
-    context::{About, Context},
+    context::{MovementDetails, Context},
     effect::{Cause, Reference},
     ids::{AccountId, MachineId},
     money::Money,
     state::State,
 };
 
-/// Sets money of an account aside for its machine's deposit. The caller has checked that it is there.
+/// Reserves money on an account as its machine's deposit. The caller must have checked the balance.
 pub(crate) fn lock(state: &mut State, ctx: &mut Context, owner: AccountId, machine: MachineId, amount: Money) {
-    change(state, ctx, owner, Change::Hold(amount), about(Cause::Stake, machine));
+    change(state, ctx, owner, Change::Hold(amount), details(Cause::Stake, machine));
 }
 
-/// Gives a deposit back.
+/// Refunds a machine's deposit.
 pub(crate) fn unlock(state: &mut State, ctx: &mut Context, owner: AccountId, machine: MachineId, amount: Money) {
-    change(state, ctx, owner, Change::Release(amount), about(Cause::Stake, machine));
+    change(state, ctx, owner, Change::Release(amount), details(Cause::Stake, machine));
 }
 
-/// Burns a deposit.
+/// Burns a machine's deposit.
 pub(crate) fn burn(state: &mut State, ctx: &mut Context, owner: AccountId, machine: MachineId, amount: Money) {
-    let about = About { counterparty: Some(AccountId::BURN), ..about(Cause::Slash, machine) };
-    supply::burn_held(state, ctx, owner, amount, about);
+    let details = MovementDetails { counterparty: Some(AccountId::BURN), ..details(Cause::Slash, machine) };
+    supply::burn_held(state, ctx, owner, amount, details);
 }
 
-fn about<'a>(cause: Cause, machine: MachineId) -> About<'a> {
-    About { cause, counterparty: None, reference: Some(Reference::Machine(machine)), memo: None }
+fn details<'a>(cause: Cause, machine: MachineId) -> MovementDetails<'a> {
+    MovementDetails { cause, counterparty: None, reference: Some(Reference::Machine(machine)), memo: None }
 }

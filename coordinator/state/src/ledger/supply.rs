@@ -1,15 +1,13 @@
-//! Where money comes from and ends: the faucet, an epoch's emission, what admins issue and redeem, the burned share of
-//! fees, what accounts burn of their own; and what admins pay out of the budgets.
+//! The money supply: the faucet, epoch emissions, issuance and redemption by administrators, burned fees, voluntary burning, and payments from the budgets.
 //!
-//! minted = from the faucet + emitted + issued, and burned = redeemed + burned fees + burned by accounts. What is emitted is a formula of the
-//! epoch (`economy.rs`), the rest has limits in genesis, so all money together stays below [`Money::MAX`].
+//! minted = from the faucet + emitted + issued, and burned = redeemed + burned fees + burned by accounts. The emission is a formula of the epoch (`economy.rs`) and the other sources have limits in the genesis, so the total supply stays below [`Money::MAX`].
 
-pub use crate::rows::ledger::{Budget, Deed, ExternalRow, Supply};
+pub use crate::rows::ledger::{Budget, MonetaryOperation, ExternalRow, Supply};
 
 use super::{Change, DAY_MS, FAUCET_DRAWS_MAX, Reference, change};
 use crate::{
     command::{BurnFunds, FaucetDraw},
-    context::{About, Context},
+    context::{MovementDetails, Context},
     economy::WHOLE_BP,
     effect::Cause,
     ids::{AccountId, Hash},
@@ -21,21 +19,21 @@ use crate::{
 };
 use matrixai_protocol::sha256;
 
-/// Longest external reference, bytes.
+/// The maximum length of an external reference, in bytes.
 pub const REFERENCE_BYTES_MAX: usize = 64;
 
 impl State {
-    /// Where all money came from.
+    /// Returns the money supply, broken down by origin.
     pub fn supply(&self) -> &Supply {
         self.head.supply()
     }
 
-    /// The issuer's account, where genesis names one.
+    /// Returns the issuer's account, if the genesis names an issuer.
     pub fn issuer(&self) -> Option<AccountId> {
         self.genesis.economy.issuer.map(|key| AccountId::of_key(&self.cluster_id, &key))
     }
 
-    /// What was done under an external reference.
+    /// Returns the monetary action that was recorded under an external reference.
     pub fn external(&self, reference: &str) -> Option<&ExternalRow> {
         self.ledger.external.get(&external_key(reference))
     }
@@ -45,7 +43,7 @@ pub(super) fn external_key(reference: &str) -> Hash {
     sha256(&[b"MatrixAI/external/v1", reference.as_bytes()])
 }
 
-/// Pays an account out of a budget, which the caller has checked.
+/// Pays an account from a budget. The caller must have checked the budget's balance.
 pub(crate) fn pay_out(
     state: &mut State,
     ctx: &mut Context,
@@ -58,12 +56,12 @@ pub(crate) fn pay_out(
     if amount.is_zero() {
         return;
     }
-    let about = |other| About { cause, counterparty: Some(other), reference: Some(reference), memo: None };
-    change(state, ctx, from.account(), Change::LoseBalance(amount), about(to));
-    change(state, ctx, to, Change::GainBalance(amount), about(from.account()));
+    let details = |other| MovementDetails { cause, counterparty: Some(other), reference: Some(reference), memo: None };
+    change(state, ctx, from.account(), Change::LoseBalance(amount), details(to));
+    change(state, ctx, to, Change::GainBalance(amount), details(from.account()));
 }
 
-/// Called at the close of an epoch: makes what genesis says, and fills the budgets.
+/// Mints an epoch's emission into the budgets when the epoch closes.
 pub(crate) fn emit(state: &mut State, ctx: &mut Context, epoch: u64) {
     let economy = &state.genesis.economy;
     let amount = economy.emission_of(epoch);
@@ -73,7 +71,7 @@ pub(crate) fn emit(state: &mut State, ctx: &mut Context, epoch: u64) {
     let parts = amount.split(economy.shares());
     let supply = state.head.supply_mut();
     supply.emitted = supply.emitted.checked_add(amount).expect("genesis was checked to leave room for all emissions");
-    let about = About {
+    let details = MovementDetails {
         cause: Cause::Emission,
         counterparty: Some(AccountId::MINT),
         reference: Some(Reference::Epoch(epoch)),
@@ -81,20 +79,20 @@ pub(crate) fn emit(state: &mut State, ctx: &mut Context, epoch: u64) {
     };
     for (budget, part) in Budget::ALL.into_iter().zip(parts) {
         if !part.is_zero() {
-            mint(state, ctx, budget.account(), part, about);
+            mint(state, ctx, budget.account(), part, details);
         }
     }
 }
 
-/// The faucet gives test money, within its limits, which the caller has checked.
+/// Mints test money from the faucet. The caller must have checked the faucet's limits.
 pub(super) fn faucet(state: &mut State, ctx: &mut Context, to: AccountId, amount: Money) {
     let supply = state.head.supply_mut();
     supply.from_faucet = supply.from_faucet.checked_add(amount).expect("the faucet's total limits what it gives");
-    let about = About { cause: Cause::Faucet, counterparty: Some(AccountId::FAUCET), reference: None, memo: None };
-    mint(state, ctx, to, amount, about);
+    let details = MovementDetails { cause: Cause::Faucet, counterparty: Some(AccountId::FAUCET), reference: None, memo: None };
+    mint(state, ctx, to, amount, details);
 }
 
-/// An account burns money of its own: refused if it is none, or more than it has above what every account must keep.
+/// Burns an account's own money. Refuses a zero amount, or more than the account has above the minimum balance.
 pub(crate) fn burn_own(state: &mut State, ctx: &mut Context, account: AccountId, cmd: &BurnFunds) -> Outcome {
     if cmd.amount.is_zero() {
         return Refusal::ZeroAmount.into();
@@ -102,44 +100,44 @@ pub(crate) fn burn_own(state: &mut State, ctx: &mut Context, account: AccountId,
     if limits::spendable(state, account) < cmd.amount {
         return Refusal::InsufficientFunds.into();
     }
-    let about = About { cause: Cause::Burn, counterparty: Some(AccountId::BURN), reference: None, memo: None };
-    burn(state, ctx, account, cmd.amount, about);
+    let details = MovementDetails { cause: Cause::Burn, counterparty: Some(AccountId::BURN), reference: None, memo: None };
+    burn(state, ctx, account, cmd.amount, details);
     ctx.event("economy.burned", account, format!("Account {account} burned {} MAI.", InMai(cmd.amount)));
     Outcome::DONE
 }
 
-/// Burns the share of a fee that genesis says, out of the treasury, which was just paid the fee.
+/// Burns the share of a fee that the genesis specifies. The treasury must just have received the fee.
 pub(super) fn burn_share(state: &mut State, ctx: &mut Context, fee: Money, reference: Reference) {
     let burn_bp = state.genesis.economy.burn_bp;
     let [_, burned] = fee.split([WHOLE_BP.saturating_sub(burn_bp), burn_bp]);
     if !burned.is_zero() {
-        let about =
-            About { cause: Cause::Burn, counterparty: Some(AccountId::BURN), reference: Some(reference), memo: None };
-        burn(state, ctx, AccountId::TREASURY, burned, about);
+        let details =
+            MovementDetails { cause: Cause::Burn, counterparty: Some(AccountId::BURN), reference: Some(reference), memo: None };
+        burn(state, ctx, AccountId::TREASURY, burned, details);
     }
 }
 
-pub(super) fn mint(state: &mut State, ctx: &mut Context, to: AccountId, amount: Money, about: About<'_>) {
+pub(super) fn mint(state: &mut State, ctx: &mut Context, to: AccountId, amount: Money, details: MovementDetails<'_>) {
     state.head.mint(amount);
-    change(state, ctx, to, Change::GainBalance(amount), about);
+    change(state, ctx, to, Change::GainBalance(amount), details);
 }
 
-pub(super) fn burn(state: &mut State, ctx: &mut Context, of: AccountId, amount: Money, about: About<'_>) {
-    change(state, ctx, of, Change::LoseBalance(amount), about);
+pub(super) fn burn(state: &mut State, ctx: &mut Context, of: AccountId, amount: Money, details: MovementDetails<'_>) {
+    change(state, ctx, of, Change::LoseBalance(amount), details);
     state.head.burn(amount);
 }
 
 /// Burns money that an account has on hold.
-pub(super) fn burn_held(state: &mut State, ctx: &mut Context, of: AccountId, amount: Money, about: About<'_>) {
-    change(state, ctx, of, Change::LoseHeld(amount), about);
+pub(super) fn burn_held(state: &mut State, ctx: &mut Context, of: AccountId, amount: Money, details: MovementDetails<'_>) {
+    change(state, ctx, of, Change::LoseHeld(amount), details);
     state.head.burn(amount);
 }
 
-/// All that was made came from somewhere, within what genesis allows.
+/// Checks that all minted money has a known origin and is within the limits of the genesis.
 pub(crate) fn check_supply(state: &State) -> Result<(), String> {
     let Supply { from_faucet, emitted, issued, redeemed } = *state.head.supply();
-    let made = from_faucet.checked_add(emitted).and_then(|sum| sum.checked_add(issued));
-    ensure(made == Some(state.minted()), || format!("{} minted, {made:?} of known origin", state.minted()))?;
+    let accounted = from_faucet.checked_add(emitted).and_then(|sum| sum.checked_add(issued));
+    ensure(accounted == Some(state.minted()), || format!("{} minted, {accounted:?} of known origin", state.minted()))?;
     ensure(from_faucet <= state.genesis.faucet_total, || "the faucet gave more than genesis allows".to_owned())?;
     ensure(redeemed <= state.burned(), || "more was redeemed than burned".to_owned())?;
     let outstanding = issued.saturating_sub(redeemed);
@@ -148,7 +146,7 @@ pub(crate) fn check_supply(state: &State) -> Result<(), String> {
     ensure(emitted == wanted, || format!("{emitted} emitted, {wanted} by the formula"))
 }
 
-/// Draws test money: at most `faucet_daily` in any 24 h, and `faucet_total` on the whole network.
+/// Draws test money from the faucet: at most `faucet_daily` per account in any 24 hours, and `faucet_total` across the network.
 pub(crate) fn faucet_draw(state: &mut State, ctx: &mut Context, account: AccountId, cmd: &FaucetDraw) -> Outcome {
     if !state.genesis.test_network {
         return Refusal::NoFaucet.into();
@@ -158,7 +156,7 @@ pub(crate) fn faucet_draw(state: &mut State, ctx: &mut Context, account: Account
     }
     let since = ctx.now_ms.saturating_sub(DAY_MS);
     let mut row = state.ledger.faucet.get(&account).cloned().unwrap_or_default();
-    // A draw counts for a whole day after it: one made exactly a day ago no longer does.
+    // A draw counts for one day; a draw made exactly a day ago no longer counts.
     row.draws.retain(|(at, _)| *at > since);
     let drawn = row.draws.iter().try_fold(cmd.amount, |sum, (_, amount)| sum.checked_add(*amount));
     if drawn.is_none_or(|drawn| drawn > state.genesis.faucet_daily) {

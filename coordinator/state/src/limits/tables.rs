@@ -1,35 +1,35 @@
-//! The tables of limits, and of what keys have left of theirs.
+//! The tables of custom account limits and of keys' token buckets.
 
 use crate::{
     ids::{AccountId, Key},
-    part::room,
+    part::subsystem,
     rows::accounts::{Limits, RateRow},
     table::Table,
 };
 
-room! {
-    /// What accounts may use, and how much of it they do.
+subsystem! {
+    /// Account limits and current rate limit usage.
     Usage {
-        /// Limits of accounts that have their own.
+        /// The limits of accounts that have custom ones.
         pub(super) own: Table<AccountId, Limits> = "limits",
-        /// Keys whose bucket is not full.
+        /// The token buckets that are not full, by key.
         pub(super) rates: Table<Key, RateRow> = "rates",
-        /// The same, by when it will be.
+        /// The token buckets, indexed by the time at which they will be full.
         pub(super) rate_expiry: Table<(u64, Key), ()> = "rate_expiry",
     }
 }
 
 impl Usage {
-    /// Gives an account limits of its own, or takes them away.
-    pub(crate) fn set_own(&mut self, account: AccountId, limits: Option<Limits>) {
+    /// Sets an account's custom limits, or removes them.
+    pub(crate) fn set_custom(&mut self, account: AccountId, limits: Option<Limits>) {
         match limits {
             Some(limits) => self.own.insert(account, limits),
             None => self.own.remove(&account),
         };
     }
 
-    /// Whether each bucket will be forgotten.
-    pub(crate) const fn forgets(&self) -> bool {
+    /// Returns whether every token bucket has an expiry entry.
+    pub(crate) const fn all_buckets_expire(&self) -> bool {
         self.rates.len() == self.rate_expiry.len()
     }
 }

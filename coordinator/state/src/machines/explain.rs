@@ -1,4 +1,4 @@
-//! What a machine does and why it gets nothing, in sentences for the person who owns it.
+//! Explains to a machine's owner what the machine is doing and why it gets no work.
 
 use super::{Lease, MachineRow};
 use crate::{
@@ -11,46 +11,46 @@ use crate::{
 use matrixai_protocol::calendar::format_utc;
 
 impl State {
-    /// What keeps a machine from work, or what it does; then what it could do besides.
+    /// Returns sentences that say why a machine cannot work, or else what it is doing and what other work it could take.
     pub fn explain_machine(&self, row: &MachineRow) -> Vec<String> {
-        if let Some(why) = out_of_work(row) {
-            return vec![why];
+        if let Some(reason) = unavailable_reason(row) {
+            return vec![reason];
         }
-        let does = row.slot.map(|slot| match slot.lease {
-            Lease::Drill { unit, .. } => format!("It computes drilling unit {unit}."),
-            Lease::Train { job, .. } => format!("It trains a model for job {job}."),
-            Lease::Replay { job, .. } => format!("It verifies a part of job {job}."),
-            Lease::Array { job, .. } => format!("It runs tasks of array {job}."),
+        let activity = row.slot.map(|slot| match slot.lease {
+            Lease::Drill { unit, .. } => format!("It is computing drilling (verified benchmarking) work unit {unit}."),
+            Lease::Train { job, .. } => format!("It is training a model for job {job}."),
+            Lease::Replay { job, .. } => format!("It is verifying a segment of job {job}."),
+            Lease::Array { job, .. } => format!("It is running tasks of array job {job}."),
         });
-        let silent = row.is_silent().then(|| {
-            "It gets nothing new before it has shown the rows behind a drilling result, which its worker does beside whatever runs."
+        let unresponsive = row.is_unresponsive().then(|| {
+            "It gets no new work until it answers a row challenge for a drilling result, which its worker does in the background."
                 .to_owned()
         });
-        let rests = match (row.rest.by_owner, row.rest.by_worker) {
-            (true, _) => Some("It gets nothing new until `machine resume`."),
+        let paused = match (row.pause.by_owner, row.pause.by_worker) {
+            (true, _) => Some("It is paused, and gets no new work until `machine resume`."),
             (false, true) => Some(
-                "It gets nothing new: its worker was told so on the machine (`worker drain`, or hours in its configuration).",
+                "It gets no new work, because its worker was paused on the machine (`worker drain`, or the hours in its configuration).",
             ),
             (false, false) => None,
         };
-        let (rented, tasks) = (self.rented(row), Some(self.takes_tasks(row)));
-        let said = [does, silent, rests.map(str::to_owned), self.not_drawn(row), rented, tasks].into_iter().flatten();
-        said.chain(trials::outlook(self, row.id)).collect()
+        let (rented, tasks) = (self.explain_rental(row), Some(self.explain_tasks(row)));
+        let sentences = [activity, unresponsive, paused.map(str::to_owned), self.explain_drilling_backoff(row), rented, tasks].into_iter().flatten();
+        sentences.chain(trials::describe_machine(self, row.id)).collect()
     }
 
-    /// Why it gets no drilling for a while.
-    fn not_drawn(&self, row: &MachineRow) -> Option<String> {
+    /// Explains why a machine is temporarily excluded from drilling, if it is.
+    fn explain_drilling_backoff(&self, row: &MachineRow) -> Option<String> {
         let power = self.power.get(&row.id).filter(|power| power.eligible_from_ms() > self.head.now_ms())?;
         let (times, from) = (power.missed, format_utc(power.eligible_from_ms()));
         Some(format!(
-            "It let others wait for its part of a drilling unit {times} times in a row, and gets none before {from} UTC."
+            "It missed the deadline of a drilling work unit {times} times in a row, and gets no more before {from} UTC."
         ))
     }
 
-    /// Who has it, or what it takes to be rented.
-    fn rented(&self, row: &MachineRow) -> Option<String> {
+    /// Explains who rents a machine, or what is needed before it can be rented.
+    fn explain_rental(&self, row: &MachineRow) -> Option<String> {
         if let Some(job) = row.job {
-            return Some(format!("It is rented to training {job}."));
+            return Some(format!("It is rented to training job {job}."));
         }
         if let Some(agreement) = row.agreement.and_then(|id| self.agreement(id)) {
             return Some(format!(
@@ -61,13 +61,13 @@ impl State {
         }
         if !speeds::has_fgemm(self, row.id) {
             let drills = if row.undrilled {
-                "and its worker declines to drill (`drills` in its configuration)."
+                "and its worker has opted out of the drilling that measures it (`drills` in its configuration)."
             } else if !self.drilling.has_open_campaigns() {
-                "which drilling gives it. No campaign has units left: an administrator publishes them (`drill publish`)."
+                "which drilling (verified benchmarking) measures. No campaign has work units left: an administrator must publish more (`drill publish`)."
             } else {
-                "which drilling gives it within minutes."
+                "which drilling (verified benchmarking) measures within minutes."
             };
-            return Some(format!("Nobody can rent it before it has a speed, {drills}"));
+            return Some(format!("It cannot be rented until it has a verified speed, {drills}"));
         }
         let cheapest = self
             .market
@@ -75,41 +75,40 @@ impl State {
             .filter(|offer| offer.status == OfferStatus::Open)
             .min_by_key(|offer: &&OfferRow| offer.price_per_hour);
         Some(match cheapest {
-            Some(offer) => format!("It is offered: `offer explain {}` says who would take it.", offer.id),
-            None => "Nobody can rent it: `offer make` offers it.".to_owned(),
+            Some(offer) => format!("It is offered: `offer explain {}` shows which orders would take it.", offer.id),
+            None => "It is not offered for rent: use `offer make` to offer it.".to_owned(),
         })
     }
 
-    /// Whose programs it runs.
-    fn takes_tasks(&self, row: &MachineRow) -> String {
+    /// Explains whose programs a machine runs.
+    fn explain_tasks(&self, row: &MachineRow) -> String {
         let capacity = self.capacity(row.id).filter(|capacity| capacity.room.cores > 0);
-        let Some(capacity) = capacity else { return "It takes no tasks of arrays.".to_owned() };
+        let Some(capacity) = capacity else { return "It accepts no tasks of array jobs.".to_owned() };
         let containers = self.features(row.id).map_or(Programs::None, |(features, _)| features.containers);
-        let whose = match row.programs {
+        let accepted = match row.programs {
             Programs::None if containers == Programs::Renters => {
                 "containers of its owner and of whoever rents it, and no other programs,"
             }
             Programs::None if containers == Programs::Owner => "its owner's containers, and no other programs,",
             Programs::None => {
-                return "It runs nobody's programs: `worker --programs owner` allows its owner's.".to_owned();
+                return "It runs no programs: `worker --programs owner` allows its owner's programs.".to_owned();
             }
             Programs::Owner => "its owner's programs",
-            Programs::Renters => "the programs of its owner and of whoever rents it or is lent it,",
+            Programs::Renters => "the programs of its owner and of any account that rents or borrows it,",
         };
-        format!("It runs {whose} on {} cores.", capacity.room.cores)
+        format!("It runs {accepted} on {} cores.", capacity.room.cores)
     }
 }
 
-fn out_of_work(row: &MachineRow) -> Option<String> {
+fn unavailable_reason(row: &MachineRow) -> Option<String> {
     Some(if row.revoked {
-        "Its owner revoked it, for good: a worker with a new data folder makes the computer another machine.".to_owned()
+        "Its owner revoked it permanently. To enrol the computer as a new machine, start a worker with a new data directory.".to_owned()
     } else if row.proven_wrong() {
-        "A result of it was proven wrong: it takes part in nothing any more. `drill explain UNIT` says what happened."
+        "One of its results was proven wrong, so it is permanently excluded from all work. `drill explain UNIT` shows what happened."
             .to_owned()
     } else if !row.online {
         format!(
-            "No coordinator has heard of it since {} UTC: does its worker run, was it paused (`worker resume`), and does it reach the \
-             coordinators?",
+            "No coordinator has heard from it since {} UTC. Check that its worker is running, is not paused (`worker resume`), and can reach the coordinators.",
             format_utc(row.seen_ms)
         )
     } else {

@@ -1,4 +1,4 @@
-//! Machines come and go: what follows for their offers, agreements, leases and jobs.
+//! Machines going online and offline, and the consequences for their offers, agreements, leases and jobs.
 
 use crate::{
     agreements::{ending, lifecycle},
@@ -18,17 +18,16 @@ use crate::{
     verdicts::replay_leases,
 };
 
-/// A machine is there (again).
+/// Resumes the jobs and leases of a machine that has come online.
 pub(crate) fn machine_online(state: &mut State, ctx: &mut Context, machine: MachineId) {
     if let Some(job) = state.machines.rows.get(&machine).and_then(|row| row.job) {
         failures::machine_online(state, ctx, job, machine);
     }
     outages::machine_online(state, machine);
-    ctx.look_for_work(machine);
+    ctx.schedule_machine(machine);
 }
 
-/// A machine is lost, revoked or suspended: its drills, trainings and replays go to others at once, and its arrays decide how long they
-/// wait for it. Its commitments stand, in case it comes back in time to reveal.
+/// Handles a machine that is lost, revoked or suspended. Its drilling, training and replay leases move to other machines immediately, while each array job decides how long to wait. Its drilling commitments remain valid, in case it returns in time to reveal them.
 pub(crate) fn machine_lost(state: &mut State, ctx: &mut Context, machine: MachineId) {
     let Some(row) = state.machines.rows.get_mut(&machine) else { return };
     let (slot, job) = (row.slot.take_if(|slot| !matches!(slot.lease, Lease::Array { .. })), row.job);
@@ -47,13 +46,13 @@ pub(crate) fn machine_lost(state: &mut State, ctx: &mut Context, machine: Machin
         match lease {
             Lease::Drill { unit, attempt } => unit_leases::forfeit(state, ctx, unit, machine, attempt),
             Lease::Replay { job, segment, attempt } => replay_leases::verifier_gone(state, ctx, job, segment, attempt),
-            // Their jobs have just been told about the machine.
+            // The jobs of these leases were notified above.
             Lease::Train { .. } | Lease::Array { .. } => {}
         }
     }
 }
 
-/// Revokes a machine: its key, its offers and its leases end.
+/// Revokes a machine, which ends its key, its offers and its leases.
 pub(crate) fn revoke(state: &mut State, ctx: &mut Context, owner: AccountId, cmd: &RevokeMachine) -> Outcome {
     let Some(row) = state.machines.rows.get_mut(&cmd.machine) else { return Refusal::UnknownMachine.into() };
     if row.owner != owner {
@@ -65,69 +64,68 @@ pub(crate) fn revoke(state: &mut State, ctx: &mut Context, owner: AccountId, cmd
     row.revoked = true;
     let memory = row.inventory.ram_bytes;
     state.machines.by_memory.remove(&(memory, cmd.machine));
-    ctx.event("machine.revoked", cmd.machine, format!("Its owner revoked machine {}.", cmd.machine));
+    ctx.event("machine.revoked", cmd.machine, format!("Machine {} was revoked by its owner.", cmd.machine));
     withdraw(state, ctx, cmd.machine);
     Outcome::DONE
 }
 
-/// Takes a machine whose result was proven wrong out of drilling and market, for good in this version.
-pub(crate) fn suspend(state: &mut State, ctx: &mut Context, machine: MachineId, why: &str) {
+/// Permanently excludes a machine whose result was proven wrong from drilling and from the market.
+pub(crate) fn suspend(state: &mut State, ctx: &mut Context, machine: MachineId, reason: &str) {
     power::forfeited(state, machine);
     let Some(row) = state.machines.rows.get_mut(&machine).filter(|row| !row.proven_wrong()) else { return };
-    (row.suspended, row.until_shown) = (true, false);
+    (row.suspended, row.until_answered) = (true, false);
     let memory = row.inventory.ram_bytes;
     state.machines.by_memory.remove(&(memory, machine));
-    ctx.event("machine.suspended", machine, format!("Machine {machine} is suspended: {why}."));
+    ctx.event("machine.suspended", machine, format!("Machine {machine} is suspended: {reason}."));
     withdraw(state, ctx, machine);
 }
 
-/// A machine has not shown in time the rows behind a drilling result. It keeps its leases and agreements, for it may be slow for honest
-/// reasons; until it shows them it gets nothing new, and its power counts as nothing, for silence must not pay.
-pub(crate) fn withhold(state: &mut State, ctx: &mut Context, machine: MachineId) {
+/// Handles a machine that has not answered a row challenge in time. It keeps its leases and agreements, because it may be slow for honest reasons. Until it answers, it gets no new work and its power counts as zero, so that ignoring a challenge does not pay.
+pub(crate) fn mark_unresponsive(state: &mut State, ctx: &mut Context, machine: MachineId) {
     let Some(row) = state.machines.rows.get_mut(&machine).filter(|row| !row.suspended) else { return };
-    (row.suspended, row.until_shown) = (true, true);
+    (row.suspended, row.until_answered) = (true, true);
     let memory = row.inventory.ram_bytes;
     state.machines.by_memory.remove(&(memory, machine));
     let text = format!(
-        "Machine {machine} has not shown the rows behind a drilling result: it keeps what it has, and gets nothing new before it does."
+        "Machine {machine} has not answered a row challenge for a drilling result: it keeps its current work, and gets no new work until it answers."
     );
     ctx.event("machine.silent", machine, text);
     index_sync::machine_changed(state, ctx, machine);
-    returns::machine_rests(state, ctx, machine);
+    returns::on_pause_changed(state, ctx, machine);
     unit_leases::forfeit_queued(state, ctx, machine);
-    ctx.look_for_work(machine);
+    ctx.schedule_machine(machine);
 }
 
-/// A machine has nothing to do. One that gets nothing either is no use to whoever rents it: he waits for it as for one that is away.
-pub(crate) fn has_nothing(state: &mut State, now_ms: u64, machine: MachineId) {
-    if state.machines.rows.get(&machine).is_some_and(MachineRow::is_silent) {
+/// Handles a machine that has become idle. An unresponsive machine can get no new work and is useless to its buyer, so its rental treats it as offline.
+pub(crate) fn on_idle(state: &mut State, now_ms: u64, machine: MachineId) {
+    if state.machines.rows.get(&machine).is_some_and(MachineRow::is_unresponsive) {
         lifecycle::machine_lost(state, now_ms, machine, 0);
     }
 }
 
-/// A silent machine has shown all that it was asked for.
+/// Restores an unresponsive machine once it has answered all of its row challenges.
 pub(crate) fn restore(state: &mut State, ctx: &mut Context, machine: MachineId) {
-    let owes = !leases::queue(state, machine).rows.is_empty();
-    let Some(row) = state.machines.rows.get_mut(&machine).filter(|row| row.until_shown && !owes) else { return };
-    (row.suspended, row.until_shown) = (false, false);
+    let has_open_challenges = !leases::queue(state, machine).rows.is_empty();
+    let Some(row) = state.machines.rows.get_mut(&machine).filter(|row| row.until_answered && !has_open_challenges) else { return };
+    (row.suspended, row.until_answered) = (false, false);
     if !row.revoked {
         state.machines.by_memory.insert((row.inventory.ram_bytes, machine), row.owner);
     }
-    ctx.event("machine.restored", machine, format!("Machine {machine} has shown what it owed and takes part again."));
+    ctx.event("machine.restored", machine, format!("Machine {machine} has answered its row challenges and gets work again."));
     lifecycle::machine_online(state, ctx.now_ms, machine);
     index_sync::machine_changed(state, ctx, machine);
-    returns::machine_rests(state, ctx, machine);
+    returns::on_pause_changed(state, ctx, machine);
     machine_online(state, ctx, machine);
 }
 
-/// A coordinator holds a live session of a machine.
+/// Handles a coordinator's report that it has a live session with a machine.
 pub(crate) fn online(state: &mut State, ctx: &mut Context, cmd: &MachineOnline) -> Outcome {
     let Some(row) = state.machines.rows.get_mut(&cmd.machine) else { return Refusal::UnknownMachine.into() };
     if row.revoked {
         return Refusal::MachineRevoked.into();
     }
     row.round_trip_us = cmd.round_trip_us;
-    ctx.owed(cmd.machine);
+    ctx.notify_machine(cmd.machine);
     if row.online {
         return Outcome::DONE;
     }
@@ -142,7 +140,7 @@ pub(crate) fn online(state: &mut State, ctx: &mut Context, cmd: &MachineOnline) 
     Outcome::DONE
 }
 
-/// No coordinator has had a live session of a machine for a whole timeout.
+/// Handles a report that no coordinator has had a live session with a machine for a full timeout period.
 pub(crate) fn lost(state: &mut State, ctx: &mut Context, cmd: &MachineLost) -> Outcome {
     let Some(row) = state.machines.rows.get(&cmd.machine) else { return Refusal::UnknownMachine.into() };
     if !row.online {
@@ -153,12 +151,12 @@ pub(crate) fn lost(state: &mut State, ctx: &mut Context, cmd: &MachineLost) -> O
     Outcome::DONE
 }
 
-/// What revocation and suspension for good have in common.
+/// Performs the steps that revocation and permanent suspension have in common.
 fn withdraw(state: &mut State, ctx: &mut Context, machine: MachineId) {
     book::withdraw_all(state, ctx, machine);
     ending::machine_gone(state, ctx, machine);
     offline(state, ctx, machine, 0);
-    weights::withdrawn(state, ctx, machine);
+    weights::clear(state, ctx, machine);
 }
 
 fn offline(state: &mut State, ctx: &mut Context, machine: MachineId, silent_ms: u64) {
@@ -171,5 +169,5 @@ fn offline(state: &mut State, ctx: &mut Context, machine: MachineId, silent_ms: 
     lifecycle::machine_lost(state, ctx.now_ms, machine, silent_ms);
     index_sync::machine_changed(state, ctx, machine);
     machine_lost(state, ctx, machine);
-    ctx.owed(machine);
+    ctx.notify_machine(machine);
 }

@@ -1,15 +1,15 @@
-//! What a machine has, and who says so. Measured beats attested beats claimed.
+//! A machine's qualities and the source of each value. A measured value overrides an attested one, which overrides a claimed one.
 //!
 //! | quality | measured | otherwise |
 //! |---|---|---|
-//! | memory | by a verified `memwalk` that filled at least 90 % of it, once | attested, claimed |
-//! | network | by the coordinator of its session, which sends it some megabytes once | attested |
-//! | cores, disk, speed of the disk | not from outside | attested, claimed |
-//! | memory of a graphics processor | not from outside yet | attested |
+//! | memory | once, by a verified `memwalk` that filled at least 90 % of it | attested, claimed |
+//! | network | once, by its session's coordinator, which sends it a few megabytes | attested |
+//! | cores, disk size, disk speed | cannot be measured remotely | attested, claimed |
+//! | GPU memory | not yet measured remotely | attested |
 //!
-//! An auditor attests, under its account; whoever has machines or jobs is none.
+//! Auditors make attestations under their own accounts. An account that has machines or jobs cannot be an auditor.
 
-pub(crate) use crate::rows::machines::{Attestation, Quality, Source};
+pub(crate) use crate::rows::machines::{QualityAttestation, Quality, QualitySource};
 
 use crate::{
     accounts::AccountRole,
@@ -23,23 +23,23 @@ use crate::{
     state::State,
 };
 
-/// Parts of a hundred of a machine's memory that a memwalk has to fill.
+/// The percentage of a machine's memory that a memwalk must fill.
 const FILLED_PERCENT: u64 = 90;
 
-/// The most memory that a machine may claim to have it measured by a memwalk of so many bytes.
+/// Returns the largest claimed memory size that a memwalk of `filled` bytes confirms.
 pub(crate) fn measured_by(filled: u64) -> u64 {
     (filled / FILLED_PERCENT).saturating_mul(100)
 }
 
 impl MachineRow {
-    /// Whether a verified unit has filled its memory.
+    /// Returns whether a verified work unit has filled the machine's memory.
     pub(crate) fn has_memory_measured(&self, power: Option<&PowerRow>) -> bool {
         let filled = power.map_or(0, |power| power.memory_bytes);
         filled > 0 && self.inventory.ram_bytes <= measured_by(filled)
     }
 
-    /// How much it has of something, and who says so; none where nobody does.
-    pub fn quality(&self, power: Option<&PowerRow>, quality: Quality) -> Option<(u64, Source)> {
+    /// Returns the value of one of the machine's qualities and its source, or `None` if it is unknown.
+    pub fn quality(&self, power: Option<&PowerRow>, quality: Quality) -> Option<(u64, QualitySource)> {
         let claimed = match quality {
             Quality::Cores => self.inventory.cores.into(),
             Quality::Ram => self.inventory.ram_bytes,
@@ -48,31 +48,31 @@ impl MachineRow {
             Quality::Network | Quality::GpuRam => 0,
         };
         if quality == Quality::Ram && self.has_memory_measured(power) {
-            return Some((claimed, Source::Measured));
+            return Some((claimed, QualitySource::Measured));
         }
         if quality == Quality::Network && self.network_bytes_per_s > 0 {
-            return Some((self.network_bytes_per_s, Source::Measured));
+            return Some((self.network_bytes_per_s, QualitySource::Measured));
         }
         let attested = self.attested.iter().find(|of| of.quality == quality);
-        let attested = attested.map(|of| (of.value, Source::Attested(of.by)));
-        attested.or_else(|| (claimed > 0).then_some((claimed, Source::Claimed)))
+        let attested = attested.map(|of| (of.value, QualitySource::Attested(of.by)));
+        attested.or_else(|| (claimed > 0).then_some((claimed, QualitySource::Claimed)))
     }
 }
 
-/// A coordinator has measured what a machine's session carries; the newest figure counts.
+/// Records the throughput that a coordinator has measured on a machine's session. The newest measurement replaces earlier ones.
 pub(crate) fn measure_network(state: &mut State, ctx: &mut Context, cmd: &MeasureNetwork) -> Outcome {
     let Some(row) = state.machines.rows.get_mut(&cmd.machine) else { return Refusal::UnknownMachine.into() };
     if !row.online {
         return Refusal::MachineOffline.into();
     }
     row.network_bytes_per_s = cmd.bytes_per_s;
-    let text = format!("Machine {} was sent {} bytes a second.", cmd.machine, cmd.bytes_per_s);
+    let text = format!("The network throughput to machine {} was measured at {} bytes per second.", cmd.machine, cmd.bytes_per_s);
     ctx.event("machine.measured", cmd.machine, text);
     index_sync::machine_changed(state, ctx, cmd.machine);
     Outcome::DONE
 }
 
-/// An auditor says how much a machine has of something; 0 takes back what was said before, by whomever.
+/// Records an auditor's attestation of a machine's quality. A value of 0 withdraws the earlier attestation, whoever made it.
 pub(crate) fn attest(state: &mut State, ctx: &mut Context, by: AccountId, cmd: &AttestMachine) -> Outcome {
     if state.accounts.get(&by).is_none_or(|row| row.role != AccountRole::Auditor) {
         return Refusal::NotAllowed.into();
@@ -81,9 +81,9 @@ pub(crate) fn attest(state: &mut State, ctx: &mut Context, by: AccountId, cmd: &
     let (quality, value) = (cmd.quality, cmd.value);
     row.attested.retain(|of| of.quality != quality);
     if value > 0 {
-        row.attested.push(Attestation { quality, value, by, at_ms: ctx.now_ms });
+        row.attested.push(QualityAttestation { quality, value, by, at_ms: ctx.now_ms });
     }
-    let text = format!("Auditor {by} says of machine {}: {} {value}.", cmd.machine, quality.name());
+    let text = format!("Auditor {by} attested machine {}: {} {value}.", cmd.machine, quality.name());
     ctx.event("machine.attested", cmd.machine, text);
     index_sync::machine_changed(state, ctx, cmd.machine);
     Outcome::DONE

@@ -3,20 +3,20 @@
 use crate::{
     command::{Features, Programs},
     ids::{AccountId, AgreementId, JobId, MachineId},
-    part::room,
+    part::subsystem,
     rows::machines::{MachineRow, Slot},
     table::Table,
 };
 
-room! {
-    /// What there is of machines, and which can be had for what.
+subsystem! {
+    /// All machines, with indexes by presence and by memory size.
     Machines {
         pub(super) rows: Table<MachineId, MachineRow, 64> = "machines",
-        /// Those with a live session.
+        /// The machines that have a live session.
         pub(super) online: Table<MachineId, ()> = "online",
-        /// Those neither revoked nor suspended, with their owners.
+        /// The owner of each machine that is neither revoked nor suspended, indexed by the machine's memory size.
         pub(super) by_memory: Table<(u64, MachineId), AccountId> = "by_memory",
-        /// Of those whose workers know private jobs.
+        /// The features of the machines whose workers support private jobs.
         pub(super) features: Table<MachineId, Features, 64> = "features",
     }
 }
@@ -42,7 +42,7 @@ impl Machines {
         &self.features
     }
 
-    /// A worker says what it can do; answers whether that is news.
+    /// Stores a worker's declared features, and returns whether they changed.
     pub(crate) fn set_features(&mut self, machine: MachineId, features: Option<&Features>) -> bool {
         if self.features.get(&machine) == features {
             return false;
@@ -54,7 +54,7 @@ impl Machines {
         true
     }
 
-    /// There is a machine now, which was not there before.
+    /// Adds a new machine.
     pub(crate) fn add(&mut self, row: MachineRow) {
         self.by_memory.insert((row.inventory.ram_bytes, row.id), row.owner);
         if row.online {
@@ -63,41 +63,41 @@ impl Machines {
         self.rows.insert(row.id, row);
     }
 
-    /// What a machine's slot does from now on. `false` for a machine that there is not.
+    /// Sets the lease in a machine's slot. Returns `false` if the machine does not exist.
     pub(crate) fn set_slot(&mut self, machine: &MachineId, slot: Option<Slot>) -> bool {
         self.change(machine, |row| row.slot = slot)
     }
 
-    /// The agreement under which a machine is rented.
+    /// Sets the agreement under which a machine is rented.
     pub(crate) fn set_agreement(&mut self, machine: &MachineId, agreement: Option<AgreementId>) {
         self.change(machine, |row| row.agreement = agreement);
     }
 
-    /// The job that a machine was rented for.
+    /// Sets the training job for which a machine is rented.
     pub(crate) fn set_job(&mut self, machine: &MachineId, job: Option<JobId>) {
         self.change(machine, |row| row.job = job);
     }
 
-    /// Whose programs a machine runs.
+    /// Sets whose programs a machine runs.
     pub(crate) fn set_programs(&mut self, machine: &MachineId, programs: Programs) {
         self.change(machine, |row| row.programs = programs);
     }
 
-    /// Whether a machine declines to drill.
+    /// Sets whether a machine opts out of drilling.
     pub(crate) fn set_undrilled(&mut self, machine: &MachineId, undrilled: bool) {
         self.change(machine, |row| row.undrilled = undrilled);
     }
 
-    /// A machine did, or did not, what was agreed on.
-    pub(crate) fn count_kept(&mut self, machine: &MachineId, kept: bool) {
-        self.change(machine, |row| row.reliability.count(kept));
+    /// Records in a machine's reliability whether it fulfilled an agreement.
+    pub(crate) fn record_reliability(&mut self, machine: &MachineId, fulfilled: bool) {
+        self.change(machine, |row| row.reliability.count(fulfilled));
     }
 
     fn change(&mut self, machine: &MachineId, change: impl FnOnce(&mut MachineRow)) -> bool {
         self.rows.get_mut(machine).map(change).is_some()
     }
 
-    /// Any row, to be put as a test needs it.
+    /// Returns all rows for modification by tests.
     #[cfg(test)]
     pub(crate) fn rows_mut(&mut self) -> &mut Table<MachineId, MachineRow, 64> {
         &mut self.rows

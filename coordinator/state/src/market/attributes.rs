@@ -10,7 +10,7 @@ use super::{
 use crate::{
     command::{Features, Programs},
     ids::{MachineId, OfferId},
-    machines::{MachineRow, Quality, Source},
+    machines::{MachineRow, Quality, QualitySource},
     money::Money,
     outcome::Detail,
     power::PowerRow,
@@ -81,7 +81,7 @@ impl<'a> MachineRows<'a> {
     }
 
     /// Returns the value of one of the machine's resources, and the source of that value.
-    fn quality(&self, quality: Quality) -> Option<(u64, Source)> {
+    fn quality(&self, quality: Quality) -> Option<(u64, QualitySource)> {
         self.machine?.quality(self.power, quality)
     }
 
@@ -146,7 +146,7 @@ impl AttributeSource for MachineRows<'_> {
             TextAttribute::Privacy => Some(yes_or_no(self.features().is_some())),
             TextAttribute::Class => class(self.power?).map(Into::into),
             TextAttribute::Cpu => Some(self.machine?.inventory.cpu_model.as_str().into()),
-            TextAttribute::Fma => Some(yes_or_no(self.machine?.inventory.fuses())),
+            TextAttribute::Fma => Some(yes_or_no(self.machine?.inventory.has_fma())),
             TextAttribute::Os => Some(self.machine?.inventory.os.as_str().into()),
             TextAttribute::Programs => Some(self.machine?.programs.as_str().into()),
             TextAttribute::Region => {
@@ -261,11 +261,11 @@ const fn yes_or_no(yes: bool) -> Cow<'static, str> {
 }
 
 /// Converts the source of a value to the provenance that queries use.
-const fn provenance(source: Source) -> Provenance {
+const fn provenance(source: QualitySource) -> Provenance {
     match source {
-        Source::Measured => Provenance::Measured,
-        Source::Attested(_) => Provenance::Attested,
-        Source::Claimed => Provenance::Claimed,
+        QualitySource::Measured => Provenance::Measured,
+        QualitySource::Attested(_) => Provenance::Attested,
+        QualitySource::Claimed => Provenance::Claimed,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::{
     DURATION_S_MAX, OFFERS_PER_MACHINE_MAX, ORDER_MACHINES_MAX, OfferRow, OfferStatus, OrderRow, OrderTerms,
-    START_DEADLINE_DEFAULT_S, buyer::Standing, index_sync, matching::FreshOrder, terms,
+    START_DEADLINE_DEFAULT_S, buyer::BuyerProfile, index_sync, matching::FreshOrder, terms,
 };
 use crate::{
     command::{AmendOffer, MakeOffer, WithdrawOffer},
@@ -12,7 +12,7 @@ use crate::{
     limits,
     money::InMai,
     outcome::{Outcome, Refusal},
-    registry::Place,
+    registry::RowPosition,
     stakes,
     state::State,
 };
@@ -60,7 +60,7 @@ pub(crate) fn make_offer(state: &mut State, ctx: &mut Context, owner: AccountId,
         duration_max_s: cmd.duration_max_s,
         expires_ms: cmd.expires_ms,
         status: OfferStatus::Open,
-        made_ms: ctx.now_ms,
+        created_ms: ctx.now_ms,
         sequence: next_sequence(state),
         disk_gib: cmd.disk_gib,
         interruption,
@@ -81,7 +81,7 @@ pub(crate) fn make_offer(state: &mut State, ctx: &mut Context, owner: AccountId,
     limits::opened(state, owner);
     stakes::offered(state, ctx, owner, cmd.machine);
     index_sync::offer_changed(state, ctx, id, true);
-    Outcome::made(id)
+    Outcome::created(id)
 }
 
 /// Changes an offer's price and optionally its expiry. The offer moves to the back of the queue at its price. Existing agreements under it are unaffected.
@@ -239,7 +239,7 @@ pub(crate) fn place_for_job(
         due_ms: ctx.now_ms.saturating_add(wait_s.saturating_mul(1_000)),
         interruptible: false,
         prefer: None,
-        standing: Standing::of(state, buyer, ctx.now_ms),
+        buyer_profile: BuyerProfile::of(state, buyer, ctx.now_ms),
     };
     state.timers.set(row.due_ms, Timer::Order(row.id));
     let id = row.id;
@@ -286,7 +286,7 @@ pub(super) fn reopen(state: &mut State, offer: OfferId) {
 }
 
 /// Marks an offer as rented. The offer leaves the book but remains attached to its machine.
-pub(super) fn mark_rented(state: &mut State, offer: Place) {
+pub(super) fn mark_rented(state: &mut State, offer: RowPosition) {
     let Some(row) = state.market.offers.at_mut(offer) else { return };
     row.status = OfferStatus::Rented;
     let key = row.key();

@@ -1,7 +1,7 @@
 //! The in-memory index of the order book that matching uses. The index is derived from the rows, and clones of the state omit it.
 
 use super::engine::{Engine, entries::Slot};
-use crate::registry::Place;
+use crate::registry::RowPosition;
 use std::collections::BTreeSet;
 
 /// The lazily built matching engine. A clone of the state starts without one.
@@ -17,7 +17,7 @@ impl Clone for LazyBookIndex {
 /// A matching engine kept in sync with the rows, which it identifies by their table positions.
 #[derive(Debug, Default)]
 pub(crate) struct BookIndex {
-    pub(crate) engine: Engine<Place, Place>,
+    pub(crate) engine: Engine<RowPosition, RowPosition>,
     pub(crate) offers: Slots,
     pub(crate) orders: Slots,
     /// The rows that changed since an atomic (linked) envelope began.
@@ -31,6 +31,6 @@ pub(crate) struct Slots(pub(crate) Vec<Slot>);
 /// The table positions of changed offers and orders.
 #[derive(Debug, Default)]
 pub(crate) struct ChangedRows {
-    pub(crate) offers: BTreeSet<Place>,
-    pub(crate) orders: BTreeSet<Place>,
+    pub(crate) offers: BTreeSet<RowPosition>,
+    pub(crate) orders: BTreeSet<RowPosition>,
 }

@@ -2,7 +2,7 @@
 //!
 //! A buyer is evaluated as of the time of the order. Whether an offer accepts an order therefore never changes while both wait, and matching need not re-examine them as time passes.
 
-pub(crate) use crate::rows::reliability::Standing;
+pub(crate) use crate::rows::reliability::BuyerProfile;
 
 use super::{
     engine::entries::Bid,
@@ -49,7 +49,7 @@ pub(crate) fn check_machine(query: &Query) -> Result<(), Detail> {
 /// A buyer as evaluated by the buyer conditions of offers.
 pub(super) struct Buyer {
     id: AccountId,
-    standing: Standing,
+    standing: BuyerProfile,
     /// The account id in hexadecimal, formatted on first use.
     account: OnceCell<String>,
 }
@@ -60,7 +60,7 @@ impl Buyer {
         Self::new(bid.buyer, bid.standing)
     }
 
-    pub(super) const fn new(id: AccountId, standing: Standing) -> Self {
+    pub(super) const fn new(id: AccountId, standing: BuyerProfile) -> Self {
         Self { id, standing, account: OnceCell::new() }
     }
 }

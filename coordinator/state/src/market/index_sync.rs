@@ -16,7 +16,7 @@ use crate::{
     ids::{MachineId, OfferId, OrderId},
     machines::MachineRow,
     power::speeds,
-    registry::Place,
+    registry::RowPosition,
     state::State,
 };
 use std::collections::BTreeSet;
@@ -31,11 +31,11 @@ struct Deferred {
 impl Slots {
     const NOWHERE: Slot = Slot::MAX;
 
-    pub(super) fn get(&self, place: Place) -> Option<Slot> {
+    pub(super) fn get(&self, place: RowPosition) -> Option<Slot> {
         self.0.get(place as usize).copied().filter(|slot| *slot != Self::NOWHERE)
     }
 
-    fn set(&mut self, place: Place, slot: Slot) {
+    fn set(&mut self, place: RowPosition, slot: Slot) {
         let place = place as usize;
         if self.0.len() <= place {
             self.0.resize(place.saturating_add(1), Self::NOWHERE);
@@ -45,7 +45,7 @@ impl Slots {
         }
     }
 
-    fn take(&mut self, place: Place) -> Option<Slot> {
+    fn take(&mut self, place: RowPosition) -> Option<Slot> {
         let slot = self.get(place)?;
         self.set(place, Self::NOWHERE);
         Some(slot)
@@ -59,7 +59,7 @@ pub(crate) fn offer_changed(state: &mut State, ctx: &mut Context, offer: OfferId
     }
 }
 
-fn changed_at(state: &mut State, ctx: &mut Context, offer: OfferId, place: Place, attributes_changed: bool) {
+fn changed_at(state: &mut State, ctx: &mut Context, offer: OfferId, place: RowPosition, attributes_changed: bool) {
     let open = state.market.offers.at(place).is_some_and(|row| available(state, row));
     with_index(state, |index, state| index.sync_offer(state, place, open, attributes_changed));
     if open {
@@ -68,7 +68,7 @@ fn changed_at(state: &mut State, ctx: &mut Context, offer: OfferId, place: Place
 }
 
 /// Updates the engine after only the price or expiry of an offer changed. The offer's machine must not be a preemptible rental.
-pub(crate) fn offer_amended(state: &mut State, ctx: &mut Context, offer: OfferId, place: Place) {
+pub(crate) fn offer_amended(state: &mut State, ctx: &mut Context, offer: OfferId, place: RowPosition) {
     let mut live = std::mem::take(&mut state.live);
     // While the backlog is empty, the engine's open offers are exactly the available ones, so the machine need not be read.
     let known = live.0.as_mut().filter(|_| state.market.backlog.is_empty());
@@ -83,7 +83,7 @@ pub(crate) fn offer_amended(state: &mut State, ctx: &mut Context, offer: OfferId
 
 /// Updates all offers of a machine after it connected, disconnected, was rented or released, was measured or earned credit.
 pub(crate) fn machine_changed(state: &mut State, ctx: &mut Context, machine: MachineId) {
-    let offers: Vec<(OfferId, Place)> = offers_of(state, machine).collect();
+    let offers: Vec<(OfferId, RowPosition)> = offers_of(state, machine).collect();
     offers.into_iter().for_each(|(offer, place)| changed_at(state, ctx, offer, place, true));
 }
 
@@ -182,7 +182,7 @@ impl BookIndex {
         index
     }
 
-    fn add_order(&mut self, place: Place, row: &OrderRow) -> Slot {
+    fn add_order(&mut self, place: RowPosition, row: &OrderRow) -> Slot {
         let slot = self.engine.add_order(place, bid(row), &row.query);
         if row.prefer.is_some() {
             self.engine.set_preference(slot, row.prefer.clone());
@@ -192,7 +192,7 @@ impl BookIndex {
     }
 
     /// Synchronises an offer with its row, including its attributes if `attributes_changed`.
-    pub(super) fn sync_offer(&mut self, state: &State, place: Place, open: bool, attributes_changed: bool) {
+    pub(super) fn sync_offer(&mut self, state: &State, place: RowPosition, open: bool, attributes_changed: bool) {
         self.touch_offer(place);
         let row = state.market.offers.at(place).filter(|row| !row.status.ended());
         match (row, self.offers.get(place)) {
@@ -217,14 +217,14 @@ impl BookIndex {
         }
     }
 
-    fn remove_offer(&mut self, place: Place) {
+    fn remove_offer(&mut self, place: RowPosition) {
         if let Some(slot) = self.offers.take(place) {
             self.engine.remove_offer(slot);
         }
     }
 
     /// Copies an offer's price, sequence and expiry from its row. Returns whether the offer is open, or `None` if the engine does not have it.
-    fn amend_offer(&mut self, state: &State, place: Place) -> Option<bool> {
+    fn amend_offer(&mut self, state: &State, place: RowPosition) -> Option<bool> {
         let (slot, row) = (self.offers.get(place)?, state.market.offers.at(place)?);
         let OfferRow { price_per_hour: price, sequence, expires_ms, .. } = *row;
         // A rented offer has quantity 0 in the engine. The quantity can be reset here because the offer stays closed until its machine is free.
@@ -236,7 +236,7 @@ impl BookIndex {
     }
 
     /// Temporarily closes an offer for matching.
-    pub(super) fn withhold_offer(&mut self, place: Place) {
+    pub(super) fn withhold_offer(&mut self, place: RowPosition) {
         self.touch_offer(place);
         if let Some(slot) = self.offers.get(place) {
             self.engine.set_open(slot, false);
@@ -247,15 +247,15 @@ impl BookIndex {
     pub(super) fn withhold_deferred(&mut self, state: &State, fresh: &Fresh) {
         let deferred = deferred(state);
         let offers = fresh.offers.iter().filter(|offer| deferred.offers.contains(&offer.id));
-        let offers = offers.filter_map(|offer| state.market.offers.find_near(offer.place, &offer.id));
+        let offers = offers.filter_map(|offer| state.market.offers.find_with_hint(offer.place, &offer.id));
         offers.for_each(|place| self.withhold_offer(place));
         let orders = fresh.orders.iter().filter(|order| deferred.orders.contains(&order.id));
-        let orders = orders.filter_map(|order| state.market.orders.find_near(order.place, &order.id));
+        let orders = orders.filter_map(|order| state.market.orders.find_with_hint(order.place, &order.id));
         orders.for_each(|place| self.withhold_order(place));
     }
 
     /// Synchronises an order with its row and returns its engine slot.
-    pub(super) fn sync_order(&mut self, place: Place, row: &OrderRow) -> Slot {
+    pub(super) fn sync_order(&mut self, place: RowPosition, row: &OrderRow) -> Slot {
         self.touch_order(place);
         let Some(slot) = self.orders.get(place) else { return self.add_order(place, row) };
         self.engine.amend_order(slot, bid(row));
@@ -263,7 +263,7 @@ impl BookIndex {
     }
 
     /// Removes an order that has ended or is deferred. A caller that removes the row must call this at once, because another order may reuse the position.
-    pub(super) fn withhold_order(&mut self, place: Place) {
+    pub(super) fn withhold_order(&mut self, place: RowPosition) {
         self.touch_order(place);
         if let Some(slot) = self.orders.take(place) {
             self.engine.remove_order(slot);
@@ -271,7 +271,7 @@ impl BookIndex {
     }
 
     /// Settles the first `count` fills for an order. The engine drops the order if it is now completely filled.
-    pub(super) fn settle(&mut self, order: Place, count: usize) {
+    pub(super) fn settle(&mut self, order: RowPosition, count: usize) {
         self.touch_order(order);
         if let Some(touched) = &mut self.changed {
             touched.offers.extend(self.engine.fills().iter().take(count).map(|fill| fill.offer));
@@ -283,13 +283,13 @@ impl BookIndex {
         }
     }
 
-    fn touch_offer(&mut self, place: Place) {
+    fn touch_offer(&mut self, place: RowPosition) {
         if let Some(touched) = &mut self.changed {
             touched.offers.insert(place);
         }
     }
 
-    fn touch_order(&mut self, place: Place) {
+    fn touch_order(&mut self, place: RowPosition) {
         if let Some(touched) = &mut self.changed {
             touched.orders.insert(place);
         }
@@ -328,7 +328,7 @@ pub(super) fn bid(row: &OrderRow) -> Bid {
         memory_bytes: row.memory_bytes,
         interruptible: row.interruptible,
         start_s: row.start_s,
-        standing: row.standing,
+        standing: row.buyer_profile,
     }
 }
 
@@ -338,7 +338,7 @@ pub(crate) fn is_offered(state: &State, machine: MachineId) -> bool {
 }
 
 /// Returns a machine's open and rented offers with their table positions.
-pub(super) fn offers_of(state: &State, machine: MachineId) -> impl Iterator<Item = (OfferId, Place)> + '_ {
+pub(super) fn offers_of(state: &State, machine: MachineId) -> impl Iterator<Item = (OfferId, RowPosition)> + '_ {
     let first = (machine, OfferId([0; 20]));
     let last = (machine, OfferId([0xff; 20]));
     state.market.machine_offers.range(first..=last).map(|((_, offer), place)| (*offer, *place))

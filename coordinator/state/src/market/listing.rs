@@ -5,7 +5,7 @@
 use super::{
     OfferRow,
     attributes::OfferRows,
-    buyer::{Buyer, Standing},
+    buyer::{Buyer, BuyerProfile},
     class::supported_gpu_count,
     index_sync,
     query::Query,
@@ -122,7 +122,7 @@ impl State {
     /// Returns the rentable machines that match a search, best first, each with its cheapest matching offer.
     pub fn search(&self, search: &MarketSearch) -> Vec<ListedMachine<'_>> {
         let mut seen = BTreeSet::new();
-        let buyer = search.buyer.map(|id| Buyer::new(id, Standing::of(self, id, self.head.now_ms())));
+        let buyer = search.buyer.map(|id| Buyer::new(id, BuyerProfile::of(self, id, self.head.now_ms())));
         let takes = |offer: &OfferRow| {
             offer.buyers.accepts_all() || buyer.as_ref().is_some_and(|buyer| offer.buyers.accepts(buyer))
         };

@@ -20,14 +20,14 @@ use super::{
 use crate::{
     agreements::lifecycle,
     arrays::returns,
-    context::{Context, LOOKS_PER_ENTRY_MAX},
+    context::{Context, MATCH_STEPS_PER_ENTRY_MAX},
     effect::Cause,
     ids::{JobId, OfferId},
     jobs::members,
     ledger::job_holds,
     money::Money,
     power::effective,
-    registry::Place,
+    registry::RowPosition,
     state::State,
 };
 
@@ -48,8 +48,8 @@ impl Fresh {
     }
 
     /// Returns the table positions of the offers.
-    fn places(&self, state: &State) -> impl Iterator<Item = Place> {
-        self.offers.iter().filter_map(|offer| state.market.offers.find_near(offer.place, &offer.id))
+    fn places(&self, state: &State) -> impl Iterator<Item = RowPosition> {
+        self.offers.iter().filter_map(|offer| state.market.offers.find_with_hint(offer.place, &offer.id))
     }
 
     fn clear(&mut self) {
@@ -83,7 +83,7 @@ pub(crate) fn try_match(state: &mut State, ctx: &mut Context) {
             None => {}
         }
     }
-    while ctx.looks > 0
+    while ctx.match_budget > 0
         && let Some((number, mut fresh)) = state.market.backlog.first().map(|(number, fresh)| (*number, fresh.clone()))
     {
         state.market.backlog.remove(&number);
@@ -100,14 +100,14 @@ fn defer(state: &mut State, rest: &Fresh) {
         if rest.from.is_none() {
             rest.places(state).for_each(|place| index.withhold_offer(place));
         }
-        let orders = rest.orders.iter().filter_map(|order| state.market.orders.find_near(order.place, &order.id));
+        let orders = rest.orders.iter().filter_map(|order| state.market.orders.find_with_hint(order.place, &order.id));
         orders.for_each(|place| index.withhold_order(place));
     });
 }
 
 /// Runs the matching turn of new entries, or of `deferred` ones from the backlog. Returns the work that exceeded the budget.
 fn run_turn(state: &mut State, ctx: &mut Context, fresh: &mut Fresh, deferred: bool) -> Option<Fresh> {
-    if ctx.looks == 0 {
+    if ctx.match_budget == 0 {
         return Some(fresh.clone());
     }
     if state.market.orders.is_empty() && !(deferred && index_sync::is_built(state)) {
@@ -139,12 +139,12 @@ fn serve_offers(state: &mut State, ctx: &mut Context, index: &mut BookIndex, fre
     let BookIndex { engine, offers, .. } = index;
     engine.serve_offers(fresh.places(state).filter_map(|place| offers.get(place)), fresh.from.map(Rank::from));
     loop {
-        let full_budget = ctx.looks == LOOKS_PER_ENTRY_MAX;
-        match index.engine.step(ctx.now_ms, &mut ctx.looks) {
+        let full_budget = ctx.match_budget == MATCH_STEPS_PER_ENTRY_MAX;
+        match index.engine.step(ctx.now_ms, &mut ctx.match_budget) {
             Step::Done => return None,
             Step::Fills(order) => settle(state, ctx, index, order),
             Step::Stopped(rank) => {
-                ctx.looks = 0;
+                ctx.match_budget = 0;
                 let mut from = OrderKey::from(rank);
                 // An order that exhausts a whole entry's budget is skipped, so that it does not block the orders behind it.
                 if full_budget {
@@ -159,11 +159,11 @@ fn serve_offers(state: &mut State, ctx: &mut Context, index: &mut BookIndex, fre
 /// Matches each new order against the book. Returns the work that exceeded the budget.
 fn serve_orders(state: &mut State, ctx: &mut Context, index: &mut BookIndex, orders: &[FreshOrder]) -> Option<Fresh> {
     for (at, order) in orders.iter().enumerate() {
-        let full_budget = ctx.looks == LOOKS_PER_ENTRY_MAX;
-        let Some(place) = state.market.orders.find_near(order.place, &order.id) else { continue };
+        let full_budget = ctx.match_budget == MATCH_STEPS_PER_ENTRY_MAX;
+        let Some(place) = state.market.orders.find_with_hint(order.place, &order.id) else { continue };
         let rests = state.market.orders.at(place).is_some_and(|row| row.rests);
         if !serve_order(state, ctx, index, place, order.placed) {
-            ctx.looks = 0;
+            ctx.match_budget = 0;
             if !full_budget {
                 let orders = orders.get(at..).unwrap_or_default().to_vec();
                 return Some(Fresh { orders, ..Fresh::default() });
@@ -178,11 +178,11 @@ fn serve_orders(state: &mut State, ctx: &mut Context, index: &mut BookIndex, ord
 }
 
 /// Matches the order at a table position. Returns `false` if the work budget ran out.
-fn serve_order(state: &mut State, ctx: &mut Context, index: &mut BookIndex, place: Place, placed: bool) -> bool {
+fn serve_order(state: &mut State, ctx: &mut Context, index: &mut BookIndex, place: RowPosition, placed: bool) -> bool {
     let Some(row) = state.market.orders.at(place) else { return true };
     if let Some(offer) = row.select {
-        let Some(left) = ctx.looks.checked_sub(1) else { return false };
-        ctx.looks = left;
+        let Some(left) = ctx.match_budget.checked_sub(1) else { return false };
+        ctx.match_budget = left;
         let row = row.clone();
         if let Some(matched) = selected(state, ctx, index, &row, offer) {
             fill_order(state, ctx, index, (place, &row), vec![matched]);
@@ -190,11 +190,11 @@ fn serve_order(state: &mut State, ctx: &mut Context, index: &mut BookIndex, plac
         return true;
     }
     if placed && !index.engine.has_orders_with(&row.query) {
-        let Some(left) = ctx.looks.checked_sub(new_query_cost(state, &row.query)) else { return false };
-        ctx.looks = left;
+        let Some(left) = ctx.match_budget.checked_sub(new_query_cost(state, &row.query)) else { return false };
+        ctx.match_budget = left;
     }
     let slot = index.sync_order(place, row);
-    match index.engine.serve_order(slot, ctx.now_ms, &mut ctx.looks) {
+    match index.engine.serve_order(slot, ctx.now_ms, &mut ctx.match_budget) {
         Step::Done => true,
         Step::Fills(order) => {
             settle(state, ctx, index, order);
@@ -213,7 +213,7 @@ fn new_query_cost(state: &State, query: &Query) -> u32 {
     let asked = state.market.machine_offers.len().saturating_mul(length);
     let cost = asked.checked_div(QUERY_OFFERS_PER_UNIT).unwrap_or(0);
     // The cost is capped at half an entry's budget. Otherwise an order with a long query could never be matched in a large market.
-    u32::try_from(cost).unwrap_or(u32::MAX).min(LOOKS_PER_ENTRY_MAX / 2)
+    u32::try_from(cost).unwrap_or(u32::MAX).min(MATCH_STEPS_PER_ENTRY_MAX / 2)
 }
 
 /// Returns the match for an order that targets a specific offer, if the order can take that offer.
@@ -261,7 +261,7 @@ fn fill_order(
     state: &mut State,
     ctx: &mut Context,
     index: &mut BookIndex,
-    (place, row): (Place, &OrderRow),
+    (place, row): (RowPosition, &OrderRow),
     mut machines: Vec<MatchedMachine>,
 ) {
     machines.truncate(affordable_count(row, &machines));
@@ -310,7 +310,7 @@ fn affordable_count(row: &OrderRow, machines: &[MatchedMachine]) -> usize {
 }
 
 /// Rents one machine to a standalone order, moving part of the order's hold to the new agreement.
-fn rent(state: &mut State, ctx: &mut Context, (place, order): (Place, &OrderRow), matched: &MatchedMachine) {
+fn rent(state: &mut State, ctx: &mut Context, (place, order): (RowPosition, &OrderRow), matched: &MatchedMachine) {
     let held = pricing::price_of([matched.price_per_hour], order.duration_s, order.fee_bp).unwrap_or(Money::MAX);
     if let Some(row) = state.market.orders.at_mut(place) {
         row.money = row.money.checked_sub(held).expect("the order's money covers the machines that it was given");
@@ -329,7 +329,7 @@ fn assign_to_job(state: &mut State, ctx: &mut Context, order: &OrderRow, job: Jo
     end_order(state, order.id);
     for matched in &machines {
         state.machines.set_job(&matched.machine, Some(job));
-        returns::changes_hands(state, ctx, matched.machine);
+        returns::on_user_changed(state, ctx, matched.machine);
         effective::rental_started(state, matched.machine);
     }
     let held = pricing::price_of(prices(&machines), order.duration_s, order.fee_bp).unwrap_or(Money::MAX);

@@ -20,12 +20,12 @@ use crate::{
     limits,
     money::{InMai, Money},
     outcome::{Outcome, Refusal},
-    registry::Place,
-    rows::reliability::Standing,
+    registry::RowPosition,
+    rows::reliability::BuyerProfile,
     state::State,
 };
 
-impl Standing {
+impl BuyerProfile {
     pub(crate) fn of(state: &State, buyer: AccountId, now_ms: u64) -> Self {
         let created_ms = state.accounts.get(&buyer).map_or(now_ms, |row| row.created_ms);
         let age_s = now_ms.saturating_sub(created_ms).checked_div(MS_PER_S).unwrap_or(0);
@@ -44,7 +44,7 @@ const REPLACEMENT_WAIT_MS: u64 = 3_600_000;
 pub(crate) fn place(state: &mut State, ctx: &mut Context, buyer: AccountId, cmd: PlaceOrder) -> Outcome {
     let id = OrderId(ctx.new_id("order"));
     match place_with_id(state, ctx, buyer, cmd, id, None) {
-        Ok(()) => Outcome::made(id),
+        Ok(()) => Outcome::created(id),
         Err(refusal) => refusal.into(),
     }
 }
@@ -87,7 +87,7 @@ pub(crate) fn place_with_id(
         due_ms: if cmd.expires_ms == 0 { ctx.now_ms.saturating_add(TURN_WAIT_MS_MAX) } else { cmd.expires_ms },
         interruptible: cmd.interruptible,
         prefer: cmd.prefer,
-        standing: Standing::of(state, buyer, ctx.now_ms),
+        buyer_profile: BuyerProfile::of(state, buyer, ctx.now_ms),
     };
     let limit = InMai(price_limit);
     ctx.event("order.placed", id, format!("Account {buyer} ordered {wanted} machines at up to {limit} MAI an hour."));
@@ -209,9 +209,9 @@ pub(crate) fn amend(state: &mut State, ctx: &mut Context, buyer: AccountId, cmd:
         state.timers.cancel(old_due_ms, Timer::Order(cmd.order));
         state.timers.set(due_ms, Timer::Order(cmd.order));
     }
-    let (sequence, standing) = (next_sequence(state), Standing::of(state, buyer, ctx.now_ms));
+    let (sequence, standing) = (next_sequence(state), BuyerProfile::of(state, buyer, ctx.now_ms));
     if let Some(row) = state.market.orders.at_mut(place) {
-        row.standing = standing;
+        row.buyer_profile = standing;
         // An all-or-nothing order stays all-or-nothing.
         row.least = if row.least == row.wanted { wanted } else { row.least.min(wanted) };
         (row.wanted, row.price_limit, row.money, row.due_ms, row.sequence) =
@@ -245,7 +245,7 @@ pub(super) fn finish(state: &mut State, ctx: &mut Context, order: OrderId, cause
 }
 
 /// Returns the table position of a standalone order that belongs to `buyer`.
-fn find_owned(state: &State, buyer: AccountId, order: OrderId) -> Result<Place, Refusal> {
+fn find_owned(state: &State, buyer: AccountId, order: OrderId) -> Result<RowPosition, Refusal> {
     let place = state.market.orders.find(&order).ok_or(Refusal::UnknownOrder)?;
     let row = state.market.orders.at(place).ok_or(Refusal::UnknownOrder)?;
     if row.buyer != buyer {

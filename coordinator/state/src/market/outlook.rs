@@ -134,8 +134,8 @@ impl State {
         let machine = self.machine(offer.machine)?;
         let conditions = [
             (machine.online, "its machine is online"),
-            (!machine.is_silent(), "its machine has uploaded the row digests of its drilling results"),
-            (!machine.rests(), "its machine is not paused"),
+            (!machine.is_unresponsive(), "its machine has uploaded the row digests of its drilling results"),
+            (!machine.is_paused(), "its machine is not paused"),
             (speeds::has_fgemm(self, machine.id), "its machine has been measured"),
             (offer.status == OfferStatus::Open && machine.may_be_hired(), "its machine is free"),
         ];
@@ -147,7 +147,7 @@ impl State {
             return Vec::new();
         };
         let since = self.market.trades.iter().rev().map(|(_, trade)| trade);
-        let since: Vec<&TradeRow> = since.take_while(|trade| trade.matched_ms >= offer.made_ms).collect();
+        let since: Vec<&TradeRow> = since.take_while(|trade| trade.matched_ms >= offer.created_ms).collect();
         // Exclude multi-machine orders that also rented this machine.
         let mut seen: BTreeSet<OrderId> =
             since.iter().filter(|trade| trade.machine == offer.machine).map(|trade| trade.order).collect();

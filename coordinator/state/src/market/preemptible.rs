@@ -18,7 +18,7 @@ pub(crate) struct PreemptionCost {
 pub(super) fn preemption_cost(state: &State, offer: &OfferRow) -> Option<PreemptionCost> {
     // Nearly every offer returns here.
     let offered = offer.interruption.filter(|_| offer.status == OfferStatus::Rented)?;
-    let machine = state.machines.get(&offer.machine).filter(|row| row.takes_more())?;
+    let machine = state.machines.get(&offer.machine).filter(|row| row.accepts_work())?;
     let agreement = state.agreements.get(&machine.agreement?).filter(|row| row.offer == offer.id)?;
     let agreed = agreement.preemption_terms()?;
     Some(PreemptionCost {

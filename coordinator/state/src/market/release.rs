@@ -27,7 +27,7 @@ pub(crate) fn on_machine_freed(state: &mut State, ctx: &mut Context, machine: Ma
     if let Some(offer) = state.market.rented.remove(&machine) {
         reopen(state, offer);
     }
-    returns::changes_hands(state, ctx, machine);
+    returns::on_user_changed(state, ctx, machine);
     stakes::withdrawn(state, ctx, machine);
     index_sync::machine_changed(state, ctx, machine);
 }

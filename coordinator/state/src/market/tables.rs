@@ -3,20 +3,20 @@
 use crate::{
     ids::{MachineId, OfferId},
     keyed::Keyed,
-    part::room,
-    registry::Place,
+    part::subsystem,
+    registry::RowPosition,
     rows::market::{Fresh, OfferRow, OrderRow, PriceClass, TradeRow},
     table::Table,
 };
 
-room! {
+subsystem! {
     /// The market's offers, orders and trades.
     Market {
         pub(super) offers: Keyed<OfferRow> = "offers",
         /// The open offers, by price class.
         pub(super) book: Table<(PriceClass, OfferId), (), 64> = "book",
         /// The open and rented offers of each machine, with their table positions.
-        pub(super) machine_offers: Table<(MachineId, OfferId), Place, 64> = "machine_offers",
+        pub(super) machine_offers: Table<(MachineId, OfferId), RowPosition, 64> = "machine_offers",
         /// The offer under which each rented machine was rented.
         pub(super) rented: Table<MachineId, OfferId> = "rented",
         pub(super) orders: Keyed<OrderRow> = "orders",

@@ -1,17 +1,17 @@
 //! The table of coordinators.
 
-use crate::{ids::NodeId, part::room, rows::nodes::NodeRow, table::Table};
+use crate::{ids::NodeId, part::subsystem, rows::nodes::NodeRow, table::Table};
 
-room! {
-    /// The coordinators that there are, or ever were.
+subsystem! {
+    /// All current and former coordinators.
     Nodes {
         pub(super) rows: Table<NodeId, NodeRow> = "nodes",
     }
 }
 
 impl Nodes {
-    /// One of those that genesis names.
-    pub(crate) fn found(&mut self, row: NodeRow) {
+    /// Adds a coordinator that is listed in the genesis.
+    pub(crate) fn add_from_genesis(&mut self, row: NodeRow) {
         self.rows.insert(row.id, row);
     }
 }

@@ -4,8 +4,8 @@
 //!
 //! A rented machine cannot drill as much as it otherwise could, so its averages do not decay in an hour of which at least half was rented.
 
-pub(crate) use crate::rows::power::Open;
-pub(crate) use crate::rows::power::{Day, Effective};
+pub(crate) use crate::rows::power::CurrentHour;
+pub(crate) use crate::rows::power::{DailyPower, EffectivePower};
 
 use crate::{context::Context, expiry::Timer, ids::MachineId, market::index_sync, rows::power::PowerRow, state::State};
 use matrixai_protocol::power::{HOUR_MS, PowerPolicy, from_micro};
@@ -14,29 +14,29 @@ use matrixai_protocol::power::{HOUR_MS, PowerPolicy, from_micro};
 pub const DAYS_KEPT: usize = 28;
 const HOURS_PER_DAY: u64 = 24;
 
-impl Effective {
+impl EffectivePower {
     /// Closes the open hour. Returns the day's values if that hour was the last of a day.
-    fn close_hour(&mut self, policy: &PowerPolicy) -> Option<Day> {
-        let Open { hour, drilling_micro_ut, training_micro_ut, rented_ms } = self.open;
+    fn close_hour(&mut self, policy: &PowerPolicy) -> Option<DailyPower> {
+        let CurrentHour { hour, drilling_micro_ut, training_micro_ut, rented_ms } = self.open;
         let (begin_ms, end_ms) = (hour.saturating_mul(HOUR_MS), hour.saturating_add(1).saturating_mul(HOUR_MS));
         let now_ms = self.rented_since_ms.map_or(0, |since_ms| end_ms.saturating_sub(since_ms.max(begin_ms)));
         let held = rented_ms.saturating_add(now_ms) >= HOUR_MS / 2;
         self.drilling = self.drilling.after_hour(from_micro(drilling_micro_ut), held);
         self.training = self.training.after_hour(from_micro(training_micro_ut), held);
         self.power = policy.effective(self.drilling.value, self.training.value);
-        self.open = Open { hour: hour.saturating_add(1), ..Open::default() };
+        self.open = CurrentHour { hour: hour.saturating_add(1), ..CurrentHour::default() };
         let day = u32::try_from(hour / HOURS_PER_DAY).unwrap_or(u32::MAX);
         let (power, drilling, training) = (self.power, self.drilling.value, self.training.value);
-        (hour % HOURS_PER_DAY == HOURS_PER_DAY.saturating_sub(1)).then_some(Day { day, power, drilling, training })
+        (hour % HOURS_PER_DAY == HOURS_PER_DAY.saturating_sub(1)).then_some(DailyPower { day, power, drilling, training })
     }
 
     /// Closes every hour that has ended by `now_ms`.
-    fn catch_up(&mut self, now_ms: u64, policy: &PowerPolicy, mut on_day: impl FnMut(Day)) {
+    fn catch_up(&mut self, now_ms: u64, policy: &PowerPolicy, mut on_day: impl FnMut(DailyPower)) {
         let hour = now_ms / HOUR_MS;
         while self.open.hour < hour {
             if self.is_dormant() {
                 // The averages have fully decayed, so any number of further idle hours changes nothing.
-                self.open = Open { hour, ..Open::default() };
+                self.open = CurrentHour { hour, ..CurrentHour::default() };
                 return;
             }
             self.close_hour(policy).into_iter().for_each(&mut on_day);
@@ -107,9 +107,9 @@ pub(crate) fn on_due(state: &mut State, ctx: &mut Context, machine: MachineId) {
 /// Resets the effective power of a machine that was proven to have cheated.
 pub(super) fn forfeit(state: &mut State, machine: MachineId) {
     let Some(row) = state.power.rows.get_mut(&machine) else { return };
-    let Effective { rented_since_ms, due_ms, open, .. } = row.effective;
-    let open = Open { hour: open.hour, ..Open::default() };
-    row.effective = Effective { rented_since_ms, due_ms, open, ..Effective::default() };
+    let EffectivePower { rented_since_ms, due_ms, open, .. } = row.effective;
+    let open = CurrentHour { hour: open.hour, ..CurrentHour::default() };
+    row.effective = EffectivePower { rented_since_ms, due_ms, open, ..EffectivePower::default() };
 }
 
 fn catch_up(state: &mut State, machine: MachineId) {
@@ -167,8 +167,8 @@ mod tests {
     }
 
     /// Returns a row that earned 1 ut in each of 336 hours and was then idle for 336 hours, during which it was updated every `every` hours.
-    fn steady_earner(every: u64) -> Effective {
-        let mut row = Effective::default();
+    fn steady_earner(every: u64) -> EffectivePower {
+        let mut row = EffectivePower::default();
         for hour in 0..336 {
             row.catch_up(at(hour), &PowerPolicy::default(), |_| {});
             row.open.drilling_micro_ut = ONE_UT;

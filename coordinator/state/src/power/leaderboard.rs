@@ -1,6 +1,6 @@
 //! Read-only leaderboards of computing power, by machine and by account.
 
-use super::{Day, PowerRow};
+use super::{DailyPower, PowerRow};
 use crate::{
     ids::{AccountId, MachineId},
     machines::MachineRow,
@@ -72,14 +72,14 @@ impl State {
     }
 
     /// Returns the combined power of these machines at the end of each day, oldest first.
-    pub fn power_days(&self, machines: &[MachineId]) -> Vec<Day> {
-        let histories: Vec<&[Day]> =
+    pub fn power_days(&self, machines: &[MachineId]) -> Vec<DailyPower> {
+        let histories: Vec<&[DailyPower]> =
             machines.iter().filter_map(|machine| self.power.days.get(machine)).map(Vec::as_slice).collect();
         let days: BTreeSet<u32> = histories.iter().copied().flatten().map(|day| day.day).collect();
         let sum = |day: u32| {
-            let until = |days: &&[Day]| days.iter().rev().find(|of| of.day <= day).copied();
-            let empty = Day { day, power: 0, drilling: 0, training: 0 };
-            histories.iter().filter_map(until).fold(empty, |sum, of| Day {
+            let until = |days: &&[DailyPower]| days.iter().rev().find(|of| of.day <= day).copied();
+            let empty = DailyPower { day, power: 0, drilling: 0, training: 0 };
+            histories.iter().filter_map(until).fold(empty, |sum, of| DailyPower {
                 day,
                 power: sum.power.saturating_add(of.power),
                 drilling: sum.drilling.saturating_add(of.drilling),

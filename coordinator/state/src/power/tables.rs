@@ -2,17 +2,17 @@
 
 use crate::{
     ids::MachineId,
-    part::room,
-    rows::power::{Day, PowerRow},
+    part::subsystem,
+    rows::power::{DailyPower, PowerRow},
     table::Table,
 };
 
-room! {
+subsystem! {
     /// The measured speeds and earned credit of all machines.
     Power {
         pub(super) rows: Table<MachineId, PowerRow, 64> = "power",
         /// Each machine's effective power at the end of each day, oldest first.
-        pub(super) days: Table<MachineId, Vec<Day>, 16> = "power_days",
+        pub(super) days: Table<MachineId, Vec<DailyPower>, 16> = "power_days",
     }
 }
 

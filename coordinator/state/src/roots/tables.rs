@@ -1,9 +1,9 @@
 //! The table of epochs.
 
-use crate::{part::room, rows::time::EpochRow, table::Table};
+use crate::{part::subsystem, rows::time::EpochRow, table::Table};
 
-room! {
-    /// Closed epochs that are kept.
+subsystem! {
+    /// The retained closed epochs.
     Epochs {
         pub(super) rows: Table<u64, EpochRow> = "epochs",
     }

@@ -4,30 +4,30 @@ use crate::{
     ids::{AccountId, Key, MachineId, NodeId},
     money::Money,
     outcome::{Detail, Refusal},
-    registry::{Place, Record},
+    registry::{RowPosition, Record},
 };
 use serde::{Deserialize, Serialize};
 
-/// Highest rate and burst, commands.
+/// The maximum value of a rate limit and of a burst size, in commands.
 pub const RATE_MAX: u32 = 1_000_000;
 
-/// What an account may do.
+/// An account's role, which determines its permissions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccountRole {
-    /// Owns money and machines, submits jobs.
+    /// An ordinary account, which owns money and machines and submits jobs.
     User,
-    /// May also propose and approve: see `admin/rights.rs`.
+    /// An administrator, who may also propose and approve actions: see `admin/rights.rs`.
     Admin,
-    /// One of [`AccountId::SYSTEM`]: nobody's key moves its money.
+    /// One of [`AccountId::SYSTEM`]. No key can move its money.
     System,
-    /// May also propose what keeps the network running.
+    /// An operator, who may also propose operational changes.
     Operator,
-    /// Has no machines and no jobs: people may rely on its independence.
+    /// An auditor, who has no machines or jobs and is therefore independent.
     Auditor,
 }
 
 impl AccountRole {
-    /// The wire's role; a system account shows its name instead.
+    /// Returns the role's name on the wire. A system account shows its own name instead.
     pub const fn as_str(self) -> &'static str {
         match self {
             AccountRole::User => "user",
@@ -39,38 +39,38 @@ impl AccountRole {
     }
 }
 
-/// An account. Its fields stand so that a movement of money needs one line of the processor's caches and a row has two.
+/// An account. The fields are ordered so that a movement of money touches one CPU cache line, and the whole row fills two.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[repr(C, align(64))]
 pub struct AccountRow {
-    /// Free money.
+    /// The free balance.
     pub balance: Money,
-    /// Money on hold: for its jobs, and for other accounts.
+    /// The money that is reserved for the account's jobs and for other accounts.
     pub held: Money,
-    /// Its id.
+    /// The account's id.
     pub id: AccountId,
-    /// What it may do.
+    /// The account's role.
     pub role: AccountRole,
-    /// By this a place without a row is told from one with a row, without a look at the second line.
-    pub(crate) here: Here,
-    /// Its offers and jobs that are not closed.
+    /// A niche that lets `Option<AccountRow>` be tested without reading the second cache line.
+    pub(crate) niche: Niche,
+    /// The number of the account's open offers, orders and jobs.
     pub open: u32,
-    /// Its open holds for other accounts.
+    /// The number of the account's open holds for other accounts.
     pub holds: u32,
-    /// Machines it ever enrolled.
+    /// The number of machines that the account has ever enrolled.
     pub machines: u32,
-    /// Ledger time of its opening, ms.
+    /// The ledger time at which the account was created, in ms.
     pub created_ms: u64,
-    /// Its current key; none for the system's accounts, and for one that was paid for and not yet taken over.
+    /// The account's current key. It is `None` for system accounts, and for an account that was funded but not yet claimed.
     pub key: Option<Key>,
-    /// A second key that may recover it: few have one.
+    /// A second key that may recover the account. It is boxed because few accounts have one.
     pub recovery_key: Option<Box<Key>>,
 }
 
-/// A byte with one value.
+/// A byte with only one valid value, which provides a niche for `Option`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[repr(u8)]
-pub(crate) enum Here {
+pub(crate) enum Niche {
     Yes = 1,
 }
 
@@ -96,14 +96,14 @@ impl Record for AccountRow {
 }
 
 impl AccountRow {
-    /// An empty account.
+    /// Creates an empty account.
     pub(crate) fn new(id: AccountId, key: Option<Key>, role: AccountRole, created_ms: u64) -> Self {
         Self {
             balance: Money::ZERO,
             held: Money::ZERO,
             id,
             role,
-            here: Here::Yes,
+            niche: Niche::Yes,
             open: 0,
             holds: 0,
             machines: 0,
@@ -113,71 +113,73 @@ impl AccountRow {
         }
     }
 
-    /// The wire's role: "user", "admin", "operator", "auditor", or the system account's name.
+    /// Returns the role shown on the wire: "user", "admin", "operator", "auditor", or the system account's name.
     pub fn role_name(&self) -> &'static str {
         AccountId::SYSTEM.iter().find(|(id, _)| *id == self.id).map_or(self.role.as_str(), |(_, name)| name)
     }
 }
 
-/// How often an account changed its key. Counted apart, so that whoever stole a key cannot use up the recoveries.
+/// The numbers of an account's key rotations and recoveries. They are counted separately, so that a thief with the key cannot use up the recoveries.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeyChanges {
     pub(crate) rotated: u32,
     pub(crate) recovered: u32,
-    /// The recovery key that recovered the account last.
+    /// The recovery key that most recently recovered the account.
     pub(crate) recovered_by: Option<Key>,
 }
 
-/// What an account may use; 0 is no limit.
+/// An account's quotas. A value of 0 means no limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// Commands a second of each key.
+    /// The number of commands per second that each key may send.
     pub commands_per_s: u32,
-    /// Commands that may come at once.
+    /// The number of commands that a key may send in a burst.
     pub burst: u32,
-    /// Offers, orders and jobs that are not closed.
+    /// The maximum number of open offers, orders and jobs.
     pub open_max: u32,
-    /// Bytes of artifacts that one coordinator takes.
+    /// The number of artifact bytes that one coordinator accepts from the account.
     pub storage_bytes: u64,
 }
 
 impl Limits {
+    /// Validates the limits.
+    ///
     /// # Errors
-    /// `bad_limits` says which figure makes no sense.
+    /// Refuses with `bad_limits`, naming the invalid value.
     pub(crate) fn check(&self) -> Result<(), Refusal> {
         let bad = |what| Err(Refusal::BadLimits(Detail::new(what)));
         if self.commands_per_s > RATE_MAX || self.burst > RATE_MAX {
-            return bad("rate and burst are at most 1,000,000 commands");
+            return bad("the rate and the burst must each be at most 1,000,000 commands");
         }
         if (self.commands_per_s == 0) != (self.burst == 0) {
-            return bad("a rate needs a burst and a burst a rate");
+            return bad("the rate and the burst must either both be set or both be 0");
         }
         Ok(())
     }
 }
 
-/// What a key has left to spend. A key without a row has a full bucket.
+/// A key's token bucket. A key without a row has a full bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RateRow {
-    /// Thousandths of a command, at `at_ms`.
+    /// The tokens in the bucket at `at_ms`, in thousandths of a command.
     pub(crate) level: u64,
     pub(crate) at_ms: u64,
-    /// When the bucket will be full again, and this row nothing new.
+    /// The ledger time at which the bucket is full again and this row can be removed, in ms.
     pub(crate) full_ms: u64,
 }
 
-/// Whose a key is.
+/// The owner of a registered key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum KeyOwner {
-    /// And the place of its row, which it keeps.
-    Account(AccountId, Place),
+    /// An account, with the permanent position of its row.
+    Account(AccountId, RowPosition),
     Machine(MachineId),
     Node(NodeId),
-    /// It was this account's, and signs nothing any more.
+    /// The key belonged to this account, has been replaced, and can no longer sign.
     Retired(AccountId),
 }
 
-/// A key and whose it is, within one line of the processor's caches.
+/// A key and its owner, aligned to fit into one CPU cache line.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[repr(align(64))]
 pub(crate) struct KeyRow {

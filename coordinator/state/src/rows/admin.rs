@@ -3,7 +3,7 @@
 use super::{
     accounts::{AccountRole, Limits},
     blocks::BlockPolicy,
-    ledger::Deed,
+    ledger::MonetaryOperation,
 };
 use crate::{
     command::PublishCampaign,
@@ -14,30 +14,29 @@ use crate::{
 use matrixai_protocol::power::PowerPolicy;
 use serde::{Deserialize, Serialize};
 
-/// What the admins have set. Starts as genesis says.
+/// The network policy, which the genesis initialises and the administrators change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
-    /// Admins that must approve a change.
+    /// The number of administrators that must approve a proposal.
     pub admin_threshold: u32,
-    /// Accounts that are admins.
+    /// The number of administrators.
     pub admins: u32,
-    /// Fee on what jobs pay that are submitted from now on, basis points.
+    /// The fee on the payments of jobs that are submitted from now on, in basis points.
     pub fee_bp: u32,
-    /// Limits of accounts that have none of their own.
+    /// The limits of accounts that have no custom limits.
     pub limits: Limits,
-    /// What every account must keep.
+    /// The minimum balance that every account must maintain.
     pub minimum_balance: Money,
-    /// How much of what machines earned counts.
+    /// The policy by which machines' earned credit counts towards computing power.
     pub power: PowerPolicy,
-    /// Where results of a drilling unit differ, those that were right are credited (`wrong_lose`); otherwise nobody is
-    /// (`all_lose`).
-    pub credit_the_right: bool,
-    /// What each machine that is offered deposits.
+    /// Whether the correct machines are credited when the results of a drilling work unit differ (`wrong_lose`). Otherwise no machine is credited (`all_lose`).
+    pub credit_correct: bool,
+    /// The deposit required for each machine that is offered.
     pub stake: Money,
 }
 
 impl Policy {
-    /// As genesis says.
+    /// Returns the initial policy that a genesis specifies.
     pub(crate) fn genesis(genesis: &Genesis) -> Self {
         Self {
             admin_threshold: genesis.admin_threshold,
@@ -46,97 +45,96 @@ impl Policy {
             limits: genesis.limits,
             minimum_balance: genesis.minimum_balance,
             power: genesis.power,
-            credit_the_right: genesis.credit_the_right,
+            credit_correct: genesis.credit_correct,
             stake: genesis.stake,
         }
     }
 }
 
-/// An action that waits for approvals.
+/// A proposed action that is waiting for approvals.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProposalRow {
-    /// Its id.
+    /// The proposal's id.
     pub id: ProposalId,
-    /// Who made it.
+    /// The account that made the proposal.
     pub proposer: AccountId,
-    /// What is to be done.
+    /// The proposed action.
     pub action: Action,
-    /// Who approved, in order of id. Those who are no longer admins do not count.
+    /// The accounts that have approved, in order of id. Those that are no longer administrators do not count.
     pub approvals: Vec<AccountId>,
-    /// Ledger time of its making, ms.
-    pub made_ms: u64,
-    /// Ledger time at which it lapses, ms.
+    /// The ledger time at which the proposal was made, in ms.
+    pub created_ms: u64,
+    /// The ledger time at which the proposal expires, in ms.
     pub expires_ms: u64,
 }
 
-/// A change that admins decide on. Closed; append at the end (stored by position). The numbers are those of
-/// `AdminAction` in admin.proto.
+/// An administrative action. Variants are stored by position, so add new ones only at the end. The numbers are those of `AdminAction` in admin.proto.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {
-    /// 1: a coordinator joins as a learner.
+    /// Action 1 adds a coordinator as a learner.
     AddNode {
-        /// Its key.
+        /// The new coordinator's key.
         key: Key,
-        /// host:port of its gRPC server.
+        /// The `host:port` of the coordinator's gRPC server.
         grpc: String,
-        /// host:port of its web server.
+        /// The `host:port` of the coordinator's web server.
         web: String,
     },
-    /// 2: a learner becomes a voter.
+    /// Action 2 promotes a learner to a voter.
     PromoteNode(NodeId),
-    /// 3: a coordinator leaves for good.
+    /// Action 3 removes a coordinator permanently.
     RemoveNode(NodeId),
-    /// 4: a coordinator has moved.
+    /// Action 4 changes a coordinator's addresses.
     SetNodeAddress {
-        /// Which.
+        /// The coordinator whose addresses change.
         node: NodeId,
-        /// host:port of its gRPC server.
+        /// The `host:port` of the coordinator's gRPC server.
         grpc: String,
-        /// host:port of its web server.
+        /// The `host:port` of the coordinator's web server.
         web: String,
     },
-    /// 5: the fee on jobs submitted from now on, basis points.
+    /// Action 5 sets the fee on jobs that are submitted from now on, in basis points.
     SetFee(u32),
-    /// 6: limits of one account (none: back to the default), or the default.
+    /// Action 6 sets or removes one account's custom limits, or sets the network's default limits.
     SetLimits {
-        /// Whose; none for the network's default.
+        /// The account whose limits change, or `None` for the network's defaults.
         account: Option<AccountId>,
-        /// None takes an account's own limits away.
+        /// The new limits, or `None` to remove the account's custom limits.
         limits: Option<Limits>,
     },
-    /// 7: what an account may do.
+    /// Action 7 sets an account's role.
     SetRole {
-        /// Whose.
+        /// The account whose role changes.
         account: AccountId,
-        /// Any but the system's.
+        /// The new role, which cannot be the system role.
         role: AccountRole,
     },
-    /// 8: how many admins must approve.
+    /// Action 8 sets the number of administrators that must approve a proposal.
     SetThreshold(u32),
-    /// 9: publishes drilling units.
+    /// Action 9 publishes a campaign of drilling work units.
     PublishCampaign(PublishCampaign),
-    /// 10: the next rules.
+    /// Action 10 switches to the next rules version.
     SwitchRules(u32),
-    /// 11: what every account must keep.
+    /// Action 11 sets the minimum account balance.
     SetMinimumBalance(Money),
-    /// 12 to 14: money is made, burned, or paid out of a budget.
+    /// Actions 12 to 14 issue money, redeem it, or grant it from a budget.
     Money {
-        /// Which of it.
-        deed: Deed,
-        /// How much.
+        /// The kind of monetary operation.
+        operation: MonetaryOperation,
+        /// The amount to issue, redeem or grant.
         amount: Money,
-        /// What it answers to outside.
+        /// The reference to the external transaction that the operation corresponds to.
         reference: String,
     },
-    /// 15: how much of what machines earned counts.
+    /// Action 15 sets how machines' earned credit counts towards computing power.
     SetPowerPolicy(PowerPolicy),
-    /// 80: whether those who were right are credited where results of a drilling unit differ.
+    /// Action 80 sets whether correct machines are credited when the results of a drilling work unit differ.
     SetDisagreement {
-        /// Policy `wrong_lose`; otherwise `all_lose`.
-        credit_the_right: bool,
+        /// Whether the policy is `wrong_lose` rather than `all_lose`.
+        credit_correct: bool,
     },
-    /// 70: what each machine that is offered deposits.
+    /// Action 70 sets the deposit required for each machine that is offered.
     SetStake(Money),
-    /// 90: whether there are blocks, how long they are, and their share of the emission.
+    /// Action 90 sets whether blocks are produced, how long they are, and their share of the emission.
     SetBlocks(BlockPolicy),
 }

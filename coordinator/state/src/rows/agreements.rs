@@ -1,4 +1,4 @@
-//! Stored rows of agreements, and of what machines earn by them.
+//! Stored rows of rental agreements and of machines' earnings.
 
 use super::market::{Interruption, OrderRow};
 use crate::{
@@ -11,71 +11,69 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) const MS_PER_S: u64 = 1_000;
 
-/// A machine and who has it.
+/// An agreement under which a buyer rents one machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgreementRow {
-    /// Its id.
+    /// The agreement's id.
     pub id: AgreementId,
-    /// The order that it serves.
+    /// The order that the agreement fills.
     pub order: OrderId,
-    /// The offer that was taken.
+    /// The offer that was accepted.
     pub offer: OfferId,
-    /// The machine.
+    /// The rented machine.
     pub machine: MachineId,
-    /// Who pays.
+    /// The account that pays for the rental.
     pub buyer: AccountId,
-    /// Who is paid.
+    /// The account that is paid for the rental.
     pub seller: AccountId,
-    /// The price agreed on, minor units per hour.
+    /// The agreed price, in minor units per hour.
     pub price_per_hour: Money,
-    /// The fee on what is paid, basis points, as it was when the order was placed.
+    /// The fee on payments, in basis points, as it was when the order was placed.
     pub fee_bp: u32,
-    /// What was set aside for it: the whole rent, and the fee.
+    /// The amount reserved for the agreement: the whole rental plus the fee.
     pub held: Money,
-    /// Paid to the seller so far, and charged as a fee on it.
+    /// The amount paid to the seller so far.
     pub paid: Money,
-    /// See `paid`.
+    /// The fees charged on the payments so far.
     pub fees: Money,
-    /// Earned, and locked on the seller's account. What was neither earned nor charged went back at the close, or into the
-    /// order `again`.
+    /// The earnings that are locked on the seller's account. At the close, whatever was neither earned nor charged is refunded or passed to the replacement order.
     pub locked: Money,
-    /// Was locked, and went back to the buyer because a proof of the machine was rejected.
+    /// The locked earnings that were refunded to the buyer because one of the machine's proofs was rejected.
     pub returned: Money,
-    /// Time that had been earned when it was last locked, ms.
+    /// The billable time that had accrued when earnings were last locked, in ms.
     pub locked_ms: u64,
-    /// Ledger time at which something of it is paid next, ms; none if nothing will be before the close, or ever.
+    /// The ledger time of the next payment, in ms, or `None` if none is due before the close or ever.
     pub pay_ms: Option<u64>,
-    /// How long the machine is rented, from its start on, seconds.
+    /// The duration of the rental from its start, in seconds.
     pub duration_s: u64,
-    /// How long the machine may stay away, seconds.
+    /// The time that the machine may stay offline, in seconds.
     pub away_s: u64,
-    /// Ledger time of the match, ms.
+    /// The ledger time of the match, in ms.
     pub matched_ms: u64,
-    /// Ledger time by which the machine must say that it has begun, ms.
+    /// The ledger time by which the machine must confirm that it has started, in ms.
     pub start_by_ms: u64,
-    /// Ledger time at which it did, ms; none before.
+    /// The ledger time at which the machine started, in ms, or `None` before that.
     pub started_ms: Option<u64>,
-    /// Ledger time at which it is over at the latest, ms.
+    /// The latest ledger time at which the agreement ends, in ms.
     pub end_ms: u64,
-    /// Ledger time at which it was closed, ms; 0 while it runs.
+    /// The ledger time at which the agreement was closed, in ms, or 0 while it is open.
     pub closed_ms: u64,
-    /// Why it was closed; none while it runs.
+    /// The reason that the agreement was closed, or `None` while it is open.
     pub closed: Option<CloseReason>,
-    /// Time for which its machine has been there since the start, ms, up to `online_since_ms` if it is now.
+    /// The time that the machine has been online since the start, in ms, excluding the current period since `online_since_ms`.
     pub online_ms: u64,
-    /// Ledger time since which its machine has been there, ms; none before the start, while it is away, or after the close.
+    /// The ledger time since which the machine has been online, in ms. It is `None` before the start, while the machine is offline, and after the close.
     pub online_since_ms: Option<u64>,
-    /// Ledger time since which its machine is known to be away, ms; none before the start, while it is there, or after the
-    /// close.
+    /// The ledger time since which the machine is known to be offline, in ms. It is `None` before the start, while the machine is online, and after the close.
     pub away_since_ms: Option<u64>,
-    /// The order as it was at the match: what is left of a lost agreement is ordered again by it. None after the close.
-    pub asked: Option<Box<OrderRow>>,
-    /// The order that wants another machine for what was left.
-    pub again: Option<OrderId>,
-    /// How the machine may be taken back, as it was offered at the match; none for whoever has it on demand.
+    /// The order as it was at the match, from which the remainder of a lost agreement is reordered. It is `None` after the close.
+    pub original_order: Option<Box<OrderRow>>,
+    /// The replacement order for the remainder of this agreement.
+    pub reorder: Option<OrderId>,
+    /// The terms on which the rental may be preempted, as offered at the match. It is `None` for an on-demand rental.
     pub interruption: Option<Interruption>,
-    /// Who has the machine next, because another order takes it back.
-    pub next: Option<Next>,
+    /// The agreement that gets the machine next, because another order has preempted this one.
+    pub next: Option<SuccessorAgreement>,
 }
 
 impl Identified for AgreementRow {
@@ -87,25 +85,25 @@ impl Identified for AgreementRow {
 }
 
 impl AgreementRow {
-    /// Time for which the machine was there by then, ms.
+    /// Returns the time for which the machine has been online by `now_ms`, in ms.
     pub fn earned_ms(&self, now_ms: u64) -> u64 {
         let until_ms = now_ms.min(self.end_ms);
         let now = self.online_since_ms.map_or(0, |since_ms| until_ms.saturating_sub(since_ms));
         self.online_ms.saturating_add(now)
     }
 
-    /// What the seller has earned by then, and was not returned.
+    /// Returns the amount that the seller has earned by `now_ms` and that was not refunded.
     pub fn earned(&self, now_ms: u64) -> Money {
         let moved = self.paid_and_locked();
         if self.closed.is_some() { moved } else { self.rent(self.earned_ms(now_ms)).max(self.paid) }
     }
 
-    /// What so much time costs, ms, as far as there is money for it.
+    /// Returns the cost of `ms` milliseconds of the rental, capped at the reserved amount.
     pub(crate) fn rent(&self, ms: u64) -> Money {
         self.price_per_hour.rent_paid(ms).unwrap_or(Money::MAX).at_most(self.held)
     }
 
-    /// The ledger time at which it is closed unless something happens before, ms; none after the close.
+    /// Returns the ledger time, in ms, at which the agreement closes if nothing else happens, or `None` if it is closed.
     pub(crate) fn close_ms(&self) -> Option<u64> {
         if self.closed.is_some() {
             return None;
@@ -115,29 +113,29 @@ impl AgreementRow {
         Some(lost_ms.map_or(over_ms, |lost_ms| lost_ms.min(over_ms)))
     }
 
-    /// The next ledger time at which something happens to it by itself, ms.
+    /// Returns the ledger time of the agreement's next timer, in ms.
     pub(crate) fn due_ms(&self) -> Option<u64> {
         [self.close_ms(), self.pay_ms].into_iter().flatten().min()
     }
 }
 
-/// The agreement that has a machine next.
+/// The agreement that takes over a preempted machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Next {
-    /// Which.
+pub struct SuccessorAgreement {
+    /// The succeeding agreement.
     pub agreement: AgreementId,
-    /// Ledger time at which it has the machine at the latest, ms.
+    /// The latest ledger time at which the succeeding agreement gets the machine, in ms.
     pub at_ms: u64,
 }
 
-/// Under what a machine earns. Closed; append at the end (stored by position).
+/// The agreement or job under which a machine earns money. Variants are stored by position, so add new ones only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) enum Earning {
     Agreement(AgreementId),
     Job(JobId),
 }
 
-/// So many seconds after a ledger time, ms.
+/// Returns the ledger time, in ms, that is `seconds` after `ms`.
 pub(crate) fn after(ms: u64, seconds: u64) -> u64 {
     ms.saturating_add(seconds.saturating_mul(MS_PER_S))
 }

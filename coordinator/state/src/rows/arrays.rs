@@ -1,8 +1,8 @@
-//! Stored rows of arrays, their leases and reports, and of what machines take of them.
+//! Stored rows of array jobs, their leases and reports, and machines' capacity for them.
 
 use crate::{
     closing::CloseReason,
-    command::{arrays::Ending, market::PlaceOrder},
+    command::{arrays::DependencyCondition, market::PlaceOrder},
     ids::{AccountId, Hash, JobId, MachineId},
     market::query::{Query, preference::Preference},
 };
@@ -12,45 +12,45 @@ use matrixai_protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Arrays that one can wait for.
+/// The maximum number of jobs on which an array job can depend.
 pub const AFTER_MAX: usize = 64;
-/// Leases of one array that a machine may fail to finish before it gets no more of them.
+/// The number of a job's leases that a machine may fail to finish before it gets no more of them.
 pub const FAILURES_MAX: u32 = 3;
-/// Leases of an array that may fail in a row, whoever had them, before it ends.
+/// The number of consecutive failed leases, on any machines, after which an array job fails.
 pub const FAILURES_IN_A_ROW_MAX: u32 = 16;
 
-/// Speeds are tasks in 2²⁰ ms.
+/// The fixed-point shift of speeds, which are measured in tasks per 2²⁰ ms.
 pub(crate) const SPEED_SHIFT: u32 = 20;
 
-/// What was used counts half after so much time, ms (a day).
-pub(crate) const HALVED_EVERY_MS: u64 = 86_400_000;
-/// Cores that are in use count as if they were for so much longer, ms (ten minutes): who has none of them goes first.
-pub(crate) const GOES_ON_MS: u64 = 600_000;
+/// The half-life of a loan's recorded usage, in ms (one day).
+pub(crate) const HALF_LIFE_MS: u64 = 86_400_000;
+/// The additional time, in ms (ten minutes), for which cores in use are charged in the fair-share order, so that an account that is using none goes first.
+pub(crate) const RUNNING_PENALTY_MS: u64 = 600_000;
 pub(crate) const HOUR_MS: u64 = 3_600_000;
-/// Whether there are hours again is looked at so often while what was used halves (each quarter of an hour), and nothing is left of it after so many times.
-pub(crate) const LOOKS_A_HALVING: u64 = 96;
-pub(crate) const LOOK_EVERY_MS: u64 = HALVED_EVERY_MS / LOOKS_A_HALVING;
+/// The number of points per half-life (one every 15 minutes) at which decayed usage is compared with a loan's limit. Usage is zero after `HALVINGS_MAX` half-lives.
+pub(crate) const CHECKS_PER_HALF_LIFE: u64 = 96;
+pub(crate) const CHECK_INTERVAL_MS: u64 = HALF_LIFE_MS / CHECKS_PER_HALF_LIFE;
 pub(crate) const HALVINGS_MAX: u64 = 64;
 
-/// How far an array is.
+/// The state of an array job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ArrayState {
-    /// No machine has taken any of it.
+    /// No machine has leased any of the job's tasks yet.
     Waiting,
-    /// Some has.
+    /// At least one of the job's tasks has been leased.
     Running,
     /// Every task is done, and none failed.
     Completed,
-    /// Tasks failed, or it cannot be run.
+    /// Some tasks failed, or the job cannot be run.
     Failed,
-    /// Ended by its owner.
+    /// The job was cancelled by its owner.
     Cancelled,
-    /// It is submitted again and again (`arrays/schedule.rs`).
+    /// The job is the template of a recurring job (`arrays/schedule.rs`).
     Scheduled,
 }
 
 impl ArrayState {
-    /// The wire's state.
+    /// Returns the name used on the wire.
     pub const fn as_str(self) -> &'static str {
         match self {
             ArrayState::Waiting => "waiting",
@@ -62,7 +62,7 @@ impl ArrayState {
         }
     }
 
-    /// Whether nothing can happen to it any more.
+    /// Returns whether the job is in a final state.
     pub const fn closed(self) -> bool {
         match self {
             ArrayState::Waiting | ArrayState::Running | ArrayState::Scheduled => false,
@@ -70,7 +70,7 @@ impl ArrayState {
         }
     }
 
-    /// Whether it has tasks that are to be run.
+    /// Returns whether the job has tasks that are to be run.
     pub const fn is_live(self) -> bool {
         match self {
             ArrayState::Waiting | ArrayState::Running => true,
@@ -79,277 +79,277 @@ impl ArrayState {
     }
 }
 
-/// An array. What it runs is in a table of its own, since this row is written with every report.
+/// An array job. Its program is in a separate table, because this row is written with every report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArrayRow {
-    /// Its id.
+    /// The job's id.
     pub id: JobId,
-    /// Whose machines it runs on.
+    /// The account that submitted the job, and on whose machines it runs.
     pub owner: AccountId,
-    /// For people.
+    /// The job's display name.
     pub name: String,
-    /// What was fixed when it was submitted.
+    /// The number of tasks and their requirements, as submitted.
     pub spec: ArraySpec,
-    /// Whether its tasks run a program, which a machine's owner must allow.
+    /// Whether the tasks run a program, which a machine's owner must allow.
     pub runs_program: bool,
-    /// What a machine must be.
+    /// The query that a machine must satisfy.
     pub query: Query,
-    /// What it likes of machines without work, where there are several.
+    /// The expression by which idle machines are ranked.
     pub prefer: Option<Preference>,
-    /// How far it is.
+    /// The job's current state.
     pub state: ArrayState,
-    /// Why it closed, and one sentence on that if it failed.
+    /// The reason that the job closed, or `None` while it is open.
     pub closed: Option<CloseReason>,
-    /// See `closed`.
+    /// A sentence for users that explains why the job failed, if it did.
     pub reason: String,
-    /// Index of the entry that submitted it: its turn among those of equal priority.
+    /// The index of the log entry that submitted the job, which orders jobs of equal priority.
     pub index: u64,
-    /// Ledger times of submission, first lease and close, ms; 0 before.
+    /// The ledger time of the submission, in ms.
     pub submitted_ms: u64,
-    /// See `submitted_ms`.
+    /// The ledger time of the first lease, in ms, or 0 before it.
     pub started_ms: u64,
-    /// See `submitted_ms`.
+    /// The ledger time of the close, in ms, or 0 before it.
     pub closed_ms: u64,
-    /// Blocks that nobody has or has done.
+    /// The number of pending chunks, which are neither leased nor done.
     pub waiting: u32,
-    /// Arrays that must have ended before any of it is leased.
+    /// The number of dependencies that must still end before any task is leased.
     pub after: u32,
-    /// How.
-    pub after_ending: Ending,
-    /// The array whose tasks its own follow one by one, while that is open.
+    /// The required final state of the dependencies.
+    pub after_ending: DependencyCondition,
+    /// The job on which this job has a per-task dependency, while that job is open.
     pub each_of: Option<JobId>,
-    /// Arrays whose tasks follow its own.
-    pub(crate) followers: Vec<JobId>,
-    /// Whether its owner lets nobody begin more of it.
+    /// The jobs that have a per-task dependency on this job.
+    pub(crate) dependents: Vec<JobId>,
+    /// Whether the owner has put the job on hold, so that no more tasks start.
     pub held: bool,
-    /// Whether late tasks may run a second time beside the first.
+    /// Whether late tasks may get speculative copies.
     pub copies: bool,
-    /// Whether tasks may be appended: until then it is not completed.
+    /// Whether tasks may still be appended. The job cannot complete until this is false.
     pub open: bool,
-    /// Whether its owner's tasks of a lower priority are stopped for it.
+    /// Whether the job may preempt its owner's lower-priority tasks.
     pub urgent: bool,
-    /// Tasks that are done, and those of them that failed.
+    /// The number of finished tasks, including failed ones.
     pub done: u64,
-    /// See `done`.
+    /// The number of failed tasks.
     pub failed: u64,
-    /// Time for which its tasks ran, summed, microseconds (claimed).
+    /// The claimed total running time of the tasks, in microseconds.
     pub ran_us: u64,
-    /// Fencing numbers given out.
+    /// The number of fencing tokens issued so far.
     pub attempts: u32,
-    /// Leases that failed since the last report.
+    /// The number of leases that have failed since the last report.
     pub failures_in_a_row: u32,
-    /// How often a gang began anew since a task of it had failed.
-    pub begun_anew: u32,
-    /// Ledger time at which a failure of a gang's task counts, unless a machine of it is lost before, ms; 0: none has failed.
-    pub judged_ms: u64,
-    /// Sum of the speeds of its members that take part.
+    /// The number of times that a gang has restarted because one of its tasks failed.
+    pub restarts: u32,
+    /// The ledger time, in ms, at which a gang's task failure is counted, unless one of its machines is lost first. It is 0 if no task has failed.
+    pub failure_due_ms: u64,
+    /// The total speed of the machines that currently take part in the job.
     pub speed: u64,
-    /// Ledger time at which machines without work look at it again, ms.
-    pub look_ms: u64,
-    /// Machines that work or have worked for it.
+    /// The ledger time at which idle machines reconsider the job for work stealing, in ms.
+    pub recheck_ms: u64,
+    /// The number of machines that work or have worked on the job.
     pub members: u32,
 }
 
-/// A machine that works or has worked for an array.
+/// The statistics of a machine that works or has worked on an array job.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArrayMember {
-    /// Tasks it did.
+    /// The number of tasks that the machine has finished.
     pub tasks: u64,
-    /// Time for which it had tasks, ms.
+    /// The time for which the machine has had tasks of the job, in ms.
     pub busy_ms: u64,
-    /// Ledger time up to which that is counted, ms.
+    /// The ledger time up to which `busy_ms` is counted, in ms.
     pub counted_ms: u64,
-    /// Tasks in 2²⁰ ms; 0 before its first report.
+    /// The machine's speed in tasks per 2²⁰ ms, or 0 before its first report.
     pub speed: u64,
-    /// Whether the array's sum has its speed.
+    /// Whether the machine's speed is included in the job's total.
     pub counted: bool,
-    /// Leases that it has.
+    /// The number of the job's leases that the machine holds.
     pub leases: u32,
-    /// Leases that it did not finish.
+    /// The number of leases that the machine failed to finish.
     pub failures: u32,
-    /// Leases whose tasks ended with it, or with its worker.
+    /// The number of leases that were lost because the machine or its worker died.
     pub lost: u32,
-    /// Cores that count as lent to the array's owner while it has leases.
+    /// The number of cores that count against the job owner's loan while the machine holds leases.
     pub(crate) lent: u32,
 }
 
-/// Blocks that a machine has reported at once, found by the first.
+/// A report of a range of chunks, stored under its first chunk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportRow {
-    /// How many blocks.
+    /// The number of chunks in the report.
     pub count: u32,
-    /// Who ran them.
+    /// The machine that ran the chunks.
     pub machine: MachineId,
-    /// Tasks of them that failed.
+    /// The number of tasks in these chunks that failed.
     pub failed: u64,
-    /// Merkle root over the hashes of the blocks' results.
+    /// The Merkle root over the hashes of the chunks' results.
     pub root: Hash,
-    /// Artifact of the tasks' records.
+    /// The artifact with the task records.
     pub records: Option<Hash>,
-    /// Ledger time of the report, ms.
+    /// The ledger time of the report, in ms.
     pub reported_ms: u64,
 }
 
-/// What a machine takes of arrays, and what it has to do next.
+/// A machine's capacity for array jobs, and its additional leases.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CapacityRow {
-    /// What tasks may use.
+    /// The resources that tasks may use.
     pub room: Capacity,
-    /// Under which name or address others reach it; empty if that is not known.
+    /// The host name or address at which other machines reach this one. It is empty if unknown.
     pub host: String,
-    /// Memory that nobody used when it said so, bytes.
+    /// The machine's free memory at the time of the declaration, in bytes.
     pub free_bytes: u64,
-    /// When it said so, by its own clock, ms.
-    pub(crate) said_ms: u64,
-    /// Leases beside the one in its slot, in their order: so that it has tasks while the last ones of that still run.
-    pub(crate) ahead: Vec<(JobId, u32)>,
-    /// How many of them it has begun, beside that one; these are the first.
-    pub(crate) beside: u16,
-    /// How many it may have that it has not begun; at least one.
-    pub(crate) ahead_max: u8,
-    /// What its tasks leave of it, once it has begun all that it has; none while nobody knows.
-    pub(crate) spare: Option<Box<Spare>>,
-    /// Ledger time at which it last finished a lease, ms.
+    /// The time of the declaration by the machine's own clock, in ms.
+    pub(crate) declared_ms: u64,
+    /// The machine's leases besides the one in its slot, in order. They keep its cores busy while the last tasks of that lease finish.
+    pub(crate) additional: Vec<(JobId, u32)>,
+    /// The number of additional leases that have started. These come first in the list.
+    pub(crate) started: u16,
+    /// The maximum number of queued leases that have not started. The effective value is at least 1.
+    pub(crate) queued_max: u8,
+    /// The spare capacity once all leases have started, or `None` until the machine reports it.
+    pub(crate) spare: Option<Box<SpareCapacity>>,
+    /// The ledger time at which the machine last finished a lease, in ms.
     pub(crate) finished_ms: u64,
-    /// Under which account it is listed: who has it now, if it is there and takes arrays.
+    /// The account under which the machine is indexed: its current user, if it is available and accepts array jobs.
     pub(crate) user: Option<AccountId>,
-    /// Whether it is also listed as idle.
+    /// Whether the machine is also indexed as idle.
     pub(crate) idle: bool,
 }
 
-/// The turn of an array that has blocks to lease: its owner, its rank by priority, then in order of submission.
-pub(crate) type Turn = (AccountId, u32, u64, JobId);
+/// A job's key in the run queue: its owner, its inverted priority, the log index of its submission, and its id.
+pub(crate) type RunQueueKey = (AccountId, u32, u64, JobId);
 
 impl ArrayRow {
-    /// What its tasks need of a machine.
-    pub const fn needs(&self) -> Needs<'_> {
-        Needs { job: self.id, owner: self.owner, runs_program: self.runs_program, spec: &self.spec, query: &self.query }
+    /// Returns the requirements that the job's tasks place on a machine.
+    pub const fn requirements(&self) -> TaskRequirements<'_> {
+        TaskRequirements { job: self.id, owner: self.owner, runs_program: self.runs_program, spec: &self.spec, query: &self.query }
     }
 
-    /// How long it should still take with the machines that it has, ms; 0 if nobody can say.
-    pub fn rest_ms(&self) -> u64 {
+    /// Estimates the job's remaining time with its current machines, in ms. Returns 0 if it is unknown.
+    pub fn remaining_ms(&self) -> u64 {
         let tasks = if self.state.is_live() { self.spec.tasks.saturating_sub(self.done) } else { 0 };
         expected_ms(tasks, self.speed)
     }
 
-    /// Ledger time at which it ends, completed or not, ms; none if it has all the time that it takes.
+    /// Returns the ledger time, in ms, at which the job expires if it has not completed, or `None` if it has no deadline.
     pub fn ends_ms(&self) -> Option<u64> {
         let within_ms = u64::from(self.spec.within_s).saturating_mul(1_000);
         (within_ms > 0 && self.state.is_live()).then(|| self.submitted_ms.saturating_add(within_ms))
     }
 
-    /// Whether machines may have of it what waits.
+    /// Returns whether the job's pending tasks may be leased.
     pub const fn may_run(&self) -> bool {
         self.after == 0 && !self.held && self.state.is_live()
     }
 
-    /// Its place among the arrays of its owner.
-    pub(crate) fn turn(&self) -> Turn {
+    /// Returns the job's key in its owner's run queue.
+    pub(crate) fn queue_key(&self) -> RunQueueKey {
         (self.owner, u32::MAX.saturating_sub(self.spec.priority), self.index, self.id)
     }
 }
 
-/// A set of files of one task.
+/// One checkpoint of a task, which is a set of files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointRow {
-    /// The artifact that names them.
+    /// The manifest artifact that lists the files.
     pub manifest: Hash,
-    /// Bytes of all files.
+    /// The total size of the files, in bytes.
     pub bytes: u64,
-    /// Ledger times between which its folder held exactly these, ms.
+    /// The start of the interval of ledger time, in ms, during which the checkpoint directory held exactly these files.
     pub(crate) from_ms: u64,
     pub(crate) until_ms: u64,
-    /// Ledger time at which it was stored, ms.
+    /// The ledger time at which the checkpoint was stored, in ms.
     pub saved_ms: u64,
 }
 
 impl CheckpointRow {
-    pub(crate) const fn was_there(&self, at_ms: u64) -> bool {
+    pub(crate) const fn covers(&self, at_ms: u64) -> bool {
         self.from_ms <= at_ms && at_ms <= self.until_ms
     }
 }
 
-/// How far a lease is.
+/// The state of an array lease.
 ///
 /// ```text
-/// running ─ another machine has nothing to do → asked ─ it gives back what it has not begun → running, or begun if it has begun all
+/// running ─ another machine is idle → asked ─ unstarted chunks are returned → running, or begun if all had started
 /// ```
-/// and from each to ending, since its array is closed or its machine is somebody else's (`arrays/notice.rs`).
+/// From each of these a lease can move to ending, because its job has closed or its machine has a new user (`arrays/grace.rs`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaseState {
-    /// Its machine runs it, and begins more of it as it has room.
+    /// The machine is running the lease, and starts more of its tasks as capacity becomes free.
     Running,
-    /// Its machine is to give back the blocks from this one on that have not begun.
+    /// The machine has been asked to return the unstarted chunks from `from` onwards.
     Asked {
-        /// The first of them.
+        /// The first chunk that may be returned.
         from: u32,
-        /// Who looks for work when they are back.
+        /// The machine that gets the first chance at the returned chunks.
         by: MachineId,
     },
-    /// Its machine was asked, and has begun all that it kept.
+    /// The machine was asked to return chunks, and has started all of those that it kept.
     Begun,
-    /// Nothing more of it begins, and what runs is told to end.
+    /// The lease is in its grace period: no more tasks start, and running tasks are told to stop.
     Ending {
-        /// The first block that was not reported when its machine was told.
+        /// The first chunk that was unreported when the machine was notified.
         from: u32,
-        /// Ledger time at which it is taken away, ms.
+        /// The ledger time at which the lease is taken away, in ms.
         at_ms: u64,
     },
-    /// What ran of it has ended, and the rest of its gang has not.
+    /// The lease's tasks have stopped, but those of the rest of its gang have not.
     Ended {
-        /// Ledger time at which it is taken away, ms.
+        /// The ledger time at which the lease is taken away, in ms.
         at_ms: u64,
     },
 }
 
-/// The other lease of blocks that run twice, for whoever is done first.
+/// The link between a lease and its speculative copy. The first one to report a chunk wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Twin {
-    /// Another machine has this lease of some of its blocks.
+pub enum SpeculativeTwin {
+    /// The fencing token of another machine's speculative copy of some of this lease's chunks.
     Copy(u32),
-    /// These are blocks of this lease.
+    /// The fencing token of the original lease, of which this lease is a speculative copy.
     Original(u32),
 }
 
-/// Blocks that one machine is to run.
+/// A lease of a range of an array job's chunks to one machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArrayLease {
-    /// Which machine.
+    /// The machine that holds the lease.
     pub machine: MachineId,
-    /// The first block that it has not reported itself, and the one behind its last. Blocks between them may be reported.
+    /// The first chunk that the machine has not reported itself. Later chunks of the range may already be reported.
     pub first: u32,
-    /// See `first`.
+    /// The exclusive end of the lease's chunk range.
     pub end: u32,
-    /// Ledger time by which it must be reported, ms; 0: whenever it is done.
+    /// The ledger time by which the lease must be reported, in ms, or 0 if it has no deadline.
     pub deadline_ms: u64,
-    /// Ledger time at which it was given or last reported, and at which it should be done, ms.
+    /// The ledger time at which the lease was assigned or last reported, in ms.
     pub since_ms: u64,
-    /// See `since_ms`.
+    /// The ledger time at which the lease is expected to finish, in ms.
     pub expected_ms: u64,
-    /// How far it is.
+    /// The lease's current state.
     pub state: LeaseState,
-    /// Who else runs some of its blocks.
-    pub twin: Option<Twin>,
+    /// The lease that runs some of the same chunks speculatively, if any.
+    pub twin: Option<SpeculativeTwin>,
 }
 
 impl ArrayLease {
-    /// The lease of another machine that copies some of its blocks.
+    /// Returns the fencing token of this lease's speculative copy, if it has one.
     pub const fn copy(&self) -> Option<u32> {
         match self.twin {
-            Some(Twin::Copy(copy)) => Some(copy),
-            Some(Twin::Original(_)) | None => None,
+            Some(SpeculativeTwin::Copy(copy)) => Some(copy),
+            Some(SpeculativeTwin::Original(_)) | None => None,
         }
     }
 
-    /// The lease whose blocks these are, if it is a copy.
+    /// Returns the fencing token of the original lease, if this lease is a speculative copy.
     pub const fn original(&self) -> Option<u32> {
         match self.twin {
-            Some(Twin::Original(original)) => Some(original),
-            Some(Twin::Copy(_)) | None => None,
+            Some(SpeculativeTwin::Original(original)) => Some(original),
+            Some(SpeculativeTwin::Copy(_)) | None => None,
         }
     }
 
-    /// Ledger time at which it is taken away, whatever runs then, ms; none if nobody has told its machine to end it.
+    /// Returns the ledger time, in ms, at which the lease is taken away, or `None` if its grace period has not started.
     pub const fn ends_ms(&self) -> Option<u64> {
         match self.state {
             LeaseState::Ending { at_ms, .. } | LeaseState::Ended { at_ms } => Some(at_ms),
@@ -358,54 +358,54 @@ impl ArrayLease {
     }
 }
 
-/// What an account may use of another's machines, and has used of them.
+/// A loan: an account's limits on, and usage of, another account's machines.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoanRow {
-    /// Its part beside the others'; 0: it is lent nothing any more, and finishes what it has.
+    /// The borrower's fair-share weight. It is 0 if the loan has ended and the borrower is finishing its running tasks.
     pub weight: u32,
-    /// Cores that it may have at once; 0: all.
+    /// The maximum number of cores that the borrower may use at once; 0 means no limit.
     pub cores_max: u32,
-    /// Core hours that it may have used, as [`LoanRow::used`] counts them, when it begins something new; 0: any number.
+    /// The usage in core hours, as counted by [`LoanRow::used`], above which the borrower may not start new work; 0 means no limit.
     pub hours_max: u32,
-    /// Whether it wants them.
+    /// Whether the borrower has accepted the loan.
     pub accepted: bool,
-    /// Cores that it has now.
+    /// The number of cores that the borrower is using now.
     pub cores: u32,
-    /// The sum over them of the ledger time up to which their use is counted below, ms.
+    /// The sum, over the cores in use, of the ledger time up to which their usage is recorded, in ms.
     pub(crate) since_ms: u128,
-    /// What it has used, core milliseconds, less with time: see `used_ms`.
+    /// The recorded usage in core milliseconds as of `used_ms`. It decays over time.
     pub(crate) used: u64,
-    /// Ledger time at which it was that much, ms.
+    /// The ledger time at which `used` was last updated, in ms.
     pub(crate) used_ms: u64,
 }
 
 impl LoanRow {
-    /// What it has used, core milliseconds, halved each day, and what those use that it has.
+    /// Returns the borrower's usage in core milliseconds: the recorded usage, halved each day, plus the unrecorded time of the cores in use.
     pub fn used(&self, now_ms: u64) -> u64 {
         let running = u128::from(self.cores).saturating_mul(now_ms.into()).saturating_sub(self.since_ms);
-        self.reported(now_ms).saturating_add(u64::try_from(running).unwrap_or(u64::MAX))
+        self.decayed(now_ms).saturating_add(u64::try_from(running).unwrap_or(u64::MAX))
     }
 
-    pub(crate) fn reported(&self, now_ms: u64) -> u64 {
+    pub(crate) fn decayed(&self, now_ms: u64) -> u64 {
         let since_ms = now_ms.saturating_sub(self.used_ms);
-        let halves = u32::try_from(since_ms.checked_div(HALVED_EVERY_MS).unwrap_or(0)).unwrap_or(u32::MAX);
+        let halves = u32::try_from(since_ms.checked_div(HALF_LIFE_MS).unwrap_or(0)).unwrap_or(u32::MAX);
         let used = self.used.checked_shr(halves).unwrap_or(0);
-        // Straight between two halvings.
-        let part = u128::from(since_ms.checked_rem(HALVED_EVERY_MS).unwrap_or(0));
-        let less = u128::from(used).saturating_mul(part).checked_div(u128::from(HALVED_EVERY_MS).saturating_mul(2));
+        // Interpolate linearly between two halvings.
+        let part = u128::from(since_ms.checked_rem(HALF_LIFE_MS).unwrap_or(0));
+        let less = u128::from(used).saturating_mul(part).checked_div(u128::from(HALF_LIFE_MS).saturating_mul(2));
         used.saturating_sub(less.and_then(|less| u64::try_from(less).ok()).unwrap_or(0))
     }
 
     pub(crate) fn add(&mut self, now_ms: u64, core_ms: u64) {
-        (self.used, self.used_ms) = (self.reported(now_ms).saturating_add(core_ms), now_ms);
+        (self.used, self.used_ms) = (self.decayed(now_ms).saturating_add(core_ms), now_ms);
     }
 
-    /// Whether it may have so many cores more.
-    pub(crate) fn has_room(&self, cores: u32, now_ms: u64) -> bool {
+    /// Returns whether the borrower may take this many additional cores.
+    pub(crate) fn allows_more(&self, cores: u32, now_ms: u64) -> bool {
         self.is_within(self.cores.saturating_add(cores)) && self.has_hours(now_ms)
     }
 
-    /// Whether it may have so many cores.
+    /// Returns whether the loan is active and allows this many cores in total.
     pub(crate) const fn is_within(&self, cores: u32) -> bool {
         self.accepted && self.weight > 0 && (self.cores_max == 0 || cores <= self.cores_max)
     }
@@ -414,109 +414,109 @@ impl LoanRow {
         self.hours_max == 0 || self.used(now_ms) < u64::from(self.hours_max).saturating_mul(HOUR_MS)
     }
 
-    /// Ledger time from which on it has hours again if it uses nothing until then, ms.
-    pub(crate) fn hours_ms(&self, now_ms: u64) -> u64 {
-        let most = u64::from(self.hours_max).saturating_mul(HOUR_MS);
-        let mut looks =
-            (0..HALVINGS_MAX.saturating_mul(LOOKS_A_HALVING)).map(|looks| looks.saturating_mul(LOOK_EVERY_MS));
-        let has = |later_ms: &u64| self.reported(now_ms.saturating_add(*later_ms)) < most;
-        now_ms.saturating_add(looks.find(has).unwrap_or(HALVINGS_MAX.saturating_mul(HALVED_EVERY_MS)))
+    /// Returns the ledger time, in ms, at which the usage has decayed below the limit, assuming no further use.
+    pub(crate) fn under_limit_ms(&self, now_ms: u64) -> u64 {
+        let limit = u64::from(self.hours_max).saturating_mul(HOUR_MS);
+        let mut steps =
+            (0..HALVINGS_MAX.saturating_mul(CHECKS_PER_HALF_LIFE)).map(|steps| steps.saturating_mul(CHECK_INTERVAL_MS));
+        let is_below = |later_ms: &u64| self.decayed(now_ms.saturating_add(*later_ms)) < limit;
+        now_ms.saturating_add(steps.find(is_below).unwrap_or(HALVINGS_MAX.saturating_mul(HALF_LIFE_MS)))
     }
 
-    /// Whose turn it is: the smallest.
-    pub(crate) fn turn(&self, now_ms: u64) -> u128 {
-        let goes_on = u64::from(self.cores).saturating_mul(GOES_ON_MS);
-        let used = u128::from(self.used(now_ms).saturating_add(goes_on)) << 10_u32;
+    /// Returns the borrower's fair-share rank. The account with the smallest rank goes first.
+    pub(crate) fn fair_share_rank(&self, now_ms: u64) -> u128 {
+        let penalty = u64::from(self.cores).saturating_mul(RUNNING_PENALTY_MS);
+        let used = u128::from(self.used(now_ms).saturating_add(penalty)) << 10_u32;
         used.checked_div(self.weight.into()).unwrap_or(u128::MAX)
     }
 }
 
-/// What a machine's tasks leave of it.
+/// The capacity that a machine's running tasks leave free.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Spare {
-    /// Cores, GPUs and everything else that has a name.
+pub struct SpareCapacity {
+    /// The free cores, GPUs and named resources.
     pub(crate) room: Capacity,
-    /// Memory, bytes.
+    /// The free memory, in bytes.
     pub(crate) memory_bytes: u64,
 }
 
-/// What is done of a block that is not whole.
+/// A partial report: the finished tasks of an unfinished chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PartRow {
-    /// Who said so.
+pub struct PartialReportRow {
+    /// The machine that made the report.
     pub machine: MachineId,
-    /// Tasks that are done, and those of them that failed.
+    /// The number of finished tasks, including failed ones.
     pub tasks: u32,
-    /// See `tasks`.
+    /// The number of failed tasks.
     pub failed: u32,
-    /// Time for which they ran, summed, microseconds (claimed).
+    /// The claimed total running time of the finished tasks, in microseconds.
     pub ran_us: u64,
-    /// Hash of their results.
+    /// The hash of the finished tasks' results.
     pub root: Hash,
-    /// Artifact of their records.
+    /// The artifact with the finished tasks' records.
     pub records: Hash,
-    /// Ledger time at which it was said, ms.
+    /// The ledger time of the report, in ms.
     pub reported_ms: u64,
 }
 
-/// When an array is submitted, and how often it was.
+/// The schedule and run history of a recurring job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduleRow {
-    /// As it was written.
+    /// The cron expression as the user wrote it.
     pub every: String,
     pub(crate) cron: Cron,
-    /// Ledger time of the next one, ms.
+    /// The ledger time of the next run, in ms.
     pub next_ms: u64,
-    /// How often it was submitted, and the last one.
+    /// The number of runs that have been submitted.
     pub submitted: u64,
-    /// See `submitted`.
+    /// The most recently submitted run.
     pub last: Option<JobId>,
-    /// How often it was not when it should have been.
-    pub left_out: u64,
-    /// Why it could not be submitted the last time; empty if it could.
+    /// The number of occurrences that were skipped.
+    pub skipped: u64,
+    /// The reason that the last submission was refused. It is empty if the submission succeeded.
     pub refused: String,
-    /// The order for machines that are rented for each; its expiry counts from the submission of the first.
+    /// The order for the machines that are rented for each run. Its expiry is relative to the submission of the template.
     pub(crate) rent: Option<PlaceOrder>,
 }
 
-/// What follows for a machine where tasks of an array ended and none with success.
+/// The status of a machine on which tasks of an array job have ended, but none has succeeded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Standing {
-    /// Nothing: that was the tasks' own fault.
+pub enum TrialStatus {
+    /// The failures are attributed to the tasks, so the machine is unaffected.
     Tried,
-    /// It gave tasks back, and may have more since no other machine can.
+    /// The machine returned failed tasks, but may get more because no other machine can run them.
     Failed,
-    /// It gave tasks back, and gets no more of them.
+    /// The machine returned failed tasks, and gets no more of this job.
     Barred,
 }
 
-/// A machine where tasks of an array ended and none with success.
+/// The record of a machine on which tasks of an array job have ended, but none has succeeded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrialRow {
-    /// What follows.
-    pub standing: Standing,
-    /// What its worker said of the last one that it gave back.
+    /// The consequence of the failures for the machine.
+    pub status: TrialStatus,
+    /// The worker's description of the last failed task that it returned.
     pub detail: String,
-    /// Whether tasks count as failed that it has reported.
+    /// Whether the machine has reported failures that count against the job's tasks.
     pub(crate) counts: bool,
 }
 
-/// What tasks need of a machine.
+/// The requirements that a job's tasks place on a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Needs<'a> {
-    /// Whose tasks they are.
+pub struct TaskRequirements<'a> {
+    /// The job to which the tasks belong.
     pub job: JobId,
-    /// Whose machines they run on.
+    /// The account on whose machines the tasks run.
     pub owner: AccountId,
-    /// Whether they run a program, which a machine's owner must allow.
+    /// Whether the tasks run a program, which a machine's owner must allow.
     pub runs_program: bool,
-    /// How much each takes.
+    /// The resources that each task needs.
     pub spec: &'a ArraySpec,
-    /// What a machine must be.
+    /// The query that a machine must satisfy.
     pub query: &'a Query,
 }
 
-/// How long a machine of this speed should take for so many tasks, ms; nothing is expected of one that was not measured.
+/// Estimates the time, in ms, that a machine of this speed needs for this many tasks. Returns 0 if the speed has not been measured.
 pub(crate) fn expected_ms(tasks: u64, speed: u64) -> u64 {
     let ms = u128::from(tasks).checked_shl(SPEED_SHIFT).and_then(|tasks| tasks.checked_div(speed.into())).unwrap_or(0);
     u64::try_from(ms).unwrap_or(u64::MAX)

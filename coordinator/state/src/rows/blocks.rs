@@ -1,4 +1,4 @@
-//! Stored rows of blocks, of machines' weights, and of the units that earn them.
+//! Stored rows of blocks, of machines' weights, and of the solo work units that earn weight.
 
 use crate::{
     ids::{Hash, Key, MachineId, NodeId},
@@ -11,75 +11,75 @@ use matrixai_protocol::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// What genesis or the admins say of blocks.
+/// The block policy, set by the genesis or the administrators.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockPolicy {
-    /// Their share of the emission, basis points, out of the treasury's. 0: there are none.
+    /// The blocks' share of the emission, in basis points, taken from the treasury's share. 0 disables blocks.
     pub block_bp: u32,
-    /// Epochs that one covers; 0: ten minutes' worth.
+    /// The number of epochs that one block covers. 0 selects about ten minutes.
     pub epochs: u32,
 }
 
-/// A place in the log at which one block may end and the next begin.
+/// A position in the log at which one block may end and the next start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Cut {
-    /// The last entry before it.
+    /// The index of the last log entry before the cut.
     pub(crate) index: u64,
-    /// Epochs, and trainings, that had closed by then.
+    /// The number of epochs that had closed by the cut. `receipts` is the number of training jobs that had closed.
     pub(crate) epoch: u64,
     pub(crate) receipts: u64,
 }
 
-/// What all blocks have in common. A cluster that never had blocks has no such row.
+/// The state that all blocks share. A cluster that has never had blocks has no such row.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ChainRow {
     pub(crate) policy: BlockPolicy,
-    /// The hash of the last block that was written; the cluster's id before the first.
+    /// The hash of the last written block, or the cluster id before the first.
     pub(crate) parent: Hash,
-    /// Oldest first, and at least one: the next block begins at the first. It has more where blocks were not written.
+    /// The retained cuts, oldest first. The next block starts at the first one. There is at least one, and more if blocks were not written.
     pub(crate) cuts: Vec<Cut>,
-    /// Voters that have had a share in a beat since the last cut.
-    pub(crate) shared: BTreeSet<NodeId>,
-    /// Those of the newest beat.
-    pub(crate) last_shared: BTreeSet<NodeId>,
-    /// The next block's reward so far.
+    /// The voters that have contributed to a beacon round since the last cut.
+    pub(crate) contributors: BTreeSet<NodeId>,
+    /// The voters that contributed to the latest beacon round.
+    pub(crate) last_contributors: BTreeSet<NodeId>,
+    /// The reward that has accumulated for the next block.
     pub(crate) pot: Money,
-    /// What of the treasury's balance is machines': the pot, the open block's seats, and what is not settled.
+    /// The part of the treasury's balance that belongs to machines: the next block's reward, the open block's seats, and unsettled rewards.
     pub(crate) promised: Money,
     /// The sum of all weights.
     pub(crate) weight: u128,
     pub(crate) running: RunningSum,
-    /// Trainings that have closed while there were blocks.
+    /// The number of training jobs that have closed while blocks were enabled.
     pub(crate) receipts: u64,
-    /// Handovers that a majority has signed.
+    /// The number of handovers that a majority has signed.
     pub(crate) handovers: u64,
 }
 
-/// How far a block is.
+/// The stage of a block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BlockStage {
-    /// Weights are fixed, and the second beat from then will give the randomness.
+    /// The weights are fixed, and the second beacon round after the cut will provide the randomness.
     Seeding,
-    /// Machines send tickets.
+    /// Machines are submitting election tickets.
     Tickets,
-    /// The present voters sign who has won.
+    /// The present voters are signing the election's result.
     Drawing,
-    /// The winners apply the log and sign.
+    /// The elected writers are applying the log and signing the block.
     Writing,
-    /// Coordinators say what they have found themselves.
+    /// The coordinators are attesting their own findings.
     Attesting,
-    /// A writer has signed what a majority of them found.
+    /// A writer has signed the block that a majority of the coordinators found.
     Written,
-    /// A share, every ticket, or a signature was missing.
+    /// The election failed, because a beacon share or a signature was missing or there were no tickets.
     Undrawn,
-    /// No writer was right in time.
+    /// No writer submitted a correct statement in time.
     Unanswered,
-    /// No majority of the coordinators said the same in time, as when they have all started since it began.
+    /// No majority of the coordinators attested the same findings in time, for example because they all restarted after the block began.
     Unattested,
 }
 
 impl BlockStage {
-    /// The wire's stage.
+    /// Returns the name used on the wire.
     pub const fn as_str(self) -> &'static str {
         match self {
             BlockStage::Seeding => "seeding",
@@ -94,152 +94,152 @@ impl BlockStage {
         }
     }
 
-    /// Whether something of it is still to be decided.
+    /// Returns whether the block is still undecided.
     pub const fn is_open(self) -> bool {
         !matches!(self, BlockStage::Written | BlockStage::Undrawn | BlockStage::Unanswered | BlockStage::Unattested)
     }
 }
 
-/// The beats that end a block's stages, at the latest.
+/// The beacon rounds at which a block's stages end at the latest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timetable {
-    /// Gives the randomness.
+    /// The beacon round that provides the election's randomness.
     pub seed: u64,
-    /// From this one on coordinators are shown no tickets. They have until `tickets` to enter those that the log lacks.
+    /// The beacon round from which coordinators accept no more tickets from machines. They have until `tickets` to submit those that are not in the log yet.
     pub shown: u64,
-    /// Ends the tickets.
+    /// The beacon round that ends the submission of tickets.
     pub tickets: u64,
-    /// Ends the voters' signatures on the draw.
+    /// The beacon round by which the voters must sign the election.
     pub drawing: u64,
-    /// Ends the writers' time.
+    /// The beacon round by which the writers must sign the block.
     pub writing: u64,
-    /// Ends the coordinators' time.
+    /// The beacon round by which the coordinators must attest the block.
     pub attesting: u64,
 }
 
-/// What a writer has signed.
+/// A block writer's signed statement.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriterStatement {
-    /// The block as it has found it.
+    /// The block header as the writer computed it.
     pub header: BlockHeader,
-    /// Its key.
+    /// The writer's key.
     pub key: Key,
-    /// Its VRF proof.
+    /// The writer's VRF proof, which is its election ticket.
     pub ticket: Vec<u8>,
-    /// Its proof of checking.
+    /// The writer's proof that it applied the block's entries.
     pub checked: Hash,
-    /// Over all of these.
+    /// The writer's signature over the header, the ticket and the proof of checking.
     pub signature: Vec<u8>,
 }
 
-/// What whoever applies a block's entries finds.
+/// The hashes that result from applying a block's entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockFindings {
-    /// The hash of the entries.
+    /// The hash of the block's log entries.
     pub log: Hash,
-    /// The state's root behind them.
+    /// The state root after the block's last entry.
     pub root: Hash,
-    /// The hash of the state's roots in the middle of every epoch. Nothing else shows them.
+    /// The hash of the state roots at the middle of each epoch. These roots are published nowhere else.
     pub secret: Hash,
 }
 
-/// What a coordinator has said of a block.
+/// A coordinator's attestation of a block.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockVote {
-    /// Who.
+    /// The attesting coordinator.
     pub node: NodeId,
-    /// What it has found.
+    /// The findings that the coordinator computed.
     pub findings: BlockFindings,
-    /// Of the block's hash with these findings.
+    /// The coordinator's signature of the block's hash with these findings.
     pub signature: Vec<u8>,
 }
 
-/// A block.
+/// A block: a range of the log that elected machines check and sign.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockRow {
-    /// Alpha is zeros before its beat, the writers before the tickets are over, log and root before `findings`.
+    /// The block's header. Its alpha is zero until it is seeded, its writers until the tickets close, and its log hash and root until `findings` is set.
     pub header: BlockHeader,
-    /// How far it is.
+    /// The block's current stage.
     pub stage: BlockStage,
-    /// When its stages end.
+    /// The deadlines of the block's stages.
     pub times: Timetable,
-    /// Ledger time of its last entry, ms.
+    /// The ledger time of the block's last entry, in ms.
     pub ended_ms: u64,
-    /// Its share of the emission since the block before.
+    /// The block's share of the emission since the previous block.
     pub reward: Money,
-    /// The sum of the fixed weights, or `u64::MAX` if that is less.
+    /// The sum of the weights at the cut, saturating at `u64::MAX`.
     pub total_weight: u64,
-    /// The root of their table.
+    /// The root of the table of weights at the cut.
     pub(crate) weights_root: Hash,
-    /// The number of its first receipt.
+    /// The sequence number of the block's first receipt.
     pub(crate) first_receipt: u64,
-    /// Voters that had a share in a beat of it.
+    /// The voters that contributed to at least one of the block's beacon rounds.
     pub(crate) present: BTreeSet<NodeId>,
-    /// Those who have signed the draw.
+    /// The voters that have signed the election.
     pub signed: BTreeSet<NodeId>,
-    /// The best ticket of each race.
+    /// The best ticket for each writer's seat.
     pub seats: [Option<Contender>; SEATS],
-    /// One of each writer, in the order of the log.
+    /// The writers' statements, one per writer, in log order.
     pub statements: Vec<WriterStatement>,
-    /// Writers that have signed another block of this number, too.
-    pub(crate) doubled: BTreeSet<Key>,
-    /// One of each coordinator.
+    /// The writers that have also signed a different block with this number.
+    pub(crate) equivocators: BTreeSet<Key>,
+    /// The coordinators' attestations, one per coordinator.
     pub votes: Vec<BlockVote>,
-    /// Those of a majority.
+    /// The findings of a majority of the coordinators, once there is one.
     pub findings: Option<BlockFindings>,
 }
 
-/// What a machine weighs, and what that has earned it.
+/// A machine's weight and the block rewards that it has earned.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WeightRow {
-    /// 2^-20 ut a day.
+    /// The weight, in 2^-20 ut per day.
     pub weight: u64,
-    /// The average at the beginning of the open hour, that hour, and what was earned in it, 2^-20 ut.
+    /// The moving average at the start of the current `hour`. `credit` is the amount earned during that hour. Both are in 2^-20 ut.
     pub(crate) average: u64,
     pub(crate) hour: u64,
     pub(crate) credit: u64,
-    /// The newest block since whose cut the weight has changed, and what it was at that cut.
+    /// The newest block since whose cut the weight has changed, and the weight at that cut.
     pub(crate) fixed: (u64, u64),
     pub(crate) settled: RewardPosition,
-    /// Ledger time of its timer, ms.
+    /// The ledger time of the row's timer, in ms.
     pub(crate) due_ms: Option<u64>,
-    /// Seats that it was paid for.
+    /// The number of writers' seats for which the machine was paid.
     pub seats: u64,
-    /// All that it was paid for seats and by weight.
+    /// The total that the machine was paid for seats and by weight.
     pub earned: Money,
-    /// Of that, what is held on its owner's account.
+    /// The part of the earnings that is held on the owner's account as a deposit.
     pub deposit: Money,
 }
 
-/// A change of the coordinators.
+/// A change of the set of coordinators.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HandoverRow {
-    /// Of the voters after it, ascending.
+    /// The keys of the new voters, in ascending order.
     pub(crate) keys: Vec<Key>,
-    /// By those before it.
+    /// The signatures of the previous voters.
     pub(crate) signatures: Vec<(Key, Vec<u8>)>,
 }
 
-/// How far a machine is with its own units.
+/// A machine's progress with its solo work units.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OwnRow {
-    /// Number and size of the next.
+    /// The sequence number of the machine's next solo work unit, whose size is `size`.
     pub(crate) number: u64,
     pub(crate) size: u32,
-    /// Ledger time since which it has had that one, ms.
+    /// The ledger time at which the machine got that work unit, in ms.
     pub(crate) since_ms: u64,
-    /// Those that wait for their beat.
+    /// The number of committed work units that are waiting for their beacon round.
     pub(crate) waiting: u32,
 }
 
-/// Own units by the beat that decides whether they are checked, their machine and their number.
+/// The key of a solo work unit: the beacon round that decides whether it is checked, its machine and its sequence number.
 pub(crate) type OwnKey = (u64, MachineId, u64);
 
-/// An own unit that is committed to.
+/// A solo work unit to whose result a machine has committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OwnUnit {
     pub(crate) size: u32,
     pub(crate) digest: Hash,
-    /// One in so many is checked, and then counts so many times.
+    /// The sampling rate: one in this many work units is checked, and then counts this many times.
     pub(crate) one_in: u32,
 }

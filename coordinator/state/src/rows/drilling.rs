@@ -1,4 +1,4 @@
-//! Stored rows of drilling campaigns and units.
+//! Stored rows of drilling (verified benchmarking) campaigns and work units.
 
 use super::inquiries::Inquiry;
 use crate::{
@@ -8,76 +8,76 @@ use crate::{
 use matrixai_protocol::{drilling::Workload, sha256};
 use serde::{Deserialize, Serialize};
 
-/// Machines of a quorum.
+/// The minimum number of machines that compute each work unit.
 pub const REDUNDANCY_MIN: u32 = 2;
 
-/// A granted drill must be committed within this, ms.
+/// The time within which an assigned work unit must be committed, in ms.
 pub const DRILL_MS_MAX: u64 = 60_000;
-/// Once all have committed, everyone must reveal within this, ms.
+/// The time within which all machines must reveal once all have committed, in ms.
 pub const REVEAL_MS_MAX: u64 = 20_000;
-/// A unit that lacks members looks for replacements this long, ms; then it goes on with those it has, if two.
+/// The time for which a work unit that lacks machines looks for replacements, in ms. It then continues with those that it has, if there are at least two.
 pub const SHORT_MS_MAX: u64 = 30_000;
-/// Members that a unit ever has, replacements included.
+/// The maximum number of replicas of one work unit, including replacements.
 pub const REPLICAS_MAX: usize = 16;
-/// Decided units that are kept; older ones are in the log.
-pub const UNITS_KEPT_MAX: u64 = 20_000;
-/// Members that must agree for a verdict.
+/// The number of decided work units that are retained. Older ones remain only in the log.
+pub const UNITS_RETAINED_MAX: u64 = 20_000;
+/// The minimum number of replicas that must agree for a verdict.
 pub const DECIDERS_MIN: usize = 2;
 
-/// A published set of units.
+/// A drilling campaign: a published set of work units.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CampaignRow {
-    /// Its id.
+    /// The campaign's id.
     pub id: CampaignId,
-    /// Kernel and parameters; difficulty and credit follow from them.
+    /// The kernel and its parameters, which determine the difficulty and the credit.
     pub workload: Workload,
-    /// The artifact that a program is.
+    /// The artifact that contains the program, if the campaign runs one.
     pub program: Option<Hash>,
-    /// How many units.
+    /// The number of work units in the campaign.
     pub units: u32,
-    /// Machines that a unit is given to.
+    /// The number of machines that compute each work unit.
     pub redundancy: u32,
-    /// Proven machines are given units with fewer partners than that.
+    /// Whether machines with a proven record get work units with less redundancy.
     pub adaptive: bool,
-    /// Least ledger time between two draws, ms.
+    /// The minimum ledger time between the assignments of two work units, in ms.
     pub interval_ms: u64,
-    /// Ledger time of its publication, ms.
+    /// The ledger time of the campaign's publication, in ms.
     pub published_ms: u64,
-    /// First beat that may draw its units: "R after" the publication.
+    /// The first beacon round that may assign its work units, which is "R after" the publication.
     pub first_beat: u64,
-    /// Ledger time of its newest draw, ms; 0 before.
+    /// The ledger time at which a work unit was last assigned, in ms, or 0 if none has been.
     pub drawn_ms: u64,
-    /// Units drawn so far.
+    /// The number of work units assigned so far.
     pub drawn: u32,
-    /// Units decided so far, by verdict.
+    /// The number of work units that were accepted.
     pub accepted: u32,
-    /// Some digests differed.
+    /// The number of work units that were rejected because their digests differed.
     pub rejected: u32,
-    /// Too few members delivered.
+    /// The number of work units that were void because too few machines delivered.
     pub void: u32,
-    /// Units drawn for others because the results of the first quorum differed.
-    pub again: u32,
+    /// The number of work units that were reissued to other machines because the first quorum's results differed.
+    pub reissued: u32,
 }
 
-/// How far a unit is.
+/// The state of a drilling work unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UnitState {
-    /// Members compute.
+    /// The machines are computing the work unit.
     Open,
-    /// All have committed.
+    /// All machines have committed and are revealing their digests.
     Revealing,
-    /// All digests were equal: everyone was credited.
+    /// All digests were equal, and every machine was credited.
     Accepted,
-    /// They were not: nobody was.
+    /// The digests differed, so the work unit was rejected.
     Rejected,
-    /// Too few members delivered.
+    /// Too few machines delivered a result.
     Void,
-    /// All have revealed, and the coordinators compute it too.
+    /// All machines have revealed, and the coordinators are recomputing the work unit.
     Checking,
 }
 
 impl UnitState {
-    /// The wire's state.
+    /// Returns the name used on the wire.
     pub const fn as_str(self) -> &'static str {
         match self {
             UnitState::Open => "open",
@@ -89,29 +89,29 @@ impl UnitState {
         }
     }
 
-    /// Whether the verdict is out.
+    /// Returns whether the work unit has a verdict.
     pub const fn decided(self) -> bool {
         matches!(self, UnitState::Accepted | UnitState::Rejected | UnitState::Void)
     }
 }
 
-/// How far a member of a quorum is.
+/// The state of one machine's replica of a work unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaState {
-    /// Waits for its machine's slot.
+    /// The replica is waiting for its machine's slot.
     Waiting,
-    /// Its machine computes.
+    /// The machine is computing the replica.
     Leased,
-    /// Its commitment is in.
+    /// The machine has committed to its digest.
     Committed,
-    /// So is its digest.
+    /// The machine has revealed its digest.
     Revealed,
-    /// It did not deliver.
+    /// The machine did not deliver a result.
     Forfeited,
 }
 
 impl ReplicaState {
-    /// The wire's state.
+    /// Returns the name used on the wire.
     pub const fn as_str(self) -> &'static str {
         match self {
             ReplicaState::Waiting => "waiting",
@@ -123,95 +123,94 @@ impl ReplicaState {
     }
 }
 
-/// One machine's attempt at a unit.
+/// One machine's attempt at a drilling work unit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replica {
-    /// Who.
+    /// The machine that computes the replica.
     pub machine: MachineId,
-    /// The account behind it: one member an account.
+    /// The machine's owner. A work unit has at most one machine per account.
     pub owner: AccountId,
-    /// Fencing number, from 1 in each unit.
+    /// The fencing token, counted from 1 within each work unit.
     pub attempt: u32,
-    /// How far it is.
+    /// The replica's current state.
     pub state: ReplicaState,
-    /// Ledger times of draw, grant and commitment, ms; 0 before.
+    /// The ledger time at which the machine was sampled, in ms.
     pub drawn_ms: u64,
-    /// See `drawn_ms`.
+    /// The ledger time at which the replica got the machine's slot, in ms, or 0 before that.
     pub granted_ms: u64,
-    /// See `drawn_ms`.
+    /// The ledger time of the commitment, in ms, or 0 before it.
     pub committed_ms: u64,
-    /// Time from grant to commitment less the round trip, microseconds, by the units of its set: what its speed is taken from. 0 as
-    /// long as the set is not complete.
+    /// The time from assignment to commitment, minus the round trip and divided among the work units of its set, in microseconds. The machine's speed is derived from it. It is 0 until the set is complete.
     pub elapsed_us: u64,
-    /// Operations that its machine had committed to in its present run of drills of this kernel when it was drawn.
+    /// The number of operations that the machine had committed in its current run of this kernel when it was sampled.
     pub(crate) before_ops: u128,
-    /// What it committed to.
+    /// The machine's commitment to its digest.
     pub commitment: Option<Hash>,
-    /// What it revealed; nobody is shown it before the verdict.
+    /// The revealed digest, which is not shown to anyone before the verdict.
     pub(crate) digest: Option<Hash>,
 }
 
-/// One drilling problem.
+/// A drilling work unit: one test computation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnitRow {
-    /// Its id.
+    /// The work unit's id.
     pub id: UnitId,
-    /// Its campaign, and its number there from 0 in the order in which they were made.
+    /// The campaign to which the work unit belongs.
     pub campaign: CampaignId,
-    /// See `campaign`.
+    /// The work unit's number within its campaign, counted from 0 in order of creation.
     pub number: u32,
-    /// Kernel and parameters.
+    /// The kernel and its parameters.
     pub workload: Workload,
-    /// What its inputs are made from.
+    /// The seed from which the inputs are generated.
     pub seed: Hash,
-    /// The beat that drew it, and its R.
+    /// The number of the beacon round that assigned the work unit.
     pub beat: u64,
-    /// See `beat`.
+    /// The random value of the beacon round that assigned the work unit.
     pub beacon: Hash,
-    /// Why it was drawn.
-    pub source: Source,
-    /// The network had fewer machines than its campaign wants: the coordinators confirm what they reveal.
+    /// The reason that the work unit was created.
+    pub source: UnitOrigin,
+    /// Whether the network had fewer machines than the campaign requires, so that the coordinators must confirm the revealed result.
     pub unconfirmed: bool,
-    /// How far it is.
+    /// The work unit's current state.
     pub state: UnitState,
-    /// Members wanted: the campaign's redundancy, or fewer when no replacement was found in time.
+    /// The number of replicas wanted: the campaign's redundancy, or fewer if no replacement was found in time.
     pub quorum: u32,
-    /// Members, also former ones, in order of drawing.
+    /// All replicas, including forfeited ones, in the order in which they were sampled.
     pub replicas: Vec<Replica>,
-    /// Ledger time since which members are missing, ms.
+    /// The ledger time since which the work unit has been short of replicas, in ms.
     pub short_since_ms: Option<u64>,
-    /// Ledger time by which everyone must have revealed, ms; 0 before all have committed.
+    /// The ledger time by which all machines must reveal, in ms, or 0 until all have committed.
     pub reveal_by_ms: u64,
-    /// Ledger time of the verdict, ms; 0 before.
+    /// The ledger time of the verdict, in ms, or 0 before it.
     pub decided_ms: u64,
-    /// What the coordinators find out about its results, if they are asked.
+    /// The coordinators' inquiry into the results, if there is one.
     pub inquiry: Option<Inquiry>,
 }
 
 impl UnitRow {
-    /// Members that have not forfeited.
+    /// Returns the replicas that have not been forfeited.
     pub fn active(&self) -> impl Iterator<Item = &Replica> {
         self.replicas.iter().filter(|replica| replica.state != ReplicaState::Forfeited)
     }
 
-    /// SHA-256 of a member's digest, for people and auditors: none before the verdict.
+    /// Returns the SHA-256 of a replica's digest for users and auditors, or `None` before the verdict.
     pub fn digest_hash(&self, replica: &Replica) -> Option<Hash> {
         replica.digest.filter(|_| self.state.decided()).map(|digest| sha256(&[&digest]))
     }
 
-    /// What each member was credited, micro-ut: nothing unless accepted.
+    /// Returns the credit of each replica in micro-ut, which is zero unless the work unit was accepted.
     pub fn credit_micro_ut(&self) -> u128 {
         if self.state == UnitState::Accepted { self.workload.credit_micro_ut() } else { 0 }
     }
 
-    /// The newest attempt of a machine.
+    /// Returns a machine's newest replica of this work unit.
     pub(crate) fn replica_mut(&mut self, machine: MachineId) -> Option<&mut Replica> {
         self.replicas.iter_mut().rev().find(|replica| replica.machine == machine)
     }
 }
 
 impl CampaignRow {
-    /// A campaign that has no units yet.
+    /// Creates a campaign that has no work units yet.
     pub(crate) const fn new(id: CampaignId, workload: Workload, redundancy: u32, published_ms: u64) -> Self {
         Self {
             id,
@@ -228,60 +227,60 @@ impl CampaignRow {
             accepted: 0,
             rejected: 0,
             void: 0,
-            again: 0,
+            reissued: 0,
         }
     }
 
-    /// Units made so far, whatever for: the number of the next. No two have the same, also where a campaign gets more units later.
-    pub(crate) const fn made(&self) -> u32 {
-        self.drawn.saturating_add(self.again)
+    /// Returns the number of work units created so far for any reason, which is also the next unit's number. Numbers stay unique even if the campaign gets more units later.
+    pub(crate) const fn created(&self) -> u32 {
+        self.drawn.saturating_add(self.reissued)
     }
 }
 
-/// Why a unit was drawn.
+/// The reason that a drilling work unit was created.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Source {
-    /// Its campaign asked for it.
+pub enum UnitOrigin {
+    /// The work unit is a regular part of its campaign.
     #[default]
     Campaign,
-    /// In place of this one, whose results differed.
+    /// The work unit replaces the given one, whose results differed.
     Again(UnitId),
-    /// Likewise, with the same inputs: what comes out decides who was wrong there.
+    /// The work unit repeats the inputs of the given one, whose results differed, to decide which machines were wrong.
     Arbiter(UnitId),
-    /// With the inputs of this one, which was accepted: the results must be the same.
+    /// The work unit repeats the inputs of the given accepted one as a spot check, and must have the same result.
     Canary(UnitId),
-    /// A machine had it alone, and it was drawn to be checked as one in so many.
+    /// The work unit is a solo unit that was sampled for checking, at a rate of one in this many.
     Own(u32),
 }
 
-impl Source {
-    /// The wire's reason; empty for a campaign's own.
+impl UnitOrigin {
+    /// Returns the reason's name on the wire, which is empty for a regular work unit.
     pub const fn as_str(self) -> &'static str {
         match self {
-            Source::Campaign => "",
-            Source::Again(_) => "again",
-            Source::Arbiter(_) => "arbiter",
-            Source::Canary(_) => "check",
-            Source::Own(_) => "own",
+            UnitOrigin::Campaign => "",
+            UnitOrigin::Again(_) => "again",
+            UnitOrigin::Arbiter(_) => "arbiter",
+            UnitOrigin::Canary(_) => "check",
+            UnitOrigin::Own(_) => "own",
         }
     }
 
-    /// The unit that it follows on.
-    pub const fn before(self) -> Option<UnitId> {
+    /// Returns the earlier work unit that this one replaces or repeats.
+    pub const fn predecessor(self) -> Option<UnitId> {
         match self {
-            Source::Campaign | Source::Own(_) => None,
-            Source::Again(unit) | Source::Arbiter(unit) | Source::Canary(unit) => Some(unit),
+            UnitOrigin::Campaign | UnitOrigin::Own(_) => None,
+            UnitOrigin::Again(unit) | UnitOrigin::Arbiter(unit) | UnitOrigin::Canary(unit) => Some(unit),
         }
     }
 }
 
-/// What a campaign's project has set aside for it.
+/// The money that a sponsor has reserved for a drilling campaign.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Purse {
-    /// Whose money it was, and what is left of it is.
+pub struct CampaignFund {
+    /// The account that provided the money, and to which the remainder is refunded.
     pub sponsor: AccountId,
-    /// Paid to each machine whose result was verified.
+    /// The amount paid to each machine whose result is verified.
     pub each: Money,
-    /// What is left.
+    /// The amount that remains.
     pub left: Money,
 }

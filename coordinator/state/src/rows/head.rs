@@ -1,27 +1,27 @@
-//! The figures that are not in tables: one row, in which every part of the ledger counts.
+//! The state's global counters, which are stored in a single row rather than in tables.
 
 use super::ledger::Supply;
 use crate::money::Money;
 use serde::{Deserialize, Serialize};
 
-/// How far the ledger is, and what it has counted.
+/// The state's position in the log, and its global counters.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Head {
-    /// Index of the last applied entry.
+    /// The index of the last applied log entry.
     index: u64,
-    /// Ledger time, ms; never goes back.
+    /// The ledger time, in ms. It never decreases.
     now_ms: u64,
-    /// Money ever made and unmade.
+    /// The total money ever minted. `burned` is the total ever burned.
     minted: Money,
     burned: Money,
     supply: Supply,
-    /// Movements ever made.
+    /// The number of movements of money so far.
     movements: u64,
-    /// Offers and orders ever placed.
+    /// The number of offers and orders placed so far.
     book_sequence: u64,
-    /// Trades ever made.
+    /// The number of trades so far.
     trades: u64,
-    /// The rules in effect, and the index of the entry that switched them on (0 for the first).
+    /// The rules version in effect. `rules_since` is the index of the entry that activated it, or 0 for the first version.
     rules_version: u32,
     rules_since: u64,
 }
@@ -63,61 +63,61 @@ impl Head {
         self.rules_since
     }
 
-    /// An entry is applied from now on.
+    /// Records that the log entry at `index` is being applied.
     pub(crate) const fn begin_entry(&mut self, index: u64) {
         self.index = index;
     }
 
-    /// It is this time now, which is never before the last one.
+    /// Sets the ledger time, which must not be earlier than the previous one.
     pub(crate) const fn set_time(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
     }
 
-    /// These rules are in effect from the entry of this index on.
+    /// Activates a rules version from the log entry at `index` onwards.
     pub(crate) const fn switch_rules(&mut self, version: u32, index: u64) {
         (self.rules_version, self.rules_since) = (version, index);
     }
 
-    /// Takes over what another coordinator says of all money ever made and unmade.
+    /// Adopts the minted and burned totals that another coordinator reports.
     pub(crate) const fn follow_money(&mut self, minted: Money, burned: Money) {
         (self.minted, self.burned) = (minted, burned);
     }
 
-    /// Counts money that is made now.
+    /// Adds an amount to the minted total.
     pub(crate) fn mint(&mut self, amount: Money) {
         let minted = self.minted.checked_add(amount);
-        self.minted = minted.expect("all that may be made fits all the money there can be");
+        self.minted = minted.expect("minting stays within the maximum money supply");
     }
 
-    /// Counts money that is unmade now.
+    /// Adds an amount to the burned total.
     pub(crate) fn burn(&mut self, amount: Money) {
-        self.burned = self.burned.checked_add(amount).expect("no more is burned than was made");
+        self.burned = self.burned.checked_add(amount).expect("no more is burned than was minted");
     }
 
-    /// For the ledger, which notes there where money comes from.
+    /// Returns the breakdown of the money supply for modification by the ledger.
     pub(crate) const fn supply_mut(&mut self) -> &mut Supply {
         &mut self.supply
     }
 
-    /// The number of a new movement.
+    /// Allocates the sequence number of a new movement.
     pub(crate) const fn next_movement(&mut self) -> u64 {
         self.movements = self.movements.saturating_add(1);
         self.movements
     }
 
-    /// The place of a new offer or order in their common sequence.
+    /// Allocates the sequence number of a new offer or order. Both share one sequence.
     pub(crate) const fn next_in_book(&mut self) -> u64 {
         self.book_sequence = self.book_sequence.saturating_add(1);
         self.book_sequence
     }
 
-    /// Offers and orders ever placed.
+    /// Returns the number of offers and orders placed so far.
     #[cfg(test)]
     pub(crate) const fn book_sequence(&self) -> u64 {
         self.book_sequence
     }
 
-    /// The number of a new trade.
+    /// Allocates the sequence number of a new trade.
     pub(crate) const fn next_trade(&mut self) -> u64 {
         self.trades = self.trades.saturating_add(1);
         self.trades

@@ -1,4 +1,4 @@
-//! Stored rows of units whose results differ.
+//! Stored rows of inquiries, in which coordinators check the results of a drilling work unit.
 
 use crate::ids::{Hash, MachineId, NodeId};
 use matrixai_protocol::{
@@ -8,36 +8,35 @@ use matrixai_protocol::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// Difficulty of what coordinators compute whole, micro-ut: that of class S (§1.8), half a second of the reference core.
+/// The maximum difficulty, in micro-ut, of a work unit that coordinators recompute completely. This is class S (§1.8), or half a second on the reference core.
 pub const REFEREE_MICRO_UT_MAX: u128 = 5_000;
 
-/// How the truth is found.
+/// The method by which an inquiry determines the correct result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Method {
-    /// Members show their rows, and the first that differ are computed.
+    /// The machines submit their rows, and the coordinators recompute the first rows that differ.
     Rows,
-    /// Coordinators compute the unit.
+    /// The coordinators recompute the whole work unit.
     Whole,
-    /// A fresh quorum computes it.
+    /// A new quorum of machines recomputes the work unit.
     Quorum,
-    /// Members show their rows, and this one is computed.
+    /// The machines submit their rows, and the coordinators recompute this sampled row.
     Sample(u64),
 }
 
 impl Method {
-    /// For results of a workload that differ.
+    /// Returns the method for resolving differing results of this workload.
     pub(crate) fn of(workload: &Workload) -> Self {
         match workload.kernel() {
             Kernel::Igemm | Kernel::Fgemm | Kernel::Qmlp | Kernel::Program => Method::Rows,
-            Kernel::Memwalk if refereed(workload) => Method::Whole,
+            Kernel::Memwalk if is_recomputable(workload) => Method::Whole,
             Kernel::Memwalk => Method::Quorum,
         }
     }
 }
 
 impl Method {
-    /// For a spot check of an accepted unit, where a row is drawn of those that can be computed alone; none where others must compute
-    /// it once more.
+    /// Returns the method for a spot check of an accepted work unit, sampling a row if rows can be computed individually. Returns `None` if other machines must recompute the work unit.
     pub(crate) fn of_accepted(workload: &Workload, draw: &mut Draw) -> Option<Self> {
         match Self::of(workload) {
             Method::Rows | Method::Sample(_) => Some(Method::Sample(draw.below(workload.rows()))),
@@ -46,25 +45,25 @@ impl Method {
         }
     }
 
-    /// Whether members show their rows.
+    /// Returns whether the machines must submit their rows.
     pub const fn by_rows(self) -> bool {
         matches!(self, Method::Rows | Method::Sample(_))
     }
 }
 
-/// What is known of a member's result.
+/// An inquiry's judgement of one machine's result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Judgement {
-    /// Nothing yet.
+    /// The result has not been judged yet.
     Open,
-    /// Nobody has proven it wrong.
+    /// The inquiry did not prove the result wrong.
     Right,
-    /// Proven wrong.
+    /// The result was proven wrong.
     Wrong,
 }
 
 impl Judgement {
-    /// The wire's judgement.
+    /// Returns the name used on the wire.
     pub const fn as_str(self) -> &'static str {
         match self {
             Judgement::Open => "open",
@@ -74,83 +73,83 @@ impl Judgement {
     }
 }
 
-/// A member whose result is looked at.
+/// A machine whose result is under inquiry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Party {
-    /// Which.
+    /// The machine's id.
     pub machine: MachineId,
-    /// What it revealed; for coordinators alone.
+    /// The digest that the machine revealed. Only coordinators may see it.
     pub digest: Hash,
-    /// SHA-256 of the row digests behind it (u64, little endian), once it has shown them.
+    /// The SHA-256 of the machine's row digests (little-endian u64), once it has submitted them.
     pub rows: Option<Hash>,
-    /// What came of it.
+    /// The judgement of the machine's result.
     pub judgement: Judgement,
 }
 
-/// What one coordinator found.
+/// One coordinator's finding in an inquiry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Finding {
     pub(crate) wrong: Vec<u32>,
     pub(crate) row: Option<u64>,
 }
 
-/// What is being found out about a unit, or was.
+/// An open or finished inquiry into a drilling work unit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inquiry {
-    /// How.
+    /// The method by which the correct result is determined.
     pub method: Method,
-    /// Ledger time by which rows are shown, or the finding is there, ms.
+    /// The ledger time by which the rows must be submitted, or the finding must be made, in ms.
     pub due_ms: u64,
-    /// Whose results, in order of their attempts.
+    /// The machines whose results are examined, in order of their attempts.
     pub parties: Vec<Party>,
-    /// What coordinators say, by node.
+    /// The coordinators' findings, by node.
     pub(crate) findings: Vec<(NodeId, Finding)>,
-    /// The first row found wrong.
+    /// The first row that was found to be wrong.
     pub row: Option<u64>,
-    /// Members with equal and right results were credited although somebody was wrong.
+    /// Whether machines with equal and correct results were credited although another machine was wrong.
     pub credited: bool,
 }
 
 impl Inquiry {
-    /// Parties that have shown their rows: a finding names it, so that none is counted that knew less.
+    /// Returns the number of parties that have submitted their rows. Each finding states this number, so that a finding based on fewer rows is not counted.
     pub fn shown(&self) -> u32 {
         u32::try_from(self.parties.iter().filter(|party| party.rows.is_some()).count()).unwrap_or(u32::MAX)
     }
 
-    /// The judgement of a machine's result.
+    /// Returns the judgement of a machine's result.
     pub fn judgement(&self, machine: MachineId) -> Option<Judgement> {
         self.parties.iter().find(|party| party.machine == machine).map(|party| party.judgement)
     }
 
-    /// Whether coordinators have something to find now.
+    /// Returns whether the coordinators have enough evidence to make a finding now.
     pub(crate) fn is_ready(&self, now_ms: u64) -> bool {
-        let open = self.evident().any(|party| party.judgement == Judgement::Open);
-        let standing = |party: &&Party| party.judgement != Judgement::Wrong;
+        let open = self.examinable().any(|party| party.judgement == Judgement::Open);
+        let not_wrong = |party: &&Party| party.judgement != Judgement::Wrong;
         match self.method {
             Method::Whole => open,
             Method::Quorum => false,
             Method::Rows | Method::Sample(_) => {
-                let complete = self.parties.iter().filter(standing).all(|party| party.rows.is_some());
-                let digests: BTreeSet<&Hash> = self.evident().filter(standing).map(|party| &party.digest).collect();
+                let complete = self.parties.iter().filter(not_wrong).all(|party| party.rows.is_some());
+                let digests: BTreeSet<&Hash> = self.examinable().filter(not_wrong).map(|party| &party.digest).collect();
                 open && (complete || now_ms >= self.due_ms) && (digests.len() > 1 || self.method != Method::Rows)
             }
         }
     }
 
-    /// Parties whose results can be looked at.
-    pub(crate) fn evident(&self) -> impl Iterator<Item = &Party> {
+    /// Returns the parties whose results can be examined.
+    pub(crate) fn examinable(&self) -> impl Iterator<Item = &Party> {
         self.parties.iter().filter(|party| !self.method.by_rows() || party.rows.is_some())
     }
 
-    /// Whether a finding names parties in order, and leaves no two results that differ.
+    /// Returns whether a finding lists valid parties in ascending order and leaves no two different results standing.
     pub(crate) fn settles(&self, wrong: &[u32]) -> bool {
         let ordered = wrong.windows(2).all(|pair| matches!(pair, [left, right] if left < right));
         let known = wrong.last().is_none_or(|last| (*last as usize) < self.parties.len());
         let left: BTreeSet<&Hash> = (0u32..)
             .zip(&self.parties)
             .filter(|(at, party)| {
-                let evident = !self.method.by_rows() || party.rows.is_some();
-                evident && party.judgement != Judgement::Wrong && !wrong.contains(at)
+                let examinable = !self.method.by_rows() || party.rows.is_some();
+                examinable && party.judgement != Judgement::Wrong && !wrong.contains(at)
             })
             .map(|(_, party)| &party.digest)
             .collect();
@@ -158,7 +157,7 @@ impl Inquiry {
     }
 }
 
-/// Whether coordinators may be asked to compute all of it.
-pub(crate) fn refereed(workload: &Workload) -> bool {
+/// Returns whether a workload is small enough for the coordinators to recompute it completely.
+pub(crate) fn is_recomputable(workload: &Workload) -> bool {
     workload.credit_micro_ut() <= REFEREE_MICRO_UT_MAX && !workload.measures_memory()
 }

@@ -1,4 +1,4 @@
-//! Stored rows of trainings, their rounds and tasks.
+//! Stored rows of training jobs, their rounds and their tasks.
 
 use super::market::OrderTerms;
 use crate::{
@@ -9,33 +9,33 @@ use crate::{
 use matrixai_protocol::{reading::CheckpointReading, sha256, spec::TrainingSpec};
 use serde::{Deserialize, Serialize};
 
-/// How far a job is.
+/// The state of a training job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobState {
-    /// For machines.
+    /// The job is waiting for machines.
     Waiting,
-    /// For R after the match.
+    /// The job is waiting for the beacon value that follows its match.
     Seeding,
-    /// Members compute.
+    /// The members are training the model.
     Training,
-    /// For R after the commit.
+    /// The job is waiting for the beacon value that follows its commit, which samples the challenges.
     Challenging,
-    /// Verifiers replay.
+    /// Verifiers are replaying the challenged segments.
     Verifying,
-    /// Verified and paid.
+    /// The job has been verified and paid.
     Settled,
-    /// Ended by its owner.
+    /// The job was cancelled by its owner.
     Cancelled,
-    /// Not matched, or not trained, in time.
+    /// The job was not matched, or not trained, in time.
     Expired,
-    /// Could not be done.
+    /// The job could not be completed.
     Failed,
-    /// A result was proven wrong.
+    /// One of the job's results was proven wrong.
     Rejected,
 }
 
 impl JobState {
-    /// The wire's state.
+    /// Returns the name used on the wire.
     pub const fn as_str(self) -> &'static str {
         match self {
             JobState::Waiting => "waiting",
@@ -51,7 +51,7 @@ impl JobState {
         }
     }
 
-    /// Whether nothing can happen to it any more.
+    /// Returns whether the job is in a final state.
     pub const fn closed(self) -> bool {
         match self {
             JobState::Waiting
@@ -64,70 +64,70 @@ impl JobState {
     }
 }
 
-/// What a training's members do now.
+/// The phase that a training job's members are in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// Make the model that has `round` rounds behind it.
+    /// The members are reducing the model after `round` rounds.
     Reducing,
-    /// Compute the virtual workers of round `round`, counted from 0.
+    /// The members are computing the virtual workers of round `round`, counted from 0.
     Computing,
 }
 
-/// A member's standing in its job.
+/// A member's status in its training job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Standing {
-    /// There, and given work. Its machine is available.
+pub enum MemberStatus {
+    /// The member's machine is available and is given work.
     Active,
-    /// Was lost or failed; takes part again from the next round on, if its machine is there.
+    /// The member was lost or failed. It rejoins in the next round if its machine is available.
     Lost,
-    /// Gets no more work: it failed too often, or its machine was revoked or suspended for something else.
+    /// The member gets no more work, because it failed too often or its machine was revoked or suspended for another reason.
     Left,
-    /// Proven to have reported something wrong: paid nothing.
+    /// The member was proven to have reported a wrong result, and is paid nothing.
     Guilty,
 }
 
-impl Standing {
-    /// The wire's standing.
+impl MemberStatus {
+    /// Returns the name used on the wire.
     pub const fn as_str(self) -> &'static str {
         match self {
-            Standing::Active => "active",
-            Standing::Lost => "lost",
-            Standing::Left => "left",
-            Standing::Guilty => "guilty",
+            MemberStatus::Active => "active",
+            MemberStatus::Lost => "lost",
+            MemberStatus::Left => "left",
+            MemberStatus::Guilty => "guilty",
         }
     }
 }
 
-/// Virtual workers of one round that one machine is to compute.
+/// A lease of some of a round's virtual workers to one machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrainLease {
-    /// Fencing number, unique in the job.
+    /// The fencing token, which is unique within the job.
     pub attempt: u32,
-    /// Those not yet done, ascending.
+    /// The virtual workers that are not done yet, in ascending order.
     pub left: Vec<u32>,
-    /// Ledger time of the grant and of the deadline, ms; 0 while it waits for the machine's slot.
+    /// The ledger time at which the lease got the machine's slot, in ms, or 0 while it is queued.
     pub granted_ms: u64,
-    /// See `granted_ms`.
+    /// The ledger time of the lease's deadline, in ms, or 0 while it is queued.
     pub deadline_ms: u64,
-    /// Ledger time of its last report, ms: billed up to here.
+    /// The ledger time of the lease's last report, up to which it is billed, in ms.
     pub billed_to_ms: u64,
 }
 
-/// What a member reported of a reduction.
+/// A member's report on a reduction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Vote {
-    /// The model it made.
+    /// The member reduced this model.
     Made(Made),
-    /// It cannot be made: the data are wrong.
+    /// The member cannot reduce the model, because the data are invalid.
     BadData(String),
-    /// The checkpoint of a language model that it made, and what it read off that.
+    /// The member reduced this language model checkpoint, and measured these metrics on it.
     Read(Made, CheckpointReading),
-    /// It cannot be made: the delta of this virtual worker is false.
+    /// The member cannot reduce the model, because this virtual worker's delta is false.
     FalseDelta(u32, String),
 }
 
 impl Vote {
-    /// The model that it is for.
+    /// Returns the model that the vote is for, if any.
     pub const fn model(&self) -> Option<(&Made, Option<&CheckpointReading>)> {
         match self {
             Vote::Made(made) => Some((made, None)),
@@ -137,155 +137,155 @@ impl Vote {
     }
 }
 
-/// A reduced model: what members must agree on.
+/// A reduced model, on which the members must agree.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Made {
     /// SHA-256 of the weights artifact.
     pub weights: Hash,
     /// SHA-256 of the outer momentum artifact.
     pub momentum: Hash,
-    /// Right answers on the watch rows, and how many there are.
+    /// The number of correct predictions on the rows that monitor progress.
     pub watch_correct: u32,
-    /// See `watch_correct`.
+    /// The number of rows that monitor progress.
     pub watch_total: u32,
 }
 
-/// A machine of a job.
+/// A machine that is a member of a training job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Which machine.
+    /// The machine's id.
     pub machine: MachineId,
-    /// The account that is paid.
+    /// The account that is paid for the machine.
     pub owner: AccountId,
     /// The machine's key.
     pub key: Key,
-    /// The offer it was rented under.
+    /// The offer under which the machine was rented.
     pub offer: OfferId,
-    /// Minor units per hour.
+    /// The price, in minor units per hour.
     pub price_per_hour: Money,
-    /// Its `fgemm` speed at the match, operations per second.
+    /// The machine's `fgemm` speed at the match, in operations per second.
     pub speed_matched: u64,
-    /// Its standing.
-    pub standing: Standing,
-    /// Failures of its own in this job.
+    /// The member's status in the job.
+    pub status: MemberStatus,
+    /// The number of the member's own failures in this job.
     pub failures: u32,
-    /// Tasks it did.
+    /// The number of tasks that the member has finished.
     pub tasks: u32,
-    /// CPU time of its tasks and reductions, microseconds (claimed).
+    /// The claimed CPU time of the member's tasks and reductions, in microseconds.
     pub cpu_us: u64,
-    /// Lease time of its tasks, ms.
+    /// The lease time of the member's training tasks, in ms.
     pub trained_ms: u64,
-    /// Of that, what is not paid because the lease's seal stayed shut.
+    /// The part of the training time that is not paid because a sealed trace was not opened, in ms.
     pub unpaid_ms: u64,
-    /// Lease time of its replays, ms.
+    /// The lease time of the member's replays, in ms.
     pub verified_ms: u64,
-    /// Paid for training and for verification; nothing before the settlement.
+    /// The amount paid for training, which is zero before the settlement.
     pub paid_training: Money,
-    /// See `paid_training`.
+    /// The amount paid for verification, which is zero before the settlement.
     pub paid_verification: Money,
-    /// Its leases of the open round.
+    /// The member's leases in the open round.
     pub leases: Vec<TrainLease>,
-    /// What it reported of the open reduction.
+    /// The member's report on the open reduction.
     pub vote: Option<Vote>,
 }
 
 impl Member {
-    /// Lease time that is paid, ms: training and verification.
+    /// Returns the paid lease time for training and verification, in ms.
     pub fn billed_ms(&self) -> u64 {
         self.trained_ms.saturating_sub(self.unpaid_ms).saturating_add(self.verified_ms)
     }
 
-    /// Everything it was paid.
+    /// Returns the total amount that the member was paid.
     pub fn paid(&self) -> Money {
         self.paid_training.checked_add(self.paid_verification).unwrap_or(Money::MAX)
     }
 }
 
-/// A machine that verifies for a job without being a member.
+/// A machine that verifies a training job without being one of its members.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Outsider {
-    /// Which machine.
+pub struct ExternalVerifier {
+    /// The machine's id.
     pub machine: MachineId,
-    /// The account that is paid.
+    /// The account that is paid for the machine.
     pub owner: AccountId,
-    /// Price of its offer when it was drawn, minor units per hour.
+    /// The price of the machine's offer when it was elected, in minor units per hour.
     pub price_per_hour: Money,
-    /// CPU time of its replays, microseconds (claimed).
+    /// The claimed CPU time of the machine's replays, in microseconds.
     pub cpu_us: u64,
-    /// Lease time of its replays, ms.
+    /// The lease time of the machine's replays, in ms.
     pub verified_ms: u64,
-    /// Proven to have reported something wrong: paid nothing.
+    /// Whether the machine was proven to have reported a wrong result, in which case it is paid nothing.
     pub guilty: bool,
-    /// Paid; nothing before the settlement.
+    /// The amount paid, which is zero before the settlement.
     pub paid: Money,
 }
 
-/// Right answers on the validation rows, as verifiers counted them.
+/// The numbers of correct predictions on the validation set, as the verifiers counted them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Accuracy {
-    /// Of the first model.
+    /// The number of correct predictions of the initial model.
     pub first_correct: u32,
-    /// Of the last model.
+    /// The number of correct predictions of the final model.
     pub last_correct: u32,
-    /// How many rows there are.
+    /// The number of rows in the validation set.
     pub total: u32,
 }
 
-/// A job.
+/// A training job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobRow {
-    /// Its id.
+    /// The job's id.
     pub id: JobId,
-    /// Who pays.
+    /// The account that submitted the job and pays for it.
     pub owner: AccountId,
-    /// For people.
+    /// The job's display name.
     pub name: String,
-    /// What is trained.
+    /// The model and training parameters.
     pub spec: TrainingSpec,
-    /// What may be rented for it.
+    /// The terms on which machines may be rented for the job.
     pub order: OrderTerms,
-    /// The fee on what it pays, basis points, as it was when the job was submitted.
+    /// The fee on the job's payments, in basis points, as it was at submission.
     pub fee_bp: u32,
-    /// How far it is.
+    /// The job's current state.
     pub state: JobState,
-    /// Why it closed; none while it is open.
+    /// The reason that the job closed, or `None` while it is open.
     pub closed: Option<CloseReason>,
-    /// One sentence about it, while it waits or when it closed without settling; else empty.
+    /// A sentence for users that explains why the job is waiting or closed without settling. It is empty otherwise.
     pub reason: String,
-    /// Ledger times of submission, match and close, ms; 0 before.
+    /// The ledger time of the submission, in ms.
     pub submitted_ms: u64,
-    /// See `submitted_ms`.
+    /// The ledger time of the match, in ms, or 0 before it.
     pub matched_ms: u64,
-    /// See `submitted_ms`.
+    /// The ledger time of the close, in ms, or 0 before it.
     pub closed_ms: u64,
-    /// R after the match: everything random in the training follows from it.
+    /// The beacon value that followed the match, from which all randomness in the training derives.
     pub beacon: Option<Hash>,
-    /// In order of machine id; empty before the match.
+    /// The job's members in order of machine id. The list is empty before the match.
     pub members: Vec<Member>,
-    /// Verifiers from outside, in order of first replay.
-    pub outsiders: Vec<Outsider>,
-    /// What members do, in state training.
+    /// The verifiers that are not members, in order of their first replay.
+    pub external_verifiers: Vec<ExternalVerifier>,
+    /// The current phase, while the job is training.
     pub stage: Stage,
-    /// See [`Stage`].
+    /// The current round, whose meaning depends on the [`Stage`].
     pub round: u32,
-    /// Tasks done in the open round.
+    /// The number of tasks done in the open round.
     pub tasks_done: u32,
-    /// Ledger time by which the open stage or the verification must be over, ms.
+    /// The ledger time by which the open stage or the verification must finish, in ms.
     pub due_ms: u64,
-    /// Fencing numbers given out.
+    /// The number of fencing tokens issued so far.
     pub attempts: u32,
-    /// Root over the chain's leaves; none before the last round.
+    /// The Merkle root over the checkpoint chain's leaves, or `None` before the last round.
     pub root: Option<Hash>,
-    /// R after the commit: drew the challenge.
+    /// The beacon value that followed the commit, which sampled the challenges.
     pub challenge_beacon: Option<Hash>,
-    /// Whether the proof held; none before the verdict.
+    /// Whether the proof was accepted, or `None` before the verdict.
     pub accepted: Option<bool>,
-    /// What verifiers counted; none before the verdict.
+    /// The accuracy that the verifiers measured, or `None` before the verdict.
     pub accuracy: Option<Accuracy>,
 }
 
 impl JobRow {
-    /// Rounds closed so far.
+    /// Returns the number of rounds completed so far.
     pub fn rounds_done(&self) -> u32 {
         match (self.beacon, self.stage) {
             (None, _) => 0,
@@ -294,8 +294,8 @@ impl JobRow {
         }
     }
 
-    /// Ledger time at which the rent is over, ms.
-    pub fn rent_end_ms(&self) -> u64 {
+    /// Returns the ledger time at which the job's rental ends, in ms.
+    pub fn rental_end_ms(&self) -> u64 {
         self.matched_ms.saturating_add(self.order.duration_s.saturating_mul(1_000))
     }
 
@@ -307,70 +307,69 @@ impl JobRow {
         self.members.iter().find(|member| member.machine == machine)
     }
 
-    /// The members that are given work now.
+    /// Returns the members that are currently given work.
     pub(crate) fn active(&self) -> impl Iterator<Item = &Member> {
-        self.members.iter().filter(|member| member.standing == Standing::Active)
+        self.members.iter().filter(|member| member.status == MemberStatus::Active)
     }
 
-    /// The next fencing number, from 1.
+    /// Allocates the next fencing token, starting at 1.
     pub(crate) fn next_attempt(&mut self) -> u32 {
         self.attempts = self.attempts.saturating_add(1);
         self.attempts
     }
 }
 
-/// One member's part of a round's split.
+/// One member's share of a round's virtual workers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoundShare {
-    /// Virtual workers it was given; at the round's close, those it did.
+    /// The number of virtual workers that the member was given or, once the round has closed, has computed.
     pub tasks: u32,
-    /// `fgemm` speed that the split used, operations per second; 0 for a member that took no part.
+    /// The `fgemm` speed that the split used, in operations per second. It is 0 for a member that did not take part.
     pub speed: u64,
 }
 
 impl Made {
-    /// SHA-256 of the weights' hash and [`Made::beside_weights`].
+    /// Returns the SHA-256 of the weights' hash and [`Made::auxiliary_hash`].
     pub(crate) fn fingerprint(&self, reading: Option<&CheckpointReading>) -> Hash {
-        sha256(&[&self.weights, &self.beside_weights(reading)])
+        sha256(&[&self.weights, &self.auxiliary_hash(reading)])
     }
 
-    /// The outer momentum's hash, of a language model bound to what was read off the checkpoint.
-    pub(crate) fn beside_weights(&self, reading: Option<&CheckpointReading>) -> Hash {
+    /// Returns the hash of the outer momentum, which for a language model is bound to the checkpoint's metrics.
+    pub(crate) fn auxiliary_hash(&self, reading: Option<&CheckpointReading>) -> Hash {
         reading.map_or(self.momentum, |reading| reading.bound_to(&self.momentum))
     }
 }
 
-/// A model of the chain, and the split of the round that began from it.
+/// A model in the checkpoint chain, and the split of the round that started from it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoundRow {
-    /// Rounds behind the model; 0 is the initial one.
+    /// The number of rounds that the model has been trained for; 0 is the initial model.
     pub round: u32,
-    /// What the members agreed on.
-    pub made: Made,
-    /// Ledger time at which they did, ms.
+    /// The model on which the members agreed.
+    pub model: Made,
+    /// The ledger time at which the members agreed, in ms.
     pub closed_ms: u64,
-    /// Its leaf of the chain.
+    /// The model's leaf in the checkpoint chain.
     pub leaf: Hash,
-    /// Who made it, if no other machine did the same: then verifiers make it again.
-    pub alone: Option<MachineId>,
-    /// How the round of this number (which begins from this model) was split, in the job's order of members; empty for
-    /// the last model.
+    /// The only machine that reduced the model, if no other did. Verifiers then recompute it.
+    pub sole_reducer: Option<MachineId>,
+    /// The split of the round that starts from this model, in the job's order of members. It is empty for the final model.
     pub shares: Vec<RoundShare>,
 }
 
-/// A computed virtual worker's round: one segment.
+/// A computed segment: one round of one virtual worker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskRow {
-    /// Who computed it.
+    /// The machine that computed the segment.
     pub machine: MachineId,
-    /// The lease's fencing number.
+    /// The lease's fencing token.
     pub attempt: u32,
     /// SHA-256 of the delta artifact.
     pub delta: Hash,
-    /// Seal on its step trace.
+    /// The sealed commitment to the segment's step trace.
     pub seal: Hash,
-    /// CPU time, microseconds (claimed).
+    /// The claimed CPU time, in microseconds.
     pub cpu_us: u64,
-    /// Lease time billed for it, ms.
+    /// The lease time billed for the segment, in ms.
     pub billed_ms: u64,
 }

@@ -1,4 +1,4 @@
-//! Stored rows of money: holds, supply, transfers in two phases.
+//! Stored rows of the ledger: job holds, the money supply and two-phase transfers.
 
 use crate::{
     economy::Economy,
@@ -6,72 +6,72 @@ use crate::{
     ids::{AccountId, HoldId, JobId, ProposalId},
     keyed::Identified,
     money::Money,
-    registry::Place,
+    registry::RowPosition,
 };
 use serde::{Deserialize, Serialize};
 
-/// Money set aside for one job.
+/// The money that is reserved for one training job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldRow {
-    /// Whose job.
+    /// The job for which the money is reserved.
     pub job: JobId,
-    /// Whose money.
+    /// The account whose money is reserved.
     pub payer: AccountId,
-    /// What the hold was set to: at submission the order's total limit, from the match on the agreement's price.
+    /// The size of the hold: the order's total limit at submission, and the agreed price after the match.
     pub held: Money,
-    /// Paid out of it so far, fees not included.
+    /// The amount paid from the hold so far, excluding fees.
     pub paid: Money,
-    /// Charged as fees out of it so far.
+    /// The fees charged to the hold so far.
     pub fees: Money,
-    /// Given back at its close.
+    /// The amount refunded when the hold closed.
     pub refunded: Money,
-    /// Whether it still holds anything to decide on.
+    /// Whether the hold has not been closed yet.
     pub open: bool,
 }
 
 impl HoldRow {
-    /// What is still on hold.
+    /// Returns the amount that is still on hold.
     pub fn remaining(&self) -> Money {
         self.held.saturating_sub(self.paid).saturating_sub(self.fees).saturating_sub(self.refunded)
     }
 }
 
-/// What an account drew from the faucet lately.
+/// An account's recent draws from the faucet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaucetRow {
-    /// Ledger time (ms) and amount, ascending.
+    /// The ledger time (in ms) and amount of each draw, oldest first.
     pub draws: Vec<(u64, Money)>,
 }
 
-/// What all money came from and went to, besides the totals.
+/// A breakdown of the money supply by origin.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Supply {
-    /// Ever given by the faucet.
+    /// The total that the faucet has paid out.
     pub from_faucet: Money,
-    /// Ever emitted.
+    /// The total that epochs have emitted.
     pub emitted: Money,
-    /// Ever issued, and ever redeemed.
+    /// The total that the administrators have issued.
     pub issued: Money,
-    /// See `issued`.
+    /// The total that the administrators have redeemed.
     pub redeemed: Money,
 }
 
-/// An account of the system that admins pay out of.
+/// A system account from which the administrators can pay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Budget {
-    /// Fees, and what of the emission nobody else gets.
+    /// The treasury, which receives fees and the remainder of the emission.
     Treasury,
-    /// What the network adds to prices.
+    /// The budget from which the network subsidises earnings.
     Subsidy,
-    /// Drilling campaigns.
+    /// The budget from which drilling campaigns are paid.
     Campaigns,
 }
 
 impl Budget {
-    /// Each of them, in the order in which an emission is split.
+    /// All budgets, in the order in which an emission is split.
     pub const ALL: [Budget; 3] = [Budget::Treasury, Budget::Subsidy, Budget::Campaigns];
 
-    /// The account.
+    /// Returns the budget's account.
     pub const fn account(self) -> AccountId {
         match self {
             Budget::Treasury => AccountId::TREASURY,
@@ -80,7 +80,7 @@ impl Budget {
         }
     }
 
-    /// The wire's name.
+    /// Returns the name used on the wire.
     pub const fn as_str(self) -> &'static str {
         match self {
             Budget::Treasury => "treasury",
@@ -90,58 +90,58 @@ impl Budget {
     }
 }
 
-/// What admins may do with money. Each answers to something outside, by its reference.
+/// A monetary operation of the administrators. Each one has a reference to an external transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Deed {
-    /// Money is made for the issuer.
+pub enum MonetaryOperation {
+    /// Money is minted for the issuer.
     Issue,
     /// The issuer's money is burned.
     Redeem,
     /// A budget pays an account.
     Grant {
-        /// Which.
+        /// The budget that pays.
         from: Budget,
-        /// Whom.
+        /// The account that is paid.
         to: AccountId,
     },
 }
 
-/// What was done under an external reference; kept for ever, so that it is never done again.
+/// The record of a monetary operation under its external reference. It is retained permanently, so that the reference cannot be used twice.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExternalRow {
-    /// What.
-    pub deed: Deed,
-    /// How much.
+    /// The operation that was executed.
+    pub operation: MonetaryOperation,
+    /// The amount that was issued, redeemed or granted.
     pub amount: Money,
-    /// By which proposal.
+    /// The proposal that authorised the operation.
     pub proposal: ProposalId,
-    /// Index of the entry.
+    /// The index of the log entry that executed the operation.
     pub index: u64,
-    /// Its ledger time, ms.
+    /// The ledger time of the operation, in ms.
     pub at_ms: u64,
 }
 
-/// A transfer whose second phase has not come yet.
+/// A two-phase transfer that is waiting for its second phase.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldTransfer {
-    /// Its id.
+    /// The hold's id.
     pub id: HoldId,
-    /// Whose money.
+    /// The account whose money is on hold.
     pub payer: AccountId,
-    /// Who decides about it.
+    /// The payee, who may post or void the hold.
     pub to: AccountId,
-    /// What is on hold.
+    /// The amount on hold.
     pub amount: Money,
-    /// Ledger time at which it goes back, ms.
+    /// The ledger time at which the hold expires and is refunded, in ms.
     pub expires_ms: u64,
-    /// Shown in both statements; may be empty.
+    /// The optional memo that appears in both accounts' statements.
     #[serde(with = "memo")]
     pub memo: Option<Memo>,
-    /// Places of the rows of `payer` and `to`, which they keep.
-    pub(crate) places: (Place, Place),
+    /// The permanent positions of the rows of `payer` and `to`.
+    pub(crate) places: (RowPosition, RowPosition),
 }
 
-/// A memo is stored as its text.
+/// Serialises a memo as its text.
 mod memo {
     use super::Memo;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -163,7 +163,7 @@ impl Identified for HeldTransfer {
     }
 }
 
-/// What genesis may make without the admins; `None` above [`Money::MAX`].
+/// Returns the most that the genesis can mint without the administrators, or `None` if it exceeds [`Money::MAX`].
 pub(crate) fn promised(economy: &Economy, faucet_total: Money) -> Option<Money> {
-    economy.most_emitted()?.checked_add(faucet_total)
+    economy.emission_bound()?.checked_add(faucet_total)
 }

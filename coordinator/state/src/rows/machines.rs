@@ -1,4 +1,4 @@
-//! Stored rows of machines, and of what waits for them.
+//! Stored rows of machines and of their work queues.
 
 use super::reliability::Reliability;
 use crate::{
@@ -9,44 +9,43 @@ use crate::{
 use matrixai_protocol::drilling::Kernel;
 use serde::{Deserialize, Serialize};
 
-/// Drills that may run one after another while a lease of a job waits.
+/// The maximum number of drilling leases that may run consecutively while a job's lease is waiting.
 pub(crate) const DRILLS_IN_A_ROW_MAX: u32 = 2;
 
-/// What waits for a machine.
+/// The work that is queued for a machine.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct QueueRow {
-    /// Drills that wait for the slot, oldest first, with their attempts.
+    /// The drilling work units that are waiting for the slot, oldest first, with their fencing tokens.
     pub(crate) drills: Vec<(UnitId, u32)>,
-    /// The units that the slot's drill was granted with, itself first, and those of the others that are not committed to yet: one machine
-    /// computes them in one go (`drilling/batches.rs`).
+    /// The set of work units that were assigned together with the one in the slot, which is listed first. The machine computes them as one batch (`drilling/batches.rs`).
     pub(crate) set: Vec<UnitId>,
-    /// See `set`.
+    /// The other work units of `set` that are not committed yet, with their fencing tokens.
     pub(crate) along: Vec<(UnitId, u32)>,
-    /// Leases of jobs that wait for the slot, oldest first.
+    /// The job leases that are waiting for the slot, oldest first.
     pub(crate) leases: Vec<Lease>,
-    /// Units whose commitments are all in: it is to reveal.
+    /// The work units that the machine must reveal, because all commitments are in.
     pub(crate) reveals: Vec<UnitId>,
-    /// Units whose results are looked at: it is to show the rows behind its own.
+    /// The work units for which the machine must answer a row challenge.
     pub(crate) rows: Vec<UnitId>,
-    /// Drills that the slot has run since it last ran a lease of a job.
+    /// The number of drilling leases that the slot has run since its last job lease.
     pub(crate) drills_in_a_row: u32,
-    /// The drills of one kernel that it has run since it last ran anything else (`drilling/batches.rs`).
-    pub(crate) run: Option<Run>,
+    /// The machine's current uninterrupted run of drilling with one kernel (`drilling/batches.rs`).
+    pub(crate) run: Option<DrillRun>,
 }
 
-/// Drills of one kernel, one after the other.
+/// An uninterrupted run of drilling work units of one kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Run {
-    /// Of which kernel.
+pub(crate) struct DrillRun {
+    /// The kernel that the work units run.
     pub(crate) kernel: Kernel,
-    /// Ledger time since when, ms.
+    /// The ledger time at which the run started, in ms.
     pub(crate) since_ms: u64,
-    /// Operations of those that were committed to.
+    /// The number of operations in the run's committed work units.
     pub(crate) ops: u128,
 }
 
 impl QueueRow {
-    /// Takes the lease whose turn it is.
+    /// Removes and returns the next lease to run.
     pub(crate) fn next(&mut self) -> Option<Lease> {
         let drill = match self.drills_in_a_row < DRILLS_IN_A_ROW_MAX || self.leases.is_empty() {
             true if !self.drills.is_empty() => Some(self.drills.remove(0)),
@@ -64,156 +63,156 @@ impl QueueRow {
     }
 }
 
-/// A machine as its worker found it. Provenance: claimed.
+/// A machine's hardware, as its worker claims to have detected it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inventory {
-    /// Model of the processor.
+    /// The CPU model.
     pub cpu_model: String,
-    /// Cores that the worker may use.
+    /// The number of cores that the worker may use.
     pub cores: u32,
-    /// Instruction-set extensions that matter for speed.
+    /// The instruction set extensions that affect speed.
     pub isa: Vec<String>,
-    /// Memory, bytes.
+    /// The memory size, in bytes.
     pub ram_bytes: u64,
-    /// Disk, bytes.
+    /// The disk size, in bytes.
     pub disk_bytes: u64,
-    /// Graphics processors.
+    /// The machine's GPUs.
     pub gpus: Vec<Gpu>,
-    /// Operating system.
+    /// The operating system.
     pub os: String,
-    /// Where its owner says that it stands; empty if nothing is said.
+    /// The region that the owner declares for the machine. It is empty if none is declared.
     pub region: String,
-    /// What its disk took for good when the worker first wrote to it, bytes a second.
+    /// The disk's durable write speed when the worker first measured it, in bytes per second.
     pub disk_bytes_per_s: u64,
 }
 
-/// A graphics processor of an inventory.
+/// A GPU in a machine's inventory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gpu {
-    /// Model.
+    /// The GPU's model name.
     pub model: String,
-    /// Memory, bytes.
+    /// The GPU's memory size, in bytes.
     pub ram_bytes: u64,
 }
 
-/// What a compute slot does: one lease at a time.
+/// A lease that can occupy a machine's compute slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Lease {
-    /// A replica of a drilling unit.
+    /// A lease of one replica of a drilling work unit.
     Drill {
-        /// Which unit.
+        /// The work unit.
         unit: UnitId,
-        /// Fencing number.
+        /// The lease's fencing token.
         attempt: u32,
     },
-    /// Virtual workers of a round.
+    /// A lease of some virtual workers of a training round.
     Train {
-        /// Which job.
+        /// The training job.
         job: JobId,
-        /// Fencing number.
+        /// The lease's fencing token.
         attempt: u32,
     },
-    /// The replay of a segment.
+    /// A lease to replay a training segment.
     Replay {
-        /// Which job.
+        /// The training job.
         job: JobId,
-        /// Which segment.
+        /// The index of the segment.
         segment: u64,
-        /// Fencing number.
+        /// The lease's fencing token.
         attempt: u32,
     },
-    /// Blocks of an array.
+    /// A lease of chunks of an array job.
     Array {
-        /// Which job.
+        /// The array job.
         job: JobId,
-        /// Fencing number.
+        /// The lease's fencing token.
         attempt: u32,
     },
 }
 
-/// A granted lease and its times.
+/// The lease in a machine's compute slot, with its times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Slot {
-    /// What for.
+    /// The lease that occupies the slot.
     pub lease: Lease,
-    /// Ledger time of the grant, ms.
+    /// The ledger time at which the lease got the slot, in ms.
     pub granted_ms: u64,
-    /// Ledger time by which it must be reported, ms.
+    /// The ledger time by which the lease must be reported, in ms.
     pub deadline_ms: u64,
 }
 
-/// A machine.
+/// An enrolled machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineRow {
-    /// Its id.
+    /// The machine's id.
     pub id: MachineId,
-    /// Its key.
+    /// The machine's public key.
     pub key: Key,
-    /// The account that enrolled it and is paid for it.
+    /// The account that enrolled the machine and is paid for it.
     pub owner: AccountId,
-    /// What its worker found (claimed).
+    /// The hardware that the machine's worker claims to have detected.
     pub inventory: Inventory,
-    /// Ledger time of the enrolment, ms.
+    /// The ledger time of the enrolment, in ms.
     pub enrolled_ms: u64,
-    /// Whether a coordinator holds a live session of it.
+    /// Whether a coordinator has a live session with the machine.
     pub online: bool,
-    /// Ledger time at which `online` last changed, ms.
+    /// The ledger time at which `online` last changed, in ms.
     pub seen_ms: u64,
-    /// Round trip of its session, microseconds (measured).
+    /// The measured round-trip time of the machine's session, in microseconds.
     pub round_trip_us: u64,
-    /// What a session carried to it when a coordinator measured it, bytes a second; 0 before.
+    /// The measured network throughput to the machine, in bytes per second, or 0 before it is measured.
     pub network_bytes_per_s: u64,
-    /// Revoked by its owner; for good.
+    /// Whether the owner has permanently revoked the machine.
     pub revoked: bool,
-    /// It gets nothing new: something that it reported was proven wrong, or, if `until_shown`, it has not shown in time what is behind it.
+    /// Whether the machine is barred from new work, either because a result was proven wrong or because of an unanswered row challenge (`until_answered`).
     pub suspended: bool,
-    /// See `suspended`.
-    pub until_shown: bool,
-    /// Who keeps it from getting anything new.
-    pub rest: Rest,
-    /// Whose programs it runs (its worker's word).
+    /// Whether the suspension lasts only until the machine answers an overdue row challenge.
+    pub until_answered: bool,
+    /// Whether the machine's owner or its worker has paused it.
+    pub pause: PauseState,
+    /// The accounts whose programs the machine runs, as its worker declares.
     pub programs: Programs,
-    /// Whether its worker declines to drill: then it stays unmeasured.
+    /// Whether the worker has opted out of drilling, so that the machine's speed is never measured.
     pub undrilled: bool,
-    /// The job it is rented to.
+    /// The training job to which the machine is rented, if any.
     pub job: Option<JobId>,
-    /// Or the agreement that it is rented under.
+    /// The agreement under which the machine is rented, if any.
     pub agreement: Option<AgreementId>,
-    /// What it completed under both, and what failed by its fault.
+    /// The numbers of jobs and agreements that the machine completed and that failed through its fault.
     pub reliability: Reliability,
-    /// What auditors said of it, at most one a quality.
-    pub attested: Vec<Attestation>,
-    /// What its compute slot does. Granted and freed by `leases.rs` only.
+    /// The auditors' attestations of the machine, at most one per quality.
+    pub attested: Vec<QualityAttestation>,
+    /// The lease in the machine's compute slot. Only the scheduler and `leases.rs` assign and free it.
     pub slot: Option<Slot>,
 }
 
 impl MachineRow {
-    /// Whether it can do what it has: enrolled, not proven wrong, and there.
+    /// Returns whether the machine can continue its work: it is online, not revoked, and not proven wrong.
     pub fn available(&self) -> bool {
         self.online && !self.revoked && !self.proven_wrong()
     }
 
-    /// Whether a result of it was proven wrong: it never takes part again.
+    /// Returns whether one of the machine's results was proven wrong, which excludes it permanently.
     pub fn proven_wrong(&self) -> bool {
-        self.suspended && !self.until_shown
+        self.suspended && !self.until_answered
     }
 
-    /// Whether it has not shown in time the rows behind a drilling result: it keeps what it has, and gets nothing new before it does.
-    pub const fn is_silent(&self) -> bool {
-        self.until_shown
+    /// Returns whether the machine has an overdue row challenge. It keeps its current work, but gets no new work until it answers.
+    pub const fn is_unresponsive(&self) -> bool {
+        self.until_answered
     }
 
-    /// Whether whoever rents it has something of it: not if it is away, nor if it is silent and runs nothing any more.
+    /// Returns whether the machine is of use to its buyer. It is not if it is offline, or if it is unresponsive and has no work left.
     pub fn serves(&self) -> bool {
-        self.available() && !(self.is_silent() && self.slot.is_none())
+        self.available() && !(self.is_unresponsive() && self.slot.is_none())
     }
 
-    /// Whether nobody has rented it.
+    /// Returns whether the machine is not rented.
     pub fn is_free(&self) -> bool {
         self.job.is_none() && self.agreement.is_none()
     }
 
-    /// The wire's status.
+    /// Returns the machine's status as shown on the wire.
     pub fn status(&self) -> &'static str {
         if self.revoked {
             "revoked"
@@ -221,9 +220,9 @@ impl MachineRow {
             "suspended"
         } else if !self.online {
             "offline"
-        } else if self.is_silent() {
+        } else if self.is_unresponsive() {
             "silent"
-        } else if self.rests() {
+        } else if self.is_paused() {
             if self.is_free() && self.slot.is_none() { "resting" } else { "draining" }
         } else if !self.is_free() {
             "rented"
@@ -237,29 +236,29 @@ impl MachineRow {
     }
 }
 
-/// Something that a machine has so much of. Closed; append at the end (stored by position).
+/// A measurable property of a machine. Variants are stored by position, so add new ones only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Quality {
-    /// Cores that the worker may use.
+    /// The number of cores that the worker may use.
     Cores,
-    /// Memory, bytes.
+    /// The memory size, in bytes.
     Ram,
-    /// Disk, bytes.
+    /// The disk size, in bytes.
     Disk,
-    /// What the disk takes for good, bytes a second.
+    /// The disk's durable write speed, in bytes per second.
     DiskSpeed,
-    /// What the network carries, bytes a second.
+    /// The network throughput, in bytes per second.
     Network,
-    /// Memory of one graphics processor, bytes.
+    /// The memory size of one GPU, in bytes.
     GpuRam,
 }
 
 impl Quality {
-    /// All of them.
+    /// All variants.
     pub const ALL: [Quality; 6] =
         [Quality::Cores, Quality::Ram, Quality::Disk, Quality::DiskSpeed, Quality::Network, Quality::GpuRam];
 
-    /// Its name in queries and commands.
+    /// Returns the quality's name in queries and commands.
     pub const fn name(self) -> &'static str {
         match self {
             Quality::Cores => "cores",
@@ -271,59 +270,59 @@ impl Quality {
         }
     }
 
-    /// The quality of a name.
+    /// Returns the quality with this name.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|quality| quality.name() == name)
     }
 }
 
-/// Who says so.
+/// The source of the value of a machine's quality.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Source {
-    /// Others have measured it.
+pub enum QualitySource {
+    /// The network has measured the value.
     Measured,
-    /// This auditor says so.
+    /// This auditor has attested the value.
     Attested(AccountId),
-    /// The machine or its owner says so.
+    /// The machine or its owner claims the value.
     Claimed,
 }
 
-/// What an auditor said of a machine.
+/// An auditor's attestation of one quality of a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Attestation {
-    /// What of.
+pub struct QualityAttestation {
+    /// The quality that is attested.
     pub quality: Quality,
-    /// How much.
+    /// The attested value.
     pub value: u64,
-    /// The auditor.
+    /// The auditor who made the attestation.
     pub by: AccountId,
-    /// Ledger time, ms.
+    /// The ledger time of the attestation, in ms.
     pub at_ms: u64,
 }
 
-/// Who keeps a machine from getting anything new.
+/// The parties that have paused a machine.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rest {
-    /// Its owner's account.
+pub struct PauseState {
+    /// Whether the owner's account has paused the machine.
     pub by_owner: bool,
-    /// Its worker, by what it was told on the machine itself.
+    /// Whether the worker was paused on the machine itself.
     pub by_worker: bool,
 }
 
 /// A machine's deposit, which is never zero.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StakeRow {
-    /// Whose money it is.
+    /// The account that made the deposit.
     pub owner: AccountId,
-    /// Locked on its account.
+    /// The amount that is locked on that account.
     pub locked: Money,
-    /// Ledger time at which it goes back, ms; none as long as the machine is offered or rented.
+    /// The ledger time at which the deposit is refunded, in ms, or `None` while the machine is offered or rented.
     pub returns_ms: Option<u64>,
 }
 
 impl Inventory {
-    /// Whether the processor multiplies and adds with one rounding, as all with AVX2 or NEON do.
-    pub(crate) fn fuses(&self) -> bool {
+    /// Returns whether the CPU has fused multiply-add, as all CPUs with AVX2 or NEON do.
+    pub(crate) fn has_fma(&self) -> bool {
         self.isa.iter().any(|name| matches!(name.as_str(), "fma" | "avx2" | "neon"))
     }
 }

@@ -1,6 +1,6 @@
 //! Stored rows of the market: offers, orders and trades.
 
-use super::reliability::Standing;
+use super::reliability::BuyerProfile;
 use crate::{
     ids::{AccountId, JobId, MachineId, OfferId, OrderId},
     keyed::Identified,
@@ -9,41 +9,41 @@ use crate::{
         query::{Query, preference::Preference},
     },
     money::Money,
-    registry::Place,
+    registry::RowPosition,
 };
 use serde::{Deserialize, Serialize};
 
-/// Machines of one order.
+/// The maximum number of machines per order.
 pub const ORDER_MACHINES_MAX: u32 = 64;
-/// Longest rent, seconds (30 days).
+/// The maximum duration of a rental, in seconds (30 days).
 pub const DURATION_S_MAX: u64 = 2_592_000;
-/// Start deadline of an order that names none, seconds: until a job is matched, or a machine that was rented begins.
+/// The default start deadline, in seconds: the time within which a job must be matched, or a rented machine must start.
 pub const START_DEADLINE_DEFAULT_S: u64 = 120;
-/// Open offers of one machine.
+/// The maximum number of open offers per machine.
 pub const OFFERS_PER_MACHINE_MAX: usize = 16;
-/// Agreements kept for `trades()`; older ones are in the history of events.
+/// The number of trades that are retained for `trades()`. Older ones are in the event history.
 pub const TRADES_MAX: u64 = 10_000;
 
-/// The order that rents machines for a job.
+/// The terms of the order that rents machines for a training job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderTerms {
-    /// Machines wanted, all or none.
+    /// The number of machines wanted. The job gets all of them or none.
     pub machines: u32,
-    /// Highest price of one machine, minor units per hour.
+    /// The maximum price of one machine, in minor units per hour.
     pub price_limit: Money,
-    /// Highest hold for the whole job, fees included.
+    /// The maximum hold for the whole job, including fees.
     pub total_limit: Money,
-    /// Longest rent, seconds; the hold covers it.
+    /// The maximum rental duration, in seconds, which the hold must cover.
     pub duration_s: u64,
     /// The job is closed if it has not matched this many seconds after submission; 0 means 120.
     pub start_deadline_s: u64,
-    /// What each machine must be.
+    /// The query that each machine must satisfy.
     pub query: Query,
 }
 
 impl OrderTerms {
-    /// The same with one more condition; none if its query has no room for that.
-    pub(crate) fn asking(&self, condition: &str) -> Option<Self> {
+    /// Returns the terms with one more condition in their query, or `None` if the query would become too large.
+    pub(crate) fn with_condition(&self, condition: &str) -> Option<Self> {
         let text = if self.query.accepts_all() {
             condition.to_owned()
         } else {
@@ -53,21 +53,21 @@ impl OrderTerms {
     }
 }
 
-/// What became of an offer.
+/// The status of an offer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OfferStatus {
-    /// In the book.
+    /// The offer is in the order book.
     Open,
-    /// Its machine works under it.
+    /// The machine is rented under this offer.
     Rented,
-    /// Taken back by its maker, or its machine was revoked or suspended.
+    /// The offer was withdrawn by its owner, or its machine was revoked or suspended.
     Withdrawn,
-    /// Its time is over.
+    /// The offer has expired.
     Lapsed,
 }
 
 impl OfferStatus {
-    /// The wire's status.
+    /// Returns the name used on the wire.
     pub const fn as_str(self) -> &'static str {
         match self {
             OfferStatus::Open => "open",
@@ -77,7 +77,7 @@ impl OfferStatus {
         }
     }
 
-    /// Whether it can never be had again.
+    /// Returns whether the offer has ended permanently.
     pub const fn ended(self) -> bool {
         match self {
             OfferStatus::Open | OfferStatus::Rented => false,
@@ -86,34 +86,34 @@ impl OfferStatus {
     }
 }
 
-/// A machine for rent.
+/// An offer of a machine for rent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OfferRow {
-    /// Its id.
+    /// The offer's id.
     pub id: OfferId,
-    /// What is for rent.
+    /// The offered machine.
     pub machine: MachineId,
-    /// Who is paid.
+    /// The account that is paid for a rental.
     pub owner: AccountId,
-    /// Minor units per hour.
+    /// The price, in minor units per hour.
     pub price_per_hour: Money,
-    /// Shortest rent, seconds.
+    /// The minimum rental duration, in seconds.
     pub duration_min_s: u64,
-    /// Longest rent, seconds.
+    /// The maximum rental duration, in seconds.
     pub duration_max_s: u64,
-    /// Ledger time at which it lapses, ms.
+    /// The ledger time at which the offer expires, in ms.
     pub expires_ms: u64,
-    /// What became of it.
+    /// The offer's current status.
     pub status: OfferStatus,
-    /// Ledger time of its making, ms.
-    pub made_ms: u64,
-    /// Its place in time among all offers and orders.
+    /// The ledger time at which the offer was made, in ms.
+    pub created_ms: u64,
+    /// The offer's sequence number among all offers and orders, which gives its time priority.
     pub sequence: u64,
-    /// Disk that goes with it, GiB (claimed); none for all that the machine has.
+    /// The claimed disk space that is included, in GiB, or `None` for the machine's whole disk.
     pub disk_gib: Option<u32>,
-    /// How the machine may be taken back while it is rented; none for an offer on demand.
+    /// The terms on which a rental may be preempted, or `None` for an on-demand offer.
     pub interruption: Option<Interruption>,
-    /// What a buyer must be.
+    /// The query that a buyer must satisfy.
     pub buyers: Query,
 }
 
@@ -125,51 +125,51 @@ impl Identified for OfferRow {
     }
 }
 
-/// A waiting order.
+/// An order that is waiting for machines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderRow {
-    /// Its id; a job's order has the job's.
+    /// The order's id. A job's order has the job's id.
     pub id: OrderId,
-    /// The job it is for; none for one that stands by itself.
+    /// The training job for which the order was placed, or `None` for a standalone order.
     pub job: Option<JobId>,
-    /// The array with which it ends, and every agreement that it leads to.
+    /// The array job with which the order and all of its agreements end, if any.
     pub array: Option<JobId>,
-    /// Who pays.
+    /// The account that pays for the machines.
     pub buyer: AccountId,
-    /// Machines that it still wants.
+    /// The number of machines that the order still wants.
     pub wanted: u32,
-    /// Machines that it takes at least at once.
+    /// The minimum number of machines that the order accepts at once.
     pub least: u32,
-    /// Highest price of one machine, minor units per hour.
+    /// The maximum price of one machine, in minor units per hour.
     pub price_limit: Money,
-    /// What its further agreements may cost, fees included. It is on hold: the job's, or its own.
+    /// The maximum total cost of the order's future agreements, including fees. This amount is on hold, for the job or for the order itself.
     pub money: Money,
-    /// How long it rents, seconds.
+    /// The rental duration, in seconds.
     pub duration_s: u64,
-    /// How long a machine may take to begin, and may stay away later, seconds; 0 for a job's, which has its own rules.
+    /// The time that a machine may take to start, in seconds. It is 0 for a training job's order, which has its own rules.
     pub start_s: u64,
-    /// See `start_s`.
+    /// The time that a rented machine may stay offline, in seconds. It is 0 for a training job's order.
     pub away_s: u64,
-    /// What each machine must be.
+    /// The query that each machine must satisfy.
     pub query: Query,
-    /// This offer or nothing.
+    /// The only offer that the order may take, if it names one.
     pub select: Option<OfferId>,
-    /// Whether it waits for what it does not get in its turn.
+    /// Whether the unfilled part of the order rests in the order book.
     pub rests: bool,
-    /// The fee when it was placed, basis points: the hold covers it.
+    /// The fee at the time that the order was placed, in basis points. The hold covers it.
     pub fee_bp: u32,
-    /// Memory that each machine must have claimed, bytes.
+    /// The memory that each machine must claim to have, in bytes.
     pub memory_bytes: u64,
-    /// Its place in time among all offers and orders.
+    /// The order's sequence number among all offers and orders, which gives its time priority.
     pub sequence: u64,
-    /// Ledger time until which it waits, ms.
+    /// The ledger time until which the order waits, in ms.
     pub due_ms: u64,
-    /// Whether it takes machines that may be taken back. A job's never does: its machines check each other to the end.
+    /// Whether the order accepts preemptible machines. A training job's order never does, because its machines check each other until the end.
     pub interruptible: bool,
-    /// Which machines it likes best; the cheapest if none.
+    /// The expression by which machines are ranked. By default the cheapest come first.
     pub prefer: Option<Preference>,
-    /// What its buyer was when it was placed or amended.
-    pub standing: Standing,
+    /// The buyer's account age and reliability when the order was placed or amended.
+    pub buyer_profile: BuyerProfile,
 }
 
 impl Identified for OrderRow {
@@ -180,73 +180,73 @@ impl Identified for OrderRow {
     }
 }
 
-/// One machine of an agreement.
+/// A trade: the match of one machine to an order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TradeRow {
-    /// The order that it serves.
+    /// The order that was matched.
     pub order: OrderId,
-    /// The job it works for; none for an order that stands by itself.
+    /// The training job for which the machine works, or `None` for a standalone order.
     pub job: Option<JobId>,
-    /// The offer that was taken.
+    /// The offer that was accepted.
     pub offer: OfferId,
-    /// The machine.
+    /// The rented machine.
     pub machine: MachineId,
-    /// Who pays.
+    /// The account that pays for the rental.
     pub buyer: AccountId,
-    /// Who is paid.
+    /// The account that is paid for the rental.
     pub seller: AccountId,
-    /// The price agreed on, minor units per hour.
+    /// The agreed price, in minor units per hour.
     pub price_per_hour: Money,
-    /// Ledger time of the match, ms.
+    /// The ledger time of the match, in ms.
     pub matched_ms: u64,
 }
 
-/// A machine that an order was given.
+/// A machine that was matched to an order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct MatchedMachine {
     pub(crate) machine: MachineId,
     pub(crate) owner: AccountId,
     pub(crate) offer: OfferId,
-    /// Where the offer's row is.
-    pub(crate) place: Place,
+    /// The position of the offer's row.
+    pub(crate) place: RowPosition,
     pub(crate) price_per_hour: Money,
 }
 
-/// What matching has not looked at yet.
+/// The new or changed offers and orders that matching has not examined yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Fresh {
-    /// Offers that may be what an order waits for.
+    /// The offers that may satisfy a waiting order.
     pub(crate) offers: Vec<FreshOffer>,
-    /// Orders, in order.
+    /// The orders to examine, in order of arrival.
     pub(crate) orders: Vec<FreshOrder>,
-    /// Where among the orders the offers' turn goes on, once it has begun.
+    /// The order at which the scan for the new offers resumes, once it has started.
     pub(crate) from: Option<OrderKey>,
 }
 
-/// An offer that has not been looked at.
+/// An offer that matching has not examined yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FreshOffer {
     pub(crate) id: OfferId,
-    /// Where its row is, most likely; not stored.
+    /// The probable position of the offer's row. This hint is not stored.
     #[serde(skip)]
-    pub(crate) place: Place,
+    pub(crate) place: RowPosition,
 }
 
-/// An order that has not been looked at.
+/// An order that matching has not examined yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FreshOrder {
     pub(crate) id: OrderId,
-    /// It was placed, not amended: its query may be new.
+    /// Whether the order was placed rather than amended, so that its query may be new.
     pub(crate) placed: bool,
-    /// Where its row is, most likely; not stored.
+    /// The probable position of the order's row. This hint is not stored.
     #[serde(skip)]
-    pub(crate) place: Place,
+    pub(crate) place: RowPosition,
 }
 
-/// Place of an order: highest limit first, then oldest.
+/// An order's priority key: the highest price limit first, and then the oldest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OrderKey {
-    /// [`Money::MAX`] less the limit.
+    /// [`Money::MAX`] minus the price limit.
     pub(crate) below_max: Money,
     pub(crate) sequence: u64,
 }
@@ -257,26 +257,26 @@ impl From<Rank> for OrderKey {
     }
 }
 
-/// A class of prices: four to each power of two.
+/// A logarithmic price bucket. There are four buckets per power of two.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct PriceClass(pub(crate) u16);
 
 impl PriceClass {
-    /// The class of a price; a higher price is in no lower one.
+    /// Returns the bucket of a price. A higher price is never in a lower bucket.
     pub(crate) fn of(price: Money) -> Self {
         let units = price.units();
-        // The two bits behind the first one; what is below four has a class of its own.
+        // Use the two bits after the leading one. Each price below four has its own bucket.
         let power = units.checked_ilog2().unwrap_or(0).max(2);
         let leading = u16::try_from(units >> power.saturating_sub(2)).unwrap_or(u16::MAX);
         Self(u16::try_from(power).unwrap_or(u16::MAX).saturating_mul(4).saturating_add(leading))
     }
 }
 
-/// How a machine may be taken back while it is rented.
+/// The terms on which a rented machine may be preempted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Interruption {
-    /// What an order pays at least for which it is taken back, minor units per hour; never less than the offer's price.
+    /// The minimum price at which another order may preempt the rental, in minor units per hour. It is never below the offer's price.
     pub reserve_price: Money,
-    /// Notice that its buyer has then, and for which it is still paid, minutes: 1 to [`GRACE_MIN_MAX`](crate::market::GRACE_MIN_MAX).
+    /// The paid grace period that the preempted buyer gets, in minutes: 1 to [`GRACE_MIN_MAX`](crate::market::GRACE_MIN_MAX).
     pub grace_min: u32,
 }

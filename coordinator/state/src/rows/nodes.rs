@@ -7,24 +7,24 @@ use crate::{
 };
 use serde::{Deserialize, Serialize};
 
-/// What the admins want a node to be.
+/// The membership status that the administrators have set for a coordinator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Standing {
-    /// Follows the log and has no vote.
+pub enum NodeMembership {
+    /// The node follows the log but has no vote.
     Learner,
-    /// Counts in every majority.
+    /// The node counts towards every majority.
     Voter,
-    /// Left for good.
+    /// The node has been removed permanently.
     Removed,
 }
 
-impl Standing {
-    /// The wire's standing.
+impl NodeMembership {
+    /// Returns the name used on the wire.
     pub const fn as_str(self) -> &'static str {
         match self {
-            Standing::Learner => "learner",
-            Standing::Voter => "voter",
-            Standing::Removed => "removed",
+            NodeMembership::Learner => "learner",
+            NodeMembership::Voter => "voter",
+            NodeMembership::Removed => "removed",
         }
     }
 }
@@ -32,24 +32,24 @@ impl Standing {
 /// A coordinator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRow {
-    /// Its raft id.
+    /// The coordinator's Raft id.
     pub id: NodeId,
-    /// Signs its commands and proves its beacon shares.
+    /// The key with which the coordinator signs commands and proves its beacon shares.
     pub key: Key,
-    /// host:port of its gRPC server.
+    /// The `host:port` of the coordinator's gRPC server.
     pub grpc: String,
-    /// host:port of its web server.
+    /// The `host:port` of the coordinator's web server.
     pub web: String,
-    /// What the admins want it to be.
-    pub standing: Standing,
-    /// Newest rules version that it announced; [`rules::FIRST`] before it has announced any.
+    /// The membership status that the administrators have set.
+    pub status: NodeMembership,
+    /// The newest rules version that the coordinator has announced, or [`rules::FIRST`] before any announcement.
     pub rules_version: u32,
 }
 
 impl NodeRow {
-    /// A voter from the start.
+    /// Creates the row of a genesis coordinator, which is a voter from the start.
     pub(crate) fn of_genesis(node: &GenesisNode) -> Self {
         let GenesisNode { id, key, grpc, web } = node.clone();
-        Self { id, key, grpc, web, standing: Standing::Voter, rules_version: rules::FIRST }
+        Self { id, key, grpc, web, status: NodeMembership::Voter, rules_version: rules::FIRST }
     }
 }

@@ -4,21 +4,20 @@ use matrixai_protocol::{drilling::Kernel, power::Average};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Verified units that a speed is the median of, and below which it is provisional. Few, so that a machine whose speed
-/// changes is seen to have changed after three units.
+/// The number of verified work units over which a speed's median is taken. With fewer, the speed is provisional. The number is small, so that a change of speed shows after three work units.
 pub const SPEED_SAMPLES: usize = 5;
 
-/// A machine's speed at one kernel.
+/// A machine's measured speed on one kernel.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpeedRow {
-    /// Operations (memwalk: reads) per second of the last verified units, oldest first, at most [`SPEED_SAMPLES`].
+    /// The speeds of the latest verified work units in operations (for memwalk, reads) per second, oldest first. There are at most [`SPEED_SAMPLES`].
     pub samples: Vec<u64>,
-    /// Verified units ever.
+    /// The total number of verified work units.
     pub verified: u32,
 }
 
 impl SpeedRow {
-    /// Median of the samples, the lower one of two; 0 without any.
+    /// Returns the median of the samples (the lower one for an even count), or 0 if there are none.
     pub fn median(&self) -> u64 {
         let mut sorted = [0; SPEED_SAMPLES];
         let newest = self.samples.iter().rev().take(SPEED_SAMPLES);
@@ -29,22 +28,22 @@ impl SpeedRow {
         sorted.get(middle).copied().unwrap_or(0)
     }
 
-    /// The slowest sample; 0 without any.
+    /// Returns the slowest sample, or 0 if there are none.
     pub fn min(&self) -> u64 {
         self.samples.iter().copied().min().unwrap_or(0)
     }
 
-    /// The fastest sample; 0 without any.
+    /// Returns the fastest sample, or 0 if there are none.
     pub fn max(&self) -> u64 {
         self.samples.iter().copied().max().unwrap_or(0)
     }
 
-    /// Whether there are too few samples to rely on.
+    /// Returns whether there are too few samples to rely on.
     pub fn provisional(&self) -> bool {
         self.samples.len() < SPEED_SAMPLES
     }
 
-    /// One with these samples.
+    /// Creates a row with these samples.
     #[cfg(test)]
     pub(crate) fn of(samples: &[u64]) -> Self {
         let mut row = Self::default();
@@ -61,69 +60,69 @@ impl SpeedRow {
     }
 }
 
-/// What a machine has shown so far.
+/// A machine's verified speeds, earned computing power and drilling record.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PowerRow {
-    /// By kernel; only kernels with at least one verified unit.
+    /// The speed on each kernel that has at least one verified work unit.
     pub speeds: BTreeMap<Kernel, SpeedRow>,
-    /// Ever earned by drilling, and by replays that were compared to the bit, micro-ut.
+    /// The total earned by drilling and by bit-exact replays, in micro-ut.
     pub drilling_micro_ut: u128,
-    /// Ever earned by verified training, micro-ut.
+    /// The total earned by verified training, in micro-ut.
     pub training_micro_ut: u128,
-    /// Most memory that a verified unit of `memwalk` filled, bytes.
+    /// The most memory that a verified `memwalk` work unit has filled, in bytes.
     pub memory_bytes: u64,
-    /// What was earned lately.
-    pub effective: Effective,
-    /// Units it was drawn for.
+    /// The machine's effective power, which reflects its recent earnings.
+    pub effective: EffectivePower,
+    /// The number of work units for which the machine was sampled.
     pub units_drawn: u32,
-    /// Units it took part in that were accepted.
+    /// The number of the machine's work units that were accepted.
     pub units_accepted: u32,
-    /// Units that were rejected or that it forfeited.
+    /// The number of the machine's work units that were rejected or forfeited.
     pub units_lost: u32,
-    /// Accepted units since the last one lost.
+    /// The number of accepted work units since the last lost one.
     pub consecutive_valid: u32,
-    /// How often in a row it let others wait for its part, and when it last did, ledger time, ms.
+    /// The number of consecutive times that the machine kept others waiting by missing a work unit's deadline.
     pub missed: u32,
-    /// See `missed`.
+    /// The ledger time of the last missed deadline, in ms.
     pub(crate) missed_ms: u64,
 }
 
-/// Figures are in 2^-20 ut a day.
+/// A machine's effective power. Values are in 2^-20 ut per day.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Effective {
-    /// What counts: both kinds put together by the policy of the last hour's close.
+pub struct EffectivePower {
+    /// The combination of the drilling and training averages, under the policy at the end of the last hour.
     pub power: u64,
-    /// By drilling, and by replays that were compared to the bit.
+    /// The moving average of earnings from drilling and from bit-exact replays.
     pub drilling: Average,
-    /// By verified training.
+    /// The moving average of earnings from verified training.
     pub training: Average,
-    pub(crate) open: Open,
-    /// Ledger time since which it is rented, ms.
+    pub(crate) open: CurrentHour,
+    /// The ledger time since which the machine has been rented, in ms.
     pub(crate) rented_since_ms: Option<u64>,
-    /// When its timer is due, ms; none without one.
+    /// The ledger time of the row's timer, in ms, if it has one.
     pub(crate) due_ms: Option<u64>,
 }
 
-/// The hour that is not over yet.
+/// A machine's earnings in the current, unfinished hour.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Open {
-    /// Hours since 1970.
+pub(crate) struct CurrentHour {
+    /// The hour, counted since 1970.
     pub(crate) hour: u64,
     pub(crate) drilling_micro_ut: u64,
     pub(crate) training_micro_ut: u64,
-    /// For how long of it the machine was rented before `rented_since_ms`.
+    /// The time for which the machine was rented in this hour before `rented_since_ms`, in ms.
     pub(crate) rented_ms: u64,
 }
 
-/// A machine's averages at the end of a day, 2^-20 ut a day. Days without a row were as the last one before them.
+/// A machine's power averages at the end of a day, in 2^-20 ut per day. A day without a row has the values of the last earlier row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Day {
-    /// Days since 1970.
+pub struct DailyPower {
+    /// The day, counted since 1970.
     pub day: u32,
-    /// As they counted.
+    /// The combined effective power.
     pub power: u64,
-    /// By drilling.
+    /// The average from drilling.
     pub drilling: u64,
-    /// By training.
+    /// The average from training.
     pub training: u64,
 }

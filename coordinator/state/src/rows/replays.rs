@@ -1,4 +1,4 @@
-//! Stored rows of segments that are replayed.
+//! Stored rows of the training segments that verifiers replay.
 
 use super::jobs::Accuracy;
 use crate::{
@@ -7,23 +7,23 @@ use crate::{
 };
 use serde::{Deserialize, Serialize};
 
-/// How far the replay of a segment is.
+/// The state of a segment's replay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplayState {
-    /// For a verifier, or for its report.
+    /// The replay is waiting for a verifier or for the verifier's report.
     Waiting,
-    /// The delta is equal; the prover is to open its seal.
+    /// The verifier's delta matches, and the prover must now open its sealed trace.
     Replayed,
-    /// Delta and trace are equal.
+    /// Both the delta and the trace match.
     Equal,
-    /// They are not.
+    /// The delta or the trace differs.
     Unequal,
-    /// The delta is equal, and the prover did not open in time: its lease is not paid.
+    /// The delta matches, but the prover did not open its trace in time, so its lease is not paid.
     Unopened,
 }
 
 impl ReplayState {
-    /// The wire's state.
+    /// Returns the name used on the wire.
     pub const fn as_str(self) -> &'static str {
         match self {
             ReplayState::Waiting => "waiting",
@@ -35,46 +35,46 @@ impl ReplayState {
     }
 }
 
-/// What a verifier found.
+/// The result that a verifier reported for a replay.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
-    /// Root of its own step trace.
+pub struct ReplayReport {
+    /// The Merkle root of the verifier's own step trace.
     pub trace_root: Hash,
-    /// SHA-256 of its own delta.
+    /// The SHA-256 of the verifier's own delta.
     pub delta: Hash,
-    /// What it counted on the validation rows.
+    /// The accuracy that the verifier measured on the validation set.
     pub accuracy: Accuracy,
-    /// Fingerprints of the models that it made again.
+    /// The fingerprints of the models that the verifier recomputed.
     pub remade: Vec<Hash>,
 }
 
-/// A challenged segment.
+/// A challenged segment of a training job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplayRow {
-    /// round * virtual workers + virtual worker.
+    /// The segment's index: round * virtual workers + virtual worker.
     pub segment: u64,
-    /// The round, from 0.
+    /// The segment's round, counted from 0.
     pub round: u32,
-    /// The virtual worker.
+    /// The segment's virtual worker.
     pub virtual_worker: u32,
-    /// Who computed it.
+    /// The machine that originally computed the segment.
     pub prover: MachineId,
-    /// Who replays it; none until one is drawn.
+    /// The machine that replays the segment, or `None` until one is elected.
     pub verifier: Option<MachineId>,
-    /// What the verifier is paid, minor units per hour.
+    /// The verifier's price, in minor units per hour.
     pub price_per_hour: Money,
-    /// The lease's fencing number; 0 before the first.
+    /// The lease's fencing token, or 0 before the first lease.
     pub attempt: u32,
-    /// How far it is.
+    /// The replay's current state.
     pub state: ReplayState,
-    /// Ledger time of the lease's grant, ms; 0 before.
+    /// The ledger time at which the lease got the verifier's slot, in ms, or 0 before that.
     pub granted_ms: u64,
-    /// Ledger time of the lease's deadline, then of the opening's, ms.
+    /// The ledger time of the lease's deadline, and later of the deadline for opening the trace, in ms.
     pub due_ms: u64,
-    /// What the verifier found.
-    pub report: Option<Report>,
-    /// The claimed trace root, once its seal is open.
+    /// The verifier's report.
+    pub report: Option<ReplayReport>,
+    /// The claimed trace root, once its seal has been opened.
     pub opened: Option<Hash>,
-    /// An earlier verifier that found something else than the claim.
+    /// An earlier verifier whose result differed from the claim.
     pub dissenter: Option<MachineId>,
 }

@@ -1,4 +1,4 @@
-//! Stored rows of what time does: timers, beats, epochs and their rewards.
+//! Stored rows that depend on time: timers, beacon rounds, epochs and their rewards.
 
 use crate::{
     ids::{AccountId, AgreementId, Hash, JobId, MachineId, NodeId, OfferId, OrderId, ProposalId, UnitId},
@@ -7,67 +7,67 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Beats to wait for R after something.
+/// The number of beacon rounds to wait for randomness that was unpredictable when an event happened.
 pub(crate) const BEATS_AFTER: u64 = 2;
 
-/// The newest beat.
+/// The latest round of the random beacon.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Beacon {
-    /// Its number; 0 before the first.
+    /// The round's number, or 0 before the first round.
     pub number: u64,
-    /// Its R; genesis' R_0 before the first.
+    /// The round's random value R, or the genesis value R_0 before the first round.
     pub r: Hash,
 }
 
 impl Beacon {
-    /// Before the first beat.
+    /// Returns the beacon as it is before the first round.
     pub(crate) const fn genesis(r0: Hash) -> Self {
         Self { number: 0, r: r0 }
     }
 
-    /// The beat whose R is "R after" something that happens now.
+    /// Returns the beacon round that provides "R after" an event that happens now.
     pub(crate) const fn after_now(&self) -> u64 {
         self.number.saturating_add(BEATS_AFTER)
     }
 }
 
-/// What can be due. Closed; append at the end (stored by position).
+/// A timer of the state machine. Variants are stored by position, so add new ones only at the end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) enum Timer {
-    /// An offer lapses.
+    /// An offer expires.
     Offer(OfferId),
-    /// An order has waited long enough.
+    /// An order expires.
     Order(OrderId),
-    /// The lease of a drilling replica is over, or it has not revealed.
+    /// A drilling replica's lease has timed out, or the replica was not revealed.
     Drill { unit: UnitId, machine: MachineId, attempt: u32 },
-    /// A unit's reveals have taken long enough.
+    /// The deadline for revealing a work unit has passed.
     Reveal(UnitId),
-    /// A lease of a job (training or replay) is over.
+    /// A job's lease has timed out.
     Lease { job: JobId, attempt: u32 },
-    /// A prover has not opened a segment.
+    /// The deadline for a prover to open a segment's trace has passed.
     Open { job: JobId, segment: u64 },
-    /// Something else of a job is due: its rent is over, or it asked to be looked at.
+    /// A job needs attention: its rental has ended, or it requested a recheck.
     Job(JobId),
-    /// A proposal lapses.
+    /// A proposal expires.
     Proposal(ProposalId),
-    /// A rent is over, or its machine has not begun, or has stayed away for too long.
+    /// A rental has ended, or its machine has not started or has been offline for too long.
     Agreement(AgreementId),
-    /// An hour in which a machine may have earned something is over.
+    /// An hour in which a machine may have earned power has ended.
     Power(MachineId),
-    /// Rows are to be shown, or an unconfirmed unit to be confirmed.
+    /// The deadline for submitting rows, or for confirming an unconfirmed work unit, has passed.
     Inquiry(UnitId),
-    /// A machine's deposit goes back.
+    /// A machine's deposit is refunded.
     Stake(MachineId),
-    /// An account may use machines again that it is lent.
+    /// An account may use its borrowed machines again.
     Loan(AccountId),
-    /// A machine may be free for what waits, since the entry before had too many of them; or its rent ends soon.
+    /// A machine's scheduling was deferred from the previous log entry, or its rental ends soon.
     Machine(MachineId),
-    /// An hour of a machine's weight is over.
+    /// A machine's weight is due for its hourly update.
     Weight(MachineId),
 }
 
 impl Timer {
-    /// What handling it costs, roughly, in lapsed offers.
+    /// Returns the approximate cost of handling the timer, relative to expiring one offer.
     pub(crate) const fn cost(self) -> u32 {
         match self {
             Timer::Offer(_) | Timer::Proposal(_) | Timer::Stake(_) | Timer::Loan(_) => 1,
@@ -84,61 +84,61 @@ impl Timer {
     }
 }
 
-/// What the open epoch has come to.
+/// The reward totals of the current epoch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rewards {
-    /// What is left of its subsidies.
+    /// The subsidies that remain for the epoch.
     pub subsidy_left: Money,
-    /// Credit of the units that were verified in it, micro-ut.
+    /// The credit of the work units that were verified in the epoch, in micro-ut.
     pub drilled_micro_ut: u64,
 }
 
-/// What a closed epoch still has to pay for drilling.
+/// The drilling rewards that a closed epoch still has to pay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Owing {
+pub(crate) struct UnpaidRewards {
     pub(crate) left: Money,
-    /// Credit of the machines that are not paid yet.
+    /// The credit of the machines that have not been paid yet, in micro-ut.
     pub(crate) micro_ut: u64,
 }
 
-/// What one node says of a closed epoch.
+/// One node's attestation of a closed epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Attestation {
-    /// Who says it.
+pub struct EpochAttestation {
+    /// The attesting node.
     pub node: NodeId,
-    /// Root of its state after the entry that closed the epoch.
+    /// The node's state root after the log entry that closed the epoch.
     pub root: Hash,
-    /// Hash of its segment of the log, once it has sealed it.
+    /// The hash of the node's archive file for the epoch, once the node has sealed it.
     pub segment: Option<Hash>,
 }
 
 /// A closed epoch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EpochRow {
-    /// Its number, from 1.
+    /// The epoch's number, counted from 1.
     pub epoch: u64,
-    /// Index of the entry that closed it; the roots are over the state after that entry, and its segment ends with it.
+    /// The index of the log entry that closed the epoch. The roots cover the state after this entry, and the epoch's archive file ends with it.
     pub index: u64,
-    /// The voters at its close, in order: those that are waited for and count.
+    /// The voters at the epoch's close, in order of id. Only their attestations are awaited and counted.
     pub voters: Vec<NodeId>,
-    /// In order of node.
-    pub attested: Vec<Attestation>,
+    /// The attestations, in order of node id.
+    pub attested: Vec<EpochAttestation>,
 }
 
 impl EpochRow {
-    /// The root that more than half of the voters attested.
+    /// Returns the state root that more than half of the voters attested.
     pub fn root(&self) -> Option<Hash> {
-        self.majority(|said| Some(said.root))
+        self.majority(|attestation| Some(attestation.root))
     }
 
-    /// The segment's hash that more than half of the voters attested.
+    /// Returns the archive file hash that more than half of the voters attested.
     pub fn segment(&self) -> Option<Hash> {
-        self.majority(|said| said.segment)
+        self.majority(|attestation| attestation.segment)
     }
 
-    pub(crate) fn majority(&self, of: impl Fn(&Attestation) -> Option<Hash>) -> Option<Hash> {
+    pub(crate) fn majority(&self, of: impl Fn(&EpochAttestation) -> Option<Hash>) -> Option<Hash> {
         let mut votes: BTreeMap<Hash, usize> = BTreeMap::new();
-        for hash in self.attested.iter().filter(|said| self.voters.contains(&said.node)).filter_map(of) {
+        for hash in self.attested.iter().filter(|attestation| self.voters.contains(&attestation.node)).filter_map(of) {
             let count = votes.entry(hash).or_default();
             *count = count.saturating_add(1);
         }

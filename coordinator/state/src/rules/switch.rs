@@ -1,22 +1,20 @@
-//! Which rules are in effect, and how those of a former version end.
+//! The rules version in effect, and the switch from a previous version.
 
 use super::{FIRST, NEWEST};
 use crate::{decode, ids::Hash, money::Money, rows::time::Beacon, state::State};
 
 impl State {
-    /// The rules in effect.
+    /// Returns the rules version in effect.
     pub fn rules_version(&self) -> u32 {
         self.head.rules_version()
     }
 
-    /// Whether a former version's rules are in effect: then this is what a coordinator that stands by knows of the state
-    /// ([`crate::snapshot::Loader::of_former`]), and nobody may be answered from it.
+    /// Returns whether a previous version's rules are in effect. The state is then only a standby coordinator's partial view ([`crate::snapshot::Loader::of_former`]), and must not be used to answer requests.
     pub fn is_former(&self) -> bool {
         self.head.rules_version() < FIRST
     }
 
-    /// Takes over what a coordinator that stands by needs to follow the cluster: the last entry, its time, the newest beat, and all
-    /// money ever made and unmade.
+    /// Updates the values that a standby coordinator needs to follow the cluster: the last entry's index and time, the latest beacon round, and the minted and burned totals.
     pub fn follow(&mut self, index: u64, now_ms: u64, (number, r): (u64, Hash), (minted, burned): (Money, Money)) {
         self.head.begin_entry(index);
         self.head.set_time(now_ms);
@@ -24,12 +22,12 @@ impl State {
         self.beats.set(Beacon { number, r });
     }
 
-    /// Ends the rules of a former version before the entry of this index is applied.
+    /// Switches from the previous rules to this build's, before the entry at `index` is applied.
     pub fn begin_rules(&mut self, index: u64) {
         self.head.switch_rules(NEWEST, index);
     }
 
-    /// One sentence about why a coordinator that applies rules up to a version cannot go on, if later ones are in effect.
+    /// Returns an error message if the rules in effect are newer than `newest`, the latest version that a coordinator supports.
     pub fn unsupported_rules(&self, newest: u32) -> Option<String> {
         let version = self.head.rules_version();
         (version > newest).then(|| {
@@ -42,7 +40,7 @@ impl State {
     }
 }
 
-/// The rules that an entry of the log was made by; nothing for an empty one, or bytes that are no entry.
+/// Returns the rules version that a log entry declares, or `None` for an empty or invalid entry.
 pub fn of_entry(entry: &[u8]) -> Option<u32> {
     if entry.is_empty() { None } else { decode::rules_version(entry) }
 }

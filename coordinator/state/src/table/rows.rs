@@ -1,16 +1,15 @@
-//! Rows of a table one after the other, from either end. Adapters of iterators would do, but there are sixty tables and three kinds of
-//! ranges, and all of them would be compiled for each.
+//! A double-ended iterator over a table's rows. Iterator adapters would also work, but they would be compiled separately for each of sixty tables and three kinds of range.
 
-use super::{At, Group};
+use super::{PagePosition, Group};
 use std::fmt;
 
-/// Rows of a table, ascending, or from the end.
+/// A double-ended iterator over a table's rows, in ascending order of key.
 pub struct Rows<'a, K, V> {
     pub(super) groups: &'a [Group<K, V>],
-    /// The first page of which none was taken, and the one behind the last.
-    pub(super) next: At,
-    pub(super) end: At,
-    /// What is left of the pages before and behind those.
+    /// The first page that has not been visited. `end` is the position after the last such page.
+    pub(super) next: PagePosition,
+    pub(super) end: PagePosition,
+    /// The remaining rows of the partly visited page at the front. `back` has those of the page at the back.
     pub(super) front: &'a [(K, V)],
     pub(super) back: &'a [(K, V)],
 }

@@ -1,5 +1,4 @@
-//! Who verifies: drawn after the commit, of another owner than the prover and not the buyer's; machines that are no
-//! members of the job and offer themselves within its price limit if there are any, else members.
+//! The election of verifiers, which happens after the commit. A verifier's owner is neither the prover's owner nor the buyer. Machines outside the job that are offered within its price limit are preferred, and members are the fallback.
 
 use super::{
     ReplayState,
@@ -10,7 +9,7 @@ use crate::{
     beacon,
     context::Context,
     ids::{AccountId, Hash, JobId, MachineId},
-    jobs::{JobRow, Standing, members},
+    jobs::{JobRow, MemberStatus, members},
     market::prices::PriceClass,
     rows::jobs::JobState,
     state::State,
@@ -21,33 +20,33 @@ use matrixai_protocol::{
 };
 use std::collections::BTreeMap;
 
-/// Verifiers drawn in one go; the others at the next beat.
+/// The maximum number of verifiers elected at once. The rest are elected in the next beacon round.
 const VERIFIERS_PER_BEAT_MAX: usize = 64;
-/// Offers looked at for verifiers.
-const OFFERS_SEEN_MAX: usize = 4_096;
-/// Draws before the first that fits is taken: enough for any pool of which a tenth fits.
-const DRAWS_MAX: usize = 64;
+/// The maximum number of offers that are scanned for verifiers.
+const OFFERS_SCANNED_MAX: usize = 4_096;
+/// The number of random samples before the first eligible candidate is taken instead. This is enough for any pool in which a tenth is eligible.
+const SAMPLES_MAX: usize = 64;
 
-/// Draws verifiers for the segments that lack one. Those for whom nobody is there wait for the next beat.
+/// Elects verifiers for the segments that lack one. Segments without an available verifier wait for the next beacon round.
 pub(crate) fn assign(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some((row, rho)) = state.jobs.get(&job).filter(|row| row.state == JobState::Verifying).zip(rho(state, job))
     else {
         return;
     };
-    let outside = outsiders(state, ctx.now_ms, row);
+    let outside = external_candidates(state, ctx.now_ms, row);
     let members = members(state, row);
     let lacking = |replay: &&super::ReplayRow| replay.state == ReplayState::Waiting && replay.verifier.is_none();
     let segments: Vec<u64> = state.replays_of(job).filter(lacking).map(|replay| replay.segment).collect();
     let mut waiting = segments.len() > VERIFIERS_PER_BEAT_MAX;
     for segment in segments.into_iter().take(VERIFIERS_PER_BEAT_MAX) {
         let barred = barred(state, job, segment);
-        let Some(attempt) = state.jobs.judged(&job).map(JobRow::next_attempt) else { return };
+        let Some(attempt) = state.jobs.get_mut_for_verdicts(&job).map(JobRow::next_attempt) else { return };
         let mut draw = verifier_draw(&rho, segment, attempt);
         let found = pick(&mut draw, &outside, &barred).or_else(|| pick(&mut draw, &members, &barred));
         let disputed = state.verdicts.replays.get(&(job, segment)).is_some_and(|replay| replay.dissenter.is_some());
         match found {
             Some(verifier) => replay_leases::lease(state, ctx, job, segment, attempt, verifier),
-            None if disputed && !may_come_back(state, job, &barred) => {
+            None if disputed && !member_may_return(state, job, &barred) => {
                 return settle::reject_undecided(state, ctx, job, segment);
             }
             None => waiting = true,
@@ -59,17 +58,16 @@ pub(crate) fn assign(state: &mut State, ctx: &mut Context, job: JobId) {
     }
 }
 
-/// Machines outside the job that offer themselves within its price limit, each at its cheapest offer, in order of id. Where there are
-/// more than are looked at, those that cost least are, to within a quarter.
-fn outsiders(state: &State, now_ms: u64, job: &JobRow) -> Vec<Candidate> {
+/// Returns the machines outside the job that are offered within its price limit, each at its cheapest offer, in order of id. If there are too many offers, the cheapest are scanned, to within a price bucket of about a quarter.
+fn external_candidates(state: &State, now_ms: u64, job: &JobRow) -> Vec<Candidate> {
     let memory_bytes = members::memory_bytes(&job.spec);
     let mut found: BTreeMap<MachineId, Candidate> = BTreeMap::new();
-    let most = job.order.price_limit;
-    let affordable = state.open_offers_by_class().take_while(|(class, _)| *class <= PriceClass::of(most));
-    let seen = affordable.take(OFFERS_SEEN_MAX).map(|(_, offer)| offer);
-    for offer in seen.filter(|offer| offer.price_per_hour <= most && offer.expires_ms > now_ms) {
+    let price_limit = job.order.price_limit;
+    let affordable = state.open_offers_by_class().take_while(|(class, _)| *class <= PriceClass::of(price_limit));
+    let seen = affordable.take(OFFERS_SCANNED_MAX).map(|(_, offer)| offer);
+    for offer in seen.filter(|offer| offer.price_per_hour <= price_limit && offer.expires_ms > now_ms) {
         let free = state.machines.get(&offer.machine).is_some_and(|row| {
-            let computes = job.spec.language().is_none() || row.inventory.fuses();
+            let computes = job.spec.language().is_none() || row.inventory.has_fma();
             let reads = state.custodies.get(&job.id).is_none() || state.machines.features().contains(&row.id);
             row.may_be_hired() && row.inventory.ram_bytes >= memory_bytes && computes && reads
         });
@@ -85,36 +83,35 @@ fn outsiders(state: &State, now_ms: u64, job: &JobRow) -> Vec<Candidate> {
     found.into_values().collect()
 }
 
-/// Members that are there, at the price of their agreement.
+/// Returns the job's available members as candidates, at their agreed prices.
 fn members(state: &State, job: &JobRow) -> Vec<Candidate> {
     job.members
         .iter()
-        .filter(|member| member.standing != Standing::Guilty)
-        .filter(|member| state.machines.get(&member.machine).is_some_and(|row| row.available() && !row.is_silent()))
+        .filter(|member| member.status != MemberStatus::Guilty)
+        .filter(|member| state.machines.get(&member.machine).is_some_and(|row| row.available() && !row.is_unresponsive()))
         .map(|member| Candidate { machine: member.machine, owner: member.owner, price_per_hour: member.price_per_hour })
         .collect()
 }
 
-/// Accounts whose machines may not verify a segment: the prover's, those of whoever made a model around it alone, and that of whoever has
-/// replayed it already.
+/// Returns the accounts whose machines may not verify a segment: the owners of the prover, of any sole reducer of an adjacent model, and of an earlier dissenting verifier.
 fn barred(state: &State, job: JobId, segment: u64) -> Vec<AccountId> {
     let Some(replay) = state.verdicts.replays.get(&(job, segment)) else { return Vec::new() };
-    let makers = state.made_alone(replay.round, job).map(|(_, machine)| machine);
+    let reducers = state.reduced_alone(replay.round, job).map(|(_, machine)| machine);
     [Some(replay.prover), replay.dissenter]
         .into_iter()
         .flatten()
-        .chain(makers)
+        .chain(reducers)
         .filter_map(|machine| state.machines.get(&machine).map(|row| row.owner))
         .collect()
 }
 
-/// Whether a member that is away now could verify later.
-fn may_come_back(state: &State, job: JobId, barred: &[AccountId]) -> bool {
+/// Returns whether a member that is offline now could verify the segment later.
+fn member_may_return(state: &State, job: JobId, barred: &[AccountId]) -> bool {
     let usable =
         |machine: MachineId| state.machines.get(&machine).is_some_and(|row| !row.revoked && !row.proven_wrong());
     state.jobs.get(&job).is_some_and(|row| {
         row.members.iter().any(|member| {
-            member.standing != Standing::Guilty && !barred.contains(&member.owner) && usable(member.machine)
+            member.status != MemberStatus::Guilty && !barred.contains(&member.owner) && usable(member.machine)
         })
     })
 }
@@ -122,20 +119,20 @@ fn may_come_back(state: &State, job: JobId, barred: &[AccountId]) -> bool {
 fn pick(draw: &mut Draw, from: &[Candidate], barred: &[AccountId]) -> Option<Candidate> {
     let fits = |candidate: &&Candidate| !barred.contains(&candidate.owner);
     from.iter().find(fits)?;
-    let drawn = (0..DRAWS_MAX).find_map(|_| from.get(draw.below(from.len() as u64) as usize).filter(fits));
-    drawn.or_else(|| from.iter().find(fits)).copied()
+    let sampled = (0..SAMPLES_MAX).find_map(|_| from.get(draw.below(from.len() as u64) as usize).filter(fits));
+    sampled.or_else(|| from.iter().find(fits)).copied()
 }
 
-/// The last model is there: commits the chain. The challenge waits for R after this.
+/// Commits the checkpoint chain once the final model exists. The challenge then waits for the beacon value that follows the commit.
 pub(crate) fn commit(state: &mut State, ctx: &mut Context, job: JobId) {
-    let leaves: Vec<Hash> = state.rounds_of(job).map(|figure| figure.leaf).collect();
+    let leaves: Vec<Hash> = state.rounds_of(job).map(|round_row| round_row.leaf).collect();
     let root = merkle_root(&leaves);
-    let Some(row) = state.jobs.judged(&job) else { return };
+    let Some(row) = state.jobs.get_mut_for_verdicts(&job) else { return };
     row.state = JobState::Challenging;
     row.root = Some(root);
     for member in &mut row.members {
         member.vote = None;
-        ctx.owed(member.machine);
+        ctx.notify_machine(member.machine);
     }
     ctx.event(
         "job.committed",
@@ -146,7 +143,7 @@ pub(crate) fn commit(state: &mut State, ctx: &mut Context, job: JobId) {
     beacon::wait_for(state, job, due);
 }
 
-/// What the challenge and the verifiers are drawn from; none before R after the commit.
+/// Returns the randomness from which challenges and verifiers are sampled, or `None` before the beacon value that follows the commit.
 pub(super) fn rho(state: &State, job: JobId) -> Option<Hash> {
     let row = state.jobs.get(&job)?;
     Some(rho_of(&state.cluster_id, &job.0, &row.root?, &row.challenge_beacon?))

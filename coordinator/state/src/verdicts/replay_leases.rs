@@ -1,4 +1,4 @@
-//! Segments that verifiers have leased to replay them.
+//! The leases under which verifiers replay segments.
 
 use crate::{
     beacon,
@@ -12,7 +12,7 @@ use crate::{
     state::State,
 };
 
-/// A machine that may verify.
+/// A machine that is eligible to verify a segment.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Candidate {
     pub(super) machine: MachineId,
@@ -34,8 +34,8 @@ pub(super) fn lease(state: &mut State, ctx: &mut Context, job: JobId, segment: u
     leases::enqueue(state, ctx, verifier.machine, replay_lease(job, segment, attempt));
 }
 
-/// A replay's lease gets its machine's slot: billing begins. Returns the deadline, none when the lease holds no longer.
-pub(crate) fn granted(state: &mut State, ctx: &mut Context, job: JobId, segment: u64, attempt: u32) -> Option<u64> {
+/// Handles a replay lease that takes its machine's slot, which starts billing. Returns the lease's deadline, or `None` if the lease no longer exists.
+pub(crate) fn on_slot_assigned(state: &mut State, ctx: &mut Context, job: JobId, segment: u64, attempt: u32) -> Option<u64> {
     let row = state.jobs.get(&job).filter(|row| row.state == JobState::Verifying)?;
     let ops = u128::from(row.spec.task_ops());
     let replay = state.verdicts.replays.get(&(job, segment)).filter(|replay| replay.attempt == attempt)?;
@@ -49,7 +49,7 @@ pub(crate) fn granted(state: &mut State, ctx: &mut Context, job: JobId, segment:
     Some(due_ms)
 }
 
-/// A verifier is lost, late or cannot: another one is drawn at the next beat.
+/// Handles a verifier that is lost, late or unable to replay. Another one is elected in the next beacon round.
 pub(crate) fn verifier_gone(state: &mut State, ctx: &mut Context, job: JobId, segment: u64, attempt: u32) {
     if state.jobs.get(&job).is_none_or(|row| row.state != JobState::Verifying) {
         return;

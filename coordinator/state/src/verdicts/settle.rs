@@ -1,4 +1,4 @@
-//! Settlement: once every challenged segment is equal, lease times become money and computing power.
+//! Settlement of training jobs. Once every challenged segment matches, lease times are converted into payments and computing power.
 
 use crate::{
     accounts::keys,
@@ -8,7 +8,7 @@ use crate::{
     earning,
     effect::{Cause, Reference},
     ids::{AccountId, JobId, MachineId},
-    jobs::{Accuracy, JobRow, Outsider, Standing, close, standing},
+    jobs::{Accuracy, JobRow, ExternalVerifier, MemberStatus, close, member_status},
     ledger::job_holds,
     market::index_sync,
     money::Money,
@@ -19,22 +19,22 @@ use crate::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Notes the lease time of a replay. Paid at the settlement, unless its verifier is proven wrong before.
+/// Records the lease time of a replay. It is paid at the settlement, unless the verifier is proven wrong first.
 pub(super) fn bill(state: &mut State, job: JobId, machine: MachineId, price: Money, billed_ms: u64, cpu_us: u64) {
     let Some(owner) = state.machines.get(&machine).map(|row| row.owner) else { return };
-    let Some(row) = state.jobs.judged(&job) else { return };
+    let Some(row) = state.jobs.get_mut_for_verdicts(&job) else { return };
     if let Some(member) = row.member_mut(machine) {
         member.verified_ms = member.verified_ms.saturating_add(billed_ms);
         member.cpu_us = member.cpu_us.saturating_add(cpu_us);
         return;
     }
-    let same = |outsider: &&mut Outsider| outsider.machine == machine && outsider.price_per_hour == price;
-    if let Some(outsider) = row.outsiders.iter_mut().find(same) {
-        outsider.verified_ms = outsider.verified_ms.saturating_add(billed_ms);
-        outsider.cpu_us = outsider.cpu_us.saturating_add(cpu_us);
+    let same = |verifier: &&mut ExternalVerifier| verifier.machine == machine && verifier.price_per_hour == price;
+    if let Some(verifier) = row.external_verifiers.iter_mut().find(same) {
+        verifier.verified_ms = verifier.verified_ms.saturating_add(billed_ms);
+        verifier.cpu_us = verifier.cpu_us.saturating_add(cpu_us);
         return;
     }
-    row.outsiders.push(Outsider {
+    row.external_verifiers.push(ExternalVerifier {
         machine,
         owner,
         price_per_hour: price,
@@ -46,8 +46,7 @@ pub(super) fn bill(state: &mut State, job: JobId, machine: MachineId, price: Mon
     earning::job_verified(state, job, owner, machine);
 }
 
-/// Settles a job whose challenged segments are all decided. A strict majority of the verifiers' owners must have counted
-/// the same right answers; were one other count enough to end the job unpaid, a buyer would only need one machine more.
+/// Settles a job whose challenged segments are all decided. A strict majority of the verifiers' owners must have measured the same accuracy. If a single differing count could end the job unpaid, a buyer would need only one machine of its own to avoid paying.
 pub(super) fn conclude(state: &mut State, ctx: &mut Context, job: JobId) {
     let decided = |state: ReplayState| matches!(state, ReplayState::Equal | ReplayState::Unopened);
     if state.jobs.get(&job).is_none_or(|row| row.state != JobState::Verifying)
@@ -55,28 +54,28 @@ pub(super) fn conclude(state: &mut State, ctx: &mut Context, job: JobId) {
     {
         return;
     }
-    let Some((accuracy, others)) = counted(state, job) else {
+    let Some((accuracy, others)) = majority_accuracy(state, job) else {
         let text = "Its verifiers counted different right answers.";
         return close::close(state, ctx, job, JobState::Failed, CloseReason::Undecided, text);
     };
     for machine in others {
-        standing::mark_guilty(state, job, machine);
+        member_status::mark_guilty(state, job, machine);
     }
-    let credits = withhold(state, ctx, job);
-    let Some(row) = state.jobs.judged(&job) else { return };
+    let credits = credit_work(state, ctx, job);
+    let Some(row) = state.jobs.get_mut_for_verdicts(&job) else { return };
     row.accuracy = Some(accuracy);
     row.accepted = Some(true);
     pay(state, ctx, job);
     for (machine, micro_ut) in credits {
         let fee = |row: &JobRow| row.member(machine)?.paid_training.fee_paid(row.fee_bp);
         let fee = state.jobs.get(&job).and_then(fee).unwrap_or(Money::ZERO);
-        weights::trained(state, ctx, machine, micro_ut, fee);
+        weights::credit_training(state, ctx, machine, micro_ut, fee);
     }
     close::close(state, ctx, job, JobState::Settled, CloseReason::Completed, "");
 }
 
-/// What a strict majority of the verifiers' owners counted, and the machines that counted something else.
-fn counted(state: &State, job: JobId) -> Option<(Accuracy, Vec<MachineId>)> {
+/// Returns the accuracy that a strict majority of the verifiers' owners measured, and the machines that reported a different one.
+fn majority_accuracy(state: &State, job: JobId) -> Option<(Accuracy, Vec<MachineId>)> {
     let reports: Vec<(MachineId, AccountId, Accuracy)> = state
         .replays_of(job)
         .filter_map(|replay| {
@@ -97,15 +96,15 @@ fn counted(state: &State, job: JobId) -> Option<(Accuracy, Vec<MachineId>)> {
         by.len().saturating_mul(2) > owners.len()
     };
     counts.retain(agree);
-    // Owners that count now this way and now that way could make two.
+    // Owners whose machines report different counts could produce two majorities.
     let [accuracy] = *counts.as_slice() else { return None };
     let others = reports.iter().filter(|(_, _, other)| *other != accuracy).map(|(machine, _, _)| *machine).collect();
     Some((accuracy, others))
 }
 
-/// Leases with a segment that stayed shut are neither paid nor credited. Then credits all others, and answers with how much each, micro-ut.
-fn withhold(state: &mut State, ctx: &mut Context, job: JobId) -> Vec<(MachineId, u128)> {
-    let shut: BTreeSet<(u32, MachineId, u32)> = state
+/// Excludes the leases with an unopened segment from pay and credit, and credits all others. Returns each member's credit in micro-ut.
+fn credit_work(state: &mut State, ctx: &mut Context, job: JobId) -> Vec<(MachineId, u128)> {
+    let unopened: BTreeSet<(u32, MachineId, u32)> = state
         .replays_of(job)
         .filter(|replay| replay.state == ReplayState::Unopened)
         .filter_map(|replay| {
@@ -114,17 +113,17 @@ fn withhold(state: &mut State, ctx: &mut Context, job: JobId) -> Vec<(MachineId,
         })
         .collect();
     let mut unpaid: BTreeMap<MachineId, (u64, u32)> = BTreeMap::new();
-    for (round, machine, attempt) in shut {
+    for (round, machine, attempt) in unopened {
         let (ms, tasks) = unpaid.entry(machine).or_default();
         for (_, task) in state.tasks_of(job, round).filter(|(_, t)| t.machine == machine && t.attempt == attempt) {
             *ms = ms.saturating_add(task.billed_ms);
             *tasks = tasks.saturating_add(1);
         }
     }
-    let Some(row) = state.jobs.judged(&job) else { return Vec::new() };
+    let Some(row) = state.jobs.get_mut_for_verdicts(&job) else { return Vec::new() };
     let credit = row.spec.credit_micro_ut();
     let mut credits = Vec::new();
-    for member in row.members.iter_mut().filter(|member| member.standing != Standing::Guilty) {
+    for member in row.members.iter_mut().filter(|member| member.status != MemberStatus::Guilty) {
         let (unpaid_ms, unpaid_tasks) = unpaid.get(&member.machine).copied().unwrap_or_default();
         member.unpaid_ms = unpaid_ms;
         let tasks = member.tasks.saturating_sub(unpaid_tasks);
@@ -143,19 +142,18 @@ fn withhold(state: &mut State, ctx: &mut Context, job: JobId) -> Vec<(MachineId,
     credits
 }
 
-/// The verifier of each segment that it found to be what the prover had sealed. The beacon drew it, and its result was
-/// compared to the bit: it earns as drilling does.
+/// Returns the verifier of each segment whose replay matched the prover's sealed trace. These verifiers earn credit as for drilling, because the beacon elected them and their results were compared bit for bit.
 fn replayers(state: &State, job: JobId) -> Vec<MachineId> {
     let Some(row) = state.jobs.get(&job) else { return Vec::new() };
     let guilty = |machine: &MachineId| {
-        row.members.iter().any(|member| member.machine == *machine && member.standing == Standing::Guilty)
-            || row.outsiders.iter().any(|outsider| outsider.machine == *machine && outsider.guilty)
+        row.members.iter().any(|member| member.machine == *machine && member.status == MemberStatus::Guilty)
+            || row.external_verifiers.iter().any(|verifier| verifier.machine == *machine && verifier.guilty)
     };
     let equal = state.replays_of(job).filter(|replay| replay.state == ReplayState::Equal);
     equal.filter_map(|replay| replay.verifier).filter(|machine| !guilty(machine)).collect()
 }
 
-/// One payment: what for, to whom, how much.
+/// One payment of a settlement, with its cause and its recipient.
 struct Payment {
     cause: Cause,
     machine: MachineId,
@@ -163,8 +161,7 @@ struct Payment {
     amount: Money,
 }
 
-/// Pays everyone out of the hold, rounded down, and the fee on what was paid. The hold covers every machine for the whole
-/// rent; should replays after its end exceed that, the last in order get what is left.
+/// Pays all machines from the job's hold, rounding down, and charges the fee on the total. The hold covers every machine for the whole rental. If replays after the rental's end exceed that, the last payments get what is left.
 fn pay(state: &mut State, ctx: &mut Context, job: JobId) {
     let Some(row) = state.jobs.get(&job) else { return };
     let (fee_bp, payments) = (row.fee_bp, payments(row));
@@ -173,7 +170,7 @@ fn pay(state: &mut State, ctx: &mut Context, job: JobId) {
     for payment in payments {
         let paid = pay_one(state, ctx, job, &payment);
         total = total.checked_add(paid).unwrap_or(Money::MAX);
-        note(state, job, &payment, paid);
+        record_payment(state, job, &payment, paid);
         fees.push((payment.owner, payment.machine, paid.fee_paid(fee_bp).unwrap_or(Money::ZERO)));
     }
     let fee = total.fee_paid(fee_bp).unwrap_or(Money::ZERO);
@@ -183,7 +180,7 @@ fn pay(state: &mut State, ctx: &mut Context, job: JobId) {
     }
 }
 
-/// Pays whomever the owner's earnings go to, but for what the machine's deposit lacks.
+/// Makes one payment to the owner's payout account, after first topping up the machine's deposit.
 fn pay_one(state: &mut State, ctx: &mut Context, job: JobId, payment: &Payment) -> Money {
     let Payment { cause, machine, owner, amount } = *payment;
     let payee = keys::payee(state, owner);
@@ -195,10 +192,10 @@ fn pay_one(state: &mut State, ctx: &mut Context, job: JobId, payment: &Payment) 
     paid.checked_add(rest).unwrap_or(Money::MAX)
 }
 
-/// Training first, then verification, each in the job's order of machines.
+/// Returns a job's payments: training first, then verification, each in the job's order of machines.
 fn payments(row: &JobRow) -> Vec<Payment> {
     let rent = |price: Money, ms: u64| price.rent_paid(ms).unwrap_or(Money::MAX);
-    let honest = || row.members.iter().filter(|member| member.standing != Standing::Guilty);
+    let honest = || row.members.iter().filter(|member| member.status != MemberStatus::Guilty);
     let training = honest().map(|member| Payment {
         cause: Cause::PayTraining,
         machine: member.machine,
@@ -211,33 +208,33 @@ fn payments(row: &JobRow) -> Vec<Payment> {
         owner: member.owner,
         amount: rent(member.price_per_hour, member.verified_ms),
     });
-    let outside = row.outsiders.iter().filter(|outsider| !outsider.guilty).map(|outsider| Payment {
+    let outside = row.external_verifiers.iter().filter(|verifier| !verifier.guilty).map(|verifier| Payment {
         cause: Cause::PayVerification,
-        machine: outsider.machine,
-        owner: outsider.owner,
-        amount: rent(outsider.price_per_hour, outsider.verified_ms),
+        machine: verifier.machine,
+        owner: verifier.owner,
+        amount: rent(verifier.price_per_hour, verifier.verified_ms),
     });
     training.chain(verification).chain(outside).collect()
 }
 
-/// Writes a payment into the job's row.
-fn note(state: &mut State, job: JobId, payment: &Payment, paid: Money) {
-    let Some(row) = state.jobs.judged(&job) else { return };
+/// Records a payment in the job's row.
+fn record_payment(state: &mut State, job: JobId, payment: &Payment, paid: Money) {
+    let Some(row) = state.jobs.get_mut_for_verdicts(&job) else { return };
     let add = |to: &mut Money| *to = to.checked_add(paid).unwrap_or(Money::MAX);
     if let Some(member) = row.member_mut(payment.machine) {
         let verified = payment.cause == Cause::PayVerification;
         return add(if verified { &mut member.paid_verification } else { &mut member.paid_training });
     }
-    if let Some(outsider) = row.outsiders.iter_mut().find(|outsider| outsider.machine == payment.machine) {
-        add(&mut outsider.paid);
+    if let Some(verifier) = row.external_verifiers.iter_mut().find(|verifier| verifier.machine == payment.machine) {
+        add(&mut verifier.paid);
     }
 }
 
-/// One replay differs from the claim and nobody else can look: the proof does not hold, whoever is wrong.
+/// Rejects a proof because one replay differs from the claim and no other machine can decide which is wrong.
 pub(super) fn reject_undecided(state: &mut State, ctx: &mut Context, job: JobId, segment: u64) {
-    let why =
+    let reason =
         format!("A replay of segment {segment} differs from its proof, and no third machine can tell who is wrong.");
-    reject_as(state, ctx, job, segment, CloseReason::Undecided, &why);
+    reject_as(state, ctx, job, segment, CloseReason::Undecided, &reason);
 }
 
 pub(super) fn reject_as(
@@ -251,7 +248,7 @@ pub(super) fn reject_as(
     if let Some(replay) = state.verdicts.replays.get_mut(&(job, segment)) {
         replay.state = ReplayState::Unequal;
     }
-    if let Some(row) = state.jobs.judged(&job) {
+    if let Some(row) = state.jobs.get_mut_for_verdicts(&job) {
         row.accepted = Some(false);
     }
     close::close(state, ctx, job, JobState::Rejected, reason, text);

@@ -1,9 +1,9 @@
 //! The table of replays.
 
-use crate::{ids::JobId, part::room, rows::replays::ReplayRow, table::Table};
+use crate::{ids::JobId, part::subsystem, rows::replays::ReplayRow, table::Table};
 
-room! {
-    /// What of trainings is computed again.
+subsystem! {
+    /// The replays of training jobs' challenged segments.
     Verdicts {
         pub(super) replays: Table<(JobId, u64), ReplayRow, 64> = "replays",
     }

@@ -141,7 +141,7 @@ fn step(world: &mut World, line: &str, place: &str) {
             assert_eq!(outcome, Outcome::DONE, "{place}: {text}");
         }
     } else if let Some(machine) = line.strip_prefix("answer_rows ") {
-        let unit = world.state.owed(world.machine(machine)).into_iter().find_map(|owed| match owed.task {
+        let unit = world.state.assignments(world.machine(machine)).into_iter().find_map(|owed| match owed.task {
             Task::ShowRows { unit, .. } => Some(unit),
             _ => None,
         });
@@ -198,9 +198,9 @@ fn drill(world: &mut World, kernel: Kernel, params: &str, machines: &[&str], pla
 /// Completes a machine's assignments as an honest worker would, with placeholder hashes as results. Returns each command with its outcome.
 pub fn answer(world: &mut World, name: &str) -> Vec<(String, Outcome)> {
     let mut submitted = Vec::new();
-    for assignment in world.state.owed(world.machine(name)) {
+    for assignment in world.state.assignments(world.machine(name)) {
         // A lease that was just completed has nothing left to return.
-        let still_owed = || world.state.owed(world.machine(name)).iter().any(|owed| owed.key == assignment.key);
+        let still_owed = || world.state.assignments(world.machine(name)).iter().any(|owed| owed.key == assignment.key);
         if matches!(assignment.task, Task::ReturnBlocks { .. } | Task::Block(_)) && !still_owed() {
             continue;
         }

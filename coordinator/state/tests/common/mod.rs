@@ -7,7 +7,7 @@ use matrixai_proto::v1::{self, command::Kind};
 use matrixai_protocol::{beacon, sha256, vrf};
 use matrixai_state::{
     Applied, EnvelopeResult, Outcome, State,
-    blocks::{BlockFindings, scribe::Scribe},
+    blocks::{BlockFindings, hasher::BlockHasher},
     ids::{AccountId, JobId, MachineId, NodeId},
     snapshot,
 };
@@ -149,7 +149,7 @@ pub struct World {
     pub last: Applied,
     /// The sum of all changes to balances and holds so far.
     moved: i128,
-    scribe: Scribe,
+    scribe: BlockHasher,
     /// The log hash, state root and secret computed for each block.
     pub findings: BTreeMap<u64, BlockFindings>,
 }
@@ -167,7 +167,7 @@ impl World {
         #[cfg(feature = "measure")]
         matrixai_state::measure::by_definition(&mut naive);
         Self {
-            scribe: Scribe::behind(&state),
+            scribe: BlockHasher::after(&state),
             findings: BTreeMap::new(),
             state,
             twin,
@@ -251,7 +251,7 @@ impl World {
         self.moved += applied.movements.iter().map(|m| m.balance_change + m.held_change).sum::<i128>();
         let made = self.state.minted().units() as i128 - self.state.burned().units() as i128;
         assert_eq!(self.moved, made, "movements sum to minted minus burned money");
-        self.findings.extend(self.scribe.take(index, &entry, self.state.landmark(&applied)));
+        self.findings.extend(self.scribe.feed(index, &entry, self.state.landmark(&applied)));
         self.log.push((index, entry));
         self.last = applied;
         &self.last

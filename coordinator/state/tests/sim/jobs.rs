@@ -7,7 +7,7 @@ use matrixai_state::{
     Outcome, Task,
     closing::CloseReason,
     ids::{Hash, JobId, MachineId},
-    jobs::{JobState, Stage, Standing},
+    jobs::{JobState, Stage, MemberStatus},
     money::{MAI, Money},
     verdicts::ReplayState,
 };
@@ -57,7 +57,7 @@ pub fn check_escrow(sim: &Sim, job: JobId) {
     assert_eq!(hold.held.units(), sum, "held = paid + fees + refunded");
     let row = sim.job(job);
     let members: u128 = row.members.iter().map(|member| member.paid().units()).sum();
-    let outsiders: u128 = row.outsiders.iter().map(|outsider| outsider.paid.units()).sum();
+    let outsiders: u128 = row.external_verifiers.iter().map(|outsider| outsider.paid.units()).sum();
     assert_eq!(hold.paid.units(), members + outsiders);
     assert_eq!(hold.fees.units(), hold.paid.units() / 100, "one percent, rounded down");
     assert!(!hold.open);
@@ -75,7 +75,7 @@ pub fn check_refunded(sim: &Sim, job: JobId, reason: CloseReason) {
 
 /// Returns the hashes of a job's models, which do not depend on the machines that trained them.
 pub fn models(sim: &Sim, job: JobId) -> Vec<Hash> {
-    sim.world.state.rounds_of(job).map(|round_row| round_row.made.weights).collect()
+    sim.world.state.rounds_of(job).map(|round_row| round_row.model.weights).collect()
 }
 
 /// Returns the chain of model hashes that a training job must produce, computed without any machine.
@@ -99,11 +99,11 @@ pub fn check_chain(sim: &Sim, job: JobId) {
         let tasks = round_row.round.checked_sub(1).into_iter().flat_map(|round| state.tasks_of(job, round));
         let (deltas, keys): (Vec<Hash>, Vec<Hash>) =
             tasks.map(|(_, task)| (task.delta, state.machine(task.machine).unwrap().key)).unzip();
-        let momentum = round_row.made.momentum;
+        let momentum = round_row.model.momentum;
         let bound = state.reading(job, round_row.round).map_or(momentum, |reading| reading.bound_to(&momentum));
         let opt = optstate_hash(&bound, &deltas, &keys);
         let step = u64::from(round_row.round * row.spec.steps_per_round);
-        previous = leaf(round_row.round.into(), step, &round_row.made.weights, &opt, &previous);
+        previous = leaf(round_row.round.into(), step, &round_row.model.weights, &opt, &previous);
         leaves.push(previous);
     }
     assert_eq!(row.root, Some(merkle_root(&leaves)));
@@ -141,13 +141,13 @@ pub fn check_unopened(sim: &Sim, job: JobId, machine: &str) {
         assert_eq!(power.training_micro_ut == 0, silent);
         assert_eq!(member.unpaid_ms == member.trained_ms, silent);
     }
-    assert_eq!(sim.standing(job, machine), Standing::Active, "silence is no proof of guilt");
+    assert_eq!(sim.standing(job, machine), MemberStatus::Active, "silence is no proof of guilt");
     check_escrow(sim, job);
 }
 
 /// Returns a machine's current training assignment as (round, attempt, virtual workers).
 pub fn train_lease(sim: &Sim, machine: &str) -> Option<(u32, u32, Vec<u32>)> {
-    sim.world.state.owed(sim.world.machine(machine)).into_iter().find_map(|assignment| match assignment.task {
+    sim.world.state.assignments(sim.world.machine(machine)).into_iter().find_map(|assignment| match assignment.task {
         Task::Train { round, attempt, virtual_workers, .. } => Some((round, attempt, virtual_workers)),
         Task::Drill { .. }
         | Task::Reveal { .. }

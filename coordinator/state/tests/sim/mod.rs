@@ -12,7 +12,7 @@ use matrixai_protocol::drilling::Kernel;
 use matrixai_state::{
     Assignment, Outcome, Task,
     ids::{CampaignId, JobId, MachineId},
-    jobs::{JobRow, JobState, Standing},
+    jobs::{JobRow, JobState, MemberStatus},
     money::{MAI, Money},
 };
 use reports::{needs_slot, report};
@@ -275,9 +275,9 @@ impl Sim {
         self.world.state.job(job).unwrap()
     }
 
-    pub fn standing(&self, job: JobId, name: &str) -> Standing {
+    pub fn standing(&self, job: JobId, name: &str) -> MemberStatus {
         let id = self.world.machine(name);
-        self.job(job).members.iter().find(|member| member.machine == id).unwrap().standing
+        self.job(job).members.iter().find(|member| member.machine == id).unwrap().status
     }
 
     pub fn name_of(&self, machine: MachineId) -> String {
@@ -345,7 +345,7 @@ impl Sim {
 
     /// Submits the reports of one machine's assignments that have had enough time to finish.
     fn work(&mut self, index: usize) {
-        let owed = self.world.state.owed(self.workers[index].id);
+        let owed = self.world.state.assignments(self.workers[index].id);
         let slot = owed.iter().find(|assignment| needs_slot(&assignment.task)).map(|assignment| assignment.key.clone());
         let running = self.workers[index].running.as_ref().map(|(key, _)| key.clone());
         if slot != running {

@@ -138,7 +138,7 @@ pub fn digest(state: &State, unit: UnitId) -> Hash {
 
 /// Returns the weights from which a round of a job starts.
 pub fn weights(state: &State, job: JobId, round: u32) -> Hash {
-    state.rounds_of(job).nth(round as usize).unwrap().made.weights
+    state.rounds_of(job).nth(round as usize).unwrap().model.weights
 }
 
 pub fn delta(round: u32, worker: u32, weights: &Hash) -> Hash {

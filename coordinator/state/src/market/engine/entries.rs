@@ -8,7 +8,7 @@ use crate::{
         number::Number,
     },
     money::Money,
-    rows::reliability::Standing,
+    rows::reliability::BuyerProfile,
 };
 
 /// The index of an offer or order in the engine, valid until the entry is removed.
@@ -69,7 +69,7 @@ pub struct Bid {
     /// The time that the order allows a machine to start, in seconds.
     pub start_s: u64,
     /// The buyer's age and reliability when the order was placed or amended, which offers may filter on.
-    pub standing: Standing,
+    pub standing: BuyerProfile,
 }
 
 /// A sort key for price-time priority: the better price first, then the older entry. Bid prices are inverted so that higher limits sort first.

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     command::{CancelOrder, MakeOffer, PlaceOrder},
-    context::{Context, LOOKS_PER_ENTRY_MAX},
+    context::{Context, MATCH_STEPS_PER_ENTRY_MAX},
     ids::JobId,
     market::{
         Fresh, book,
@@ -33,7 +33,7 @@ pub(in crate::market) fn run(
     let mut ctx = Context::new(1, 1);
     ctx.position = position;
     let outcome = act(state, &mut ctx);
-    run_matching(state, std::mem::take(&mut ctx.fresh), LOOKS_PER_ENTRY_MAX);
+    run_matching(state, std::mem::take(&mut ctx.fresh), MATCH_STEPS_PER_ENTRY_MAX);
     outcome
 }
 
@@ -48,10 +48,10 @@ fn place(state: &mut State, position: u32, order: &PlaceOrder) -> OrderId {
 fn matches(state: &State, old: OrderId, order: &PlaceOrder) -> Option<Money> {
     let mut state = state.clone();
     run(&mut state, 200, |state, ctx| orders::cancel(state, ctx, BUYER, &CancelOrder { order: old }));
-    let before = state.trades_made();
+    let before = state.trade_count();
     place(&mut state, 201, order);
     let cost = state.agreements().map(|row| row.held).try_fold(Money::ZERO, Money::checked_add);
-    (state.trades_made() > before).then_some(cost.unwrap())
+    (state.trade_count() > before).then_some(cost.unwrap())
 }
 
 fn changed(order: &PlaceOrder, change: &OrderChange) -> PlaceOrder {
@@ -155,8 +155,8 @@ proptest! {
             ..order_for(QUERIES[query], limit)
         };
         let id = place(&mut state, 100, &order);
-        prop_assume!(state.trades_made() == 0);
-        run_matching(&mut state, Fresh::default(), LOOKS_PER_ENTRY_MAX);
+        prop_assume!(state.trade_count() == 0);
+        run_matching(&mut state, Fresh::default(), MATCH_STEPS_PER_ENTRY_MAX);
         let found = state.explain(id).unwrap();
         prop_assert_eq!(found.offers, state.open_offers().count() as u64);
         let dear = state.open_offers().filter(|row| row.price_per_hour > order.price_limit).count() as u64;

@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     command::Programs,
     ids::{JobId, OfferId, OrderId},
-    machines::{Gpu, Rest},
+    machines::{Gpu, PauseState},
     market::{OfferStatus, TradeRow, matching::tests::empty},
     power::{PowerRow, SpeedRow},
     reliability::Reliability,
@@ -33,8 +33,8 @@ fn machine(state: &mut State, number: u8, speed: u64, inventory: Inventory) {
         network_bytes_per_s: 0,
         revoked: false,
         suspended: false,
-        until_shown: false,
-        rest: Rest::default(),
+        until_answered: false,
+        pause: PauseState::default(),
         programs: Programs::None,
         undrilled: false,
         job: None,
@@ -66,7 +66,7 @@ fn offer(state: &mut State, machine: u8, price: u64) {
         status: OfferStatus::Open,
         disk_gib: None,
         interruption: None,
-        made_ms: 0,
+        created_ms: 0,
         sequence,
         buyers: crate::market::query::Query::default(),
     };

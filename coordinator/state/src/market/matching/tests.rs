@@ -6,7 +6,7 @@ use crate::{
     command::{MakeOffer, PlaceOrder, Programs, SubmitTraining},
     ids::{AccountId, MachineId},
     jobs::{self, JobState},
-    machines::{Inventory, MachineRow, Rest},
+    machines::{Inventory, MachineRow, PauseState},
     market::{OrderTerms, book},
     outcome::Outcome,
     power::{PowerRow, SpeedRow},
@@ -65,8 +65,8 @@ pub(in crate::market) fn market_of(owners: &[u8]) -> State {
             network_bytes_per_s: 0,
             revoked: false,
             suspended: false,
-            until_shown: false,
-            rest: Rest::default(),
+            until_answered: false,
+            pause: PauseState::default(),
             programs: Programs::None,
             undrilled: false,
             job: None,
@@ -90,7 +90,7 @@ pub(in crate::market) fn machine(number: u8) -> MachineId {
 fn context(state: &State, budget: u32) -> Context {
     let mut ctx = Context::new(1, 1);
     ctx.position = u32::try_from(state.head.book_sequence()).unwrap();
-    ctx.looks = budget;
+    ctx.match_budget = budget;
     ctx
 }
 
@@ -187,7 +187,7 @@ proptest! {
         prop_assume!(distinct >= wanted as usize);
 
         let (_, fresh) = submit(&mut state, wanted, limit);
-        run_matching(&mut state, fresh, LOOKS_PER_ENTRY_MAX);
+        run_matching(&mut state, fresh, MATCH_STEPS_PER_ENTRY_MAX);
         let traded: Vec<(MachineId, Money)> =
             state.market.trades.iter().map(|(_, row)| (row.machine, row.price_per_hour)).collect();
         let all = cheapest.len() == wanted as usize;
@@ -230,13 +230,13 @@ fn assert_rebuilt_engine_agrees(events: &[MarketEvent], budget: u32) {
         assert_eq!(state.part_hashes(), view.part_hashes());
     }
     // Once the budget suffices, no work is left: a pass over all orders finds no further match.
-    (0..200).for_each(|_| run_matching(&mut state, Fresh::default(), LOOKS_PER_ENTRY_MAX));
+    (0..200).for_each(|_| run_matching(&mut state, Fresh::default(), MATCH_STEPS_PER_ENTRY_MAX));
     assert!(state.market.backlog.is_empty());
     let trades = state.head.trades();
     let mut anew = state.clone();
     let orders =
         state.market.orders.iter().map(|(place, row)| FreshOrder { id: row.id, placed: true, place }).collect();
-    run_matching(&mut anew, Fresh { orders, ..Fresh::default() }, LOOKS_PER_ENTRY_MAX);
+    run_matching(&mut anew, Fresh { orders, ..Fresh::default() }, MATCH_STEPS_PER_ENTRY_MAX);
     assert_eq!(anew.head.trades(), trades);
 }
 
@@ -269,10 +269,10 @@ fn pass_resumes_after_exhausting_its_budget() {
     let mut state = market_of(&[1, 2, 3]);
     for _ in 0..3 {
         let (_, fresh) = submit(&mut state, 2, 9);
-        run_matching(&mut state, fresh, LOOKS_PER_ENTRY_MAX);
+        run_matching(&mut state, fresh, MATCH_STEPS_PER_ENTRY_MAX);
     }
     let (served, fresh) = submit(&mut state, 1, 8);
-    run_matching(&mut state, fresh, LOOKS_PER_ENTRY_MAX);
+    run_matching(&mut state, fresh, MATCH_STEPS_PER_ENTRY_MAX);
     let first = offer(&mut state, 0, 5);
     run_matching(&mut state, first, 2);
     // A cheaper offer must not overtake the first: its turn starts when the first offer's turn has ended.
@@ -313,9 +313,9 @@ fn only_new_entries_are_matched() {
     let mut state = market_of(&[1]);
     let fresh = offer(&mut state, 0, 5);
     submit(&mut state, 1, 9);
-    run_matching(&mut state, Fresh::default(), LOOKS_PER_ENTRY_MAX);
+    run_matching(&mut state, Fresh::default(), MATCH_STEPS_PER_ENTRY_MAX);
     assert!(state.market.trades.is_empty());
-    run_matching(&mut state, fresh, LOOKS_PER_ENTRY_MAX);
+    run_matching(&mut state, fresh, MATCH_STEPS_PER_ENTRY_MAX);
     assert!(!state.market.trades.is_empty());
 }
 

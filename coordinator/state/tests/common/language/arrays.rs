@@ -285,7 +285,7 @@ fn lease(world: &World, signer: &str, job: &[u8; 20]) -> (u32, ArrayLease) {
 pub(super) fn fields(world: &World, name: &str, place: &str) -> BTreeMap<&'static str, String> {
     let id = world.job(name);
     let row = world.state.array(id).unwrap_or_else(|| panic!("{place}: no array"));
-    let left = world.state.array_leases(id).flat_map(|(attempt, _)| world.state.array_left(id, attempt));
+    let left = world.state.array_leases(id).flat_map(|(attempt, _)| world.state.array_remaining_chunks(id, attempt));
     let leased = left.map(|(_, count)| count).sum::<u32>();
     let leases = world.state.array_leases(id);
     let suspended = leases.filter(|(attempt, _)| world.state.suspended_until_ms(id, *attempt).is_some());
@@ -299,9 +299,9 @@ pub(super) fn fields(world: &World, name: &str, place: &str) -> BTreeMap<&'stati
         ("failed", row.failed.to_string()),
         ("tasks", row.spec.tasks.to_string()),
         ("submitted", world.state.schedule(id).map_or(0, |schedule| schedule.submitted).to_string()),
-        ("left_out", world.state.schedule(id).map_or(0, |schedule| schedule.left_out).to_string()),
+        ("left_out", world.state.schedule(id).map_or(0, |schedule| schedule.skipped).to_string()),
         ("sets", sets(world, id)),
-        ("why", normalise_message(world, &world.state.array_waits(row).unwrap_or_default())),
+        ("why", normalise_message(world, &world.state.array_wait_reason(row).unwrap_or_default())),
     ])
 }
 

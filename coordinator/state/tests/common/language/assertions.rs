@@ -4,7 +4,7 @@ use super::{Args, World, key, market, words::expand_amount};
 use matrixai_protocol::power;
 use matrixai_state::{
     Signer,
-    custody::{Contents, Drawer},
+    custody::{Contents, AccessScope},
     ids::{CampaignId, HoldId, JobId, OfferId, UnitId},
     reliability::Reliability,
 };
@@ -96,7 +96,7 @@ pub fn see(world: &World, rest: &str, place: &str) {
         }
         "node" => {
             let row = world.state.node(super::super::node(name)).unwrap_or_else(|| panic!("{place}: no node"));
-            fields.insert("standing", row.standing.as_str().to_owned());
+            fields.insert("standing", row.status.as_str().to_owned());
             fields.insert("rules", row.rules_version.to_string());
             fields.insert("grpc", row.grpc.clone());
         }
@@ -135,10 +135,10 @@ fn readable_contents(world: &World, job: &str, who: &str) -> String {
     let (state, job) = (&world.state, world.job(job));
     let (owner, vault) = (state.owner_of(job).unwrap(), state.custody(job).unwrap().vault);
     let signer = state.key_role(&key(who)).unwrap();
-    let (opens, for_another) = (state.opened_by(signer), state.opened_for(signer, Some(JobId([0; 20]))));
-    let leaks = Contents::ALL.into_iter().any(|contents| for_another(&Drawer { owner, vault, contents }));
+    let (opens, for_another) = (state.readable_by(signer), state.readable_for(signer, Some(JobId([0; 20]))));
+    let leaks = Contents::ALL.into_iter().any(|contents| for_another(&AccessScope { owner, vault, contents }));
     assert!(!leaks || matches!(signer, Signer::Account(_)), "a machine reads it for another job");
-    let readable_contents = Contents::ALL.into_iter().filter(|&contents| opens(&Drawer { owner, vault, contents }));
+    let readable_contents = Contents::ALL.into_iter().filter(|&contents| opens(&AccessScope { owner, vault, contents }));
     let names: Vec<&str> = readable_contents.map(Contents::as_str).collect();
     if names.is_empty() { "none".to_owned() } else { names.join(",") }
 }

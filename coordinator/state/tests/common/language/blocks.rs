@@ -9,7 +9,7 @@ use matrixai_protocol::{
     blocks::{self, BlockHeader},
     vrf,
 };
-use matrixai_state::{Task, blocks::BlockFindings, owed::BlockTask};
+use matrixai_state::{Task, blocks::BlockFindings, assignments::BlockTask};
 use std::collections::BTreeMap;
 
 /// Builds a command about the newest block, or the one that `block=` names. The command is honest unless it has `forged=1`, `root=other` or `lazy=1`.
@@ -26,7 +26,7 @@ pub(super) fn command(world: &World, signer: &str, name: &str, args: &Args<'_>) 
     let (cluster, ticket) = (world.state.cluster_id(), || vrf::prove(&seed, &header.alpha).to_vec());
     Some(match name {
         "own" => {
-            let owed = world.state.owed(world.machine(signer)).into_iter().find_map(|owed| match owed.task {
+            let owed = world.state.assignments(world.machine(signer)).into_iter().find_map(|owed| match owed.task {
                 Task::Block(BlockTask::OwnUnit { number, size }) => Some((number, size)),
                 _ => None,
             });
@@ -88,7 +88,7 @@ pub(super) fn fields(world: &World, what: &str, name: &str, place: &str) -> BTre
         ]);
     }
     let row = world.state.weight(world.machine(name)).copied().unwrap_or_default();
-    let owed = world.state.owed(world.machine(name));
+    let owed = world.state.assignments(world.machine(name));
     BTreeMap::from([
         ("weight", row.weight.to_string()),
         ("seats", row.seats.to_string()),

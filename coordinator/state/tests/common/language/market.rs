@@ -106,7 +106,7 @@ pub(super) fn fields(world: &World, what: &str, name: &str, place: &str) -> Opti
                 ("earned", row.earned(world.state.now_ms()).to_string()),
                 ("online", format!("{}s", row.earned_ms(world.state.now_ms()) / 1_000)),
                 ("started", if row.started_ms.is_some() { "yes" } else { "no" }.to_owned()),
-                ("again", if row.again.is_some() { "yes" } else { "no" }.to_owned()),
+                ("again", if row.reorder.is_some() { "yes" } else { "no" }.to_owned()),
                 ("closed", row.closed.map_or("no", |reason| reason.as_str()).to_owned()),
                 ("fault", world.state.fault_of(row).map_or("open", |fault| fault.as_str()).to_owned()),
             ])

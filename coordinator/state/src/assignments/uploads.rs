@@ -1,5 +1,4 @@
-//! What the members of a language model's training are to store. They keep its checkpoints and deltas themselves, since each of them makes
-//! every checkpoint anyway; coordinators get one only when somebody else may need it.
+//! The artifacts that the members of a language model's training job must upload. Members store its checkpoints and deltas locally, because each of them computes every checkpoint anyway. An artifact goes to the coordinators only when another machine may need it.
 
 use super::{Assignment, Task};
 use crate::{
@@ -11,7 +10,7 @@ use crate::{
     state::State,
 };
 
-pub(super) fn owed(state: &State, machine: MachineId, job: &JobRow) -> Vec<Assignment> {
+pub(super) fn assignments(state: &State, machine: MachineId, job: &JobRow) -> Vec<Assignment> {
     if job.spec.language().is_none() {
         return Vec::new();
     }
@@ -22,27 +21,27 @@ pub(super) fn owed(state: &State, machine: MachineId, job: &JobRow) -> Vec<Assig
     waiting.filter_map(|replay| for_verifier(state, machine, job, replay)).collect()
 }
 
-/// While a round is computed its checkpoint goes up, for members that come back. Those who computed the round before take turns.
+/// Returns the upload of the current round's starting checkpoint, which rejoining members need. The members that computed the previous round take turns.
 fn newest(state: &State, machine: MachineId, job: &JobRow) -> Option<Assignment> {
     let turn = (job.id, job.round.checked_sub(1)?, job.round.checked_rem(job.spec.virtual_workers)?);
     let computing = job.state == JobState::Training && job.stage == Stage::Computing;
     if !computing || state.jobs.tasks().get(&turn)?.machine != machine {
         return None;
     }
-    let made = &state.jobs.rounds().get(&(job.id, job.round))?.made;
+    let made = &state.jobs.rounds().get(&(job.id, job.round))?.model;
     let task = Task::Show { job: job.id, kept: Vec::new(), passing: vec![made.weights, made.momentum], standby: false };
     Some(Assignment { key: format!("show/{}/round/{}", job.id, job.round), deadline_ms: 0, task })
 }
 
-/// What a replay starts from, and with the last segment the result. Checkpoint 0 anybody can make.
+/// Returns the upload of the checkpoint from which a replay starts and, for the last segment, of the final model. Checkpoint 0 is omitted because any machine can compute it.
 fn for_verifier(state: &State, machine: MachineId, job: &JobRow, replay: &ReplayRow) -> Option<Assignment> {
     let checkpoint = |round: u32| state.jobs.rounds().get(&(job.id, round));
     let (start, next) = (checkpoint(replay.round)?, checkpoint(replay.round.saturating_add(1))?);
-    let start = (replay.round > 0).then_some(&start.made);
-    let result = (replay.segment.saturating_add(1) == job.spec.segments()).then_some(&next.made);
+    let start = (replay.round > 0).then_some(&start.model);
+    let result = (replay.segment.saturating_add(1) == job.spec.segments()).then_some(&next.model);
     let kept: Vec<Hash> = start.into_iter().chain(result).map(|made| made.weights).collect();
     let mut passing = Vec::new();
-    if next.alone.is_some() {
+    if next.sole_reducer.is_some() {
         passing.extend(start.map(|made| made.momentum));
         passing.extend(state.tasks_of(job.id, replay.round).map(|(_, task)| task.delta));
     }

@@ -1,4 +1,4 @@
-//! An array as the command that submits it once more.
+//! Reconstructs the command that resubmits an array job.
 
 use super::ArrayRow;
 use crate::state::State;
@@ -6,15 +6,15 @@ use matrixai_proto::v1;
 use matrixai_protocol::array::{FilesOf, Program};
 
 impl State {
-    /// The same tasks, on the same terms. What an array was submitted for at that time is not in it: when, after what, and what was to be rented.
-    pub fn array_again(&self, row: &ArrayRow) -> v1::SubmitArray {
-        // Each field that an array gets has to be named here: it is part of this, or about one run.
+    /// Returns a command that submits the same tasks with the same options. It omits the options that were specific to the original submission: the start time, the dependencies and the machines to rent.
+    pub fn resubmit_command(&self, row: &ArrayRow) -> v1::SubmitArray {
+        // The pattern is exhaustive, so every new field must be classified here as either resubmitted or specific to one run.
         #[rustfmt::skip]
         let ArrayRow {
             name, spec, query, prefer, copies, urgent,
             id, owner: _, runs_program: _, state: _, closed: _, reason: _, index: _, submitted_ms: _, started_ms: _, closed_ms: _, waiting: _, after: _,
-            after_ending: _, each_of: _, followers: _, held: _, open: _, done: _, failed: _, ran_us: _, attempts: _, failures_in_a_row: _, begun_anew: _,
-            judged_ms: _, speed: _, look_ms: _, members: _,
+            after_ending: _, each_of: _, dependents: _, held: _, open: _, done: _, failed: _, ran_us: _, attempts: _, failures_in_a_row: _, restarts: _,
+            failure_due_ms: _, speed: _, recheck_ms: _, members: _,
         } = row;
         let mut program = self.arrays.programs.get(id).cloned().unwrap_or_default();
         let Program { files_of, each_of, .. } = &mut program;
@@ -23,7 +23,7 @@ impl State {
         v1::SubmitArray {
             name: name.clone(),
             program: Some(v1::Program {
-                checkpoint: self.checkpoint_folder(*id).unwrap_or_default().to_owned(),
+                checkpoint: self.checkpoint_directory(*id).unwrap_or_default().to_owned(),
                 ..(&program).into()
             }),
             query: query.text().to_string(),

@@ -1,4 +1,4 @@
-//! What a machine owes for blocks. None of it has a deadline in ledger time: beats end it, and then it is withdrawn.
+//! A machine's assignments for blocks. They have no deadline in ledger time, because they are withdrawn when a beacon round ends the block's stage.
 
 use super::{Assignment, BlockTask, Task};
 use crate::{
@@ -7,7 +7,7 @@ use crate::{
     state::State,
 };
 
-pub(super) fn owed(state: &State, machine: &MachineRow) -> impl Iterator<Item = Assignment> {
+pub(super) fn assignments(state: &State, machine: &MachineRow) -> impl Iterator<Item = Assignment> {
     let assignment = |(key, task)| Assignment { key, deadline_ms: 0, task: Task::Block(task) };
     [own_unit(state, machine.id), ticket(state, machine.id), write(state, machine)]
         .into_iter()
@@ -29,6 +29,6 @@ fn ticket(state: &State, machine: MachineId) -> Option<(String, BlockTask)> {
 
 fn write(state: &State, machine: &MachineRow) -> Option<(String, BlockTask)> {
     let row = state.open_block().filter(|row| row.stage == BlockStage::Writing)?;
-    let owes = row.is_writer(&machine.key) && row.statement_of(&machine.key).is_none();
-    owes.then(|| (format!("write/{}", row.header.number), BlockTask::Write(Box::new(row.header))))
+    let must_write = row.is_writer(&machine.key) && row.statement_of(&machine.key).is_none();
+    must_write.then(|| (format!("write/{}", row.header.number), BlockTask::Write(Box::new(row.header))))
 }

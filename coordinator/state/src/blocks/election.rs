@@ -1,7 +1,6 @@
-//! The draw of a block's writers (protocol.md §6.2): its randomness, the tickets, and the voters' signatures on who has won.
+//! The election of a block's writers (protocol.md §6.2): its randomness, the lottery tickets, and the voters' signatures on the winners.
 //!
-//! A leader chooses which shares a beat has, and which tickets the log. So only the shares of all present voters give a draw, and each of
-//! them signs its winners: the most that one coordinator can do is to spoil it.
+//! The leader chooses which shares go into a beacon round and which tickets go into the log. An election therefore needs the shares of all present voters, and each of them signs the winners. A single coordinator can at most spoil the election, not bias it.
 
 use super::cutting::{advance, decide};
 use crate::{
@@ -18,15 +17,15 @@ use matrixai_protocol::{
 use std::collections::BTreeSet;
 
 impl State {
-    /// The voters that a block's draw needs: those that had a share in one of its beats, and still vote.
+    /// Returns the voters that a block's election needs: those that contributed to one of its beacon rounds and are still voters.
     pub fn present<'a>(&'a self, row: &'a BlockRow) -> impl Iterator<Item = NodeId> + 'a {
         self.voters().map(|node| node.id).filter(|node| row.present.contains(node))
     }
 
-    /// A machine's ticket for the open block, in each race for which it is promising.
+    /// Verifies a machine's ticket for the open block, and returns its entry for each seat that it has a realistic chance to win.
     ///
     /// # Errors
-    /// `block_closed` unless that block takes tickets; `bad_ticket` for a proof that is not the machine's, or is promising for no seat.
+    /// Refuses with `block_closed` if the block is not accepting tickets, and with `bad_ticket` if the proof is not the machine's or qualifies for no seat.
     pub fn ticket(&self, block: u64, machine: MachineId, proof: &[u8]) -> Result<[Option<Contender>; SEATS], Refusal> {
         let row = self.block(block).filter(|row| row.stage == BlockStage::Tickets).ok_or(Refusal::BlockClosed)?;
         let weight = self.ticket_weight(machine).ok_or(Refusal::BadTicket)?;
@@ -36,7 +35,7 @@ impl State {
         if runners.iter().any(Option::is_some) { Ok(runners) } else { Err(Refusal::BadTicket) }
     }
 
-    /// The weight with which a machine takes part in the newest block's draw, if it does.
+    /// Returns a machine's weight in the election of the newest block, or `None` if it does not take part.
     pub fn ticket_weight(&self, machine: MachineId) -> Option<u64> {
         let takes_part = self.machines.get(&machine).is_some_and(|row| !row.revoked && !row.proven_wrong());
         Some(self.fixed_weight(machine)).filter(|weight| takes_part && *weight > 0)
@@ -44,28 +43,27 @@ impl State {
 }
 
 impl BlockRow {
-    /// Whether a ticket is better than the best that the log has for a seat.
-    pub fn lacks(&self, seat: usize, runner: &Contender) -> bool {
+    /// Returns whether a ticket beats the best ticket recorded for a seat.
+    pub fn is_improved_by(&self, seat: usize, runner: &Contender) -> bool {
         self.seats.get(seat).is_some_and(|best| best.is_none_or(|best| runner.beats(&best)))
     }
 }
 
-/// Notes who has a share in a beat that follows on this R. Answers its randomness for own units: of the voters of the beat before, all or
-/// none. The beat's own R will not do, since the leader picks that among those of every majority, and would have its units drawn.
-pub(crate) fn note_shares(state: &mut State, before: &Hash, outputs: &[(NodeId, [u8; 64])]) -> Option<Hash> {
+/// Records which voters contributed to the beacon round that follows the value `before`. Returns the randomness for sampling solo work units, provided that all contributors of the previous round contributed again. The round's own R is unsuitable, because the leader can choose among the values of all majorities and so bias which of its units are sampled.
+pub(crate) fn record_shares(state: &mut State, before: &Hash, outputs: &[(NodeId, [u8; 64])]) -> Option<Hash> {
     let (chain, now) = (state.blocks.chain()?, outputs.iter().map(|(node, _)| *node).collect::<BTreeSet<_>>());
-    let asked = outputs.iter().filter(|(node, _)| chain.last_shared.contains(node));
-    let asked: Vec<[u8; 64]> = asked.map(|(_, output)| *output).collect();
-    let whole = !asked.is_empty() && asked.len() == chain.last_shared.len();
-    if chain.last_shared != now || !now.is_subset(&chain.shared) {
+    let required = outputs.iter().filter(|(node, _)| chain.last_contributors.contains(node));
+    let required: Vec<[u8; 64]> = required.map(|(_, output)| *output).collect();
+    let complete = !required.is_empty() && required.len() == chain.last_contributors.len();
+    if chain.last_contributors != now || !now.is_subset(&chain.contributors) {
         let chain = state.blocks.chain_mut()?;
-        chain.shared.extend(&now);
-        chain.last_shared = now;
+        chain.contributors.extend(&now);
+        chain.last_contributors = now;
     }
-    whole.then(|| lottery::randomness(before, &asked))
+    complete.then(|| lottery::randomness(before, &required))
 }
 
-/// Then ends the stage whose time is over.
+/// Advances the open block if its current stage ends with this beacon round.
 pub(crate) fn on_beat(state: &mut State, ctx: &mut Context, before: &Hash, outputs: &[(NodeId, [u8; 64])]) {
     let beat = state.beats.newest().number;
     let Some((stage, times)) = state.open_block().map(|row| (row.stage, row.times)) else { return };
@@ -107,7 +105,7 @@ fn close_tickets(state: &mut State, ctx: &mut Context) {
     }
 }
 
-/// Takes a ticket into the races in which it is the best so far.
+/// Records a ticket for each seat for which it is the best so far.
 pub(super) fn enter(state: &mut State, block: u64, machine: MachineId, proof: &[u8]) -> Result<(), Refusal> {
     let runners = state.ticket(block, machine, proof)?;
     let row = state.blocks.rows.get_mut(&block).ok_or(Refusal::BlockClosed)?;
@@ -119,7 +117,7 @@ pub(super) fn enter(state: &mut State, block: u64, machine: MachineId, proof: &[
     Ok(())
 }
 
-/// A voter has seen no better tickets than these writers'.
+/// Records a voter's signature, which states that it has seen no better tickets than these writers'.
 pub(super) fn sign(
     state: &mut State,
     ctx: &mut Context,

@@ -1,0 +1,165 @@
+//! Matches machines to array jobs: whether a machine can run a job's tasks, how many at once, and for which accounts it works.
+
+use super::{CapacityRow, FAILURES_MAX, TaskRequirements, lending, grace};
+use crate::{
+    ids::{AccountId, JobId, MachineId},
+    machines::MachineRow,
+    market::{attributes::MachineRows, query::Preference},
+    rows::arrays::TrialStatus,
+    state::State,
+};
+use matrixai_protocol::array::ArraySpec;
+use std::{cell::OnceCell, cmp::Reverse};
+
+/// An array job's ranking of idle machines.
+pub(super) struct MachineRanking<'a> {
+    /// The jobs whose outputs this job reads. A machine that ran one of them already has some of those files.
+    input_jobs: Vec<JobId>,
+    prefer: Option<&'a Preference>,
+}
+
+impl<'a> MachineRanking<'a> {
+    /// Returns the job's ranking, or `None` if the job has no preference among machines.
+    pub(super) fn of(state: &'a State, job: JobId) -> Option<Self> {
+        let prefer = state.arrays.rows.get(&job)?.prefer.as_ref();
+        let program = state.arrays.programs.get(&job)?;
+        let input_jobs: Vec<JobId> = program.files_of.iter().chain(&program.each_of).map(|of| JobId(of.job)).collect();
+        (prefer.is_some() || !input_jobs.is_empty()).then_some(Self { input_jobs, prefer })
+    }
+
+    /// Sorts machines from the most preferred to the least.
+    pub(super) fn sort(&self, state: &State, machines: &mut [MachineId]) {
+        machines.sort_by_cached_key(|machine| {
+            let has_inputs = self.input_jobs.iter().any(|job| state.arrays.members.contains(&(*job, *machine)));
+            let row = state.machines.get(machine);
+            let score =
+                self.prefer.zip(row).and_then(|(prefer, row)| prefer.numeric().value(&MachineRows::of(state, row)));
+            Reverse((has_inputs, score))
+        });
+    }
+}
+
+/// Returns the accounts whose jobs may run next on a machine, in fair-share order.
+pub(super) fn users(state: &State, machine: MachineId) -> Vec<AccountId> {
+    let Some(row) = state.machines.get(&machine) else { return Vec::new() };
+    match user(state, row) {
+        Some(owner) if row.agreement.is_none() => {
+            lending::fair_share_order(state, owner, state.arrays.capacities.get(&machine).map_or(0, |row| row.room.cores))
+        }
+        user => user.into_iter().collect(),
+    }
+}
+
+/// Returns whether an account's tasks may stay on a machine. The machine need not be online.
+pub(super) fn may_use(state: &State, row: &MachineRow, account: AccountId) -> bool {
+    let lent = |user| row.agreement.is_none() && lending::is_lent(state, user, account);
+    holder(state, row).is_some_and(|user| user == account || lent(user))
+}
+
+/// Returns the account that holds a machine, provided that the machine accepts new work.
+pub(super) fn user(state: &State, row: &MachineRow) -> Option<AccountId> {
+    // A buyer keeps a machine until the rental ends, even if the machine is to pause afterwards.
+    let takes_more = match row.agreement {
+        Some(_) => row.available() && !row.is_unresponsive() && !state.arrays.departed.contains(&row.id),
+        None => row.accepts_work(),
+    };
+    holder(state, row).filter(|_| takes_more)
+}
+
+/// Returns the account that holds a machine now: its buyer during a rental, and otherwise its owner.
+fn holder(state: &State, row: &MachineRow) -> Option<AccountId> {
+    if row.revoked || row.proven_wrong() || row.job.is_some() {
+        return None;
+    }
+    let Some(agreement) = row.agreement else { return Some(row.owner) };
+    let started = state.agreements.get(&agreement).filter(|row| row.started_ms.is_some() && row.closed.is_none());
+    started.map(|row| row.buyer)
+}
+
+/// Returns whether a machine that the job's owner may use can run the job's tasks.
+pub(super) fn fits(state: &State, machine: MachineId, job: JobId) -> bool {
+    Matcher::of(state, machine).is_some_and(|matcher| matcher.fits(job))
+}
+
+/// A machine that is looking for work, with its rows cached across the jobs that it considers.
+pub(super) struct Matcher<'a> {
+    state: &'a State,
+    pub(super) row: &'a MachineRow,
+    capacity: &'a CapacityRow,
+    /// The rows that queries read. They are loaded lazily, because few jobs have a query.
+    described: OnceCell<MachineRows<'a>>,
+}
+
+impl<'a> Matcher<'a> {
+    pub(super) fn of(state: &'a State, machine: MachineId) -> Option<Self> {
+        let (row, capacity) = (state.machines.get(&machine)?, state.arrays.capacities.get(&machine)?);
+        Some(Self { state, row, capacity, described: OnceCell::new() })
+    }
+
+    /// Returns whether the machine can run a job's tasks.
+    pub(super) fn fits(&self, job: JobId) -> bool {
+        let Self { state, row, capacity, described } = self;
+        let Some(array) = state.arrays.rows.get(&job) else { return false };
+        let needs = array.requirements();
+        let described = || described.get_or_init(|| MachineRows::of(state, row));
+        allows(state, &needs, row)
+            && is_large_enough(&needs, row, capacity)
+            && grace::has_time(state, row, needs.spec)
+            && (needs.query.accepts_all() || needs.query.accepts(described()))
+            && !has_failed(state, job, row.id)
+    }
+}
+
+/// Returns whether a machine satisfies the job's query.
+pub(super) fn matches_query(state: &State, needs: &TaskRequirements<'_>, machine: &MachineRow) -> bool {
+    needs.query.accepts_all() || needs.query.accepts(&MachineRows::of(state, machine))
+}
+
+/// Returns whether a machine's owner permits the job's program and its worker supports it.
+pub(super) fn allows(state: &State, needs: &TaskRequirements<'_>, machine: &MachineRow) -> bool {
+    let own = needs.owner == machine.owner;
+    let allowed_on_host = !needs.runs_program || machine.programs.allows(own);
+    let Some(custody) = state.custodies.get(&needs.job) else { return allowed_on_host };
+    // A worker that declares no features would treat a bundle as no-op tasks, and would publish their outputs.
+    let Some(features) = state.machines.features().get(&machine.id) else { return false };
+    if !custody.container {
+        return allowed_on_host;
+    }
+    // A gang's containers use the host network, so they need the same permission as programs that run directly on the host.
+    let network = if needs.spec.gang { allowed_on_host } else { true };
+    features.containers.allows(own)
+        && network
+        && (features.gpus > 0 || needs.spec.variants().any(|form| form.gpus_e2 == 0))
+        && (!custody.internet || features.internet.allows(own))
+        && (custody.arch.is_empty() || custody.arch == features.arch)
+}
+
+/// Returns whether a machine has the resources for at least one task.
+pub(super) fn is_large_enough(needs: &TaskRequirements<'_>, machine: &MachineRow, capacity: &CapacityRow) -> bool {
+    concurrency_on(needs.spec, machine, capacity) > 0
+}
+
+/// Returns whether a machine has failed a job's leases too often, or the job's program does not work there.
+pub(super) fn has_failed(state: &State, job: JobId, machine: MachineId) -> bool {
+    let too_often = state.arrays.members.get(&(job, machine)).is_some_and(|member| member.failures >= FAILURES_MAX);
+    too_often || is_barred(state, job, machine)
+}
+
+/// Returns how many tasks a machine's declared capacity allows it to run concurrently, which may be 0.
+pub(super) fn concurrency_on(spec: &ArraySpec, machine: &MachineRow, capacity: &CapacityRow) -> u32 {
+    spec.concurrency(&capacity.room, machine.inventory.ram_bytes)
+}
+
+/// Returns how many tasks of a job a machine runs concurrently, at least 1.
+pub(super) fn concurrency(state: &State, job: JobId, machine: MachineId) -> u32 {
+    let tasks = || {
+        let (capacity, array) = (state.arrays.capacities.get(&machine)?, state.arrays.rows.get(&job)?);
+        Some(concurrency_on(&array.spec, state.machines.get(&machine)?, capacity))
+    };
+    tasks().unwrap_or(1).max(1)
+}
+
+/// Returns whether a machine is barred from a job because the job's program failed there.
+pub(super) fn is_barred(state: &State, job: JobId, machine: MachineId) -> bool {
+    state.arrays.trials.get(&(job, machine)).is_some_and(|row| row.status == TrialStatus::Barred)
+}
